@@ -2,7 +2,7 @@
 //! block is quarantined only after a timeout, and nothing is lost that can still be read.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_table;

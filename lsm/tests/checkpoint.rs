@@ -2,7 +2,7 @@
 //! the history that covers every write committed before the call.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod crash_support;
+use crate::crash_support;
 
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 //! acknowledged write.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod crash_support;
+use crate::crash_support;
 
 use std::cell::RefCell;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Disk faults while the engine runs: failed syncs of the WAL, and a full disk.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod crash_support;
+use crate::crash_support;
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;

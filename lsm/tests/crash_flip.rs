@@ -1,7 +1,7 @@
 //! Bit rot: after any flipped bit the engine returns correct values or reports damage.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod crash_support;
+use crate::crash_support;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -6,7 +6,7 @@
 //! looks like one that a power failure has torn.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod crash_support;
+use crate::crash_support;
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;

@@ -2,7 +2,7 @@
 //! as a map.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::{Options, ScanOptions, ScanRange, WriteBatch};
 use coronet_sim::{Rng, Sim, SimEnv, for_each_seed};

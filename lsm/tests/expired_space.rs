@@ -1,7 +1,7 @@
 //! The space of expired entries is freed without any write, and older versions stay hidden.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::{Env, PAGE};
 use coronet_lsm::{Engine, Millis, Options, ScanRange, WriteBatch};

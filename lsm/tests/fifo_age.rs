@@ -2,7 +2,7 @@
 //! writes are rare or restarts frequent.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::{Env, Nanos};
 use coronet_lsm::{CompactionPolicy, Options};

@@ -1,7 +1,7 @@
 //! An engine on a full disk can be opened and accepts deletes; it accepts puts once there is space.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::Env;
 use coronet_lsm::{Error, Options, SyncMode, WriteBatch};

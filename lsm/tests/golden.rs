@@ -5,7 +5,7 @@
 //! the files to `DIR`, and replace `golden/current` by them.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
-mod golden_support;
+use crate::golden_support;
 
 use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode};
 use coronet_lsm::{Codec, Engine, Options, ScanRange, SyncMode, WriteBatch};

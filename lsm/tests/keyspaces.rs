@@ -1,7 +1,7 @@
 //! Keyspaces of one engine: isolation, atomic batches, shared WAL and memory, options, drops.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::Env;
 use coronet_lsm::{

@@ -2,7 +2,7 @@
 //! segments that it has replayed or reuses. The lock of the segments makes it wait for them.
 #![allow(clippy::unwrap_used)]
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_lsm::{Engine, Options, Result};

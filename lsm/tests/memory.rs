@@ -1,7 +1,7 @@
 //! Memory budgets of block cache, indexes, filters and memtables.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::Env;
 use coronet_lsm::{EngineStats, KeyspaceId, KeyspaceOptions, Options, SyncMode, WriteBatch};

@@ -1,7 +1,7 @@
 //! Multi-get: the number of concurrent disk reads is bounded, and each block is read once.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::Options;
 use coronet_lsm::env::{Env, TaskClass};

@@ -1,7 +1,7 @@
 //! Prefix filters: scans skip SSTables and return the same entries.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::{
     EngineStats, KeyspaceId, KeyspaceOptions, Options, ScanOptions, ScanRange, WriteBatch,

@@ -2,7 +2,7 @@
 //! affected keys are quarantined, and compaction never copies the damage.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::Env;
 use coronet_lsm::{CompactionPolicy, Error, Options, ScanRange};

@@ -2,7 +2,7 @@
 //! them, and their release from quarantine, as a whole or in parts.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::Env;
 use coronet_lsm::{

@@ -2,7 +2,7 @@
 //! byte.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::{Env, File, OpenMode};
 use coronet_lsm::{CompactionPolicy, ScanOptions, WriteBatch};

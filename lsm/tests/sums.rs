@@ -1,7 +1,7 @@
 //! Durable sums: reads, and what takes them along.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::Env;
 use coronet_lsm::reshard::link_into;

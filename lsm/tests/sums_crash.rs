@@ -1,7 +1,7 @@
 //! After any crash the sums are those of the surviving prefix of writes, in every keyspace.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod crash_support;
+use crate::crash_support;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

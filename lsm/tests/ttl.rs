@@ -1,7 +1,7 @@
 //! Entries with an expiry: visibility in memtables and SSTables, after compaction and after replay.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::{
     CachedRead, KeyspaceId, KeyspaceOptions, Millis, Options, ScanOptions, ScanRange, SyncMode,

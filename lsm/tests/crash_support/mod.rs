@@ -3,8 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, dead_code)]
 
 pub mod model;
-#[path = "../policy_support/mod.rs"]
-mod policy_support;
+use crate::policy_support;
 pub mod recreated;
 pub mod workload;
 

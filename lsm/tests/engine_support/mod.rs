@@ -8,8 +8,7 @@ use coronet_sim::{Rng, SimEnv};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-#[path = "../policy_support/mod.rs"]
-mod policy_support;
+use crate::policy_support;
 #[allow(unused_imports)] // not every test file uses it
 pub use policy_support::policy;
 

@@ -1,8 +1,7 @@
 //! Compaction: amplification of the policies, stepwise progress, preemption, pacing, crashes, FIFO.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
-#[path = "../engine_support/mod.rs"]
-mod engine_support;
+use crate::engine_support;
 mod fifo;
 
 use coronet_lsm::env::{Env, TaskClass};

@@ -2,8 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod change_of_cores;
-#[path = "../engine_support/mod.rs"]
-mod engine_support;
+use crate::engine_support;
 
 use coronet_lsm::env::{Env, OpenMode};
 use coronet_lsm::reshard::link_into;

@@ -1,0 +1,37 @@
+//! All tests of the engine, as one program: each further one would compile the generic engine again,
+//! for 25 s. A filter selects a file: `cargo test -p coronet-lsm --test engine crash::`.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // a failed step fails the test
+
+mod bad_sector;
+mod checkpoint;
+mod compaction;
+mod crash;
+mod crash_faults;
+mod crash_flip;
+mod crash_lies;
+mod crash_support;
+mod cursors;
+mod engine;
+mod engine_files;
+mod engine_model;
+mod engine_support;
+mod expired_space;
+mod fifo_age;
+mod full_disk;
+mod golden;
+mod golden_support;
+mod inspect;
+mod keyspaces;
+mod late_writes;
+mod memory;
+mod multi_get;
+mod policy_support;
+mod prefix_filter;
+mod quarantine;
+mod restored_ranges;
+mod stats;
+mod sums;
+mod sums_crash;
+mod table;
+mod tree_size;
+mod ttl;
