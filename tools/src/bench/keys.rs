@@ -1,8 +1,11 @@
 //! Keys and values of a run: distributions, key encoding, and values that can be verified.
 
+use serde::{Deserialize, Serialize};
+
 use super::random::{Random, Zipf};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Distribution {
     /// All keys are equally likely.
     Uniform,
@@ -27,21 +30,22 @@ pub struct KeyPicker {
     zipf: Zipf,
     random: Random,
     next_read: u64,
-    next_write: u64,
+    next_update: u64,
+    next_insert: u64,
 }
 
 impl KeyPicker {
-    /// Draws from `0..keys`; writes of the `latest` distribution continue after the last key.
+    /// Draws from `0..keys`; inserts continue after the last key.
     pub fn new(distribution: Distribution, keys: u64, exponent: f64, seed: u64) -> KeyPicker {
         assert!((1..=MAX_KEYS).contains(&keys), "the number of keys is out of range");
-        let next_write = if distribution == Distribution::Latest { keys } else { 0 };
         KeyPicker {
             distribution,
             keys,
             zipf: Zipf::new(keys, exponent),
             random: Random::new(seed),
             next_read: 0,
-            next_write,
+            next_update: 0,
+            next_insert: keys,
         }
     }
 
@@ -60,7 +64,7 @@ impl KeyPicker {
         match self.distribution {
             Distribution::Uniform => self.random.below(self.keys),
             Distribution::Zipfian => self.draw_scattered(),
-            Distribution::Latest => self.next_write - 1 - self.zipf.sample(&mut self.random),
+            Distribution::Latest => self.next_insert - 1 - self.zipf.sample(&mut self.random),
             Distribution::Sequential => advance(&mut self.next_read, self.keys),
         }
     }
@@ -68,14 +72,23 @@ impl KeyPicker {
     #[inline]
     pub fn next_write(&mut self) -> u64 {
         match self.distribution {
-            Distribution::Uniform => self.random.below(self.keys),
-            Distribution::Zipfian => self.draw_scattered(),
-            Distribution::Latest => {
-                self.next_write += 1;
-                self.next_write - 1
-            }
-            Distribution::Sequential => advance(&mut self.next_write, self.keys),
+            Distribution::Latest => self.next_insert(),
+            _ => self.next_update(),
         }
+    }
+
+    #[inline]
+    pub fn next_update(&mut self) -> u64 {
+        match self.distribution {
+            Distribution::Sequential => advance(&mut self.next_update, self.keys),
+            _ => self.next_read(),
+        }
+    }
+
+    #[inline]
+    pub fn next_insert(&mut self) -> u64 {
+        self.next_insert += 1;
+        self.next_insert - 1
     }
 
     /// Maps a zipfian rank one to one to a key number, so that hot keys are not adjacent.

@@ -21,6 +21,7 @@ pub mod record;
 pub mod report;
 pub mod resp;
 pub mod server_side;
+pub mod workload;
 
 use std::time::Duration;
 
