@@ -38,6 +38,9 @@ macro_rules! stats {
         }
 
         impl EngineStats {
+            /// The documentation of each of [`Self::fields`]. That of a gauge ends with "current".
+            pub const DOCS: &[&str] = &[$(concat!($($doc),*),)*];
+
             /// The scalar statistics with their names, in a fixed order.
             pub fn fields(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
                 [$((stringify!($name), self.$name),)*].into_iter()

@@ -10,6 +10,7 @@
 //! * [`codec`]: request and reply bodies.
 //! * [`op`], [`error`], [`limits`]: operations, status codes and size limits.
 //! * [`front_end`]: HTTP, translated to and from the client protocol.
+//! * [`report`]: status of a node, explanations of requests.
 //! * [`peer`]: the protocol between nodes.
 //! * [`fuzz`]: one fuzz target per decoder of untrusted bytes.
 
@@ -22,6 +23,7 @@ pub mod fuzz;
 pub mod limits;
 pub mod op;
 pub mod peer;
+pub mod report;
 
 pub use coronet_ring::coordinate::message::Durability;
 pub use coronet_ring::coordinate::quorum::QuorumMode;

@@ -32,10 +32,12 @@ pub enum Op {
     Admin = 12,
     /// Returns what the node knows of its cluster, or changes the cluster's topology.
     Cluster = 13,
+    /// Returns health, status or metrics of the node as text.
+    Report = 14,
 }
 
 impl Op {
-    pub const ALL: [Op; 13] = [
+    pub const ALL: [Op; 14] = [
         Op::Ping,
         Op::Hello,
         Op::Put,
@@ -49,6 +51,7 @@ impl Op {
         Op::Keyspace,
         Op::Admin,
         Op::Cluster,
+        Op::Report,
     ];
 
     /// Returns `None` for a number this version does not know.
@@ -68,6 +71,7 @@ impl Op {
             11 => Op::Keyspace,
             12 => Op::Admin,
             13 => Op::Cluster,
+            14 => Op::Report,
             _ => return None,
         })
     }
@@ -93,6 +97,7 @@ impl Op {
             Op::Keyspace => "KEYSPACE",
             Op::Admin => "ADMIN",
             Op::Cluster => "CLUSTER",
+            Op::Report => "REPORT",
         }
     }
 

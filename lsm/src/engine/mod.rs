@@ -312,6 +312,18 @@ impl<E: Env> Engine<E> {
         self.inner.all_trees().iter().map(|tree| (tree.keyspace, tree.stats())).collect()
     }
 
+    /// Fails while writes are refused for another reason than backpressure: the disk is full, the
+    /// WAL has failed, or the engine is closed.
+    pub fn check_writable(&self) -> Result<()> {
+        let is_full =
+            |tree: &Rc<KeyspaceTree<E>>| matches!(tree.admit(false), Err(Error::DiskFull));
+        match self.inner.wal.admit(0, false) {
+            _ if self.inner.all_trees().iter().any(is_full) => Err(Error::DiskFull),
+            Err(Error::Busy { .. }) => Ok(()),
+            admitted => admitted,
+        }
+    }
+
     /// The wall clock by which entries expire, in microseconds since the Unix epoch. Ignores a jump
     /// that is corrected within a minute.
     pub fn wall_micros(&self) -> u64 {

@@ -301,7 +301,8 @@ impl Inner {
         let result = timeout_at(deadline, reply).await;
         call.first_attempt = first_attempt;
         match result {
-            Ok(Ok(replies)) => {
+            Ok(Ok(mut replies)) => {
+                call.options.explain.iter().for_each(|sink| sink.take_from(&mut replies));
                 check_status(replies, repeatable, is_write, deadline < call.deadline)
             }
             Ok(Err(LinkLost { sent })) => {
@@ -348,8 +349,13 @@ impl Call<'_> {
     fn header(&self, id: u64, deadline: Instant) -> RequestHeader {
         let time_left = deadline.saturating_duration_since(Instant::now());
         let time_left = time_left - (time_left / 8).min(MAX_REPLY_RESERVE);
+        let flags = if self.in_doubt { RequestFlags::RETRY } else { RequestFlags::NONE };
         RequestHeader {
-            flags: if self.in_doubt { RequestFlags::RETRY } else { RequestFlags::NONE },
+            flags: if self.options.explain.is_some() {
+                flags | RequestFlags::EXPLAIN
+            } else {
+                flags
+            },
             deadline_us: u32::try_from(time_left.as_micros()).unwrap_or(u32::MAX).max(1),
             r: self.options.r,
             w: self.options.w,

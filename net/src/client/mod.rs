@@ -67,6 +67,8 @@ mod list;
 mod multi;
 mod node;
 mod options;
+mod report;
+mod salted;
 mod token;
 mod topology;
 mod types;
@@ -89,6 +91,7 @@ pub use error::ClientError;
 pub use layout::Layout;
 pub use list::{Listing, Position};
 pub use options::{ListOptions, RequestOptions};
+pub use salted::SaltedKey;
 pub use topology::Topology;
 pub use types::{GetResponse, ListedKey, PutResponse, ReplyInfo, Sibling};
 

@@ -6,6 +6,7 @@ use crate::frame::{Consistency, Quorum, TOKEN_BYTES};
 use crate::{Durability, QuorumMode};
 
 use super::list::Position;
+use super::report::ExplanationSink;
 
 /// Idempotency token of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -41,6 +42,7 @@ pub struct RequestOptions {
     pub(super) token: TokenChoice,
     pub(super) max_retries: Option<u32>,
     pub(super) ttl: Option<Duration>,
+    pub(super) explain: Option<ExplanationSink>,
 }
 
 impl RequestOptions {

@@ -13,6 +13,7 @@ use super::{DecodeError, check_key_len, expect_end, read_key};
 use crate::frame::{FrameWriter, RequestFrame, RequestHeader, TOKEN_BYTES};
 use crate::limits::Limits;
 use crate::op::Op;
+use crate::report::ReportKind;
 
 /// The body of a PUT: key length u32, context length u16, key, context, then the value up to the
 /// end of the frame.
@@ -57,6 +58,7 @@ pub enum Request<'a> {
     Keyspace(KeyspaceRequest<'a>),
     Admin(AdminRequest<'a>),
     Cluster(ClusterRequest<'a>),
+    Report(ReportKind),
 }
 
 impl<'a> Request<'a> {
@@ -89,8 +91,20 @@ impl<'a> Request<'a> {
             Op::Stats => expect_end(&Reader::new(body)).map(|()| Request::Stats),
             Op::Admin => Ok(Request::Admin(AdminRequest::decode(body)?)),
             Op::Cluster => Ok(Request::Cluster(ClusterRequest::decode(body)?)),
+            Op::Report => Ok(Request::Report(ReportKind::decode(body)?)),
             Op::Topology => expect_end(&Reader::new(body)).map(|()| Request::Topology),
             Op::Keyspace => Ok(Request::Keyspace(KeyspaceRequest::decode(body)?)),
+        }
+    }
+
+    /// The key of a GET, PUT or DELETE.
+    #[inline]
+    pub fn key(&self) -> Option<&'a [u8]> {
+        match self {
+            Request::Get { key } => Some(key),
+            Request::Put(put) => Some(put.key),
+            Request::Delete(delete) => Some(delete.key),
+            _ => None,
         }
     }
 
@@ -108,6 +122,7 @@ impl<'a> Request<'a> {
             Request::Keyspace(_) => Op::Keyspace,
             Request::Admin(_) => Op::Admin,
             Request::Cluster(_) => Op::Cluster,
+            Request::Report(_) => Op::Report,
             Request::Route { .. } => Op::Route,
         }
     }
@@ -141,6 +156,7 @@ impl<'a> Request<'a> {
             Request::Keyspace(request) => request.write(body),
             Request::Admin(admin) => admin.write(body),
             Request::Cluster(request) => request.write(body),
+            Request::Report(kind) => body.push(*kind as u8),
             Request::Stats | Request::Topology => {}
         }
     }

@@ -81,6 +81,8 @@ flag_set! {
         EXPIRY = 4,
         /// Refuse the write if the key has writes that the context does not cover.
         IF_UNCHANGED = 5,
+        /// Send an explanation ahead of the last frame of the reply.
+        EXPLAIN = 6,
     }
 }
 
@@ -101,6 +103,8 @@ flag_set! {
         IN_DOUBT = 5,
         /// Reserved for routing information.
         ROUTING = 6,
+        /// The body is an explanation, not a part of the reply. Always together with `MORE`.
+        EXPLANATION = 7,
     }
 }
 

@@ -176,6 +176,7 @@ impl ReplyHeader {
         }
     }
 
+    #[inline]
     pub(crate) fn from_wire(wire: &WireReply) -> Self {
         Self {
             op: wire.prefix.op,

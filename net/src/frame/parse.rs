@@ -163,6 +163,16 @@ pub struct ReplyFrame<'a> {
 }
 
 impl<'a> ReplyFrame<'a> {
+    /// Splits off the first of the frames that this process has written itself, without verifying
+    /// its checksum.
+    #[inline]
+    pub fn split_own(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let len = u32::from_le_bytes(*bytes.first_chunk()?) as usize + 4;
+        let (frame, rest) = bytes.split_at_checked(len)?;
+        let (wire, body) = WireReply::ref_from_prefix(frame).ok()?;
+        Some((Self { header: ReplyHeader::from_wire(wire), body }, rest))
+    }
+
     /// Parses the first reply of a stream. `max_frame` limits the whole frame.
     #[inline]
     pub fn parse(bytes: &'a [u8], max_frame: u32) -> Result<Parsed<Self>, FrameError> {

@@ -20,7 +20,7 @@ use std::fmt;
 
 use coronet_ring::Token;
 
-use crate::frame::{Parsed, ReplyFrame};
+use crate::frame::ReplyFrame;
 use crate::limits::Limits;
 use http::HttpConnection;
 use resp::RespConnection;
@@ -199,14 +199,13 @@ impl FrontEnd {
     /// `now`: microseconds since the Unix epoch.
     pub fn read_replies(&mut self, replies: &mut Vec<u8>, now: u64) {
         let mut rest = replies.as_slice();
-        // The node has written the frames itself: they are complete and valid.
-        while let Ok(Parsed::Frame { frame, consumed }) = ReplyFrame::parse(rest, u32::MAX) {
+        while let Some((frame, next)) = ReplyFrame::split_own(rest) {
             let (frames, output) = (&mut self.frames, &mut self.output);
             match &mut self.connection {
                 Connection::Http(http) => http.on_reply(&frame, frames, output),
                 Connection::Resp(resp) => resp.on_reply(&frame, now, frames, output),
             }
-            rest = &rest[consumed..];
+            rest = next;
         }
         debug_assert!(rest.is_empty(), "the node wrote half a frame");
         self.is_blocked &= replies.is_empty();
@@ -248,6 +247,14 @@ impl FrontEnd {
         match &self.connection {
             Connection::Http(http) => http.is_closed(),
             Connection::Resp(resp) => resp.is_closed(),
+        }
+    }
+
+    /// The node is about to stop: HTTP ends the connection with the next response, so that the
+    /// client connects elsewhere. The protocol of Redis has no way to say so.
+    pub fn announce_stop(&mut self) {
+        if let Connection::Http(http) = &mut self.connection {
+            http.is_stop_announced = true;
         }
     }
 

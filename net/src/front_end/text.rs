@@ -27,3 +27,19 @@ pub(super) fn encode_opaque(bytes: &[u8]) -> impl std::fmt::Display {
 pub(super) fn decode_opaque(text: impl AsRef<[u8]>) -> Option<Vec<u8>> {
     OPAQUE.decode(text).ok()
 }
+
+/// Like [`encode_opaque`], without the formatting machinery.
+pub(super) fn write_opaque(out: &mut Vec<u8>, bytes: &[u8]) {
+    let start = out.len();
+    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+    let len = OPAQUE.encode_slice(bytes, &mut out[start..]).unwrap_or_default();
+    out.truncate(start + len);
+}
+
+/// Appends decimal digits, without the formatting machinery.
+pub(super) fn write_decimal(out: &mut Vec<u8>, number: usize) {
+    if number >= 10 {
+        write_decimal(out, number / 10);
+    }
+    out.push(b'0' + (number % 10) as u8);
+}

@@ -82,6 +82,10 @@ pub struct Config {
     /// `limits.commit_timeout`: longest wait of a write without deadline for the disk, after which
     /// its result is in doubt.
     pub commit_timeout: Duration,
+    /// `monitor.slow_request`: requests that take this long are logged; zero disables it.
+    pub slow_request: Duration,
+    /// `shutdown.delay`: how long a node behind a load balancer goes on serving after SIGTERM.
+    pub shutdown_delay: Duration,
 }
 
 impl Default for Config {
@@ -110,6 +114,8 @@ impl Default for Config {
             max_connections: 12_000,
             idle_timeout: Duration::ZERO,
             commit_timeout: Duration::from_secs(30),
+            slow_request: Duration::from_millis(100),
+            shutdown_delay: Duration::from_secs(10),
         }
     }
 }

@@ -65,6 +65,8 @@ const SETTINGS: &[(&str, Setter)] = &[
     ("limits.connections", |c, v| store(&mut c.max_connections, read_count(v, 1, 1_000_000))),
     ("limits.idle_timeout", |c, v| store(&mut c.idle_timeout, read_duration(v))),
     ("limits.commit_timeout", |c, v| store(&mut c.commit_timeout, read_commit_wait(v))),
+    ("monitor.slow_request", |c, v| store(&mut c.slow_request, read_duration(v))),
+    ("shutdown.delay", |c, v| store(&mut c.shutdown_delay, read_duration(v))),
 ];
 
 fn store<T>(field: &mut T, value: Result<T, String>) -> Result<(), String> {

@@ -1,54 +1,64 @@
 //! The node as the runtime's connection handler.
 
+use std::sync::Arc;
+
+use super::drain::Drain;
 use crate::node::{ConnId, ConnKind, CoreMessage, NodeCore, OutputState};
 use crate::rt::{ConnectionHandler, RtEnv};
 
-impl ConnectionHandler for NodeCore<RtEnv> {
+pub(super) struct CoreHandler {
+    pub core: NodeCore<RtEnv>,
+    pub env: RtEnv,
+    pub drain: Arc<Drain>,
+}
+
+impl ConnectionHandler for CoreHandler {
     fn connect(&self, conn: ConnId, kind: ConnKind) {
-        NodeCore::connect(self, conn, kind);
+        self.core.connect(conn, kind);
     }
 
     fn dial_failed(&self, dial_id: u64) {
-        NodeCore::dial_failed(self, dial_id);
+        self.core.dial_failed(dial_id);
     }
 
     fn receive(&self, conn: ConnId, bytes: &[u8]) {
-        NodeCore::receive(self, conn, bytes);
+        self.core.receive(conn, bytes);
     }
 
     fn end_of_input(&self, conn: ConnId) {
-        NodeCore::end_of_input(self, conn);
+        self.core.end_of_input(conn);
     }
 
     fn disconnect(&self, conn: ConnId) {
-        NodeCore::disconnect(self, conn);
+        self.core.disconnect(conn);
     }
 
     fn release(&self, conn: ConnId) -> Vec<u8> {
-        NodeCore::release(self, conn)
+        self.core.release(conn)
     }
 
     fn core_message(&self, message: CoreMessage) {
-        NodeCore::core_message(self, message);
+        self.core.core_message(message);
     }
 
     fn next_dirty(&self) -> Option<ConnId> {
-        NodeCore::next_dirty(self)
+        self.core.next_dirty()
     }
 
     fn take_output(&self, conn: ConnId, into: &mut Vec<u8>) -> OutputState {
-        NodeCore::take_output(self, conn, into)
+        self.core.take_output(conn, into)
     }
 
     fn tick(&self) {
-        NodeCore::tick(self);
+        self.core.tick();
+        self.drain.tick(&self.core, &self.env);
     }
 
     fn drain(&self) {
-        NodeCore::drain(self);
+        self.core.drain();
     }
 
     fn in_flight(&self) -> usize {
-        NodeCore::in_flight(self)
+        self.core.in_flight()
     }
 }

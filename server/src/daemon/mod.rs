@@ -10,6 +10,7 @@
 mod allocator;
 mod cli;
 mod dev_cluster;
+mod drain;
 mod error;
 mod handler;
 mod join;

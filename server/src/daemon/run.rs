@@ -16,13 +16,15 @@ use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use super::drain::Drain;
+use super::handler::CoreHandler;
 use super::join::{self, JoinedView};
 use super::{DaemonError, prefault, requirements};
 use crate::config::{Config, ControlCore, memory};
 use crate::data_dir::{DataDir, DataDirOptions};
 use crate::node::{
-    Cluster, ClusterConfig, Control, CoreId, Limits, NodeCore, NodeEnv, Shard, ShardConfig,
-    StoredCluster, read_stored_cluster, store_cluster_view,
+    Cluster, ClusterConfig, Control, CoreId, Limits, MonitorConfig, NodeCore, NodeEnv, Shard,
+    ShardConfig, StoredCluster, read_stored_cluster, store_cluster_view,
 };
 use crate::rt::executor::available_cpus;
 use crate::rt::preflight::{Prepared, prepare};
@@ -59,6 +61,7 @@ struct NodeSetup {
     /// A core renewed its incarnation, so the one in the data directory is outdated.
     incarnation_renewed: AtomicBool,
     ready_tx: mpsc::Sender<()>,
+    drain: Arc<Drain>,
 }
 
 /// Runs a node until a signal ends it. Calls `on_ready` once the node serves.
@@ -103,6 +106,7 @@ pub(super) fn run_node(config: &Config, on_ready: impl FnOnce(&Ready)) -> Result
         closed_shards: AtomicUsize::new(0),
         incarnation_renewed: AtomicBool::new(false),
         ready_tx,
+        drain: Arc::new(Drain::new(config.shutdown_delay)),
     });
     let result = run_cores(&setup, &ready_rx, || {
         let ready = Ready { client_address, front_ends, data_dir: dir.clone() };
@@ -230,6 +234,7 @@ fn shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
         },
         blind_writes: config.blind_writes,
         limits,
+        monitor: MonitorConfig { slow_request: config.slow_request, counts_hints: true },
         engine: engine_options(config, identity.cores),
         ..ShardConfig::new(identity.cores, identity.partitions, node_id, incarnation)
     }
@@ -247,7 +252,8 @@ fn run_cores(
     let cores = rt::executor::start(&cores, move |context| run_core(on_core, context))?;
     let signal_thread = std::thread::spawn({
         let stopper = cores.stopper();
-        move || handle_signals(signals, &stopper)
+        let drain = Arc::clone(&setup.drain);
+        move || handle_signals(signals, &stopper, &drain)
     });
     // The last core to open its engine reports readiness. If a core fails, all stop and nothing is
     // reported.
@@ -264,9 +270,9 @@ fn run_cores(
     results.into_iter().try_for_each(|result| result?)
 }
 
-/// The first SIGTERM or SIGINT stops the cores, the second ends the process. SIGHUP is reserved for
-/// log rotation.
-fn handle_signals(mut signals: Signals, stopper: &Stopper) {
+/// The first SIGTERM or SIGINT stops the cores, SIGTERM after the drain; the second ends the process.
+/// SIGHUP is reserved for log rotation.
+fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Drain) {
     let mut stopping = false;
     for signal in &mut signals {
         if signal == SIGHUP {
@@ -282,7 +288,7 @@ fn handle_signals(mut signals: Signals, stopper: &Stopper) {
         }
         stopping = true;
         log_line("coronetd: shutting down: finishing requests in flight");
-        stopper.stop();
+        if signal == SIGTERM { drain.start() } else { stopper.stop() }
     }
 }
 
@@ -314,7 +320,9 @@ async fn run_core(setup: Arc<NodeSetup>, context: CoreContext) -> Result<(), Dae
         // The receiver is gone if the process is already stopping.
         let _ = setup.ready_tx.send(());
     }
-    env.serve(Rc::new(NodeCore::new(shard.clone(), control)), options).await;
+    let core = NodeCore::new(shard.clone(), control);
+    let handler = CoreHandler { core, env: env.clone(), drain: Arc::clone(&setup.drain) };
+    env.serve(Rc::new(handler), options).await;
     match shard {
         Some(shard) => close_shard(&setup, &env, shard).await,
         None => Ok(()),

@@ -130,6 +130,7 @@ mod tests {
             op: Op::Admin.to_u8(),
             arrived: Nanos(0),
             cost: 0,
+            tag: Default::default(),
         };
         let messages = jobs.start(reply_to, task, 2);
         assert_eq!(messages.iter().map(|(core, _)| core.0).collect::<Vec<_>>(), [0, 1]);

@@ -15,6 +15,7 @@ use coronet_ring::CoreId;
 
 use super::admin::AdminJobs;
 use super::message::{AdminCommand, ReplyAddress};
+use super::monitor::{Collector, CoreCondition, Health};
 use super::{Cluster, ControlMessage, CoreMessage, CoreStats, NodeEnv};
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,6 +41,8 @@ struct State<E: NodeEnv> {
     collections: BTreeMap<u64, StatsCollection>,
     last_collection: u64,
     admin_jobs: AdminJobs,
+    health: Health,
+    collector: Collector,
 }
 
 struct CoreHealth {
@@ -64,6 +67,8 @@ impl<E: NodeEnv> Control<E> {
             collections: BTreeMap::new(),
             last_collection: 0,
             admin_jobs: AdminJobs::default(),
+            health: Health::new(cores, now),
+            collector: Collector::default(),
             env,
         };
         Control { state: Rc::new(RefCell::new(state)), cluster }
@@ -110,14 +115,45 @@ impl<E: NodeEnv> Control<E> {
                     state.env.send(core, message);
                 }
             }
-            ControlMessage::Pong { core } => self.state.borrow_mut().on_pong(core),
+            ControlMessage::Report { reply_to, kind } => {
+                let state = &mut *self.state.borrow_mut();
+                state.collector.on_request(&state.env, &mut state.health, reply_to, kind);
+            }
+            ControlMessage::CoreReport(report) => {
+                self.state.borrow_mut().collector.on_core_report(*report);
+                self.send_due_reports();
+            }
+            ControlMessage::Pong { core, condition } => {
+                self.state.borrow_mut().on_pong(core, condition)
+            }
         }
     }
 
     /// Drives timers; called about every 50 ms.
     pub fn tick(&self) {
         self.cluster.tick(!self.has_stuck_core());
-        self.state.borrow_mut().ping_cores();
+        self.send_due_reports();
+        let state = &mut *self.state.borrow_mut();
+        state.ping_cores();
+        state.health.tick(self.cluster.health(), state.env.now());
+    }
+
+    /// From now on the node reports that it is not ready.
+    pub fn announce_stop(&self) {
+        self.state.borrow_mut().health.announce_stop();
+    }
+
+    /// Whether a client has checked readiness in the last minute.
+    pub fn has_load_balancer(&self) -> bool {
+        let state = self.state.borrow();
+        state.health.has_load_balancer(state.env.now())
+    }
+
+    fn send_due_reports(&self) {
+        let state = &mut *self.state.borrow_mut();
+        if state.collector.is_due(state.env.now()) {
+            state.collector.reply(&state.env, &self.cluster.report(), &state.health);
+        }
     }
 
     fn has_stuck_core(&self) -> bool {
@@ -167,6 +203,7 @@ impl<E: NodeEnv> State<E> {
             let silence = now.since(core.last_pong);
             if silence >= STUCK_AFTER && !core.is_stuck {
                 core.is_stuck = true;
+                self.health.set_condition(id, CoreCondition::Stuck);
                 let seconds = silence.as_secs();
                 self.env.log(&format!(
                     "{id} has made no progress for {seconds} s; its requests wait; check its CPU \
@@ -177,7 +214,8 @@ impl<E: NodeEnv> State<E> {
         }
     }
 
-    fn on_pong(&mut self, core: CoreId) {
+    fn on_pong(&mut self, core: CoreId, condition: CoreCondition) {
+        self.health.set_condition(core, condition);
         let now = self.env.now();
         let Some(health) = self.cores.get_mut(core.index()) else { return };
         health.last_pong = now;

@@ -24,6 +24,10 @@ impl<E: NodeEnv> NodeCore<E> {
         self.shard.as_ref()
     }
 
+    pub fn control(&self) -> Option<&Control<E>> {
+        self.control.as_ref()
+    }
+
     /// Client connections belong to the shard, those of other nodes to the cluster.
     pub fn connect(&self, conn: ConnId, kind: ConnKind) {
         match (kind, self.cluster()) {
@@ -103,6 +107,12 @@ impl<E: NodeEnv> NodeCore<E> {
         if let Some(control) = &self.control {
             control.tick();
         }
+    }
+
+    /// The node goes on serving, but asks clients and load balancers to use another one.
+    pub fn announce_stop(&self) {
+        self.with_shard(Shard::announce_stop);
+        self.control.iter().for_each(Control::announce_stop);
     }
 
     /// See [`Shard::drain`].

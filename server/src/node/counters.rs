@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use coronet_lsm::env::Nanos;
 use coronet_lsm::histogram::Histogram;
 use coronet_lsm::{EngineStats, KeyspaceId};
 use coronet_net::Op;
@@ -18,6 +17,9 @@ macro_rules! counters {
         }
 
         impl NodeStats {
+            /// The documentation of each of [`Self::fields`]. That of a gauge ends with "current".
+            pub const DOCS: &[&str] = &[$(concat!($($doc),*),)*];
+
             /// Name and value of every counter, in a fixed order.
             pub fn fields(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
                 [$((stringify!($name), self.$name),)*].into_iter()
@@ -43,7 +45,7 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Connections open now.
+    /// Open connections; current.
     connections,
     connections_opened,
     /// Connections closed because of a missing HELLO, an unfinished frame or inactivity.
@@ -72,6 +74,14 @@ counters! {
     in_doubt,
     /// New incarnations, because this node has lost writes.
     incarnation_renewals,
+    /// Requests that took at least `monitor.slow_request`.
+    slow_requests,
+    /// Requests whose quorum included a fallback replica.
+    sloppy_requests,
+    /// Reads that found different copies.
+    repaired_reads,
+    /// Reads that asked a further replica because one was slow.
+    hedged_reads,
     protocol_errors,
     bytes_received,
     bytes_sent,
@@ -94,38 +104,56 @@ const TIMED_OPS: [(Op, &str); 5] = [
     (Op::List, "list"),
 ];
 
-/// Answered requests of one operation that arrived together.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct AnsweredRequests {
-    pub op: u8,
-    pub arrived: Nanos,
-    pub count: u32,
+/// An operation with a latency histogram.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TimedOp(usize);
+
+impl TimedOp {
+    pub fn all() -> impl Iterator<Item = TimedOp> {
+        (0..TIMED_OPS.len()).map(TimedOp)
+    }
+
+    pub fn of(op: u8) -> Option<TimedOp> {
+        TIMED_OPS.iter().position(|(timed, _)| timed.to_u8() == op).map(TimedOp)
+    }
+
+    pub fn name(self) -> &'static str {
+        TIMED_OPS[self.0].1
+    }
 }
 
 /// Latency by operation: from the arrival of a request at this node until the shell takes its
 /// reply, errors included. A request counts on the core that holds its connection.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct OpLatencies([Histogram; TIMED_OPS.len()]);
+pub struct OpLatencies {
+    histograms: [Histogram; TIMED_OPS.len()],
+    sums_micros: [u64; TIMED_OPS.len()],
+}
 
 impl OpLatencies {
-    /// Records requests whose replies leave at `now`.
-    pub(crate) fn record(&mut self, answered: impl Iterator<Item = AnsweredRequests>, now: Nanos) {
-        for AnsweredRequests { op, arrived, count } in answered {
-            let Some(at) = TIMED_OPS.iter().position(|(timed, _)| timed.to_u8() == op) else {
-                continue;
-            };
-            let micros = u64::try_from(now.since(arrived).as_micros()).unwrap_or(u64::MAX);
-            self.0[at].record_many(micros, u64::from(count));
-        }
+    pub(crate) fn record(&mut self, op: TimedOp, micros: u64, count: u64) {
+        self.histograms[op.0].record_many(micros, count);
+        self.sums_micros[op.0] = self.sums_micros[op.0].wrapping_add(micros.wrapping_mul(count));
     }
 
     pub fn add(&mut self, other: &OpLatencies) {
-        self.0.iter_mut().zip(&other.0).for_each(|(ours, theirs)| ours.add(theirs));
+        for TimedOp(at) in TimedOp::all() {
+            self.histograms[at].add(&other.histograms[at]);
+            self.sums_micros[at] = self.sums_micros[at].wrapping_add(other.sums_micros[at]);
+        }
+    }
+
+    pub(crate) fn histogram(&self, op: TimedOp) -> &Histogram {
+        &self.histograms[op.0]
+    }
+
+    pub(crate) fn sum_micros(&self, op: TimedOp) -> u64 {
+        self.sums_micros[op.0]
     }
 
     /// Name and latency of each operation.
     pub fn by_op(&self) -> impl Iterator<Item = (&'static str, &Histogram)> {
-        TIMED_OPS.iter().map(|(_, name)| *name).zip(&self.0)
+        TimedOp::all().map(TimedOp::name).zip(&self.histograms)
     }
 }
 

@@ -5,6 +5,7 @@ use std::fmt;
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::codec::{ClusterRequest, KeyspaceAction, KeyspaceRequest};
+use coronet_net::report::{ReportKind, Step};
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::list::ListRequest;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
@@ -14,6 +15,7 @@ use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Conflicts, CoreId, KeyspaceId, NodeId, PartitionId};
 
 use super::counters::CoreStats;
+use super::monitor::{CoreCondition, CoreReport, RequestTag};
 use super::replica_sets::PlacementView;
 use super::reply::PendingReply;
 
@@ -41,6 +43,7 @@ pub struct ReplyAddress {
     pub arrived: Nanos,
     /// Bytes that the request is expected to hold at its connection, with its reply.
     pub cost: usize,
+    pub tag: RequestTag,
 }
 
 #[derive(Debug)]
@@ -83,6 +86,13 @@ pub enum CoreMessage {
     RenewIncarnation,
     /// Create the keyspace, or change it to this definition.
     DefineKeyspace(Box<KeyspaceDefinition>),
+    /// What the coordinator of an explained request has done.
+    ExplainedSteps {
+        to: ReplyAddress,
+        steps: Vec<Step>,
+    },
+    /// Answered with [`ControlMessage::CoreReport`].
+    CollectReport,
     CollectStats {
         /// Returned in [`ControlMessage::CoreStats`].
         collection: u64,
@@ -134,8 +144,15 @@ pub enum ControlMessage {
         collection: u64,
         stats: Box<CoreStats>,
     },
+    /// A client requests health, status or metrics.
+    Report {
+        reply_to: ReplyAddress,
+        kind: ReportKind,
+    },
+    CoreReport(Box<CoreReport>),
     Pong {
         core: CoreId,
+        condition: CoreCondition,
     },
 }
 

@@ -19,8 +19,10 @@ mod core;
 mod counters;
 mod env;
 mod expected_size;
+mod explain;
 mod keyspaces;
 mod message;
+mod monitor;
 mod object_view;
 mod replica_sets;
 mod reply;
@@ -41,6 +43,7 @@ pub use message::{
     CoreDone, CoreMessage, DefinitionResult, HintDelivery, KeyReads, KeyspaceCommand, Operation,
     RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
 };
+pub use monitor::{CoreCondition, CoreReport, MonitorConfig, RequestTag};
 pub use replica_sets::{MemberView, PlacementView};
 pub use reply::PendingReply;
 pub use shard::{BlindWrites, Limits, OpenError, OutputState, Shard, ShardConfig};

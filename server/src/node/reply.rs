@@ -128,7 +128,15 @@ mod tests {
     #[test]
     fn header_reports_acks_epoch_and_server_time() {
         let (core, conn, arrived) = (CoreId(0), ConnId(1), Nanos(0));
-        let to = ReplyAddress { core, conn, request_id: 7, op: 4, arrived, cost: 0 };
+        let to = ReplyAddress {
+            core,
+            conn,
+            request_id: 7,
+            op: 4,
+            arrived,
+            cost: 0,
+            tag: Default::default(),
+        };
         let epoch = Epoch(9);
         let reply = PendingReply::new(to, 0, core, epoch);
         let plain = AckSummary { acknowledgments: 3, racks: 2, ..AckSummary::default() };

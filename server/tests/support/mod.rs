@@ -94,6 +94,8 @@ pub struct TestNode {
     pub sim: Sim,
     pub cores: Vec<NodeCore<CoreEnv>>,
     pub map: PartitionMap,
+    /// Messages for this core are dropped.
+    pub stuck_core: std::cell::Cell<Option<usize>>,
     base: SimEnv,
     config: ShardConfig,
     messages: Rc<RefCell<VecDeque<(CoreId, CoreMessage)>>>,
@@ -153,7 +155,8 @@ impl TestNode {
         let cores = opened.collect();
         let map = PartitionMap::new(config.partitions, count).unwrap();
         let next_conn = std::cell::Cell::new(1);
-        let node = TestNode { cores, map, base, config, messages, next_conn, sim };
+        let stuck_core = std::cell::Cell::new(None);
+        let node = TestNode { cores, map, stuck_core, base, config, messages, next_conn, sim };
         // The data cores learn the placement.
         while node.deliver() {}
         node
@@ -251,7 +254,9 @@ impl TestNode {
         let any = !queued.is_empty();
         for (to, message) in queued {
             let to = if to.index() < self.cores.len() { to.index() } else { 0 };
-            self.cores[to].core_message(message);
+            if self.stuck_core.get() != Some(to) {
+                self.cores[to].core_message(message);
+            }
         }
         any
     }

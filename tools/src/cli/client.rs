@@ -56,9 +56,12 @@ fn code_to_exit(code: ErrorCode) -> Exit {
 
 impl RequestArgs {
     pub fn options(&self) -> RequestOptions {
-        let options = RequestOptions::new()
+        let mut options = RequestOptions::new()
             .timeout(Duration::from_millis(u64::from(self.deadline_ms)))
             .last_write_wins(self.lww);
+        if self.explain {
+            options = options.explain(|explanation| eprintln!("{explanation}"));
+        }
         match (self.strict, self.sloppy) {
             (true, _) => options.quorum_mode(QuorumMode::Strict),
             (_, true) => options.quorum_mode(QuorumMode::Sloppy),

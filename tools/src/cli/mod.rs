@@ -19,6 +19,7 @@ mod ring_plan;
 pub mod sim;
 pub mod sim_args;
 pub mod stats;
+mod top;
 pub mod verbs;
 
 use std::io::Write;
@@ -91,6 +92,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         }
         Command::Ring(args) => cluster::ring(&client::connect(addr).await?, args).await,
         Command::Stats(args) => stats::stats(&client::connect(addr).await?, args).await,
+        Command::Top(args) => top::top(&client::connect_pinned(addr).await?, args).await,
         Command::Scrub(args) => admin::scrub(&client::connect_pinned(addr).await?, args).await,
         Command::AcceptLoss(args) => {
             admin::accept_loss(&client::connect_pinned(addr).await?, args).await

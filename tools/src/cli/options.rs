@@ -14,6 +14,7 @@ use super::keyspace::KeyspaceCommand;
 use super::render::Token;
 use super::repair::RepairArgs;
 use super::sim_args::SimArgs;
+use super::top::TopArgs;
 use crate::bench::BenchArgs;
 use crate::offline::datadir::DatadirCommand;
 use crate::offline::{DumpCommand, SstCommand};
@@ -70,6 +71,8 @@ pub enum Command {
     Keyspace(KeyspaceCommand),
     /// Show statistics of a node: requests, latencies, I/O, levels and keyspaces.
     Stats(StatsArgs),
+    /// Watch a node: load, latency, hot keys, slow requests, hints, repair and compaction debt.
+    Top(TopArgs),
     /// Control the scrub, which reads all SSTables to find damage.
     Scrub(ScrubArgs),
     /// Accept the loss of quarantined keys: reads return what is left of them.
@@ -130,6 +133,9 @@ pub struct RequestArgs {
     /// Let the last write win: neither return nor store siblings.
     #[arg(long)]
     pub lww: bool,
+    /// Print replicas, times, clocks, repairs and hedges of each request to standard error.
+    #[arg(long)]
+    pub explain: bool,
 }
 
 #[derive(Debug, Args)]

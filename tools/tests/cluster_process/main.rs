@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod commands;
+mod monitoring;
 
 #[path = "../support/cluster.rs"]
 mod cluster;

@@ -2,8 +2,10 @@
 //!
 //! [`framing`] cuts requests from the stream, [`request`] decodes them into the typed requests of the
 //! binary protocol, [`response`] encodes the replies, [`refusal`] has the errors.
+//! [`monitoring`] serves the resources for operators.
 
 mod framing;
+mod monitoring;
 mod refusal;
 mod request;
 mod response;
@@ -15,8 +17,10 @@ use coronet_ring::Token;
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
 use super::{Consumed, ReadContext, TokenSource};
 use crate::codec::{ListBody, ListPage, Request};
-use crate::{Limits, ReplyFrame, RequestHeader, Status};
+use crate::report::ReportKind;
+use crate::{Limits, Op, ReplyFlags, ReplyFrame, RequestHeader, Status};
 use framing::{Framed, Framing, MessageLimits};
+use monitoring::Resource;
 use refusal::Refusal;
 use request::{Action, Call};
 use response::{KeysJson, ResponseOptions, write_refusal, write_response};
@@ -45,15 +49,26 @@ pub(super) struct HttpConnection {
     tokens: TokenSource,
     /// No further requests are read: the client or an error ended the connection.
     is_closed: bool,
+    /// The next request is the last.
+    pub(super) is_stop_announced: bool,
 }
 
 /// A request that the node executes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Exchange {
-    options: ResponseOptions,
+    options: ResponseOptions<'static>,
     /// Of the key in use.
     key_hash: Option<u64>,
     listing: Option<Box<Listing>>,
+    report: Option<ReportKind>,
+    /// Of a listing, that of its last request.
+    explanation: Vec<u8>,
+}
+
+impl Exchange {
+    fn options(&self) -> ResponseOptions<'_> {
+        ResponseOptions { explanation: &self.explanation, ..self.options }
+    }
 }
 
 /// A listing whose pages come from several cores.
@@ -81,6 +96,7 @@ impl HttpConnection {
             keys: KeysInUse::default(),
             tokens,
             is_closed: false,
+            is_stop_announced: false,
         }
     }
 
@@ -117,29 +133,40 @@ impl HttpConnection {
                 return Consumed::Bytes(input.len());
             }
         };
-        let consumed = message.consumed;
+        let is_last = self.is_stop_announced || !message.head.keeps_alive();
         let options = ResponseOptions {
-            is_raw: false,
             is_head: message.head.method == "HEAD",
-            connection: message.head.connection_header(),
+            connection: if is_last { Some("close") } else { message.head.connection_header() },
+            ..ResponseOptions::default()
         };
-        match request::decode(&message, &self.limits, context.now) {
-            Ok(call) => {
-                if !self.start(&call, options, context, frames) {
-                    return Consumed::Blocked;
+        match monitoring::decode(&message.head) {
+            Ok(None) => match request::decode(&message, &self.limits, context.now) {
+                Ok(call) => {
+                    if !self.start(&call, options, context, frames) {
+                        return Consumed::Blocked;
+                    }
                 }
+                Err(refusal) => self.refuse(&refusal, options, output),
+            },
+            Ok(Some(Resource::Page)) => {
+                self.queue.push_reply(output, |out| monitoring::write_page(out, options));
+            }
+            Ok(Some(Resource::Report(kind))) => {
+                let exchange = Exchange { options, report: Some(kind), ..Exchange::default() };
+                let header = RequestHeader::new(Op::Report, self.queue.push(exchange));
+                Request::Report(kind).encode(&header, None, frames);
             }
             Err(refusal) => self.refuse(&refusal, options, output),
         }
-        self.is_closed |= !message.head.keeps_alive();
-        Consumed::Bytes(consumed)
+        self.is_closed |= is_last;
+        Consumed::Bytes(message.consumed)
     }
 
     /// Appends the frame of a request; false if it must wait for another one with the same key.
     fn start(
         &mut self,
         call: &Call<'_>,
-        options: ResponseOptions,
+        options: ResponseOptions<'static>,
         context: ReadContext,
         frames: &mut Vec<u8>,
     ) -> bool {
@@ -160,7 +187,7 @@ impl HttpConnection {
         };
         let options = ResponseOptions { is_raw: call.is_raw, ..options };
         let key_hash = key_use.map(|(hash, _)| hash);
-        let id = self.queue.push(Exchange { options, key_hash, listing });
+        let id = self.queue.push(Exchange { options, key_hash, listing, ..Exchange::default() });
         let mut header = RequestHeader { request_id: id, ..call.header };
         let mut token = None;
         if let Some((hash, key_use)) = key_use {
@@ -175,7 +202,12 @@ impl HttpConnection {
         true
     }
 
-    fn refuse(&mut self, refusal: &Refusal, options: ResponseOptions, output: &mut Vec<u8>) {
+    fn refuse(
+        &mut self,
+        refusal: &Refusal,
+        options: ResponseOptions<'static>,
+        output: &mut Vec<u8>,
+    ) {
         let connection = if refusal.is_fatal { Some("close") } else { options.connection };
         let options = ResponseOptions { connection, ..options };
         self.queue.push_reply(output, |out| write_refusal(out, refusal, options));
@@ -191,6 +223,10 @@ impl HttpConnection {
     ) {
         let id = reply.header.request_id;
         let Some(exchange) = self.queue.get_mut(id) else { return };
+        if reply.header.flags.contains(ReplyFlags::EXPLANATION) {
+            exchange.explanation = reply.body.to_vec();
+            return;
+        }
         if let Some(hash) = exchange.key_hash.take() {
             self.keys.remove(hash);
         }
@@ -201,8 +237,11 @@ impl HttpConnection {
             _ => None,
         };
         let Some((listing, page)) = page else {
-            return self.queue.finish(id, output, |exchange, out| {
-                write_response(out, reply, exchange.options);
+            return self.queue.finish(id, output, |exchange, out| match exchange.report {
+                Some(kind) if reply.header.status == Status::Ok => {
+                    monitoring::write_report(out, kind, reply.body, exchange.options);
+                }
+                _ => write_response(out, reply, exchange.options()),
             });
         };
         listing.keys.add(&page);
@@ -216,8 +255,8 @@ impl HttpConnection {
             return;
         }
         self.queue.finish(id, output, |exchange, out| {
-            if let Some(listing) = exchange.listing {
-                listing.keys.write(out, cursor, exchange.options);
+            if let Some(listing) = &exchange.listing {
+                listing.keys.write(out, cursor, exchange.options());
             }
         });
     }

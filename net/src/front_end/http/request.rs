@@ -15,11 +15,12 @@ use crate::codec::{DeleteBody, ListBody, PutBody, Request};
 use crate::front_end::queue::KeyUse;
 use crate::front_end::text::{decode_opaque, parse_quorum};
 use crate::limits::{Limits, MAX_LIST_PAGE_ENTRIES};
-use crate::{Durability, Op, QuorumMode, RequestHeader};
+use crate::{Durability, Op, QuorumMode, RequestFlags, RequestHeader};
 
 const DEFAULT_LIST_LIMIT: u32 = 1000;
 const RAW: &str = "application/octet-stream";
-const RESOURCES: &str = "no such resource: use /kv/{key}, /kv?prefix=, or /ks/{keyspace}/kv/{key}";
+const RESOURCES: &str = "no such resource: use /kv/{key}, /kv?prefix=, /ks/{keyspace}/kv/{key}, \
+                         /status, /metrics, /livez or /readyz";
 
 /// A request for the node, with its decoded fields.
 #[derive(Debug, Clone)]
@@ -81,11 +82,7 @@ pub(super) fn decode<'a>(
     now: u64,
 ) -> Result<Call<'a>, Refusal> {
     let head = &message.head;
-    if !head.get(Field::Host).is_none_or(is_private_host) {
-        let text = "this host name could belong to a web page that attacks the node: use an IP \
-                    address or a private name (docs/HTTP.md)";
-        return Err(Refusal::new(400, text));
-    }
+    check_host(head)?;
     let (path, query) = split_target(head.target);
     let (keyspace, path) = match path.strip_prefix("/ks/").and_then(|rest| rest.split_once('/')) {
         Some((name, rest)) => (decode_keyspace(name)?, rest),
@@ -131,7 +128,18 @@ pub(super) fn decode<'a>(
             Refusal::new(400, "header TTL: must be a time such as 30s, 5min or 7d")
         })?);
     }
+    // An explanation is a field of the JSON body.
+    let is_raw = is_raw && !header.flags.contains(RequestFlags::EXPLAIN);
     Ok(Call { header, token: head.get(Field::IdempotencyKey).map(token_of), action, is_raw })
+}
+
+pub(super) fn check_host(head: &Head<'_>) -> Result<(), Refusal> {
+    if !head.get(Field::Host).is_none_or(is_private_host) {
+        let text = "this host name could belong to a web page that attacks the node: use an IP \
+                    address or a private name (docs/HTTP.md)";
+        return Err(Refusal::new(400, text));
+    }
+    Ok(())
 }
 
 /// Whether the value of `Host` is an address or a name that has no owner on the Internet. Who owns a
@@ -149,7 +157,7 @@ fn is_private_host(host: &str) -> bool {
 }
 
 /// Path and query. Proxies may send a whole URL.
-fn split_target(target: &str) -> (&str, &str) {
+pub(super) fn split_target(target: &str) -> (&str, &str) {
     let path = match target.strip_prefix("http://") {
         Some(rest) => rest.find('/').map_or("/", |at| &rest[at..]),
         None => target,
@@ -326,6 +334,11 @@ fn decode_options(head: &Head<'_>, header: &mut RequestHeader) -> Result<(), Ref
                 Refusal::new(400, text)
             })?;
         }
+    }
+    match head.get(Field::Explain) {
+        None | Some("false") => {}
+        Some("true") => header.flags = header.flags | RequestFlags::EXPLAIN,
+        Some(_) => return Err(Refusal::new(400, "header Explain: must be true or false")),
     }
     let consistency = &mut header.consistency;
     consistency.mode = match head.get(Field::QuorumMode) {

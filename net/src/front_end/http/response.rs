@@ -7,28 +7,30 @@ use base64::display::Base64Display;
 use super::BASE64;
 use super::refusal::{Refusal, reason, status_of};
 use crate::codec::{ErrorReply, GetReply, ListPage, PutReply};
-use crate::front_end::text::encode_opaque;
+use crate::front_end::text::{encode_opaque, write_decimal, write_opaque};
 use crate::{ErrorCode, Op, ReplyFlags, ReplyFrame, Status};
 
 /// Digits reserved for the length of a body, which is known only after it.
 const LENGTH_DIGITS: usize = 10;
-const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 const RAW: &str = "application/octet-stream";
 
 /// What a response depends on besides the reply.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct ResponseOptions {
+pub(super) struct ResponseOptions<'a> {
     /// The client wants the value as the body and the causal context as a header.
     pub(super) is_raw: bool,
     /// HEAD: the body is left out.
     pub(super) is_head: bool,
     pub(super) connection: Option<&'static str>,
+    /// JSON to add to the object in the body; empty for none.
+    pub(super) explanation: &'a [u8],
 }
 
 /// Writes a response in place: status line, headers, body, and then the body's length.
 pub(super) struct ResponseWriter<'a> {
     out: &'a mut Vec<u8>,
-    options: ResponseOptions,
+    options: ResponseOptions<'a>,
     length_at: usize,
 }
 
@@ -37,28 +39,43 @@ impl<'a> ResponseWriter<'a> {
         out: &'a mut Vec<u8>,
         status: u16,
         content_type: &str,
-        options: ResponseOptions,
+        options: ResponseOptions<'a>,
     ) -> Self {
-        // Writing to a `Vec` cannot fail, here and below.
-        let _ = write!(out, "HTTP/1.1 {status} {}\r\nContent-Type: {content_type}", reason(status));
+        out.extend_from_slice(b"HTTP/1.1 ");
+        write_decimal(out, status.into());
+        out.push(b' ');
+        out.extend_from_slice(reason(status).as_bytes());
+        out.extend_from_slice(b"\r\nContent-Type: ");
+        out.extend_from_slice(content_type.as_bytes());
         out.extend_from_slice(b"\r\nContent-Length: ");
         let length_at = out.len();
         out.extend_from_slice(&[b' '; LENGTH_DIGITS]);
         let mut writer = ResponseWriter { out, options, length_at };
         if let Some(connection) = options.connection {
-            writer.header("Connection", format_args!("{connection}"));
+            writer.header("Connection").extend_from_slice(connection.as_bytes());
         }
         writer
     }
 
-    fn header(&mut self, name: &str, value: std::fmt::Arguments<'_>) {
-        let _ = write!(self.out, "\r\n{name}: {value}");
+    /// Starts a header; the caller appends its value.
+    #[inline]
+    pub(super) fn header(&mut self, name: &str) -> &mut Vec<u8> {
+        self.out.extend_from_slice(b"\r\n");
+        self.out.extend_from_slice(name.as_bytes());
+        self.out.extend_from_slice(b": ");
+        self.out
     }
 
     pub(super) fn finish(self, write_body: impl FnOnce(&mut Vec<u8>)) {
         self.out.extend_from_slice(b"\r\n\r\n");
         let start = self.out.len();
         write_body(self.out);
+        if !self.options.explanation.is_empty() {
+            self.out.pop(); // the closing brace
+            self.out.extend_from_slice(b",\"explain\":");
+            self.out.extend_from_slice(self.options.explanation);
+            self.out.push(b'}');
+        }
         let mut len = self.out.len() - start;
         // Spaces may precede the value of a header.
         for digit in self.out[self.length_at..self.length_at + LENGTH_DIGITS].iter_mut().rev() {
@@ -74,16 +91,20 @@ impl<'a> ResponseWriter<'a> {
     }
 }
 
-pub(super) fn write_refusal(out: &mut Vec<u8>, refusal: &Refusal, options: ResponseOptions) {
+pub(super) fn write_refusal(out: &mut Vec<u8>, refusal: &Refusal, options: ResponseOptions<'_>) {
     let mut response = ResponseWriter::start(out, refusal.status, JSON, options);
     if let Some(methods) = refusal.allow {
-        response.header("Allow", format_args!("{methods}"));
+        response.header("Allow").extend_from_slice(methods.as_bytes());
     }
     response.finish(|body| write_error_body(body, &refusal.text));
 }
 
 /// Writes the response to a GET, PUT or DELETE, or to any request that has failed.
-pub(super) fn write_response(out: &mut Vec<u8>, frame: &ReplyFrame<'_>, options: ResponseOptions) {
+pub(super) fn write_response(
+    out: &mut Vec<u8>,
+    frame: &ReplyFrame<'_>,
+    options: ResponseOptions<'_>,
+) {
     let written = match (frame.header.status, Op::from_u8(frame.header.op)) {
         (Status::Error(code), _) => {
             return write_node_error(out, code, frame.body, options);
@@ -99,7 +120,11 @@ pub(super) fn write_response(out: &mut Vec<u8>, frame: &ReplyFrame<'_>, options:
     }
 }
 
-fn write_get(out: &mut Vec<u8>, frame: &ReplyFrame<'_>, options: ResponseOptions) -> Option<()> {
+fn write_get(
+    out: &mut Vec<u8>,
+    frame: &ReplyFrame<'_>,
+    options: ResponseOptions<'_>,
+) -> Option<()> {
     let reply = GetReply::decode(frame.body).ok()?;
     let mut values = reply.iter().map(|sibling| sibling.value);
     let (first, is_single) = (values.next(), reply.len() == 1);
@@ -140,7 +165,11 @@ fn write_get(out: &mut Vec<u8>, frame: &ReplyFrame<'_>, options: ResponseOptions
     Some(())
 }
 
-fn write_put(out: &mut Vec<u8>, frame: &ReplyFrame<'_>, options: ResponseOptions) -> Option<()> {
+fn write_put(
+    out: &mut Vec<u8>,
+    frame: &ReplyFrame<'_>,
+    options: ResponseOptions<'_>,
+) -> Option<()> {
     let reply = PutReply::decode(frame.body).ok()?;
     let mut response = ResponseWriter::start(out, 200, JSON, options);
     write_headers(&mut response, frame, reply.context);
@@ -153,23 +182,22 @@ fn write_put(out: &mut Vec<u8>, frame: &ReplyFrame<'_>, options: ResponseOptions
 }
 
 fn write_headers(response: &mut ResponseWriter<'_>, frame: &ReplyFrame<'_>, context: &[u8]) {
-    response.header("Acks", format_args!("{}", frame.header.acks));
+    write_decimal(response.header("Acks"), frame.header.acks.into());
     if frame.header.flags.contains(ReplyFlags::SLOPPY) {
-        response.header("Sloppy", format_args!("true"));
+        response.header("Sloppy").extend_from_slice(b"true");
     }
     if response.options.is_raw {
-        let context = encode_opaque(context);
-        response.header("Context", format_args!("{context}"));
+        write_opaque(response.header("Context"), context);
     }
 }
 
-fn write_node_error(out: &mut Vec<u8>, code: ErrorCode, body: &[u8], options: ResponseOptions) {
+fn write_node_error(out: &mut Vec<u8>, code: ErrorCode, body: &[u8], options: ResponseOptions<'_>) {
     let error = ErrorReply::decode(body).unwrap_or(ErrorReply { retry_after_ms: 0, text: "" });
     let status = status_of(code);
     let mut response = ResponseWriter::start(out, status, JSON, options);
     if matches!(status, 429 | 503) {
-        response
-            .header("Retry-After", format_args!("{}", error.retry_after_ms.div_ceil(1000).max(1)));
+        let seconds = error.retry_after_ms.div_ceil(1000).max(1);
+        write_decimal(response.header("Retry-After"), seconds as usize);
     }
     let prefix = if status == 504 { "may have been applied: " } else { "" };
     response.finish(|body| write_error_body(body, &format!("{prefix}{code}: {}", error.text)));
@@ -199,7 +227,7 @@ impl KeysJson {
     }
 
     /// `cursor`: where the listing continues; empty at its end.
-    pub(super) fn write(&self, out: &mut Vec<u8>, cursor: &[u8], options: ResponseOptions) {
+    pub(super) fn write(&self, out: &mut Vec<u8>, cursor: &[u8], options: ResponseOptions<'_>) {
         ResponseWriter::start(out, 200, JSON, options).finish(|body| {
             body.extend_from_slice(b"{\"keys\":[");
             body.extend_from_slice(&self.0);
@@ -215,7 +243,9 @@ impl KeysJson {
 
 /// Writes a field as text, or as base64 if it is not UTF-8.
 fn write_bytes(body: &mut Vec<u8>, name: &str, value: &[u8]) {
-    let _ = write!(body, "\"{name}\":");
+    body.push(b'"');
+    body.extend_from_slice(name.as_bytes());
+    body.extend_from_slice(b"\":");
     match std::str::from_utf8(value) {
         Ok(text) => write_string(body, text),
         Err(_) => {
@@ -226,10 +256,20 @@ fn write_bytes(body: &mut Vec<u8>, name: &str, value: &[u8]) {
 }
 
 fn write_context(body: &mut Vec<u8>, context: &[u8]) {
-    let _ = write!(body, "\"context\":\"{}\"", encode_opaque(context));
+    body.extend_from_slice(b"\"context\":\"");
+    write_opaque(body, context);
+    body.push(b'"');
 }
 
 fn write_string(body: &mut Vec<u8>, text: &str) {
-    // Strings can always be encoded.
-    let _ = serde_json::to_writer(body, text);
+    // Without an early exit the compiler checks 16 bytes at once; `serde_json` takes them singly.
+    let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    if text.bytes().fold(0, |found, byte| found | u8::from(is_special(byte))) != 0 {
+        // Strings can always be encoded.
+        let _ = serde_json::to_writer(body, text);
+        return;
+    }
+    body.push(b'"');
+    body.extend_from_slice(text.as_bytes());
+    body.push(b'"');
 }

@@ -386,6 +386,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     spec("DBSIZE", 1, false, (0, 0, 0)),
     spec("CORONET.GET", -2, false, (1, 1, 1)),
     spec("CORONET.PUT", -3, true, (1, 1, 1)),
+    spec("CORONET.EXPLAIN", -2, true, (0, 0, 0)),
     spec("AUTH", -2, false, (0, 0, 0)),
     spec("CLIENT", -2, false, (0, 0, 0)),
     spec("COMMAND", -1, false, (0, 0, 0)),

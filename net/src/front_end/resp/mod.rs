@@ -5,6 +5,7 @@
 //! protocol, whose replies [`reply`] encodes.
 
 mod command;
+mod explain;
 mod glob;
 mod parse;
 mod reply;
@@ -18,8 +19,9 @@ use coronet_ring::key_hash;
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
 use super::{Consumed, FrontEndConfig, ReadContext, TokenSource};
 use crate::codec::PutBody;
-use crate::{Limits, ReplyFrame};
+use crate::{Limits, ReplyFlags, ReplyFrame};
 use command::{Arguments, Command, ManyKeys};
+use explain::Explanations;
 use parse::{CommandLimits, CommandParser};
 use reply::Encoder;
 use requests::{Requests, WriteOptions};
@@ -53,7 +55,30 @@ struct Pending {
     task: Task,
     is_resp3: bool,
     /// Of the keys in use.
-    key_hashes: Vec<u64>,
+    key_hashes: KeyHashes,
+    explanations: Option<Box<Explanations>>,
+}
+
+/// Allocates only for commands with several keys.
+#[derive(Debug, Default)]
+struct KeyHashes {
+    first: Option<u64>,
+    others: Vec<u64>,
+}
+
+impl KeyHashes {
+    fn of(command: &Command<'_>) -> Self {
+        let mut hashes = KeyHashes::default();
+        command.for_each_key(|key| match hashes.first {
+            None => hashes.first = Some(key_hash(key)),
+            Some(_) => hashes.others.push(key_hash(key)),
+        });
+        hashes
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &u64> {
+        self.first.iter().chain(&self.others)
+    }
 }
 
 impl RespConnection {
@@ -129,7 +154,15 @@ impl RespConnection {
             self.is_closed = true;
             return true;
         }
+        let (args, is_explained) = explain::strip_prefix(args);
         let command = match command::decode(args, context.now / 1000) {
+            Ok(Command::Session) if is_explained => {
+                self.refuse(
+                    "ERR CORONET.EXPLAIN takes a command that reads or writes keys",
+                    output,
+                );
+                return true;
+            }
             Ok(Command::Session) => {
                 let session = &mut self.session;
                 self.queue.push_reply(output, |out| session.reply(args, out));
@@ -146,27 +179,37 @@ impl RespConnection {
             self.refuse(&error, output);
             return true;
         }
-        let (mut key_hashes, key_use) = (Vec::new(), command.key_use());
-        command.for_each_key(|key| key_hashes.push(key_hash(key)));
+        let key_hashes = KeyHashes::of(&command);
+        let key_use = command.key_use();
         let has_conflict =
             |hash: &u64| self.keys.has_conflict(*hash, key_use, context.writes_are_ordered);
         if key_hashes.iter().any(has_conflict) {
             return false;
         }
-        self.start(command, key_hashes, context.now, frames, output);
+        let Some(task) = self.start(command, is_explained, context.now, frames) else {
+            self.refuse("ERR invalid cursor", output);
+            return true;
+        };
+        key_hashes.iter().for_each(|hash| self.keys.add(*hash, key_use));
+        let explanations = is_explained.then(Box::default);
+        self.queue.push(Pending {
+            task,
+            is_resp3: self.session.is_resp3,
+            key_hashes,
+            explanations,
+        });
         true
     }
 
+    /// Appends the first requests of a command; `None` for a SCAN with an invalid cursor.
     fn start(
         &mut self,
         command: Command<'_>,
-        key_hashes: Vec<u64>,
+        is_explained: bool,
         now: u64,
         frames: &mut Vec<u8>,
-        output: &mut Vec<u8>,
-    ) {
-        let (is_resp3, key_use) = (self.session.is_resp3, command.key_use());
-        let mut requests = Requests { frames, tokens: &mut self.tokens, now };
+    ) -> Option<Task> {
+        let mut requests = Requests { frames, tokens: &mut self.tokens, now, is_explained };
         let first_id = self.queue.next_id() * MAX_REQUESTS;
         let task = match command {
             Command::Read { key, reply, r } => {
@@ -201,9 +244,7 @@ impl RespConnection {
                 Task::Many(Box::new(ManyTask::write(writes.len())))
             }
             Command::Scan { cursor, pattern, count } => {
-                let Some(scan) = Scan::new(cursor, pattern, count, self.partitions) else {
-                    return self.refuse("ERR invalid cursor", output);
-                };
+                let scan = Scan::new(cursor, pattern, count, self.partitions)?;
                 scan.start(first_id, &mut requests);
                 Task::Scan(Box::new(scan))
             }
@@ -212,10 +253,9 @@ impl RespConnection {
                 count.request_page(first_id, &[], &mut requests);
                 Task::CountKeys(count)
             }
-            Command::Session => return,
+            Command::Session => return None,
         };
-        key_hashes.iter().for_each(|hash| self.keys.add(*hash, key_use));
-        self.queue.push(Pending { task, is_resp3, key_hashes });
+        Some(task)
     }
 
     /// The node would close the connection after a frame that is too long.
@@ -252,16 +292,26 @@ impl RespConnection {
         let id = reply.header.request_id;
         let (entry, part) = (id / MAX_REQUESTS, (id % MAX_REQUESTS) as usize);
         let Some(pending) = self.queue.get_mut(entry) else { return };
-        let mut requests = Requests { frames, tokens: &mut self.tokens, now };
+        if reply.header.flags.contains(ReplyFlags::EXPLANATION) {
+            return pending.explanations.iter_mut().for_each(|all| all.add(reply.body));
+        }
+        let is_explained = pending.explanations.is_some();
+        let mut requests = Requests { frames, tokens: &mut self.tokens, now, is_explained };
         let before = pending.task.collected_bytes();
         let is_done = pending.task.on_reply(part, reply, &mut requests);
         let after = if is_done { 0 } else { pending.task.collected_bytes() };
         self.collected_bytes = self.collected_bytes + after - before;
         if is_done {
             pending.key_hashes.iter().for_each(|hash| self.keys.remove(*hash));
-            self.queue.finish(entry, output, |Pending { task, is_resp3, .. }, out| {
-                task.write_reply(reply, now / 1000, &mut Encoder { out, is_resp3 });
-            });
+            self.queue.finish(
+                entry,
+                output,
+                |Pending { task, is_resp3, explanations, .. }, out| {
+                    let mut encoder = Encoder { out, is_resp3 };
+                    explanations.iter().for_each(|all| all.start_reply(&mut encoder));
+                    task.write_reply(reply, now / 1000, &mut encoder);
+                },
+            );
         }
     }
 

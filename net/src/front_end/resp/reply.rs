@@ -2,6 +2,8 @@
 
 use std::io::Write;
 
+use crate::front_end::text::write_decimal;
+
 /// Appends values to the output of a connection.
 #[derive(Debug)]
 pub(super) struct Encoder<'a> {
@@ -29,7 +31,9 @@ impl Encoder<'_> {
     }
 
     pub(super) fn bulk(&mut self, bytes: &[u8]) {
-        let _ = write!(self.out, "${}\r\n", bytes.len());
+        self.out.push(b'$');
+        write_decimal(self.out, bytes.len());
+        self.out.extend_from_slice(b"\r\n");
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");
     }

@@ -4,7 +4,7 @@ use coronet_ring::Expiry;
 
 use crate::codec::{DeleteBody, PutBody, Request};
 use crate::front_end::TokenSource;
-use crate::{Quorum, RequestFlags, RequestHeader};
+use crate::{Op, Quorum, RequestFlags, RequestHeader};
 
 /// Appends requests to the frames for the node.
 #[derive(Debug)]
@@ -13,17 +13,23 @@ pub(super) struct Requests<'a> {
     pub(super) tokens: &'a mut TokenSource,
     /// Microseconds since the Unix epoch.
     pub(super) now: u64,
+    pub(super) is_explained: bool,
 }
 
 impl Requests<'_> {
+    fn header(&self, op: Op, id: u64) -> RequestHeader {
+        let flags = if self.is_explained { RequestFlags::EXPLAIN } else { RequestFlags::NONE };
+        RequestHeader { flags, ..RequestHeader::new(op, id) }
+    }
+
     pub(super) fn send(&mut self, id: u64, request: &Request<'_>) {
-        request.encode(&RequestHeader::new(request.op(), id), None, self.frames);
+        request.encode(&self.header(request.op(), id), None, self.frames);
     }
 
     /// Reads the newest value, or all siblings.
     pub(super) fn read(&mut self, id: u64, key: &[u8], r: Quorum, all_siblings: bool) {
         let request = Request::Get { key };
-        let mut header = RequestHeader { r, ..RequestHeader::new(request.op(), id) };
+        let mut header = RequestHeader { r, ..self.header(request.op(), id) };
         header.consistency.lww = !all_siblings;
         request.encode(&header, None, self.frames);
     }
@@ -37,7 +43,7 @@ impl Requests<'_> {
     }
 
     fn write(&mut self, id: u64, request: &Request<'_>, options: WriteOptions) {
-        let mut header = RequestHeader::new(request.op(), id);
+        let mut header = self.header(request.op(), id);
         header.w = options.w;
         header.expiry = options.expiry;
         header.first_attempt = Some(self.now);

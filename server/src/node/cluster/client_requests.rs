@@ -8,6 +8,7 @@ use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::{CoordinationError, RequestOutcome};
 
 use super::ClusterState;
+use super::explain::ExplainedTurn;
 use super::members::KeyspacePlacement;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Coordinator, RequestInfo, object_bytes};
@@ -47,6 +48,8 @@ impl<E: NodeEnv> ClusterState<E> {
         let info = RequestInfo { reply_to: Some(reply_to), keyspace, n, partition, key, deadline };
         let (now, mut effects) = (micros(self.env.now()), Vec::new());
         let replicas = self.members.replicas(partition, n);
+        let turn = ExplainedTurn::new(&self.env, &info);
+        let turn = turn.map(|turn| turn.with_start(self.config.me.id, &operation));
         let mut commit_rpc = None;
         let coordinator = match operation {
             Operation::Get { request, own_copy: Some(copy) }
@@ -91,6 +94,9 @@ impl<E: NodeEnv> ClusterState<E> {
             let (node, sent_at) = (self.config.me.id, self.env.now());
             let purpose = RpcPurpose::Request { id, partition };
             self.requests.add_rpc_as(rpc_id, PendingRpc { node, purpose, sent_at });
+        }
+        if let Some(turn) = turn {
+            turn.send(&self.env, &effects);
         }
         self.run_effects(id, effects);
     }

@@ -7,6 +7,7 @@ use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::coordinate::quorum::RequestOutcome;
 
 use super::ClusterState;
+use super::explain::ExplainedTurn;
 use super::members::KeyspacePlacement;
 use super::pending_rpc::RpcPurpose;
 use super::requests::Input;
@@ -25,7 +26,11 @@ impl<E: NodeEnv> ClusterState<E> {
         let mut effects = Vec::new();
         if let Some(info) = self.requests.get(id) {
             let placement = KeyspacePlacement { members: &self.members, n: info.n };
+            let turn = ExplainedTurn::new(&self.env, info).map(|turn| turn.with_input(&input));
             self.requests.handle(id, input, &placement, now, &mut effects);
+            if let Some(turn) = turn {
+                turn.send(&self.env, &effects);
+            }
         }
         effects
     }

@@ -7,11 +7,11 @@ use coronet_lsm::env::Nanos;
 use coronet_net::Op;
 use coronet_net::front_end::FrontEnd;
 
+use super::explain::PendingExplanation;
 use super::multi;
 use crate::node::CoreId;
-use crate::node::counters::AnsweredRequests;
 use crate::node::expected_size::ExpectedSize;
-use crate::node::message::ReplyAddress;
+use crate::node::monitor::AnsweredRequests;
 
 /// Limits of one connection.
 #[derive(Debug, Clone)]
@@ -64,6 +64,9 @@ pub(super) enum Timeout {
 /// memory of its largest value.
 const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
 
+/// The metrics of a node with many cores and keyspaces.
+const EXPECTED_REPORT_BYTES: usize = 2 << 20;
+
 /// A client may send a large frame this slowly.
 const MIN_BYTES_PER_SECOND: usize = 32 << 10;
 
@@ -96,6 +99,8 @@ pub(super) struct Connection {
     arrived: Nanos,
     /// Requests answered since the shell took the output.
     answered: Vec<AnsweredRequests>,
+    /// Of the explained requests in flight.
+    pub(super) explanations: Vec<PendingExplanation>,
     /// Tasks that wait for space in the output.
     blocked_writers: Vec<Waker>,
     /// Since when `input` starts with the same incomplete frame.
@@ -120,6 +125,7 @@ impl Connection {
             opened: now,
             arrived: now,
             answered: Vec::new(),
+            explanations: Vec::new(),
             blocked_writers: Vec::new(),
             partial_since: None,
         }
@@ -181,6 +187,7 @@ impl Connection {
         let reply_bytes = match op {
             Op::Get | Op::List => self.expected_reply.bytes(),
             Op::MultiGet => multi::BATCH_BYTES,
+            Op::Report => EXPECTED_REPORT_BYTES,
             _ => 0,
         };
         frame_bytes.saturating_add(reply_bytes)
@@ -265,11 +272,11 @@ impl Connection {
 
     /// The latency of a request ends when the shell takes the output: replies that leave together
     /// share one reading of the clock.
-    pub(super) fn record_answer(&mut self, reply_to: &ReplyAddress) {
-        let (op, arrived) = (reply_to.op, reply_to.arrived);
+    #[inline]
+    pub(super) fn record_answer(&mut self, answered: AnsweredRequests) {
         match self.answered.last_mut() {
-            Some(last) if last.op == op && last.arrived == arrived => last.count += 1,
-            _ => self.answered.push(AnsweredRequests { op, arrived, count: 1 }),
+            Some(last) if last.can_include(&answered) => last.count += 1,
+            _ => self.answered.push(answered),
         }
     }
 

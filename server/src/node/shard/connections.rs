@@ -67,7 +67,6 @@ impl Connections {
     ) {
         conn.finish_request(reply_to.cost);
         conn.record_reply_size(reply_to.op, bytes);
-        conn.record_answer(reply_to);
         self.in_flight.set(self.in_flight.get() - 1);
         self.mark_dirty(conn, reply_to.conn);
     }

@@ -101,6 +101,10 @@ impl<E: NodeEnv> ShardInner<E> {
                 self.send_to_control(ControlMessage::Stats(reply.to));
                 Ok(ReplyState::Pending)
             }
+            Request::Report(kind) => {
+                self.send_to_control(ControlMessage::Report { reply_to: reply.to, kind: *kind });
+                Ok(ReplyState::Pending)
+            }
             Request::Admin(admin) => {
                 let command = admin.into();
                 self.send_to_control(ControlMessage::Admin { reply_to: reply.to, command });

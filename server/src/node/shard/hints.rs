@@ -35,7 +35,7 @@ const FORMAT: &[u8] = &[2];
 /// Where the hints for one target in one partition are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct HintLocation {
-    target: NodeId,
+    pub(super) target: NodeId,
     partition: PartitionId,
 }
 
@@ -45,7 +45,7 @@ impl HintLocation {
     }
 
     /// Also returns the rest of the hint's key.
-    fn parse(hint_key: &[u8]) -> Option<(Self, &[u8])> {
+    pub(super) fn parse(hint_key: &[u8]) -> Option<(Self, &[u8])> {
         let (partition, rest) = hint_key.split_first_chunk::<2>()?;
         let (target, rest) = rest.split_first_chunk::<16>()?;
         let target = NodeId(u128::from_be_bytes(*target));
@@ -164,6 +164,10 @@ impl<E: NodeEnv> HintStore<E> {
         if partitions.is_empty() {
             targets.remove(&location.target);
         }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.partitions.borrow().is_empty()
     }
 
     fn has_hints_for(&self, target: NodeId) -> bool {

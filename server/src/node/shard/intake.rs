@@ -18,7 +18,7 @@ use super::{OutputState, ShardInner};
 use crate::node::counters::{add, count};
 use crate::node::message::ReplyAddress;
 use crate::node::reply::PendingReply;
-use crate::node::{ConnId, CoreId, NodeEnv};
+use crate::node::{ConnId, CoreId, NodeEnv, RequestTag};
 
 /// Requests that are parsed before the first of them is executed, so that the engine can prefetch
 /// for all of them.
@@ -182,12 +182,7 @@ impl<E: NodeEnv> ShardInner<E> {
         if !has_one_key || frame.header.keyspace != KeyspaceId::DEFAULT {
             return None;
         }
-        match Request::decode(frame, &self.wire_limits).ok()? {
-            Request::Get { key } => Some(key),
-            Request::Put(put) => Some(put.key),
-            Request::Delete(delete) => Some(delete.key),
-            _ => None,
-        }
+        Request::decode(frame, &self.wire_limits).ok()?.key()
     }
 
     /// Replies to an invalid frame. Returns its length if the stream can be read after it;
@@ -229,6 +224,7 @@ impl<E: NodeEnv> ShardInner<E> {
             op: frame.header.op.to_u8(),
             arrived: conn.arrived(),
             cost: conn.estimate_cost(frame.header.op, frame_bytes.len()),
+            tag: RequestTag::default(),
         };
         let mut reply = self.new_reply(reply_to, frame.header.deadline_us);
         if !conn.has_greeted && !matches!(frame.header.op, Op::Hello | Op::Ping) {
@@ -247,8 +243,12 @@ impl<E: NodeEnv> ShardInner<E> {
             Ok(body) => {
                 let (header, token) = (&frame.header, frame.token);
                 let request = DecodedRequest { header, token, body, frame: frame_bytes, now };
+                reply.to.tag = self.observe_request(conn, &request);
+                let start = conn.output.len();
                 match self.execute(&request, &mut reply, &mut conn.output) {
-                    ReplyState::Answered => conn.record_answer(&reply_to),
+                    ReplyState::Answered => {
+                        self.observe_reply(conn, &reply.to, start, ReplyState::Answered)
+                    }
                     ReplyState::Pending => self.connections.start_request(conn, reply_to.cost),
                 }
             }
@@ -354,7 +354,7 @@ impl<E: NodeEnv> ShardInner<E> {
         conn.drain_output(into);
         add(&self.counters.bytes_sent, (into.len() - before) as u64);
         let now = self.env.now();
-        self.latencies.borrow_mut().record(conn.take_answered(), now);
+        self.record_answered(&mut conn, now);
         // There is room again: execute buffered requests. Their replies go out next time.
         self.execute_buffered(&mut conn, id, now);
         if conn.has_output() {
@@ -380,6 +380,7 @@ impl<E: NodeEnv> ShardInner<E> {
             queue.expire(now, |waiter| self.expire_write(waiter));
         }
         self.multi_gets.expire(now);
+        self.monitor.borrow_mut().tick(now);
         self.connections.for_each(|id, conn| {
             let Some(timeout) = conn.timed_out(&self.config.limits, now) else { return };
             count(&self.counters.connections_timed_out);

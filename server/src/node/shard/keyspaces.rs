@@ -126,6 +126,11 @@ impl<E: NodeEnv> Keyspaces<E> {
         }
     }
 
+    /// Whether some definitions are not served yet.
+    pub(super) fn is_applying(&self) -> bool {
+        self.is_applying.get()
+    }
+
     pub(super) fn all(&self) -> Vec<Rc<OpenKeyspace<E>>> {
         let mut all = vec![Rc::clone(&self.default.borrow())];
         all.extend(self.others.borrow().values().map(Rc::clone));

@@ -31,7 +31,9 @@ mod connection;
 mod connections;
 mod dispatch;
 mod expiring;
+mod explain;
 mod front_end;
+mod hint_counts;
 mod hint_replay;
 mod hints;
 mod incarnation;
@@ -39,6 +41,7 @@ mod intake;
 mod key_locks;
 mod keyspaces;
 mod list;
+mod monitor;
 mod multi;
 mod outcome;
 mod quorums;
@@ -65,17 +68,19 @@ use coronet_ring::{
     PartitionMapError,
 };
 
-use super::counters::{Counters, OpLatencies, count};
+use super::counters::{Counters, count};
 use super::message::Operation;
 use super::replica_sets::ReplicaSets;
-use super::{ConnId, ControlMessage, CoreMessage, CoreStats, NodeEnv};
+use super::{ConnId, ControlMessage, CoreMessage, CoreStats, MonitorConfig, NodeEnv};
 use commits::CommitQueue;
 use connection::Connection;
 use connections::Connections;
 use expiring::ExpiringKeyspaces;
+use hint_counts::HintCounts;
 use hints::HintStore;
 use key_locks::KeyLocks;
 use keyspaces::Keyspaces;
+use monitor::CoreMonitor;
 use multi::MultiGets;
 use recount::Recounts;
 use write::CommitWaiter;
@@ -121,6 +126,7 @@ pub struct ShardConfig {
     /// Bytes per second that all cores together may read to count sums again; 0: they count none.
     pub repair_rate: u64,
     pub limits: Limits,
+    pub monitor: MonitorConfig,
     pub engine: Options,
 }
 
@@ -139,6 +145,7 @@ impl ShardConfig {
             quorum_mode: QuorumMode::Sloppy,
             repair_rate: 16 << 20,
             limits: Limits::default(),
+            monitor: MonitorConfig::default(),
             engine: Options::default(),
         }
     }
@@ -211,7 +218,8 @@ struct ShardInner<E: NodeEnv> {
     expiring: ExpiringKeyspaces,
     is_draining: Cell<bool>,
     counters: Counters,
-    latencies: RefCell<OpLatencies>,
+    monitor: RefCell<CoreMonitor>,
+    hint_counts: HintCounts,
 }
 
 impl<E: NodeEnv> Clone for Shard<E> {
@@ -259,7 +267,8 @@ impl<E: NodeEnv> Shard<E> {
             expiring,
             is_draining: Cell::new(false),
             counters: Counters::default(),
-            latencies: RefCell::default(),
+            monitor: RefCell::new(CoreMonitor::new(env.now())),
+            hint_counts: HintCounts::default(),
             engine,
             engine_dir: dir.to_owned(),
             config,
@@ -332,7 +341,13 @@ impl<E: NodeEnv> Shard<E> {
                 inner.send_to_control(ControlMessage::CoreStats { collection, stats });
             }
             CoreMessage::Admin { job, task } => inner.start_admin_task(job, task),
-            CoreMessage::Ping => inner.send_to_control(ControlMessage::Pong { core: inner.me }),
+            CoreMessage::CollectReport => inner.send_report(self.stats()),
+            CoreMessage::ExplainedSteps { to, steps } => inner.add_explained_steps(&to, steps),
+            CoreMessage::Ping => {
+                inner.refresh_hint_counts();
+                let condition = inner.condition();
+                inner.send_to_control(ControlMessage::Pong { core: inner.me, condition });
+            }
             CoreMessage::ShardRequest(request) => inner.execute_replica_request(request),
             CoreMessage::ReplayHints { target } => inner.replay_hints(target),
             CoreMessage::RenewIncarnation => inner.renew_incarnation(),
@@ -360,6 +375,13 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.tick();
     }
 
+    /// Ends the open HTTP connections with their next response.
+    pub fn announce_stop(&self) {
+        self.inner.connections.for_each(|_, conn| {
+            conn.front_end.iter_mut().for_each(|front_end| front_end.announce_stop());
+        });
+    }
+
     /// Refuses new requests; requests in flight finish.
     pub fn drain(&self) {
         self.inner.is_draining.set(true);
@@ -374,7 +396,7 @@ impl<E: NodeEnv> Shard<E> {
         let mut node = self.inner.counters.snapshot();
         node.connections = self.inner.connections.len() as u64;
         let keyspaces = self.inner.engine.keyspace_stats().into_iter().collect();
-        let latencies = self.inner.latencies.borrow().clone();
+        let latencies = self.inner.monitor.borrow().latencies();
         CoreStats { node, engine: self.inner.engine.stats(), keyspaces, latencies }
     }
 

@@ -10,6 +10,7 @@ use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::quorum::CoordinationError;
 
 use super::ShardInner;
+use super::dispatch::ReplyState;
 use crate::node::message::ReplyAddress;
 use crate::node::reply::PendingReply;
 use crate::node::{CoreMessage, NodeEnv};
@@ -51,6 +52,7 @@ impl<E: NodeEnv> ShardInner<E> {
             let error = RequestError::too_many_unread_bytes(conn.output_len());
             write_error(&mut conn.output, &header, &error);
         }
+        self.observe_reply(&mut conn, to, start, ReplyState::Pending);
         self.connections.finish_request(&mut conn, to, bytes);
         self.env.output_ready();
     }

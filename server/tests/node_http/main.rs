@@ -1,6 +1,8 @@
 //! HTTP clients of a simulated node with several cores.
 #![allow(clippy::unwrap_used)]
 
+mod monitoring;
+#[path = "../support/mod.rs"]
 mod support;
 
 use std::time::Duration;

@@ -1,0 +1,60 @@
+//! Reports of a node, and explanations of requests.
+
+use std::fmt;
+use std::sync::Arc;
+
+use coronet_ring::CoreId;
+
+use super::call::Target;
+use super::link::{Replies, Reply};
+use super::{Client, ClientError, RequestOptions};
+use crate::ReplyFlags;
+use crate::codec::Request;
+use crate::report::{Explanation, NodeStatus, ReportKind};
+
+/// Receives the explanations of a request.
+#[derive(Clone)]
+pub(super) struct ExplanationSink(Arc<dyn Fn(Explanation) + Send + Sync>);
+
+impl fmt::Debug for ExplanationSink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ExplanationSink")
+    }
+}
+
+impl ExplanationSink {
+    /// Removes the explanation from the frames of a reply and passes it on.
+    pub(super) fn take_from(&self, replies: &mut Replies) {
+        let explains = |reply: &mut Reply| reply.header.flags.contains(ReplyFlags::EXPLANATION);
+        let frames = replies.earlier.extract_if(.., explains);
+        frames.filter_map(|frame| Explanation::decode(&frame.body)).for_each(&*self.0);
+    }
+}
+
+impl RequestOptions {
+    /// Asks the node how it serves the request. Calls `receive` for each attempt that gets a reply,
+    /// errors included.
+    ///
+    /// ```
+    /// use coronet_net::client::RequestOptions;
+    ///
+    /// let options = RequestOptions::new().explain(|explanation| eprintln!("{explanation}"));
+    /// ```
+    #[must_use]
+    pub fn explain(mut self, receive: impl Fn(Explanation) + Send + Sync + 'static) -> Self {
+        self.explain = Some(ExplanationSink(Arc::new(receive)));
+        self
+    }
+}
+
+impl Client {
+    /// Reads load, latency, hot keys and the view of the cluster of the node this client connected
+    /// to first.
+    pub async fn node_status(&self) -> Result<NodeStatus, ClientError> {
+        let request = Request::Report(ReportKind::Status);
+        let options = RequestOptions::default();
+        let replies = self.inner.call(Target::Core(CoreId(0)), &request, &options).await?;
+        serde_json::from_slice(&replies.last.body)
+            .map_err(|error| ClientError::Protocol(format!("status of the node: {error}")))
+    }
+}

@@ -1,0 +1,99 @@
+//! Spreads the writes of a hot key over several keys.
+
+use std::num::NonZeroU8;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::token::TokenGenerator;
+use super::{Client, ClientError, GetResponse, PutResponse, RequestOptions, Sibling};
+
+/// A key that is written more often than one core can bear, stored as the keys `key#0`, `key#1`, …,
+/// which fall into different partitions.
+///
+/// Each write goes to one of them, in turn. A read fetches all and returns their values as siblings,
+/// so it costs as many reads as there are salts. All clients must use the same number of salts.
+///
+/// ```no_run
+/// use std::num::NonZeroU8;
+///
+/// # async fn example(client: coronet_net::client::Client)
+/// # -> Result<(), coronet_net::client::ClientError> {
+/// let visitor = client.salted(b"last visitor", NonZeroU8::new(8).unwrap());
+/// visitor.put(b"ada").await?;
+/// assert_eq!(visitor.get().await?, Some(b"ada".to_vec()));
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct SaltedKey {
+    client: Client,
+    keys: Arc<[Vec<u8>]>,
+    next_salt: Arc<AtomicUsize>,
+    options: RequestOptions,
+}
+
+impl Client {
+    /// Spreads the writes of `key` over `salts` keys. Sends no request.
+    pub fn salted(&self, key: &[u8], salts: NonZeroU8) -> SaltedKey {
+        let salt_key = |salt| [key, format!("#{salt}").as_bytes()].concat();
+        // Random, or clients that write only once would all use the same salt.
+        let first_salt = TokenGenerator::new().jitter() as usize;
+        SaltedKey {
+            client: self.clone(),
+            keys: (0..salts.get()).map(salt_key).collect(),
+            next_salt: Arc::new(AtomicUsize::new(first_salt)),
+            options: RequestOptions::default(),
+        }
+    }
+}
+
+impl SaltedKey {
+    /// Options of all requests. Ignores their context and token.
+    #[must_use]
+    pub fn with_options(self, options: &RequestOptions) -> Self {
+        SaltedKey { options: options.for_update(), ..self }
+    }
+
+    /// Replaces the value of the next salt.
+    pub async fn put(&self, value: &[u8]) -> Result<PutResponse, ClientError> {
+        let options = self.options.clone().last_write_wins(true);
+        self.client.put_with(self.next_key(), value, &options).await
+    }
+
+    /// Runs [`Client::update`] on the next salt: `merge` sees only the siblings of that salt. Suits
+    /// values whose parts can be merged in any order, such as a growing set.
+    pub async fn update(
+        &self,
+        merge: impl FnMut(&[Sibling]) -> Option<Vec<u8>>,
+    ) -> Result<GetResponse, ClientError> {
+        self.client.update_with(self.next_key(), &self.options, merge).await
+    }
+
+    /// The value that was written last, by the clocks of the nodes.
+    pub async fn get(&self) -> Result<Option<Vec<u8>>, ClientError> {
+        Ok(self.siblings().await?.pop().map(|sibling| sibling.value))
+    }
+
+    /// The values of all salts, the oldest first. Fails if any salt cannot be read.
+    pub async fn siblings(&self) -> Result<Vec<Sibling>, ClientError> {
+        let mut siblings = Vec::new();
+        for response in self.client.multi_get_with(&self.keys, &self.options).await {
+            siblings.extend(response?.siblings.into_iter().filter(|sibling| !sibling.tombstone));
+        }
+        siblings.sort_by_key(|sibling| sibling.hlc);
+        Ok(siblings)
+    }
+
+    /// Deletes one salt after the other. Until it has succeeded, reads may return older values.
+    pub async fn delete(&self) -> Result<(), ClientError> {
+        for (done, key) in self.keys.iter().enumerate() {
+            let deleted = self.client.delete_with(key, &self.options).await;
+            deleted.map_err(|error| error.after_attempt_in_doubt(done > 0))?;
+        }
+        Ok(())
+    }
+
+    fn next_key(&self) -> &[u8] {
+        &self.keys[self.next_salt.fetch_add(1, Ordering::Relaxed) % self.keys.len()]
+    }
+}

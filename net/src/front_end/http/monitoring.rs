@@ -1,0 +1,68 @@
+//! The resources for operators: the page, `/status`, `/metrics`, `/livez` and `/readyz`.
+
+use super::framing::Head;
+use super::refusal::Refusal;
+use super::request::{check_host, split_target};
+use super::response::{JSON, ResponseOptions, ResponseWriter};
+use crate::report::{HEALTHY, ReportKind};
+
+const PAGE: &str = include_str!("page.html");
+/// The page shows keys that any client can choose; it may load nothing from elsewhere.
+const PAGE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src \
+                           'unsafe-inline'; connect-src 'self'; img-src data:";
+const TEXT: &str = "text/plain; charset=utf-8";
+const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resource {
+    Page,
+    Report(ReportKind),
+}
+
+/// `None` if the request is for another resource.
+pub(super) fn decode(head: &Head<'_>) -> Result<Option<Resource>, Refusal> {
+    let resource = match split_target(head.target).0 {
+        "/" => Resource::Page,
+        "/livez" => Resource::Report(ReportKind::Liveness),
+        "/readyz" => Resource::Report(ReportKind::Readiness),
+        "/status" => Resource::Report(ReportKind::Status),
+        "/metrics" => Resource::Report(ReportKind::Metrics),
+        _ => return Ok(None),
+    };
+    // Load balancers send any host name, and health checks reveal no keys.
+    if !matches!(resource, Resource::Report(ReportKind::Liveness | ReportKind::Readiness)) {
+        check_host(head)?;
+    }
+    match head.method {
+        "GET" | "HEAD" => Ok(Some(resource)),
+        _ => Err(Refusal::method("GET, HEAD")),
+    }
+}
+
+pub(super) fn write_page(out: &mut Vec<u8>, options: ResponseOptions<'_>) {
+    let mut response = ResponseWriter::start(out, 200, "text/html; charset=utf-8", options);
+    response.header("Content-Security-Policy").extend_from_slice(PAGE_POLICY.as_bytes());
+    response.finish(|body| body.extend_from_slice(PAGE.as_bytes()));
+}
+
+pub(super) fn write_report(
+    out: &mut Vec<u8>,
+    kind: ReportKind,
+    report: &[u8],
+    options: ResponseOptions<'_>,
+) {
+    let (status, content_type) = match kind {
+        ReportKind::Liveness | ReportKind::Readiness if report == HEALTHY.as_bytes() => (200, TEXT),
+        ReportKind::Liveness | ReportKind::Readiness => (503, TEXT),
+        ReportKind::Status => (200, JSON),
+        ReportKind::Metrics => (200, PROMETHEUS),
+    };
+    let mut response = ResponseWriter::start(out, status, content_type, options);
+    response.header("Cache-Control").extend_from_slice(b"no-store");
+    response.finish(|body| {
+        body.extend_from_slice(report);
+        if !report.ends_with(b"\n") {
+            body.push(b'\n');
+        }
+    });
+}

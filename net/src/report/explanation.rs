@@ -1,0 +1,80 @@
+//! How a node has served one request.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::short_id;
+
+/// Covers the time from the arrival of a request to its reply.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Explanation {
+    /// The node that has received the request.
+    pub node: String,
+    pub op: String,
+    /// Of the placement table.
+    pub epoch: u64,
+    /// R or W, N and the quorum mode.
+    pub quorum: String,
+    /// For each key, in the order in which the coordinator prefers them.
+    pub replicas: Vec<ExplainedReplica>,
+    pub steps: Vec<Step>,
+    /// The causal context of the reply, as `actor:counter` for each entry of its version vector.
+    pub clock: Vec<String>,
+    pub result: String,
+    pub micros: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ExplainedReplica {
+    pub partition: u16,
+    pub node: String,
+    pub rack: String,
+    /// Why the node has this position.
+    pub reason: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Step {
+    /// Since the arrival of the request.
+    pub micros: u64,
+    /// `forward`, `local`, `request`, `hedge`, `response`, `failure`, `repair`, `hint` or `omitted`.
+    pub event: String,
+    pub node: String,
+    pub detail: String,
+}
+
+impl Explanation {
+    /// Appends the body of an explanation frame.
+    pub fn write(&self, body: &mut Vec<u8>) {
+        // Strings and numbers can always be encoded.
+        let _ = serde_json::to_writer(body, self);
+    }
+
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        serde_json::from_slice(body).ok()
+    }
+}
+
+impl fmt::Display for Explanation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at node {}, epoch {}", self.op, short_id(&self.node), self.epoch)?;
+        if !self.quorum.is_empty() {
+            write!(f, ", {}", self.quorum)?;
+        }
+        for ExplainedReplica { partition, node, rack, reason } in &self.replicas {
+            write!(f, "\n  partition {partition}: {} on rack {rack:?}: {reason}", short_id(node))?;
+        }
+        for Step { micros, event, node, detail } in &self.steps {
+            write!(f, "\n{micros:>8} us  {event:<8}  {}  {detail}", short_id(node))?;
+        }
+        write!(f, "\n{:>8} us  reply     {}", self.micros, self.result)?;
+        if !self.clock.is_empty() {
+            write!(f, ", clock [{}]", self.clock.join(" "))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,53 @@
+//! What a node reports about itself and about single requests.
+//!
+//! The operation REPORT returns a document of one [`ReportKind`]. A request with the flag EXPLAIN
+//! gets an [`Explanation`] ahead of its reply. Both are text, and JSON where they have a structure,
+//! so that front ends pass them on unchanged and fields can be added without a new version of the
+//! protocol: readers ignore unknown fields and take defaults for missing ones.
+
+mod explanation;
+mod status;
+
+pub use explanation::{ExplainedReplica, Explanation, Step};
+pub use status::{
+    HintStatus, HotKey, KeyspaceStatus, LargeValue, MemberStatus, NodeStatus, OpStatus,
+    RepairStatus, RingStatus, SlowRequest,
+};
+
+use crate::codec::DecodeError;
+
+/// The report of a node that is live or ready. Any other text says why it is not.
+pub const HEALTHY: &str = "ok";
+
+/// The body of a REPORT request; the discriminant is its byte on the wire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum ReportKind {
+    /// Whether all cores make progress.
+    Liveness = 1,
+    /// Whether a load balancer should send requests to the node.
+    Readiness = 2,
+    /// A [`NodeStatus`].
+    Status = 3,
+    /// The text format of Prometheus.
+    Metrics = 4,
+}
+
+impl ReportKind {
+    pub(crate) fn decode(body: &[u8]) -> Result<Self, DecodeError> {
+        match body {
+            [] => Err(DecodeError::Truncated("kind of report")),
+            [1] => Ok(ReportKind::Liveness),
+            [2] => Ok(ReportKind::Readiness),
+            [3] => Ok(ReportKind::Status),
+            [4] => Ok(ReportKind::Metrics),
+            [_] => Err(DecodeError::OutOfBounds("kind of report")),
+            [_, rest @ ..] => Err(DecodeError::Trailing(rest.len())),
+        }
+    }
+}
+
+/// The first 8 digits of a node id, enough to tell the nodes of a cluster apart.
+pub fn short_id(node: &str) -> &str {
+    node.get(..8).unwrap_or(node)
+}

@@ -1,0 +1,135 @@
+//! The state of a node, as `/status`, the page and `coronet top` show it.
+//!
+//! Rates and quantiles cover the last 5 to 10 seconds. Keys are escaped to printable ASCII.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeStatus {
+    pub node: String,
+    pub version: String,
+    pub uptime_seconds: u64,
+    /// [`HEALTHY`](super::HEALTHY), or why the node is not ready.
+    pub readiness: String,
+    pub data_cores: u64,
+    pub connections: u64,
+    pub ring: RingStatus,
+    pub members: Vec<MemberStatus>,
+    pub requests: Vec<OpStatus>,
+    pub hints: Vec<HintStatus>,
+    pub repair: RepairStatus,
+    pub keyspaces: Vec<KeyspaceStatus>,
+    pub most_read: Vec<HotKey>,
+    pub most_written: Vec<HotKey>,
+    pub largest_values: Vec<LargeValue>,
+    /// The newest first.
+    pub slow_requests: Vec<SlowRequest>,
+}
+
+impl NodeStatus {
+    pub fn to_json(&self) -> String {
+        // Strings and numbers can always be encoded.
+        serde_json::to_string(self).unwrap_or_default()
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RingStatus {
+    pub epoch: u64,
+    pub partitions: u64,
+    /// N of keyspaces that do not choose it, at most the number of nodes.
+    pub replicas: u64,
+    /// Partitions whose replicas differ between the two placements of a running change.
+    pub moving_partitions: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberStatus {
+    pub node: String,
+    /// Of the binary protocol.
+    pub address: String,
+    pub rack: String,
+    pub reachable: bool,
+    /// Partitions of which the member is a replica.
+    pub partitions: u64,
+}
+
+/// The requests of one operation that clients have sent to the node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OpStatus {
+    pub op: String,
+    /// Since the start.
+    pub total: u64,
+    /// Since the start.
+    pub errors: u64,
+    pub per_second: f64,
+    pub p50_micros: u64,
+    pub p99_micros: u64,
+}
+
+/// The hints that the node stores for another one.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HintStatus {
+    pub target: String,
+    pub hints: u64,
+    /// Since the node last had none for the target, or since its start.
+    pub age_seconds: u64,
+}
+
+/// Anti-entropy, for the pairs of replicas that the node compares.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RepairStatus {
+    /// Since the start of the last round that found all replicas equal; `None` before there is one.
+    pub lag_seconds: Option<u64>,
+    pub progress_percent: u64,
+    pub keys_repaired: u64,
+    pub bytes: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeyspaceStatus {
+    pub name: String,
+    pub memtable_bytes: u64,
+    pub table_bytes: u64,
+    pub compaction_debt_bytes: u64,
+    /// Of SSTables, since the start.
+    pub write_amplification: f64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HotKey {
+    pub keyspace: String,
+    pub key: String,
+    /// Estimated from a sample.
+    pub per_second: f64,
+    pub p99_micros: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LargeValue {
+    pub keyspace: String,
+    pub key: String,
+    pub bytes: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SlowRequest {
+    pub age_seconds: u64,
+    pub op: String,
+    pub keyspace: String,
+    pub key: String,
+    pub result: String,
+    pub micros: u64,
+    /// Requests that arrived and were answered together; `key` is that of the first.
+    pub requests: u64,
+}

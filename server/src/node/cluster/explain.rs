@@ -1,0 +1,84 @@
+//! Describes inputs and effects of a coordinator whose client has asked for an explanation.
+
+use std::time::Duration;
+
+use coronet_net::report::Step;
+use coronet_ring::NodeId;
+use coronet_ring::coordinate::Effect;
+use coronet_ring::coordinate::message::ReplicaRequest;
+
+use super::requests::{Input, RequestInfo};
+use crate::node::explain::{describe_object, describe_request, describe_response, new_step};
+use crate::node::{CoreMessage, NodeEnv, Operation, ReplyAddress, ReplyTo};
+
+/// One input of a coordinator and its effects.
+pub(super) struct ExplainedTurn {
+    to: ReplyAddress,
+    elapsed: Duration,
+    is_tick: bool,
+    steps: Vec<Step>,
+}
+
+impl ExplainedTurn {
+    /// `None` unless the request is explained and has no reply yet.
+    #[inline]
+    pub(super) fn new(env: &impl NodeEnv, info: &RequestInfo) -> Option<Self> {
+        let Some(ReplyTo::Client(client)) = &info.reply_to else { return None };
+        let to = &client.reply.to;
+        to.tag.is_explained.then(|| ExplainedTurn {
+            to: *to,
+            elapsed: env.now().since(to.arrived),
+            is_tick: false,
+            steps: Vec::new(),
+        })
+    }
+
+    /// Adds what the data core of this node has done already.
+    pub(super) fn with_start(mut self, me: NodeId, operation: &Operation) -> Self {
+        match operation {
+            Operation::Get { own_copy: Some(copy), .. } => {
+                self.add("local", me, describe_object(copy.as_deref()))
+            }
+            Operation::PutApplied { applied, .. } => {
+                self.add("local", me, describe_response(applied))
+            }
+            _ => {}
+        }
+        self
+    }
+
+    pub(super) fn with_input(mut self, input: &Input) -> Self {
+        match input {
+            Input::Response { from, response, .. } => {
+                self.add("response", *from, describe_response(response))
+            }
+            Input::NodeFailed(node) => self.add("failure", *node, "will not respond".to_owned()),
+            Input::Tick => self.is_tick = true,
+        }
+        self
+    }
+
+    /// Call before the effects are carried out, so that the steps arrive ahead of the outcome.
+    pub(super) fn send(mut self, env: &impl NodeEnv, effects: &[Effect]) {
+        for effect in effects {
+            match effect {
+                Effect::Send { to, request: ReplicaRequest::Read { .. } } if self.is_tick => {
+                    self.add("hedge", *to, "read, because another replica is slow".to_owned());
+                }
+                Effect::Send { to, request } => self.add("request", *to, describe_request(request)),
+                Effect::Repair { to, object } => {
+                    self.add("repair", *to, describe_object(Some(object)))
+                }
+                Effect::Hint { target, .. } => {
+                    self.add("hint", *target, "stored until the replica is back".to_owned())
+                }
+                Effect::Reply(_) | Effect::Done => {}
+            }
+        }
+        env.send(self.to.core, CoreMessage::ExplainedSteps { to: self.to, steps: self.steps });
+    }
+
+    fn add(&mut self, event: &str, node: NodeId, detail: String) {
+        self.steps.push(new_step(self.elapsed, event, node, detail));
+    }
+}

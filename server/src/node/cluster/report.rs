@@ -1,0 +1,86 @@
+//! The view of the cluster, for health checks, status and metrics.
+
+use std::collections::BTreeMap;
+
+use coronet_net::report::{MemberStatus, RingStatus};
+use coronet_ring::gossip::keyspace::DEFAULT_NAME;
+use coronet_ring::{KeyspaceId, NodeId, PartitionId, Topology};
+
+use super::Cluster;
+use crate::node::NodeEnv;
+use crate::node::monitor::{ClusterHealth, ClusterReport};
+
+impl<E: NodeEnv> Cluster<E> {
+    pub(in crate::node) fn health(&self) -> ClusterHealth {
+        let state = self.inner.state.borrow();
+        let members = &state.members;
+        let Some(topology) = members.gossip.topology() else { return ClusterHealth::default() };
+        let mut behind =
+            members.gossip.members().filter(|member| member.topology < topology.version());
+        let reachable =
+            members.placement_view().members.iter().filter(|member| member.is_reachable);
+        ClusterHealth {
+            topology_version: topology.version(),
+            has_converged: !behind.any(|member| members.is_reachable(member.id)),
+            is_removed: topology.is_removed(state.config.me.id),
+            nodes: topology.table().nodes().len(),
+            reachable_nodes: reachable
+                .filter_map(|member| topology.table().node(member.node))
+                .count(),
+            replicas: state.effective_replicas().into(),
+        }
+    }
+
+    pub(in crate::node) fn report(&self) -> ClusterReport {
+        let state = self.inner.state.borrow();
+        let gossip = &state.members.gossip;
+        let topology = gossip.topology();
+        let counted = topology.map(|topology| count_partitions(topology, state.config.replicas));
+        let (partitions, moving_partitions) = counted.unwrap_or_default();
+        let is_present = |node| topology.is_none_or(|topology| !topology.is_removed(node));
+        let members = gossip.members().filter(|member| is_present(member.id));
+        let mut members: Vec<_> = members
+            .map(|member| MemberStatus {
+                node: member.id.to_string(),
+                address: member.client_address.clone(),
+                rack: member.rack.clone(),
+                reachable: state.members.is_reachable(member.id),
+                partitions: partitions.get(&member.id).copied().unwrap_or_default(),
+            })
+            .collect();
+        members.sort_by(|a, b| a.address.cmp(&b.address));
+        let mut keyspaces = BTreeMap::from([(KeyspaceId::DEFAULT, DEFAULT_NAME.to_owned())]);
+        let defined = gossip.keyspaces().filter(|keyspace| !keyspace.dropped);
+        keyspaces.extend(defined.map(|keyspace| (keyspace.id(), keyspace.name.clone())));
+        ClusterReport {
+            me: state.config.me.id,
+            ring: RingStatus {
+                epoch: state.members.epoch().0,
+                partitions: state.partition_map.partitions().into(),
+                replicas: state.effective_replicas().into(),
+                moving_partitions,
+            },
+            members,
+            keyspaces,
+            counters: self.counters(),
+            has_anti_entropy: state.config.repair_rate > 0,
+            now: state.env.now(),
+            wall_seconds: state.env.wall_micros() / 1_000_000,
+        }
+    }
+}
+
+/// The partitions of each node, and the number of those that move.
+fn count_partitions(topology: &Topology, n: u8) -> (BTreeMap<NodeId, u64>, u64) {
+    let (mut by_node, mut moving) = (BTreeMap::new(), 0);
+    for partition in (0..).map(PartitionId).take(topology.table().partitions() as usize) {
+        let replicas = topology.table().preference_list(partition, n);
+        replicas.iter().for_each(|node| *by_node.entry(*node).or_default() += 1);
+        if let Some(other) = topology.other_table() {
+            let others = other.preference_list(partition, n);
+            let is_subset = others.iter().all(|node| replicas.contains(node));
+            moving += u64::from(others.len() != replicas.len() || !is_subset);
+        }
+    }
+    (by_node, moving)
+}

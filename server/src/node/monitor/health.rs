@@ -1,0 +1,159 @@
+//! Whether the node is live and ready, and how fast gossip converges.
+
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::report::HEALTHY;
+use coronet_ring::CoreId;
+
+use super::report::ClusterHealth;
+
+/// How long a node that starts waits for links to all others. Without this wait, a rolling restart
+/// could stop the only node that it has reached.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A load balancer checks readiness more often than this.
+const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The state of a data core, the worst last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CoreCondition {
+    Serving,
+    /// It does not know the placement or all its keyspaces yet.
+    Starting,
+    DiskFull,
+    /// The engine accepts no writes until a restart.
+    Failed,
+    Stuck,
+}
+
+#[derive(Debug)]
+pub(crate) struct Health {
+    pub(super) started: Nanos,
+    pub(super) cores: Vec<CoreCondition>,
+    cluster: ClusterHealth,
+    is_starting: bool,
+    is_stop_announced: bool,
+    last_probe: Option<Nanos>,
+    /// When this node adopted a topology that others do not use yet.
+    diverged: Option<Nanos>,
+    /// How long the last change took to reach all reachable members, or has taken so far.
+    pub(super) convergence: Duration,
+    pub(super) topology_changes: u64,
+}
+
+impl Health {
+    pub fn new(cores: u16, now: Nanos) -> Self {
+        Health {
+            started: now,
+            cores: vec![CoreCondition::Starting; usize::from(cores)],
+            cluster: ClusterHealth::default(),
+            is_starting: true,
+            is_stop_announced: false,
+            last_probe: None,
+            diverged: None,
+            convergence: Duration::ZERO,
+            topology_changes: 0,
+        }
+    }
+
+    pub fn set_condition(&mut self, core: CoreId, condition: CoreCondition) {
+        if let Some(known) = self.cores.get_mut(core.index()) {
+            *known = condition;
+        }
+    }
+
+    pub fn tick(&mut self, cluster: ClusterHealth, now: Nanos) {
+        if cluster.topology_version != self.cluster.topology_version {
+            self.topology_changes += u64::from(self.cluster.topology_version > 0);
+            self.diverged = Some(now);
+        }
+        if let Some(since) = self.diverged {
+            self.convergence = now.since(since);
+        }
+        if cluster.has_converged {
+            self.diverged = None;
+        }
+        let is_connected = cluster.nodes > 0 && cluster.reachable_nodes == cluster.nodes;
+        let has_waited = now.since(self.started) >= CONNECT_TIMEOUT;
+        if (is_connected || has_waited) && !self.cores.contains(&CoreCondition::Starting) {
+            self.is_starting = false;
+        }
+        self.cluster = cluster;
+    }
+
+    pub fn announce_stop(&mut self) {
+        self.is_stop_announced = true;
+    }
+
+    pub fn record_probe(&mut self, now: Nanos) {
+        self.last_probe = Some(now);
+    }
+
+    pub fn has_load_balancer(&self, now: Nanos) -> bool {
+        self.last_probe.is_some_and(|last| now.since(last) < MAX_PROBE_INTERVAL)
+    }
+
+    /// Fails only for what a restart may cure.
+    pub fn liveness(&self) -> &'static str {
+        match self.cores.iter().max() {
+            Some(CoreCondition::Stuck) => "a data core makes no progress: check its CPU and disk",
+            Some(CoreCondition::Failed) => "the WAL has failed: check the disk, restart the node",
+            _ => HEALTHY,
+        }
+    }
+
+    pub fn readiness(&self) -> &'static str {
+        if self.is_stop_announced {
+            "shutting down: use another node"
+        } else if self.liveness() != HEALTHY {
+            self.liveness()
+        } else if self.cores.contains(&CoreCondition::DiskFull) {
+            "the disk is full: free space or delete keys"
+        } else if self.cluster.is_removed {
+            "removed from the cluster: use another node"
+        } else if self.is_starting || self.cluster.topology_version == 0 {
+            "starting: waiting for the data cores and the other nodes"
+        } else if self.cluster.reachable_nodes <= self.cluster.replicas / 2 {
+            "too few nodes are reachable for a quorum: see coronet status"
+        } else {
+            HEALTHY
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster(reachable_nodes: usize) -> ClusterHealth {
+        let empty = ClusterHealth::default();
+        ClusterHealth { topology_version: 1, nodes: 3, reachable_nodes, replicas: 3, ..empty }
+    }
+
+    #[test]
+    fn node_waits_for_all_others_at_its_start_and_later_needs_a_quorum() {
+        let mut health = Health::new(1, Nanos(0));
+        health.set_condition(CoreId(0), CoreCondition::Serving);
+        for (reachable, expected) in [(2, "starting"), (3, HEALTHY), (2, HEALTHY), (1, "too few")] {
+            health.tick(cluster(reachable), Nanos(0));
+            assert!(health.readiness().starts_with(expected), "{}", health.readiness());
+            assert_eq!(health.liveness(), HEALTHY);
+        }
+        let mut health = Health::new(1, Nanos(0));
+        health.set_condition(CoreId(0), CoreCondition::Serving);
+        health.tick(cluster(2), Nanos(0).after(CONNECT_TIMEOUT));
+        assert_eq!(health.readiness(), HEALTHY);
+    }
+
+    #[test]
+    fn convergence_lasts_from_a_change_until_all_members_use_it() {
+        let mut health = Health::new(1, Nanos(0));
+        for (now, topology_version, has_converged) in
+            [(1, 1, true), (10, 2, false), (17, 2, true), (99, 2, true)]
+        {
+            health
+                .tick(ClusterHealth { topology_version, has_converged, ..cluster(3) }, Nanos(now));
+        }
+        assert_eq!((health.convergence.as_nanos(), health.topology_changes), (7, 1));
+    }
+}

@@ -1,0 +1,48 @@
+//! Monitoring: what a node tells operators about itself (`docs/MONITORING.md`).
+//!
+//! A request is observed by the data core that holds its connection. It gets a [`RequestTag`] when
+//! it arrives, which travels in its reply address. Replies that leave together are recorded
+//! together, with the one reading of the clock that their connection takes anyway: in [`requests`]
+//! (results and latency), [`hot_keys`] (a sample) and [`slow_log`]. Nothing is allocated per
+//! request.
+//!
+//! The control core answers REPORT. It knows [`health`] without asking. For [`status`] and
+//! [`metrics`] the [`collector`] gets a [`CoreReport`] from each data core; after 2 s it answers
+//! without the cores that are stuck, because that is when operators need the others most.
+//!
+//! Invariants: memory is bounded whatever keys, keyspaces and quorums clients name. Observing draws
+//! no randomness from the environment and sends no message unless asked, so it does not change a
+//! simulated history.
+
+mod collector;
+mod exposition;
+mod health;
+mod hot_keys;
+mod metrics;
+mod report;
+mod requests;
+mod slow_log;
+mod status;
+mod tag;
+
+use std::time::Duration;
+
+pub(super) use collector::Collector;
+pub use health::CoreCondition;
+pub(super) use health::Health;
+pub(super) use hot_keys::{HotKeys, LargestValues, Sampler};
+pub use report::CoreReport;
+pub(super) use report::{ClusterHealth, ClusterReport, HintBacklog};
+pub(super) use requests::RequestStats;
+pub(super) use slow_log::SlowLog;
+pub use tag::RequestTag;
+pub(super) use tag::{AnsweredRequests, KeyStart, RequestResult};
+
+/// The default turns off what would log or read on its own.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct MonitorConfig {
+    /// Requests that take at least this long are logged; zero: none.
+    pub slow_request: Duration,
+    /// Count the stored hints in the background.
+    pub counts_hints: bool,
+}

@@ -1,0 +1,75 @@
+//! What the cores contribute to status and metrics.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::report::{MemberStatus, RingStatus};
+use coronet_ring::{CoreId, KeyspaceId, NodeId};
+
+use super::hot_keys::{CountedKey, LargestValues};
+use super::requests::RequestStats;
+use super::slow_log::SlowLog;
+use crate::node::counters::CoreStats;
+
+#[derive(Debug)]
+pub struct CoreReport {
+    pub(crate) core: CoreId,
+    pub(crate) stats: CoreStats,
+    pub(crate) requests: RequestStats,
+    /// The time that hot keys and recent latencies cover; not zero.
+    pub(crate) window: Duration,
+    pub(crate) most_read: Vec<CountedKey>,
+    pub(crate) most_written: Vec<CountedKey>,
+    pub(crate) largest: LargestValues,
+    pub(crate) slow_log: SlowLog,
+    pub(crate) hints: BTreeMap<NodeId, HintBacklog>,
+}
+
+/// The hints of one core for one target.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HintBacklog {
+    pub hints: u64,
+    /// The core has had some ever since.
+    pub since: Nanos,
+}
+
+/// The view of the cluster, as far as it is checked with every tick.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ClusterHealth {
+    /// 0 before the cluster is bootstrapped.
+    pub topology_version: u64,
+    /// All reachable members have announced that they use this version.
+    pub has_converged: bool,
+    pub is_removed: bool,
+    /// Nodes in the placement table.
+    pub nodes: usize,
+    pub reachable_nodes: usize,
+    /// N, at most `nodes`.
+    pub replicas: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct ClusterReport {
+    pub me: NodeId,
+    pub ring: RingStatus,
+    pub members: Vec<MemberStatus>,
+    pub keyspaces: BTreeMap<KeyspaceId, String>,
+    /// As STATS names them.
+    pub counters: Vec<(String, u64)>,
+    pub has_anti_entropy: bool,
+    pub now: Nanos,
+    /// Since the Unix epoch.
+    pub wall_seconds: u64,
+}
+
+impl ClusterReport {
+    pub fn counter(&self, name: &str) -> u64 {
+        let is_named = |(known, _): &&(String, u64)| known.strip_prefix("cluster.") == Some(name);
+        self.counters.iter().find(is_named).map_or(0, |(_, value)| *value)
+    }
+
+    pub fn keyspace_name(&self, id: KeyspaceId) -> String {
+        self.keyspaces.get(&id).cloned().unwrap_or_else(|| id.to_string())
+    }
+}

@@ -1,0 +1,71 @@
+//! Results and latencies of the requests of one core's connections.
+
+use std::collections::BTreeMap;
+
+use coronet_net::Quorum;
+use coronet_ring::KeyspaceId;
+use coronet_ring::placement::table::MAX_REPLICAS;
+
+use super::tag::{AnsweredRequests, RequestResult};
+use crate::node::counters::{OpLatencies, TimedOp};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RequestKind {
+    pub op: TimedOp,
+    /// A [`Quorum`]; all numbers that no keyspace allows are one.
+    quorum: u8,
+    pub result: RequestResult,
+}
+
+impl RequestKind {
+    pub fn quorum_name(&self) -> String {
+        match Quorum(self.quorum) {
+            Quorum::DEFAULT => "default".to_owned(),
+            Quorum::MAJORITY => "quorum".to_owned(),
+            Quorum::ALL => "all".to_owned(),
+            Quorum(count) if count > MAX_REPLICAS => "invalid".to_owned(),
+            Quorum(count) => count.to_string(),
+        }
+    }
+}
+
+/// Since the start.
+#[derive(Debug, Clone, Default)]
+pub(super) struct KeyspaceRequests {
+    pub latencies: OpLatencies,
+    pub counts: BTreeMap<RequestKind, u64>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RequestStats {
+    pub(super) keyspaces: BTreeMap<KeyspaceId, Box<KeyspaceRequests>>,
+    /// All keyspaces, in the current window and the one before.
+    pub(super) recent: Box<[OpLatencies; 2]>,
+}
+
+impl RequestStats {
+    /// The keyspace of the requests must exist.
+    pub fn record(&mut self, op: TimedOp, answered: &AnsweredRequests, micros: u64) {
+        let count = u64::from(answered.count);
+        let quorum = match answered.tag.quorum {
+            named @ (Quorum::MAJORITY | Quorum::ALL) => named.0,
+            Quorum(number) => number.min(MAX_REPLICAS + 1),
+        };
+        let kind = RequestKind { op, quorum, result: answered.result };
+        let keyspace = self.keyspaces.entry(answered.tag.keyspace).or_default();
+        *keyspace.counts.entry(kind).or_default() += count;
+        keyspace.latencies.record(op, micros, count);
+        self.recent[0].record(op, micros, count);
+    }
+
+    pub fn start_window(&mut self) {
+        self.recent[1] = std::mem::take(&mut self.recent[0]);
+    }
+
+    /// Of all keyspaces, since the start.
+    pub fn latencies(&self) -> OpLatencies {
+        let mut sum = OpLatencies::default();
+        self.keyspaces.values().for_each(|keyspace| sum.add(&keyspace.latencies));
+        sum
+    }
+}

@@ -1,0 +1,60 @@
+//! The last slow requests of one core.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_ring::KeyspaceId;
+
+use super::tag::AnsweredRequests;
+use crate::node::counters::TimedOp;
+
+pub(super) const MAX_SLOW_REQUESTS: usize = 32;
+/// An overloaded core must not flood the log as well.
+const MIN_LINE_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SlowEntry {
+    pub op: TimedOp,
+    pub requests: AnsweredRequests,
+    pub answered: Nanos,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SlowLog {
+    pub(super) entries: VecDeque<SlowEntry>,
+    next_line: Nanos,
+    /// Slow requests since the last line.
+    unlogged: u64,
+}
+
+impl SlowLog {
+    /// Returns a line for the log if one is due.
+    pub fn record(
+        &mut self,
+        op: TimedOp,
+        requests: &AnsweredRequests,
+        now: Nanos,
+    ) -> Option<String> {
+        self.entries.truncate(MAX_SLOW_REQUESTS - 1);
+        self.entries.push_front(SlowEntry { op, requests: *requests, answered: now });
+        self.unlogged += u64::from(requests.count);
+        if now < self.next_line {
+            return None;
+        }
+        self.next_line = now.after(MIN_LINE_INTERVAL);
+        let keyspace = match requests.tag.keyspace {
+            KeyspaceId::DEFAULT => String::new(),
+            id => format!(" in keyspace {id}"),
+        };
+        Some(format!(
+            "slow request: {} \"{}\"{keyspace} took {} ms, result {}; {} slow requests on this core \
+             since the last such line; see coronet top, or repeat it with --explain",
+            op.name(),
+            requests.tag.key,
+            now.since(requests.arrived).as_millis(),
+            requests.result.name(),
+            std::mem::take(&mut self.unlogged),
+        ))
+    }
+}

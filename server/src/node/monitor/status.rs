@@ -1,0 +1,143 @@
+//! Sums the reports of the cores to the status of the node.
+
+use std::collections::BTreeMap;
+
+use coronet_lsm::histogram::Histogram;
+use coronet_lsm::{self as lsm, EngineStats};
+use coronet_net::report::{
+    HintStatus, HotKey, KeyspaceStatus, LargeValue, NodeStatus, OpStatus, RepairStatus, SlowRequest,
+};
+
+use super::hot_keys::{CountedKey, MAX_REPORTED_KEYS};
+use super::slow_log::{MAX_SLOW_REQUESTS, SlowEntry};
+use super::{ClusterReport, CoreReport, Health, LargestValues, RequestResult};
+use crate::node::counters::TimedOp;
+use crate::node::micros;
+
+pub(super) fn summarize(
+    cores: &[CoreReport],
+    cluster: &ClusterReport,
+    health: &Health,
+) -> NodeStatus {
+    let equal_at = cluster.counter("replicas_equal_at");
+    NodeStatus {
+        node: cluster.me.to_string(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        uptime_seconds: cluster.now.since(health.started).as_secs(),
+        readiness: health.readiness().to_owned(),
+        data_cores: health.cores.len() as u64,
+        connections: cores.iter().map(|core| core.stats.node.connections).sum(),
+        ring: cluster.ring.clone(),
+        members: cluster.members.clone(),
+        requests: TimedOp::all().map(|op| sum_requests(cores, op)).collect(),
+        hints: sum_hints(cores, cluster),
+        repair: RepairStatus {
+            lag_seconds: (equal_at > 0).then(|| cluster.wall_seconds.saturating_sub(equal_at)),
+            progress_percent: cluster.counter("repair_progress_percent"),
+            keys_repaired: cluster.counter("repair_keys_repaired"),
+            bytes: cluster.counter("repair_bytes"),
+        },
+        keyspaces: sum_keyspaces(cores, cluster),
+        most_read: merge_hot_keys(cores, cluster, |core| &core.most_read),
+        most_written: merge_hot_keys(cores, cluster, |core| &core.most_written),
+        largest_values: merge_largest_values(cores, cluster),
+        slow_requests: merge_slow_logs(cores, cluster),
+    }
+}
+
+fn sum_requests(cores: &[CoreReport], op: TimedOp) -> OpStatus {
+    let mut status = OpStatus { op: op.name().to_owned(), ..OpStatus::default() };
+    let mut recent = Histogram::default();
+    for core in cores {
+        for window in core.requests.recent.iter() {
+            recent.add(window.histogram(op));
+            status.per_second += window.histogram(op).count() as f64 / core.window.as_secs_f64();
+        }
+        let counts = core.requests.keyspaces.values().flat_map(|keyspace| &keyspace.counts);
+        for (kind, count) in counts.filter(|(kind, _)| kind.op == op) {
+            status.total += count;
+            status.errors += if kind.result == RequestResult::Ok { 0 } else { *count };
+        }
+    }
+    OpStatus { p50_micros: recent.quantile(500), p99_micros: recent.quantile(990), ..status }
+}
+
+fn sum_hints(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<HintStatus> {
+    let mut targets: BTreeMap<_, HintStatus> = BTreeMap::new();
+    for (target, backlog) in cores.iter().flat_map(|core| &core.hints) {
+        let sum = targets.entry(target).or_default();
+        sum.target = target.to_string();
+        sum.hints += backlog.hints;
+        sum.age_seconds = sum.age_seconds.max(cluster.now.since(backlog.since).as_secs());
+    }
+    targets.into_values().collect()
+}
+
+fn sum_keyspaces(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<KeyspaceStatus> {
+    let keyspaces = cluster.keyspaces.iter().map(|(id, name)| {
+        let mut sum = EngineStats::default();
+        let parts =
+            cores.iter().filter_map(|core| core.stats.keyspaces.get(&lsm::KeyspaceId(id.0)));
+        parts.for_each(|part| sum.add(part));
+        KeyspaceStatus {
+            name: name.clone(),
+            memtable_bytes: sum.memtable_bytes,
+            table_bytes: sum.table_bytes,
+            compaction_debt_bytes: sum.compaction_debt_bytes,
+            write_amplification: sum.table_write_amplification(),
+        }
+    });
+    keyspaces.collect()
+}
+
+fn merge_hot_keys(
+    cores: &[CoreReport],
+    cluster: &ClusterReport,
+    keys_of: fn(&CoreReport) -> &Vec<CountedKey>,
+) -> Vec<HotKey> {
+    let mut merged = BTreeMap::new();
+    for core in cores {
+        for key in keys_of(core) {
+            let first = || (0.0, key.name, Box::<Histogram>::default());
+            let (per_second, _, latency) = merged.entry(key.name.id).or_insert_with(first);
+            *per_second += key.requests as f64 / core.window.as_secs_f64();
+            latency.add(&key.latency);
+        }
+    }
+    let mut merged: Vec<_> = merged.into_values().collect();
+    merged.sort_by(|a, b| f64::total_cmp(&b.0, &a.0));
+    merged.truncate(MAX_REPORTED_KEYS);
+    let keys = merged.into_iter().map(|(per_second, name, latency)| HotKey {
+        keyspace: cluster.keyspace_name(name.keyspace),
+        key: name.to_string(),
+        per_second,
+        p99_micros: latency.quantile(990),
+    });
+    keys.collect()
+}
+
+fn merge_largest_values(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<LargeValue> {
+    let mut merged = LargestValues::default();
+    cores.iter().flat_map(|core| &core.largest.0).for_each(|value| merged.insert(*value));
+    let values = merged.0.iter().map(|value| LargeValue {
+        keyspace: cluster.keyspace_name(value.name.keyspace),
+        key: value.name.to_string(),
+        bytes: value.bytes as u64,
+    });
+    values.collect()
+}
+
+fn merge_slow_logs(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<SlowRequest> {
+    let mut entries: Vec<_> = cores.iter().flat_map(|core| &core.slow_log.entries).collect();
+    entries.sort_by_key(|entry| std::cmp::Reverse(entry.answered));
+    let describe = |SlowEntry { op, requests, answered }: &SlowEntry| SlowRequest {
+        age_seconds: cluster.now.since(*answered).as_secs(),
+        op: op.name().to_owned(),
+        keyspace: cluster.keyspace_name(requests.tag.keyspace),
+        key: requests.tag.key.to_string(),
+        result: requests.result.name().to_owned(),
+        micros: micros(*answered).saturating_sub(micros(requests.arrived)),
+        requests: requests.count.into(),
+    };
+    entries.into_iter().take(MAX_SLOW_REQUESTS).map(describe).collect()
+}

@@ -1,0 +1,124 @@
+//! What is remembered of a request until its reply has left.
+
+use std::fmt;
+use std::num::NonZeroU64;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::{ErrorCode, Quorum, ReplyFlags, Status};
+use coronet_ring::KeyspaceId;
+
+const KEY_START_BYTES: usize = 32;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RequestTag {
+    pub(crate) keyspace: KeyspaceId,
+    /// R or W, as the client has sent it.
+    pub(crate) quorum: Quorum,
+    pub(crate) is_explained: bool,
+    /// Identifies the key among the hot keys, if the request is in their sample.
+    pub(crate) sample: Option<NonZeroU64>,
+    pub(crate) key: KeyStart,
+}
+
+/// The first 32 bytes of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct KeyStart {
+    bytes: [u8; KEY_START_BYTES],
+    /// Of the whole key, at most 255.
+    len: u8,
+}
+
+impl KeyStart {
+    #[inline]
+    pub fn of(key: &[u8]) -> Self {
+        let mut bytes = [0; KEY_START_BYTES];
+        let kept = key.len().min(KEY_START_BYTES);
+        bytes[..kept].copy_from_slice(&key[..kept]);
+        KeyStart { bytes, len: u8::try_from(key.len()).unwrap_or(u8::MAX) }
+    }
+}
+
+impl fmt::Display for KeyStart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.bytes.get(..usize::from(self.len)) {
+            Some(whole) => write!(f, "{}", whole.escape_ascii()),
+            None => write!(f, "{}…", self.bytes.escape_ascii()),
+        }
+    }
+}
+
+/// The statuses of replies, by what an operator would do about them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum RequestResult {
+    Ok,
+    Unavailable,
+    Timeout,
+    InDoubt,
+    Busy,
+    /// The client's fault.
+    Invalid,
+    /// The node's fault.
+    Failed,
+}
+
+impl RequestResult {
+    pub fn of(status: Status) -> Self {
+        let Status::Error(code) = status else { return Self::Ok };
+        match code {
+            ErrorCode::NotEnoughReplicas | ErrorCode::ShuttingDown => Self::Unavailable,
+            ErrorCode::DeadlineExceeded => Self::Timeout,
+            ErrorCode::InDoubt | ErrorCode::TooOld => Self::InDoubt,
+            ErrorCode::Busy | ErrorCode::TooManyInFlight => Self::Busy,
+            ErrorCode::DiskFull
+            | ErrorCode::Corruption
+            | ErrorCode::Internal
+            | ErrorCode::Unknown(_) => Self::Failed,
+            ErrorCode::BadFrame
+            | ErrorCode::UnsupportedVersion
+            | ErrorCode::UnknownOp
+            | ErrorCode::HelloRequired
+            | ErrorCode::InvalidArgument
+            | ErrorCode::Unsupported
+            | ErrorCode::BadContext
+            | ErrorCode::BadCursor
+            | ErrorCode::UnknownKeyspace
+            | ErrorCode::KeyTooLarge
+            | ErrorCode::ValueTooLarge
+            | ErrorCode::FrameTooLarge
+            | ErrorCode::Changed => Self::Invalid,
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Unavailable => "unavailable",
+            Self::Timeout => "timeout",
+            Self::InDoubt => "in_doubt",
+            Self::Busy => "busy",
+            Self::Invalid => "invalid",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+/// Requests that arrived together and differ only in their keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct AnsweredRequests {
+    pub op: u8,
+    pub arrived: Nanos,
+    /// Of the first request; no other one is in the sample.
+    pub tag: RequestTag,
+    pub result: RequestResult,
+    pub flags: ReplyFlags,
+    pub count: u32,
+}
+
+impl AnsweredRequests {
+    #[inline]
+    pub fn can_include(&self, next: &AnsweredRequests) -> bool {
+        let kind =
+            |of: &Self| (of.op, of.arrived, of.tag.keyspace, of.tag.quorum, of.result, of.flags);
+        kind(self) == kind(next) && next.tag.sample.is_none()
+    }
+}

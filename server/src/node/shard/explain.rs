@@ -1,0 +1,193 @@
+//! Explains requests with the flag EXPLAIN, on the core that holds their connection.
+//!
+//! The control core sends the steps of a coordinator here, ahead of its outcome.
+
+use coronet_net::codec::{GetReply, PutReply, Request};
+use coronet_net::report::{ExplainedReplica, Explanation, Step};
+use coronet_net::{
+    FrameWriter, Op, QuorumMode, ReplyFlags, ReplyFrame, ReplyHeader, RequestHeader, Status,
+};
+use coronet_ring::{CausalContext, NodeId, key_hash};
+
+use super::ShardInner;
+use super::connection::Connection;
+use super::dispatch::{DecodedRequest, ReplyState};
+use super::keyspaces::OpenKeyspace;
+use crate::node::explain::{describe_clock, new_step};
+use crate::node::{NodeEnv, ReplyAddress, micros};
+
+/// A listing has two steps per replica and partition.
+const MAX_STEPS: usize = 64;
+/// Keys of a MULTI_GET whose replicas are listed.
+const MAX_KEYS: usize = 8;
+
+#[derive(Debug)]
+pub(super) struct PendingExplanation {
+    request_id: u64,
+    /// Of key and keyspace, if the request has one key.
+    hash: Option<u64>,
+    explanation: Explanation,
+}
+
+impl<E: NodeEnv> ShardInner<E> {
+    #[cold]
+    pub(super) fn start_explanation(&self, conn: &mut Connection, request: &DecodedRequest<'_>) {
+        let header = request.header;
+        let mut explanation = Explanation {
+            node: self.config.node_id.to_string(),
+            op: header.op.name().to_owned(),
+            epoch: self.replica_sets.borrow().epoch().0,
+            ..Explanation::default()
+        };
+        if let Some(keyspace) = self.keyspaces.get(header.keyspace)
+            && header.op.has_keyspace()
+        {
+            explanation.quorum = self.describe_quorum(header, &keyspace);
+            let keys: Vec<_> = match &request.body {
+                Request::MultiGet(keys) => keys.iter().take(MAX_KEYS).collect(),
+                body => body.key().into_iter().collect(),
+            };
+            let replicas = keys.iter().flat_map(|key| self.describe_replicas(key, keyspace.n));
+            explanation.replicas = replicas.collect();
+        }
+        let key = request.body.key();
+        if let Some(owner) = key.map(|key| self.partition_map.core_of_key(key))
+            && owner != self.me
+        {
+            let detail = format!("from {} to {owner}, which owns the key", self.me);
+            let elapsed = request.now.since(conn.arrived());
+            explanation.steps.push(new_step(elapsed, "forward", self.config.node_id, detail));
+        }
+        let hash = key.map(|key| header.keyspace.bind_hash(key_hash(key)));
+        let request_id = header.request_id;
+        conn.explanations.push(PendingExplanation { request_id, hash, explanation });
+    }
+
+    fn describe_quorum(&self, header: &RequestHeader, keyspace: &OpenKeyspace<E>) -> String {
+        let options = self.put_options(header, keyspace, self.env.now());
+        let (name, quorum) = match header.op.is_write() {
+            true => ("W", options.quorum),
+            false => ("R", self.read_quorum(header, keyspace)),
+        };
+        let sets = self.replica_sets.borrow();
+        let topology = sets.view().topology.as_ref();
+        let n = topology.map_or(0, |known| known.table().nodes().len().min(keyspace.n.into()));
+        let mode = if options.mode == QuorumMode::Strict { "strict" } else { "sloppy" };
+        match quorum.of(n) {
+            Some(count) => format!("{name} = {count} of N = {n}, {mode}"),
+            None => format!("{name} is out of range for N = {n}"),
+        }
+    }
+
+    fn describe_replicas(&self, key: &[u8], n: u8) -> Vec<ExplainedReplica> {
+        let partition = self.partition_map.partition_of(key);
+        let sets = self.replica_sets.borrow();
+        let set = sets.get(partition, n);
+        let view = sets.view();
+        let describe = |node: NodeId, role: &str| {
+            let placed = view.topology.as_ref().and_then(|known| known.table().node(node));
+            let reason = match view.members.iter().find(|member| member.node == node) {
+                _ if node == self.config.node_id => format!("{role}, this node"),
+                Some(member) if member.is_reachable => {
+                    format!("{role}, reachable, latency class {}", member.latency_class)
+                }
+                _ => format!("{role}, unreachable"),
+            };
+            let rack = placed.map(|placed| placed.rack.clone()).unwrap_or_default();
+            ExplainedReplica { partition: partition.0, node: node.to_string(), rack, reason }
+        };
+        let unreachable = set.replicas.iter().filter(|peer| !peer.alive).count();
+        let fallbacks = set.fallbacks.iter().filter(|peer| peer.alive).take(unreachable);
+        let replicas = set.replicas.iter().map(|peer| describe(peer.node, "replica"));
+        replicas
+            .chain(
+                set.moving.iter().map(|to| describe(to.peer.node, "replica during the transfer")),
+            )
+            .chain(fallbacks.map(|peer| describe(peer.node, "fallback replica")))
+            .collect()
+    }
+
+    pub(super) fn add_explained_steps(&self, to: &ReplyAddress, new_steps: Vec<Step>) {
+        let Some(mut conn) = self.connections.get(to.conn) else { return };
+        let mut all = conn.explanations.iter_mut();
+        let Some(pending) = all.find(|known| known.request_id == to.request_id) else { return };
+        let steps = &mut pending.explanation.steps;
+        steps.extend(new_steps);
+        steps.truncate(MAX_STEPS + 1);
+        if let Some(last) = steps.get_mut(MAX_STEPS) {
+            last.event = "omitted".to_owned();
+            last.detail = format!("only the first {MAX_STEPS} steps are listed");
+        }
+    }
+
+    /// Inserts the explanation ahead of the reply at `start` of the output.
+    #[cold]
+    pub(super) fn finish_explanation(
+        &self,
+        conn: &mut Connection,
+        to: &ReplyAddress,
+        start: usize,
+        state: ReplyState,
+    ) {
+        let at = conn.explanations.iter().position(|known| known.request_id == to.request_id);
+        let Some(at) = at else { return };
+        let PendingExplanation { hash, mut explanation, .. } = conn.explanations.swap_remove(at);
+        let Some((reply, _)) = ReplyFrame::split_own(&conn.output[start..]) else { return };
+        let now = self.env.now();
+        if let Some(context) = hash.and_then(|hash| self.context_of(&reply, hash)) {
+            explanation.clock = describe_clock(&context);
+            if explanation.steps.iter().all(|step| step.event == "forward") {
+                let detail = describe_local(&reply.header, state).to_owned();
+                let step = new_step(now.since(to.arrived), "local", self.config.node_id, detail);
+                explanation.steps.push(step);
+            }
+        }
+        explanation.result = describe_result(&reply.header);
+        explanation.micros = micros(now).saturating_sub(micros(to.arrived));
+        let flags = ReplyFlags::MORE | ReplyFlags::EXPLANATION;
+        let header = ReplyHeader { flags, status: Status::Ok, ..reply.header };
+        let mut reply = conn.output.split_off(start);
+        let mut frame = FrameWriter::reply(&mut conn.output, &header);
+        explanation.write(frame.body());
+        frame.finish();
+        conn.output.append(&mut reply);
+    }
+
+    fn context_of(&self, reply: &ReplyFrame<'_>, hash: u64) -> Option<CausalContext> {
+        let decode = |bytes| CausalContext::decode(bytes, hash, self.config.context_secret).ok();
+        match (reply.header.status, Op::from_u8(reply.header.op)?) {
+            (Status::Error(_), _) => None,
+            (_, Op::Get) => decode(GetReply::decode(reply.body).ok()?.context()),
+            _ => decode(PutReply::decode(reply.body).ok()?.context),
+        }
+    }
+}
+
+/// A request for one key that has needed no coordinator.
+fn describe_local(header: &ReplyHeader, state: ReplyState) -> &'static str {
+    match state {
+        _ if header.op != Op::Get.to_u8() => "applied and committed; there is no other replica",
+        _ if header.flags.contains(ReplyFlags::FORWARDED) => "read; one copy is enough",
+        ReplyState::Answered => "read from memory; one copy is enough",
+        ReplyState::Pending => "read from disk; one copy is enough",
+    }
+}
+
+fn describe_result(header: &ReplyHeader) -> String {
+    let mut text = match header.status {
+        Status::Ok => "ok".to_owned(),
+        Status::NotFound => "no value".to_owned(),
+        Status::Error(code) => code.to_string(),
+    };
+    if header.acks > 0 {
+        text.push_str(&format!(", acks {}", header.acks));
+    }
+    for (flag, name) in [
+        (ReplyFlags::SLOPPY, ", sloppy"),
+        (ReplyFlags::REPAIRED, ", repaired"),
+        (ReplyFlags::HEDGED, ", hedged"),
+    ] {
+        text.push_str(if header.flags.contains(flag) { name } else { "" });
+    }
+    text
+}

@@ -1,0 +1,197 @@
+//! Observes the requests of this core's connections, for [`crate::node::monitor`].
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::codec::Request;
+use coronet_net::{Op, ReplyFlags, ReplyFrame, RequestFlags};
+use coronet_ring::KeyspaceId;
+
+use super::ShardInner;
+use super::connection::Connection;
+use super::dispatch::{DecodedRequest, ReplyState};
+use crate::node::counters::{OpLatencies, TimedOp, add};
+use crate::node::monitor::{
+    AnsweredRequests, CoreCondition, CoreReport, HotKeys, KeyStart, LargestValues, RequestResult,
+    RequestStats, RequestTag, Sampler, SlowLog,
+};
+use crate::node::{ControlMessage, CoreStats, NodeEnv, ReplyAddress};
+
+/// Rates and recent latencies cover the current window and the one before.
+const WINDOW: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct CoreMonitor {
+    requests: RequestStats,
+    reads: SampledKeys,
+    writes: SampledKeys,
+    largest: LargestValues,
+    slow_log: SlowLog,
+    window_start: Nanos,
+    previous_window_start: Nanos,
+}
+
+#[derive(Default)]
+struct SampledKeys {
+    sampler: Sampler,
+    keys: HotKeys,
+}
+
+impl SampledKeys {
+    #[inline]
+    fn sample(&mut self, keyspace: KeyspaceId, key: &[u8]) -> Option<NonZeroU64> {
+        let weight = self.sampler.sample()?;
+        Some(self.keys.record(keyspace, key, weight))
+    }
+}
+
+impl CoreMonitor {
+    pub(super) fn new(now: Nanos) -> Self {
+        CoreMonitor { window_start: now, previous_window_start: now, ..CoreMonitor::default() }
+    }
+
+    pub(super) fn tick(&mut self, now: Nanos) {
+        self.reads.sampler.tick();
+        self.writes.sampler.tick();
+        if now.since(self.window_start) >= WINDOW {
+            self.previous_window_start = self.window_start;
+            self.window_start = now;
+            self.requests.start_window();
+            self.reads.keys.start_window();
+            self.writes.keys.start_window();
+            self.largest.expire(now);
+        }
+    }
+
+    pub(super) fn latencies(&self) -> OpLatencies {
+        self.requests.latencies()
+    }
+}
+
+impl<E: NodeEnv> ShardInner<E> {
+    #[inline]
+    pub(super) fn observe_request(
+        &self,
+        conn: &mut Connection,
+        request: &DecodedRequest<'_>,
+    ) -> RequestTag {
+        let header = request.header;
+        let keyspace = header.keyspace;
+        let monitor = &mut *self.monitor.borrow_mut();
+        let (key, sample) = match &request.body {
+            Request::Get { key } => (*key, monitor.reads.sample(keyspace, key)),
+            Request::Put(put) => {
+                monitor.largest.record(keyspace, put.key, put.value.len(), request.now);
+                (put.key, monitor.writes.sample(keyspace, put.key))
+            }
+            Request::Delete(delete) => (delete.key, monitor.writes.sample(keyspace, delete.key)),
+            Request::MultiGet(keys) => {
+                for key in keys.iter() {
+                    monitor.reads.sample(keyspace, key);
+                }
+                (keys.iter().next().unwrap_or_default(), None)
+            }
+            Request::List(list) => (list.prefix, None),
+            _ => (&[][..], None),
+        };
+        let is_explained = header.flags.contains(RequestFlags::EXPLAIN);
+        if is_explained {
+            self.start_explanation(conn, request);
+        }
+        let quorum = if header.op.is_write() { header.w } else { header.r };
+        RequestTag { keyspace, quorum, is_explained, sample, key: KeyStart::of(key) }
+    }
+
+    /// The output has the end of a reply from `start` on. `state`: what executing the request has
+    /// returned.
+    #[inline]
+    pub(super) fn observe_reply(
+        &self,
+        conn: &mut Connection,
+        to: &ReplyAddress,
+        start: usize,
+        state: ReplyState,
+    ) {
+        let Some((reply, _)) = ReplyFrame::split_own(&conn.output[start..]) else { return };
+        conn.record_answer(AnsweredRequests {
+            op: to.op,
+            arrived: to.arrived,
+            tag: to.tag,
+            result: RequestResult::of(reply.header.status),
+            flags: reply.header.flags,
+            count: 1,
+        });
+        if to.tag.is_explained {
+            self.finish_explanation(conn, to, start, state);
+        }
+    }
+
+    /// The replies of a connection leave at `now`.
+    pub(super) fn record_answered(&self, conn: &mut Connection, now: Nanos) {
+        let monitor = &mut *self.monitor.borrow_mut();
+        let slow_request = self.config.monitor.slow_request;
+        for mut answered in conn.take_answered() {
+            let Some(op) = TimedOp::of(answered.op) else { continue };
+            if self.keyspaces.get(answered.tag.keyspace).is_none() {
+                answered.tag.keyspace = KeyspaceId::DEFAULT; // clients can name any number of them
+            }
+            let latency = now.since(answered.arrived);
+            let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+            monitor.requests.record(op, &answered, micros);
+            self.count_flags(&answered);
+            match answered.tag.sample {
+                Some(id) if answered.op == Op::Get.to_u8() => {
+                    monitor.reads.keys.record_latency(id, micros)
+                }
+                Some(id) => monitor.writes.keys.record_latency(id, micros),
+                None => {}
+            }
+            if latency >= slow_request && !slow_request.is_zero() {
+                add(&self.counters.slow_requests, answered.count.into());
+                if let Some(line) = monitor.slow_log.record(op, &answered, now) {
+                    self.env.log(&line);
+                }
+            }
+        }
+    }
+
+    fn count_flags(&self, answered: &AnsweredRequests) {
+        for (flag, counter) in [
+            (ReplyFlags::SLOPPY, &self.counters.sloppy_requests),
+            (ReplyFlags::REPAIRED, &self.counters.repaired_reads),
+            (ReplyFlags::HEDGED, &self.counters.hedged_reads),
+        ] {
+            if answered.flags.contains(flag) {
+                add(counter, answered.count.into());
+            }
+        }
+    }
+
+    pub(super) fn send_report(&self, stats: CoreStats) {
+        let monitor = self.monitor.borrow();
+        let window = self.env.now().since(monitor.previous_window_start);
+        self.send_to_control(ControlMessage::CoreReport(Box::new(CoreReport {
+            core: self.me,
+            stats,
+            requests: monitor.requests.clone(),
+            window: window.max(Duration::from_secs(1)),
+            most_read: monitor.reads.keys.candidates(),
+            most_written: monitor.writes.keys.candidates(),
+            largest: monitor.largest.clone(),
+            slow_log: monitor.slow_log.clone(),
+            hints: self.hint_counts.backlogs(),
+        })));
+    }
+
+    pub(super) fn condition(&self) -> CoreCondition {
+        match self.engine.check_writable() {
+            Err(error) if error.is_disk_full() => CoreCondition::DiskFull,
+            Err(_) => CoreCondition::Failed,
+            Ok(()) if !self.knows_placement() || self.keyspaces.is_applying() => {
+                CoreCondition::Starting
+            }
+            Ok(()) => CoreCondition::Serving,
+        }
+    }
+}

@@ -1,0 +1,83 @@
+# Alert rules for Prometheus. They assume that the job is called "coronet".
+groups:
+  - name: coronet
+    rules:
+      - alert: CoronetDown
+        expr: up{job="coronet"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer; check its process and network"
+      - alert: CoronetNotReady
+        expr: coronet_ready == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready; its /readyz says why"
+      - alert: CoronetCoreStuck
+        expr: coronet_core_stuck == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a core without progress; check its CPU and disk"
+      - alert: CoronetDiskFull
+        expr: coronet_core_disk_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes; free disk space or delete keys"
+      - alert: CoronetDataQuarantined
+        expr: coronet_keyspace_quarantined_ranges > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged data in {{ $labels.keyspace }}; see docs/DAMAGE.md"
+      - alert: CoronetRequestsFail
+        expr: sum by (instance, op, quorum) (rate(coronet_requests_total{result!~"ok|invalid"}[5m]))
+          / sum by (instance, op, quorum) (rate(coronet_requests_total[5m])) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} fails over 1 % of {{ $labels.op }} requests; repeat one with --explain"
+      - alert: CoronetLatencyHigh
+        expr: histogram_quantile(0.99, rate(coronet_request_duration_seconds_bucket{op=~"get|put"}[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a p99 above 100 ms for {{ $labels.op }}; see coronet top"
+      - alert: CoronetMemberUnreachable
+        expr: coronet_member_reachable == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not reach {{ $labels.address }}; see coronet status"
+      - alert: CoronetHintsOld
+        expr: coronet_hint_age_seconds > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has held hints for {{ $labels.target }} for an hour; restore or remove that node"
+      - alert: CoronetRepairLags
+        expr: coronet_repair_lag_seconds > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not found its replicas equal for an hour; run coronet repair"
+      - alert: CoronetGossipDiverges
+        expr: coronet_gossip_convergence_seconds > 60 and delta(coronet_gossip_convergence_seconds[2m]) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} waits for other nodes to adopt the topology; check their logs"
+      - alert: CoronetWritesStall
+        expr: rate(coronet_engine_write_stall_seconds_total[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is written faster than it compacts; add nodes or use tiered compaction"
+      - alert: CoronetBackgroundErrors
+        expr: increase(coronet_engine_background_errors_total[10m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} fails to flush or compact; check its log and disk"

@@ -1,0 +1,170 @@
+//! `top`: the status of a node, as its page shows it.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use clap::Args;
+use coronet_net::client::Client;
+use coronet_net::report::{HEALTHY, NodeStatus, short_id};
+use indicatif::HumanBytes;
+
+use super::exit::{CliError, Exit};
+use super::{print, print_json};
+
+/// Goes to the top left, erases the screen, and cuts long lines instead of wrapping them.
+const START_SCREEN: &str = "\x1b[H\x1b[J\x1b[?7l";
+const END_SCREEN: &str = "\x1b[?7h";
+
+#[derive(Debug, Args)]
+pub struct TopArgs {
+    /// Print the status once. This is the default if the output is not a terminal.
+    #[arg(long)]
+    pub once: bool,
+    /// Refresh after this time.
+    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    pub interval: u64,
+    /// Show this many keys and slow requests in each list.
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    pub rows: usize,
+    /// Print the status once, as JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+pub async fn top(client: &Client, args: &TopArgs) -> Result<Exit, CliError> {
+    if args.json {
+        return print_json(&client.node_status().await?).map(|()| Exit::Ok);
+    }
+    if args.once || !std::io::stdout().is_terminal() {
+        let text = format_status(&client.node_status().await?, args.rows);
+        return print(text.as_bytes()).map(|()| Exit::Ok);
+    }
+    loop {
+        let text = match client.node_status().await {
+            Ok(status) => format_status(&status, args.rows),
+            Err(error) => format!("{error}\nretrying; ctrl-c quits\n"),
+        };
+        print(format!("{START_SCREEN}{text}{END_SCREEN}").as_bytes())?;
+        tokio::time::sleep(Duration::from_secs(args.interval)).await;
+    }
+}
+
+fn format_status(status: &NodeStatus, rows: usize) -> String {
+    [format_summary(status), format_members(status), format_load(status), format_keys(status, rows)]
+        .concat()
+}
+
+fn format_summary(status: &NodeStatus) -> String {
+    let NodeStatus { ring, repair, .. } = status;
+    let equal = match repair.lag_seconds {
+        Some(seconds) => format!("replicas equal as of {seconds} s ago"),
+        None => "not known to be equal yet".to_owned(),
+    };
+    format!(
+        "node    {}, {}, up {} s, data cores {}, connections {}\n\
+         ring    {} partitions, {} moving, N = {}, epoch {}\n\
+         repair  {equal}, round at {} %, {} keys repaired, {}\n",
+        short_id(&status.node),
+        if status.readiness == HEALTHY { "ready" } else { &status.readiness },
+        status.uptime_seconds,
+        status.data_cores,
+        status.connections,
+        ring.partitions,
+        ring.moving_partitions,
+        ring.replicas,
+        ring.epoch,
+        repair.progress_percent,
+        repair.keys_repaired,
+        HumanBytes(repair.bytes),
+    )
+}
+
+fn format_members(status: &NodeStatus) -> String {
+    let members = status.members.iter().map(|member| {
+        let hints = status.hints.iter().find(|hints| hints.target == member.node);
+        [
+            format!("{} {}", short_id(&member.node), member.address),
+            member.rack.clone(),
+            if member.reachable { "up" } else { "unreachable" }.to_owned(),
+            member.partitions.to_string(),
+            hints.map_or("0".to_owned(), |of| format!("{} for {} s", of.hints, of.age_seconds)),
+        ]
+    });
+    format_table(["NODE", "RACK", "STATE", "PARTITIONS", "HINTS"], members)
+}
+
+fn format_load(status: &NodeStatus) -> String {
+    let requests = status.requests.iter().filter(|op| op.total > 0).map(|op| {
+        [
+            op.op.clone(),
+            format!("{:.1}", op.per_second),
+            format_micros(op.p50_micros),
+            format_micros(op.p99_micros),
+            op.errors.to_string(),
+        ]
+    });
+    let keyspaces = status.keyspaces.iter().map(|keyspace| {
+        let size = HumanBytes(keyspace.memtable_bytes + keyspace.table_bytes);
+        let debt = HumanBytes(keyspace.compaction_debt_bytes);
+        [keyspace.name.clone(), size.to_string(), debt.to_string()]
+    });
+    format_table(["REQUESTS", "PER S", "P50", "P99", "ERRORS"], requests)
+        + &format_table(["KEYSPACE", "SIZE", "COMPACTION DEBT"], keyspaces)
+}
+
+fn format_keys(status: &NodeStatus, rows: usize) -> String {
+    let mut text = String::new();
+    for (title, keys) in [("MOST READ", &status.most_read), ("MOST WRITTEN", &status.most_written)]
+    {
+        let keys = keys.iter().take(rows).map(|hot| {
+            let rate = format!("{:.1}", hot.per_second);
+            [hot.key.clone(), hot.keyspace.clone(), rate, format_micros(hot.p99_micros)]
+        });
+        text += &format_table([title, "KEYSPACE", "PER S", "P99"], keys);
+    }
+    let values = status.largest_values.iter().take(rows).map(|value| {
+        [value.key.clone(), value.keyspace.clone(), HumanBytes(value.bytes).to_string()]
+    });
+    text += &format_table(["LARGEST VALUES", "KEYSPACE", "SIZE"], values);
+    let slow = status.slow_requests.iter().take(rows).map(|slow| {
+        [
+            format!("{} {}", slow.op, slow.key),
+            slow.keyspace.clone(),
+            slow.result.clone(),
+            format_micros(slow.micros),
+            format!("{} s", slow.age_seconds),
+        ]
+    });
+    text + &format_table(["SLOW REQUESTS", "KEYSPACE", "RESULT", "TOOK", "AGO"], slow)
+}
+
+fn format_micros(micros: u64) -> String {
+    match micros {
+        0 => "-".to_owned(),
+        1..1000 => format!("{micros} us"),
+        _ => format!("{:.1} ms", micros as f64 / 1000.0),
+    }
+}
+
+/// The first column is aligned left, the others right. Empty without rows.
+fn format_table<const N: usize>(
+    heads: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> String {
+    let lines: Vec<_> = std::iter::once(heads.map(str::to_owned)).chain(rows).collect();
+    if lines.len() == 1 {
+        return String::new();
+    }
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        let min_width = if column == 0 { 26 } else { 9 };
+        lines.iter().map(|cells| cells[column].chars().count()).fold(min_width, usize::max)
+    });
+    let mut text = String::new();
+    for cells in &lines {
+        text += &format!("\n{:<1$}", cells[0], widths[0]);
+        for (cell, width) in cells.iter().zip(widths).skip(1) {
+            text += &format!("  {cell:>width$}");
+        }
+    }
+    text + "\n"
+}

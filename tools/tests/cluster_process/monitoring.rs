@@ -1,0 +1,84 @@
+//! `top`, `--explain`, salted keys and the drain, on real processes.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::num::NonZeroU8;
+
+use coronet_net::client::Client;
+use coronet_net::report::NodeStatus;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::cluster::{Cluster, wait};
+use super::support::{Server, free_addresses, run, run_ok};
+
+fn status(addr: &str) -> NodeStatus {
+    serde_json::from_slice(&run_ok(addr, &["top", "--json"])).expect("a status")
+}
+
+fn explain(addr: &str, args: &[&str]) -> String {
+    String::from_utf8_lossy(&run(addr, &[args, &["--explain"]].concat()).stderr).into_owned()
+}
+
+#[test]
+fn explain_and_top_show_a_node_that_is_down_and_its_hints() {
+    let mut cluster = Cluster::start::<3>(3);
+    let addr = &cluster.addresses()[0];
+    let text = explain(addr, &["put", "key", "a", "--w", "all"]);
+    assert!(text.contains("W = 3 of N = 3"), "{text}");
+    assert!(text.matches("  stored").count() >= 3, "{text}");
+    let text = explain(addr, &["get", "key", "--r", "all"]);
+    assert!(text.matches("values 1, clock").count() >= 3, "{text}");
+
+    cluster.kill(2);
+    let refused = || explain(addr, &["get", "key", "--r", "all", "--strict"]);
+    wait("a failed read is explained", || refused().contains("replica, unreachable"));
+    let client = cluster.client(0);
+    for key in [b"a", b"b", b"a"] {
+        client.put(key, b"value").expect("two replicas are left");
+    }
+    wait("hints are counted", || status(addr).hints.iter().map(|of| of.hints).eq([2]));
+    let top = String::from_utf8_lossy(&run_ok(addr, &["top"])).into_owned();
+    assert!(
+        top.lines().any(|line| line.contains("unreachable") && line.contains(" 2 for ")),
+        "{top}"
+    );
+    cluster.restart(2);
+    wait("hints are delivered", || status(addr).hints.is_empty());
+}
+
+#[test]
+fn node_behind_a_load_balancer_serves_after_sigterm() {
+    let dir = tempfile::tempdir().unwrap();
+    let [http] = free_addresses();
+    let settings = [("CORONET_LISTEN_HTTP", http.as_str()), ("CORONET_SHUTDOWN_DELAY", "1h")];
+    assert!(Server::start_with(dir.path(), &settings[1..]).stop().success(), "no load balancer");
+    let server = Server::start_with(dir.path(), &settings);
+    let readiness = || {
+        let (mut socket, mut response) = (TcpStream::connect(&http).unwrap(), String::new());
+        socket.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
+        socket.read_to_string(&mut response).unwrap();
+        response
+    };
+    wait("the node is ready", || readiness().starts_with("HTTP/1.1 200"));
+    kill_process(Pid::from_raw(server.pid() as i32).unwrap(), Signal::TERM).unwrap();
+    wait("the node drains", || readiness().contains("shutting down"));
+    run_ok(&server.addr, &["put", "key", "value"]);
+}
+
+#[tokio::test]
+async fn salted_key_spreads_writes_and_merges_reads() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    let client = Client::connect(server.addr.as_str()).await.unwrap();
+    let salted = client.salted(b"hot", NonZeroU8::new(4).unwrap());
+    for n in 0..10 {
+        salted.put(&[n]).await.unwrap();
+        assert_eq!(salted.get().await.unwrap(), Some(vec![n]));
+    }
+    salted.update(|siblings| Some(vec![siblings[0].value[0] | 64])).await.unwrap();
+    let siblings = salted.siblings().await.unwrap();
+    assert!(siblings.iter().map(|sibling| sibling.value[0]).eq([7, 8, 9, 6 | 64]));
+    assert!(client.get(b"hot#3").await.unwrap().exists());
+    salted.delete().await.unwrap();
+    assert_eq!(salted.get().await.unwrap(), None);
+}
