@@ -170,6 +170,7 @@ fn place_tables(tables: u64) -> (Vec<TableMeta>, RunId) {
         left -= count;
         for n in 0..count {
             added.push(TableMeta {
+                blobs: Rc::default(),
                 keyspace: KeyspaceId::DEFAULT,
                 level: level as u8,
                 run: 1,

@@ -9,14 +9,13 @@
 //! The version edit also has what the memtable adds to the sums ([`crate::sums`]). If only sums
 //! changed, there is no SSTable.
 
-use crate::cache::Depth;
 use crate::engine::{FloorChange, Health, ImmutableMemtable, KeyspaceTree};
 use crate::env::Env;
+use crate::output::{Output, WrittenTable};
 use crate::signal::Signal;
-use crate::table::{Table, TableWriter, VirtualTable};
 use crate::version::set::{Change, Flushed};
-use crate::version::{Expiry, ExpiryBuilder, LiveTable, PlacedTable, RunId, table_path};
-use crate::{Error, Memtable, Millis, Pos, Result, TableId, TableUid};
+use crate::version::{PlacedTable, RunId, table_path};
+use crate::{BlockCache, EntryKind, EntryRef, Error, Memtable, Millis, Pos, Result, TableId};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -120,7 +119,8 @@ impl<E: Env> KeyspaceTree<E> {
             self.wal.wait_synced(memtable.last).await?;
             None
         };
-        let bytes = table.as_ref().map_or(0, |(_, live)| live.bytes());
+        let bytes = table.as_ref().map_or(0, |(_, written)| written.bytes);
+        let table = table.map(|(run, written)| (run, written.live));
         self.install_flushed(memtable, table).await?;
         self.stats.update(|stats| {
             stats.flushes += 1;
@@ -131,19 +131,17 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Writes the entries to a sorted run of one SSTable, and waits until the WAL is synced as far.
-    async fn write_run(&self, memtable: &ImmutableMemtable) -> Result<PlacedTable<E>> {
+    async fn write_run(&self, memtable: &ImmutableMemtable) -> Result<(RunId, WrittenTable<E>)> {
         let id = self.versions.new_table_id();
-        let written = match self.write_table(id, &memtable.table).await {
+        let written = match self.write_table(id, memtable).await {
             Ok(table) => self.wal.wait_synced(memtable.last).await.map(|()| table),
             failed => failed,
         };
-        let (table, expiry) =
+        let table =
             written.inspect_err(|_| self.engine.trash.discard(table_path(&self.engine.dir, id)))?;
         // Each flush is a run of its own. Table ids grow with time, which orders the runs.
         let run = if seeded(Bug::OldestTableFirst) { u64::MAX - id.0 } else { id.0 };
-        let trash = self.engine.trash.clone();
-        let live = LiveTable::new(id, table, memtable.written, expiry, trash);
-        Ok((RunId { level: 0, run }, live))
+        Ok((RunId { level: 0, run }, table))
     }
 
     async fn install_flushed(
@@ -174,24 +172,18 @@ impl<E: Env> KeyspaceTree<E> {
     async fn write_table(
         &self,
         id: TableId,
-        memtable: &RefCell<Memtable>,
-    ) -> Result<(VirtualTable<E>, Expiry)> {
-        let dir = &self.engine.dir;
-        let path = table_path(dir, id);
-        let uid = TableUid(self.env.random());
-        let writer =
-            TableWriter::create(self.env.clone(), path.clone(), uid, &self.options()).await?;
-        let max_io_bytes = self.wal.pacer().max_io_bytes(self.env.now());
-        let mut flush = TableFlush {
-            writer: writer.with_warm_cache(self.cache.clone()).with_write_size(max_io_bytes),
-            expiries: ExpiryBuilder::default(),
-            now: self.engine.now(),
-            next: memtable.borrow().first(),
-            previous: None,
-        };
+        immutable: &ImmutableMemtable,
+    ) -> Result<WrittenTable<E>> {
+        let memtable = &immutable.table;
+        let output = Output::create(self, id, 0).await?;
+        let next = memtable.borrow().first();
+        let mut flush = TableFlush { output, now: self.engine.now(), next, previous: None };
         while flush.next.is_some() {
-            if flush.push_slice(&memtable.borrow())? {
-                flush.writer.drain().await?;
+            let pause = flush.push_slice(&memtable.borrow())?;
+            match pause {
+                Pause::Yield => {}
+                Pause::Drain => flush.output.drain().await?,
+                Pause::LargeValue(pos) => flush.add_blob(memtable, pos, &self.cache).await?,
             }
             self.env.coop().await;
             self.keep_reserve_released(&self.flusher.health);
@@ -199,29 +191,30 @@ impl<E: Env> KeyspaceTree<E> {
                 return Err(Error::Closed);
             }
         }
-        flush.writer.finish().await?;
-        self.env.sync_dir(dir).await.map_err(|e| Error::io("sync", dir, &e))?;
-        let table = Table::open(&self.env, &path, uid)
-            .await?
-            .limit_open_files(&self.engine.table_files)
-            .reserve_memory(&self.cache, Depth::Above);
-        Ok((VirtualTable::whole(Rc::new(table)), flush.expiries.expiry()))
+        flush.output.finish(immutable.written).await
     }
 }
 
+/// Why [`TableFlush::push_slice`] returned.
+enum Pause {
+    Yield,
+    /// The output needs I/O.
+    Drain,
+    /// The caller has to add this entry as a blob.
+    LargeValue(Pos),
+}
+
 /// A memtable on its way to an SSTable.
-struct TableFlush<E: Env> {
-    writer: TableWriter<E>,
-    expiries: ExpiryBuilder,
+struct TableFlush<'a, E: Env> {
+    output: Output<'a, E>,
     now: Millis,
     next: Option<Pos>,
     previous: Option<Pos>,
 }
 
-impl<E: Env> TableFlush<E> {
-    /// Writes the newest version of each key, up to [`SLICE_BYTES`]. Returns whether the writer has
-    /// to be drained.
-    fn push_slice(&mut self, memtable: &Memtable) -> Result<bool> {
+impl<E: Env> TableFlush<'_, E> {
+    /// Writes the newest version of each key, up to [`SLICE_BYTES`].
+    fn push_slice(&mut self, memtable: &Memtable) -> Result<Pause> {
         let mut bytes = 0;
         while let Some(pos) = self.next {
             memtable.prefetch_after(pos);
@@ -230,21 +223,40 @@ impl<E: Env> TableFlush<E> {
             let newer =
                 if seeded(Bug::FlushKeepsOldest) { memtable.next(pos) } else { self.previous };
             let is_shadowed = newer.is_some_and(|newer| memtable.is_same_key(newer, pos));
-            let entry_bytes = entry.key.len() + entry.value.len();
-            let mut is_full = false;
-            if !is_shadowed {
-                let entry = entry.expired_as_delete(self.now);
-                is_full = self.writer.push(entry)?;
-                self.expiries.add(&entry);
-                self.writer.count_cached_input(entry_bytes);
-            }
-            bytes += entry_bytes;
+            bytes += entry.key.len() + entry.value.len();
             self.previous = Some(pos);
             self.next = memtable.next(pos);
-            if is_full || bytes >= SLICE_BYTES {
-                return Ok(is_full);
+            if !is_shadowed {
+                let entry = entry.expired_as_delete(self.now);
+                if self.output.is_large(&entry) {
+                    return Ok(Pause::LargeValue(pos));
+                }
+                if self.output.push(entry, true)? {
+                    return Ok(Pause::Drain);
+                }
+            }
+            if bytes >= SLICE_BYTES {
+                break;
             }
         }
-        Ok(false)
+        Ok(Pause::Yield)
+    }
+
+    async fn add_blob(
+        &mut self,
+        memtable: &RefCell<Memtable>,
+        pos: Pos,
+        cache: &BlockCache,
+    ) -> Result<()> {
+        let written = self.output.write_blob(|writer| {
+            let memtable = memtable.borrow();
+            let entry = memtable.entry(pos);
+            writer.push_piece(&entry, entry.visible(Millis(0)).unwrap_or_default(), Some(cache))
+        });
+        let handle = written.await?;
+        let kind = EntryKind::Blob;
+        self.output
+            .push(EntryRef { kind, value: &handle, ..memtable.borrow().entry(pos) }, true)?;
+        self.output.drain().await
     }
 }

@@ -5,7 +5,7 @@
 //! behind it, because random bytes never pass.
 
 use crate::env::PAGE;
-use crate::inspect::{check_manifest, check_segment, check_table};
+use crate::inspect::{check_blob_file, check_manifest, check_segment, check_table};
 use crate::sums::Addition;
 use crate::table::raw;
 use crate::version::edit::VersionEdit;
@@ -21,6 +21,7 @@ pub const ENTRIES: &[(&str, Entry)] = &[
     ("table_block", raw::fuzz_block),
     ("table_index", raw::fuzz_index),
     ("table_filter", raw::fuzz_filter),
+    ("blob_file", blob_file),
     ("wal_segment", wal_segment),
     ("wal_records", wal_records),
     ("manifest_file", manifest_file),
@@ -42,6 +43,12 @@ pub fn table_footer(bytes: &[u8]) {
     footer[..used].copy_from_slice(&bytes[..used]);
     raw::seal_footer(&mut file);
     table_file(&file);
+}
+
+/// A complete blob file.
+pub fn blob_file(bytes: &[u8]) {
+    let report = check_blob_file(bytes, |_, _| {});
+    assert!(report.piece_bytes <= bytes.len() as u64);
 }
 
 /// A complete WAL segment.

@@ -33,6 +33,8 @@ pub struct KeyspaceOptions {
     pub block_bytes: Option<usize>,
     /// See [`Options::compression`].
     pub compression: Option<[Codec; LEVELS]>,
+    /// See [`Options::blob_threshold`].
+    pub blob_threshold: Option<usize>,
     /// See [`Options::filter_bits_per_key`].
     pub filter_bits_per_key: Option<u32>,
     /// See [`Options::filter_prefix_bytes`].
@@ -54,6 +56,7 @@ const TAG_DURABILITY: u8 = 5;
 /// One byte per level, little endian; the rest is zero.
 const TAG_COMPRESSION: u8 = 6;
 const TAG_FILTER_PREFIX: u8 = 7;
+const TAG_BLOB_THRESHOLD: u8 = 8;
 
 impl KeyspaceOptions {
     /// The engine's options, overridden by those set here.
@@ -63,6 +66,7 @@ impl KeyspaceOptions {
             memtable_bytes: (engine.memtable_bytes / 100 * percent).max(1),
             block_bytes: self.block_bytes.unwrap_or(engine.block_bytes),
             compression: self.compression.unwrap_or(engine.compression),
+            blob_threshold: self.blob_threshold.unwrap_or(engine.blob_threshold),
             filter_bits_per_key: self.filter_bits_per_key.unwrap_or(engine.filter_bits_per_key),
             filter_prefix_bytes: self.filter_prefix_bytes.unwrap_or(engine.filter_prefix_bytes),
             default_ttl: self.default_ttl.or(engine.default_ttl),
@@ -91,6 +95,7 @@ impl KeyspaceOptions {
             (TAG_DURABILITY, self.durability.map(|d| u64::from(d == SyncMode::Buffered))),
             (TAG_COMPRESSION, self.compression.map(encode_codecs)),
             (TAG_FILTER_PREFIX, self.filter_prefix_bytes.map(u64::from)),
+            (TAG_BLOB_THRESHOLD, self.blob_threshold.map(|n| n as u64)),
         ];
         let mut bytes = Vec::new();
         for (tag, value) in fields {
@@ -115,6 +120,7 @@ impl KeyspaceOptions {
             match field[0] {
                 TAG_MEMTABLE_PERCENT => options.memtable_percent = Some(small()?),
                 TAG_BLOCK_BYTES => options.block_bytes = Some(small()? as usize),
+                TAG_BLOB_THRESHOLD => options.blob_threshold = Some(value.try_into().ok()?),
                 TAG_FILTER_BITS => options.filter_bits_per_key = Some(small()?),
                 TAG_FILTER_PREFIX => options.filter_prefix_bytes = Some(small()?),
                 TAG_DEFAULT_TTL => options.default_ttl = Some(Duration::from_millis(value)),
@@ -162,32 +168,33 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        #[test]
-        fn options_round_trip_and_invalid_bytes_are_refused(
-            numbers in proptest::collection::vec(proptest::option::of(0u32..1 << 20), 5),
-            codecs in proptest::option::of(proptest::array::uniform7(0u8..3)),
-            is_buffered in proptest::option::of(any::<bool>()),
-            bytes in proptest::collection::vec(any::<u8>(), 0..60),
-        ) {
-            let options = KeyspaceOptions {
-                memtable_percent: numbers[0],
-                block_bytes: numbers[1].map(|n| n as usize),
-                compression: codecs.map(|c| c.map(|byte| Codec::from_byte(byte).unwrap())),
-                filter_bits_per_key: numbers[2],
-                filter_prefix_bytes: numbers[4],
-                default_ttl: numbers[3].map(|n| Duration::from_millis(n.into())),
-                durability: is_buffered
-                    .map(|b| if b { SyncMode::Buffered } else { SyncMode::Durable }),
-            };
-            let encoded = options.encode();
-            prop_assert_eq!(KeyspaceOptions::decode(&encoded), Some(options));
-            if !encoded.is_empty() {
-                prop_assert_eq!(KeyspaceOptions::decode(&encoded[1..]), None);
+            #[test]
+            fn options_round_trip_and_invalid_bytes_are_refused(
+                numbers in proptest::collection::vec(proptest::option::of(0u32..1 << 20), 6),
+                codecs in proptest::option::of(proptest::array::uniform7(0u8..3)),
+                is_buffered in proptest::option::of(any::<bool>()),
+                bytes in proptest::collection::vec(any::<u8>(), 0..60),
+            ) {
+                let options = KeyspaceOptions {
+                    memtable_percent: numbers[0],
+                    block_bytes: numbers[1].map(|n| n as usize),
+                    compression: codecs.map(|c| c.map(|byte| Codec::from_byte(byte).unwrap())),
+                    filter_bits_per_key: numbers[2],
+                    filter_prefix_bytes: numbers[4],
+    blob_threshold: numbers[5].map(|n| n as usize),
+                    default_ttl: numbers[3].map(|n| Duration::from_millis(n.into())),
+                    durability: is_buffered
+                        .map(|b| if b { SyncMode::Buffered } else { SyncMode::Durable }),
+                };
+                let encoded = options.encode();
+                prop_assert_eq!(KeyspaceOptions::decode(&encoded), Some(options));
+                if !encoded.is_empty() {
+                    prop_assert_eq!(KeyspaceOptions::decode(&encoded[1..]), None);
+                }
+                // Must not panic.
+                let _ = KeyspaceOptions::decode(&bytes);
             }
-            // Must not panic.
-            let _ = KeyspaceOptions::decode(&bytes);
         }
-    }
 
     #[test]
     fn unset_options_follow_the_engine() {

@@ -12,6 +12,7 @@
 #[cfg(feature = "bench")]
 #[allow(missing_docs)]
 pub mod bench;
+mod blob;
 mod block;
 mod cache;
 mod chunks;
@@ -28,6 +29,7 @@ pub mod inspect;
 mod keyspace;
 mod memtable;
 mod options;
+mod output;
 mod pacing;
 mod prefetch;
 mod prefix;

@@ -29,6 +29,9 @@ pub struct Options {
     /// Compression of new SSTables, by level. A block is stored uncompressed unless compression
     /// saves at least 1/8.
     pub compression: [Codec; LEVELS],
+    /// Values of at least this many bytes are stored in blob files, compressed like the last level.
+    /// Zero: off. Existing blobs stay blobs.
+    pub blob_threshold: usize,
     /// Size of Bloom filters, bits per key.
     pub filter_bits_per_key: u32,
     /// Length of the key prefix that filters of new SSTables also include, so that a scan within
@@ -47,8 +50,8 @@ pub struct Options {
     pub l0_stop: usize,
     /// Memory for cached blocks and rows, and for indexes and filters of open SSTables, bytes.
     pub cache_bytes: usize,
-    /// SSTables whose files may be open at the same time; the others are opened again when they are
-    /// read. At startup and during reads up to 32 more are open for a moment.
+    /// SSTables and blob files that may be open at the same time; the others are opened when they
+    /// are read. At startup and during reads up to 32 more are open for a moment.
     pub max_open_tables: usize,
     /// Maximum length of a key, bytes.
     pub max_key_bytes: usize,
@@ -84,6 +87,7 @@ impl Default for Options {
             sync_interval: Duration::from_millis(50),
             block_bytes: 8 << 10,
             compression: [Codec::None; LEVELS],
+            blob_threshold: 16 << 10,
             filter_bits_per_key: 10,
             filter_prefix_bytes: 0,
             compaction: CompactionPolicy::leveled(),

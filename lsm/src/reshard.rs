@@ -3,6 +3,7 @@
 //! No data is copied. An SSTable whose keys belong to several new engines is hard-linked into each
 //! of them, and each sees only its own key range ([`VirtualTable`]). The sources stay unchanged.
 
+use crate::blob::{blob_path, blob_uid, link_blob_file};
 use crate::engine::{SEQ_GAP, create_dir};
 use crate::env::Env;
 use crate::read::{CursorOptions, Seek, TableCursor};
@@ -15,7 +16,9 @@ use crate::version::manifest_state::ManifestState;
 use crate::version::quarantine::{Quarantine, file_name};
 use crate::version::{table_id, table_path};
 use crate::wal::replay;
-use crate::{Error, KeyspaceId, KeyspaceOptions, Options, Result, ScanRange, Seq, TableId};
+use crate::{
+    Error, KeyspaceId, KeyspaceOptions, Options, Result, ScanRange, Seq, TableId, TableUid,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -45,6 +48,7 @@ pub async fn link_into<E: Env>(
         keyspaces: BTreeMap::new(),
         last_seq: Seq(0),
         next_table: 1,
+        linked_blobs: BTreeSet::new(),
     };
     for source in sources {
         let state = manifest::load(env, source).await?.state;
@@ -66,6 +70,8 @@ struct Target<'a, E: Env> {
     keyspaces: BTreeMap<KeyspaceId, KeyspaceOptions>,
     last_seq: Seq,
     next_table: u64,
+    /// Several sources may share a blob file since an earlier change.
+    linked_blobs: BTreeSet<TableUid>,
 }
 
 impl<E: Env> Target<'_, E> {
@@ -105,6 +111,10 @@ impl<E: Env> Target<'_, E> {
             self.next_table += 1;
             let link = table_path(self.dir, id);
             self.env.link(&path, &link).await.map_err(|e| Error::io("link", &link, &e))?;
+            for blobs in meta.blobs.iter().filter(|blobs| self.linked_blobs.insert(blobs.uid)) {
+                let from = blob_path(source_dir, blobs.uid);
+                link_blob_file(self.env, &from, &blob_path(self.dir, blobs.uid)).await?;
+            }
             let damaged = self.edit.damaged.iter_mut().filter(|range| range.uid == meta.uid);
             damaged.for_each(|range| range.file = file_name(&link));
             self.edit.added.push(TableMeta {
@@ -138,7 +148,9 @@ impl<E: Env> Target<'_, E> {
 async fn clear_dir<E: Env>(env: &E, dir: &Path) -> Result<()> {
     create_dir(env, dir).await?;
     for path in env.list(dir).await.map_err(|e| Error::io("list", dir, &e))? {
-        let is_ours = table_id(&path).is_some() || manifest::manifest_number(&path).is_some();
+        let is_ours = table_id(&path).is_some()
+            || blob_uid(&path).is_some()
+            || manifest::manifest_number(&path).is_some();
         if !is_ours {
             return Err(Error::corruption(&path, 0, "unexpected file in the target directory"));
         }

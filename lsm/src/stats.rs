@@ -15,7 +15,7 @@ macro_rules! stats {
             $($(#[doc = $doc])* pub $name: u64,)*
             /// SSTables per level; current.
             pub level_tables: [u64; LEVELS],
-            /// Bytes of SSTables per level; current.
+            /// Bytes of SSTables and their blobs per level; current.
             pub level_bytes: [u64; LEVELS],
             /// Sorted runs per level; current.
             pub level_runs: [u64; LEVELS],
@@ -118,9 +118,9 @@ stats! {
     compaction_debt_bytes,
     /// SSTables moved down a level without a rewrite.
     trivial_moves,
-    /// Bytes of SSTables read by compactions.
+    /// Bytes of SSTables and blobs read by compactions.
     compaction_read_bytes,
-    /// Bytes of SSTables written by compactions.
+    /// Bytes of SSTables and blob files written by compactions.
     compaction_write_bytes,
     /// Entries that compactions dropped as shadowed, deleted or filtered.
     compaction_dropped,
@@ -176,8 +176,18 @@ stats! {
     block_read_bytes,
     /// Bytes that scans read ahead from the device.
     scan_read_bytes,
-    /// Bytes of all SSTables; current.
+    /// Bytes of all SSTables and blob files; current.
     table_bytes,
+    /// Blob files; current.
+    blob_files,
+    /// Bytes in blob files; current.
+    blob_bytes,
+    /// Bytes in blob files that no SSTable refers to; current.
+    blob_garbage_bytes,
+    /// Bytes written to blob files by flushes and compactions.
+    blob_write_bytes,
+    /// Bytes of blobs that compactions moved to a new file.
+    blob_relocated_bytes,
     /// Bytes in the last level that has SSTables, summed over keyspaces; current.
     last_level_bytes,
     /// Complete passes of the scrub, each over all SSTables of a keyspace.
@@ -230,8 +240,8 @@ impl EngineStats {
         ratio(self.table_probes, self.gets)
     }
 
-    /// Bytes of all SSTables per byte of the last level: an estimate, because the levels above it
-    /// may hold new keys or newer versions.
+    /// Bytes of all SSTables and blob files per byte of the last level: an estimate, because the
+    /// levels above it may hold new keys or newer versions.
     pub fn space_amplification(&self) -> f64 {
         ratio(self.table_bytes, self.last_level_bytes)
     }

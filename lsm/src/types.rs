@@ -1,5 +1,7 @@
 //! Basic types of the engine.
 
+use crate::blob::BlobHandle;
+
 /// Sequence number of an entry. Strictly increasing per engine; zero precedes every entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Seq(pub u64);
@@ -8,7 +10,7 @@ pub struct Seq(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableId(pub u64);
 
-/// Random id of an SSTable's contents, stored in the file and part of its checksums. Hard links
+/// Random id of an SSTable or blob file, stored in the file and part of its checksums. Hard links
 /// share it, and a file under a wrong name is detected by it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableUid(pub u64);
@@ -24,6 +26,9 @@ pub enum EntryKind {
     /// The key has a value until its expiry and is deleted from then on. The stored value starts
     /// with the expiry: [`EXPIRY_BYTES`] bytes, little endian.
     PutUntil = 3,
+    /// Only in SSTables: like [`EntryKind::PutUntil`], but the position of the value in a blob file
+    /// takes the place of the value. Reads of an engine return the value itself.
+    Blob = 5,
 }
 
 /// Length of the expiry that precedes the value of an [`EntryKind::PutUntil`].
@@ -40,8 +45,13 @@ impl EntryKind {
             1 => Some(EntryKind::Put),
             2 => Some(EntryKind::Delete),
             3 => Some(EntryKind::PutUntil),
+            5 => Some(EntryKind::Blob),
             _ => None,
         }
+    }
+
+    fn has_expiry(self) -> bool {
+        matches!(self, EntryKind::PutUntil | EntryKind::Blob)
     }
 
     /// Whether a stored value of `len` bytes is valid for this kind.
@@ -50,6 +60,7 @@ impl EntryKind {
             EntryKind::Put => true,
             EntryKind::Delete => len == 0,
             EntryKind::PutUntil => len >= EXPIRY_BYTES,
+            EntryKind::Blob => BlobHandle::is_valid_len(len),
         }
     }
 
@@ -63,7 +74,7 @@ impl EntryKind {
         match self {
             EntryKind::Put => Some(stored),
             EntryKind::Delete => None,
-            EntryKind::PutUntil => {
+            EntryKind::PutUntil | EntryKind::Blob => {
                 let (expiry, value) = stored.split_first_chunk()?;
                 (Millis(u64::from_le_bytes(*expiry)) > now()).then_some(value)
             }
@@ -97,13 +108,13 @@ impl<'a> EntryRef<'a> {
 
     /// `None` if the entry does not expire.
     pub(crate) fn expires(&self) -> Option<Millis> {
-        let expiry = self.value.first_chunk().filter(|_| self.kind == EntryKind::PutUntil)?;
+        let expiry = self.value.first_chunk().filter(|_| self.kind.has_expiry())?;
         Some(Millis(u64::from_le_bytes(*expiry)))
     }
 
     /// Turns an expired entry into a tombstone.
     pub(crate) fn expired_as_delete(self, now: Millis) -> Self {
-        let is_expired = self.kind == EntryKind::PutUntil && self.visible(now).is_none();
+        let is_expired = self.kind.has_expiry() && self.visible(now).is_none();
         if is_expired { EntryRef { kind: EntryKind::Delete, value: &[], ..self } } else { self }
     }
 }

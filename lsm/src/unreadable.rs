@@ -115,6 +115,11 @@ impl<E: Env> KeyspaceTree<E> {
     /// read it.
     pub fn exclude_unreadable(&self, error: &Error) -> bool {
         let Error::Io { op: "read", path, .. } = error else { return false };
+        self.exclude_table(path, error)
+    }
+
+    /// Excludes the table at `path` from compactions, if it is live.
+    pub fn exclude_table(&self, path: &Path, error: &Error) -> bool {
         let id = table_id(path).filter(|id| self.versions.find(*id).is_some());
         let Some(id) = id else { return false };
         let pause = self.options().full_probe_interval;

@@ -238,7 +238,10 @@ impl<'a> Records<'a> {
         }
         let change = match first & !HAS_KEYSPACE {
             ADDITION => RecordChange::Addition(get_addition(self.bytes, &mut at)?),
-            kind => get_entry(EntryKind::from_byte(kind)?, self.bytes, &mut at)?,
+            kind => {
+                let kind = EntryKind::from_byte(kind).filter(|kind| *kind != EntryKind::Blob)?;
+                get_entry(kind, self.bytes, &mut at)?
+            }
         };
         self.at = at;
         Some(Record { keyspace, change })

@@ -98,7 +98,12 @@ fn is_damage_report(error: &Error) -> bool {
 fn bad_sectors(rng: &mut Rng) -> Faults {
     let mut draw = |max: u64| rng.below(max) as u32;
     let (bad_sector, read_error) = (draw(20_000), draw(20_000));
-    Faults { bad_sector, read_error, path_contains: Some(".sst".to_owned()), ..Faults::none() }
+    Faults {
+        bad_sector,
+        read_error,
+        path_contains: Some(".sst|.blob".to_owned()),
+        ..Faults::none()
+    }
 }
 
 fn run(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> u64 {
@@ -146,7 +151,7 @@ fn run(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> u64 {
 fn silent_corruption_never_yields_a_wrong_value() {
     let coverage = Coverage::default();
     for_each_seed(0..80, |seed| {
-        run(seed, |rng| Faults::silent_corruption(rng, ".sst"), &coverage);
+        run(seed, |rng| Faults::silent_corruption(rng, ".sst|.blob"), &coverage);
     });
     let Coverage { faults, correct, reported, quarantined, unconfirmed, .. } = &coverage;
     for reached in [faults, correct, reported, quarantined, unconfirmed] {
@@ -175,6 +180,6 @@ fn bad_sectors_never_yield_a_wrong_value() {
 #[test]
 fn same_seed_replays_the_same_faults() {
     let coverage = Coverage::default();
-    let faults = |rng: &mut Rng| Faults::silent_corruption(rng, ".sst");
+    let faults = |rng: &mut Rng| Faults::silent_corruption(rng, ".sst|.blob");
     assert_eq!(run(7, faults, &coverage), run(7, faults, &coverage));
 }

@@ -18,7 +18,9 @@ fn run_history(seed: u64) {
         let steps = rng.range(50, 600);
         sim.block_on(async {
             let filter_prefix_bytes = rng.below(11) as u32;
-            let engine = open(&env, Options { filter_prefix_bytes, ..Options::tiny() }).await;
+            let blob_threshold = [0, 0, 1, 500][rng.index(4)];
+            let options = Options { filter_prefix_bytes, blob_threshold, ..Options::tiny() };
+            let engine = open(&env, options).await;
             let found = collect(&engine, ScanRange::default()).await;
             assert_eq!(found, model.clone().into_iter().collect::<Vec<_>>(), "run {run}");
             for _ in 0..steps {

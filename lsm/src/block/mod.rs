@@ -38,6 +38,7 @@ pub(crate) use hash_index::BlockHashIndex;
 pub(crate) use reverse_cursor::ReverseBlockCursor;
 pub(crate) use search::SearchResult;
 
+use crate::Seq;
 use crate::env::{AlignedBuf, PAGE};
 use crate::prefetch::prefetch;
 use codec::decompress;
@@ -149,6 +150,12 @@ impl Block {
 
     pub fn value(&self, range: ValueRange) -> &[u8] {
         &self.entries()[range.start as usize..range.end as usize]
+    }
+
+    /// Sequence number and value of the first entry.
+    pub fn first_value(&self) -> Result<(Seq, &[u8]), Damage> {
+        let first = entry::decode(self.entries(), 0)?;
+        Ok((first.seq, self.value(first.value)))
     }
 
     /// Bytes of entries and restart offsets.

@@ -1,6 +1,7 @@
 //! State of a keyspace's compaction task, as the rest of the engine sees it.
 
 use super::CompactionPolicy;
+use super::blobs::BlobCollector;
 use crate::TableId;
 use crate::engine::{CompactionFilter, Health};
 use crate::env::Nanos;
@@ -26,6 +27,7 @@ pub(crate) struct Compactor {
     pub positions: RefCell<[Vec<u8>; LEVELS]>,
     /// Tables whose index, filter or footer is damaged on disk but intact in memory.
     pub tables_to_rewrite: RefCell<BTreeSet<TableId>>,
+    pub blobs: RefCell<BlobCollector>,
     burst_until: Cell<Nanos>,
     manual_compactions: Cell<usize>,
 }
@@ -40,6 +42,7 @@ impl Compactor {
             is_running: Cell::new(false),
             positions: RefCell::new([const { Vec::new() }; LEVELS]),
             tables_to_rewrite: RefCell::default(),
+            blobs: RefCell::default(),
             burst_until: Cell::default(),
             manual_compactions: Cell::new(0),
         }

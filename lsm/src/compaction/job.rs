@@ -95,7 +95,7 @@ impl<E: Env> CompactionJob<E> {
     }
 
     /// Rewrites one SSTable in place; `None` if it is not in the current version.
-    pub fn rewrite(
+    pub fn in_place(
         id: TableId,
         versions: &VersionSet<E>,
         policy: Rc<CompactionPolicy>,
@@ -110,7 +110,7 @@ impl<E: Env> CompactionJob<E> {
             output_level: run.level,
             output_run: Some(run.run),
         };
-        Some(CompactionJob { is_rewrite: true, ..Self::new(pick, versions, policy)? })
+        Self::new(pick, versions, policy)
     }
 
     fn find_output(&self, version: &Version<E>) -> Option<Rc<Run<E>>> {

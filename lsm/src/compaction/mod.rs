@@ -15,6 +15,7 @@
 
 #[cfg(test)]
 mod amplification_tests;
+mod blobs;
 mod compactor;
 mod expired;
 mod fifo;
@@ -69,6 +70,7 @@ pub(crate) async fn compaction_task<E: Env>(tree: Rc<KeyspaceTree<E>>) {
     let mut suspended: Vec<CompactionJob<E>> = Vec::new();
     while !tree.closing.get() {
         let epoch = tree.compactor.wake.epoch();
+        tree.plan_blob_round().await;
         let checked_at = tree.check_time();
         let Some(mut job) = tree.next_job(&mut suspended) else {
             tree.compactor.is_running.set(false);
@@ -113,6 +115,7 @@ impl<E: Env> KeyspaceTree<E> {
             let epoch = self.progress.epoch();
             self.check_readable()?;
             if !self.compactor.is_running.get()
+                && !self.has_blob_work()
                 && self.pick_job(&self.scrubber.unreadable.ids()).is_none()
             {
                 // Fails if the only jobs left need an unreadable SSTable.
@@ -255,6 +258,14 @@ impl<E: Env> KeyspaceTree<E> {
                 || (drops_first && pick.action == Action::Drop)
         };
         let pick = self.pick_job(&unreadable).filter(can_start);
+        let can_wait =
+            |pick: &CompactionPick| pick.action == Action::Compact && self.is_blob_garbage_urgent();
+        if suspended.is_empty()
+            && pick.as_ref().is_none_or(can_wait)
+            && let Some(job) = self.next_blob_job()
+        {
+            return Some(job);
+        }
         pick.and_then(|pick| CompactionJob::new(pick, &self.versions, policy))
             .or_else(|| suspended.pop())
     }
@@ -273,7 +284,8 @@ impl<E: Env> KeyspaceTree<E> {
         }
         while let Some(id) = tables.difference(unreadable).next().copied() {
             tables.remove(&id);
-            if let Some(job) = CompactionJob::rewrite(id, &self.versions, policy.clone()) {
+            if let Some(mut job) = CompactionJob::in_place(id, &self.versions, policy.clone()) {
+                job.is_rewrite = true;
                 return Some(job);
             }
         }

@@ -16,7 +16,7 @@ pub(crate) struct TableShape {
     pub first: Rc<[u8]>,
     /// Inclusive upper bound of the visible keys.
     pub last: Rc<[u8]>,
-    /// Size of the file.
+    /// Size of the file and of the blobs that it refers to.
     pub bytes: u64,
     pub has_deletes: bool,
     /// At least half of the entries are tombstones.

@@ -5,14 +5,15 @@
 //! were read off the inputs.
 
 use super::job::{CompactionJob, JobInput};
-use crate::cache::{BlockCache, Depth};
+use crate::blob::{Blob, Caching};
+use crate::cache::BlockCache;
 use crate::engine::{FilterDecision, KeyspaceTree};
 use crate::env::Env;
+use crate::output::{Output, WrittenTable};
 use crate::read::{CursorOptions, MergeCursor, Source, run_source};
-use crate::table::{Table, TableWriter, VirtualTable};
 use crate::version::set::Change;
-use crate::version::{ExpiryBuilder, LiveTable, OlderRuns, RunId, WriteTimes, table_path};
-use crate::{EntryKind, EntryRef, Error, Millis, Result, TableId, TableUid};
+use crate::version::{LiveTable, OlderRuns, RunId, WriteTimes, table_path};
+use crate::{EntryKind, EntryRef, Error, Millis, Result, TableId};
 use coronet_probe::{Mark, mark};
 use std::rc::Rc;
 
@@ -20,12 +21,6 @@ use std::rc::Rc;
 const YIELD_BYTES: usize = 24 << 10;
 /// Size of an output whose policy does not set one.
 const DEFAULT_TABLE_BYTES: u64 = 64 << 20;
-
-struct Output<E: Env> {
-    uid: TableUid,
-    writer: TableWriter<E>,
-    expiry: ExpiryBuilder,
-}
 
 /// Why [`Merge::run`] returned.
 enum Pause {
@@ -37,6 +32,10 @@ enum Pause {
     Drain,
     /// The first entry is kept and needs an output.
     OpenOutput,
+    /// The value of the current entry has to be written to the new blob file.
+    WriteBlob,
+    /// The compaction filter needs the blob of the current entry.
+    FilterBlob,
     /// The output is full. The current entry belongs to the next one.
     OutputFull,
     /// The inputs are exhausted.
@@ -53,6 +52,8 @@ struct Merge<'a, E: Env> {
     /// The last key; its older versions are dropped.
     last_key: Vec<u8>,
     has_last_key: bool,
+    /// Verdict of the compaction filter on the current entry, after [`Pause::FilterBlob`].
+    is_blob_needed: Option<bool>,
     dropped: u64,
     /// Bytes merged since the last call of the pacer.
     unpaced_bytes: usize,
@@ -75,9 +76,9 @@ impl<E: Env> KeyspaceTree<E> {
         let (output, progress) = written.inspect_err(|_| {
             self.engine.trash.discard(table_path(&self.engine.dir, id));
         })?;
-        let written_bytes = output.as_ref().map_or(0, |live| live.bytes());
+        let written_bytes = output.as_ref().map_or(0, |written| written.bytes);
         let mut change = Change::default();
-        change.added.extend(output.map(|live| (output_run, live)));
+        change.added.extend(output.map(|written| (output_run, written.live)));
         let finished = cut_inputs(job, progress.through.as_deref(), &mut change);
         let exhausted: Vec<_> = change.obsolete().cloned().collect();
         self.install(change).await?;
@@ -106,32 +107,22 @@ impl<E: Env> KeyspaceTree<E> {
         job: &CompactionJob<E>,
         output_run: RunId,
         id: TableId,
-    ) -> Result<(Option<Rc<LiveTable<E>>>, Progress)> {
+    ) -> Result<(Option<WrittenTable<E>>, Progress)> {
         let mut output = None;
         let progress = self.merge_into(job, output_run, id, &mut output).await?;
-        let Some(Output { uid, writer, expiry }) = output else { return Ok((None, progress)) };
-        writer.finish().await?;
-        let dir = &self.engine.dir;
-        self.env.sync_dir(dir).await.map_err(|e| Error::io("sync", dir, &e))?;
-        let table = Table::open(&self.env, &table_path(dir, id), uid).await?;
-        let last_level = self.versions.with(|version| version.last_level());
-        let table = table
-            .limit_open_files(&self.engine.table_files)
-            .reserve_memory(&self.cache, Depth::of(output_run.level, last_level));
-        let table = VirtualTable::whole(Rc::new(table));
+        let Some(output) = output else { return Ok((None, progress)) };
         let through = progress.through.as_deref();
         let inputs = job.inputs.iter().flat_map(|input| read_tables(input, through));
         let written = inputs.map(|live| live.written).reduce(WriteTimes::cover).unwrap_or_default();
-        let trash = self.engine.trash.clone();
-        Ok((Some(LiveTable::new(id, table, written, expiry.expiry(), trash)), progress))
+        Ok((Some(output.finish(written).await?), progress))
     }
 
-    async fn merge_into(
-        &self,
+    async fn merge_into<'a>(
+        &'a self,
         job: &CompactionJob<E>,
         output_run: RunId,
         id: TableId,
-        output: &mut Option<Output<E>>,
+        output: &mut Option<Output<'a, E>>,
     ) -> Result<Progress> {
         let table_bytes = job.policy.tree().map_or(DEFAULT_TABLE_BYTES, |tree| tree.table_bytes);
         // Half the limit, because several inputs read at about the same time.
@@ -150,6 +141,7 @@ impl<E: Env> KeyspaceTree<E> {
             table_bytes,
             last_key: Vec::new(),
             has_last_key: false,
+            is_blob_needed: None,
             dropped: 0,
             unpaced_bytes: 0,
         };
@@ -157,12 +149,20 @@ impl<E: Env> KeyspaceTree<E> {
             match merge.run(output.as_mut())? {
                 Pause::Yield => {}
                 Pause::Load => merge.cursor.load().await?,
-                Pause::OpenOutput => *output = Some(self.new_output(output_run.level, id).await?),
+                Pause::OpenOutput => {
+                    *output = Some(Output::create(self, id, output_run.level).await?)
+                }
                 Pause::Drain => {
                     if let Some(output) = output {
-                        output.writer.drain().await?;
+                        output.drain().await?;
                     }
                 }
+                Pause::WriteBlob => {
+                    if let Some(output) = output {
+                        merge.write_blob(output).await?;
+                    }
+                }
+                Pause::FilterBlob => merge.filter_blob().await?,
                 Pause::OutputFull => {
                     return Ok(Progress { through: Some(merge.last_key), dropped: merge.dropped });
                 }
@@ -189,30 +189,16 @@ impl<E: Env> KeyspaceTree<E> {
         }
     }
 
-    async fn new_output(&self, level: usize, id: TableId) -> Result<Output<E>> {
-        let uid = TableUid(self.env.random());
-        let path = table_path(&self.engine.dir, id);
-        let options = self.options();
-        let writer = TableWriter::create(self.env.clone(), path, uid, &options)
-            .await?
-            .with_codec(options.compression[level])
-            .with_warm_cache(self.cache.clone())
-            .with_write_size(self.wal.pacer().max_io_bytes(self.env.now()));
-        Ok(Output { uid, writer, expiry: ExpiryBuilder::default() })
-    }
-
     /// Whether the user's compaction filter drops an entry.
-    fn is_dropped_by_filter(&self, entry: &EntryRef<'_>) -> bool {
+    fn is_dropped_by_filter(&self, key: &[u8], value: &[u8]) -> bool {
         let mut filter = self.compactor.filter.borrow_mut();
-        // Expired entries have become tombstones, so the value is visible at any time.
-        let value = entry.visible(Millis(0)).unwrap_or_default();
-        filter.as_mut().is_some_and(|decide| decide(entry.key, value) == FilterDecision::Drop)
+        filter.as_mut().is_some_and(|decide| decide(key, value) == FilterDecision::Drop)
     }
 }
 
 impl<E: Env> Merge<'_, E> {
     /// Moves entries from the inputs to the output without waiting.
-    fn run(&mut self, mut output: Option<&mut Output<E>>) -> Result<Pause> {
+    fn run(&mut self, mut output: Option<&mut Output<'_, E>>) -> Result<Pause> {
         let mut merged_bytes = 0;
         loop {
             let Some(entry) = self.cursor.entry() else {
@@ -225,17 +211,25 @@ impl<E: Env> Merge<'_, E> {
             let entry = entry.expired_as_delete(self.now);
             let is_shadowed = self.has_last_key && self.last_key == entry.key;
             let mut needs_drain = false;
-            if !is_shadowed && is_needed(self.tree, &mut self.older_runs, &entry) {
+            let is_kept = if is_shadowed {
+                Some(false)
+            } else {
+                self.is_blob_needed.or_else(|| is_needed(self.tree, &mut self.older_runs, &entry))
+            };
+            let Some(is_kept) = is_kept else { return Ok(Pause::FilterBlob) };
+            if is_kept {
                 let Some(output) = output.as_deref_mut() else { return Ok(Pause::OpenOutput) };
-                let writer = &mut output.writer;
-                if writer.bytes() >= self.table_bytes && writer.entries() > 0 {
+                if output.is_full(self.table_bytes) {
                     return Ok(Pause::OutputFull);
                 }
-                needs_drain = writer.push(entry)?;
-                output.expiry.add(&entry);
-                if self.cursor.is_warm() {
-                    writer.count_cached_input(entry.key.len() + entry.value.len());
+                let needs_new_blob = match self.find_blob(&entry)? {
+                    Some(blob) => self.tree.must_relocate(&blob) || !output.try_keep_blob(&blob),
+                    None => output.is_large(&entry),
+                };
+                if needs_new_blob {
+                    return Ok(Pause::WriteBlob);
                 }
+                needs_drain = output.push(entry, self.cursor.is_warm())?;
             } else {
                 self.dropped += 1;
             }
@@ -244,6 +238,7 @@ impl<E: Env> Merge<'_, E> {
                 self.last_key.extend_from_slice(entry.key);
                 self.has_last_key = true;
             }
+            self.is_blob_needed = None;
             let is_loaded = self.cursor.try_advance()?;
             if needs_drain {
                 return Ok(Pause::Drain);
@@ -256,22 +251,85 @@ impl<E: Env> Merge<'_, E> {
             }
         }
     }
+
+    /// The blob of `entry`, which is the current one; `None` if it has none.
+    fn find_blob<'e>(&'e self, entry: &EntryRef<'e>) -> Result<Option<Blob<'e, E>>> {
+        if entry.kind != EntryKind::Blob {
+            return Ok(None);
+        }
+        self.cursor.table().map_or(Ok(None), |table| table.find_blob(entry))
+    }
+
+    /// Reads the blob of the current entry. A failure counts as one of its table.
+    async fn read_blob(&self, blob: &Blob<'_, E>) -> Result<Vec<u8>> {
+        self.tree.stats.update(|stats| stats.compaction_read_bytes += blob.handle.disk_bytes());
+        let value = blob.read(Caching::Bypass).await;
+        if let (Err(error), Some(table)) = (&value, self.cursor.table()) {
+            self.tree.scrubber.report_damage_in(table.path(), error);
+            if matches!(error, Error::Io { op: "read", .. }) {
+                self.tree.exclude_table(table.path(), error);
+            }
+        }
+        value
+    }
+
+    async fn filter_blob(&mut self) -> Result<()> {
+        if let Some(entry) = self.cursor.entry()
+            && let Some(blob) = self.find_blob(&entry)?
+        {
+            let value = self.read_blob(&blob).await?;
+            self.unpaced_bytes += value.len();
+            self.is_blob_needed = Some(!self.tree.is_dropped_by_filter(entry.key, &value));
+        }
+        Ok(())
+    }
+
+    /// Adds the current entry with its value in the new blob file, and moves on.
+    async fn write_blob(&mut self, output: &mut Output<'_, E>) -> Result<()> {
+        let Some(entry) = self.cursor.entry() else { return Ok(()) };
+        let relocated;
+        let value = match self.find_blob(&entry)? {
+            Some(blob) => {
+                relocated = self.read_blob(&blob).await?;
+                let bytes = blob.handle.disk_bytes();
+                self.tree.stats.update(|stats| stats.blob_relocated_bytes += bytes);
+                self.unpaced_bytes += relocated.len();
+                &relocated
+            }
+            None => entry.visible(Millis(0)).unwrap_or_default(),
+        };
+        let handle = output.write_blob(|writer| writer.push_piece(&entry, value, None)).await?;
+        let is_warm = self.cursor.is_warm();
+        output.push(EntryRef { kind: EntryKind::Blob, value: &handle, ..entry }, is_warm)?;
+        output.drain().await?;
+        entry.key.clone_into(&mut self.last_key);
+        self.has_last_key = true;
+        self.is_blob_needed = None;
+        self.cursor.advance().await
+    }
 }
 
-/// Whether the newest version of a key stays in the tree.
+/// Whether the newest version of a key stays in the tree; `None` if that depends on its blob.
 fn is_needed<E: Env>(
     tree: &KeyspaceTree<E>,
     older_runs: &mut OlderRuns<E>,
     entry: &EntryRef<'_>,
-) -> bool {
+) -> Option<bool> {
     if older_runs.may_contain(entry) {
-        return true;
+        return Some(true);
     }
-    if entry.kind == EntryKind::Delete {
-        mark(Mark::TombstoneDropped);
-        return false;
+    match entry.kind {
+        EntryKind::Delete => {
+            mark(Mark::TombstoneDropped);
+            Some(false)
+        }
+        EntryKind::Blob => tree.compactor.filter.borrow().is_none().then_some(true),
+        EntryKind::Put | EntryKind::PutUntil => {
+            // Expired entries have become tombstones, so the value is visible at any time.
+            let value = entry.visible(Millis(0)).unwrap_or_default();
+            Some(!tree.is_dropped_by_filter(entry.key, value))
+        }
     }
-    !tree.is_dropped_by_filter(entry)
 }
 
 /// One merge source per input run. Each reads ahead in proportion to its share of an output of

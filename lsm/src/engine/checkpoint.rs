@@ -1,16 +1,18 @@
 //! Checkpoints: a consistent copy of the running engine in another directory.
 //!
-//! SSTables are immutable and therefore hard-linked. WAL segments are recycled in place, so they
+//! SSTables and blob files are immutable and hard-linked. WAL segments are recycled, so they
 //! are pinned and copied. The manifest is written last, and the directory gets its final name when
 //! all of it is durable.
 
 use super::{Engine, EngineInner, create_dir};
+use crate::blob::{blob_path, blob_uid, link_blob_file};
 use crate::env::{Env, File, OpenMode};
 use crate::version::manifest::{self, Manifest};
 use crate::version::manifest_state::ManifestState;
 use crate::version::{Version, table_id, table_path};
 use crate::wal::{PinnedSegment, segment_id, segment_path};
 use crate::{Error, Result, Seq};
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -26,7 +28,7 @@ pub struct Checkpoint {
     pub seq: Seq,
     /// Number of SSTables.
     pub tables: u64,
-    /// Size of the SSTables. They share disk space with the engine until it deletes them.
+    /// Size of the SSTables and blob files, which share their disk space with the engine.
     pub linked_bytes: u64,
     /// Size of the copied WAL.
     pub copied_bytes: u64,
@@ -84,9 +86,10 @@ impl<E: Env> Snapshot<E> {
         Ok(snapshot)
     }
 
-    /// Returns the size of the SSTables in bytes.
+    /// Returns the size of the SSTables and blob files in bytes.
     async fn link_tables(&self, into: &Path) -> Result<u64> {
         let mut bytes = 0;
+        let mut linked_blobs = BTreeSet::new();
         for version in &self.versions {
             for (_, live) in version.tables() {
                 // The manifest may already lack the SSTables of a keyspace that is being dropped.
@@ -97,6 +100,13 @@ impl<E: Env> Snapshot<E> {
                 let to = table_path(into, live.id);
                 self.engine.env.link(&from, &to).await.map_err(|e| Error::io("link", &to, &e))?;
                 bytes += live.bytes();
+                for (blobs, file) in live.blobs().iter() {
+                    if linked_blobs.insert(blobs.uid) {
+                        let to = blob_path(into, blobs.uid);
+                        link_blob_file(&self.engine.env, file.path(), &to).await?;
+                        bytes += blobs.total_bytes;
+                    }
+                }
                 self.engine.check_open()?;
             }
         }
@@ -154,6 +164,7 @@ async fn start_dir<E: Env>(env: &E, dir: &Path) -> Result<PathBuf> {
     create_dir(env, &partial).await?;
     for path in env.list(&partial).await.map_err(|e| Error::io("list", &partial, &e))? {
         let is_ours = table_id(&path).is_some()
+            || blob_uid(&path).is_some()
             || segment_id(&path).is_some()
             || manifest::manifest_number(&path).is_some();
         if !is_ours {

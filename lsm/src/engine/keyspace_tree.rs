@@ -272,12 +272,16 @@ impl<E: Env> KeyspaceTree<E> {
             for (n, runs) in version.levels.iter().enumerate() {
                 stats.level_runs[n] = runs.len() as u64;
                 stats.level_tables[n] = runs.iter().map(|run| run.tables().len() as u64).sum();
-                stats.level_bytes[n] = runs.iter().map(|run| run.bytes.files).sum();
+                stats.level_bytes[n] = runs.iter().map(|run| run.shape.bytes()).sum();
             }
         });
         let last_level = stats.level_bytes.iter().rev().find(|bytes| **bytes > 0);
         stats.last_level_bytes = last_level.copied().unwrap_or(0);
-        stats.table_bytes = stats.level_bytes.iter().sum();
+        stats.table_bytes = self.versions.disk_bytes();
+        let blobs = self.versions.blobs();
+        stats.blob_files = blobs.len() as u64;
+        stats.blob_bytes = blobs.total_bytes();
+        stats.blob_garbage_bytes = blobs.garbage_bytes();
         stats
     }
 

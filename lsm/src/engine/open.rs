@@ -2,6 +2,7 @@
 
 use super::clock::ExpiryClock;
 use super::{EngineInner, KeyspaceTree, MemtableSet};
+use crate::blob::blob_uid;
 use crate::cache::BlockCache;
 use crate::compaction::compaction_task;
 use crate::engine::CompactionFilter;
@@ -102,7 +103,8 @@ async fn recover<E: Env>(
     let mut replayed = replay(env, dir, &options, floor, flushed, &stats, apply).await?;
     let last_seq = choose_last_seq(&loaded, &opened.tables, replayed.last);
 
-    let orphans = find_orphans(env, dir, &loaded).await?;
+    let files = env.list(dir).await.map_err(|e| Error::io("list", dir, &e))?;
+    let orphans = find_orphans(&files, &loaded);
     orphans.iter().for_each(|_| mark(Mark::OrphanTable));
     let mut state = loaded.state.clone();
     let next_table = next_table_id(&loaded, &orphans);
@@ -122,7 +124,7 @@ async fn recover<E: Env>(
     };
     // Delete these files only now: the durable manifest no longer lists them.
     let obsolete = orphans.into_iter().map(|(_, path)| path).chain(replayed.removable.clone());
-    obsolete.for_each(|path| trash.discard(path));
+    obsolete.chain(find_orphan_blobs(files, &loaded)).for_each(|path| trash.discard(path));
 
     let wal = Wal::start(env, dir, &options, &stats, replayed, last_seq).await;
     let engine = Rc::new(EngineInner {
@@ -221,19 +223,25 @@ fn choose_last_seq<E: Env>(
 }
 
 /// SSTables that are in no manifest: a crash interrupted their flush, compaction or deletion.
-async fn find_orphans<E: Env>(
-    env: &E,
-    dir: &Path,
-    loaded: &LoadedManifest,
-) -> Result<Vec<(TableId, PathBuf)>> {
-    let names = env.list(dir).await.map_err(|e| Error::io("list", dir, &e))?;
-    let tables = names.into_iter().filter_map(|path| table_id(&path).map(|id| (id, path)));
+fn find_orphans(files: &[PathBuf], loaded: &LoadedManifest) -> Vec<(TableId, PathBuf)> {
+    let tables = files.iter().filter_map(|path| table_id(path).map(|id| (id, path.clone())));
     let unknown = tables.filter(|(id, _)| loaded.state.tables.get(*id).is_none());
     // A damaged SSTable is kept for the operator.
     let is_damaged = |path: &Path| {
         loaded.state.damaged.iter().any(|lost| *lost.file == *quarantine::file_name(path))
     };
-    Ok(unknown.filter(|(_, path)| !is_damaged(path)).collect())
+    unknown.filter(|(_, path)| !is_damaged(path)).collect()
+}
+
+/// Blob files that no SSTable refers to. They are kept for the operator while a whole SSTable is in
+/// quarantine, because they may hold its values.
+fn find_orphan_blobs(mut files: Vec<PathBuf>, loaded: &LoadedManifest) -> Vec<PathBuf> {
+    if loaded.state.damaged.iter().any(|range| range.block_offset().is_none()) {
+        return Vec::new();
+    }
+    let live = loaded.state.blob_files();
+    files.retain(|path| blob_uid(path).is_some_and(|uid| !live.contains_key(&uid)));
+    files
 }
 
 fn next_table_id(loaded: &LoadedManifest, orphans: &[(TableId, PathBuf)]) -> u64 {

@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use super::{Finding, WalReport};
-use crate::TableId;
+use crate::blob::blob_uid;
 use crate::version::manifest::manifest_number;
 use crate::version::table_id;
 use crate::wal::{find_early_end, find_gap, segment_id};
+use crate::{TableId, TableUid};
 
 /// Kind of a file in an engine directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,6 +17,7 @@ pub enum EngineFile {
     /// With the number in its name.
     WalSegment(u64),
     Table(TableId),
+    Blob(TableUid),
     /// An SSTable kept for the operator after damage; no engine reads it.
     DamagedTable,
 }
@@ -30,6 +32,7 @@ impl EngineFile {
         (manifest_number(path).map(EngineFile::Manifest))
             .or_else(|| segment_id(path).map(EngineFile::WalSegment))
             .or_else(|| table_id(path).map(EngineFile::Table))
+            .or_else(|| blob_uid(path).map(EngineFile::Blob))
             .or_else(damaged_table)
     }
 }

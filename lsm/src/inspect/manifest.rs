@@ -7,6 +7,7 @@ use crate::version::manifest::{RECORD_HEADER_BYTES, decode_header, record_at};
 use crate::version::manifest_state::ManifestState;
 use crate::version::quarantine::AcceptedLoss;
 use crate::{GroupSums, KeyspaceId, ScanRange, Seq, TableId, TableUid};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// An element of a manifest.
@@ -77,6 +78,8 @@ pub struct ManifestReport {
     pub records: u64,
     /// Live tables after the last record.
     pub live: Vec<(TableId, TableUid)>,
+    /// The blob files that they refer to, with the bytes of all their pieces.
+    pub blob_files: BTreeMap<TableUid, u64>,
     /// First WAL generation that a restart needs.
     pub wal_floor: u64,
     /// Key ranges in quarantine.
@@ -131,6 +134,7 @@ pub fn check_manifest(
     }
     report.end = at as u64;
     report.live = state.tables.iter().map(|table| (table.id, table.uid)).collect();
+    report.blob_files = state.blob_files();
     report.wal_floor = state.counters.wal_floor;
     report.quarantined_ranges = state.damaged.len() as u64;
     let tail = bytes.get(at..).unwrap_or_default();

@@ -3,11 +3,14 @@
 //! Each function checks the bytes of one file, passes what it holds to a visitor and returns a
 //! report. Damage does not end the check: everything that can be read is read.
 
+mod blob;
 mod engine_dir;
 mod manifest;
 mod table;
 mod wal;
 
+pub use crate::blob::{BlobHandle, blob_path};
+pub use blob::{BlobReport, check_blob_file};
 pub use engine_dir::{EngineFile, check_segment_order};
 pub use manifest::{ManifestItem, ManifestReport, check_manifest};
 pub use table::{BlockReport, TableReport, check_table};

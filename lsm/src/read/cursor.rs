@@ -3,7 +3,7 @@
 use super::table_cursor::{CursorOptions, TableCursor};
 use super::{Direction, Seek};
 use crate::env::Env;
-use crate::table::{RunTables, VirtualTable};
+use crate::table::{RunTables, Table, VirtualTable};
 use crate::{EntryKind, EntryRef, Memtable, Pos, Result, Seq};
 use std::cell::RefCell;
 use std::ops::{Bound, Range};
@@ -250,6 +250,15 @@ impl<E: Env> Source<E> {
             Source::Memtable(cursor) => cursor.entry(),
             Source::Table(cursor) => cursor.entry(),
             Source::Run(cursor) => cursor.entry(),
+        }
+    }
+
+    /// The SSTable of the current entry.
+    pub(crate) fn table(&self) -> Option<&Rc<Table<E>>> {
+        match self {
+            Source::Memtable(_) => None,
+            Source::Table(cursor) => Some(cursor.table()),
+            Source::Run(cursor) => cursor.current.as_ref().map(TableCursor::table),
         }
     }
 

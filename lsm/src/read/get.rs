@@ -3,13 +3,14 @@
 //! The memtables and the current version are searched in one step without waiting, so a read sees
 //! one point in time. If it needs the disk, it continues in that version.
 
+use crate::blob::Caching;
 use crate::engine::KeyspaceTree;
 use crate::env::{Env, Nanos};
 use crate::histogram::Histogram;
 use crate::stats::EngineStats;
 use crate::table::{Hit, Lookup, Table};
 use crate::version::{LiveTable, Version};
-use crate::{Millis, Result, Seq, key_hash};
+use crate::{EntryKind, Millis, Result, Seq, key_hash};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::rc::Rc;
 
@@ -38,17 +39,48 @@ enum Attempt<R, F, E: Env> {
 /// Result of a search in the SSTables that does no I/O.
 enum TableLookup<E: Env> {
     Found(Hit),
+    /// The entry refers to a blob of this table.
+    Blob(Rc<Table<E>>, Hit),
     Absent,
     NeedsIo(DiskRead<E>),
 }
 
 /// The position in a version at which a read needs the disk.
-struct DiskRead<E: Env> {
-    table: Rc<Table<E>>,
-    /// Index of the table among the [`candidates`].
-    candidate: usize,
-    /// Block of the table to read.
-    block: usize,
+enum DiskRead<E: Env> {
+    /// The search continues in a table.
+    Search {
+        table: Rc<Table<E>>,
+        /// Index of the table among the [`candidates`].
+        candidate: usize,
+        /// Block of the table to read.
+        block: usize,
+    },
+    /// The entry is found, its blob is missing.
+    Blob(Rc<Table<E>>, Hit),
+}
+
+/// What a read found on disk.
+enum Value {
+    Absent,
+    Inline(Hit),
+    Blob(Vec<u8>),
+}
+
+impl Value {
+    fn visible(&self, now: Millis) -> Option<&[u8]> {
+        match self {
+            Value::Absent => None,
+            Value::Inline(hit) => hit.visible(now),
+            Value::Blob(value) => Some(value),
+        }
+    }
+
+    fn into_visible(self, now: Millis) -> Option<Vec<u8>> {
+        match self {
+            Value::Blob(value) => Some(value),
+            other => other.visible(now).map(<[u8]>::to_vec),
+        }
+    }
 }
 
 impl<E: Env> KeyspaceTree<E> {
@@ -101,8 +133,7 @@ impl<E: Env> KeyspaceTree<E> {
             return Ok(Attempt::Done(f(entry.visible_at(now))));
         }
         let found = self.versions.with(|version| self.search_tables(version, key, hash, at))?;
-        self.count_get(!matches!(found, TableLookup::NeedsIo(_)));
-        Ok(match found {
+        let attempt = match found {
             TableLookup::Found(hit) => {
                 if can_cache_row {
                     self.cache.offer_row(namespace, hash, &hit.entry(key));
@@ -111,7 +142,32 @@ impl<E: Env> KeyspaceTree<E> {
             }
             TableLookup::Absent => Attempt::Done(f(None)),
             TableLookup::NeedsIo(read) => Attempt::NeedsIo(f, read),
-        })
+            TableLookup::Blob(table, hit) => self.try_get_blob(table, hit, now(), f)?,
+        };
+        self.count_get(matches!(attempt, Attempt::Done(_)));
+        Ok(attempt)
+    }
+
+    /// A blob of several pieces always counts as I/O, so that other tasks run while it is copied.
+    fn try_get_blob<R, F>(
+        &self,
+        table: Rc<Table<E>>,
+        hit: Hit,
+        now: Millis,
+        f: F,
+    ) -> Result<Attempt<R, F, E>>
+    where
+        F: FnOnce(Option<&[u8]>) -> R,
+    {
+        if hit.visible(now).is_none() {
+            return Ok(Attempt::Done(f(None)));
+        }
+        if let Some(blob) = table.find_blob(&hit.entry(&[]))?
+            && let Some(piece) = blob.cached_piece(&self.cache)
+        {
+            return Ok(Attempt::Done(f(Some(blob.value_in(&piece)?))));
+        }
+        Ok(Attempt::NeedsIo(f, DiskRead::Blob(table, hit)))
     }
 
     /// Calls `f` with the newest value as of `at`, without copying it.
@@ -125,9 +181,9 @@ impl<E: Env> KeyspaceTree<E> {
             Attempt::NeedsIo(f, read) => {
                 let version = self.versions.current();
                 let started_at = self.env.now();
-                let hit = self.continue_on_disk(&version, key, at, read).await;
+                let value = self.continue_on_disk(&version, key, at, now, read).await;
                 self.record_disk_read(started_at, |stats| &mut stats.read_latency);
-                Ok(f(hit?.as_ref().and_then(|hit| hit.visible(now))))
+                Ok(f(value?.visible(now)))
             }
         }
     }
@@ -149,12 +205,12 @@ impl<E: Env> KeyspaceTree<E> {
         let version = self.versions.current();
         let started_at = self.env.now();
         let reads = missing.into_iter().map(|(n, read)| {
-            let hit = self.continue_on_disk(&version, &keys[n], at, read);
-            async move { hit.await.map(|hit| (n, hit)) }
+            let value = self.continue_on_disk(&version, &keys[n], at, now, read);
+            async move { value.await.map(|value| (n, value)) }
         });
         let mut reads = stream::iter(reads).buffer_unordered(MAX_CONCURRENT_READS);
-        while let Some((n, hit)) = reads.try_next().await? {
-            values[n] = hit.and_then(|hit| hit.visible(now).map(<[u8]>::to_vec));
+        while let Some((n, value)) = reads.try_next().await? {
+            values[n] = value.into_visible(now);
         }
         self.record_disk_read(started_at, |stats| &mut stats.multi_get_latency);
         Ok(values)
@@ -178,12 +234,38 @@ impl<E: Env> KeyspaceTree<E> {
         version: &Rc<Version<E>>,
         key: &[u8],
         at: Seq,
+        now: Millis,
         read: DiskRead<E>,
-    ) -> Result<Option<Hit>> {
-        let mut found = read.table.search_from(&self.cache, read.block, key, at).await;
+    ) -> Result<Value> {
+        let Some((table, hit)) = self.search_on_disk(version, key, at, read).await? else {
+            return Ok(Value::Absent);
+        };
+        if hit.visible(now).is_none() {
+            return Ok(Value::Absent);
+        }
+        let Some(blob) = table.find_blob(&hit.entry(key))? else { return Ok(Value::Inline(hit)) };
+        let value = blob.read(Caching::Fill(&self.cache)).await;
+        value
+            .map(Value::Blob)
+            .inspect_err(|error| self.scrubber.report_damage_in(table.path(), error))
+    }
+
+    /// The newest entry of `key`, with its table.
+    async fn search_on_disk(
+        &self,
+        version: &Rc<Version<E>>,
+        key: &[u8],
+        at: Seq,
+        read: DiskRead<E>,
+    ) -> Result<Option<(Rc<Table<E>>, Hit)>> {
+        let (mut table, candidate, block) = match read {
+            DiskRead::Blob(table, hit) => return Ok(Some((table, hit))),
+            DiskRead::Search { table, candidate, block } => (table, candidate, block),
+        };
+        let mut found = table.search_from(&self.cache, block, key, at).await;
         if let Ok(None) = found {
             let hash = key_hash(key);
-            for (level, live) in candidates(version, key).skip(read.candidate + 1) {
+            for (level, live) in candidates(version, key).skip(candidate + 1) {
                 if !live.file().may_contain(hash) {
                     self.probes.record_filter_skip(level);
                     continue;
@@ -191,13 +273,14 @@ impl<E: Env> KeyspaceTree<E> {
                 self.probes.record_probe(level);
                 found = live.file().search(&self.cache, key, hash, at).await;
                 if !matches!(found, Ok(None)) {
+                    table = live.file().clone();
                     break;
                 }
             }
         }
         let hit = found.inspect_err(|error| self.scrubber.report_damage(error))?;
         version.quarantine.check_key(&self.engine.dir, key, hit.as_ref().map(Hit::seq))?;
-        Ok(hit)
+        Ok(hit.map(|hit| (table, hit)))
     }
 
     fn search_tables(
@@ -216,16 +299,19 @@ impl<E: Env> KeyspaceTree<E> {
             self.probes.record_probe(level);
             found = match live.file().search_cached(&self.cache, key, hash, at)? {
                 Lookup::Absent => continue,
+                Lookup::Found(hit) if hit.kind() == EntryKind::Blob => {
+                    TableLookup::Blob(live.file().clone(), hit)
+                }
                 Lookup::Found(hit) => TableLookup::Found(hit),
                 Lookup::NeedsBlock(block) => {
                     let table = live.file().clone();
-                    TableLookup::NeedsIo(DiskRead { table, candidate: n, block })
+                    TableLookup::NeedsIo(DiskRead::Search { table, candidate: n, block })
                 }
             };
             break;
         }
         let newest = match &found {
-            TableLookup::Found(hit) => Some(hit.seq()),
+            TableLookup::Found(hit) | TableLookup::Blob(_, hit) => Some(hit.seq()),
             TableLookup::Absent => None,
             TableLookup::NeedsIo(_) => return Ok(found),
         };

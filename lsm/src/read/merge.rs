@@ -3,9 +3,11 @@
 use super::loser_tree::LoserTree;
 use super::{Direction, Seek, Source};
 use crate::env::Env;
+use crate::table::Table;
 use crate::{EntryRef, Result};
 use coronet_probe::{Bug, seeded};
 use std::cmp::Ordering;
+use std::rc::Rc;
 
 /// All versions of all sources: ascending by key, newest version of a key first. The same version
 /// in several sources comes in the order of the sources. Backward reverses the whole order.
@@ -49,6 +51,11 @@ impl<E: Env> MergeCursor<E> {
             return None;
         }
         self.sources.get(self.order.winner())?.entry()
+    }
+
+    /// The SSTable of the current entry.
+    pub(crate) fn table(&self) -> Option<&Rc<Table<E>>> {
+        self.sources.get(self.order.winner())?.table()
     }
 
     /// See [`super::TableCursor::is_warm`].

@@ -1,79 +1,20 @@
 //! Ordered scans of one point in time.
 
 use super::{
-    CursorOptions, Direction, MemtableCursor, MergeCursor, RunCursor, Seek, Source, TableCursor,
-    VisibleCursor,
+    CursorOptions, Direction, MemtableCursor, MergeCursor, RunCursor, ScanRange, Seek, Source,
+    TableCursor, VisibleCursor,
 };
+use crate::blob::Caching;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
-use crate::prefix::common_prefix;
 use crate::scrub::Scrubber;
 use crate::table::Table;
 use crate::version::quarantine::Quarantine;
 use crate::version::{Run, Version};
-use crate::{Millis, Result, Seq};
+use crate::{BlockCache, EntryKind, Millis, Result, Seq};
 use std::ops::{Bound, Range};
 use std::path::Path;
 use std::rc::Rc;
-
-/// Keys from `start` (inclusive) to `end` (exclusive).
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ScanRange {
-    /// First key.
-    pub start: Vec<u8>,
-    /// First key after the range; `None` if it has no end.
-    pub end: Option<Vec<u8>>,
-}
-
-impl ScanRange {
-    /// Every key that starts with `prefix`.
-    pub fn prefix(prefix: &[u8]) -> Self {
-        let mut end = prefix.to_vec();
-        while let Some(last) = end.pop() {
-            if last < 0xff {
-                end.push(last + 1);
-                return ScanRange { start: prefix.to_vec(), end: Some(end) };
-            }
-        }
-        ScanRange { start: prefix.to_vec(), end: None }
-    }
-
-    /// The tables of a run that may have keys of the range.
-    fn find_tables<E: Env>(&self, run: &Run<E>) -> Range<usize> {
-        let first = run.position(&self.start);
-        let end = self.end.as_deref().map_or(run.tables().len(), |end| {
-            run.tables().partition_point(|live| live.table.smallest() < end)
-        });
-        first..end.max(first)
-    }
-
-    /// The longest prefix of `start` that all keys of the range share.
-    fn shared_prefix(&self) -> &[u8] {
-        let count_ff = |bytes: &[u8]| bytes.iter().take_while(|byte| **byte == 0xff).count();
-        let Some(end) = &self.end else { return &self.start[..count_ff(&self.start)] };
-        let common = common_prefix(&self.start, end);
-        // The range from `ab` to `ac` shares `ab`, and the one from `ab\xff` to `ac` shares
-        // `ab\xff`.
-        let is_successor = match (self.start.get(common), &end[common..]) {
-            (Some(start), [end]) => start.checked_add(1) == Some(*end),
-            _ => false,
-        };
-        let more = if is_successor { 1 + count_ff(&self.start[common + 1..]) } else { 0 };
-        &self.start[..common + more]
-    }
-
-    /// Whether a scan that started inside the range is still inside at `key`.
-    fn is_inside(&self, direction: Direction, key: &[u8]) -> bool {
-        match direction {
-            Direction::Forward => self.end.as_ref().is_none_or(|end| key < &end[..]),
-            Direction::Backward => *self.start <= *key,
-        }
-    }
-
-    fn end_bound(&self) -> Bound<&[u8]> {
-        self.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)
-    }
-}
 
 /// Range, direction and limit of a scan.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -113,6 +54,9 @@ impl From<ScanRange> for ScanOptions {
 /// It holds the memtables and SSTables of that time, so drop it when done.
 pub struct Scan<E: Env> {
     cursor: VisibleCursor<E>,
+    /// The value of the current entry, if it is a blob and was read.
+    blob: Option<Vec<u8>>,
+    cache: Rc<BlockCache>,
     range: ScanRange,
     direction: Direction,
     /// Entries that may still be returned.
@@ -141,8 +85,29 @@ impl<E: Env> Scan<E> {
     /// The current entry, even if the limit is reached.
     fn entry_in_range(&self) -> Option<(&[u8], &[u8])> {
         let entry = self.cursor.entry()?;
-        let value = entry.visible(self.now)?;
+        let is_blob = entry.kind == EntryKind::Blob;
+        let value = if is_blob { self.blob.as_deref()? } else { entry.visible(self.now)? };
         self.range.is_inside(self.direction, entry.key).then_some((entry.key, value))
+    }
+
+    /// The current key, even if its blob is not read yet.
+    fn key_in_range(&self) -> Option<&[u8]> {
+        let key = self.cursor.entry()?.key;
+        self.range.is_inside(self.direction, key).then_some(key)
+    }
+
+    /// Reads the value of the current entry if it is a blob.
+    async fn load_blob(&mut self) -> Result<()> {
+        if let Some(table) = self.cursor.blob_table()
+            && self.key_in_range().is_some()
+            && let Some(entry) = self.cursor.entry()
+            && let Some(blob) = table.find_blob(&entry)?
+        {
+            let value = blob.read(Caching::Peek(&self.cache)).await;
+            let report = |error: &_| self.scrubber.report_damage_in(table.path(), error);
+            self.blob = Some(value.inspect_err(report)?);
+        }
+        Ok(())
     }
 
     /// Moves to the next entry.
@@ -153,18 +118,20 @@ impl<E: Env> Scan<E> {
             return Ok(());
         }
         let previous_key = (self.version.quarantine.len() > 0).then(|| key.to_vec());
+        self.blob = None;
         self.cursor.advance().await.inspect_err(|error| self.scrubber.report_damage(error))?;
         self.remaining -= 1;
         match (previous_key, self.direction) {
-            (None, _) => Ok(()),
+            (None, _) => {}
             (Some(mut key), Direction::Forward) => {
                 key.push(0);
-                self.check_quarantine(Seek::Forward(&key))
+                self.check_quarantine(Seek::Forward(&key))?;
             }
             (Some(key), Direction::Backward) => {
-                self.check_quarantine(Seek::Backward(Bound::Excluded(&key)))
+                self.check_quarantine(Seek::Backward(Bound::Excluded(&key)))?;
             }
         }
+        self.load_blob().await
     }
 
     /// Continues forward from the first key at or after `key`, within the range.
@@ -209,13 +176,15 @@ impl<E: Env> Scan<E> {
 
     async fn seek_to(&mut self, seek: Seek<'_>) -> Result<()> {
         self.direction = seek.direction();
+        self.blob = None;
         self.cursor.seek(seek).await.inspect_err(|error| self.scrubber.report_damage(error))?;
-        self.check_quarantine(seek)
+        self.check_quarantine(seek)?;
+        self.load_blob().await
     }
 
     /// Fails if a key between `from` and the current entry may be lost.
     fn check_quarantine(&self, from: Seek<'_>) -> Result<()> {
-        let found = self.entry_in_range().map(|(key, _)| key);
+        let found = self.key_in_range();
         let (from, to) = match from {
             Seek::Forward(from) => (from, found.map_or(self.range.end_bound(), Bound::Included)),
             Seek::Backward(to) => (found.unwrap_or(&self.range.start), to),
@@ -238,6 +207,8 @@ impl<E: Env> KeyspaceTree<E> {
         let cursor = VisibleCursor::new(self.env.clone(), MergeCursor::new(sources), at, now);
         let mut scan = Scan {
             cursor,
+            blob: None,
+            cache: self.cache.clone(),
             range: options.range,
             direction: options.direction,
             remaining: options.limit.unwrap_or(u64::MAX),
@@ -347,44 +318,5 @@ pub(crate) fn run_source<E: Env>(
             Source::Table(TableCursor::new(live.table.clone(), options))
         }
         _ => Source::Run(RunCursor::new(run.clone(), options).select(positions)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    #[test]
-    fn prefix_range_ends_at_its_successor() {
-        assert_eq!(ScanRange::prefix(b"ab").end, Some(b"ac".to_vec()));
-        assert_eq!(ScanRange::prefix(b"a\xff").end, Some(b"b".to_vec()));
-        assert_eq!(ScanRange::prefix(b"\xff\xff").end, None);
-        assert_eq!(ScanRange::prefix(b"").end, None);
-    }
-
-    /// Few distinct bytes, 0xff among them, so that bounds often share a prefix.
-    fn key() -> impl Strategy<Value = Vec<u8>> {
-        prop::collection::vec(prop_oneof![Just(0), Just(1), Just(0xfe), Just(0xff)], 0..5)
-    }
-
-    proptest! {
-        #[test]
-        fn shared_prefix_is_the_longest_common_to_all_keys(
-            start in key(), end in prop::option::of(key()),
-        ) {
-            let is_valid = end.as_ref().is_none_or(|end| start < *end);
-            prop_assume!(is_valid);
-            let range = ScanRange { start: start.clone(), end };
-            let shared = range.shared_prefix().len();
-            prop_assert!(start.starts_with(range.shared_prefix()));
-            for len in 0..=start.len() {
-                // All keys share a prefix if the range lies within the range of that prefix.
-                let prefix_end = ScanRange::prefix(&start[..len]).end;
-                let is_shared = prefix_end.is_none()
-                    || range.end.as_ref().is_some_and(|end| Some(end) <= prefix_end.as_ref());
-                prop_assert_eq!(is_shared, len <= shared, "{:?} {}", range, len);
-            }
-        }
     }
 }

@@ -3,7 +3,7 @@
 use super::{Direction, Seek};
 use crate::block::{Block, BlockCursor, ReverseBlockCursor};
 use crate::env::{Env, PAGE};
-use crate::table::{BlockSpan, VirtualTable};
+use crate::table::{BlockSpan, Table, VirtualTable};
 use crate::{BlockCache, EntryRef, Error, Result};
 use std::ops::{Bound, Range};
 use std::rc::Rc;
@@ -168,6 +168,10 @@ impl<E: Env> TableCursor<E> {
             Direction::Forward => self.forward.entry(),
             Direction::Backward => self.backward.entry(),
         }
+    }
+
+    pub(crate) fn table(&self) -> &Rc<Table<E>> {
+        &self.table.table
     }
 
     /// Whether the cache of [`CursorOptions::with_warm_cache`] holds the current block.

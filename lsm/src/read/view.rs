@@ -2,7 +2,9 @@
 
 use super::{Direction, MergeCursor, Seek};
 use crate::env::Env;
+use crate::table::Table;
 use crate::{EntryKind, EntryRef, Millis, Result, Seq};
+use std::rc::Rc;
 
 /// Entries skipped between two yields.
 const YIELD_ENTRIES: usize = 256;
@@ -20,6 +22,8 @@ pub struct VisibleCursor<E: Env> {
     /// `merge` leaves that key.
     pending: OwnedEntry,
     has_pending: bool,
+    /// Backward: the SSTable of the pending entry, if that refers to a blob.
+    pending_table: Option<Rc<Table<E>>>,
     /// Whether the cursor is on a visible entry or at the end.
     is_settled: bool,
 }
@@ -65,6 +69,7 @@ impl<E: Env> VisibleCursor<E> {
             now,
             pending,
             has_pending: false,
+            pending_table: None,
             is_settled: true,
         }
     }
@@ -85,6 +90,15 @@ impl<E: Env> VisibleCursor<E> {
             _ if !self.is_settled => None,
             Direction::Forward => self.merge.entry(),
             Direction::Backward => self.has_pending.then(|| self.pending.as_ref()),
+        }
+    }
+
+    /// The SSTable of the current entry, if that refers to a blob.
+    pub(super) fn blob_table(&self) -> Option<&Rc<Table<E>>> {
+        match self.direction {
+            _ if self.entry()?.kind != EntryKind::Blob => None,
+            Direction::Forward => self.merge.table(),
+            Direction::Backward => self.pending_table.as_ref(),
         }
     }
 
@@ -180,6 +194,9 @@ impl<E: Env> VisibleCursor<E> {
             }
             self.pending.seq = entry.seq;
             self.pending.kind = entry.kind;
+            if entry.kind == EntryKind::Blob {
+                self.pending_table = self.merge.table().cloned();
+            }
             self.pending.value.clear();
             self.pending.value.extend_from_slice(entry.value);
         }

@@ -14,13 +14,13 @@
 //!
 //! The operator gets one line per incident.
 
+mod block;
 mod quarantine;
 
-use crate::block::BlockCursor;
 use crate::engine::{EngineInner, KeyspaceTree};
 use crate::env::{Env, PAGE};
 use crate::signal::Signal;
-use crate::table::{BlockSpan, Table};
+use crate::table::Table;
 use crate::unreadable::UnreadableTables;
 use crate::version::{LiveTable, TABLES_PER_YIELD, table_id};
 use crate::{Error, Result, TableId};
@@ -32,6 +32,8 @@ use std::time::Duration;
 
 /// Size of one read.
 const READ_BYTES: u64 = 256 << 10;
+/// A step ends after blobs of this size.
+const READ_BLOB_BYTES: u64 = 2 << 20;
 /// Incidents stored until the next [`Scrubber::take_incidents`]; later ones only count in the
 /// statistics.
 const MAX_INCIDENTS: usize = 64;
@@ -49,10 +51,16 @@ pub(crate) struct Scrubber {
 impl Scrubber {
     /// Schedules a scrub of the file if `error` is corruption.
     pub fn report_damage(&self, error: &Error) {
-        let Error::Corruption { path, .. } = error else { return };
+        if let Error::Corruption { path, .. } = error {
+            self.report_damage_in(path, error);
+        }
+    }
+
+    /// Schedules a scrub of an SSTable if `error`, of the table or one of its blobs, is corruption.
+    pub fn report_damage_in(&self, table: &Path, error: &Error) {
         let mut files = self.damaged_files.borrow_mut();
-        if !files.contains(path) {
-            files.push(path.clone());
+        if matches!(error, Error::Corruption { .. }) && files.iter().all(|path| path != table) {
+            files.push(table.to_owned());
             self.wake.notify();
         }
     }
@@ -261,7 +269,7 @@ impl<E: Env> KeyspaceTree<E> {
             if n % TABLES_PER_YIELD == TABLES_PER_YIELD - 1 {
                 self.env.coop().await;
             }
-            tables.push((live.id, live.info().data_bytes));
+            tables.push((live.id, live.info().data_bytes + live.blobs().bytes()));
         }
         tables.sort_unstable_by_key(|(id, _)| std::cmp::Reverse(*id));
         let bytes_left = tables.iter().map(|(_, bytes)| bytes).sum();
@@ -280,14 +288,20 @@ impl<E: Env> KeyspaceTree<E> {
         let limit = start - start % PAGE as u64 + READ_BYTES;
         let fits = |i: &usize| *i >= scrub.single_until && index.handle(*i).end() <= limit;
         let others = first + 1..scrub.blocks_left.end;
-        let end = others.take_while(fits).last().map_or(first + 1, |i| i + 1);
+        let mut end = others.take_while(fits).last().map_or(first + 1, |i| i + 1);
+        let mut blob_bytes = 0;
         match table.read_blocks(first..end).await {
             Ok(span) => {
-                for i in first..end {
-                    if !table.is_damaged(i) && check_block(&table, &span, i).is_err() {
-                        self.recheck_block(scrub, i).await;
+                for i in (first..end).filter(|i| !table.is_damaged(*i)) {
+                    match scrub.check_block(&span, i).await {
+                        Ok(bytes) => blob_bytes += bytes,
+                        Err(_) => self.recheck_block(scrub, i).await,
                     }
                     self.env.coop().await;
+                    if blob_bytes >= READ_BLOB_BYTES {
+                        end = i + 1;
+                        break;
+                    }
                 }
             }
             Err(_) if end > first + 1 => {
@@ -298,16 +312,23 @@ impl<E: Env> KeyspaceTree<E> {
             Err(_) => self.recheck_block(scrub, first).await,
         }
         scrub.blocks_left.start = end;
-        Some(index.handle(end - 1).end() - start)
+        Some(index.handle(end - 1).end() - start + blob_bytes)
     }
 
     /// Reads a block again that was damaged or unreadable: only a second failure counts.
     async fn recheck_block(&self, scrub: &mut TableScrub<E>, i: usize) {
         let table = scrub.live.file().clone();
-        let read = table.read_blocks(i..i + 1).await;
-        match read.and_then(|span| check_block(&table, &span, i)) {
-            Ok(()) => self.stats.update(|stats| stats.damage_not_confirmed += 1),
-            Err(Error::Corruption { .. }) => scrub.damaged.push(i),
+        let check = async { scrub.check_block(&table.read_blocks(i..i + 1).await?, i).await };
+        match check.await {
+            Ok(_) => self.stats.update(|stats| stats.damage_not_confirmed += 1),
+            Err(ref error @ Error::Corruption { ref path, .. }) => {
+                if path != table.path() && scrub.damaged.is_empty() {
+                    let table = table.path().display();
+                    self.scrubber
+                        .add_incident(format!("{error}; this counts as damage of {table}"));
+                }
+                scrub.damaged.push(i);
+            }
             Err(error) => {
                 scrub.unreadable.push(i);
                 scrub.error.get_or_insert(error);
@@ -348,16 +369,4 @@ impl<E: Env> KeyspaceTree<E> {
             self.stats.update(|stats| stats.unreadable_blocks += blocks as u64);
         }
     }
-}
-
-/// Verifies one block of a span and decodes all of its entries.
-fn check_block<E: Env>(table: &Table<E>, span: &BlockSpan, i: usize) -> Result<()> {
-    let block = table.open_block(span, i)?;
-    let mut cursor = BlockCursor::default();
-    let corruption = |what| table.corruption(i, what);
-    let mut has_entry = cursor.seek_to_first(block).map_err(corruption)?;
-    while has_entry {
-        has_entry = cursor.advance().map_err(corruption)?;
-    }
-    Ok(())
 }

@@ -6,7 +6,7 @@ use crate::block::{BlockKey, Damage, checksum, u32_at, u64_at};
 use crate::env::PAGE;
 use crate::{Seq, TableUid};
 
-pub(super) const VERSION: u32 = 4;
+pub(super) const VERSION: u32 = 5;
 pub(super) const MAGIC: [u8; 8] = *b"CORTABLE";
 /// Bytes in use; the rest of the page is zero.
 const USED_BYTES: usize = 120;

@@ -24,9 +24,9 @@ mod reader;
 mod search;
 mod writer;
 
-pub(crate) use open_files::OpenFiles;
-pub(crate) use reader::BlockSpan;
+pub(crate) use open_files::{OpenFiles, TableFile};
 pub use reader::Table;
+pub(crate) use reader::{BlockSpan, read_range};
 pub use search::{Hit, Lookup};
 pub use writer::TableWriter;
 

@@ -16,8 +16,8 @@ const EIO: i32 = 5;
 /// Linux error number: the file system is damaged.
 const EUCLEAN: i32 = 117;
 
-/// The file of one SSTable.
-pub(super) struct TableFile<E: Env> {
+/// The file of one SSTable, or a blob file.
+pub(crate) struct TableFile<E: Env> {
     env: E,
     path: Rc<Path>,
     /// `None` while closed.
@@ -37,6 +37,17 @@ impl<E: Env> TableFile<E> {
             handle: RefCell::new(Some(handle)),
             was_read: Cell::new(false),
             open_files: OnceCell::new(),
+        })
+    }
+
+    /// A file that its first read opens.
+    pub fn closed(env: &E, path: Rc<Path>, files: &Rc<OpenFiles<E>>) -> Rc<Self> {
+        Rc::new(TableFile {
+            env: env.clone(),
+            path,
+            handle: RefCell::new(None),
+            was_read: Cell::new(false),
+            open_files: OnceCell::from(files.clone()),
         })
     }
 

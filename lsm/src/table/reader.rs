@@ -5,11 +5,12 @@ use super::filter::Filter;
 use super::footer::{BadFooter, Footer, VERSION};
 use super::index::{BlockHandle, Index};
 use super::open_files::{OpenFiles, TableFile};
+use crate::blob::{Blob, BlobHandle, TableBlobs};
 use crate::block::{Block, BlockKey, Damage, FrameHeader, FrameKind, verify};
 use crate::cache::{Depth, TableReservation};
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
 use crate::types::prefix_hash;
-use crate::{BlockCache, Error, Result, TableUid};
+use crate::{BlockCache, EntryRef, Error, Result, TableUid};
 use coronet_probe::{Bug, seeded};
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
@@ -47,6 +48,7 @@ pub struct Table<E: Env> {
     path: Rc<Path>,
     info: TableInfo,
     index: Index,
+    blobs: TableBlobs<E>,
     /// Empty while the cache budget has no room for it.
     filter: OnceCell<Filter>,
     /// Memory of index and filter.
@@ -81,7 +83,7 @@ impl<E: Env> Table<E> {
                 format!("{bytes} bytes are too short for an SSTable"),
             ));
         }
-        let last_page = read(&file, path, bytes - page..bytes).await?.0;
+        let last_page = read_range(&file, path, bytes - page..bytes).await?.0;
         let footer = Footer::decode(&last_page, bytes).map_err(|bad| match bad {
             BadFooter::Damaged(what) => Error::corruption(path, bytes - page, what),
             BadFooter::Version(found) => {
@@ -93,7 +95,7 @@ impl<E: Env> Table<E> {
             return Err(Error::corruption(path, footer.offset(), what));
         }
         // The footer guarantees that index and filter lie inside the file, one after the other.
-        let (meta, at) = read(&file, path, footer.index_offset..footer.offset()).await?;
+        let (meta, at) = read_range(&file, path, footer.index_offset..footer.offset()).await?;
         let (index, filter) = decode_meta(&meta[at..], &footer, path)?;
         let path = Rc::<Path>::from(path);
         Ok(Table {
@@ -103,6 +105,7 @@ impl<E: Env> Table<E> {
             index,
             filter: OnceCell::from(filter),
             reservation: None,
+            blobs: TableBlobs::default(),
             damaged: RefCell::default(),
             skipped: RefCell::default(),
         })
@@ -125,6 +128,23 @@ impl<E: Env> Table<E> {
     pub(crate) fn limit_open_files(self, files: &Rc<OpenFiles<E>>) -> Self {
         self.file.limit_by(files);
         self
+    }
+
+    /// Sets the blob files that the entries refer to.
+    pub(crate) fn with_blobs(mut self, blobs: TableBlobs<E>) -> Self {
+        self.blobs = blobs;
+        self
+    }
+
+    pub(crate) fn blobs(&self) -> &TableBlobs<E> {
+        &self.blobs
+    }
+
+    /// The blob that an entry of this table refers to; `None` if it is of another kind.
+    pub(crate) fn find_blob<'a>(&'a self, entry: &EntryRef<'a>) -> Result<Option<Blob<'a, E>>> {
+        let Some(handle) = BlobHandle::of(entry) else { return Ok(None) };
+        let invalid = || Error::corruption(&self.path, 0, "an entry refers to an unknown blob");
+        self.blobs.find(handle, entry.seq).ok_or_else(invalid).map(Some)
     }
 
     /// Properties from footer and index.
@@ -188,12 +208,12 @@ impl<E: Env> Table<E> {
         let path = &self.path;
         let len = self.info.file_bytes;
         let at = len - PAGE as u64;
-        let footer = Footer::decode(&read(file, path, at..len).await?.0, len);
+        let footer = Footer::decode(&read_range(file, path, at..len).await?.0, len);
         let footer = footer.map_err(|_| Error::corruption(path, at, "the footer is damaged"))?;
         if footer.uid != self.info.uid {
             return Err(Error::corruption(path, at, "the footer is another table's"));
         }
-        let (bytes, at) = read(file, path, footer.filter_offset..footer.offset()).await?;
+        let (bytes, at) = read_range(file, path, footer.filter_offset..footer.offset()).await?;
         decode_filter(&bytes[at..], &footer, path)
     }
 
@@ -245,7 +265,7 @@ impl<E: Env> Table<E> {
         let file = self.file.get().await?;
         let units = align_to_read_units(&file, &(handle.offset..handle.end()));
         cache.record_load(units.end - units.start);
-        let (buf, at) = read(&file, &self.path, handle.offset..handle.end()).await?;
+        let (buf, at) = read_range(&file, &self.path, handle.offset..handle.end()).await?;
         Block::open(Rc::new(buf), at, handle.len, self.block_key(i))
             .map(Block::shrink_to_fit)
             .map_err(|what| self.corruption(i, what))
@@ -291,7 +311,7 @@ impl<E: Env> Table<E> {
     pub(crate) async fn read_blocks(&self, blocks: Range<usize>) -> Result<BlockSpan> {
         let start = self.index.offset(blocks.start);
         let end = self.index.handle(blocks.end - 1).end();
-        let (buf, at) = read(&self.file.get().await?, &self.path, start..end).await?;
+        let (buf, at) = read_range(&self.file.get().await?, &self.path, start..end).await?;
         Ok(BlockSpan { buf: Rc::new(buf), offset: start - at as u64, blocks })
     }
 
@@ -299,7 +319,7 @@ impl<E: Env> Table<E> {
     pub(crate) async fn probe_disk(&self) -> Result<()> {
         let end = self.info.file_bytes;
         let file = self.file.get().await?;
-        read(&file, &self.path, end - PAGE as u64..end).await.map(drop)
+        read_range(&file, &self.path, end - PAGE as u64..end).await.map(drop)
     }
 
     /// Verifies block `i` of a span.
@@ -343,7 +363,11 @@ fn decode_filter(bytes: &[u8], footer: &Footer, path: &Path) -> Result<Filter> {
 
 /// Reads a range of the file, extended to whole read units. Returns the bytes and the position of
 /// the range in them.
-async fn read<F: File>(file: &F, path: &Path, range: Range<u64>) -> Result<(AlignedBuf, usize)> {
+pub(crate) async fn read_range<F: File>(
+    file: &F,
+    path: &Path,
+    range: Range<u64>,
+) -> Result<(AlignedBuf, usize)> {
     let units = align_to_read_units(file, &range);
     let len = (units.end - units.start) as usize;
     let buf = file.read_at(units.start, len).await.map_err(|e| Error::io("read", path, &e))?;

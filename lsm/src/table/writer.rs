@@ -4,6 +4,7 @@ use super::TableInfo;
 use super::filter::{Filter, FilterHashes};
 use super::footer::Footer;
 use super::index::{IndexBuilder, separator};
+use crate::blob::BlobHandle;
 use crate::block::{
     Block, BlockBuilder, BlockKey, Codec, Compressor, FRAME_HEADER_BYTES, FrameKind, seal,
 };
@@ -24,6 +25,9 @@ const YIELD_BYTES: usize = 16 << 10;
 const YIELD_HASHES: usize = 4 << 10;
 /// A block holds at most about this many times the block size before compression.
 const MAX_EXPANSION: usize = 8;
+/// A block refers to one blob, or to blobs of at most this many times the block size: damage of one
+/// of them puts the keys of the whole block into quarantine.
+const MAX_BLOB_EXPANSION: u64 = 16;
 /// Largest key plus value, and largest index: every length in the file fits 32 bits.
 const MAX_ENTRY_BYTES: usize = 1 << 30;
 
@@ -39,6 +43,8 @@ pub struct TableWriter<E: Env> {
     block_bytes: usize,
     bits_per_key: u32,
     block: BlockBuilder,
+    /// Bytes of the blobs that the current block refers to.
+    block_blob_bytes: u64,
     compressor: Compressor,
     /// Uncompressed size at which a block is expected to take `block_bytes` on disk.
     block_target: usize,
@@ -76,6 +82,7 @@ impl<E: Env> TableWriter<E> {
             block_bytes: options.block_bytes,
             bits_per_key: options.filter_bits_per_key,
             block: BlockBuilder::new(),
+            block_blob_bytes: 0,
             compressor: Compressor::new(options.compression[0]),
             block_target: initial_target(options.compression[0], options.block_bytes),
             raw_bytes: 0,
@@ -151,10 +158,14 @@ impl<E: Env> TableWriter<E> {
         } else {
             assert!(entry.seq < self.last_seq, "versions of a key out of order");
         }
-        if !self.block.is_empty() && self.block.bytes_with(entry) > self.block_target {
+        let blob_bytes = BlobHandle::of(&entry).map_or(0, |handle| handle.disk_bytes());
+        let is_full = self.block.bytes_with(entry) > self.block_target
+            || self.block_blob_bytes + blob_bytes > self.block_bytes as u64 * MAX_BLOB_EXPANSION;
+        if is_full && !self.block.is_empty() {
             self.finish_block(Some(entry.key))?;
         }
         self.block.add(entry);
+        self.block_blob_bytes += blob_bytes;
         if is_new_key {
             self.hashes.add(&self.last_key, entry.key);
             self.last_key.clear();
@@ -224,6 +235,7 @@ impl<E: Env> TableWriter<E> {
         }
         append(&mut self.buffer, self.write_bytes, frame);
         self.block.clear();
+        self.block_blob_bytes = 0;
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 use super::quarantine::{AcceptedLoss, DamagedRange};
 use super::{Expiry, WriteTimes};
+use crate::blob::BlobRef;
 use crate::stats::LEVELS;
 use crate::sums::{Addition, GroupSums, SLOTS, Sums};
 use crate::{KeyspaceId, KeyspaceOptions, Millis, ScanRange, Seq, TableId, TableUid};
@@ -19,6 +20,10 @@ const TAG_COUNTERS: u8 = 12;
 const TAG_ACCEPTED_LOSS: u8 = 13;
 const TAG_ADD: u8 = 14;
 const TAG_SUMS: u8 = 15;
+const TAG_BLOBS: u8 = 16;
+
+/// No blob file is larger, so sums of their sizes do not overflow.
+const MAX_BLOB_FILE_BYTES: u64 = 1 << 40;
 
 /// An SSTable as the manifest records it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +41,8 @@ pub struct TableMeta {
     pub last: Rc<[u8]>,
     pub written: WriteTimes,
     pub expiry: Expiry,
+    /// Ascending by uid.
+    pub blobs: Rc<[BlobRef]>,
 }
 
 /// Counters that never decrease.
@@ -135,6 +142,9 @@ impl EditEncoder {
         self.put_numbers(&[table.expiry.all.0, table.expiry.half.0]);
         self.put_bytes(&table.first);
         self.put_bytes(&table.last);
+        for blobs in table.blobs.iter() {
+            self.put_item(TAG_BLOBS, &[blobs.uid.0, blobs.total_bytes, blobs.bytes]);
+        }
     }
 
     /// Stores only the sums that are not zero.
@@ -278,7 +288,20 @@ impl Reader<'_> {
             expiry: Expiry { all: Millis(self.read_u64()?), half: Millis(self.read_u64()?) },
             first: self.read_bytes()?,
             last: self.read_bytes()?,
+            blobs: self.read_blob_refs()?,
         })
+    }
+
+    fn read_blob_refs(&mut self) -> Option<Rc<[BlobRef]>> {
+        let mut refs = Vec::new();
+        while self.bytes.get(self.at) == Some(&TAG_BLOBS) {
+            self.at += 1;
+            let uid = TableUid(self.read_u64()?);
+            let total_bytes = self.read_u64().filter(|bytes| *bytes <= MAX_BLOB_FILE_BYTES)?;
+            let bytes = self.read_u64().filter(|bytes| *bytes <= total_bytes)?;
+            refs.push(BlobRef { uid, total_bytes, bytes });
+        }
+        refs.is_sorted_by(|a, b| a.uid < b.uid).then(|| refs.into())
     }
 
     /// Adds a group to the sums of the keyspace.

@@ -2,6 +2,7 @@
 //!
 //! Computed while the table is written, and stored in the manifest.
 
+use crate::blob::BlobHandle;
 use crate::{EntryKind, EntryRef, Millis};
 use std::collections::BTreeMap;
 
@@ -47,12 +48,14 @@ pub struct ExpiryBuilder {
 
 impl ExpiryBuilder {
     pub fn add(&mut self, entry: &EntryRef<'_>) {
-        let bytes = (entry.key.len() + entry.value.len()) as u64;
+        let value_bytes = BlobHandle::of(entry).map_or(entry.value.len(), |blob| blob.value_bytes);
+        let bytes = (entry.key.len() + value_bytes) as u64;
         self.total_bytes += bytes;
         match entry.kind {
             EntryKind::Delete => {}
             EntryKind::Put => self.latest = u64::MAX,
-            EntryKind::PutUntil => {
+            EntryKind::Blob if entry.expires() == Some(Expiry::NEVER) => self.latest = u64::MAX,
+            EntryKind::PutUntil | EntryKind::Blob => {
                 let expiry = entry.expires().unwrap_or(Expiry::NEVER).0;
                 self.latest = self.latest.max(expiry);
                 *self.bytes_by_time.entry(expiry.div_ceil(1 << self.shift)).or_default() += bytes;
@@ -135,7 +138,7 @@ mod tests {
                 add_entry(&mut builder, kind, expiry, len);
                 let timed_bytes = len as u64 + 9;
                 match kind {
-                    EntryKind::PutUntil => timed.push((expiry, timed_bytes)),
+                    EntryKind::PutUntil | EntryKind::Blob => timed.push((expiry, timed_bytes)),
                     _ => total += 1 + len as u64,
                 }
             }

@@ -3,6 +3,7 @@
 use super::Expiry;
 use super::quarantine::{DamagedRange, Quarantine, key_after};
 use super::run::{Run, RunChange};
+use crate::blob::TableBlobs;
 use crate::env::Env;
 use crate::stats::LEVELS;
 use crate::table::{Bounds, Table, TableInfo, VirtualTable};
@@ -107,6 +108,10 @@ impl<E: Env> LiveTable<E> {
 
     pub fn info(&self) -> &TableInfo {
         self.table.table.info()
+    }
+
+    pub(crate) fn blobs(&self) -> &TableBlobs<E> {
+        self.table.table.blobs()
     }
 
     /// Size of the file.

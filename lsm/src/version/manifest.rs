@@ -11,6 +11,7 @@
 use super::TABLES_PER_YIELD;
 use super::edit::{EditEncoder, TableMeta, VersionEdit};
 use super::manifest_state::ManifestState;
+use crate::blob::blob_uid;
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
 use crate::wal::segment_id;
 use crate::{Error, Result};
@@ -18,7 +19,7 @@ use coronet_probe::{Bug, seeded};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const VERSION: u32 = 9;
+const VERSION: u32 = 10;
 const MAGIC: [u8; 8] = *b"CRNTMAN\0";
 const RECORD_MAGIC: u32 = u32::from_le_bytes(*b"CRME");
 /// Bytes before the edit in a record: checksum, magic, length, uid, index.
@@ -64,7 +65,9 @@ pub async fn load<E: Env>(env: &E, dir: &Path) -> Result<LoadedManifest> {
     }
     // A crash, or a full disk at every attempt so far, may have left only incomplete manifests.
     // That is an empty engine, unless there are other files.
-    let is_data = |path: &PathBuf| super::table_id(path).is_some() || segment_id(path).is_some();
+    let is_data = |path: &PathBuf| {
+        super::table_id(path).is_some() || blob_uid(path).is_some() || segment_id(path).is_some()
+    };
     if names.iter().any(is_data) {
         let path = manifest_path(dir, highest);
         return Err(Error::corruption(&path, 0, "no manifest in this directory is readable"));

@@ -154,6 +154,15 @@ impl ManifestState {
         self.tables.iter().filter(|table| self.keyspaces.contains_key(&table.keyspace))
     }
 
+    /// The blob files that live tables refer to, with the bytes of all their pieces.
+    pub fn blob_files(&self) -> BTreeMap<TableUid, u64> {
+        let mut files = BTreeMap::new();
+        for table in self.live_tables() {
+            files.extend(table.blobs.iter().map(|blobs| (blobs.uid, blobs.total_bytes)));
+        }
+        files
+    }
+
     /// Removes some tables of a dropped keyspace; false if there are no more.
     pub fn forget_tables(&mut self, dropped: KeyspaceId) -> bool {
         self.tables.remove_keyspace(dropped, TABLES_PER_YIELD)

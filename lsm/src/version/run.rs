@@ -107,7 +107,7 @@ fn describe_table<E: Env>(live: &LiveTable<E>) -> TableShape {
         id: live.id,
         first: live.table.bounds.first.clone(),
         last: live.table.bounds.last.clone(),
-        bytes: live.bytes(),
+        bytes: live.bytes() + live.blobs().bytes(),
         has_deletes: info.deletes > 0,
         is_mostly_deletes: info.deletes * 2 >= info.entries,
         oldest_entry: live.written.oldest,

@@ -4,6 +4,7 @@ use super::edit::{TableMeta, VersionEdit};
 use super::manifest_state::ManifestState;
 use super::quarantine::{DamagedRange, Quarantine};
 use super::{LiveTable, ManifestStore, PlacedTable, RunId, TABLES_PER_YIELD, Version, table_path};
+use crate::blob::{BlobFile, BlobSet, TableBlobs};
 use crate::cache::Depth;
 use crate::env::{Env, File, OpenMode, PAGE};
 use crate::sums::Sums;
@@ -13,7 +14,7 @@ use crate::{
     BlockCache, CompactionPolicy, Error, KeyspaceId, Result, ScanRange, Seq, TableId, TableUid,
 };
 use futures_util::future::join_all;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
@@ -52,6 +53,12 @@ impl<E: Env> Default for Change<E> {
 }
 
 impl<E: Env> Change<E> {
+    /// The tables of which the version had no part.
+    fn created(&self) -> impl Iterator<Item = &Rc<LiveTable<E>>> {
+        let is_old = |id| self.removed.iter().any(|(_, removed)| removed.id == id);
+        self.added.iter().map(|(_, live)| live).filter(move |live| !is_old(live.id))
+    }
+
     /// The tables of which the version keeps no part.
     pub fn obsolete(&self) -> impl Iterator<Item = &PlacedTable<E>> {
         let is_kept = |id| self.added.iter().any(|(_, added)| added.id == id);
@@ -64,6 +71,7 @@ pub struct VersionSet<E: Env> {
     current: RefCell<Rc<Version<E>>>,
     /// The tables of the current version.
     by_id: RefCell<BTreeMap<TableId, PlacedTable<E>>>,
+    blobs: RefCell<BlobSet>,
     manifest: Rc<ManifestStore<E>>,
     /// Grows with every change of the quarantine.
     quarantine_generation: Cell<u64>,
@@ -77,9 +85,21 @@ impl<E: Env> VersionSet<E> {
         quarantine: Quarantine,
     ) -> Self {
         let current = RefCell::new(Rc::new(Version::new(&tables, quarantine)));
+        let mut blobs = BlobSet::default();
+        for (_, live) in &tables {
+            live.blobs().refs().iter().for_each(|used| blobs.add(used));
+        }
+        let blobs = RefCell::new(blobs);
         let by_id = tables.into_iter().map(|(run, live)| (live.id, (run, live))).collect();
         let by_id = RefCell::new(by_id);
-        VersionSet { keyspace, current, by_id, manifest, quarantine_generation: Cell::new(0) }
+        VersionSet {
+            keyspace,
+            current,
+            by_id,
+            blobs,
+            manifest,
+            quarantine_generation: Cell::new(0),
+        }
     }
 
     pub fn current(&self) -> Rc<Version<E>> {
@@ -89,6 +109,16 @@ impl<E: Env> VersionSet<E> {
     /// Runs `f` on the current version without holding it.
     pub fn with<R>(&self, f: impl FnOnce(&Version<E>) -> R) -> R {
         f(&self.current.borrow())
+    }
+
+    pub(crate) fn blobs(&self) -> Ref<'_, BlobSet> {
+        self.blobs.borrow()
+    }
+
+    /// Bytes of all SSTables and blob files.
+    pub fn disk_bytes(&self) -> u64 {
+        let tables: u64 = self.with(|version| version.runs().map(|run| run.bytes.files).sum());
+        tables + self.blobs().total_bytes()
     }
 
     pub fn quarantine_generation(&self) -> u64 {
@@ -111,6 +141,10 @@ impl<E: Env> VersionSet<E> {
         last_seq: Seq,
         retry: impl AsyncFnMut(Error) -> Result<()>,
     ) -> Result<()> {
+        // From here on new blob files must stay: even a commit that fails may be durable.
+        for live in change.created() {
+            live.blobs().iter().for_each(|(_, file)| file.set_obsolete(false));
+        }
         let flushed = || change.flushed.iter();
         let edit = VersionEdit {
             added: change.added.iter().map(|(run, live)| self.describe_table(*run, live)).collect(),
@@ -193,12 +227,27 @@ impl<E: Env> VersionSet<E> {
             last: live.table.bounds.last.clone(),
             written: live.written,
             expiry: live.expiry,
+            blobs: live.blobs().refs().clone(),
+        }
+    }
+
+    /// Counts new references first, so that a file that passes to a new table never seems unused.
+    fn count_blobs(&self, change: &Change<E>) {
+        let mut blobs = self.blobs.borrow_mut();
+        for live in change.created() {
+            live.blobs().refs().iter().for_each(|used| blobs.add(used));
+        }
+        for (used, file) in change.obsolete().flat_map(|(_, live)| live.blobs().iter()) {
+            if blobs.remove(used) {
+                file.set_obsolete(true);
+            }
         }
     }
 
     fn install(&self, change: Change<E>) {
         let next = self.current().with_changes(&change.removed, &change.added);
         change.obsolete().for_each(|(_, live)| live.mark_obsolete());
+        self.count_blobs(&change);
         let mut by_id = self.by_id.borrow_mut();
         for (_, live) in &change.removed {
             by_id.remove(&live.id);
@@ -258,11 +307,16 @@ pub async fn open_tables<E: Env>(
         metas.iter().map(|meta| (meta.keyspace, meta.level)).collect();
     let quarantines: BTreeMap<KeyspaceId, Quarantine> =
         state.keyspaces.keys().map(|id| (*id, Quarantine::new(&state.damaged, *id))).collect();
+    let blob_files: BTreeMap<_, _> = (state.blob_files().into_keys())
+        .map(|uid| (uid, BlobFile::new(env, dir, uid, files, trash)))
+        .collect();
     let mut opened = OpenedTables { tables: BTreeMap::new(), damaged: Vec::new() };
     for chunk in metas.chunks(MAX_CONCURRENT_OPENS) {
         let tables = chunk.iter().map(async |meta| {
             let path = table_path(dir, meta.id);
             let table = open_table(env, &path, meta.uid).await?.limit_open_files(files);
+            let used = meta.blobs.iter().map(|blobs| blob_files[&blobs.uid].clone());
+            let table = table.with_blobs(TableBlobs::new(meta.blobs.clone(), used.collect()));
             let depth = Depth::of(meta.level.into(), last_levels[&meta.keyspace].into());
             let bounds = Bounds { first: meta.first.clone(), last: meta.last.clone() };
             Ok(VirtualTable { table: Rc::new(table.reserve_memory(cache, depth)), bounds })

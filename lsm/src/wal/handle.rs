@@ -56,6 +56,10 @@ impl<E: Env> Wal<E> {
         &self.inner.pacer
     }
 
+    pub fn is_disk_full(&self) -> bool {
+        self.inner.state.borrow().is_disk_full
+    }
+
     /// Whether a batch of `bytes` would be accepted now. `frees_space`: also on a full disk, as far
     /// as the prepared segments have room.
     pub fn admit(&self, bytes: usize, frees_space: bool) -> Result<()> {

@@ -29,7 +29,9 @@ fn batch_of(ops: &[Op]) -> WriteBatch {
         match *kind {
             OpKind::Entry(EntryKind::Put) => batch.put(key, value),
             OpKind::Entry(EntryKind::Delete) => batch.delete(key),
-            OpKind::Entry(EntryKind::PutUntil) => batch.put_until(key, value, Millis(*number)),
+            OpKind::Entry(EntryKind::PutUntil | EntryKind::Blob) => {
+                batch.put_until(key, value, Millis(*number))
+            }
             OpKind::Add(group, slot) => batch.add(group, slot, *number),
         }
     }
@@ -58,7 +60,7 @@ proptest! {
                     let is_visible = match kind {
                         EntryKind::Put => true,
                         EntryKind::Delete => false,
-                        EntryKind::PutUntil => *number > 0,
+                        EntryKind::PutUntil | EntryKind::Blob => *number > 0,
                     };
                     prop_assert_eq!(seen, is_visible.then_some(&written_value[..]));
                 }

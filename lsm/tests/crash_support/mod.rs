@@ -43,6 +43,7 @@ pub fn options(rng: &mut Rng) -> Options {
         max_open_tables: 3,
         filter_prefix_bytes: rng.below(16) as u32,
         compression: std::array::from_fn(|_| [Codec::None, Codec::Lz4, Codec::Zstd][rng.index(3)]),
+        blob_threshold: [0, 0, 100, 1000][rng.index(4)],
         ..Options::tiny()
     }
 }

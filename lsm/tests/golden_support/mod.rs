@@ -41,6 +41,7 @@ fn custom_options() -> KeyspaceOptions {
         memtable_percent: Some(50),
         block_bytes: Some(8192),
         compression: Some(compression),
+        blob_threshold: Some(400),
         filter_bits_per_key: Some(12),
         // The length of "entry/012", which ten keys begin with.
         filter_prefix_bytes: Some(9),

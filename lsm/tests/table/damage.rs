@@ -83,7 +83,7 @@ fn truncated_foreign_and_unknown_files_are_rejected() {
         assert!(matches!(open(&env, "/t").await, Err(Error::Corruption { .. })));
         let mut newer = good.clone();
         let footer = good.len() - PAGE;
-        newer[footer + 8] = 5;
+        newer[footer + 8] = 99;
         env.disk().write_raw(path, newer.clone()).unwrap();
         let damaged = open(&env, "/t").await;
         assert!(matches!(damaged, Err(Error::Corruption { .. })), "{damaged:?}");
@@ -93,9 +93,7 @@ fn truncated_foreign_and_unknown_files_are_rejected() {
         newer[footer + 12..footer + 16].copy_from_slice(&crc.to_le_bytes());
         env.disk().write_raw(path, newer).unwrap();
         let result = open(&env, "/t").await;
-        let Err(Error::UnknownVersion { found: 5, supported: 4, .. }) = result else {
-            panic!("{result:?}")
-        };
+        let Err(Error::UnknownVersion { found: 99, .. }) = result else { panic!("{result:?}") };
         let missing = open(&env, "/missing").await;
         assert!(matches!(missing, Err(Error::Corruption { .. })), "{missing:?}");
     });

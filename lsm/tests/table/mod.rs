@@ -250,7 +250,7 @@ fn table_bytes_are_stable() {
     sim.block_on(async {
         write(&env, "/t", UID, &small()).await;
         let bytes = env.disk().read_raw(Path::new("/t")).unwrap();
-        assert_eq!((bytes.len() / PAGE, crc32c::crc32c(&bytes)), (5, 0x107399db));
+        assert_eq!((bytes.len() / PAGE, crc32c::crc32c(&bytes)), (5, 0x37ba3587));
     });
 }
 

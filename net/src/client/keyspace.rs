@@ -53,6 +53,7 @@ impl Client {
     /// | `conflicts` | `siblings`, or `lww` for last write wins | `siblings` |
     /// | `ttl` | lifetime of a key after its latest write, such as `30s` or `7d` | unlimited |
     /// | `compression` | `none`, `lz4` or `zstd`, or one per level separated by `/` | the node's |
+    /// | `blob_threshold` | size from which values are stored in blob files, or `off` | `16KiB` |
     /// | `compaction` | compaction policy | the node's |
     /// | `filter_prefix` | length of the key prefix in filters, 0 to 256 bytes | 0 |
     ///

@@ -13,6 +13,7 @@ mod value;
 
 pub use cluster::ClusterSettings;
 pub use error::ConfigError;
+pub(crate) use value::parse_size;
 pub use value::{ControlCore, DataCores};
 
 use std::net::SocketAddr;

@@ -97,6 +97,8 @@ impl NamedCounters {
             ("compaction_debt_bytes", stats.compaction_debt_bytes),
             ("memtable_bytes", stats.memtable_bytes),
             ("table_bytes", stats.table_bytes),
+            ("blob_bytes", stats.blob_bytes),
+            ("blob_garbage_bytes", stats.blob_garbage_bytes),
             ("gets", stats.gets),
             ("scans", stats.scans),
             ("table_probes", stats.table_probes),

@@ -79,6 +79,8 @@ crate::named_enum! {
         WalTruncatedEarly = "wal-truncated-early",
         /// An SSTable is added to the manifest before it is synced.
         TableNotSynced = "table-not-synced",
+        /// A blob file is not synced before the manifest refers to it.
+        BlobNotSynced = "blob-not-synced",
         /// A version edit is written as two records: removed SSTables, then added ones.
         ManifestInParts = "manifest-in-parts",
         /// The version edit of a flush lacks what the memtable adds to the sums.

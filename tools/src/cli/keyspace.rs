@@ -69,6 +69,10 @@ pub struct SettingArgs {
     /// Empty restores the default.
     #[arg(long, value_name = "CODECS")]
     pub compression: Option<String>,
+    /// Store new values of at least this size in blob files, which compactions do not rewrite: a
+    /// size such as 4KiB, or off. Empty restores the default, 16KiB.
+    #[arg(long, value_name = "SIZE")]
+    pub blob_threshold: Option<String>,
     /// Length of the key prefixes that filters of new SSTables contain, 0 (off) to 256 bytes.
     /// Listings with a prefix of at least this length skip SSTables without it. Empty restores the
     /// default.
@@ -95,6 +99,7 @@ impl SettingArgs {
             ("conflicts", conflicts),
             ("compaction", self.compaction.as_deref()),
             ("compression", self.compression.as_deref()),
+            ("blob_threshold", self.blob_threshold.as_deref()),
             ("filter_prefix", self.filter_prefix.as_deref()),
             ("ttl", self.ttl.as_deref()),
         ];

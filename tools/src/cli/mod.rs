@@ -52,6 +52,7 @@ fn run(options: &CliArgs) -> Result<ExitCode, CliError> {
     match &options.command {
         Command::Doctor(args) => doctor::doctor(args),
         Command::Sim(args) => sim::run(args).map(ExitCode::from),
+        Command::Blob(command) => offline::blob::run(command).map(ExitCode::from),
         Command::Sst(command) => offline::sst::run(command).map(ExitCode::from),
         Command::Wal(command) => offline::wal::run(command).map(ExitCode::from),
         Command::Manifest(command) => offline::manifest::run(command).map(ExitCode::from),
@@ -124,6 +125,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         | Command::Doctor(_)
         | Command::Sim(_)
         | Command::Sst(_)
+        | Command::Blob(_)
         | Command::Wal(_)
         | Command::Manifest(_)
         | Command::Datadir(_) => unreachable!("runs without a client"),

@@ -92,6 +92,9 @@ pub enum Command {
     /// Read SSTable files offline.
     #[command(subcommand)]
     Sst(SstCommand),
+    /// Read blob files offline.
+    #[command(subcommand)]
+    Blob(DumpCommand),
     /// Read WAL segments offline.
     #[command(subcommand)]
     Wal(DumpCommand),

@@ -1,10 +1,11 @@
-//! `coronet sst`, `coronet wal`, `coronet manifest` and `coronet datadir`: read the files of an
+//! `coronet sst`, `blob`, `wal`, `manifest` and `datadir`: read the files of an
 //! engine and of a data directory offline.
 //!
 //! Nothing is modified, and copies taken from a running node can be read. Damage does not stop
 //! the reader: each finding is reported with file and offset, and the exit code is that for damaged
 //! data.
 
+pub mod blob;
 pub mod datadir;
 pub mod manifest;
 pub mod sst;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use coronet_lsm::inspect::{TableReport, check_table};
+use coronet_lsm::inspect::{BlobHandle, TableReport, blob_path, check_table};
 use coronet_lsm::{Codec, EntryKind};
 use serde::Serialize;
 
@@ -14,16 +14,24 @@ pub fn run(command: &SstCommand) -> Result<Exit, CliError> {
     match command {
         SstCommand::Dump(args) => check_files(args, |_, bytes, out| {
             let report = check_table(bytes, |block, entry| {
+                let blob = BlobHandle::of(&entry).map(BlobJson::of);
+                let has_value = entry.kind != EntryKind::Delete && blob.is_none();
                 let item = EntryJson {
                     key: Encoded::of(entry.key),
                     seq: entry.seq.0,
                     kind: kind_name(entry.kind),
-                    value: (entry.kind != EntryKind::Delete).then(|| Encoded::of(entry.value)),
+                    value: has_value.then(|| Encoded::of(entry.value)),
+                    blob,
                     block,
                 };
                 out.print(&item, || {
                     let key = entry.key.escape_ascii();
-                    let value = entry.value.escape_ascii();
+                    let value = match &item.blob {
+                        Some(BlobJson { file, offset, bytes }) => {
+                            format!("{bytes} bytes in {file} at offset {offset}")
+                        }
+                        None => entry.value.escape_ascii().to_string(),
+                    };
                     format!("{key}\t{}\t{}\t{value}", entry.seq.0, item.kind)
                 });
             });
@@ -54,6 +62,7 @@ pub fn kind_name(kind: EntryKind) -> &'static str {
         EntryKind::Put => "put",
         EntryKind::Delete => "delete",
         EntryKind::PutUntil => "put-until",
+        EntryKind::Blob => "blob",
     }
 }
 
@@ -63,7 +72,23 @@ struct EntryJson {
     seq: u64,
     kind: &'static str,
     value: Option<Encoded>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    blob: Option<BlobJson>,
     block: u64,
+}
+
+#[derive(Serialize)]
+struct BlobJson {
+    file: String,
+    offset: u64,
+    bytes: usize,
+}
+
+impl BlobJson {
+    fn of(handle: BlobHandle<'_>) -> Self {
+        let file = blob_path(Path::new(""), handle.uid).display().to_string();
+        BlobJson { file, offset: handle.offset, bytes: handle.value_bytes }
+    }
 }
 
 #[derive(Serialize)]

@@ -21,6 +21,9 @@ fn table() -> impl Strategy<Value = TableMeta> {
             last: last.into(),
             written: WriteTimes { oldest, newest },
             expiry: Expiry { all: Millis(all), half: Millis(half) },
+            blobs: (0..id % 3)
+                .map(|n| BlobRef { uid: TableUid(n), total_bytes: uid >> 30, bytes: uid >> 31 })
+                .collect(),
         },
     )
 }
@@ -105,6 +108,7 @@ fn meta() -> TableMeta {
         last: (*b"b").into(),
         written: WriteTimes { oldest: 5, newest: 6 },
         expiry: Expiry::default(),
+        blobs: Rc::default(),
     }
 }
 

@@ -5,11 +5,17 @@ use std::time::Duration;
 use coronet_lsm::stats::LEVELS;
 use coronet_lsm::{Codec, CompactionPolicy};
 
+use crate::config::parse_size;
+
 /// Option: compaction policy in the syntax of `coronet_lsm`.
 const COMPACTION: &str = "compaction";
 /// Option: one codec, or one per level from level 0, separated by `/`; the last one applies to all
 /// further levels.
 const COMPRESSION: &str = "compression";
+/// Option: size from which objects are stored in blob files, or `off`.
+const BLOB_THRESHOLD: &str = "blob_threshold";
+/// Below this, the position and framing of a blob take about as much space as the object.
+const MIN_BLOB_THRESHOLD: usize = 128;
 /// Option: lifetime of a key after its newest write, such as `90s` or `30d`.
 const TTL: &str = "ttl";
 /// Option: length of the key prefixes that are added to the filters, in bytes.
@@ -28,6 +34,8 @@ pub struct EngineSettings {
     pub policy: Option<CompactionPolicy>,
     /// By level; applies to SSTables written from now on.
     pub compression: Option<[Codec; LEVELS]>,
+    /// Bytes of the stored object; 0 turns blobs off.
+    pub blob_threshold: Option<usize>,
     /// Lifetime of a key after its newest write.
     pub ttl: Option<Duration>,
     /// Prefix length in the filters, in bytes of the user key; 0 turns them off.
@@ -56,12 +64,13 @@ impl EngineSettings {
                     settings.policy = Some(policy);
                 }
                 COMPRESSION => settings.compression = Some(parse_codecs(value)?),
+                BLOB_THRESHOLD => settings.blob_threshold = Some(parse_blob_threshold(value)?),
                 TTL => settings.ttl = Some(parse_duration(value)?),
                 FILTER_PREFIX => settings.filter_prefix = Some(parse_prefix_bytes(value)?),
                 _ => {
                     return Err(format!(
                         "unknown setting `{name}`, use n, r, w, conflicts, {COMPACTION}, \
-                         {COMPRESSION}, {FILTER_PREFIX} or {TTL}"
+                         {COMPRESSION}, {BLOB_THRESHOLD}, {FILTER_PREFIX} or {TTL}"
                     ));
                 }
             }
@@ -79,6 +88,17 @@ fn parse_codecs(text: &str) -> Result<[Codec; LEVELS], String> {
     let mut codecs = [*last; LEVELS];
     codecs[..parsed.len()].copy_from_slice(&parsed);
     Ok(codecs)
+}
+
+fn parse_blob_threshold(text: &str) -> Result<usize, String> {
+    let bytes = if text == "off" { Some(0) } else { parse_size(text) };
+    let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
+    bytes.filter(|bytes| *bytes == 0 || *bytes >= MIN_BLOB_THRESHOLD).ok_or_else(|| {
+        format!(
+            "{BLOB_THRESHOLD} is `{text}`, use off or a size of at least {MIN_BLOB_THRESHOLD} \
+             bytes, such as 16KiB"
+        )
+    })
 }
 
 fn parse_prefix_bytes(text: &str) -> Result<u32, String> {
@@ -121,11 +141,16 @@ mod tests {
             assert_eq!(parse("ttl", text).unwrap().ttl, Some(Duration::from_secs(seconds)));
         }
         assert_eq!(parse("ttl", "5ms").unwrap().ttl, Some(Duration::from_millis(5)));
+        for (text, bytes) in [("off", 0), ("0", 0), ("512", 512), ("4KiB", 4096)] {
+            assert_eq!(parse("blob_threshold", text).unwrap().blob_threshold, Some(bytes));
+        }
         for (name, value) in [
             ("compaction", ""),
             ("compaction", "tired"),
             ("compression", ""),
             ("compression", "none/none/none/none/none/none/none/none/none"),
+            ("blob_threshold", "16"),
+            ("blob_threshold", "on"),
             ("ttl", "0s"),
             ("ttl", "5"),
             ("ttl", "s"),

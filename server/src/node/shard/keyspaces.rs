@@ -153,6 +153,7 @@ impl<E: NodeEnv> Keyspaces<E> {
         let present = self.engine.keyspaces().await.into_iter().find(|(known, _)| *known == id);
         let with_settings = |options: KeyspaceOptions| KeyspaceOptions {
             compression: settings.compression,
+            blob_threshold: settings.blob_threshold,
             filter_prefix_bytes: settings.filter_prefix_bytes(),
             ..options
         };

@@ -35,7 +35,7 @@ pub struct Faults {
     pub ignores_locks: bool,
     /// Size of the disk, bytes; writes beyond it fail with `StorageFull`.
     pub capacity: Option<u64>,
-    /// Restricts faults to files whose path contains this text.
+    /// Restricts faults to files whose path contains this text, or one of several between `|`.
     pub path_contains: Option<String>,
 }
 
@@ -70,8 +70,8 @@ impl Faults {
     }
 
     fn affects(&self, path: &Path) -> bool {
-        let part = self.path_contains.as_deref();
-        part.is_none_or(|part| path.to_string_lossy().contains(part))
+        let parts = self.path_contains.as_deref();
+        parts.is_none_or(|parts| parts.split('|').any(|part| path.to_string_lossy().contains(part)))
     }
 }
 

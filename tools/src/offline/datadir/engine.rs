@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use coronet_lsm::inspect::{
-    EngineFile, Finding, ManifestReport, WalReport, check_manifest, check_segment,
-    check_segment_order, check_table,
+    EngineFile, Finding, ManifestReport, WalReport, blob_path, check_blob_file, check_manifest,
+    check_segment, check_segment_order, check_table,
 };
 use coronet_lsm::{TableId, TableUid};
 
@@ -18,6 +18,7 @@ struct Files {
     manifests: Vec<(u64, PathBuf)>,
     segments: Vec<PathBuf>,
     tables: BTreeMap<TableId, PathBuf>,
+    blobs: BTreeMap<TableUid, PathBuf>,
 }
 
 struct Segment {
@@ -34,6 +35,7 @@ pub fn verify_engine(dir: &Path, out: &mut Report) {
     let manifest = verify_manifests(dir, &files, out);
     verify_wal(&files.segments, manifest.as_ref(), out);
     verify_tables(dir, files.tables, manifest.as_ref(), out);
+    verify_blob_files(dir, &files.blobs, manifest.as_ref(), out);
 }
 
 fn list_files(dir: &Path, out: &mut Report) -> std::io::Result<Files> {
@@ -43,6 +45,7 @@ fn list_files(dir: &Path, out: &mut Report) -> std::io::Result<Files> {
             Some(EngineFile::Manifest(number)) => files.manifests.push((number, path)),
             Some(EngineFile::WalSegment(_)) => files.segments.push(path),
             Some(EngineFile::Table(id)) => drop(files.tables.insert(id, path)),
+            Some(EngineFile::Blob(uid)) => drop(files.blobs.insert(uid, path)),
             Some(EngineFile::DamagedTable) => {
                 out.add_unused(&path, "a damaged SSTable that no engine reads");
             }
@@ -178,5 +181,39 @@ fn verify_table(path: &Path, uid: Option<TableUid>, out: &mut Report) {
     }
     let entries: u64 = report.blocks.iter().map(|block| block.entries).sum();
     let what = format!("SSTable of {entries} entries in {} blocks", report.blocks.len());
+    out.add_file(path, bytes.len(), &what, &report.findings);
+}
+
+/// Verifies the blob files that the manifest names, or all if there is no manifest.
+fn verify_blob_files(
+    dir: &Path,
+    files: &BTreeMap<TableUid, PathBuf>,
+    manifest: Option<&ManifestReport>,
+    out: &mut Report,
+) {
+    let live = manifest.map(|manifest| &manifest.blob_files);
+    for (uid, _) in live.into_iter().flatten().filter(|(uid, _)| !files.contains_key(*uid)) {
+        out.add_missing(&blob_path(dir, *uid), "is missing, but listed in the manifest");
+    }
+    for (uid, path) in files {
+        match live.map(|live| live.get(uid).copied()) {
+            Some(None) => out.add_unused(path, "a blob file that is not in the manifest"),
+            piece_bytes => verify_blob_file(path, *uid, piece_bytes.flatten(), out),
+        }
+    }
+}
+
+/// `piece_bytes` is the size of all pieces according to the manifest.
+fn verify_blob_file(path: &Path, uid: TableUid, piece_bytes: Option<u64>, out: &mut Report) {
+    let bytes = match std::fs::read(path) {
+        Ok(bytes) => bytes,
+        Err(error) => return out.add_unreadable(path, &error),
+    };
+    let mut report = check_blob_file(&bytes, |_, _| {});
+    let is_complete = piece_bytes.is_none_or(|bytes| bytes == report.piece_bytes);
+    if report.findings.is_empty() && (report.uid != Some(uid) || !is_complete) {
+        report.findings.push(Finding::new(0, "is truncated, or has the name of another blob file"));
+    }
+    let what = format!("blob file of {} pieces", report.pieces);
     out.add_file(path, bytes.len(), &what, &report.findings);
 }

@@ -19,7 +19,7 @@ use crate::sim::record::Lane;
 pub(super) const MIN_REPLACEMENT_TIME: Duration = Duration::from_millis(50);
 /// Silent corruption hits SSTables only: a damaged WAL or manifest would merely keep the node from
 /// starting.
-const TABLE_SUFFIX: &str = ".sst";
+const TABLE_SUFFIXES: &str = ".sst|.blob";
 /// Upper bound of the space that a full disk has left, bytes.
 const MAX_FREE_BYTES: u64 = 64 << 10;
 
@@ -253,7 +253,7 @@ fn inject_disk_fault(world: &mut World, fault: Fault, host: usize, rng: &mut Rng
             let capacity = Some(disk.used() + rng.below(MAX_FREE_BYTES));
             DiskFaults { capacity, ..DiskFaults::none() }
         }
-        Fault::Rot => DiskFaults::silent_corruption(rng, TABLE_SUFFIX),
+        Fault::Rot => DiskFaults::silent_corruption(rng, TABLE_SUFFIXES),
         _ => DiskFaults::io_errors(rng),
     };
     disk.set_faults(faults);

@@ -63,7 +63,7 @@ fn options_for(bug: Bug) -> Options {
         Bug::WriteBackSkipped => Options { nodes: Some(3), ..with_faults(&[Fault::Partition]) },
         Bug::OldIncarnation | Bug::WalChecksumIgnored => with_faults(&[Fault::Power]),
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
-        Bug::WalTruncatedEarly | Bug::ManifestInParts => Options {
+        Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),
             clients: Some(40),
             millis: Some(40_000),

@@ -160,6 +160,8 @@ fn draw_engine_options(rng: &mut Rng, seed: u64) -> EngineOptions {
         max_value_bytes: 2 << 20,
         // Disabled, exactly partition id and common key prefix, one byte longer.
         filter_prefix_bytes: [0, 6, 7][(seed % 3) as usize],
+        // In a quarter of the seeds most objects are blobs.
+        blob_threshold: if seed % 4 == 1 { 80 } else { 16 << 10 },
         ..EngineOptions::tiny()
     }
 }

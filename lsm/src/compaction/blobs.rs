@@ -1,0 +1,127 @@
+//! Collects the garbage of blob files, in rounds.
+//!
+//! A round selects *victims*, the files with the most garbage. From then on every compaction
+//! relocates their values, and the SSTables that still refer to them are rewritten in place when
+//! there is time. The victims disappear with the last of those tables. A round has no durable state:
+//! after a restart, half-emptied victims are the first to be selected again.
+//!
+//! Limits are shares of the whole keyspace, because a round may have to rewrite all its SSTables.
+
+use super::job::CompactionJob;
+use crate::blob::Blob;
+use crate::engine::KeyspaceTree;
+use crate::env::Env;
+use crate::{TableId, TableUid};
+use std::collections::BTreeSet;
+
+/// A round starts when garbage exceeds 1/4 of the keyspace.
+const START_DIVISOR: u64 = 4;
+/// After the disk was full, a round starts at 1/16.
+const FULL_DISK_START_DIVISOR: u64 = 16;
+/// Above 1/2, the round goes before other compactions, whose debt then slows writers down.
+const URGENT_DIVISOR: u64 = 2;
+/// A round relocates at most 1/8 of the keyspace, which is the free space that it needs.
+const ROUND_DIVISOR: u64 = 8;
+/// Blob files below 1/64 of a memtable are merged by every compaction. Otherwise each flush with a
+/// single large value would leave a file.
+const SMALL_FILE_DIVISOR: u64 = 64;
+
+#[derive(Debug, Default)]
+pub(crate) struct BlobCollector {
+    victims: BTreeSet<TableUid>,
+    /// Tables that refer to victims; empty between rounds.
+    tables: BTreeSet<TableId>,
+    /// Bytes that a round may relocate after the disk was full: one memtable, doubled each round.
+    full_disk_budget: Option<u64>,
+}
+
+impl<E: Env> KeyspaceTree<E> {
+    /// Whether a compaction moves this blob to a new file.
+    pub(super) fn must_relocate(&self, blob: &Blob<'_, E>) -> bool {
+        blob.total_bytes < self.options().memtable_bytes as u64 / SMALL_FILE_DIVISOR
+            || self.compactor.blobs.borrow().victims.contains(&blob.handle.uid)
+    }
+
+    fn has_garbage_above(&self, divisor: u64) -> bool {
+        let garbage = self.versions.blobs().garbage_bytes();
+        garbage > 0 && garbage > self.versions.disk_bytes() / divisor
+    }
+
+    pub(super) fn is_blob_garbage_urgent(&self) -> bool {
+        self.has_garbage_above(URGENT_DIVISOR)
+    }
+
+    fn is_round_due(&self) -> bool {
+        let collector = self.compactor.blobs.borrow();
+        let was_full = collector.full_disk_budget.is_some();
+        let divisor = if was_full { FULL_DISK_START_DIVISOR } else { START_DIVISOR };
+        collector.tables.is_empty() && self.has_garbage_above(divisor)
+    }
+
+    /// Whether a round is due or can continue.
+    pub(super) fn has_blob_work(&self) -> bool {
+        self.next_victim_table().is_some() || self.is_round_due()
+    }
+
+    /// Starts a round if one is due. Runs between steps, so no output in progress refers to a victim.
+    pub(super) async fn plan_blob_round(&self) {
+        self.update_round();
+        if !self.is_round_due() {
+            return;
+        }
+        let budget = self.compactor.blobs.borrow().full_disk_budget.unwrap_or(u64::MAX);
+        let budget = budget.min(self.versions.disk_bytes() / ROUND_DIVISOR);
+        let victims = self.versions.blobs().select_victims(budget);
+        let mut tables = BTreeSet::new();
+        for (_, live) in self.versions.current().tables() {
+            if live.blobs().refs().iter().any(|blobs| victims.contains(&blobs.uid)) {
+                tables.insert(live.id);
+            }
+            self.env.coop().await;
+        }
+        let mut collector = self.compactor.blobs.borrow_mut();
+        collector.victims = victims;
+        collector.tables = tables;
+    }
+
+    /// Ends the round if it is complete, or too large for a full disk.
+    fn update_round(&self) {
+        self.next_victim_table();
+        let mut collector = self.compactor.blobs.borrow_mut();
+        if collector.tables.is_empty() && !collector.victims.is_empty() {
+            collector.victims.clear();
+            let usual = self.versions.disk_bytes() / ROUND_DIVISOR;
+            let doubled = collector.full_disk_budget.map(|bytes| bytes * 2);
+            collector.full_disk_budget = doubled.filter(|bytes| *bytes < usual);
+        }
+        let is_disk_full = self.flusher.health.is_disk_full()
+            || self.compactor.health.is_disk_full()
+            || self.wal.is_disk_full();
+        let smallest = Some(self.options().memtable_bytes as u64);
+        if is_disk_full && collector.full_disk_budget != smallest {
+            *collector = BlobCollector { full_disk_budget: smallest, ..BlobCollector::default() };
+        }
+    }
+
+    /// A readable table that refers to a victim. Forgets tables that were compacted away.
+    fn next_victim_table(&self) -> Option<TableId> {
+        let unreadable = self.scrubber.unreadable.ids();
+        let tables = &mut self.compactor.blobs.borrow_mut().tables;
+        loop {
+            let id = *tables.iter().find(|id| !unreadable.contains(id))?;
+            if self.versions.find(id).is_some() {
+                return Some(id);
+            }
+            tables.remove(&id);
+        }
+    }
+
+    /// Rewrites the next table of the round in place.
+    pub(super) fn next_blob_job(&self) -> Option<CompactionJob<E>> {
+        let id = self.next_victim_table()?;
+        let mut job = CompactionJob::in_place(id, &self.versions, self.compactor.policy())?;
+        // The policy's compactions of this level continue where they were.
+        job.position = self.compactor.positions.borrow()[job.level].clone();
+        Some(job)
+    }
+}

@@ -1,0 +1,63 @@
+//! Checks a blob file, piece by piece.
+
+use super::Finding;
+use crate::blob::{HEADER_BYTES, MAGIC, VERSION};
+use crate::block::{Block, BlockCursor, BlockKey, Damage, FRAME_HEADER_BYTES, u32_at, u64_at};
+use crate::env::{AlignedBuf, PAGE};
+use crate::{EntryRef, TableUid};
+use std::rc::Rc;
+
+#[derive(Debug, Clone, Default)]
+pub struct BlobReport {
+    /// `None` if the header cannot be read.
+    pub uid: Option<TableUid>,
+    /// Intact pieces.
+    pub pieces: u64,
+    /// Their bytes on disk.
+    pub piece_bytes: u64,
+    pub findings: Vec<Finding>,
+}
+
+/// Checks a whole blob file, garbage included. `visit` receives every intact piece with its offset.
+/// The pieces of a value have the same sequence number, and the first has the key.
+pub fn check_blob_file(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -> BlobReport {
+    let mut report = BlobReport::default();
+    let has_header = bytes.starts_with(&MAGIC) && u32_at(bytes, 8) == Some(VERSION);
+    report.uid = u64_at(bytes, 12).filter(|_| has_header).map(TableUid);
+    let Some(uid) = report.uid else {
+        report.findings.push(Finding::new(0, format!("not a blob file of version {VERSION}")));
+        return report;
+    };
+    let is_padding = |rest: &[u8]| rest.len() < PAGE && rest.iter().all(|byte| *byte == 0);
+    let mut at = HEADER_BYTES;
+    while !is_padding(&bytes[at..]) {
+        let offset = at as u64;
+        let len = u32_at(bytes, at + 8).filter(|len| *len > 0);
+        let frame = len.and_then(|len| bytes[at..].get(..FRAME_HEADER_BYTES + len as usize));
+        let Some(frame) = frame else {
+            let what = "piece has an invalid length; the rest of the file is not checked";
+            report.findings.push(Finding::new(offset, what));
+            return report;
+        };
+        match open_piece(frame, BlockKey { uid, offset }) {
+            Ok(cursor) => {
+                cursor.entry().into_iter().for_each(|entry| visit(offset, entry));
+                report.pieces += 1;
+                report.piece_bytes += frame.len() as u64;
+            }
+            Err(what) => report.findings.push(Finding::new(offset, what)),
+        }
+        at += frame.len();
+    }
+    if !bytes.len().is_multiple_of(PAGE) {
+        report.findings.push(Finding::new(bytes.len() as u64, "the file is truncated"));
+    }
+    report
+}
+
+fn open_piece(frame: &[u8], key: BlockKey) -> Result<BlockCursor, Damage> {
+    let block = Block::open(Rc::new(AlignedBuf::copy_of(frame)), 0, frame.len(), key)?;
+    let mut cursor = BlockCursor::default();
+    cursor.seek_to_first(block)?;
+    Ok(cursor)
+}

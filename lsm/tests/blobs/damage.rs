@@ -1,0 +1,89 @@
+//! A damaged blob costs the keys of one block, and never brings an older version back.
+
+use super::*;
+use crate::engine_support::delete;
+use coronet_lsm::Error;
+
+/// The file with the value of key `n`, and an offset in the middle of that value.
+fn locate(env: &SimEnv, n: u64) -> (PathBuf, u64) {
+    let mut found = None;
+    for path in files(env, "blob") {
+        check_blob_file(&env.disk().read_raw(&path).unwrap(), |offset, piece| {
+            if piece.key == key(n) {
+                found = Some((path.clone(), offset + VALUE_BYTES as u64 / 2));
+            }
+        });
+    }
+    found.unwrap()
+}
+
+/// The keys whose reads fail; the others must have their values.
+async fn lost_keys(engine: &TestEngine, keys: impl Iterator<Item = u64>) -> Vec<u64> {
+    let mut lost = Vec::new();
+    for n in keys {
+        match engine.get(&key(n)).await {
+            Ok(found) => assert!(found == Some(value(n, VALUE_BYTES)), "key {n}"),
+            Err(Error::Corruption { .. }) => lost.push(n),
+            Err(other) => panic!("{other}"),
+        }
+    }
+    lost
+}
+
+#[test]
+fn damage_found_by_scrub_get_or_scan_is_quarantined() {
+    for finder in ["scrub", "get", "scan"] {
+        simulate(async |env| {
+            let engine = open(env, Options { cache_bytes: 0, ..options() }).await;
+            fill(env, &engine).await;
+            let (path, offset) = locate(env, 200);
+            env.disk().flip(&path, offset, 1).unwrap();
+            let report = check_blob_file(&env.disk().read_raw(&path).unwrap(), |_, _| {});
+            assert_eq!(report.findings.len(), 1);
+            match finder {
+                "scrub" => drop(engine.scrub_now()),
+                "get" => assert!(engine.get(&key(200)).await.is_err()),
+                _ => assert!(engine.scan(ScanRange::prefix(&key(200))).await.is_err()),
+            }
+            env.sleep(Duration::from_secs(10)).await;
+            assert!(engine.take_incidents()[0].contains(path.to_str().unwrap()));
+            engine.close().await.unwrap();
+
+            let engine = open(env, options()).await;
+            assert_eq!(engine.stats().quarantined_ranges, 1);
+            let lost = lost_keys(&engine, 0..KEYS).await;
+            assert!(lost.contains(&200) && lost.len() < 20, "{lost:?}");
+            engine.accept_loss().await.unwrap();
+            assert_eq!(engine.get(&key(200)).await.unwrap(), None);
+            assert!(collect(&engine, ScanRange::default()).await.len() as u64 >= KEYS - 5);
+        });
+    }
+}
+
+#[test]
+fn garbage_collection_gets_past_damage() {
+    for fault in ["flip", "bad sector", "missing file"] {
+        simulate(async |env| {
+            let options = Options { scrub_bytes_per_second: 0, ..space::one_level() };
+            let engine = open(env, options.clone()).await;
+            fill(env, &engine).await;
+            engine.close().await.unwrap();
+            let (path, offset) = locate(env, 200);
+            match fault {
+                "flip" => env.disk().flip(&path, offset, 1).unwrap(),
+                "bad sector" => env.disk().break_sector(&path, offset).unwrap(),
+                _ => env.remove(&path).await.unwrap(),
+            }
+            let engine = open(env, options).await;
+            engine.checkpoint(Path::new("/data/checkpoint")).await.unwrap();
+            for n in (0..KEYS).filter(|n| n % 20 > 0) {
+                delete(env, &engine, &key(n)).await;
+            }
+            engine.flush().await.unwrap();
+            env.sleep(Duration::from_secs(1000)).await;
+            assert!(!files(env, "blob").contains(&path), "{fault}");
+            let lost = lost_keys(&engine, (0..KEYS).step_by(20)).await;
+            assert!(lost.contains(&200) && lost.len() <= 5, "{fault}: {lost:?}");
+        });
+    }
+}

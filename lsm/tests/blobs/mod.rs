@@ -1,0 +1,170 @@
+//! Large values in blob files: reads, compaction, checkpoints and changes of cores.
+
+mod damage;
+mod space;
+
+use crate::engine_support::{DIR, TestEngine, collect, files, key, open, put, value};
+use coronet_lsm::env::Env;
+use coronet_lsm::inspect::check_blob_file;
+use coronet_lsm::reshard::link_into;
+use coronet_lsm::{
+    CachedRead, Codec, CompactionFilter, Engine, FilterDecision, Options, ScanOptions, ScanRange,
+};
+use coronet_sim::{Sim, SimEnv};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const KEYS: u64 = 400;
+const VALUE_BYTES: usize = 12_000;
+const LIVE_BYTES: u64 = KEYS * VALUE_BYTES as u64;
+
+fn options() -> Options {
+    Options {
+        blob_threshold: 1000,
+        memtable_bytes: 128 << 10,
+        compaction: "leveled(fanout=4,level0=2,level1=512KiB,table=256KiB)".parse().unwrap(),
+        ..Options::tiny()
+    }
+}
+
+fn simulate(test: impl AsyncFnOnce(&SimEnv)) {
+    let sim = Sim::new(1);
+    sim.block_on(test(&sim.node_env("a")));
+}
+
+/// Writes every key once, in scattered order.
+async fn fill(env: &SimEnv, engine: &TestEngine) {
+    for n in (0..KEYS).map(|n| n * 157 % KEYS) {
+        put(env, engine, &key(n), &value(n, VALUE_BYTES)).await;
+    }
+    settle(env, engine).await;
+}
+
+/// Flushes, compacts, and waits for the deletion of obsolete files.
+async fn settle(env: &SimEnv, engine: &TestEngine) {
+    engine.flush().await.unwrap();
+    engine.compact().await.unwrap();
+    env.sleep(Duration::from_secs(1)).await;
+}
+
+async fn check_keys(engine: &TestEngine, keys: impl Iterator<Item = u64>) {
+    let found = collect(engine, ScanRange::default()).await;
+    assert!(found.into_iter().eq(keys.map(|n| (key(n), value(n, VALUE_BYTES)))));
+}
+
+#[test]
+fn values_of_any_size_are_stored_in_pieces_and_read_back() {
+    const PIECE: usize = 68 << 10;
+    for codec in [Codec::None, Codec::Lz4, Codec::Zstd] {
+        simulate(async |env| {
+            let compression = [codec; 7];
+            let options = Options { compression, max_value_bytes: 2 << 20, ..options() };
+            let engine = open(env, options.clone()).await;
+            let sizes = [0, 999, 1000, PIECE - 1, PIECE, PIECE + 1, 2 * PIECE, 1 << 20];
+            let entry = |(n, len)| (key(n), value(n, 777).into_iter().cycle().take(len).collect());
+            let mut all: Vec<(Vec<u8>, Vec<u8>)> = (0..).zip(sizes).map(entry).collect();
+            for (key, value) in &all {
+                put(env, &engine, key, value).await;
+            }
+            settle(env, &engine).await;
+            engine.close().await.unwrap();
+            let mut stored = 0;
+            for path in files(env, "blob") {
+                let report = check_blob_file(&env.disk().read_raw(&path).unwrap(), |_, piece| {
+                    assert!(piece.value.len() <= PIECE);
+                    stored += piece.value.len();
+                });
+                assert_eq!(report.findings, []);
+            }
+            assert_eq!(stored, sizes[2..].iter().sum());
+
+            let engine = open(env, options).await;
+            for (key, value) in &all {
+                assert!(engine.get(key).await.unwrap().as_ref() == Some(value));
+            }
+            engine.get(&key(2)).await.unwrap();
+            let cached = engine.get_cached(&key(2), |value| value == Some(&all[2].1)).unwrap();
+            assert!(matches!(cached, CachedRead::Done(true)));
+            assert!(collect(&engine, ScanRange::default()).await == all);
+            all.reverse();
+            assert!(collect(&engine, ScanOptions::backward(ScanRange::default())).await == all);
+        });
+    }
+}
+
+#[test]
+fn compactions_do_not_rewrite_blobs() {
+    for (blob_threshold, expected) in [(1000, 1.0..1.5), (0, 3.0..10.0)] {
+        simulate(async |env| {
+            let engine = open(env, Options { blob_threshold, ..options() }).await;
+            fill(env, &engine).await;
+            check_keys(&engine, 0..KEYS).await;
+            let stats = engine.stats();
+            let amplification = stats.table_write_amplification();
+            assert!(expected.contains(&amplification), "{blob_threshold}: {amplification}");
+            assert_eq!(stats.blob_relocated_bytes, 0);
+            assert!(stats.table_bytes > LIVE_BYTES);
+        });
+    }
+}
+
+#[test]
+fn compaction_filter_sees_the_values_of_blobs() {
+    simulate(async |env| {
+        let filter: CompactionFilter = Box::new(|_, value| match value[VALUE_BYTES - 1] {
+            0..128 => FilterDecision::Drop,
+            _ => FilterDecision::Keep,
+        });
+        let options = space::one_level();
+        let engine = Engine::open_with(env.clone(), Path::new(DIR), options, Some(filter));
+        let engine = engine.await.unwrap();
+        fill(env, &engine).await;
+        let kept = (0..KEYS).filter(|n| value(*n, VALUE_BYTES)[VALUE_BYTES - 1] >= 128);
+        check_keys(&engine, kept).await;
+    });
+}
+
+#[test]
+fn checkpoint_and_scan_keep_blobs_that_the_engine_deletes() {
+    simulate(async |env| {
+        let engine = open(env, space::one_level()).await;
+        fill(env, &engine).await;
+        let dir = Path::new("/data/checkpoint");
+        assert!(engine.checkpoint(dir).await.unwrap().linked_bytes > LIVE_BYTES);
+        let mut scan = engine.scan(ScanRange::default()).await.unwrap();
+        for n in 0..KEYS {
+            put(env, &engine, &key(n), b"small").await;
+        }
+        settle(env, &engine).await;
+        for n in 0..KEYS {
+            assert!(scan.next().await.unwrap() == Some((key(n), value(n, VALUE_BYTES))));
+        }
+        drop(scan);
+        engine.close().await.unwrap();
+        assert!(files(env, "blob").iter().all(|path| path.starts_with(dir)));
+        check_keys(&Engine::open(env.clone(), dir, options()).await.unwrap(), 0..KEYS).await;
+    });
+}
+
+#[test]
+fn blobs_survive_a_split_and_a_merge_of_cores() {
+    simulate(async |env| {
+        let engine = open(env, options()).await;
+        fill(env, &engine).await;
+        engine.close().await.unwrap();
+        let parts = ["/data/low", "/data/high"].map(PathBuf::from);
+        for (dir, keys) in parts.iter().zip([0..111, 111..KEYS]) {
+            let range = ScanRange { start: key(keys.start), end: Some(key(keys.end)) };
+            link_into(env, &[DIR.into()], dir, &range, &options()).await.unwrap();
+        }
+        let all = Path::new("/data/all");
+        link_into(env, &parts, all, &ScanRange::default(), &options()).await.unwrap();
+        for (dir, keys) in [(&*parts[0], 0..111), (&parts[1], 111..KEYS), (all, 0..KEYS)] {
+            let engine = Engine::open(env.clone(), dir, options()).await.unwrap();
+            settle(env, &engine).await;
+            let stats = engine.stats();
+            assert!(stats.blob_garbage_bytes <= stats.table_bytes / 4);
+            check_keys(&engine, keys).await;
+        }
+    });
+}
