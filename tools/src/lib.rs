@@ -5,6 +5,7 @@ pub mod bench;
 pub mod cli;
 pub mod fuzz;
 pub mod html;
+mod interrupt;
 pub mod offline;
 pub mod sim;
 pub mod transfer;

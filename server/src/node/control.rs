@@ -55,6 +55,7 @@ struct StatsCollection {
     reply_to: ReplyAddress,
     pending_cores: usize,
     sum: CoreStats,
+    cpu_micros: BTreeMap<CoreId, u64>,
 }
 
 impl<E: NodeEnv> Control<E> {
@@ -95,9 +96,9 @@ impl<E: NodeEnv> Control<E> {
             ControlMessage::ResponseLost { rpc_id } => self.cluster.on_response_lost(rpc_id),
             ControlMessage::DeliverHint(hint) => self.cluster.deliver_hint(hint),
             ControlMessage::Stats(reply_to) => self.state.borrow_mut().collect_stats(reply_to),
-            ControlMessage::CoreStats { collection, stats } => {
+            ControlMessage::CoreStats { collection, stats, cpu_micros } => {
                 let cluster = self.cluster.counters();
-                self.state.borrow_mut().on_core_stats(collection, &stats, cluster);
+                self.state.borrow_mut().on_core_stats(collection, &stats, cpu_micros, cluster);
             }
             ControlMessage::Admin { reply_to, command: AdminCommand::Repair(command) } => {
                 self.cluster.on_repair_command(reply_to, &command);
@@ -167,26 +168,45 @@ impl<E: NodeEnv> State<E> {
         let collection = self.last_collection;
         let pending_cores = self.cores.len();
         let sum = CoreStats::default();
-        self.collections.insert(collection, StatsCollection { reply_to, pending_cores, sum });
+        let cpu_micros = BTreeMap::new();
+        self.collections
+            .insert(collection, StatsCollection { reply_to, pending_cores, sum, cpu_micros });
         for index in 0..self.cores.len() {
             self.env.send(CoreId(index as u16), CoreMessage::CollectStats { collection });
         }
     }
 
-    fn on_core_stats(&mut self, id: u64, stats: &CoreStats, cluster: Vec<(String, u64)>) {
+    fn on_core_stats(
+        &mut self,
+        id: u64,
+        stats: &CoreStats,
+        cpu_micros: Option<(CoreId, u64)>,
+        cluster: Vec<(String, u64)>,
+    ) {
         let Some(collection) = self.collections.get_mut(&id) else { return };
         collection.sum.add(stats);
+        collection.cpu_micros.extend(cpu_micros);
         collection.pending_cores = collection.pending_cores.saturating_sub(1);
         if collection.pending_cores > 0 {
             return;
         }
-        let Some(StatsCollection { reply_to, sum, .. }) = self.collections.remove(&id) else {
+        let Some(StatsCollection { reply_to, sum, cpu_micros, .. }) = self.collections.remove(&id)
+        else {
             return;
         };
         let stuck = self.cores.iter().filter(|core| core.is_stuck).count();
         let mut counters = sum.named();
         counters.push(("node.data_cores".to_owned(), self.cores.len() as u64));
         counters.push(("node.stuck_cores".to_owned(), stuck as u64));
+        for (core, micros) in cpu_micros {
+            counters.push((format!("core.{}.cpu_micros", core.0), micros));
+        }
+        // On the executor of a data core, the time of the control core is part of that core's.
+        if self.env.core().index() == self.cores.len()
+            && let Some(micros) = self.env.cpu_micros()
+        {
+            counters.push(("core.control.cpu_micros".to_owned(), micros));
+        }
         counters.extend(cluster);
         let counters = counters.iter().map(|(name, value)| (name.as_str(), *value));
         reply_to.send_ok(&self.env, |body| StatsReply::write(body, counters));

@@ -46,6 +46,11 @@ pub trait NodeEnv: Env {
     /// connection as [`ConnKind::Dialed`] or calls `dial_failed`, both with this id.
     fn dial(&self, dial_id: u64, address: SocketAddr);
 
+    /// CPU time of this core's thread so far, if the shell measures it.
+    fn cpu_micros(&self) -> Option<u64> {
+        None
+    }
+
     /// Writes one line for the operator (to standard error in production; the simulator keeps it).
     fn log(&self, line: &str);
 }

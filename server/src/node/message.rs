@@ -143,6 +143,7 @@ pub enum ControlMessage {
     CoreStats {
         collection: u64,
         stats: Box<CoreStats>,
+        cpu_micros: Option<(CoreId, u64)>,
     },
     /// A client requests health, status or metrics.
     Report {

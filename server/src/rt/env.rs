@@ -228,6 +228,13 @@ impl NodeEnv for RtEnv {
         self.spawn(TaskClass::Foreground, dial(Rc::clone(&self.core), dial_id, address));
     }
 
+    fn cpu_micros(&self) -> Option<u64> {
+        // The kernel answers from memory, so the read does not block the executor.
+        let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+        let nanos: u64 = text.split(' ').next()?.parse().ok()?;
+        Some(nanos / 1000)
+    }
+
     fn log(&self, line: &str) {
         log_line(line);
     }

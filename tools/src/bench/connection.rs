@@ -6,7 +6,7 @@ use std::io::{ErrorKind, Read, Write};
 
 use mio::net::TcpStream;
 
-use super::driver::{BenchError, Driver, Op, Outcome, ParsedReply};
+use super::driver::{BenchError, Driver, Op, Outcome, ParsedReply, WireRequest};
 
 /// Times are in nanoseconds since the generator started.
 #[derive(Clone, Copy, Debug)]
@@ -23,8 +23,12 @@ pub struct Request {
 pub const READ_BYTES: usize = 256 * 1024;
 
 pub struct Connection {
-    pub stream: TcpStream,
-    /// Server core that serves the connection.
+    /// `None` from a failure until the replacement.
+    stream: Option<TcpStream>,
+    pub accepts_requests: bool,
+    /// Index into [`Driver::nodes`].
+    pub node: usize,
+    /// Server core whose keys the connection requests.
     pub core: usize,
     pub sent_bytes: u64,
     pub received_bytes: u64,
@@ -43,9 +47,11 @@ pub struct Connection {
 
 impl Connection {
     /// `depth` is the maximum number of requests in flight.
-    pub fn new(stream: TcpStream, core: usize, depth: usize) -> Connection {
+    pub fn new(node: usize, core: usize, depth: usize) -> Connection {
         Connection {
-            stream,
+            stream: None,
+            accepts_requests: false,
+            node,
             core,
             sent_bytes: 0,
             received_bytes: 0,
@@ -59,33 +65,53 @@ impl Connection {
         }
     }
 
-    /// Whether fewer than `depth` requests are in flight.
-    #[inline]
-    pub fn has_room(&self) -> bool {
-        !self.free_slots.is_empty()
+    /// Requires that no request is in flight.
+    pub fn attach(&mut self, stream: TcpStream, node: usize) {
+        self.stream = Some(stream);
+        self.node = node;
+        self.accepts_requests = true;
     }
 
-    /// Appends a request to the output buffer; requires [`Connection::has_room`].
+    /// Returns the requests that were in flight.
+    pub fn close(&mut self) -> Vec<Request> {
+        self.stream = None;
+        self.accepts_requests = false;
+        self.partial_len = 0;
+        self.output.clear();
+        self.written = 0;
+        self.free_slots.extend(self.send_order.drain(..));
+        self.slots.iter_mut().filter_map(Option::take).collect()
+    }
+
+    pub fn oldest_request(&self) -> Option<&Request> {
+        self.slots[*self.send_order.front()?].as_ref()
+    }
+
+    #[inline]
+    pub fn has_room(&self) -> bool {
+        self.accepts_requests && !self.free_slots.is_empty()
+    }
+
+    /// Appends a request to the output buffer; requires fewer than `depth` in flight.
+    #[inline]
     pub fn enqueue<D: Driver>(
         &mut self,
         driver: &mut D,
         request: Request,
         key: &[u8],
-        value: &[u8],
+        wire: WireRequest<'_>,
     ) {
         let Some(slot) = self.free_slots.pop() else { unreachable!("enqueue without room") };
         self.slots[slot] = Some(request);
         self.send_order.push_back(slot);
-        match request.op {
-            Op::Get => driver.get(&mut self.output, slot as u64, key),
-            Op::Put => driver.put(&mut self.output, slot as u64, key, value),
-        }
+        driver.encode(&mut self.output, slot as u64, key, wire);
     }
 
     /// Writes as much output as the socket accepts; the rest is sent when it is writable again.
     pub fn flush(&mut self) -> Result<(), BenchError> {
+        let Some(stream) = &mut self.stream else { return Ok(()) };
         while self.written < self.output.len() {
-            match self.stream.write(&self.output[self.written..]) {
+            match stream.write(&self.output[self.written..]) {
                 Ok(0) => return Err(connection_closed()),
                 Ok(written) => self.written += written,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(()),
@@ -99,20 +125,21 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads until the socket is empty and passes each reply with its request to `complete`. All
+    /// Reads until the socket is empty and passes request, outcome and reply to `complete`. All
     /// connections share `scratch`, which keeps it in the CPU cache.
     pub fn receive<D: Driver>(
         &mut self,
         driver: &mut D,
         scratch: &mut [u8],
-        mut complete: impl FnMut(Request, Outcome<'_>) -> Result<(), BenchError>,
+        mut complete: impl FnMut(Request, Outcome<'_>, &[u8]) -> Result<(), BenchError>,
     ) -> Result<(), BenchError> {
         loop {
+            let Some(stream) = &mut self.stream else { return Ok(()) };
             let use_scratch = self.partial_len == 0;
             let target: &mut [u8] =
                 if use_scratch { &mut *scratch } else { &mut self.partial[self.partial_len..] };
             let capacity = target.len();
-            let read = match self.stream.read(target) {
+            let read = match stream.read(target) {
                 Ok(0) => return Err(connection_closed()),
                 Ok(read) => read,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(()),
@@ -149,15 +176,15 @@ impl Connection {
         &mut self,
         driver: &mut D,
         input: &[u8],
-        complete: &mut impl FnMut(Request, Outcome<'_>) -> Result<(), BenchError>,
+        complete: &mut impl FnMut(Request, Outcome<'_>, &[u8]) -> Result<(), BenchError>,
     ) -> Result<(usize, usize), BenchError> {
         let mut used = 0;
         while used < input.len() {
             match driver.parse(&input[used..])? {
                 ParsedReply::Reply { consumed, id, outcome } => {
-                    used += consumed;
                     let request = self.take_request(id)?;
-                    complete(request, outcome)?;
+                    complete(request, outcome, &input[used..used + consumed])?;
+                    used += consumed;
                 }
                 ParsedReply::Skip(consumed) => used += consumed,
                 ParsedReply::Incomplete(need) => return Ok((used, need)),

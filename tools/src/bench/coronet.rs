@@ -1,29 +1,32 @@
-//! The Coronet protocol: GET, and PUT with an idempotency token; replies arrive in any order. Uses
+//! The Coronet protocol: writes have an idempotency token; replies arrive in any order. Uses
 //! the codec without the client library, whose overhead would limit the generator.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 use coronet_net::codec::{
-    GetReply, Hello, HelloReply, PutBody, Request, StatsReply, TopologyReply,
+    Cursor, DeleteBody, GetReply, Hello, HelloReply, ListBody, ListPage, PutBody, Request,
+    StatsReply, TopologyReply,
 };
 use coronet_net::frame::TOKEN_BYTES;
 use coronet_net::{
     Consistency, Op, Parsed, Quorum, QuorumMode, ReplyFrame, ReplyHeader, RequestHeader, Status,
 };
 use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId, PartitionMap, PlacementTable};
+use serde::{Deserialize, Serialize};
 
-use super::driver::{BenchError, Driver, Outcome, ParsedReply};
+use super::driver::{BenchError, Driver, Outcome, ParsedReply, Quorums, WireRequest, dial};
 use super::server_side::Counters;
 use crate::cli::options::DurabilityArg;
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 const CLIENT_NAME: &str = "coronet bench";
 /// Limit for the reply to HELLO, which announces the server's own limit.
 const MAX_HELLO_REPLY_BYTES: u32 = 1 << 20;
 
+#[derive(Clone)]
 struct Target {
     addr: String,
     cores: u16,
@@ -35,6 +38,7 @@ struct Target {
 ///
 /// The cores of all nodes are numbered consecutively. A key is sent to the core that owns it on the
 /// first live node of its preference list.
+#[derive(Clone)]
 pub struct CoronetDriver {
     targets: Vec<Target>,
     /// Core that serves each partition.
@@ -42,36 +46,46 @@ pub struct CoronetDriver {
     partition_map: PartitionMap,
     get_header: RequestHeader,
     put_header: RequestHeader,
-    /// Idempotency token of the last write: 4 bytes of process id, 4 of zeros, then `writes`.
+    /// Idempotency token of the last write: 8 random bytes, then `writes`.
     token: [u8; TOKEN_BYTES],
     writes: u64,
     max_reply: u32,
-    /// Requests that the server accepts in flight on one connection.
-    max_in_flight: u32,
-    depth: u32,
+    /// Buffer that all scans reuse.
+    cursor: Vec<u8>,
 }
 
 /// Settings that all requests of a run share.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RequestSettings {
     pub durability: DurabilityArg,
-    pub r: Quorum,
-    pub w: Quorum,
     pub is_strict: bool,
-    pub keyspace: KeyspaceId,
+    pub keyspace: String,
 }
 
 impl CoronetDriver {
     /// Reads the topology from the first reachable server of `addr`, a comma-separated list.
-    pub fn new(addr: &str, settings: RequestSettings, depth: u32) -> Result<Self, BenchError> {
+    pub fn new(
+        addr: &str,
+        settings: RequestSettings,
+        depth: usize,
+        timeout: Duration,
+    ) -> Result<Self, BenchError> {
         let mut connected = Err(BenchError::Refused("no address is given".to_owned()));
         for addr in addr.split(',') {
-            connected = connect(addr, CoreId::ANY).map(|(stream, hello)| (addr, stream, hello));
+            connected =
+                connect(addr, CoreId::ANY, timeout).map(|(stream, hello)| (addr, stream, hello));
             if connected.is_ok() {
                 break;
             }
         }
         let (addr, mut stream, hello) = connected?;
+        if depth > hello.in_flight as usize {
+            return Err(BenchError::Refused(format!(
+                "the server allows {} requests in flight per connection, --depth is {depth}: use \
+                 a lower --depth",
+                hello.in_flight
+            )));
+        }
         let protocol = |e: &dyn std::fmt::Display| BenchError::Protocol(e.to_string());
         let cores = u16::try_from(hello.ports.len()).unwrap_or(u16::MAX).max(1);
         let partition_map = PartitionMap::new(hello.partitions, cores).map_err(|e| protocol(&e))?;
@@ -89,16 +103,14 @@ impl CoronetDriver {
         }
         let mode = settings.is_strict.then_some(QuorumMode::Strict);
         let mut get_header = RequestHeader::new(Op::Get, 0);
-        get_header.r = settings.r;
-        get_header.keyspace = settings.keyspace;
+        get_header.keyspace = KeyspaceId::of(&settings.keyspace);
         get_header.consistency = Consistency { mode, ..Consistency::default() };
         let mut put_header = RequestHeader::new(Op::Put, 0);
-        put_header.w = settings.w;
-        put_header.keyspace = settings.keyspace;
+        put_header.keyspace = get_header.keyspace;
         let durability = Some(settings.durability.into());
         put_header.consistency = Consistency { durability, mode, ..Consistency::default() };
         let mut token = [0; TOKEN_BYTES];
-        token[..4].copy_from_slice(&std::process::id().to_le_bytes());
+        token[..8].copy_from_slice(&RandomState::new().hash_one(0).to_le_bytes());
         Ok(CoronetDriver {
             targets,
             partition_cores,
@@ -108,9 +120,17 @@ impl CoronetDriver {
             token,
             writes: 0,
             max_reply: hello.limits.max_reply,
-            max_in_flight: hello.in_flight,
-            depth,
+            cursor: Vec::new(),
         })
+    }
+
+    fn encode_scan(&mut self, out: &mut Vec<u8>, key: &[u8], prefix: &[u8], page_limit: u32) {
+        let start = Cursor { partition: self.partition_map.partition_of(key), last_key: key };
+        let partitions = self.partition_map.partitions();
+        self.cursor.clear();
+        start.encode(self.get_header.keyspace, prefix, partitions, &mut self.cursor);
+        let list = ListBody { page_limit, credit: 1, prefix, cursor: &self.cursor };
+        Request::List(list).encode(&self.get_header, None, out);
     }
 }
 
@@ -158,18 +178,28 @@ fn assign_partitions(topology: &TopologyReply) -> Result<(Vec<Target>, Vec<usize
 }
 
 /// Connects and sends HELLO, which requests to be served by `core`.
-fn connect(addr: &str, core: CoreId) -> Result<(TcpStream, HelloReply), BenchError> {
-    let mut stream =
-        TcpStream::connect(addr).map_err(|e| BenchError::io(format!("connecting to {addr}"), e))?;
-    stream
-        .set_read_timeout(Some(HANDSHAKE_TIMEOUT))
-        .map_err(|e| BenchError::io("preparing a connection", e))?;
+fn connect(
+    addr: &str,
+    core: CoreId,
+    timeout: Duration,
+) -> Result<(TcpStream, HelloReply), BenchError> {
+    let mut stream = dial(addr, timeout)?;
     let hello = Request::Hello(Hello::new(core, CLIENT_NAME));
     let reply = call(&mut stream, &hello, MAX_HELLO_REPLY_BYTES, |header, body| {
         check_status(header)?;
         HelloReply::decode(body).map_err(|e| BenchError::Protocol(e.to_string()))
     })?;
     Ok((stream, reply))
+}
+
+/// Returns the counters of one node.
+pub fn fetch_counters(addr: &str, timeout: Duration) -> Result<Counters, BenchError> {
+    let (mut stream, hello) = connect(addr, CoreId::ANY, timeout)?;
+    call(&mut stream, &Request::Stats, hello.limits.max_reply, |header, body| {
+        check_status(header)?;
+        let stats = StatsReply::decode(body).map_err(|e| BenchError::Protocol(e.to_string()))?;
+        Ok(Counters::new(stats.counters))
+    })
 }
 
 /// Sends one request on a blocking socket and waits for its reply.
@@ -216,22 +246,25 @@ fn check_status(header: &ReplyHeader) -> Result<(), BenchError> {
 }
 
 impl Driver for CoronetDriver {
-    fn connect(&mut self, index: usize) -> Result<(TcpStream, usize), BenchError> {
-        if self.depth > self.max_in_flight {
-            return Err(BenchError::Refused(format!(
-                "the server allows {} requests in flight per connection, --depth is {}: use a \
-                 lower --depth",
-                self.max_in_flight, self.depth
-            )));
-        }
-        let core = index % self.cores();
-        let target = self.targets.iter().rev().find(|target| target.first_core <= core);
-        let Some(target) = target else {
-            return Err(BenchError::Refused("no node is alive".to_owned()));
-        };
-        let node_core = CoreId((core - target.first_core) as u16);
-        let (stream, hello) = connect(&target.addr, node_core)?;
-        Ok((stream, target.first_core + usize::from(hello.core.0)))
+    fn nodes(&self) -> Vec<String> {
+        self.targets.iter().map(|target| target.addr.clone()).collect()
+    }
+
+    fn home(&self, number: usize) -> usize {
+        let core = number % self.cores();
+        self.targets.iter().rposition(|target| target.first_core <= core).unwrap_or(0)
+    }
+
+    fn connect(
+        &self,
+        number: usize,
+        node: usize,
+        timeout: Duration,
+    ) -> Result<TcpStream, BenchError> {
+        let core = number % self.cores() - self.targets[self.home(number)].first_core;
+        // On another node with as many cores, the same core owns these keys.
+        let target = &self.targets[node];
+        Ok(connect(&target.addr, CoreId(core as u16 % target.cores), timeout)?.0)
     }
 
     fn cores(&self) -> usize {
@@ -242,17 +275,29 @@ impl Driver for CoronetDriver {
         self.partition_cores[self.partition_map.partition_of(key).index()]
     }
 
-    fn get(&mut self, out: &mut Vec<u8>, id: u64, key: &[u8]) {
-        self.get_header.request_id = id;
-        Request::Get { key }.encode(&self.get_header, None, out);
+    fn set_quorums(&mut self, quorums: Quorums) {
+        self.get_header.r = Quorum(quorums.r);
+        self.put_header.w = Quorum(quorums.w);
     }
 
-    fn put(&mut self, out: &mut Vec<u8>, id: u64, key: &[u8], value: &[u8]) {
+    #[inline]
+    fn encode(&mut self, out: &mut Vec<u8>, id: u64, key: &[u8], request: WireRequest<'_>) {
+        self.get_header.request_id = id;
+        let write = match request {
+            WireRequest::Get => {
+                Request::Get { key }.encode(&self.get_header, None, out);
+                return;
+            }
+            WireRequest::Scan { prefix, limit } => {
+                return self.encode_scan(out, key, prefix, limit);
+            }
+            WireRequest::Put { value, context } => Request::Put(PutBody { key, context, value }),
+            WireRequest::Delete => Request::Delete(DeleteBody { key, context: &[] }),
+        };
         self.put_header.request_id = id;
         self.writes += 1;
         self.token[8..].copy_from_slice(&self.writes.to_le_bytes());
-        let request = Request::Put(PutBody { key, context: &[], value });
-        request.encode(&self.put_header, Some(&self.token), out);
+        write.encode(&self.put_header, Some(&self.token), out);
     }
 
     fn parse<'a>(&mut self, input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError> {
@@ -263,7 +308,12 @@ impl Driver for CoronetDriver {
         let outcome = match frame.header.status {
             Status::Error(code) => Outcome::Failed(code.text().into()),
             Status::NotFound => Outcome::Missing,
-            Status::Ok if frame.header.op == Op::Put.to_u8() => Outcome::Stored,
+            Status::Ok if frame.header.op == Op::List.to_u8() => {
+                let page = ListPage::decode(frame.body)
+                    .map_err(|e| BenchError::Protocol(e.to_string()))?;
+                if page.is_empty() { Outcome::Missing } else { Outcome::Listed }
+            }
+            Status::Ok if frame.header.op != Op::Get.to_u8() => Outcome::Stored,
             Status::Ok => {
                 let siblings = GetReply::decode(frame.body)
                     .map_err(|e| BenchError::Protocol(e.to_string()))?;
@@ -276,19 +326,9 @@ impl Driver for CoronetDriver {
         Ok(ParsedReply::Reply { consumed, id: Some(frame.header.request_id), outcome })
     }
 
-    fn counters(&mut self) -> Result<Option<Counters>, BenchError> {
-        let mut total = Counters::default();
-        for target in &self.targets {
-            // Each core returns the counters of the whole node.
-            let (mut stream, hello) = connect(&target.addr, CoreId::ANY)?;
-            let stats =
-                call(&mut stream, &Request::Stats, hello.limits.max_reply, |header, body| {
-                    check_status(header)?;
-                    StatsReply::decode(body).map_err(|e| BenchError::Protocol(e.to_string()))
-                })?;
-            total.add(&Counters::new(stats.counters));
-        }
-        Ok(Some(total))
+    fn causal_context(reply: &[u8]) -> &[u8] {
+        let Ok(Parsed::Frame { frame, .. }) = parse_frame(reply, u32::MAX) else { return &[] };
+        GetReply::decode(frame.body).map_or(&[], |reply| reply.context())
     }
 }
 

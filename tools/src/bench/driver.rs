@@ -1,14 +1,68 @@
 //! The interface of a protocol to the load generator: connect, encode requests, parse replies.
 
 use std::borrow::Cow;
-use std::net::TcpStream;
+use std::io::ErrorKind;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::Duration;
 
-use super::server_side::Counters;
+use coronet_net::Quorum;
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The kinds of requests whose latencies are recorded separately.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Op {
     Get,
     Put,
+    Scan,
+    /// Read-modify-write: a read and a write on the wire, one request in the report.
+    Rmw,
+    Delete,
+}
+
+impl Op {
+    pub const ALL: [Op; 5] = [Op::Get, Op::Put, Op::Scan, Op::Rmw, Op::Delete];
+}
+
+impl std::fmt::Display for Op {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(["get", "put", "scan", "rmw", "delete"][*self as usize])
+    }
+}
+
+/// R and W, coded as in [`Quorum`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quorums {
+    pub r: u8,
+    pub w: u8,
+}
+
+impl std::fmt::Display for Quorums {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let name = |code| match Quorum(code) {
+            Quorum(0) => "default".to_owned(),
+            Quorum::MAJORITY => "quorum".to_owned(),
+            Quorum::ALL => "all".to_owned(),
+            Quorum(number) => number.to_string(),
+        };
+        write!(f, "R={} W={}", name(self.r), name(self.w))
+    }
+}
+
+/// One request about a key.
+#[derive(Clone, Copy)]
+pub enum WireRequest<'a> {
+    Get,
+    Put {
+        value: &'a [u8],
+        context: &'a [u8],
+    },
+    Delete,
+    /// Lists up to `limit` keys with the prefix that follow the key.
+    Scan {
+        prefix: &'a [u8],
+        limit: u32,
+    },
 }
 
 /// Result of one request.
@@ -17,6 +71,8 @@ pub enum Outcome<'a> {
     Value(&'a [u8]),
     Missing,
     Stored,
+    /// A scan returned keys.
+    Listed,
     /// The server returned an error of this kind.
     Failed(Cow<'a, str>),
 }
@@ -40,43 +96,90 @@ pub enum ParsedReply<'a> {
 /// An error that aborts the run.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
+    #[error(
+        "cannot connect to {addr}: {source}; check the address, or start a node with `coronetd dev`"
+    )]
+    Connect { addr: String, source: std::io::Error },
     #[error("{context}: {source}")]
     Io { context: String, source: std::io::Error },
-    #[error("protocol violation by the server: {0}")]
+    #[error("unexpected reply from the server: {0}; check that the port is that of this protocol")]
     Protocol(String),
     /// The server or the operating system does not allow the run as configured.
     #[error("{0}")]
     Refused(String),
-    /// Requests in flight received no reply within the stall timeout.
     #[error("{0}")]
-    Stalled(String),
+    Unavailable(String),
+    #[error("a generator process ended without a result: check whether memory ran out")]
+    WorkerLost,
 }
 
 impl BenchError {
     pub fn io(context: impl Into<String>, source: std::io::Error) -> BenchError {
         BenchError::Io { context: context.into(), source }
     }
+
+    /// Whether the same run may succeed later.
+    pub fn is_unavailable(&self) -> bool {
+        match self {
+            BenchError::Connect { .. } | BenchError::Unavailable(_) => true,
+            BenchError::Io { source, .. } => source.kind() != ErrorKind::NotFound,
+            BenchError::Protocol(_) | BenchError::Refused(_) | BenchError::WorkerLost => false,
+        }
+    }
 }
 
-pub trait Driver {
-    /// Opens connection number `index` and performs the protocol's handshake on the blocking
-    /// socket. Returns the server core that serves it, 0 if the protocol does not expose cores.
-    fn connect(&mut self, index: usize) -> Result<(TcpStream, usize), BenchError>;
+/// The defaults are those of a single server that does not expose its cores.
+pub trait Driver: Clone + Send + 'static {
+    /// Addresses of the servers.
+    fn nodes(&self) -> Vec<String>;
 
-    /// Number of server cores; each key is routed to one of `0..cores`.
-    fn cores(&self) -> usize;
+    /// Number of cores of all servers. Connection `number` serves the keys of `number % cores`.
+    fn cores(&self) -> usize {
+        1
+    }
 
     /// Core that serves a key.
-    fn owner(&self, key: &[u8]) -> usize;
+    fn owner(&self, _key: &[u8]) -> usize {
+        0
+    }
 
-    fn get(&mut self, out: &mut Vec<u8>, id: u64, key: &[u8]);
+    /// The node that has the core of a connection.
+    fn home(&self, _number: usize) -> usize {
+        0
+    }
 
-    fn put(&mut self, out: &mut Vec<u8>, id: u64, key: &[u8], value: &[u8]);
+    /// Opens a blocking socket to `node` and performs the protocol's handshake.
+    fn connect(
+        &self,
+        number: usize,
+        node: usize,
+        timeout: Duration,
+    ) -> Result<TcpStream, BenchError>;
+
+    fn set_quorums(&mut self, _quorums: Quorums) {}
+
+    fn encode(&mut self, out: &mut Vec<u8>, id: u64, key: &[u8], request: WireRequest<'_>);
 
     /// Parses the first reply in `input`.
     fn parse<'a>(&mut self, input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError>;
 
-    /// Sum of the counters of all nodes, fetched over separate connections; `None` if the protocol
-    /// has no counters.
-    fn counters(&mut self) -> Result<Option<Counters>, BenchError>;
+    /// The causal context in the reply to a read.
+    fn causal_context(_reply: &[u8]) -> &[u8] {
+        &[]
+    }
+}
+
+/// Opens a blocking socket whose reads wait no longer than `timeout`.
+pub fn dial(addr: &str, timeout: Duration) -> Result<TcpStream, BenchError> {
+    let open = || {
+        let mut connected = Err(std::io::Error::from(ErrorKind::AddrNotAvailable));
+        for resolved in addr.to_socket_addrs()? {
+            connected = connected.or_else(|_| TcpStream::connect_timeout(&resolved, timeout));
+        }
+        let stream = connected?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(timeout))?;
+        Ok(stream)
+    };
+    open().map_err(|source| BenchError::Connect { addr: addr.to_owned(), source })
 }

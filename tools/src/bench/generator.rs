@@ -1,43 +1,54 @@
 //! The event loop of the load generator: one thread drives all connections through epoll.
-//!
-//! A closed loop keeps `depth` requests in flight on each connection. An open loop sends each
-//! request at its scheduled time, even if earlier ones are late.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use mio::{Events, Interest, Poll, Token};
+use mio::{Events, Token};
+use serde::{Deserialize, Serialize};
 
-use super::connection::{Connection, READ_BYTES, Request};
-use super::driver::{BenchError, Driver, Op, Outcome};
-use super::keys::{KeyFormat, KeyPicker, Values};
-use super::phase::{Phase, PhaseResult, Plan, Workload, find_reply_error};
-use super::record::Recorder;
+use super::connection::{READ_BYTES, Request};
+use super::driver::{BenchError, Driver, Op, Outcome, WireRequest};
+use super::keys::{KeyFormat, Values};
+use super::phase::{Part, Phase, PhaseResult, Plan};
+use super::pool::Pool;
+use super::record::Interval;
+use super::source::KeySource;
+use super::workload::Workload;
 
-/// Longest time without a reply while requests are in flight.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeouts and replaced connections are noticed at most this late.
+const UPKEEP_NANOS: u64 = 20_000_000;
 /// The loop spins instead of sleeping for the last 2 ms before a scheduled send, because epoll
 /// sleeps in whole milliseconds.
 const SPIN_NANOS: u64 = 2_000_000;
+/// A core that owns hardly any of the drawn keys gets a foreign one after this many draws per core.
+const MAX_DRAWS_PER_CORE: usize = 32;
+/// With fewer keys one source serves all connections, and the server forwards requests.
+const MIN_KEYS_PER_CORE: u64 = 256;
 
-/// Selects the keys for all connections to one server core.
-struct KeySource {
-    picker: KeyPicker,
-    /// Next key number of a fill.
-    fill_next: u64,
-    /// Keys of a fill whose writes failed.
-    retry: Vec<u64>,
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Setup {
+    pub part: Part,
+    /// Of all processes together.
+    pub connections: usize,
+    /// Maximum number of requests in flight on each connection.
+    pub depth: usize,
+    pub workload: Workload,
+    pub prefix: String,
+    pub seed: u64,
+    /// Compare the content of each value read, not only its length.
+    pub checks_content: bool,
+    /// Longest wait for a reply.
+    pub timeout: Duration,
 }
 
 pub struct Generator<D> {
     driver: D,
-    poll: Poll,
-    connections: Vec<Connection>,
+    setup: Setup,
+    pool: Pool,
     /// One per server core.
     sources: Vec<KeySource>,
-    keys: u64,
     format: KeyFormat,
     values: Values,
-    checks_content: bool,
     start: Instant,
     /// Buffers that all requests reuse.
     scratch: Vec<u8>,
@@ -47,150 +58,68 @@ pub struct Generator<D> {
     next_connection: usize,
 }
 
-pub struct Setup {
-    pub connections: usize,
-    /// Maximum number of requests in flight on each connection.
-    pub depth: usize,
-    pub keys: u64,
-    pub format: KeyFormat,
-    pub values: Values,
-    /// Compare the content of each value read, not only its length.
-    pub checks_content: bool,
-}
-
 impl<D: Driver> Generator<D> {
-    /// Opens the connections. `picker` creates the key picker of a server core.
-    pub fn open(
-        mut driver: D,
-        setup: Setup,
-        picker: impl Fn(usize) -> KeyPicker,
-    ) -> Result<Generator<D>, BenchError> {
-        let poll = Poll::new().map_err(|e| BenchError::io("creating the poller", e))?;
-        let mut connections = Vec::with_capacity(setup.connections);
-        for index in 0..setup.connections {
-            let (stream, core) = driver.connect(index)?;
-            let prepared = stream.set_nodelay(true).and_then(|()| stream.set_nonblocking(true));
-            prepared.map_err(|e| BenchError::io("preparing a connection", e))?;
-            let mut stream = mio::net::TcpStream::from_std(stream);
-            poll.registry()
-                .register(&mut stream, Token(index), Interest::READABLE | Interest::WRITABLE)
-                .map_err(|e| BenchError::io("registering a connection", e))?;
-            connections.push(Connection::new(stream, core, setup.depth));
+    /// Opens the connections.
+    pub fn open(driver: D, setup: Setup) -> Result<Generator<D>, BenchError> {
+        let mut pool = Pool::open(&driver, &setup)?;
+        let workload = &setup.workload;
+        let mut cores = driver.cores() as u64;
+        if (pool.connections.len() as u64) < cores || workload.keys < MIN_KEYS_PER_CORE * cores {
+            cores = 1;
+            pool.connections.iter_mut().for_each(|connection| connection.core = 0);
         }
-        let cores = count_key_sources(&driver, &connections, setup.keys);
-        if cores == 1 {
-            connections.iter_mut().for_each(|connection| connection.core = 0);
-        }
-        let sources = (0..cores)
-            .map(|core| KeySource { picker: picker(core), fill_next: 0, retry: Vec::new() })
-            .collect();
+        let source = |core| {
+            let seed = setup.seed.wrapping_mul(0x9E37_79B9);
+            KeySource::new(workload, setup.part, seed.wrapping_add(setup.part.interleave(core)))
+        };
         Ok(Generator {
             driver,
-            poll,
-            connections,
-            sources,
-            keys: setup.keys,
-            format: setup.format,
-            values: setup.values,
-            checks_content: setup.checks_content,
+            pool,
+            sources: (0..cores).map(source).collect(),
+            format: KeyFormat::new(&setup.prefix, workload.key_size as usize),
+            values: Values::new(workload.value_size as usize),
             start: Instant::now(),
             scratch: vec![0; READ_BYTES],
             key: Vec::new(),
             value: Vec::new(),
             next_connection: 0,
+            setup,
         })
     }
 
-    /// Gives access to the server's counters between phases.
-    pub fn driver(&mut self) -> &mut D {
-        &mut self.driver
-    }
-
-    /// Runs a phase until all its requests have been answered.
-    pub fn run(&mut self, plan: Plan) -> Result<PhaseResult, BenchError> {
-        let started = self.now();
-        let (sent, received) = self.sum_traffic();
-        let mut phase = Phase {
-            plan,
-            recorder: Recorder::new(plan.rate.is_some()),
-            started,
-            issued: 0,
-            in_flight: 0,
-            is_stopping: false,
-            window: None,
-            last_reply: started,
-            consecutive_errors: 0,
-        };
-        if plan.rate.is_none() {
-            for index in 0..self.connections.len() {
-                self.top_up(index, &mut phase)?;
-            }
-        }
-        self.run_event_loop(&mut phase)?;
-        let end = Duration::from_nanos(self.now() - started);
-        let (window, in_window) = phase.window.unwrap_or((end, phase.recorder.replies()));
-        let unsent = match (plan.rate, plan.time) {
-            (Some(rate), Some(_)) => count_due(rate, window).saturating_sub(phase.issued),
-            _ => 0,
-        };
-        let (sent_after, received_after) = self.sum_traffic();
-        Ok(PhaseResult {
-            recorder: phase.recorder,
-            window,
-            in_window,
-            sent_bytes: sent_after - sent,
-            received_bytes: received_after - received,
-            unsent,
-        })
-    }
-
-    /// Returns the bytes sent and received on all connections so far.
-    fn sum_traffic(&self) -> (u64, u64) {
-        let sum = |bytes: fn(&Connection) -> u64| self.connections.iter().map(bytes).sum();
-        (sum(|connection| connection.sent_bytes), sum(|connection| connection.received_bytes))
-    }
-
-    fn run_event_loop(&mut self, phase: &mut Phase) -> Result<(), BenchError> {
+    /// Runs a phase until all its requests have ended. `stop` ends the window early.
+    pub fn run(
+        &mut self,
+        plan: Plan,
+        stop: &AtomicBool,
+        mut on_interval: impl FnMut(Interval),
+    ) -> Result<PhaseResult, BenchError> {
+        self.driver.set_quorums(plan.quorums);
         let mut events = Events::with_capacity(1024);
-        let mut last_line = phase.started;
+        let mut phase = Phase::new(plan, self.setup.part, || self.now());
+        let mut next_upkeep = 0;
         loop {
-            let mut now = self.now();
-            if let Some(rate) = phase.plan.rate
-                && !phase.is_stopping
-            {
-                self.send_due(rate, now, phase)?;
+            let now = self.now();
+            if let Some(rate) = plan.rate {
+                self.send_due(rate, now, &mut phase);
             }
-            if phase.in_flight == 0 && (phase.is_stopping || self.is_exhausted(phase)) {
-                return Ok(());
-            }
-            let poll_timeout = self.poll_timeout(phase, now);
-            match self.poll.poll(&mut events, Some(poll_timeout)) {
-                Err(e) if e.kind() == std::io::ErrorKind::Interrupted => continue,
-                other => other.map_err(|e| BenchError::io("waiting for replies", e))?,
-            }
-            for event in &events {
-                let Token(index) = event.token();
-                if event.is_readable() || event.is_read_closed() || event.is_error() {
-                    self.receive(index, phase)?;
-                }
-                if phase.plan.rate.is_none() {
-                    self.top_up(index, phase)?;
-                } else if event.is_writable() {
-                    self.connections[index].flush()?;
+            if now >= next_upkeep {
+                next_upkeep = now + UPKEEP_NANOS;
+                self.maintain_connections(now, &mut phase)?;
+                if !phase.is_stopping {
+                    phase.result.ended_early = self.reason_to_end(now, &phase, stop);
                 }
             }
-            now = self.now();
-            self.check_time(phase, now)?;
-            if now - last_line >= 1_000_000_000 {
-                phase.recorder.end_second();
-                let at = Duration::from_nanos(now - phase.started);
-                let since = Duration::from_nanos(now - last_line);
-                let line = phase.recorder.interval_line(at, since);
-                if phase.plan.shows_progress {
-                    eprintln!("{line}");
+            if !phase.is_stopping {
+                phase.end_interval(now).into_iter().for_each(&mut on_interval);
+                if self.is_window_over(now, &phase) {
+                    phase.end_window(now).into_iter().for_each(&mut on_interval);
                 }
-                last_line = now;
             }
+            if phase.is_stopping && phase.in_flight == 0 {
+                return Ok(self.finish(phase.result));
+            }
+            self.process_events(&mut events, now, &mut phase)?;
         }
     }
 
@@ -199,44 +128,82 @@ impl<D: Driver> Generator<D> {
         self.start.elapsed().as_nanos() as u64
     }
 
-    /// Whether the phase has sent all its requests; a fill may still have to repeat some.
-    fn is_exhausted(&self, phase: &Phase) -> bool {
-        let counted = phase.plan.requests.is_some_and(|limit| phase.issued >= limit);
-        let filled = phase.plan.workload == Workload::Fill
-            && self.sources.iter().all(|s| s.fill_next >= self.keys && s.retry.is_empty());
-        counted || filled
+    fn finish(&mut self, mut result: PhaseResult) -> PhaseResult {
+        for connection in &mut self.pool.connections {
+            result.sent_bytes += std::mem::take(&mut connection.sent_bytes);
+            result.received_bytes += std::mem::take(&mut connection.received_bytes);
+        }
+        result.events = std::mem::take(&mut self.pool.events);
+        result
     }
 
-    fn poll_timeout(&self, phase: &Phase, now: u64) -> Duration {
-        let idle = Duration::from_millis(50);
-        match phase.plan.rate {
-            Some(rate) if !phase.is_stopping => {
-                let next_send = phase.started + scheduled_offset(rate, phase.issued);
-                let wait = next_send.saturating_sub(now);
-                if wait < SPIN_NANOS {
-                    Duration::ZERO
-                } else {
-                    Duration::from_nanos(wait - SPIN_NANOS / 2).min(idle)
-                }
+    fn is_window_over(&self, now: u64, phase: &Phase) -> bool {
+        let is_filled = || phase.plan.is_fill && self.sources.iter().all(KeySource::is_filled);
+        phase.result.ended_early.is_some()
+            || phase.plan.time.is_some_and(|time| phase.elapsed(now) >= time)
+            || phase.in_flight == 0 && (!phase.can_issue() || is_filled())
+    }
+
+    /// A phase without a time limit would wait forever for a server that stays down.
+    fn reason_to_end(&self, now: u64, phase: &Phase, stop: &AtomicBool) -> Option<String> {
+        if stop.load(Ordering::Relaxed) {
+            return Some("interrupted".to_owned());
+        }
+        let silence = Duration::from_nanos(now.saturating_sub(phase.last_success)).as_secs_f64();
+        let pause = phase.plan.rate.map_or(0.0, |rate| self.setup.part.count as f64 / rate);
+        let limit = 2.0 * self.setup.timeout.as_secs_f64() + pause;
+        (phase.plan.time.is_none() && silence > limit)
+            .then(|| format!("no request has succeeded for {silence:.0} s; check the server's log"))
+    }
+
+    fn maintain_connections(&mut self, now: u64, phase: &mut Phase) -> Result<(), BenchError> {
+        self.pool.adopt_dialed(phase.elapsed(now))?;
+        let timeout = self.setup.timeout.as_nanos() as u64;
+        for index in 0..self.pool.connections.len() {
+            let oldest = self.pool.connections[index].oldest_request();
+            if oldest.is_some_and(|request| now.saturating_sub(request.sent) > timeout) {
+                self.fail_connection(index, "timeout", phase);
             }
-            _ => idle,
+            self.top_up(index, phase);
+        }
+        Ok(())
+    }
+
+    fn fail_connection(&mut self, index: usize, kind: &str, phase: &mut Phase) {
+        let core = self.pool.connections[index].core;
+        for request in self.pool.close(index, kind, phase.elapsed(self.now())) {
+            phase.record_error(&request, kind);
+            if phase.plan.is_fill {
+                self.sources[core].retry.push(request.key);
+            }
         }
     }
 
-    /// Ends the window when the time is over; fails if the server has stopped replying.
-    fn check_time(&self, phase: &mut Phase, now: u64) -> Result<(), BenchError> {
-        let elapsed = Duration::from_nanos(now - phase.started);
-        if !phase.is_stopping && phase.plan.time.is_some_and(|time| elapsed >= time) {
-            phase.is_stopping = true;
-            phase.window = Some((elapsed, phase.recorder.replies()));
+    fn process_events(
+        &mut self,
+        events: &mut Events,
+        now: u64,
+        phase: &mut Phase,
+    ) -> Result<(), BenchError> {
+        let rate = phase.plan.rate.filter(|_| phase.can_issue());
+        let timeout = match rate.map(|rate| phase.next_send(rate).saturating_sub(now)) {
+            // A request is overdue, so all connections are full until a reply arrives.
+            None | Some(0) => UPKEEP_NANOS,
+            Some(wait) => wait.saturating_sub(SPIN_NANOS).min(UPKEEP_NANOS),
+        };
+        match self.pool.poll.poll(events, Some(Duration::from_nanos(timeout))) {
+            Err(e) if e.kind() == std::io::ErrorKind::Interrupted => return Ok(()),
+            other => other.map_err(|e| BenchError::io("waiting for replies", e))?,
         }
-        let since_reply = Duration::from_nanos(now.saturating_sub(phase.last_reply));
-        if phase.in_flight > 0 && since_reply > STALL_TIMEOUT {
-            return Err(BenchError::Stalled(format!(
-                "{} requests without a reply for {} s",
-                phase.in_flight,
-                since_reply.as_secs()
-            )));
+        for event in &*events {
+            let Token(index) = event.token();
+            let is_closed = event.is_read_closed() || event.is_error();
+            let received = if event.is_readable() { self.receive(index, phase) } else { Ok(()) };
+            match received {
+                Ok(()) if !is_closed => self.top_up(index, phase),
+                Err(error @ BenchError::Protocol(_)) => return Err(error),
+                _ => self.fail_connection(index, "connection-lost", phase),
+            }
         }
         Ok(())
     }
@@ -245,56 +212,61 @@ impl<D: Driver> Generator<D> {
     ///
     /// Requests that become due in the same iteration share a connection, as those of a pipelining
     /// client do; the next iteration uses the next connection.
-    fn send_due(&mut self, rate: f64, now: u64, phase: &mut Phase) -> Result<(), BenchError> {
-        let count = self.connections.len();
-        let mut full_connections = 0;
-        while full_connections < count {
-            if phase.started + scheduled_offset(rate, phase.issued) > now
-                || self.is_exhausted(phase)
-            {
-                break;
+    fn send_due(&mut self, rate: f64, now: u64, phase: &mut Phase) {
+        let count = self.pool.connections.len();
+        let mut due = phase.next_send(rate);
+        for _ in 0..count {
+            if due > now || !phase.can_issue() {
+                return;
             }
             let index = self.next_connection;
             self.next_connection = (index + 1) % count;
-            let mut sent = 0;
-            while self.connections[index].has_room() && !self.is_exhausted(phase) {
-                let at = phase.started + scheduled_offset(rate, phase.issued);
-                if at > now || !self.issue(index, at, now, phase) {
-                    break;
+            if self.pool.connections[index].has_room() {
+                while due <= now && self.issue(index, due, now, phase) {
+                    due = phase.next_send(rate);
                 }
-                sent += 1;
-            }
-            if sent == 0 {
-                full_connections += 1;
-            } else {
-                full_connections = 0;
-                self.connections[index].flush()?;
+                self.flush(index, phase);
             }
         }
-        Ok(())
     }
 
-    /// Fills a connection up to its depth (closed loop).
-    fn top_up(&mut self, index: usize, phase: &mut Phase) -> Result<(), BenchError> {
-        if !phase.is_stopping && self.connections[index].has_room() {
+    /// Sends pending output, in a closed loop after filling the connection up to its depth.
+    fn top_up(&mut self, index: usize, phase: &mut Phase) {
+        if phase.plan.rate.is_none() && self.pool.connections[index].has_room() {
             let now = self.now();
-            while self.connections[index].has_room()
-                && phase.plan.requests.is_none_or(|limit| phase.issued < limit)
-                && self.issue(index, now, now, phase)
-            {}
+            while self.issue(index, now, now, phase) {}
         }
-        self.connections[index].flush()
+        self.flush(index, phase);
     }
 
-    /// Appends the next request to the connection's output; returns false if there is none.
-    fn issue(&mut self, index: usize, scheduled: u64, now: u64, phase: &mut Phase) -> bool {
-        let core = self.connections[index].core;
-        let Some((op, key)) = self.next_operation(core, phase.plan.workload) else { return false };
-        if op == Op::Put {
-            self.values.write(key, &mut self.value);
+    fn flush(&mut self, index: usize, phase: &mut Phase) {
+        if self.pool.connections[index].flush().is_err() {
+            self.fail_connection(index, "connection-lost", phase);
         }
+    }
+
+    /// Appends the next request to the connection's output; returns false if there is none, or no
+    /// room for it.
+    fn issue(&mut self, index: usize, scheduled: u64, now: u64, phase: &mut Phase) -> bool {
+        if !phase.can_issue() || !self.pool.connections[index].has_room() {
+            return false;
+        }
+        let core = self.pool.connections[index].core;
+        let Some((op, key)) = self.next_operation(core, phase.plan.is_fill) else { return false };
+        let wire = match op {
+            Op::Get | Op::Rmw => WireRequest::Get,
+            Op::Put => {
+                self.values.write(key, &mut self.value);
+                WireRequest::Put { value: &self.value, context: &[] }
+            }
+            Op::Delete => WireRequest::Delete,
+            Op::Scan => WireRequest::Scan {
+                prefix: self.setup.prefix.as_bytes(),
+                limit: self.sources[core].operations.draw_scan_length(),
+            },
+        };
         let request = Request { op, key, scheduled, sent: now };
-        self.connections[index].enqueue(&mut self.driver, request, &self.key, &self.value);
+        self.pool.connections[index].enqueue(&mut self.driver, request, &self.key, wire);
         phase.issued += 1;
         phase.in_flight += 1;
         true
@@ -302,72 +274,77 @@ impl<D: Driver> Generator<D> {
 
     /// Selects the next operation and writes its key to `self.key`. Skips keys that `core` does not
     /// own, so that the server forwards no request.
-    fn next_operation(&mut self, core: usize, workload: Workload) -> Option<(Op, u64)> {
-        let one_core = self.sources.len() == 1;
+    fn next_operation(&mut self, core: usize, is_fill: bool) -> Option<(Op, u64)> {
+        let cores = self.sources.len();
+        let source = &mut self.sources[core];
+        let mut draws_left = if is_fill { usize::MAX } else { MAX_DRAWS_PER_CORE * cores };
         loop {
-            let source = &mut self.sources[core];
-            let (op, key) = match workload {
-                Workload::Fill => match source.retry.pop() {
-                    Some(key) => (Op::Put, key),
-                    None if source.fill_next >= self.keys => return None,
-                    None => {
-                        source.fill_next += 1;
-                        (Op::Put, source.fill_next - 1)
-                    }
-                },
-                Workload::Mix(percent) if source.picker.draw(percent) => {
-                    (Op::Get, source.picker.next_read())
-                }
-                Workload::Mix(_) => (Op::Put, source.picker.next_write()),
-            };
+            let (op, key) = if is_fill { (Op::Put, source.next_to_fill()?) } else { source.draw() };
             self.format.write(key, &mut self.key);
-            if one_core || self.driver.owner(&self.key) == core {
+            draws_left -= 1;
+            if cores == 1 || draws_left == 0 || self.driver.owner(&self.key) == core {
                 return Some((op, key));
             }
         }
     }
 
     fn receive(&mut self, index: usize, phase: &mut Phase) -> Result<(), BenchError> {
-        let values = self.checks_content.then_some(&self.values);
-        let value_bytes = self.values.size();
         // Replies of one read arrived together, so they share a clock reading.
         let now = self.now();
-        let connection = &mut self.connections[index];
+        let Generator { driver, scratch, values, setup, .. } = self;
+        let connection = &mut self.pool.connections[index];
         let retry = &mut self.sources[connection.core].retry;
-        connection.receive(&mut self.driver, &mut self.scratch, |request, outcome| {
-            phase.in_flight -= 1;
-            phase.last_reply = now;
-            match find_reply_error(&request, &outcome, value_bytes, values)? {
+        let mut write_backs = Vec::new();
+        let received = connection.receive(driver, scratch, |request, outcome, reply| {
+            match find_reply_error(&request, &outcome, values, setup.checks_content)? {
+                None if request.op == Op::Rmw && outcome != Outcome::Stored => {
+                    write_backs.push((request, D::causal_context(reply).to_vec()));
+                }
                 None => phase.record_success(&request, outcome == Outcome::Missing, now),
                 Some(kind) => {
-                    phase.record_error(kind)?;
-                    if phase.plan.workload == Workload::Fill {
+                    phase.record_error(&request, kind);
+                    if phase.plan.is_fill {
                         retry.push(request.key);
                     }
                 }
             }
             Ok(())
-        })
+        });
+        // Also after an error, so that these requests fail with their connection.
+        for (request, context) in write_backs {
+            self.format.write(request.key, &mut self.key);
+            values.write(request.key, &mut self.value);
+            let put = WireRequest::Put { value: &self.value, context: &context };
+            connection.enqueue(driver, request, &self.key, put);
+        }
+        received
     }
 }
 
-/// Returns the number of key sources. Each core has its own if each has a connection and enough
-/// keys; otherwise one source serves all connections, and the server forwards requests between its
-/// cores.
-fn count_key_sources<D: Driver>(driver: &D, connections: &[Connection], keys: u64) -> usize {
-    let cores = driver.cores().max(1);
-    let covered = (0..cores).all(|core| connections.iter().any(|c| c.core == core));
-    if covered && keys >= 256 * cores as u64 { cores } else { 1 }
-}
-
-/// Scheduled send time of a request, in nanoseconds since the start of the phase.
-fn scheduled_offset(rate: f64, number: u64) -> u64 {
-    (number as f64 * 1e9 / rate) as u64
-}
-
-/// Number of requests that are due in a window.
-fn count_due(rate: f64, window: Duration) -> u64 {
-    (window.as_secs_f64() * rate) as u64
+/// Returns the kind of error in a reply, if any.
+#[inline]
+fn find_reply_error<'a>(
+    request: &Request,
+    outcome: &'a Outcome<'_>,
+    values: &Values,
+    checks_content: bool,
+) -> Result<Option<&'a str>, BenchError> {
+    match (request.op, outcome) {
+        (Op::Get | Op::Rmw, Outcome::Value(value)) => {
+            if value.len() != values.size() {
+                Ok(Some("wrong-length"))
+            } else if checks_content && !values.matches(request.key, value) {
+                Ok(Some("wrong-content"))
+            } else {
+                Ok(None)
+            }
+        }
+        (Op::Put | Op::Rmw | Op::Delete, Outcome::Stored)
+        | (Op::Get | Op::Rmw | Op::Scan, Outcome::Missing)
+        | (Op::Scan, Outcome::Listed) => Ok(None),
+        (_, Outcome::Failed(kind)) => Ok(Some(kind.as_ref())),
+        _ => Err(BenchError::Protocol("a reply of the wrong kind".into())),
+    }
 }
 
 #[cfg(test)]

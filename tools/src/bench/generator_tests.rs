@@ -1,8 +1,8 @@
 //! Runs the generator against a small RESP server on loopback.
 
 use super::*;
-use crate::bench::keys::Distribution;
 use crate::bench::resp::RespDriver;
+use crate::bench::workload::Mix;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -12,6 +12,7 @@ type Store = Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>;
 
 /// Serves PING, GET and SET; the first `refuse` writes fail.
 fn serve(stream: TcpStream, store: &Store, refuse: &Mutex<u32>) -> std::io::Result<()> {
+    stream.set_nodelay(true)?;
     let mut writer = stream.try_clone()?;
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
@@ -73,88 +74,128 @@ fn server(refuse: u32) -> (String, Store) {
     (addr, store)
 }
 
-fn generator(addr: &str, keys: u64, value_size: usize) -> Generator<RespDriver> {
-    let setup = Setup {
+const READS: Mix =
+    Mix { read: 100, update: 0, insert: 0, scan: 0, read_modify_write: 0, delete: 0 };
+
+fn setup(keys: u64, value_size: usize) -> Setup {
+    Setup {
+        part: Part { index: 0, count: 1 },
         connections: 3,
         depth: 4,
-        keys,
-        format: KeyFormat::new("k:", 0),
-        values: Values::new(value_size),
+        workload: Workload {
+            keys,
+            key_size: 1,
+            value_size: value_size as u32,
+            mix: READS,
+            ..Workload::default()
+        },
+        prefix: "k:".to_owned(),
+        seed: 1,
         checks_content: true,
-    };
-    Generator::open(RespDriver::new(addr), setup, |_| {
-        KeyPicker::new(Distribution::Uniform, keys, 0.99, 1)
-    })
-    .unwrap()
+        timeout: Duration::from_secs(60),
+    }
 }
 
-fn plan(workload: Workload) -> Plan {
-    Plan { workload, rate: None, time: None, requests: None, shows_progress: false }
+fn run(addr: &str, setup: Setup, plan: Plan) -> PhaseResult {
+    let mut generator = Generator::open(RespDriver::new(addr), setup).unwrap();
+    let plan = Plan { interval: Duration::from_secs(1), ..plan };
+    generator.run(plan, &AtomicBool::new(false), drop).unwrap()
+}
+
+fn fill() -> Plan {
+    Plan { is_fill: true, ..Plan::default() }
+}
+
+fn requests(count: u64) -> Plan {
+    Plan { requests: Some(count), ..Plan::default() }
 }
 
 #[test]
 fn fill_repeats_refused_writes() {
     let (addr, store) = server(7);
-    let mut generator = generator(&addr, 500, 100);
-    let filled = generator.run(plan(Workload::Fill)).unwrap();
+    let filled = run(&addr, setup(500, 100), fill());
     assert_eq!(store.lock().unwrap().len(), 500);
-    assert_eq!(filled.recorder.put.count, 500);
+    assert_eq!(filled.window.successes, 500);
     assert_eq!(filled.recorder.errors["BUSY"], 7);
-    let read = generator.run(Plan { requests: Some(2000), ..plan(Workload::Mix(100)) }).unwrap();
-    assert_eq!(read.recorder.get.count, 2000);
-    assert_eq!(read.recorder.get.missing, 0);
-    assert_eq!(read.recorder.error_count(), 0);
+    let get = run(&addr, setup(500, 100), requests(2000)).recorder.figures(Op::Get).unwrap();
+    assert_eq!((get.count, get.missing), (2000, 0));
 }
 
 #[test]
 fn reply_larger_than_read_buffer_is_reassembled() {
     let (addr, _store) = server(0);
-    let mut generator = generator(&addr, 6, 3 * READ_BYTES + 17);
-    generator.run(plan(Workload::Fill)).unwrap();
-    let read = generator.run(Plan { requests: Some(60), ..plan(Workload::Mix(100)) }).unwrap();
-    assert_eq!(read.recorder.get.count, 60);
-    assert_eq!(read.recorder.error_count(), 0);
+    let setup = setup(6, 3 * READ_BYTES + 17);
+    run(&addr, setup.clone(), fill());
+    assert_eq!(run(&addr, setup, requests(60)).window.successes, 60);
 }
 
 #[test]
 fn missing_and_wrong_values_are_counted_separately() {
     let (addr, store) = server(0);
-    let mut generator = generator(&addr, 1, 20);
-    let read = |generator: &mut Generator<RespDriver>| {
-        generator.run(Plan { requests: Some(1), ..plan(Workload::Mix(100)) }).unwrap().recorder
-    };
-    assert_eq!(read(&mut generator).get.missing, 1);
+    let read = || run(&addr, setup(1, 20), requests(1)).recorder;
+    assert_eq!(read().figures(Op::Get).unwrap().missing, 1);
     store.lock().unwrap().insert(b"k:000000000000".to_vec(), vec![0; 20]);
-    assert_eq!(read(&mut generator).errors["wrong-content"], 1);
+    assert_eq!(read().errors["wrong-content"], 1);
     store.lock().unwrap().insert(b"k:000000000000".to_vec(), vec![0; 21]);
-    assert_eq!(read(&mut generator).errors["wrong-length"], 1);
+    assert_eq!(read().errors["wrong-length"], 1);
 }
 
 #[test]
 fn open_loop_sends_at_the_fixed_rate() {
     let (addr, _store) = server(0);
-    let mut generator = generator(&addr, 10, 10);
-    let paced = Plan { rate: Some(5_000.0), requests: Some(500), ..plan(Workload::Mix(50)) };
-    let result = generator.run(paced).unwrap();
-    assert_eq!(result.recorder.replies(), 500);
+    let result = run(&addr, setup(10, 10), Plan { rate: Some(5_000.0), ..requests(500) });
+    assert_eq!(result.window.successes, 500);
     // The last of 500 requests is due 99.8 ms after the first.
-    assert!(result.window >= Duration::from_micros(99_800), "{:?}", result.window);
+    assert!(result.window.length >= Duration::from_micros(99_800), "{:?}", result.window);
     assert!(result.recorder.figures(Op::Get).unwrap().response_us.is_some());
 }
 
 #[test]
-fn closed_connection_is_an_error() {
+fn read_modify_write_writes_and_counts_once() {
+    let (addr, store) = server(0);
+    let mut setup = setup(1, 10);
+    setup.workload.mix = Mix { read_modify_write: 100, ..Mix::default() };
+    assert_eq!(run(&addr, setup, requests(20)).recorder.figures(Op::Rmw).unwrap().count, 20);
+    assert_eq!(store.lock().unwrap().len(), 1);
+}
+
+/// Greets the first connection and then closes or ignores it; serves a second one.
+fn failing_server(closes: bool) -> (String, Store) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap().to_string();
+    let store = Store::default();
+    let shared = store.clone();
     std::thread::spawn(move || {
-        let mut streams = Vec::new();
-        for stream in listener.incoming().take(3) {
-            let mut stream = stream.unwrap();
-            stream.read_exact(&mut [0; 6]).unwrap();
-            stream.write_all(b"+PONG\r\n").unwrap();
-            streams.push(stream);
-        }
+        let (mut first, _) = listener.accept()?;
+        first.read_exact(&mut [0; 6])?;
+        first.write_all(b"+PONG\r\n")?;
+        let _open = (!closes).then_some(first);
+        serve(listener.accept()?.0, &shared, &Mutex::new(0))
     });
-    let mut generator = generator(&addr, 10, 10);
-    assert!(generator.run(plan(Workload::Fill)).is_err());
+    (addr, store)
+}
+
+#[test]
+fn lost_connection_is_reported_and_replaced() {
+    let (addr, store) = failing_server(true);
+    let result = run(&addr, Setup { connections: 1, ..setup(10, 10) }, fill());
+    assert_eq!(result.recorder.errors["connection-lost"], 4);
+    let events: Vec<_> = result.events.iter().map(|event| &event.what).collect();
+    assert_eq!(events, ["connection-lost", "reconnected"]);
+    assert_eq!(store.lock().unwrap().len(), 10);
+}
+
+#[test]
+fn run_against_silent_or_refusing_server_ends() {
+    let open = |addr: &str| {
+        let setup = Setup { connections: 1, ..setup(10, 10) };
+        let mut generator = Generator::open(RespDriver::new(addr), setup).unwrap();
+        generator.setup.timeout = Duration::from_millis(50);
+        generator
+    };
+    let stop = AtomicBool::new(false);
+    let silent = open(&failing_server(false).0).run(requests(4), &stop, drop).unwrap();
+    assert_eq!(silent.recorder.errors["timeout"], 4);
+    let refused = open(&server(u32::MAX).0).run(fill(), &stop, drop).unwrap();
+    assert!(refused.ended_early.unwrap().contains("no request has succeeded"));
 }

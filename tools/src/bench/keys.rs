@@ -11,7 +11,7 @@ pub enum Distribution {
     Uniform,
     /// A few hot keys, scattered over the key space.
     Zipfian,
-    /// Writes append new keys; reads prefer the newest ones.
+    /// The newest keys are the most likely.
     Latest,
     /// In order, starting over after the last key.
     Sequential,
@@ -49,16 +49,6 @@ impl KeyPicker {
         }
     }
 
-    /// Returns true with a probability of `percent` / 100.
-    #[inline]
-    pub fn draw(&mut self, percent: u32) -> bool {
-        match percent {
-            0 => false,
-            100.. => true,
-            _ => self.random.below(100) < u64::from(percent),
-        }
-    }
-
     #[inline]
     pub fn next_read(&mut self) -> u64 {
         match self.distribution {
@@ -66,14 +56,6 @@ impl KeyPicker {
             Distribution::Zipfian => self.draw_scattered(),
             Distribution::Latest => self.next_insert - 1 - self.zipf.sample(&mut self.random),
             Distribution::Sequential => advance(&mut self.next_read, self.keys),
-        }
-    }
-
-    #[inline]
-    pub fn next_write(&mut self) -> u64 {
-        match self.distribution {
-            Distribution::Latest => self.next_insert(),
-            _ => self.next_update(),
         }
     }
 
@@ -228,14 +210,14 @@ mod tests {
         let mut picker = KeyPicker::new(Distribution::Sequential, 5, 0.99, 1);
         let reads: Vec<u64> = (0..7).map(|_| picker.next_read()).collect();
         assert_eq!(reads, [0, 1, 2, 3, 4, 0, 1]);
-        assert_eq!(picker.next_write(), 0);
+        assert_eq!(picker.next_update(), 0);
     }
 
     #[test]
     fn latest_reads_prefer_new_keys() {
         let mut picker = KeyPicker::new(Distribution::Latest, 1000, 0.99, 1);
         for expected in 1000..1500 {
-            assert_eq!(picker.next_write(), expected);
+            assert_eq!(picker.next_insert(), expected);
         }
         let reads: Vec<u64> = (0..1000).map(|_| picker.next_read()).collect();
         assert!(reads.iter().all(|&key| (500..1500).contains(&key)));
@@ -284,14 +266,5 @@ mod tests {
                 assert!(!values.matches(77, &value));
             }
         }
-    }
-
-    #[test]
-    fn draw_returns_true_at_the_given_rate() {
-        let mut picker = KeyPicker::new(Distribution::Uniform, 10, 0.99, 4);
-        let heads = (0..10_000).filter(|_| picker.draw(90)).count();
-        assert!((8_800..9_200).contains(&heads), "{heads}");
-        assert!(picker.draw(100));
-        assert!(!picker.draw(0));
     }
 }

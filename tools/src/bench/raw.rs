@@ -1,11 +1,12 @@
 //! Fixed-size frames without content: the baseline for the cost of moving the same number of bytes.
 
 use std::net::TcpStream;
+use std::time::Duration;
 
-use super::driver::{BenchError, Driver, Outcome, ParsedReply};
-use super::server_side::Counters;
+use super::driver::{BenchError, Driver, Outcome, ParsedReply, WireRequest, dial};
 
 /// Drives a responder that returns `reply_bytes` for each request.
+#[derive(Clone)]
 pub struct RawDriver {
     addr: String,
     request: Vec<u8>,
@@ -23,7 +24,8 @@ impl RawDriver {
     ) -> Result<Self, BenchError> {
         if request_bytes == 0 || reply_bytes < value_bytes.max(1) {
             return Err(BenchError::Refused(format!(
-                "replies of {reply_bytes} bytes cannot hold values of {value_bytes} bytes"
+                "replies of {reply_bytes} bytes cannot hold values of {value_bytes} bytes: raise \
+                 --raw-reply"
             )));
         }
         let request = vec![0x5A; request_bytes];
@@ -32,25 +34,15 @@ impl RawDriver {
 }
 
 impl Driver for RawDriver {
-    fn connect(&mut self, _index: usize) -> Result<(TcpStream, usize), BenchError> {
-        let stream = TcpStream::connect(&self.addr)
-            .map_err(|e| BenchError::io(format!("connecting to {}", self.addr), e))?;
-        Ok((stream, 0))
+    fn nodes(&self) -> Vec<String> {
+        vec![self.addr.clone()]
     }
 
-    fn cores(&self) -> usize {
-        1
+    fn connect(&self, _: usize, _: usize, timeout: Duration) -> Result<TcpStream, BenchError> {
+        dial(&self.addr, timeout)
     }
 
-    fn owner(&self, _key: &[u8]) -> usize {
-        0
-    }
-
-    fn get(&mut self, out: &mut Vec<u8>, _id: u64, _key: &[u8]) {
-        out.extend_from_slice(&self.request);
-    }
-
-    fn put(&mut self, out: &mut Vec<u8>, _id: u64, _key: &[u8], _value: &[u8]) {
+    fn encode(&mut self, out: &mut Vec<u8>, _id: u64, _key: &[u8], _request: WireRequest<'_>) {
         out.extend_from_slice(&self.request);
     }
 
@@ -63,10 +55,6 @@ impl Driver for RawDriver {
             }
         }
     }
-
-    fn counters(&mut self) -> Result<Option<Counters>, BenchError> {
-        Ok(None)
-    }
 }
 
 #[cfg(test)]
@@ -77,7 +65,7 @@ mod tests {
     fn replies_are_split_by_size() {
         let mut driver = RawDriver::new("unused", 10, 8, 3).unwrap();
         let mut out = Vec::new();
-        driver.get(&mut out, 0, b"any");
+        driver.encode(&mut out, 0, b"any", WireRequest::Get);
         assert_eq!(out.len(), 10);
         assert_eq!(driver.parse(b"1234567").unwrap(), ParsedReply::Incomplete(8));
         let whole = ParsedReply::Reply { consumed: 8, id: None, outcome: Outcome::Value(b"678") };

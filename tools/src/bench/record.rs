@@ -1,214 +1,156 @@
-//! Records latencies and errors of a run and computes its percentiles.
+//! Records the latencies and errors of a phase, in total and by interval.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use hdrhistogram::Histogram;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::driver::Op;
+use super::histogram::{Latencies, Percentiles};
 
-/// 10 minutes; longer latencies are recorded as this.
-const MAX_LATENCY_NANOS: u64 = 600 * 1_000_000_000;
-/// Limits the error of a recorded latency to 0.1 %.
-const SIGNIFICANT_DIGITS: u8 = 3;
+/// A RESP server chooses the names of its errors; further kinds count as `other`.
+const MAX_ERROR_KINDS: usize = 64;
 
-fn histogram() -> Histogram<u64> {
-    // Cannot fail: the constants are within the documented range.
-    Histogram::new_with_bounds(1, MAX_LATENCY_NANOS, SIGNIFICANT_DIGITS)
-        .unwrap_or_else(|e| unreachable!("constant histogram bounds: {e}"))
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct OpRecord {
+    missing: u64,
+    failed: u64,
+    service: Latencies<3>,
+    /// Empty in a closed loop.
+    response: Latencies<3>,
 }
 
-#[derive(Debug)]
-pub struct OpRecord {
-    /// Successful requests, including reads of missing keys.
-    pub count: u64,
-    pub missing: u64,
-    service: Histogram<u64>,
-    response: Histogram<u64>,
-    /// Response times in the current second.
-    second: Histogram<u64>,
-    /// 99th percentile of the response times in each completed second, in microseconds.
-    second_p99: Vec<f64>,
+/// The requests that ended in one interval of the time series.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Interval {
+    pub seconds: f64,
+    pub errors: u64,
+    /// Response times by [`Op`]. Coarse and only for operations that occurred, because the
+    /// generator encodes them while requests are in flight.
+    pub latencies: [Option<Latencies<2>>; Op::ALL.len()],
 }
 
-impl OpRecord {
-    fn new() -> OpRecord {
-        OpRecord {
-            count: 0,
-            missing: 0,
-            service: histogram(),
-            response: histogram(),
-            second: histogram(),
-            second_p99: Vec::new(),
-        }
-    }
-
-    fn end_second(&mut self) {
-        if !self.second.is_empty() {
-            self.second_p99.push(self.second.value_at_quantile(0.99) as f64 / 1e3);
-            self.second.reset();
+impl Interval {
+    /// Adds the same interval of another process.
+    pub fn add(&mut self, other: &Interval) {
+        self.seconds = self.seconds.max(other.seconds);
+        self.errors += other.errors;
+        for (ours, theirs) in self.latencies.iter_mut().zip(&other.latencies) {
+            if let Some(theirs) = theirs {
+                ours.get_or_insert_default().add(theirs);
+            }
         }
     }
 }
 
-/// Records the replies of one phase.
-#[derive(Debug)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Recorder {
-    pub get: OpRecord,
-    pub put: OpRecord,
+    ops: [OpRecord; Op::ALL.len()],
     /// Number of errors by kind.
     pub errors: BTreeMap<String, u64>,
+    /// From the scheduled to the actual send time; empty in a closed loop.
+    pub send_lag: Latencies<2>,
     is_open_loop: bool,
-    /// Response times since the last progress line.
-    interval: Histogram<u64>,
-    interval_count: u64,
+    #[serde(skip)]
+    interval: Interval,
 }
 
 impl Recorder {
     /// In an open loop, response times are measured from the scheduled send time.
     pub fn new(is_open_loop: bool) -> Recorder {
-        Recorder {
-            get: OpRecord::new(),
-            put: OpRecord::new(),
-            errors: BTreeMap::new(),
-            is_open_loop,
-            interval: histogram(),
-            interval_count: 0,
-        }
+        Recorder { is_open_loop, ..Recorder::default() }
     }
 
     /// Times are in nanoseconds: `service` since the request was sent, `response` since it was
     /// scheduled.
     #[inline]
     pub fn record_success(&mut self, op: Op, is_missing: bool, service: u64, response: u64) {
-        let record = match op {
-            Op::Get => &mut self.get,
-            Op::Put => &mut self.put,
-        };
-        record.count += 1;
+        let record = &mut self.ops[op as usize];
         record.missing += u64::from(is_missing);
-        record.service.saturating_record(service);
+        record.service.record(service);
         if self.is_open_loop {
-            record.response.saturating_record(response);
+            record.response.record(response);
+            self.send_lag.record(response.saturating_sub(service));
         }
-        record.second.saturating_record(response);
-        self.interval.saturating_record(response);
-        self.interval_count += 1;
+        self.interval.latencies[op as usize].get_or_insert_default().record(response);
     }
 
-    /// Completes a second for the per-second percentiles.
-    pub fn end_second(&mut self) {
-        self.get.end_second();
-        self.put.end_second();
-    }
-
-    pub fn record_error(&mut self, kind: &str) {
-        match self.errors.get_mut(kind) {
-            Some(count) => *count += 1,
-            None => {
-                self.errors.insert(kind.to_owned(), 1);
-            }
+    pub fn record_error(&mut self, op: Op, kind: &str) {
+        self.ops[op as usize].failed += 1;
+        self.interval.errors += 1;
+        if let Some(count) = self.errors.get_mut(kind) {
+            *count += 1;
+            return;
         }
+        let kind = if self.errors.len() < MAX_ERROR_KINDS { kind } else { "other" };
+        *self.errors.entry(kind.to_owned()).or_default() += 1;
     }
 
-    /// Number of replies, including errors.
-    pub fn replies(&self) -> u64 {
-        self.get.count + self.put.count + self.error_count()
+    /// Returns what was recorded since the last call.
+    pub fn take_interval(&mut self, seconds: f64) -> Interval {
+        Interval { seconds, ..std::mem::take(&mut self.interval) }
+    }
+
+    /// Adds the same phase of another process.
+    pub fn add(&mut self, other: &Recorder) {
+        for (ours, theirs) in self.ops.iter_mut().zip(&other.ops) {
+            ours.missing += theirs.missing;
+            ours.failed += theirs.failed;
+            ours.service.add(&theirs.service);
+            ours.response.add(&theirs.response);
+        }
+        for (kind, count) in &other.errors {
+            *self.errors.entry(kind.clone()).or_default() += count;
+        }
+        self.send_lag.add(&other.send_lag);
+    }
+
+    /// Includes reads of missing keys.
+    pub fn successes(&self) -> u64 {
+        self.ops.iter().map(|record| record.service.count()).sum()
     }
 
     pub fn error_count(&self) -> u64 {
         self.errors.values().sum()
     }
 
-    /// Returns a progress line for the time since the last call.
-    pub fn interval_line(&mut self, at: Duration, since: Duration) -> String {
-        let rate = self.interval_count as f64 / since.as_secs_f64().max(1e-9);
-        let line = format!(
-            "{:>6.1}s {:>10.0}/s  p50 {:>9}  p99 {:>9}  max {:>9}  errors {}",
-            at.as_secs_f64(),
-            rate,
-            format_nanos(self.interval.value_at_quantile(0.50)),
-            format_nanos(self.interval.value_at_quantile(0.99)),
-            format_nanos(self.interval.max()),
-            self.error_count(),
-        );
-        self.interval.reset();
-        self.interval_count = 0;
-        line
-    }
-
     /// Returns `None` if no request of this kind succeeded.
     pub fn figures(&self, op: Op) -> Option<OpFigures> {
-        let record = match op {
-            Op::Get => &self.get,
-            Op::Put => &self.put,
-        };
-        (record.count > 0).then(|| OpFigures {
-            count: record.count,
-            missing: record.missing,
-            service_us: Percentiles::of(&record.service),
-            response_us: self.is_open_loop.then(|| Percentiles::of(&record.response)),
-            median_second_p99_us: median(&record.second_p99),
+        let OpRecord { missing, failed, service, response } = &self.ops[op as usize];
+        Some(OpFigures {
+            count: service.count(),
+            missing: *missing,
+            failed: *failed,
+            service_us: service.percentiles()?,
+            response_us: response.percentiles(),
+            median_second_p99_us: None,
+            histogram_us: if response.count() > 0 { response } else { service }.buckets(),
         })
     }
 }
 
 /// Counts and latencies of one kind of request.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct OpFigures {
+    /// Successful requests; only these have a latency.
     pub count: u64,
-    /// Reads of missing keys.
+    /// Reads of missing keys, and scans that found none.
     pub missing: u64,
+    pub failed: u64,
     /// From the send time to the reply.
     pub service_us: Percentiles,
     /// From the scheduled send time to the reply; only for an open loop.
     pub response_us: Option<Percentiles>,
-    /// Median over all seconds of the 99th percentile in that second. On a virtual machine whose
-    /// host steals CPU time this is more meaningful than the 99th percentile of the whole run.
+    /// Median over all intervals of the 99th percentile in that interval. On a virtual machine
+    /// whose host steals CPU time this is more meaningful than the 99th percentile of the run.
     pub median_second_p99_us: Option<f64>,
+    /// Upper bounds and counts of [`OpFigures::latency`].
+    pub histogram_us: Vec<(f64, u64)>,
 }
 
-fn median(values: &[f64]) -> Option<f64> {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len().saturating_sub(1) / 2).copied()
-}
-
-/// In microseconds.
-#[derive(Debug, Serialize)]
-pub struct Percentiles {
-    pub mean: f64,
-    pub p50: f64,
-    pub p90: f64,
-    pub p99: f64,
-    pub p999: f64,
-    pub p9999: f64,
-    pub max: f64,
-}
-
-impl Percentiles {
-    fn of(histogram: &Histogram<u64>) -> Percentiles {
-        let at = |quantile: f64| histogram.value_at_quantile(quantile) as f64 / 1e3;
-        Percentiles {
-            mean: (histogram.mean() / 10.0).round() / 100.0,
-            p50: at(0.50),
-            p90: at(0.90),
-            p99: at(0.99),
-            p999: at(0.999),
-            p9999: at(0.9999),
-            max: histogram.max() as f64 / 1e3,
-        }
-    }
-}
-
-/// Formats a duration with a suitable unit.
-pub fn format_nanos(nanos: u64) -> String {
-    match nanos {
-        0..10_000 => format!("{nanos} ns"),
-        10_000..10_000_000 => format!("{:.1} us", nanos as f64 / 1e3),
-        10_000_000..10_000_000_000 => format!("{:.1} ms", nanos as f64 / 1e6),
-        _ => format!("{:.1} s", nanos as f64 / 1e9),
+impl OpFigures {
+    /// What a user waits: the response time, which in a closed loop is the service time.
+    pub fn latency(&self) -> &Percentiles {
+        self.response_us.as_ref().unwrap_or(&self.service_us)
     }
 }
 
@@ -220,49 +162,18 @@ mod tests {
     fn service_and_response_times_are_recorded_separately() {
         let mut recorder = Recorder::new(true);
         for i in 1..=1000u64 {
-            recorder.record_success(Op::Get, i % 10 == 0, i * 1000, i * 2000);
+            recorder.record_success(Op::Get, i % 10 == 0, i * 1000, i * 3000);
         }
-        recorder.record_error("busy");
-        recorder.record_error("busy");
+        recorder.record_error(Op::Get, "busy");
+        recorder.record_error(Op::Put, "busy");
         let get = recorder.figures(Op::Get).unwrap();
-        assert_eq!(get.count, 1000);
-        assert_eq!(get.missing, 100);
+        assert_eq!((get.count, get.missing, get.failed), (1000, 100, 1));
         assert!((get.service_us.p50 - 500.0).abs() < 1.0, "{:?}", get.service_us);
         assert!((get.service_us.p99 - 990.0).abs() < 1.5);
-        let response = get.response_us.unwrap();
-        assert!((response.p50 - 1000.0).abs() < 2.0, "{response:?}");
-        assert!((response.max - 2000.0).abs() < 3.0);
+        assert!((get.latency().p50 - 1500.0).abs() < 2.0, "{:?}", get.response_us);
+        assert!((recorder.send_lag.micros_at(0.5) - 1000.0).abs() < 10.0);
         assert!(recorder.figures(Op::Put).is_none());
-        assert_eq!(recorder.replies(), 1002);
         assert_eq!(recorder.errors["busy"], 2);
-    }
-
-    #[test]
-    fn progress_line_covers_only_its_interval() {
-        let mut recorder = Recorder::new(false);
-        recorder.record_success(Op::Put, false, 50_000_000_000, 50_000_000_000);
-        let second = Duration::from_secs(1);
-        assert!(recorder.interval_line(second, second).contains("50.0 s"));
-        recorder.record_success(Op::Put, false, 1000, 1000);
-        let line = recorder.interval_line(second * 2, second);
-        assert!(line.contains("1/s"), "{line}");
-        assert!(!line.contains("ms"), "{line}");
-        assert!(!line.contains("50.0 s"), "{line}");
-    }
-
-    #[test]
-    fn median_second_ignores_one_slow_second() {
-        let mut recorder = Recorder::new(true);
-        assert_eq!(median(&[]), None);
-        for millis in [3, 1, 900] {
-            recorder.record_success(Op::Get, false, 1000, millis * 1_000_000);
-            recorder.end_second();
-        }
-        // A second without replies is skipped, and the current one does not count yet.
-        recorder.end_second();
-        recorder.record_success(Op::Get, false, 1000, 900_000_000);
-        let median = recorder.figures(Op::Get).unwrap().median_second_p99_us.unwrap();
-        assert!((median - 3000.0).abs() < 10.0, "{median}");
     }
 
     #[test]
@@ -270,13 +181,5 @@ mod tests {
         let mut recorder = Recorder::new(false);
         recorder.record_success(Op::Put, false, 1000, 1000);
         assert!(recorder.figures(Op::Put).unwrap().response_us.is_none());
-    }
-
-    #[test]
-    fn durations_have_a_suitable_unit() {
-        assert_eq!(format_nanos(950), "950 ns");
-        assert_eq!(format_nanos(95_000), "95.0 us");
-        assert_eq!(format_nanos(95_000_000), "95.0 ms");
-        assert_eq!(format_nanos(95_000_000_000), "95.0 s");
     }
 }

@@ -3,31 +3,47 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::record::{OpFigures, Percentiles};
+use super::driver::Op;
+use super::histogram::{Percentiles, format_micros};
+use super::phase::Event;
+use super::record::OpFigures;
+use super::sampler::NodeWork;
+use super::search::Search;
+use super::series::Sample;
 use super::server_side::Storage;
+use super::workload::Workload;
 
-#[derive(Debug, Serialize)]
+/// A closed loop whose processes are busier than this is limited by them.
+const SATURATED_PERCENT: f64 = 90.0;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Report {
+    /// The command line of the run.
+    pub command: String,
     /// `coronet`, `resp` or `raw`.
-    pub target: &'static str,
+    pub target: String,
     pub addr: String,
     /// `closed` or `open`.
-    pub loop_kind: &'static str,
+    pub loop_kind: String,
     /// Scheduled requests per second of an open loop.
     pub rate: Option<f64>,
+    pub processes: u64,
     pub connections: usize,
     /// Maximum number of requests in flight on each connection.
     pub depth: usize,
+    /// As in `R=1 W=all`.
+    pub quorums: String,
+    pub workload: Workload,
     pub keys: u64,
     pub value_size: usize,
     pub read_percent: u32,
     /// Length of the measured window.
     pub seconds: f64,
-    /// Replies in the window.
+    /// Requests that succeeded or failed in the window.
     pub requests: u64,
-    /// Replies per second in the window.
+    /// Successful requests per second in the window.
     pub throughput: f64,
     /// Mean size of a request on the wire.
     pub request_bytes: f64,
@@ -37,29 +53,96 @@ pub struct Report {
     pub unsent: u64,
     pub get: Option<OpFigures>,
     pub put: Option<OpFigures>,
+    pub scan: Option<OpFigures>,
+    pub rmw: Option<OpFigures>,
+    pub delete: Option<OpFigures>,
     /// Number of errors by kind.
     pub errors: BTreeMap<String, u64>,
+    pub events: Vec<Event>,
+    /// Why the run was not completed.
+    pub ended_early: Option<String>,
+    /// Sum over the processes.
     pub generator: Cpu,
-    /// Present with `--server-pid`.
+    /// From the scheduled to the actual send time of an open loop.
+    pub send_lag_us: Option<Percentiles>,
+    /// Of the processes of `--server-pid`, else of the cores of all nodes.
     pub server: Option<Cpu>,
     pub storage: Option<Storage>,
+    pub nodes: Vec<NodeWork>,
     pub fill: Option<Fill>,
+    pub search: Option<Search>,
+    pub series: Vec<Sample>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Cpu {
     /// 100 is one fully used core.
     pub percent: f64,
     pub micros_per_request: f64,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Fill {
     pub seconds: f64,
     pub keys: u64,
 }
 
 impl Report {
+    pub fn figures(&self, op: Op) -> Option<&OpFigures> {
+        [&self.get, &self.put, &self.scan, &self.rmw, &self.delete][op as usize].as_ref()
+    }
+
+    /// The operations that succeeded at least once.
+    pub fn ops(&self) -> impl Iterator<Item = (Op, &OpFigures)> {
+        Op::ALL.into_iter().filter_map(|op| Some((op, self.figures(op)?)))
+    }
+
+    pub fn failed(&self) -> u64 {
+        self.errors.values().sum()
+    }
+
+    pub fn failed_share(&self) -> f64 {
+        let succeeded: u64 = self.ops().map(|(_, figures)| figures.count).sum();
+        self.failed() as f64 / (self.failed() + succeeded).max(1) as f64
+    }
+
+    /// Equal for runs whose figures are comparable, apart from R and W.
+    pub fn describe_load(&self) -> String {
+        let pacing = match (&self.search, self.rate) {
+            (Some(search), _) => format!("search for p99 {}", format_micros(search.objective_us)),
+            (None, Some(rate)) => format!("open loop at {rate}/s"),
+            (None, None) => "closed loop".to_owned(),
+        };
+        let Workload { keys, value_size, distribution, mix, .. } = &self.workload;
+        let distribution = format!("{distribution:?}").to_lowercase();
+        format!(
+            "{pacing}, {} connections x {} deep, {keys} keys ({distribution}), {value_size} byte \
+             values, {mix}",
+            self.connections, self.depth
+        )
+    }
+
+    /// Reasons to distrust the figures.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        warnings.extend(self.ended_early.iter().map(|why| format!("the run ended early: {why}")));
+        if self.rate.is_none() && self.generator.percent > SATURATED_PERCENT * self.processes as f64
+        {
+            warnings.push("the generator was the limit, not the server: raise --processes".into());
+        }
+        if let Some(lag) = &self.send_lag_us
+            && self.ops().any(|(_, figures)| lag.p99 > figures.latency().p99 / 2.0)
+        {
+            let text = "most of the p99 is send lag, so the generator lacked CPU or all \
+                        connections were full: use --pin, more --processes or a lower --rate";
+            warnings.push(text.into());
+        }
+        if self.get.as_ref().is_some_and(|get| get.missing > get.count / 2) {
+            warnings.push("most reads found no value: store the keys first with --load".into());
+        }
+        warnings
+    }
+
     /// Number of reads that returned another value than the one written.
     pub fn wrong(&self) -> u64 {
         let count = |kind: &str| self.errors.get(kind).copied().unwrap_or(0);
@@ -79,16 +162,13 @@ impl Report {
             let rate = fill.keys as f64 / fill.seconds.max(1e-9);
             writeln!(out, "fill        {} keys in {:.2} s, {rate:.0}/s", fill.keys, fill.seconds)?;
         }
-        writeln!(
-            out,
-            "load        {} loop, {} connections x {} deep, {} keys, {} byte values, {} % reads",
-            self.loop_kind,
-            self.connections,
-            self.depth,
-            self.keys,
-            self.value_size,
-            self.read_percent
-        )?;
+        writeln!(out, "load        {}", self.describe_load())?;
+        if self.target == "coronet" {
+            writeln!(out, "quorums     {}", self.quorums)?;
+        }
+        if let Some(search) = &self.search {
+            writeln!(out, "search      {}", search.verdict())?;
+        }
         writeln!(
             out,
             "throughput  {:.0}/s  ({} requests in {:.2} s)",
@@ -102,17 +182,27 @@ impl Report {
         if self.unsent > 0 {
             writeln!(out, "behind      {} due requests could not be sent in time", self.unsent)?;
         }
-        for (name, figures) in [("get", &self.get), ("put", &self.put)] {
-            if let Some(figures) = figures {
-                write_op(out, name, figures)?;
-            }
-        }
+        self.ops().try_for_each(|(op, figures)| write_op(out, op, figures))?;
         for (kind, count) in &self.errors {
             writeln!(out, "errors      {count} {kind}")?;
         }
+        for Event { at, node, what } in &self.events {
+            writeln!(out, "event       {at:.1} s  {node}  {what}")?;
+        }
+        self.write_work(out)?;
+        self.warnings().iter().try_for_each(|warning| writeln!(out, "warning     {warning}"))
+    }
+
+    fn write_work(&self, out: &mut String) -> std::fmt::Result {
         write_cpu(out, "generator", &self.generator)?;
+        if let Some(lag) = &self.send_lag_us {
+            write_percentiles(out, "send lag", lag)?;
+        }
         if let Some(server) = &self.server {
             write_cpu(out, "server", server)?;
+        }
+        for node in &self.nodes {
+            writeln!(out, "  {}  {}", node.addr, node.describe_cores())?;
         }
         if let Some(storage) = &self.storage {
             storage.write_text(out)?;
@@ -121,10 +211,13 @@ impl Report {
     }
 }
 
-fn write_op(out: &mut String, name: &str, figures: &OpFigures) -> std::fmt::Result {
-    write!(out, "{name:<11} {} requests", figures.count)?;
+fn write_op(out: &mut String, op: Op, figures: &OpFigures) -> std::fmt::Result {
+    write!(out, "{op:<11} {} requests", figures.count)?;
     if figures.missing > 0 {
         write!(out, ", {} without a value", figures.missing)?;
+    }
+    if figures.failed > 0 {
+        write!(out, "; {} more failed", figures.failed)?;
     }
     writeln!(out)?;
     write_percentiles(out, "service", &figures.service_us)?;
@@ -132,7 +225,7 @@ fn write_op(out: &mut String, name: &str, figures: &OpFigures) -> std::fmt::Resu
         write_percentiles(out, "response", response)?;
     }
     if let Some(median) = figures.median_second_p99_us {
-        writeln!(out, "  {:<9} p99 {median:.1} us in the median second", "seconds")?;
+        writeln!(out, "  intervals p99 {median:.1} us in the median one")?;
     }
     Ok(())
 }

@@ -1,12 +1,13 @@
-//! RESP2, the protocol of Redis: GET and SET, replies in request order.
+//! RESP2, the protocol of Redis: GET, SET and DEL, replies in request order.
 
 use std::borrow::Cow;
 use std::io::Write;
 use std::net::TcpStream;
+use std::time::Duration;
 
-use super::driver::{BenchError, Driver, Outcome, ParsedReply};
-use super::server_side::Counters;
+use super::driver::{BenchError, Driver, Outcome, ParsedReply, WireRequest, dial};
 
+#[derive(Clone)]
 pub struct RespDriver {
     addr: String,
 }
@@ -71,9 +72,12 @@ fn parse_bulk_length(digits: &[u8]) -> Result<Option<usize>, BenchError> {
 }
 
 impl Driver for RespDriver {
-    fn connect(&mut self, _index: usize) -> Result<(TcpStream, usize), BenchError> {
-        let stream = TcpStream::connect(&self.addr)
-            .map_err(|e| BenchError::io(format!("connecting to {}", self.addr), e))?;
+    fn nodes(&self) -> Vec<String> {
+        vec![self.addr.clone()]
+    }
+
+    fn connect(&self, _: usize, _: usize, timeout: Duration) -> Result<TcpStream, BenchError> {
+        let stream = dial(&self.addr, timeout)?;
         // Detects a server that speaks another protocol before the run starts.
         (&stream).write_all(b"PING\r\n").map_err(|e| BenchError::io("greeting", e))?;
         let mut reply = [0u8; 7];
@@ -86,26 +90,21 @@ impl Driver for RespDriver {
                 String::from_utf8_lossy(&reply)
             )));
         }
-        Ok((stream, 0))
+        Ok(stream)
     }
 
-    fn cores(&self) -> usize {
-        1
-    }
-
-    fn owner(&self, _key: &[u8]) -> usize {
-        0
-    }
-
-    fn get(&mut self, out: &mut Vec<u8>, _id: u64, key: &[u8]) {
-        out.extend_from_slice(b"*2\r\n$3\r\nGET\r\n");
+    #[inline]
+    fn encode(&mut self, out: &mut Vec<u8>, _id: u64, key: &[u8], request: WireRequest<'_>) {
+        out.extend_from_slice(match request {
+            WireRequest::Get => b"*2\r\n$3\r\nGET\r\n",
+            WireRequest::Put { .. } => b"*3\r\n$3\r\nSET\r\n",
+            WireRequest::Delete => b"*2\r\n$3\r\nDEL\r\n",
+            WireRequest::Scan { .. } => unreachable!("`RunArgs::job` refuses scans over RESP"),
+        });
         write_bulk(out, key);
-    }
-
-    fn put(&mut self, out: &mut Vec<u8>, _id: u64, key: &[u8], value: &[u8]) {
-        out.extend_from_slice(b"*3\r\n$3\r\nSET\r\n");
-        write_bulk(out, key);
-        write_bulk(out, value);
+        if let WireRequest::Put { value, .. } = request {
+            write_bulk(out, value);
+        }
     }
 
     fn parse<'a>(&mut self, input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError> {
@@ -117,7 +116,7 @@ impl Driver for RespDriver {
             None => return Err(BenchError::Protocol("an empty line".into())),
         };
         let (consumed, outcome) = match kind {
-            b'+' => (head_length, Outcome::Stored),
+            b'+' | b':' => (head_length, Outcome::Stored),
             b'_' => (head_length, Outcome::Missing),
             b'-' => {
                 let text = String::from_utf8_lossy(remaining);
@@ -143,10 +142,6 @@ impl Driver for RespDriver {
         };
         Ok(ParsedReply::Reply { consumed, id: None, outcome })
     }
-
-    fn counters(&mut self) -> Result<Option<Counters>, BenchError> {
-        Ok(None)
-    }
 }
 
 #[cfg(test)]
@@ -161,10 +156,10 @@ mod tests {
     fn requests_are_resp_arrays() {
         let mut driver = RespDriver::new("unused");
         let mut out = Vec::new();
-        driver.get(&mut out, 1, b"key");
+        driver.encode(&mut out, 1, b"key", WireRequest::Get);
         assert_eq!(out, b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n");
         out.clear();
-        driver.put(&mut out, 1, b"k", b"0123456789");
+        driver.encode(&mut out, 1, b"k", WireRequest::Put { value: b"0123456789", context: &[] });
         assert_eq!(out, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$10\r\n0123456789\r\n");
     }
 

@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use coronet_lsm::histogram::Histogram;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+
+/// The counters in [`Storage`] that are current sizes, not totals.
+const SIZES: [&str; 3] =
+    ["engine.table_bytes", "engine.last_level_bytes", "engine.compaction_debt_bytes"];
 
 /// Counters that STATS returned, of one node or summed over several.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,15 +25,38 @@ impl Counters {
         }
     }
 
+    /// Adds what the counters of a node have grown between two readings, and takes over its current
+    /// sizes.
+    pub fn add_growth(&mut self, before: &Counters, after: &Counters) {
+        // The reply to a reading counts, so the next one is higher unless the node has restarted.
+        let has_restarted = after.get("node.bytes_sent") < before.get("node.bytes_sent");
+        for (name, &value) in &after.0 {
+            let total = self.0.entry(name.clone()).or_default();
+            if SIZES.contains(&name.as_str()) {
+                *total = value;
+            } else {
+                *total +=
+                    if has_restarted { value } else { value.saturating_sub(before.get(name)) };
+            }
+        }
+    }
+
+    /// CPU time in microseconds by the name of the core.
+    pub fn cpu_by_core(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.0.iter().filter_map(|(name, &micros)| {
+            Some((name.strip_prefix("core.")?.strip_suffix(".cpu_micros")?, micros))
+        })
+    }
+
     /// Returns 0 if the server has no counter of this name.
-    fn get(&self, name: &str) -> u64 {
+    pub fn get(&self, name: &str) -> u64 {
         self.0.get(name).copied().unwrap_or(0)
     }
 }
 
 /// Time from the arrival of a request at the server to its response. Each percentile is an upper
 /// bound, at most 25 % too high.
-#[derive(Debug, Serialize, PartialEq, Eq)]
+#[derive(Debug, Serialize, Deserialize, PartialEq, Eq)]
 pub struct ServerLatency {
     pub count: u64,
     pub p50_us: u64,
@@ -38,7 +65,7 @@ pub struct ServerLatency {
 }
 
 /// Storage work of all nodes during the measurement.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Storage {
     /// Keys and values written to the engines, including the metadata of siblings.
     pub user_bytes: u64,
@@ -238,7 +265,7 @@ impl Storage {
     }
 }
 
-fn mib(bytes: u64) -> f64 {
+pub fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
@@ -305,6 +332,15 @@ mod tests {
         {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
+    }
+
+    #[test]
+    fn growth_continues_across_a_restart() {
+        let reading = |sent, size| counters(&[("node.bytes_sent", sent), (SIZES[0], size)]);
+        let mut total = Counters::default();
+        total.add_growth(&reading(100, 9), &reading(150, 8));
+        total.add_growth(&reading(150, 8), &reading(20, 7));
+        assert_eq!(total, reading(70, 7));
     }
 
     #[test]

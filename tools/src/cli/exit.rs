@@ -23,6 +23,8 @@ pub enum Exit {
     Denied = 7,
     /// A local file or directory failed, or data is damaged or not as expected.
     Data = 8,
+    /// Ended by Ctrl-C or SIGTERM, after a summary of the work so far.
+    Interrupted = 130,
 }
 
 /// Shown by `--help`.
@@ -37,7 +39,8 @@ Exit codes:
   6  no reply in time: a write may or may not have been applied
   7  permission denied (reserved)
   8  a local file or directory failed, or data is damaged or not as expected
-  70 to 79  doctor: the exit code of coronetd";
+  70 to 79  doctor: the exit code of coronetd
+  130  interrupted";
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> ExitCode {
@@ -56,6 +59,10 @@ pub struct CliError {
 impl CliError {
     pub fn new(exit: Exit, message: impl Into<String>) -> CliError {
         CliError { exit, message: message.into() }
+    }
+
+    pub fn usage(message: impl ToString) -> CliError {
+        CliError::new(Exit::Usage, message.to_string())
     }
 
     /// An I/O error on this machine.

@@ -4,6 +4,7 @@
 //! returns an [`exit`] code. Results go to standard output, everything else to standard error.
 
 pub mod admin;
+mod bench;
 pub mod client;
 pub mod cluster;
 mod cluster_change;
@@ -28,8 +29,6 @@ use std::process::ExitCode;
 use clap::Parser;
 use serde::Serialize;
 
-use crate::bench;
-use crate::bench::driver::BenchError;
 use crate::offline;
 use crate::transfer::load::{ensure_dir_readable, load};
 use crate::transfer::summary::Summary;
@@ -58,15 +57,7 @@ fn run(options: &CliArgs) -> Result<ExitCode, CliError> {
         Command::Manifest(command) => offline::manifest::run(command).map(ExitCode::from),
         Command::Datadir(command) => offline::datadir::run(command).map(ExitCode::from),
         Command::Bench(args) => {
-            let report =
-                bench::run(&options.addr, &options.keyspace, args).map_err(to_cli_error)?;
-            let has_errors = report.wrong() > 0;
-            if args.json {
-                print_json(&report)?
-            } else {
-                print(report.text().as_bytes())?
-            }
-            Ok(if has_errors { Exit::Data } else { Exit::Ok }.into())
+            bench::run(&options.addr, &options.keyspace, args).map(ExitCode::from)
         }
         _ => tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -139,18 +130,6 @@ fn finish(summary: &Summary, verb: &str, json: bool) -> Result<Exit, CliError> {
         print(format!("{}\n", summary.text(verb)).as_bytes())?;
     }
     Ok(if summary.is_clean() { Exit::Ok } else { Exit::Data })
-}
-
-fn to_cli_error(error: BenchError) -> CliError {
-    let exit = match &error {
-        BenchError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
-            Exit::Data
-        }
-        BenchError::Io { .. } => Exit::Unavailable,
-        BenchError::Stalled(_) => Exit::InDoubt,
-        BenchError::Refused(_) | BenchError::Protocol(_) => Exit::Failed,
-    };
-    CliError::new(exit, error.to_string())
 }
 
 /// Writes to standard output. Exits silently if the reader has closed it (`coronet ls | head`).

@@ -15,7 +15,7 @@ use super::render::Token;
 use super::repair::RepairArgs;
 use super::sim_args::SimArgs;
 use super::top::TopArgs;
-use crate::bench::BenchArgs;
+use crate::bench::args::BenchArgs;
 use crate::offline::datadir::DatadirCommand;
 use crate::offline::{DumpCommand, SstCommand};
 use crate::transfer::load::LoadArgs;
@@ -111,10 +111,13 @@ pub enum Command {
     /// Simulate clusters under faults and check their replies. Exits with code 8 if a check fails.
     Sim(SimArgs),
     /// Measure throughput and latency of a Coronet or RESP server.
+    ///
+    /// By default every connection keeps --depth requests in flight (closed loop). With --rate,
+    /// requests are due at fixed times and their response time counts from then (open loop).
     Bench(Box<BenchArgs>),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize, serde::Deserialize)]
 pub enum DurabilityArg {
     /// Acknowledge once the write is synced to disk.
     Durable,

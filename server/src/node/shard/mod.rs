@@ -338,7 +338,8 @@ impl<E: NodeEnv> Shard<E> {
             }
             CoreMessage::CollectStats { collection } => {
                 let stats = Box::new(self.stats());
-                inner.send_to_control(ControlMessage::CoreStats { collection, stats });
+                let cpu_micros = inner.env.cpu_micros().map(|micros| (inner.me, micros));
+                inner.send_to_control(ControlMessage::CoreStats { collection, stats, cpu_micros });
             }
             CoreMessage::Admin { job, task } => inner.start_admin_task(job, task),
             CoreMessage::CollectReport => inner.send_report(self.stats()),

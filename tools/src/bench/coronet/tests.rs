@@ -13,8 +13,7 @@ fn driver() -> CoronetDriver {
         token: [7; TOKEN_BYTES],
         writes: 0,
         max_reply: 1 << 20,
-        max_in_flight: 16,
-        depth: 16,
+        cursor: Vec::new(),
     }
 }
 
@@ -32,17 +31,17 @@ fn decode_request(bytes: &[u8]) -> (RequestFrame<'_>, Request<'_>) {
 fn requests_decode_and_each_write_has_its_own_token() {
     let mut driver = driver();
     let mut out = Vec::new();
-    driver.get(&mut out, 5, b"key");
+    driver.encode(&mut out, 5, b"key", WireRequest::Get);
     let (frame, decoded) = decode_request(&out);
     assert_eq!(frame.header.request_id, 5);
     assert_eq!(decoded, Request::Get { key: b"key" });
     let mut tokens = Vec::new();
     for _ in 0..2 {
         out.clear();
-        driver.put(&mut out, 6, b"key", b"value");
+        driver.encode(&mut out, 6, b"key", WireRequest::Put { value: b"value", context: b"seen" });
         let (frame, decoded) = decode_request(&out);
         tokens.push(*frame.token.unwrap());
-        let put = PutBody { key: b"key", context: b"", value: b"value" };
+        let put = PutBody { key: b"key", context: b"seen", value: b"value" };
         assert_eq!(decoded, Request::Put(put));
     }
     assert_ne!(tokens[0], tokens[1]);
@@ -67,8 +66,9 @@ fn replies_are_parsed_and_truncated_ones_are_incomplete() {
             expiry: Expiry::NEVER,
             value: b"value",
         });
-        siblings.finish(|_| {});
+        siblings.finish(|context| context.extend_from_slice(b"seen"));
     });
+    assert_eq!(CoronetDriver::causal_context(&found), b"seen");
     for end in 0..found.len() {
         assert!(
             matches!(driver.parse(&found[..end]).unwrap(), ParsedReply::Incomplete(n) if n > end)

@@ -1,0 +1,301 @@
+//! The arguments of `coronet bench`, and the job and plan that they describe.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use coronet_net::Quorum;
+
+use super::coronet::RequestSettings;
+use super::driver::Quorums;
+use super::generator::Setup;
+use super::keys::Distribution;
+use super::phase::{Part, Plan};
+use super::worker::{Job, Protocol};
+use super::workload::{Mix, Workload};
+use crate::cli::exit::CliError;
+use crate::cli::options::{DurabilityArg, parse_quorum};
+
+/// A longer run has longer intervals.
+const MAX_INTERVALS: f64 = 3600.0;
+
+#[derive(Debug, clap::Args)]
+pub struct BenchArgs {
+    #[command(subcommand)]
+    pub command: Option<BenchCommand>,
+    #[command(flatten)]
+    pub run: RunArgs,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum BenchCommand {
+    /// Decide whether B differs from A by more than noise. Exits with code 8 if B is worse.
+    Compare(CompareArgs),
+    /// Write the HTML page of saved runs to standard output.
+    Page {
+        /// Output of `coronet bench --json`.
+        runs: PathBuf,
+    },
+    #[command(hide = true)]
+    Worker,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct CompareArgs {
+    /// Output of `coronet bench --json` for the baseline; one or more runs.
+    pub a: PathBuf,
+    /// The same for the candidate.
+    pub b: PathBuf,
+    /// Ignore changes below this. Defaults to 3, or to 10 if a side has fewer than three runs.
+    #[arg(long, value_name = "PERCENT", value_parser = parse_not_negative)]
+    pub threshold: Option<f64>,
+    /// Also write the comparison as an HTML page.
+    #[arg(long, value_name = "FILE")]
+    pub html: Option<PathBuf>,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct RunArgs {
+    /// Measure the RESP server (Redis) at this address instead.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub resp: Option<String>,
+    /// Measure a server of fixed-size frames at this address instead; reads only.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["resp", "load", "load_only"])]
+    pub raw: Option<String>,
+    /// Request size for --raw, in bytes.
+    #[arg(long, value_name = "BYTES", default_value_t = 68, requires = "raw")]
+    pub raw_request: u32,
+    /// Reply size for --raw, in bytes.
+    #[arg(long, value_name = "BYTES", default_value_t = 1126, requires = "raw")]
+    pub raw_reply: u32,
+    /// Number of connections, spread evenly over the data cores of all nodes.
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub connections: u32,
+    /// Requests in flight on each connection.
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    pub depth: u32,
+    /// Number of generator processes; they share connections, rate and requests.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub processes: u32,
+    /// Run a YCSB workload, a to f, or a workload file. The next six options override it.
+    #[arg(long, value_name = "NAME|FILE")]
+    pub workload: Option<String>,
+    /// Number of keys [default: 100000].
+    #[arg(long)]
+    pub keys: Option<u64>,
+    /// Value size in bytes. Values are incompressible and identify their key [default: 1024].
+    #[arg(long)]
+    pub value_size: Option<u32>,
+    /// Key size in bytes [default: 24].
+    #[arg(long)]
+    pub key_size: Option<u32>,
+    /// Percentage of reads; the rest are updates, or inserts with the latest distribution
+    /// [default: 90].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(0..=100))]
+    pub read_percent: Option<u32>,
+    /// Distribution of the keys [default: uniform].
+    #[arg(long, value_enum)]
+    pub distribution: Option<Distribution>,
+    /// Exponent of the zipfian and latest distributions [default: 0.99].
+    #[arg(long)]
+    pub zipf: Option<f64>,
+    /// Prefix of every key.
+    #[arg(long, default_value = "bench:")]
+    pub prefix: String,
+    /// Duration of each measurement in seconds. Defaults to 10 without --requests, 3 with --p99.
+    #[arg(long, value_parser = parse_positive)]
+    pub seconds: Option<f64>,
+    /// Stop after this many requests.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    pub requests: Option<u64>,
+    /// Duration of the warm-up before each measurement, in seconds.
+    #[arg(long, default_value_t = 0.0, value_parser = parse_not_negative)]
+    pub warmup: f64,
+    /// Send this many requests per second at fixed times (open loop).
+    #[arg(long, value_parser = parse_positive)]
+    pub rate: Option<f64>,
+    /// Search for the highest rate at which every operation keeps this p99, as in 2ms or 500us.
+    #[arg(long, value_name = "TIME", value_parser = parse_micros, conflicts_with_all = ["rate", "requests"])]
+    pub p99: Option<f64>,
+    /// Repeat the measurement, so that `compare` can estimate its noise.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub rounds: u32,
+    /// Resolution of the time series, in seconds; at least 0.1.
+    #[arg(long, default_value_t = 1.0, value_parser = parse_positive)]
+    pub interval: f64,
+    /// Fail the requests of a connection and reconnect if a reply takes longer, in seconds.
+    #[arg(long, default_value_t = 15.0, value_parser = parse_positive)]
+    pub timeout: f64,
+    /// Store every key once before the measurement.
+    #[arg(long)]
+    pub load: bool,
+    /// Store every key once, without a measurement.
+    #[arg(long, conflicts_with_all = ["load", "seconds", "requests", "rate", "p99", "rounds", "quorums"])]
+    pub load_only: bool,
+    /// When replicas acknowledge a write.
+    #[arg(long, value_enum, default_value_t = DurabilityArg::Durable)]
+    pub durability: DurabilityArg,
+    /// Replicas that must respond to a read: a number, quorum or all (0: default of the keyspace).
+    #[arg(long, value_name = "N|quorum|all", default_value = "0", value_parser = parse_quorum)]
+    pub r: Quorum,
+    /// Replicas that must store a write: a number, quorum or all (0: default of the keyspace).
+    #[arg(long, value_name = "N|quorum|all", default_value = "0", value_parser = parse_quorum)]
+    pub w: Quorum,
+    /// Measure each of these pairs of R and W in turn, as in 1/1,2/2,1/all.
+    #[arg(long, value_name = "R/W,..", value_delimiter = ',', value_parser = parse_quorums)]
+    #[arg(conflicts_with_all = ["r", "w", "resp", "raw"])]
+    pub quorums: Vec<Quorums>,
+    /// Count only replicas of the key toward the quorum.
+    #[arg(long)]
+    pub strict: bool,
+    /// Verify the content of every value, not only its length.
+    #[arg(long)]
+    pub check: bool,
+    /// Pin the generator processes to these CPUs.
+    #[arg(long, value_name = "CPU,..", value_delimiter = ',')]
+    #[arg(value_parser = clap::value_parser!(u16).range(..1024))]
+    pub pin: Vec<u16>,
+    /// Report the CPU time of these server processes.
+    #[arg(long, value_name = "PID,..", value_delimiter = ',')]
+    pub server_pid: Vec<u32>,
+    /// Seed of the random keys.
+    #[arg(long, default_value_t = 1)]
+    pub seed: u64,
+    /// Suppress the progress line of every interval.
+    #[arg(long)]
+    pub quiet: bool,
+    /// Also write the report as an HTML page.
+    #[arg(long, value_name = "FILE")]
+    pub html: Option<PathBuf>,
+    /// Print the report as JSON, one line per measurement.
+    #[arg(long)]
+    pub json: bool,
+}
+
+impl RunArgs {
+    /// Only Coronet servers use `addr` and `keyspace`.
+    pub fn job(&self, addr: &str, keyspace: &str) -> Result<Job, CliError> {
+        let workload = self.resolve_workload()?;
+        let (addr, protocol) = match (&self.resp, &self.raw) {
+            (Some(_), _) if workload.mix.scan > 0 => {
+                return Err(CliError::usage(
+                    "RESP cannot scan from a key: use a workload without scans",
+                ));
+            }
+            (Some(resp), _) => (resp.clone(), Protocol::Resp),
+            (None, Some(raw)) => {
+                let request_bytes = self.raw_request as usize;
+                (raw.clone(), Protocol::Raw { request_bytes, reply_bytes: self.raw_reply as usize })
+            }
+            (None, None) => {
+                let keyspace = keyspace.to_owned();
+                let settings = RequestSettings {
+                    durability: self.durability,
+                    is_strict: self.strict,
+                    keyspace,
+                };
+                (addr.to_owned(), Protocol::Coronet(settings))
+            }
+        };
+        if self.connections < self.processes {
+            return Err(CliError::usage("each process needs a connection: raise --connections"));
+        }
+        let setup = Setup {
+            part: Part { index: 0, count: self.processes.into() },
+            connections: self.connections as usize,
+            depth: self.depth as usize,
+            workload,
+            prefix: self.prefix.clone(),
+            seed: self.seed,
+            checks_content: self.check,
+            timeout: Duration::from_secs_f64(self.timeout),
+        };
+        Ok(Job { addr, protocol, setup, cpu: None })
+    }
+
+    fn resolve_workload(&self) -> Result<Workload, CliError> {
+        let named =
+            self.workload.as_deref().map(Workload::load).transpose().map_err(CliError::usage)?;
+        let base = named.unwrap_or_default();
+        let distribution = self.distribution.unwrap_or(base.distribution);
+        let none = Mix::default();
+        let mix = match self.read_percent.or(self.workload.is_none().then_some(base.mix.read)) {
+            _ if self.raw.is_some() => Mix { read: 100, ..none },
+            _ if self.load_only => Mix { insert: 100, ..none },
+            Some(read) if distribution == Distribution::Latest => {
+                Mix { read, insert: 100 - read, ..none }
+            }
+            Some(read) => Mix { read, update: 100 - read, ..none },
+            None => base.mix,
+        };
+        let workload = Workload {
+            keys: self.keys.unwrap_or(base.keys),
+            key_size: self.key_size.unwrap_or(base.key_size),
+            value_size: self.value_size.unwrap_or(base.value_size),
+            zipf: self.zipf.unwrap_or(base.zipf),
+            distribution,
+            mix,
+            ..base
+        };
+        workload.validate().map_err(CliError::usage)?;
+        Ok(workload)
+    }
+
+    pub fn fill_plan(&self) -> Plan {
+        Plan {
+            is_fill: true,
+            quorums: Quorums { r: self.r.0, w: self.w.0 },
+            interval: Duration::from_secs_f64(self.interval.max(0.1)),
+            ..Plan::default()
+        }
+    }
+
+    /// The measurements in order. The pairs of R and W take turns, so that drift affects all.
+    pub fn plans(&self) -> Vec<Plan> {
+        let fill = self.fill_plan();
+        if self.load_only {
+            return vec![fill];
+        }
+        let default_seconds = if self.p99.is_some() { 3.0 } else { 10.0 };
+        let seconds = self.seconds.or(self.requests.is_none().then_some(default_seconds));
+        let time = seconds.map(Duration::from_secs_f64);
+        let plan = |&quorums| Plan {
+            is_fill: false,
+            rate: self.rate,
+            time,
+            requests: self.requests,
+            quorums,
+            interval: fill.interval.max(time.unwrap_or_default().div_f64(MAX_INTERVALS)),
+        };
+        let pairs = if self.quorums.is_empty() { &[fill.quorums][..] } else { &self.quorums };
+        pairs.repeat(self.rounds as usize).iter().map(plan).collect()
+    }
+}
+
+/// The upper limit keeps seconds within the range of nanoseconds in a u64.
+fn parse_at_least(text: &str, min: f64) -> Result<f64, String> {
+    let number = text.parse().ok().filter(|number| (min..=1e9).contains(number));
+    number.ok_or_else(|| format!("use a number from {min} to 1e9"))
+}
+
+fn parse_positive(text: &str) -> Result<f64, String> {
+    parse_at_least(text, 0.001)
+}
+
+fn parse_not_negative(text: &str) -> Result<f64, String> {
+    parse_at_least(text, 0.0)
+}
+
+fn parse_micros(text: &str) -> Result<f64, String> {
+    [("us", 1.0), ("ms", 1e3), ("s", 1e6)]
+        .into_iter()
+        .find_map(|(unit, micros)| Some(parse_positive(text.strip_suffix(unit)?).ok()? * micros))
+        .ok_or_else(|| "use a time with us, ms or s, as in 2ms".to_owned())
+}
+
+fn parse_quorums(text: &str) -> Result<Quorums, String> {
+    let (r, w) = text.split_once('/').ok_or("use R/W, as in 1/all")?;
+    Ok(Quorums { r: parse_quorum(r)?.0, w: parse_quorum(w)?.0 })
+}

@@ -1,0 +1,314 @@
+//! The HTML pages of runs and of comparisons.
+
+use std::collections::BTreeSet;
+
+use super::compare::{Comparison, distinct_quorums};
+use super::driver::Op;
+use super::histogram::format_micros;
+use super::report::Report;
+use super::sampler::NodeSample;
+use super::series::Sample;
+use crate::html::{Axis, Chart, Page, Series, Table, format_number};
+
+/// Interrupts a line.
+const GAP: (f64, f64) = (f64::NAN, f64::NAN);
+
+/// Runs whose histograms are added up, under one name.
+type Group<'a> = (String, Vec<&'a Report>);
+
+pub fn render_runs(runs: &[Report]) -> String {
+    let mut page = Page::new("Coronet benchmark");
+    let loads = runs.iter().map(|run| format!("{}: {}", run.workload.name, run.describe_load()));
+    for load in BTreeSet::from_iter(loads) {
+        page.paragraph(&load);
+    }
+    for command in BTreeSet::from_iter(runs.iter().map(|run| &run.command)) {
+        page.code(command);
+    }
+    for warning in BTreeSet::from_iter(runs.iter().flat_map(Report::warnings)) {
+        page.callout(&warning);
+    }
+    if let [run] = runs {
+        add_headline(&mut page, run);
+    }
+    add_searches(&mut page, runs);
+    page.heading("Latency").table(&latency_table(runs));
+    add_distributions(&mut page, &group_by_quorums("", runs));
+    add_client_series(&mut page, runs);
+    add_failures(&mut page, runs);
+    add_servers(&mut page, runs);
+    add_overhead(&mut page, runs);
+    page.render()
+}
+
+pub fn render_comparison(comparison: &Comparison, a: &[Report], b: &[Report]) -> String {
+    let mut page = Page::new("Coronet benchmark: B against A");
+    page.callout(&format!("Verdict: {}", comparison.headline())).table(&comparison.table());
+    for note in &comparison.notes {
+        page.paragraph(&format!("Note: {note}."));
+    }
+    let mut throughput = time_chart("Throughput", Axis::linear("requests/s"), &[]);
+    let mut groups = Vec::new();
+    for (name, runs) in [("A", a), ("B", b)] {
+        let command = runs.first().map_or("", |run| &run.command);
+        page.code(&format!("{name} ({} x): {command}", runs.len()));
+        throughput.add(Series::line(name, client_points(runs, |sample| Some(sample.throughput))));
+        groups.extend(group_by_quorums(name, runs));
+    }
+    page.chart(&throughput);
+    add_distributions(&mut page, &groups);
+    page.render()
+}
+
+fn group_by_quorums<'a>(side: &str, runs: &'a [Report]) -> Vec<Group<'a>> {
+    let select = |pair| runs.iter().filter(|run| run.quorums == pair).collect();
+    distinct_quorums(runs)
+        .into_iter()
+        .map(|pair| (format!("{side} {pair}"), select(pair)))
+        .collect()
+}
+
+fn named(runs: &[Report]) -> impl Iterator<Item = (String, &Report)> {
+    (1..).zip(runs).map(|(number, run)| (format!("{number}: {}", run.quorums), run))
+}
+
+fn add_headline(page: &mut Page, run: &Report) {
+    let p99: Vec<_> = run.ops().map(|(op, of)| (format!("{op} p99"), of.latency().p99)).collect();
+    let mut figures = vec![("requests/s", format_number(run.throughput))];
+    figures.extend(p99.iter().map(|(name, micros)| (name.as_str(), format_micros(*micros))));
+    figures.push(("failed requests", run.failed().to_string()));
+    page.figures(&figures);
+}
+
+fn add_searches(page: &mut Page, runs: &[Report]) {
+    for (name, run) in named(runs) {
+        let Some(search) = &run.search else { continue };
+        let mut chart = Chart::new("Trials", Axis::linear("requests/s"), Axis::log("p99, ms"));
+        for (name, passed) in [("kept", true), ("missed", false)] {
+            let trials = search.trials.iter().filter(|trial| trial.passed == passed);
+            let points = trials.filter_map(|trial| Some((trial.rate, trial.p99_us? / 1e3)));
+            chart.add(Series::scatter(name, points));
+        }
+        let highest = search.trials.iter().map(|trial| trial.rate).fold(0.0, f64::max);
+        let objective = [0.0, highest].map(|rate| (rate, search.objective_us / 1e3));
+        chart.add(Series::dashed("objective", objective));
+        page.heading(&format!("Search {name}")).callout(&search.verdict()).chart(&chart);
+    }
+}
+
+fn latency_table(runs: &[Report]) -> Table {
+    let header =
+        ["run", "operation", "requests/s", "failed", "p50", "p90", "p99", "p99.9", "p99.99", "max"];
+    let mut table = Table::new(&header);
+    for (name, run) in named(runs) {
+        for (op, figures) in run.ops() {
+            let rate = format_number(figures.count as f64 / run.seconds);
+            let counts = [name.clone(), op.to_string(), rate, figures.failed.to_string()];
+            let p = figures.latency();
+            let times = [p.p50, p.p90, p.p99, p.p999, p.p9999, p.max].map(format_micros);
+            table.row(counts.into_iter().chain(times));
+        }
+    }
+    table
+}
+
+/// One chart per operation, with a line per group.
+fn add_distributions(page: &mut Page, groups: &[Group<'_>]) {
+    let has_op = |op: &Op| groups.iter().flat_map(|g| &g.1).any(|run| run.figures(*op).is_some());
+    for op in Op::ALL.into_iter().filter(has_op) {
+        let ticks = [
+            (2.0, "50"),
+            (10.0, "90"),
+            (100.0, "99"),
+            (1e3, "99.9"),
+            (1e4, "99.99"),
+            (1e5, "99.999"),
+        ];
+        let x = Axis::log("percentile").with_ticks(ticks.map(|(at, name)| (at, name.to_owned())));
+        let mut chart = Chart::new(&format!("Distribution of {op}"), x, Axis::log("ms"));
+        for (name, runs) in groups {
+            let figures = runs.iter().filter_map(|run| run.figures(op));
+            let buckets = figures.flat_map(|figures| figures.histogram_us.iter().copied());
+            chart.add(Series::line(name, tail_curve(buckets.collect())));
+        }
+        page.chart(&chart);
+    }
+}
+
+/// Points (n, milliseconds): one request in n took this long or longer.
+fn tail_curve(mut buckets: Vec<(f64, u64)>) -> Vec<(f64, f64)> {
+    buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let total: f64 = buckets.iter().map(|bucket| bucket.1 as f64).sum();
+    let mut slower = total;
+    let mut points = Vec::new();
+    for (micros, count) in buckets {
+        points.push((total / slower, micros / 1e3));
+        slower -= count as f64;
+    }
+    points.extend(points.last().map(|last| (total, last.1)));
+    points
+}
+
+/// The runs follow each other on one time axis; returns each with its start.
+fn timeline(runs: &[Report]) -> impl Iterator<Item = (f64, &Report)> {
+    runs.iter().scan(0.0, |end, run| {
+        let start = *end;
+        *end += run.series.last().map_or(0.0, |sample| sample.at);
+        Some((start, run))
+    })
+}
+
+fn time_chart(title: &str, y: Axis, runs: &[Report]) -> Chart {
+    let mut chart = Chart::new(title, Axis::linear("seconds"), y);
+    for (start, run) in timeline(runs) {
+        for event in &run.events {
+            chart.mark(start + event.at, &event.what);
+        }
+        if distinct_quorums(runs).len() > 1 {
+            chart.mark(start, &run.quorums);
+        }
+    }
+    chart
+}
+
+fn client_points(runs: &[Report], value: impl Fn(&Sample) -> Option<f64>) -> Vec<(f64, f64)> {
+    let mut points = Vec::new();
+    for (start, run) in timeline(runs) {
+        points.extend(run.series.iter().map(|s| value(s).map_or(GAP, |y| (start + s.at, y))));
+        points.push(GAP);
+    }
+    points
+}
+
+fn node_points(
+    runs: &[Report],
+    addr: &str,
+    value: impl Fn(&NodeSample) -> Option<f64>,
+) -> Vec<(f64, f64)> {
+    let mut points = Vec::new();
+    for (start, run) in timeline(runs) {
+        // The last reading follows the last reply, a little after the end of the run.
+        let end = run.series.last().map_or(0.0, |sample| sample.at);
+        let series = run.nodes.iter().filter(|node| node.addr == addr).flat_map(|n| &n.series);
+        let point = |sample: &NodeSample| Some((start + sample.at.min(end), value(sample)?));
+        points.extend(series.map(|sample| sample.as_ref().and_then(point).unwrap_or(GAP)));
+        points.push(GAP);
+    }
+    points
+}
+
+fn add_client_series(page: &mut Page, runs: &[Report]) {
+    let mut throughput = time_chart("Throughput", Axis::linear("requests/s"), runs);
+    throughput.add(Series::line("succeeded", client_points(runs, |s| Some(s.throughput))));
+    let failed = client_points(runs, |s| Some(s.errors as f64 / s.seconds));
+    throughput.add(Series::line("failed", failed).with_color(3));
+    let mut latency = time_chart("Latency", Axis::log("ms"), runs);
+    for op in BTreeSet::from_iter(runs.iter().flat_map(Report::ops).map(|(op, _)| op)) {
+        let p99 = client_points(runs, |s| Some(s.ops.get(&op)?.p99_us / 1e3));
+        let p50 = client_points(runs, |s| Some(s.ops.get(&op)?.p50_us / 1e3));
+        latency.add(Series::line(&format!("{op} p99"), p99).with_color(op as usize));
+        latency.add(Series::dashed(&format!("{op} p50"), p50).with_color(op as usize));
+    }
+    page.heading("Over time").chart(&throughput).chart(&latency);
+}
+
+fn add_failures(page: &mut Page, runs: &[Report]) {
+    if runs.iter().all(|run| run.errors.is_empty() && run.events.is_empty()) {
+        return;
+    }
+    let mut table = Table::new(&["run", "what", "detail"]);
+    for (name, run) in named(runs) {
+        for event in &run.events {
+            let detail = format!("{} at {:.1} s", event.node, event.at);
+            table.row([name.clone(), event.what.clone(), detail]);
+        }
+        for (kind, count) in &run.errors {
+            table.row([name.clone(), kind.clone(), format!("{count} requests failed")]);
+        }
+    }
+    page.heading("Failures").table(&table);
+}
+
+fn server_table(runs: &[Report]) -> Table {
+    let mut table = Table::new(&[
+        "run",
+        "CPU us per request",
+        "write amplification",
+        "SSTables per read",
+        "space amplification",
+        "block cache hits, %",
+        "write delay, ms",
+        "write stall, ms",
+    ]);
+    for (name, run) in named(runs) {
+        let storage = run.storage.as_ref();
+        let figures = [
+            run.server.as_ref().map(|cpu| cpu.micros_per_request),
+            storage.and_then(|storage| storage.write_amplification),
+            storage.and_then(|storage| storage.read_amplification),
+            storage.and_then(|storage| storage.space_amplification),
+            storage.and_then(|storage| Some(storage.cache_hit_rate? * 100.0)),
+            storage.map(|storage| storage.write_delay_ms),
+            storage.map(|storage| storage.write_stall_ms),
+        ];
+        table.row([name].into_iter().chain(figures.map(|n| format_number(n.unwrap_or(f64::NAN)))));
+    }
+    table
+}
+
+fn add_servers(page: &mut Page, runs: &[Report]) {
+    if runs.iter().any(|run| run.server.is_some() || run.storage.is_some()) {
+        page.heading("Work of the servers").table(&server_table(runs));
+    }
+    let nodes = || runs.iter().flat_map(|run| &run.nodes);
+    if nodes().next().is_none() {
+        return;
+    }
+    let mut cpu = time_chart("CPU per core", Axis::linear("%"), runs);
+    let cores = nodes().flat_map(|node| node.cpu_percent.keys().map(|core| (&node.addr, core)));
+    for (addr, core) in BTreeSet::from_iter(cores) {
+        let points = node_points(runs, addr, |sample| sample.cpu_percent.get(core).copied());
+        cpu.add(Series::line(&format!("{addr} core {core}"), points));
+    }
+    let mut disk = time_chart("Disk writes, and reads (dashed)", Axis::linear("MiB/s"), runs);
+    let mut debt = time_chart("Compaction debt", Axis::linear("MiB"), runs);
+    for (color, addr) in BTreeSet::from_iter(nodes().map(|node| &node.addr)).iter().enumerate() {
+        let written = node_points(runs, addr, |sample| Some(sample.written_mib_per_second));
+        let read = node_points(runs, addr, |sample| Some(sample.read_mib_per_second));
+        disk.add(Series::line(addr, written).with_color(color));
+        disk.add(Series::dashed("", read).with_color(color));
+        debt.add(Series::line(addr, node_points(runs, addr, |s| Some(s.compaction_debt_mib))));
+    }
+    page.chart(&cpu).chart(&disk).chart(&debt);
+}
+
+fn add_overhead(page: &mut Page, runs: &[Report]) {
+    let header =
+        ["run", "processes", "CPU, % of a core", "CPU per request", "send lag p99", "unsent"];
+    let mut table = Table::new(&header);
+    for (name, run) in named(runs) {
+        table.row([
+            name,
+            run.processes.to_string(),
+            format!("{:.0}", run.generator.percent),
+            format_micros(run.generator.micros_per_request),
+            run.send_lag_us.as_ref().map_or("-".to_owned(), |lag| format_micros(lag.p99)),
+            run.unsent.to_string(),
+        ]);
+    }
+    page.heading("Overhead of the generator").table(&table).paragraph(
+        "An open loop spins until a request is due, so its CPU time is mostly waiting. Its send \
+         lag, the time from due to sent, is part of the latencies above.",
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tail_curve_places_each_bucket_at_its_percentile() {
+        let curve = tail_curve(vec![(5000.0, 10), (1000.0, 900), (2000.0, 90)]);
+        assert_eq!(curve, [(1.0, 1.0), (10.0, 2.0), (100.0, 5.0), (1000.0, 5.0)]);
+    }
+}

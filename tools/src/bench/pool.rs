@@ -1,0 +1,107 @@
+//! The connections of one generator, and their replacement after failures.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use mio::{Interest, Poll, Token};
+
+use super::connection::{Connection, Request};
+use super::dialer::{Dialed, Dialer};
+use super::driver::{BenchError, Driver};
+use super::generator::Setup;
+use super::phase::Event;
+
+/// Further events of a phase are not reported.
+const MAX_EVENTS: usize = 200;
+
+pub struct Pool {
+    pub poll: Poll,
+    pub connections: Vec<Connection>,
+    pub events: Vec<Event>,
+    /// Number of the first connection among those of all processes.
+    first_number: usize,
+    nodes: Vec<String>,
+    lost_nodes: BTreeSet<usize>,
+    dialer: Dialer,
+    /// New sockets that wait until the requests on the old ones are answered.
+    replacements: BTreeMap<usize, Dialed>,
+}
+
+impl Pool {
+    pub fn open<D: Driver>(driver: &D, setup: &Setup) -> Result<Pool, BenchError> {
+        let numbers = setup.part.range(setup.connections as u64);
+        let mut pool = Pool {
+            poll: Poll::new().map_err(|e| BenchError::io("creating the poller", e))?,
+            connections: Vec::new(),
+            events: Vec::new(),
+            first_number: numbers.start as usize,
+            nodes: driver.nodes(),
+            lost_nodes: BTreeSet::new(),
+            dialer: Dialer::start(driver.clone()),
+            replacements: BTreeMap::new(),
+        };
+        for (index, number) in numbers.map(|number| number as usize).enumerate() {
+            let node = driver.home(number);
+            pool.connections.push(Connection::new(node, number % driver.cores(), setup.depth));
+            match driver.connect(number, node, setup.timeout) {
+                Ok(stream) => pool.attach(Dialed { number, node, stream })?,
+                // The cluster may not have noticed yet that the node is down.
+                Err(BenchError::Connect { source, .. })
+                    if pool.nodes.len() > 1
+                        && source.kind() == std::io::ErrorKind::ConnectionRefused =>
+                {
+                    pool.close(index, "connection-refused", Duration::ZERO);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(pool)
+    }
+
+    /// Closes a connection, orders a new one and returns the requests that were in flight.
+    pub fn close(&mut self, index: usize, reason: &str, at: Duration) -> Vec<Request> {
+        let node = self.connections[index].node;
+        if self.lost_nodes.insert(node) {
+            self.record_event(node, reason, at);
+        }
+        self.dialer.replace(self.first_number + index);
+        self.connections[index].close()
+    }
+
+    /// Puts the sockets that the dialer has opened to use.
+    pub fn adopt_dialed(&mut self, at: Duration) -> Result<(), BenchError> {
+        while let Some(dialed) = self.dialer.next_dialed() {
+            if self.lost_nodes.remove(&dialed.node) {
+                self.record_event(dialed.node, "reconnected", at);
+            }
+            self.replacements.insert(dialed.number - self.first_number, dialed);
+        }
+        for (index, dialed) in std::mem::take(&mut self.replacements) {
+            if self.connections[index].oldest_request().is_none() {
+                self.attach(dialed)?;
+            } else {
+                self.connections[index].accepts_requests = false;
+                self.replacements.insert(index, dialed);
+            }
+        }
+        Ok(())
+    }
+
+    fn attach(&mut self, Dialed { number, node, stream }: Dialed) -> Result<(), BenchError> {
+        let index = number - self.first_number;
+        let failed = |e| BenchError::io("preparing a connection", e);
+        stream.set_nonblocking(true).map_err(failed)?;
+        let mut stream = mio::net::TcpStream::from_std(stream);
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        self.poll.registry().register(&mut stream, Token(index), interest).map_err(failed)?;
+        self.connections[index].attach(stream, node);
+        Ok(())
+    }
+
+    fn record_event(&mut self, node: usize, what: &str, at: Duration) {
+        if self.events.len() < MAX_EVENTS {
+            let node = self.nodes[node].clone();
+            self.events.push(Event { at: at.as_secs_f64(), node, what: what.to_owned() });
+        }
+    }
+}

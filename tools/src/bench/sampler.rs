@@ -1,0 +1,135 @@
+//! Reads the counters of a node during a measurement.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::coronet::fetch_counters;
+use super::series::MAX_SAMPLES;
+use super::server_side::{Counters, mib};
+
+const STATS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What one node did during a measurement, as far as it responded.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NodeWork {
+    pub addr: String,
+    /// By the name of the core; 100 is fully used.
+    pub cpu_percent: BTreeMap<String, f64>,
+    /// `None` where the node did not respond.
+    pub series: Vec<Option<NodeSample>>,
+}
+
+impl NodeWork {
+    pub fn describe_cores(&self) -> String {
+        let cores = self.cpu_percent.iter().map(|(core, cpu)| format!("core {core} {cpu:.0} %"));
+        let mut parts: Vec<String> = cores.collect();
+        if self.series.iter().any(Option::is_none) {
+            parts.push("not always reachable".to_owned());
+        }
+        parts.join(", ")
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NodeSample {
+    /// End of the interval, in seconds since the start of the run.
+    pub at: f64,
+    pub cpu_percent: BTreeMap<String, f64>,
+    pub written_mib_per_second: f64,
+    pub read_mib_per_second: f64,
+    pub compaction_debt_mib: f64,
+}
+
+fn cpu_percent(growth: &Counters, seconds: f64) -> BTreeMap<String, f64> {
+    let percent = |micros: u64| micros as f64 / 1e4 / seconds.max(1e-9);
+    growth.cpu_by_core().map(|(core, micros)| (core.to_owned(), percent(micros))).collect()
+}
+
+/// A thread per node, so that one that hangs does not delay the readings of the others.
+pub struct Sampler {
+    stop: Sender<()>,
+    thread: JoinHandle<Readings>,
+}
+
+impl Sampler {
+    /// Returns after the first reading of every node.
+    pub fn start_all(nodes: &[String], interval: Duration) -> Vec<Sampler> {
+        let first: Vec<_> = nodes.iter().map(|addr| read_node(addr)).collect();
+        let start = |(addr, last): (&String, _)| {
+            let mut readings = Readings {
+                addr: addr.clone(),
+                started: Instant::now(),
+                interval,
+                last,
+                total: Counters::default(),
+                seconds: 0.0,
+                series: Vec::new(),
+            };
+            let (stop, stopped) = channel();
+            let thread = std::thread::spawn(move || {
+                while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                    readings.read();
+                }
+                readings.read();
+                readings
+            });
+            Sampler { stop, thread }
+        };
+        nodes.iter().zip(first).map(start).collect()
+    }
+
+    /// Returns the work of each node, and what the counters of all have grown.
+    pub fn finish_all(samplers: Vec<Sampler>) -> (Vec<NodeWork>, Counters) {
+        samplers.iter().for_each(|sampler| _ = sampler.stop.send(()));
+        let mut nodes = Vec::new();
+        let mut total = Counters::default();
+        for readings in samplers.into_iter().filter_map(|sampler| sampler.thread.join().ok()) {
+            total.add(&readings.total);
+            let cpu_percent = cpu_percent(&readings.total, readings.seconds);
+            nodes.push(NodeWork { addr: readings.addr, cpu_percent, series: readings.series });
+        }
+        (nodes, total)
+    }
+}
+
+fn read_node(addr: &str) -> Option<(Counters, Instant)> {
+    Some((fetch_counters(addr, STATS_TIMEOUT).ok()?, Instant::now()))
+}
+
+struct Readings {
+    addr: String,
+    started: Instant,
+    interval: Duration,
+    last: Option<(Counters, Instant)>,
+    total: Counters,
+    /// The time that `total` covers.
+    seconds: f64,
+    series: Vec<Option<NodeSample>>,
+}
+
+impl Readings {
+    fn read(&mut self) {
+        self.series.truncate(MAX_SAMPLES);
+        let Some((after, now)) = read_node(&self.addr) else { return self.series.push(None) };
+        let Some((before, then)) = self.last.replace((after.clone(), now)) else { return };
+        let seconds = (now - then).as_secs_f64();
+        self.total.add_growth(&before, &after);
+        self.seconds += seconds;
+        if now - then < self.interval / 4 {
+            return; // the rest of the run is too short for meaningful rates
+        }
+        let mut growth = Counters::default();
+        growth.add_growth(&before, &after);
+        self.series.push(Some(NodeSample {
+            at: (now - self.started).as_secs_f64(),
+            cpu_percent: cpu_percent(&growth, seconds),
+            written_mib_per_second: mib(growth.get("engine.device_bytes")) / seconds,
+            read_mib_per_second: mib(growth.get("engine.device_read_bytes")) / seconds,
+            compaction_debt_mib: mib(after.get("engine.compaction_debt_bytes")),
+        }));
+    }
+}

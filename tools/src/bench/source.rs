@@ -1,0 +1,51 @@
+//! Selects the operations and keys for the connections to one server core.
+
+use std::ops::Range;
+
+use super::driver::Op;
+use super::phase::Part;
+use super::workload::{Operation, Operations, Workload};
+
+pub struct KeySource {
+    pub operations: Operations,
+    keys: u64,
+    part: Part,
+    unfilled: Range<u64>,
+    /// Keys of a fill whose writes failed.
+    pub retry: Vec<u64>,
+}
+
+impl KeySource {
+    pub fn new(workload: &Workload, part: Part, seed: u64) -> KeySource {
+        KeySource {
+            operations: workload.operations(seed),
+            keys: workload.keys,
+            part,
+            unfilled: part.range(workload.keys),
+            retry: Vec::new(),
+        }
+    }
+
+    pub fn next_to_fill(&mut self) -> Option<u64> {
+        self.retry.pop().or_else(|| self.unfilled.next())
+    }
+
+    pub fn is_filled(&self) -> bool {
+        self.unfilled.is_empty() && self.retry.is_empty()
+    }
+
+    #[inline]
+    pub fn draw(&mut self) -> (Op, u64) {
+        let (operation, key) = self.operations.draw();
+        let op = match operation {
+            Operation::Read => Op::Get,
+            Operation::Update | Operation::Insert => Op::Put,
+            Operation::Scan => Op::Scan,
+            Operation::ReadModifyWrite => Op::Rmw,
+            Operation::Delete => Op::Delete,
+        };
+        // Each process inserts its own keys, and reads no new keys but those.
+        let inserted = key.checked_sub(self.keys);
+        (op, inserted.map_or(key, |n| self.keys + self.part.interleave(n)))
+    }
+}

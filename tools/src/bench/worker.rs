@@ -1,0 +1,136 @@
+//! A generator process: reads orders from standard input and writes results to standard output,
+//! one JSON value per line.
+
+use std::io::Write;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use serde::{Deserialize, Serialize};
+
+use super::coronet::{CoronetDriver, RequestSettings};
+use super::driver::{BenchError, Driver};
+use super::generator::{Generator, Setup};
+use super::phase::{PhaseResult, Plan};
+use super::process::read_cpu_micros;
+use super::raw::RawDriver;
+use super::record::Interval;
+use super::resp::RespDriver;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Protocol {
+    Coronet(RequestSettings),
+    Resp,
+    Raw { request_bytes: usize, reply_bytes: usize },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Job {
+    pub addr: String,
+    pub protocol: Protocol,
+    pub setup: Setup,
+    pub cpu: Option<usize>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Order {
+    Open(Box<Job>),
+    Run(Plan),
+    /// Ends the current phase and all later ones early.
+    Stop,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Update {
+    Opened { nodes: Vec<String> },
+    Interval(Box<Interval>),
+    Done(Box<PhaseResult>),
+    Failed { message: String, is_unavailable: bool },
+}
+
+static STOP: AtomicBool = AtomicBool::new(false);
+
+pub fn serve() {
+    let (sender, orders) = channel();
+    std::thread::spawn(move || read_orders(&sender));
+    if let Ok(Order::Open(job)) = orders.recv()
+        && let Err(error) = run_job(*job, &orders)
+    {
+        let is_unavailable = error.is_unavailable();
+        send(&Update::Failed { message: error.to_string(), is_unavailable });
+    }
+}
+
+/// Ends the process at the end of the input, so that no load outlives a killed parent.
+fn read_orders(sender: &Sender<Order>) {
+    for line in std::io::stdin().lines().map_while(Result::ok) {
+        match serde_json::from_str(&line) {
+            Ok(Order::Stop) => STOP.store(true, Ordering::Relaxed),
+            Ok(order) => drop(sender.send(order)),
+            Err(_) => break,
+        }
+    }
+    std::process::exit(0);
+}
+
+fn run_job(job: Job, orders: &Receiver<Order>) -> Result<(), BenchError> {
+    let Job { addr, protocol, setup, cpu } = job;
+    if let Some(id) = cpu
+        && !core_affinity::set_for_current(core_affinity::CoreId { id })
+    {
+        return Err(BenchError::Refused(format!("cannot run on CPU {id}: use another --pin")));
+    }
+    // A connection and its replacement can be open at the same time.
+    raise_open_file_limit(2 * setup.connections as u64 + 64);
+    match protocol {
+        Protocol::Coronet(settings) => {
+            let driver = CoronetDriver::new(&addr, settings, setup.depth, setup.timeout)?;
+            run_plans(driver, setup, orders)
+        }
+        Protocol::Resp => run_plans(RespDriver::new(&addr), setup, orders),
+        Protocol::Raw { request_bytes, reply_bytes } => {
+            let value_bytes = setup.workload.value_size as usize;
+            let driver = RawDriver::new(&addr, request_bytes, reply_bytes, value_bytes)?;
+            run_plans(driver, setup, orders)
+        }
+    }
+}
+
+fn run_plans<D: Driver>(
+    driver: D,
+    setup: Setup,
+    orders: &Receiver<Order>,
+) -> Result<(), BenchError> {
+    let nodes = driver.nodes();
+    let mut generator = Generator::open(driver, setup)?;
+    send(&Update::Opened { nodes });
+    while let Ok(Order::Run(plan)) = orders.recv() {
+        let cpu_before = read_cpu_micros(std::process::id())?;
+        let on_interval = |interval| send(&Update::Interval(Box::new(interval)));
+        let mut result = generator.run(plan, &STOP, on_interval)?;
+        result.cpu_micros = read_cpu_micros(std::process::id())?.saturating_sub(cpu_before);
+        send(&Update::Done(Box::new(result)));
+    }
+    Ok(())
+}
+
+fn send(update: &Update) {
+    // Fails only if the parent is gone, which `read_orders` notices.
+    let _ = write_line(&mut std::io::stdout(), update);
+}
+
+pub fn write_line(out: &mut impl Write, value: &impl Serialize) -> std::io::Result<()> {
+    let mut line = serde_json::to_vec(value)?;
+    line.push(b'\n');
+    out.write_all(&line)
+}
+
+/// Raises the limit of open files to `needed` if possible. If not, opening a connection fails
+/// later.
+fn raise_open_file_limit(needed: u64) {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    let mut limit = getrlimit(Resource::Nofile);
+    if limit.current.is_some_and(|current| current < needed) {
+        limit.current = Some(limit.maximum.map_or(needed, |maximum| maximum.min(needed)));
+        let _ = setrlimit(Resource::Nofile, limit);
+    }
+}

@@ -1,0 +1,106 @@
+//! `coronet bench`: prints, saves and compares reports.
+
+use std::path::Path;
+
+use super::exit::{CliError, Exit};
+use super::{print, print_json};
+use crate::bench::args::{BenchArgs, BenchCommand, CompareArgs, RunArgs};
+use crate::bench::compare::{Verdict, compare};
+use crate::bench::driver::BenchError;
+use crate::bench::report::Report;
+use crate::bench::session::Session;
+use crate::bench::{page, worker};
+use crate::interrupt;
+
+pub fn run(addr: &str, keyspace: &str, args: &BenchArgs) -> Result<Exit, CliError> {
+    match &args.command {
+        None => return measure(addr, keyspace, &args.run),
+        Some(BenchCommand::Compare(args)) => return compare_files(args),
+        Some(BenchCommand::Page { runs }) => {
+            print(page::render_runs(&read_runs(runs)?).as_bytes())?
+        }
+        Some(BenchCommand::Worker) => worker::serve(),
+    }
+    Ok(Exit::Ok)
+}
+
+fn measure(addr: &str, keyspace: &str, args: &RunArgs) -> Result<Exit, CliError> {
+    let mut session = Session::open(args.job(addr, keyspace)?, args)?;
+    let mut runs = Vec::new();
+    // A wrong path shows before the run, not after it.
+    write_page(args.html.as_deref(), || page::render_runs(&runs))?;
+    interrupt::defer();
+    for plan in args.plans() {
+        let report = session.run(plan)?;
+        if args.json {
+            print_json(&report)?;
+        } else {
+            let separator = if runs.is_empty() { "" } else { "\n" };
+            print(format!("{separator}{}", report.text()).as_bytes())?;
+        }
+        let is_last = report.ended_early.is_some() || interrupt::is_requested();
+        runs.push(report);
+        write_page(args.html.as_deref(), || page::render_runs(&runs))?;
+        if is_last {
+            break;
+        }
+    }
+    Ok(runs.iter().map(exit_of).find(|exit| *exit != Exit::Ok).unwrap_or(Exit::Ok))
+}
+
+fn exit_of(run: &Report) -> Exit {
+    if interrupt::is_requested() {
+        Exit::Interrupted
+    } else if run.wrong() > 0 || run.search.as_ref().is_some_and(|s| s.best_rate.is_none()) {
+        Exit::Data
+    } else if run.ended_early.is_some() || run.ops().next().is_none() {
+        Exit::Unavailable
+    } else {
+        Exit::Ok
+    }
+}
+
+fn compare_files(args: &CompareArgs) -> Result<Exit, CliError> {
+    let a = read_runs(&args.a)?;
+    let b = read_runs(&args.b)?;
+    let comparison = compare(&a, &b, args.threshold).map_err(CliError::usage)?;
+    if args.json {
+        print_json(&comparison)?;
+    } else {
+        print(comparison.text().as_bytes())?;
+    }
+    write_page(args.html.as_deref(), || page::render_comparison(&comparison, &a, &b))?;
+    Ok(match comparison.verdict {
+        Verdict::NoDifference | Verdict::Better => Exit::Ok,
+        Verdict::Worse | Verdict::Mixed => Exit::Data,
+    })
+}
+
+/// Fails with the code of invalid arguments, because code 8 is the verdict "worse".
+fn read_runs(path: &Path) -> Result<Vec<Report>, CliError> {
+    let invalid = |why: &dyn std::fmt::Display| {
+        let path = path.display();
+        CliError::usage(format!("cannot read {path}: {why}; create it with `coronet bench --json`"))
+    };
+    let file = std::io::BufReader::new(std::fs::File::open(path).map_err(|e| invalid(&e))?);
+    let runs: Result<Vec<_>, _> = serde_json::Deserializer::from_reader(file).into_iter().collect();
+    let runs = runs.map_err(|e| invalid(&e))?;
+    if runs.is_empty() { Err(invalid(&"it is empty")) } else { Ok(runs) }
+}
+
+fn write_page(path: Option<&Path>, render: impl FnOnce() -> String) -> Result<(), CliError> {
+    let Some(path) = path else { return Ok(()) };
+    std::fs::write(path, render())
+        .map_err(|e| CliError::local(format!("cannot write {}", path.display()), &e))
+}
+
+impl From<BenchError> for CliError {
+    fn from(error: BenchError) -> CliError {
+        let exit = match error {
+            _ if error.is_unavailable() => Exit::Unavailable,
+            BenchError::Io { .. } => Exit::Data,
+            _ => Exit::Failed,
+        };
+        CliError::new(exit, error.to_string())
+    }
+}
