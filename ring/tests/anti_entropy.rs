@@ -185,6 +185,15 @@ proptest! {
 }
 
 #[test]
+fn new_replica_gets_tombstones() {
+    let mut replicas = <[Replica; 2]>::default();
+    replicas[1].write(PEER, b"k", Some(b"v"));
+    replicas[1].write(PEER, b"k", None);
+    assert!(run(&mut replicas, true, |_| {}).is_equal());
+    assert_eq!(replicas[0].objects, replicas[1].objects);
+}
+
+#[test]
 fn write_in_flight_is_not_repaired() {
     let mut replicas = <[Replica; 2]>::default();
     replicas[0].write(ME, b"k", Some(b"v"));

@@ -39,19 +39,21 @@ pub fn differences(ours: &LeafSums, theirs: &LeafSums) -> Box<LeafSums> {
 /// What the object of the key with this hash adds to the sum of its leaf. Bytes that are no object
 /// add nothing.
 pub fn contribution(hash: u64, object: Option<&[u8]>) -> u64 {
-    sum_dots(hash, object, |sibling| sibling.expiry == Expiry::NEVER)
+    sum_dots(hash, object, |sibling| !sibling.tombstone && sibling.expiry == Expiry::NEVER)
 }
 
-/// Identifies the values of an object that have not expired; 0 if there are none. `now`:
+/// Identifies the siblings of an object that have not expired; 0 if there are none. `now`:
 /// milliseconds since the Unix epoch.
+///
+/// Includes tombstones: a new replica without them would accept deleted values from a late hint.
 pub fn digest(hash: u64, object: &[u8], now: u64) -> u64 {
     sum_dots(hash, Some(object), |sibling| !sibling.expiry.has_passed(now))
 }
 
 fn sum_dots(hash: u64, object: Option<&[u8]>, includes: impl Fn(&SiblingRef<'_>) -> bool) -> u64 {
     let Some(Ok(object)) = object.map(ObjectRef::decode) else { return 0 };
-    let values = object.values().filter(includes);
-    values.fold(0, |sum, sibling| sum.wrapping_add(hash_dot(hash, sibling.dot)))
+    let siblings = object.current().filter(includes);
+    siblings.fold(0, |sum, sibling| sum.wrapping_add(hash_dot(hash, sibling.dot)))
 }
 
 fn hash_dot(hash: u64, dot: Dot) -> u64 {

@@ -2,6 +2,10 @@
 
 use crate::coordinate::Micros;
 
+/// Unused time that later work may spend. Callers check a closed throttle every 50 ms; without this
+/// allowance each check would admit one key, whatever the rate.
+const MAX_BURST: Micros = 100_000;
+
 /// Work starts while the throttle is open; its bytes close it for as long as they take at the rate.
 #[derive(Debug, Clone, Copy)]
 pub struct Throttle {
@@ -21,7 +25,7 @@ impl Throttle {
     pub fn spend(&mut self, bytes: u64, now: Micros) {
         let time = u128::from(bytes) * 1_000_000 / u128::from(self.bytes_per_second);
         let time = Micros::try_from(time).unwrap_or(Micros::MAX);
-        self.opens_at = self.opens_at.max(now).saturating_add(time);
+        self.opens_at = self.opens_at.max(now.saturating_sub(MAX_BURST)).saturating_add(time);
     }
 }
 
@@ -30,11 +34,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn small_keys_reach_the_rate_with_a_check_every_50_ms() {
+        let mut throttle = Throttle::new(1_000_000);
+        let mut bytes = 0;
+        for now in (0..=10_000_000).step_by(50_000) {
+            while throttle.is_open(now) {
+                throttle.spend(100, now);
+                bytes += 100;
+            }
+        }
+        assert!((9_900_000..=10_100_000).contains(&bytes), "{bytes} bytes in 10 s");
+    }
+
+    #[test]
     fn throttle_opens_after_the_time_of_its_bytes() {
         let mut throttle = Throttle::new(1000);
         assert!(throttle.is_open(0));
-        throttle.spend(500, 100);
-        throttle.spend(500, 100);
+        throttle.spend(500, MAX_BURST + 100);
+        throttle.spend(500, MAX_BURST + 100);
         assert!(!throttle.is_open(1_000_099) && throttle.is_open(1_000_100));
         throttle.spend(u64::MAX, 0);
         assert!(!throttle.is_open(u64::MAX - 1), "no overflow");

@@ -109,7 +109,7 @@ pub struct KeySummary {
     pub object: Vec<u8>,
 }
 
-/// A key with a value, as anti-entropy compares it.
+/// A key, as anti-entropy compares it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyDigest {
     pub key: Vec<u8>,
