@@ -27,16 +27,16 @@ fn hint() -> impl Strategy<Value = Option<NodeId>> {
 fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
     let token = proptest::option::of(any::<[u8; 16]>());
     let value = proptest::option::of(bytes());
-    let options = (any::<bool>(), any::<Option<u64>>(), any::<Option<u64>>(), any::<bool>());
+    let options = (any::<bool>(), any::<Option<u64>>(), any::<Option<u64>>(), any::<[bool; 2]>());
     let write = (value, bytes(), token, options).prop_map(
-        |(value, context, token, (replace, first_attempt, expiry, if_unchanged))| ClientWrite {
+        |(value, context, token, (replace, first_attempt, expiry, [if_unchanged, is_last_resort]))| ClientWrite {
             value,
             context,
             replace,
             token,
             first_attempt,
             expiry: expiry.map(Expiry),
-            if_unchanged,
+if_unchanged, is_last_resort,
         },
     );
     let after = proptest::option::of(bytes());
@@ -55,6 +55,7 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
         }),
         any::<Option<u64>>().prop_map(|known_total| ReplicaRequest::SumLeaves { known_total }),
         Just(ReplicaRequest::RecountLeaves),
+        Just(ReplicaRequest::Fetch),
         (sums(), proptest::option::of(bytes())).prop_map(|(sums, after)| {
             let leaves = LeafSet::unchanged(&sums, &sums);
             ReplicaRequest::ListLeaves { leaves, after }
@@ -89,6 +90,7 @@ fn replica_response() -> impl Strategy<Value = ReplicaResponse> {
         ReplicaError::Invalid,
         ReplicaError::UnknownKeyspace,
         ReplicaError::Io,
+        ReplicaError::Incomplete,
         ReplicaError::TooOld,
         ReplicaError::Changed,
         ReplicaError::TooLarge { bytes: 18 << 20, limit: 16 << 20 },

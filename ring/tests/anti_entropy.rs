@@ -101,7 +101,7 @@ impl Replica {
             _ if self.damaged.iter().any(|damaged| damaged == key) => {
                 ReplicaResponse::Refused(ReplicaError::Corrupt)
             }
-            ReplicaRequest::Read { .. } => ReplicaResponse::Copy(self.objects.get(key).cloned()),
+            ReplicaRequest::Fetch => ReplicaResponse::Copy(self.objects.get(key).cloned()),
             ReplicaRequest::Merge { object, .. } => {
                 self.merge(key, &object);
                 ReplicaResponse::Stored

@@ -68,6 +68,7 @@ fn replicas_without_data_or_hints_are_repaired() {
     cluster.restart(2);
     (0..3).for_each(|index| cluster.wait_until_connected(index));
 
+    cluster::wait("the rebuild ends", || counter(&cluster, 0, "node.incomplete_partitions") == 0);
     let addr = cluster.addresses().join(",");
     repair(&addr);
     let own_copy = strict().r(Quorum(1));
@@ -85,31 +86,79 @@ fn replicas_without_data_or_hints_are_repaired() {
     assert!(status.contains("replicas: all equal as of"), "{status}");
 }
 
-#[test]
-fn keys_lost_by_accept_loss_are_restored() {
+fn counter(cluster: &Cluster, index: usize, name: &str) -> u64 {
+    cluster.client(index).stats().unwrap().get(name).unwrap()
+}
+
+fn assert_all_keys(cluster: &Cluster, index: usize, value: &[u8]) {
+    let client = cluster.client(index);
+    for n in 0..KEYS {
+        let found = client.get_with(&key(n), &strict().r(Quorum(1))).unwrap();
+        assert!(found.value() == Some(value), "key {n} of node {index}");
+    }
+}
+
+/// Waits for the rebuild of node 0, then reads its copies while no other node can help.
+fn assert_rebuilt(mut cluster: Cluster, value: &[u8]) {
+    cluster::wait("the rebuild ends", || {
+        counter(&cluster, 0, "engine.quarantined_ranges") == 0
+            && counter(&cluster, 0, "node.incomplete_partitions") == 0
+    });
+    cluster.kill(1);
+    cluster.kill(2);
+    assert_all_keys(&cluster, 0, value);
+}
+
+fn filled_cluster(value: &[u8]) -> Cluster {
     let cluster = Cluster::start::<3>(3);
     let client = cluster.client(0);
-    let value = vec![7; 32 << 10]; // together several memtables
-    let all = RequestOptions::new().w(Quorum(3));
-    (0..KEYS).for_each(|n| drop(client.put_with(&key(n), &value, &all).unwrap()));
-    let addr = &cluster.addresses()[0];
-    run_ok(addr, &["scrub", "--rate", "1GiB/s"]);
-    let mut attempts = 0;
-    // A compaction may delete the damaged SSTable before the scrub reads it.
-    cluster::wait("the scrub finds damage", || {
-        let Some(table) = tables(&cluster.data_dir(0)).into_iter().max() else { return false };
-        let Ok(file) = fs::OpenOptions::new().write(true).open(&table) else { return false };
-        attempts += 1;
-        file.write_all_at(b"damage", file.metadata().unwrap().len() / 2 + attempts).unwrap();
-        run(addr, &["scrub", "--now", "--wait"]).status.code() == Some(8)
-    });
-    run_ok(addr, &["accept-loss", "--yes"]);
-    let own_copy = strict().r(Quorum(1));
-    let lost = || {
-        let is_lost = |n: &u32| client.get_with(&key(*n), &own_copy).unwrap().value().is_none();
-        (0..KEYS).filter(is_lost).count()
-    };
-    assert!(lost() > 0, "the damage has cost no key");
-    repair(&cluster.addresses().join(","));
-    assert_eq!(lost(), 0);
+    let all = strict().w(Quorum(3));
+    (0..KEYS).for_each(|n| drop(client.put_with(&key(n), value, &all).unwrap()));
+    cluster
+}
+
+/// All keys together fill two memtables: too few SSTables for a compaction.
+const LONG_VALUE: &[u8] = &[7; 8 << 10];
+
+#[test]
+fn damaged_block_heals_without_an_operator() {
+    let cluster = filled_cluster(LONG_VALUE);
+    cluster::wait("a flush ends", || counter(&cluster, 0, "engine.flushes") > 0);
+    let table = tables(&cluster.data_dir(0)).into_iter().min().unwrap();
+    let file = fs::OpenOptions::new().write(true).open(table).unwrap();
+    file.write_all_at(b"damage", file.metadata().unwrap().len() / 2).unwrap();
+    run(&cluster.addresses()[0], &["scrub", "--now"]);
+    cluster::wait("the scrub finds it", || counter(&cluster, 0, "engine.damaged_blocks") > 0);
+    assert_all_keys(&cluster, 0, LONG_VALUE);
+    assert_rebuilt(cluster, LONG_VALUE);
+}
+
+#[test]
+fn deleted_table_heals_without_an_operator() {
+    let mut cluster = filled_cluster(LONG_VALUE);
+    cluster::wait("a flush ends", || counter(&cluster, 0, "engine.flushes") > 0);
+    cluster.stop(0);
+    fs::remove_file(tables(&cluster.data_dir(0)).into_iter().min().unwrap()).unwrap();
+    cluster.restart(0);
+    assert_rebuilt(cluster, LONG_VALUE);
+}
+
+#[test]
+fn replaced_disk_takes_writes_and_gives_no_wrong_answer_until_it_is_rebuilt() {
+    let mut cluster = filled_cluster(b"old");
+    // Keeps the rebuild from ending.
+    cluster.kill(2);
+    cluster.replace(0, 1);
+    cluster.kill(0);
+    cluster.restart(0);
+    let client = cluster.client(0);
+    cluster::wait("the nodes connect", || client.put_with(b"probe", b"", &strict()).is_ok());
+    assert_all_keys(&cluster, 0, b"old");
+    let status = run(&cluster.addresses()[1], &["status"]).stdout;
+    assert!(String::from_utf8(status).unwrap().contains("REBUILDING"));
+    client.delete_with(&key(0), &strict()).unwrap();
+    assert_eq!(client.get_with(&key(0), &strict().r(Quorum(1))).unwrap().value(), None);
+    client.put_with(&key(0), b"old", &strict()).unwrap();
+    cluster.restart(2);
+    assert_rebuilt(cluster, b"old");
 }

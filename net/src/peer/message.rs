@@ -7,6 +7,7 @@
 //! | type | message | content |
 //! |---|---|---|
 //! | 1 | apply request | time of the client's first attempt, microseconds since the Unix epoch u64 |
+//! | 2 | apply request | none: an incomplete replica applies the write, too |
 //! | 128 | apply request | expiry of the value, milliseconds since the Unix epoch u64 |
 //! | 129 | apply request | none: refuse the write if the context does not cover all earlier ones |
 
@@ -68,6 +69,7 @@ const REQUEST_LIST: u8 = 4;
 const REQUEST_SUM_LEAVES: u8 = 5;
 const REQUEST_LIST_LEAVES: u8 = 6;
 const REQUEST_RECOUNT_LEAVES: u8 = 7;
+const REQUEST_FETCH: u8 = 8;
 const RESPONSE_APPLIED: u8 = 16;
 const RESPONSE_STORED: u8 = 17;
 const RESPONSE_COPY: u8 = 18;
@@ -81,6 +83,7 @@ const TOPOLOGY_LOG: u8 = 33;
 
 /// Extensions of an apply request.
 const FIRST_ATTEMPT: u8 = 1;
+const LAST_RESORT: u8 = 2;
 const EXPIRY: u8 = 128;
 const IF_UNCHANGED: u8 = 129;
 
@@ -88,7 +91,7 @@ const IF_UNCHANGED: u8 = 129;
 const TIMEOUT_OFFSET: usize = 1 + 8 + 8;
 
 /// Errors of replicas, indexed by their number on the wire.
-const REPLICA_ERRORS: [ReplicaError; 13] = [
+const REPLICA_ERRORS: [ReplicaError; 15] = [
     ReplicaError::Busy,
     ReplicaError::NotReplica,
     ReplicaError::DiskFull,
@@ -102,10 +105,12 @@ const REPLICA_ERRORS: [ReplicaError; 13] = [
     ReplicaError::Io,
     ReplicaError::TooOld,
     ReplicaError::Changed,
+    ReplicaError::TooLarge { bytes: 0, limit: 0 },
+    ReplicaError::Incomplete,
 ];
 
 /// [`ReplicaError::TooLarge`], followed by its two numbers.
-const REFUSED_TOO_LARGE: u8 = REPLICA_ERRORS.len() as u8;
+const REFUSED_TOO_LARGE: u8 = 13;
 
 impl PeerMessage {
     pub fn write(&self, into: &mut Vec<u8>) {
@@ -123,6 +128,7 @@ impl PeerMessage {
                     ReplicaRequest::Apply { .. } => REQUEST_APPLY,
                     ReplicaRequest::Merge { .. } => REQUEST_MERGE,
                     ReplicaRequest::Read { .. } => REQUEST_READ,
+                    ReplicaRequest::Fetch => REQUEST_FETCH,
                     ReplicaRequest::List { .. } => REQUEST_LIST,
                     ReplicaRequest::SumLeaves { .. } => REQUEST_SUM_LEAVES,
                     ReplicaRequest::ListLeaves { .. } => REQUEST_LIST_LEAVES,
@@ -163,11 +169,14 @@ impl PeerMessage {
         into.push(0);
         if let PeerMessage::Request { request: ReplicaRequest::Apply { write, .. }, .. } = self {
             let mut extensions = ExtensionWriter::new(into, count_at);
-            let expiry = write.expiry.map(|expiry| expiry.0);
-            for (kind, number) in [(FIRST_ATTEMPT, write.first_attempt), (EXPIRY, expiry)] {
-                if let Some(number) = number {
-                    extensions.push(kind, |into| into.extend_from_slice(&number.to_le_bytes()));
-                }
+            if let Some(time) = write.first_attempt {
+                extensions.push(FIRST_ATTEMPT, |into| into.extend_from_slice(&time.to_le_bytes()));
+            }
+            if write.is_last_resort {
+                extensions.push(LAST_RESORT, |_| {});
+            }
+            if let Some(Expiry(time)) = write.expiry {
+                extensions.push(EXPIRY, |into| into.extend_from_slice(&time.to_le_bytes()));
             }
             if write.if_unchanged {
                 extensions.push(IF_UNCHANGED, |_| {});
@@ -200,7 +209,8 @@ impl PeerMessage {
                 FIRST_ATTEMPT => write.first_attempt = Some(number()?),
                 EXPIRY => write.expiry = Some(Expiry(number()?)),
                 IF_UNCHANGED if body.is_empty() => write.if_unchanged = true,
-                IF_UNCHANGED => return Err(ExtensionError::Malformed(kind)),
+                LAST_RESORT if body.is_empty() => write.is_last_resort = true,
+                IF_UNCHANGED | LAST_RESORT => return Err(ExtensionError::Malformed(kind)),
                 _ => return Ok(false),
             }
             Ok(true)
@@ -260,7 +270,7 @@ fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
                 into.extend_from_slice(&total.to_le_bytes());
             });
         }
-        ReplicaRequest::RecountLeaves => {}
+        ReplicaRequest::Fetch | ReplicaRequest::RecountLeaves => {}
         ReplicaRequest::ListLeaves { leaves, after } => {
             leaves.write(into);
             write_option(after.as_deref(), into, write_bytes);
@@ -343,7 +353,7 @@ fn read_option<T>(
 fn read_message(reader: &mut Reader<'_>) -> Decoded<PeerMessage> {
     let kind = require(reader.u8())?;
     match kind {
-        REQUEST_APPLY..=REQUEST_RECOUNT_LEAVES => {
+        REQUEST_APPLY..=REQUEST_FETCH => {
             let rpc_id = require(reader.u64())?;
             let topology = require(reader.u64())?;
             let timeout_us = require(reader.u32())?;
@@ -399,6 +409,7 @@ fn read_request(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaRequest> {
             hint_for: hint_for(reader)?,
         },
         REQUEST_READ => ReplicaRequest::Read { max_inline_bytes: require(reader.u32())? },
+        REQUEST_FETCH => ReplicaRequest::Fetch,
         REQUEST_LIST => ReplicaRequest::List {
             prefix: read_bytes(reader)?,
             after: read_option(reader, "position", read_bytes)?,

@@ -77,7 +77,7 @@ impl Repair {
             throttle.spend(bytes, now);
             self.report.bytes += bytes;
             for listing in &self.listings {
-                let request = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
+                let request = ReplicaRequest::Fetch;
                 effects.push(SessionEffect::Send { to: listing.node, key: key.clone(), request });
             }
             self.keys.insert(key, KeyRepair::default());

@@ -39,6 +39,9 @@ pub struct ClientWrite {
     pub expiry: Option<Expiry>,
     /// Refuse the write if the issuing replica has writes that the context does not cover.
     pub if_unchanged: bool,
+    /// No complete replica is left to try, so an [incomplete](ReplicaError::Incomplete) one applies
+    /// the write.
+    pub is_last_resort: bool,
 }
 
 /// A request about one key or partition, which the enclosing message identifies.
@@ -63,6 +66,9 @@ pub enum ReplicaRequest {
     /// Read a key. The replica responds with a [`Copy`](ReplicaResponse::Copy), or with a
     /// [`Digest`](ReplicaResponse::Digest) of an object that exceeds `max_inline_bytes`.
     Read { max_inline_bytes: u32 },
+    /// Return the [`Copy`](ReplicaResponse::Copy) of a key for a repair, even if the replica is
+    /// [incomplete](ReplicaError::Incomplete).
+    Fetch,
     /// List keys of a partition. The replica responds with [`Keys`](ReplicaResponse::Keys).
     List {
         prefix: Vec<u8>,
@@ -87,12 +93,28 @@ pub enum ReplicaRequest {
 }
 
 impl ReplicaRequest {
+    /// Whether an [incomplete](ReplicaError::Incomplete) replica refuses the request.
+    pub fn needs_complete_replica(&self) -> bool {
+        match self {
+            ReplicaRequest::Apply { write, hint_for, .. } => {
+                hint_for.is_none() && !write.is_last_resort
+            }
+            ReplicaRequest::Read { .. } | ReplicaRequest::List { .. } => true,
+            ReplicaRequest::Merge { .. }
+            | ReplicaRequest::Fetch
+            | ReplicaRequest::SumLeaves { .. }
+            | ReplicaRequest::RecountLeaves
+            | ReplicaRequest::ListLeaves { .. } => false,
+        }
+    }
+
     /// Whether the request concerns one key, not the whole partition.
     pub fn has_key(&self) -> bool {
         match self {
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::Merge { .. }
-            | ReplicaRequest::Read { .. } => true,
+            | ReplicaRequest::Read { .. }
+            | ReplicaRequest::Fetch => true,
             ReplicaRequest::List { .. }
             | ReplicaRequest::SumLeaves { .. }
             | ReplicaRequest::RecountLeaves
@@ -219,6 +241,10 @@ pub enum ReplicaError {
     /// nothing about the stored data.
     #[error("replica has an I/O error")]
     Io,
+    /// The replica has lost data and is being rebuilt. It merges objects, but its copies prove
+    /// nothing, and a blind write that it applied would not replace what it lacks.
+    #[error("replica is being rebuilt")]
+    Incomplete,
 }
 
 impl ReplicaError {

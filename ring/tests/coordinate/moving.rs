@@ -1,7 +1,7 @@
 //! Writes while a partition moves to other replicas.
 
 use coronet_ring::coordinate::Effect;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::{
     CoordinationError, MovingReplica, Peer, QuorumMode, QuorumSize, ReplicaSet, RequestOutcome,
@@ -121,4 +121,21 @@ fn quorum_grows_with_the_second_set() {
     assert!(!put.is_written(), "a majority of three is two");
     put.respond(2, ReplicaResponse::Stored);
     assert!(put.is_written());
+}
+
+#[test]
+fn incomplete_replica_counts_toward_the_quorum_but_applies_last() {
+    let incomplete = || ReplicaResponse::Refused(ReplicaError::Incomplete);
+    let start = || Put::start_with(&[1, 2, 3], &[], &[3], true, QuorumMode::Strict);
+    let mut put = start();
+    put.respond(1, incomplete());
+    put.apply(2);
+    assert_eq!(put.sent, [(1, true), (2, true), (1, false)]);
+    put.respond(1, ReplicaResponse::Stored);
+    assert!(put.is_written());
+
+    let mut put = start();
+    put.respond(1, incomplete());
+    put.respond(2, incomplete());
+    assert_eq!(put.sent, [(1, true), (2, true), (1, true)], "no complete replica is left");
 }

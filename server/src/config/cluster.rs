@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use coronet_ring::coordinate::quorum::QuorumMode;
 use coronet_ring::gossip::state::BootstrapConfig;
-use coronet_ring::key_hash;
+use coronet_ring::{NodeId, key_hash};
 use toml::Value;
 
 use super::{Config, ConfigError};
@@ -24,6 +24,9 @@ pub struct ClusterSettings {
     /// with an empty data directory. Later starts do not contact it, but need the setting to know
     /// that the node is no standalone one.
     pub join: Option<String>,
+    /// `cluster.replace`: with `cluster.join`, the id of a node that has lost its disk. This node takes
+    /// its place and rebuilds its partitions.
+    pub replace: Option<NodeId>,
     /// `cluster.advertise_address`: the address in `cluster.initial_nodes` at which other nodes
     /// reach this one, if it differs from `listen.peers` (all interfaces, forwarded ports).
     pub advertise_address: Option<SocketAddr>,
@@ -47,6 +50,7 @@ impl Default for ClusterSettings {
             name: "coronet".to_owned(),
             initial_nodes: Vec::new(),
             join: None,
+            replace: None,
             advertise_address: None,
             replicas: 3,
             rack: "default".to_owned(),
@@ -139,6 +143,9 @@ impl ClusterSettings {
         if self.join.is_some() && !self.initial_nodes.is_empty() {
             return Err(ConfigError::JoinsAndFounds);
         }
+        if self.replace.is_some() && self.join.is_none() {
+            return Err(ConfigError::ReplaceWithoutJoin);
+        }
         if self.join.is_none() && self.is_clustered() && !self.initial_nodes.contains(&peers) {
             return Err(ConfigError::NotInCluster { peers });
         }
@@ -191,6 +198,12 @@ pub(super) fn read_nodes(value: &Value) -> Result<Vec<SocketAddr>, String> {
     nodes.sort_unstable();
     nodes.dedup();
     Ok(nodes)
+}
+
+pub(super) fn read_node_id(value: &Value) -> Result<NodeId, String> {
+    let digits = value.as_str().filter(|text| text.len() == 32);
+    let id = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
+    id.map(NodeId).ok_or_else(|| "use the 32 digits of a node id from coronet status".to_owned())
 }
 
 pub(super) fn read_quorum_mode(value: &Value) -> Result<QuorumMode, String> {

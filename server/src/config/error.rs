@@ -51,6 +51,8 @@ pub enum ConfigError {
          begins a new one"
     )]
     JoinsAndFounds,
+    #[error("cluster.replace needs cluster.join: give the client address of any running node")]
+    ReplaceWithoutJoin,
     #[error(
         "other nodes cannot dial this node's address {peers}; set cluster.advertise_address to its \
          entry in cluster.initial_nodes"

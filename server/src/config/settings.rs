@@ -33,6 +33,7 @@ const SETTINGS: &[(&str, Setter)] = &[
     ("cluster.name", |c, v| store(&mut c.cluster.name, read_text(v).map(str::to_owned))),
     ("cluster.initial_nodes", |c, v| store(&mut c.cluster.initial_nodes, cluster::read_nodes(v))),
     ("cluster.join", |c, v| store(&mut c.cluster.join, read_text(v).map(|at| Some(at.to_owned())))),
+    ("cluster.replace", |c, v| store(&mut c.cluster.replace, cluster::read_node_id(v).map(Some))),
     ("cluster.advertise_address", |c, v| {
         store(&mut c.cluster.advertise_address, read_address(v).map(Some))
     }),

@@ -81,6 +81,10 @@ pub struct ServeArgs {
     /// they do not contact the address, but without it the node would be standalone.
     #[arg(long, value_name = "HOST:PORT")]
     pub join: Option<String>,
+    /// With --join and an empty data directory: take the place of a node that has lost its disk, and
+    /// rebuild its data from the other replicas. `coronet status` shows the id.
+    #[arg(long, value_name = "NODE_ID")]
+    pub replace: Option<String>,
     /// Allow listening on addresses that other machines can reach. Connections are neither
     /// encrypted nor authenticated.
     #[arg(long)]
@@ -106,6 +110,7 @@ impl ServeArgs {
             ("cores.data", &self.cores),
             ("cores.control", &self.control_core),
             ("cluster.join", &self.join),
+            ("cluster.replace", &self.replace),
         ];
         let mut settings: Vec<_> = given
             .into_iter()

@@ -38,6 +38,11 @@ pub enum DaemonError {
     )]
     JoinWithData,
     #[error(
+        "the data directory belongs to node {found}, not to the one in cluster.replace: use an empty \
+         directory, or remove the setting"
+    )]
+    ReplaceWithData { found: coronet_ring::NodeId },
+    #[error(
         "this node was removed from its cluster and cannot return; to add the machine again, use an \
          empty data directory"
     )]
@@ -70,6 +75,7 @@ impl DaemonError {
             | DaemonError::ClusterView(_)
             | DaemonError::Cluster(_)
             | DaemonError::JoinWithData
+            | DaemonError::ReplaceWithData { .. }
             | DaemonError::Removed => 65,
             DaemonError::Join { .. } => 63,
             DaemonError::Engine { .. } => 66,

@@ -35,8 +35,11 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
     let settings =
         Client::builder().pinned().connect_timeout(CONNECT_TIMEOUT).name("coronetd --join");
     let client = blocking::Client::connect_with(settings, address.as_str());
-    let view = client.and_then(|client| client.cluster_view());
-    let encoded = view.map_err(|error| failed(error.to_string()))?;
+    let client = client.map_err(|error| failed(error.to_string()))?;
+    if let Some(node) = config.cluster.replace {
+        check_replaceable(&client, node).map_err(failed)?;
+    }
+    let encoded = client.cluster_view().map_err(|error| failed(error.to_string()))?;
     let decoded = snapshot::decode(&encoded);
     let decoded =
         decoded.map_err(|error| failed(format!("what it knows of its cluster {error}")))?;
@@ -60,6 +63,18 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
             Ok(Some(JoinedView { encoded, partitions }))
         }
         None => Err(failed("its initial nodes have not all found each other yet".to_owned())),
+    }
+}
+
+/// Two running nodes must never share an id.
+fn check_replaceable(client: &blocking::Client, node: NodeId) -> Result<(), String> {
+    let topology = client.topology().map_err(|error| error.to_string())?;
+    match topology.as_ref().and_then(|topology| topology.node(node)) {
+        Some(found) if found.alive => {
+            Err(format!("node {node} is alive at {}; stop it before you replace it", found.address))
+        }
+        Some(_) => Ok(()),
+        None => Err(format!("its cluster has no node {node}; coronet status lists the ids")),
     }
 }
 

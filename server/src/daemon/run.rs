@@ -132,8 +132,15 @@ fn open_data_dir(
         engine: engine_options(config, cores),
     };
     let path = dir.to_owned();
+    let replaced = config.cluster.replace;
     let first = CoresConfig { cpus: cpus.iter().copied().take(1).collect() };
     let opened = rt::executor::start(&first, move |context: CoreContext| async move {
+        if let Some(replaced) = replaced {
+            let found = DataDir::adopt_node_id(&context.env, &path, &options, replaced).await?;
+            if found != replaced {
+                return Err(DaemonError::ReplaceWithData { found });
+            }
+        }
         let data = DataDir::open(&context.env, &path, &options).await?;
         if let Some(view) = joined_view {
             let stored = store_cluster_view(&context.env, &path, &view.encoded).await;
@@ -222,6 +229,7 @@ fn shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
     };
     let (node_id, incarnation) = (identity.node_id, identity.incarnation);
     ShardConfig {
+        is_new_node: data.is_new_node,
         context_secret: config.cluster.context_key(),
         replicas: config.cluster.default_replicas(),
         quorum_mode: config.cluster.quorum_mode,

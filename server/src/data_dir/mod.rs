@@ -53,6 +53,8 @@ pub struct DataDir {
     identity: Identity,
     /// Previous number of data cores, if it changed.
     pub changed_from: Option<u16>,
+    /// The node got its id at this start, so it cannot have lost data.
+    pub is_new_node: bool,
 }
 
 impl DataDir {
@@ -67,7 +69,10 @@ impl DataDir {
     ) -> Result<Self, DataDirError> {
         let (mut identity, is_new) = match Identity::read(env, dir).await? {
             Some(identity) => (identity, false),
-            None => (create(env, dir, options).await?, true),
+            None => {
+                let node_id = NodeId(u128::from(env.random()) << 64 | u128::from(env.random()));
+                (create(env, dir, options, node_id).await?, true)
+            }
         };
         PartitionMap::new(identity.partitions, options.cores)?;
         let was_clean = clean_shutdown::consume(env, dir, &identity).await?;
@@ -82,9 +87,23 @@ impl DataDir {
             changed_from = Some(identity.cores);
             identity = reshard::change_cores(env, dir, &identity, options).await?;
         }
-        let opened = DataDir { dir: dir.to_owned(), identity, changed_from };
+        let opened = DataDir { dir: dir.to_owned(), identity, changed_from, is_new_node: is_new };
         opened.create_core_dirs(env).await?;
         Ok(opened)
+    }
+
+    /// Gives an empty directory the id of a node that has lost its disk. Returns the id that the
+    /// directory has afterwards, which is another one if it was not empty.
+    pub async fn adopt_node_id<E: Env>(
+        env: &E,
+        dir: &Path,
+        options: &DataDirOptions,
+        node_id: NodeId,
+    ) -> Result<NodeId, DataDirError> {
+        Ok(match Identity::read(env, dir).await? {
+            Some(identity) => identity.node_id,
+            None => create(env, dir, options, node_id).await?.node_id,
+        })
     }
 
     /// Call after all engines were closed, and only if no core renewed its incarnation.
@@ -122,6 +141,7 @@ async fn create<E: Env>(
     env: &E,
     dir: &Path,
     options: &DataDirOptions,
+    node_id: NodeId,
 ) -> Result<Identity, DataDirError> {
     PartitionMap::new(options.partitions, options.cores)?;
     env.create_dir_all(dir).await.map_err(|error| DataDirError::io("create", dir, &error))?;
@@ -129,7 +149,7 @@ async fn create<E: Env>(
         return Err(DataDirError::Orphaned { path: path.1 });
     }
     let identity = Identity {
-        node_id: NodeId(u128::from(env.random()) << 64 | u128::from(env.random())),
+        node_id,
         incarnation: Incarnation(env.random().max(1)),
         partitions: options.partitions,
         cores: options.cores,

@@ -64,6 +64,8 @@ counters! {
     siblings_left,
     /// Partitions whose sums did not match their data.
     sums_corrected,
+    /// Partitions that have lost data and are not rebuilt yet.
+    incomplete_partitions,
     /// Retries recognized by their token.
     retries_deduplicated,
     /// Requests sent on to the core that owns the key.

@@ -84,6 +84,8 @@ pub enum CoreMessage {
     /// From another data core: this node has lost writes, so the incarnation must not issue
     /// further dots.
     RenewIncarnation,
+    /// The partition has everything that its other replicas have.
+    Rebuilt(Loss),
     /// Create the keyspace, or change it to this definition.
     DefineKeyspace(Box<KeyspaceDefinition>),
     /// What the coordinator of an explained request has done.
@@ -120,6 +122,8 @@ pub enum ControlMessage {
         rpc_id: u64,
     },
     DeliverHint(HintDelivery),
+    /// All incomplete partitions of a data core.
+    Rebuild(Vec<Loss>),
     /// A client creates, alters or lists keyspaces.
     Keyspace {
         reply_to: ReplyAddress,
@@ -300,6 +304,14 @@ pub struct ShardRequest {
     /// When the coordinator gives up. The data core does not start the request after that.
     pub deadline: Option<Nanos>,
     pub request: ReplicaRequest,
+}
+
+/// A partition of this node has lost data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Loss {
+    pub partition: PartitionId,
+    /// Distinguishes a further loss during the rebuild.
+    pub number: u64,
 }
 
 /// A hint on its way to the replica that missed the object.

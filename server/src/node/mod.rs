@@ -40,8 +40,8 @@ pub use counters::{CoreStats, NodeStats, OpLatencies};
 pub use env::{ConnKind, NodeEnv};
 pub use message::{
     AdminCommand, AdminResult, AdminTask, ClientReply, ConnId, ControlMessage, CoordinatedRequest,
-    CoreDone, CoreMessage, DefinitionResult, HintDelivery, KeyReads, KeyspaceCommand, Operation,
-    RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
+    CoreDone, CoreMessage, DefinitionResult, HintDelivery, KeyReads, KeyspaceCommand, Loss,
+    Operation, RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
 };
 pub use monitor::{CoreCondition, CoreReport, MonitorConfig, RequestTag};
 pub use replica_sets::{MemberView, PlacementView};

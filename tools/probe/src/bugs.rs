@@ -71,6 +71,10 @@ crate::named_enum! {
         LeafNotCompared = "leaf-not-compared",
         /// Anti-entropy repairs the other replica, but not the one that compares.
         RepairOneWay = "repair-one-way",
+        /// A replica on a replaced disk answers reads before it is rebuilt.
+        EmptyReplicaAnswers = "empty-replica-answers",
+        /// A partition counts as rebuilt without a copy from the other replicas.
+        RebuildCopiesNothing = "rebuild-copies-nothing",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.

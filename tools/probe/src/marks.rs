@@ -55,6 +55,10 @@ crate::named_enum! {
         AntiEntropyRepair = "anti-entropy-repair",
         /// Replicas list the same values, but their sums differ, so both count them again.
         SumsRecounted = "sums-recounted",
+        /// A replica drops damaged keys, to get them from the others.
+        DamageDropped = "damage-dropped",
+        /// A partition that had lost data serves reads again.
+        PartitionRebuilt = "partition-rebuilt",
         /// The WAL ends with an incomplete batch.
         TornTail = "torn-tail",
         /// The WAL continues in a new segment.

@@ -13,8 +13,9 @@ use super::exit::{CliError, Exit};
 use super::health::Health;
 use super::options::{RingArgs, StatusArgs};
 use super::render::Encoded;
+use super::replica_status::ReplicaStatus;
 use super::ring_plan::RingPlan;
-use super::{print, print_json, repair};
+use super::{print, print_json};
 
 const MAX_BAR_CHARS: usize = 40;
 
@@ -25,8 +26,8 @@ struct StatusJson {
     replicas_configured: u8,
     partitions: u32,
     health: Health,
-    /// Since a moment at which all replicas were equal; `null` if that is not known.
-    seconds_since_equal: Option<u64>,
+    #[serde(flatten)]
+    replica_status: ReplicaStatus,
     nodes: Vec<NodeJson>,
 }
 
@@ -54,10 +55,11 @@ impl NodeJson {
 pub async fn status(client: &Client, args: &StatusArgs) -> Result<Exit, CliError> {
     let topology = client.topology().await?.unwrap_or_else(|| standalone_topology(client));
     let configured = fetch_configured_replicas(client, &topology).await;
-    let seconds_since_equal = match topology.replicas {
-        1 => None,
-        _ => repair::seconds_since_equal(&topology).await,
+    let replica_status = match topology.replicas {
+        1 => ReplicaStatus::default(),
+        _ => ReplicaStatus::fetch(&topology).await,
     };
+    let is_complete = replica_status.is_complete();
     if args.json {
         print_json(&StatusJson {
             epoch: topology.epoch().0,
@@ -65,18 +67,18 @@ pub async fn status(client: &Client, args: &StatusArgs) -> Result<Exit, CliError
             replicas_configured: configured,
             partitions: count_partitions(client, &topology),
             health: Health::of(&topology),
-            seconds_since_equal,
+            replica_status,
             nodes: topology.nodes.iter().map(NodeJson::new).collect(),
         })?;
     } else {
         let mut text = format_status(&topology, count_partitions(client, &topology));
         if topology.replicas > 1 && topology.table.is_some() {
-            text.push_str(&repair::format_equality(seconds_since_equal));
+            text.push_str(&replica_status.text());
         }
         print((text + &format_replica_shortfall(&topology, configured)).as_bytes())?;
     }
     let all_alive = topology.nodes.iter().all(|node| node.alive) && topology.missing.is_empty();
-    Ok(if all_alive { Exit::Ok } else { Exit::Unavailable })
+    Ok(if all_alive && is_complete { Exit::Ok } else { Exit::Unavailable })
 }
 
 /// `cluster.replicas` of the node; the effective number if its statistics lack it.

@@ -16,6 +16,7 @@ pub mod listing;
 pub mod options;
 pub mod render;
 pub mod repair;
+mod replica_status;
 mod ring_plan;
 pub mod sim;
 pub mod sim_args;

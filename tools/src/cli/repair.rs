@@ -1,10 +1,10 @@
 //! `coronet repair`, and what `coronet status` knows about the equality of replicas.
 
 use std::io::IsTerminal as _;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
-use coronet_net::client::{Client, RequestOptions, Topology};
+use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};
 use serde::Serialize;
 
@@ -13,8 +13,6 @@ use super::exit::{CliError, Exit};
 use super::{print, print_json};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest wait for the counters of a node that may have just gone down.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub struct RepairArgs {
@@ -155,28 +153,6 @@ pub async fn repair(client: &Client, args: &RepairArgs) -> Result<Exit, CliError
         print(summary.text().as_bytes())?;
     }
     Ok(summary.exit())
-}
-
-/// Seconds since a moment at which all replicas were equal; `None` if not all nodes know of one.
-pub(super) async fn seconds_since_equal(topology: &Topology) -> Option<u64> {
-    let mut oldest = u64::MAX;
-    for node in &topology.nodes {
-        let stats = async { connect_pinned(&node.address).await.ok()?.stats().await.ok() };
-        let stats = tokio::time::timeout(STATUS_TIMEOUT, stats).await.ok()??;
-        let equal_at = stats.get("cluster.replicas_equal_at").filter(|at| *at > 0)?;
-        oldest = oldest.min(equal_at);
-    }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    (oldest < u64::MAX).then(|| now.saturating_sub(oldest))
-}
-
-pub(super) fn format_equality(seconds: Option<u64>) -> String {
-    match seconds {
-        Some(seconds) => format!("replicas: all equal as of {seconds} s ago\n"),
-        None => "replicas: not known to be equal, because a node is down or has not compared all \
-                 partitions since its start; coronet repair compares them now\n"
-            .to_owned(),
-    }
 }
 
 #[cfg(test)]

@@ -57,6 +57,7 @@ fn describe(message: &PeerMessage) -> String {
                 ReplicaRequest::Merge { hint_for: Some(_), .. } => "store a hint for",
                 ReplicaRequest::Merge { .. } => "merge",
                 ReplicaRequest::Read { .. } => "read",
+                ReplicaRequest::Fetch => "fetch",
                 ReplicaRequest::List { .. } => "list a partition",
                 ReplicaRequest::SumLeaves { .. } => "compare a partition",
                 ReplicaRequest::RecountLeaves => "correct the sums of a partition",

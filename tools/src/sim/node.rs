@@ -74,6 +74,7 @@ impl SimNode {
         let node = SimNode { network: Rc::clone(&network) };
         let config = ShardConfig {
             blind_writes: membership.blind_writes,
+            is_new_node: data_dir.is_new_node,
             limits: membership.limits(),
             ..shard_config(data_dir.identity(), &options, &membership.settings)
         };
@@ -135,6 +136,11 @@ impl SimNode {
 
     pub fn network(&self) -> &Rc<NodeTransport> {
         &self.network
+    }
+
+    pub fn is_rebuilding(&self) -> bool {
+        let cores = self.network.node_cores();
+        cores.iter().filter_map(NodeCore::shard).any(|shard| shard.incomplete_partitions() > 0)
     }
 
     /// Clean shutdown: refuses new requests, finishes the pending ones, then closes the engines.

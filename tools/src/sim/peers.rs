@@ -65,7 +65,7 @@ impl NodeTransport {
         key: &[u8],
     ) -> Option<Option<Vec<u8>>> {
         let partition = PartitionMap::new(partitions, 1).ok()?.partition_of(key);
-        let request = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
+        let request = ReplicaRequest::Fetch;
         match self.ask(partitions, keyspace, (partition, key), request).await? {
             ReplicaResponse::Copy(copy) => Some(copy),
             _ => None,

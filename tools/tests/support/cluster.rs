@@ -1,6 +1,7 @@
 //! Starts clusters of `coronetd` processes on loopback.
 #![allow(dead_code)]
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,8 @@ pub struct Cluster {
     /// Unchanged by restarts.
     client_addresses: Vec<String>,
     replicas: u8,
+    /// For nodes on a replaced disk: the address that they join, and their id.
+    replaced: BTreeMap<usize, (String, String)>,
     /// Present if the network can be partitioned.
     pub proxies: Option<Proxies>,
     /// `None` for a node that is down.
@@ -53,6 +56,7 @@ impl Cluster {
             peer_addresses: peers,
             client_addresses: Vec::new(),
             replicas,
+            replaced: BTreeMap::new(),
             proxies,
             nodes: Vec::new(),
         };
@@ -73,19 +77,22 @@ impl Cluster {
         let nodes = dialed.join(",");
         let replicas = self.replicas.to_string();
         let rack = format!("rack-{index}");
-        Server::start_at(
-            &self.client_addresses[index],
-            &self.data_dir(index),
-            &[
-                // Small, so that a few MiB create SSTables.
-                ("CORONET_MEMORY_MEMTABLE", "1 MiB"),
-                ("CORONET_LISTEN_PEERS", &self.peer_addresses[index]),
-                ("CORONET_CLUSTER_ADVERTISE_ADDRESS", &dialed[index]),
-                ("CORONET_CLUSTER_INITIAL_NODES", &nodes),
-                ("CORONET_CLUSTER_REPLICAS", &replicas),
-                ("CORONET_CLUSTER_RACK", &rack),
-            ],
-        )
+        let mut settings = vec![
+            // Small, so that a few MiB create SSTables.
+            ("CORONET_MEMORY_MEMTABLE", "1 MiB"),
+            ("CORONET_LISTEN_PEERS", &self.peer_addresses[index]),
+            ("CORONET_CLUSTER_ADVERTISE_ADDRESS", &dialed[index]),
+            ("CORONET_CLUSTER_REPLICAS", &replicas),
+            ("CORONET_CLUSTER_RACK", &rack),
+        ];
+        match self.replaced.get(&index) {
+            Some((contact, id)) => {
+                settings.push(("CORONET_CLUSTER_JOIN", contact));
+                settings.push(("CORONET_CLUSTER_REPLACE", id));
+            }
+            None => settings.push(("CORONET_CLUSTER_INITIAL_NODES", &nodes)),
+        }
+        Server::start_at(&self.client_addresses[index], &self.data_dir(index), &settings)
     }
 
     pub fn data_dir(&self, index: usize) -> std::path::PathBuf {
@@ -128,6 +135,22 @@ impl Cluster {
     /// SIGTERM; the node must exit with success.
     pub fn stop(&mut self, index: usize) {
         assert!(self.nodes[index].take().expect("the node runs").stop().success());
+    }
+
+    /// Kills a node, removes its data directory and lets it join again through the node `contact`.
+    pub fn replace(&mut self, index: usize, contact: usize) {
+        let client = self.client(contact);
+        let address = self.client_addresses[index].clone();
+        let member = || {
+            let nodes = client.topology().expect("an answer").expect("a cluster").nodes;
+            nodes.into_iter().find(|node| node.address == address).expect("a member")
+        };
+        self.kill(index);
+        std::fs::remove_dir_all(self.data_dir(index)).expect("remove the data directory");
+        wait("the node counts as down", || !member().alive);
+        self.replaced
+            .insert(index, (self.client_addresses[contact].clone(), member().id.to_string()));
+        self.restart(index);
     }
 
     pub fn restart(&mut self, index: usize) {

@@ -109,6 +109,14 @@ impl PutCoordinator {
                     self.busy_retry_at = now.saturating_add(delay);
                 }
             }
+            ReplicaResponse::Refused(ReplicaError::Incomplete) if !self.slots[at].is_incomplete => {
+                self.slots[at].is_incomplete = true;
+                // It still counts toward W, once another replica has applied the write.
+                if self.applied.is_none() && self.slots[at].state == SlotState::Pending {
+                    self.slots[at].state = SlotState::Unsent;
+                    self.send_apply(now, effects);
+                }
+            }
             ReplicaResponse::Refused(error) => {
                 self.was_busy |= error == ReplicaError::Busy;
                 self.was_full |= error == ReplicaError::DiskFull;
@@ -213,7 +221,7 @@ impl PutCoordinator {
         let slot = &mut self.slots[at];
         slot.state = SlotState::Pending;
         let request = ReplicaRequest::Apply {
-            write,
+            write: ClientWrite { is_last_resort: slot.is_incomplete, ..write },
             durability: self.options.durability,
             hint_for: slot.hint_for(),
         };
@@ -316,9 +324,12 @@ impl PutCoordinator {
             match &self.applied {
                 Some(applied) if self.is_quorum(|state| state == SlotState::Stored) => {
                     let acks = self.slots.summarize();
-                    let AppliedWrite { context, hlc, siblings, .. } = applied.clone();
-                    let written = RequestOutcome::Written { context, hlc, siblings, acks };
-                    effects.push(Effect::Reply(written));
+                    effects.push(Effect::Reply(RequestOutcome::Written {
+                        context: applied.context.clone(),
+                        hlc: applied.hlc,
+                        siblings: applied.siblings,
+                        acks,
+                    }));
                     self.replied = true;
                 }
                 None if !is_possible && !self.maybe_applied && !self.is_apply_pending() => {

@@ -32,6 +32,8 @@ pub(super) struct ReplicaSlot {
     /// Stores the copy: the replica itself, or a fallback in its place.
     pub assigned: Peer,
     pub state: SlotState,
+    /// Has refused to apply the write, because it is being rebuilt.
+    pub is_incomplete: bool,
     /// In the set that serves reads.
     is_serving: bool,
     /// In the second set of a partition that moves.
@@ -65,6 +67,7 @@ impl WriteSlots {
             replica,
             assigned: replica,
             state: SlotState::Unsent,
+            is_incomplete: false,
             is_serving,
             is_moving: is_moving(replica.node),
             is_filled,
@@ -93,12 +96,12 @@ impl WriteSlots {
         self.slots.iter().position(|slot| slot.assigned.node == node)
     }
 
-    /// The first node that has not received the write, replicas before fallbacks.
+    /// The first node that has not received the write: complete replicas, then incomplete ones, then
+    /// fallbacks.
     pub(super) fn next_unsent(&self) -> Option<usize> {
-        let is_unsent = |slot: &ReplicaSlot| slot.state == SlotState::Unsent;
         let is_replica = |slot: &ReplicaSlot| slot.is_serving && slot.hint_for().is_none();
-        let replica = self.slots.iter().position(|slot| is_unsent(slot) && is_replica(slot));
-        replica.or_else(|| self.slots.iter().position(is_unsent))
+        let unsent = (0..self.len()).filter(|at| self[*at].state == SlotState::Unsent);
+        unsent.min_by_key(|at| (!is_replica(&self[*at]), self[*at].is_incomplete))
     }
 
     pub(super) fn any(&self, matches: impl Fn(SlotState) -> bool) -> bool {

@@ -48,6 +48,7 @@ impl Node {
             }],
             ReplicaRequest::List { prefix, after, limit } => vec![self.list(&prefix, after, limit)],
             ReplicaRequest::SumLeaves { .. }
+            | ReplicaRequest::Fetch
             | ReplicaRequest::RecountLeaves
             | ReplicaRequest::ListLeaves { .. } => {
                 vec![ReplicaResponse::Refused(ReplicaError::Invalid)]

@@ -18,9 +18,9 @@ use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
 use super::ClusterState;
+use super::copies::PartitionCopy;
 use super::pending_rpc::{BACKGROUND_RPC_TIMEOUT, RpcPurpose};
 use super::rpc::OutgoingRequest;
-use super::transfer::PartitionCopy;
 use crate::node::keyspaces::EngineSettings;
 use crate::node::message::{RepairCommand, ReplyAddress};
 use crate::node::{NodeEnv, micros};
@@ -31,7 +31,7 @@ const ROUND_TIME: Micros = 60_000_000;
 /// keys in repair.
 const MAX_ACTIVE_SESSIONS: usize = 32;
 const MAX_SESSIONS: usize = 1024;
-/// Bytes per second that transfers may list, read and send.
+/// Bytes per second that transfers and rebuilds may list, read and send.
 const TRANSFER_RATE: u64 = 256 << 20;
 /// Partitions to look at before other work of the control core gets a turn; most have no session to
 /// start on the node with the highest id.
@@ -39,18 +39,25 @@ const STEPS_PER_TURN: usize = 1000;
 /// Every so many rounds, sessions also list the leaves that are written all the time.
 const ROUNDS_PER_THOROUGH_ROUND: u64 = 8;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SessionPurpose {
+    /// Part of the round with this number.
+    Round(u64),
+    Transfer,
+    Rebuild,
+}
+
 struct RunningSession {
     session: Session,
     keyspace: KeyspaceId,
     partition: PartitionId,
-    /// `None` for a transfer.
-    round: Option<u64>,
+    purpose: SessionPurpose,
 }
 
 pub(super) struct AntiEntropy {
     /// `None`: off.
     throttle: Option<Throttle>,
-    /// Of the sessions that fetch the data of new partitions.
+    /// Of the sessions that fetch the data of new and incomplete partitions.
     transfer_throttle: Throttle,
     round: Option<Round>,
     /// Wall clock at the start of `round`, in seconds since the Unix epoch.
@@ -142,7 +149,7 @@ impl AntiEntropy {
         counters.sessions_aborted += u64::from(report.is_aborted);
         counters.bytes += report.bytes;
         if let Some(round) = &mut self.round
-            && session.round == Some(round.number)
+            && session.purpose == SessionPurpose::Round(round.number)
         {
             round.end_session(report.is_equal());
         }
@@ -214,6 +221,8 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Starts further sessions if some have ended.
     pub(super) fn continue_anti_entropy(&mut self) {
         if std::mem::take(&mut self.anti_entropy.has_ended_sessions) {
+            self.continue_transfer();
+            self.continue_rebuild();
             self.start_sessions();
         }
     }
@@ -250,8 +259,10 @@ impl<E: NodeEnv> ClusterState<E> {
             true => Session::start_full(me, peer),
             false => Session::start(me, peer, is_thorough, &mut effects),
         };
-        let (keyspace, partition, round) = (step.keyspace, step.partition, Some(round.number));
-        self.run_session(RunningSession { session, keyspace, partition, round }, effects);
+        let purpose = SessionPurpose::Round(round.number);
+        let running =
+            RunningSession { session, keyspace: step.keyspace, partition: step.partition, purpose };
+        self.run_session(running, effects);
     }
 
     fn run_session(&mut self, session: RunningSession, effects: Vec<SessionEffect>) {
@@ -259,14 +270,28 @@ impl<E: NodeEnv> ClusterState<E> {
         let id = self.anti_entropy.last_session;
         self.anti_entropy.sessions.insert(id, session);
         self.run_session_effects(id, effects);
+        self.feed_session(id, Session::tick);
     }
 
-    /// Fetches everything that `source` has of a partition of a keyspace. Its end is reported to
-    /// [`on_copied`](Self::on_copied).
-    pub(super) fn copy_partition(&mut self, copy: PartitionCopy) {
+    /// Fetches everything that the source has of a partition of a keyspace.
+    pub(super) fn copy_partition(&mut self, copy: PartitionCopy, purpose: SessionPurpose) {
         let session = Session::start_full(self.config.me.id, copy.source);
-        let (keyspace, partition, round) = (copy.keyspace, copy.partition, None);
-        self.run_session(RunningSession { session, keyspace, partition, round }, Vec::new());
+        let running =
+            RunningSession { session, keyspace: copy.keyspace, partition: copy.partition, purpose };
+        self.run_session(running, Vec::new());
+    }
+
+    fn end_session(&mut self, id: u64, report: &SessionReport) {
+        let Some(ended) = self.anti_entropy.sessions.remove(&id) else { return };
+        self.anti_entropy.record(&ended, report);
+        let copies = match ended.purpose {
+            SessionPurpose::Round(_) => return,
+            SessionPurpose::Transfer => &mut self.transfer.copies,
+            SessionPurpose::Rebuild => &mut self.rebuild.copies,
+        };
+        let source = ended.session.peer();
+        let copy = PartitionCopy { partition: ended.partition, keyspace: ended.keyspace, source };
+        copies.finish(copy, report.is_equal(), self.env.now());
     }
 
     /// Passes an input to a session and carries out its effects.
@@ -287,9 +312,9 @@ impl<E: NodeEnv> ClusterState<E> {
         let (now, mut effects) = (micros(self.env.now()), Vec::new());
         let AntiEntropy { sessions, throttle, transfer_throttle, .. } = &mut self.anti_entropy;
         let Some(running) = sessions.get_mut(&id) else { return effects };
-        let throttle = match running.round {
-            Some(_) => throttle.as_mut(),
-            None => Some(transfer_throttle),
+        let throttle = match running.purpose {
+            SessionPurpose::Round(_) => throttle.as_mut(),
+            SessionPurpose::Transfer | SessionPurpose::Rebuild => Some(transfer_throttle),
         };
         if let Some(throttle) = throttle {
             input(&mut running.session, now, throttle, &mut effects);
@@ -321,17 +346,7 @@ impl<E: NodeEnv> ClusterState<E> {
                         ));
                     }
                 }
-                SessionEffect::Done(report) => {
-                    if let Some(ended) = self.anti_entropy.sessions.remove(&id) {
-                        self.anti_entropy.record(&ended, &report);
-                        if ended.round.is_none() {
-                            let RunningSession { session, keyspace, partition, .. } = ended;
-                            let source = session.peer();
-                            let copy = PartitionCopy { partition, keyspace, source };
-                            self.on_copied(copy, &report);
-                        }
-                    }
-                }
+                SessionEffect::Done(report) => self.end_session(id, &report),
             }
         }
     }

@@ -14,7 +14,7 @@
 //! [`anti_entropy`] compares the replicas of all partitions in the background and repairs them.
 //! [`members`] and [`gossip`] exchange gossip every 300 ms and decide which nodes coordinators can
 //! rely on. [`topology`] takes part in the log that changes the cluster, [`transfer`] fetches the data
-//! of partitions that this node gains. [`links`]
+//! of partitions that this node gains, [`rebuild`] that of partitions that have lost data. [`links`]
 //! carries all messages between nodes. [`keyspaces`] and [`schema_agreement`] define keyspaces.
 //!
 //! Invariants: a node counts as alive only while messages can travel both ways. The heartbeat of
@@ -23,6 +23,7 @@
 
 mod anti_entropy;
 mod client_requests;
+mod copies;
 mod dialing;
 mod effects;
 mod explain;
@@ -37,6 +38,7 @@ mod link_timeout;
 mod links;
 mod members;
 mod pending_rpc;
+mod rebuild;
 mod refused_hints;
 mod report;
 mod requests;
@@ -61,7 +63,7 @@ use coronet_ring::{CoreId, Epoch, NodeId, PartitionMap, key_hash};
 
 use super::keyspaces::{Rollout, SaveTracker};
 use super::message::{
-    ClusterCommand, CoordinatedRequest, DefinitionResult, KeyspaceCommand, RepairCommand,
+    ClusterCommand, CoordinatedRequest, DefinitionResult, KeyspaceCommand, Loss, RepairCommand,
     ReplyAddress,
 };
 use super::shard::OutputState;
@@ -71,6 +73,7 @@ use anti_entropy::AntiEntropy;
 use inbound::{InboundRequest, InboundRequests};
 use links::{LinkEvent, PeerLinks};
 use members::Members;
+use rebuild::Rebuild;
 use refused_hints::RefusedHints;
 use requests::Requests;
 use schema_agreement::SchemaAgreement;
@@ -137,6 +140,7 @@ struct ClusterState<E: NodeEnv> {
     saves: SaveTracker,
     topology: TopologyDriver,
     transfer: Transfer,
+    rebuild: Rebuild,
     /// Operators who wait for the beginning of a change.
     pending_changes: Vec<PendingChange>,
     /// This node takes no further part in the topology log.
@@ -184,6 +188,7 @@ impl<E: NodeEnv> Cluster<E> {
             saves: SaveTracker::default(),
             topology: TopologyDriver::new(config.me.id, config.stored.topology_log.as_deref())?,
             transfer: Transfer::default(),
+            rebuild: Rebuild::default(),
             pending_changes: Vec::new(),
             has_failed_topology_log: false,
             rerouted_hints: 0,
@@ -257,6 +262,10 @@ impl<E: NodeEnv> Cluster<E> {
 
     pub(super) fn on_keyspace_defined(&self, result: DefinitionResult) {
         self.update(|state| state.rollout.on_keyspace_defined(result));
+    }
+
+    pub(super) fn rebuild(&self, losses: &[Loss]) {
+        self.update(|state| state.start_rebuild(losses));
     }
 
     pub fn deliver_hint(&self, delivery: HintDelivery) {
@@ -446,6 +455,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.store_refused_hints();
             self.replay_hints(now);
         }
+        self.continue_rebuild();
         self.tick_anti_entropy();
     }
 

@@ -89,7 +89,7 @@ impl<E: NodeEnv> ClusterState<E> {
             partition: PartitionId(map.range_of(core).start),
             key: Vec::new(),
             deadline: Some(self.env.now().after(AGREEMENT_TIMEOUT)),
-            request: ReplicaRequest::List { prefix: Vec::new(), after: None, limit: 1 },
+            request: ReplicaRequest::SumLeaves { known_total: Some(0) },
         };
         // After a failure the next check follows soon.
         let _ = self.send_request(node, request, RpcPurpose::KeyspaceCheck { keyspace, core });
@@ -102,7 +102,7 @@ impl<E: NodeEnv> ClusterState<E> {
         core: CoreId,
         response: &ReplicaResponse,
     ) {
-        if matches!(response, ReplicaResponse::Keys { .. }) {
+        if matches!(response, ReplicaResponse::LeafSums(_)) {
             for agreement in &mut self.schema_agreements {
                 if agreement.keyspace == keyspace {
                     agreement.pending.remove(&(from, core));

@@ -7,31 +7,20 @@
 //! reports the partition to the topology log; a restart or a lost connection repeats at most the
 //! comparison, not the copying.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::anti_entropy::session::SessionReport;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, KeyspaceId, NodeId, PartitionId, Topology};
 
 use super::ClusterState;
+use super::anti_entropy::SessionPurpose;
+use super::copies::{Copies, PartitionCopy};
 use crate::node::NodeEnv;
 
 /// Writes that were in flight when the last node learned of the new replicas have arrived by then.
 const START_DELAY: Duration = Duration::from_secs(1);
-/// Partitions that are copied at once.
-const MAX_PARTITIONS: usize = 16;
-/// Pause after a failed copy.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// One partition of a keyspace, to be copied from one of its old replicas.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct PartitionCopy {
-    pub partition: PartitionId,
-    pub keyspace: KeyspaceId,
-    pub source: NodeId,
-}
 
 #[derive(Default)]
 pub(super) struct Transfer {
@@ -39,10 +28,7 @@ pub(super) struct Transfer {
     epoch: Epoch,
     /// When copying may start; `None` until all reachable nodes know the new replicas.
     starts_at: Option<Nanos>,
-    retry_at: Nanos,
-    /// Copies of the partitions in progress that have not succeeded yet. One at a time runs for each.
-    copies: BTreeMap<PartitionId, Vec<PartitionCopy>>,
-    running: BTreeSet<PartitionId>,
+    pub(super) copies: Copies,
     /// Has all data, which the topology may not show yet.
     filled: BTreeSet<PartitionId>,
 }
@@ -52,9 +38,14 @@ impl<E: NodeEnv> ClusterState<E> {
     pub(super) fn tick_transfer(&mut self) {
         let now = self.env.now();
         let Some(topology) = self.members.gossip.topology() else { return };
-        let Some(epoch) = topology.target().map(|target| target.epoch()) else { return };
+        let Some(epoch) = topology.target().map(|target| target.epoch()) else {
+            return self.transfer.copies.cancel_all();
+        };
         if epoch != self.transfer.epoch {
-            self.transfer = Transfer { epoch, ..Transfer::default() };
+            self.transfer.epoch = epoch;
+            self.transfer.starts_at = None;
+            self.transfer.filled.clear();
+            self.transfer.copies.cancel_all();
         }
         let unfilled = topology.unfilled(self.config.me.id);
         if unfilled.is_empty() {
@@ -63,20 +54,20 @@ impl<E: NodeEnv> ClusterState<E> {
         if self.transfer.starts_at.is_none() && self.is_placement_known() {
             self.transfer.starts_at = Some(now.after(START_DELAY));
         }
-        if self.transfer.starts_at.is_none_or(|at| now < at) || now < self.transfer.retry_at {
+        if self.transfer.starts_at.is_none_or(|at| now < at) {
             return;
         }
         for partition in unfilled {
             let transfer = &self.transfer;
-            if transfer.copies.len() >= MAX_PARTITIONS {
+            if !transfer.copies.has_room() {
                 break;
             }
-            if !transfer.filled.contains(&partition) && !transfer.copies.contains_key(&partition) {
+            if !transfer.filled.contains(&partition) && !transfer.copies.contains(partition) {
                 let copies = self.plan_copies(partition);
                 self.transfer.copies.insert(partition, copies);
             }
         }
-        self.start_copies();
+        self.continue_transfer();
     }
 
     /// What this node has to copy of a partition: for each keyspace that it becomes a replica of, from
@@ -94,7 +85,7 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// All keyspaces with their N.
-    fn keyspace_replicas(&self) -> Vec<(KeyspaceId, u8)> {
+    pub(super) fn keyspace_replicas(&self) -> Vec<(KeyspaceId, u8)> {
         let defined = self.members.gossip.keyspaces();
         let mut keyspaces: Vec<_> = defined.map(|keyspace| (keyspace.id(), keyspace.n)).collect();
         if self.members.gossip.keyspace(KeyspaceId::DEFAULT).is_none() {
@@ -103,40 +94,13 @@ impl<E: NodeEnv> ClusterState<E> {
         keyspaces
     }
 
-    fn start_copies(&mut self) {
-        let mut next = Vec::new();
-        let done: Vec<PartitionId> = self
-            .transfer
-            .copies
-            .iter()
-            .filter(|(_, copies)| copies.is_empty())
-            .map(|(partition, _)| *partition)
-            .collect();
-        for partition in done {
-            self.transfer.copies.remove(&partition);
-            self.transfer.filled.insert(partition);
-        }
-        for (partition, copies) in &self.transfer.copies {
-            // An unreachable replica is waited for, unless the operator gives it up.
-            let reachable = copies.iter().find(|copy| self.members.is_reachable(copy.source));
-            if let Some(copy) = reachable.filter(|_| !self.transfer.running.contains(partition)) {
-                next.push(*copy);
-            }
-        }
-        for copy in next {
-            self.transfer.running.insert(copy.partition);
-            self.copy_partition(copy);
-        }
-    }
-
-    /// A copy has ended.
-    pub(super) fn on_copied(&mut self, copy: PartitionCopy, report: &SessionReport) {
-        let transfer = &mut self.transfer;
-        transfer.running.remove(&copy.partition);
-        if !report.is_equal() {
-            transfer.retry_at = self.env.now().after(RETRY_DELAY);
-        } else if let Some(copies) = transfer.copies.get_mut(&copy.partition) {
-            copies.retain(|other| *other != copy);
+    /// Starts the next copies of the partitions in progress. An unreachable replica is waited for,
+    /// unless the operator gives it up.
+    pub(super) fn continue_transfer(&mut self) {
+        self.transfer.filled.extend(self.transfer.copies.take_copied());
+        let is_reachable = |node| self.members.is_reachable(node);
+        for copy in self.transfer.copies.start(self.env.now(), is_reachable) {
+            self.copy_partition(copy, SessionPurpose::Transfer);
         }
     }
 

@@ -45,13 +45,7 @@ impl<E: NodeEnv> ShardInner<E> {
             },
             AdminTask::AcceptLoss => {
                 let ranges = self.engine.stats().quarantined_ranges;
-                // Before the loss, so that a crash in between cannot hide it from anti-entropy.
-                self.invalidate_damaged_sums().await.map_err(engine_error)?;
-                self.engine.accept_loss().await.map_err(engine_error)?;
-                if ranges > 0 {
-                    // Other nodes and clients may know dots of the writes that are now lost.
-                    self.renew_incarnation_on_all_cores();
-                }
+                self.drop_damaged_keys(|_, _, _| true).await.map_err(engine_error)?;
                 Ok(vec![("accepted_ranges", ranges)])
             }
             AdminTask::Checkpoint { name } => self.checkpoint(name).await,

@@ -15,7 +15,9 @@ use std::rc::Rc;
 
 use coronet_lsm as lsm;
 use coronet_lsm::env::TaskClass;
-use coronet_lsm::{Engine, KeyspaceOptions, Millis, Result, ScanRange, SyncMode, WriteBatch};
+use coronet_lsm::{
+    Engine, KeyspaceOptions, Millis, Result, ScanOptions, ScanRange, SyncMode, WriteBatch,
+};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
@@ -106,7 +108,7 @@ impl<E: NodeEnv> HintStore<E> {
         if seeded(Bug::HintsLostAtStart) {
             return Ok(hints);
         }
-        let all = ScanRange { start: Vec::new(), end: None };
+        let all = ScanOptions { include_quarantined: true, ..ScanOptions::default() };
         let mut scan = hints.engine.keyspace(HINTS)?.scan(all).await?;
         while let Some((key, _)) = scan.next().await? {
             let Some((location, _)) = HintLocation::parse(&key) else {

@@ -56,7 +56,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// The other cores may also have lost writes.
-    pub(super) fn renew_incarnation_on_all_cores(&self) {
+    fn renew_incarnation_on_all_cores(&self) {
         self.renew_incarnation();
         for core in (0..self.config.cores).map(CoreId).filter(|core| *core != self.me) {
             self.env.send(core, CoreMessage::RenewIncarnation);

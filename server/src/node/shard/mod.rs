@@ -22,13 +22,15 @@
 //!
 //! Invariants: a request that was accepted is answered exactly once, unless its connection closes.
 //! A dot is never issued twice (`incarnation`). A write whose commit fails or takes too long is
-//! answered "in doubt", never "failed".
+//! answered "in doubt", never "failed". A partition that has lost data answers no read until it is
+//! rebuilt (`incomplete`, `damage`).
 
 mod admin;
 mod anti_entropy;
 mod commits;
 mod connection;
 mod connections;
+mod damage;
 mod dispatch;
 mod expiring;
 mod explain;
@@ -37,6 +39,7 @@ mod hint_counts;
 mod hint_replay;
 mod hints;
 mod incarnation;
+mod incomplete;
 mod intake;
 mod key_locks;
 mod keyspaces;
@@ -77,7 +80,8 @@ use connection::Connection;
 use connections::Connections;
 use expiring::ExpiringKeyspaces;
 use hint_counts::HintCounts;
-use hints::HintStore;
+use hints::{HINTS, HintStore};
+use incomplete::IncompletePartitions;
 use key_locks::KeyLocks;
 use keyspaces::Keyspaces;
 use monitor::CoreMonitor;
@@ -112,6 +116,8 @@ pub struct ShardConfig {
     pub node_id: NodeId,
     /// The actor of the dots that this node issues.
     pub incarnation: Incarnation,
+    /// The node has never run before. Otherwise a missing engine is a lost one.
+    pub is_new_node: bool,
     /// Authenticates causal contexts.
     pub context_secret: u64,
     /// The client port, sent in the reply to HELLO.
@@ -137,6 +143,7 @@ impl ShardConfig {
             partitions,
             node_id,
             incarnation,
+            is_new_node: true,
             context_secret: 0,
             port: coronet_net::DEFAULT_PORT,
             durability: Durability::Durable,
@@ -214,6 +221,8 @@ struct ShardInner<E: NodeEnv> {
     key_locks: KeyLocks<E>,
     keyspaces: Keyspaces<E>,
     recounts: Recounts,
+    incomplete: IncompletePartitions<E>,
+    is_repairing_damage: Cell<bool>,
     hints: HintStore<E>,
     expiring: ExpiringKeyspaces,
     is_draining: Cell<bool>,
@@ -238,6 +247,10 @@ impl<E: NodeEnv> Shard<E> {
     ) -> std::result::Result<Self, OpenError> {
         let partition_map = PartitionMap::new(config.partitions, config.cores)?;
         let engine = Engine::open(env.clone(), dir, config.engine.clone()).await?;
+        // The keyspace of the hints is created last, so it shows that the engine has been in use.
+        let is_engine_lost = !config.is_new_node && engine.keyspace(HINTS).is_err();
+        let own = partition_map.range_of(env.core());
+        let incomplete = IncompletePartitions::open(engine.clone(), own, is_engine_lost).await?;
         let expiring = ExpiringKeyspaces::default();
         let hints = HintStore::open(engine.clone(), &expiring).await?;
         let to_u32 = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -263,6 +276,8 @@ impl<E: NodeEnv> Shard<E> {
             key_locks: KeyLocks::new(),
             keyspaces: Keyspaces::new(engine.clone(), config.replicas)?,
             recounts: Recounts::default(),
+            incomplete,
+            is_repairing_damage: Cell::new(false),
             hints,
             expiring,
             is_draining: Cell::new(false),
@@ -332,6 +347,9 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::ReadKeys(reads) => inner.read_own_keys(reads),
             CoreMessage::Outcome { reply_to, outcome } => inner.on_outcome(reply_to, outcome),
             CoreMessage::Placement(view) => {
+                if !inner.knows_placement() {
+                    inner.request_rebuild();
+                }
                 inner.replica_sets.borrow_mut().update(view);
                 let early = inner.early_messages.take();
                 early.into_iter().for_each(|message| self.core_message(message));
@@ -351,6 +369,7 @@ impl<E: NodeEnv> Shard<E> {
             }
             CoreMessage::ShardRequest(request) => inner.execute_replica_request(request),
             CoreMessage::ReplayHints { target } => inner.replay_hints(target),
+            CoreMessage::Rebuilt(loss) => inner.incomplete.remove(loss),
             CoreMessage::RenewIncarnation => inner.renew_incarnation(),
             CoreMessage::DefineKeyspace(definition) => inner.define_keyspace(*definition),
             CoreMessage::HintAnswered { delivery, is_stored } => {
@@ -374,6 +393,7 @@ impl<E: NodeEnv> Shard<E> {
     /// Checks timeouts; called about every 50 ms.
     pub fn tick(&self) {
         self.inner.tick();
+        self.inner.repair_damage();
     }
 
     /// Ends the open HTTP connections with their next response.
@@ -393,9 +413,15 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.connections.in_flight() + self.inner.forwarded_in_flight.get()
     }
 
+    /// Partitions that have lost data and are not rebuilt yet.
+    pub fn incomplete_partitions(&self) -> usize {
+        self.inner.incomplete.len()
+    }
+
     pub fn stats(&self) -> CoreStats {
         let mut node = self.inner.counters.snapshot();
         node.connections = self.inner.connections.len() as u64;
+        node.incomplete_partitions = self.incomplete_partitions() as u64;
         let keyspaces = self.inner.engine.keyspace_stats().into_iter().collect();
         let latencies = self.inner.monitor.borrow().latencies();
         CoreStats { node, engine: self.inner.engine.stats(), keyspaces, latencies }

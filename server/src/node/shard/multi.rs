@@ -246,7 +246,10 @@ impl<E: NodeEnv> ShardInner<E> {
             let hash = key_hash(&key);
             let partition = self.partition_map.partition_of_hash(hash);
             let replicas = self.replica_sets.borrow().get(partition, keyspace.n);
-            let path = self.read_path(&request, &replicas);
+            let path = match self.is_incomplete(partition, &keyspace) {
+                true => ReadPath::Remote,
+                false => self.read_path(&request, &replicas),
+            };
             let own_copy = match path {
                 ReadPath::Remote => None,
                 _ => self.cached_copy(&keyspace, HashedKey { key: &key, hash, partition }),

@@ -32,7 +32,7 @@ pub(super) enum ReadPath {
     Alone,
     /// Its copy is one of several.
     First,
-    /// This node is no replica.
+    /// This node is no replica, or an incomplete one.
     Remote,
 }
 

@@ -48,7 +48,10 @@ impl<E: NodeEnv> ShardInner<E> {
         count(&self.counters.gets);
         let replicas = self.replicas(key.partition, keyspace)?;
         let get = self.get_request(request.header, keyspace, reply.to.arrived, request.now);
-        let path = self.read_path(&get, &replicas);
+        let path = match self.is_incomplete(key.partition, keyspace) {
+            true => ReadPath::Remote,
+            false => self.read_path(&get, &replicas),
+        };
         if path != ReadPath::Alone {
             let own_copy = match path {
                 ReadPath::First => self.cached_copy(keyspace, key),
@@ -117,8 +120,12 @@ impl<E: NodeEnv> ShardInner<E> {
                 let patience = READ_FAILOVER_DELAY.min(time_left / 4);
                 let patience = std::pin::pin!(self.env.sleep(patience));
                 match select(from_disk, patience).await {
-                    Either::Left((Ok(stored), _)) => Ok(stored),
-                    Either::Left((Err(_), _)) | Either::Right(_) => {
+                    Either::Left((Ok(stored), _))
+                        if !self.is_incomplete(reply.partition, &keyspace) =>
+                    {
+                        Ok(stored)
+                    }
+                    Either::Left(_) | Either::Right(_) => {
                         let key = HashedKey {
                             key: super::user_key(&engine_key),
                             hash: client.hash,

@@ -1,11 +1,10 @@
 //! Counts the sums of a partition again and corrects them.
 //!
-//! Sums follow the writes. They no longer match the data if objects vanish without a write: the
-//! operator accepted the loss of damaged keys, or the keyspace had FIFO compaction before.
+//! Sums follow the writes. They no longer match the data if objects vanish without a write: a
+//! damaged block was dropped, or the keyspace had FIFO compaction before.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -114,7 +113,7 @@ impl<E: NodeEnv> ShardInner<E> {
             count(&self.counters.sums_corrected);
             self.env.log(&format!(
                 "corrected the sums by which {partition} of keyspace {} is compared with other \
-                 replicas; expected after accept-loss and after a change from FIFO compaction",
+                 replicas; expected after damage and after a change from FIFO compaction",
                 keyspace.id
             ));
             keyspace.tree.write(&batch, SyncMode::Buffered)?.await?;
@@ -144,51 +143,5 @@ impl<E: NodeEnv> ShardInner<E> {
             self.env.sleep(COMMIT_POLL_INTERVAL).await;
         }
         None
-    }
-
-    /// Makes the sums of all partitions with quarantined keys differ from those of every other
-    /// replica. So the next comparison lists their keys, restores those that are lost here, and has
-    /// the sums counted again.
-    pub(super) async fn invalidate_damaged_sums(&self) -> lsm::Result<()> {
-        let own = self.partition_map.range_of(self.me);
-        for keyspace in self.keyspaces.all() {
-            let ranges = keyspace.tree.quarantined_ranges(usize::MAX);
-            let damaged: BTreeSet<u16> =
-                ranges.iter().flat_map(|range| partitions_of(range, &own)).collect();
-            for partition in damaged {
-                let mut batch = WriteBatch::new();
-                batch.in_keyspace(keyspace.tree.id());
-                // Random, because another replica may lose keys of the partition, too.
-                let error = self.env.random() | 1;
-                (0..=u8::MAX).for_each(|leaf| batch.add(partition, leaf, error));
-                batch.accept_when_full();
-                keyspace.tree.write(&batch, SyncMode::Durable)?.await?;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// The partitions of `own` that a range of engine keys touches.
-fn partitions_of(range: &ScanRange, own: &Range<u16>) -> Range<u16> {
-    let partition = |key: &[u8]| key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
-    let end = range.end.as_deref().map_or(own.end, |end| partition(end).saturating_add(1));
-    partition(&range.start).max(own.start)..end.min(own.end)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn range_touches_the_partitions_between_its_ends() {
-        let range = |start: &[u8], end: Option<&[u8]>| ScanRange {
-            start: start.to_vec(),
-            end: end.map(<[u8]>::to_vec),
-        };
-        let touched = |range| partitions_of(&range, &(4..8));
-        assert_eq!(touched(range(&[0, 5, 9], Some(&[0, 6, 1]))), 5..7);
-        assert_eq!(touched(range(&[], None)), 4..8);
-        assert!(touched(range(&[0, 9], Some(&[0, 10]))).is_empty());
     }
 }

@@ -64,6 +64,9 @@ impl<E: NodeEnv> ShardInner<E> {
         let Some(keyspace) = self.keyspaces.get(request.keyspace) else {
             return self.refuse(rpc_id, ReplicaError::UnknownKeyspace);
         };
+        if request.request.needs_complete_replica() && self.is_incomplete(partition, &keyspace) {
+            return self.refuse(rpc_id, ReplicaError::Incomplete);
+        }
         let mut engine_key = Vec::with_capacity(request.key.len() + 2);
         Self::write_engine_key(partition, &request.key, &mut engine_key);
         match request.request {
@@ -82,6 +85,7 @@ impl<E: NodeEnv> ShardInner<E> {
             ReplicaRequest::Read { max_inline_bytes } => {
                 self.read_copy(rpc_id, &keyspace, engine_key, max_inline_bytes);
             }
+            ReplicaRequest::Fetch => self.read_copy(rpc_id, &keyspace, engine_key, u32::MAX),
             ReplicaRequest::SumLeaves { known_total } => {
                 self.respond(rpc_id, Self::sum_leaves(&keyspace, partition, known_total));
             }

@@ -125,6 +125,7 @@ impl<E: NodeEnv> ShardInner<E> {
                     Err(_) => None,
                 }
             }
+            WritePath::First if self.is_incomplete(key.partition, keyspace) => None,
             WritePath::First => self.apply_first(&mut scratch, keyspace, &write, value)?,
             WritePath::Remote => None,
         };
@@ -139,6 +140,7 @@ impl<E: NodeEnv> ShardInner<E> {
                     first_attempt: write.first_attempt,
                     expiry: write.expiry,
                     if_unchanged: write.if_unchanged,
+                    is_last_resort: false,
                 },
                 options: write.options,
             })

@@ -55,14 +55,15 @@ impl World {
         let mut failed = Vec::new();
         for (at, host) in self.hosts.iter().enumerate() {
             let mut directory = self.directory.borrow_mut();
+            if matches!(&*host.start_result.borrow(), Some(Ok(node)) if !node.is_rebuilding()) {
+                self.history.borrow_mut().disturbances.end(Place::Host(at), host.env.now());
+            }
             if directory[at].is_some() {
                 continue;
             }
             match &*host.start_result.borrow() {
                 Some(Ok(node)) => {
                     directory[at] = Some(Rc::clone(node.network()));
-                    let now = host.env.now();
-                    self.history.borrow_mut().disturbances.end(Place::Host(at), now);
                     self.recorder
                         .record_instant(EventKind::Fault, Lane::Host(at), || "serves".to_owned());
                 }
@@ -165,6 +166,7 @@ impl World {
             self.stop_process(at, is_corrupt);
         }
         if is_corrupt {
+            self.history.borrow_mut().corrupt_disks.remove(&at);
             self.replace_disk(at);
             self.sim.run_for(MIN_REPLACEMENT_TIME);
         }

@@ -257,7 +257,10 @@ fn inject_disk_fault(world: &mut World, fault: Fault, host: usize, rng: &mut Rng
         _ => DiskFaults::io_errors(rng),
     };
     disk.set_faults(faults);
-    world.hosts[host].has_corrupt_disk |= fault == Fault::Rot;
+    if fault == Fault::Rot {
+        world.hosts[host].has_corrupt_disk = true;
+        world.history.borrow_mut().corrupt_disks.insert(host);
+    }
     world.hosts[host].has_failed_disk = true;
 }
 

@@ -29,7 +29,7 @@ impl History {
         }
         let must_be_visible = |write: &Write| match write.outcome {
             Outcome::Acknowledged(ack) => {
-                let copies = self.copies_left(write, &ack);
+                let copies = self.witnesses(write, &ack);
                 copies.saturating_add(result.responses) > self.replicas
                     && ack.at < result.since
                     && !ack.is_sloppy
@@ -123,7 +123,9 @@ impl History {
 
     /// Checks the session guarantees of a read, then adds its result to the session.
     pub fn check_session(&mut self, session: &mut Session, key: &[u8], result: &ReadResult) {
-        if self.any_process_ended() || !self.disk_losses.is_empty() || self.is_last_write_wins(key)
+        if self.any_process_ended()
+            || !self.corrupt_disks.is_empty()
+            || self.is_last_write_wins(key)
         {
             return session.forget();
         }

@@ -175,6 +175,8 @@ pub struct History {
     pub has_monotonic_reads: bool,
     /// Disk replacements; each may have lost one copy of every key.
     pub disk_losses: Vec<Nanos>,
+    /// Hosts whose disk may lose any copy now, until it is replaced.
+    pub corrupt_disks: BTreeSet<usize>,
     /// No wall clock jumps or drifts in this run.
     pub has_exact_clocks: bool,
     /// No disk is replaced in this run.
@@ -372,7 +374,18 @@ impl History {
     /// Lower bound of the copies left: each disk replaced since the write may have had one.
     fn copies_left(&self, write: &Write, ack: &Acknowledgment) -> u8 {
         let lost = self.disk_losses.iter().filter(|at| **at >= write.start_time).count();
-        ack.acks.saturating_sub(u8::try_from(lost).unwrap_or(u8::MAX))
+        ack.acks.saturating_sub(u8::try_from(lost + self.corrupt_disks.len()).unwrap_or(u8::MAX))
+    }
+
+    /// Lower bound of the replicas that return the write or refuse to answer. A replica that loses it
+    /// after the acknowledgment gets it back, if any copy is left.
+    fn witnesses(&self, write: &Write, ack: &Acknowledgment) -> u8 {
+        let is_during = |at: &&Nanos| (write.start_time..=ack.at).contains(at);
+        let lost = self.disk_losses.iter().filter(is_during).count();
+        match self.copies_left(write, ack) {
+            0 => 0,
+            _ => ack.acks.saturating_sub(u8::try_from(lost).unwrap_or(u8::MAX)),
+        }
     }
 
     fn is_delete(&self, id: WriteId) -> bool {

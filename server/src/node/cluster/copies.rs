@@ -1,0 +1,128 @@
+//! The partitions that a transfer or a rebuild is copying from other replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_ring::{KeyspaceId, NodeId, PartitionId};
+
+/// Partitions that are copied at once.
+const MAX_PARTITIONS: usize = 16;
+/// Pause after a failed copy.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// One partition of a keyspace, to be copied from one replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct PartitionCopy {
+    pub partition: PartitionId,
+    pub keyspace: KeyspaceId,
+    pub source: NodeId,
+}
+
+/// Runs one copy of a partition at a time, so that later ones fetch only what the first source lacks.
+#[derive(Default)]
+pub(super) struct Copies {
+    /// Those that have not succeeded yet.
+    remaining: BTreeMap<PartitionId, Vec<PartitionCopy>>,
+    running: BTreeSet<PartitionId>,
+    /// Still running, but their results no longer count.
+    canceled: BTreeSet<PartitionId>,
+    retry_at: Nanos,
+}
+
+impl Copies {
+    pub(super) fn has_room(&self) -> bool {
+        self.remaining.len() < MAX_PARTITIONS
+    }
+
+    pub(super) fn contains(&self, partition: PartitionId) -> bool {
+        self.remaining.contains_key(&partition)
+    }
+
+    pub(super) fn insert(&mut self, partition: PartitionId, copies: Vec<PartitionCopy>) {
+        self.remaining.insert(partition, copies);
+    }
+
+    pub(super) fn cancel_all(&mut self) {
+        self.remaining.clear();
+        self.canceled.clone_from(&self.running);
+    }
+
+    /// The copies that the caller must start now. Those from an unreachable source wait.
+    pub(super) fn start(
+        &mut self,
+        now: Nanos,
+        is_reachable: impl Fn(NodeId) -> bool,
+    ) -> Vec<PartitionCopy> {
+        if now < self.retry_at {
+            return Vec::new();
+        }
+        let first_reachable = |copies: &Vec<PartitionCopy>| {
+            copies.iter().copied().find(|copy| is_reachable(copy.source))
+        };
+        let next = self.remaining.values().filter_map(first_reachable);
+        next.filter(|copy| self.running.insert(copy.partition)).collect()
+    }
+
+    pub(super) fn finish(&mut self, copy: PartitionCopy, is_success: bool, now: Nanos) {
+        self.running.remove(&copy.partition);
+        if self.canceled.remove(&copy.partition) {
+            return;
+        }
+        if !is_success {
+            self.retry_at = now.after(RETRY_DELAY);
+        } else if let Some(copies) = self.remaining.get_mut(&copy.partition) {
+            copies.retain(|other| *other != copy);
+        }
+    }
+
+    /// Removes the partitions whose copies have all succeeded.
+    pub(super) fn take_copied(&mut self) -> Vec<PartitionId> {
+        let copied = self.remaining.extract_if(.., |_, copies| copies.is_empty());
+        copied.map(|(partition, _)| partition).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PARTITION: PartitionId = PartitionId(3);
+
+    fn from(source: u128) -> PartitionCopy {
+        PartitionCopy {
+            partition: PARTITION,
+            keyspace: KeyspaceId::DEFAULT,
+            source: NodeId(source),
+        }
+    }
+
+    #[test]
+    fn partition_is_copied_once_every_source_has_succeeded() {
+        let mut copies = Copies::default();
+        copies.insert(PARTITION, vec![from(1), from(2)]);
+        assert_eq!(copies.start(Nanos(0), |node| node == NodeId(2)), [from(2)]);
+        assert_eq!(copies.start(Nanos(0), |_| true), [], "one at a time");
+        copies.finish(from(2), true, Nanos(0));
+        assert_eq!(copies.start(Nanos(0), |_| true), [from(1)]);
+        copies.finish(from(1), false, Nanos(0));
+        assert_eq!(copies.take_copied(), []);
+        assert_eq!(copies.start(Nanos(0), |_| true), []);
+        let later = Nanos(0).after(RETRY_DELAY);
+        assert_eq!(copies.start(later, |_| true), [from(1)]);
+        copies.finish(from(1), true, later);
+        assert_eq!(copies.take_copied(), [PARTITION]);
+    }
+
+    #[test]
+    fn copy_of_a_canceled_plan_does_not_count_for_the_next() {
+        let mut copies = Copies::default();
+        copies.insert(PARTITION, vec![from(1)]);
+        copies.start(Nanos(0), |_| true);
+        copies.cancel_all();
+        copies.insert(PARTITION, vec![from(1)]);
+        copies.finish(from(1), true, Nanos(0));
+        assert_eq!(copies.take_copied(), []);
+        assert_eq!(copies.start(Nanos(0), |_| true), [from(1)]);
+    }
+}

@@ -1,0 +1,96 @@
+//! Rebuilds partitions that have lost data, after damage or on a replaced disk.
+//!
+//! This node compares each with *every* other replica, key by key: a write that it has acknowledged
+//! with W = 2 may be left on any one of them. So the rebuild waits for a replica that is down, until
+//! that returns or the operator removes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coronet_probe::{Bug, seeded};
+use coronet_ring::{NodeId, PartitionId};
+
+use super::ClusterState;
+use super::anti_entropy::SessionPurpose;
+use super::copies::{Copies, PartitionCopy};
+use crate::node::message::Loss;
+use crate::node::{CoreMessage, NodeEnv};
+
+#[derive(Default)]
+pub(super) struct Rebuild {
+    losses: BTreeMap<PartitionId, Loss>,
+    pub(super) copies: Copies,
+    /// The topology for which `copies` were planned, by the version that last changed its replicas.
+    placed_since: u64,
+}
+
+impl<E: NodeEnv> ClusterState<E> {
+    pub(super) fn start_rebuild(&mut self, losses: &[Loss]) {
+        self.env.log(&format!(
+            "{} partitions may have lost data; rebuilding them from their other replicas, which must \
+             be up and serve the reads meanwhile; coronet status shows the progress",
+            losses.len()
+        ));
+        for loss in losses {
+            let earlier = self.rebuild.losses.insert(loss.partition, *loss);
+            if earlier != Some(*loss) && self.rebuild.copies.contains(loss.partition) {
+                self.rebuild.copies.cancel_all();
+            }
+        }
+    }
+
+    /// Called about every 50 ms, and when a copy has ended.
+    pub(super) fn continue_rebuild(&mut self) {
+        let Some(topology) = self.members.gossip.topology() else { return };
+        if self.rebuild.losses.is_empty() {
+            return;
+        }
+        if self.rebuild.placed_since != topology.placed_since() {
+            self.rebuild.placed_since = topology.placed_since();
+            self.rebuild.copies.cancel_all();
+        }
+        self.report_rebuilt_partitions();
+        for partition in self.rebuild.losses.keys().copied() {
+            if !self.rebuild.copies.has_room() {
+                break;
+            }
+            if !self.rebuild.copies.contains(partition) {
+                let copies = self.plan_rebuild(partition);
+                self.rebuild.copies.insert(partition, copies);
+            }
+        }
+        let is_reachable = |node| self.members.is_reachable(node);
+        for copy in self.rebuild.copies.start(self.env.now(), is_reachable) {
+            self.copy_partition(copy, SessionPurpose::Rebuild);
+        }
+    }
+
+    fn report_rebuilt_partitions(&mut self) {
+        for partition in self.rebuild.copies.take_copied() {
+            if let Some(loss) = self.rebuild.losses.remove(&partition) {
+                self.env.send(self.partition_map.core_of(partition), CoreMessage::Rebuilt(loss));
+            }
+        }
+        if self.rebuild.losses.is_empty() {
+            self.env.log("all partitions are rebuilt");
+        }
+    }
+
+    /// While the partition moves, its old and new replicas are sources.
+    fn plan_rebuild(&self, partition: PartitionId) -> Vec<PartitionCopy> {
+        let Some(topology) = self.members.gossip.topology() else { return Vec::new() };
+        let is_lost =
+            |node: &NodeId| topology.change().is_some_and(|change| change.lost.contains(node));
+        let me = self.config.me.id;
+        let mut copies = Vec::new();
+        for (keyspace, n) in self.keyspace_replicas() {
+            let tables = std::iter::once(topology.table()).chain(topology.other_table());
+            let mut sources: BTreeSet<_> =
+                tables.flat_map(|table| table.preference_list(partition, n)).collect();
+            if sources.remove(&me) && !seeded(Bug::RebuildCopiesNothing) {
+                let sources = sources.into_iter().filter(|node| !is_lost(node));
+                copies.extend(sources.map(|source| PartitionCopy { partition, keyspace, source }));
+            }
+        }
+        copies
+    }
+}

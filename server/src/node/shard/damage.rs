@@ -1,0 +1,127 @@
+//! Replaces quarantined keys by the copies of the other replicas.
+//!
+//! The order makes every step safe against a crash: the partitions become incomplete, the core takes a
+//! new incarnation, the engine drops the damaged blocks, and the control core rebuilds the partitions.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::env::TaskClass;
+use coronet_lsm::{Result, ScanRange};
+use coronet_probe::{Mark, mark};
+use coronet_ring::PartitionId;
+
+use super::ShardInner;
+use super::hints::HINTS;
+use super::keyspaces::OpenKeyspace;
+use crate::node::NodeEnv;
+
+/// Pause between two repairs. Each costs an incarnation, and a failing disk damages many blocks.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
+
+impl<E: NodeEnv> ShardInner<E> {
+    /// Starts to repair the quarantined ranges that other replicas can restore now.
+    pub(super) fn repair_damage(self: &Rc<Self>) {
+        if self.is_repairing_damage.get() || self.is_draining.get() {
+            return;
+        }
+        let has_damage =
+            |keyspace: &Rc<OpenKeyspace<E>>| !keyspace.tree.quarantined_ranges(1).is_empty();
+        if !self.keyspaces.all().iter().any(has_damage) && !self.has_damaged_hints() {
+            return;
+        }
+        self.is_repairing_damage.set(true);
+        let shard = Rc::clone(self);
+        self.env.spawn(TaskClass::Background, async move {
+            if let Err(error) = shard.drop_damaged_keys(Self::can_restore).await {
+                shard.env.log(&format!("cannot repair damaged keys: {error}; retrying in 10 s"));
+            }
+            shard.env.sleep(REPAIR_INTERVAL).await;
+            shard.is_repairing_damage.set(false);
+        });
+    }
+
+    fn has_damaged_hints(&self) -> bool {
+        self.engine.keyspace(HINTS).is_ok_and(|hints| !hints.quarantined_ranges(1).is_empty())
+    }
+
+    /// A rebuild needs all other replicas. Without them the quarantine stays: it costs a few keys,
+    /// not the partition.
+    fn can_restore(&self, keyspace: &OpenKeyspace<E>, partition: PartitionId) -> bool {
+        let set = self.replica_sets.borrow().get(partition, keyspace.n);
+        set.replicas.len() > 1 && set.replicas.iter().all(|replica| replica.alive)
+    }
+
+    /// Lifts the quarantine of each range whose partitions are all selected.
+    pub(super) async fn drop_damaged_keys(
+        &self,
+        is_selected: impl Fn(&Self, &OpenKeyspace<E>, PartitionId) -> bool,
+    ) -> Result<()> {
+        for keyspace in self.keyspaces.all() {
+            let mut ranges = keyspace.tree.quarantined_ranges(usize::MAX);
+            ranges.retain(|range| {
+                self.partitions_in(range).all(|partition| is_selected(self, &keyspace, partition))
+            });
+            if !ranges.is_empty() {
+                let dropped = self.drop_ranges(&keyspace, ranges).await;
+                // Also after an error, which may have left partitions incomplete.
+                self.request_rebuild();
+                dropped?;
+            }
+        }
+        if self.has_damaged_hints() {
+            // Anti-entropy makes up for them.
+            self.engine.keyspace(HINTS)?.accept_loss(ScanRange::default()).await?;
+        }
+        Ok(())
+    }
+
+    async fn drop_ranges(&self, keyspace: &OpenKeyspace<E>, ranges: Vec<ScanRange>) -> Result<()> {
+        let partitions: BTreeSet<_> =
+            ranges.iter().flat_map(|range| self.partitions_in(range)).collect();
+        self.incomplete.insert(partitions.iter().copied()).await?;
+        // Other nodes and clients may know dots of the lost writes.
+        self.renew_incarnation();
+        for range in ranges {
+            keyspace.tree.accept_loss(range).await?;
+        }
+        mark(Mark::DamageDropped);
+        self.env.log(&format!(
+            "dropped the damaged keys of {} partitions of keyspace {}; other replicas restore the \
+             keys that they have; check the disk",
+            partitions.len(),
+            keyspace.id
+        ));
+        Ok(())
+    }
+
+    fn partitions_in(&self, range: &ScanRange) -> impl Iterator<Item = PartitionId> + use<E> {
+        partitions_of(range, &self.partition_map.range_of(self.me)).map(PartitionId)
+    }
+}
+
+/// The partitions of `own` that a range of engine keys touches.
+fn partitions_of(range: &ScanRange, own: &Range<u16>) -> Range<u16> {
+    let partition = |key: &[u8]| key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
+    let end = range.end.as_deref().map_or(own.end, |end| partition(end).saturating_add(1));
+    partition(&range.start).max(own.start)..end.min(own.end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn range_touches_the_partitions_between_its_ends() {
+        let range = |start: &[u8], end: Option<&[u8]>| ScanRange {
+            start: start.to_vec(),
+            end: end.map(<[u8]>::to_vec),
+        };
+        let touched = |range| partitions_of(&range, &(4..8));
+        assert_eq!(touched(range(&[0, 5, 9], Some(&[0, 6, 1]))), 5..7);
+        assert_eq!(touched(range(&[], None)), 4..8);
+        assert!(touched(range(&[0, 9], Some(&[0, 10]))).is_empty());
+    }
+}

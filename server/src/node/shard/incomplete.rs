@@ -1,0 +1,114 @@
+//! Incomplete partitions: this node may lack writes of them that it has acknowledged.
+//!
+//! All partitions of a lost engine are incomplete, and those with damaged keys (`damage`). Until the
+//! control core has rebuilt one from the other replicas, it merges objects and refuses reads.
+//!
+//! Each has a marker in a keyspace of the engine, which exists from the first loss on. The key is the
+//! partition, so the marker follows it when the number of cores changes.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use coronet_lsm as lsm;
+use coronet_lsm::{Engine, KeyspaceOptions, Result, ScanRange, SyncMode, WriteBatch};
+use coronet_probe::{Bug, Mark, mark, seeded};
+use coronet_ring::PartitionId;
+
+use super::ShardInner;
+use super::keyspaces::OpenKeyspace;
+use crate::node::message::Loss;
+use crate::node::{ControlMessage, NodeEnv};
+
+const MARKERS: lsm::KeyspaceId = lsm::KeyspaceId(2);
+
+pub(super) struct IncompletePartitions<E: NodeEnv> {
+    engine: Engine<E>,
+    /// The number of the latest loss of each.
+    losses: RefCell<BTreeMap<PartitionId, u64>>,
+    last_loss: Cell<u64>,
+}
+
+impl<E: NodeEnv> IncompletePartitions<E> {
+    /// `own`: the partitions of this core. `is_engine_lost`: the engine is new, but the node is not.
+    pub(super) async fn open(
+        engine: Engine<E>,
+        own: Range<u16>,
+        is_engine_lost: bool,
+    ) -> Result<Self> {
+        let incomplete = Self { engine, losses: RefCell::default(), last_loss: Cell::new(0) };
+        match incomplete.load().await {
+            Ok(()) if !is_engine_lost => {}
+            // Any marker may have been in a damaged block.
+            Ok(()) | Err(lsm::Error::Corruption { .. }) => {
+                incomplete.insert(own.map(PartitionId)).await?;
+                incomplete.engine.keyspace(MARKERS)?.accept_loss(ScanRange::default()).await?;
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(incomplete)
+    }
+
+    async fn load(&self) -> Result<()> {
+        let Ok(markers) = self.engine.keyspace(MARKERS) else { return Ok(()) };
+        let mut scan = markers.scan(ScanRange::default()).await?;
+        while let Some((key, _)) = scan.next().await? {
+            if let Some(partition) = key.first_chunk() {
+                self.losses.borrow_mut().insert(PartitionId(u16::from_be_bytes(*partition)), 0);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.losses.borrow().len()
+    }
+
+    /// Marks partitions durably. A rebuild that has already begun no longer completes them.
+    pub(super) async fn insert(&self, partitions: impl Iterator<Item = PartitionId>) -> Result<()> {
+        if self.engine.keyspace(MARKERS).is_err() {
+            self.engine.create_keyspace(MARKERS, KeyspaceOptions::default()).await?;
+        }
+        self.last_loss.set(self.last_loss.get() + 1);
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(MARKERS);
+        batch.accept_when_full();
+        for partition in partitions {
+            self.losses.borrow_mut().insert(partition, self.last_loss.get());
+            batch.put(&partition.0.to_be_bytes(), &[]);
+        }
+        self.engine.write(&batch, SyncMode::Durable)?.await.map(drop)
+    }
+
+    /// Completes a rebuilt partition, unless it has lost data again.
+    pub(super) fn remove(&self, loss: Loss) {
+        let mut losses = self.losses.borrow_mut();
+        if losses.get(&loss.partition) != Some(&loss.number) {
+            return;
+        }
+        mark(Mark::PartitionRebuilt);
+        losses.remove(&loss.partition);
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(MARKERS);
+        batch.delete(&loss.partition.0.to_be_bytes());
+        // If the marker stays, the next start compares the partition once more.
+        let _ = self.engine.write(&batch, SyncMode::Buffered);
+    }
+}
+
+impl<E: NodeEnv> ShardInner<E> {
+    /// Whether other replicas must answer in place of this one.
+    pub(super) fn is_incomplete(&self, partition: PartitionId, keyspace: &OpenKeyspace<E>) -> bool {
+        self.incomplete.losses.borrow().contains_key(&partition)
+            && self.replica_sets.borrow().get(partition, keyspace.n).replicas.len() != 1
+            && !seeded(Bug::EmptyReplicaAnswers)
+    }
+
+    pub(super) fn request_rebuild(&self) {
+        let losses = self.incomplete.losses.borrow();
+        if !losses.is_empty() {
+            let losses = losses.iter().map(|(&partition, &number)| Loss { partition, number });
+            self.send_to_control(ControlMessage::Rebuild(losses.collect()));
+        }
+    }
+}

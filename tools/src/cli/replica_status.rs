@@ -1,0 +1,64 @@
+//! What `coronet status` asks every node: whether its replicas are complete and equal to the others.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use coronet_net::client::Topology;
+use serde::Serialize;
+
+use super::client::connect_pinned;
+
+/// Longest wait for the counters of one node.
+const STATS_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default, Serialize)]
+pub(super) struct ReplicaStatus {
+    /// Since a moment at which all replicas were equal; `None` if not all nodes know of one.
+    seconds_since_equal: Option<u64>,
+    /// Partitions that are left to rebuild, by the address of their node.
+    incomplete_partitions: BTreeMap<String, u64>,
+}
+
+impl ReplicaStatus {
+    pub(super) async fn fetch(topology: &Topology) -> Self {
+        let mut status = ReplicaStatus::default();
+        let mut equal_at = u64::MAX;
+        for node in &topology.nodes {
+            if !node.alive {
+                equal_at = 0;
+                continue;
+            }
+            let stats = async { connect_pinned(&node.address).await.ok()?.stats().await.ok() };
+            let stats = tokio::time::timeout(STATS_TIMEOUT, stats).await.ok().flatten();
+            let counter = |name| stats.as_ref().and_then(|stats| stats.get(name)).unwrap_or(0);
+            equal_at = equal_at.min(counter("cluster.replicas_equal_at"));
+            if let left @ 1.. = counter("node.incomplete_partitions") {
+                status.incomplete_partitions.insert(node.address.clone(), left);
+            }
+        }
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        status.seconds_since_equal = (equal_at > 0).then(|| now.saturating_sub(equal_at));
+        status
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.incomplete_partitions.is_empty()
+    }
+
+    pub(super) fn text(&self) -> String {
+        let mut text = match self.seconds_since_equal {
+            Some(seconds) => format!("replicas: all equal as of {seconds} s ago\n"),
+            None => {
+                "replicas: not known to be equal, because a node is down or has not compared all \
+                     partitions since its start; coronet repair compares them now\n"
+                    .to_owned()
+            }
+        };
+        for (address, left) in &self.incomplete_partitions {
+            text.push_str(&format!(
+                "REBUILDING {address}: {left} partitions left; keep their other replicas up\n"
+            ));
+        }
+        text
+    }
+}
