@@ -29,14 +29,20 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
     let value = proptest::option::of(bytes());
     let options = (any::<bool>(), any::<Option<u64>>(), any::<Option<u64>>(), any::<[bool; 2]>());
     let write = (value, bytes(), token, options).prop_map(
-        |(value, context, token, (replace, first_attempt, expiry, [if_unchanged, is_last_resort]))| ClientWrite {
+        |(
+            value,
+            context,
+            token,
+            (replace, first_attempt, expiry, [if_unchanged, is_last_resort]),
+        )| ClientWrite {
             value,
             context,
             replace,
             token,
             first_attempt,
             expiry: expiry.map(Expiry),
-if_unchanged, is_last_resort,
+            if_unchanged,
+            is_last_resort,
         },
     );
     let after = proptest::option::of(bytes());
@@ -158,6 +164,7 @@ proptest! {
 #[test]
 fn apply_request_encodes_to_known_bytes() {
     let write = ClientWrite {
+        is_last_resort: false,
         value: Some(b"v".to_vec()),
         context: b"cx".to_vec(),
         replace: true,

@@ -5,16 +5,17 @@
 
 use std::path::Path;
 
-use coronet_ring::Topology;
 use coronet_ring::gossip::codec::FormatError;
 use coronet_ring::gossip::snapshot::{self, Snapshot};
+use coronet_ring::topology::log::owner_of_state;
+use coronet_ring::{NodeId, Topology};
 
 use crate::data_dir::{
     CleanShutdown, FileError, FileErrorKind, Identity, clean_shutdown, identity,
 };
-use crate::node::state_file::{CLUSTER_VIEW, HEADER_BYTES};
+use crate::node::state_file::{CLUSTER_VIEW, HEADER_BYTES, TOPOLOGY_LOG};
 
-/// Newest supported content version of the file `cluster`.
+/// Newest supported content version of the files `cluster` and `topology`.
 const STATE_VERSION: u32 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub enum FileKind {
     CleanShutdown,
     /// `cluster`: members, keyspaces and placement as of the last run.
     ClusterView,
+    /// `topology`: term, vote and entries of the topology log.
+    TopologyLog,
 }
 
 /// Decoded content of a file.
@@ -34,11 +37,13 @@ pub enum Content {
     CleanShutdown(CleanShutdown),
     /// With the placement table, if there is one.
     ClusterView(Box<Snapshot>, Option<Box<Topology>>),
+    /// With the node that it belongs to.
+    TopologyLog(NodeId),
 }
 
 impl FileKind {
-    pub const ALL: [FileKind; 3] =
-        [FileKind::Identity, FileKind::CleanShutdown, FileKind::ClusterView];
+    pub const ALL: [FileKind; 4] =
+        [FileKind::Identity, FileKind::CleanShutdown, FileKind::ClusterView, FileKind::TopologyLog];
 
     /// File name in a data directory.
     pub fn name(self) -> &'static str {
@@ -46,6 +51,7 @@ impl FileKind {
             FileKind::Identity => "node",
             FileKind::CleanShutdown => "clean_shutdown",
             FileKind::ClusterView => CLUSTER_VIEW.name,
+            FileKind::TopologyLog => TOPOLOGY_LOG.name,
         }
     }
 
@@ -55,6 +61,7 @@ impl FileKind {
             FileKind::Identity => "identity of a data directory",
             FileKind::CleanShutdown => "clean shutdown record",
             FileKind::ClusterView => "cluster state",
+            FileKind::TopologyLog => "topology log",
         }
     }
 
@@ -63,7 +70,7 @@ impl FileKind {
         match self {
             FileKind::Identity => identity::VERSION,
             FileKind::CleanShutdown => clean_shutdown::VERSION,
-            FileKind::ClusterView => STATE_VERSION,
+            FileKind::ClusterView | FileKind::TopologyLog => STATE_VERSION,
         }
     }
 
@@ -83,6 +90,7 @@ impl FileKind {
             FileKind::Identity => identity::MAGIC,
             FileKind::CleanShutdown => clean_shutdown::MAGIC,
             FileKind::ClusterView => CLUSTER_VIEW.magic,
+            FileKind::TopologyLog => TOPOLOGY_LOG.magic,
         }
     }
 
@@ -95,6 +103,9 @@ impl FileKind {
             FileKind::Identity => Identity::parse(bytes).map(Content::Identity),
             FileKind::CleanShutdown => CleanShutdown::parse(bytes).map(Content::CleanShutdown),
             FileKind::ClusterView => decode_cluster_view(CLUSTER_VIEW.content(bytes)?),
+            FileKind::TopologyLog => owner_of_state(TOPOLOGY_LOG.content(bytes)?)
+                .map(Content::TopologyLog)
+                .ok_or_else(|| to_file_error(FormatError::Damaged)),
         }
     }
 }

@@ -96,7 +96,8 @@ fn manifest_dump_shows_accepted_losses() {
     let first = before.iter().find(|item| item["added"] == 1).unwrap();
     let number = |field: &str| before.last().unwrap()[field].as_u64().unwrap();
     let table = u64::from_str_radix(first["uid"].as_str().unwrap(), 16).unwrap();
-    let mut edit = vec![5, 13];
+    // The two empty keys of the first item select the whole keyspace.
+    let mut edit = [&[5][..], &[0; 8], &[13]].concat();
     edit.extend([table, 8192].map(u64::to_le_bytes).concat());
     edit.push(12);
     edit.extend([99_u64, 400, 200].map(u64::to_le_bytes).concat());

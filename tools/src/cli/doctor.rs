@@ -26,7 +26,7 @@ pub fn doctor(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     let config = build_config(args)?;
     let data_dir = config.data_dir.clone().unwrap_or_else(|| temporary.path().to_owned());
     let mut findings = check_all(&requirements(&config, data_dir));
-    findings.iter_mut().for_each(accept_running_node);
+    accept_running_node(&mut findings, config.clients);
     super::print(format_findings(&findings).as_bytes())?;
     Ok(find_first_failure(&findings).map_or(ExitCode::from(Exit::Ok), ExitCode::from))
 }
@@ -45,13 +45,15 @@ fn build_config(args: &DoctorArgs) -> Result<Config, CliError> {
     })
 }
 
-/// A client port on which a node already serves is no problem of this machine.
-fn accept_running_node(finding: &mut Finding) {
-    if let Err(StartError::Port { address, cause, .. }) = &finding.result
-        && cause.kind() == io::ErrorKind::AddrInUse
-        && ping(*address).unwrap_or(false)
-    {
-        finding.result = Ok(format!("a Coronet node already serves on {address}"));
+/// The ports of a node that already serves on `clients` are no problem of this machine.
+fn accept_running_node(findings: &mut [Finding], clients: SocketAddr) {
+    for finding in findings {
+        if let Err(StartError::Port { cause, .. }) = &finding.result
+            && cause.kind() == io::ErrorKind::AddrInUse
+            && ping(clients).unwrap_or(false)
+        {
+            finding.result = Ok(format!("in use; a Coronet node already serves on {clients}"));
+        }
     }
 }
 

@@ -50,6 +50,11 @@ pub enum LogError {
     Contradiction,
 }
 
+/// The node that has saved this state; `None` if the bytes are no state of a log.
+pub fn owner_of_state(stored: &[u8]) -> Option<NodeId> {
+    codec::decode_state(stored).map(|state| state.node)
+}
+
 /// What the caller must do, in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[must_use]

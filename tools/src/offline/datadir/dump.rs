@@ -36,6 +36,12 @@ enum Item {
         at_micros: u64,
         at: String,
     },
+    TopologyLog {
+        file: String,
+        kind: &'static str,
+        format: u32,
+        node: String,
+    },
     View {
         file: String,
         kind: &'static str,
@@ -142,6 +148,12 @@ fn emit_content(file: &Path, content: &Content, emit: &mut impl FnMut(Item)) {
             incarnation: mark.incarnation.to_string(),
             at_micros: mark.at_micros,
             at: format_utc(mark.at_micros),
+        }),
+        Content::TopologyLog(node) => emit(Item::TopologyLog {
+            file,
+            kind: FileKind::TopologyLog.description(),
+            format: FileKind::TopologyLog.version(),
+            node: node.to_string(),
         }),
         Content::ClusterView(view, topology) => {
             emit_view(file, view, topology.as_deref().map(Topology::table), emit);
@@ -257,6 +269,9 @@ impl Item {
                 "{file}: {kind}, format {format}\n\x20 incarnation {incarnation}\n\x20 stopped at \
                  {at} ({at_micros} microseconds since the Unix epoch)"
             ),
+            Item::TopologyLog { file, kind, format, node } => {
+                format!("{file}: {kind}, format {format}\n  stored by node {node}")
+            }
             Item::View { file, kind, format, cluster, bootstrap_settings, seen_by } => format!(
                 "{file}: {kind}, format {format}\n\x20 cluster {cluster}\n\x20 bootstrap settings \
                  {bootstrap_settings}\n\x20 seen by node {seen_by}"
