@@ -47,8 +47,10 @@ pub(super) enum WritePath {
     Remote,
 }
 
-/// `default` is R or W of the keyspace.
-fn quorum_size(quorum: Quorum, default: Option<u8>) -> QuorumSize {
+/// `default` is R or W of the keyspace, `n` its N.
+fn quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
+    // A majority stays one while there are fewer than N nodes: 3 of 5 must not become 3 of 3.
+    let default = default.filter(|count| *count != n / 2 + 1);
     match quorum {
         Quorum::DEFAULT => default.map_or(QuorumSize::Quorum, QuorumSize::AtMost),
         Quorum::MAJORITY => QuorumSize::Quorum,
@@ -77,7 +79,7 @@ impl<E: NodeEnv> ShardInner<E> {
         header: &RequestHeader,
         keyspace: &OpenKeyspace<E>,
     ) -> QuorumSize {
-        quorum_size(header.r, keyspace.quorums.map(|(r, _)| r))
+        quorum_size(header.r, keyspace.quorums.map(|(r, _)| r), keyspace.n)
     }
 
     pub(super) fn get_request(
@@ -104,7 +106,7 @@ impl<E: NodeEnv> ShardInner<E> {
         arrived: Nanos,
     ) -> PutOptions {
         PutOptions {
-            quorum: quorum_size(header.w, keyspace.quorums.map(|(_, w)| w)),
+            quorum: quorum_size(header.w, keyspace.quorums.map(|(_, w)| w), keyspace.n),
             min_racks: header.consistency.racks,
             mode: header.consistency.mode.unwrap_or(self.config.quorum_mode),
             durability: header.consistency.durability.unwrap_or(self.config.durability),
@@ -152,5 +154,16 @@ impl<E: NodeEnv> ShardInner<E> {
             _ if sets.view().is_overloaded => WritePath::Remote,
             _ => WritePath::First,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_majority_tolerates_a_failure_with_fewer_nodes_than_replicas() {
+        let of_three_nodes = |default| quorum_size(Quorum::DEFAULT, Some(default), 5).of(3);
+        assert_eq!([1, 3, 5].map(of_three_nodes), [Some(1), Some(2), Some(3)]);
     }
 }
