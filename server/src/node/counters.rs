@@ -64,7 +64,7 @@ counters! {
     siblings_left,
     /// Partitions whose sums did not match their data.
     sums_corrected,
-    /// Partitions that have lost data and are not rebuilt yet.
+    /// Partitions that have lost data and are not rebuilt yet; current.
     incomplete_partitions,
     /// Retries recognized by their token.
     retries_deduplicated,

@@ -2,6 +2,7 @@
 //! contexts, and retries through other nodes.
 
 mod reads;
+mod replaced_disk;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -64,6 +64,9 @@ impl World {
             match &*host.start_result.borrow() {
                 Some(Ok(node)) => {
                     directory[at] = Some(Rc::clone(node.network()));
+                    if let Some(clients) = self.clients.as_ref().filter(|_| node.is_rebuilding()) {
+                        clients.read_at_replaced_disk(Rc::clone(node.network()));
+                    }
                     self.recorder
                         .record_instant(EventKind::Fault, Lane::Host(at), || "serves".to_owned());
                 }

@@ -62,9 +62,12 @@ fn options_for(bug: Bug) -> Options {
         }
         Bug::WriteBackSkipped => Options { nodes: Some(3), ..with_faults(&[Fault::Partition]) },
         Bug::OldIncarnation | Bug::WalChecksumIgnored => with_faults(&[Fault::Power]),
-        Bug::EmptyReplicaAnswers | Bug::RebuildCopiesNothing => {
-            Options { nodes: Some(3), ..with_faults(&[Fault::EmptyDisk]) }
-        }
+        Bug::EmptyReplicaAnswers | Bug::RebuildCopiesNothing => Options {
+            nodes: Some(3),
+            clients: Some(2),
+            millis: Some(6_000),
+            ..with_faults(&[Fault::EmptyDisk])
+        },
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),
