@@ -36,11 +36,17 @@ impl ExpiryClock {
         ExpiryClock(Cell::new(Reading { monotonic, wall_micros, step: None }))
     }
 
+    /// The last reading, advanced by the monotonic time since then.
+    pub fn extrapolate(&self, monotonic: Nanos) -> u64 {
+        let last = self.0.get();
+        last.wall_micros.saturating_add(monotonic.0.saturating_sub(last.monotonic.0) / 1000)
+    }
+
     /// Microseconds since the Unix epoch.
     pub fn now(&self, monotonic: Nanos, wall_micros: u64) -> u64 {
         let last = self.0.get();
         let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let expected = last.wall_micros.saturating_add(micros(monotonic.since(last.monotonic)));
+        let expected = self.extrapolate(monotonic);
         let (is_ahead, distance) = (wall_micros > expected, wall_micros.abs_diff(expected));
         let next = if distance <= micros(MAX_STEP) {
             let wall_micros = wall_micros.max(last.wall_micros);

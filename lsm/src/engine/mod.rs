@@ -330,6 +330,12 @@ impl<E: Env> Engine<E> {
         self.inner.now_micros()
     }
 
+    /// [`Engine::wall_micros`] at a monotonic time that the caller has just read, without reading a
+    /// clock. Misses adjustments of the wall clock since the last call of that function.
+    pub fn wall_micros_at(&self, now: crate::env::Nanos) -> u64 {
+        self.inner.clock.extrapolate(now)
+    }
+
     /// The newest assigned sequence number.
     pub fn last_seq(&self) -> Seq {
         self.inner.wal.last_seq()

@@ -43,6 +43,7 @@ pub fn merge(
     }
     let ours = ObjectRef::decode(local)?;
     let start = into.len();
+    into.reserve(incoming.len());
     merge_objects(&ours, &theirs, into)?;
     if into[start..] == *local {
         into.truncate(start);

@@ -1,7 +1,5 @@
 //! Quorum sizes, replica sets, and the outcome of a request.
 
-use std::collections::BTreeSet;
-
 use thiserror::Error;
 
 use super::message::ReplicaError;
@@ -119,19 +117,16 @@ pub struct AckSummary {
 
 impl AckSummary {
     /// Counts distinct nodes and racks. The flag of a node says whether it is a fallback replica.
-    pub(super) fn count(nodes: impl Iterator<Item = (Peer, bool)>) -> AckSummary {
-        let (mut distinct, mut racks, mut sloppy) = (BTreeSet::new(), BTreeSet::new(), false);
-        for (peer, is_fallback) in nodes {
-            distinct.insert(peer.node);
-            racks.insert(peer.rack);
-            sloppy |= is_fallback;
+    pub(super) fn count(nodes: impl Iterator<Item = (Peer, bool)> + Clone) -> AckSummary {
+        let mut acks = AckSummary::default();
+        // Quadratic, but there are at most 48 nodes, and sets would allocate at every response.
+        for (at, (peer, is_fallback)) in nodes.clone().enumerate() {
+            let earlier = || nodes.clone().take(at).map(|(other, _)| other);
+            acks.acknowledgments += u8::from(earlier().all(|other| other.node != peer.node));
+            acks.racks += u8::from(earlier().all(|other| other.rack != peer.rack));
+            acks.sloppy |= is_fallback;
         }
-        AckSummary {
-            acknowledgments: saturate_to_u8(distinct.len()),
-            racks: saturate_to_u8(racks.len()),
-            sloppy,
-            ..AckSummary::default()
-        }
+        acks
     }
 }
 

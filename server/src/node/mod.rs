@@ -21,6 +21,7 @@ mod env;
 mod expected_size;
 mod explain;
 mod keyspaces;
+mod map;
 mod message;
 mod monitor;
 mod object_view;

@@ -14,6 +14,8 @@
 mod slots;
 mod write_back;
 
+use std::borrow::Cow;
+
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::budget::Budgets;
@@ -29,7 +31,7 @@ use slots::{ReadSlot, ReadSlots, SlotState, WriteBackState};
 use write_back::WriteBack;
 
 /// Copies up to this size are sent whole instead of as a digest.
-const MAX_INLINE_BYTES: u32 = 4096;
+const MAX_INLINE_BYTES: u32 = 512;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetRequest {
@@ -300,7 +302,7 @@ impl GetCoordinator {
                 self.start_write_back(effects);
             } else if is_quorum {
                 match self.slots.merge_copies() {
-                    Ok(object) => self.reply(object, effects),
+                    Ok(object) => self.reply(object.map(Cow::into_owned), effects),
                     Err(error) => self.fail(CoordinationError::Unmergeable(error), effects),
                 }
             } else if !was_pending {
@@ -362,7 +364,7 @@ impl GetCoordinator {
                     && slot.write_back == WriteBackState::Unsent;
                 if is_stale && !seeded(Bug::RepairSkipped) && budgets.repair.try_withdraw(now) {
                     mark(Mark::ReadRepair);
-                    effects.push(Effect::Repair { to: slot.peer.node, object: merged.clone() });
+                    effects.push(Effect::Repair { to: slot.peer.node, object: merged.to_vec() });
                 }
             }
         }

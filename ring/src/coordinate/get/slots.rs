@@ -1,5 +1,6 @@
 //! The nodes that a read can ask, and their responses.
 
+use std::borrow::Cow;
 use std::ops::{Index, IndexMut};
 
 use coronet_probe::{Bug, seeded};
@@ -123,7 +124,7 @@ impl ReadSlots {
     }
 
     /// The nodes whose responses count toward R.
-    pub(super) fn counted(&self) -> impl Iterator<Item = &ReadSlot> {
+    pub(super) fn counted(&self) -> impl Iterator<Item = &ReadSlot> + Clone {
         self.slots.iter().filter(|slot| self.is_counted(slot))
     }
 
@@ -145,15 +146,17 @@ impl ReadSlots {
 
     /// Merges all copies received so far. Fails if the result exceeds a limit of the object format:
     /// without one of the copies, the read could miss acknowledged writes.
-    pub(super) fn merge_copies(&self) -> Result<Option<Vec<u8>>, ObjectError> {
-        let mut merged: Option<Vec<u8>> = None;
+    pub(super) fn merge_copies(&self) -> Result<Option<Cow<'_, [u8]>>, ObjectError> {
+        let mut merged: Option<Cow<'_, [u8]>> = None;
         for slot in &self.slots {
             if let SlotState::Copy(Some(copy)) = &slot.state {
                 if merged.is_some() && seeded(Bug::ReadsFirstCopy) {
                     break;
                 }
-                let both = merged.as_deref().into_iter().chain([copy.as_slice()]);
-                merged = merge_all(both)?;
+                merged = match merged.as_deref() {
+                    Some(earlier) if earlier != copy => merge_all([earlier, copy])?.map(Cow::Owned),
+                    _ => Some(Cow::Borrowed(copy)),
+                };
             }
         }
         Ok(merged)

@@ -1,5 +1,7 @@
 //! Monotonic reads: the merged object is stored on N + 1 - R replicas before the reply.
 
+use std::borrow::Cow;
+
 use coronet_probe::{Mark, mark};
 
 use super::GetCoordinator;
@@ -20,7 +22,7 @@ impl GetCoordinator {
     pub(super) fn start_write_back(&mut self, effects: &mut Vec<Effect>) {
         mark(Mark::WriteBack);
         let merged = match self.slots.merge_copies() {
-            Ok(merged) => merged,
+            Ok(merged) => merged.map(Cow::into_owned),
             Err(error) => return self.fail(CoordinationError::Unmergeable(error), effects),
         };
         if let Some(object) = &merged {

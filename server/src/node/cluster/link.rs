@@ -132,7 +132,7 @@ impl PeerLink {
             if let Some(deadline) = request.deadline {
                 PeerMessage::set_timeout(&mut request.message, remaining_micros(deadline, now));
             }
-            self.append_request(&request.message);
+            self.append_request(|into| into.extend_from_slice(&request.message));
             self.drop_expired(now);
         }
     }
@@ -142,11 +142,17 @@ impl PeerLink {
         self.append(write);
     }
 
-    /// Sends an encoded request, or queues it until there is credit.
-    pub(super) fn send_request(&mut self, message: Vec<u8>, deadline: Option<Nanos>) {
+    /// Sends a request, or queues it until there is credit.
+    pub(super) fn send_request(
+        &mut self,
+        write: impl FnOnce(&mut Vec<u8>),
+        deadline: Option<Nanos>,
+    ) {
         if self.queue.is_empty() && self.has_credit() {
-            return self.append_request(&message);
+            return self.append_request(write);
         }
+        let mut message = Vec::new();
+        write(&mut message);
         self.queued_bytes += message.len();
         self.queue.push_back(QueuedRequest { message, deadline });
     }
@@ -159,9 +165,14 @@ impl PeerLink {
         }
     }
 
-    fn append_request(&mut self, message: &[u8]) {
-        self.requested += message.len() as u64;
-        self.append(|into| into.extend_from_slice(message));
+    fn append_request(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        let mut bytes = 0;
+        self.append(|into| {
+            let start = into.len();
+            write(into);
+            bytes = into.len() - start;
+        });
+        self.requested += bytes as u64;
     }
 
     /// Adds a message to the current batch.
@@ -189,7 +200,11 @@ impl PeerLink {
     pub(super) fn take_output(&mut self, into: &mut Vec<u8>) {
         self.finish_batch();
         self.written += self.output.len() as u64;
-        into.append(&mut self.output);
+        if into.is_empty() {
+            std::mem::swap(into, &mut self.output);
+        } else {
+            into.append(&mut self.output);
+        }
     }
 }
 
@@ -211,7 +226,7 @@ mod tests {
     /// A link whose window is used up.
     fn full_link() -> PeerLink {
         let mut link = PeerLink::new(LinkDirection::Outbound("a:1".to_owned()), NOW);
-        link.send_request(vec![0; WINDOW_BYTES as usize], None);
+        link.send_request(|into| into.extend(vec![0; WINDOW_BYTES as usize]), None);
         assert!(!is_empty(&mut link));
         link
     }
@@ -219,7 +234,7 @@ mod tests {
     #[test]
     fn request_waits_for_credit_and_other_messages_pass_it() {
         let mut link = full_link();
-        link.send_request(vec![0; 100], None);
+        link.send_request(|into| into.extend(vec![0; 100]), None);
         assert_eq!((is_empty(&mut link), link.queued_bytes()), (true, 100));
         link.send(|into| into.extend_from_slice(b"response"));
         assert!(!is_empty(&mut link), "responses and gossip need no credit");
@@ -244,7 +259,7 @@ mod tests {
             encoded
         };
         let mut link = full_link();
-        link.send_request(request(10), Some(Nanos(10_000)));
+        link.send_request(|into| into.extend(request(10)), Some(Nanos(10_000)));
         link.on_credit(Credit { processed: 1, received: 0 }, Nanos(7_000));
         let (mut output, expected) = (Vec::new(), request(3));
         link.take_output(&mut output);
@@ -254,8 +269,8 @@ mod tests {
     #[test]
     fn queued_request_is_dropped_at_its_deadline() {
         let mut link = full_link();
-        link.send_request(vec![0; 100], Some(Nanos(5)));
-        link.send_request(vec![0; 30], None);
+        link.send_request(|into| into.extend(vec![0; 100]), Some(Nanos(5)));
+        link.send_request(|into| into.extend(vec![0; 30]), None);
         link.drop_expired(Nanos(4));
         assert_eq!(link.queued_bytes(), 130);
         link.drop_expired(Nanos(5));

@@ -147,9 +147,7 @@ impl PeerLinks {
         if link.queued_bytes() > MAX_QUEUED_BYTES {
             return Err(ReplicaError::Busy);
         }
-        let mut encoded = Vec::new();
-        message.write(&mut encoded);
-        link.send_request(encoded, deadline);
+        link.send_request(|into| message.write(into), deadline);
         self.mark_dirty(conn);
         Ok(())
     }
@@ -245,7 +243,22 @@ impl PeerLinks {
         }
         link.consumed.received += bytes.len() as u64;
         let mut input = std::mem::take(&mut link.input);
-        input.extend_from_slice(bytes);
+        if input.is_empty() {
+            let used = self.handle_frames(conn, bytes);
+            input.extend_from_slice(&bytes[used..]);
+        } else {
+            input.extend_from_slice(bytes);
+            let used = self.handle_frames(conn, &input);
+            input.drain(..used);
+        }
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.input = input;
+        }
+        self.report_much_credit(conn);
+    }
+
+    /// Handles the whole frames at the front of `input` and returns their length.
+    fn handle_frames(&mut self, conn: ConnId, input: &[u8]) -> usize {
         let mut at = 0;
         loop {
             match Frame::parse(&input[at..], MAX_FRAME_BYTES) {
@@ -260,11 +273,7 @@ impl PeerLinks {
                 }
             }
         }
-        input.drain(..at);
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.input = input;
-        }
-        self.report_much_credit(conn);
+        at
     }
 
     fn on_frame(&mut self, conn: ConnId, frame: Frame<'_>) {

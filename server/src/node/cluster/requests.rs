@@ -1,6 +1,6 @@
 //! The requests that this node coordinates, their timers and their pending RPCs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use coronet_lsm::env::Nanos;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
@@ -13,6 +13,7 @@ use coronet_ring::coordinate::{Effect, Micros};
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
 use super::pending_rpc::{PendingRpc, RpcPurpose};
+use crate::node::map::{Map, new_map};
 use crate::node::message::ReplyTo;
 use crate::node::micros;
 
@@ -56,7 +57,7 @@ struct RunningRequest {
     coordinator: Coordinator,
     /// The key of its entry in [`Requests::timers`].
     next_tick: Option<Micros>,
-    pending_rpcs: BTreeSet<u64>,
+    pending_rpcs: Vec<u64>,
     /// Approximate size of its key, value and copies.
     bytes: usize,
     /// Size of the client's request until it has its reply, then 0.
@@ -64,12 +65,13 @@ struct RunningRequest {
 }
 
 pub(super) struct Requests {
-    running: BTreeMap<u64, RunningRequest>,
+    running: Map<u64, Box<RunningRequest>>,
     /// Sum over the running requests.
     bytes: usize,
     unanswered_bytes: usize,
     timers: BTreeSet<(Micros, u64)>,
-    rpcs: BTreeMap<u64, PendingRpc>,
+    /// What iterates over them sorts by id: the order of a hash map depends on the processor.
+    rpcs: Map<u64, PendingRpc>,
     /// Requests and RPCs share the sequence.
     last_id: u64,
     late_responses: u64,
@@ -86,11 +88,11 @@ pub(super) enum Input {
 impl Requests {
     pub(super) fn new() -> Self {
         Requests {
-            running: BTreeMap::new(),
+            running: new_map(),
             bytes: 0,
             unanswered_bytes: 0,
             timers: BTreeSet::new(),
-            rpcs: BTreeMap::new(),
+            rpcs: new_map(),
             last_id: 0,
             late_responses: 0,
             budgets: Budgets {
@@ -136,11 +138,11 @@ impl Requests {
             info,
             coordinator,
             next_tick: None,
-            pending_rpcs: BTreeSet::new(),
+            pending_rpcs: Vec::new(),
             bytes,
             unanswered_bytes: bytes,
         };
-        self.running.insert(id, request);
+        self.running.insert(id, Box::new(request));
         self.schedule(id);
     }
 
@@ -187,7 +189,7 @@ impl Requests {
         if let RpcPurpose::Request { id, .. } = rpc.purpose
             && let Some(request) = self.running.get_mut(&id)
         {
-            request.pending_rpcs.insert(rpc_id);
+            request.pending_rpcs.push(rpc_id);
             self.rpcs.insert(rpc_id, rpc);
         } else if !matches!(rpc.purpose, RpcPurpose::Request { .. }) {
             self.rpcs.insert(rpc_id, rpc);
@@ -200,7 +202,7 @@ impl Requests {
         if let RpcPurpose::Request { id, .. } = rpc.purpose
             && let Some(request) = self.running.get_mut(&id)
         {
-            request.pending_rpcs.remove(&rpc_id);
+            request.pending_rpcs.retain(|pending| *pending != rpc_id);
         }
         Some(rpc)
     }
@@ -243,7 +245,9 @@ impl Requests {
     /// Removes RPCs that will get no response. The next read repeats a repair, the next replay a
     /// hint; the requests of other nodes have ended there.
     pub(super) fn take_expired_rpcs(&mut self, now: Nanos) -> Vec<PendingRpc> {
-        self.rpcs.extract_if(.., |_, rpc| rpc.is_expired(now)).map(|(_, rpc)| rpc).collect()
+        let mut expired: Vec<_> = self.rpcs.extract_if(|_, rpc| rpc.is_expired(now)).collect();
+        expired.sort_unstable_by_key(|(rpc_id, _)| *rpc_id);
+        expired.into_iter().map(|(_, rpc)| rpc).collect()
     }
 
     pub(super) fn is_delivering_hints_to(&self, node: NodeId) -> bool {
@@ -254,7 +258,7 @@ impl Requests {
     /// Forgets the requests of a node; returns their size.
     pub(super) fn drop_inbound_rpcs(&mut self, from: NodeId) -> u64 {
         let is_from = |_: &u64, rpc: &mut PendingRpc| rpc.node == from && rpc.is_inbound();
-        let dropped = self.rpcs.extract_if(.., is_from);
+        let dropped = self.rpcs.extract_if(is_from);
         dropped.map(|(_, rpc)| rpc.inbound_bytes()).sum()
     }
 

@@ -72,6 +72,7 @@ use coronet_ring::{
 };
 
 use super::counters::{Counters, count};
+use super::map::{Map, new_map};
 use super::message::Operation;
 use super::replica_sets::ReplicaSets;
 use super::{ConnId, ControlMessage, CoreMessage, CoreStats, MonitorConfig, NodeEnv};
@@ -88,13 +89,6 @@ use monitor::CoreMonitor;
 use multi::MultiGets;
 use recount::Recounts;
 use write::CommitWaiter;
-
-/// Hashed with a fixed seed, so that the simulator can replay a history byte for byte.
-type Map<K, V> = std::collections::HashMap<K, V, ahash::RandomState>;
-
-fn new_map<K, V>() -> Map<K, V> {
-    Map::with_hasher(ahash::RandomState::with_seeds(0x636f_726f, 0x6e65_7421, 0x6e6f_6465, 1))
-}
 
 /// The effect of a write without causal context on existing siblings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -40,7 +40,7 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             RequestOutcome::Read { object, acks } => {
                 let mut frame = FrameWriter::reply(out, &header(Status::Ok, acks));
-                let view = self.object_view(client.hash, client.conflicts);
+                let view = self.object_view(client.hash, client.conflicts, now);
                 match view.write(object.as_deref(), GetReplyWriter::new(frame.body())) {
                     Ok(status) => {
                         frame.set_reply_header(&header(status, acks));

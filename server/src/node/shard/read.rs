@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use coronet_lsm::CachedRead;
-use coronet_lsm::env::TaskClass;
+use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::codec::GetReplyWriter;
 use coronet_net::{ErrorCode, FrameWriter, Status};
 use coronet_ring::Conflicts;
@@ -32,9 +32,9 @@ struct DiskRead<E: NodeEnv> {
 
 impl<E: NodeEnv> ShardInner<E> {
     /// `hash`: of key and keyspace.
-    pub(super) fn object_view(&self, hash: u64, conflicts: Conflicts) -> ObjectView {
-        let (context_secret, now) = (self.config.context_secret, self.engine.wall_micros() / 1000);
-        ObjectView { hash, context_secret, conflicts, now }
+    pub(super) fn object_view(&self, hash: u64, conflicts: Conflicts, now: Nanos) -> ObjectView {
+        let now = self.engine.wall_micros_at(now) / 1000;
+        ObjectView { hash, context_secret: self.config.context_secret, conflicts, now }
     }
 
     pub(super) fn get(
@@ -63,7 +63,7 @@ impl<E: NodeEnv> ShardInner<E> {
             return Ok(ReplyState::Pending);
         }
         let conflicts = effective_conflicts(request.header, keyspace.conflicts);
-        let view = self.object_view(key.hash, conflicts);
+        let view = self.object_view(key.hash, conflicts, request.now);
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
         Self::write_engine_key(key.partition, key.key, &mut scratch.key);
@@ -141,7 +141,7 @@ impl<E: NodeEnv> ShardInner<E> {
             count(&self.counters.deadline_exceeded);
             return self.send_error(reply, &RequestError::deadline_exceeded());
         }
-        let view = self.object_view(client.hash, client.conflicts);
+        let view = self.object_view(client.hash, client.conflicts, self.env.now());
         self.send_reply(reply, |out| {
             let written = stored
                 .map_err(RequestError::from)

@@ -5,7 +5,6 @@
 
 use std::rc::Rc;
 
-use coronet_lsm as lsm;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CachedRead, ScanRange};
 use coronet_probe::{Bug, seeded};
@@ -220,20 +219,21 @@ impl<E: NodeEnv> ShardInner<E> {
         stored_sum: u64,
     ) -> Result<(), ReplicaError> {
         let keyspace = &options.keyspace;
-        let mut batch = lsm::WriteBatch::new();
-        let expiry = keyspace.put(&mut batch, key, object, stored_sum);
+        let batch = &mut self.scratch.borrow_mut().batch;
+        batch.clear();
+        let expiry = keyspace.put(batch, key, object, stored_sum);
         if expiry.is_some() && keyspace.settings.ttl.is_none() {
-            self.expiring.record(&mut batch, keyspace.id, key);
+            self.expiring.record(batch, keyspace.id, key);
         }
         if ObjectRef::decode(object).is_ok_and(|object| object.is_deleted()) {
             batch.accept_when_full();
         }
         let hint = options
             .hint_for
-            .and_then(|target| self.hints.put(&mut batch, target, keyspace.id, key, expiry));
+            .and_then(|target| self.hints.put(batch, target, keyspace.id, key, expiry));
         let sync_mode = sync_mode(options.durability);
         let commit =
-            keyspace.tree.write(&batch, sync_mode).map_err(|error| replica_error(&error))?;
+            keyspace.tree.write(batch, sync_mode).map_err(|error| replica_error(&error))?;
         let deadline = self.env.now().after(self.config.limits.commit_timeout);
         let waiter = CommitWaiter::Replica(ReplicaWrite { rpc_id: options.rpc_id, hint });
         self.commit_queue(sync_mode).push(commit, deadline, waiter);
