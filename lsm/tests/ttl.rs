@@ -269,3 +269,28 @@ fn replay_restores_the_expiry_of_every_entry() {
         assert_eq!(a.get(b"timed").await.unwrap(), None);
     });
 }
+
+#[test]
+fn scan_does_not_read_the_expired_keys_behind_its_range() {
+    let sim = Sim::new(1);
+    let env = sim.node_env("node");
+    sim.block_on(async {
+        let engine = open(&env, Options::default()).await;
+        let until = millis_from_now(&env, 10_000);
+        for n in 0..1000 {
+            put_until(&env, &engine, &key(n), &value(n, 1000), until).await;
+        }
+        // Enough live data that no compaction is worth removing the others.
+        for n in 1000..11_000 {
+            put(&env, &engine, &key(n), &value(n, 1000)).await;
+        }
+        engine.flush().await.unwrap();
+        sleep_until(&env, until).await;
+        let range = ScanRange { start: key(0), end: Some(key(2)) };
+        assert!(collect(&engine, range.clone()).await.is_empty());
+        let stats = engine.stats();
+        assert!(stats.block_read_bytes + stats.scan_read_bytes < 300_000, "{stats:?}");
+        let expired = ScanOptions { range, include_expired: true, ..ScanOptions::default() };
+        assert_eq!(collect(&engine, expired).await.len(), 2);
+    });
+}

@@ -28,6 +28,9 @@ pub struct ScanOptions {
     /// Returns what is left of quarantined keys instead of failing: perhaps nothing, an older version,
     /// or a value that was deleted.
     pub include_quarantined: bool,
+    /// Returns expired values that no compaction has removed yet. A caller that skips them itself can
+    /// stop in the middle of millions.
+    pub include_expired: bool,
 }
 
 impl ScanOptions {
@@ -203,8 +206,9 @@ impl<E: Env> KeyspaceTree<E> {
             version = Rc::new(version.with_quarantine(Quarantine::default()));
         }
         let sources = self.scan_sources(&version, &options);
-        let now = self.engine.now();
-        let cursor = VisibleCursor::new(self.env.clone(), MergeCursor::new(sources), at, now);
+        let now = if options.include_expired { Millis(0) } else { self.engine.now() };
+        let cursor = VisibleCursor::new(self.env.clone(), MergeCursor::new(sources), at, now)
+            .with_end(options.range.end.clone());
         let mut scan = Scan {
             cursor,
             blob: None,

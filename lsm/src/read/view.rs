@@ -22,6 +22,8 @@ pub struct VisibleCursor<E: Env> {
     /// `merge` leaves that key.
     pending: OwnedEntry,
     has_pending: bool,
+    /// Forward: entries from this key on are not skipped.
+    end: Option<Vec<u8>>,
     /// Backward: the SSTable of the pending entry, if that refers to a blob.
     pending_table: Option<Rc<Table<E>>>,
     /// Whether the cursor is on a visible entry or at the end.
@@ -69,9 +71,16 @@ impl<E: Env> VisibleCursor<E> {
             now,
             pending,
             has_pending: false,
+            end: None,
             pending_table: None,
             is_settled: true,
         }
+    }
+
+    /// Stops skipping forward at `end`; the caller must ignore an entry from there on. Otherwise the
+    /// scan of a short range would walk all deleted keys behind it.
+    pub fn with_end(self, end: Option<Vec<u8>>) -> Self {
+        VisibleCursor { end, ..self }
     }
 
     /// Moves to the first visible entry at or after a position, in the direction of the seek.
@@ -167,7 +176,9 @@ impl<E: Env> VisibleCursor<E> {
         if entry.seq > self.at || is_older {
             return false;
         }
-        if entry.visible(self.now).is_some() {
+        if entry.visible(self.now).is_some()
+            || self.end.as_deref().is_some_and(|end| entry.key >= end)
+        {
             return true;
         }
         self.pending.set_key(entry.key);

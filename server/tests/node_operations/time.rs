@@ -135,3 +135,25 @@ fn latencies_span_arrival_to_send_per_operation() {
     assert_eq!(count_within(&stats, "get", 7_000 * 5 / 4), 3);
     assert!(stats.get("latency.get.p50_micros").unwrap() >= 7_000);
 }
+
+#[test]
+fn listing_over_expired_keys_returns_a_cursor_before_its_deadline() {
+    let node = TestNode::new(2);
+    let conn = node.client(1);
+    for n in 0..10 {
+        let header = RequestHeader { expiry: Some(coronet_ring::Expiry(1)), ..conn.header() };
+        conn.send(
+            &header,
+            &Request::Put(PutBody { key: &node.key_of(0, n), context: b"", value: b"v" }),
+        );
+    }
+    node.settle();
+    assert!(conn.replies().iter().all(|reply| reply.status() == Status::Ok));
+    let list = ListBody { page_limit: 10, credit: 1, prefix: b"", cursor: b"" };
+    conn.send(&RequestHeader { deadline_us: 1000, ..conn.header() }, &Request::List(list));
+    node.advance(Duration::from_micros(600)); // in the queue between the cores
+    node.settle();
+    let reply = conn.replies().remove(0);
+    assert_eq!(reply.header.owner.0, 0, "the page ends among the keys of the first core");
+    assert!(!ListPage::decode(&reply.body).unwrap().cursor().is_empty());
+}

@@ -10,8 +10,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::task::Poll;
 
-use coronet_lsm::env::TaskClass;
-use coronet_lsm::{Keyspace, Scan, ScanRange};
+use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_lsm::{Keyspace, Scan, ScanOptions, ScanRange};
 use coronet_net::codec::{Cursor, ListBody, ListEntry, ListPageWriter};
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, Status};
 use coronet_ring::coordinate::list::{ListPosition, ListRequest};
@@ -22,11 +22,11 @@ use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
 use super::keyspaces::OpenKeyspace;
 use super::quorums::deadline;
 use super::reply::RequestError;
-use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::message::Operation;
 use crate::node::object_view::effective_conflicts;
 use crate::node::reply::PendingReply;
+use crate::node::{NodeEnv, nanos};
 
 /// A page ends once it reaches this size, so it exceeds it by at most one entry.
 const PAGE_BYTES: usize = 256 << 10;
@@ -43,6 +43,8 @@ struct Listing<E: NodeEnv> {
     page_limit: u32,
     /// Pages that may still be sent.
     credit: u16,
+    /// The page that is filled then is the last one, even if it is empty: deleted keys take time, too.
+    end_at: Nanos,
     /// Partitions of this core.
     partitions: Range<u16>,
     /// One scan per partition. Prefix filters can exclude one partition, but not a range of them.
@@ -104,7 +106,10 @@ impl<E: NodeEnv> ShardInner<E> {
             return self.forward(request, reply);
         }
         count(&self.counters.lists);
+        let arrived = reply.to.arrived;
+        let timeout = nanos(deadline(request.header, arrived)).since(arrived);
         let listing = Listing {
+            end_at: arrived.after(timeout / 2),
             reply: reply.clone(),
             keyspace: keyspace.id,
             tree: keyspace.tree.clone(),
@@ -134,7 +139,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     async fn run_listing(&self, mut listing: Listing<E>) {
-        let mut scan = match listing.tree.scan(listing.remaining_range()).await {
+        let mut scan = match listing.tree.scan(scan_options(listing.remaining_range())).await {
             Ok(scan) => scan,
             Err(error) => return self.send_error(&listing.reply, &error.into()),
         };
@@ -189,7 +194,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
                 listing.partition += 1;
                 let range = partition_range(listing.partition, &listing.prefix);
-                *scan = listing.tree.scan(range).await?;
+                *scan = listing.tree.scan(scan_options(range)).await?;
                 continue;
             };
             let Some((partition, key)) = engine_key.split_first_chunk::<2>() else { continue };
@@ -209,12 +214,16 @@ impl<E: NodeEnv> ShardInner<E> {
             let object = ObjectRef::decode(&stored).map_err(|error| {
                 RequestError::new(ErrorCode::Corruption, format!("stored object: {error}"))
             })?;
-            if let Some(entry) =
-                list_entry(key, &object, listing.conflicts, self.engine.wall_micros() / 1000)
-            {
+            let now = self.env.now();
+            let wall_millis = self.engine.wall_micros_at(now) / 1000;
+            if let Some(entry) = list_entry(key, &object, listing.conflicts, wall_millis) {
                 page.push(entry);
             }
             listing.position = (PartitionId(partition), key.to_vec());
+            if now >= listing.end_at {
+                listing.credit = 1;
+                break PageEnd::Full;
+            }
         };
         let (partition, last_key) = match end {
             PageEnd::Full => (listing.position.0, listing.position.1.as_slice()),
@@ -300,6 +309,11 @@ impl<E: NodeEnv> Listing<E> {
         };
         ScanRange { start, end }
     }
+}
+
+/// Listings skip expired objects themselves, so that a page can end among them.
+pub(super) fn scan_options(range: ScanRange) -> ScanOptions {
+    ScanOptions { range, include_expired: true, ..ScanOptions::default() }
 }
 
 /// The keys of a partition that start with `prefix`.

@@ -19,7 +19,7 @@ use coronet_ring::{CausalContext, Merged, NodeId, PartitionId, key_hash, merge};
 use super::anti_entropy::stored_sum;
 use super::hints::HintLocation;
 use super::keyspaces::OpenKeyspace;
-use super::list::ENTRIES_PER_YIELD;
+use super::list::{ENTRIES_PER_YIELD, scan_options};
 use super::reply::replica_error;
 use super::write::{CommitWaiter, sync_mode};
 use super::{ShardInner, user_key};
@@ -301,7 +301,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut engine_prefix = Vec::new();
         Self::write_engine_key(partition, prefix, &mut engine_prefix);
         let range = ScanRange { start, ..ScanRange::prefix(&engine_prefix) };
-        let scan = keyspace.tree.scan(range).await;
+        let scan = keyspace.tree.scan(scan_options(range)).await;
         let mut scan = scan.map_err(|error| replica_error(&error))?;
         let mut entries = Vec::new();
         let (mut bytes, mut entries_read) = (0, 0_u32);
