@@ -210,13 +210,15 @@ fn times_to_live_are_kept_replaced_and_removed() {
         ("SET a 3", "+OK\r\n"),
         ("TTL a", ":-1\r\n"),
         ("EXPIRE x 10", ":0\r\n"),
+        ("SET t 1", "+OK\r\n"),
+        ("EXPIREAT t 1007", ":1\r\n"),
+        ("TTL t", ":7\r\n"),
     ] {
         assert_eq!(node.call(command), reply, "{command}");
     }
     for command in ["SET a 1 EX 0", "SET a 1 PX 9223372036854775807", "SETEX a -1 v"] {
         let reply = node.call(command);
-        let is_refused = reply.contains("invalid expire") || reply == "+OK\r\n";
-        assert!(is_refused && (reply != "+OK\r\n" || command.contains("PX")), "{command}: {reply}");
+        assert!(reply.contains("invalid expire time in 'set"), "{command}: {reply}");
     }
 }
 
@@ -229,7 +231,8 @@ fn unsupported_commands_are_refused_with_the_reason() {
         ("MULTI", "transactions"),
         ("LPUSH a 1", "unknown command 'LPUSH'"),
         ("SELECT 1", "only 0"),
-        ("GET", "wrong number of arguments"),
+        ("GET", "wrong number of arguments for 'get'"),
+        ("EXPIRE a -9223372036854776", "invalid expire time"),
         ("MSET a", "wrong number of arguments"),
         ("MSET a 1 b", "wrong number of arguments"),
         ("SET a 1 EX", "syntax"),
@@ -260,6 +263,7 @@ fn resp3_has_maps_and_null() {
     assert_eq!(node.call("GET a"), "_\r\n");
     assert!(node.call("HELLO 2").starts_with("*14\r\n"));
     assert!(node.call("COMMAND").starts_with('*'));
+    assert!(node.call("COMMAND INFO get").starts_with("*1\r\n*7\r\n"));
     assert!(node.call("INFO").contains("loading:0\r\n"));
 }
 

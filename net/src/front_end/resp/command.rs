@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use coronet_ring::Expiry;
 
+use super::table::{COMMANDS, CommandSpec, refusal};
 use crate::Quorum;
 use crate::front_end::text::{decode_opaque, parse_quorum};
 
@@ -147,7 +148,8 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
     let Some(spec) = COMMANDS.iter().find(is_named) else { return Err(refusal(&args.word(0))) };
     let name = spec.name;
     let read = |reply| Ok(Command::Read { key: args.get(1), reply, r: Quorum::DEFAULT });
-    let wrong_count = || Err(format!("ERR wrong number of arguments for '{name}' command"));
+    let wrong_count =
+        || Err(format!("ERR wrong number of arguments for '{}' command", name.to_lowercase()));
     let count = args.len() as i64; // bounded by the parser
     if (spec.arity >= 0 && count != spec.arity) || count < -spec.arity {
         return wrong_count();
@@ -161,21 +163,14 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         "SET" => decode_set(args, now),
         "SETEX" | "PSETEX" => {
             let unit = if name == "SETEX" { 1000 } else { 1 };
-            let expiry = Some(expiry_after(now, args.number(2)?, unit)?);
+            let expiry = Some(expiry_after(args, 2, now, unit)?);
             Ok(Command::Write { key: args.get(1), value: args.get(3), expiry })
         }
         "GETEX" => decode_getex(args, now),
-        "EXPIRE" | "PEXPIRE" if count == 3 => {
-            let unit = if name == "EXPIRE" { 1000 } else { 1 };
-            // A time in the past deletes the key.
-            let time = args.number(2)?.max(0).checked_mul(unit);
-            let at = time.and_then(|time| now.checked_add(time.unsigned_abs()));
-            let at = at.filter(|at| *at < Expiry::NEVER.0).ok_or_else(invalid_expiry)?;
-            let expiry = NewExpiry::At(Expiry(at));
-            let update = Update { value: None, expiry, reply: UpdateReply::IsChanged };
-            Ok(Command::Update { key: args.get(1), update })
-        }
-        "EXPIRE" | "PEXPIRE" => Err(format!("ERR the options of {name} are not supported")),
+        "EXPIRE" => decode_expire(args, now, 1000),
+        "PEXPIRE" => decode_expire(args, now, 1),
+        "EXPIREAT" => decode_expire(args, 0, 1000),
+        "PEXPIREAT" => decode_expire(args, 0, 1),
         "PERSIST" => {
             let expiry = NewExpiry::At(Expiry::NEVER);
             let update = Update { value: None, expiry, reply: UpdateReply::IsChanged };
@@ -225,15 +220,33 @@ fn check_key_count(count: usize) -> Result<(), String> {
     Err(format!("ERR the command has {count} keys, the limit is {MAX_KEYS}: use several commands"))
 }
 
-fn invalid_expiry() -> String {
-    "ERR invalid expire time".to_owned()
+fn invalid_expiry(args: Arguments<'_>) -> String {
+    format!("ERR invalid expire time in '{}' command", args.word(0).to_lowercase())
 }
 
-/// `unit`: milliseconds.
-fn expiry_after(now: u64, time: i64, unit: i64) -> Result<Expiry, String> {
-    let time = time.checked_mul(unit).filter(|time| *time > 0).ok_or_else(invalid_expiry)?;
-    let at = now.checked_add(time.unsigned_abs()).filter(|at| *at < Expiry::NEVER.0);
-    at.map(Expiry).ok_or_else(invalid_expiry)
+/// The argument `at` in units of `unit` milliseconds after `base`; it may be negative.
+fn add_time(args: Arguments<'_>, at: usize, base: u64, unit: i64) -> Result<Expiry, String> {
+    let time = args.number(at)?.checked_mul(unit).and_then(|time| time.checked_add_unsigned(base));
+    time.map(|time| Expiry(time.max(1).unsigned_abs())).ok_or_else(|| invalid_expiry(args))
+}
+
+/// Like [`add_time`], for an argument that must be positive.
+fn expiry_after(args: Arguments<'_>, at: usize, base: u64, unit: i64) -> Result<Expiry, String> {
+    if args.number(at)? > 0 { add_time(args, at, base, unit) } else { Err(invalid_expiry(args)) }
+}
+
+/// EXPIRE and its variants. A time in the past deletes the key.
+fn decode_expire(args: Arguments<'_>, base: u64, unit: i64) -> Result<Command<'_>, String> {
+    if args.len() > 3 {
+        return Err(format!(
+            "ERR the options of {} are not supported: two replicas could find their condition true \
+             at the same time",
+            args.word(0)
+        ));
+    }
+    let expiry = NewExpiry::At(add_time(args, 2, base, unit)?);
+    let update = Update { value: None, expiry, reply: UpdateReply::IsChanged };
+    Ok(Command::Update { key: args.get(1), update })
 }
 
 /// The expiry that an option such as `EX 10` asks for; `None` if it is another option.
@@ -248,7 +261,7 @@ fn decode_expiry(args: Arguments<'_>, at: usize, now: u64) -> Result<Option<Expi
     if at + 1 >= args.len() {
         return Err(SYNTAX.to_owned());
     }
-    expiry_after(now, args.number(at + 1)?, unit).map(Some)
+    expiry_after(args, at + 1, now, unit).map(Some)
 }
 
 fn decode_set<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> {
@@ -340,106 +353,4 @@ fn decode_put<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {
         }
     }
     Ok(Command::Put { key, value, context, w })
-}
-
-/// As COMMAND reports it.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct CommandSpec {
-    pub(super) name: &'static str,
-    /// Number of arguments, the name included; negative: at least as many.
-    pub(super) arity: i64,
-    pub(super) is_write: bool,
-    /// Positions of the first and last key and their distance; 0: none.
-    pub(super) keys: (i64, i64, i64),
-}
-
-const fn spec(
-    name: &'static str,
-    arity: i64,
-    is_write: bool,
-    keys: (i64, i64, i64),
-) -> CommandSpec {
-    CommandSpec { name, arity, is_write, keys }
-}
-
-/// The most frequent ones come first, because they are found by trying one after the other.
-pub(super) const COMMANDS: &[CommandSpec] = &[
-    spec("GET", 2, false, (1, 1, 1)),
-    spec("SET", -3, true, (1, 1, 1)),
-    spec("MGET", -2, false, (1, -1, 1)),
-    spec("MSET", -3, true, (1, -1, 2)),
-    spec("DEL", -2, true, (1, -1, 1)),
-    spec("PING", -1, false, (0, 0, 0)),
-    spec("EXISTS", -2, false, (1, -1, 1)),
-    spec("EXPIRE", -3, true, (1, 1, 1)),
-    spec("SETEX", 4, true, (1, 1, 1)),
-    spec("GETEX", -2, true, (1, 1, 1)),
-    spec("TTL", 2, false, (1, 1, 1)),
-    spec("PTTL", 2, false, (1, 1, 1)),
-    spec("PEXPIRE", -3, true, (1, 1, 1)),
-    spec("PERSIST", 2, true, (1, 1, 1)),
-    spec("PSETEX", 4, true, (1, 1, 1)),
-    spec("STRLEN", 2, false, (1, 1, 1)),
-    spec("TYPE", 2, false, (1, 1, 1)),
-    spec("UNLINK", -2, true, (1, -1, 1)),
-    spec("SCAN", -2, false, (0, 0, 0)),
-    spec("DBSIZE", 1, false, (0, 0, 0)),
-    spec("CORONET.GET", -2, false, (1, 1, 1)),
-    spec("CORONET.PUT", -3, true, (1, 1, 1)),
-    spec("CORONET.EXPLAIN", -2, true, (0, 0, 0)),
-    spec("AUTH", -2, false, (0, 0, 0)),
-    spec("CLIENT", -2, false, (0, 0, 0)),
-    spec("COMMAND", -1, false, (0, 0, 0)),
-    spec("CONFIG", -2, false, (0, 0, 0)),
-    spec("ECHO", 2, false, (0, 0, 0)),
-    spec("HELLO", -1, false, (0, 0, 0)),
-    spec("INFO", -1, false, (0, 0, 0)),
-    spec("QUIT", -1, false, (0, 0, 0)),
-    spec("RESET", 1, false, (0, 0, 0)),
-    spec("SELECT", 2, false, (0, 0, 0)),
-];
-
-const REFUSED: &[(&[&str], &str)] = &[
-    (
-        &["MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"],
-        "there are no transactions, because replicas accept writes without asking each other",
-    ),
-    (
-        &[
-            "INCR",
-            "DECR",
-            "INCRBY",
-            "DECRBY",
-            "INCRBYFLOAT",
-            "APPEND",
-            "SETRANGE",
-            "GETSET",
-            "GETDEL",
-            "SETNX",
-            "MSETNX",
-            "SETBIT",
-        ],
-        "two replicas could do it at the same time, and one result would be lost; read with \
-         CORONET.GET, then write with CORONET.PUT and the context",
-    ),
-    (&["EVAL", "EVALSHA", "SCRIPT", "FUNCTION", "FCALL"], "there are no scripts"),
-    (
-        &["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUBLISH", "MONITOR"],
-        "there are no channels",
-    ),
-    (
-        &["KEYS", "RANDOMKEY", "FLUSHALL", "FLUSHDB"],
-        "it would take long in a large database; use SCAN",
-    ),
-];
-
-/// Why a command is refused.
-fn refusal(name: &str) -> String {
-    match REFUSED.iter().find(|(names, _)| names.contains(&name)) {
-        Some((_, reason)) => format!("ERR {name} is not supported: {reason}"),
-        None => format!(
-            "ERR unknown command '{name}': there are strings, but no data structures; COMMAND lists \
-             what is supported"
-        ),
-    }
 }

@@ -12,6 +12,7 @@ mod reply;
 mod requests;
 mod scan;
 mod session;
+mod table;
 mod task;
 
 use coronet_ring::key_hash;

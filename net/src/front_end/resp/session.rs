@@ -1,9 +1,10 @@
 //! Commands that concern only the connection: greetings, names, and what clients ask about a server
 //! before they use it.
 
-use super::command::{Arguments, COMMANDS, CommandSpec};
+use super::command::Arguments;
 use super::glob;
 use super::reply::Encoder;
+use super::table::{COMMANDS, CommandSpec};
 
 /// The version of Redis whose commands these are; clients choose their features by it.
 const REDIS_VERSION: &str = "7.2.0";
@@ -39,7 +40,7 @@ impl Session {
             ("HELLO", _) => write_greeting(&mut encoder, self.client_id),
             ("PING", _) if args.len() == 1 => encoder.simple("PONG"),
             ("PING", _) if args.len() > 2 => {
-                encoder.error("ERR wrong number of arguments for 'PING' command");
+                encoder.error("ERR wrong number of arguments for 'ping' command");
             }
             ("PING" | "ECHO", _) => encoder.bulk(args.get(1)),
             ("SELECT", "0") => encoder.simple("OK"),
@@ -182,12 +183,13 @@ fn write_commands<'a>(
             encoder.null();
             continue;
         };
-        encoder.array(6);
+        encoder.array(7);
         encoder.bulk(spec.name.to_lowercase().as_bytes());
         encoder.integer(spec.arity);
         encoder.array(1);
         encoder.simple(if spec.is_write { "write" } else { "readonly" });
         let (first, last, step) = spec.keys;
         [first, last, step].into_iter().for_each(|number| encoder.integer(number));
+        encoder.array(0); // ACL categories, which clients of RESP3 expect
     }
 }
