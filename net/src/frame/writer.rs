@@ -104,14 +104,21 @@ impl<'a> FrameWriter<'a> {
     /// # Panics
     /// If the frame exceeds 4 GiB, far above any configurable limit.
     #[inline]
-    pub fn finish(mut self) -> usize {
+    pub fn finish(self) -> usize {
+        let frame = &mut self.out[self.start..];
+        let crc = crc32c::crc32c(&frame[CHECKED_FROM..]);
+        frame[4..CHECKED_FROM].copy_from_slice(&crc.to_le_bytes());
+        self.finish_without_checksum()
+    }
+
+    /// Like [`Self::finish`], for a reply that does not leave this process: a front end reads it.
+    #[inline]
+    pub fn finish_without_checksum(mut self) -> usize {
         self.is_finished = true;
         let frame = &mut self.out[self.start..];
         let len = frame.len();
         assert!(len <= u32::MAX as usize, "frame of {len} bytes");
-        let crc = crc32c::crc32c(&frame[CHECKED_FROM..]);
         frame[..4].copy_from_slice(&((len - 4) as u32).to_le_bytes());
-        frame[4..CHECKED_FROM].copy_from_slice(&crc.to_le_bytes());
         len
     }
 }

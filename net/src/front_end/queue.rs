@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque, btree_map};
 
+use super::GROUP_REQUESTS;
+
 /// The requests of a connection without a complete reply, and the replies that wait for earlier ones.
 #[derive(Debug)]
 pub(super) struct ReplyQueue<T> {
@@ -120,10 +122,15 @@ pub(super) enum KeyUse {
 /// The keys of unanswered requests. A node may execute the requests of a connection in any order, but
 /// a client that pipelines a write and a read of one key expects to read what it has written.
 ///
-/// For the hash of each key: the number of requests that use it. Uses of different kinds wait for each
-/// other, so those at the same time are of one kind.
+/// Uses of different kinds wait for each other, so those of one key at the same time are of one kind.
 #[derive(Debug, Default)]
-pub(super) struct KeysInUse(BTreeMap<u64, (KeyUse, u32)>);
+pub(super) struct KeysInUse {
+    /// Hashes of the keys of up to one group of reads. Most are answered at once and in order, and
+    /// need no search.
+    reads: VecDeque<u64>,
+    /// For the hash of each key: the number of further requests that use it.
+    others: BTreeMap<u64, (KeyUse, u32)>,
+}
 
 impl KeysInUse {
     /// Whether a request must wait for an earlier one with the same key. Single writes need not wait
@@ -134,7 +141,10 @@ impl KeysInUse {
         key_use: KeyUse,
         writes_are_ordered: bool,
     ) -> bool {
-        self.0.get(&hash).is_some_and(|(earlier, _)| match (earlier, key_use) {
+        if key_use != KeyUse::Read && self.reads.contains(&hash) {
+            return true;
+        }
+        self.others.get(&hash).is_some_and(|(earlier, _)| match (earlier, key_use) {
             (KeyUse::Read, KeyUse::Read) => false,
             (KeyUse::Write, KeyUse::Write) => !writes_are_ordered,
             _ => true,
@@ -143,12 +153,17 @@ impl KeysInUse {
 
     /// The request must have no conflict.
     pub(super) fn add(&mut self, hash: u64, key_use: KeyUse) {
-        self.0.entry(hash).or_insert((key_use, 0)).1 += 1;
+        if key_use == KeyUse::Read && self.reads.len() < GROUP_REQUESTS {
+            return self.reads.push_back(hash);
+        }
+        self.others.entry(hash).or_insert((key_use, 0)).1 += 1;
     }
 
     /// Reverts one call of [`Self::add`].
     pub(super) fn remove(&mut self, hash: u64) {
-        if let btree_map::Entry::Occupied(mut entry) = self.0.entry(hash) {
+        if let Some(at) = self.reads.iter().position(|read| *read == hash) {
+            self.reads.swap_remove_front(at);
+        } else if let btree_map::Entry::Occupied(mut entry) = self.others.entry(hash) {
             entry.get_mut().1 -= 1;
             if entry.get().1 == 0 {
                 entry.remove();
@@ -198,9 +213,8 @@ mod tests {
     #[test]
     fn key_is_in_use_until_its_last_request_ends() {
         let mut keys = KeysInUse::default();
-        keys.add(7, KeyUse::Read);
-        keys.add(7, KeyUse::Read);
-        keys.remove(7);
+        (0..=GROUP_REQUESTS).for_each(|_| keys.add(7, KeyUse::Read));
+        (0..GROUP_REQUESTS).for_each(|_| keys.remove(7));
         assert!(keys.has_conflict(7, KeyUse::Write, true));
         keys.remove(7);
         assert!(!keys.has_conflict(7, KeyUse::Write, true));

@@ -5,8 +5,9 @@
 //! length or another transfer coding is refused, and the connection closes.
 
 use std::borrow::Cow;
+use std::mem::MaybeUninit;
 
-use httparse::{EMPTY_HEADER, Status};
+use httparse::Status;
 
 use super::refusal::Refusal;
 
@@ -182,9 +183,9 @@ fn check_head_length(len: usize, limits: MessageLimits) -> Result<(), Refusal> {
 impl<'a> Head<'a> {
     /// `None` if it is incomplete.
     fn parse(input: &'a [u8]) -> Result<Option<(Self, usize)>, Refusal> {
-        let mut headers = [EMPTY_HEADER; MAX_HEADERS];
-        let mut request = httparse::Request::new(&mut headers);
-        let len = match request.parse(input) {
+        let mut headers = [const { MaybeUninit::uninit() }; MAX_HEADERS];
+        let mut request = httparse::Request::new(&mut []);
+        let len = match request.parse_with_uninit_headers(input, &mut headers) {
             Ok(Status::Complete(len)) => len,
             Ok(Status::Partial) => return Ok(None),
             Err(error) => return Err(Refusal::fatal(400, format!("not an HTTP request: {error}"))),
@@ -220,7 +221,7 @@ impl<'a> Head<'a> {
 
     /// Whether further requests may follow.
     pub(super) fn keeps_alive(&self) -> bool {
-        let options = self.get(Field::Connection).unwrap_or_default();
+        let Some(options) = self.get(Field::Connection) else { return self.is_1_1 };
         let has =
             |name: &str| options.split(',').any(|option| option.trim().eq_ignore_ascii_case(name));
         if self.is_1_1 { !has("close") } else { has("keep-alive") }

@@ -5,6 +5,7 @@
 //! [`monitoring`] serves the resources for operators.
 
 mod framing;
+mod host;
 mod monitoring;
 mod refusal;
 mod request;

@@ -1,8 +1,9 @@
 //! The resources for operators: the page, `/status`, `/metrics`, `/livez` and `/readyz`.
 
 use super::framing::Head;
+use super::host::check_host;
 use super::refusal::Refusal;
-use super::request::{check_host, split_target};
+use super::request::split_target;
 use super::response::{JSON, ResponseOptions, ResponseWriter};
 use crate::report::{HEALTHY, ReportKind};
 
@@ -21,6 +22,9 @@ pub(super) enum Resource {
 
 /// `None` if the request is for another resource.
 pub(super) fn decode(head: &Head<'_>) -> Result<Option<Resource>, Refusal> {
+    if head.target.starts_with("/kv/") {
+        return Ok(None);
+    }
     let resource = match split_target(head.target).0 {
         "/" => Resource::Page,
         "/livez" => Resource::Report(ReportKind::Liveness),

@@ -1,7 +1,6 @@
 //! From an HTTP request to the typed request of the binary protocol.
 
 use std::borrow::Cow;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use base64::Engine;
@@ -10,6 +9,7 @@ use serde::Deserialize;
 
 use super::BASE64;
 use super::framing::{Field, Head, Message};
+use super::host::check_host;
 use super::refusal::Refusal;
 use crate::codec::{DeleteBody, ListBody, PutBody, Request};
 use crate::front_end::queue::KeyUse;
@@ -84,6 +84,7 @@ pub(super) fn decode<'a>(
     let head = &message.head;
     check_host(head)?;
     let (path, query) = split_target(head.target);
+    let has_query = !query.is_empty() || head.target.ends_with('?');
     let (keyspace, path) = match path.strip_prefix("/ks/").and_then(|rest| rest.split_once('/')) {
         Some((name, rest)) => (decode_keyspace(name)?, rest),
         None => (KeyspaceId::DEFAULT, path.strip_prefix('/').unwrap_or_default()),
@@ -92,7 +93,7 @@ pub(super) fn decode<'a>(
         Some("") => None,
         Some(rest) => match rest.strip_prefix('/') {
             Some("") => return Err(Refusal::new(400, "the key is empty; to list keys, use /kv")),
-            Some(_) if head.target.contains('?') => {
+            Some(_) if has_query => {
                 let text = "requests for a key have no parameters; a '?' in the key is written %3F";
                 return Err(Refusal::new(400, text));
             }
@@ -131,29 +132,6 @@ pub(super) fn decode<'a>(
     // An explanation is a field of the JSON body.
     let is_raw = is_raw && !header.flags.contains(RequestFlags::EXPLAIN);
     Ok(Call { header, token: head.get(Field::IdempotencyKey).map(token_of), action, is_raw })
-}
-
-pub(super) fn check_host(head: &Head<'_>) -> Result<(), Refusal> {
-    if !head.get(Field::Host).is_none_or(is_private_host) {
-        let text = "this host name could belong to a web page that attacks the node: use an IP \
-                    address or a private name (docs/HTTP.md)";
-        return Err(Refusal::new(400, text));
-    }
-    Ok(())
-}
-
-/// Whether the value of `Host` is an address or a name that has no owner on the Internet. Who owns a
-/// name can point it at this node; then a browser lets the pages of that name use the node.
-fn is_private_host(host: &str) -> bool {
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-        _ => host,
-    };
-    let name = name.trim_end_matches('.').to_ascii_lowercase();
-    let private_domains = [".localhost", ".local", ".internal"];
-    name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-        || !name.contains('.')
-        || private_domains.iter().any(|domain| name.ends_with(domain))
 }
 
 /// Path and query. Proxies may send a whole URL.
@@ -396,26 +374,6 @@ mod tests {
         assert_eq!(parse_duration("2 h"), Some(Duration::from_secs(7200)));
         for text in ["", "5", "ms", "-1s", "1 week", "99999999999999999999s"] {
             assert_eq!(parse_duration(text), None, "{text}");
-        }
-    }
-
-    #[test]
-    fn public_host_names_are_refused() {
-        for host in [
-            "127.0.0.1:4722",
-            "[::1]:4722",
-            "::1",
-            "LocalHost",
-            "db1:80",
-            "",
-            "a.svc.cluster.local.",
-        ] {
-            assert!(is_private_host(host), "{host}");
-        }
-        for host in
-            ["evil.example", "127.0.0.1.evil.example:4722", "localhost.evil.example", "a.notlocal"]
-        {
-            assert!(!is_private_host(host), "{host}");
         }
     }
 

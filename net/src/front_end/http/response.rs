@@ -41,10 +41,11 @@ impl<'a> ResponseWriter<'a> {
         content_type: &str,
         options: ResponseOptions<'a>,
     ) -> Self {
-        out.extend_from_slice(b"HTTP/1.1 ");
-        write_decimal(out, status.into());
-        out.push(b' ');
-        out.extend_from_slice(reason(status).as_bytes());
+        match status {
+            200 => out.extend_from_slice(b"HTTP/1.1 200 OK"),
+            // Writing to a `Vec` cannot fail, here and below.
+            _ => drop(write!(out, "HTTP/1.1 {status} {}", reason(status))),
+        }
         out.extend_from_slice(b"\r\nContent-Type: ");
         out.extend_from_slice(content_type.as_bytes());
         out.extend_from_slice(b"\r\nContent-Length: ");
@@ -246,6 +247,11 @@ fn write_bytes(body: &mut Vec<u8>, name: &str, value: &[u8]) {
     body.push(b'"');
     body.extend_from_slice(name.as_bytes());
     body.extend_from_slice(b"\":");
+    if is_plain_text(value) {
+        body.push(b'"');
+        body.extend_from_slice(value);
+        return body.push(b'"');
+    }
     match std::str::from_utf8(value) {
         Ok(text) => write_string(body, text),
         Err(_) => {
@@ -262,14 +268,28 @@ fn write_context(body: &mut Vec<u8>, context: &[u8]) {
 }
 
 fn write_string(body: &mut Vec<u8>, text: &str) {
-    // Without an early exit the compiler checks 16 bytes at once; `serde_json` takes them singly.
-    let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
-    if text.bytes().fold(0, |found, byte| found | u8::from(is_special(byte))) != 0 {
-        // Strings can always be encoded.
-        let _ = serde_json::to_writer(body, text);
-        return;
+    // Strings can always be encoded.
+    let _ = serde_json::to_writer(body, text);
+}
+
+/// Whether the bytes are ASCII that JSON need not escape. Without an early exit the compiler checks
+/// 16 at once; `serde_json` takes them singly.
+fn is_plain_text(bytes: &[u8]) -> bool {
+    // As signed numbers, the bytes beyond ASCII are negative.
+    let is_special = |byte: u8| (byte.cast_signed() < 0x20) | (byte == b'"') | (byte == b'\\');
+    bytes.iter().fold(0, |found, byte| found | u8::from(is_special(*byte))) == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_text_is_what_json_leaves_unchanged() {
+        for byte in 0..=u8::MAX {
+            let mut encoded = Vec::new();
+            write_string(&mut encoded, &char::from(byte).to_string());
+            assert_eq!(is_plain_text(&[b'a', byte]), encoded == [b'"', byte, b'"'], "{byte}");
+        }
     }
-    body.push(b'"');
-    body.extend_from_slice(text.as_bytes());
-    body.push(b'"');
 }

@@ -116,7 +116,14 @@ impl CommandParser {
 }
 
 fn parse_length(digits: &[u8]) -> Option<i64> {
-    std::str::from_utf8(digits).ok()?.parse().ok()
+    match digits {
+        // Most lengths of commands, names and keys.
+        [ones @ b'0'..=b'9'] => Some(i64::from(ones - b'0')),
+        [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => {
+            Some(i64::from((tens - b'0') * 10 + (ones - b'0')))
+        }
+        _ => std::str::from_utf8(digits).ok()?.parse().ok(),
+    }
 }
 
 /// Splits a line at spaces, except between quotes.

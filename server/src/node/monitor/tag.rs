@@ -15,6 +15,8 @@ pub struct RequestTag {
     /// R or W, as the client has sent it.
     pub(crate) quorum: Quorum,
     pub(crate) is_explained: bool,
+    /// A front end reads the reply.
+    pub(crate) is_translated: bool,
     /// Identifies the key among the hot keys, if the request is in their sample.
     pub(crate) sample: Option<NonZeroU64>,
     pub(crate) key: KeyStart,

@@ -45,6 +45,11 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
             }
             let frames = front_end.take_frames();
+            // One buffer for all connections stays in the processor's cache.
+            let shares_buffer = conn.output.is_empty();
+            if shares_buffer {
+                std::mem::swap(&mut conn.output, &mut self.scratch.borrow_mut().replies);
+            }
             let used = self.execute_frames(conn, id, &frames, now);
             let is_stuck = used == 0 && !frames.is_empty();
             if let Some(front_end) = &mut conn.front_end {
@@ -52,6 +57,9 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             // A request may wait for one of these replies.
             conn.translate_replies(self.engine.wall_micros());
+            if shares_buffer {
+                std::mem::swap(&mut conn.output, &mut self.scratch.borrow_mut().replies);
+            }
             if is_stuck {
                 break;
             }

@@ -187,6 +187,8 @@ struct Scratch {
     /// What the object that `object` replaces adds to the sum of its leaf.
     stored_sum: u64,
     batch: coronet_lsm::WriteBatch,
+    /// For replies that a front end translates at once; otherwise empty.
+    replies: Vec<u8>,
 }
 
 struct ShardInner<E: NodeEnv> {

@@ -100,7 +100,8 @@ impl<E: NodeEnv> ShardInner<E> {
             self.start_explanation(conn, request);
         }
         let quorum = if header.op.is_write() { header.w } else { header.r };
-        RequestTag { keyspace, quorum, is_explained, sample, key: KeyStart::of(key) }
+        let is_translated = conn.front_end.is_some();
+        RequestTag { keyspace, quorum, is_explained, is_translated, sample, key: KeyStart::of(key) }
     }
 
     /// The output has the end of a reply from `start` on. `state`: what executing the request has

@@ -166,7 +166,10 @@ fn write_reply(
             if status != Status::Ok {
                 frame.set_reply_header(&reply.header(status));
             }
-            frame.finish();
+            match reply.to.tag.is_translated {
+                true => frame.finish_without_checksum(),
+                false => frame.finish(),
+            };
             Ok(())
         }
         Err(error) => {

@@ -324,7 +324,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     fn write_object(
         &self,
-        Scratch { key, object, stored_sum, batch }: &mut Scratch,
+        Scratch { key, object, stored_sum, batch, .. }: &mut Scratch,
         keyspace: &OpenKeyspace<E>,
         applied: &Applied,
         sync_mode: SyncMode,
