@@ -157,7 +157,7 @@ fn connection_is_usable_after_rejected_requests() {
     client.ping();
     client.expect_error(&modify_frame(get(b"k"), |f| f[9] = 200), ErrorCode::UnknownOp);
     client.ping();
-    client.expect_error(&modify_frame(get(b"k"), |f| f[10] |= 0x40), ErrorCode::InvalidArgument);
+    client.expect_error(&modify_frame(get(b"k"), |f| f[11] |= 0x40), ErrorCode::InvalidArgument);
     client.ping();
     client.expect_error(&frame_with_body(Op::Get, &100u32.to_le_bytes()), ErrorCode::BadFrame);
     client.expect_error(&frame_with_body(Op::Put, b"\x05"), ErrorCode::BadFrame);
