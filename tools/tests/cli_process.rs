@@ -14,7 +14,7 @@ fn json(bytes: &[u8]) -> serde_json::Value {
 }
 
 fn put_stdin(addr: &str, key: &str, value: &[u8]) {
-    let mut child = coronet(addr, &["put", key]).stdin(Stdio::piped()).spawn().unwrap();
+    let mut child = coronet(addr, &["put", key, "-"]).stdin(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(value).unwrap();
     assert!(child.wait().unwrap().success());
 }

@@ -171,11 +171,13 @@ fn parse_list(name: &str, value: &str) -> Result<Vec<u32>, String> {
 }
 
 fn parse_bytes(name: &str, value: &str) -> Result<u64, String> {
-    let units = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40)];
-    let unit = units.iter().find_map(|(unit, shift)| Some((value.strip_suffix(unit)?, *shift)));
-    let (digits, shift) = unit.unwrap_or((value, 0));
+    let binary = ["KiB", "MiB", "GiB", "TiB"].into_iter().zip((1..).map(|n| 1024_u64.pow(n)));
+    let decimal = ["KB", "MB", "GB", "TB"].into_iter().zip((1..).map(|n| 1000_u64.pow(n)));
+    let mut units = binary.chain(decimal);
+    let unit = units.find_map(|(unit, factor)| Some((value.strip_suffix(unit)?, factor)));
+    let (digits, factor) = unit.unwrap_or((value, 1));
     parse_u64(name, digits)?
-        .checked_mul(1 << shift)
+        .checked_mul(factor)
         .ok_or_else(|| format!("{name}={value:?} does not fit 64 bits"))
 }
 

@@ -255,6 +255,11 @@ impl Client {
         self.block_on(self.client.alter_keyspace(name, settings))
     }
 
+    /// Deletes a keyspace and its data. See [`super::Client::drop_keyspace`].
+    pub fn drop_keyspace(&self, name: &str) -> Result<(), ClientError> {
+        self.block_on(self.client.drop_keyspace(name))
+    }
+
     /// Lists all keyspaces.
     pub fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>, ClientError> {
         self.block_on(self.client.keyspaces())

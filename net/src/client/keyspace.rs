@@ -1,4 +1,4 @@
-//! Keyspaces: selects, creates, alters and lists them.
+//! Keyspaces: selects, creates, alters, drops and lists them.
 
 use std::sync::Arc;
 
@@ -98,6 +98,14 @@ impl Client {
         settings: &[(&str, &str)],
     ) -> Result<KeyspaceInfo, ClientError> {
         self.change_keyspace(KeyspaceAction::Alter, name, settings).await
+    }
+
+    /// Deletes a keyspace and its data on all nodes. Its name cannot be used again.
+    ///
+    /// Returns once one node has dropped it durably. Reachable nodes follow at once, the others
+    /// when they are back. Repeating the call is safe.
+    pub async fn drop_keyspace(&self, name: &str) -> Result<(), ClientError> {
+        self.change_keyspace(KeyspaceAction::Drop, name, &[]).await.map(drop)
     }
 
     /// Lists all keyspaces known to the node this client connected to first.

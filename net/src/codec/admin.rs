@@ -9,6 +9,8 @@ const SCRUB_NOW: u8 = 2;
 const ACCEPT_LOSS: u8 = 3;
 const CHECKPOINT: u8 = 4;
 const REPAIR: u8 = 5;
+const LIST_CHECKPOINTS: u8 = 6;
+const REMOVE_CHECKPOINT: u8 = 7;
 
 /// Longest checkpoint name.
 pub const MAX_CHECKPOINT_NAME_BYTES: usize = 64;
@@ -31,6 +33,10 @@ pub enum AdminRequest<'a> {
         /// 1 to 64 letters, digits, `.`, `_` and `-`, not starting with a dot.
         name: &'a str,
     },
+    /// Returns `bytes.NAME` and `complete.NAME` (0 or 1) for each checkpoint.
+    ListCheckpoints,
+    /// Deletes a checkpoint, complete or not.
+    RemoveCheckpoint { name: &'a str },
     /// Starts a round of anti-entropy with the replicas of higher node ids now.
     Repair {
         /// Empty: all keyspaces.
@@ -50,14 +56,10 @@ impl<'a> AdminRequest<'a> {
             }
             SCRUB_NOW => AdminRequest::ScrubNow,
             ACCEPT_LOSS => AdminRequest::AcceptLoss,
-            CHECKPOINT => {
-                let name = read_u16_bytes(&mut reader, "checkpoint name")?;
-                let name =
-                    std::str::from_utf8(name).map_err(|_| DecodeError::Text("checkpoint name"))?;
-                if !is_valid_checkpoint_name(name) {
-                    return Err(DecodeError::OutOfBounds("checkpoint name"));
-                }
-                AdminRequest::Checkpoint { name }
+            CHECKPOINT => AdminRequest::Checkpoint { name: read_checkpoint_name(&mut reader)? },
+            LIST_CHECKPOINTS => AdminRequest::ListCheckpoints,
+            REMOVE_CHECKPOINT => {
+                AdminRequest::RemoveCheckpoint { name: read_checkpoint_name(&mut reader)? }
             }
             REPAIR => {
                 let keyspace = read_u16_bytes(&mut reader, "keyspace")?;
@@ -88,6 +90,11 @@ impl<'a> AdminRequest<'a> {
                 body.push(CHECKPOINT);
                 write_u16_bytes(body, |body| body.extend_from_slice(name.as_bytes()));
             }
+            AdminRequest::ListCheckpoints => body.push(LIST_CHECKPOINTS),
+            AdminRequest::RemoveCheckpoint { name } => {
+                body.push(REMOVE_CHECKPOINT);
+                write_u16_bytes(body, |body| body.extend_from_slice(name.as_bytes()));
+            }
             AdminRequest::Repair { keyspace, is_full } => {
                 body.push(REPAIR);
                 write_u16_bytes(body, |body| body.extend_from_slice(keyspace.as_bytes()));
@@ -95,6 +102,15 @@ impl<'a> AdminRequest<'a> {
             }
         }
     }
+}
+
+fn read_checkpoint_name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, DecodeError> {
+    let name = read_u16_bytes(reader, "checkpoint name")?;
+    let name = std::str::from_utf8(name).map_err(|_| DecodeError::Text("checkpoint name"))?;
+    if !is_valid_checkpoint_name(name) {
+        return Err(DecodeError::OutOfBounds("checkpoint name"));
+    }
+    Ok(name)
 }
 
 /// Whether `name` can name a checkpoint. It becomes a directory name, so it must not contain a
@@ -117,6 +133,8 @@ mod tests {
             AdminRequest::ScrubNow,
             AdminRequest::AcceptLoss,
             AdminRequest::Checkpoint { name: "2026-11-21_a.b" },
+            AdminRequest::ListCheckpoints,
+            AdminRequest::RemoveCheckpoint { name: "a" },
             AdminRequest::Repair { keyspace: "", is_full: true },
             AdminRequest::Repair { keyspace: "carts", is_full: false },
         ];
@@ -140,6 +158,8 @@ mod tests {
             let mut body = Vec::new();
             AdminRequest::Checkpoint { name }.write(&mut body);
             let refused = Err(DecodeError::OutOfBounds("checkpoint name"));
+            assert_eq!(AdminRequest::decode(&body), refused, "{name:?}");
+            body[0] = REMOVE_CHECKPOINT;
             assert_eq!(AdminRequest::decode(&body), refused, "{name:?}");
         }
         assert!(is_valid_checkpoint_name(&long[1..]));

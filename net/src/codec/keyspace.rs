@@ -1,4 +1,4 @@
-//! KEYSPACE: creates, alters and lists keyspaces.
+//! KEYSPACE: creates, alters, drops and lists keyspaces.
 //!
 //! Settings are pairs of text, so a node can store and forward settings that it does not know.
 
@@ -21,11 +21,15 @@ pub enum KeyspaceAction {
     List = 2,
     /// Changes the given settings only. An empty value restores the default.
     Alter = 3,
+    /// Deletes a keyspace with its data, and retires its name.
+    Drop = 4,
 }
 
 impl KeyspaceAction {
     fn from_u8(number: u8) -> Option<Self> {
-        [Self::Create, Self::List, Self::Alter].into_iter().find(|action| *action as u8 == number)
+        [Self::Create, Self::List, Self::Alter, Self::Drop]
+            .into_iter()
+            .find(|action| *action as u8 == number)
     }
 }
 

@@ -77,7 +77,10 @@ pub enum KeyspaceError {
     /// Another keyspace's name has the same hash.
     #[error("the id of this name is taken by keyspace {0:?}: choose another name")]
     Taken(String),
-    #[error("there are {0} keyspaces, the limit: alter an existing one instead")]
+    #[error(
+        "there are {0} keyspaces, dropped ones included, which is the limit: \
+         alter an existing one instead"
+    )]
     TooMany(usize),
 }
 

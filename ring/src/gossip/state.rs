@@ -120,6 +120,11 @@ impl Gossip {
         self.keyspaces.values().filter(|keyspace| !keyspace.dropped)
     }
 
+    /// Includes dropped keyspaces.
+    pub fn definitions(&self) -> &BTreeMap<KeyspaceId, KeyspaceDefinition> {
+        &self.keyspaces
+    }
+
     /// `None` if the keyspace is unknown or dropped.
     pub fn keyspace(&self, id: KeyspaceId) -> Option<&KeyspaceDefinition> {
         self.keyspaces.get(&id).filter(|keyspace| !keyspace.dropped)

@@ -13,8 +13,7 @@ mod value;
 
 pub use cluster::ClusterSettings;
 pub use error::ConfigError;
-pub(crate) use value::parse_size;
-pub use value::{ControlCore, DataCores};
+pub use value::{ControlCore, DataCores, parse_size};
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

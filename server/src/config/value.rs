@@ -55,12 +55,17 @@ pub(super) fn read_size(value: &Value) -> Result<u64, String> {
     }
 }
 
-pub(crate) fn parse_size(text: &str) -> Option<u64> {
+/// Bytes of text such as `512`, `64 MiB` or `1GB`.
+pub fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let factor = match unit.trim() {
         "" | "B" => 1,
+        "kB" | "KB" => 1_000,
+        "MB" => 1_000_000,
+        "GB" => 1_000_000_000,
+        "TB" => 1_000_000_000_000,
         "KiB" | "K" => 1 << 10,
         "MiB" | "M" => 1 << 20,
         "GiB" | "G" => 1 << 30,
@@ -194,7 +199,7 @@ mod tests {
         assert_eq!(parse_size("64 MiB"), Some(64 << 20));
         assert_eq!(parse_size("7"), Some(7));
         assert_eq!(parse_size("99999999999 GiB"), None);
-        assert_eq!(parse_size("64 MB"), None);
+        assert_eq!(parse_size("64 MB"), Some(64_000_000));
         assert_eq!(parse_duration("50 ms"), Some(Duration::from_millis(50)));
         assert_eq!(parse_duration("5min"), Some(Duration::from_secs(300)));
         assert_eq!(parse_duration("5"), None);

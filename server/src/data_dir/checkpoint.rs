@@ -5,12 +5,17 @@
 //! last. A directory with engines but without identity is refused, so an unfinished checkpoint is
 //! never opened.
 
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use coronet_lsm::env::Env;
+use coronet_lsm::env::{Env, File, OpenMode};
+use coronet_net::codec::is_valid_checkpoint_name;
 use coronet_ring::Incarnation;
 
-use super::{DataDirError, Identity};
+use super::{DataDirError, Identity, identity, layout};
+
+/// A checkpoint has generations, these have engines, and these have files.
+const DIRECTORY_LEVELS: usize = 3;
 
 pub fn dir(data: &Path, name: &str) -> PathBuf {
     data.join("checkpoints").join(name)
@@ -35,7 +40,7 @@ pub async fn seal<E: Env>(env: &E, data: &Path, checkpoint: &Path) -> Result<(),
     let identity = Identity::read(env, data)
         .await?
         .ok_or_else(|| DataDirError::Orphaned { path: data.to_owned() })?;
-    let generation = super::layout::generation_dir(checkpoint, identity.generation);
+    let generation = layout::generation_dir(checkpoint, identity.generation);
     let sync = async |path: &Path| {
         env.sync_dir(path).await.map_err(|error| DataDirError::io("sync", path, &error))
     };
@@ -46,4 +51,70 @@ pub async fn seal<E: Env>(env: &E, data: &Path, checkpoint: &Path) -> Result<(),
         sync(path).await?;
     }
     Ok(())
+}
+
+pub struct CheckpointInfo {
+    pub name: String,
+    /// Includes SSTables that are shared with the node or with other checkpoints.
+    pub bytes: u64,
+    pub is_sealed: bool,
+}
+
+/// The checkpoints in the directory `parent`.
+pub async fn list<E: Env>(env: &E, parent: &Path) -> Result<Vec<CheckpointInfo>, DataDirError> {
+    let mut found = Vec::new();
+    for path in layout::list(env, parent).await? {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        if is_valid_checkpoint_name(&name) {
+            let is_sealed = is_sealed(env, &path).await.unwrap_or(false);
+            found.push(CheckpointInfo { name, bytes: sum_file_sizes(env, path).await, is_sealed });
+        }
+    }
+    Ok(found)
+}
+
+/// Skips what cannot be read, so that a damaged checkpoint is listed, too.
+async fn sum_file_sizes<E: Env>(env: &E, checkpoint: PathBuf) -> u64 {
+    let mut bytes = 0;
+    let mut pending = vec![(checkpoint, 0)];
+    while let Some((path, depth)) = pending.pop() {
+        if depth < DIRECTORY_LEVELS
+            && let Ok(entries) = env.list(&path).await
+        {
+            pending.extend(entries.into_iter().map(|entry| (entry, depth + 1)));
+        } else if let Ok(file) = env.open(&path, OpenMode::Read).await {
+            bytes += file.len().await.unwrap_or(0);
+        }
+    }
+    bytes
+}
+
+/// Returns whether the checkpoint existed. Its identity goes first, so that what a crash leaves is
+/// an incomplete checkpoint. Symbolic links are removed, not followed.
+pub async fn remove<E: Env>(env: &E, checkpoint: &Path) -> Result<bool, DataDirError> {
+    let failed = |error| DataDirError::io("remove", checkpoint, &error);
+    match env.remove(checkpoint).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        Err(error) if error.kind() == ErrorKind::IsADirectory => {
+            let identity = identity::path(checkpoint);
+            layout::ignore_absent(env.remove(&identity).await, "remove", &identity)?;
+            env.sync_dir(checkpoint).await.map_err(failed)?;
+            remove_tree(env, checkpoint).await.map_err(failed)?;
+        }
+        removed => removed.map_err(failed)?,
+    }
+    env.sync_dir(checkpoint.parent().unwrap_or(checkpoint)).await.map_err(failed)?;
+    Ok(true)
+}
+
+async fn remove_tree<E: Env>(env: &E, dir: &Path) -> io::Result<()> {
+    for path in env.list(dir).await? {
+        match env.remove(&path).await {
+            Err(error) if error.kind() == ErrorKind::IsADirectory => {
+                Box::pin(remove_tree(env, &path)).await?
+            }
+            removed => removed?,
+        }
+    }
+    env.remove_dir(dir).await
 }

@@ -127,7 +127,7 @@ impl Identity {
     }
 }
 
-fn path(dir: &Path) -> PathBuf {
+pub(super) fn path(dir: &Path) -> PathBuf {
     dir.join("node")
 }
 

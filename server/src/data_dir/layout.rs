@@ -58,7 +58,7 @@ async fn remove_generation<E: Env>(
     env.sync_dir(dir).await.map_err(|error| DataDirError::io("sync", dir, &error))
 }
 
-async fn list<E: Env>(env: &E, dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
+pub(super) async fn list<E: Env>(env: &E, dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
     match env.list(dir).await {
         Ok(names) => Ok(names),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -66,7 +66,7 @@ async fn list<E: Env>(env: &E, dir: &Path) -> Result<Vec<PathBuf>, DataDirError>
     }
 }
 
-fn ignore_absent(
+pub(super) fn ignore_absent(
     result: io::Result<()>,
     op: &'static str,
     path: &Path,

@@ -16,6 +16,10 @@ impl From<&AdminRequest<'_>> for AdminCommand {
             AdminRequest::ScrubNow => AdminTask::StartScrub,
             AdminRequest::AcceptLoss => AdminTask::AcceptLoss,
             AdminRequest::Checkpoint { name } => AdminTask::Checkpoint { name: (*name).to_owned() },
+            AdminRequest::ListCheckpoints => AdminTask::ListCheckpoints,
+            AdminRequest::RemoveCheckpoint { name } => {
+                AdminTask::RemoveCheckpoint { name: (*name).to_owned() }
+            }
             AdminRequest::Repair { keyspace, is_full } => {
                 let (keyspace, is_full) = ((*keyspace).to_owned(), *is_full);
                 return AdminCommand::Repair(RepairCommand { keyspace, is_full });
@@ -25,6 +29,17 @@ impl From<&AdminRequest<'_>> for AdminCommand {
 }
 
 impl AdminTask {
+    /// Whether this task would delete files of a checkpoint that `other` then seals as complete.
+    fn undermines(&self, other: &AdminTask) -> bool {
+        match (self, other) {
+            (
+                AdminTask::RemoveCheckpoint { name: removed },
+                AdminTask::Checkpoint { name } | AdminTask::SealCheckpoint { name },
+            ) => removed == name,
+            _ => false,
+        }
+    }
+
     /// The task of core 0 after all cores have finished this one.
     fn follow_up(&self) -> Option<AdminTask> {
         match self {
@@ -34,6 +49,8 @@ impl AdminTask {
             AdminTask::SetScrubRate(_)
             | AdminTask::StartScrub
             | AdminTask::AcceptLoss
+            | AdminTask::ListCheckpoints
+            | AdminTask::RemoveCheckpoint { .. }
             | AdminTask::SealCheckpoint { .. } => None,
         }
     }
@@ -43,7 +60,7 @@ struct AdminJob {
     reply_to: ReplyAddress,
     task: AdminTask,
     pending_cores: u16,
-    sums: BTreeMap<&'static str, u64>,
+    sums: BTreeMap<String, u64>,
     /// The first failure.
     error: Option<(ErrorCode, String)>,
 }
@@ -62,6 +79,11 @@ impl AdminJobs {
         task: AdminTask,
         cores: u16,
     ) -> Vec<(CoreId, CoreMessage)> {
+        if self.running.values().any(|job| job.task.undermines(&task) || task.undermines(&job.task))
+        {
+            let text = "this checkpoint is being created or removed";
+            return vec![(reply_to.core, reply_to.encode_error(ErrorCode::Busy, text))];
+        }
         self.last_id += 1;
         let job = self.last_id;
         let message = |core| (CoreId(core), CoreMessage::Admin { job, task: task.clone() });
@@ -103,11 +125,12 @@ impl AdminJobs {
 
 impl AdminJob {
     fn into_reply(self) -> (CoreId, CoreMessage) {
+        let sums = self.sums.iter().map(|(name, value)| (name.as_str(), *value));
         let reply = match self.error {
             Some((code, text)) => self.reply_to.encode_error(code, &text),
             None => self
                 .reply_to
-                .encode_reply(Status::Ok, Epoch(0), |body| StatsReply::write(body, self.sums)),
+                .encode_reply(Status::Ok, Epoch(0), |body| StatsReply::write(body, sums)),
         };
         (self.reply_to.core, reply)
     }
@@ -148,8 +171,8 @@ mod tests {
     fn checkpoint_is_sealed_after_all_cores_are_done() {
         let mut jobs = AdminJobs::default();
         let job = start(&mut jobs, AdminTask::Checkpoint { name: "a".into() });
-        assert!(jobs.on_core_done(done(job, 1, Ok(vec![("tables", 2)]))).is_none());
-        let (core, next) = jobs.on_core_done(done(job, 0, Ok(vec![("tables", 3)]))).unwrap();
+        assert!(jobs.on_core_done(done(job, 1, Ok(vec![("tables".into(), 2)]))).is_none());
+        let (core, next) = jobs.on_core_done(done(job, 0, Ok(vec![("tables".into(), 3)]))).unwrap();
         assert_eq!(core, CoreId(0));
         assert!(matches!(next, CoreMessage::Admin { task: AdminTask::SealCheckpoint { .. }, .. }));
         let (core, reply) = jobs.on_core_done(done(job, 0, Ok(Vec::new()))).unwrap();
@@ -160,6 +183,16 @@ mod tests {
         StatsReply::write(&mut body, BTreeMap::from([("tables", 5)]));
         assert!(frame.ends_with(&body), "summed over the cores");
         assert!(jobs.running.is_empty());
+    }
+
+    #[test]
+    fn checkpoint_is_not_removed_while_it_is_created() {
+        let mut jobs = AdminJobs::default();
+        let job = start(&mut jobs, AdminTask::Checkpoint { name: "a".into() });
+        let reply_to = jobs.running[&job].reply_to;
+        let refused = jobs.start(reply_to, AdminTask::RemoveCheckpoint { name: "a".into() }, 2);
+        assert!(matches!(refused[..], [(_, CoreMessage::Reply { .. })]));
+        start(&mut jobs, AdminTask::RemoveCheckpoint { name: "b".into() });
     }
 
     #[test]

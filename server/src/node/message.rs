@@ -368,10 +368,14 @@ pub enum AdminTask {
     /// Turns a checkpoint with all engines into a data directory: adds the keyspace definitions
     /// and the identity of the node.
     SealCheckpoint { name: String },
+    /// Core 0 reports size and state of each checkpoint.
+    ListCheckpoints,
+    /// Core 0 deletes the checkpoint of this name.
+    RemoveCheckpoint { name: String },
 }
 
 /// Counters for the operator by name, or why the task failed.
-pub type AdminResult = Result<Vec<(&'static str, u64)>, (ErrorCode, String)>;
+pub type AdminResult = Result<Vec<(String, u64)>, (ErrorCode, String)>;
 
 /// A core has finished its part of an admin job.
 #[derive(Debug)]

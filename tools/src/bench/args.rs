@@ -13,7 +13,7 @@ use super::phase::{Part, Plan};
 use super::worker::{Job, Protocol};
 use super::workload::{Mix, Workload};
 use crate::cli::exit::CliError;
-use crate::cli::options::{DurabilityArg, parse_quorum};
+use crate::cli::options::{DurabilityArg, parse_quorum, parse_size};
 
 /// A longer run has longer intervals.
 const MAX_INTERVALS: f64 = 3600.0;
@@ -85,8 +85,8 @@ pub struct RunArgs {
     /// Number of keys [default: 100000].
     #[arg(long)]
     pub keys: Option<u64>,
-    /// Value size in bytes. Values are incompressible and identify their key [default: 1024].
-    #[arg(long)]
+    /// Value size, as in 100 or 4KiB. Values are incompressible and identify their key [default: 1024].
+    #[arg(long, value_parser = parse_size::<u32>)]
     pub value_size: Option<u32>,
     /// Key size in bytes [default: 24].
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! `coronet scrub`, `accept-loss` and `checkpoint`: operations on one node.
+//! `coronet scrub` and `accept-loss`: operations on one node.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
@@ -9,6 +9,7 @@ use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};
 
 use super::exit::{CliError, Exit};
+use super::options::parse_size;
 use super::{print, print_json};
 
 /// A checkpoint copies the WAL and links every SSTable.
@@ -44,42 +45,20 @@ pub struct AcceptLossArgs {
     pub json: bool,
 }
 
-#[derive(Debug, Args)]
-pub struct CheckpointArgs {
-    /// Name of the checkpoint: letters, digits, `.`, `_` and `-`. It is stored in
-    /// DATA_DIR/checkpoints/NAME.
-    #[arg(value_parser = parse_checkpoint_name)]
-    pub name: String,
-    /// Print the reply as JSON.
-    #[arg(long)]
-    pub json: bool,
-}
-
-fn parse_checkpoint_name(text: &str) -> Result<String, String> {
-    if coronet_net::codec::is_valid_checkpoint_name(text) {
-        return Ok(text.to_owned());
-    }
-    let limit = coronet_net::codec::MAX_CHECKPOINT_NAME_BYTES;
-    Err(format!("use 1 to {limit} letters, digits, `.`, `_` or `-`, not starting with a dot"))
-}
-
 /// Bytes per second.
 fn parse_rate(text: &str) -> Result<u64, String> {
-    let text = text.strip_suffix("/s").unwrap_or(text);
-    let units = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("B", 0), ("", 0)];
-    let parsed = units.iter().find_map(|(unit, shift)| {
-        let number = text.strip_suffix(unit)?.trim_end().parse::<u64>().ok()?;
-        number.checked_mul(1 << shift)
-    });
-    parsed.ok_or_else(|| "use bytes per second, or a unit as in 10MiB/s".to_owned())
+    parse_size(text.strip_suffix("/s").unwrap_or(text))
 }
 
-async fn send(client: &Client, action: AdminRequest<'_>) -> Result<StatsReply, CliError> {
+pub(super) async fn send(
+    client: &Client,
+    action: AdminRequest<'_>,
+) -> Result<StatsReply, CliError> {
     let options = RequestOptions::new().timeout(ADMIN_TIMEOUT);
     Ok(client.admin(action, &options).await?)
 }
 
-fn print_reply(reply: &StatsReply, json: bool, text: String) -> Result<(), CliError> {
+pub(super) fn print_reply(reply: &StatsReply, json: bool, text: String) -> Result<(), CliError> {
     if json {
         let numbers: BTreeMap<_, _> = reply.counters.iter().cloned().collect();
         return print_json(&numbers);
@@ -129,20 +108,6 @@ pub async fn accept_loss(client: &Client, args: &AcceptLossArgs) -> Result<Exit,
     Ok(Exit::Ok)
 }
 
-pub async fn checkpoint(client: &Client, args: &CheckpointArgs) -> Result<Exit, CliError> {
-    let reply = send(client, AdminRequest::Checkpoint { name: &args.name }).await?;
-    let get = |name: &str| reply.get(name).unwrap_or(0);
-    let text = format!(
-        "created checkpoints/{}: {} SSTables ({} bytes, hard links) and {} bytes of WAL\n",
-        args.name,
-        get("tables"),
-        get("linked_bytes"),
-        get("copied_bytes"),
-    );
-    print_reply(&reply, args.json, text)?;
-    Ok(Exit::Ok)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,7 +118,8 @@ mod tests {
         assert_eq!(parse_rate("1000B/s"), Ok(1000));
         assert_eq!(parse_rate("10MiB/s"), Ok(10 << 20));
         assert_eq!(parse_rate("2 GiB"), Ok(2 << 30));
-        for bad in ["", "MiB", "-1", "1.5MiB", "10MB", "99999999999GiB"] {
+        assert_eq!(parse_rate("1GB/s"), Ok(1_000_000_000));
+        for bad in ["", "MiB", "-1", "1.5MiB", "99999999999GiB"] {
             assert!(parse_rate(bad).is_err(), "{bad}");
         }
     }

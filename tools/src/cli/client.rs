@@ -9,6 +9,23 @@ use super::exit::{CliError, Exit};
 use super::options::{DurabilityArg, ReadArgs, RequestArgs, WriteArgs};
 use crate::transfer::Store;
 
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CHECK_PORT: &str = "check that --addr is the client port of a Coronet node (4720 by default), \
+                          not one for HTTP or Redis";
+
+/// Connects within the deadline of a request. Each address gets an equal share of it.
+pub async fn connect_for(addr: &str, request: &RequestArgs) -> Result<Client, CliError> {
+    let deadline = Duration::from_millis(request.deadline_ms.into());
+    let share = deadline / addr.split(',').count() as u32;
+    let connecting = builder().connect_timeout(share.min(MAX_CONNECT_TIMEOUT)).connect(addr);
+    let connected = tokio::time::timeout(deadline, connecting).await.map_err(|_| {
+        let text =
+            format!("{addr} did not answer in {deadline:?}: raise --deadline-ms, or {CHECK_PORT}");
+        CliError::new(Exit::Unavailable, text)
+    })?;
+    Ok(connected?)
+}
+
 pub async fn connect(addr: &str) -> Result<Client, CliError> {
     Ok(builder().connect(addr).await?)
 }
@@ -25,8 +42,47 @@ fn builder() -> ClientBuilder {
 
 impl From<ClientError> for CliError {
     fn from(error: ClientError) -> CliError {
-        CliError::new(to_exit(&error), error.to_string())
+        let advice = advice(&error).map(|advice| format!("; {advice}")).unwrap_or_default();
+        CliError::new(to_exit(&error), format!("{error}{advice}"))
     }
+}
+
+/// What to do next; `None` if the error says so itself.
+fn advice(error: &ClientError) -> Option<&'static str> {
+    Some(match error {
+        ClientError::InvalidAddress(_) | ClientError::InvalidSize { .. } => return None,
+        ClientError::Protocol(_) => CHECK_PORT,
+        _ if error.possibly_applied() => {
+            "see `coronet status` and the node's log, and check the result before you repeat it"
+        }
+        ClientError::Connect { source, .. } => match source.kind() {
+            std::io::ErrorKind::ConnectionRefused => {
+                "start a node with `coronetd dev`, or name one with --addr or CORONET_ADDR"
+            }
+            _ => CHECK_PORT,
+        },
+        ClientError::ConnectionLost { .. } => "check --addr and the node's log, then try again",
+        ClientError::Timeout { .. } => return advice_for_code(ErrorCode::DeadlineExceeded),
+        ClientError::Server { code, .. } => return advice_for_code(*code),
+    })
+}
+
+fn advice_for_code(code: ErrorCode) -> Option<&'static str> {
+    Some(match code {
+        ErrorCode::InvalidArgument | ErrorCode::KeyTooLarge | ErrorCode::ValueTooLarge => {
+            return None;
+        }
+        ErrorCode::BadContext | ErrorCode::Changed => "`get --json` prints the key's context",
+        ErrorCode::BadCursor => "copy all of what `ls --limit` prints, and keep the prefix",
+        ErrorCode::DeadlineExceeded => "raise --deadline-ms, or see `coronet status`",
+        ErrorCode::NotEnoughReplicas => "see `coronet status` for nodes that are down",
+        ErrorCode::UnknownKeyspace => "`coronet keyspace ls` shows the keyspaces",
+        ErrorCode::DiskFull => "free space on the node; see `coronet checkpoint ls`",
+        ErrorCode::Corruption => "docs/DAMAGE.md says how to restore the key",
+        ErrorCode::ShuttingDown => "name another node with --addr",
+        code if code.is_retryable() => "try again; `coronet top` shows the node's load",
+        _ => "use the same version of coronet and coronetd, and check the node's log",
+    })
 }
 
 fn to_exit(error: &ClientError) -> Exit {

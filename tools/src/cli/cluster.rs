@@ -1,7 +1,6 @@
 //! `coronet status` and `coronet ring`: the cluster as one of its nodes sees it.
 
 use std::fmt::Write as _;
-use std::os::unix::ffi::OsStrExt;
 
 use coronet_net::client::{Client, Topology};
 use coronet_net::codec::TopologyNode;
@@ -11,6 +10,7 @@ use serde::Serialize;
 
 use super::exit::{CliError, Exit};
 use super::health::Health;
+use super::key::parse_key;
 use super::options::{RingArgs, StatusArgs};
 use super::render::Encoded;
 use super::replica_status::ReplicaStatus;
@@ -207,13 +207,14 @@ pub async fn ring(client: &Client, args: &RingArgs) -> Result<Exit, CliError> {
     let Some(table) = &topology.table else {
         return Err(CliError::new(
             Exit::Unavailable,
-            "the cluster is not bootstrapped yet: not all initial nodes have joined",
+            "the cluster is not bootstrapped yet: start all of its initial nodes",
         ));
     };
     let balance = table.balance();
     let configured = fetch_configured_replicas(client, &topology).await;
     let plan = RingPlan::from_args(&topology, table, args)?;
-    let key = args.key.as_ref().map(|key| locate_key(&topology, key.as_bytes()));
+    let key = args.key.as_ref().map(|key| parse_key(key, args.escaped)).transpose()?;
+    let key = key.map(|key| locate_key(&topology, &key));
     if args.json {
         let share = |share: &NodeShare| ShareJson {
             id: share.id.to_string(),

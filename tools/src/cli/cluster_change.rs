@@ -162,7 +162,7 @@ impl ClusterState {
             return Err(CliError::new(Exit::Failed, text));
         }
         let Some(topology) = view.delta.topology else {
-            let text = "the cluster is not bootstrapped yet: not all initial nodes have joined";
+            let text = "the cluster is not bootstrapped yet: start all of its initial nodes";
             return Err(CliError::new(Exit::Unavailable, text));
         };
         let topology = Topology::decode(&topology).map_err(|error| failed(error.to_string()))?;

@@ -1,5 +1,6 @@
 //! Exit codes of `coronet`. Scripts rely on them, so they never change their meaning.
 
+use std::io::ErrorKind;
 use std::process::ExitCode;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +68,15 @@ impl CliError {
 
     /// An I/O error on this machine.
     pub fn local(what: impl std::fmt::Display, source: &std::io::Error) -> CliError {
-        CliError::new(Exit::Data, format!("{what}: {source}"))
+        let advice = match source.kind() {
+            ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory => {
+                "; check the path"
+            }
+            ErrorKind::PermissionDenied => "; run as a user who has access",
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "; free some space",
+            _ => "",
+        };
+        CliError::new(Exit::Data, format!("{what}: {source}{advice}"))
     }
 }
 

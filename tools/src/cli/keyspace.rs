@@ -18,7 +18,17 @@ pub enum KeyspaceCommand {
     /// Change settings of a keyspace while it is in use. Also works for `default`.
     Set(SetArgs),
     /// List keyspaces and their settings.
+    #[command(visible_alias = "list")]
     Ls(ListArgs),
+    /// Delete a keyspace and its data on all nodes. Its name cannot be used again.
+    #[command(visible_aliases = ["rm", "delete"])]
+    Drop {
+        /// Name of the keyspace.
+        name: String,
+        /// Confirm that data and name are lost.
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -119,9 +129,25 @@ pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, Cli
         KeyspaceCommand::Set(args) => {
             let settings = args.settings.settings();
             if settings.is_empty() {
-                return Err(CliError::new(Exit::Usage, "no setting to change is given"));
+                return Err(CliError::new(
+                    Exit::Usage,
+                    "no setting to change is given: see --help",
+                ));
             }
             (vec![client.alter_keyspace(&args.name, &settings).await?], args.settings.json)
+        }
+        KeyspaceCommand::Drop { name, yes: false } => {
+            return Err(CliError::usage(format!(
+                "this deletes all data of {name} on all nodes, and the name cannot be used again: \
+                 add --yes to do it"
+            )));
+        }
+        KeyspaceCommand::Drop { name, yes: true } => {
+            client.drop_keyspace(name).await?;
+            print(
+                format!("dropped {name}; nodes that are down follow at their return\n").as_bytes(),
+            )?;
+            return Ok(Exit::Ok);
         }
         KeyspaceCommand::Ls(args) => (client.keyspaces().await?, args.json),
     };

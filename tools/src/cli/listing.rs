@@ -1,12 +1,11 @@
 //! `coronet ls`: prints keys as they arrive, and a cursor if a limit ends the listing.
 
-use std::io::Write;
-
 use coronet_net::client::{Client, ListOptions, ListedKey, Position};
 use coronet_net::codec::Cursor;
 use serde::Serialize;
 
 use super::exit::{CliError, Exit};
+use super::key::{escape_key, parse_key};
 use super::options::LsArgs;
 use super::print_json;
 use super::render::{Encoded, encode_token};
@@ -26,11 +25,17 @@ struct CursorJson {
 }
 
 pub async fn ls(client: &Client, args: &LsArgs) -> Result<Exit, CliError> {
-    let prefix = std::os::unix::ffi::OsStrExt::as_bytes(args.prefix.as_os_str());
+    let prefix = &parse_key(&args.prefix, args.escaped)?[..];
     let mut options = ListOptions::new().request(args.read.options());
     if let Some(cursor) = &args.cursor {
         let position = Position::from_bytes(&cursor.0)
-            .ok_or_else(|| CliError::new(Exit::Usage, "the cursor is truncated: copy all of it"))?;
+            // The node checks what follows the partition; only the start has nothing there.
+            .filter(|_| {
+                cursor.0.len() > size_of::<u16>() || cursor.0 == Position::default().to_bytes()
+            })
+            .ok_or_else(|| {
+                CliError::usage("invalid cursor: copy all of what `ls --limit` prints")
+            })?;
         options = options.resume_from(position);
     }
     if let Some(limit) = args.limit {
@@ -38,19 +43,24 @@ pub async fn ls(client: &Client, args: &LsArgs) -> Result<Exit, CliError> {
         options = options.page_size(u32::try_from(limit).unwrap_or(u32::MAX).saturating_add(1));
     }
     let mut listing = client.list_with(prefix, options);
-    let mut out = Output::new(args.json);
+    let mut out = Output::new(args);
     let mut last: Option<ListedKey> = None;
     let mut left = args.limit.unwrap_or(u64::MAX);
     while let Some(key) = listing.next().await? {
         if left == 0 {
             out.flush()?;
-            return print_cursor(client, prefix, last.as_ref(), args);
+            print_cursor(client, prefix, last.as_ref(), args)?;
+            break;
         }
         left -= 1;
         out.print_key(&key)?;
         last = Some(key);
     }
     out.flush()?;
+    if out.omitted > 0 {
+        let text = format!("left out {} keys with control characters: use --escaped", out.omitted);
+        return Err(CliError::new(Exit::Data, text));
+    }
     Ok(Exit::Ok)
 }
 
@@ -60,7 +70,7 @@ fn print_cursor(
     prefix: &[u8],
     last: Option<&ListedKey>,
     args: &LsArgs,
-) -> Result<Exit, CliError> {
+) -> Result<(), CliError> {
     let cursor = match last {
         Some(last) => {
             let layout = client.layout();
@@ -81,20 +91,27 @@ fn print_cursor(
     } else {
         eprintln!("more keys: continue with --cursor {cursor}");
     }
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// Buffered standard output.
 struct Output {
     is_json: bool,
+    is_escaped: bool,
+    omitted: u64,
     buffer: Vec<u8>,
 }
 
 const FLUSH_BYTES: usize = 32 << 10;
 
 impl Output {
-    fn new(is_json: bool) -> Output {
-        Output { is_json, buffer: Vec::with_capacity(FLUSH_BYTES + 4096) }
+    fn new(args: &LsArgs) -> Output {
+        Output {
+            is_json: args.json,
+            is_escaped: args.escaped,
+            omitted: 0,
+            buffer: Vec::with_capacity(FLUSH_BYTES + 4096),
+        }
     }
 
     fn print_key(&mut self, listed: &ListedKey) -> Result<(), CliError> {
@@ -109,9 +126,14 @@ impl Output {
             };
             serde_json::to_writer(&mut self.buffer, &line)
                 .map_err(|e| CliError::new(Exit::Failed, format!("cannot encode JSON: {e}")))?;
+        } else if self.is_escaped {
+            escape_key(&listed.key, &mut self.buffer);
+        } else if listed.key.iter().any(u8::is_ascii_control) {
+            // Whatever stood for it on this line could be the name of another key.
+            self.omitted += 1;
+            return Ok(());
         } else {
-            // Writing to a Vec cannot fail.
-            let _ = self.buffer.write_all(&listed.key);
+            self.buffer.extend_from_slice(&listed.key);
         }
         self.buffer.push(b'\n');
         if self.buffer.len() >= FLUSH_BYTES { self.flush() } else { Ok(()) }

@@ -5,19 +5,23 @@
 
 pub mod admin;
 mod bench;
+mod checkpoint;
 pub mod client;
 pub mod cluster;
 mod cluster_change;
 pub mod doctor;
 pub mod exit;
 mod health;
+mod key;
 pub mod keyspace;
 pub mod listing;
+mod manuals;
 pub mod options;
 pub mod render;
 pub mod repair;
 mod replica_status;
 mod ring_plan;
+mod shell;
 pub mod sim;
 pub mod sim_args;
 pub mod stats;
@@ -30,6 +34,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use serde::Serialize;
 
+use crate::interrupt;
 use crate::offline;
 use crate::transfer::load::{ensure_dir_readable, load};
 use crate::transfer::summary::Summary;
@@ -51,6 +56,9 @@ pub fn main() -> ExitCode {
 fn run(options: &CliArgs) -> Result<ExitCode, CliError> {
     match &options.command {
         Command::Doctor(args) => doctor::doctor(args),
+        Command::Shell => shell::run(&options.addr, &options.keyspace),
+        Command::Completions { shell } => manuals::completions(*shell).map(ExitCode::from),
+        Command::Man { dir } => manuals::man(dir).map(ExitCode::from),
         Command::Sim(args) => sim::run(args).map(ExitCode::from),
         Command::Blob(command) => offline::blob::run(command).map(ExitCode::from),
         Command::Sst(command) => offline::sst::run(command).map(ExitCode::from),
@@ -72,13 +80,16 @@ fn run(options: &CliArgs) -> Result<ExitCode, CliError> {
 /// Runs the subcommands that use the client library.
 async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
     let addr = &options.addr;
-    let in_keyspace =
-        async || Ok::<_, CliError>(client::connect(addr).await?.keyspace(&options.keyspace));
+    let in_keyspace = async |request| {
+        Ok::<_, CliError>(client::connect_for(addr, request).await?.keyspace(&options.keyspace))
+    };
     match &options.command {
-        Command::Put(args) => verbs::put(&in_keyspace().await?, args).await,
-        Command::Get(args) => verbs::get(&in_keyspace().await?, args).await,
-        Command::Delete(args) => verbs::delete(&in_keyspace().await?, args).await,
-        Command::Ls(args) => listing::ls(&in_keyspace().await?, args).await,
+        Command::Put(args) => verbs::put(&in_keyspace(&args.write.request).await?, args).await,
+        Command::Get(args) => verbs::get(&in_keyspace(&args.read.request).await?, args).await,
+        Command::Delete(args) => {
+            verbs::delete(&in_keyspace(&args.write.request).await?, args).await
+        }
+        Command::Ls(args) => listing::ls(&in_keyspace(&args.read.request).await?, args).await,
         Command::Status(args) => cluster::status(&client::connect_pinned(addr).await?, args).await,
         Command::Cluster(command) => {
             cluster_change::run(&client::connect_pinned(addr).await?, command).await
@@ -91,7 +102,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
             admin::accept_loss(&client::connect_pinned(addr).await?, args).await
         }
         Command::Checkpoint(args) => {
-            admin::checkpoint(&client::connect_pinned(addr).await?, args).await
+            checkpoint::run(&client::connect_pinned(addr).await?, args).await
         }
         Command::Repair(args) => repair::repair(&client::connect(addr).await?, args).await,
         Command::Route(args) => verbs::route(&client::connect(addr).await?, args).await,
@@ -99,23 +110,32 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         Command::Ping => verbs::ping(&client::connect(addr).await?).await,
         Command::Load(args) => {
             ensure_dir_readable(&args.tree.dir)?;
-            let store = Connected::new(in_keyspace().await?, &args.tree.request, args.durability);
+            let store = Connected::new(
+                in_keyspace(&args.tree.request).await?,
+                &args.tree.request,
+                args.durability,
+            );
+            interrupt::defer();
             let summary = load(&store, args, store.max_value(args.tree.max_value)).await?;
             finish(&summary, "stored", args.tree.json)
         }
         Command::Verify(args) => {
             ensure_dir_readable(&args.tree.dir)?;
             let store = Connected::new(
-                in_keyspace().await?,
+                in_keyspace(&args.tree.request).await?,
                 &args.tree.request,
                 options::DurabilityArg::Durable,
             );
+            interrupt::defer();
             let summary = verify(&store, args, store.max_value(args.tree.max_value)).await?;
             finish(&summary, "verified", args.tree.json)
         }
         Command::Bench(_)
         | Command::Doctor(_)
         | Command::Sim(_)
+        | Command::Shell
+        | Command::Completions { .. }
+        | Command::Man { .. }
         | Command::Sst(_)
         | Command::Blob(_)
         | Command::Wal(_)
@@ -129,6 +149,9 @@ fn finish(summary: &Summary, verb: &str, json: bool) -> Result<Exit, CliError> {
         print_json(summary)?;
     } else {
         print(format!("{}\n", summary.text(verb)).as_bytes())?;
+    }
+    if interrupt::is_requested() {
+        return Err(CliError::new(Exit::Interrupted, "interrupted: repeat it to cover all files"));
     }
     Ok(if summary.is_clean() { Exit::Ok } else { Exit::Data })
 }

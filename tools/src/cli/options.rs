@@ -7,9 +7,11 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use coronet_net::Quorum;
 
-use super::admin::{AcceptLossArgs, CheckpointArgs, ScrubArgs};
+use super::admin::{AcceptLossArgs, ScrubArgs};
+use super::checkpoint::CheckpointArgs;
 use super::cluster_change::ClusterCommand;
 use super::exit;
+use super::key::KeyArg;
 use super::keyspace::KeyspaceCommand;
 use super::render::Token;
 use super::repair::RepairArgs;
@@ -51,13 +53,18 @@ pub struct CliArgs {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Store a value.
+    #[command(visible_alias = "set")]
     Put(PutArgs),
     /// Print the value of a key as raw bytes. Exits with code 3 if it has none.
     Get(GetArgs),
     /// Delete a key.
+    #[command(visible_aliases = ["del", "rm"])]
     Delete(DeleteArgs),
     /// List keys, optionally those with a prefix. Keys are sorted within each core only.
+    #[command(visible_alias = "list")]
     Ls(LsArgs),
+    /// Run commands at a prompt, with history and completion, or from standard input.
+    Shell,
     /// Show the nodes of the cluster. Exits with code 5 if one is down.
     Status(StatusArgs),
     /// Show how partitions are placed on nodes. Exits with code 8 if replicas share a rack although
@@ -66,7 +73,7 @@ pub enum Command {
     /// Add and remove nodes while the cluster serves requests.
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Create, change and list keyspaces.
+    /// Create, change, list and drop keyspaces.
     #[command(subcommand)]
     Keyspace(KeyspaceCommand),
     /// Show statistics of a node: requests, latencies, I/O, levels and keyspaces.
@@ -77,7 +84,7 @@ pub enum Command {
     Scrub(ScrubArgs),
     /// Accept the loss of quarantined keys: reads return what is left of them.
     AcceptLoss(AcceptLossArgs),
-    /// Create a copy of a node's data directory from which a node can be started.
+    /// Create, list and remove copies of a node's data directory from which a node can start.
     Checkpoint(CheckpointArgs),
     /// Compare all replicas now and repair those that differ; the nodes do this in the background,
     /// too. Exits with code 5 if a node is down, with code 8 if keys still differ.
@@ -89,6 +96,10 @@ pub enum Command {
     /// Check whether this machine can run a server, and print a fix for each problem. Exits with
     /// the code that `coronetd` would exit with (70 to 79).
     Doctor(DoctorArgs),
+    /// Print the completion script for a shell.
+    Completions { shell: clap_complete::Shell },
+    /// Write a man page for each command to a directory.
+    Man { dir: PathBuf },
     /// Read SSTable files offline.
     #[command(subcommand)]
     Sst(SstCommand),
@@ -127,7 +138,7 @@ pub enum DurabilityArg {
 
 #[derive(Debug, Default, Args)]
 pub struct RequestArgs {
-    /// Time limit of each request, in milliseconds.
+    /// Time limit of connecting and of each request, in milliseconds.
     #[arg(long, value_name = "MS", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub deadline_ms: u32,
     /// Count only replicas of the key toward the quorum; fail at once if too few are reachable.
@@ -157,10 +168,18 @@ pub struct ReadArgs {
     pub request: RequestArgs,
 }
 
+/// Parses a number of bytes.
+pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
+    let bytes = coronet_server::config::parse_size(text);
+    let bytes = bytes.ok_or("use a whole number of bytes, or with a unit as in 64KiB or 1GB")?;
+    T::try_from(bytes).map_err(|_| "use a smaller size".to_owned())
+}
+
 /// Parses a number of replicas.
 pub fn parse_quorum(text: &str) -> Result<Quorum, String> {
     match text {
         "quorum" | "majority" => Ok(Quorum::MAJORITY),
+        "one" => Ok(Quorum(1)),
         "all" => Ok(Quorum::ALL),
         number => match number.parse() {
             Ok(number @ 0..=253) => Ok(Quorum(number)),
@@ -175,7 +194,7 @@ pub struct WriteArgs {
     #[arg(long, value_name = "N|quorum|all", default_value = "0", value_parser = parse_quorum)]
     pub w: Quorum,
     /// Causal context of the versions to replace, as printed by `get --json`.
-    #[arg(long, value_name = "BASE64URL")]
+    #[arg(long, value_name = "BASE64URL", allow_hyphen_values = true)]
     pub context: Option<Token>,
     /// When replicas acknowledge the write.
     #[arg(long, value_enum, default_value_t = DurabilityArg::Durable)]
@@ -189,9 +208,10 @@ pub struct WriteArgs {
 
 #[derive(Debug, Args)]
 pub struct PutArgs {
-    /// Key to write.
-    pub key: OsString,
-    /// Value to store. Defaults to standard input.
+    #[command(flatten)]
+    pub key: KeyArg,
+    /// Value to store, or `-` for standard input. Defaults to piped input that is not empty.
+    #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
     /// Let the value expire after this time, whatever the keyspace says.
     #[arg(long, value_name = "SECONDS")]
@@ -205,8 +225,8 @@ pub struct PutArgs {
 
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// Key to read.
-    pub key: OsString,
+    #[command(flatten)]
+    pub key: KeyArg,
     /// Print all siblings and the causal context as JSON.
     #[arg(long)]
     pub json: bool,
@@ -222,8 +242,8 @@ pub struct GetArgs {
 
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
-    /// Key to delete.
-    pub key: OsString,
+    #[command(flatten)]
+    pub key: KeyArg,
     #[command(flatten)]
     pub write: WriteArgs,
     /// Print the new causal context as JSON.
@@ -236,11 +256,15 @@ pub struct LsArgs {
     /// List only keys with this prefix.
     #[arg(default_value = "")]
     pub prefix: OsString,
+    /// Print unusual bytes of keys as %XX, and read them so in the prefix. Without this or --json,
+    /// keys with control characters are left out and the exit code is 8.
+    #[arg(long, short)]
+    pub escaped: bool,
     /// Print at most this many keys, and a cursor if there are more.
     #[arg(long, value_name = "N")]
     pub limit: Option<u64>,
     /// Continue after the end of an earlier listing with --limit.
-    #[arg(long, value_name = "BASE64URL")]
+    #[arg(long, value_name = "BASE64URL", allow_hyphen_values = true)]
     pub cursor: Option<Token>,
     /// Print one JSON object per key, then one with the cursor.
     #[arg(long)]
@@ -261,6 +285,9 @@ pub struct RingArgs {
     /// Also show the replicas of this key.
     #[arg(long)]
     pub key: Option<OsString>,
+    /// Read %XX in the key as a byte.
+    #[arg(long, short, requires = "key")]
+    pub escaped: bool,
     /// Show what would move if a node joined on this rack. Can be repeated.
     #[arg(long, value_name = "RACK")]
     pub join: Vec<String>,
@@ -284,8 +311,8 @@ pub struct StatsArgs {
 
 #[derive(Debug, Args)]
 pub struct RouteArgs {
-    /// Key to locate.
-    pub key: OsString,
+    #[command(flatten)]
+    pub key: KeyArg,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,

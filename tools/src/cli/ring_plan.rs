@@ -124,7 +124,11 @@ mod tests {
         let leave = owned(leave);
         let topology = topology();
         let table = topology.table.clone().unwrap();
-        RingPlan::from_args(&topology, &table, &RingArgs { key: None, json: false, join, leave })
+        RingPlan::from_args(
+            &topology,
+            &table,
+            &RingArgs { escaped: false, key: None, json: false, join, leave },
+        )
     }
 
     #[test]

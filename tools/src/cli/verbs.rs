@@ -1,7 +1,7 @@
 //! `put`, `get`, `delete`, `route` and `ping`.
 
 use std::ffi::OsStr;
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::client::print_reply_info;
 use super::exit::{CliError, Exit};
+use super::key::KeyArg;
 use super::options::{DeleteArgs, GetArgs, PutArgs, RouteArgs};
 use super::render::{Encoded, encode_token};
 use super::{print, print_json};
@@ -20,15 +21,29 @@ pub async fn put(client: &Client, args: &PutArgs) -> Result<Exit, CliError> {
     if let Some(seconds) = args.ttl {
         options = options.ttl(Duration::from_secs(seconds));
     }
-    let value = match &args.value {
-        Some(value) => value.as_bytes().to_vec(),
-        None => read_standard_input(u64::from(client.layout().limits().max_value))?,
-    };
-    let stored = client.put_with(args.key.as_bytes(), &value, &options).await?;
+    let value = read_value(args.value.as_deref(), client.layout().limits().max_value.into())?;
+    let stored = client.put_with(&args.key.bytes()?, &value, &options).await?;
     if args.write.verbose {
         print_reply_info(&stored.info);
     }
     print_write(&args.key, &stored, args.json)
+}
+
+/// A missing value must not empty the key: it may be an unset variable, or look like an option.
+fn read_value(argument: Option<&OsStr>, limit: u64) -> Result<Vec<u8>, CliError> {
+    let piped = match argument {
+        Some(value) if value == "-" => return read_standard_input(limit),
+        Some(value) => return Ok(value.as_bytes().to_vec()),
+        None if std::io::stdin().is_terminal() => Vec::new(),
+        None => read_standard_input(limit)?,
+    };
+    if piped.is_empty() {
+        return Err(CliError::usage(
+            "no value is given, nothing was stored: use '' for an empty value, - for standard \
+             input, and -- before a value that starts with a dash",
+        ));
+    }
+    Ok(piped)
 }
 
 /// Fails after `limit` + 1 bytes, before a larger input fills the memory.
@@ -40,14 +55,14 @@ fn read_standard_input(limit: u64) -> Result<Vec<u8>, CliError> {
     if value.len() as u64 > limit {
         return Err(CliError::new(
             Exit::Usage,
-            format!("the value exceeds the limit of {limit} bytes"),
+            format!("the value exceeds the limit of {limit} bytes: split it over several keys"),
         ));
     }
     Ok(value)
 }
 
 pub async fn delete(client: &Client, args: &DeleteArgs) -> Result<Exit, CliError> {
-    let stored = client.delete_with(args.key.as_bytes(), &args.write.options()).await?;
+    let stored = client.delete_with(&args.key.bytes()?, &args.write.options()).await?;
     if args.write.verbose {
         print_reply_info(&stored.info);
     }
@@ -61,10 +76,10 @@ struct WriteJson {
     context: String,
 }
 
-fn print_write(key: &OsStr, stored: &PutResponse, json: bool) -> Result<Exit, CliError> {
+fn print_write(key: &KeyArg, stored: &PutResponse, json: bool) -> Result<Exit, CliError> {
     if json {
         print_json(&WriteJson {
-            key: Encoded::of(key.as_bytes()),
+            key: Encoded::of(&key.bytes()?),
             hlc: stored.hlc.0,
             context: encode_token(&stored.context),
         })?;
@@ -89,7 +104,7 @@ struct SiblingJson {
 
 pub async fn get(client: &Client, args: &GetArgs) -> Result<Exit, CliError> {
     let options = args.read.options();
-    let mut found = client.get_with(args.key.as_bytes(), &options).await?;
+    let mut found = client.get_with(&args.key.bytes()?, &options).await?;
     if args.verbose {
         print_reply_info(&found.info);
     }
@@ -107,12 +122,20 @@ pub async fn get(client: &Client, args: &GetArgs) -> Result<Exit, CliError> {
             deleted: sibling.tombstone,
         });
         print_json(&GetJson {
-            key: Encoded::of(args.key.as_bytes()),
+            key: Encoded::of(&args.key.bytes()?),
             siblings: siblings.collect(),
             context: encode_token(&found.context),
         })?;
     } else if exit == Exit::Ok {
-        print(found.value().unwrap_or_default())?;
+        let value = found.value().unwrap_or_default();
+        print(value)?;
+        if std::io::stdout().is_terminal() && !value.ends_with(b"\n") {
+            print(b"\n")?;
+        }
+    } else if exit == Exit::Siblings {
+        eprintln!("the key has siblings: read them with --json, replace them with `put --context`");
+    } else if std::io::stdout().is_terminal() {
+        eprintln!("the key has no value");
     }
     Ok(exit)
 }
@@ -127,13 +150,13 @@ struct RouteJson {
 }
 
 pub async fn route(client: &Client, args: &RouteArgs) -> Result<Exit, CliError> {
-    let route = client.route(args.key.as_bytes()).await?;
+    let route = client.route(&args.key.bytes()?).await?;
     let node = format!("{:032x}", route.node_id.0);
     let partition = route.partition.0;
     let core = route.core.0;
     let epoch = route.epoch.0;
     if args.json {
-        let key = Encoded::of(args.key.as_bytes());
+        let key = Encoded::of(&args.key.bytes()?);
         print_json(&RouteJson { key, partition, core, epoch, node })?;
     } else {
         let line = format!("partition {partition}, core {core} of node {node}, epoch {epoch}\n");

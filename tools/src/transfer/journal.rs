@@ -61,7 +61,7 @@ pub fn encode(key: &[u8]) -> Vec<u8> {
     line
 }
 
-fn decode(line: &[u8]) -> Option<Vec<u8>> {
+pub fn decode(line: &[u8]) -> Option<Vec<u8>> {
     let mut key = Vec::with_capacity(line.len());
     let mut rest = line;
     while let Some((&first, after)) = rest.split_first() {

@@ -11,6 +11,7 @@ use super::summary::Summary;
 use super::{Store, TreeArgs};
 use crate::cli::exit::CliError;
 use crate::cli::options::DurabilityArg;
+use crate::interrupt;
 
 /// Stores every file of a tree under PREFIX and its relative path. Links and special files are
 /// not stored; files over the limit of a value are reported and skipped.
@@ -59,6 +60,7 @@ pub async fn load<S: Store>(
                 }
             }
             read = reader.next(), if may_read => match read {
+                _ if interrupt::is_requested() => has_more = false,
                 Some(Ok(file)) => writes.push(write_file(store, &args.tree.prefix, file)),
                 Some(Err(reason)) => summary.skipped.count(&reason, &progress),
                 None => has_more = false,

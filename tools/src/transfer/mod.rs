@@ -18,7 +18,7 @@ pub mod walk;
 use std::path::PathBuf;
 
 use crate::cli::exit::CliError;
-use crate::cli::options::RequestArgs;
+use crate::cli::options::{RequestArgs, parse_size};
 
 /// What `load` and `verify` have in common.
 #[derive(Debug, clap::Args)]
@@ -32,7 +32,7 @@ pub struct TreeArgs {
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub in_flight: u16,
     /// Skip files larger than this many bytes, or than the limit of the server.
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size::<u64>)]
     pub max_value: Option<u64>,
     #[command(flatten)]
     pub request: RequestArgs,

@@ -11,6 +11,7 @@ use super::progress::{Progress, Total};
 use super::summary::{Summary, display_key};
 use super::{Store, TreeArgs};
 use crate::cli::exit::{CliError, Exit};
+use crate::interrupt;
 
 /// Reads back what `load` stored and compares every byte. Ends with code 8 when a key is missing
 /// or different.
@@ -51,6 +52,7 @@ pub async fn verify<S: Store>(
                 record_comparison(&comparison?, &mut summary, &mut progress);
             }
             read = reader.next(), if may_read => match read {
+                _ if interrupt::is_requested() => has_more = false,
                 Some(Ok(file)) => reads.push(compare(store, &args.tree.prefix, file)),
                 Some(Err(reason)) => summary.skipped.count(&reason, &progress),
                 None => has_more = false,
@@ -69,8 +71,10 @@ fn read_journal(path: &Path, prefix: &[u8]) -> Result<Vec<Vec<u8>>, CliError> {
         .map(|key| match key.strip_prefix(prefix) {
             Some(relative) => Ok(relative.to_vec()),
             None => {
-                let message =
-                    format!("{} in the journal does not have the prefix", display_key(&key));
+                let message = format!(
+                    "{} in the journal does not have the prefix: use the --prefix of the load",
+                    display_key(&key)
+                );
                 Err(CliError::new(Exit::Usage, message))
             }
         })

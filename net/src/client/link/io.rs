@@ -34,8 +34,9 @@ pub(super) async fn exchange_hello(
     stream.write_all(&output).await.map_err(lost)?;
     let mut input = Vec::with_capacity(4096);
     loop {
-        let parsed = ReplyFrame::parse(&input, MAX_HELLO_REPLY_BYTES)
-            .map_err(|error| ClientError::Protocol(error.to_string()))?;
+        let parsed = ReplyFrame::parse(&input, MAX_HELLO_REPLY_BYTES).map_err(|error| {
+            ClientError::Protocol(name_other_protocol(&input).unwrap_or(error.to_string()))
+        })?;
         if let Parsed::Frame { frame, consumed } = parsed {
             let reply = decode_hello_reply(&frame)?;
             input.drain(..consumed);
@@ -45,6 +46,16 @@ pub(super) async fn exchange_hello(
             return Err(ClientError::ConnectionLost { possibly_applied: false });
         }
     }
+}
+
+/// Recognizes the answer of a server that did not understand HELLO.
+fn name_other_protocol(input: &[u8]) -> Option<String> {
+    let protocol = match input {
+        [b'H', b'T', b'T', b'P', ..] => "HTTP",
+        [b'-', b'A'..=b'Z', b'A'..=b'Z', ..] => "RESP (Redis)",
+        _ => return None,
+    };
+    Some(format!("this port speaks {protocol}, not Coronet's binary protocol"))
 }
 
 fn decode_hello_reply(frame: &ReplyFrame<'_>) -> Result<HelloReply, ClientError> {

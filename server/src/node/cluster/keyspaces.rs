@@ -13,11 +13,19 @@ use crate::node::keyspaces::{
 };
 use crate::node::message::{KeyspaceCommand, ReplyAddress};
 
+/// Above every version from a wall clock, so that no concurrent change undoes a drop.
+const DROPPED_VERSION: u64 = 1 << 62;
+
 impl<E: NodeEnv> ClusterState<E> {
     /// Sends the current definition to the data cores.
     pub(super) fn deploy_keyspace(&mut self, id: KeyspaceId) {
-        if let Some(keyspace) = self.members.gossip.keyspace(id) {
+        if let Some(keyspace) = self.members.gossip.definitions().get(&id) {
             self.rollout.deploy(keyspace.clone());
+            if keyspace.dropped {
+                // Its copies would fail forever; the next tick plans the others again.
+                self.transfer.copies.cancel_all();
+                self.rebuild.copies.cancel_all();
+            }
         }
     }
 
@@ -38,7 +46,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         match self.define_keyspace(request) {
             // A CREATE of the default keyspace with its default settings defines nothing.
-            Ok(id) if self.members.gossip.keyspace(id).is_none() => {
+            Ok(id) if !self.members.gossip.definitions().contains_key(&id) => {
                 let keyspaces = vec![keyspace_info(&self.default_keyspace())];
                 reply_keyspaces(&self.env, reply_to, keyspaces);
             }
@@ -74,14 +82,27 @@ impl<E: NodeEnv> ClusterState<E> {
         let nodes = u8::try_from(table.nodes().len()).unwrap_or(u8::MAX);
         let max_n = nodes.max(self.config.replicas).min(table.max_replicas());
         let id = KeyspaceId::of(&request.name);
-        let known = self.members.gossip.keyspace(id);
+        let known = self.members.gossip.definitions().get(&id);
         let known = known.filter(|keyspace| keyspace.name == request.name).cloned();
         let present = known.or((request.name == DEFAULT_NAME).then(|| self.default_keyspace()));
         let definition = match (request.action, present) {
+            (KeyspaceAction::Drop, _) if request.name == DEFAULT_NAME => {
+                return Err(invalid(
+                    "the default keyspace cannot be dropped: delete its keys".into(),
+                ));
+            }
+            (KeyspaceAction::Drop, Some(present)) if present.dropped => return Ok(id),
+            (KeyspaceAction::Drop, Some(present)) => {
+                KeyspaceDefinition { dropped: true, version: DROPPED_VERSION, ..present }
+            }
+            // A node that has missed the drop would bring the old data back (decision 0032).
+            (_, Some(KeyspaceDefinition { dropped: true, name, .. })) => {
+                return Err(invalid(format!("keyspace {name} was dropped: use another name")));
+            }
             (KeyspaceAction::Alter, Some(present)) => {
                 alter_definition(request, &present).map_err(invalid)?
             }
-            (KeyspaceAction::Alter, None) => {
+            (KeyspaceAction::Alter | KeyspaceAction::Drop, None) => {
                 let text = format!(
                     "this node has no keyspace {:?}: create it, or retry if it is new",
                     request.name
@@ -95,7 +116,8 @@ impl<E: NodeEnv> ClusterState<E> {
                     // A repeated request, perhaps because the reply was lost.
                     Some(present) if has_same_settings(&present, &definition) => return Ok(id),
                     Some(_) => {
-                        let text = format!("keyspace {} already exists", request.name);
+                        let text =
+                            format!("keyspace {} already exists: alter it instead", request.name);
                         return Err(invalid(text));
                     }
                     None => definition,

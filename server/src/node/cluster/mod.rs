@@ -199,7 +199,7 @@ impl<E: NodeEnv> Cluster<E> {
         state.saves.request();
         // Data cores serve requests once they know the placement; by then they need the
         // definitions.
-        for keyspace in state.members.gossip.keyspaces() {
+        for keyspace in state.members.gossip.definitions().values() {
             state.rollout.deploy(keyspace.clone());
         }
         if let Some(topology) = state.members.gossip.topology() {

@@ -34,21 +34,33 @@ impl<E: NodeEnv> ShardInner<E> {
                 // Rounded up, because a core with rate 0 would not scrub at all.
                 let core_rate = rate.div_ceil(u64::from(self.config.cores.max(1)));
                 self.engine.set_scrub_rate(core_rate);
-                Ok(vec![("scrub_bytes_per_second", core_rate)])
+                Ok(vec![("scrub_bytes_per_second".into(), core_rate)])
             }
             AdminTask::StartScrub => match self.engine.scrub_now() {
                 0 => {
                     let text = "the scrub is off: set a rate first (coronet scrub --rate)";
                     Err((ErrorCode::InvalidArgument, text.to_owned()))
                 }
-                passes => Ok(vec![("scrub_passes_started", passes)]),
+                passes => Ok(vec![("scrub_passes_started".into(), passes)]),
             },
             AdminTask::AcceptLoss => {
                 let ranges = self.engine.stats().quarantined_ranges;
                 self.drop_damaged_keys(|_, _, _| true).await.map_err(engine_error)?;
-                Ok(vec![("accepted_ranges", ranges)])
+                Ok(vec![("accepted_ranges".into(), ranges)])
             }
             AdminTask::Checkpoint { name } => self.checkpoint(name).await,
+            AdminTask::ListCheckpoints | AdminTask::RemoveCheckpoint { .. } if self.me.0 > 0 => {
+                Ok(Vec::new())
+            }
+            AdminTask::ListCheckpoints => self.list_checkpoints().await,
+            AdminTask::RemoveCheckpoint { name } => {
+                let (_, target) = self.checkpoint_dirs(name)?;
+                if checkpoint::remove(&self.env, &target).await.map_err(internal_error)? {
+                    return Ok(Vec::new());
+                }
+                let text = format!("this node has no checkpoint {name}: see coronet checkpoint ls");
+                Err((ErrorCode::InvalidArgument, text))
+            }
             AdminTask::SealCheckpoint { name } => {
                 let (data_dir, target) = self.checkpoint_dirs(name)?;
                 CLUSTER_VIEW.copy(&self.env, &data_dir, &target).await.map_err(internal_error)?;
@@ -68,15 +80,25 @@ impl<E: NodeEnv> ShardInner<E> {
         checkpoint::make_parents(&self.env, &target).await.map_err(internal_error)?;
         match self.engine.checkpoint(&target).await {
             Ok(checkpoint) => Ok(vec![
-                ("tables", checkpoint.tables),
-                ("linked_bytes", checkpoint.linked_bytes),
-                ("copied_bytes", checkpoint.copied_bytes),
+                ("tables".into(), checkpoint.tables),
+                ("linked_bytes".into(), checkpoint.linked_bytes),
+                ("copied_bytes".into(), checkpoint.copied_bytes),
             ]),
             Err(lsm::Error::Io { kind: io::ErrorKind::AlreadyExists, .. }) => {
                 Err(self.checkpoint_exists(name).await)
             }
             Err(error) => Err(engine_error(error)),
         }
+    }
+
+    async fn list_checkpoints(&self) -> AdminResult {
+        let (_, parent) = self.checkpoint_dirs("")?;
+        let mut counters = Vec::new();
+        for found in checkpoint::list(&self.env, &parent).await.map_err(internal_error)? {
+            counters.push((format!("bytes.{}", found.name), found.bytes));
+            counters.push((format!("complete.{}", found.name), found.is_sealed.into()));
+        }
+        Ok(counters)
     }
 
     /// A client that repeats a request after a lost reply has to learn whether the first one
@@ -89,8 +111,8 @@ impl<E: NodeEnv> ShardInner<E> {
         let state = match is_whole {
             true => "it is complete; if an earlier request got no reply, that request created it",
             false => {
-                "it is incomplete; either another request is creating it, or its directory can \
-                 be removed"
+                "it is incomplete; either another request is creating it, or it can be removed \
+                 with coronet checkpoint rm"
             }
         };
         let text = format!("checkpoint {name} already exists: {state}");

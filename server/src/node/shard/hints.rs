@@ -186,10 +186,10 @@ impl<E: NodeEnv> HintStore<E> {
         action(self.replays.borrow_mut().entry(target).or_default())
     }
 
-    fn delete(&self, delivery: &HintDelivery, engine_key: &[u8]) {
+    fn delete(&self, hint_key: &[u8]) {
         let mut batch = WriteBatch::new();
         batch.in_keyspace(HINTS);
-        batch.delete(&hint_key(delivery.target, delivery.keyspace, engine_key));
+        batch.delete(hint_key);
         // After a failure the hint is delivered again, which is harmless: merging is idempotent.
         let _ = self.engine.write(&batch, SyncMode::Buffered);
     }
@@ -305,7 +305,10 @@ impl<E: NodeEnv> ShardInner<E> {
             if self.hints.with_replay(target, |replay| replay.is_backed_off(&hint_key, now)) {
                 continue;
             }
-            // Without the keyspace, its definition has not arrived yet.
+            if self.keyspaces.is_dropped(id) {
+                self.hints.delete(&hint_key);
+            }
+            // Without the keyspace, it was dropped or its definition has not arrived yet.
             let Some(keyspace) = self.keyspaces.get(id) else { continue };
             let mut engine_key = Vec::new();
             Self::write_engine_key(partition, key, &mut engine_key);
@@ -360,7 +363,7 @@ impl<E: NodeEnv> ShardInner<E> {
             Box::new(move |shard, key, stored| {
                 if stored.is_ok_and(|stored| stored == Some(delivery.object.as_slice())) {
                     mark(Mark::HintDelivered);
-                    shard.hints.delete(&delivery, key);
+                    shard.hints.delete(&hint_key(delivery.target, delivery.keyspace, key));
                 } else {
                     mark(Mark::HintOutdated);
                 }

@@ -4,7 +4,7 @@
 //! requests for the keyspace, because it cannot tell whether a key exists.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use coronet_lsm as lsm;
@@ -77,6 +77,7 @@ pub(super) struct Keyspaces<E: NodeEnv> {
     /// Always open, and looked up without hashing.
     default: RefCell<Rc<OpenKeyspace<E>>>,
     others: RefCell<Map<u32, Rc<OpenKeyspace<E>>>>,
+    dropped: RefCell<BTreeSet<KeyspaceId>>,
     /// Definitions to apply, in the order of arrival.
     queue: RefCell<VecDeque<KeyspaceDefinition>>,
     is_applying: Cell<bool>,
@@ -94,6 +95,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             engine,
             default: RefCell::new(Rc::new(default)),
             others: RefCell::new(new_map()),
+            dropped: RefCell::default(),
             queue: RefCell::default(),
             is_applying: Cell::new(false),
         })
@@ -139,14 +141,35 @@ impl<E: NodeEnv> Keyspaces<E> {
 
     pub(super) fn require(&self, id: KeyspaceId) -> Result<Rc<OpenKeyspace<E>>, RequestError> {
         self.get(id).ok_or_else(|| {
-            let text =
-                format!("this node has no keyspace with id {id}: create it, or retry if it is new");
+            let text = match self.is_dropped(id) {
+                true => "the keyspace was dropped".to_owned(),
+                false => format!(
+                    "this node has no keyspace with id {id}: create it, or retry if it is new"
+                ),
+            };
             RequestError::new(ErrorCode::UnknownKeyspace, text)
         })
     }
 
-    /// Creates or alters the keyspace in the engine, then serves it. Idempotent.
+    pub(super) fn is_dropped(&self, id: KeyspaceId) -> bool {
+        self.dropped.borrow().contains(&id)
+    }
+
+    /// Stops serving the keyspace, then deletes its data.
+    async fn remove(&self, id: KeyspaceId) -> lsm::Result<()> {
+        self.others.borrow_mut().remove(&id.0);
+        self.dropped.borrow_mut().insert(id);
+        if self.engine.keyspaces().await.iter().any(|(known, _)| *known == engine_id(id)) {
+            self.engine.drop_keyspace(engine_id(id)).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates or alters the keyspace in the engine and serves it, or drops it. Idempotent.
     async fn apply(&self, definition: &KeyspaceDefinition) -> Result<(), String> {
+        if definition.dropped {
+            return self.remove(definition.id()).await.map_err(|error| error.to_string());
+        }
         let settings = EngineSettings::parse(&definition.options)?;
         let text = |error: lsm::Error| error.to_string();
         let id = engine_id(definition.id());

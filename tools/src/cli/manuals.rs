@@ -1,0 +1,24 @@
+//! `coronet completions` and `coronet man`, both derived from the arguments.
+
+use std::path::Path;
+
+use clap::CommandFactory;
+
+use super::exit::{CliError, Exit};
+use super::options::CliArgs;
+use super::print;
+
+pub fn completions(shell: clap_complete::Shell) -> Result<Exit, CliError> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut CliArgs::command(), "coronet", &mut script);
+    print(&script)?;
+    Ok(Exit::Ok)
+}
+
+pub fn man(dir: &Path) -> Result<Exit, CliError> {
+    std::fs::create_dir_all(dir)
+        .and_then(|()| clap_mangen::generate_to(CliArgs::command(), dir))
+        .map_err(|e| CliError::local(format!("cannot write to {}", dir.display()), &e))?;
+    eprintln!("start with `man -l {}`", dir.join("coronet.1").display());
+    Ok(Exit::Ok)
+}

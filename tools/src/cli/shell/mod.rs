@@ -1,0 +1,134 @@
+//! `coronet shell`: the commands of `coronet` at a prompt, with history and completion.
+//!
+//! Each line runs as a child process with the shell's address and keyspace. So a command behaves
+//! exactly as it does outside, and Ctrl-C ends the command, not the shell. Without a terminal the
+//! input is a script, which ends at the first command that fails.
+
+mod complete;
+
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use rustyline::error::ReadlineError;
+use rustyline::history::FileHistory;
+use rustyline::{CompletionType, Config, Editor};
+
+use super::exit::{CliError, Exit};
+
+const MAX_HISTORY_LINES: usize = 1000;
+const GREETING: &str = "`help` lists the commands, Tab completes, `use KEYSPACE` switches the \
+                        keyspace, `exit` or Ctrl-D leaves.";
+
+#[derive(Clone)]
+struct Shell {
+    program: PathBuf,
+    addr: String,
+    keyspace: String,
+}
+
+pub fn run(addr: &str, keyspace: &str) -> Result<ExitCode, CliError> {
+    let program =
+        std::env::current_exe().map_err(|e| CliError::local("cannot find coronet", &e))?;
+    let mut shell = Shell { program, addr: addr.to_owned(), keyspace: keyspace.to_owned() };
+    if !std::io::stdin().is_terminal() {
+        return shell.run_script();
+    }
+    shell.interact().map_err(|e| {
+        CliError::new(Exit::Failed, format!("cannot use the terminal: {e}; pipe the commands in"))
+    })?;
+    Ok(Exit::Ok.into())
+}
+
+impl Shell {
+    fn run_script(&mut self) -> Result<ExitCode, CliError> {
+        for line in std::io::stdin().lines() {
+            let line = line.map_err(|e| CliError::local("cannot read standard input", &e))?;
+            match self.execute(&line, Stdio::null())? {
+                Some(0) => {}
+                Some(code) => return Ok(code.into()),
+                None => break,
+            }
+        }
+        Ok(Exit::Ok.into())
+    }
+
+    fn interact(&mut self) -> rustyline::Result<()> {
+        // A handler, unlike an ignored signal, is not inherited by the commands.
+        signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::new(AtomicBool::new(false)))?;
+        let config = Config::builder()
+            .max_history_size(MAX_HISTORY_LINES)?
+            .history_ignore_space(true)
+            .auto_add_history(true)
+            .completion_type(CompletionType::List);
+        let mut editor = Editor::<Shell, FileHistory>::with_config(config.build())?;
+        let mut history = history_path();
+        // There is none at the first start.
+        history.iter().for_each(|path| _ = editor.load_history(path));
+        eprintln!("{GREETING}");
+        loop {
+            editor.set_helper(Some(self.clone()));
+            let line = match editor.readline(format!("{}/{}> ", self.addr, self.keyspace).as_str())
+            {
+                Err(ReadlineError::Interrupted) => continue,
+                Err(ReadlineError::Eof) => return Ok(()),
+                line => line?,
+            };
+            if let Some(Err(error)) = history.as_ref().map(|path| editor.append_history(path)) {
+                eprintln!("coronet: cannot save the history: {error}; set CORONET_HISTORY");
+                history = None;
+            }
+            match self.execute(&line, Stdio::inherit()) {
+                Ok(None) => return Ok(()),
+                Ok(Some(_)) => {}
+                Err(error) => eprintln!("coronet: {error}"),
+            }
+        }
+    }
+
+    /// Returns the exit code of the line, or `None` if it ends the shell.
+    fn execute(&mut self, line: &str, input: Stdio) -> Result<Option<u8>, CliError> {
+        let words = shlex::split(line)
+            .ok_or_else(|| CliError::usage("a quote is open: close it, or escape it with \\"))?;
+        match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            [] => {}
+            ["exit" | "quit"] => return Ok(None),
+            ["use", name] if self.keyspaces().iter().any(|known| known == name) => {
+                self.keyspace = name.to_owned();
+            }
+            ["use", ..] => return Err(CliError::usage("use a name that `keyspace ls` shows")),
+            _ => {
+                let status = self.command().args(&words).stdin(input).status();
+                let status = status.map_err(|e| CliError::local("cannot run coronet", &e))?;
+                return Ok(Some(status.code().map_or(Exit::Interrupted as u8, |code| code as u8)));
+            }
+        }
+        Ok(Some(0))
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        command.env("CORONET_ADDR", &self.addr).env("CORONET_KEYSPACE", &self.keyspace);
+        command
+    }
+
+    /// The lines that a command prints; none if it fails.
+    fn query(&self, args: &[&str]) -> Vec<String> {
+        let output = self.command().args(args).output().map(|output| output.stdout);
+        String::from_utf8_lossy(&output.unwrap_or_default()).lines().map(String::from).collect()
+    }
+
+    fn keyspaces(&self) -> Vec<String> {
+        let lines = self.query(&["keyspace", "ls"]);
+        lines.iter().filter_map(|line| line.split(' ').next()).map(String::from).collect()
+    }
+}
+
+fn history_path() -> Option<PathBuf> {
+    match std::env::var_os("CORONET_HISTORY") {
+        Some(path) => (!path.is_empty()).then(|| path.into()),
+        None => Some(std::env::home_dir()?.join(".coronet_history")),
+    }
+}
