@@ -29,6 +29,8 @@ pub struct KeyspaceOptions {
     /// the active memtables of all keyspaces together exceed [`Options::memtable_bytes`], the
     /// largest is flushed.
     pub memtable_percent: Option<u32>,
+    /// Upper limit of the memtable's size that does not depend on the engine's options, bytes.
+    pub max_memtable_bytes: Option<usize>,
     /// See [`Options::block_bytes`].
     pub block_bytes: Option<usize>,
     /// See [`Options::compression`].
@@ -57,13 +59,15 @@ const TAG_DURABILITY: u8 = 5;
 const TAG_COMPRESSION: u8 = 6;
 const TAG_FILTER_PREFIX: u8 = 7;
 const TAG_BLOB_THRESHOLD: u8 = 8;
+const TAG_MAX_MEMTABLE: u8 = 9;
 
 impl KeyspaceOptions {
     /// The engine's options, overridden by those set here.
     pub(crate) fn resolve(&self, engine: &Options) -> Options {
         let percent = self.memtable_percent.unwrap_or(100).clamp(1, 100) as usize;
+        let share = engine.memtable_bytes / 100 * percent;
         Options {
-            memtable_bytes: (engine.memtable_bytes / 100 * percent).max(1),
+            memtable_bytes: share.min(self.max_memtable_bytes.unwrap_or(share)).max(1),
             block_bytes: self.block_bytes.unwrap_or(engine.block_bytes),
             compression: self.compression.unwrap_or(engine.compression),
             blob_threshold: self.blob_threshold.unwrap_or(engine.blob_threshold),
@@ -96,6 +100,7 @@ impl KeyspaceOptions {
             (TAG_COMPRESSION, self.compression.map(encode_codecs)),
             (TAG_FILTER_PREFIX, self.filter_prefix_bytes.map(u64::from)),
             (TAG_BLOB_THRESHOLD, self.blob_threshold.map(|n| n as u64)),
+            (TAG_MAX_MEMTABLE, self.max_memtable_bytes.map(|n| n as u64)),
         ];
         let mut bytes = Vec::new();
         for (tag, value) in fields {
@@ -119,6 +124,7 @@ impl KeyspaceOptions {
             let small = || u32::try_from(value).ok();
             match field[0] {
                 TAG_MEMTABLE_PERCENT => options.memtable_percent = Some(small()?),
+                TAG_MAX_MEMTABLE => options.max_memtable_bytes = Some(value.try_into().ok()?),
                 TAG_BLOCK_BYTES => options.block_bytes = Some(small()? as usize),
                 TAG_BLOB_THRESHOLD => options.blob_threshold = Some(value.try_into().ok()?),
                 TAG_FILTER_BITS => options.filter_bits_per_key = Some(small()?),
@@ -168,33 +174,34 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-            #[test]
-            fn options_round_trip_and_invalid_bytes_are_refused(
-                numbers in proptest::collection::vec(proptest::option::of(0u32..1 << 20), 6),
-                codecs in proptest::option::of(proptest::array::uniform7(0u8..3)),
-                is_buffered in proptest::option::of(any::<bool>()),
-                bytes in proptest::collection::vec(any::<u8>(), 0..60),
-            ) {
-                let options = KeyspaceOptions {
-                    memtable_percent: numbers[0],
-                    block_bytes: numbers[1].map(|n| n as usize),
-                    compression: codecs.map(|c| c.map(|byte| Codec::from_byte(byte).unwrap())),
-                    filter_bits_per_key: numbers[2],
-                    filter_prefix_bytes: numbers[4],
-    blob_threshold: numbers[5].map(|n| n as usize),
-                    default_ttl: numbers[3].map(|n| Duration::from_millis(n.into())),
-                    durability: is_buffered
-                        .map(|b| if b { SyncMode::Buffered } else { SyncMode::Durable }),
-                };
-                let encoded = options.encode();
-                prop_assert_eq!(KeyspaceOptions::decode(&encoded), Some(options));
-                if !encoded.is_empty() {
-                    prop_assert_eq!(KeyspaceOptions::decode(&encoded[1..]), None);
-                }
-                // Must not panic.
-                let _ = KeyspaceOptions::decode(&bytes);
+        #[test]
+        fn options_round_trip_and_invalid_bytes_are_refused(
+            numbers in proptest::collection::vec(proptest::option::of(0u32..1 << 20), 6),
+            codecs in proptest::option::of(proptest::array::uniform7(0u8..3)),
+            is_buffered in proptest::option::of(any::<bool>()),
+            bytes in proptest::collection::vec(any::<u8>(), 0..60),
+        ) {
+            let options = KeyspaceOptions {
+                memtable_percent: numbers[0],
+                max_memtable_bytes: numbers[1].map(|n| n as usize * 2),
+                block_bytes: numbers[1].map(|n| n as usize),
+                compression: codecs.map(|c| c.map(|byte| Codec::from_byte(byte).unwrap())),
+                filter_bits_per_key: numbers[2],
+                filter_prefix_bytes: numbers[4],
+                blob_threshold: numbers[5].map(|n| n as usize),
+                default_ttl: numbers[3].map(|n| Duration::from_millis(n.into())),
+                durability: is_buffered
+                    .map(|b| if b { SyncMode::Buffered } else { SyncMode::Durable }),
+            };
+            let encoded = options.encode();
+            prop_assert_eq!(KeyspaceOptions::decode(&encoded), Some(options));
+            if !encoded.is_empty() {
+                prop_assert_eq!(KeyspaceOptions::decode(&encoded[1..]), None);
             }
+            // Must not panic.
+            let _ = KeyspaceOptions::decode(&bytes);
         }
+    }
 
     #[test]
     fn unset_options_follow_the_engine() {
@@ -209,6 +216,9 @@ mod tests {
         assert_eq!(options.block_bytes, 700);
         assert_eq!(options.filter_bits_per_key, engine.filter_bits_per_key);
         assert!(own.validate(&engine).is_ok());
+        let limited = |bytes| KeyspaceOptions { max_memtable_bytes: Some(bytes), ..own.clone() };
+        assert_eq!(limited(100).resolve(&engine).memtable_bytes, 100);
+        assert_eq!(limited(1 << 30).resolve(&engine).memtable_bytes, options.memtable_bytes);
         let zero = KeyspaceOptions { memtable_percent: Some(0), ..own.clone() };
         assert!(zero.validate(&engine).unwrap_err().contains("memtable_percent"));
         assert!(KeyspaceOptions { block_bytes: Some(1), ..own.clone() }.validate(&engine).is_err());

@@ -39,6 +39,7 @@ fn custom_options() -> KeyspaceOptions {
     (compression[0], compression[1]) = (Codec::Lz4, Codec::Zstd);
     KeyspaceOptions {
         memtable_percent: Some(50),
+        max_memtable_bytes: None,
         block_bytes: Some(8192),
         compression: Some(compression),
         blob_threshold: Some(400),

@@ -55,6 +55,8 @@ impl Client {
     /// | `compression` | `none`, `lz4` or `zstd`, or one per level separated by `/` | the node's |
     /// | `blob_threshold` | size from which values are stored in blob files, or `off` | `16KiB` |
     /// | `compaction` | compaction policy | the node's |
+    /// | `memtable` | size at which each core flushes, such as `8MiB` | the node's |
+    /// | `filter_bits` | size of filters, 1 to 32 bits per key | 10 |
     /// | `filter_prefix` | length of the key prefix in filters, 0 to 256 bytes | 0 |
     ///
     /// Returns once all reachable nodes serve the keyspace, or after 2 s. Nodes that were

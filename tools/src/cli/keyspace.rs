@@ -75,6 +75,13 @@ pub struct SettingArgs {
     /// `tiered(fanout=6)`. Existing SSTables are compacted step by step.
     #[arg(long, value_name = "POLICY")]
     pub compaction: Option<String>,
+    /// Size at which each core flushes the memtable, from 64KiB; `memory.memtable` of the node is
+    /// the upper limit. Empty restores the default.
+    #[arg(long, value_name = "SIZE")]
+    pub memtable: Option<String>,
+    /// Size of the filters of new SSTables, 1 to 32 bits per key. Empty restores the default, 10.
+    #[arg(long, value_name = "BITS")]
+    pub filter_bits: Option<String>,
     /// Compression of new SSTables: none, lz4 or zstd, or one per level as in `none/lz4/zstd`.
     /// Empty restores the default.
     #[arg(long, value_name = "CODECS")]
@@ -108,6 +115,8 @@ impl SettingArgs {
             ("w", self.w.as_deref()),
             ("conflicts", conflicts),
             ("compaction", self.compaction.as_deref()),
+            ("memtable", self.memtable.as_deref()),
+            ("filter_bits", self.filter_bits.as_deref()),
             ("compression", self.compression.as_deref()),
             ("blob_threshold", self.blob_threshold.as_deref()),
             ("filter_prefix", self.filter_prefix.as_deref()),

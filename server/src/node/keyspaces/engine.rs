@@ -16,6 +16,12 @@ const COMPRESSION: &str = "compression";
 const BLOB_THRESHOLD: &str = "blob_threshold";
 /// Below this, the position and framing of a blob take about as much space as the object.
 const MIN_BLOB_THRESHOLD: usize = 128;
+/// Option: size of the filters of new SSTables, in bits per key.
+const FILTER_BITS: &str = "filter_bits";
+const MAX_FILTER_BITS: u32 = 32;
+/// Option: size at which a core flushes the memtable, if less than the node's `memory.memtable`.
+const MEMTABLE: &str = "memtable";
+const MIN_MEMTABLE_BYTES: usize = 64 << 10;
 /// Option: lifetime of a key after its newest write, such as `90s` or `30d`.
 const TTL: &str = "ttl";
 /// Option: length of the key prefixes that are added to the filters, in bytes.
@@ -36,6 +42,9 @@ pub struct EngineSettings {
     pub compression: Option<[Codec; LEVELS]>,
     /// Bytes of the stored object; 0 turns blobs off.
     pub blob_threshold: Option<usize>,
+    /// Bits per key; applies to SSTables written from now on.
+    pub filter_bits: Option<u32>,
+    pub memtable_bytes: Option<usize>,
     /// Lifetime of a key after its newest write.
     pub ttl: Option<Duration>,
     /// Prefix length in the filters, in bytes of the user key; 0 turns them off.
@@ -65,18 +74,33 @@ impl EngineSettings {
                 }
                 COMPRESSION => settings.compression = Some(parse_codecs(value)?),
                 BLOB_THRESHOLD => settings.blob_threshold = Some(parse_blob_threshold(value)?),
+                FILTER_BITS => settings.filter_bits = Some(parse_filter_bits(value)?),
+                MEMTABLE => settings.memtable_bytes = Some(parse_memtable_bytes(value)?),
                 TTL => settings.ttl = Some(parse_duration(value)?),
                 FILTER_PREFIX => settings.filter_prefix = Some(parse_prefix_bytes(value)?),
                 _ => {
                     return Err(format!(
                         "unknown setting `{name}`, use n, r, w, conflicts, {COMPACTION}, \
-                         {COMPRESSION}, {BLOB_THRESHOLD}, {FILTER_PREFIX} or {TTL}"
+                         {COMPRESSION}, {BLOB_THRESHOLD}, {FILTER_BITS}, {FILTER_PREFIX}, \
+                         {MEMTABLE} or {TTL}"
                     ));
                 }
             }
         }
         Ok(settings)
     }
+}
+
+fn parse_filter_bits(text: &str) -> Result<u32, String> {
+    let bits = text.parse().ok().filter(|bits| (1..=MAX_FILTER_BITS).contains(bits));
+    bits.ok_or_else(|| format!("{FILTER_BITS} is `{text}`, use 1 to {MAX_FILTER_BITS}"))
+}
+
+fn parse_memtable_bytes(text: &str) -> Result<usize, String> {
+    let bytes = parse_size(text).and_then(|bytes| usize::try_from(bytes).ok());
+    bytes.filter(|bytes| *bytes >= MIN_MEMTABLE_BYTES).ok_or_else(|| {
+        format!("{MEMTABLE} is `{text}`, use a size of at least {}KiB", MIN_MEMTABLE_BYTES >> 10)
+    })
 }
 
 fn parse_codecs(text: &str) -> Result<[Codec; LEVELS], String> {
@@ -137,6 +161,8 @@ mod tests {
         let codecs = parse("compression", "none/lz4/zstd").unwrap().compression.unwrap();
         assert_eq!(codecs[..3], [Codec::None, Codec::Lz4, Codec::Zstd]);
         assert!(codecs[3..].iter().all(|codec| *codec == Codec::Zstd));
+        assert_eq!(parse("filter_bits", "16").unwrap().filter_bits, Some(16));
+        assert_eq!(parse("memtable", "2MiB").unwrap().memtable_bytes, Some(2 << 20));
         for (text, seconds) in [("90s", 90), ("2m", 120), ("1h", 3600), ("1d", 86_400)] {
             assert_eq!(parse("ttl", text).unwrap().ttl, Some(Duration::from_secs(seconds)));
         }
@@ -151,6 +177,9 @@ mod tests {
             ("compression", "none/none/none/none/none/none/none/none/none"),
             ("blob_threshold", "16"),
             ("blob_threshold", "on"),
+            ("filter_bits", "0"),
+            ("filter_bits", "33"),
+            ("memtable", "63KiB"),
             ("ttl", "0s"),
             ("ttl", "5"),
             ("ttl", "s"),

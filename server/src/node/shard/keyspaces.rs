@@ -175,6 +175,8 @@ impl<E: NodeEnv> Keyspaces<E> {
         let id = engine_id(definition.id());
         let present = self.engine.keyspaces().await.into_iter().find(|(known, _)| *known == id);
         let with_settings = |options: KeyspaceOptions| KeyspaceOptions {
+            max_memtable_bytes: settings.memtable_bytes,
+            filter_bits_per_key: settings.filter_bits,
             compression: settings.compression,
             blob_threshold: settings.blob_threshold,
             filter_prefix_bytes: settings.filter_prefix_bytes(),
