@@ -34,10 +34,12 @@ pub enum Op {
     Cluster = 13,
     /// Returns health, status or metrics of the node as text.
     Report = 14,
+    /// Records the requests that a data core receives, without keys and values.
+    Trace = 15,
 }
 
 impl Op {
-    pub const ALL: [Op; 14] = [
+    pub const ALL: [Op; 15] = [
         Op::Ping,
         Op::Hello,
         Op::Put,
@@ -52,6 +54,7 @@ impl Op {
         Op::Admin,
         Op::Cluster,
         Op::Report,
+        Op::Trace,
     ];
 
     /// Returns `None` for a number this version does not know.
@@ -72,6 +75,7 @@ impl Op {
             12 => Op::Admin,
             13 => Op::Cluster,
             14 => Op::Report,
+            15 => Op::Trace,
             _ => return None,
         })
     }
@@ -98,12 +102,13 @@ impl Op {
             Op::Admin => "ADMIN",
             Op::Cluster => "CLUSTER",
             Op::Report => "REPORT",
+            Op::Trace => "TRACE",
         }
     }
 
     /// Whether the operation uses the keyspace in its request's header; others ignore it.
     pub fn has_keyspace(self) -> bool {
-        matches!(self, Op::Put | Op::Get | Op::Delete | Op::MultiGet | Op::List)
+        matches!(self, Op::Put | Op::Get | Op::Delete | Op::MultiGet | Op::List | Op::Trace)
     }
 
     /// Whether the operation changes data, so that a blind retry could apply it twice.

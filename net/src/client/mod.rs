@@ -71,6 +71,7 @@ mod report;
 mod salted;
 mod token;
 mod topology;
+mod trace;
 mod types;
 mod update;
 

@@ -21,6 +21,7 @@ mod object;
 mod reply;
 mod request;
 mod topology;
+mod trace;
 
 pub use admin::{AdminRequest, MAX_CHECKPOINT_NAME_BYTES, is_valid_checkpoint_name};
 pub use cluster::ClusterRequest;
@@ -36,6 +37,7 @@ pub use object::{GetReply, GetReplyWriter, PutReply, ReplySibling, ReplySiblings
 pub use reply::{RouteReply, StatsReply};
 pub use request::{DeleteBody, PutBody, Request};
 pub use topology::{TopologyNode, TopologyReply};
+pub use trace::{TraceAction, TraceBatch, TraceRecord, TraceRequest, TracedOp};
 
 use coronet_ring::bytes::Reader;
 

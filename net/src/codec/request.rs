@@ -9,6 +9,7 @@ use super::hello::Hello;
 use super::keyspace::KeyspaceRequest;
 use super::list::ListBody;
 use super::multi::KeyList;
+use super::trace::TraceRequest;
 use super::{DecodeError, check_key_len, expect_end, read_key};
 use crate::frame::{FrameWriter, RequestFrame, RequestHeader, TOKEN_BYTES};
 use crate::limits::Limits;
@@ -59,6 +60,7 @@ pub enum Request<'a> {
     Admin(AdminRequest<'a>),
     Cluster(ClusterRequest<'a>),
     Report(ReportKind),
+    Trace(TraceRequest),
 }
 
 impl<'a> Request<'a> {
@@ -92,6 +94,7 @@ impl<'a> Request<'a> {
             Op::Admin => Ok(Request::Admin(AdminRequest::decode(body)?)),
             Op::Cluster => Ok(Request::Cluster(ClusterRequest::decode(body)?)),
             Op::Report => Ok(Request::Report(ReportKind::decode(body)?)),
+            Op::Trace => Ok(Request::Trace(TraceRequest::decode(body)?)),
             Op::Topology => expect_end(&Reader::new(body)).map(|()| Request::Topology),
             Op::Keyspace => Ok(Request::Keyspace(KeyspaceRequest::decode(body)?)),
         }
@@ -123,6 +126,7 @@ impl<'a> Request<'a> {
             Request::Admin(_) => Op::Admin,
             Request::Cluster(_) => Op::Cluster,
             Request::Report(_) => Op::Report,
+            Request::Trace(_) => Op::Trace,
             Request::Route { .. } => Op::Route,
         }
     }
@@ -153,6 +157,7 @@ impl<'a> Request<'a> {
             Request::Delete(delete) => write_key_and_context(body, delete.key, delete.context),
             Request::MultiGet(keys) => keys.write(body),
             Request::List(list) => list.write(body),
+            Request::Trace(trace) => trace.write(body),
             Request::Keyspace(request) => request.write(body),
             Request::Admin(admin) => admin.write(body),
             Request::Cluster(request) => request.write(body),

@@ -83,6 +83,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         self.admit(request, reply)?;
         let keyspace = self.keyspaces.require(request.header.effective_keyspace())?;
+        self.tracer.observe(request, reply);
         match &request.body {
             Request::Get { key } => self.on_owner(request, &keyspace, reply, out, key, Self::get),
             Request::Put(put) => {
@@ -97,6 +98,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 self.route(key, reply, out);
                 Ok(ReplyState::Answered)
             }
+            Request::Trace(trace) => self.tracer.answer(request, *trace, reply, out),
             Request::Stats => {
                 self.send_to_control(ControlMessage::Stats(reply.to));
                 Ok(ReplyState::Pending)

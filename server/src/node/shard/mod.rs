@@ -52,6 +52,7 @@ mod read;
 mod recount;
 mod replica;
 mod reply;
+mod trace;
 mod write;
 
 pub use connection::Limits;
@@ -88,6 +89,7 @@ use keyspaces::Keyspaces;
 use monitor::CoreMonitor;
 use multi::MultiGets;
 use recount::Recounts;
+use trace::Tracer;
 use write::CommitWaiter;
 
 /// The effect of a write without causal context on existing siblings.
@@ -216,6 +218,7 @@ struct ShardInner<E: NodeEnv> {
     buffered_commits: CommitQueue<CommitWaiter>,
     key_locks: KeyLocks<E>,
     keyspaces: Keyspaces<E>,
+    tracer: Tracer,
     recounts: Recounts,
     incomplete: IncompletePartitions<E>,
     is_repairing_damage: Cell<bool>,
@@ -271,6 +274,7 @@ impl<E: NodeEnv> Shard<E> {
             buffered_commits: CommitQueue::default(),
             key_locks: KeyLocks::new(),
             keyspaces: Keyspaces::new(engine.clone(), config.replicas)?,
+            tracer: Tracer::default(),
             recounts: Recounts::default(),
             incomplete,
             is_repairing_damage: Cell::new(false),

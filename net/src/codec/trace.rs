@@ -1,0 +1,150 @@
+//! TRACE: records the requests that one data core receives, without keys and values.
+
+use coronet_ring::bytes::Reader;
+
+use super::{DecodeError, expect_end};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum TraceAction {
+    /// Begins to record the keyspace of the request's header.
+    Start = 1,
+    /// Takes the oldest records.
+    Read = 2,
+    /// Takes the oldest records and ends the recording; the others count as dropped.
+    Stop = 3,
+}
+
+/// The body of a TRACE request: action u8, session u64.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TraceRequest {
+    pub action: TraceAction,
+    /// A random number that identifies the recording and seeds its hashes of keys.
+    pub session: u64,
+}
+
+impl TraceRequest {
+    pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(body);
+        let action = match reader.u8().ok_or(DecodeError::Truncated("action"))? {
+            1 => TraceAction::Start,
+            2 => TraceAction::Read,
+            3 => TraceAction::Stop,
+            _ => return Err(DecodeError::OutOfBounds("action")),
+        };
+        let session = reader.u64().ok_or(DecodeError::Truncated("session"))?;
+        expect_end(&reader)?;
+        Ok(TraceRequest { action, session })
+    }
+
+    pub(crate) fn write(&self, body: &mut Vec<u8>) {
+        body.push(self.action as u8);
+        body.extend_from_slice(&self.session.to_le_bytes());
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum TracedOp {
+    /// Also each key of a MULTI_GET.
+    Get = 1,
+    Put = 2,
+    Delete = 3,
+    List = 4,
+}
+
+/// One request. The fields are encoded in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TraceRecord {
+    /// Since the start of the recording.
+    pub micros: u64,
+    /// Equal for equal keys. For a LIST: of its cursor, or of its prefix without a cursor.
+    pub key_id: u64,
+    pub key_bytes: u32,
+    /// PUT: bytes of the value. LIST: most keys in the reply. Otherwise 0.
+    pub size: u32,
+    pub op: TracedOp,
+}
+
+impl TraceRecord {
+    pub const BYTES: usize = 25;
+
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.micros.to_le_bytes());
+        out.extend_from_slice(&self.key_id.to_le_bytes());
+        out.extend_from_slice(&self.key_bytes.to_le_bytes());
+        out.extend_from_slice(&self.size.to_le_bytes());
+        out.push(self.op as u8);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (Some(micros), Some(key_id), Some(key_bytes), Some(size), Some(op)) =
+            (reader.u64(), reader.u64(), reader.u32(), reader.u32(), reader.u8())
+        else {
+            return Err(DecodeError::Truncated("trace record"));
+        };
+        let op = match op {
+            1 => TracedOp::Get,
+            2 => TracedOp::Put,
+            3 => TracedOp::Delete,
+            4 => TracedOp::List,
+            _ => return Err(DecodeError::OutOfBounds("traced operation")),
+        };
+        Ok(TraceRecord { micros, key_id, key_bytes, size, op })
+    }
+}
+
+/// The body of a TRACE reply: dropped u64, then records up to its end.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct TraceBatch {
+    /// Requests since the previous reply for which the core had no room.
+    pub dropped: u64,
+    /// Oldest first.
+    pub records: Vec<TraceRecord>,
+}
+
+impl TraceBatch {
+    pub fn write(&self, body: &mut Vec<u8>) {
+        body.extend_from_slice(&self.dropped.to_le_bytes());
+        self.records.iter().for_each(|record| record.write(body));
+    }
+
+    pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(body);
+        let dropped = reader.u64().ok_or(DecodeError::Truncated("dropped records"))?;
+        let mut records = Vec::with_capacity(reader.len() / TraceRecord::BYTES);
+        while !reader.is_empty() {
+            records.push(TraceRecord::read(&mut reader)?);
+        }
+        Ok(TraceBatch { dropped, records })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_has_exact_bytes_and_others_are_refused() {
+        let request = TraceRequest { action: TraceAction::Read, session: 0x0107 };
+        let mut body = Vec::new();
+        request.write(&mut body);
+        assert_eq!(body, [2, 7, 1, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(TraceRequest::decode(&body), Ok(request));
+        for invalid in [&body[..8], &[4; 9], &[1; 10]] {
+            assert!(TraceRequest::decode(invalid).is_err(), "{invalid:?}");
+        }
+    }
+
+    #[test]
+    fn batch_has_exact_bytes_and_a_cut_record_is_refused() {
+        let record = TraceRecord { micros: 5, key_id: 6, key_bytes: 7, size: 8, op: TracedOp::Put };
+        let batch = TraceBatch { dropped: 4, records: vec![record] };
+        let mut body = Vec::new();
+        batch.write(&mut body);
+        assert_eq!(body[..24], [4u64, 5, 6].map(u64::to_le_bytes).concat());
+        assert_eq!(body[24..], [7, 0, 0, 0, 8, 0, 0, 0, 2]);
+        assert_eq!(TraceBatch::decode(&body), Ok(batch));
+        assert!(TraceBatch::decode(&body[..7 + TraceRecord::BYTES]).is_err());
+    }
+}
