@@ -6,6 +6,7 @@ pub mod cli;
 pub mod fuzz;
 pub mod html;
 mod interrupt;
+pub mod lab;
 pub mod offline;
 pub mod sim;
 pub mod transfer;

@@ -35,6 +35,7 @@ use clap::Parser;
 use serde::Serialize;
 
 use crate::interrupt;
+use crate::lab;
 use crate::offline;
 use crate::transfer::load::{ensure_dir_readable, load};
 use crate::transfer::summary::Summary;
@@ -59,6 +60,11 @@ fn run(options: &CliArgs) -> Result<ExitCode, CliError> {
         Command::Shell => shell::run(&options.addr, &options.keyspace),
         Command::Completions { shell } => manuals::completions(*shell).map(ExitCode::from),
         Command::Man { dir } => manuals::man(dir).map(ExitCode::from),
+        Command::Lab(args) => {
+            let verdict = lab::run(&options.addr, &options.keyspace, args)?;
+            print(verdict.text.as_bytes())?;
+            Ok(if verdict.is_positive { Exit::Ok } else { Exit::Data }.into())
+        }
         Command::Sim(args) => sim::run(args).map(ExitCode::from),
         Command::Blob(command) => offline::blob::run(command).map(ExitCode::from),
         Command::Sst(command) => offline::sst::run(command).map(ExitCode::from),
@@ -107,6 +113,10 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         Command::Repair(args) => repair::repair(&client::connect(addr).await?, args).await,
         Command::Route(args) => verbs::route(&client::connect(addr).await?, args).await,
         Command::Keyspace(command) => keyspace::run(&client::connect(addr).await?, command).await,
+        Command::Trace(command) => {
+            print(lab::trace::run(addr, &options.keyspace, command).await?.as_bytes())?;
+            Ok(Exit::Ok)
+        }
         Command::Ping => verbs::ping(&client::connect(addr).await?).await,
         Command::Load(args) => {
             ensure_dir_readable(&args.tree.dir)?;
@@ -132,6 +142,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         }
         Command::Bench(_)
         | Command::Doctor(_)
+        | Command::Lab(_)
         | Command::Sim(_)
         | Command::Shell
         | Command::Completions { .. }

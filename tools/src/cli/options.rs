@@ -18,6 +18,8 @@ use super::repair::RepairArgs;
 use super::sim_args::SimArgs;
 use super::top::TopArgs;
 use crate::bench::args::BenchArgs;
+use crate::lab::LabArgs;
+use crate::lab::trace::TraceCommand;
 use crate::offline::datadir::DatadirCommand;
 use crate::offline::{DumpCommand, SstCommand};
 use crate::transfer::load::LoadArgs;
@@ -119,6 +121,12 @@ pub enum Command {
     Load(LoadArgs),
     /// Compare the files of a directory tree with what `load` has stored.
     Verify(VerifyArgs),
+    /// Compare compaction settings under a workload, on nodes of its own, and recommend one. Exits
+    /// with code 8 if none fits the objective.
+    Lab(Box<LabArgs>),
+    /// Record the requests of a node for the lab, and replay them.
+    #[command(subcommand)]
+    Trace(TraceCommand),
     /// Simulate clusters under faults and check their replies. Exits with code 8 if a check fails.
     Sim(SimArgs),
     /// Measure throughput and latency of a Coronet or RESP server.

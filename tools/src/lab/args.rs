@@ -1,0 +1,135 @@
+//! The arguments of `coronet lab`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, value_parser};
+use coronet_server::config::parse_size;
+
+use super::grid::{MIN_MEMTABLE_BYTES, Strategy, format_size};
+use super::objective::Objective;
+
+const DEFAULT_OUT: &str = "lab-results";
+
+#[derive(Debug, Args)]
+pub struct LabArgs {
+    #[command(subcommand)]
+    pub(super) command: Option<LabCommand>,
+    #[command(flatten)]
+    pub(super) run: RunArgs,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum LabCommand {
+    /// Send the lab's workload to a keyspace of a running node, and compare with the prediction.
+    /// Exits with code 8 if they differ by more than the tolerance.
+    Check(CheckArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct CheckArgs {
+    /// Directory with the results of the lab.
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_OUT)]
+    pub out: PathBuf,
+    /// Largest deviation from the prediction.
+    #[arg(long, value_name = "PERCENT", default_value_t = 20)]
+    pub tolerance: u32,
+    /// Measure this many times and compare the medians.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..))]
+    pub rounds: u8,
+}
+
+#[derive(Debug, Args)]
+pub struct RunArgs {
+    /// Run a small grid over little data, in about four minutes.
+    #[arg(long)]
+    pub quick: bool,
+    /// Directory for the results and the page, on the device to measure. Runs that it already has
+    /// are not repeated.
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_OUT)]
+    pub out: PathBuf,
+    /// Run each configuration this many times and report the medians.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..))]
+    pub rounds: u8,
+    /// First of the three loopback ports of the lab's node; 0 takes any free ones.
+    #[arg(long, default_value_t = 0, value_parser = value_parser!(u16).range(..65_534))]
+    pub port: u16,
+    #[command(flatten, next_help_heading = "Objective")]
+    pub objective: Objective,
+    #[command(flatten, next_help_heading = "Workload")]
+    pub load: ExperimentArgs,
+    #[command(flatten, next_help_heading = "Grid (lists with commas; runs all combinations)")]
+    pub grid: GridArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct ExperimentArgs {
+    /// YCSB workload (a to f) or workload file. Defaults to 75 % overwrites and 25 % reads of
+    /// uniform keys with values of 2 KiB.
+    #[arg(long, value_name = "NAME|FILE")]
+    pub workload: Option<String>,
+    /// Take the requests from a file of `coronet trace record`.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["workload", "keys"])]
+    pub trace: Option<PathBuf>,
+    /// Number of keys. Defaults to that of the workload; --quick limits it to 10000 keys and 20 MiB.
+    #[arg(long)]
+    pub keys: Option<u64>,
+    /// Measured requests of each run. Defaults to four per key.
+    #[arg(long, value_parser = value_parser!(u64).range(100..=1_000_000_000))]
+    pub requests: Option<u64>,
+    /// Requests per second. Defaults to 4000, or fewer for large values and scans.
+    #[arg(long, value_parser = value_parser!(u64).range(1..=10_000_000))]
+    pub rate: Option<u64>,
+    /// Share of each value that compression can remove.
+    #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = value_parser!(u8).range(..=100))]
+    pub compressible: u8,
+    /// Block cache of the node. Defaults to 1/8 of the data.
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| parse_bytes(text, 1 << 20, 1 << 40))]
+    pub cache: Option<u64>,
+    /// Acknowledge writes after their sync, not from memory.
+    #[arg(long)]
+    pub durable: bool,
+    /// Seed of the workload's requests.
+    #[arg(long, default_value_t = 1)]
+    pub seed: u64,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub struct GridArgs {
+    /// Compaction strategies. Defaults to all three without --runs.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    pub strategy: Vec<Strategy>,
+    /// Add strategies between leveled and tiered, with this many sorted runs per level.
+    #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..=99))]
+    pub runs: Vec<u32>,
+    /// Ratios of the sizes of neighboring levels. Defaults to 4.
+    #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(2..=100))]
+    pub fanout: Vec<u32>,
+    /// Sizes of the filters, in bits per key. Defaults to 10.
+    #[arg(long, value_name = "BITS", value_delimiter = ',', value_parser = value_parser!(u32).range(1..=32))]
+    pub filter_bits: Vec<u32>,
+    /// Sizes of the memtable. Defaults to 1/72 of the data, at most 64MiB.
+    #[arg(long, value_name = "SIZE", value_delimiter = ',', value_parser = parse_file_bytes)]
+    pub memtable: Vec<u64>,
+    /// Sizes of SSTables. Defaults to 1/18 of the data, at most 64MiB.
+    #[arg(long, value_name = "SIZE", value_delimiter = ',', value_parser = parse_file_bytes)]
+    pub table: Vec<u64>,
+    /// Codecs. Defaults to none.
+    #[arg(long, value_name = "CODEC", value_delimiter = ',', value_parser = ["none", "lz4", "zstd"])]
+    pub compression: Vec<String>,
+    /// Sizes from which values are stored in blob files, or off. Defaults to off.
+    #[arg(long, value_name = "SIZE", value_delimiter = ',', value_parser = parse_blob_threshold)]
+    pub blob_threshold: Vec<u64>,
+}
+
+fn parse_blob_threshold(text: &str) -> Result<u64, String> {
+    if text == "off" { Ok(0) } else { parse_bytes(text, 128, 64 << 20) }
+}
+
+fn parse_file_bytes(text: &str) -> Result<u64, String> {
+    parse_bytes(text, MIN_MEMTABLE_BYTES, 4 << 30)
+}
+
+fn parse_bytes(text: &str, min: u64, max: u64) -> Result<u64, String> {
+    let bytes = parse_size(text).filter(|bytes| (min..=max).contains(bytes));
+    bytes.ok_or_else(|| format!("use a size from {} to {}", format_size(min), format_size(max)))
+}

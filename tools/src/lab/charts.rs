@@ -1,0 +1,53 @@
+//! One metric against another: the runs, their frontier, and the curves of theory.
+
+use super::grid::{Strategy, Tuning};
+use super::metric::{Figures, Metric};
+use super::objective::is_on_frontier;
+use super::results::Row;
+use super::theory;
+use crate::html::{Axis, Chart, Series};
+
+const OTHER_STRATEGY_COLOR: usize = 4;
+const FRONTIER_COLOR: usize = 7;
+
+pub fn trade_off(title: &str, axes: [Metric; 2], rows: &[Row], data_bytes: u64) -> Chart {
+    let [x, y] = axes;
+    let point = |figures: &Figures| (figures.get(x), figures.get(y));
+    let base = Tuning::base(data_bytes);
+    let mut chart = Chart::new(title, Axis::linear(x.title()), Axis::log(y.title()));
+
+    let frontier = rows.iter().filter(|row| is_on_frontier(row, rows, &axes));
+    let mut frontier: Vec<_> = frontier.map(|row| point(&row.figures)).collect();
+    frontier.sort_by(|a, b| a.0.total_cmp(&b.0));
+    chart.add(Series::line("frontier", frontier).with_color(FRONTIER_COLOR));
+
+    let memtables = data_bytes as f64 / base.memtable_bytes as f64;
+    let max_fanout = rows.iter().map(|row| row.configuration.fanout).fold(10, u32::max);
+    for (color, strategy) in Strategy::NAMED.into_iter().enumerate() {
+        let curve =
+            (2..=max_fanout).map(|fanout| point(&theory::predict(strategy, fanout, memtables)));
+        chart.add(Series::dashed("", curve).with_color(color));
+    }
+
+    let mut strategies = Vec::new();
+    for row in rows {
+        if !strategies.contains(&row.configuration.strategy) {
+            strategies.push(row.configuration.strategy);
+        }
+    }
+    for (index, strategy) in strategies.into_iter().enumerate() {
+        let own = rows.iter().filter(|row| row.configuration.strategy == strategy);
+        let named = Strategy::NAMED.iter().position(|named| *named == strategy);
+        let series = Series::scatter(&strategy.name(), own.clone().map(|row| point(&row.figures)))
+            .with_labels(own.map(|row| label(row, &base)))
+            .with_color(named.unwrap_or(OTHER_STRATEGY_COLOR + index % 3));
+        chart.add(series);
+    }
+    chart
+}
+
+fn label(Row { configuration, .. }: &Row, base: &Tuning) -> String {
+    let mut parts = vec![format!("T={}", configuration.fanout)];
+    parts.extend(configuration.tuning.differences(base));
+    parts.join(" ")
+}

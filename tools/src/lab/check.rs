@@ -1,0 +1,65 @@
+//! `coronet lab check`: the lab's prediction against a node that the user runs.
+
+use super::args::CheckArgs;
+use super::measure::{self, Target};
+use super::metric::{Figures, Metric};
+use super::results::Results;
+use super::{LabError, Verdict};
+use crate::html::Table;
+
+pub fn run(target: Target<'_>, args: &CheckArgs) -> Result<Verdict, LabError> {
+    let results = Results::read(&args.out)?.ok_or(LabError::NoRuns)?;
+    let predicted = results.rows(results.chosen.as_slice()).pop().ok_or(LabError::NoRuns)?;
+    let source = results.experiment.open_source()?;
+    eprintln!("{}\nprediction: {}", results.experiment, predicted.configuration.name);
+    let mut runs = Vec::new();
+    for round in 1..=args.rounds {
+        let figures = measure::run(target, None, &results.experiment, &source)?;
+        eprintln!("[{round}/{}] {}", args.rounds, figures.describe(&Metric::HEADLINE));
+        runs.push(figures);
+    }
+    let measured = Figures::median(runs.iter()).ok_or(LabError::NoRuns)?;
+    Ok(compare(&predicted.figures, &measured, args.tolerance))
+}
+
+fn compare(predicted: &Figures, measured: &Figures, tolerance: u32) -> Verdict {
+    let within = format!("within {tolerance} %");
+    let mut table = Table::new(&["", "predicted", "measured", "deviation", &within]);
+    let mut is_positive = true;
+    for metric in Metric::HEADLINE {
+        let difference = measured.get(metric) - predicted.get(metric);
+        let percent = 100.0 * difference / predicted.get(metric).max(1e-3);
+        let is_within = percent.abs() <= f64::from(tolerance);
+        is_positive &= is_within;
+        table.row([
+            metric.title().to_owned(),
+            predicted.format(metric),
+            measured.format(metric),
+            format!("{percent:+.1} %"),
+            if is_within { "yes" } else { "no" }.to_owned(),
+        ]);
+    }
+    let conclusion = if is_positive {
+        "The prediction holds."
+    } else {
+        "The prediction does not hold for every figure. Amplification depends on the settings \
+         (`coronet keyspace ls`); latency and throughput also on cache, device and other programs."
+    };
+    Verdict { text: format!("{}{conclusion}\n", table.text()), is_positive }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_metric_beyond_the_tolerance_fails_the_check() {
+        let figures = |space| {
+            let mut figures = Figures(Metric::HEADLINE.map(|metric| (metric, 0.0)).into());
+            figures.0.insert(Metric::Space, space);
+            figures
+        };
+        let holds = |space| compare(&figures(2.0), &figures(space), 20).is_positive;
+        assert_eq!([1.5, 1.7, 2.3, 2.5].map(holds), [false, true, true, false]);
+    }
+}

@@ -1,0 +1,285 @@
+//! The configurations to compare, and their keyspace settings.
+
+use coronet_lsm::{CompactionPolicy, LevelShape, TreePolicy};
+use serde::{Deserialize, Serialize};
+
+use super::LabError;
+use super::args::GridArgs;
+
+pub const MIN_MEMTABLE_BYTES: u64 = 64 << 10;
+/// Size of memtables and SSTables on a node with default settings.
+pub const FULL_SIZE_BYTES: u64 = 64 << 20;
+/// Flushes that are compacted together. Half the default, so that little data gives a deep tree.
+pub const LEVEL0_RUNS: u32 = 2;
+/// Fills the last level to between 2/3 and 4/5 at fanouts of 3, 4 and 8.
+const MEMTABLES_OF_DATA: u64 = 72;
+const MAX_CONFIGURATIONS: u64 = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Strategy {
+    Leveled,
+    #[value(alias = "lazy_leveled")]
+    LazyLeveled,
+    Tiered,
+    /// This many sorted runs in every level.
+    #[value(skip)]
+    Runs(u32),
+}
+
+impl Strategy {
+    pub const NAMED: [Strategy; 3] = [Strategy::Leveled, Strategy::LazyLeveled, Strategy::Tiered];
+
+    pub fn name(self) -> String {
+        match self {
+            Strategy::Leveled => "leveled".to_owned(),
+            Strategy::LazyLeveled => "lazy-leveled".to_owned(),
+            Strategy::Tiered => "tiered".to_owned(),
+            Strategy::Runs(runs) => format!("{runs} runs per level"),
+        }
+    }
+
+    /// Most sorted runs in the upper levels and in the last one.
+    pub fn max_runs(self, fanout: u32) -> (u32, u32) {
+        let tiered = fanout.saturating_sub(1);
+        match self {
+            Strategy::Leveled => (1, 1),
+            Strategy::LazyLeveled => (tiered, 1),
+            Strategy::Tiered => (tiered, tiered),
+            Strategy::Runs(runs) => (runs, runs),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Configuration {
+    /// Strategy, fanout, and what else differs from the base configuration.
+    pub name: String,
+    pub strategy: Strategy,
+    pub fanout: u32,
+    pub tuning: Tuning,
+}
+
+/// The parameters besides the shape of the tree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tuning {
+    pub memtable_bytes: u64,
+    pub table_bytes: u64,
+    pub filter_bits: u32,
+    pub compression: String,
+    /// Bytes; 0: off.
+    pub blob_threshold: u64,
+}
+
+impl Tuning {
+    /// Sizes are proportional to the data, so that the tree has as many levels as a large one.
+    pub fn base(data_bytes: u64) -> Tuning {
+        let share = (data_bytes / MEMTABLES_OF_DATA).next_multiple_of(16 << 10);
+        let memtable_bytes = share.clamp(MIN_MEMTABLE_BYTES, FULL_SIZE_BYTES);
+        Tuning {
+            memtable_bytes,
+            table_bytes: (memtable_bytes * 4).min(FULL_SIZE_BYTES),
+            filter_bits: 10,
+            compression: "none".to_owned(),
+            blob_threshold: 0,
+        }
+    }
+
+    /// Each changes one parameter.
+    fn variants(&self, is_quick: bool) -> Vec<Tuning> {
+        let mut variants = vec![
+            Tuning { filter_bits: 4, ..self.clone() },
+            Tuning { memtable_bytes: self.memtable_bytes * 4, ..self.clone() },
+            Tuning { table_bytes: self.table_bytes * 4, ..self.clone() },
+            Tuning { compression: "lz4".to_owned(), ..self.clone() },
+            Tuning { blob_threshold: 512, ..self.clone() },
+        ];
+        if !is_quick {
+            variants.extend([
+                Tuning { filter_bits: 16, ..self.clone() },
+                Tuning { memtable_bytes: self.memtable_bytes * 2, ..self.clone() },
+                Tuning { table_bytes: self.table_bytes / 4, ..self.clone() },
+                Tuning { compression: "zstd".to_owned(), ..self.clone() },
+            ]);
+        }
+        variants
+    }
+
+    fn format_blob_threshold(&self) -> String {
+        if self.blob_threshold == 0 { "off".to_owned() } else { format_size(self.blob_threshold) }
+    }
+
+    pub fn differences(&self, base: &Tuning) -> Vec<String> {
+        let labels = |tuning: &Tuning| {
+            [
+                format!("memtable {}", format_size(tuning.memtable_bytes)),
+                format!("table {}", format_size(tuning.table_bytes)),
+                format!("{} filter bits", tuning.filter_bits),
+                tuning.compression.clone(),
+                format!("blobs from {}", tuning.format_blob_threshold()),
+            ]
+        };
+        let base = labels(base);
+        labels(self).into_iter().filter(|label| !base.contains(label)).collect()
+    }
+}
+
+impl Configuration {
+    pub fn new(strategy: Strategy, fanout: u32, tuning: &Tuning, base: &Tuning) -> Configuration {
+        let mut parts = vec![format!("{} T={fanout}", strategy.name())];
+        parts.extend(tuning.differences(base));
+        Configuration { name: parts.join(", "), strategy, fanout, tuning: tuning.clone() }
+    }
+
+    /// Levels have the same capacities under all strategies, as theory assumes.
+    fn policy(&self) -> CompactionPolicy {
+        let (runs, last_runs) = self.strategy.max_runs(self.fanout);
+        let batch_bytes = self.tuning.memtable_bytes * u64::from(LEVEL0_RUNS);
+        CompactionPolicy::Tree(TreePolicy {
+            level0_runs: LEVEL0_RUNS,
+            level1_bytes: batch_bytes * u64::from(self.fanout.saturating_sub(1)),
+            table_bytes: self.tuning.table_bytes,
+            levels: vec![LevelShape { fanout: self.fanout, runs }],
+            last_runs,
+        })
+    }
+
+    pub fn settings(&self) -> Vec<(&'static str, String)> {
+        vec![
+            ("compaction", self.policy().to_string()),
+            ("memtable", format_size(self.tuning.memtable_bytes)),
+            ("filter_bits", self.tuning.filter_bits.to_string()),
+            ("compression", self.tuning.compression.clone()),
+            ("blob_threshold", self.tuning.format_blob_threshold()),
+        ]
+    }
+
+    pub fn command(&self, keyspace: &str) -> String {
+        let flag = |(name, value): (&str, String)| {
+            format!(" --{} {}", name.replace('_', "-"), quote(&value))
+        };
+        let flags: String = self.settings().into_iter().map(flag).collect();
+        format!("coronet keyspace set {}{flags}", quote(keyspace))
+    }
+
+    /// The same shape with the default sizes of a node.
+    pub fn at_full_size(&self) -> Configuration {
+        let mut scaled = self.clone();
+        scaled.tuning.memtable_bytes = FULL_SIZE_BYTES;
+        scaled.tuning.table_bytes = FULL_SIZE_BYTES;
+        scaled
+    }
+}
+
+pub fn build(
+    args: &GridArgs,
+    data_bytes: u64,
+    is_quick: bool,
+) -> Result<Vec<Configuration>, LabError> {
+    let base = Tuning::base(data_bytes);
+    if *args == GridArgs::default() { Ok(preset(&base, is_quick)) } else { combine(args, &base) }
+}
+
+fn preset(base: &Tuning, is_quick: bool) -> Vec<Configuration> {
+    let fanouts: &[u32] = if is_quick { &[4, 8] } else { &[3, 4, 6, 8, 10] };
+    let runs: &[u32] = if is_quick { &[3] } else { &[2, 3, 5] };
+    let tuned: &[Strategy] = if is_quick { &[Strategy::LazyLeveled] } else { &Strategy::NAMED };
+    let mut grid = Vec::new();
+    for &fanout in fanouts {
+        grid.extend(Strategy::NAMED.map(|named| Configuration::new(named, fanout, base, base)));
+    }
+    grid.extend(runs.iter().map(|&runs| Configuration::new(Strategy::Runs(runs), 8, base, base)));
+    for tuning in base.variants(is_quick) {
+        grid.extend(tuned.iter().map(|&strategy| Configuration::new(strategy, 4, &tuning, base)));
+    }
+    grid
+}
+
+fn combine(args: &GridArgs, base: &Tuning) -> Result<Vec<Configuration>, LabError> {
+    let mut strategies = args.strategy.clone();
+    strategies.extend(args.runs.iter().copied().map(Strategy::Runs));
+    if strategies.is_empty() {
+        strategies.extend(Strategy::NAMED);
+    }
+    let mut grid = vec![Configuration::new(Strategy::Leveled, 4, base, base)];
+    vary(&mut grid, &args.memtable, |c| &mut c.tuning.memtable_bytes)?;
+    vary(&mut grid, &args.table, |c| &mut c.tuning.table_bytes)?;
+    vary(&mut grid, &args.filter_bits, |c| &mut c.tuning.filter_bits)?;
+    vary(&mut grid, &args.compression, |c| &mut c.tuning.compression)?;
+    vary(&mut grid, &args.blob_threshold, |c| &mut c.tuning.blob_threshold)?;
+    vary(&mut grid, &args.fanout, |c| &mut c.fanout)?;
+    vary(&mut grid, &strategies, |c| &mut c.strategy)?;
+    Ok(grid.iter().map(|c| Configuration::new(c.strategy, c.fanout, &c.tuning, base)).collect())
+}
+
+/// Replaces each configuration by one per distinct value, if there are any.
+fn vary<T: Clone>(
+    grid: &mut Vec<Configuration>,
+    values: &[T],
+    field: fn(&mut Configuration) -> &mut T,
+) -> Result<(), LabError> {
+    let count = (grid.len() * values.len()) as u64;
+    LabError::check_limit("the number of configurations", count, MAX_CONFIGURATIONS)?;
+    if values.is_empty() {
+        return Ok(());
+    }
+    for mut configuration in std::mem::take(grid) {
+        for value in values {
+            *field(&mut configuration) = value.clone();
+            if !grid.contains(&configuration) {
+                grid.push(configuration.clone());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Exact, in the syntax of settings.
+pub fn format_size(bytes: u64) -> String {
+    match bytes.trailing_zeros() {
+        30.. => format!("{}GiB", bytes >> 30),
+        20.. => format!("{}MiB", bytes >> 20),
+        10.. => format!("{}KiB", bytes >> 10),
+        _ => bytes.to_string(),
+    }
+}
+
+/// Quotes a word for a shell, if it needs that.
+pub fn quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./,:=".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::options::CliArgs;
+
+    #[test]
+    fn command_of_every_preset_is_valid_at_any_scale() {
+        for data_bytes in [1, 32 << 20, 1 << 40] {
+            for configuration in build(&GridArgs::default(), data_bytes, false).unwrap() {
+                let command = configuration.command("carts").replace('\'', "");
+                CliArgs::try_parse_from(command.split(' ')).unwrap();
+                assert_eq!(configuration.settings()[0].1.parse(), Ok(configuration.policy()));
+            }
+        }
+    }
+
+    #[test]
+    fn lists_give_each_combination_once_and_within_a_limit() {
+        let fanout = vec![4, 6, 4];
+        let args =
+            GridArgs { runs: vec![2], fanout, filter_bits: vec![10, 5], ..Default::default() };
+        let names: Vec<_> = build(&args, 1, false).unwrap().into_iter().map(|c| c.name).collect();
+        let ends = ["4", "6", "4, 5 filter bits", "6, 5 filter bits"];
+        assert_eq!(names, ends.map(|end| format!("2 runs per level T={end}")));
+        let huge = GridArgs { runs: (1..50).collect(), fanout: (2..50).collect(), ..args };
+        assert!(build(&huge, 1, false).is_err());
+    }
+}

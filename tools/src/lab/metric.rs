@@ -1,0 +1,122 @@
+//! What a run measures.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::html::format_number;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Metric {
+    /// Bytes that flushes and compactions write per byte of keys and values.
+    Writes,
+    /// Sorted runs, averaged over time.
+    Reads,
+    /// Bytes on disk per byte of live keys and values, averaged over time.
+    Space,
+    PeakSpace,
+    /// SSTables per lookup whose filter does not exclude the key.
+    Probes,
+    /// KiB that requests read from the device, per request.
+    DiskReads,
+    /// Levels below level 0, down to the deepest that has data.
+    Levels,
+    /// Bytes written by the measured requests per byte of live data.
+    Turnover,
+    /// Requests per second that the measured phase achieved.
+    Rate,
+    P50,
+    P90,
+    P99,
+    P999,
+    P9999,
+    /// Milliseconds of write delay and write stall.
+    Stalls,
+    /// Requests per second of the burst.
+    Throughput,
+    BurstStalls,
+}
+
+impl Metric {
+    pub const AMPLIFICATIONS: [Metric; 3] = [Metric::Writes, Metric::Reads, Metric::Space];
+    pub const HEADLINE: [Metric; 5] =
+        [Metric::Writes, Metric::Reads, Metric::Space, Metric::P99, Metric::Throughput];
+    pub const PERCENTILES: [(Metric, f64); 5] = [
+        (Metric::P50, 50.0),
+        (Metric::P90, 90.0),
+        (Metric::P99, 99.0),
+        (Metric::P999, 99.9),
+        (Metric::P9999, 99.99),
+    ];
+
+    pub fn title(self) -> &'static str {
+        match self {
+            Metric::Writes => "write amp.",
+            Metric::Reads => "read amp.",
+            Metric::Space => "space amp.",
+            Metric::PeakSpace => "peak space amp.",
+            Metric::Probes => "SSTables probed per lookup",
+            Metric::DiskReads => "KiB read per request",
+            Metric::Levels => "levels",
+            Metric::Turnover => "turnover",
+            Metric::Rate => "requests/s",
+            Metric::P50 => "p50 (ms)",
+            Metric::P90 => "p90 (ms)",
+            Metric::P99 => "p99 (ms)",
+            Metric::P999 => "p99.9 (ms)",
+            Metric::P9999 => "p99.99 (ms)",
+            Metric::Stalls => "stalls (ms)",
+            Metric::Throughput => "burst requests/s",
+            Metric::BurstStalls => "burst stalls (ms)",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Figures(pub BTreeMap<Metric, f64>);
+
+impl Figures {
+    /// NaN for a metric that was not measured.
+    pub fn get(&self, metric: Metric) -> f64 {
+        self.0.get(&metric).copied().unwrap_or(f64::NAN)
+    }
+
+    pub fn format(&self, metric: Metric) -> String {
+        format_number(self.get(metric))
+    }
+
+    pub fn describe(&self, metrics: &[Metric]) -> String {
+        let parts = metrics.iter().map(|&m| format!("{} {}", m.title(), self.format(m)));
+        parts.collect::<Vec<_>>().join(", ")
+    }
+
+    /// Of each metric; `None` without runs.
+    pub fn median<'a>(runs: impl Iterator<Item = &'a Figures>) -> Option<Figures> {
+        let runs: Vec<_> = runs.collect();
+        let mut medians = Figures::clone(runs.first()?);
+        for (metric, median) in &mut medians.0 {
+            let mut values: Vec<f64> = runs.iter().map(|run| run.get(*metric)).collect();
+            values.sort_by(f64::total_cmp);
+            *median = values[values.len() / 2].midpoint(values[(values.len() - 1) / 2]);
+        }
+        Some(medians)
+    }
+
+    /// Whether the node served at least 95 % of the requested rate.
+    pub fn has_kept_rate(&self, rate: u64) -> bool {
+        self.get(Metric::Rate) >= rate as f64 * 0.95
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn median_ignores_an_outlier() {
+        let runs = [1.0, 90.0, 2.0, 3.0].map(|p99| Figures([(Metric::P99, p99)].into()));
+        let median = |count| Figures::median(runs.iter().take(count)).map(|m| m.get(Metric::P99));
+        assert_eq!([0, 3, 4].map(median), [None, Some(2.0), Some(2.5)]);
+    }
+}

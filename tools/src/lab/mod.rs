@@ -1,0 +1,152 @@
+//! `coronet lab`: compares compaction settings under one workload (`docs/LAB.md`).
+//!
+//! An `experiment` fixes the data, the requests and their rate; the requests come from a workload
+//! of the benchmark or from a [`trace`] (`source`). For each configuration of the `grid` the lab
+//! waits until the device is quiet (`machine`), starts an empty `node`, sets the configuration on
+//! its keyspace, sends the requests (`sender`) and derives each `metric` from the node's counters
+//! (`measure`). The `results` are stored after every run, so the lab resumes where it was
+//! interrupted. An `objective` selects one configuration; the `page` shows all beside `theory`.
+//!
+//! Invariants: every run sends the same requests in the same order. A configuration consists of
+//! keyspace settings only, and the lab applies the same list that it prints as a command.
+
+mod args;
+mod charts;
+mod check;
+mod error;
+mod experiment;
+mod grid;
+mod machine;
+mod measure;
+mod metric;
+mod node;
+mod objective;
+mod page;
+mod results;
+mod sender;
+mod source;
+mod theory;
+pub mod trace;
+
+pub use args::LabArgs;
+pub use error::LabError;
+
+use std::time::{Duration, Instant};
+
+use args::{LabCommand, RunArgs};
+use experiment::Experiment;
+use grid::Configuration;
+use machine::Machine;
+use measure::Target;
+use metric::Metric;
+use node::Node;
+use page::Report;
+use results::{Results, ResultsDir, Run};
+use source::Source;
+
+use crate::interrupt;
+
+const CONFIRMING_ROUNDS: usize = 3;
+
+/// What a command has to print.
+pub struct Verdict {
+    pub text: String,
+    /// The objective is met, or the prediction holds.
+    pub is_positive: bool,
+}
+
+/// Only `lab check` connects to `addr`; otherwise `keyspace` is the one in the printed command.
+pub fn run(addr: &str, keyspace: &str, args: &LabArgs) -> Result<Verdict, LabError> {
+    match &args.command {
+        Some(LabCommand::Check(check)) => check::run(Target { addr, keyspace }, check),
+        None => {
+            // So that the node and its data go with the lab.
+            interrupt::defer();
+            // Ctrl-C also stops the node, which the lab may notice first.
+            run_grid(keyspace, &args.run).map_err(|error| {
+                if interrupt::is_requested() { LabError::Interrupted } else { error }
+            })
+        }
+    }
+}
+
+fn run_grid(keyspace: &str, args: &RunArgs) -> Result<Verdict, LabError> {
+    let (experiment, source) = Experiment::plan(&args.load, args.quick)?;
+    let grid = grid::build(&args.grid, experiment.data_bytes, args.quick)?;
+    let machine = Machine::describe(&node::find_server()?)?;
+    let dir = ResultsDir::lock(&args.out)?;
+    let mut results = dir.resume(experiment, machine)?;
+    eprintln!("{}", results.experiment);
+    let runner = Runner { args, source, dir: &dir };
+    let stored_runs = results.runs.len();
+    runner.run_missing(&grid, args.rounds.into(), &mut results)?;
+    // The best of several runs is probably also a lucky one.
+    if results.runs.len() > stored_runs + 1
+        && let Some(best) = args.objective.choose(&results.rows(&grid), results.experiment.rate)
+    {
+        eprintln!("confirming the best configuration");
+        let best = std::slice::from_ref(&best.row.configuration);
+        runner.run_missing(best, CONFIRMING_ROUNDS, &mut results)?;
+    }
+
+    let rows = results.rows(&grid);
+    let choice = args.objective.choose(&rows, results.experiment.rate).ok_or(LabError::NoRuns)?;
+    results.chosen = Some(choice.row.configuration.clone());
+    dir.store(&results)?;
+    let report =
+        Report { results: &results, rows: &rows, objective: &args.objective, choice, keyspace };
+    let path = dir.store_page(&report.html())?;
+    let text = format!("{}\npage: {}\n", report.text(), path.display());
+    Ok(Verdict { text, is_positive: report.choice.missed.is_empty() })
+}
+
+struct Runner<'a> {
+    args: &'a RunArgs,
+    source: Source,
+    dir: &'a ResultsDir,
+}
+
+impl Runner<'_> {
+    /// Rounds alternate between the configurations, so that a disturbance spoils one run of each.
+    fn run_missing(
+        &self,
+        grid: &[Configuration],
+        rounds: usize,
+        results: &mut Results,
+    ) -> Result<(), LabError> {
+        let Runner { args, source, dir } = self;
+        let mut missing = Vec::new();
+        for round in 0..rounds {
+            missing.extend(grid.iter().filter(|wanted| results.runs_of(wanted).count() <= round));
+        }
+        let total = grid.len() * rounds;
+        let stored = total - missing.len();
+        if stored > 0 {
+            eprintln!("{stored} of {total} runs are stored");
+        }
+        let started = Instant::now();
+        for (done, configuration) in missing.iter().enumerate() {
+            let mean = started.elapsed().checked_div(done as u32);
+            let per_run = mean.unwrap_or_else(|| results.experiment.estimate_duration());
+            let left = format_time(per_run * (missing.len() - done) as u32);
+            eprintln!("[{}/{total}, {left} left] {}", stored + done + 1, configuration.name);
+
+            let was_quiet = machine::wait_until_quiet(&args.out);
+            let node = Node::start(&dir.node_dir(), args.port, &results.experiment, configuration)?;
+            let target = Target { addr: &node.addr, keyspace: "default" };
+            let figures = measure::run(target, Some(configuration), &results.experiment, source)?;
+            drop(node);
+            eprintln!("    {}", figures.describe(&Metric::HEADLINE));
+            results.runs.push(Run { configuration: (*configuration).clone(), figures, was_quiet });
+            dir.store(results)?;
+        }
+        Ok(())
+    }
+}
+
+fn format_time(time: Duration) -> String {
+    match time.as_secs() {
+        seconds @ ..3600 => format!("{} min {:02} s", seconds / 60, seconds % 60),
+        seconds => format!("{} h {:02} min", seconds / 3600, seconds / 60 % 60),
+    }
+}

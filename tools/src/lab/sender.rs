@@ -1,0 +1,226 @@
+//! Sends requests with made-up keys and values, at given times or as fast as the node answers.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use coronet_net::Durability;
+use coronet_net::client::{Client, ClientError, ListOptions, Position, RequestOptions};
+use coronet_net::codec::{Cursor, TraceRecord, TracedOp};
+use hdrhistogram::Histogram;
+use tokio::sync::Semaphore;
+use tokio::task::{JoinError, JoinSet};
+
+use super::LabError;
+use crate::bench::random::Random;
+
+/// Of all keys that are sent, so that they overwrite no data of an application.
+pub const KEY_PREFIX: &str = "lab:";
+/// Requests in flight. One with a large value counts once more for each [`BYTES_PER_PERMIT`].
+const CLOSED_LOOP_PERMITS: u32 = 64;
+const OPEN_LOOP_PERMITS: u32 = 1024;
+const BYTES_PER_PERMIT: u32 = 256 << 10;
+/// Much larger than a block, so that its values do not compress by repeating each other.
+const VALUE_POOL_BYTES: usize = 4 << 20;
+/// Long enough for any write stall.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy)]
+pub enum Pace {
+    Unlimited,
+    /// Requests per second.
+    Rate(u64),
+    /// At the times of the records, this many times faster.
+    Recorded(f64),
+}
+
+impl Pace {
+    /// In whole milliseconds, so that the generator can sleep between requests.
+    fn due_after(self, index: u64, request: &TraceRecord) -> Option<Duration> {
+        let millis = match self {
+            Pace::Unlimited => return None,
+            Pace::Rate(rate) => index * 1000 / rate.max(1),
+            Pace::Recorded(speed) => (request.micros as f64 / 1e3 / speed) as u64,
+        };
+        Some(Duration::from_millis(millis))
+    }
+}
+
+pub struct SendSummary {
+    /// Microseconds from when a request was due, so a stall counts for all that it delays.
+    latencies: Histogram<u64>,
+    pub elapsed: Duration,
+    /// Of keys and values.
+    pub written_bytes: u64,
+}
+
+impl SendSummary {
+    pub fn rate(&self) -> f64 {
+        self.latencies.len() as f64 / self.elapsed.as_secs_f64().max(1e-9)
+    }
+
+    pub fn latency_millis(&self, percentile: f64) -> f64 {
+        self.latencies.value_at_percentile(percentile) as f64 / 1e3
+    }
+
+    fn record(
+        &mut self,
+        joined: Result<Result<Duration, ClientError>, JoinError>,
+    ) -> Result<(), LabError> {
+        let latency = joined.map_err(|error| LabError::Generator(error.into()))??;
+        self.latencies.saturating_record(latency.as_micros() as u64);
+        Ok(())
+    }
+}
+
+/// Bytes of key and value of a PUT or DELETE.
+pub fn entry_bytes(request: &TraceRecord) -> u32 {
+    let digits = request.key_id.checked_ilog10().unwrap_or(0) + 1;
+    request.key_bytes.max(KEY_PREFIX.len() as u32 + digits) + request.size
+}
+
+fn make_key(request: &TraceRecord) -> Vec<u8> {
+    let width = (request.key_bytes as usize).saturating_sub(KEY_PREFIX.len());
+    format!("{KEY_PREFIX}{:0width$}", request.key_id).into_bytes()
+}
+
+pub struct Sender {
+    executor: Arc<Executor>,
+    /// Bytes of key and value by the number of the key; 0 if it has no value.
+    entry_sizes: RefCell<Vec<u32>>,
+    live_bytes: Cell<u64>,
+}
+
+impl Sender {
+    pub fn new(client: Client, is_durable: bool, compressible_percent: u8) -> Sender {
+        let mut values = vec![0; VALUE_POOL_BYTES];
+        Random::new(1).fill(&mut values);
+        for hundred in values.chunks_exact_mut(100) {
+            hundred[..usize::from(compressible_percent.min(100))].fill(0);
+        }
+        let durability = if is_durable { Durability::Durable } else { Durability::Buffered };
+        let options = RequestOptions::new().timeout(REQUEST_TIMEOUT).durability(durability);
+        // Objects remember the tokens of recent writes: their size would depend on the rate.
+        let executor = Arc::new(Executor { client, options: options.without_token(), values });
+        Sender { executor, entry_sizes: RefCell::default(), live_bytes: Cell::new(0) }
+    }
+
+    /// Of the keys and values that the requests so far have left.
+    pub fn live_bytes(&self) -> u64 {
+        self.live_bytes.get()
+    }
+
+    /// Returns after the last reply, or at the first request that fails.
+    pub async fn send(
+        &self,
+        requests: impl Iterator<Item = TraceRecord>,
+        pace: Pace,
+    ) -> Result<SendSummary, LabError> {
+        let latencies = Histogram::new_with_max(3_600_000_000, 3)
+            .map_err(|error| LabError::Generator(std::io::Error::other(error)))?;
+        let mut summary = SendSummary { latencies, elapsed: Duration::ZERO, written_bytes: 0 };
+        let limit = match pace {
+            Pace::Unlimited => CLOSED_LOOP_PERMITS,
+            Pace::Rate(_) | Pace::Recorded(_) => OPEN_LOOP_PERMITS,
+        };
+        let permits = Arc::new(Semaphore::new(limit as usize));
+        let mut tasks = JoinSet::new();
+        let started = Instant::now();
+        for (index, request) in (0..).zip(requests) {
+            let due = pace.due_after(index, &request).map(|offset| started + offset);
+            if let Some(due) = due {
+                sleep_until(due).await;
+            }
+            let needed = (1 + request.size / BYTES_PER_PERMIT).min(limit);
+            let permit = Arc::clone(&permits).acquire_many_owned(needed).await;
+            summary.written_bytes += self.count_write(&request);
+            let executor = Arc::clone(&self.executor);
+            tasks.spawn(async move {
+                let due = due.unwrap_or_else(Instant::now);
+                executor.execute(&request).await?;
+                drop(permit);
+                Ok(due.elapsed())
+            });
+            while let Some(joined) = tasks.try_join_next() {
+                summary.record(joined)?;
+            }
+        }
+        while let Some(joined) = tasks.join_next().await {
+            summary.record(joined)?;
+        }
+        summary.elapsed = started.elapsed();
+        Ok(summary)
+    }
+
+    /// Returns the bytes that the request writes.
+    fn count_write(&self, request: &TraceRecord) -> u64 {
+        let live = match request.op {
+            TracedOp::Put => entry_bytes(request),
+            TracedOp::Delete => 0,
+            TracedOp::Get | TracedOp::List => return 0,
+        };
+        let mut sizes = self.entry_sizes.borrow_mut();
+        let key = request.key_id as usize;
+        if sizes.len() <= key {
+            sizes.resize(key + 1, 0);
+        }
+        self.live_bytes.set(self.live_bytes.get() + u64::from(live) - u64::from(sizes[key]));
+        sizes[key] = live;
+        entry_bytes(request).into()
+    }
+}
+
+/// The timers of tokio are up to 2 ms late, which would count as latency.
+async fn sleep_until(due: Instant) {
+    if due > Instant::now() {
+        let sleep = move || std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        // Fails only while the runtime shuts down.
+        let _ = tokio::task::spawn_blocking(sleep).await;
+    }
+}
+
+struct Executor {
+    client: Client,
+    options: RequestOptions,
+    values: Vec<u8>,
+}
+
+impl Executor {
+    async fn execute(&self, request: &TraceRecord) -> Result<(), ClientError> {
+        let Executor { client, options, .. } = self;
+        let key = make_key(request);
+        match request.op {
+            TracedOp::Get => drop(client.get_with(&key, options).await?),
+            TracedOp::Put => drop(client.put_with(&key, &self.make_value(request), options).await?),
+            TracedOp::Delete => drop(client.delete_with(&key, options).await?),
+            TracedOp::List => self.list_after(&key, request.size).await?,
+        }
+        Ok(())
+    }
+
+    fn make_value(&self, request: &TraceRecord) -> Vec<u8> {
+        let size = request.size as usize;
+        let mut random = Random::new(request.key_id);
+        let mut value = Vec::with_capacity(size);
+        while value.len() < size {
+            let rest = &self.values[random.below(VALUE_POOL_BYTES as u64) as usize..];
+            value.extend_from_slice(&rest[..rest.len().min(size - value.len())]);
+        }
+        value
+    }
+
+    /// Fetches one page.
+    async fn list_after(&self, key: &[u8], keys: u32) -> Result<(), ClientError> {
+        let layout = self.client.layout();
+        let (partition, _) = layout.locate(key);
+        let mut position = partition.0.to_le_bytes().to_vec();
+        let cursor = Cursor { partition, last_key: key };
+        cursor.encode(self.client.keyspace_id(), b"", layout.partitions(), &mut position);
+        let options = ListOptions::new()
+            .page_size(keys)
+            .pages_per_request(1)
+            .resume_from(Position::from_bytes(&position).unwrap_or_default())
+            .request(self.options.clone());
+        self.client.list_with(b"", options).next().await.map(drop)
+    }
+}

@@ -1,0 +1,90 @@
+//! `coronet trace`: records the requests of a running node, describes them, and replays them.
+//!
+//! Each data core buffers time, operation, sizes and a hash of the key of the requests it receives;
+//! `record` drains the buffers, orders the records by time and replaces each hash by a number. The
+//! `file` therefore tells which requests had the same key, and nothing else of keys or values. A
+//! replay makes up keys and values of the recorded sizes. A trace is held in memory, so it has at
+//! most 20 million requests.
+
+mod file;
+mod record;
+mod summary;
+
+pub(super) use file::Trace;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, value_parser};
+use coronet_net::client::Client;
+
+use super::LabError;
+use super::objective::parse_positive;
+use super::sender::{Pace, Sender};
+
+#[derive(Debug, Subcommand)]
+pub enum TraceCommand {
+    /// Record the requests that one node receives for a keyspace, without keys and values.
+    Record(RecordArgs),
+    /// Show the operations, sizes and key distribution of a trace.
+    Show { file: PathBuf },
+    /// Send the requests of a trace, with made-up values and keys that begin with `lab:`.
+    Replay(ReplayArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct RecordArgs {
+    /// File to write when the recording ends.
+    file: PathBuf,
+    /// Stop after this time.
+    #[arg(long, default_value_t = 60.0, value_parser = parse_positive)]
+    seconds: f64,
+    /// Stop after this many requests; each takes 25 bytes.
+    #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u64).range(1..=file::MAX_RECORDS))]
+    requests: u64,
+}
+
+#[derive(Debug, Args)]
+pub struct ReplayArgs {
+    file: PathBuf,
+    /// Send this many times faster than recorded.
+    #[arg(long, value_name = "FACTOR", default_value_t = 1.0, value_parser = parse_positive)]
+    speed: f64,
+    /// Store every key of the trace first, so that reads find values.
+    #[arg(long)]
+    load: bool,
+    /// Acknowledge writes after their sync, not from memory.
+    #[arg(long)]
+    durable: bool,
+}
+
+/// Returns the text to print.
+pub async fn run(addr: &str, keyspace: &str, command: &TraceCommand) -> Result<String, LabError> {
+    match command {
+        TraceCommand::Record(args) => {
+            let client = Client::builder().pinned().connect(addr).await?.keyspace(keyspace);
+            record::record(&client, args).await?;
+            Ok(summary::describe(&Trace::read(&args.file)?))
+        }
+        TraceCommand::Show { file } => Ok(summary::describe(&Trace::read(file)?)),
+        TraceCommand::Replay(args) => {
+            replay(Client::connect(addr).await?.keyspace(keyspace), args).await
+        }
+    }
+}
+
+async fn replay(client: Client, args: &ReplayArgs) -> Result<String, LabError> {
+    let trace = Trace::read(&args.file)?;
+    let sender = Sender::new(client, args.durable, 0);
+    if args.load {
+        sender.send(trace.initial_data().into_iter(), Pace::Unlimited).await?;
+    }
+    let sent = sender.send(trace.records.iter().copied(), Pace::Recorded(args.speed)).await?;
+    Ok(format!(
+        "replayed {} requests in {:.1} s: p50 {} ms, p99 {} ms, p99.9 {} ms\n",
+        trace.records.len(),
+        sent.elapsed.as_secs_f64(),
+        sent.latency_millis(50.0),
+        sent.latency_millis(99.0),
+        sent.latency_millis(99.9),
+    ))
+}
