@@ -7,6 +7,7 @@ use crate::table::{OpenFiles, TableFile, read_range};
 use crate::trash::Trash;
 use crate::{BlockCache, Error, Result, Seq, TableUid};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -15,6 +16,8 @@ use std::rc::Rc;
 
 /// Pieces of one value that are read at the same time.
 const MAX_CONCURRENT_PIECES: usize = 4;
+/// Pieces that a read from the cache joins without a yield: 1 MiB, some 0.1 to 0.3 ms.
+const MAX_PIECES_PER_STEP: usize = 16;
 
 /// Shared by all SSTables that refer to the file, in all versions.
 pub(crate) struct BlobFile<E: Env> {
@@ -163,17 +166,32 @@ pub(crate) struct Blob<'a, E: Env> {
 }
 
 impl<E: Env> Blob<'_, E> {
-    /// The only piece, if the value has no other and the cache holds it.
-    pub fn cached_piece(&self, cache: &BlockCache) -> Option<Block> {
-        let key = BlockKey { uid: self.handle.uid, offset: self.handle.offset };
+    /// Whether copying the value takes too long for one step.
+    pub fn is_huge(&self) -> bool {
+        self.handle.frames.len() > MAX_PIECES_PER_STEP
+    }
+
+    /// All pieces, if the cache holds them and the value is not huge.
+    pub fn cached_pieces(&self, cache: &BlockCache) -> Option<Vec<Block>> {
+        let keys =
+            || self.handle.pieces().map(|at| BlockKey { uid: self.handle.uid, offset: at.start });
         let hint = Cell::new(u32::MAX);
-        // The read that follows counts a miss.
-        let is_cached = self.handle.frames.len() == 1 && cache.contains(key, &hint);
-        is_cached.then(|| cache.get(key, &hint))?
+        // Otherwise the read that follows counts hits and misses.
+        let is_cached = !self.is_huge() && keys().all(|key| cache.contains(key, &hint));
+        is_cached.then(|| keys().map(|key| cache.get(key, &hint)).collect())?
+    }
+
+    /// The value in all its pieces.
+    pub fn join<'b>(&self, pieces: &'b [Block]) -> Result<Cow<'b, [u8]>> {
+        if let [piece] = pieces {
+            return self.value_in(piece).map(Cow::Borrowed);
+        }
+        let parts: Result<Vec<_>> = pieces.iter().map(|piece| self.value_in(piece)).collect();
+        Ok(parts?.concat().into())
     }
 
     /// The part of the value that a piece holds.
-    pub fn value_in<'b>(&self, piece: &'b Block) -> Result<&'b [u8]> {
+    fn value_in<'b>(&self, piece: &'b Block) -> Result<&'b [u8]> {
         match piece.first_value() {
             Ok((seq, value)) if seq == self.seq => Ok(value),
             Ok(_) => Err(self.corruption("the blob belongs to another entry")),

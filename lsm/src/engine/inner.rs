@@ -47,6 +47,8 @@ pub(crate) struct EngineInner<E: Env> {
     pub trees: RefCell<BTreeMap<KeyspaceId, Rc<KeyspaceTree<E>>>>,
     /// Serializes changes to the set of keyspaces.
     pub keyspace_changes: Mutex<()>,
+    /// Point reads of huge blobs hold one of these, which bounds the memory of half-read values.
+    pub huge_reads: [Mutex<()>; 4],
     /// Memory of all active memtables, bytes.
     pub active_bytes: Cell<usize>,
     pub closing: Cell<bool>,

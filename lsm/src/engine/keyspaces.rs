@@ -189,7 +189,7 @@ impl<E: Env> Keyspace<E> {
 
     /// See [`Engine::get`].
     pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.get_with(key, |value| value.map(<[u8]>::to_vec)).await
+        self.tree.get(key, self.engine.visible_seq()).await
     }
 
     /// See [`Engine::get_with`].
@@ -202,7 +202,7 @@ impl<E: Env> Keyspace<E> {
 
     /// See [`Engine::get_latest`].
     pub async fn get_latest(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.tree.get_with(key, Seq(u64::MAX), |value| value.map(<[u8]>::to_vec)).await
+        self.tree.get(key, Seq(u64::MAX)).await
     }
 
     /// See [`Engine::multi_get`].

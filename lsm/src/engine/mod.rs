@@ -197,7 +197,7 @@ impl<E: Env> Engine<E> {
 
     /// The newest committed value.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.get_with(key, |value| value.map(<[u8]>::to_vec)).await
+        self.default_tree.get(key, self.visible_seq()).await
     }
 
     /// Passes the newest committed value to `f` without copying it.
@@ -210,7 +210,7 @@ impl<E: Env> Engine<E> {
 
     /// The newest value, committed or not.
     pub async fn get_latest(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.default_tree.get_with(key, Seq(u64::MAX), |value| value.map(<[u8]>::to_vec)).await
+        self.default_tree.get(key, Seq(u64::MAX)).await
     }
 
     /// Reads several keys from one snapshot, with overlapping I/O; returns the values in the order

@@ -142,6 +142,7 @@ async fn recover<E: Env>(
         clock: ExpiryClock::new(env.now(), env.wall_micros()),
         trees: RefCell::default(),
         keyspace_changes: Mutex::default(),
+        huge_reads: Default::default(),
         active_bytes: Cell::new(0),
         closing: Cell::new(false),
     });

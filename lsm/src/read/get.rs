@@ -148,7 +148,7 @@ impl<E: Env> KeyspaceTree<E> {
         Ok(attempt)
     }
 
-    /// A blob of several pieces always counts as I/O, so that other tasks run while it is copied.
+    /// A huge blob always counts as I/O, so that other tasks run while it is copied.
     fn try_get_blob<R, F>(
         &self,
         table: Rc<Table<E>>,
@@ -163,9 +163,9 @@ impl<E: Env> KeyspaceTree<E> {
             return Ok(Attempt::Done(f(None)));
         }
         if let Some(blob) = table.find_blob(&hit.entry(&[]))?
-            && let Some(piece) = blob.cached_piece(&self.cache)
+            && let Some(pieces) = blob.cached_pieces(&self.cache)
         {
-            return Ok(Attempt::Done(f(Some(blob.value_in(&piece)?))));
+            return Ok(Attempt::Done(f(Some(&blob.join(&pieces)?))));
         }
         Ok(Attempt::NeedsIo(f, DiskRead::Blob(table, hit)))
     }
@@ -179,13 +179,34 @@ impl<E: Env> KeyspaceTree<E> {
         match self.try_get(key, at, || now, f)? {
             Attempt::Done(result) => Ok(result),
             Attempt::NeedsIo(f, read) => {
-                let version = self.versions.current();
-                let started_at = self.env.now();
-                let value = self.continue_on_disk(&version, key, at, now, read).await;
-                self.record_disk_read(started_at, |stats| &mut stats.read_latency);
-                Ok(f(value?.visible(now)))
+                Ok(f(self.finish_get(key, at, now, read).await?.visible(now)))
             }
         }
+    }
+
+    /// The newest value as of `at`. A blob from disk is not copied again.
+    pub async fn get(&self, key: &[u8], at: Seq) -> Result<Option<Vec<u8>>> {
+        let now = self.engine.now();
+        match self.try_get(key, at, || now, |value| value.map(<[u8]>::to_vec))? {
+            Attempt::Done(value) => Ok(value),
+            Attempt::NeedsIo(_, read) => {
+                Ok(self.finish_get(key, at, now, read).await?.into_visible(now))
+            }
+        }
+    }
+
+    async fn finish_get(
+        &self,
+        key: &[u8],
+        at: Seq,
+        now: Millis,
+        read: DiskRead<E>,
+    ) -> Result<Value> {
+        let version = self.versions.current();
+        let started_at = self.env.now();
+        let value = self.continue_on_disk(&version, key, at, now, read).await;
+        self.record_disk_read(started_at, |stats| &mut stats.read_latency);
+        value
     }
 
     /// The newest values as of `at`, from one point in time. Keys in the same block share its read.
@@ -244,6 +265,9 @@ impl<E: Env> KeyspaceTree<E> {
             return Ok(Value::Absent);
         }
         let Some(blob) = table.find_blob(&hit.entry(key))? else { return Ok(Value::Inline(hit)) };
+        let locks = &self.engine.huge_reads;
+        let lock = &locks[key_hash(key) as usize % locks.len()];
+        let _guard = if blob.is_huge() { Some(lock.lock().await) } else { None };
         let value = blob.read(Caching::Fill(&self.cache)).await;
         value
             .map(Value::Blob)

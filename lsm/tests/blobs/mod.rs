@@ -168,3 +168,24 @@ fn blobs_survive_a_split_and_a_merge_of_cores() {
         }
     });
 }
+
+#[test]
+fn huge_blobs_are_read_in_steps_and_few_at_a_time() {
+    simulate(async |env| {
+        let options = Options { max_value_bytes: 2 << 20, cache_bytes: 16 << 20, ..options() };
+        let engine = open(env, options.clone()).await;
+        put(env, &engine, b"large", &value(1, 1 << 20)).await;
+        put(env, &engine, b"huge", &value(2, 2 << 20)).await;
+        settle(env, &engine).await;
+        let large = engine.get_cached(b"large", |found| found == Some(&value(1, 1 << 20)));
+        assert!(matches!(large, Ok(CachedRead::Done(true))));
+        assert!(matches!(engine.get_cached(b"huge", |_| ()), Ok(CachedRead::NeedsIo(_))));
+        engine.close().await.unwrap();
+
+        let engine = open(env, options).await;
+        let found = engine.multi_get(&vec![b"huge".to_vec(); 8]).await.unwrap();
+        assert!(found == vec![Some(value(2, 2 << 20)); 8]);
+        // Reads that ran side by side would each miss all 31 pieces.
+        assert!(engine.stats().cache_misses < 2 * 31);
+    });
+}
