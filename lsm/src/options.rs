@@ -26,6 +26,8 @@ pub struct Options {
     pub sync_interval: Duration,
     /// Target size of a data block on disk, after compression, bytes.
     pub block_bytes: usize,
+    /// Data blocks per index block, which is the unit in which an index is read and cached.
+    pub index_block_entries: u32,
     /// Compression of new SSTables, by level. A block is stored uncompressed unless compression
     /// saves at least 1/8.
     pub compression: [Codec; LEVELS],
@@ -86,6 +88,7 @@ impl Default for Options {
             reserve_segments: 3,
             sync_interval: Duration::from_millis(50),
             block_bytes: 8 << 10,
+            index_block_entries: 256,
             compression: [Codec::None; LEVELS],
             blob_threshold: 16 << 10,
             filter_bits_per_key: 10,
@@ -170,6 +173,9 @@ impl Options {
                 "filter_prefix_bytes is {}, use 0 (off) to {MAX_FILTER_PREFIX_BYTES}",
                 self.filter_prefix_bytes
             ));
+        }
+        if self.index_block_entries == 0 {
+            return Err("index_block_entries is 0, use at least 1".into());
         }
         if self.max_open_tables == 0 {
             return Err("max_open_tables is 0, use at least 1".into());

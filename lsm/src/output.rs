@@ -1,7 +1,6 @@
 //! What a flush or a compaction step writes: one SSTable and at most one blob file.
 
 use crate::blob::{Blob, BlobFile, BlobRef, BlobWriter, TableBlobs};
-use crate::cache::Depth;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::table::{Table, TableWriter, VirtualTable};
@@ -18,7 +17,6 @@ const MAX_BLOB_FILES: usize = 128;
 pub(crate) struct Output<'a, E: Env> {
     tree: &'a KeyspaceTree<E>,
     id: TableId,
-    level: usize,
     table: TableWriter<E>,
     expiry: ExpiryBuilder,
     blob_threshold: usize,
@@ -49,7 +47,6 @@ impl<'a, E: Env> Output<'a, E> {
         Ok(Output {
             tree,
             id,
-            level,
             table,
             expiry: ExpiryBuilder::default(),
             blob_threshold: options.blob_threshold,
@@ -137,12 +134,12 @@ impl<'a, E: Env> Output<'a, E> {
         let dir = &tree.engine.dir;
         tree.env.sync_dir(dir).await.map_err(|e| Error::io("sync", dir, &e))?;
         let (refs, files): (Vec<_>, Vec<_>) = self.blob_files.into_values().unzip();
-        let table = Table::open(&tree.env, &table_path(dir, self.id), info.uid).await?;
-        let last_level = tree.versions.with(|version| version.last_level());
+        let path = table_path(dir, self.id);
+        let table = Table::open_lazily(&tree.env, &path, info.uid, Some(&tree.cache)).await?;
+        table.verify_metadata(&tree.env).await?;
         let table = table
             .with_blobs(TableBlobs::new(refs.into(), files.into()))
-            .limit_open_files(&tree.engine.table_files)
-            .reserve_memory(&tree.cache, Depth::of(self.level, last_level));
+            .limit_open_files(&tree.engine.table_files);
         let table = VirtualTable::whole(Rc::new(table));
         let trash = tree.engine.trash.clone();
         let live = LiveTable::new(self.id, table, written, self.expiry.expiry(), trash);

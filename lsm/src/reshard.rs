@@ -199,7 +199,7 @@ async fn clip_bounds<E: Env>(
     }
     // Bounds are inclusive, so the last key before the end of the range has to be read: no two
     // engines may claim the same key.
-    let table = Rc::new(Table::open(env, path, meta.uid).await?);
+    let table = Rc::new(Table::open_lazily(env, path, meta.uid, None).await?);
     table.mark_damaged(damaged.iter().copied());
     let bounds = Bounds { first: meta.first.clone(), last: meta.last.clone() };
     // Each seek reads one block, and as little as possible beyond it.

@@ -168,10 +168,10 @@ stats! {
     row_cache_bytes,
     /// Budget of blocks and rows, bytes: what indexes and filters leave; current.
     cache_budget_bytes,
-    /// Bytes of indexes and filters of open SSTables; current.
+    /// Bytes of indexes and filters in memory; current.
     table_memory_bytes,
-    /// Bytes of filters that are not loaded because the budget is exhausted; current.
-    unloaded_filter_bytes,
+    /// Index blocks and filter blocks that reads had to load.
+    metadata_misses,
     /// Bytes read from the device by point reads and for the first blocks of scans.
     block_read_bytes,
     /// Bytes that scans read ahead from the device.
@@ -210,8 +210,7 @@ stats! {
     unreadable_tables,
     /// Unreadable blocks whose keys were quarantined after [`crate::Options::unreadable_timeout`].
     unreadable_blocks_quarantined,
-    /// SSTables rewritten because index, filter or footer were damaged on disk but intact in
-    /// memory.
+    /// SSTables rewritten because index, filter or footer were damaged.
     rewritten_tables,
     /// Quarantined key ranges, whose reads fail; current.
     quarantined_ranges,

@@ -9,7 +9,7 @@
 
 use crate::engine::KeyspaceTree;
 use crate::env::{Env, Nanos};
-use crate::scrub::TableScrub;
+use crate::scrub::{BlockRef, TableScrub};
 use crate::version::table_id;
 use crate::{Error, Result, TableId};
 use std::cell::RefCell;
@@ -34,7 +34,7 @@ struct UnreadableTable {
     pause: Duration,
     next_attempt: Nanos,
     /// The blocks that failed; `None` until the first retry has read the whole table.
-    blocks: Option<Vec<usize>>,
+    blocks: Option<Vec<BlockRef>>,
 }
 
 /// The SSTables of one keyspace that compactions skip.
@@ -77,7 +77,7 @@ impl UnreadableTables {
     }
 
     /// A table due for a retry, with its failed blocks.
-    fn find_due(&self, now: Nanos) -> Option<(TableId, Option<Vec<usize>>)> {
+    fn find_due(&self, now: Nanos) -> Option<(TableId, Option<Vec<BlockRef>>)> {
         let tables = self.0.borrow();
         let (id, table) = tables.iter().find(|(_, table)| table.next_attempt <= now)?;
         Some((*id, table.blocks.clone()))
@@ -88,7 +88,7 @@ impl UnreadableTables {
     fn record_failure(
         &self,
         id: TableId,
-        blocks: &[usize],
+        blocks: &[BlockRef],
         now: Nanos,
         max_pause: Duration,
     ) -> (u32, Duration) {
@@ -176,7 +176,7 @@ impl<E: Env> KeyspaceTree<E> {
     async fn quarantine_unreadable(
         &self,
         id: TableId,
-        blocks: Vec<usize>,
+        blocks: Vec<BlockRef>,
         path: &Path,
         reason: &str,
     ) -> Result<()> {

@@ -242,6 +242,14 @@ fn other_compactions_continue_while_a_block_is_unreadable() {
         let mut model = build_engine(&env).await;
         let patient = Options { unreadable_timeout: Duration::from_secs(3600), ..options() };
         let engine = open(&env, patient).await;
+        // Empties level 1: an unreadable table there would rightly hold up level 0.
+        engine
+            .set_policy("leveled(fanout=100,level1=8KiB,table=64KiB)".parse().unwrap())
+            .await
+            .unwrap();
+        engine.compact().await.unwrap();
+        engine.set_policy(options().compaction).await.unwrap();
+        env.sleep(Duration::from_secs(1)).await;
         let (path, block) = block_from(&env, 100);
         env.disk().break_sector(&path, block + 600).unwrap();
         churn_until_unreadable(&env, &engine, &mut model).await;

@@ -29,7 +29,9 @@ fn entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a
 async fn table(env: &SimEnv, model: &Model) -> VirtualTable<SimEnv> {
     let uid = TableUid(env.random());
     let path = std::path::PathBuf::from(format!("/{:016x}", uid.0));
-    let options = Options { block_bytes: 4096, ..Options::tiny() };
+    // Small tables get several index blocks, too.
+    let index_block_entries = if model.len() < 1000 { 2 } else { 256 };
+    let options = Options { block_bytes: 4096, index_block_entries, ..Options::tiny() };
     let mut writer = TableWriter::create(env.clone(), path.clone(), uid, &options).await.unwrap();
     for ((key, Reverse(seq)), value) in model {
         writer.add(entry(key, *seq, value)).await.unwrap();

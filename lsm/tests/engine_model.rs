@@ -19,7 +19,13 @@ fn run_history(seed: u64) {
         sim.block_on(async {
             let filter_prefix_bytes = rng.below(11) as u32;
             let blob_threshold = [0, 0, 1, 500][rng.index(4)];
-            let options = Options { filter_prefix_bytes, blob_threshold, ..Options::tiny() };
+            let options = Options {
+                filter_prefix_bytes,
+                blob_threshold,
+                index_block_entries: 1 + rng.below(4) as u32,
+                cache_bytes: [0, 8 << 10, 128 << 10][rng.index(3)],
+                ..Options::tiny()
+            };
             let engine = open(&env, options).await;
             let found = collect(&engine, ScanRange::default()).await;
             assert_eq!(found, model.clone().into_iter().collect::<Vec<_>>(), "run {run}");

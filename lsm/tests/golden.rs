@@ -27,6 +27,7 @@ fn options() -> Options {
         wal_segment_bytes: 16 << 10,
         memtable_bytes: 1 << 20,
         max_wal_bytes: 4 << 20,
+        index_block_entries: 3,
         ..Options::tiny()
     };
     options.compression[0] = Codec::Lz4;

@@ -57,7 +57,8 @@ fn same_key_has_its_own_value_in_every_keyspace() {
         assert_eq!((count(&a).await, count(&b).await), (1, 1));
     };
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        // With room for three memtables, only the test starts a flush.
+        let engine = open(&env, Options { memtable_bytes: 1 << 20, ..Options::tiny() }).await;
         assert!(matches!(engine.keyspace(A), Err(Error::Keyspace { id: A, .. })));
         let a = engine.create_keyspace(A, defaults()).await.unwrap();
         let b = engine.create_keyspace(B, defaults()).await.unwrap();

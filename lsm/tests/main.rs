@@ -21,6 +21,7 @@ mod fifo_age;
 mod full_disk;
 mod golden;
 mod golden_support;
+mod index_blocks;
 mod inspect;
 mod keyspaces;
 mod late_writes;

@@ -3,11 +3,9 @@
 
 use crate::engine_support;
 
-use coronet_lsm::env::Env;
 use coronet_lsm::{EngineStats, KeyspaceId, KeyspaceOptions, Options, SyncMode, WriteBatch};
 use coronet_sim::{Sim, SimEnv};
 use engine_support::{TestEngine, key, open, value, write};
-use std::time::Duration;
 
 const KEYS: u64 = 12_000;
 
@@ -43,15 +41,15 @@ async fn read(engine: &TestEngine) -> EngineStats {
 }
 
 fn check_budget_with_missing_filters(stats: &EngineStats, total: u64) {
-    assert!(stats.unloaded_filter_bytes > 0, "all options fit");
+    assert!(stats.metadata_misses > 0, "all filters fit");
     check_budget(stats, total);
 }
 
 fn check_budget(stats: &EngineStats, total: u64) {
     assert!(stats.table_memory_bytes > 0 && stats.cache_bytes > 0);
-    // Filters take at most 3/4 of the budget, indexes come on top, and blocks get at least 1/4.
+    // Filters and indexes take at most 3/4 of the budget, and blocks get at least 1/4.
     let tables = stats.table_memory_bytes;
-    assert!(tables <= total * 3 / 4 + total / 32, "tables hold {tables} of {total} bytes");
+    assert!(tables <= total * 3 / 4, "tables hold {tables} of {total} bytes");
     assert_eq!(stats.cache_budget_bytes, total.saturating_sub(tables).max(total / 4));
     assert!(stats.cache_bytes <= stats.cache_budget_bytes);
 }
@@ -69,38 +67,45 @@ fn indexes_and_filters_count_toward_the_cache_budget() {
         let engine = open(&env, options(total)).await;
         let stats = read(&engine).await;
         check_budget_with_missing_filters(&stats, total as u64);
-        assert!(stats.filter_skips > 0, "no filter fits");
+        assert!(stats.table_probes < stats.gets * 51 / 100, "absent keys pass a filter");
         engine.close().await.unwrap();
 
         // With more memory all filters are loaded, and blocks get the rest.
         let total = 1 << 20;
         let engine = open(&env, options(total)).await;
         let stats = read(&engine).await;
-        assert_eq!(stats.unloaded_filter_bytes, 0);
+        assert_eq!(stats.metadata_misses, 0);
         assert!(stats.table_memory_bytes > KEYS * 60 / 8, "a filter is missing");
         assert_eq!(stats.cache_budget_bytes, total as u64 - stats.table_memory_bytes);
     });
 }
 
 #[test]
-fn filters_are_loaded_once_obsolete_tables_free_their_memory() {
+fn table_of_default_size_needs_three_kilobytes() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
     sim.block_on(async {
-        // Enough for the filters of all keys (90 KiB), but not for those of the inputs and outputs
-        // of a full compaction at the same time.
-        let engine = open(&env, options(216 << 10)).await;
-        let mut left_out = 0;
-        for _ in 0..3 {
-            fill(&env, &engine).await;
-            left_out = left_out.max(engine.stats().unloaded_filter_bytes);
-            env.sleep(Duration::from_secs(1)).await;
-            let stats = read(&engine).await;
-            assert_eq!(stats.unloaded_filter_bytes, 0);
-            assert!(stats.table_memory_bytes > KEYS * 60 / 8, "a filter is missing");
-            check_budget(&stats, 216 << 10);
+        // As many blocks and keys as 64 MiB with values of 1 KiB.
+        let options = Options {
+            block_bytes: 512,
+            cache_bytes: 0,
+            memtable_bytes: 64 << 20,
+            max_wal_bytes: 64 << 20,
+            ..Options::tiny()
+        };
+        let engine = open(&env, options).await;
+        for first in (0..65_536).step_by(512) {
+            let mut batch = WriteBatch::new();
+            (first..first + 512).for_each(|n| batch.put(&key(n), &value(n, 44)));
+            write(&env, &engine, &batch).await;
         }
-        assert!(left_out > 0, "all options fit all the time");
+        engine.flush().await.unwrap();
+        let bytes = engine.stats().table_memory_bytes;
+        assert!((2000..3500).contains(&bytes), "{bytes}");
+        assert_eq!(engine.get(&key(777)).await.unwrap(), Some(value(777, 44)));
+        let stats = engine.stats();
+        assert_eq!((stats.metadata_misses, stats.table_memory_bytes), (2, bytes));
+        assert!(stats.block_read_bytes < 24 << 10);
     });
 }
 

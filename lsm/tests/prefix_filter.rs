@@ -237,15 +237,15 @@ fn prefix_scan_skips_tables_within_a_run() {
 }
 
 #[test]
-fn filter_that_is_not_in_memory_skips_nothing() {
+fn scan_loads_a_filter_that_is_not_in_memory() {
     let sim = Sim::new(5);
     let env = sim.node_env("a");
     sim.block_on(async {
         let options = Options { cache_bytes: 0, filter_prefix_bytes: 2, ..options() };
         let engine = open(&env, options).await;
         flush_keys(&env, &engine, &["a", "z"]).await;
-        assert!(engine.stats().unloaded_filter_bytes > 0);
-        assert_eq!(count_scan(&engine, "k/").await, (0, 0, 0));
+        assert_eq!(count_scan(&engine, "k/").await, (0, 2, 0));
+        assert_eq!(engine.stats().metadata_misses, 2);
         engine.close().await.unwrap();
     });
 }

@@ -199,7 +199,7 @@ fn get_counts_every_probed_table() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");
     sim.block_on(async {
-        // Without filters every SSTable whose key range contains the key is probed.
+        // Filters that have to be read from disk count like cached ones.
         let options = Options { cache_bytes: 1, ..options() };
         let engine = open(&env, options.clone()).await;
         for part in 0..2 {
@@ -212,7 +212,8 @@ fn get_counts_every_probed_table() {
         assert_eq!(tables, 2, "two overlapping runs");
         assert_eq!(engine.get(&key(4)).await.unwrap(), Some(value(4, VALUE_BYTES)));
         let stats = engine.stats();
-        assert_eq!((stats.gets_cached, stats.level_probes[0]), (0, 2));
+        assert_eq!((stats.gets_cached, stats.level_probes[0]), (0, 1));
+        assert_eq!(stats.level_filter_skips[0], 1);
         check_sums(&stats);
     });
 }

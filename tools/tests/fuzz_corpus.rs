@@ -134,7 +134,7 @@ fn write_seeds() {
     let seeds: Vec<(&str, Vec<u8>)> = vec![
         ("table_footer", table[footer..footer + 120].to_vec()),
         ("table_block", with(&[table[5], table[16]], frame(0))),
-        ("table_index", with(&[table[index + 12]], frame(index))),
+        ("table_index", with(&[table[index + 12]], frame(index)[16..].to_vec())),
         ("table_filter", with(&[table[filter + 12]], frame(filter))),
         ("wal_records", log[4096 + 64..4096 + 64 + 80].to_vec()),
         ("manifest_edit", manifest[4096 + 32..4096 + 32 + 39].to_vec()),

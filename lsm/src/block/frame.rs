@@ -24,6 +24,7 @@ pub(crate) enum FrameKind {
     Data = 1,
     Index = 2,
     Filter = 3,
+    TopIndex = 4,
 }
 
 /// The fields of a valid header.

@@ -5,8 +5,8 @@
 //! share one load (single-flight). Long scans and compactions bypass the cache, so that they evict
 //! nothing; blocks just written by a flush or compaction may enter it (*warm* blocks).
 //!
-//! Indexes and filters of open SSTables are charged to the same budget first
-//! ([`TableReservation`]); blocks and rows keep at least 1/4 of it. Rows may always take 1/4 of
+//! Index blocks and filter blocks are charged to the same budget first, and evict only each other
+//! ([`metadata`]); data blocks and rows keep at least 1/4 of it. Rows may always take 1/4 of
 //! what is left, and up to 1/2 while blocks do not use it.
 //!
 //! Blocks of deleted SSTables are removed by the compaction that deleted them. Those that a reader
@@ -15,7 +15,7 @@
 //! Invariant: a cached row is the newest version of its key, committed or not. Every write
 //! invalidates the row of its key.
 
-mod reserve;
+mod metadata;
 mod row_arena;
 mod row_cache;
 mod s3_fifo;
@@ -23,7 +23,8 @@ mod single_flight;
 
 use crate::block::{Block, BlockHashIndex, BlockKey};
 use crate::{EntryRef, Result};
-pub(crate) use reserve::{Depth, TableReservation};
+use metadata::MetadataClock;
+pub(crate) use metadata::{MetadataSlot, SlotOwner};
 pub(crate) use row_cache::{RowCache, RowNamespace};
 use s3_fifo::S3Fifo;
 use single_flight::{LoadRole, SingleFlight};
@@ -69,8 +70,8 @@ pub struct CacheStats {
     pub row_bytes: u64,
     /// Bytes held by indexes and filters of open SSTables.
     pub table_bytes: u64,
-    /// Bytes of filters that are not loaded because the budget is exhausted.
-    pub unloaded_filter_bytes: u64,
+    /// Index blocks and filter blocks that reads had to load.
+    pub metadata_misses: u64,
 }
 
 /// Data blocks and rows in memory, shared by all readers of one engine.
@@ -81,8 +82,8 @@ pub struct BlockCache {
     budget: Cell<usize>,
     /// Taken by open SSTables.
     reserved: Cell<usize>,
-    /// Size of the filters that did not fit.
-    unloaded_filters: Cell<usize>,
+    metadata: RefCell<MetadataClock>,
+    metadata_misses: Cell<u64>,
     blocks: RefCell<S3Fifo<CachedBlock>>,
     rows: RefCell<RowCache>,
     last_namespace: Cell<u32>,
@@ -106,7 +107,8 @@ impl BlockCache {
             total: budget_bytes,
             budget: Cell::new(budget_bytes),
             reserved: Cell::new(0),
-            unloaded_filters: Cell::new(0),
+            metadata: RefCell::default(),
+            metadata_misses: Cell::new(0),
             blocks: RefCell::new(S3Fifo::new(budget_bytes as u64)),
             rows: RefCell::new(RowCache::new(budget_bytes)),
             last_namespace: Cell::new(0),
@@ -128,7 +130,7 @@ impl BlockCache {
             budget: self.budget.get() as u64,
             row_bytes,
             table_bytes: self.reserved.get() as u64,
-            unloaded_filter_bytes: self.unloaded_filters.get() as u64,
+            metadata_misses: self.metadata_misses.get(),
             loaded_bytes: self.loaded_bytes.get(),
             ahead_bytes: self.ahead_bytes.get(),
         }

@@ -25,7 +25,7 @@ pub(crate) struct Compactor {
     pub is_running: Cell<bool>,
     /// By level: the key at which its next compaction begins.
     pub positions: RefCell<[Vec<u8>; LEVELS]>,
-    /// Tables whose index, filter or footer is damaged on disk but intact in memory.
+    /// Tables whose index, filter or footer is damaged.
     pub tables_to_rewrite: RefCell<BTreeSet<TableId>>,
     pub blobs: RefCell<BlobCollector>,
     burst_until: Cell<Nanos>,

@@ -34,10 +34,8 @@ pub(crate) use compactor::Compactor;
 pub use policy::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
 pub(crate) use shape::{RunShape, Shape, ShapeChunk, TableShape};
 
-use crate::cache::Depth;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
-use crate::version::TABLES_PER_YIELD;
 use crate::version::set::Change;
 use crate::{Error, Millis, Result, TableId};
 use job::{CompactionJob, JobInput};
@@ -78,7 +76,6 @@ pub(crate) async fn compaction_task<E: Env>(tree: Rc<KeyspaceTree<E>>) {
             // succeeded.
             tree.compactor.health.record_success();
             tree.progress.notify();
-            tree.load_missing_filters().await;
             tree.wait_for_job(epoch, checked_at).await;
             continue;
         };
@@ -128,26 +125,6 @@ impl<E: Env> KeyspaceTree<E> {
             }
             self.compactor.wake.notify();
             self.progress.changed(epoch).await;
-        }
-    }
-
-    /// Loads filters for which there was no memory, upper levels first. They fit once a compaction
-    /// has removed the SSTables that used it.
-    async fn load_missing_filters(&self) {
-        if !self.cache.has_unloaded_filters() {
-            return;
-        }
-        let version = self.versions.current();
-        for (n, (run, live)) in version.tables().enumerate() {
-            if n % TABLES_PER_YIELD == TABLES_PER_YIELD - 1 {
-                self.env.coop().await;
-            }
-            let depth = Depth::of(run.level, version.last_level());
-            // Without its filter a table is only slower. Damage is reported by the next scrub.
-            let _ = live.file().try_load_filter(depth).await;
-            if self.closing.get() {
-                return;
-            }
         }
     }
 

@@ -201,7 +201,7 @@ impl<E: Env> EngineInner<E> {
         stats.cache_bytes = cache.bytes;
         stats.cache_budget_bytes = cache.budget;
         stats.table_memory_bytes = cache.table_bytes;
-        stats.unloaded_filter_bytes = cache.unloaded_filter_bytes;
+        stats.metadata_misses = cache.metadata_misses;
         stats.pooled_bytes = self.pool.bytes() as u64;
         stats.row_cache_bytes = cache.row_bytes;
         stats.block_read_bytes = cache.loaded_bytes;

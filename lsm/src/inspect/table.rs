@@ -3,8 +3,8 @@
 use super::Finding;
 use crate::block::{BlockCursor, Codec};
 use crate::env::AlignedBuf;
-use crate::table::TableInfo;
 use crate::table::raw::{Meta, open_meta};
+use crate::table::{Index, TableInfo};
 use crate::types::prefix_hash;
 use crate::{EntryKind, EntryRef, Seq, key_hash};
 use std::rc::Rc;
@@ -21,7 +21,7 @@ pub struct BlockReport {
 
 #[derive(Debug, Clone, Default)]
 pub struct TableReport {
-    /// `None` if footer or index cannot be read.
+    /// `None` if footer or top-level index cannot be read.
     pub info: Option<TableInfo>,
     /// Format version.
     pub version: u32,
@@ -57,9 +57,12 @@ pub fn check_table(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -> Ta
     report.index_bytes = meta.index_bytes;
     report.filter_bytes = meta.filter_bytes;
     let mut totals = Totals::default();
-    for i in 0..meta.index.len() {
-        let offset = meta.index.offset(i);
-        match check_block(bytes, &meta, i, &mut totals, &mut |entry| visit(offset, entry)) {
+    report.findings.extend(meta.damage.iter().map(|(offset, what)| Finding::new(*offset, what)));
+    let blocks = meta.indexes.iter().flat_map(|index| (0..index.len()).map(move |i| (index, i)));
+    for (index, i) in blocks {
+        let offset = index.offset(i);
+        match check_block(bytes, &meta, (index, i), &mut totals, &mut |entry| visit(offset, entry))
+        {
             Ok(block) => report.blocks.push(block),
             Err(what) => report.findings.push(Finding::new(offset, what)),
         }
@@ -86,11 +89,11 @@ pub fn check_table(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -> Ta
 fn check_block(
     bytes: &[u8],
     meta: &Meta,
-    i: usize,
+    (index, i): (&Index, usize),
     totals: &mut Totals,
     visit: &mut impl FnMut(EntryRef<'_>),
 ) -> Result<BlockReport, String> {
-    let handle = meta.index.handle(i);
+    let handle = index.handle(i);
     let start = handle.offset as usize;
     let frame = bytes.get(start..start + handle.len).ok_or("the file ends inside the block")?;
     let mut buf = AlignedBuf::default();
@@ -102,7 +105,7 @@ fn check_block(
     let mut has_entry = cursor.seek_to_first(block)?;
     while has_entry {
         if let Some(entry) = cursor.entry() {
-            check_entry(meta, i, &entry, totals)?;
+            check_entry(meta, (index, i), &entry, totals)?;
             visit(entry);
             entries += 1;
         }
@@ -113,7 +116,7 @@ fn check_block(
 
 fn check_entry(
     meta: &Meta,
-    i: usize,
+    (index, i): (&Index, usize),
     entry: &EntryRef<'_>,
     totals: &mut Totals,
 ) -> Result<(), String> {
@@ -123,8 +126,7 @@ fn check_entry(
     {
         return Err(format!("key {key} is out of order"));
     }
-    let first = i.checked_sub(1).map_or(meta.index.smallest(), |i| meta.index.separator(i));
-    if entry.key < first || entry.key > meta.index.separator(i) {
+    if entry.key < index.lower_bound(i) || entry.key > index.separator(i) {
         return Err(format!("key {key} is outside the range that the index has for its block"));
     }
     if !meta.may_contain(key_hash(entry.key)) {

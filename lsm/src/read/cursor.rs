@@ -1,7 +1,6 @@
 //! Cursors over a memtable and over a sorted run, and the common type of all merge inputs.
 
-use super::table_cursor::{CursorOptions, TableCursor};
-use super::{Direction, Seek};
+use super::{CursorOptions, Direction, Seek, TableCursor};
 use crate::env::Env;
 use crate::table::{RunTables, Table, VirtualTable};
 use crate::{EntryKind, EntryRef, Memtable, Pos, Result, Seq};

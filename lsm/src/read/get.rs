@@ -49,11 +49,10 @@ enum TableLookup<E: Env> {
 enum DiskRead<E: Env> {
     /// The search continues in a table.
     Search {
-        table: Rc<Table<E>>,
         /// Index of the table among the [`candidates`].
         candidate: usize,
-        /// Block of the table to read.
-        block: usize,
+        /// False if the filter block is the one that is missing.
+        has_passed_filter: bool,
     },
     /// The entry is found, its blob is missing.
     Blob(Rc<Table<E>>, Hit),
@@ -282,29 +281,31 @@ impl<E: Env> KeyspaceTree<E> {
         at: Seq,
         read: DiskRead<E>,
     ) -> Result<Option<(Rc<Table<E>>, Hit)>> {
-        let (mut table, candidate, block) = match read {
+        let (first, has_passed_filter) = match read {
             DiskRead::Blob(table, hit) => return Ok(Some((table, hit))),
-            DiskRead::Search { table, candidate, block } => (table, candidate, block),
+            DiskRead::Search { candidate, has_passed_filter } => (candidate, has_passed_filter),
         };
-        let mut found = table.search_from(&self.cache, block, key, at).await;
-        if let Ok(None) = found {
-            let hash = key_hash(key);
-            for (level, live) in candidates(version, key).skip(candidate + 1) {
-                if !live.file().may_contain(hash) {
-                    self.probes.record_filter_skip(level);
-                    continue;
-                }
+        let hash = key_hash(key);
+        let mut found = None;
+        for (n, (level, live)) in candidates(version, key).enumerate().skip(first) {
+            let table = live.file();
+            let hit = if n == first && has_passed_filter {
+                table.search_on_disk(&self.cache, key, at).await
+            } else if table.may_contain(hash).await {
                 self.probes.record_probe(level);
-                found = live.file().search(&self.cache, key, hash, at).await;
-                if !matches!(found, Ok(None)) {
-                    table = live.file().clone();
-                    break;
-                }
+                table.search(&self.cache, key, hash, at).await
+            } else {
+                self.probes.record_filter_skip(level);
+                continue;
+            };
+            if let Some(hit) = hit.inspect_err(|error| self.scrubber.report_damage(error))? {
+                found = Some((table.clone(), hit));
+                break;
             }
         }
-        let hit = found.inspect_err(|error| self.scrubber.report_damage(error))?;
-        version.quarantine.check_key(&self.engine.dir, key, hit.as_ref().map(Hit::seq))?;
-        Ok(hit.map(|hit| (table, hit)))
+        let newest = found.as_ref().map(|(_, hit)| hit.seq());
+        version.quarantine.check_key(&self.engine.dir, key, newest)?;
+        Ok(found)
     }
 
     fn search_tables(
@@ -316,7 +317,13 @@ impl<E: Env> KeyspaceTree<E> {
     ) -> Result<TableLookup<E>> {
         let mut found = TableLookup::Absent;
         for (n, (level, live)) in candidates(version, key).enumerate() {
-            if !live.file().may_contain(hash) {
+            let needs_io = |has_passed_filter| {
+                TableLookup::NeedsIo(DiskRead::Search { candidate: n, has_passed_filter })
+            };
+            let Some(may_contain) = live.file().may_contain_cached(hash) else {
+                return Ok(needs_io(false));
+            };
+            if !may_contain {
                 self.probes.record_filter_skip(level);
                 continue;
             }
@@ -327,10 +334,7 @@ impl<E: Env> KeyspaceTree<E> {
                     TableLookup::Blob(live.file().clone(), hit)
                 }
                 Lookup::Found(hit) => TableLookup::Found(hit),
-                Lookup::NeedsBlock(block) => {
-                    let table = live.file().clone();
-                    TableLookup::NeedsIo(DiskRead::Search { table, candidate: n, block })
-                }
+                Lookup::NeedsIo => needs_io(true),
             };
             break;
         }

@@ -14,8 +14,10 @@ use crate::cache::PrefetchStep;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::key_hash;
-use crate::table::Table;
+use crate::prefetch::prefetch;
+use crate::table::{Index, Table};
 use crate::version::Version;
+use std::rc::Rc;
 
 /// Reads prefetched at once: what they touch must fit the L1 cache.
 const MAX_GROUP_READS: usize = 16;
@@ -36,8 +38,8 @@ struct ReadChain<'a, E: Env> {
     hash: u64,
     /// Memtable, counted from the newest, and record in it.
     record: Option<(usize, u32)>,
-    /// SSTable that may have the key, and block in it.
-    table: Option<(&'a Table<E>, usize)>,
+    /// SSTable that may have the key, its index block, and the data block in that.
+    table: Option<(&'a Table<E>, Rc<Index>, usize)>,
 }
 
 /// One chain per read; `None` if the read is served from a row.
@@ -104,23 +106,25 @@ impl<E: Env> KeyspaceTree<E> {
         });
         for chain in chains.iter_mut().flatten().filter(|chain| chain.record.is_none()) {
             let mut tables = candidates(version, chain.key);
-            let table = tables.find(|(_, live)| live.file().may_contain(chain.hash));
-            chain.table = table.map(|(_, live)| (&**live.file(), 0));
-            if let Some((table, _)) = chain.table {
-                table.prefetch_index(chain.key);
-            }
+            let table =
+                tables.find(|(_, live)| live.file().may_contain_cached(chain.hash) != Some(false));
+            chain.table = table.and_then(|(_, live)| {
+                Some((&**live.file(), live.file().prefetch_index(chain.key)?, 0))
+            });
         }
         self.for_each_record(chains, |memtable, record| memtable.prefetch_version(record));
         for chain in chains.iter_mut().flatten() {
-            chain.table = chain.table.take().and_then(|(table, _)| {
-                table.prefetch_cache_slot(chain.key).map(|block| (table, block))
+            chain.table = chain.table.take().and_then(|(table, index, _)| {
+                let block = Some(index.find_block(chain.key)).filter(|i| *i < index.len())?;
+                prefetch(index.cache_slot(block));
+                Some((table, index, block))
             });
         }
         self.for_each_record(chains, |memtable, record| memtable.prefetch_value(record));
         for step in [PrefetchStep::Slot, PrefetchStep::Block, PrefetchStep::Entry] {
             for chain in chains.iter().flatten() {
-                if let Some((table, block)) = chain.table {
-                    table.prefetch_block(&self.cache, step, block, chain.hash);
+                if let Some((table, index, block)) = &chain.table {
+                    table.prefetch_block(&self.cache, step, index, *block, chain.hash);
                 }
             }
         }

@@ -15,6 +15,7 @@
 //! After an error the position of a cursor is undefined until the next `seek`.
 
 mod cursor;
+mod cursor_options;
 mod get;
 mod group_prefetch;
 mod loser_tree;
@@ -26,6 +27,7 @@ mod table_cursor;
 mod view;
 
 pub use cursor::{MemtableCursor, RunCursor, Source};
+pub use cursor_options::CursorOptions;
 pub use get::CachedRead;
 pub use group_prefetch::PrefetchedGroup;
 pub use merge::MergeCursor;
@@ -33,5 +35,5 @@ pub use range::ScanRange;
 pub(crate) use scan::run_source;
 pub use scan::{Scan, ScanOptions};
 pub use seek::{Direction, Seek};
-pub use table_cursor::{CursorOptions, TableCursor};
+pub use table_cursor::TableCursor;
 pub use view::VisibleCursor;

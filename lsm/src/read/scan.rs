@@ -205,8 +205,8 @@ impl<E: Env> KeyspaceTree<E> {
         if options.include_quarantined {
             version = Rc::new(version.with_quarantine(Quarantine::default()));
         }
-        let sources = self.scan_sources(&version, &options);
         let now = if options.include_expired { Millis(0) } else { self.engine.now() };
+        let sources = self.scan_sources(&version, &options).await;
         let cursor = VisibleCursor::new(self.env.clone(), MergeCursor::new(sources), at, now)
             .with_end(options.range.end.clone());
         let mut scan = Scan {
@@ -230,18 +230,23 @@ impl<E: Env> KeyspaceTree<E> {
         Ok(scan)
     }
 
-    fn scan_sources(&self, version: &Version<E>, scan: &ScanOptions) -> Vec<Source<E>> {
-        let memtables = self.memtables.borrow();
-        let memtables = memtables
-            .newest_first()
-            .map(|memtable| Source::Memtable(MemtableCursor::new(memtable.clone())));
+    /// Takes the memtables before the first wait, so that they fit `version`.
+    async fn scan_sources(&self, version: &Version<E>, scan: &ScanOptions) -> Vec<Source<E>> {
+        let mut sources: Vec<_> = (self.memtables.borrow().newest_first())
+            .map(|memtable| Source::Memtable(MemtableCursor::new(memtable.clone())))
+            .collect();
         let mut options = CursorOptions::scan(self.cache.clone());
         if scan.include_quarantined {
             options = options.skip_damaged();
         }
         let mut pruning = FilterPruning::default();
-        let sources =
-            memtables.chain(table_sources(version, &scan.range, &options, &mut pruning)).collect();
+        let prefix = scan.range.shared_prefix();
+        for run in version.runs() {
+            let selected = pruning.prune(run, scan.range.find_tables(run), prefix).await;
+            if !selected.is_empty() {
+                sources.push(run_source(run, selected, options.clone()));
+            }
+        }
         self.stats.update(|stats| {
             stats.scan_filter_skips += pruning.skips;
             stats.scan_filter_probes += pruning.probes;
@@ -262,27 +267,28 @@ struct FilterPruning {
 impl FilterPruning {
     /// Removes excluded tables from both ends of `selected`. A table between two others holds only
     /// keys with the prefix.
-    fn prune<E: Env>(
+    async fn prune<E: Env>(
         &mut self,
         run: &Run<E>,
         mut selected: Range<usize>,
         prefix: &[u8],
     ) -> Range<usize> {
-        let mut is_excluded = |position| {
-            run.tables().get(position).is_some_and(|live| self.try_exclude(live.file(), prefix))
+        let mut is_excluded = async |position| match run.tables().get(position) {
+            Some(live) => self.try_exclude(live.file(), prefix).await,
+            None => false,
         };
-        while selected.start < selected.end && is_excluded(selected.start) {
+        while selected.start < selected.end && is_excluded(selected.start).await {
             selected.start += 1;
         }
-        while selected.start + 1 < selected.end && is_excluded(selected.end - 1) {
+        while selected.start + 1 < selected.end && is_excluded(selected.end - 1).await {
             selected.end -= 1;
         }
         selected
     }
 
     /// Returns true if the filter of `table` excludes all keys with the prefix.
-    fn try_exclude<E: Env>(&mut self, table: &Table<E>, prefix: &[u8]) -> bool {
-        match table.excludes_prefix(prefix) {
+    async fn try_exclude<E: Env>(&mut self, table: &Table<E>, prefix: &[u8]) -> bool {
+        match table.excludes_prefix(prefix).await {
             Some(true) => {
                 self.skips += 1;
                 true
@@ -294,21 +300,6 @@ impl FilterPruning {
             None => false,
         }
     }
-}
-
-/// One source per sorted run that may have keys of the range.
-fn table_sources<E: Env>(
-    version: &Version<E>,
-    range: &ScanRange,
-    options: &CursorOptions,
-    pruning: &mut FilterPruning,
-) -> Vec<Source<E>> {
-    let prefix = range.shared_prefix();
-    let sources = version.runs().filter_map(|run| {
-        let selected = pruning.prune(run, range.find_tables(run), prefix);
-        (!selected.is_empty()).then(|| run_source(run, selected, options.clone()))
-    });
-    sources.collect()
 }
 
 /// A source for consecutive tables of a run.

@@ -1,6 +1,6 @@
 //! Target and direction of a cursor movement.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 /// Direction of a cursor or scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -10,6 +10,24 @@ pub enum Direction {
     Forward,
     /// Keys descend.
     Backward,
+}
+
+impl Direction {
+    /// The first position in this direction; there must be one.
+    pub(super) fn first_of(self, positions: &Range<usize>) -> usize {
+        match self {
+            Direction::Forward => positions.start,
+            Direction::Backward => positions.end - 1,
+        }
+    }
+
+    /// Removes the first position in this direction.
+    pub(super) fn pop(self, positions: &mut Range<usize>) {
+        match self {
+            Direction::Forward => positions.start += 1,
+            Direction::Backward => positions.end -= 1,
+        }
+    }
 }
 
 /// Where a cursor moves, and in which direction it continues.

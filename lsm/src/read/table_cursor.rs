@@ -1,74 +1,15 @@
 //! A cursor over one SSTable, with readahead.
 
-use super::{Direction, Seek};
+use super::{CursorOptions, Direction, Seek};
 use crate::block::{Block, BlockCursor, ReverseBlockCursor};
 use crate::env::{Env, PAGE};
-use crate::table::{BlockSpan, Table, VirtualTable};
+use crate::table::{BlockSpan, Index, Table, VirtualTable};
 use crate::{BlockCache, EntryRef, Error, Result};
 use std::ops::{Bound, Range};
 use std::rc::Rc;
 
-/// Largest readahead.
-const MAX_READAHEAD_BYTES: usize = 256 << 10;
-/// Lower bound for the readahead limits of compactions.
-const MIN_READAHEAD_BYTES: usize = 32 << 10;
 /// First readahead of a scan; it doubles with each read.
 const INITIAL_READAHEAD_BYTES: usize = 16 << 10;
-
-/// How a cursor reads blocks.
-#[derive(Debug, Clone)]
-pub struct CursorOptions {
-    /// Blocks come from this cache first.
-    cache: Option<Rc<BlockCache>>,
-    /// Only checked for [`TableCursor::is_warm`].
-    warm_cache: Option<Rc<BlockCache>>,
-    max_readahead: usize,
-    /// Passes over damaged blocks, whose keys are in quarantine.
-    skips_damaged: bool,
-}
-
-impl CursorOptions {
-    /// For user scans. The first block that is not cached is read into the cache, so that repeated
-    /// short scans need no I/O. Later ones are read ahead in growing spans and bypass the cache.
-    pub fn scan(cache: Rc<BlockCache>) -> Self {
-        CursorOptions { cache: Some(cache), skips_damaged: false, ..Self::compaction() }
-    }
-
-    /// For reading everything once: large reads that bypass the cache. Skips damaged blocks, whose
-    /// keys are in quarantine.
-    pub fn compaction() -> Self {
-        CursorOptions {
-            cache: None,
-            warm_cache: None,
-            max_readahead: MAX_READAHEAD_BYTES,
-            skips_damaged: true,
-        }
-    }
-
-    /// Passes over damaged blocks.
-    pub fn skip_damaged(self) -> Self {
-        CursorOptions { skips_damaged: true, ..self }
-    }
-
-    /// Makes [`TableCursor::is_warm`] report whether `cache` holds the current block.
-    pub fn with_warm_cache(self, cache: Rc<BlockCache>) -> Self {
-        CursorOptions { warm_cache: Some(cache), ..self }
-    }
-
-    /// For a reader that stops after about `bytes` of a table. Limits the readahead to half of it,
-    /// because the next reader has to read the unused rest again.
-    pub fn with_expected_bytes(self, bytes: u64) -> Self {
-        let half = usize::try_from(bytes / 2).unwrap_or(MAX_READAHEAD_BYTES);
-        let max_readahead = half.clamp(MIN_READAHEAD_BYTES, MAX_READAHEAD_BYTES);
-        CursorOptions { max_readahead, ..self }
-    }
-
-    /// Limits the readahead to `bytes`.
-    pub fn with_max_readahead(self, bytes: usize) -> Self {
-        let max_readahead = self.max_readahead.min(bytes.max(MIN_READAHEAD_BYTES));
-        CursorOptions { max_readahead, ..self }
-    }
-}
 
 /// All versions in one SSTable, within its bounds.
 pub struct TableCursor<E: Env> {
@@ -79,6 +20,11 @@ pub struct TableCursor<E: Env> {
     forward: BlockCursor,
     /// Position in the current block if the direction is backward, otherwise empty.
     backward: ReverseBlockCursor,
+    /// The current index block, to which `block`, `blocks_left` and `span` refer. The top-level index
+    /// until one is entered.
+    index: Rc<Index>,
+    /// Like `blocks_left`.
+    index_blocks_left: Range<usize>,
     /// The current block.
     block: usize,
     /// Blocks within the bounds not entered yet: taken from the start forward, from the end
@@ -105,6 +51,8 @@ impl<E: Env> TableCursor<E> {
     /// Starts at the end; seek first.
     pub fn new(table: VirtualTable<E>, options: CursorOptions) -> Self {
         TableCursor {
+            index: table.table.top_index().clone(),
+            index_blocks_left: 0..0,
             table,
             options,
             direction: Direction::Forward,
@@ -133,13 +81,10 @@ impl<E: Env> TableCursor<E> {
         let seek = seek.into();
         let mut target = self.target.take().unwrap_or_default();
         target.key.clear();
-        let index = self.table.table.index();
         let bounds = &self.table.bounds;
         match seek {
             Seek::Forward(key) => {
                 target.key.extend_from_slice(key.max(&*bounds.first));
-                self.blocks_left =
-                    index.find_block(&target.key)..index.block_after(&bounds.last, true);
             }
             Seek::Backward(bound) => {
                 let last = &*bounds.last;
@@ -150,15 +95,29 @@ impl<E: Env> TableCursor<E> {
                 };
                 target.key.extend_from_slice(key);
                 target.is_inclusive = is_inclusive;
-                self.blocks_left =
-                    index.find_block(&bounds.first)..index.block_after(key, is_inclusive);
             }
         }
         self.target = Some(target);
         self.direction = seek.direction();
+        self.index_blocks_left = self.select_blocks(self.table.table.top_index());
+        self.blocks_left = 0..0;
         self.readahead = if self.options.cache.is_some() { 0 } else { self.options.max_readahead };
         self.leave_block();
         self.enter_next()
+    }
+
+    /// The blocks of `index` between the target and the bound ahead.
+    fn select_blocks(&self, index: &Index) -> Range<usize> {
+        let bounds = &self.table.bounds;
+        match (self.direction, &self.target) {
+            (_, None) => self.table.blocks(index),
+            (Direction::Forward, Some(target)) => {
+                index.find_block(&target.key)..index.block_after(&bounds.last, true)
+            }
+            (Direction::Backward, Some(target)) => {
+                index.find_block(&bounds.first)..index.block_after(&target.key, target.is_inclusive)
+            }
+        }
     }
 
     /// The current entry.
@@ -191,7 +150,7 @@ impl<E: Env> TableCursor<E> {
             Direction::Forward => self.forward.advance(),
             Direction::Backward => self.backward.advance(),
         };
-        if advanced.map_err(|what| self.table.table.corruption(self.block, what))? {
+        if advanced.map_err(|what| self.table.table.corruption(&self.index, self.block, what))? {
             self.end_outside_bounds();
             return Ok(true);
         }
@@ -203,9 +162,17 @@ impl<E: Env> TableCursor<E> {
         while self.needs_load {
             let table = self.table.table.clone();
             match &self.options.cache {
+                cache if self.blocks_left.is_empty() => {
+                    let n = self.direction.first_of(&self.index_blocks_left);
+                    let index = match cache {
+                        Some(_) => table.load_index(n).await?,
+                        None => table.read_index(n).await?,
+                    };
+                    self.enter_index(index);
+                }
                 Some(cache) if self.readahead == 0 => {
                     let cache = cache.clone();
-                    let block = table.load_block(&cache, self.next_block()).await?;
+                    let block = table.load_block(&cache, &self.index, self.next_block()).await?;
                     self.readahead = INITIAL_READAHEAD_BYTES;
                     self.needs_load = false;
                     if self.enter(block)? {
@@ -214,12 +181,12 @@ impl<E: Env> TableCursor<E> {
                 }
                 _ => {
                     let next = self.next_block();
-                    let span = match table.read_blocks(self.next_span()).await {
+                    let span = match table.read_blocks(&self.index, self.next_span()).await {
                         // Perhaps only a later block is unreadable. Reading restarts with single
                         // blocks, because a bad sector takes long to fail.
                         Err(Error::Io { .. }) => {
                             self.readahead = 1;
-                            table.read_blocks(next..next + 1).await?
+                            table.read_blocks(&self.index, next..next + 1).await?
                         }
                         read => read?,
                     };
@@ -245,26 +212,47 @@ impl<E: Env> TableCursor<E> {
 
     /// The next block to enter; there must be one left.
     fn next_block(&self) -> usize {
-        match self.direction {
-            Direction::Forward => self.blocks_left.start,
-            Direction::Backward => self.blocks_left.end - 1,
-        }
+        self.direction.first_of(&self.blocks_left)
     }
 
-    fn pop_block(&mut self) {
-        match self.direction {
-            Direction::Forward => self.blocks_left.start += 1,
-            Direction::Backward => self.blocks_left.end -= 1,
+    /// Enters the next index block.
+    fn enter_index(&mut self, index: Rc<Index>) {
+        self.direction.pop(&mut self.index_blocks_left);
+        self.blocks_left = self.select_blocks(&index);
+        if index.offset(0) != self.index.offset(0) {
+            self.span = None;
         }
+        self.index = index;
+    }
+
+    /// Enters or skips the next index block; false if that needs I/O.
+    fn try_enter_index(&mut self) -> bool {
+        let n = self.direction.first_of(&self.index_blocks_left);
+        let table = &self.table.table;
+        if self.is_skipped(table.top_index(), n) {
+            self.direction.pop(&mut self.index_blocks_left);
+            return true;
+        }
+        let index = table.cached_index(n).as_deref().cloned();
+        let Some(index) = index else { return false };
+        self.enter_index(index);
+        true
     }
 
     /// Enters blocks until one has an entry or none is left; false if that needs I/O.
     fn enter_next(&mut self) -> Result<bool> {
         self.needs_load = false;
-        while !self.blocks_left.is_empty() {
+        while !self.blocks_left.is_empty() || !self.index_blocks_left.is_empty() {
+            if self.blocks_left.is_empty() {
+                if self.try_enter_index() {
+                    continue;
+                }
+                self.needs_load = true;
+                return Ok(false);
+            }
             let next = self.next_block();
-            if self.is_skipped(next) {
-                self.pop_block();
+            if self.is_skipped(&self.index, next) {
+                self.direction.pop(&mut self.blocks_left);
                 continue;
             }
             let Some(block) = self.block_in_memory(next)? else {
@@ -281,9 +269,9 @@ impl<E: Env> TableCursor<E> {
     }
 
     /// Whether the cursor skips block `i` because it is damaged.
-    fn is_skipped(&self, i: usize) -> bool {
+    fn is_skipped(&self, index: &Index, i: usize) -> bool {
         let table = &self.table.table;
-        (self.options.skips_damaged && table.is_damaged(i)) || table.is_skipped(i)
+        (self.options.skips_damaged && table.is_damaged(index, i)) || table.is_skipped(index, i)
     }
 
     fn block_in_memory(&self, i: usize) -> Result<Option<Block>> {
@@ -291,16 +279,17 @@ impl<E: Env> TableCursor<E> {
         if let Some(span) = &self.span
             && span.contains(i)
         {
-            return table.open_block(span, i).map(Some);
+            return table.open_block(span, &self.index, i).map(Some);
         }
-        Ok(self.options.cache.as_ref().and_then(|cache| table.cached_block(cache, i)))
+        Ok(self.options.cache.as_ref().and_then(|cache| table.cached_block(cache, &self.index, i)))
     }
 
     /// Enters the next block; false if it has no entry at or after the target.
     fn enter(&mut self, block: Block) -> Result<bool> {
         self.block = self.next_block();
-        self.pop_block();
-        let is_cached = |cache: &Rc<BlockCache>| self.table.table.is_cached(cache, self.block);
+        self.direction.pop(&mut self.blocks_left);
+        let is_cached =
+            |cache: &Rc<BlockCache>| self.table.table.is_cached(cache, &self.index, self.block);
         self.is_warm = self.options.warm_cache.as_ref().is_some_and(is_cached);
         let found = match (self.direction, &self.target) {
             (Direction::Forward, Some(target)) => self.forward.seek(block, &target.key),
@@ -313,7 +302,8 @@ impl<E: Env> TableCursor<E> {
             }
             (Direction::Backward, None) => self.backward.seek(block, Bound::Unbounded),
         };
-        let found = found.map_err(|what| self.table.table.corruption(self.block, what))?;
+        let found =
+            found.map_err(|what| self.table.table.corruption(&self.index, self.block, what))?;
         self.target = None;
         self.end_outside_bounds();
         Ok(found)
@@ -343,20 +333,21 @@ impl<E: Env> TableCursor<E> {
 
     /// The next blocks that fit the readahead, measured in whole pages; at least one.
     fn next_span(&self) -> Range<usize> {
-        let index = self.table.table.index();
+        let index = &self.index;
         let next = self.next_block();
         match self.direction {
             Direction::Forward => {
                 let start = index.offset(next);
                 let limit = start - start % PAGE as u64 + self.readahead as u64;
-                let fits = |i: &usize| index.handle(*i).end() <= limit && !self.is_skipped(*i);
+                let fits =
+                    |i: &usize| index.handle(*i).end() <= limit && !self.is_skipped(index, *i);
                 let last = (next + 1..self.blocks_left.end).take_while(fits).last();
                 next..last.map_or(next + 1, |i| i + 1)
             }
             Direction::Backward => {
                 let end = index.handle(next).end().next_multiple_of(PAGE as u64);
                 let limit = end.saturating_sub(self.readahead as u64);
-                let fits = |i: &usize| index.offset(*i) >= limit && !self.is_skipped(*i);
+                let fits = |i: &usize| index.offset(*i) >= limit && !self.is_skipped(index, *i);
                 let first = (self.blocks_left.start..next).rev().take_while(fits).last();
                 first.unwrap_or(next)..next + 1
             }

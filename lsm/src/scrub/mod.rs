@@ -6,34 +6,32 @@
 //! - A block that is damaged in two reads in a row goes into quarantine
 //!   ([`crate::version::quarantine`]): reads of its keys fail and compactions skip it; the other
 //!   blocks stay readable.
-//! - If footer, index or filter are damaged on disk, memory still holds them. Compaction rewrites
-//!   the table, because the next start would lose all of it.
+//! - If footer, index or filter are damaged, compaction rewrites the table while memory, or the other
+//!   copy of an index block, still has what it needs. An index block without any intact copy goes into
+//!   quarantine like a data block.
 //! - A block that the disk fails to read is only reported, since the failure may pass while a
 //!   quarantine stays. It is quarantined if a compaction needs it for too long
 //!   ([`crate::unreadable`]).
 //!
 //! The operator gets one line per incident.
 
-mod block;
 mod quarantine;
+mod table;
+
+pub(crate) use table::{BlockRef, TableScrub};
 
 use crate::engine::{EngineInner, KeyspaceTree};
-use crate::env::{Env, PAGE};
+use crate::env::Env;
 use crate::signal::Signal;
 use crate::table::Table;
 use crate::unreadable::UnreadableTables;
-use crate::version::{LiveTable, TABLES_PER_YIELD, table_id};
+use crate::version::{TABLES_PER_YIELD, table_id};
 use crate::{Error, Result, TableId};
 use std::cell::{Cell, RefCell};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Size of one read.
-const READ_BYTES: u64 = 256 << 10;
-/// A step ends after blobs of this size.
-const READ_BLOB_BYTES: u64 = 2 << 20;
 /// Incidents stored until the next [`Scrubber::take_incidents`]; later ones only count in the
 /// statistics.
 const MAX_INCIDENTS: usize = 64;
@@ -121,32 +119,6 @@ impl<E: Env> EngineInner<E> {
     }
 }
 
-/// Progress through one SSTable.
-pub(crate) struct TableScrub<E: Env> {
-    live: Rc<LiveTable<E>>,
-    blocks_left: Range<usize>,
-    damaged: Vec<usize>,
-    /// Blocks before this one are read one at a time, because a read of several failed.
-    single_until: usize,
-    /// Blocks that the disk failed to read.
-    pub unreadable: Vec<usize>,
-    /// Error of the first unreadable block.
-    pub error: Option<Error>,
-}
-
-impl<E: Env> TableScrub<E> {
-    pub fn new(live: Rc<LiveTable<E>>) -> Self {
-        TableScrub {
-            blocks_left: live.table.blocks(),
-            live,
-            damaged: Vec::new(),
-            single_until: 0,
-            unreadable: Vec::new(),
-            error: None,
-        }
-    }
-}
-
 /// Progress of a pass over all SSTables of a keyspace.
 pub(crate) struct Pass<E: Env> {
     /// Tables left, with the size of their data; the last one is next.
@@ -205,21 +177,6 @@ impl<E: Env> KeyspaceTree<E> {
         self.quarantine_damaged(scrub).await
     }
 
-    /// Reads all blocks that are left, unless the engine closes.
-    pub async fn scrub_blocks(&self, scrub: &mut TableScrub<E>) {
-        while !self.closing.get() && self.scrub_next_blocks(scrub).await.is_some() {
-            self.env.coop().await;
-        }
-    }
-
-    /// Reads the given blocks one at a time.
-    pub async fn recheck_blocks(&self, scrub: &mut TableScrub<E>, blocks: &[usize]) {
-        for i in blocks {
-            self.recheck_block(scrub, *i).await;
-            self.env.coop().await;
-        }
-    }
-
     /// Does the next read of the current pass, or the first of a new one. Returns the pause until
     /// the next step.
     pub async fn scrub_step(&self, pass: &mut Option<Pass<E>>) -> Duration {
@@ -276,72 +233,12 @@ impl<E: Env> KeyspaceTree<E> {
         Pass { tables, bytes_left, current: None }
     }
 
-    /// Reads and checks the next blocks. Returns the number of bytes, `None` at the end.
-    async fn scrub_next_blocks(&self, scrub: &mut TableScrub<E>) -> Option<u64> {
-        let table = scrub.live.file().clone();
-        let index = table.index();
-        if scrub.blocks_left.is_empty() {
-            return None;
-        }
-        let first = scrub.blocks_left.start;
-        let start = index.offset(first);
-        let limit = start - start % PAGE as u64 + READ_BYTES;
-        let fits = |i: &usize| *i >= scrub.single_until && index.handle(*i).end() <= limit;
-        let others = first + 1..scrub.blocks_left.end;
-        let mut end = others.take_while(fits).last().map_or(first + 1, |i| i + 1);
-        let mut blob_bytes = 0;
-        match table.read_blocks(first..end).await {
-            Ok(span) => {
-                for i in (first..end).filter(|i| !table.is_damaged(*i)) {
-                    match scrub.check_block(&span, i).await {
-                        Ok(bytes) => blob_bytes += bytes,
-                        Err(_) => self.recheck_block(scrub, i).await,
-                    }
-                    self.env.coop().await;
-                    if blob_bytes >= READ_BLOB_BYTES {
-                        end = i + 1;
-                        break;
-                    }
-                }
-            }
-            Err(_) if end > first + 1 => {
-                scrub.single_until = end;
-                return Some(0);
-            }
-            Err(_) if table.is_damaged(first) => {}
-            Err(_) => self.recheck_block(scrub, first).await,
-        }
-        scrub.blocks_left.start = end;
-        Some(index.handle(end - 1).end() - start + blob_bytes)
-    }
-
-    /// Reads a block again that was damaged or unreadable: only a second failure counts.
-    async fn recheck_block(&self, scrub: &mut TableScrub<E>, i: usize) {
-        let table = scrub.live.file().clone();
-        let check = async { scrub.check_block(&table.read_blocks(i..i + 1).await?, i).await };
-        match check.await {
-            Ok(_) => self.stats.update(|stats| stats.damage_not_confirmed += 1),
-            Err(ref error @ Error::Corruption { ref path, .. }) => {
-                if path != table.path() && scrub.damaged.is_empty() {
-                    let table = table.path().display();
-                    self.scrubber
-                        .add_incident(format!("{error}; this counts as damage of {table}"));
-                }
-                scrub.damaged.push(i);
-            }
-            Err(error) => {
-                scrub.unreadable.push(i);
-                scrub.error.get_or_insert(error);
-            }
-        }
-    }
-
     /// Reads footer, index and filter from disk. If that fails twice in a row, requests a rewrite
     /// of the table.
     async fn check_metadata(&self, scrub: &TableScrub<E>) {
         let table = scrub.live.file();
         // If the disk returns nothing of the file, the whole device may be gone for a while.
-        let is_file_unreadable = scrub.unreadable.len() == table.index().len();
+        let is_file_unreadable = !scrub.unreadable.is_empty() && !scrub.has_read_data;
         for is_second_read in [false, true] {
             let error = match Table::open(&self.env, table.path(), table.info().uid).await {
                 Err(error @ (Error::Corruption { .. } | Error::UnknownVersion { .. })) => error,
@@ -352,7 +249,7 @@ impl<E: Env> KeyspaceTree<E> {
             if is_second_read && self.compactor.tables_to_rewrite.borrow_mut().insert(scrub.live.id)
             {
                 self.scrubber.add_incident(format!(
-                    "{error}; no data is lost, the table is rewritten from its copy in memory"
+                    "{error}; the table is rewritten with a new index and filter"
                 ));
                 self.compactor.wake.notify();
             }

@@ -1,6 +1,6 @@
 //! Puts the keys of damaged blocks into quarantine, and lifts it.
 
-use super::TableScrub;
+use super::{BlockRef, TableScrub};
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::version::LiveTable;
@@ -41,14 +41,15 @@ impl<E: Env> KeyspaceTree<E> {
     pub async fn quarantine_blocks(
         &self,
         id: TableId,
-        blocks: Vec<usize>,
+        blocks: Vec<BlockRef>,
         describe: impl Fn(u64) -> String,
     ) -> Result<u64> {
         let Some((_, live)) = self.versions.find(id) else { return Ok(0) };
         let table = live.file();
-        let live_blocks = live.table.blocks();
-        let new = blocks.into_iter().filter(|i| live_blocks.contains(i) && !table.is_damaged(*i));
-        let damaged: Vec<DamagedRange> = new.map(|i| self.damaged_range(&live, i)).collect();
+        let new = blocks.iter().filter(|BlockRef { index, i }| {
+            live.table.blocks(index).contains(i) && !table.is_damaged(index, *i)
+        });
+        let damaged: Vec<_> = new.map(|block| self.damaged_range(&live, block)).collect();
         if damaged.is_empty() {
             return Ok(0);
         }
@@ -65,16 +66,15 @@ impl<E: Env> KeyspaceTree<E> {
         Ok(added)
     }
 
-    /// The keys that may be lost with block `i`.
-    fn damaged_range(&self, live: &LiveTable<E>, i: usize) -> DamagedRange {
+    /// The keys that may be lost with a block.
+    fn damaged_range(&self, live: &LiveTable<E>, block: &BlockRef) -> DamagedRange {
         let table = live.file();
         let bounds = &live.table.bounds;
-        let index = table.index();
+        let BlockRef { ref index, i } = *block;
+        let is_first = index.offset(i) == 0 || index.offset(i) == table.top_index().offset(0);
         // The newest version of a key equal to the previous separator is in a previous block.
-        let start = match i.checked_sub(1) {
-            None => index.smallest().into(),
-            Some(previous) => key_after(index.separator(previous)),
-        };
+        let start =
+            if is_first { index.smallest().into() } else { key_after(index.lower_bound(i)) };
         DamagedRange {
             keyspace: self.keyspace,
             uid: table.info().uid,

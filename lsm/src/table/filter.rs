@@ -3,9 +3,11 @@
 //! The upper half of a key's hash selects a line of 512 bits, the lower half the bits within it.
 //! At 10 bits per key about 1.2 % of absent keys pass (a plain bloom filter: 0.8 %).
 //!
+//! On disk and in the cache the lines are grouped into filter blocks, so the hash selects the block, too.
+//!
 //! The filter may also hold the keys' prefixes of one length, so that scans can skip tables.
 
-use crate::block::{Damage, u32_at};
+use crate::block::{Damage, FRAME_HEADER_BYTES, u32_at};
 use crate::key_hash;
 use crate::prefetch::prefetch;
 use crate::types::prefix_hash;
@@ -14,6 +16,25 @@ use coronet_probe::{Bug, seeded};
 /// Most bits set per key; 32 bits of hash do not yield more independent ones.
 const MAX_PROBES: u32 = 16;
 const LINE_BYTES: usize = 64;
+/// Lines per filter block: 8 KiB.
+pub(super) const BLOCK_LINES: usize = 128;
+
+/// Bytes of the frames that hold this many lines.
+pub(super) fn frame_bytes(lines: usize) -> u64 {
+    (lines.div_ceil(BLOCK_LINES) * (FRAME_HEADER_BYTES + 4) + lines * LINE_BYTES) as u64
+}
+
+#[inline]
+fn line_of(hash: u64, lines: u32) -> usize {
+    (((hash >> 32) * u64::from(lines)) >> 32) as usize
+}
+
+/// The filter block of a hash and its line there, in a filter of `lines`.
+#[inline]
+pub(super) fn locate(hash: u64, lines: u32) -> (usize, usize) {
+    let line = line_of(hash, lines);
+    (line / BLOCK_LINES, line % BLOCK_LINES)
+}
 
 #[derive(Debug, Clone, Copy)]
 #[repr(align(64))]
@@ -57,7 +78,7 @@ impl FilterHashes {
     }
 }
 
-/// An approximate set of hashes: no false negatives.
+/// An approximate set of hashes: no false negatives. A whole filter, or one block of it.
 #[derive(Debug)]
 pub(super) struct Filter {
     lines: Vec<CacheLine>,
@@ -74,30 +95,38 @@ impl Filter {
         Filter { lines: vec![CacheLine([0; 8]); lines as usize], probes }
     }
 
-    fn line_of(&self, hash: u64) -> usize {
-        (((hash >> 32) * self.lines.len() as u64) >> 32) as usize
-    }
-
     pub fn insert(&mut self, hash: u64) {
-        let line = self.line_of(hash);
+        let line = line_of(hash, self.lines());
         let words = &mut self.lines[line].0;
         for bit in bits_of(hash, self.probes) {
             words[bit >> 6] |= 1 << (bit & 63);
         }
     }
 
-    /// Prefetches the line that [`Filter::may_contain`] reads.
-    pub fn prefetch(&self, hash: u64) {
-        if let Some(line) = self.lines.get(self.line_of(hash)) {
+    pub fn prefetch(&self, line: usize) {
+        if let Some(line) = self.lines.get(line) {
             prefetch(line);
         }
     }
 
-    pub fn may_contain(&self, hash: u64) -> bool {
+    #[cfg(test)]
+    fn may_contain(&self, hash: u64) -> bool {
+        self.has_in_line(line_of(hash, self.lines()), hash)
+    }
+
+    /// Cuts a whole filter into its blocks.
+    pub fn blocks(&self) -> impl Iterator<Item = Filter> {
+        self.lines
+            .chunks(BLOCK_LINES)
+            .map(|lines| Filter { lines: lines.to_vec(), probes: self.probes })
+    }
+
+    /// Whether all bits of the hash are set in the line that [`locate`] returned.
+    pub fn has_in_line(&self, line: usize, hash: u64) -> bool {
         if hash.is_multiple_of(4) && seeded(Bug::FilterDenies) {
             return false;
         }
-        let CacheLine(words) = &self.lines[self.line_of(hash)];
+        let CacheLine(words) = &self.lines[line];
         bits_of(hash, self.probes).all(|bit| words[bit >> 6] >> (bit & 63) & 1 == 1)
     }
 

@@ -1,12 +1,13 @@
 //! The footer: the last page of an SSTable, with the offsets of index and filter and the totals.
 
 use super::TableInfo;
-use super::index::Index;
+use super::filter::frame_bytes;
 use crate::block::{BlockKey, Damage, checksum, u32_at, u64_at};
 use crate::env::PAGE;
 use crate::{Seq, TableUid};
+use std::ops::Range;
 
-pub(super) const VERSION: u32 = 5;
+pub(super) const VERSION: u32 = 6;
 pub(super) const MAGIC: [u8; 8] = *b"CORTABLE";
 /// Bytes in use; the rest of the page is zero.
 const USED_BYTES: usize = 120;
@@ -16,9 +17,13 @@ pub(super) struct Footer {
     pub uid: TableUid,
     pub file_bytes: u64,
     pub index_offset: u64,
+    /// Bytes of one copy of all index blocks.
     pub index_len: u32,
     pub filter_offset: u64,
     pub filter_len: u32,
+    pub filter_lines: u32,
+    /// Bytes of the top-level index.
+    pub top_len: u32,
     pub blocks: u32,
     pub entries: u64,
     pub deletes: u64,
@@ -51,9 +56,14 @@ impl Footer {
         self.file_bytes - PAGE as u64
     }
 
-    /// File offset behind the filter frame.
+    /// File offset behind the filter, where the second copy of the index blocks begins.
     pub fn filter_end(&self) -> u64 {
         self.filter_offset + u64::from(self.filter_len)
+    }
+
+    pub fn top_frame(&self) -> Range<u64> {
+        let start = self.filter_end() + u64::from(self.index_len);
+        start..start + u64::from(self.top_len)
     }
 
     pub fn encode(&self) -> [u8; PAGE] {
@@ -66,13 +76,13 @@ impl Footer {
             self.index_offset,
             self.filter_offset,
             u64::from(self.index_len) | u64::from(self.filter_len) << 32,
-            u64::from(self.blocks),
+            u64::from(self.blocks) | u64::from(self.filter_lines) << 32,
             self.entries,
             self.deletes,
             self.min_seq.0,
             self.max_seq.0,
             self.raw_bytes,
-            u64::from(self.prefix_bytes),
+            u64::from(self.prefix_bytes) | u64::from(self.top_len) << 32,
             self.prefixes,
         ];
         for (i, word) in words.iter().enumerate() {
@@ -86,13 +96,13 @@ impl Footer {
         page
     }
 
-    /// The table's properties; the index adds the key range.
-    pub fn info(&self, index: &Index) -> TableInfo {
+    /// The table's properties, with its key range.
+    pub fn info(&self, smallest: &[u8], largest: &[u8]) -> TableInfo {
         TableInfo {
             uid: self.uid,
             file_bytes: self.file_bytes,
-            smallest: index.smallest().into(),
-            largest: index.largest().into(),
+            smallest: smallest.into(),
+            largest: largest.into(),
             entries: self.entries,
             deletes: self.deletes,
             min_seq: self.min_seq,
@@ -130,6 +140,8 @@ impl Footer {
             index_len: u32_at(48)?,
             filter_len: u32_at(52)?,
             blocks: u32_at(56)?,
+            filter_lines: u32_at(60)?,
+            top_len: u32_at(108)?,
             entries: u64_at(64)?,
             deletes: u64_at(72)?,
             min_seq: Seq(u64_at(80)?),
@@ -141,22 +153,25 @@ impl Footer {
         if footer.file_bytes != file_bytes {
             return Err("file length differs from the footer".into());
         }
-        if page[108..112].iter().chain(&page[USED_BYTES..]).any(|byte| *byte != 0) {
+        if page[USED_BYTES..].iter().any(|byte| *byte != 0) {
             return Err("footer has unknown fields".into());
         }
         footer.check_consistency()?;
         Ok(footer)
     }
 
-    /// Data, index and filter follow each other without a gap; the footer begins on the next page.
+    /// All frames follow each other without a gap; the footer begins on the next page.
     /// Every block has an entry, and the counters fit together.
     fn check_consistency(&self) -> Result<(), Damage> {
         let index_end = self.index_offset.checked_add(self.index_len.into());
-        let filter_end = self.filter_offset.checked_add(self.filter_len.into());
-        let footer = filter_end.and_then(|end| end.checked_next_multiple_of(PAGE as u64));
+        let rest = [self.filter_len, self.index_len, self.top_len].map(u64::from);
+        let end = self.filter_offset.checked_add(rest.iter().sum());
+        let footer = end.and_then(|end| end.checked_next_multiple_of(PAGE as u64));
         if index_end == Some(self.filter_offset)
             && footer == Some(self.offset())
             && self.blocks > 0
+            && self.filter_lines > 0
+            && frame_bytes(self.filter_lines as usize) == u64::from(self.filter_len)
             && self.entries >= u64::from(self.blocks)
             && self.prefixes <= self.entries
             && (self.prefix_bytes > 0 || self.prefixes == 0)
@@ -181,7 +196,9 @@ mod tests {
             index_offset: 2 * 4096 - 7,
             index_len: 100,
             filter_offset: 2 * 4096 + 93,
-            filter_len: 4096,
+            filter_len: 4120,
+            filter_lines: 64,
+            top_len: 50,
             blocks: 2,
             entries: 10,
             deletes: 3,
@@ -231,6 +248,8 @@ mod tests {
             Footer { filter_len: 4003, ..footer() },
             Footer { index_offset: u64::MAX - 50, ..footer() },
             Footer { filter_offset: u64::MAX - 5, index_offset: u64::MAX - 105, ..footer() },
+            Footer { filter_lines: 65, ..footer() },
+            Footer { top_len: 4096, ..footer() },
             Footer { blocks: 0, ..footer() },
             Footer { deletes: 11, ..footer() },
             Footer { min_seq: Seq(15), ..footer() },

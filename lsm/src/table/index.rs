@@ -1,4 +1,5 @@
-//! The index of an SSTable: length and separator key of each data block.
+//! An index: length and separator key of consecutive blocks. An index block lists data blocks, the
+//! top-level index lists index blocks.
 //!
 //! In memory the index consists of a few flat arrays, in which a search mostly compares abbreviated
 //! separators ([`crate::prefix`]). Blocks lie back to back, so their lengths yield their offsets.
@@ -48,9 +49,10 @@ impl IndexBuilder {
         (self.blocks.len() / 8) as u32
     }
 
-    /// Bytes of the encoded index without the smallest key.
-    pub fn bytes(&self) -> usize {
-        4 + self.blocks.len() + self.keys.len()
+    pub fn last_separator(&self) -> &[u8] {
+        let previous_end =
+            self.blocks.len().checked_sub(12).and_then(|at| u32_at(&self.blocks, at));
+        &self.keys[previous_end.unwrap_or(0) as usize..]
     }
 
     /// Appends the encoded index: length of the smallest key, blocks, smallest key, separators.
@@ -59,6 +61,29 @@ impl IndexBuilder {
         out.extend_from_slice(&self.blocks);
         out.extend_from_slice(smallest);
         out.extend_from_slice(&self.keys);
+    }
+}
+
+/// Cuts the index of a table into index blocks.
+#[derive(Debug, Default)]
+pub(super) struct IndexBlocks {
+    /// With the part of the file that their data blocks fill.
+    pub blocks: Vec<(IndexBuilder, Range<u64>)>,
+    /// About the size of one copy of all index blocks.
+    pub bytes: usize,
+}
+
+impl IndexBlocks {
+    pub fn add(&mut self, separator: &[u8], block: BlockHandle, max_entries: u32) {
+        if self.blocks.last().is_none_or(|(index, _)| index.blocks() >= max_entries) {
+            self.blocks.push((IndexBuilder::default(), block.offset..block.offset));
+            self.bytes += FRAME_HEADER_BYTES + 20 + separator.len();
+        }
+        if let Some((index, data)) = self.blocks.last_mut() {
+            index.add(separator, block.len);
+            data.end = block.end();
+        }
+        self.bytes += 8 + separator.len();
     }
 }
 
@@ -91,8 +116,8 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Decodes the index of `count` blocks, which fill the file up to `end`.
-    pub fn decode(payload: &[u8], count: u32, end: u64) -> Result<Index, Damage> {
+    /// Decodes the index of `count` blocks, which fill this part of the file.
+    pub fn decode(payload: &[u8], count: u32, range: Range<u64>) -> Result<Index, Damage> {
         let truncated = "index is truncated";
         let smallest_len = u32_at(payload, 0).ok_or(truncated)? as usize;
         let count = count as usize;
@@ -104,7 +129,7 @@ impl Index {
         let mut blocks: Vec<BlockEntry> = Vec::with_capacity(count + 1);
         let entry =
             |offset, key_end| BlockEntry { offset, key_end, cache_slot: Cell::new(u32::MAX) };
-        let mut offset = 0;
+        let mut offset = range.start;
         for encoded in payload[4..smallest_at].as_chunks::<8>().0 {
             let len = u32_at(encoded, 0).ok_or(truncated)?;
             let key_end = u32_at(encoded, 4).ok_or(truncated)?;
@@ -120,7 +145,7 @@ impl Index {
         if blocks.last().map(|last| last.key_end) != Some(keys_end) {
             return Err("index keys are inconsistent");
         }
-        if offset != end {
+        if offset != range.end {
             return Err("index does not cover the data blocks");
         }
         blocks.push(entry(offset, keys_end));
@@ -149,11 +174,17 @@ impl Index {
         self.group_starts = self.separators.iter().copied().step_by(GROUP_BLOCKS).collect();
     }
 
+    /// The smallest key of the table, or the last separator of the previous index block.
     pub fn smallest(&self) -> &[u8] {
         &self.smallest
     }
 
-    /// The last separator is the largest key itself.
+    /// No key of block `i` is smaller.
+    pub fn lower_bound(&self, i: usize) -> &[u8] {
+        i.checked_sub(1).map_or(self.smallest(), |previous| self.separator(previous))
+    }
+
+    /// In the top-level index this is the largest key itself.
     pub fn largest(&self) -> &[u8] {
         self.len().checked_sub(1).map_or(&[], |last| self.separator(last))
     }
@@ -262,7 +293,7 @@ mod tests {
         let smallest = &keys[0];
         let mut out = Vec::new();
         builder.encode(smallest, &mut out);
-        assert_eq!(out.len(), builder.bytes() + smallest.len());
+        assert_eq!(builder.last_separator(), keys.last().unwrap());
         (out, lens.iter().map(|len| *len as u64).sum())
     }
 
@@ -278,7 +309,7 @@ mod tests {
             keys.sort();
             let lens: Vec<usize> = (0..keys.len()).map(|i| len + i * 1000).collect();
             let (bytes, end) = build(&keys, &lens);
-            let index = Index::decode(&bytes, keys.len() as u32, end).unwrap();
+            let index = Index::decode(&bytes, keys.len() as u32, 0..end).unwrap();
             prop_assert_eq!(index.largest(), keys.last().unwrap().as_slice());
             let mut offset = 0;
             for (i, len) in lens.iter().enumerate() {
@@ -308,7 +339,7 @@ mod tests {
         {
             let lens = bytes.get(4..).unwrap_or_default().as_chunks::<8>().0;
             let lens = lens.iter().take(count as usize).map(|block| u32_at(block, 0).unwrap());
-            if let Ok(index) = Index::decode(&bytes, count, lens.map(u64::from).sum()) {
+            if let Ok(index) = Index::decode(&bytes, count, 0..lens.map(u64::from).sum()) {
                 index.find_block(b"abc");
             }
         }
@@ -323,18 +354,18 @@ mod tests {
             let at = 4 + at.index(lens.len()) * 8;
             let wrong = u32_at(&bytes, at).unwrap() ^ flip;
             bytes[at..at + 4].copy_from_slice(&wrong.to_le_bytes());
-            prop_assert!(Index::decode(&bytes, lens.len() as u32, end).is_err());
+            prop_assert!(Index::decode(&bytes, lens.len() as u32, 0..end).is_err());
         }
     }
 
     #[test]
     fn wrong_count_or_end_is_rejected() {
         let (bytes, end) = build(&[b"a".to_vec(), b"b".to_vec()], &[100, 100]);
-        assert!(Index::decode(&bytes, 2, end).is_ok());
-        assert!(Index::decode(&bytes, 2, end + 1).is_err());
-        assert!(Index::decode(&bytes, 1, end).is_err());
-        assert!(Index::decode(&bytes, 0, 0).is_err());
-        assert!(Index::decode(&bytes, u32::MAX, end).is_err());
-        assert!(Index::decode(&bytes[..bytes.len() - 1], 2, end).is_err());
+        assert!(Index::decode(&bytes, 2, 0..end).is_ok());
+        assert!(Index::decode(&bytes, 2, 0..end + 1).is_err());
+        assert!(Index::decode(&bytes, 1, 0..end).is_err());
+        assert!(Index::decode(&bytes, 0, 0..0).is_err());
+        assert!(Index::decode(&bytes, u32::MAX, 0..end).is_err());
+        assert!(Index::decode(&bytes[..bytes.len() - 1], 2, 0..end).is_err());
     }
 }

@@ -1,10 +1,12 @@
 //! SSTables: immutable files of sorted entries.
 //!
 //! A file holds data blocks, an index with one separator key per block, a bloom filter and a footer
-//! (`docs/FORMATS.md`, "SSTable"). [`TableWriter`] writes it as a stream; [`Table`] keeps index
-//! and filter in memory while the file is open and reads data blocks through the block cache.
+//! (`docs/FORMATS.md`, "SSTable"). [`TableWriter`] writes it as a stream; index and filter are cut
+//! into blocks. An open [`Table`] keeps only the *top-level index*, with one separator per index
+//! block, and reads all blocks through the cache. Index blocks are stored twice, because the loss of
+//! one would cost hundreds of data blocks.
 //!
-//! A point read checks key range and filter, finds its block by binary search in the index and
+//! A point read checks key range and filter, finds its block in the two levels of the index and
 //! searches that block. Only the versions of one key can extend over several blocks.
 //!
 //! An engine sees a file as a [`VirtualTable`]: keys outside its bounds do not exist. A resharding
@@ -18,12 +20,15 @@
 mod filter;
 mod footer;
 mod index;
+mod layout;
+mod metadata;
 mod open_files;
 pub(crate) mod raw;
 mod reader;
 mod search;
 mod writer;
 
+pub(crate) use index::Index;
 pub(crate) use open_files::{OpenFiles, TableFile};
 pub use reader::Table;
 pub(crate) use reader::{BlockSpan, read_range};
@@ -111,9 +116,8 @@ impl<E: Env> VirtualTable<E> {
         VirtualTable { table, bounds }
     }
 
-    /// Blocks that may have keys within the bounds.
-    pub(crate) fn blocks(&self) -> Range<usize> {
-        let index = self.table.index();
+    /// The blocks of `index` that may have keys within the bounds.
+    pub(crate) fn blocks(&self, index: &Index) -> Range<usize> {
         index.find_block(&self.bounds.first)..index.block_after(&self.bounds.last, true)
     }
 

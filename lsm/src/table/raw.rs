@@ -1,10 +1,10 @@
 //! SSTables as bytes in memory, for offline inspection and fuzzing.
 
 use super::TableInfo;
-use super::filter::Filter;
+use super::filter::{Filter, locate};
 use super::footer::{BadFooter, Footer, VERSION};
 use super::index::{BlockHandle, Index};
-use super::reader::decode_meta;
+use super::layout::{FileBytes, Layout};
 use crate::block::{
     Block, BlockCursor, BlockKey, Codec, Damage, FRAME_HEADER_BYTES, FrameKind, ReverseBlockCursor,
     SearchResult, checksum, seal, u32_at, u64_at, verify,
@@ -18,18 +18,24 @@ use std::rc::Rc;
 /// An SSTable without its data blocks.
 pub(crate) struct Meta {
     pub info: TableInfo,
-    pub index: Index,
+    /// The index blocks of which a copy is intact.
+    pub indexes: Vec<Index>,
+    /// Damage that leaves the rest readable, with its file offset.
+    pub damage: Vec<(u64, String)>,
     pub version: u32,
     pub index_bytes: u64,
     pub filter_bytes: u64,
-    filter: Filter,
+    /// `None` for a damaged block.
+    filters: Vec<Option<Filter>>,
+    filter_lines: u32,
     uid: TableUid,
 }
 
 impl Meta {
     /// Whether the filter may contain this hash of a key or prefix.
     pub fn may_contain(&self, hash: u64) -> bool {
-        self.filter.may_contain(hash)
+        let (n, line) = locate(hash, self.filter_lines);
+        self.filters[n].as_ref().is_none_or(|filter| filter.has_in_line(line, hash))
     }
 
     /// The prefix of `key` that the filter holds; `None` if it holds none of this key.
@@ -70,26 +76,46 @@ pub(crate) fn open_meta(bytes: &[u8]) -> Result<Meta, (u64, String)> {
             format!("format version {found}, this release reads up to {VERSION}"),
         ),
     })?;
-    // The footer guarantees that index and filter lie inside the file.
-    let meta = &bytes[footer.index_offset as usize..footer.offset() as usize];
-    let (index, filter) = decode_meta(meta, &footer, Path::new("")).map_err(|e| match e {
-        Error::Corruption { offset, what, .. } => (offset, what),
-        other => (footer.index_offset, other.to_string()),
-    })?;
+    let file = FileBytes { offset: 0, bytes };
+    let layout = Layout::decode(Path::new("").into(), footer, file).map_err(describe)?;
+    Ok(decode_blocks(&layout, file))
+}
+
+fn decode_blocks(layout: &Layout, file: FileBytes<'_>) -> Meta {
+    let footer = &layout.footer;
+    let mut damage = Vec::new();
+    let mut report = |error| damage.push(describe(error));
+    let indexes = (0..layout.top.len()).filter_map(|n| {
+        let decode = |frame| layout.decode_index(n, &frame, file).map_err(&mut report).ok();
+        let [first, second] = layout.index_frames(n).map(decode);
+        first.or(second)
+    });
+    let indexes = indexes.collect();
+    let decode = |n| layout.decode_filter(n, file).map_err(&mut report).ok();
+    let filters = (0..layout.filter_blocks()).map(decode).collect();
     // A node ignores this damage: the padding holds no data.
-    let padding = &meta[(footer.filter_end() - footer.index_offset) as usize..];
-    if padding.iter().any(|byte| *byte != 0) {
-        return Err((footer.filter_end(), "padding before the footer is not zero".to_owned()));
+    let end = footer.top_frame().end;
+    if file.bytes[end as usize..footer.offset() as usize].iter().any(|byte| *byte != 0) {
+        damage.push((end, "padding before the footer is not zero".to_owned()));
     }
-    Ok(Meta {
-        info: footer.info(&index),
-        index,
+    Meta {
+        info: footer.info(layout.top.smallest(), layout.top.largest()),
+        indexes,
+        damage,
         version: VERSION,
-        index_bytes: footer.index_len.into(),
+        index_bytes: 2 * u64::from(footer.index_len) + u64::from(footer.top_len),
         filter_bytes: footer.filter_len.into(),
-        filter,
+        filters,
+        filter_lines: footer.filter_lines,
         uid: footer.uid,
-    })
+    }
+}
+
+fn describe(error: Error) -> (u64, String) {
+    match error {
+        Error::Corruption { offset, what, .. } => (offset, what),
+        other => (0, other.to_string()),
+    }
 }
 
 /// Writes a footer's magic, file length and checksum, so that fuzzing gets past them.
@@ -144,7 +170,7 @@ pub(crate) fn fuzz_index(bytes: &[u8]) {
     let lens = payload.get(4..).unwrap_or_default().as_chunks::<8>().0;
     let lens = lens.iter().take(count.into()).filter_map(|block| u32_at(block, 0));
     let end = lens.map(u64::from).sum();
-    if let Ok(index) = Index::decode(payload, count.into(), end) {
+    if let Ok(index) = Index::decode(payload, count.into(), 0..end) {
         let at = index.find_block(&payload[..payload.len().min(6)]);
         assert!(at <= index.len());
         assert!((0..index.len()).all(|i| index.handle(i).end() <= end));
@@ -158,6 +184,6 @@ pub(crate) fn fuzz_filter(bytes: &[u8]) {
         let mut encoded = Vec::new();
         filter.encode(&mut encoded);
         assert_eq!(encoded, payload);
-        let _ = filter.may_contain(u64::MAX / 3);
+        let _ = filter.has_in_line(0, u64::MAX / 3);
     }
 }

@@ -1,11 +1,12 @@
 //! Point reads of one SSTable.
 
+use super::Index;
 use super::reader::Table;
 use crate::block::{Block, BlockHashIndex, Damage, SearchResult, ValueRange};
 use crate::cache::PrefetchStep;
 use crate::env::Env;
-use crate::prefetch::prefetch;
 use crate::{BlockCache, EntryKind, EntryRef, Millis, Result, Seq};
+use std::rc::Rc;
 
 /// Result of a point read that does no I/O.
 #[derive(Debug)]
@@ -14,8 +15,8 @@ pub enum Lookup {
     Found(Hit),
     /// The table has no visible version.
     Absent,
-    /// The search continues in this block, which is not cached.
-    NeedsBlock(usize),
+    /// A block of filter, index or data is not cached.
+    NeedsIo,
 }
 
 /// The version that a point read found. Keeps its block in memory.
@@ -70,10 +71,13 @@ impl<E: Env> Table<E> {
     /// Finds the newest version of `key` with a sequence number of at most `at`, without I/O.
     /// `hash` is the key's [`crate::key_hash`].
     pub fn get_cached(&self, cache: &BlockCache, key: &[u8], hash: u64, at: Seq) -> Result<Lookup> {
-        if self.covers(key) && self.may_contain(hash) {
-            self.search_cached(cache, key, hash, at)
-        } else {
-            Ok(Lookup::Absent)
+        if !self.covers(key) {
+            return Ok(Lookup::Absent);
+        }
+        match self.may_contain_cached(hash) {
+            Some(true) => self.search_cached(cache, key, hash, at),
+            Some(false) => Ok(Lookup::Absent),
+            None => Ok(Lookup::NeedsIo),
         }
     }
 
@@ -85,24 +89,28 @@ impl<E: Env> Table<E> {
         hash: u64,
         at: Seq,
     ) -> Result<Lookup> {
-        let mut i = self.first_block(key, at);
-        while i < self.index().len() {
-            // A skipped block may still be cached; its values must not reappear until it is
-            // evicted.
-            if self.is_skipped(i) {
-                return Ok(Lookup::NeedsBlock(i));
-            }
-            let search = |block: &Block, hash_index: &BlockHashIndex| {
-                self.resolve(i, block, hash_index.search(block, key, hash, at), key)
-            };
-            let Some(step) = cache.lookup(self.block_key(i), self.index().cache_slot(i), search)
-            else {
-                return Ok(Lookup::NeedsBlock(i));
-            };
-            match step? {
-                SearchStep::Found(hit) => return Ok(Lookup::Found(hit)),
-                SearchStep::Absent => break,
-                SearchStep::NextBlock => i += 1,
+        let top = self.top_index();
+        for n in self.first_index_block(key, at)..top.len() {
+            // A skipped block may still be cached; its values must not reappear until it is evicted.
+            let index = self.cached_index(n).filter(|_| !self.is_skipped(top, n));
+            let Some(index) = index else { return Ok(Lookup::NeedsIo) };
+            for i in index.find_block(key)..index.len() {
+                if self.is_skipped(&index, i) {
+                    return Ok(Lookup::NeedsIo);
+                }
+                let search = |block: &Block, hash_index: &BlockHashIndex| {
+                    self.resolve(&index, i, block, hash_index.search(block, key, hash, at), key)
+                };
+                let Some(step) =
+                    cache.lookup(self.block_key(&index, i), index.cache_slot(i), search)
+                else {
+                    return Ok(Lookup::NeedsIo);
+                };
+                match step? {
+                    SearchStep::Found(hit) => return Ok(Lookup::Found(hit)),
+                    SearchStep::Absent => return Ok(Lookup::Absent),
+                    SearchStep::NextBlock => {}
+                }
             }
         }
         Ok(Lookup::Absent)
@@ -116,7 +124,7 @@ impl<E: Env> Table<E> {
         hash: u64,
         at: Seq,
     ) -> Result<Option<Hit>> {
-        if !(self.covers(key) && self.may_contain(hash)) {
+        if !(self.covers(key) && self.may_contain(hash).await) {
             return Ok(None);
         }
         self.search(cache, key, hash, at).await
@@ -133,63 +141,47 @@ impl<E: Env> Table<E> {
         match self.search_cached(cache, key, hash, at)? {
             Lookup::Found(hit) => Ok(Some(hit)),
             Lookup::Absent => Ok(None),
-            Lookup::NeedsBlock(i) => self.search_from(cache, i, key, at).await,
+            Lookup::NeedsIo => self.search_on_disk(cache, key, at).await,
         }
     }
 
-    /// Continues a search that returned [`Lookup::NeedsBlock`] with `first`.
-    pub(crate) async fn search_from(
+    /// Repeats a search that returned [`Lookup::NeedsIo`].
+    pub(crate) async fn search_on_disk(
         &self,
         cache: &BlockCache,
-        first: usize,
         key: &[u8],
         at: Seq,
     ) -> Result<Option<Hit>> {
-        let mut i = first;
-        while i < self.index().len() {
-            if self.is_skipped(i) {
-                if !self.extends_past(i, key) {
-                    break;
-                }
-                i += 1;
+        let top = self.top_index();
+        for n in self.first_index_block(key, at)..top.block_after(key, true) {
+            if self.is_skipped(top, n) {
                 continue;
             }
-            let cached = if i == first { None } else { self.cached_block(cache, i) };
-            let block = match cached {
-                Some(block) => block,
-                None => self.load_block(cache, i).await?,
-            };
-            match self.resolve(i, &block, block.search(key, at), key)? {
-                SearchStep::Found(hit) => return Ok(Some(hit)),
-                SearchStep::Absent => break,
-                SearchStep::NextBlock => i += 1,
+            let index = self.load_index(n).await?;
+            for i in index.find_block(key)..index.block_after(key, true) {
+                if self.is_skipped(&index, i) {
+                    continue;
+                }
+                let block = self.load_block(cache, &index, i).await?;
+                match self.resolve(&index, i, &block, block.search(key, at), key)? {
+                    SearchStep::Found(hit) => return Ok(Some(hit)),
+                    SearchStep::Absent => return Ok(None),
+                    SearchStep::NextBlock => {}
+                }
             }
         }
         Ok(None)
     }
 
-    /// The first block that may have a visible version of `key`; [`Index::len`] if there is none.
-    fn first_block(&self, key: &[u8], at: Seq) -> usize {
-        if at >= self.info().min_seq { self.index().find_block(key) } else { self.index().len() }
+    /// The first index block that may lead to a visible version of `key`; their number if there is none.
+    fn first_index_block(&self, key: &[u8], at: Seq) -> usize {
+        let top = self.top_index();
+        if at >= self.info().min_seq { top.find_block(key) } else { top.len() }
     }
 
-    /// Whether the next block may have further versions of `key`.
-    fn extends_past(&self, i: usize, key: &[u8]) -> bool {
-        self.index().separator(i) == key
-    }
-
-    /// Prefetches the index, for a key that passed the filter.
-    pub(crate) fn prefetch_index(&self, key: &[u8]) {
-        self.index().prefetch(key);
-    }
-
-    /// Prefetches the cache's slot hint of the key's block. Returns the block.
-    pub(crate) fn prefetch_cache_slot(&self, key: &[u8]) -> Option<usize> {
-        let i = self.index().find_block(key);
-        (i < self.index().len()).then(|| {
-            prefetch(self.index().cache_slot(i));
-            i
-        })
+    /// Prefetches the index block of a key that passed the filter, and returns it if it is cached.
+    pub(crate) fn prefetch_index(&self, key: &[u8]) -> Option<Rc<Index>> {
+        self.peek_index(self.top_index().find_block(key)).inspect(|index| index.prefetch(key))
     }
 
     /// Prefetches what the cache reads of block `i` in this step.
@@ -197,25 +189,28 @@ impl<E: Env> Table<E> {
         &self,
         cache: &BlockCache,
         step: PrefetchStep,
+        index: &Index,
         i: usize,
         hash: u64,
     ) {
-        cache.prefetch(step, self.index().cache_slot(i), || self.block_key(i), hash);
+        cache.prefetch(step, index.cache_slot(i), || self.block_key(index, i), hash);
     }
 
     /// How the search for `key` continues after `result` of block `i`.
     fn resolve(
         &self,
+        index: &Index,
         i: usize,
         block: &Block,
         result: std::result::Result<SearchResult, Damage>,
         key: &[u8],
     ) -> Result<SearchStep> {
-        match result.map_err(|what| self.corruption(i, what))? {
+        match result.map_err(|what| self.corruption(index, i, what))? {
             SearchResult::Found { seq, kind, value } => {
                 Ok(SearchStep::Found(Hit { block: block.clone(), value, seq, kind }))
             }
-            SearchResult::PastEnd if self.extends_past(i, key) => Ok(SearchStep::NextBlock),
+            // The next block may have further versions of the key.
+            SearchResult::PastEnd if index.separator(i) == key => Ok(SearchStep::NextBlock),
             SearchResult::PastEnd | SearchResult::Absent => Ok(SearchStep::Absent),
         }
     }

@@ -3,7 +3,7 @@
 use super::TableInfo;
 use super::filter::{Filter, FilterHashes};
 use super::footer::Footer;
-use super::index::{IndexBuilder, separator};
+use super::index::{BlockHandle, IndexBlocks, IndexBuilder, separator};
 use crate::blob::BlobHandle;
 use crate::block::{
     Block, BlockBuilder, BlockKey, Codec, Compressor, FRAME_HEADER_BYTES, FrameKind, seal,
@@ -49,7 +49,8 @@ pub struct TableWriter<E: Env> {
     /// Uncompressed size at which a block is expected to take `block_bytes` on disk.
     block_target: usize,
     raw_bytes: u64,
-    index: IndexBuilder,
+    index: IndexBlocks,
+    index_block_entries: u32,
     hashes: FilterHashes,
     /// Finished frames that are not written yet. Their file offset is `written_bytes`.
     buffer: AlignedBuf,
@@ -86,7 +87,8 @@ impl<E: Env> TableWriter<E> {
             compressor: Compressor::new(options.compression[0]),
             block_target: initial_target(options.compression[0], options.block_bytes),
             raw_bytes: 0,
-            index: IndexBuilder::default(),
+            index: IndexBlocks::default(),
+            index_block_entries: options.index_block_entries,
             hashes: FilterHashes::new(options.filter_prefix_bytes),
             buffer: AlignedBuf::default(),
             write_bytes: WRITE_BYTES,
@@ -194,7 +196,7 @@ impl<E: Env> TableWriter<E> {
     /// Size of the file if it were finished now, accurate to a few pages.
     pub fn bytes(&self) -> u64 {
         let filter = self.hashes.as_slice().len() as u64 * u64::from(self.bits_per_key) / 8;
-        let rest = self.block.bytes() + self.index.bytes() + PAGE;
+        let rest = self.block.bytes() + 2 * self.index.bytes + PAGE;
         self.offset() + rest as u64 + filter
     }
 
@@ -220,12 +222,13 @@ impl<E: Env> TableWriter<E> {
                 next_target(self.block_target, self.block_bytes, raw_bytes, frame.len());
         }
         let separator = next_key.map_or(&*self.last_key, |next| separator(&self.last_key, next));
-        let index_bytes = self.index.bytes() + separator.len();
+        let index_bytes = self.index.bytes + separator.len();
         if index_bytes > MAX_ENTRY_BYTES {
             let what = "index";
             return Err(Error::TooLarge { what, size: index_bytes, limit: MAX_ENTRY_BYTES });
         }
-        self.index.add(separator, frame.len());
+        let handle = BlockHandle { offset: key.offset, len: frame.len() };
+        self.index.add(separator, handle, self.index_block_entries);
         let warm_bytes = std::mem::take(&mut self.warm_bytes);
         let warm_cache = self.warm_cache.as_ref().filter(|_| warm_bytes * 2 > raw_bytes);
         if let Some(cache) = warm_cache.filter(|cache| cache.admits_warm()) {
@@ -267,27 +270,30 @@ impl<E: Env> TableWriter<E> {
         let smallest = self.smallest.take().unwrap_or_default();
 
         let index_offset = self.offset();
-        let mut frame = vec![0; FRAME_HEADER_BYTES];
-        self.index.encode(&smallest, &mut frame);
-        self.append_frame(&mut frame, FrameKind::Index, self.index.blocks());
-        let index_len = frame.len() as u32;
-        self.write_buffer().await?;
-
-        let filter = self.build_filter().await;
+        let index = std::mem::take(&mut self.index);
+        let top = self.write_index(&index, &smallest).await?;
         let filter_offset = self.offset();
-        frame.truncate(FRAME_HEADER_BYTES);
-        filter.encode(&mut frame);
-        self.append_frame(&mut frame, FrameKind::Filter, filter.lines());
+        let filter = self.build_filter().await;
+        for block in filter.blocks() {
+            self.append_frame(FrameKind::Filter, block.lines(), |out| block.encode(out));
+            self.drain().await?;
+        }
+        let filter_end = self.offset();
+        self.write_index(&index, &smallest).await?;
+        let top_len =
+            self.append_frame(FrameKind::TopIndex, top.blocks(), |out| top.encode(&smallest, out));
         self.buffer.pad_to_page();
 
         let footer = Footer {
             uid: self.uid,
             file_bytes: self.offset() + PAGE as u64,
             index_offset,
-            index_len,
+            index_len: (filter_offset - index_offset) as u32,
             filter_offset,
-            filter_len: frame.len() as u32,
-            blocks: self.index.blocks(),
+            filter_len: (filter_end - filter_offset) as u32,
+            filter_lines: filter.lines(),
+            top_len: top_len as u32,
+            blocks: index.blocks.iter().map(|(index, _)| index.blocks()).sum(),
             entries: self.entries,
             deletes: self.deletes,
             min_seq: self.min_seq,
@@ -301,27 +307,38 @@ impl<E: Env> TableWriter<E> {
         if !seeded(Bug::TableNotSynced) {
             self.file.sync().await.map_err(|e| Error::io("sync", &self.path, &e))?;
         }
-        Ok(TableInfo {
-            uid: self.uid,
-            file_bytes: footer.file_bytes,
-            smallest,
-            largest: self.last_key.into(),
-            entries: self.entries,
-            deletes: self.deletes,
-            min_seq: self.min_seq,
-            max_seq: self.max_seq,
-            data_bytes: index_offset,
-            raw_bytes: self.raw_bytes,
-            filter_prefix_bytes: footer.prefix_bytes,
-            filter_prefixes: footer.prefixes,
-        })
+        Ok(footer.info(&smallest, &self.last_key))
     }
 
-    /// Seals an index or filter frame and appends it to the buffer.
-    fn append_frame(&mut self, frame: &mut [u8], kind: FrameKind, count: u32) {
+    /// Writes one copy of the index blocks; returns their top-level index.
+    async fn write_index(&mut self, index: &IndexBlocks, smallest: &[u8]) -> Result<IndexBuilder> {
+        let mut top = IndexBuilder::default();
+        let mut lower_bound = smallest;
+        for (block, data) in &index.blocks {
+            let len = self.append_frame(FrameKind::Index, block.blocks(), |out| {
+                out.extend_from_slice([data.start, data.end].map(u64::to_le_bytes).as_flattened());
+                block.encode(lower_bound, out);
+            });
+            lower_bound = block.last_separator();
+            top.add(lower_bound, len);
+            self.drain().await?;
+        }
+        Ok(top)
+    }
+
+    /// Appends a frame of index or filter to the buffer; returns its length.
+    fn append_frame(
+        &mut self,
+        kind: FrameKind,
+        count: u32,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> usize {
+        let mut frame = vec![0; FRAME_HEADER_BYTES];
+        encode(&mut frame);
         let key = BlockKey { uid: self.uid, offset: self.offset() };
-        seal(frame, kind, Codec::None, (count, 0), key);
-        append(&mut self.buffer, self.write_bytes, frame);
+        seal(&mut frame, kind, Codec::None, (count, 0), key);
+        append(&mut self.buffer, self.write_bytes, &frame);
+        frame.len()
     }
 
     async fn build_filter(&self) -> Filter {

@@ -187,11 +187,6 @@ impl<E: Env> Version<E> {
         Version { levels: self.levels.clone(), quarantine }
     }
 
-    /// The deepest level that has tables; 0 if there are none.
-    pub fn last_level(&self) -> usize {
-        self.levels.iter().rposition(|runs| !runs.is_empty()).unwrap_or(0)
-    }
-
     pub fn find_run(&self, id: RunId) -> Option<&Rc<Run<E>>> {
         let runs = self.levels.get(id.level)?;
         let at = runs.partition_point(|run| run.number > id.run);

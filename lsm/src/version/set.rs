@@ -5,7 +5,6 @@ use super::manifest_state::ManifestState;
 use super::quarantine::{DamagedRange, Quarantine};
 use super::{LiveTable, ManifestStore, PlacedTable, RunId, TABLES_PER_YIELD, Version, table_path};
 use crate::blob::{BlobFile, BlobSet, TableBlobs};
-use crate::cache::Depth;
 use crate::env::{Env, File, OpenMode, PAGE};
 use crate::sums::Sums;
 use crate::table::{Bounds, OpenFiles, Table, VirtualTable};
@@ -264,16 +263,21 @@ pub struct OpenedTables<E: Env> {
     pub damaged: Vec<(KeyspaceId, Error)>,
 }
 
-/// Opens an SSTable. If the disk keeps failing to read footer, index or filter, but returns another
+/// Opens an SSTable. If the disk keeps failing to read footer or top-level index, but returns another
 /// part of the file, they have a bad sector, which is reported as damage.
-async fn open_table<E: Env>(env: &E, path: &Path, uid: TableUid) -> Result<Table<E>> {
-    let mut opened = Table::open(env, path, uid).await;
+async fn open_table<E: Env>(
+    env: &E,
+    path: &Path,
+    uid: TableUid,
+    cache: &Rc<BlockCache>,
+) -> Result<Table<E>> {
+    let mut opened = Table::open_lazily(env, path, uid, Some(cache)).await;
     for _ in 1..MAX_OPEN_ATTEMPTS {
         if !matches!(opened, Err(Error::Io { op: "read", .. })) {
             return opened;
         }
         env.sleep(OPEN_RETRY_PAUSE).await;
-        opened = Table::open(env, path, uid).await;
+        opened = Table::open_lazily(env, path, uid, Some(cache)).await;
     }
     match opened {
         Err(error @ Error::Io { op: "read", .. }) if can_read_start(env, path).await => {
@@ -290,7 +294,7 @@ async fn can_read_start<E: Env>(env: &E, path: &Path) -> bool {
     }
 }
 
-/// Opens every SSTable of a manifest. Where the file is missing, or footer, index or filter are
+/// Opens every SSTable of a manifest. Where the file is missing, or footer or top-level index are
 /// damaged, removes the table from `state` and puts its key range into quarantine.
 pub async fn open_tables<E: Env>(
     env: &E,
@@ -301,10 +305,8 @@ pub async fn open_tables<E: Env>(
     files: &Rc<OpenFiles<E>>,
 ) -> Result<OpenedTables<E>> {
     let mut metas: Vec<TableMeta> = state.tables.iter().cloned().collect();
-    // If memory does not suffice for all filters, upper levels get theirs.
+    // If memory does not suffice for all indexes and filters, upper levels get theirs.
     metas.sort_by_key(|meta| meta.level);
-    let last_levels: BTreeMap<KeyspaceId, u8> =
-        metas.iter().map(|meta| (meta.keyspace, meta.level)).collect();
     let quarantines: BTreeMap<KeyspaceId, Quarantine> =
         state.keyspaces.keys().map(|id| (*id, Quarantine::new(&state.damaged, *id))).collect();
     let blob_files: BTreeMap<_, _> = (state.blob_files().into_keys())
@@ -314,12 +316,13 @@ pub async fn open_tables<E: Env>(
     for chunk in metas.chunks(MAX_CONCURRENT_OPENS) {
         let tables = chunk.iter().map(async |meta| {
             let path = table_path(dir, meta.id);
-            let table = open_table(env, &path, meta.uid).await?.limit_open_files(files);
+            let table = open_table(env, &path, meta.uid, cache).await?;
+            table.preload_metadata(env).await;
+            let table = table.limit_open_files(files);
             let used = meta.blobs.iter().map(|blobs| blob_files[&blobs.uid].clone());
             let table = table.with_blobs(TableBlobs::new(meta.blobs.clone(), used.collect()));
-            let depth = Depth::of(meta.level.into(), last_levels[&meta.keyspace].into());
             let bounds = Bounds { first: meta.first.clone(), last: meta.last.clone() };
-            Ok(VirtualTable { table: Rc::new(table.reserve_memory(cache, depth)), bounds })
+            Ok(VirtualTable { table: Rc::new(table), bounds })
         });
         for (meta, table) in chunk.iter().zip(join_all(tables).await) {
             let table = match table {

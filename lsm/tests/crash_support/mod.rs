@@ -44,6 +44,8 @@ pub fn options(rng: &mut Rng) -> Options {
         filter_prefix_bytes: rng.below(16) as u32,
         compression: std::array::from_fn(|_| [Codec::None, Codec::Lz4, Codec::Zstd][rng.index(3)]),
         blob_threshold: [0, 0, 100, 1000][rng.index(4)],
+        index_block_entries: [1, 3, 256][rng.index(3)],
+        cache_bytes: [4 << 10, 128 << 10, 128 << 10][rng.index(3)],
         ..Options::tiny()
     }
 }

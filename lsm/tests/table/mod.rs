@@ -13,6 +13,7 @@ use coronet_lsm::{
     BlockCache, Codec, EntryKind, EntryRef, Error, Options, Seq, TableUid, key_hash,
 };
 use coronet_sim::{Sim, SimEnv};
+use futures_util::FutureExt;
 use proptest::prelude::*;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +41,10 @@ async fn write_prefixed(
     model: &Model,
     filter_prefix_bytes: u32,
 ) -> TableInfo {
-    let options = Options { block_bytes: 4096, filter_prefix_bytes, ..Options::tiny() };
+    // Small tables get several index blocks, too.
+    let index_block_entries = if model.len() < 1000 { 2 } else { 256 };
+    let options =
+        Options { block_bytes: 4096, index_block_entries, filter_prefix_bytes, ..Options::tiny() };
     let mut writer = TableWriter::create(env.clone(), path.into(), uid, &options).await.unwrap();
     for ((key, Reverse(seq)), value) in model {
         writer.add(entry(key, *seq, value)).await.unwrap();
@@ -85,19 +89,19 @@ fn expected_scan(model: &Model, first: &[u8], last: &[u8]) -> Model {
 
 /// Checks the table's prefix filter, which was built for prefixes of `length` bytes.
 fn check_prefixes(table: &Table<SimEnv>, model: &Model, length: usize) {
+    let excludes = |prefix: &[u8]| table.excludes_prefix(prefix).now_or_never().unwrap();
     for (key, _) in model.keys() {
         for prefix in (0..=key.len()).map(|len| &key[..len]) {
             // Shorter prefixes are unknown to the filter; longer ones are cut to its length.
             let known = (length > 0 && prefix.len() >= length).then_some(false);
-            assert_eq!(table.excludes_prefix(prefix), known, "{prefix:?}");
+            assert_eq!(excludes(prefix), known, "{prefix:?}");
         }
     }
     let prefixes: BTreeSet<_> = model.keys().filter_map(|(key, _)| key.get(..length)).collect();
     let prefixes = if length > 0 { prefixes.len() } else { 0 };
     assert_eq!(table.info().filter_prefixes, prefixes as u64);
     assert_eq!(table.info().filter_prefix_bytes, length as u32);
-    let excluded =
-        (5..=255u8).filter(|byte| table.excludes_prefix(&[*byte; 9]) == Some(true)).count();
+    let excluded = (5..=255u8).filter(|byte| excludes(&[*byte; 9]) == Some(true)).count();
     assert!(if length > 0 { excluded > 200 } else { excluded == 0 }, "{excluded}");
 }
 
@@ -149,7 +153,7 @@ proptest! {
                 match table.get_cached(&cache, key, hash, Seq(*at)).unwrap() {
                     Lookup::Found(hit) => assert_eq!(Some(seen(&hit)), want),
                     Lookup::Absent => assert_eq!(want, None),
-                    Lookup::NeedsBlock(_) => assert!(cache_bytes < 8 << 20),
+                    Lookup::NeedsIo => assert!(cache_bytes < 8 << 20),
                 }
                 let inside = first <= *key && *key <= last;
                 let got = bounded.get(&cache, key, hash, Seq(*at)).await.unwrap();
@@ -250,7 +254,7 @@ fn table_bytes_are_stable() {
     sim.block_on(async {
         write(&env, "/t", UID, &small()).await;
         let bytes = env.disk().read_raw(Path::new("/t")).unwrap();
-        assert_eq!((bytes.len() / PAGE, crc32c::crc32c(&bytes)), (5, 0x37ba3587));
+        assert_eq!((bytes.len() / PAGE, crc32c::crc32c(&bytes)), (6, 0x27c4507d));
     });
 }
 

@@ -1,0 +1,64 @@
+//! How a cursor uses cache and readahead.
+
+use crate::BlockCache;
+use std::rc::Rc;
+
+/// Largest readahead.
+const MAX_READAHEAD_BYTES: usize = 256 << 10;
+/// Lower bound for the readahead limits of compactions.
+const MIN_READAHEAD_BYTES: usize = 32 << 10;
+
+/// How a cursor reads blocks.
+#[derive(Debug, Clone)]
+pub struct CursorOptions {
+    /// Blocks come from this cache first.
+    pub(super) cache: Option<Rc<BlockCache>>,
+    /// Only checked for [`super::TableCursor::is_warm`].
+    pub(super) warm_cache: Option<Rc<BlockCache>>,
+    pub(super) max_readahead: usize,
+    /// Passes over damaged blocks, whose keys are in quarantine.
+    pub(super) skips_damaged: bool,
+}
+
+impl CursorOptions {
+    /// For user scans. The first block that is not cached is read into the cache, so that repeated
+    /// short scans need no I/O. Later ones are read ahead in growing spans and bypass the cache.
+    pub fn scan(cache: Rc<BlockCache>) -> Self {
+        CursorOptions { cache: Some(cache), skips_damaged: false, ..Self::compaction() }
+    }
+
+    /// For reading everything once: large reads that bypass the cache. Skips damaged blocks, whose
+    /// keys are in quarantine.
+    pub fn compaction() -> Self {
+        CursorOptions {
+            cache: None,
+            warm_cache: None,
+            max_readahead: MAX_READAHEAD_BYTES,
+            skips_damaged: true,
+        }
+    }
+
+    /// Passes over damaged blocks.
+    pub fn skip_damaged(self) -> Self {
+        CursorOptions { skips_damaged: true, ..self }
+    }
+
+    /// Makes [`super::TableCursor::is_warm`] report whether `cache` holds the current block.
+    pub fn with_warm_cache(self, cache: Rc<BlockCache>) -> Self {
+        CursorOptions { warm_cache: Some(cache), ..self }
+    }
+
+    /// For a reader that stops after about `bytes` of a table. Limits the readahead to half of it,
+    /// because the next reader has to read the unused rest again.
+    pub fn with_expected_bytes(self, bytes: u64) -> Self {
+        let half = usize::try_from(bytes / 2).unwrap_or(MAX_READAHEAD_BYTES);
+        let max_readahead = half.clamp(MIN_READAHEAD_BYTES, MAX_READAHEAD_BYTES);
+        CursorOptions { max_readahead, ..self }
+    }
+
+    /// Limits the readahead to `bytes`.
+    pub fn with_max_readahead(self, bytes: usize) -> Self {
+        let max_readahead = self.max_readahead.min(bytes.max(MIN_READAHEAD_BYTES));
+        CursorOptions { max_readahead, ..self }
+    }
+}

@@ -1,0 +1,93 @@
+//! Where the index blocks and filter blocks of an SSTable lie, and how they are decoded.
+
+use super::filter::{BLOCK_LINES, Filter, frame_bytes};
+use super::footer::Footer;
+use super::index::Index;
+use crate::block::{BlockKey, Damage, FRAME_HEADER_BYTES, FrameKind, u64_at, verify};
+use crate::{Error, Result};
+use std::ops::Range;
+use std::path::Path;
+use std::rc::Rc;
+
+/// What stays in memory while an SSTable is open.
+#[derive(Debug)]
+pub(super) struct Layout {
+    pub path: Rc<Path>,
+    pub footer: Footer,
+    /// The index of the index blocks.
+    pub top: Rc<Index>,
+}
+
+/// Bytes of the file; they must include the frames that are decoded from them.
+#[derive(Clone, Copy)]
+pub(super) struct FileBytes<'a> {
+    pub offset: u64,
+    pub bytes: &'a [u8],
+}
+
+impl<'a> FileBytes<'a> {
+    /// Verifies a frame; returns its payload and its count.
+    fn open(
+        self,
+        footer: &Footer,
+        frame: &Range<u64>,
+        kind: FrameKind,
+    ) -> std::result::Result<(&'a [u8], u32), Damage> {
+        let within = (frame.start - self.offset) as usize..(frame.end - self.offset) as usize;
+        let bytes = self.bytes.get(within).ok_or("block is cut off")?;
+        let header = verify(bytes, kind, BlockKey { uid: footer.uid, offset: frame.start })?;
+        Ok((&bytes[FRAME_HEADER_BYTES..], header.count))
+    }
+}
+
+impl Layout {
+    pub fn decode(path: Rc<Path>, footer: Footer, file: FileBytes<'_>) -> Result<Self> {
+        let frame = footer.top_frame();
+        let corruption = |what| Error::corruption(&path, frame.start, what);
+        let (payload, count) =
+            file.open(&footer, &frame, FrameKind::TopIndex).map_err(corruption)?;
+        let top = Index::decode(payload, count, footer.index_offset..footer.filter_offset);
+        let top = Rc::new(top.map_err(corruption)?);
+        Ok(Layout { path, footer, top })
+    }
+
+    /// Both copies of index block `n`.
+    pub fn index_frames(&self, n: usize) -> [Range<u64>; 2] {
+        let first = self.top.handle(n);
+        let distance = self.footer.filter_end() - self.footer.index_offset;
+        [first.offset..first.end(), first.offset + distance..first.end() + distance]
+    }
+
+    /// Decodes the copy of index block `n` in `frame`.
+    pub fn decode_index(&self, n: usize, frame: &Range<u64>, file: FileBytes<'_>) -> Result<Index> {
+        let decode = || {
+            let (payload, count) = file.open(&self.footer, frame, FrameKind::Index)?;
+            let (start, end) =
+                u64_at(payload, 0).zip(u64_at(payload, 8)).ok_or("index is truncated")?;
+            if start > end || end > self.footer.index_offset {
+                return Err("index block points outside the data");
+            }
+            let index = Index::decode(&payload[16..], count, start..end)?;
+            let is_consistent = index.smallest() == self.top.lower_bound(n)
+                && index.largest() == self.top.separator(n);
+            is_consistent.then_some(index).ok_or("index block differs from the top-level index")
+        };
+        decode().map_err(|what| Error::corruption(&self.path, frame.start, what))
+    }
+
+    pub fn filter_blocks(&self) -> usize {
+        (self.footer.filter_lines as usize).div_ceil(BLOCK_LINES)
+    }
+
+    pub fn filter_frame(&self, n: usize) -> Range<u64> {
+        let start = self.footer.filter_offset + frame_bytes(n * BLOCK_LINES);
+        start..self.footer.filter_end().min(start + frame_bytes(BLOCK_LINES))
+    }
+
+    pub fn decode_filter(&self, n: usize, file: FileBytes<'_>) -> Result<Filter> {
+        let frame = self.filter_frame(n);
+        file.open(&self.footer, &frame, FrameKind::Filter)
+            .and_then(|(payload, lines)| Filter::decode(payload, lines))
+            .map_err(|what| Error::corruption(&self.path, frame.start, what))
+    }
+}

@@ -1,0 +1,103 @@
+//! Damage of index blocks and filter blocks that are not in memory.
+
+use crate::engine_support::{TestEngine, collect, files, key, open, value, write};
+use coronet_lsm::env::Env;
+use coronet_lsm::{Error, Options, ScanOptions, ScanRange, WriteBatch};
+use coronet_sim::{Sim, SimEnv};
+use std::path::PathBuf;
+use std::time::Duration;
+
+const KEYS: u64 = 2000;
+
+fn options() -> Options {
+    Options {
+        cache_bytes: 0,
+        block_bytes: 512,
+        index_block_entries: 8,
+        filter_bits_per_key: 60,
+        memtable_bytes: 1 << 20,
+        ..Options::tiny()
+    }
+}
+
+/// Writes one SSTable. Returns it with offsets in the middle of index, filter and second index.
+async fn write_table(env: &SimEnv) -> (PathBuf, [u64; 3]) {
+    let engine = open(env, options()).await;
+    for first in (0..KEYS).step_by(100) {
+        let mut batch = WriteBatch::new();
+        (first..first + 100).for_each(|n| batch.put(&key(n), &value(n, 150)));
+        write(env, &engine, &batch).await;
+    }
+    engine.flush().await.unwrap();
+    engine.close().await.unwrap();
+    let [path] = &files(env, "sst")[..] else { panic!("not one table") };
+    let bytes = env.disk().read_raw(path).unwrap();
+    let footer = &bytes[bytes.len() - 4096..];
+    let field = |at: usize| u64::from(u32::from_le_bytes(footer[at..at + 4].try_into().unwrap()));
+    let [index, filter, index_len, filter_len] = [32, 40, 48, 52].map(field);
+    (
+        path.clone(),
+        [index + index_len / 2, filter + filter_len / 2, filter + filter_len + index_len / 2],
+    )
+}
+
+async fn count_lost_keys(engine: &TestEngine) -> usize {
+    let mut lost = 0;
+    for n in 0..KEYS {
+        match engine.get(&key(n)).await {
+            Ok(found) => assert_eq!(found, Some(value(n, 150)), "key {n}"),
+            Err(Error::Corruption { .. } | Error::Io { .. }) => lost += 1,
+            Err(other) => panic!("{other}"),
+        }
+    }
+    lost
+}
+
+#[test]
+fn only_damage_of_both_copies_of_an_index_block_loses_keys() {
+    let cases = [[0, 1], [1, 2], [0, 2]].into_iter();
+    for (parts, is_unreadable) in cases.flat_map(|parts| [(parts, false), (parts, true)]) {
+        let sim = Sim::new(1);
+        let env = sim.node_env("a");
+        sim.block_on(async {
+            let (path, offsets) = write_table(&env).await;
+            for offset in parts.map(|part| offsets[part]) {
+                match is_unreadable {
+                    true => env.disk().break_sector(&path, offset).unwrap(),
+                    false => env.disk().flip(&path, offset, 1).unwrap(),
+                }
+            }
+            let engine = open(&env, options()).await;
+            let lost = count_lost_keys(&engine).await;
+            let expected = if parts == [0, 2] { 1..100 } else { 0..1 };
+            assert!(expected.contains(&lost), "{parts:?}: {lost}");
+            engine.scrub_now();
+            env.sleep(Duration::from_secs(1000)).await;
+            assert!(!files(&env, "sst").contains(&path), "{parts:?}: not rewritten");
+            assert_eq!(count_lost_keys(&engine).await, lost);
+        });
+    }
+}
+
+#[test]
+fn reads_skip_an_index_block_whose_loss_was_accepted() {
+    let sim = Sim::new(1);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let (path, [first, _, second]) = write_table(&env).await;
+        env.disk().flip(&path, first, 1).unwrap();
+        env.disk().flip(&path, second, 1).unwrap();
+        let engine = open(&env, options()).await;
+        let lost = count_lost_keys(&engine).await;
+        env.sleep(Duration::from_secs(10)).await;
+        engine.accept_loss().await.unwrap();
+        engine.close().await.unwrap();
+
+        let engine = open(&env, options()).await;
+        let left = KEYS as usize - lost;
+        let found = engine.multi_get(&(0..KEYS).map(key).collect::<Vec<_>>()).await.unwrap();
+        assert_eq!(found.iter().flatten().count(), left);
+        assert_eq!(collect(&engine, ScanRange::default()).await.len(), left);
+        assert_eq!(collect(&engine, ScanOptions::backward(ScanRange::default())).await.len(), left);
+    });
+}
