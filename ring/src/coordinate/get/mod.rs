@@ -58,8 +58,8 @@ pub struct GetCoordinator {
     full_copy_requested: bool,
     hedged: bool,
     failed_over: bool,
-    /// A replica refused the read because it was busy.
-    was_busy: bool,
+    /// Why a replica refused the read, if a retry will succeed later.
+    refusal: Option<ReplicaError>,
     repaired: bool,
     write_back: Option<WriteBack>,
     replied: bool,
@@ -107,7 +107,7 @@ impl GetCoordinator {
             full_copy_requested: false,
             hedged: false,
             failed_over: false,
-            was_busy: false,
+            refusal: None,
             repaired: false,
             write_back: None,
             replied: false,
@@ -166,7 +166,9 @@ impl GetCoordinator {
                 slot.write_back = WriteBackState::Stored;
             }
             ReplicaResponse::Refused(error) => {
-                self.was_busy |= error == ReplicaError::Busy;
+                if matches!(error, ReplicaError::Busy | ReplicaError::Incomplete) {
+                    self.refusal = Some(error);
+                }
                 self.fail_slot(at, effects);
             }
             _ => {}
@@ -373,8 +375,8 @@ impl GetCoordinator {
     }
 
     fn fail_too_few_responses(&mut self, effects: &mut Vec<Effect>) {
-        if self.was_busy {
-            return self.fail(CoordinationError::Refused(ReplicaError::Busy), effects);
+        if let Some(error) = self.refusal {
+            return self.fail(CoordinationError::Refused(error), effects);
         }
         let responses = self.count_acks().acknowledgments;
         let required = saturate_to_u8(self.required);

@@ -322,7 +322,9 @@ impl History {
 
     /// Whether requests must ask for the last write, because the keyspace returns siblings.
     pub fn requests_last_write(&self, key: &[u8]) -> bool {
-        self.is_last_write_wins(key) && self.rules(key).keyspace == KeyspaceId::DEFAULT
+        let rules = self.rules(key);
+        self.is_last_write_wins(key)
+            && (rules.keyspace == KeyspaceId::DEFAULT || rules.may_lose_values())
     }
 
     /// Whether a write with this context supersedes all that its issuing replica has.
