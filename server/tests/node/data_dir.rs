@@ -1,5 +1,4 @@
 //! The data directory: identity, clean shutdowns, and changes of the number of cores with crashes.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::Path;
 use std::time::Duration;

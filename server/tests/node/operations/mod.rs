@@ -1,14 +1,12 @@
 //! Requests to a standalone node: causality, forwarding, listings, deadlines, retries.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod many_keys;
-#[path = "../support/mod.rs"]
-mod support;
 mod time;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::support::{Conn, Reply, TestNode, config, context, values};
 use coronet_net::codec::{
     DeleteBody, KeyListBuf, ListBody, ListPage, MultiGetResults, PutBody, PutReply, Request,
     RouteReply, StatsReply,
@@ -16,7 +14,6 @@ use coronet_net::codec::{
 use coronet_net::{Consistency, ErrorCode, Quorum, ReplyFlags, RequestHeader, Status};
 use coronet_ring::{CoreId, PartitionId};
 use coronet_server::node::BlindWrites;
-use support::{Conn, Reply, TestNode, config, context, values};
 
 fn error(code: ErrorCode) -> Status {
     Status::Error(code)

@@ -8,8 +8,8 @@ use coronet_net::report::NodeStatus;
 use coronet_server::node::ConnKind;
 use serde_json::Value;
 
-use super::support::{Conn, TestNode, config};
 use super::{HTTP, call, get, put, responses};
+use crate::support::{Conn, TestNode, config};
 
 fn fetch(conn: &Conn<'_>, path: &str) -> (u16, String) {
     call(conn, format!("GET {path} HTTP/1.1\r\n\r\n"))
@@ -63,9 +63,9 @@ fn dashboard_alerts_and_manual_name_only_metrics_that_exist() {
     };
     let exported = names(&fetch(&conn, "/metrics").1);
     for text in [
-        include_str!("../../../tools/deploy/dashboard.json"),
-        include_str!("../../../tools/deploy/alerts.yml"),
-        include_str!("../../../docs/MONITORING.md"),
+        include_str!("../../../../tools/deploy/dashboard.json"),
+        include_str!("../../../../tools/deploy/alerts.yml"),
+        include_str!("../../../../docs/MONITORING.md"),
     ] {
         assert!(names(text).len() > 10);
         assert_eq!(&names(text) - &exported, BTreeSet::new());

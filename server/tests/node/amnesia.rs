@@ -1,10 +1,8 @@
 //! Replicas that lost their own writes (amnesia) must not issue the dots of those writes again.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
 
 use std::time::Duration;
 
+use crate::support::{TestNode, config};
 use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
@@ -12,7 +10,6 @@ use coronet_ring::coordinate::message::{
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Actor, Conflicts, Dot, KeyspaceId, NodeId, merge};
 use coronet_server::node::{CoreMessage, ShardRequest};
-use support::{TestNode, config};
 
 /// Actor of the test nodes.
 const ACTOR: Actor = Actor(77);

@@ -1,15 +1,12 @@
 //! HTTP clients of a simulated node with several cores.
-#![allow(clippy::unwrap_used)]
 
 mod monitoring;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::time::Duration;
 
+use crate::support::{Conn, TestNode, config};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_server::node::ConnKind;
-use support::{Conn, TestNode, config};
 
 const HTTP: ConnKind = ConnKind::FrontEnd(FrontEndProtocol::Http);
 

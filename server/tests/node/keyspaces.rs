@@ -1,18 +1,14 @@
 //! Keyspaces of a standalone node: isolation, settings, restarts, compaction policies.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{Conn, Reply, TestNode, context, values};
 use coronet_net::codec::{
     KeyListBuf, KeyspaceAction, KeyspaceInfo, KeyspaceReply, KeyspaceRequest, ListBody, ListPage,
     Request, Settings, StatsReply,
 };
 use coronet_net::{ErrorCode, RequestHeader, Status};
 use coronet_ring::KeyspaceId;
-use support::{Conn, Reply, TestNode, context, values};
 
 fn send_keyspace_request(
     node: &TestNode,
@@ -183,7 +179,7 @@ fn invalid_keyspace_settings_are_refused() {
 
 #[test]
 fn last_write_wins_returns_one_sibling() {
-    let mut config = support::config(1);
+    let mut config = crate::support::config(1);
     config.blind_writes = coronet_server::node::BlindWrites::Siblings;
     let node = TestNode::with(config);
     let conn = node.client(0);

@@ -1,14 +1,11 @@
 //! Connections with invalid, slow or excessive input.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
 
 use std::time::Duration;
 
+use crate::support::{Conn, Reply, TestNode, config, replies, values};
 use coronet_net::codec::{ErrorReply, Hello, HelloReply, KeyListBuf, PutBody, Request};
 use coronet_net::{ErrorCode, Op, ReplyFlags, RequestHeader, Status};
 use coronet_ring::CoreId;
-use support::{Conn, Reply, TestNode, config, replies, values};
 
 fn error(code: ErrorCode) -> Status {
     Status::Error(code)
@@ -90,7 +87,7 @@ fn invalid_request_is_refused_and_the_connection_stays_open() {
     );
     conn.send(&conn.header(), &Request::Get { key: b"" });
     conn.send_bytes(&ping);
-    let statuses: Vec<_> = conn.replies().iter().map(support::Reply::status).collect();
+    let statuses: Vec<_> = conn.replies().iter().map(crate::support::Reply::status).collect();
     let expected = [
         error(ErrorCode::UnsupportedVersion),
         error(ErrorCode::UnknownOp),

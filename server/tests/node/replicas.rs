@@ -1,14 +1,11 @@
 //! A data core whose keys have replicas on other nodes.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
 
 use std::time::Duration;
 
+use crate::support::{Conn, TestNode, config};
 use coronet_net::codec::{PutBody, Request, StatsReply};
 use coronet_net::{ErrorCode, Quorum, RequestHeader, Status};
 use coronet_server::node::Operation;
-use support::{Conn, TestNode, config};
 
 fn node() -> TestNode {
     let mut config = config(1);

@@ -1,17 +1,14 @@
 //! Redis clients of a simulated node with several cores, and values that expire.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::time::Duration;
 
+use crate::support::{TestNode, context, values};
 use coronet_lsm::env::Env;
 use coronet_net::RequestHeader;
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_ring::Expiry;
 use coronet_server::node::ConnKind;
-use support::{TestNode, context, values};
 
 const RESP: ConnKind = ConnKind::FrontEnd(FrontEndProtocol::Resp);
 
