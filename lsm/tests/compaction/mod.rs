@@ -344,7 +344,7 @@ fn compaction_is_paced_while_commits_are_slow() {
 /// all are debt, far more than writers could cause without being delayed.
 #[test]
 fn inherited_compaction_debt_does_not_delay_writers() {
-    const RUNS: u64 = 120;
+    const RUNS: u64 = 64; // the most that FIFO compaction leaves
     let sim = Sim::new(17);
     let mut env = sim.node_env("a");
     let options = Options {
@@ -361,7 +361,7 @@ fn inherited_compaction_debt_does_not_delay_writers() {
     let engine = sim.block_on(open(&env, options.clone()));
     sim.block_on(async {
         for round in 0..RUNS {
-            write_many(&env, &engine, (0..80).map(|n| n * RUNS + round)).await;
+            write_many(&env, &engine, (0..150).map(|n| n * RUNS + round)).await;
             engine.flush().await.unwrap();
         }
         assert_eq!(engine.stats().level_runs[0], RUNS);
@@ -381,6 +381,6 @@ fn inherited_compaction_debt_does_not_delay_writers() {
         assert_eq!(put_some(&env, &engine, 300_000).await, (0, 0), "after the compactions");
         assert_eq!(engine.stats().compaction_debt_bytes, 0);
         let found = collect(&engine, ScanRange::default()).await;
-        assert_eq!(found.len() as u64, 80 * RUNS + 60);
+        assert_eq!(found.len() as u64, 150 * RUNS + 60);
     });
 }
