@@ -194,6 +194,19 @@ fn new_replica_gets_tombstones() {
 }
 
 #[test]
+fn pull_writes_nothing_to_its_source() {
+    let mut replicas = <[Replica; 2]>::default();
+    replicas[0].write(ME, b"ours", Some(b"v"));
+    replicas[0].write(ME, b"both", Some(b"v"));
+    replicas[1].write(PEER, b"both", Some(b"w"));
+    replicas[1].write(PEER, b"theirs", Some(b"w"));
+    let source = replicas[1].objects.clone();
+    let report = run_session(Session::start_pull(ME, PEER), Vec::new(), &mut replicas, |_| {});
+    assert_eq!(report.keys_repaired, 2);
+    assert_eq!(replicas[1].objects, source);
+}
+
+#[test]
 fn write_in_flight_is_not_repaired() {
     let mut replicas = <[Replica; 2]>::default();
     replicas[0].write(ME, b"k", Some(b"v"));

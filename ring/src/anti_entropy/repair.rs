@@ -54,6 +54,8 @@ pub(super) struct Repair {
     /// Of this node and of the other replica.
     listings: [Listing; 2],
     keys: BTreeMap<Vec<u8>, KeyRepair>,
+    /// Leaves the other replica as it is.
+    pub(super) is_pull: bool,
     pub(super) report: SessionReport,
 }
 
@@ -62,7 +64,7 @@ impl Repair {
         let report = SessionReport { leaves: leaves.len(), ..SessionReport::default() };
         let listings = [me, peer].map(Listing::new);
         let keys = BTreeMap::new();
-        Repair { leaves, listings, keys, report }
+        Repair { leaves, listings, keys, is_pull: false, report }
     }
 
     /// Starts what the throttle allows. Returns whether everything is done.
@@ -110,7 +112,7 @@ impl Repair {
             let our = if order.is_le() { ours.entries.pop_front() } else { None };
             let their = if order.is_ge() { theirs.entries.pop_front() } else { None };
             let digest = |entry: &Option<KeyDigest>| entry.as_ref().map(|entry| entry.digest);
-            if digest(&our) != digest(&their) {
+            if digest(&our) != digest(&their) && (their.is_some() || !self.is_pull) {
                 let bytes: u64 = our.iter().chain(&their).map(|entry| u64::from(entry.bytes)).sum();
                 return our.or(their).map(|entry| (entry.key, bytes.min(MAX_COUNTED_BYTES)));
             }
@@ -162,7 +164,8 @@ impl Repair {
             return self.fail_key(key);
         };
         for (listing, copy) in self.listings.iter().zip([ours, theirs]) {
-            let is_skipped = listing.node == self.listings[0].node && seeded(Bug::RepairOneWay);
+            let is_own = listing.node == self.listings[0].node;
+            let is_skipped = if is_own { seeded(Bug::RepairOneWay) } else { self.is_pull };
             if let Some(object) = merged.as_ref().filter(|_| *copy != merged && !is_skipped) {
                 repair.pending_merges += 1;
                 let request = ReplicaRequest::Merge {

@@ -112,6 +112,16 @@ impl Session {
         Session { me, peer, phase, lists_written_leaves: true }
     }
 
+    /// Like [`start_full`](Self::start_full), but repairs only this replica. The other one may have a
+    /// full disk, or have dropped old keys on purpose (FIFO compaction).
+    pub fn start_pull(me: NodeId, peer: NodeId) -> Self {
+        let mut session = Session::start_full(me, peer);
+        if let Phase::Repair { repair, .. } = &mut session.phase {
+            repair.is_pull = true;
+        }
+        session
+    }
+
     pub fn peer(&self) -> NodeId {
         self.peer
     }

@@ -166,6 +166,8 @@ impl GetCoordinator {
                 slot.write_back = WriteBackState::Stored;
             }
             ReplicaResponse::Refused(error) => {
+                self.slots.has_incomplete |=
+                    error == ReplicaError::Incomplete && !self.slots[at].is_fallback;
                 if matches!(error, ReplicaError::Busy | ReplicaError::Incomplete) {
                     self.refusal = Some(error);
                 }

@@ -52,6 +52,8 @@ impl ReadSlot {
 pub(super) struct ReadSlots {
     slots: Vec<ReadSlot>,
     replica_count: usize,
+    /// A replica that is being rebuilt has refused. An empty fallback must not answer in its place.
+    pub(super) has_incomplete: bool,
 }
 
 impl ReadSlots {
@@ -70,7 +72,7 @@ impl ReadSlots {
             let fallbacks = replicas.usable_fallbacks().take(unreachable.max(1) + replica_count);
             slots.extend(fallbacks.map(|peer| slot(peer, true)));
         }
-        ReadSlots { slots, replica_count }
+        ReadSlots { slots, replica_count, has_incomplete: false }
     }
 
     /// N.
@@ -130,6 +132,7 @@ impl ReadSlots {
 
     fn is_counted(&self, slot: &ReadSlot) -> bool {
         match &slot.state {
+            SlotState::Copy(None) if slot.is_fallback && self.has_incomplete => false,
             SlotState::Copy(None) if slot.is_fallback => !self.replicas().iter().any(|replica| {
                 matches!(
                     replica.state,
@@ -174,5 +177,23 @@ impl Index<usize> for ReadSlots {
 impl IndexMut<usize> for ReadSlots {
     fn index_mut(&mut self, at: usize) -> &mut ReadSlot {
         &mut self.slots[at]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_fallback_does_not_count_for_an_incomplete_replica() {
+        let peer = |id| Peer { node: NodeId(id), rack: 0, alive: true };
+        let set =
+            ReplicaSet { replicas: vec![peer(1)], fallbacks: vec![peer(2)], moving: Vec::new() };
+        let mut slots = ReadSlots::new(&set, QuorumMode::Sloppy);
+        slots[0].state = SlotState::Failed;
+        slots[1].state = SlotState::Copy(None);
+        assert_eq!(slots.counted().count(), 1);
+        slots.has_incomplete = true;
+        assert_eq!(slots.counted().count(), 0);
     }
 }

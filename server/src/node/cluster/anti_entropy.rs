@@ -36,7 +36,7 @@ const TRANSFER_RATE: u64 = 256 << 20;
 /// Partitions to look at before other work of the control core gets a turn; most have no session to
 /// start on the node with the highest id.
 const STEPS_PER_TURN: usize = 1000;
-/// Every so many rounds, sessions also list the leaves that are written all the time.
+/// In one of 8 rounds, sessions also list the leaves that are written all the time.
 const ROUNDS_PER_THOROUGH_ROUND: u64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -275,7 +275,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Fetches everything that the source has of a partition of a keyspace.
     pub(super) fn copy_partition(&mut self, copy: PartitionCopy, purpose: SessionPurpose) {
-        let session = Session::start_full(self.config.me.id, copy.source);
+        let session = Session::start_pull(self.config.me.id, copy.source);
         let running =
             RunningSession { session, keyspace: copy.keyspace, partition: copy.partition, purpose };
         self.run_session(running, Vec::new());

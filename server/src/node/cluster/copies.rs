@@ -31,8 +31,11 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    pub(super) fn has_room(&self) -> bool {
-        self.remaining.len() < MAX_PARTITIONS
+    /// How many further partitions may begin. Those that wait for an unreachable source take no room.
+    pub(super) fn room(&self, is_reachable: impl Fn(NodeId) -> bool) -> usize {
+        let can_continue =
+            |copies: &&Vec<PartitionCopy>| copies.iter().any(|copy| is_reachable(copy.source));
+        MAX_PARTITIONS.saturating_sub(self.remaining.values().filter(can_continue).count())
     }
 
     pub(super) fn contains(&self, partition: PartitionId) -> bool {
@@ -61,7 +64,8 @@ impl Copies {
             copies.iter().copied().find(|copy| is_reachable(copy.source))
         };
         let next = self.remaining.values().filter_map(first_reachable);
-        next.filter(|copy| self.running.insert(copy.partition)).collect()
+        let room = MAX_PARTITIONS.saturating_sub(self.running.len());
+        next.filter(|copy| self.running.insert(copy.partition)).take(room).collect()
     }
 
     pub(super) fn finish(&mut self, copy: PartitionCopy, is_success: bool, now: Nanos) {
@@ -104,6 +108,8 @@ mod tests {
         assert_eq!(copies.start(Nanos(0), |node| node == NodeId(2)), [from(2)]);
         assert_eq!(copies.start(Nanos(0), |_| true), [], "one at a time");
         copies.finish(from(2), true, Nanos(0));
+        assert_eq!(copies.room(|node| node == NodeId(2)), MAX_PARTITIONS, "it only waits");
+        assert_eq!(copies.room(|_| true), MAX_PARTITIONS - 1);
         assert_eq!(copies.start(Nanos(0), |_| true), [from(1)]);
         copies.finish(from(1), false, Nanos(0));
         assert_eq!(copies.take_copied(), []);

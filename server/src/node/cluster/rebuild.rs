@@ -49,16 +49,13 @@ impl<E: NodeEnv> ClusterState<E> {
             self.rebuild.copies.cancel_all();
         }
         self.report_rebuilt_partitions();
-        for partition in self.rebuild.losses.keys().copied() {
-            if !self.rebuild.copies.has_room() {
-                break;
-            }
-            if !self.rebuild.copies.contains(partition) {
-                let copies = self.plan_rebuild(partition);
-                self.rebuild.copies.insert(partition, copies);
-            }
-        }
         let is_reachable = |node| self.members.is_reachable(node);
+        let Rebuild { losses, copies, .. } = &self.rebuild;
+        let unplanned = losses.keys().copied().filter(|partition| !copies.contains(*partition));
+        for partition in unplanned.take(copies.room(is_reachable)).collect::<Vec<_>>() {
+            let copies = self.plan_rebuild(partition);
+            self.rebuild.copies.insert(partition, copies);
+        }
         for copy in self.rebuild.copies.start(self.env.now(), is_reachable) {
             self.copy_partition(copy, SessionPurpose::Rebuild);
         }

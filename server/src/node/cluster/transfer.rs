@@ -2,7 +2,7 @@
 //!
 //! A transfer begins once every reachable node sends its writes to the new replicas, too. For each
 //! partition and keyspace this node then lists all keys on each of the old replicas and itself, and
-//! merges what differs (a full session of `anti_entropy`). After that it lacks nothing: what was written
+//! fetches what it lacks (a session of `anti_entropy`). After that it lacks nothing: what was written
 //! before is on one of the old replicas, what is written later reaches it directly or as a hint. It
 //! reports the partition to the topology log; a restart or a lost connection repeats at most the
 //! comparison, not the copying.
@@ -57,15 +57,13 @@ impl<E: NodeEnv> ClusterState<E> {
         if self.transfer.starts_at.is_none_or(|at| now < at) {
             return;
         }
-        for partition in unfilled {
-            let transfer = &self.transfer;
-            if !transfer.copies.has_room() {
-                break;
-            }
-            if !transfer.filled.contains(&partition) && !transfer.copies.contains(partition) {
-                let copies = self.plan_copies(partition);
-                self.transfer.copies.insert(partition, copies);
-            }
+        let Transfer { filled, copies, .. } = &self.transfer;
+        let room = copies.room(|node| self.members.is_reachable(node));
+        let unplanned =
+            unfilled.difference(filled).copied().filter(|partition| !copies.contains(*partition));
+        for partition in unplanned.take(room).collect::<Vec<_>>() {
+            let copies = self.plan_copies(partition);
+            self.transfer.copies.insert(partition, copies);
         }
         self.continue_transfer();
     }

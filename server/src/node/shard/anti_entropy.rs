@@ -11,7 +11,7 @@ use coronet_ring::coordinate::message::{KeyDigest, LeafKeysPage, ReplicaError, R
 use coronet_ring::{PartitionId, key_hash};
 
 use super::keyspaces::OpenKeyspace;
-use super::list::ENTRIES_PER_YIELD;
+use super::list::{ENTRIES_PER_YIELD, scan_options};
 use super::reply::replica_error;
 use super::{ShardInner, user_key};
 use crate::node::NodeEnv;
@@ -89,8 +89,11 @@ impl<E: NodeEnv> ShardInner<E> {
             range.start.push(0); // the smallest key behind it
         }
         let now = self.engine.wall_micros() / 1000;
-        // Reads of damaged keys fail on their own, and do not keep the others from repair.
-        let options = ScanOptions { range, include_quarantined: true, ..ScanOptions::default() };
+        // Damaged keys do not keep the others from repair. But the only replica must not move without
+        // them before the operator has accepted their loss.
+        let include_quarantined =
+            self.replica_sets.borrow().get(partition, keyspace.n).replicas.len() != 1;
+        let options = ScanOptions { include_quarantined, ..scan_options(range) };
         let scan = keyspace.tree.scan(options).await;
         let mut scan = scan.map_err(|error| replica_error(&error))?;
         let mut page = LeafKeysPage::default();
