@@ -232,7 +232,8 @@ const FIRST_RPC_ID: u64 = 1 << 48;
 /// What a data core sends after its own part.
 fn request(kind: Kind, n: usize, object: &[u8], deadline: u64) -> CoordinatedRequest {
     let key = format!("key-{n:08}").into_bytes();
-    let (quorum, mode) = (QuorumSize::Count(2), QuorumMode::Strict);
+    let quorum = QuorumSize::Count(2);
+    let mode = QuorumMode::Strict;
     let operation = match kind {
         Kind::Get => Operation::Get {
             request: GetRequest {

@@ -39,7 +39,8 @@ impl<E: Env> LargeTree<E> {
     /// Creates the engine in the new directory `dir`. Its policy is satisfied.
     pub async fn create(env: &E, dir: &Path, tables: u64) -> Result<Self> {
         create_dir(env, dir).await?;
-        let (first, last) = (key(0), key(tables));
+        let first = key(0);
+        let last = key(tables);
         let path = table_path(dir, TableId(1));
         let mut writer =
             TableWriter::create(env.clone(), path.clone(), UID, &Options::default()).await?;
@@ -74,7 +75,8 @@ impl<E: Env> LargeTree<E> {
 
     /// A table as a flush writes it, over all keys.
     pub async fn flushed_table(&self) -> Result<FlushedTable<E>> {
-        let (env, dir) = (&self.tree.env, &self.tree.engine.dir);
+        let env = &self.tree.env;
+        let dir = &self.tree.engine.dir;
         let id = self.tree.versions.new_table_id();
         let path = table_path(dir, id);
         env.link(self.table.path(), &path).await.map_err(|e| Error::io("link", &path, &e))?;

@@ -93,7 +93,8 @@ impl<C: Chunk> ChunkList<C> {
         let first = self.ends.partition_point(|end| *end <= range.start);
         let parts = self.chunks.iter().enumerate().skip(first);
         parts.map_while(move |(at, chunk)| {
-            let (start, items) = (self.start(at), chunk.items());
+            let start = self.start(at);
+            let items = chunk.items();
             let from = range.start.saturating_sub(start);
             let to = range.end.saturating_sub(start).min(items.len());
             (from < to).then(|| (&**chunk, &items[from..to]))
@@ -194,7 +195,8 @@ mod tests {
             for position in 0..=all.len() {
                 prop_assert_eq!(list.get(position), all.get(position));
             }
-            let (from, to) = (from.min(all.len()), to.min(all.len()));
+            let from = from.min(all.len());
+            let to = to.min(all.len());
             let expected = all.get(from..to).unwrap_or_default();
             prop_assert!(list.range(from..to).eq(expected));
             let is_before = |item: &u8| *item < limit;

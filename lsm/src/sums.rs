@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn deltas_add_up_and_wrap() {
-        let (mut sums, mut deltas) = (Sums::default(), Sums::default());
+        let mut sums = Sums::default();
+        let mut deltas = Sums::default();
         add(&mut sums, 1, 7, u64::MAX);
         add(&mut deltas, 1, 7, 3);
         add(&mut deltas, u16::MAX, 0, 1);

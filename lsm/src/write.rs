@@ -282,7 +282,8 @@ fn get_addition(bytes: &[u8], at: &mut usize) -> Option<Addition> {
     let (slot, rest) = rest.split_first()?;
     let delta = rest.first_chunk()?;
     *at += group.len() + 1 + delta.len();
-    let (group, delta) = (u16::from_le_bytes(*group), u64::from_le_bytes(*delta));
+    let group = u16::from_le_bytes(*group);
+    let delta = u64::from_le_bytes(*delta);
     Some(Addition { group, slot: *slot, delta })
 }
 

@@ -72,7 +72,8 @@ fn block_from(env: &SimEnv, n: u64) -> (PathBuf, u64) {
         let mut found = Vec::new();
         let bytes = env.disk().read_raw(&path).unwrap();
         check_table(&bytes, |block, entry| found.push((entry.key.to_vec(), block)));
-        let (first, last) = (found[0].1, found[found.len() - 1].1);
+        let first = found[0].1;
+        let last = found[found.len() - 1].1;
         found.retain(|(key, block)| *key >= self::key(n) && *block > first && block + 8192 < last);
         blocks.extend(found.into_iter().map(|(key, block)| (key, path.clone(), block)));
     }

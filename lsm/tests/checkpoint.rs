@@ -71,7 +71,8 @@ impl World {
 
 #[test]
 fn checkpoint_under_load_is_a_prefix_of_the_history() {
-    let (tables, copied) = (Cell::new(0), Cell::new(0));
+    let tables = Cell::new(0);
+    let copied = Cell::new(0);
     for_each_seed(0..40, |seed| {
         let mut world = World::new(seed);
         let workload = world.start();
@@ -101,12 +102,14 @@ fn checkpoint_under_load_is_a_prefix_of_the_history() {
 
 #[test]
 fn crash_during_checkpoint_leaves_all_of_it_or_nothing() {
-    let (whole, nothing) = (Cell::new(0), Cell::new(0));
+    let whole = Cell::new(0);
+    let nothing = Cell::new(0);
     for_each_seed(100..180, |seed| {
         let mut world = World::new(seed);
         let workload = world.start();
         let from = world.model.borrow().committed();
-        let (engine, returned) = (workload.engine.clone(), Rc::new(Cell::new(false)));
+        let engine = workload.engine.clone();
+        let returned = Rc::new(Cell::new(false));
         let reported = returned.clone();
         world.env.spawn(TaskClass::Background, async move {
             engine.checkpoint(&copy_dir(0)).await.expect("copy");

@@ -89,7 +89,8 @@ struct Filler {
 
 impl Filler {
     async fn put(self: &Rc<Self>, number: u64) -> Result<(), Error> {
-        let (key, value) = (format!("{number:06}").into_bytes(), vec![number as u8; 900]);
+        let key = format!("{number:06}").into_bytes();
+        let value = vec![number as u8; 900];
         let commit = loop {
             match self.engine.write(&one_put(&key, &value), SyncMode::Durable) {
                 Err(Error::Busy { .. }) => self.env.sleep(Duration::from_millis(5)).await,

@@ -97,7 +97,8 @@ fn is_damage_report(error: &Error) -> bool {
 /// SSTable sectors that go bad permanently, and reads that fail once.
 fn bad_sectors(rng: &mut Rng) -> Faults {
     let mut draw = |max: u64| rng.below(max) as u32;
-    let (bad_sector, read_error) = (draw(20_000), draw(20_000));
+    let bad_sector = draw(20_000);
+    let read_error = draw(20_000);
     Faults {
         bad_sector,
         read_error,

@@ -291,13 +291,15 @@ fn visible_cursor_ignores_concurrent_writes() {
         let sources = vec![Source::Memtable(MemtableCursor::new(table.clone()))];
         let mut view = VisibleCursor::new(env, MergeCursor::new(sources), Seq(500), Millis(0));
         view.seek(b"").await.unwrap();
-        let (mut shown, mut seq) = (0, 500);
+        let mut shown = 0;
+        let mut seq = 500;
         while let Some(e) = view.entry() {
             assert_eq!(e.value, [1]);
             shown += 1;
             let key = u32::from_be_bytes(e.key.try_into().unwrap());
             for key in [key, key + 1, key + 2] {
-                let (key, kind) = (key.to_be_bytes(), EntryKind::Delete);
+                let key = key.to_be_bytes();
+                let kind = EntryKind::Delete;
                 seq += 1;
                 table.borrow_mut().insert(Seq(seq), kind, &key, key_hash(&key), b"");
             }

@@ -72,7 +72,8 @@ async fn step(
             assert_eq!(engine.multi_get(&keys).await.unwrap(), expected);
         }
         90..96 => {
-            let (start, mut end) = (key(rng.below(300)), Some(key(rng.below(300))));
+            let start = key(rng.below(300));
+            let mut end = Some(key(rng.below(300)));
             if rng.below(2) == 0 {
                 let prefix = &start[..rng.index(start.len() + 1)];
                 end = ScanRange::prefix(prefix).end;
@@ -107,7 +108,8 @@ async fn move_randomly(
 ) {
     let mut scan = engine.scan(options).await.unwrap();
     // Position in `all`, from 1; 0 and `len + 1` are outside.
-    let (mut at, mut forward) = (all.len() as i64, false);
+    let mut at = all.len() as i64;
+    let mut forward = false;
     for _ in 0..40 {
         let shown = usize::try_from(at - 1).ok().and_then(|at| all.get(at));
         assert_eq!(scan.entry(), shown.map(|(key, value)| (&key[..], &value[..])));

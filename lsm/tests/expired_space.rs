@@ -120,7 +120,8 @@ fn half_expired_table_is_rewritten_once() {
         }
         write(&env, &engine, &batch).await;
         engine.flush().await.unwrap();
-        let (full, written) = (table_bytes(&engine), engine.stats().compaction_write_bytes);
+        let full = table_bytes(&engine);
+        let written = engine.stats().compaction_write_bytes;
         sleep_until(&env, until).await;
         env.sleep(Duration::from_secs(2)).await;
         let left = table_bytes(&engine);
@@ -158,7 +159,8 @@ fn expired_table_is_dropped_although_a_rewrite_waits_for_space() {
     let options = Options { full_probe_interval: Duration::from_millis(100), ..options() };
     sim.block_on(async {
         let engine = open(&env, options).await;
-        let (first, second) = (millis_from_now(&env, 10_000), millis_from_now(&env, 20_000));
+        let first = millis_from_now(&env, 10_000);
+        let second = millis_from_now(&env, 20_000);
         let mut batch = WriteBatch::new();
         for n in 0..90 {
             let until = if n < 60 { first } else { Millis(1 << 50) };
@@ -210,7 +212,8 @@ async fn step(
             let now = millis_from_now(env, 0).0 / STEP_MILLIS * STEP_MILLIS;
             let mut batch = WriteBatch::new();
             for _ in 0..rng.range(1, 30) {
-                let (k, v) = (key(rng.below(120)), value(rng.next_u64(), 200));
+                let k = key(rng.below(120));
+                let v = value(rng.next_u64(), 200);
                 let until = Millis(now + (2 + rng.below(100)) * STEP_MILLIS + STEP_MILLIS / 2);
                 match rng.below(8) {
                     0 => {

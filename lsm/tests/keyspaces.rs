@@ -49,7 +49,8 @@ fn same_key_has_its_own_value_in_every_keyspace() {
     let sim = Sim::new(1);
     let env = sim.node_env("a");
     let check = async |engine: &TestEngine| {
-        let (a, b) = (engine.keyspace(A).unwrap(), engine.keyspace(B).unwrap());
+        let a = engine.keyspace(A).unwrap();
+        let b = engine.keyspace(B).unwrap();
         assert_eq!(engine.get(b"k").await.unwrap(), Some(b"default".to_vec()));
         assert_eq!(a.get(b"k").await.unwrap(), Some(b"in a".to_vec()));
         assert_eq!(b.get(b"k").await.unwrap(), None);

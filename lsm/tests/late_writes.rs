@@ -22,7 +22,9 @@ type Acknowledged = Rc<RefCell<BTreeMap<u64, u64>>>;
 /// Writes each key over and over, one task per key.
 fn start_writers(env: &SimEnv, engine: &Rc<Engine<SimEnv>>, round: u64, known: &Acknowledged) {
     for n in 0..KEYS {
-        let (env, engine, known) = (env.clone(), engine.clone(), known.clone());
+        let env = env.clone();
+        let engine = engine.clone();
+        let known = known.clone();
         env.clone().spawn(TaskClass::Foreground, async move {
             for value in round << 32.. {
                 put(&env, &engine, &key(n), &value.to_be_bytes().repeat(100)).await;

@@ -403,7 +403,8 @@ fn scrub_reports_unreadable_blocks_once_and_retries_them_in_the_next_pass() {
         });
         engine.scrub_now();
         env.sleep(Duration::from_secs(3)).await;
-        let (stats, incidents) = (engine.stats(), engine.take_incidents());
+        let stats = engine.stats();
+        let incidents = engine.take_incidents();
         assert!(stats.unreadable_blocks > 5 && stats.damaged_blocks == 0, "{stats:?}");
         let all = format!("{} blocks of the table are unreadable", stats.unreadable_blocks);
         assert!(incidents.len() == 1 && incidents[0].contains(&all), "{incidents:?}");

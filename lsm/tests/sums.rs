@@ -199,7 +199,8 @@ fn manifest_percent(value_len: usize) -> f64 {
 
 #[test]
 fn sums_add_little_to_what_a_flush_writes() {
-    let (large, small) = (manifest_percent(1024), manifest_percent(100));
+    let large = manifest_percent(1024);
+    let small = manifest_percent(100);
     assert!(large < 1.0, "{large} % for values of 1 KiB");
     assert!(small < 6.0, "{small} % for values of 100 bytes");
 }

@@ -117,7 +117,8 @@ async fn check(engine: &Engine<SimEnv>) -> Result<u64, String> {
     if last.is_some_and(|last| last >= survived) {
         return Err(format!("entries of batch {last:?} survived, sums of {survived} batches"));
     }
-    let (mut model, mut expected_last) = (Model::new(), None);
+    let mut model = Model::new();
+    let mut expected_last = None;
     for n in 0..survived {
         if batch(n, &mut model).1 {
             expected_last = Some(n);

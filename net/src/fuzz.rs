@@ -167,7 +167,8 @@ fn front_end_stream(protocol: FrontEndProtocol, bytes: &[u8]) {
     let context = ReadContext { now: 0, writes_are_ordered: true };
     let translate = |pieces: &[&[u8]]| {
         let mut front_end = FrontEnd::new(protocol, config, [0; 2]);
-        let (mut input, mut frames) = (Vec::new(), Vec::new());
+        let mut input = Vec::new();
+        let mut frames = Vec::new();
         for piece in pieces {
             input.extend_from_slice(piece);
             while let used @ 1.. = front_end.read_requests(&input, context) {

@@ -129,7 +129,8 @@ fn values_travel_as_text_base64_or_raw_bodies() {
             other => panic!("{other:?}"),
         }
     };
-    let (value, context) = (vec![0xff, 0], context());
+    let value = vec![0xff, 0];
+    let context = context();
     let base64 = br#"{"value":"/wA=","encoding":"base64"}"#;
     assert_eq!(put("", base64), (value.clone(), vec![]));
     let form = "Content-Type: application/x-www-form-urlencoded\r\n";
@@ -380,7 +381,9 @@ fn request_text() -> impl Strategy<Value = Vec<u8>> {
 
 /// Answers all requests at once, until none is left. Returns the frames and what the client gets.
 fn run(pieces: &[&[u8]]) -> (Vec<u8>, String) {
-    let (mut conn, mut all, mut output) = (Connection::new(), Vec::new(), String::new());
+    let mut conn = Connection::new();
+    let mut all = Vec::new();
+    let mut output = String::new();
     for piece in pieces {
         let mut bytes = conn.send(piece);
         while !bytes.is_empty() {

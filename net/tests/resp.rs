@@ -33,7 +33,8 @@ impl Node {
     fn new() -> Self {
         let config = FrontEndConfig { limits: LIMITS, partitions: PARTITIONS };
         let front_end = FrontEnd::new(FrontEndProtocol::Resp, config, [1, 2]);
-        let (input, stored) = (Vec::new(), BTreeMap::new());
+        let input = Vec::new();
+        let stored = BTreeMap::new();
         Node { front_end, input, stored, conflicts: 0, writes_are_ordered: false }
     }
 
@@ -96,7 +97,8 @@ impl Node {
             Request::Get { key } => {
                 let mut reply = GetReplyWriter::new(body);
                 if let Some((value, expiry)) = self.stored.get(key) {
-                    let (hlc, expiry) = (Hlc(1), *expiry);
+                    let hlc = Hlc(1);
+                    let expiry = *expiry;
                     reply.push(ReplySibling { hlc, tombstone: false, expiry, value });
                 }
                 reply.finish(|context| context.extend_from_slice(b"ctx"));
@@ -282,7 +284,9 @@ fn expiry_of_a_key_that_others_write_is_tried_again() {
 
 /// Returns all keys and the number of calls.
 fn scan(node: &mut Node, options: &str) -> (Vec<String>, u32) {
-    let (mut cursor, mut keys, mut calls) = ("0".to_owned(), Vec::new(), 0);
+    let mut cursor = "0".to_owned();
+    let mut keys = Vec::new();
+    let mut calls = 0;
     loop {
         let reply = node.call(&format!("SCAN {cursor}{options}"));
         let mut lines = reply.lines().skip(2);
@@ -316,11 +320,12 @@ fn scan_returns_each_key_once() {
 
 #[test]
 fn scan_splits_a_partition_with_too_many_keys_for_one_reply() {
-    let (mut node, map) = (Node::new(), PartitionMap::new(PARTITIONS, 1).unwrap());
+    let mut node = Node::new();
+    let map = PartitionMap::new(PARTITIONS, 1).unwrap();
     let is_in_partition = |key: &String| map.partition_of(key.as_bytes()).0 == 3;
     let keys = (0..).map(|n| format!("k{n}")).filter(is_in_partition).take(10_500);
     node.stored = keys.map(|key| (key.into_bytes(), (Vec::new(), Expiry::NEVER))).collect();
-    // After two pages the partition still goes on.
+    // After two pages the partition has further keys.
     let (mut keys, calls) = scan(&mut node, " COUNT 5000");
     keys.sort();
     assert!(keys.iter().map(|key| key.as_bytes()).eq(node.stored.keys().map(Vec::as_slice)));
@@ -399,7 +404,8 @@ proptest! {
         let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len())).collect();
         cuts.extend([0, bytes.len()]);
         cuts.sort_unstable();
-        let (mut whole, mut split) = (Node::new(), Node::new());
+        let mut whole = Node::new();
+        let mut split = Node::new();
         let pieces = cuts.windows(2).map(|cut| split.send(&bytes[cut[0]..cut[1]]));
         let replies: String = pieces.collect();
         prop_assert_eq!(whole.send(&bytes), replies);

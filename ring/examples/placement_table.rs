@@ -22,7 +22,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for count in [3, 6, 9, 12, 30, 60, 99, 150, 300] {
         let before = PlacementTable::create(Epoch(1), PARTITIONS, 3, nodes(count))?;
         let after = before.rebalance(Epoch(2), nodes(count + 1))?;
-        let (mut moved, mut modulo) = (0, 0);
+        let mut moved = 0;
+        let mut modulo = 0;
         for key in 0..KEYS {
             let key = key.to_le_bytes();
             let hash = key_hash(&key);
@@ -35,7 +36,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let balance = before.balance();
         let range = |count: &dyn Fn(usize) -> usize| {
             let all: Vec<usize> = (0..balance.nodes.len()).map(count).collect();
-            let (min, max) = (all.iter().min().copied(), all.iter().max().copied());
+            let min = all.iter().min().copied();
+            let max = all.iter().max().copied();
             format!("{} to {}", min.unwrap_or(0), max.unwrap_or(0))
         };
         println!(

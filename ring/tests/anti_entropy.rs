@@ -138,7 +138,9 @@ fn run_session(
     during_pause: impl FnOnce(&mut [Replica; 2]),
 ) -> SessionReport {
     let mut throttle = Throttle::new(u64::MAX);
-    let (mut now, mut queue, mut pause) = (0, VecDeque::new(), Some(during_pause));
+    let mut now = 0;
+    let mut queue = VecDeque::new();
+    let mut pause = Some(during_pause);
     loop {
         queue.extend(effects.drain(..));
         match queue.pop_front() {
@@ -278,7 +280,8 @@ fn damaged_key_does_not_keep_others_from_repair() {
 
 #[test]
 fn lost_node_aborts_the_session_once() {
-    let (mut effects, mut throttle) = (Vec::new(), Throttle::new(1));
+    let mut effects = Vec::new();
+    let mut throttle = Throttle::new(1);
     let mut session = Session::start(ME, PEER, false, &mut effects);
     effects.clear();
     session.on_no_response(b"", 0, &mut throttle, &mut effects);
@@ -289,7 +292,8 @@ fn lost_node_aborts_the_session_once() {
 
 #[test]
 fn repair_waits_for_the_throttle() {
-    let (mut effects, mut throttle) = (Vec::new(), Throttle::new(1));
+    let mut effects = Vec::new();
+    let mut throttle = Throttle::new(1);
     throttle.spend(5, 0);
     let mut session = Session::start_full(ME, PEER);
     session.tick(4 * SECOND, &mut throttle, &mut effects);

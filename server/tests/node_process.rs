@@ -63,7 +63,8 @@ fn change_of_cores_keeps_all_data() {
 fn acknowledged_writes_survive_kill_9() {
     let dir = create_dir();
     // The kernel may still hold the port of the killed node; the restart must wait for it.
-    let (port, args) = (free_port(), ["--data-dir", dir.path().to_str().unwrap(), "--cores", "1"]);
+    let port = free_port();
+    let args = ["--data-dir", dir.path().to_str().unwrap(), "--cores", "1"];
     for round in 0..5_u32 {
         let mut node = Node::start_on(port, &args);
         let client = node.client();
@@ -193,7 +194,8 @@ fn port_and_data_directory_in_use_have_own_exit_codes() {
     let port = free_port().to_string();
     assert_refused(&["dev", "--data-dir", in_use, "--port", &port], 77, &[in_use, "stop"]);
     let other = create_dir();
-    let (other, port) = (other.path().to_str().unwrap(), node.addr.port().to_string());
+    let other = other.path().to_str().unwrap();
+    let port = node.addr.port().to_string();
     assert_refused(&["dev", "--data-dir", other, "--port", &port], 78, &[&port]);
     put(&node.client(), 0..3);
     node.stop();
@@ -271,7 +273,8 @@ fn invalid_settings_prevent_the_start() {
 fn node_serves_on_its_configured_address() {
     let dir = create_dir();
     let file = dir.path().join("coronet.toml");
-    let (data, port) = (dir.path().join("data"), free_port());
+    let data = dir.path().join("data");
+    let port = free_port();
     std::fs::write(
         &file,
         format!(

@@ -91,7 +91,8 @@ fn dev_cluster_that_is_not_complete_ends_with_the_code_of_the_failed_node() {
     let dir = create_dir();
     let port = free_ports();
     let _taken = TcpListener::bind(("127.0.0.1", port + 10)).unwrap();
-    let (dir, port) = (dir.path().to_str().unwrap(), port.to_string());
+    let dir = dir.path().to_str().unwrap();
+    let port = port.to_string();
     let output =
         run_to_end(command().args(["dev", "--nodes", "3", "--data-dir", dir, "--port", &port]));
     let log = String::from_utf8_lossy(&output.stderr);

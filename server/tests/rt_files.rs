@@ -167,7 +167,9 @@ fn operations_beyond_the_ring_size_complete() {
         file.sync().await.unwrap();
         let (send, receive) = std::sync::mpsc::channel();
         for page in 0..pages {
-            let (env, file, send) = (env.clone(), file.clone(), send.clone());
+            let env = env.clone();
+            let file = file.clone();
+            let send = send.clone();
             let class = [TaskClass::Foreground, TaskClass::Flush, TaskClass::Compaction][page % 3];
             env.clone().spawn(class, async move {
                 let got = file.read_at((page * PAGE) as u64, PAGE).await.unwrap();

@@ -141,7 +141,8 @@ fn under_load(addresses: &[String], change: impl FnOnce()) -> Vec<u32> {
         let client = Client::connect_with(settings, addresses.to_vec()).unwrap();
         let mut count = 0;
         while !stop.load(Ordering::Relaxed) {
-            let (key, value) = (key(number, count), count.to_le_bytes());
+            let key = key(number, count);
+            let value = count.to_le_bytes();
             client.put(&key, &value).unwrap_or_else(|error| panic!("put {count}: {error}"));
             let found = client.get(&key).unwrap_or_else(|error| panic!("get {count}: {error}"));
             assert_eq!(found.value(), Some(&value[..]), "client {number}, key {count}");

@@ -16,7 +16,7 @@ use coronet_tools::sim::cluster::operations::{Operation, StepSelection};
 use coronet_tools::sim::cluster::{Options, Report, recovery_time, run};
 
 /// Coverage marks that the seeds of this file do not reach.
-const RARE: [Mark; 6] = [
+const RARE_MARKS: [Mark; 7] = [
     // Needs many writes of a key without a read in between.
     Mark::TooManySiblings,
     // Needs two concurrent writes of a key whose versions are only on disk.
@@ -26,20 +26,21 @@ const RARE: [Mark; 6] = [
     // Needs a node that lost data and kept its incarnation. Nodes of this simulation never stop
     // cleanly, so each start has a new incarnation.
     Mark::IncarnationRenewed,
-    // Needs sums that are wrong: simulated operators accept no loss.
+    // Both need a damaged block that is read before its disk is replaced.
+    Mark::DamageDropped,
     Mark::SumsRecounted,
     // Needs a power failure in the middle of a WAL write.
     Mark::TornTail,
 ];
 
 /// The seeded bug that `CORONET_SIM_BUG` names; used by the test of failure messages.
-fn bug() -> Option<Bug> {
+fn read_seeded_bug() -> Option<Bug> {
     let name = std::env::var("CORONET_SIM_BUG").ok()?;
     Some(Bug::by_name(&name).expect("a bug of docs/SEEDED_BUGS.md"))
 }
 
-fn check(seed: u64) -> Report {
-    let bug = bug();
+fn check_seed(seed: u64) -> Report {
+    let bug = read_seeded_bug();
     let report = run(seed, &Options { bug, ..Options::default() });
     let with = bug.map(|bug| format!(" --bug {bug}")).unwrap_or_default();
     assert!(
@@ -56,7 +57,7 @@ fn clusters_pass_all_checkers_and_coverage_marks() {
     let acknowledged = Cell::new(0);
     let marks = RefCell::new(BTreeSet::new());
     for_each_seed(0..200, |seed| {
-        let report = check(seed);
+        let report = check_seed(seed);
         acknowledged.set(acknowledged.get() + report.acknowledged);
         marks.borrow_mut().extend(report.marks.into_keys());
     });
@@ -64,7 +65,7 @@ fn clusters_pass_all_checkers_and_coverage_marks() {
         return;
     }
     assert!(acknowledged.get() > 500, "only {} writes", acknowledged.get());
-    let expected = Mark::ALL.iter().filter(|mark| AVAILABLE && !RARE.contains(mark));
+    let expected = Mark::ALL.iter().filter(|mark| AVAILABLE && !RARE_MARKS.contains(mark));
     let unreached: Vec<_> = expected.filter(|mark| !marks.borrow().contains(mark)).collect();
     assert!(unreached.is_empty(), "marks that no seed reached: {unreached:?}");
 }
@@ -75,7 +76,7 @@ fn random_seeds_pass() {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     let first = now.as_nanos() as u64 >> 8;
     for_each_seed(first..first + 10, |seed| {
-        check(seed);
+        check_seed(seed);
     });
 }
 

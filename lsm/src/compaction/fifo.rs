@@ -78,7 +78,8 @@ fn split_oldest_window<'a>(
 ) -> (&'a [RunShape], &'a [RunShape]) {
     let max_bytes = policy.max_bytes.map_or(u64::MAX, |max| max / SIZE_WINDOWS);
     let max_micros = policy.window.map_or(u64::MAX, to_micros);
-    let (mut bytes, mut written) = (0, WriteTimes { oldest: u64::MAX, newest: 0 });
+    let mut bytes = 0;
+    let mut written = WriteTimes { oldest: u64::MAX, newest: 0 };
     let fits = |run: &&RunShape| {
         bytes += run.bytes();
         written = written.cover(run.written());
@@ -230,7 +231,8 @@ mod tests {
             max_age: Duration::ZERO,
             max_bytes: 0,
         };
-        let (mut flushed, mut written) = (0, 0);
+        let mut flushed = 0;
+        let mut written = 0;
         for n in 1..=3_000 {
             let now = n * interval;
             let bytes = flush_bytes(n);
@@ -310,7 +312,8 @@ mod tests {
         let policy: CompactionPolicy = "fifo(ttl=1000s)".parse().unwrap();
         let mut shape = Shape { levels: vec![Vec::new(); LEVELS] };
         let second = 1_000_000;
-        let (year, next) = (365 * 86_400 * second, 200 * second);
+        let year = 365 * 86_400 * second;
+        let next = 200 * second;
         shape.levels[0] = vec![run(2, 1, next, next), run(1, 1, year, year)];
         let drop_at = |wall_micros| {
             let context = PickContext {

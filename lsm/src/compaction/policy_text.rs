@@ -91,7 +91,9 @@ impl FromStr for CompactionPolicy {
 }
 
 fn parse_fifo(pairs: &[(&str, &str)]) -> Result<FifoPolicy, String> {
-    let (mut ttl, mut max_bytes, mut window) = (None, None, None);
+    let mut ttl = None;
+    let mut max_bytes = None;
+    let mut window = None;
     for (name, value) in pairs {
         match *name {
             "ttl" => ttl = Some(parse_duration(name, value)?),

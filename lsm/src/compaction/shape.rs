@@ -220,7 +220,8 @@ impl<'a> TableSpan<'a> {
     /// Whether any table overlaps one of `other`. Skips from gap to gap, so that it costs little
     /// where one span lies between two tables of the other.
     pub fn overlaps(&self, other: &TableSpan<'_>) -> bool {
-        let (tables, others) = (&self.run.tables, &other.run.tables);
+        let tables = &self.run.tables;
+        let others = &other.run.tables;
         let mut at = self.positions.start;
         while let Some(table) = tables.get(at).filter(|_| at < self.positions.end) {
             let next = others.partition_point(|other| other.last < table.first);

@@ -51,8 +51,10 @@ proptest! {
             number: 1,
             tables: tables.iter().cloned().collect(),
         };
-        let (run_a, run_b) = (shape(&a), shape(&b));
-        let (from, to) = (from.min(a.len()), to.min(a.len()));
+        let run_a = shape(&a);
+        let run_b = shape(&b);
+        let from = from.min(a.len());
+        let to = to.min(a.len());
         let selected = a.get(from..to).unwrap_or_default();
         let span = run_a.span(from..to.max(from));
         prop_assert!(span.iter().eq(selected));

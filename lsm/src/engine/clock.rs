@@ -47,7 +47,8 @@ impl ExpiryClock {
         let last = self.0.get();
         let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let expected = self.extrapolate(monotonic);
-        let (is_ahead, distance) = (wall_micros > expected, wall_micros.abs_diff(expected));
+        let is_ahead = wall_micros > expected;
+        let distance = wall_micros.abs_diff(expected);
         let next = if distance <= micros(MAX_STEP) {
             let wall_micros = wall_micros.max(last.wall_micros);
             Reading { monotonic, wall_micros, step: None }

@@ -101,7 +101,8 @@ impl<E: Env> KeyspaceTree<E> {
             return Err(Error::DiskFull);
         }
         // Commits stall long before; this bounds memory against callers that do not wait for them.
-        let (memtables, options) = (self.memtables.borrow(), self.options.borrow());
+        let memtables = self.memtables.borrow();
+        let options = self.options.borrow();
         let limit = options.memtable_bytes * 2 + options.max_batch_bytes().min(64 << 20);
         if memtables.immutable_count() >= options.max_immutable_memtables
             && memtables.active_bytes() > limit
@@ -187,7 +188,8 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     pub fn update_pressure(&self) {
-        let (memtables, options) = (self.memtables.borrow(), self.options());
+        let memtables = self.memtables.borrow();
+        let options = self.options();
         let own_fill = memtables.active_bytes() as f64 / options.memtable_bytes as f64;
         let pressure = WritePressure {
             debt: self.debt.get().without_inherited(),

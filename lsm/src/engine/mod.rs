@@ -379,7 +379,8 @@ fn insert<E: Env>(trees: &[Rc<KeyspaceTree<E>>], first: Seq, batch: &WriteBatch)
             drop(memtables);
             memtables = trees[at].memtables.borrow_mut();
         }
-        let (tree, seq) = (&trees[at], Seq(first.0 + n as u64));
+        let tree = &trees[at];
+        let seq = Seq(first.0 + n as u64);
         let wall_micros = || tree.engine.now_micros();
         match record.change {
             RecordChange::Entry { kind, key, value } => {

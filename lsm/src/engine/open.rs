@@ -88,7 +88,8 @@ async fn recover<E: Env>(
     let mut opened = open_tables(env, dir, &mut loaded.state, trash, &cache, &table_files).await?;
     let mut keyspaces = load_keyspaces(dir, &loaded, &options, &pool)?;
 
-    let (state, opened_at) = (&loaded.state, env.wall_micros());
+    let state = &loaded.state;
+    let opened_at = env.wall_micros();
     let apply = |seq, record: Record<'_>, written_at: u64| {
         if let Some(keyspace) = keyspaces.get_mut(&record.keyspace)
             && state.must_replay(record.keyspace, seq)
@@ -99,7 +100,8 @@ async fn recover<E: Env>(
             keyspace.memtables.replay(seq, &record.change, written_at, max_age, &keyspace.options);
         }
     };
-    let (floor, flushed) = (state.counters.wal_floor, state.min_flushed());
+    let floor = state.counters.wal_floor;
+    let flushed = state.min_flushed();
     let mut replayed = replay(env, dir, &options, floor, flushed, &stats, apply).await?;
     let last_seq = choose_last_seq(&loaded, &opened.tables, replayed.last);
 

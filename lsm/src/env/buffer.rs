@@ -192,7 +192,8 @@ impl AlignedBuf {
 
     /// Appends zeros up to the next page boundary.
     pub fn pad_to_page(&mut self) {
-        let (len, padded) = (self.len, self.padded_len());
+        let len = self.len;
+        let padded = self.padded_len();
         self.pages.as_mut_bytes()[len..padded].fill(0);
         self.len = padded;
     }

@@ -165,21 +165,21 @@ impl Memtable {
         self.hash.prefetch(hash);
     }
 
-    /// Second step: the record of a key with this hash. Returns its index for the next steps.
+    /// Prefetch step 2: the record of a key with this hash. Returns its index for the next steps.
     pub(crate) fn prefetch_key(&self, hash: u64) -> Option<u32> {
         let id = self.hash.find(hash, |_| true)?;
         prefetch(&self.keys[id]);
         Some(id)
     }
 
-    /// Third step: the key and its newest version.
+    /// Prefetch step 3: the key and its newest version.
     pub(crate) fn prefetch_version(&self, id: u32) {
         let key = &self.keys[id];
         prefetch_bytes(self.arena.get(key.bytes));
         prefetch(&self.versions[key.newest]);
     }
 
-    /// Fourth step: the value.
+    /// Prefetch step 4: the value.
     pub(crate) fn prefetch_value(&self, id: u32) {
         prefetch_bytes(self.arena.get(self.versions[self.keys[id].newest].value));
     }

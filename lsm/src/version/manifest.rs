@@ -4,7 +4,7 @@
 //! highest number whose first record is intact is the valid one. The others are deleted before the
 //! first edit is appended to a new one.
 //!
-//! The last edit of a killed process may reach the disk after the manifest was loaded. Nobody has
+//! The last edit of a killed process may reach the disk after the manifest was loaded. No caller has
 //! seen its effect, and both states can be opened: an engine writes its own manifest before it
 //! deletes a file that either of them needs.
 

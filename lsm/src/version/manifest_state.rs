@@ -186,7 +186,8 @@ impl ManifestState {
             return Err(format!("edit sets the policy of the unknown keyspace {id}"));
         }
         if let Some(table) = edit.added.iter().find(|table| !has_keyspace(&table.keyspace)) {
-            let (id, keyspace) = (table.id.0, table.keyspace);
+            let id = table.id.0;
+            let keyspace = table.keyspace;
             return Err(format!("edit adds table {id} to the unknown keyspace {keyspace}"));
         }
         if let Some((id, _)) = edit.flushed.iter().find(|(id, _)| !has_keyspace(id)) {

@@ -189,7 +189,8 @@ pub(crate) fn find_gap(expected: u64, found: u64) -> Option<String> {
 /// The finding if a segment ends with entry `last` although its successor continues after entry
 /// `previous_seq`.
 pub(crate) fn find_early_end(last: Seq, previous_seq: Seq) -> Option<String> {
-    let (last, before) = (last.0, previous_seq.0);
+    let last = last.0;
+    let before = previous_seq.0;
     (last != before)
         .then(|| format!("WAL segment ends with entry {last}, the next one follows entry {before}"))
 }
@@ -241,8 +242,10 @@ impl<'a, F: File> SegmentReader<'a, F> {
         stats: &Counters,
         apply: &mut impl FnMut(Seq, Record<'_>, u64),
     ) -> Result<SegmentEnd> {
-        let (mut at, mut chain) = (PAGE as u64, header.chain_seed());
-        let (mut last, mut synced_to) = (header.previous_seq, 0);
+        let mut at = PAGE as u64;
+        let mut chain = header.chain_seed();
+        let mut last = header.previous_seq;
+        let mut synced_to = 0;
         while let Some(batch) = self.batch_at(at, header).await? {
             let is_next = if last == header.previous_seq {
                 batch.first > last

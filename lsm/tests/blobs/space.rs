@@ -1,4 +1,4 @@
-//! The space of blobs comes back.
+//! Compaction reclaims the space of dead blobs.
 
 use super::*;
 use crate::engine_support::{delete, millis_from_now, write};
@@ -6,7 +6,7 @@ use coronet_lsm::env::OpenMode;
 use coronet_lsm::{CompactionPolicy, WriteBatch};
 use coronet_sim::{Faults, Rng};
 
-/// Each flush is merged into the only run, so that no garbage hides behind older versions.
+/// Each flush is compacted into the only run, so that no garbage hides behind older versions.
 pub fn one_level() -> Options {
     let compaction = "leveled(level0=1,level1=64MiB,table=1MiB)".parse().unwrap();
     Options { compaction, ..options() }

@@ -51,7 +51,8 @@ fn measure_overwrites(policy: &str) -> Costs {
         engine.flush().await.unwrap();
         engine.compact().await.unwrap();
         let start = engine.stats();
-        let (mut reads, mut scans) = (0, 0u32);
+        let mut reads = 0;
+        let mut scans = 0u32;
         for _ in 0..40 {
             let keys: Vec<u64> = (0..500).map(|_| rng.below(KEYS)).collect();
             write_many(&env, &engine, keys.into_iter()).await;
@@ -70,9 +71,9 @@ fn measure_overwrites(policy: &str) -> Costs {
         let stats = engine.stats();
         let written = stats.flush_bytes + stats.compaction_write_bytes;
         let written = written - start.flush_bytes - start.compaction_write_bytes;
-        let logical = stats.user_bytes - start.user_bytes;
+        let user_bytes = stats.user_bytes - start.user_bytes;
         Costs {
-            write_amplification: written as f64 / logical as f64,
+            write_amplification: written as f64 / user_bytes as f64,
             reads_per_scan: reads as f64 / f64::from(scans),
         }
     })
@@ -120,7 +121,8 @@ async fn write_runs(env: &SimEnv, engine: &TestEngine) -> BTreeMap<Vec<u8>, Vec<
             let mut batch = WriteBatch::new();
             for _ in 0..60 {
                 let n = rng.next_u64();
-                let (k, v) = (key(n % 10_000), value(n, 200));
+                let k = key(n % 10_000);
+                let v = value(n, 200);
                 batch.put(&k, &v);
                 model.insert(k, v);
             }
@@ -154,7 +156,8 @@ fn long_compaction_frees_its_inputs_step_by_step() {
     assert!(runs >= 4 && stats.level_tables[1] >= 10 * runs, "{stats:?}");
     let before = table_bytes(&env);
     sim.block_on(engine.set_policy(one_run())).unwrap();
-    let (mut most, mut least) = (before, before);
+    let mut most = before;
+    let mut least = before;
     while engine.stats().level_runs[1] > 1 || engine.stats().compactions == stats.compactions {
         sim.run_events(20);
         most = most.max(table_bytes(&env));
@@ -187,7 +190,8 @@ fn stepwise_compaction_reads_its_inputs_about_once() {
             engine.flush().await.unwrap();
         }
         engine.compact().await.unwrap();
-        let (input, before) = (table_bytes(&env), env.disk().stats().read_bytes);
+        let input = table_bytes(&env);
+        let before = env.disk().stats().read_bytes;
         let policy = "leveled".parse::<CompactionPolicy>().unwrap();
         engine.set_policy(policy.sized(64 << 20, 256 << 10)).await.unwrap();
         engine.compact().await.unwrap();
@@ -206,7 +210,8 @@ fn long_compaction_resumes_after_crashes() {
     let data = table_bytes(&env);
     sim.block_on(engine.set_policy(one_run())).unwrap();
     sim.run_events(400);
-    let (mut written, mut restarts) = (0, 0);
+    let mut written = 0;
+    let mut restarts = 0;
     let mut engine = Some(engine);
     let expected: Vec<_> = model.into_iter().collect();
     loop {
@@ -351,7 +356,7 @@ fn inherited_compaction_debt_does_not_delay_writers() {
         compaction: "fifo(max=1GiB,window=1ms)".parse().unwrap(),
         ..options("leveled", 64 << 10, TABLE_BYTES)
     };
-    let put_some = async |env: &SimEnv, engine: &TestEngine, from: u64| {
+    let measure_write_delays = async |env: &SimEnv, engine: &TestEngine, from: u64| {
         for n in from..from + 20 {
             put(env, engine, &key(n), &value(n, 100)).await;
         }
@@ -368,7 +373,11 @@ fn inherited_compaction_debt_does_not_delay_writers() {
         engine.set_policy(one_run()).await.unwrap();
         let stats = engine.stats();
         assert!(stats.level_runs[0] >= RUNS - 32 && stats.compaction_debt_bytes > 1 << 20);
-        assert_eq!(put_some(&env, &engine, 100_000).await, (0, 0), "after the change of policy");
+        assert_eq!(
+            measure_write_delays(&env, &engine, 100_000).await,
+            (0, 0),
+            "after the change of policy"
+        );
     });
     drop(engine);
     env = sim.crash(&env);
@@ -376,9 +385,13 @@ fn inherited_compaction_debt_does_not_delay_writers() {
     sim.block_on(async {
         let stats = engine.stats();
         assert!(stats.level_runs[0] >= 40, "only {} runs are left", stats.level_runs[0]);
-        assert_eq!(put_some(&env, &engine, 200_000).await, (0, 0), "after the restart");
+        assert_eq!(measure_write_delays(&env, &engine, 200_000).await, (0, 0), "after the restart");
         engine.compact().await.unwrap();
-        assert_eq!(put_some(&env, &engine, 300_000).await, (0, 0), "after the compactions");
+        assert_eq!(
+            measure_write_delays(&env, &engine, 300_000).await,
+            (0, 0),
+            "after the compactions"
+        );
         assert_eq!(engine.stats().compaction_debt_bytes, 0);
         let found = collect(&engine, ScanRange::default()).await;
         assert_eq!(found.len() as u64, 150 * RUNS + 60);

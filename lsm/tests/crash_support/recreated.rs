@@ -58,7 +58,8 @@ impl RecreatedKeyspace {
         assert!(self.may_exist, "the dropped keyspace exists: {self:?}");
         let expected = self.value();
         for (key, value) in found {
-            let (key, value) = (String::from_utf8_lossy(key), String::from_utf8_lossy(value));
+            let key = String::from_utf8_lossy(key);
+            let value = String::from_utf8_lossy(value);
             assert!(value == expected, "{key} has {value}, not {expected}");
         }
         let lost = self.acked.iter().find(|key| !found.contains_key(*key));

@@ -99,7 +99,8 @@ impl Workload {
 
     fn spawn<F: Future<Output = ()> + 'static>(self: &Rc<Self>, task: impl FnOnce(Rc<Self>) -> F) {
         self.running.set(self.running.get() + 1);
-        let (this, task) = (Rc::clone(self), task(Rc::clone(self)));
+        let this = Rc::clone(self);
+        let task = task(Rc::clone(self));
         self.env.spawn(TaskClass::Foreground, async move {
             task.await;
             this.running.set(this.running.get() - 1);
@@ -169,7 +170,8 @@ impl Workload {
         let mut ops = Vec::new();
         let count = if self.below(4) == 0 { 1 + self.below(12) } else { 1 };
         for op in 0..count as usize {
-            let (keyspace, key) = (self.keyspace(), self.key());
+            let keyspace = self.keyspace();
+            let key = self.key();
             let name = model_key(keyspace, &key);
             batch.in_keyspace(keyspace);
             if self.below(5) == 0 {
@@ -218,8 +220,10 @@ impl Workload {
     }
 
     async fn read_one(&self) {
-        let (keyspace, key) = (self.keyspace(), self.key());
-        let (committed, now) = (self.model.borrow().committed(), now(&self.env));
+        let keyspace = self.keyspace();
+        let key = self.key();
+        let committed = self.model.borrow().committed();
+        let now = now(&self.env);
         let handle = self.engine.keyspace(keyspace).expect("the keyspace exists");
         match handle.get(&key).await {
             Ok(value) => {
@@ -233,7 +237,8 @@ impl Workload {
     async fn read_many(&self) {
         let keyspace = self.keyspace();
         let keys: Vec<Vec<u8>> = (0..8).map(|_| self.key()).collect();
-        let (committed, now) = (self.model.borrow().committed(), now(&self.env));
+        let committed = self.model.borrow().committed();
+        let now = now(&self.env);
         let handle = self.engine.keyspace(keyspace).expect("the keyspace exists");
         match handle.multi_get(&keys).await {
             Ok(values) => {
@@ -250,7 +255,8 @@ impl Workload {
     async fn read_scan(&self) {
         // The snapshot may lack batches that were written since; `check_scan` accepts any prefix
         // from the committed one on.
-        let (from, now) = (self.model.borrow().committed(), now(&self.env));
+        let from = self.model.borrow().committed();
+        let now = now(&self.env);
         match scan_all(&self.engine).await {
             Ok(contents) => {
                 let model = self.model.borrow();

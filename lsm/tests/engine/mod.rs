@@ -72,7 +72,9 @@ fn cached_row_is_invalidated_by_a_write() {
             _ => panic!("not in memory"),
         };
         for n in 0..50u64 {
-            let (key, old, new) = (key(n), value(n, 100), value(n + 1000, 100));
+            let key = key(n);
+            let old = value(n, 100);
+            let new = value(n + 1000, 100);
             put(&env, &engine, &key, &old).await;
             if n % 2 == 0 {
                 engine.flush().await.unwrap();

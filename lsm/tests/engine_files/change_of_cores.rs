@@ -20,7 +20,8 @@ async fn fill(env: &SimEnv, generation: u32, count: u8, rng: &mut coronet_sim::R
         let engine = Engine::open(env.clone(), &dir, Options::tiny()).await.unwrap();
         let range = range_of_core(n, count);
         model.extend(contents(&engine, range.clone()).await);
-        let (low, high) = (u64::from(range.start[0]), u64::from(range.end.unwrap()[0]));
+        let low = u64::from(range.start[0]);
+        let high = u64::from(range.end.unwrap()[0]);
         for _ in 0..rng.range(0, 400) {
             let mut key = vec![rng.range(low, high - 1) as u8];
             key.extend_from_slice(format!("{:03}", rng.below(50)).as_bytes());
@@ -92,7 +93,8 @@ fn link_into_rejects_an_unflushed_source() {
     let (sim, env) = crashed_engine(6);
     let sources = [PathBuf::from(DIR)];
     let dest = Path::new("/data/new");
-    let (range, options) = (ScanRange::default(), Options::tiny());
+    let range = ScanRange::default();
+    let options = Options::tiny();
     match sim.block_on(link_into(&env, &sources, dest, &range, &options)) {
         Err(Error::Corruption { what, .. }) => assert!(what.contains("flush before linking")),
         other => panic!("{other:?}"),
@@ -109,7 +111,8 @@ fn write_after_a_change_of_cores_is_newer_than_inherited_runs() {
     // Four runs, of which only the last has a key in the range.
     let options = Options { compaction: "tiered(fanout=20)".parse().unwrap(), ..Options::tiny() };
     let flushed = |path: PathBuf, rounds: Vec<Vec<(&'static [u8], &'static [u8])>>| {
-        let (env, options) = (env.clone(), options.clone());
+        let env = env.clone();
+        let options = options.clone();
         async move {
             let engine = Engine::open(env.clone(), &path, options).await.unwrap();
             for round in rounds {

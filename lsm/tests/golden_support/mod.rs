@@ -78,7 +78,8 @@ fn add_custom_write(batch: &mut WriteBatch, n: u32) {
     if n.is_multiple_of(100) {
         batch.add(SUMS_PARTITION, n as u8, n.into());
     }
-    let (key, value) = (custom_key(n), custom_value(n));
+    let key = custom_key(n);
+    let value = custom_value(n);
     match n % 5 {
         0 => batch.put_until(&key, &value, FAR_FUTURE),
         1 => batch.put_until(&key, &value, PAST),
@@ -184,7 +185,8 @@ async fn check_custom(engine: &Engine<SimEnv>) {
 async fn check_damaged(engine: &Engine<SimEnv>) {
     let damaged = engine.keyspace(DAMAGED).unwrap();
     assert_eq!(damaged.stats().quarantined_ranges, 1);
-    let (mut lost_keys, mut damaged_offset) = (0, None);
+    let mut lost_keys = 0;
+    let mut damaged_offset = None;
     for n in 0..DAMAGED_KEYS {
         match damaged.get(&key(n)).await {
             Ok(value) => assert_eq!(value, Some(vec![n as u8; 200])),

@@ -147,7 +147,8 @@ proptest! {
             let bounds = Bounds { first: first.as_slice().into(), last: last.as_slice().into() };
             let bounded = VirtualTable { table: table.clone(), bounds };
             for (key, at) in &probes {
-                let (hash, want) = (key_hash(key), newest(&model, key, *at));
+                let hash = key_hash(key);
+                let want = newest(&model, key, *at);
                 let got = table.get(&cache, key, hash, Seq(*at)).await.unwrap();
                 assert_eq!(got.as_ref().map(seen), want);
                 match table.get_cached(&cache, key, hash, Seq(*at)).unwrap() {

@@ -148,7 +148,8 @@ impl FrontEnd {
             if rest.is_empty() || self.is_blocked {
                 break;
             }
-            let (frames, output) = (&mut self.frames, &mut self.output);
+            let frames = &mut self.frames;
+            let output = &mut self.output;
             let consumed = match &mut self.connection {
                 Connection::Http(http) => http.read_request(rest, context, frames, output),
                 Connection::Resp(resp) => resp.read_request(rest, context, frames, output),
@@ -200,7 +201,8 @@ impl FrontEnd {
     pub fn read_replies(&mut self, replies: &mut Vec<u8>, now: u64) {
         let mut rest = replies.as_slice();
         while let Some((frame, next)) = ReplyFrame::split_own(rest) {
-            let (frames, output) = (&mut self.frames, &mut self.output);
+            let frames = &mut self.frames;
+            let output = &mut self.output;
             match &mut self.connection {
                 Connection::Http(http) => http.on_reply(&frame, frames, output),
                 Connection::Resp(resp) => resp.on_reply(&frame, now, frames, output),

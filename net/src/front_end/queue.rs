@@ -178,7 +178,8 @@ mod tests {
 
     #[test]
     fn replies_leave_in_the_order_of_their_requests() {
-        let (mut queue, mut output) = (ReplyQueue::default(), Vec::new());
+        let mut queue = ReplyQueue::default();
+        let mut output = Vec::new();
         let encode = |request: &str, into: &mut Vec<u8>| into.extend_from_slice(request.as_bytes());
         let ids = ["a", "b", "c"].map(|request| queue.push(request));
         queue.push_reply(&mut output, |into| into.push(b'd'));

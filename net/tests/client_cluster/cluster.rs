@@ -48,9 +48,11 @@ impl Cluster {
         let act = Arc::new(act);
         let mut nodes = Vec::new();
         for (at, address) in addresses.iter().enumerate() {
-            let (log, act) = (Arc::clone(&log), Arc::clone(&act));
+            let log = Arc::clone(&log);
+            let act = Arc::clone(&act);
             let serve = move |mut conn: FakeConn| {
-                let (log, act) = (Arc::clone(&log), Arc::clone(&act));
+                let log = Arc::clone(&log);
+                let act = Arc::clone(&act);
                 async move {
                     while let Some(request) = conn.next().await {
                         let action = act(at, &request);

@@ -59,7 +59,9 @@ pub struct NodeConfig {
 impl NodeConfig {
     fn topology(&self) -> TopologyReply {
         self.topology.clone().unwrap_or_else(|| {
-            let (id, cores, rack) = (self.node_id, self.cores, "r".to_owned());
+            let id = self.node_id;
+            let cores = self.cores;
+            let rack = "r".to_owned();
             let placed = vec![PlacedNode { id, rack: rack.clone(), weight: 1 }];
             let placed = PlacementTable::create(self.epoch, self.partitions, 1, placed).unwrap();
             let mut table = Vec::new();

@@ -267,7 +267,8 @@ mod tests {
             apply(None, &change, last, Hlc(0), &mut object).unwrap();
             object
         };
-        let (kept, expiring) = (object(Some(b"v"), None), object(Some(b"v"), Some(100)));
+        let kept = object(Some(b"v"), None);
+        let expiring = object(Some(b"v"), Some(100));
         assert_ne!(contribution(7, Some(&kept)), 0);
         assert_ne!(contribution(7, Some(&kept)), contribution(8, Some(&kept)), "another key");
         assert_eq!(contribution(7, Some(&kept)), digest(7, &kept, u64::MAX));
@@ -280,14 +281,15 @@ mod tests {
 
     #[test]
     fn set_has_the_differing_leaves_and_round_trips() {
-        let (mut ours, theirs) = ([0; LEAVES], [1; LEAVES]);
+        let mut ours = [0; LEAVES];
+        let theirs = [1; LEAVES];
         [0, 63, 64, 255].into_iter().for_each(|leaf| ours[leaf] = 3);
         ours[1] = 1;
         let first = differences(&ours, &theirs);
         let mut second = first.clone();
         (second[0], second[1], second[63]) = (0, 5, 5);
-        let (twice, unchanged) =
-            (LeafSet::differing_twice(&first, &second), LeafSet::unchanged(&first, &second));
+        let twice = LeafSet::differing_twice(&first, &second);
+        let unchanged = LeafSet::unchanged(&first, &second);
         assert_eq!((twice.len(), unchanged.len()), (254, 253));
         assert!(twice.contains(63) && !unchanged.contains(63) && unchanged.contains(255));
         unchanged.retain(&mut second);

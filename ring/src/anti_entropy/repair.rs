@@ -31,7 +31,8 @@ struct Listing {
 
 impl Listing {
     fn new(node: NodeId) -> Self {
-        let (entries, position) = (VecDeque::new(), None);
+        let entries = VecDeque::new();
+        let position = None;
         Listing { node, entries, position, is_complete: false, is_pending: false }
     }
 
@@ -89,7 +90,8 @@ impl Repair {
                 listing.entries.is_empty() && !listing.is_complete && !listing.is_pending;
             if needs_page && throttle.is_open(now) {
                 listing.is_pending = true;
-                let (leaves, after) = (self.leaves, listing.position.clone());
+                let leaves = self.leaves;
+                let after = listing.position.clone();
                 let request = ReplicaRequest::ListLeaves { leaves, after };
                 effects.push(SessionEffect::Send { to: listing.node, key: Vec::new(), request });
             }

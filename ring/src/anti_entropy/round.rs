@@ -39,7 +39,9 @@ pub struct Round {
 
 impl Round {
     pub fn new(number: u64, scope: RoundScope, now: Micros, duration: Micros) -> Self {
-        let (started, running_sessions, is_equal) = (0, 0, true);
+        let started = 0;
+        let running_sessions = 0;
+        let is_equal = true;
         Round { number, scope, started_at: now, duration, started, running_sessions, is_equal }
     }
 

@@ -168,7 +168,8 @@ impl CausalContext {
         secret: u64,
         into: &mut Vec<u8>,
     ) -> Result<usize, ContextError> {
-        let (vector, dots) = (self.vector.entries(), &self.dots);
+        let vector = self.vector.entries();
+        let dots = &self.dots;
         if vector.len() > MAX_VECTOR_ENTRIES || dots.len() > MAX_DOTS {
             return Err(ContextError::TooLarge { vector: vector.len(), dots: dots.len() });
         }
@@ -199,7 +200,8 @@ impl CausalContext {
         if context_key != key_hash && !seeded(Bug::ContextOfAnyKey) {
             return Err(ContextError::OtherKey);
         }
-        let (vector, dots) = (usize::from(vector), usize::from(dots));
+        let vector = usize::from(vector);
+        let dots = usize::from(dots);
         if flags != 0
             || vector > MAX_VECTOR_ENTRIES
             || dots > MAX_DOTS

@@ -57,7 +57,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (c, r) = (0..CLIENTS, 0..REPLICAS);
+    let c = 0..CLIENTS;
+    let r = 0..REPLICAS;
     prop_oneof![
         3 => (c.clone(), r.clone()).prop_map(|(client, replica)| Step::Read { client, replica }),
         6 => (c.clone(), r.clone()).prop_map(|(client, replica)| Step::Put { client, replica }),
@@ -164,7 +165,8 @@ impl World {
         // All keys of a replica share its counter, so the counters of one key have gaps.
         self.issued += 3;
         let me = Dot::new(Actor(replica as u64), self.issued);
-        let (value, token) = (write.number.to_le_bytes(), token(write.number));
+        let value = write.number.to_le_bytes();
+        let token = token(write.number);
         let change = Change {
             value: (!write.delete).then_some(&value[..]),
             context: write.context.as_ref(),
@@ -175,7 +177,8 @@ impl World {
             expiry: None,
             if_unchanged: false,
         };
-        let (stored, now) = (self.stored[replica].as_deref(), Hlc::from_micros(self.now));
+        let stored = self.stored[replica].as_deref();
+        let now = Hlc::from_micros(self.now);
         let mut bytes = Vec::new();
         let applied = apply(stored, &change, me, now, &mut bytes).ok()?;
         if !applied.is_retry {

@@ -69,7 +69,8 @@ fn merged_values(replicas: &[&Replica]) -> Vec<Vec<u8>> {
 /// The disk lost everything, the counter included, and the replica writes under its old actor.
 #[test]
 fn lost_disk() {
-    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    let mut a = Replica::new(1);
+    let mut b = Replica::new(2);
     a.put(b"old 1");
     a.put(b"old 2");
     b.receive(&a).unwrap();
@@ -91,7 +92,8 @@ fn lost_disk() {
 /// new write claims to have seen the old one.
 #[test]
 fn lost_key() {
-    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    let mut a = Replica::new(1);
+    let mut b = Replica::new(2);
     a.put(b"old");
     b.receive(&a).unwrap();
     a.stored = None;
@@ -111,7 +113,8 @@ fn lost_key() {
 /// A tombstone was collected while one replica still had it; then the key was written again.
 #[test]
 fn tombstone_collected_too_early() {
-    let (mut a, mut stale) = (Replica::new(1), Replica::new(3));
+    let mut a = Replica::new(1);
+    let mut stale = Replica::new(3);
     let context = a.put(b"old");
     a.write(None, Some(&context));
     stale.receive(&a).unwrap();
@@ -131,9 +134,11 @@ fn tombstone_collected_too_early() {
 /// A backup restored an old copy and an old counter.
 #[test]
 fn restored_backup() {
-    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    let mut a = Replica::new(1);
+    let mut b = Replica::new(2);
     a.put(b"kept");
-    let (backup, issued) = (a.stored.clone(), a.issued);
+    let backup = a.stored.clone();
+    let issued = a.issued;
     a.put(b"after the backup");
     b.receive(&a).unwrap();
     (a.stored, a.issued) = (backup, issued);
@@ -155,7 +160,8 @@ fn restored_backup() {
 /// Two replicas have the same actor. The first to receive a write of the other must stop.
 #[test]
 fn duplicate_actor() {
-    let (mut one, mut two) = (Replica::new(1), Replica::new(1));
+    let mut one = Replica::new(1);
+    let mut two = Replica::new(1);
     one.put(b"first");
     two.put(b"other first");
     two.put(b"other second");
@@ -174,7 +180,8 @@ fn duplicate_actor() {
 /// write must not claim to have seen its first.
 #[test]
 fn fallback_writes_again_after_handoff() {
-    let (mut replica, mut fallback) = (Replica::new(1), Replica::new(9));
+    let mut replica = Replica::new(1);
+    let mut fallback = Replica::new(9);
     fallback.put(b"hinted");
     replica.receive(&fallback).unwrap();
     fallback.stored = None;

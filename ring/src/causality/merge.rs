@@ -76,12 +76,14 @@ fn merge_objects(
     theirs: &ObjectRef<'_>,
     into: &mut Vec<u8>,
 ) -> Result<(), ObjectError> {
-    let (our_context, their_context) = (ours.context(), theirs.context());
+    let our_context = ours.context();
+    let their_context = theirs.context();
     let mut superseded = ours.superseded();
     superseded.merge(theirs.superseded());
     let mut siblings = Vec::with_capacity(ours.len() + theirs.len());
     let (ours, theirs): (Vec<_>, Vec<_>) = (ours.siblings().collect(), theirs.siblings().collect());
-    let (mut i, mut j) = (0, 0);
+    let mut i = 0;
+    let mut j = 0;
     while i < ours.len() || j < theirs.len() {
         let order = match (ours.get(i), theirs.get(j)) {
             (Some(x), Some(y)) => x.dot.cmp(&y.dot),
@@ -133,8 +135,11 @@ mod tests {
         let dot = Dot::new(Actor(actor), 1);
         context.observe_through(dot);
         let value = value.to_vec();
-        let (token, expiry) = (None, Expiry::NEVER);
-        let (hlc, tombstone, repeated) = (Hlc(1), false, false);
+        let token = None;
+        let expiry = Expiry::NEVER;
+        let hlc = Hlc(1);
+        let tombstone = false;
+        let repeated = false;
         let sibling = Sibling { dot, hlc, tombstone, repeated, token, expiry, value };
         Object { context, siblings: vec![sibling], ..Object::default() }
     }
@@ -150,7 +155,9 @@ mod tests {
         let first = object(CausalContext::default(), 1, b"a");
         let second = object(first.context.clone(), 2, b"b");
         let concurrent = object(CausalContext::default(), 3, b"c");
-        let (first, second, concurrent) = (bytes(&first), bytes(&second), bytes(&concurrent));
+        let first = bytes(&first);
+        let second = bytes(&second);
+        let concurrent = bytes(&concurrent);
         let run = |local: Option<&[u8]>, incoming: &[u8]| {
             let mut into = Vec::new();
             (merge(local, incoming, &mut into).unwrap(), into)

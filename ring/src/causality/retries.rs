@@ -32,7 +32,8 @@ impl Replica {
 
     /// `at`: seconds.
     fn try_write(&mut self, at: u64, change: &Change<'_>) -> Result<Applied, ChangeError> {
-        let (last_dot, mut bytes) = (Dot { actor: self.me, counter: 0 }, Vec::new());
+        let last_dot = Dot { actor: self.me, counter: 0 };
+        let mut bytes = Vec::new();
         let now = Hlc::from_micros(at * SECOND);
         let applied = apply(self.stored.as_deref(), change, last_dot, now, &mut bytes)?;
         self.stored = Some(bytes);
@@ -67,13 +68,15 @@ fn sent(first: u64, now: u64) -> Option<Attempt> {
 
 /// The write that arrives more than once. `at`: seconds, when it arrives.
 fn old(at: u64) -> Change<'static> {
-    let (value, token) = (Some(&b"old"[..]), Some(&OLD));
+    let value = Some(&b"old"[..]);
+    let token = Some(&OLD);
     Change { value, token, replace: true, attempt: sent(10, at), ..Change::default() }
 }
 
 /// Writes with which another client replaces or deletes the value at `at`, seen or unseen.
 fn later_writes(seen: &CausalContext, at: u64) -> [Change<'_>; 4] {
-    let (value, attempt) = (Some(&b"new"[..]), sent(at, at));
+    let value = Some(&b"new"[..]);
+    let attempt = sent(at, at);
     let delete = Change { token: Some(&[2; 16]), attempt, ..Change::default() };
     [
         Change { context: Some(seen), ..delete },
@@ -106,7 +109,8 @@ fn write_of_a_replica_that_wakes_is_hidden_when_copies_merge() {
     replica.write(12, &old(12));
     let seen = replica.context();
     for later in later_writes(&seen, 13) {
-        let (mut replica, mut paused) = (replica.clone(), Replica::new(2));
+        let mut replica = replica.clone();
+        let mut paused = Replica::new(2);
         replica.write(13, &later);
         let expected: Vec<_> = later.value.into_iter().collect();
         assert!(!paused.write(16, &old(16)).is_retry);
@@ -134,7 +138,8 @@ fn seeded_bug_brings_the_old_value_back() {
 /// Each of two concurrent writes has replaced the other one on a replica.
 #[test]
 fn concurrent_writes_do_not_hide_each_other() {
-    let (mut one, mut two) = (Replica::new(1), Replica::new(2));
+    let mut one = Replica::new(1);
+    let mut two = Replica::new(2);
     let other = Change { value: Some(b"other"), token: Some(&[2; 16]), ..old(11) };
     one.write(11, &old(11));
     one.write(11, &other);

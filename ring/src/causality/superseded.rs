@@ -217,7 +217,8 @@ impl Superseded {
 fn read_tokens(body: &[u8]) -> impl Iterator<Item = SupersededToken> {
     let mut reader = Reader::new(body);
     std::iter::from_fn(move || {
-        let (written, hash) = (Hlc(reader.u64()?), reader.u64()?);
+        let written = Hlc(reader.u64()?);
+        let hash = reader.u64()?;
         Some(SupersededToken { written, hash, by_later: reader.u8()? == FLAG_LATER })
     })
 }

@@ -122,7 +122,8 @@ impl Applied {
     ) -> Result<(), ChangeError> {
         let adds_value = change.value.is_some() && self.siblings > 1 && !self.is_retry;
         if adds_value && object_bytes > limit {
-            let (bytes, limit) = (object_bytes as u64, limit as u64);
+            let bytes = object_bytes as u64;
+            let limit = limit as u64;
             return Err(ChangeError::TooLarge { bytes, limit });
         }
         Ok(())
@@ -239,7 +240,8 @@ fn find_earlier(
     superseded: &Superseded,
     change: &Change<'_>,
 ) -> Option<Applied> {
-    let (token, siblings) = (change.token?, stored.current().count());
+    let token = change.token?;
+    let siblings = stored.current().count();
     let mut same = stored.siblings().filter(|sibling| sibling.token == Some(token));
     let Some(first) = same.next() else {
         // The client has not seen what superseded its write.

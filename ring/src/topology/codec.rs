@@ -77,13 +77,15 @@ fn read_topology(reader: &mut Reader<'_>) -> Option<Topology> {
     }
     let stage = reader.u8()?;
     let version = reader.u64()?;
-    let (placed_since, compatible_since) = (reader.u64()?, reader.u64()?);
+    let placed_since = reader.u64()?;
+    let compatible_since = reader.u64()?;
     let table = read_table(reader)?;
     let removed = read_nodes(reader)?;
     let change = match stage {
         0 => None,
         1 | 2 => {
-            let (other, lost) = (read_table(reader)?, read_nodes(reader)?);
+            let other = read_table(reader)?;
+            let lost = read_nodes(reader)?;
             let stage = match stage {
                 1 => Stage::Filling { filled: read_filled(reader)? },
                 _ => Stage::Settling,

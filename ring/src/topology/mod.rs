@@ -13,7 +13,7 @@
 //! | filling | old replicas | the old and the new replicas | each new replica has fetched its data |
 //! | settling | new replicas | the old and the new replicas | every reachable node knows that the new ones serve reads |
 //!
-//! Afterwards a node hands over what it has of partitions that it gave up, then deletes it.
+//! A node does not yet delete the data of partitions that it gave up.
 //!
 //! Invariants: a removed id never returns; an epoch is used for one table only; the first version is
 //! a function of the bootstrap settings, so all initial nodes begin with the same one.

@@ -78,7 +78,8 @@ impl ClusterSettings {
 
     /// Warning for the operator if keys get fewer replicas than `cluster.replicas`.
     pub fn replica_shortfall(&self) -> Option<String> {
-        let (configured, n) = (self.replicas, self.effective_replicas());
+        let configured = self.replicas;
+        let n = self.effective_replicas();
         if self.initial_nodes.is_empty() || n >= configured {
             return None;
         }

@@ -5,8 +5,8 @@ use std::path::Path;
 
 /// The block cache gets 1/8 of the memory.
 const CACHE_DIVISOR: u64 = 8;
-/// Smallest and largest default, bytes.
-const CACHE_BYTES: (u64, u64) = (64 << 20, 64 << 30);
+const MIN_DEFAULT_CACHE_BYTES: u64 = 64 << 20;
+const MAX_DEFAULT_CACHE_BYTES: u64 = 64 << 30;
 /// Assumed if `/proc/meminfo` cannot be read, bytes.
 const FALLBACK_MEMORY_BYTES: u64 = 2 << 30;
 
@@ -21,7 +21,7 @@ pub(crate) fn memory_limit() -> u64 {
 }
 
 fn cache_bytes_for(memory: u64) -> u64 {
-    (memory / CACHE_DIVISOR).clamp(CACHE_BYTES.0, CACHE_BYTES.1)
+    (memory / CACHE_DIVISOR).clamp(MIN_DEFAULT_CACHE_BYTES, MAX_DEFAULT_CACHE_BYTES)
 }
 
 /// The machine's memory or the lowest limit of the process's cgroup and its ancestors, bytes.
@@ -66,7 +66,8 @@ mod tests {
     #[test]
     fn lowest_memory_limit_applies() {
         let dir = tempfile::tempdir().unwrap();
-        let (proc, cgroups) = (dir.path().join("proc"), dir.path().join("cgroups"));
+        let proc = dir.path().join("proc");
+        let cgroups = dir.path().join("cgroups");
         fs::create_dir_all(proc.join("self")).unwrap();
         fs::create_dir_all(cgroups.join("a/b")).unwrap();
         assert_eq!(available_memory(&proc, &cgroups), FALLBACK_MEMORY_BYTES);
@@ -82,7 +83,8 @@ mod tests {
     #[test]
     fn limit_of_a_version_1_container_applies() {
         let dir = tempfile::tempdir().unwrap();
-        let (proc, cgroups) = (dir.path().join("proc"), dir.path().join("cgroups"));
+        let proc = dir.path().join("proc");
+        let cgroups = dir.path().join("cgroups");
         fs::create_dir_all(proc.join("self")).unwrap();
         fs::create_dir_all(cgroups.join("memory")).unwrap();
         fs::write(proc.join("meminfo"), "MemTotal:       16777216 kB\n").unwrap();
@@ -97,9 +99,9 @@ mod tests {
     #[test]
     fn cache_is_an_eighth_of_memory_within_bounds() {
         assert_eq!(cache_bytes_for(16 * GIB), 2 * GIB);
-        assert_eq!(cache_bytes_for(0), CACHE_BYTES.0);
-        assert_eq!(cache_bytes_for(u64::MAX), CACHE_BYTES.1);
+        assert_eq!(cache_bytes_for(0), MIN_DEFAULT_CACHE_BYTES);
+        assert_eq!(cache_bytes_for(u64::MAX), MAX_DEFAULT_CACHE_BYTES);
         let here = default_cache_bytes();
-        assert!((CACHE_BYTES.0..=CACHE_BYTES.1).contains(&here));
+        assert!((MIN_DEFAULT_CACHE_BYTES..=MAX_DEFAULT_CACHE_BYTES).contains(&here));
     }
 }

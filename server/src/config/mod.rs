@@ -84,7 +84,7 @@ pub struct Config {
     pub commit_timeout: Duration,
     /// `monitor.slow_request`: requests that take this long are logged; zero disables it.
     pub slow_request: Duration,
-    /// `shutdown.delay`: how long a node behind a load balancer goes on serving after SIGTERM.
+    /// `shutdown.delay`: how long a node behind a load balancer still serves after SIGTERM.
     pub shutdown_delay: Duration,
 }
 

@@ -124,7 +124,8 @@ fn add_arenas(arenas: &mut Vec<Arena>, maps: &str) {
 fn parse_arena(line: &str) -> Option<Range<usize>> {
     let mut fields = line.split_ascii_whitespace();
     let (from, to) = fields.next()?.split_once('-')?;
-    let (from, to) = (usize::from_str_radix(from, 16).ok()?, usize::from_str_radix(to, 16).ok()?);
+    let from = usize::from_str_radix(from, 16).ok()?;
+    let to = usize::from_str_radix(to, 16).ok()?;
     let private = fields.next()? == "rw-p";
     let anonymous = fields.nth(2)? == "0" && fields.next().is_none();
     (private && anonymous && to.checked_sub(from)? >= MIN_ARENA_BYTES).then_some(from..to)

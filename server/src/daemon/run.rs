@@ -172,7 +172,8 @@ fn cluster_config(
     client_address: SocketAddr,
     stored: StoredCluster,
 ) -> Result<ClusterConfig, DaemonError> {
-    let (settings, identity) = (&config.cluster, data.identity());
+    let settings = &config.cluster;
+    let identity = data.identity();
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let me = Member {
         id: identity.node_id,
@@ -227,7 +228,8 @@ fn shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
         commit_timeout: config.commit_timeout,
         ..defaults
     };
-    let (node_id, incarnation) = (identity.node_id, identity.incarnation);
+    let node_id = identity.node_id;
+    let incarnation = identity.incarnation;
     ShardConfig {
         is_new_node: data.is_new_node,
         context_secret: config.cluster.context_key(),

@@ -107,7 +107,8 @@ impl Identity {
     /// Replaces the file: writes and syncs a temporary one and renames it. A crash leaves either
     /// the old or the new identity.
     pub(super) async fn write<E: Env>(&self, env: &E, dir: &Path) -> Result<(), DataDirError> {
-        let (path, temporary) = (path(dir), temporary_path(dir));
+        let path = path(dir);
+        let temporary = temporary_path(dir);
         match env.remove(&temporary).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(DataDirError::io("remove", &temporary, &error));

@@ -21,7 +21,8 @@ impl From<&AdminRequest<'_>> for AdminCommand {
                 AdminTask::RemoveCheckpoint { name: (*name).to_owned() }
             }
             AdminRequest::Repair { keyspace, is_full } => {
-                let (keyspace, is_full) = ((*keyspace).to_owned(), *is_full);
+                let keyspace = (*keyspace).to_owned();
+                let is_full = *is_full;
                 return AdminCommand::Repair(RepairCommand { keyspace, is_full });
             }
         })

@@ -109,7 +109,7 @@ impl<E: NodeEnv> NodeCore<E> {
         }
     }
 
-    /// The node goes on serving, but asks clients and load balancers to use another one.
+    /// The node continues to serve, but asks clients and load balancers to use another one.
     pub fn announce_stop(&self) {
         self.with_shard(Shard::announce_stop);
         self.control.iter().for_each(Control::announce_stop);

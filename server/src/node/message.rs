@@ -12,12 +12,11 @@ use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::coordinate::put::{PutOptions, PutRequest};
 use coronet_ring::coordinate::quorum::RequestOutcome;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::{Conflicts, CoreId, KeyspaceId, NodeId, PartitionId};
+use coronet_ring::{Conflicts, CoreId, Epoch, KeyspaceId, NodeId, PartitionId};
 
 use super::counters::CoreStats;
 use super::monitor::{CoreCondition, CoreReport, RequestTag};
 use super::replica_sets::PlacementView;
-use super::reply::PendingReply;
 
 /// A connection of one core. The shell assigns the ids and never reuses one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -44,6 +43,21 @@ pub struct ReplyAddress {
     /// Bytes that the request is expected to hold at its connection, with its reply.
     pub cost: usize,
     pub tag: RequestTag,
+}
+
+/// The reply to a request in progress: its destination and the fields of its header.
+#[derive(Debug, Clone)]
+pub struct PendingReply {
+    pub to: ReplyAddress,
+    /// The request arrived at another core than the one that owns its key.
+    pub is_forwarded: bool,
+    pub deadline: Option<Nanos>,
+    /// The key's partition, or [`PartitionId::NONE`].
+    pub partition: PartitionId,
+    /// The core that owns the partition, or [`CoreId::ANY`].
+    pub owner: CoreId,
+    /// Of the placement table that this node uses.
+    pub epoch: Epoch,
 }
 
 #[derive(Debug)]

@@ -42,11 +42,10 @@ pub use env::{ConnKind, NodeEnv};
 pub use message::{
     AdminCommand, AdminResult, AdminTask, ClientReply, ConnId, ControlMessage, CoordinatedRequest,
     CoreDone, CoreMessage, DefinitionResult, HintDelivery, KeyReads, KeyspaceCommand, Loss,
-    Operation, RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
+    Operation, PendingReply, RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
 };
 pub use monitor::{CoreCondition, CoreReport, MonitorConfig, RequestTag};
 pub use replica_sets::{MemberView, PlacementView};
-pub use reply::PendingReply;
 pub use shard::{BlindWrites, Limits, OpenError, OutputState, Shard, ShardConfig};
 
 use coronet_lsm::env::Nanos;

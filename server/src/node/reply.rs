@@ -6,23 +6,8 @@ use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, ReplyHeader, Status};
 use coronet_ring::coordinate::quorum::AckSummary;
 use coronet_ring::{CoreId, Epoch, PartitionId};
 
-use super::message::ReplyAddress;
+use super::message::{PendingReply, ReplyAddress};
 use super::{CoreMessage, NodeEnv};
-
-/// The reply to a request in progress: its destination and the fields of its header.
-#[derive(Debug, Clone)]
-pub struct PendingReply {
-    pub to: ReplyAddress,
-    /// The request arrived at another core than the one that owns its key.
-    pub is_forwarded: bool,
-    pub deadline: Option<Nanos>,
-    /// The key's partition, or [`PartitionId::NONE`].
-    pub partition: PartitionId,
-    /// The core that owns the partition, or [`CoreId::ANY`].
-    pub owner: CoreId,
-    /// Of the placement table that this node uses.
-    pub epoch: Epoch,
-}
 
 impl PendingReply {
     /// `me`: the core that executes the request.
@@ -127,7 +112,9 @@ mod tests {
 
     #[test]
     fn header_reports_acks_epoch_and_server_time() {
-        let (core, conn, arrived) = (CoreId(0), ConnId(1), Nanos(0));
+        let core = CoreId(0);
+        let conn = ConnId(1);
+        let arrived = Nanos(0);
         let to = ReplyAddress {
             core,
             conn,

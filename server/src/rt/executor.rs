@@ -174,7 +174,8 @@ where
     for ((id, port), watchdog) in ports.into_iter().enumerate().zip(handles) {
         let slot =
             CoreSlot { id: CoreId(id as u16), cpu: config.cpus[id], process: Arc::clone(&process) };
-        let (cpu, main) = (slot.cpu, main(slot.id));
+        let cpu = slot.cpu;
+        let main = main(slot.id);
         let thread = LocalExecutorBuilder::new(Placement::Fixed(cpu))
             .name(&format!("core-{id}"))
             .preempt_timer(STARTUP_TIME_SLICE)

@@ -30,7 +30,8 @@ pub struct RtFile {
 fn direct_io_unit(fd: &OwnedFd) -> usize {
     // SAFETY: plain data, for which all zeros is valid.
     let mut stat: libc::statx = unsafe { std::mem::zeroed() };
-    let (flags, mask) = (libc::AT_EMPTY_PATH, libc::STATX_DIOALIGN);
+    let flags = libc::AT_EMPTY_PATH;
+    let mask = libc::STATX_DIOALIGN;
     // SAFETY: the descriptor is open, the path is an empty C string, `stat` outlives the call.
     let status = unsafe { libc::statx(fd.as_raw_fd(), c"".as_ptr(), flags, mask, &raw mut stat) };
     if status != 0 || stat.stx_mask & mask == 0 {
@@ -173,7 +174,9 @@ impl File for RtFile {
     }
 
     async fn write_at(&self, offset: u64, buf: AlignedBuf) -> (io::Result<()>, AlignedBuf) {
-        let (len, mut buf, mut done) = (buf.len(), buf, 0);
+        let len = buf.len();
+        let mut buf = buf;
+        let mut done = 0;
         while done < len {
             let part = (len - done).min(MAX_IO_BYTES);
             let (result, back) = self.write_once(offset + done as u64, buf, done, part).await;

@@ -234,7 +234,8 @@ mod tests {
         let accepted = OwnedFd::from(listener.accept().unwrap().0);
         set_keepalive(&accepted).unwrap();
         let port = |address: std::net::SocketAddr| format!(":{:04X}", address.port());
-        let (from, to) = (port(listener.local_addr().unwrap()), port(client.local_addr().unwrap()));
+        let from = port(listener.local_addr().unwrap());
+        let to = port(client.local_addr().unwrap());
         let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
         // Number, local and remote address, state, queues, timer.
         let timer = table.lines().find_map(|line| {

@@ -222,7 +222,8 @@ mod tests {
     #[test]
     fn overflow_keeps_all_messages_in_order() {
         let mut ports = mesh::<usize>(2).unwrap();
-        let (mut right, mut left) = (ports.pop().unwrap(), ports.pop().unwrap());
+        let mut right = ports.pop().unwrap();
+        let mut left = ports.pop().unwrap();
         let total = RING_CAPACITY * 3 + 17;
         for message in 0..total {
             left.send(1, message);
@@ -256,7 +257,8 @@ mod tests {
     #[test]
     fn running_core_sees_that_messages_arrived() {
         let mut ports = mesh::<u8>(2).unwrap();
-        let (mut right, mut left) = (ports.pop().unwrap(), ports.pop().unwrap());
+        let mut right = ports.pop().unwrap();
+        let mut left = ports.pop().unwrap();
         let mut got = Vec::new();
         for message in 0..3 {
             assert!(!right.has_rung());

@@ -85,7 +85,9 @@ impl OpSlab {
             return None;
         };
         self.in_flight -= 1;
-        let (waker, abandoned, resources) = (waker.take(), *abandoned, std::mem::take(resources));
+        let waker = waker.take();
+        let abandoned = *abandoned;
+        let resources = std::mem::take(resources);
         if abandoned {
             self.take(slot);
             resources.discard(result);

@@ -88,7 +88,8 @@ impl Sockets {
         let binary = options.client_listener.map(|socket| (ConnKind::Client, socket));
         let others = options.front_end_listeners.into_iter();
         let others = others.map(|(protocol, socket)| (ConnKind::FrontEnd(protocol), socket));
-        let (data_cores, limit) = (options.data_cores, options.connection_limit);
+        let data_cores = options.data_cores;
+        let limit = options.connection_limit;
         let clients = binary
             .into_iter()
             .chain(others)

@@ -124,7 +124,8 @@ impl Watchdog {
         let handles: Vec<_> =
             (0..cores).map(|_| Arc::new(WatchdogHandle::new(Arc::clone(&thread_slot)))).collect();
         let stop = Arc::new(AtomicBool::new(false));
-        let (watched, stopped) = (handles.clone(), Arc::clone(&stop));
+        let watched = handles.clone();
+        let stopped = Arc::clone(&stop);
         let thread = thread::Builder::new().name("heartbeat".into()).spawn(move || {
             run_checks(&watched, &stopped);
         })?;

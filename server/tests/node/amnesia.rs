@@ -28,7 +28,8 @@ fn send_request_in(
     key: &[u8],
     request: ReplicaRequest,
 ) -> Vec<ReplicaResponse> {
-    let (partition, key) = (node.map.partition_of(key), key.to_vec());
+    let partition = node.map.partition_of(key);
+    let key = key.to_vec();
     let core = node.map.core_of(partition).0;
     node.send_shard_request(
         core,
@@ -48,7 +49,8 @@ fn apply_write_in(
     value: &[u8],
     context: &[u8],
 ) -> (Vec<u8>, Vec<u8>) {
-    let (value, context) = (Some(value.to_vec()), context.to_vec());
+    let value = Some(value.to_vec());
+    let context = context.to_vec();
     let write = ClientWrite { value, context, ..ClientWrite::default() };
     let request = ReplicaRequest::Apply { write, durability: Durability::Buffered, hint_for: None };
     match send_request_in(node, keyspace, key, request).into_iter().next() {
@@ -85,7 +87,8 @@ fn incarnation_renewals(node: &TestNode) -> u64 {
 /// Without a hint of the loss two writes share a dot, and a merge drops one of them.
 #[test]
 fn undetected_amnesia_issues_a_dot_twice() {
-    let (before, after) = (node(1), node(1));
+    let before = node(1);
+    let after = node(1);
     let (old, _) = apply_write(&before, b"k", b"old", b"");
     let (new, _) = apply_write(&after, b"k", b"new", b"");
     assert_eq!((dots(&old), values(&old, &new).len()), (dots(&new), 1));
@@ -93,8 +96,10 @@ fn undetected_amnesia_issues_a_dot_twice() {
 
 #[test]
 fn merged_object_reveals_amnesia() {
-    let (before, after) = (node(2), node(2));
-    let (one, two) = (before.key_of(0, 1), before.key_of(1, 1));
+    let before = node(2);
+    let after = node(2);
+    let one = before.key_of(0, 1);
+    let two = before.key_of(1, 1);
     let (old, _) = apply_write(&before, &two, b"old", b"");
     let (other, _) = apply_write(&before, &one, b"other", b"");
     // One merged object suffices for all keys, also those of the other core.
@@ -108,7 +113,8 @@ fn merged_object_reveals_amnesia() {
 
 #[test]
 fn causal_context_reveals_amnesia() {
-    let (before, after) = (node(1), node(1));
+    let before = node(1);
+    let after = node(1);
     apply_write(&before, b"k", b"older", b"");
     let (old, context) = apply_write(&before, b"k", b"old", b"");
     let (new, _) = apply_write(&after, b"k", b"new", &context);
@@ -120,7 +126,8 @@ fn causal_context_reveals_amnesia() {
 /// The engine's counters are above the old dot; only this key's object is stale.
 #[test]
 fn stale_copy_of_one_key_reveals_amnesia() {
-    let (before, after) = (node(1), node(1));
+    let before = node(1);
+    let after = node(1);
     let (old, _) = apply_write(&before, b"k", b"old", b"");
     (0..50).for_each(|n| drop(apply_write(&after, format!("k{n}").as_bytes(), b"v", b"")));
     merge_object(&after, b"k", &old);
@@ -154,13 +161,15 @@ fn node_without_amnesia_keeps_its_incarnation() {
 /// Two replicas of a partitioned cluster may each accept a value of the maximum size.
 #[test]
 fn merge_is_not_limited_by_the_size_of_a_value() {
-    let (one, mut other) = (node(1), config(1));
+    let one = node(1);
+    let mut other = config(1);
     other.incarnation = coronet_ring::Incarnation(78);
     let other = TestNode::with(other);
     let (theirs, _) = apply_write(&other, b"k", &[2; 16 << 10], b"");
     apply_write(&one, b"k", &[1; 16 << 10], b"");
     merge_object(&one, b"k", &theirs);
-    let (value, context) = (Some(vec![3; 16]), Vec::new());
+    let value = Some(vec![3; 16]);
+    let context = Vec::new();
     let write = ClientWrite { value, context, ..ClientWrite::default() };
     let request = ReplicaRequest::Apply { write, durability: Durability::Buffered, hint_for: None };
     let refused = send_request(&one, b"k", request);
@@ -199,7 +208,8 @@ fn object_dropped_by_age_is_no_lost_write() {
         (&[("ttl", "30d")][..], 1),
         (&[][..], 1),
     ] {
-        let (before, node) = (node(1), node(1));
+        let before = node(1);
+        let node = node(1);
         let keyspace = define_keyspace(&before, options);
         let (old, _) = apply_write_in(&before, keyspace, b"k", b"old", b"");
         define_keyspace(&node, options);

@@ -190,7 +190,8 @@ fn unread_replies_pause_a_connection_until_they_are_read() {
     }
     conn.send_bytes(&bytes);
     assert!(conn.core().next_dirty().is_some());
-    let (mut got, mut paused) = (0, 0);
+    let mut got = 0;
+    let mut paused = 0;
     while got < 50 {
         let (out, state) = conn.take();
         assert!(out.len() < 20_000, "{} bytes waited", out.len());
@@ -227,7 +228,8 @@ fn requests_in_flight_are_bounded() {
 /// Sends requests while the connection accepts them, then runs the node until all are answered.
 fn read_all(node: &TestNode, conn: &Conn<'_>, request: &Request<'_>, count: usize) -> usize {
     (0..count).for_each(|_| conn.send(&conn.header(), request));
-    let (mut most_in_flight, mut answered) = (0, 0);
+    let mut most_in_flight = 0;
+    let mut answered = 0;
     while answered < count {
         most_in_flight = most_in_flight.max(conn.core().in_flight());
         node.settle();
@@ -257,7 +259,8 @@ fn reads_in_flight_are_bounded_by_their_replies() {
     config.limits.max_in_flight_bytes = 100_000;
     let node = TestNode::with(config);
     let conn = node.client(0);
-    let (small, large) = (node.key_of(1, 0), node.key_of(1, 1));
+    let small = node.key_of(1, 0);
+    let large = node.key_of(1, 1);
     conn.put(&small, b"v");
     conn.put(&large, &[7; 16_000]);
     read_all(&node, &conn, &Request::Get { key: &small }, 300);
@@ -274,7 +277,8 @@ fn value_without_room_among_unread_replies_is_busy() {
     config.limits.max_output_bytes = 20_000;
     let node = TestNode::with(config);
     let conn = node.client(0);
-    let (small, large) = (node.key_of(1, 0), node.key_of(1, 1));
+    let small = node.key_of(1, 0);
+    let large = node.key_of(1, 1);
     conn.put(&small, b"v");
     conn.put(&large, &[7; 16_000]);
     read_all(&node, &conn, &Request::Get { key: &small }, 300);

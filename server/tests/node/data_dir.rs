@@ -240,7 +240,8 @@ fn clean_shutdown_without_engines_is_invalid() {
     let dir = TestDir::new();
     let first = dir.open(2);
     dir.shut_down(&first);
-    let (identity, record) = (Path::new("/data/node"), Path::new("/data/clean_shutdown"));
+    let identity = Path::new("/data/node");
+    let record = Path::new("/data/clean_shutdown");
     dir.env.disk().keep_only(&[identity, record]);
     let wiped = dir.open(2);
     assert_ne!(wiped.identity().incarnation, first.identity().incarnation);

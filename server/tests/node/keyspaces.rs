@@ -66,7 +66,8 @@ fn keys(conn: &Conn<'_>, keyspace: &str) -> Vec<Vec<u8>> {
 
 /// Lists all keys with a prefix, `page_limit` per page.
 fn keys_with(conn: &Conn<'_>, keyspace: &str, prefix: &[u8], page_limit: u32) -> Vec<Vec<u8>> {
-    let (mut cursor, mut found) = (Vec::new(), Vec::new());
+    let mut cursor = Vec::new();
+    let mut found = Vec::new();
     loop {
         let list = ListBody { page_limit, credit: 1, prefix, cursor: &cursor };
         let reply = call(conn, keyspace, &Request::List(list));

@@ -181,7 +181,8 @@ impl TestNode {
 
     /// Takes the requests that wait for the control core.
     pub fn take_coordinated(&self) -> Vec<CoordinatedRequest> {
-        let (mut taken, mut others) = (Vec::new(), VecDeque::new());
+        let mut taken = Vec::new();
+        let mut others = VecDeque::new();
         for (to, message) in self.messages.take() {
             match message {
                 CoreMessage::Control(ControlMessage::Coordinate(request)) => taken.push(*request),
@@ -331,7 +332,8 @@ impl Conn<'_> {
     /// Sends text, runs the node until it is idle and returns what the client gets.
     pub fn exchange(&self, text: impl AsRef<[u8]>) -> String {
         self.send_bytes(text.as_ref());
-        let (mut received, mut idle_rounds) = (Vec::new(), 0);
+        let mut received = Vec::new();
+        let mut idle_rounds = 0;
         // Output that is taken may make room for further requests.
         while idle_rounds < 3 {
             self.node.settle();

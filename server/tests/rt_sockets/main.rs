@@ -162,7 +162,8 @@ fn slow_reader_gets_large_replies() {
     for _ in 0..3 {
         stream.write_all(b"more").unwrap();
     }
-    let (mut total, mut buf) = (0, vec![0; 300_000]);
+    let mut total = 0;
+    let mut buf = vec![0; 300_000];
     while total < 3 * LEN {
         let count = stream.read(&mut buf).unwrap();
         assert!(count > 0 && buf[..count].iter().all(|byte| *byte == 7));
@@ -181,7 +182,8 @@ fn input_pauses_while_output_is_unread() {
     let mut stream = connect(address);
     stream.set_nonblocking(true).unwrap();
     let chunk = vec![1; 1 << 20];
-    let (mut sent, mut refusals) = (0, 0);
+    let mut sent = 0;
+    let mut refusals = 0;
     // The server stops reading once the socket buffers of both directions are full.
     while refusals < 200 {
         match stream.write(&chunk) {

@@ -83,7 +83,8 @@ impl Sim {
         let owner = self.executor.end_process(env.node().id());
         for (id, delay) in env.node().disk().kill_process() {
             let at = env.now().after(delay).0;
-            let (node, executor) = (Rc::clone(env.node()), Rc::clone(&self.executor));
+            let node = Rc::clone(env.node());
+            let executor = Rc::clone(&self.executor);
             let land = move || {
                 node.disk().land(id);
                 executor.note(Tag::Write, id, at);

@@ -32,7 +32,7 @@ pub struct Job {
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum Order {
+pub enum WorkerCommand {
     Open(Box<Job>),
     Run(Plan),
     /// Ends the current phase and all later ones early.
@@ -52,7 +52,7 @@ static STOP: AtomicBool = AtomicBool::new(false);
 pub fn serve() {
     let (sender, orders) = channel();
     std::thread::spawn(move || read_orders(&sender));
-    if let Ok(Order::Open(job)) = orders.recv()
+    if let Ok(WorkerCommand::Open(job)) = orders.recv()
         && let Err(error) = run_job(*job, &orders)
     {
         let is_unavailable = error.is_unavailable();
@@ -61,10 +61,10 @@ pub fn serve() {
 }
 
 /// Ends the process at the end of the input, so that no load outlives a killed parent.
-fn read_orders(sender: &Sender<Order>) {
+fn read_orders(sender: &Sender<WorkerCommand>) {
     for line in std::io::stdin().lines().map_while(Result::ok) {
         match serde_json::from_str(&line) {
-            Ok(Order::Stop) => STOP.store(true, Ordering::Relaxed),
+            Ok(WorkerCommand::Stop) => STOP.store(true, Ordering::Relaxed),
             Ok(order) => drop(sender.send(order)),
             Err(_) => break,
         }
@@ -72,7 +72,7 @@ fn read_orders(sender: &Sender<Order>) {
     std::process::exit(0);
 }
 
-fn run_job(job: Job, orders: &Receiver<Order>) -> Result<(), BenchError> {
+fn run_job(job: Job, orders: &Receiver<WorkerCommand>) -> Result<(), BenchError> {
     let Job { addr, protocol, setup, cpu } = job;
     if let Some(id) = cpu
         && !core_affinity::set_for_current(core_affinity::CoreId { id })
@@ -98,12 +98,12 @@ fn run_job(job: Job, orders: &Receiver<Order>) -> Result<(), BenchError> {
 fn run_plans<D: Driver>(
     driver: D,
     setup: Setup,
-    orders: &Receiver<Order>,
+    orders: &Receiver<WorkerCommand>,
 ) -> Result<(), BenchError> {
     let nodes = driver.nodes();
     let mut generator = Generator::open(driver, setup)?;
     send(&Update::Opened { nodes });
-    while let Ok(Order::Run(plan)) = orders.recv() {
+    while let Ok(WorkerCommand::Run(plan)) = orders.recv() {
         let cpu_before = read_cpu_micros(std::process::id())?;
         let on_interval = |interval| send(&Update::Interval(Box::new(interval)));
         let mut result = generator.run(plan, &STOP, on_interval)?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::driver::BenchError;
 use super::phase::{PhaseResult, Plan};
 use super::record::Interval;
-use super::worker::{Job, Order, Update, write_line};
+use super::worker::{Job, Update, WorkerCommand, write_line};
 use crate::interrupt;
 
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,9 +36,9 @@ impl Worker {
         Ok(Worker { child, updates })
     }
 
-    fn send(&mut self, order: &Order) {
+    fn send(&mut self, order: &WorkerCommand) {
         if let Some(input) = &mut self.child.stdin {
-            // A worker that has ended is noticed at its output.
+            // `receive` reports a dead worker when its output closes.
             let _ = write_line(input, order);
         }
     }
@@ -68,7 +68,7 @@ impl Workers {
             job.cpu = cpus.next().map(|&cpu| cpu.into());
             let mut worker =
                 Worker::spawn().map_err(|e| BenchError::io("starting a generator process", e))?;
-            worker.send(&Order::Open(Box::new(job)));
+            worker.send(&WorkerCommand::Open(Box::new(job)));
             all.workers.push(worker);
         }
         for index in 0..all.workers.len() {
@@ -84,7 +84,7 @@ impl Workers {
         plan: Plan,
         mut on_interval: impl FnMut(&Interval),
     ) -> Result<PhaseResult, BenchError> {
-        self.workers.iter_mut().for_each(|worker| worker.send(&Order::Run(plan)));
+        self.workers.iter_mut().for_each(|worker| worker.send(&WorkerCommand::Run(plan)));
         let mut total = PhaseResult::default();
         let mut running: Vec<usize> = (0..self.workers.len()).collect();
         loop {
@@ -109,7 +109,7 @@ impl Workers {
     fn receive(&mut self, index: usize) -> Result<Update, BenchError> {
         let line = loop {
             if interrupt::is_requested() {
-                self.workers.iter_mut().for_each(|worker| worker.send(&Order::Stop));
+                self.workers.iter_mut().for_each(|worker| worker.send(&WorkerCommand::Stop));
             }
             match self.workers[index].updates.recv_timeout(INTERRUPT_POLL_INTERVAL) {
                 Ok(line) => break line,

@@ -76,7 +76,9 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
                 });
             }
             WalItem::Addition { keyspace, seq, group, slot, delta } => {
-                let (keyspace, seq, kind) = (keyspace.0, seq.0, "add");
+                let keyspace = keyspace.0;
+                let seq = seq.0;
+                let kind = "add";
                 let item = Item::Addition { keyspace, seq, kind, group, slot, delta };
                 out.print(&item, || format!("sum {group}/{slot}\t{seq}\t{kind}\t{delta}"));
             }

@@ -54,7 +54,8 @@ fn node_behind_a_load_balancer_serves_after_sigterm() {
     assert!(Server::start_with(dir.path(), &settings[1..]).stop().success(), "no load balancer");
     let server = Server::start_with(dir.path(), &settings);
     let readiness = || {
-        let (mut socket, mut response) = (TcpStream::connect(&http).unwrap(), String::new());
+        let mut socket = TcpStream::connect(&http).unwrap();
+        let mut response = String::new();
         socket.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
         socket.read_to_string(&mut response).unwrap();
         response

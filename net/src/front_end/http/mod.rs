@@ -84,7 +84,8 @@ struct Listing {
 
 impl HttpConnection {
     pub(super) fn new(limits: Limits, tokens: TokenSource) -> Self {
-        let (max_key, max_value) = (limits.max_key as usize, limits.max_value as usize);
+        let max_key = limits.max_key as usize;
+        let max_value = limits.max_value as usize;
         HttpConnection {
             limits,
             message_limits: MessageLimits {
@@ -250,7 +251,8 @@ impl HttpConnection {
         let cursor = page.cursor();
         if !cursor.is_empty() && listing.remaining > 0 && listing.keys.len() < MAX_LISTING_BYTES {
             let header = RequestHeader { request_id: id, ..listing.header };
-            let (page_limit, prefix) = (listing.remaining, listing.prefix.as_slice());
+            let page_limit = listing.remaining;
+            let prefix = listing.prefix.as_slice();
             let next = ListBody { page_limit, credit: 1, prefix, cursor };
             Request::List(next).encode(&header, None::<&Token>, frames);
             return;

@@ -152,7 +152,8 @@ fn decode_keyspace(name: &str) -> Result<KeyspaceId, Refusal> {
 fn decode_key<'a>(text: &'a str, limits: &Limits) -> Result<Cow<'a, [u8]>, Refusal> {
     let key = percent_decode(text)?;
     if key.len() > limits.max_key as usize {
-        let (len, limit) = (key.len(), limits.max_key);
+        let len = key.len();
+        let limit = limits.max_key;
         return Err(Refusal::new(413, format!("the key has {len} bytes, the limit is {limit}")));
     }
     Ok(key)
@@ -178,7 +179,9 @@ fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, Refusal> {
 }
 
 fn decode_list(query: &str, limits: &Limits) -> Result<Action<'static>, Refusal> {
-    let (mut prefix, mut cursor, mut limit) = (Vec::new(), Vec::new(), DEFAULT_LIST_LIMIT);
+    let mut prefix = Vec::new();
+    let mut cursor = Vec::new();
+    let mut limit = DEFAULT_LIST_LIMIT;
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         match name {
@@ -233,7 +236,8 @@ fn decode_put<'a>(
         decode_json_value(message)?
     };
     if value.len() > limits.max_value as usize {
-        let (len, limit) = (value.len(), limits.max_value);
+        let len = value.len();
+        let limit = limits.max_value;
         return Err(Refusal::new(413, format!("the value has {len} bytes, the limit is {limit}")));
     }
     Ok((Action::Put { key, context, value }, is_raw))

@@ -128,7 +128,8 @@ fn write_get(
 ) -> Option<()> {
     let reply = GetReply::decode(frame.body).ok()?;
     let mut values = reply.iter().map(|sibling| sibling.value);
-    let (first, is_single) = (values.next(), reply.len() == 1);
+    let first = values.next();
+    let is_single = reply.len() == 1;
     let (status, content_type) = match first {
         None => (404, JSON),
         Some(_) if !is_single => (300, JSON),

@@ -198,7 +198,8 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         "CORONET.GET" => match (args.len(), args.word(2).as_str()) {
             (2, _) => read(ReadReply::Siblings),
             (4, "R") => {
-                let (key, r) = (args.get(1), args.quorum(3)?);
+                let key = args.get(1);
+                let r = args.quorum(3)?;
                 Ok(Command::Read { key, reply: ReadReply::Siblings, r })
             }
             _ => Err("ERR use CORONET.GET key [R one|quorum|all|N]".to_owned()),
@@ -265,10 +266,14 @@ fn decode_expiry(args: Arguments<'_>, at: usize, now: u64) -> Result<Option<Expi
 }
 
 fn decode_set<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> {
-    let (key, value) = (args.get(1), args.get(2));
-    let (mut expiry, mut returns_old, mut at) = (NewExpiry::Default, false, 3);
+    let key = args.get(1);
+    let value = args.get(2);
+    let mut expiry = NewExpiry::Default;
+    let mut returns_old = false;
+    let mut at = 3;
     while at < args.len() {
-        let (option, time) = (args.word(at), decode_expiry(args, at, now)?);
+        let option = args.word(at);
+        let time = decode_expiry(args, at, now)?;
         match (option.as_str(), time) {
             (_, Some(time)) if expiry == NewExpiry::Default => {
                 expiry = NewExpiry::At(time);
@@ -299,21 +304,24 @@ fn decode_getex<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String
     let key = args.get(1);
     let expiry = match (args.len(), args.word(2).as_str()) {
         (2, _) => {
-            let (reply, r) = (ReadReply::Value, Quorum::DEFAULT);
+            let reply = ReadReply::Value;
+            let r = Quorum::DEFAULT;
             return Ok(Command::Read { key, reply, r });
         }
         (3, "PERSIST") => Expiry::NEVER,
         (4, _) => decode_expiry(args, 2, now)?.ok_or(SYNTAX)?,
         _ => return Err(SYNTAX.to_owned()),
     };
-    let (expiry, reply) = (NewExpiry::At(expiry), UpdateReply::OldValue);
+    let expiry = NewExpiry::At(expiry);
+    let reply = UpdateReply::OldValue;
     Ok(Command::Update { key, update: Update { value: None, expiry, reply } })
 }
 
 fn decode_scan<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {
     let cursor = std::str::from_utf8(args.get(1)).ok().and_then(|text| text.parse().ok());
     let cursor = cursor.ok_or_else(|| "ERR invalid cursor".to_owned())?;
-    let (mut pattern, mut count) = (b"*".to_vec(), DEFAULT_SCAN_COUNT);
+    let mut pattern = b"*".to_vec();
+    let mut count = DEFAULT_SCAN_COUNT;
     if args.len() % 2 == 1 {
         return Err(SYNTAX.to_owned());
     }
@@ -337,8 +345,10 @@ fn decode_scan<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {
 
 fn decode_put<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {
     let usage = "ERR use CORONET.PUT key value [CONTEXT context] [W one|quorum|all|N]";
-    let (key, value) = (args.get(1), args.get(2));
-    let (mut context, mut w) = (Vec::new(), Quorum::DEFAULT);
+    let key = args.get(1);
+    let value = args.get(2);
+    let mut context = Vec::new();
+    let mut w = Quorum::DEFAULT;
     if args.len().is_multiple_of(2) {
         return Err(usage.to_owned());
     }

@@ -2,7 +2,8 @@
 
 /// Whether the whole of `text` matches. Takes at most the product of both lengths in steps.
 pub(super) fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut p, mut t) = (0, 0);
+    let mut p = 0;
+    let mut t = 0;
     // After the last star, and the text that it has swallowed.
     let mut star: Option<(usize, usize)> = None;
     while t < text.len() {
@@ -35,7 +36,8 @@ fn match_one(pattern: &[u8], byte: u8) -> Option<usize> {
 /// Returns the length of the set, with its closing bracket, if it has the byte.
 fn match_set(set: &[u8], byte: u8) -> Option<usize> {
     let is_inverted = set.first() == Some(&b'^');
-    let (mut at, mut is_member) = (usize::from(is_inverted), false);
+    let mut at = usize::from(is_inverted);
+    let mut is_member = false;
     loop {
         match set.get(at..).unwrap_or_default() {
             [] => break,

@@ -261,7 +261,8 @@ impl RespConnection {
 
     /// The node would close the connection after a frame that is too long.
     fn check_sizes(&self, command: &Command<'_>) -> Result<(), String> {
-        let (max_key, max_value) = (self.limits.max_key as usize, self.limits.max_value as usize);
+        let max_key = self.limits.max_key as usize;
+        let max_value = self.limits.max_value as usize;
         let mut result = Ok(());
         command.for_each_key(|key| {
             if key.is_empty() {
@@ -291,7 +292,8 @@ impl RespConnection {
         output: &mut Vec<u8>,
     ) {
         let id = reply.header.request_id;
-        let (entry, part) = (id / MAX_REQUESTS, (id % MAX_REQUESTS) as usize);
+        let entry = id / MAX_REQUESTS;
+        let part = (id % MAX_REQUESTS) as usize;
         let Some(pending) = self.queue.get_mut(entry) else { return };
         if reply.header.flags.contains(ReplyFlags::EXPLANATION) {
             return pending.explanations.iter_mut().for_each(|all| all.add(reply.body));

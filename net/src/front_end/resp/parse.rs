@@ -55,7 +55,8 @@ impl CommandParser {
             }
         }
         while let Some(remaining @ 1..) = self.remaining {
-            let (at, searched) = (self.at, self.searched);
+            let at = self.at;
+            let searched = self.searched;
             let Some(line) = self.read_line(input)? else { return Ok(None) };
             let length = match input[line].split_first() {
                 Some((b'$', length)) => parse_length(length),
@@ -105,7 +106,8 @@ impl CommandParser {
             }
             return Ok(None);
         };
-        let (start, end) = (self.at, self.searched + newline);
+        let start = self.at;
+        let end = self.searched + newline;
         if end - start > MAX_LINE_BYTES {
             return Err("too big inline request or length".to_owned());
         }

@@ -1,7 +1,7 @@
 //! SCAN and DBSIZE: walks through the keys of all partitions.
 //!
 //! Redis clients expect a cursor of 64 bits, which has no room for a key. So a reply ends with a whole
-//! partition, and the cursor names the next one. A partition that goes on after [`MAX_REPLY_KEYS`] keys
+//! partition, and the cursor names the next one. A partition that continues after [`MAX_REPLY_KEYS`] keys
 //! is walked 256 times: each reply has the keys whose hash ends with one byte. Either way a key that
 //! exists during the whole scan is returned, and the node keeps no state.
 
@@ -31,7 +31,8 @@ impl Position {
     const START: Position = Position { partition: 0, slice: 0 };
 
     fn from_cursor(cursor: u64, partitions: u32) -> Option<Self> {
-        let (partition, slice) = (cursor >> 16, (cursor & 0xffff) as u16);
+        let partition = cursor >> 16;
+        let slice = (cursor & 0xffff) as u16;
         let partition = u32::try_from(partition).ok().filter(|number| *number < partitions)?;
         (slice <= SLICES).then_some(Position { partition, slice })
     }
@@ -81,7 +82,8 @@ impl Scan {
     /// `None` if the cursor is invalid.
     pub(super) fn new(cursor: u64, pattern: Vec<u8>, count: u32, partitions: u32) -> Option<Self> {
         let start = Position::from_cursor(cursor, partitions)?;
-        let (count, keys) = (count as usize, Vec::new());
+        let count = count as usize;
+        let keys = Vec::new();
         Some(Scan { partitions, start, pattern, count, keys, next: None })
     }
 
@@ -195,7 +197,8 @@ impl KeyCount {
     }
 
     pub(super) fn request_page(&self, id: u64, cursor: &[u8], requests: &mut Requests<'_>) {
-        let (page_limit, prefix) = (MAX_PAGE_KEYS, &[][..]);
+        let page_limit = MAX_PAGE_KEYS;
+        let prefix = &[][..];
         requests.send(id, &Request::List(ListBody { page_limit, credit: 1, prefix, cursor }));
     }
 

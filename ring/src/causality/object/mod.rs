@@ -118,7 +118,8 @@ impl<'a> SiblingRef<'a> {
             _ => Some(Expiry(reader.u64()?)).filter(|expiry| *expiry != Expiry::NEVER)?,
         };
         let value = reader.take(len)?;
-        let (tombstone, repeated) = (flags & FLAG_TOMBSTONE != 0, flags & FLAG_REPEATED != 0);
+        let tombstone = flags & FLAG_TOMBSTONE != 0;
+        let repeated = flags & FLAG_REPEATED != 0;
         let known = FLAG_TOMBSTONE | FLAG_TOKEN | FLAG_EXPIRY | FLAG_REPEATED;
         let is_valid = flags & !known == 0 && dot.counter > 0;
         is_valid.then_some(Self { dot, hlc, tombstone, repeated, token, expiry, value })
@@ -186,8 +187,9 @@ impl<'a> ObjectRef<'a> {
         else {
             return Err(ObjectError::Length);
         };
-        let (count, entries, single) =
-            (usize::from(count), usize::from(entries), usize::from(single));
+        let count = usize::from(count);
+        let entries = usize::from(entries);
+        let single = usize::from(single);
         if count > MAX_SIBLINGS || entries > MAX_VECTOR_ENTRIES || single > MAX_SINGLE_DOTS {
             return Err(ObjectError::Malformed);
         }
@@ -373,13 +375,16 @@ pub fn encode(
 ) -> Result<(), ObjectError> {
     debug_assert!(siblings.is_sorted_by_key(|sibling| sibling.dot));
     let value = siblings.iter().map(|sibling| sibling.value.len()).max().unwrap_or(0);
-    let (vector, dots) = (context.vector().entries(), context.dots());
+    let vector = context.vector().entries();
+    let dots = context.dots();
     if siblings.len() > MAX_SIBLINGS
         || vector.len() > MAX_VECTOR_ENTRIES
         || dots.len() > MAX_SINGLE_DOTS
         || u32::try_from(value).is_err()
     {
-        let (siblings, vector, dots) = (siblings.len(), vector.len(), dots.len());
+        let siblings = siblings.len();
+        let vector = vector.len();
+        let dots = dots.len();
         return Err(ObjectError::TooLarge { siblings, vector, dots, value });
     }
     let sibling = |s: &SiblingRef<'_>| SIBLING_HEADER_BYTES + 24 + s.value.len();

@@ -101,7 +101,8 @@ fn repeated_siblings_count_only_if_there_are_no_others() {
         let counters: Vec<_> = object.current().map(|sibling| sibling.dot.counter).collect();
         (counters, object.is_deleted())
     };
-    let (old, older) = (sibling(1, true), sibling(2, true));
+    let old = sibling(1, true);
+    let older = sibling(2, true);
     assert_eq!(shown(&[old.clone(), older.clone(), sibling(3, false)]), (vec![3], true));
     assert_eq!(shown(&[old, older]), (vec![1, 2], false));
     assert_eq!(shown(&[]), (vec![], true));

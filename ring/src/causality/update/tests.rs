@@ -91,7 +91,9 @@ fn applied_twice() -> (Option<Vec<u8>>, [CausalContext; 2]) {
         let last_dot = Dot { actor: Actor(actor), counter: 0 };
         apply(None, change, last_dot, Hlc(5), into).unwrap().context
     };
-    let (mut first, mut second, mut other) = (Vec::new(), Vec::new(), Vec::new());
+    let mut first = Vec::new();
+    let mut second = Vec::new();
+    let mut other = Vec::new();
     let contexts = [apply_as(1, &once, &mut first), apply_as(2, &once, &mut second)];
     apply_as(3, &put(b"other"), &mut other);
     (merge_all([&first[..], &second, &other]).unwrap(), contexts)
@@ -132,7 +134,8 @@ fn deletion_does_not_reset_the_counter() {
 
 #[test]
 fn dots_lost_in_a_crash_are_not_reissued() {
-    let (mut lost, mut stored) = (None, None);
+    let mut lost = None;
+    let mut stored = None;
     let old = first_context(run(&mut lost, &put(b"lost")));
     let after = Dot { counter: 100, ..ME };
     let new = apply(None, &put(b"new"), after, Hlc(5), stored.insert(Vec::new())).unwrap();
@@ -158,7 +161,8 @@ fn too_many_siblings_are_refused_until_resolved() {
 
 #[test]
 fn size_limits_writes_that_add_a_value() {
-    let (mut stored, token) = (None, [3; 16]);
+    let mut stored = None;
+    let token = [3; 16];
     let once = Change { token: Some(&token), ..put(&[1; 60]) };
     let first = run(&mut stored, &once);
     assert_eq!(first.check_size(&once, 101, 100), Ok(()), "a single value");

@@ -118,7 +118,8 @@ impl GetCoordinator {
         if required.is_none() {
             get.fail(get.request.quorum.out_of_range_error(replica_count), effects);
         } else if alive < get.required {
-            let (alive, required) = (saturate_to_u8(alive), saturate_to_u8(get.required));
+            let alive = saturate_to_u8(alive);
+            let required = saturate_to_u8(get.required);
             get.fail(CoordinationError::Unavailable { alive, required }, effects);
         } else {
             if has_first && replica_count > 0 {
@@ -299,7 +300,8 @@ impl GetCoordinator {
             return;
         }
         self.fetch_differing_copies(effects);
-        let (was_pending, was_replied) = (self.slots.has_pending(), self.replied);
+        let was_pending = self.slots.has_pending();
+        let was_replied = self.replied;
         if !self.replied && self.write_back.is_none() {
             let is_quorum = usize::from(self.count_acks().acknowledgments) >= self.required;
             if is_quorum && self.request.monotonic && !seeded(Bug::WriteBackSkipped) {

@@ -53,13 +53,15 @@ impl GetCoordinator {
         }
         let replicas = self.slots.replicas();
         let count = |state| replicas.iter().filter(|slot| slot.write_back == state).count();
-        let (stored, sent) = (count(WriteBackState::Stored), count(WriteBackState::Sent));
+        let stored = count(WriteBackState::Stored);
+        let sent = count(WriteBackState::Sent);
         let required = (self.slots.replica_count() + 1).saturating_sub(self.required);
         if write_back.merged.is_none() || stored >= required {
             let merged = write_back.merged.clone();
             self.reply(merged, effects);
         } else if stored + sent < required {
-            let (responses, required) = (saturate_to_u8(stored), saturate_to_u8(required));
+            let responses = saturate_to_u8(stored);
+            let required = saturate_to_u8(required);
             self.fail(CoordinationError::TooFewResponses { responses, required }, effects);
         }
     }

@@ -373,7 +373,8 @@ impl PutCoordinator {
     fn fail_unavailable(&mut self, effects: &mut Vec<Effect>) {
         mark(Mark::TooFewReplicas);
         let usable = self.slots.count(|state| state != SlotState::Failed);
-        let (mut alive, mut required) = (usable.acknowledgments, saturate_to_u8(self.required));
+        let mut alive = usable.acknowledgments;
+        let mut required = saturate_to_u8(self.required);
         if alive >= required && !self.is_moving_quorum(|state| state != SlotState::Failed) {
             alive = saturate_to_u8(self.slots.count_moving(|state| state != SlotState::Failed));
             required = saturate_to_u8(self.required_moving);
@@ -393,7 +394,8 @@ impl PutCoordinator {
 
     fn in_doubt_error(&self) -> CoordinationError {
         let acks = self.slots.count(|state| state == SlotState::Stored);
-        let (acknowledgments, required) = (acks.acknowledgments, saturate_to_u8(self.required));
+        let acknowledgments = acks.acknowledgments;
+        let required = saturate_to_u8(self.required);
         if seeded(Bug::DoubtIsRefusal) {
             return CoordinationError::Unavailable { alive: acknowledgments, required };
         }

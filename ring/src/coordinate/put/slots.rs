@@ -135,7 +135,8 @@ impl WriteSlots {
             return serving;
         }
         let is_own_copy = |slot: &&ReplicaSlot| is_stored(slot.state) && slot.hint_for().is_none();
-        let (all, own) = (self.count_moving(is_stored), moving().filter(is_own_copy).count());
+        let all = self.count_moving(is_stored);
+        let own = moving().filter(is_own_copy).count();
         AckSummary {
             acknowledgments: serving.acknowledgments.min(saturate_to_u8(all)),
             sloppy: serving.sloppy || own < all,

@@ -31,7 +31,7 @@ pub struct Change {
     pub stage: Stage,
     /// The table that does not serve reads: the target while filling, then the previous one.
     pub other: PlacementTable,
-    /// Nodes that the operator has given up: nobody waits for them or for their data.
+    /// Nodes that the operator has given up: no transfer waits for them or for their data.
     pub lost: BTreeSet<NodeId>,
 }
 
@@ -50,7 +50,7 @@ pub enum Stage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     /// Begin to replace the placement table. The next epoch and the nodes of the target say what
-    /// changes: nodes join, leave, or have another weight or rack. Nobody waits for `lost` nodes.
+    /// changes: nodes join, leave, or have another weight or rack. No transfer waits for `lost` nodes.
     Begin { target: PlacementTable, lost: BTreeSet<NodeId> },
     /// A node has the data of partitions that it gains with the table of this epoch.
     Filled { epoch: Epoch, node: NodeId, partitions: BTreeSet<PartitionId> },
@@ -86,7 +86,8 @@ impl Topology {
     /// The first version. All initial nodes compute the same one.
     pub fn first(table: PlacementTable) -> Topology {
         let version = table.epoch().0;
-        let (change, removed) = (None, BTreeSet::new());
+        let change = None;
+        let removed = BTreeSet::new();
         Topology {
             version,
             placed_since: version,

@@ -14,7 +14,8 @@ fn begin(topology: &Topology, nodes: &[u128]) -> Command {
 }
 
 fn fill(topology: &Topology, node: u128) -> Command {
-    let (epoch, node) = (topology.target().unwrap().epoch(), NodeId(node));
+    let epoch = topology.target().unwrap().epoch();
+    let node = NodeId(node);
     Command::Filled { epoch, node, partitions: topology.unfilled(node) }
 }
 

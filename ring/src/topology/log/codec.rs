@@ -235,7 +235,9 @@ fn read_config(reader: &mut Reader<'_>) -> Option<ClusterConfig> {
         }
         Some(voters)
     };
-    let (voters, new_voters, non_voters) = (read_voters()?, read_voters()?, read_voters()?);
+    let voters = read_voters()?;
+    let new_voters = read_voters()?;
+    let non_voters = read_voters()?;
     Some(ClusterConfig { voters, new_voters, non_voters })
 }
 

@@ -11,10 +11,10 @@
 //!   cluster of one node is its own majority. A leader that leaves first hands over to another
 //!   voter.
 //! * **Elections** begin only if the failure detector suspects the leader, or the leader is silent,
-//!   and a majority of the voters is reachable. So a node that was cut off deposes nobody.
+//!   and a majority of the voters is reachable. So a node that was cut off deposes no leader.
 //! * **Ids**: a node's id in the log comes from its [`NodeId`], which is drawn with the data
 //!   directory. A node that lost its disk returns as another node, and a removed one not at all.
-//! * **Commands** may get lost or arrive twice. Whoever proposes one repeats it until the topology
+//! * **Commands** may get lost or arrive twice. The proposing node repeats one until the topology
 //!   shows its effect; applied twice it changes nothing.
 
 mod codec;

@@ -82,7 +82,8 @@ impl TopologyLog {
             entries: LogEntries::new(log.snapshot_position()),
         };
         let topology = Box::new(self.documents.as_ref()?.snapshot.clone());
-        let (position, config) = (log.snapshot_position(), log.snapshot_config().clone());
+        let position = log.snapshot_position();
+        let config = log.snapshot_config().clone();
         Some(WireMessage::Snapshot { call, position, config, topology }.encode())
     }
 

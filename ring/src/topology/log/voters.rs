@@ -27,7 +27,7 @@ impl TopologyLog {
     /// ones had stored that. It is still needed to elect a leader then, but `noraft` lets only voters of
     /// the newest configuration take part. So this node drops that configuration and what follows. Its own
     /// copy of those entries counts for no majority, and if they were committed, the new voters elect
-    /// nobody who lacks them.
+    /// no node that lacks them.
     pub(super) fn return_to_voters(&mut self, now: Micros, is_reachable: &dyn Fn(NodeId) -> bool) {
         let leader = self.leader.and_then(|leader| self.names.get(&leader).copied());
         let is_led = leader.is_some_and(is_reachable);
@@ -35,7 +35,8 @@ impl TopologyLog {
         if is_led || now < *due {
             return;
         }
-        let (log, commit_index) = (self.raft.log(), self.raft.commit_index());
+        let log = self.raft.log();
+        let commit_index = self.raft.commit_index();
         let mut entries = log.entries().clone();
         let is_config = |entry: &LogEntry| matches!(entry, LogEntry::ClusterConfig(_));
         let configs = entries.iter_with_positions().filter(|(_, entry)| is_config(entry));

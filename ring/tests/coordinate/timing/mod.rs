@@ -29,8 +29,11 @@ fn object(counter: u64) -> Vec<u8> {
     let dot = Dot::new(Actor(1), counter);
     let context = CausalContext::new([dot].into_iter().collect());
     let value = vec![counter as u8];
-    let (token, expiry) = (None, Expiry::NEVER);
-    let (hlc, tombstone, repeated) = (Hlc(1), false, false);
+    let token = None;
+    let expiry = Expiry::NEVER;
+    let hlc = Hlc(1);
+    let tombstone = false;
+    let repeated = false;
     let sibling = Sibling { dot, hlc, tombstone, repeated, token, expiry, value };
     let mut bytes = Vec::new();
     Object { context, siblings: vec![sibling], ..Object::default() }.encode(&mut bytes).unwrap();
@@ -67,8 +70,8 @@ fn budgets(tokens: u32) -> Budgets {
 
 #[test]
 fn write_that_its_coordinator_has_applied_only_needs_the_others() {
-    let (options, mut effects) =
-        (put_request(b"v", QuorumSize::Quorum, QuorumMode::Strict).options, Vec::new());
+    let options = put_request(b"v", QuorumSize::Quorum, QuorumMode::Strict).options;
+    let mut effects = Vec::new();
     let start = |replicas: &ReplicaSet, effects: &mut Vec<Effect>| {
         PutCoordinator::start_applied(
             options.clone(),
@@ -234,8 +237,11 @@ fn busy_replicas_get_the_object_ever_more_rarely() {
 
 #[test]
 fn late_responses_are_awaited_for_two_seconds() {
-    let (mut effects, mut budgets) = (Vec::new(), budgets(5));
-    let (quorum, mode, minute) = (QuorumSize::Count(2), QuorumMode::Strict, 60_000_000);
+    let mut effects = Vec::new();
+    let mut budgets = budgets(5);
+    let quorum = QuorumSize::Count(2);
+    let mode = QuorumMode::Strict;
+    let minute = 60_000_000;
     let mut request = put_request(b"v", quorum, mode);
     request.options.deadline = minute;
     let mut put = PutCoordinator::start(request, &replicas(3, 0), 0, &mut effects);

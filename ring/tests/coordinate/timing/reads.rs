@@ -4,8 +4,10 @@ use super::*;
 
 #[test]
 fn own_copy_counts_toward_r() {
-    let (mut effects, mut budgets) = (Vec::new(), budgets(5));
-    let (own, other) = (Some(object(1)), digest(&object(1)));
+    let mut effects = Vec::new();
+    let mut budgets = budgets(5);
+    let own = Some(object(1));
+    let other = digest(&object(1));
     let request = get_request(QuorumSize::Quorum, QuorumMode::Strict);
     let mut get = GetCoordinator::start_with_copy(
         request,

@@ -230,7 +230,8 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Starts the sessions that are due. Client requests come first: none start while this node is
     /// overloaded.
     fn start_sessions(&mut self) {
-        let (now, me) = (micros(self.env.now()), self.config.me.id);
+        let now = micros(self.env.now());
+        let me = self.config.me.id;
         for _ in 0..STEPS_PER_TURN {
             if !self.anti_entropy.has_room() || !self.requests.has_room_for(0) {
                 break;
@@ -253,7 +254,8 @@ impl<E: NodeEnv> ClusterState<E> {
     fn start_session(&mut self, step: &RoundStep, peer: NodeId) {
         let Some(round) = &mut self.anti_entropy.round else { return };
         round.begin_session();
-        let (me, mut effects) = (self.config.me.id, Vec::new());
+        let me = self.config.me.id;
+        let mut effects = Vec::new();
         let is_thorough = round.is_urgent() || round.number % ROUNDS_PER_THOROUGH_ROUND == 1;
         let session = match round.scope().is_full {
             true => Session::start_full(me, peer),
@@ -309,7 +311,8 @@ impl<E: NodeEnv> ClusterState<E> {
         id: u64,
         input: impl FnOnce(&mut Session, Micros, &mut Throttle, &mut Vec<SessionEffect>),
     ) -> Vec<SessionEffect> {
-        let (now, mut effects) = (micros(self.env.now()), Vec::new());
+        let now = micros(self.env.now());
+        let mut effects = Vec::new();
         let AntiEntropy { sessions, throttle, transfer_throttle, .. } = &mut self.anti_entropy;
         let Some(running) = sessions.get_mut(&id) else { return effects };
         let throttle = match running.purpose {

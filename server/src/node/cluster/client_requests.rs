@@ -46,7 +46,8 @@ impl<E: NodeEnv> ClusterState<E> {
         };
         let id = self.requests.next_request_id();
         let info = RequestInfo { reply_to: Some(reply_to), keyspace, n, partition, key, deadline };
-        let (now, mut effects) = (micros(self.env.now()), Vec::new());
+        let now = micros(self.env.now());
+        let mut effects = Vec::new();
         let replicas = self.members.replicas(partition, n);
         let turn = ExplainedTurn::new(&self.env, &info);
         let turn = turn.map(|turn| turn.with_start(self.config.me.id, &operation));
@@ -91,7 +92,8 @@ impl<E: NodeEnv> ClusterState<E> {
         };
         self.requests.insert(id, info, coordinator, bytes);
         if let Some(rpc_id) = commit_rpc {
-            let (node, sent_at) = (self.config.me.id, self.env.now());
+            let node = self.config.me.id;
+            let sent_at = self.env.now();
             let purpose = RpcPurpose::Request { id, partition };
             self.requests.add_rpc_as(rpc_id, PendingRpc { node, purpose, sent_at });
         }

@@ -118,7 +118,8 @@ mod tests {
 
     /// Dials an address at which `there` answers; returns the notices on this side.
     fn meet(here: &mut PeerLinks, there: &mut PeerLinks, conn: u64, address: &str) -> Vec<String> {
-        let (now, conn) = (Nanos(1), ConnId(conn));
+        let now = Nanos(1);
+        let conn = ConnId(conn);
         here.add_target(address, now);
         let dial = here.tick(now, 0).into_iter().find(|dial| dial.address.to_string() == address);
         here.connect(conn, ConnKind::Dialed(dial.expect("the address is dialed").id), now);
@@ -160,7 +161,8 @@ mod tests {
 
     #[test]
     fn unreachable_address_is_reported_once() {
-        let (mut here, mut now) = (links(7, 1), Nanos(1));
+        let mut here = links(7, 1);
+        let mut now = Nanos(1);
         here.add_target("127.0.0.1:9", now);
         let mut all = Vec::new();
         for _ in 0..400 {

@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn stuck_node_is_ranked_last_at_once_and_tried_again_later() {
-        let (fast, slow) = (NodeId(1), NodeId(2));
+        let fast = NodeId(1);
+        let slow = NodeId(2);
         let mut latencies = Latencies::default();
         for _ in 0..100 {
             latencies.record(fast, 200);

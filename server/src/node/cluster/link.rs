@@ -261,7 +261,8 @@ mod tests {
         let mut link = full_link();
         link.send_request(|into| into.extend(request(10)), Some(Nanos(10_000)));
         link.on_credit(Credit { processed: 1, received: 0 }, Nanos(7_000));
-        let (mut output, expected) = (Vec::new(), request(3));
+        let mut output = Vec::new();
+        let expected = request(3);
         link.take_output(&mut output);
         assert!(output.windows(expected.len()).any(|sent| sent == expected));
     }

@@ -105,8 +105,10 @@ mod tests {
 
     impl Pair {
         fn new() -> Self {
-            let (now, conn) = (Nanos(1), ConnId(0));
-            let (here, there) = (links(HERE), links(THERE));
+            let now = Nanos(1);
+            let conn = ConnId(0);
+            let here = links(HERE);
+            let there = links(THERE);
             let mut pair = Pair { now, here, there, conn, dials: Vec::new() };
             pair.here.add_target("127.0.0.1:1", now);
             pair.dials = pair.here.tick(now, 0);

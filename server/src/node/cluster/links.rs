@@ -388,7 +388,8 @@ mod tests {
     use super::*;
 
     fn write(bytes: usize) -> PeerMessage {
-        let (object, durability) = (vec![0; bytes], Durability::Durable);
+        let object = vec![0; bytes];
+        let durability = Durability::Durable;
         PeerMessage::Request {
             rpc_id: 1,
             topology: 1,
@@ -402,7 +403,8 @@ mod tests {
 
     #[test]
     fn writes_wait_for_a_slow_node_until_the_queue_is_full() {
-        let (node, conn) = (NodeId(2), ConnId(1));
+        let node = NodeId(2);
+        let conn = ConnId(1);
         let mut links = PeerLinks::new(PeerHandshake::new(7, NodeId(1), Incarnation(1), Epoch(1)));
         let write = write(16 << 20);
         assert_eq!(links.send_request(node, &write, None), Err(ReplicaError::ShuttingDown));

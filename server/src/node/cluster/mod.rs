@@ -480,7 +480,8 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Saves the cluster view if it has changed.
     fn save_view(&mut self) {
         let Some(save) = self.saves.start() else { return };
-        let (env, dir) = (self.env.clone(), self.config.data_dir.clone());
+        let env = self.env.clone();
+        let dir = self.config.data_dir.clone();
         let mut view = Vec::new();
         self.members.gossip.snapshot(&mut view);
         self.env.spawn(TaskClass::Background, async move {

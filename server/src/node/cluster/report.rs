@@ -72,7 +72,8 @@ impl<E: NodeEnv> Cluster<E> {
 
 /// The partitions of each node, and the number of those that move.
 fn count_partitions(topology: &Topology, n: u8) -> (BTreeMap<NodeId, u64>, u64) {
-    let (mut by_node, mut moving) = (BTreeMap::new(), 0);
+    let mut by_node = BTreeMap::new();
+    let mut moving = 0;
     for partition in (0..).map(PartitionId).take(topology.table().partitions() as usize) {
         let replicas = topology.table().preference_list(partition, n);
         replicas.iter().for_each(|node| *by_node.entry(*node).or_default() += 1);

@@ -304,7 +304,8 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Where a hint goes: to its target, or if that is no replica any more, to one that is.
     fn hint_receiver(&self, delivery: &HintDelivery) -> NodeId {
-        let (keyspace, partition) = (delivery.keyspace, delivery.partition);
+        let keyspace = delivery.keyspace;
+        let partition = delivery.partition;
         if self.is_replica(delivery.target, keyspace, partition) {
             return delivery.target;
         }
@@ -314,7 +315,8 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     pub(super) fn deliver_hint(&mut self, delivery: HintDelivery) {
-        let (target, core) = (self.hint_receiver(&delivery), delivery.core);
+        let target = self.hint_receiver(&delivery);
+        let core = delivery.core;
         let request = OutgoingRequest {
             keyspace: delivery.keyspace,
             partition: delivery.partition,

@@ -140,8 +140,10 @@ impl<E: NodeEnv> ClusterState<E> {
 
     pub(super) fn tick_topology(&mut self) {
         self.open_topology_log();
-        let (now, random) = (self.env.now(), self.env.random());
-        let (members, links) = (&self.members, &self.links);
+        let now = self.env.now();
+        let random = self.env.random();
+        let members = &self.members;
+        let links = &self.links;
         if let Some(log) = &mut self.topology.log
             && self.topology.outputs.len() < MAX_OUTPUTS
         {
@@ -173,7 +175,8 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Whether all reachable members choose replicas as this node does.
     pub(super) fn is_placement_known(&self) -> bool {
         let Some(topology) = self.members.gossip.topology() else { return false };
-        let (since, now) = (topology.placed_since(), self.env.now());
+        let since = topology.placed_since();
+        let now = self.env.now();
         self.members.gossip.members().all(|member| {
             member.topology >= since || !self.members.is_alive(member.id, &self.links, now)
         })

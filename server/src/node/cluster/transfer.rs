@@ -105,7 +105,8 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Reports the partitions that this node has got, until the topology shows them.
     pub(super) fn report_filled_partitions(&mut self) {
         let Some(topology) = self.members.gossip.topology() else { return };
-        let (node, epoch) = (self.config.me.id, self.transfer.epoch);
+        let node = self.config.me.id;
+        let epoch = self.transfer.epoch;
         let unfilled = topology.unfilled(node);
         let partitions: BTreeSet<_> =
             self.transfer.filled.intersection(&unfilled).copied().collect();

@@ -12,7 +12,7 @@ use coronet_ring::{KeyspaceId, key_hash};
 const MAX_COUNTED_KEYS: usize = 128;
 pub(super) const MAX_REPORTED_KEYS: usize = 10;
 const MAX_NAME_BYTES: usize = 128;
-/// After so many samples in a tick of 50 ms, the sampler takes half as many.
+/// Above this number of samples in a tick of 50 ms, the sampler takes half as many.
 const MAX_SAMPLES_PER_TICK: u32 = 64;
 const MAX_SAMPLE_INTERVAL: u32 = 1 << 16;
 /// A key that was sampled less often may have been sampled by chance.
@@ -220,7 +220,9 @@ mod tests {
 
     #[test]
     fn periodic_hot_key_is_found_among_a_million_others_in_a_small_sample() {
-        let (mut sampler, mut hot, mut samples) = (Sampler::default(), HotKeys::default(), 0);
+        let mut sampler = Sampler::default();
+        let mut hot = HotKeys::default();
+        let mut samples = 0;
         for n in 0..1_000_000_u32 {
             if let Some(weight) = sampler.sample() {
                 let key = if n % 16 == 5 { *b"hot!" } else { n.to_le_bytes() };

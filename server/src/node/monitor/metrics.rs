@@ -165,7 +165,9 @@ struct Row<'a> {
 
 fn write_cores(out: &mut Exposition, cores: &[CoreReport], cluster: &ClusterReport) {
     let numbers: Vec<_> = cores.iter().map(|report| report.core.0.to_string()).collect();
-    let (mut nodes, mut engines, mut keyspaces) = (Vec::new(), Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut engines = Vec::new();
+    let mut keyspaces = Vec::new();
     for (CoreReport { stats, .. }, number) in cores.iter().zip(&numbers) {
         let core = ("core", number.as_str());
         nodes.push(Row { labels: vec![core], fields: stats.node.fields().collect() });

@@ -97,7 +97,8 @@ impl<E: NodeEnv> ShardInner<E> {
         let scan = keyspace.tree.scan(options).await;
         let mut scan = scan.map_err(|error| replica_error(&error))?;
         let mut page = LeafKeysPage::default();
-        let (mut entry_bytes, mut entries_read) = (0, 0_u32);
+        let mut entry_bytes = 0;
+        let mut entries_read = 0_u32;
         while let Some((engine_key, object)) = scan.entry() {
             let key = user_key(engine_key);
             page.read_bytes += (key.len() + object.len()) as u64;

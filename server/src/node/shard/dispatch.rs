@@ -10,10 +10,10 @@ use coronet_ring::{PartitionId, Token, key_hash};
 use super::ShardInner;
 use super::keyspaces::OpenKeyspace;
 use super::reply::RequestError;
+use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, CoordinatedRequest, Operation, ReplyTo};
 use crate::node::object_view::effective_conflicts;
-use crate::node::reply::PendingReply;
 use crate::node::{ControlMessage, CoreMessage, NodeEnv};
 
 #[derive(Debug)]
@@ -117,12 +117,14 @@ impl<E: NodeEnv> ShardInner<E> {
                 Ok(ReplyState::Pending)
             }
             Request::Cluster(cluster) => {
-                let (reply_to, command) = (reply.to, cluster.into());
+                let reply_to = reply.to;
+                let command = cluster.into();
                 self.send_to_control(ControlMessage::Cluster { reply_to, command });
                 Ok(ReplyState::Pending)
             }
             Request::Keyspace(keyspace) => {
-                let (reply_to, command) = (reply.to, keyspace.into());
+                let reply_to = reply.to;
+                let command = keyspace.into();
                 self.send_to_control(ControlMessage::Keyspace { reply_to, command });
                 Ok(ReplyState::Pending)
             }

@@ -65,7 +65,8 @@ impl<E: NodeEnv> ShardInner<E> {
             }
         }
         if let Some(front_end) = &conn.front_end {
-            let (is_partial, is_closed) = (front_end.has_partial_request(), front_end.is_closed());
+            let is_partial = front_end.has_partial_request();
+            let is_closed = front_end.is_closed();
             conn.has_ended |= is_closed;
             conn.note_partial_frame(is_partial, at > 0, now);
         }

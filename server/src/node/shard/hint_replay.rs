@@ -39,7 +39,8 @@ pub(super) struct HintReplay {
 
 impl Default for HintReplay {
     fn default() -> Self {
-        let (position, refused) = (Position::End, BTreeMap::new());
+        let position = Position::End;
+        let refused = BTreeMap::new();
         HintReplay { position, is_reading: false, unanswered_bytes: 0, refused }
     }
 }
@@ -131,7 +132,8 @@ mod tests {
 
     #[test]
     fn refused_hint_backs_off_alone() {
-        let (mut replay, mut now) = (HintReplay::default(), Nanos(1));
+        let mut replay = HintReplay::default();
+        let mut now = Nanos(1);
         for backoff in [2, 4, 8] {
             replay.record_refused(b"a".to_vec(), 1, now);
             assert!(replay.is_backed_off(b"a", now) && !replay.is_backed_off(b"b", now));

@@ -329,7 +329,8 @@ impl<E: NodeEnv> ShardInner<E> {
                     continue;
                 }
             };
-            let (core, key) = (self.me, key.to_vec());
+            let core = self.me;
+            let key = key.to_vec();
             let delivery = HintDelivery { target, core, keyspace: id, partition, key, object };
             batch.bytes += delivery_bytes(&delivery);
             batch.deliveries.push(delivery);
@@ -339,7 +340,8 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// The target has stored or refused the object.
     pub(super) fn on_hint_answered(self: &Rc<Self>, delivery: HintDelivery, is_stored: bool) {
-        let (target, bytes) = (delivery.target, delivery_bytes(&delivery));
+        let target = delivery.target;
+        let bytes = delivery_bytes(&delivery);
         let mut engine_key = Vec::new();
         Self::write_engine_key(delivery.partition, &delivery.key, &mut engine_key);
         let hint_key = hint_key(target, delivery.keyspace, &engine_key);

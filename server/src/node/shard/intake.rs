@@ -15,9 +15,9 @@ use super::connection::{Connection, Timeout};
 use super::dispatch::{DecodedRequest, ReplyState};
 use super::reply::{RequestError, write_error};
 use super::{OutputState, ShardInner};
+use crate::node::PendingReply;
 use crate::node::counters::{add, count};
 use crate::node::message::ReplyAddress;
-use crate::node::reply::PendingReply;
 use crate::node::{ConnId, CoreId, NodeEnv, RequestTag};
 
 /// Requests that are parsed before the first of them is executed, so that the engine can prefetch
@@ -241,7 +241,8 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             Ok(Request::Hello(hello)) => self.hello(conn, &reply, &hello),
             Ok(body) => {
-                let (header, token) = (&frame.header, frame.token);
+                let header = &frame.header;
+                let token = frame.token;
                 let request = DecodedRequest { header, token, body, frame: frame_bytes, now };
                 reply.to.tag = self.observe_request(conn, &request);
                 let start = conn.output.len();
@@ -258,7 +259,8 @@ impl<E: NodeEnv> ShardInner<E> {
     fn hello(&self, conn: &mut Connection, reply: &PendingReply, hello: &Hello<'_>) {
         let Some(version) = negotiate(hello.min_version, hello.max_version) else {
             count(&self.counters.protocol_errors);
-            let (low, high) = (coronet_net::MIN_VERSION, coronet_net::VERSION);
+            let low = coronet_net::MIN_VERSION;
+            let high = coronet_net::VERSION;
             let text = format!(
                 "this node supports protocol versions {low} to {high}, the client {} to {}",
                 hello.min_version, hello.max_version
@@ -310,7 +312,9 @@ impl<E: NodeEnv> ShardInner<E> {
         self.forwarded_in_flight.set(self.forwarded_in_flight.get() + 1);
         let state = match Request::decode(&frame, &self.wire_limits) {
             Ok(body) => {
-                let (header, token, now) = (&frame.header, frame.token, self.env.now());
+                let header = &frame.header;
+                let token = frame.token;
+                let now = self.env.now();
                 let request = DecodedRequest { header, token, body, frame: bytes, now };
                 self.execute(&request, &mut reply, &mut output)
             }

@@ -112,7 +112,8 @@ impl<E: NodeEnv> ShardInner<E> {
     ) {
         let lock_key = (keyspace.id, key);
         self.key_locks.lock(lock_key.clone(), first);
-        let (shard, tree) = (Rc::clone(self), keyspace.tree.clone());
+        let shard = Rc::clone(self);
+        let tree = keyspace.tree.clone();
         self.env.spawn(TaskClass::Foreground, async move {
             let read = tree.get_latest(&lock_key.1).await;
             // No await from here on: nothing else can write the key while the queue runs.

@@ -89,7 +89,8 @@ impl<E: NodeEnv> Keyspaces<E> {
     pub(super) fn new(engine: Engine<E>, n: u8) -> lsm::Result<Self> {
         let id = KeyspaceId::DEFAULT;
         let tree = engine.keyspace(engine_id(id))?;
-        let (conflicts, settings) = (Conflicts::default(), EngineSettings::default());
+        let conflicts = Conflicts::default();
+        let settings = EngineSettings::default();
         let default = OpenKeyspace { id, tree, n, quorums: None, conflicts, settings };
         Ok(Keyspaces {
             engine,

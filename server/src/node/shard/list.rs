@@ -22,10 +22,10 @@ use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
 use super::keyspaces::OpenKeyspace;
 use super::quorums::deadline;
 use super::reply::RequestError;
+use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::Operation;
 use crate::node::object_view::effective_conflicts;
-use crate::node::reply::PendingReply;
 use crate::node::{NodeEnv, nanos};
 
 /// A page ends once it reaches this size, so it exceeds it by at most one entry.

@@ -310,7 +310,8 @@ impl<E: NodeEnv> Shard<E> {
     pub fn connect_front_end(&self, conn: ConnId, protocol: FrontEndProtocol) {
         let inner = &self.inner;
         count(&inner.counters.connections_opened);
-        let (now, front_end) = (inner.env.now(), inner.new_front_end(protocol));
+        let now = inner.env.now();
+        let front_end = inner.new_front_end(protocol);
         inner.connections.insert(conn, Connection::with_front_end(now, front_end));
     }
 

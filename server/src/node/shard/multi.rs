@@ -24,10 +24,10 @@ use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
 use super::keyspaces::OpenKeyspace;
 use super::quorums::{DEFAULT_REQUEST_TIMEOUT, HEDGE_DELAY, READ_FAILOVER_DELAY, ReadPath};
 use super::reply::{RequestError, replica_error};
+use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::{KeyReads, Operation, ReplyTo};
 use crate::node::object_view::effective_conflicts;
-use crate::node::reply::PendingReply;
 use crate::node::{ConnId, CoreMessage, NodeEnv, micros, nanos};
 
 /// A frame ends once its body reaches this size.
@@ -137,7 +137,8 @@ impl<E: NodeEnv> ShardInner<E> {
         reply: &PendingReply,
     ) -> ReplyState {
         count(&self.counters.multi_gets);
-        let (header, arrived) = (request.header, reply.to.arrived);
+        let header = request.header;
+        let arrived = reply.to.arrived;
         let multi_get = MultiGet {
             reply: reply.clone(),
             request: self.get_request(header, &keyspace, arrived, request.now),
@@ -163,7 +164,8 @@ impl<E: NodeEnv> ShardInner<E> {
                 return; // the connection has closed
             }
         }
-        let (reply, acks) = (&multi_get.reply, multi_get.acks.unwrap_or_default());
+        let reply = &multi_get.reply;
+        let acks = multi_get.acks.unwrap_or_default();
         let header = reply.quorum_header(Status::Ok, &acks, self.env.now());
         self.send_reply(reply, |out| {
             let mut frame = FrameWriter::reply(out, &header);
@@ -207,7 +209,8 @@ impl<E: NodeEnv> ShardInner<E> {
             task: None,
         });
         for (core, keys) in by_core {
-            let (keyspace, request) = (multi_get.keyspace.id, request.clone());
+            let keyspace = multi_get.keyspace.id;
+            let request = request.clone();
             let reads = KeyReads { reply_to: self.me, multi_get: id, keyspace, request, keys };
             match core == self.me {
                 true => self.read_own_keys(reads),
@@ -236,7 +239,8 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             return;
         };
-        let (mut bytes, mut disk_reads) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut disk_reads = Vec::new();
         for (index, key) in keys {
             let reply_to = ReplyTo::MultiGet { core, multi_get, index };
             if bytes >= BATCH_BYTES {

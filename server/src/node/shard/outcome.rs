@@ -80,7 +80,9 @@ fn known_acks(error: &CoordinationError) -> AckSummary {
 fn write_page(body: &mut Vec<u8>, page: &Page, client: &ClientReply, partitions: u32) {
     let mut writer = ListPageWriter::new(body);
     for live in &page.keys {
-        let (siblings, bytes, hlc) = (live.siblings, live.bytes, live.hlc);
+        let siblings = live.siblings;
+        let bytes = live.bytes;
+        let hlc = live.hlc;
         writer.push(ListEntry { key: &live.key, siblings, bytes, hlc });
     }
     writer.finish(|into| {

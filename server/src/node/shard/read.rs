@@ -15,10 +15,10 @@ use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
 use super::keyspaces::OpenKeyspace;
 use super::quorums::{READ_FAILOVER_DELAY, ReadPath};
 use super::reply::RequestError;
+use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, Operation};
 use crate::node::object_view::{ObjectView, effective_conflicts};
-use crate::node::reply::PendingReply;
 use crate::node::{NodeEnv, nanos};
 
 /// A read that this core can answer alone, once the disk has delivered the object.
@@ -117,9 +117,9 @@ impl<E: NodeEnv> ShardInner<E> {
             Some(request) => {
                 let from_disk = std::pin::pin!(keyspace.tree.get(&engine_key));
                 let time_left = nanos(request.deadline).since(self.env.now());
-                let patience = READ_FAILOVER_DELAY.min(time_left / 4);
-                let patience = std::pin::pin!(self.env.sleep(patience));
-                match select(from_disk, patience).await {
+                let delay = READ_FAILOVER_DELAY.min(time_left / 4);
+                let timeout = std::pin::pin!(self.env.sleep(delay));
+                match select(from_disk, timeout).await {
                     Either::Left((Ok(stored), _))
                         if !self.is_incomplete(reply.partition, &keyspace) =>
                     {

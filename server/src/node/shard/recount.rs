@@ -128,7 +128,8 @@ impl<E: NodeEnv> ShardInner<E> {
         keyspace: &OpenKeyspace<E>,
         partition: PartitionId,
     ) -> Option<Box<LeafSums>> {
-        let (mut sums, mut written) = (keyspace.leaf_sums(partition), self.engine.last_seq());
+        let mut sums = keyspace.leaf_sums(partition);
+        let mut written = self.engine.last_seq();
         for _ in 0..MAX_POLLS {
             if self.engine.visible_seq() >= written {
                 let now = keyspace.leaf_sums(partition);

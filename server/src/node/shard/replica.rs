@@ -198,7 +198,8 @@ impl<E: NodeEnv> ShardInner<E> {
         } else if merged == Merged::Unchanged {
             object.extend_from_slice(stored.unwrap_or_default());
         } else {
-            let (keyspace, seen) = (&options.keyspace, incoming_object.context());
+            let keyspace = &options.keyspace;
+            let seen = incoming_object.context();
             self.detect_lost_writes(keyspace, stored, &seen, Some(&incoming_object));
         }
         let max_value_bytes = self.config.limits.max_value_bytes;
@@ -270,7 +271,8 @@ impl<E: NodeEnv> ShardInner<E> {
         match keyspace.tree.get_cached(&key, to_response) {
             Ok(CachedRead::Done(response)) => self.respond(rpc_id, response),
             Ok(CachedRead::NeedsIo(to_response)) => {
-                let (shard, tree) = (Rc::clone(self), keyspace.tree.clone());
+                let shard = Rc::clone(self);
+                let tree = keyspace.tree.clone();
                 self.env.spawn(TaskClass::Foreground, async move {
                     match tree.get(&key).await {
                         Ok(stored) => shard.respond(rpc_id, to_response(stored.as_deref())),
@@ -304,7 +306,8 @@ impl<E: NodeEnv> ShardInner<E> {
         let scan = keyspace.tree.scan(scan_options(range)).await;
         let mut scan = scan.map_err(|error| replica_error(&error))?;
         let mut entries = Vec::new();
-        let (mut bytes, mut entries_read) = (0, 0_u32);
+        let mut bytes = 0;
+        let mut entries_read = 0_u32;
         let complete = loop {
             if entries.len() >= limit as usize || bytes >= LIST_RESPONSE_BYTES {
                 break false;

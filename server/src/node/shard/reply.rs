@@ -11,8 +11,8 @@ use coronet_ring::coordinate::quorum::CoordinationError;
 
 use super::ShardInner;
 use super::dispatch::ReplyState;
+use crate::node::PendingReply;
 use crate::node::message::ReplyAddress;
-use crate::node::reply::PendingReply;
 use crate::node::{CoreMessage, NodeEnv};
 
 /// When a client should repeat a request that was refused as "busy". Clients back off further.

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::dispatch::{DecodedRequest, ReplyState};
 use super::reply::RequestError;
-use crate::node::reply::PendingReply;
+use crate::node::PendingReply;
 
 /// 2 MiB. Further requests are only counted.
 const MAX_BUFFERED_RECORDS: usize = 1 << 16;

@@ -24,10 +24,10 @@ use super::replica::ReplicaWrite;
 use super::reply::RequestError;
 use super::{BlindWrites, Scratch, ShardInner, anti_entropy};
 use crate::node::NodeEnv;
+use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::Operation;
 use crate::node::object_view::effective_conflicts;
-use crate::node::reply::PendingReply;
 
 /// What waits for a commit.
 #[derive(Debug)]
@@ -74,7 +74,8 @@ struct ParsedWrite {
 
 impl ParsedWrite {
     fn change<'a>(&'a self, value: Option<&'a [u8]>) -> Change<'a> {
-        let (context, token) = (self.context.as_ref(), self.token.as_ref());
+        let context = self.context.as_ref();
+        let token = self.token.as_ref();
         Change {
             value,
             context,

@@ -26,7 +26,8 @@ pub(super) fn check_data_dir(path: &Path) -> Result<DirLock, StartError> {
         .open(path.join(LOCK_FILE))
         .map_err(broken)?;
     let is_there = || {
-        let (held, found) = (file.metadata()?, fs::metadata(path.join(LOCK_FILE))?);
+        let held = file.metadata()?;
+        let found = fs::metadata(path.join(LOCK_FILE))?;
         io::Result::Ok(held.ino() == found.ino())
     };
     match file.try_lock() {

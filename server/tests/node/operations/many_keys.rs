@@ -6,7 +6,9 @@ use super::*;
 fn list_all(node: &TestNode, prefix: &[u8], page_limit: u32, credit: u16) -> Vec<Vec<u8>> {
     let clients: Vec<Conn<'_>> =
         (0..node.cores.len()).map(|core| node.client(core as u16)).collect();
-    let (mut keys, mut cursor, mut core) = (Vec::new(), Vec::new(), 0);
+    let mut keys = Vec::new();
+    let mut cursor = Vec::new();
+    let mut core = 0;
     loop {
         let conn = &clients[core];
         let list = ListBody { page_limit, credit, prefix, cursor: &cursor };

@@ -106,7 +106,8 @@ fn count_within(stats: &StatsReply, op: &str, within_micros: u64) -> u64 {
 fn latencies_span_arrival_to_send_per_operation() {
     let node = TestNode::new(2);
     let conn = node.client(0);
-    let (own, other) = (node.key_of(0, 1), node.key_of(1, 1));
+    let own = node.key_of(0, 1);
+    let other = node.key_of(1, 1);
     // Two replies that are not sent for a while.
     for key in [&own, &other] {
         conn.send(&conn.header(), &Request::Get { key });

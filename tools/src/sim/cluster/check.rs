@@ -192,7 +192,8 @@ impl HealedCluster<'_> {
         let is_default =
             |key: &&Vec<u8>| self.history.borrow().rules(key).keyspace == KeyspaceId::DEFAULT;
         let mut keys = self.keys.iter().filter(is_default);
-        let (from, to) = (keys.next()?, keys.next_back()?);
+        let from = keys.next()?;
+        let to = keys.next_back()?;
         reply_checks::check_context_binding(self.env, &self.members[0].client, from, to).await
     }
 

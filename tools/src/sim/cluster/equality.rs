@@ -90,7 +90,8 @@ impl HealedCluster<'_> {
                 continue; // each replica drops old data on its own
             }
             keyspaces.insert(rules.keyspace);
-            let (hash, partition) = (key_hash(key), partition_of(key));
+            let hash = key_hash(key);
+            let partition = partition_of(key);
             let mut values = BTreeSet::new();
             for (at, copy) in self.read_copies(key).await.iter().enumerate() {
                 let value = contribution(hash, copy.as_deref());

@@ -31,7 +31,8 @@ pub fn start(world: &World, rng: &mut Rng) {
     let network = Rc::clone(&running[rng.index(running.len())]);
     let replicas = usize::from(world.history.borrow().replicas);
     let mut weights: Vec<u32> = world.hosts.iter().map(|_| rng.below(3) as u32).collect(); // below 3
-    let (count, first) = (weights.len(), rng.index(weights.len()));
+    let count = weights.len();
+    let first = rng.index(weights.len());
     for at in (0..count).map(|at| (first + at) % count) {
         if weights.iter().filter(|weight| **weight > 0).count() < replicas {
             weights[at] = weights[at].max(1);

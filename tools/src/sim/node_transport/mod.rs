@@ -187,7 +187,8 @@ impl NodeTransport {
         // The address of the control core is the number of data cores.
         let executor =
             |core| if core == CoreId(self.data_cores) { self.control_core } else { core };
-        let (from, to) = (executor(from), executor(to));
+        let from = executor(from);
+        let to = executor(to);
         let delay = self.delay(3);
         let at = {
             let mut last = self.last_message.borrow_mut();

@@ -98,7 +98,8 @@ fn counter(requests: &Requests, name: &str) -> u64 {
 
 #[test]
 fn unanswered_rpcs_end_with_their_request() {
-    let (mut requests, me) = (Requests::new(), NodeId(9));
+    let mut requests = Requests::new();
+    let me = NodeId(9);
     let id = start_get(&mut requests, 10);
     let purpose = |id| RpcPurpose::Request { id, partition: PartitionId(0) };
     let rpcs = [1, 2].map(|node| add_rpc(&mut requests, node, purpose(id)));
@@ -106,7 +107,8 @@ fn unanswered_rpcs_end_with_their_request() {
     assert_eq!((requests.due(before), requests.next_tick()), (vec![], Some(1_000)));
     assert!(requests.accepts_response(rpcs[0], NodeId(1), me));
     assert!(!requests.accepts_response(rpcs[0], NodeId(2), me), "sent to another node");
-    let (deadline, mut effects) = (Nanos(1_000_000), Vec::new());
+    let deadline = Nanos(1_000_000);
+    let mut effects = Vec::new();
     assert_eq!(requests.due(deadline), [id]);
     requests.handle(id, Input::Tick, &ThreeReplicas, deadline, &mut effects);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Done)), "{effects:?}");
