@@ -152,9 +152,9 @@ fn scrub_finds_damage_and_loss_can_be_accepted() {
     assert_eq!(read_counter(addr, "engine.quarantined_ranges"), 0);
 
     wait_until_idle(addr);
-    // Flip a bit in the middle of the newest SSTable.
-    let table = find_files(&dir, ".sst").into_iter().max().unwrap();
-    let file = fs::OpenOptions::new().read(true).write(true).open(&table).unwrap();
+    // Flip a bit in the middle of the newest blob file.
+    let blobs = find_files(&dir, ".blob").into_iter().max().unwrap();
+    let file = fs::OpenOptions::new().read(true).write(true).open(&blobs).unwrap();
     let at = file.metadata().unwrap().len() / 2;
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();

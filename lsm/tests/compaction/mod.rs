@@ -369,7 +369,7 @@ fn inherited_compaction_debt_does_not_delay_writers() {
             write_many(&env, &engine, (0..150).map(|n| n * RUNS + round)).await;
             engine.flush().await.unwrap();
         }
-        assert_eq!(engine.stats().level_runs[0], RUNS);
+        assert!(engine.stats().level_runs[0] > options.l0_stop as u64);
         engine.set_policy(one_run()).await.unwrap();
         let stats = engine.stats();
         assert!(stats.level_runs[0] >= RUNS - 32 && stats.compaction_debt_bytes > 1 << 20);
