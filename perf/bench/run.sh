@@ -79,9 +79,11 @@ for _ in $(seq "$PAIRS"); do
   bench get "${resp[@]}" --connections 1 --depth 1 --read-percent 100 --requests 5000
   peer -c 1 -t get -n 5000 >>"$scratch/peer.csv"
 done
+# Both write at the same time: the p99 of the disk changes tenfold from one second to the next.
 for _ in $(seq "$PAIRS"); do
-  bench put "${resp[@]}" --connections 1 --depth 1 --read-percent 0 --requests 1000
-  peer -c 1 -t set -n 1000 >>"$scratch/peer.csv"
+  bench put "${resp[@]}" --connections 1 --depth 1 --read-percent 0 --requests 3000 &
+  peer -c 1 -t set -n 3000 >>"$scratch/peer.csv"
+  wait $!
 done
 
 under_failure=(--workload b --connections 12 --depth 2 --seconds 10 --interval 0.5)
@@ -98,6 +100,7 @@ stop
 echo "== three nodes, one killed after 5 s"
 PORT=$((PORT + 30))
 start "$target/coronetd" dev --nodes 3
+sleep 2  # until gossip has brought the placement to every node
 bench fill --load-only --w all --depth 2
 bench three "${under_failure[@]}" --check --html "${OUT%.md}.html" &
 load=$!

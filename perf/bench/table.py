@@ -37,7 +37,8 @@ def check(holds):
 def agreement():
     lines = [
         "One connection and one request at a time against the node's RESP port, in microseconds;"
-        f" medians of {len(runs('get'))} turns, and their range. redis-benchmark reports the upper end"
+        f" medians of {len(runs('get'))} turns, and their range; the two tools write at the same time."
+        " redis-benchmark reports the upper end"
         " of buckets of 8 us, so the ratio uses our figures rounded in the same way.",
         "",
     ]
