@@ -94,7 +94,7 @@ pub enum ReplicaRequest {
 
 impl ReplicaRequest {
     /// Whether an [incomplete](ReplicaError::Incomplete) replica refuses the request.
-    pub fn needs_complete_replica(&self) -> bool {
+    pub fn is_refused_if_incomplete(&self) -> bool {
         match self {
             ReplicaRequest::Apply { write, hint_for, .. } => {
                 hint_for.is_none() && !write.is_last_resort

@@ -56,7 +56,7 @@ pub struct PendingReply {
     pub partition: PartitionId,
     /// The core that owns the partition, or [`CoreId::ANY`].
     pub owner: CoreId,
-    /// Of the placement table that this node uses.
+    /// Epoch of the placement table that this node uses.
     pub epoch: Epoch,
 }
 
@@ -68,7 +68,7 @@ pub enum CoreMessage {
         /// The whole frame as received.
         frame: Vec<u8>,
     },
-    /// The reply to such a request, or to one that the control core answered itself.
+    /// The reply to a forwarded request, or to one that the control core answered itself.
     Reply {
         to: ReplyAddress,
         /// The whole reply frame.
@@ -91,7 +91,7 @@ pub enum CoreMessage {
         target: NodeId,
     },
     /// The target has responded to a hint.
-    HintAnswered {
+    HintResponse {
         delivery: Box<HintDelivery>,
         is_stored: bool,
     },
@@ -265,7 +265,7 @@ pub struct KeyReads {
     pub multi_get: u64,
     pub keyspace: KeyspaceId,
     pub request: GetRequest,
-    /// With their positions in the request.
+    /// Each key with its position in the request.
     pub keys: Vec<(u16, Vec<u8>)>,
 }
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use super::driver::Driver;
 
 /// Pause between attempts to reach a node.
-const BACKOFF: Duration = Duration::from_millis(200);
+const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub struct Dialed {
+pub struct DialedConnection {
     /// Number of the connection among those of all processes.
     pub number: usize,
     pub node: usize,
@@ -22,7 +22,7 @@ pub struct Dialed {
 /// that is back. The thread ends with this handle.
 pub struct Dialer {
     lost: Sender<usize>,
-    dialed: Receiver<Dialed>,
+    dialed: Receiver<DialedConnection>,
 }
 
 impl Dialer {
@@ -38,17 +38,17 @@ impl Dialer {
         let _ = self.lost.send(number);
     }
 
-    pub fn next_dialed(&self) -> Option<Dialed> {
+    pub fn next_dialed(&self) -> Option<DialedConnection> {
         self.dialed.try_recv().ok()
     }
 }
 
-fn serve<D: Driver>(driver: &D, requests: &Receiver<usize>, results: &Sender<Dialed>) {
+fn serve<D: Driver>(driver: &D, requests: &Receiver<usize>, results: &Sender<DialedConnection>) {
     let nodes = driver.nodes().len();
     // Connections that are not at their home, and whether another node serves them.
     let mut away: BTreeMap<usize, bool> = BTreeMap::new();
     loop {
-        let timeout = if away.is_empty() { Duration::MAX } else { BACKOFF };
+        let timeout = if away.is_empty() { Duration::MAX } else { REDIAL_INTERVAL };
         let first = match requests.recv_timeout(timeout) {
             Err(RecvTimeoutError::Disconnected) => return,
             received => received.ok(),
@@ -63,7 +63,7 @@ fn serve<D: Driver>(driver: &D, requests: &Receiver<usize>, results: &Sender<Dia
                 if !down.contains(&node)
                     && let Ok(stream) = driver.connect(number, node, DIAL_TIMEOUT)
                 {
-                    *is_served = results.send(Dialed { number, node, stream }).is_ok();
+                    *is_served = results.send(DialedConnection { number, node, stream }).is_ok();
                     return node != home;
                 }
                 down.insert(node);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use mio::{Interest, Poll, Token};
 
 use super::connection::{Connection, Request};
-use super::dialer::{Dialed, Dialer};
+use super::dialer::{DialedConnection, Dialer};
 use super::driver::{BenchError, Driver};
 use super::generator::Setup;
 use super::phase::Event;
@@ -24,7 +24,7 @@ pub struct Pool {
     lost_nodes: BTreeSet<usize>,
     dialer: Dialer,
     /// New sockets that wait until the requests on the old ones are answered.
-    replacements: BTreeMap<usize, Dialed>,
+    replacements: BTreeMap<usize, DialedConnection>,
 }
 
 impl Pool {
@@ -44,7 +44,7 @@ impl Pool {
             let node = driver.home(number);
             pool.connections.push(Connection::new(node, number % driver.cores(), setup.depth));
             match driver.connect(number, node, setup.timeout) {
-                Ok(stream) => pool.attach(Dialed { number, node, stream })?,
+                Ok(stream) => pool.attach(DialedConnection { number, node, stream })?,
                 // The cluster may not have noticed yet that the node is down.
                 Err(BenchError::Connect { source, .. })
                     if pool.nodes.len() > 1
@@ -87,7 +87,10 @@ impl Pool {
         Ok(())
     }
 
-    fn attach(&mut self, Dialed { number, node, stream }: Dialed) -> Result<(), BenchError> {
+    fn attach(
+        &mut self,
+        DialedConnection { number, node, stream }: DialedConnection,
+    ) -> Result<(), BenchError> {
         let index = number - self.first_number;
         let failed = |e| BenchError::io("preparing a connection", e);
         stream.set_nonblocking(true).map_err(failed)?;

@@ -233,7 +233,7 @@ impl<E: NodeEnv> ClusterState<E> {
             }
             RpcPurpose::HintDelivery(delivery) => {
                 let is_stored = response == ReplicaResponse::Stored;
-                self.env.send(delivery.core, CoreMessage::HintAnswered { delivery, is_stored });
+                self.env.send(delivery.core, CoreMessage::HintResponse { delivery, is_stored });
             }
             RpcPurpose::AntiEntropy { session, key } => {
                 self.on_session_response(session, from, &key, response);
@@ -327,7 +327,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let delivery = Box::new(delivery);
         if seeded(Bug::HintDeletedWhenSent) {
             let _ = self.send_request(target, request, RpcPurpose::FireAndForget);
-            let answered = CoreMessage::HintAnswered { delivery, is_stored: true };
+            let answered = CoreMessage::HintResponse { delivery, is_stored: true };
             return self.env.send(core, answered);
         }
         // After a failure the next replay sends the hint again.

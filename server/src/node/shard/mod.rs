@@ -373,7 +373,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Rebuilt(loss) => inner.incomplete.remove(loss),
             CoreMessage::RenewIncarnation => inner.renew_incarnation(),
             CoreMessage::DefineKeyspace(definition) => inner.define_keyspace(*definition),
-            CoreMessage::HintAnswered { delivery, is_stored } => {
+            CoreMessage::HintResponse { delivery, is_stored } => {
                 inner.on_hint_answered(*delivery, is_stored);
             }
             // `NodeCore` passes these to the control core.

@@ -63,7 +63,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let Some(keyspace) = self.keyspaces.get(request.keyspace) else {
             return self.refuse(rpc_id, ReplicaError::UnknownKeyspace);
         };
-        if request.request.needs_complete_replica() && self.is_incomplete(partition, &keyspace) {
+        if request.request.is_refused_if_incomplete() && self.is_incomplete(partition, &keyspace) {
             return self.refuse(rpc_id, ReplicaError::Incomplete);
         }
         let mut engine_key = Vec::with_capacity(request.key.len() + 2);
