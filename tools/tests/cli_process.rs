@@ -197,9 +197,8 @@ fn doctor_recognizes_a_running_node() {
 #[test]
 fn doctor_checks_the_resources_of_the_settings() {
     let scratch = tempfile::tempdir().unwrap();
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let peers = listener.local_addr().unwrap();
-    let [clients] = free_addresses::<1>();
+    let [clients, peers] = free_addresses();
+    let listener = std::net::TcpListener::bind(&peers).unwrap();
     let file = scratch.path().join("node.toml");
     let data = scratch.path().join("data");
     let settings = format!(
@@ -219,7 +218,8 @@ fn doctor_checks_the_resources_of_the_settings() {
     assert!(line(data.to_str().unwrap()).contains("is not in use"), "{stdout}");
     assert!(!data.exists(), "{stdout}");
     drop(listener);
-    assert_eq!(doctor(&file).status.code(), Some(0));
+    let freed = doctor(&file);
+    assert_eq!(freed.status.code(), Some(0), "{}", String::from_utf8_lossy(&freed.stdout));
 
     std::fs::write(&file, "no_such_setting = 1\n").unwrap();
     let unknown = doctor(&file);

@@ -26,14 +26,19 @@ pub fn command() -> Command {
 
 /// A port that is unused at the moment, below those that the kernel gives to outgoing connections.
 pub fn free_port() -> u16 {
+    reserve_ports(3)
+}
+
+/// Returns the first of `count` consecutive free ports that no other test of this program gets.
+fn reserve_ports(count: u16) -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Test programs that run at the same time start at different ports. A node uses three.
+    // Test programs that run at the same time start at different ports.
     let start = std::process::id().wrapping_mul(97);
     loop {
-        let at = start.wrapping_add(NEXT.fetch_add(3, Ordering::Relaxed));
-        let port = 10_000 + (at % 20_000) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
+        let at = start.wrapping_add(NEXT.fetch_add(count.into(), Ordering::Relaxed));
+        let first = 10_000 + (at % 20_000) as u16;
+        if (first..first + count).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
+            return first;
         }
     }
 }
@@ -114,10 +119,7 @@ pub fn create_dir() -> tempfile::TempDir {
 
 /// First client port of a cluster of three nodes with three free ports each.
 pub fn free_ports() -> u16 {
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let all_free =
-        |first: &u16| (0..3).all(|node| (0..3).all(|at| is_free(first + 10 * node + at)));
-    std::iter::repeat_with(|| free_port() % 30_000 + 20_000).find(all_free).unwrap()
+    reserve_ports(60)
 }
 
 /// Pids of the child processes.

@@ -215,10 +215,11 @@ pub fn free_addresses<const N: usize>() -> [String; N] {
     let start = std::process::id().wrapping_mul(97);
     [(); N].map(|()| {
         loop {
-            let at = start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-            let address = format!("127.0.0.1:{}", 10_000 + at % 20_000);
-            if TcpListener::bind(&address).is_ok() {
-                return address;
+            // Unless told otherwise, a node also listens on the two ports behind its client port.
+            let port = 10_000 + start.wrapping_add(NEXT.fetch_add(3, Ordering::Relaxed)) % 20_000;
+            let address = |port| format!("127.0.0.1:{port}");
+            if (port..port + 3).all(|port| TcpListener::bind(address(port)).is_ok()) {
+                return address(port);
             }
         }
     })
