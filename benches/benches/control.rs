@@ -36,7 +36,7 @@ use coronet_sim::{Sim, SimEnv};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
 const NODES: usize = 3;
-const BATCH: usize = 256;
+const BATCH_REQUESTS: usize = 256;
 /// Batches measured for the table of steps.
 const TABLE_BATCHES: u32 = 2_000;
 
@@ -198,7 +198,8 @@ impl World {
     fn run_batch(&self, kind: Kind, object: &[u8], times: &mut StepTimes) {
         let node = &self.nodes[0];
         let deadline = node.env.now().0 / 1000 + 10_000_000;
-        let requests: Vec<_> = (0..BATCH).map(|n| request(kind, n, object, deadline)).collect();
+        let requests: Vec<_> =
+            (0..BATCH_REQUESTS).map(|n| build_request(kind, n, object, deadline)).collect();
         times.measure(0, Step::Coordinate, || {
             for request in requests {
                 node.cluster.coordinate(request);
@@ -206,17 +207,17 @@ impl World {
         });
         if kind == Kind::Put {
             times.measure(0, Step::Respond, || {
-                for n in 0..BATCH {
+                for n in 0..BATCH_REQUESTS {
                     node.cluster.on_response(FIRST_RPC_ID + n as u64, ReplicaResponse::Stored);
                 }
             });
         }
         let mut replies = 0;
-        while replies < BATCH || node.cluster.in_flight() > 0 {
+        while replies < BATCH_REQUESTS || node.cluster.in_flight() > 0 {
             replies += self.respond_as_cores(object, times);
             self.deliver_links(times);
         }
-        assert_eq!(replies, BATCH);
+        assert_eq!(replies, BATCH_REQUESTS);
     }
 }
 
@@ -230,7 +231,7 @@ enum Kind {
 const FIRST_RPC_ID: u64 = 1 << 48;
 
 /// What a data core sends after its own part.
-fn request(kind: Kind, n: usize, object: &[u8], deadline: u64) -> CoordinatedRequest {
+fn build_request(kind: Kind, n: usize, object: &[u8], deadline: u64) -> CoordinatedRequest {
     let key = format!("key-{n:08}").into_bytes();
     let quorum = QuorumSize::Count(2);
     let mode = QuorumMode::Strict;
@@ -295,7 +296,7 @@ const STEPS: [(Step, &str); 4] = [
     (Step::Receive, "link bytes: checksum, decode, coordinators or data core requests"),
 ];
 
-/// Time by node and step; measured only if `enabled`.
+/// Time by node and step; measured only if `is_enabled`.
 #[derive(Default)]
 struct StepTimes {
     is_enabled: bool,
@@ -321,7 +322,7 @@ fn print_step_times(world: &World, name: &str, kind: Kind, object: &[u8], messag
     for _ in 0..TABLE_BATCHES {
         world.run_batch(kind, object, &mut times);
     }
-    let requests = f64::from(TABLE_BATCHES) * BATCH as f64;
+    let requests = f64::from(TABLE_BATCHES) * BATCH_REQUESTS as f64;
     let nanos = |time: Duration| time.as_nanos() as f64 / requests;
     println!("\n{name}: nanoseconds per request");
     println!("{:>12} {:>12}", "coordinator", "others, each");
@@ -339,7 +340,7 @@ fn print_step_times(world: &World, name: &str, kind: Kind, object: &[u8], messag
     );
 }
 
-fn control_core(c: &mut Criterion) {
+fn bench_control_core(c: &mut Criterion) {
     let world = World::new();
     for value in [100, 1024] {
         let value = vec![7; value];
@@ -349,7 +350,7 @@ fn control_core(c: &mut Criterion) {
         for (verb, kind, messages) in [("PUT", Kind::Put, 4), ("GET", Kind::Get, 2)] {
             let name = format!("{verb} {} bytes, N=3, quorum 2", value.len());
             let mut group = c.benchmark_group("three control cores");
-            group.throughput(Throughput::Elements(BATCH as u64));
+            group.throughput(Throughput::Elements(BATCH_REQUESTS as u64));
             group.bench_function(&name, |bench| {
                 bench.iter(|| world.run_batch(kind, &object, &mut StepTimes::default()));
             });
@@ -359,5 +360,5 @@ fn control_core(c: &mut Criterion) {
     }
 }
 
-criterion_group!(benches, control_core);
+criterion_group!(benches, bench_control_core);
 criterion_main!(benches);

@@ -16,7 +16,7 @@ fn fill_memtable(keys: u64, value: &[u8]) -> Memtable {
     table
 }
 
-fn memtable(c: &mut Criterion) {
+fn bench_memtable(c: &mut Criterion) {
     for (name, len) in [("100B", 100), ("1KB", 1000)] {
         let value = value(1, len);
         let mut group = c.benchmark_group(format!("memtable/{name}"));
@@ -69,5 +69,5 @@ fn memtable(c: &mut Criterion) {
     }
 }
 
-criterion_group!(benches, memtable);
+criterion_group!(benches, bench_memtable);
 criterion_main!(benches);

@@ -19,7 +19,7 @@ fn sorted_keys() -> Vec<[u8; 18]> {
     keys
 }
 
-async fn write(env: &SimEnv, uid: TableUid, keys: &[[u8; 18]], value: &[u8]) -> PathBuf {
+async fn write_table(env: &SimEnv, uid: TableUid, keys: &[[u8; 18]], value: &[u8]) -> PathBuf {
     let path = PathBuf::from(format!("/{}", uid.0));
     let options = Options::default();
     let writer = TableWriter::create(env.clone(), path.clone(), uid, &options).await;
@@ -32,19 +32,24 @@ async fn write(env: &SimEnv, uid: TableUid, keys: &[[u8; 18]], value: &[u8]) -> 
     path
 }
 
-async fn table(env: &SimEnv, uid: u64, keys: &[[u8; 18]], value: &[u8]) -> Rc<Table<SimEnv>> {
-    let path = write(env, TableUid(uid), keys, value).await;
+async fn create_table(
+    env: &SimEnv,
+    uid: u64,
+    keys: &[[u8; 18]],
+    value: &[u8],
+) -> Rc<Table<SimEnv>> {
+    let path = write_table(env, TableUid(uid), keys, value).await;
     Rc::new(Table::open(env, &path, TableUid(uid)).await.expect("open"))
 }
 
-fn point_reads(c: &mut Criterion) {
+fn bench_point_reads(c: &mut Criterion) {
     let keys = sorted_keys();
     for (name, len) in [("100B", 100), ("1KB", 1000)] {
         let sim = Sim::new(1);
         let env = sim.node_env("bench");
         let cache = BlockCache::new(256 << 20);
         let table = sim.block_on(async {
-            let table = table(&env, 1, &keys, &value(1, len)).await;
+            let table = create_table(&env, 1, &keys, &value(1, len)).await;
             for key in &keys {
                 table.get(&cache, key, key_hash(key), Seq(9)).await.expect("get");
             }
@@ -77,7 +82,7 @@ fn point_reads(c: &mut Criterion) {
     }
 }
 
-fn streams(c: &mut Criterion) {
+fn bench_streams(c: &mut Criterion) {
     let keys = sorted_keys();
     let value = value(1, 1000);
     let sim = Sim::new(1);
@@ -89,14 +94,14 @@ fn streams(c: &mut Criterion) {
         b.iter(|| {
             let env = Sim::new(1);
             let node = env.node_env("bench");
-            env.block_on(write(&node, TableUid(1), &keys, &value))
+            env.block_on(write_table(&node, TableUid(1), &keys, &value))
         });
     });
     let tables = sim.block_on(async {
         let mut tables = Vec::new();
         for part in 0..4 {
             let keys: Vec<_> = keys.iter().skip(part).step_by(4).copied().collect();
-            tables.push(table(&env, part as u64 + 1, &keys, &value).await);
+            tables.push(create_table(&env, part as u64 + 1, &keys, &value).await);
         }
         tables
     });
@@ -120,5 +125,5 @@ fn streams(c: &mut Criterion) {
     });
 }
 
-criterion_group!(benches, point_reads, streams);
+criterion_group!(benches, bench_point_reads, bench_streams);
 criterion_main!(benches);

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Time to install `count` flushes, and the compaction steps that follow them.
-async fn install(tree: &LargeTree<SimEnv>, count: u64) -> [Duration; 2] {
+async fn measure_installs(tree: &LargeTree<SimEnv>, count: u64) -> [Duration; 2] {
     let mut times = [Duration::ZERO; 2];
     for n in 0..count {
         let table = tree.flushed_table().await.expect("link");
@@ -19,14 +19,14 @@ async fn install(tree: &LargeTree<SimEnv>, count: u64) -> [Duration; 2] {
         tree.install_flush(&table).await.expect("install");
         times[0] += start.elapsed();
         let start = Instant::now();
-        // Far from the last one, so that its metadata is not in the processor cache.
+        // Each step is far from the previous one, so its metadata is not in the processor cache.
         tree.install_step(table, n as usize * 7919).await.expect("install");
         times[1] += start.elapsed();
     }
     times
 }
 
-fn tree_size(c: &mut Criterion) {
+fn bench_tree_size(c: &mut Criterion) {
     for tables in [1_000, 16_000] {
         let sim = Sim::new(1);
         let env = sim.node_env("bench");
@@ -35,7 +35,7 @@ fn tree_size(c: &mut Criterion) {
         let mut group = c.benchmark_group(format!("tree of {tables} tables"));
         for (n, name) in ["flush", "compaction step"].into_iter().enumerate() {
             group.bench_function(name, |b| {
-                b.iter_custom(|count| sim.block_on(install(&tree, count))[n]);
+                b.iter_custom(|count| sim.block_on(measure_installs(&tree, count))[n]);
             });
         }
         group.bench_function("pick of nothing", |b| b.iter(|| assert!(!tree.pick())));
@@ -46,5 +46,5 @@ fn tree_size(c: &mut Criterion) {
     }
 }
 
-criterion_group!(benches, tree_size);
+criterion_group!(benches, bench_tree_size);
 criterion_main!(benches);

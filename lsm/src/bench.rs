@@ -22,7 +22,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 const UID: TableUid = TableUid(1);
-/// Each level has this many times the tables of the one above.
+/// Ratio of the SSTable counts of two adjacent levels.
 const FANOUT: u64 = 10;
 
 /// An engine of `tables` SSTables in levels of one run.
@@ -31,7 +31,6 @@ pub struct LargeTree<E: Env> {
     tree: Rc<KeyspaceTree<E>>,
     table: Rc<Table<E>>,
     pass: Option<Pass<E>>,
-    /// The run of the last level.
     last_run: RunId,
 }
 
@@ -73,7 +72,7 @@ impl<E: Env> LargeTree<E> {
         &self.engine
     }
 
-    /// A table as a flush writes it, over all keys.
+    /// Creates an SSTable that spans all keys, as that of a flush does.
     pub async fn flushed_table(&self) -> Result<FlushedTable<E>> {
         let env = &self.tree.env;
         let dir = &self.tree.engine.dir;
@@ -111,8 +110,7 @@ impl<E: Env> LargeTree<E> {
         Ok(())
     }
 
-    /// Lets [`LargeTree::pick`] find work, unlike the compaction task: level 1 is over its
-    /// capacity.
+    /// Puts level 1 over its capacity for [`LargeTree::pick`], without waking the compaction task.
     pub fn shrink_level1(&self) {
         let policy = (*self.tree.compactor.policy()).clone();
         self.tree.compactor.set_policy(policy.sized(1, self.table.info().file_bytes));
@@ -123,7 +121,7 @@ impl<E: Env> LargeTree<E> {
         self.tree.pick_job(&self.tree.scrubber.unreadable.ids()).is_some()
     }
 
-    /// The next read of a scrub pass.
+    /// Runs the next read of a scrub pass.
     pub async fn scrub_step(&mut self) {
         self.tree.scrub_step(&mut self.pass).await;
     }

@@ -7,14 +7,14 @@ use std::rc::Rc;
 /// A chunk that grows beyond this is split. About the square root of the longest sequences, because
 /// a change copies one chunk and the list of chunks.
 const MAX_ITEMS: usize = 128;
-/// A chunk that shrinks below this takes in the one before it.
+/// A chunk that shrinks below this absorbs its predecessor.
 const MIN_ITEMS: usize = 32;
 
 /// A part of a [`ChunkList`].
 pub(crate) trait Chunk {
     type Item: Clone;
 
-    /// `items` has at least one.
+    /// `items` must not be empty.
     fn new(items: Vec<Self::Item>) -> Rc<Self>;
 
     fn items(&self) -> &[Self::Item];
@@ -24,7 +24,7 @@ pub(crate) trait Chunk {
 #[derive(Debug)]
 pub(crate) struct ChunkList<C> {
     chunks: Rc<[Rc<C>]>,
-    /// For each chunk, the number of items up to its end.
+    /// Number of items up to the end of each chunk.
     ends: Rc<[usize]>,
 }
 
@@ -53,8 +53,8 @@ impl<C: Chunk> Default for ChunkList<C> {
 }
 
 impl<C: Chunk> ChunkList<C> {
-    /// The sequence with other items in some chunks, which `items` has by their index. An empty
-    /// sequence has only index 0.
+    /// Returns a copy in which the chunks that `items` names by index hold the given items. An
+    /// empty sequence has only index 0.
     pub fn replace(&self, mut items: BTreeMap<usize, Vec<C::Item>>) -> Self {
         let mut chunks = Vec::with_capacity(self.chunks.len() + 1);
         for at in 0..self.chunks.len().max(1) {

@@ -39,9 +39,9 @@ pub enum Error {
         path = path.display()
     )]
     UnknownVersion {
-        /// The file.
+        /// The file that this release cannot read.
         path: PathBuf,
-        /// Its format version.
+        /// The format version in the file.
         found: u32,
         /// The newest version this release reads.
         supported: u32,
@@ -51,9 +51,9 @@ pub enum Error {
     TooLarge {
         /// `key`, `value` or `batch`.
         what: &'static str,
-        /// Its size in bytes.
+        /// The rejected size in bytes.
         size: usize,
-        /// The limit in bytes.
+        /// The largest accepted size in bytes.
         limit: usize,
     },
     /// Overload. Not applied; retry after a pause.
@@ -75,7 +75,7 @@ pub enum Error {
     /// The keyspace does not exist, exists already or cannot be changed. Not applied.
     #[error("keyspace {id} {what}")]
     Keyspace {
-        /// Its id.
+        /// The keyspace that the request named.
         id: KeyspaceId,
         /// Why the request failed.
         what: &'static str,
@@ -99,7 +99,7 @@ impl Error {
         Error::Corruption { path: path.to_owned(), offset, what: what.into() }
     }
 
-    /// The error of every write after this one ended the WAL.
+    /// The error that all later writes get once this error has stopped the WAL.
     pub(crate) fn to_wal_failure(&self) -> Self {
         match self {
             Error::WalFailed(_) | Error::Closed => self.clone(),

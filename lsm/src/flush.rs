@@ -130,7 +130,8 @@ impl<E: Env> KeyspaceTree<E> {
         Ok(())
     }
 
-    /// Writes the entries to a sorted run of one SSTable, and waits until the WAL is synced as far.
+    /// Writes the entries to a sorted run of one SSTable, and waits until they are synced in the
+    /// WAL.
     async fn write_run(&self, memtable: &ImmutableMemtable) -> Result<(RunId, WrittenTable<E>)> {
         let id = self.versions.new_table_id();
         let written = match self.write_table(id, memtable).await {
@@ -204,7 +205,7 @@ enum Pause {
     LargeValue(Pos),
 }
 
-/// A memtable on its way to an SSTable.
+/// Progress of writing one memtable to an SSTable.
 struct TableFlush<'a, E: Env> {
     output: Output<'a, E>,
     now: Millis,

@@ -29,13 +29,13 @@ pub const ENTRIES: &[(&str, Entry)] = &[
     ("policy_text", policy_text),
 ];
 
-/// A complete SSTable.
+/// Checks that any bytes yield the properties of an SSTable or a finding.
 pub fn table_file(bytes: &[u8]) {
     let report = check_table(bytes, |_, _| {});
     assert!(report.info.is_some() || !report.findings.is_empty());
 }
 
-/// The footer of an SSTable.
+/// Seals the bytes as a footer, so that they pass the checksum.
 pub fn table_footer(bytes: &[u8]) {
     let mut file = vec![0; 2 * PAGE];
     let footer = &mut file[PAGE..];
@@ -45,20 +45,17 @@ pub fn table_footer(bytes: &[u8]) {
     table_file(&file);
 }
 
-/// A complete blob file.
 pub fn blob_file(bytes: &[u8]) {
     let report = check_blob_file(bytes, |_, _| {});
     assert!(report.piece_bytes <= bytes.len() as u64);
 }
 
-/// A complete WAL segment.
 pub fn wal_segment(bytes: &[u8]) {
     let mut records = 0;
     let report = check_segment(bytes, |_| records += 1);
     assert_eq!(report.batches + report.records, records);
 }
 
-/// The records of a WAL batch.
 pub fn wal_records(bytes: &[u8]) {
     let mut batch = WriteBatch::new();
     let mut is_valid = true;
@@ -70,7 +67,9 @@ pub fn wal_records(bytes: &[u8]) {
                     RecordChange::Addition(Addition { group, slot, delta }) => {
                         batch.add(group, slot, delta);
                     }
-                    RecordChange::Entry { kind, key, value } => push(&mut batch, kind, key, value),
+                    RecordChange::Entry { kind, key, value } => {
+                        push_entry(&mut batch, kind, key, value)
+                    }
                 }
             }
             Err(offset) => {
@@ -83,7 +82,7 @@ pub fn wal_records(bytes: &[u8]) {
     assert!(!is_valid || batch.bytes() <= bytes.len());
 }
 
-fn push(batch: &mut WriteBatch, kind: EntryKind, key: &[u8], value: &[u8]) {
+fn push_entry(batch: &mut WriteBatch, kind: EntryKind, key: &[u8], value: &[u8]) {
     match (kind, value.split_first_chunk()) {
         (EntryKind::PutUntil, Some((expiry, value))) => {
             batch.put_until(key, value, Millis(u64::from_le_bytes(*expiry)));
@@ -93,20 +92,17 @@ fn push(batch: &mut WriteBatch, kind: EntryKind, key: &[u8], value: &[u8]) {
     }
 }
 
-/// A complete manifest.
 pub fn manifest_file(bytes: &[u8]) {
     let report = check_manifest(bytes, None, |_| {});
     assert!(report.uid.is_some() || !report.findings.is_empty());
 }
 
-/// A version edit.
 pub fn manifest_edit(bytes: &[u8]) {
     if let Ok(edit) = VersionEdit::decode(bytes) {
         assert_eq!(VersionEdit::decode(&edit.encode()), Ok(edit));
     }
 }
 
-/// A compaction policy as text.
 pub fn policy_text(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes)
         && let Ok(policy) = text.parse::<CompactionPolicy>()

@@ -79,7 +79,7 @@ impl KeyspaceOptions {
         }
     }
 
-    /// The error names the field and its valid range.
+    /// Checks all ranges. The error names the field and its valid range.
     pub(crate) fn validate(&self, engine: &Options) -> Result<(), String> {
         if let Some(percent) = self.memtable_percent
             && !(1..=100).contains(&percent)

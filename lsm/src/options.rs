@@ -144,7 +144,7 @@ impl Options {
         (self.max_key_bytes + self.max_value_bytes) * 4
     }
 
-    /// The error names the field and its valid range.
+    /// Checks all ranges. The error names the field and its valid range.
     pub fn validate(&self) -> Result<(), String> {
         if !self.wal_segment_bytes.is_multiple_of(4096) || self.wal_segment_bytes < 16 << 10 {
             return Err(format!(

@@ -13,7 +13,7 @@ use std::rc::Rc;
 /// would list every file, in memory and in the manifest.
 const MAX_BLOB_FILES: usize = 128;
 
-/// After an error the caller removes the SSTable's file.
+/// The files being written. After an error the caller removes the SSTable's file.
 pub(crate) struct Output<'a, E: Env> {
     tree: &'a KeyspaceTree<E>,
     id: TableId,
@@ -93,8 +93,8 @@ impl<'a, E: Env> Output<'a, E> {
         true
     }
 
-    /// Writes a new blob and returns its handle. `push_piece` calls [`BlobWriter::push_piece`]; it is
-    /// a closure because a memtable must not stay borrowed during a wait.
+    /// Writes a new blob and returns its handle. `push_piece` calls [`BlobWriter::push_piece`]; it
+    /// is a closure because a memtable must not stay borrowed during a wait.
     pub async fn write_blob(
         &mut self,
         mut push_piece: impl FnMut(&mut BlobWriter<E>) -> Option<Vec<u8>>,

@@ -70,7 +70,7 @@ struct Target<'a, E: Env> {
     keyspaces: BTreeMap<KeyspaceId, KeyspaceOptions>,
     last_seq: Seq,
     next_table: u64,
-    /// Several sources may share a blob file since an earlier change.
+    /// An earlier resharding may have linked one blob file into several sources.
     linked_blobs: BTreeSet<TableUid>,
 }
 

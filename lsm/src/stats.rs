@@ -19,13 +19,13 @@ macro_rules! stats {
             pub level_bytes: [u64; LEVELS],
             /// Sorted runs per level; current.
             pub level_runs: [u64; LEVELS],
-            /// From the first write of a commit group to its commit; one value per group.
+            /// Time from the first write of a commit group to its commit; one value per group.
             pub commit_latency: Histogram,
-            /// Point reads that read from the disk.
+            /// Latency of point reads that read from the disk.
             pub read_latency: Histogram,
-            /// Reads of several keys that read from the disk.
+            /// Latency of multi-gets that read from the disk.
             pub multi_get_latency: Histogram,
-            /// From the start of a scan to its first entry.
+            /// Time from the start of a scan to its first entry.
             pub scan_latency: Histogram,
             /// Bytes written to SSTables of a level by flushes and compactions.
             pub level_written_bytes: [u64; LEVELS],
@@ -38,7 +38,7 @@ macro_rules! stats {
         }
 
         impl EngineStats {
-            /// The documentation of each of [`Self::fields`]. That of a gauge ends with "current".
+            /// The documentation of each of [`Self::fields`]. A gauge's text ends with "current".
             pub const DOCS: &[&str] = &[$(concat!($($doc),*),)*];
 
             /// The scalar statistics with their names, in a fixed order.
@@ -101,7 +101,7 @@ stats! {
     replayed_entries,
     /// Torn tails found at opening: incomplete WAL batches that were never acknowledged.
     torn_tails,
-    /// Bytes in these torn tails.
+    /// Bytes in the torn tails found at opening.
     torn_tail_bytes,
     /// Memtables flushed.
     flushes,
@@ -144,9 +144,9 @@ stats! {
     pooled_bytes,
     /// Point reads.
     gets,
-    /// Point reads answered without I/O.
+    /// Point reads served without I/O.
     gets_cached,
-    /// Point reads answered from the row cache.
+    /// Point reads served from the row cache.
     row_cache_hits,
     /// SSTables that point reads skipped thanks to the filter.
     filter_skips,
@@ -156,7 +156,7 @@ stats! {
     scans,
     /// SSTables that scans skipped because the filter excludes the common prefix of their range.
     scan_filter_skips,
-    /// SSTables whose filter did not exclude that prefix.
+    /// SSTables that scans read because the filter admits the common prefix of their range.
     scan_filter_probes,
     /// Block lookups that hit the cache.
     cache_hits,

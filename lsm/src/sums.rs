@@ -1,13 +1,13 @@
 //! Durable sums: counters that change atomically with the writes beside them.
 //!
-//! A keyspace has up to 65536 groups of [`SLOTS`] sums. The group is the partition, which is also the
-//! first two bytes of every key, so that sums and keys of a partition stay in the same engine. The
-//! engine only adds; what the sums mean is up to the caller.
+//! A keyspace has up to 65536 groups of [`SLOTS`] sums. The group is the partition, which is also
+//! the first two bytes of every key, so that sums and keys of a partition stay in the same engine.
+//! The engine only adds; what the sums mean is up to the caller.
 //!
 //! An addition is a record of the WAL. The memtables of a keyspace hold its current sums and, per
-//! memtable, what its records added. A flush writes these deltas into the version edit that lists its
-//! SSTable. So the manifest has the sums of all flushed records, replay adds the others, and neither
-//! needs a scan.
+//! memtable, what its records added. A flush writes these deltas into the version edit that lists
+//! its SSTable. So the manifest has the sums of all flushed records, replay adds the others, and
+//! neither needs a scan.
 //!
 //! Limits: a group takes 2 KiB of memory in the current sums, in those of the manifest, and in each
 //! memtable that changed it. This does not count toward the size of memtables: one write to each
@@ -35,7 +35,7 @@ pub(crate) struct Addition {
 /// Sums of a keyspace, or deltas to them.
 #[derive(Clone, Default)]
 pub(crate) struct Sums {
-    /// By group; `None` until something is added to it.
+    /// Indexed by group; `None` until the group's first addition.
     groups: Vec<Option<Box<GroupSums>>>,
 }
 
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn group_without_a_sum_is_like_one_that_was_never_changed() {
+    fn group_of_zero_sums_equals_an_absent_group() {
         let mut sums = Sums::default();
         add(&mut sums, 9, 255, 5);
         add(&mut sums, 9, 255, 0u64.wrapping_sub(5));

@@ -17,9 +17,9 @@ enum Disposal {
 #[derive(Debug, Default)]
 pub(crate) struct Trash {
     queue: RefCell<Vec<(PathBuf, Disposal)>>,
-    closed: Cell<bool>,
-    /// The task has ended.
-    ended: Cell<bool>,
+    is_closed: Cell<bool>,
+    /// Set when the deletion task has processed the whole queue after a close.
+    has_ended: Cell<bool>,
     changed: Signal,
 }
 
@@ -27,11 +27,11 @@ impl Trash {
     /// Starts the task that processes the queue.
     pub fn start<E: Env>(env: E) -> Rc<Self> {
         let trash = Rc::new(Trash::default());
-        env.spawn(TaskClass::Background, trash.clone().run(env.clone()));
+        env.spawn(TaskClass::Background, trash.clone().process_queue(env.clone()));
         trash
     }
 
-    /// Deletes a file.
+    /// Queues a file for deletion.
     pub fn discard(&self, path: PathBuf) {
         self.push(path, Disposal::Delete);
     }
@@ -52,7 +52,7 @@ impl Trash {
 
     /// Ends the task once the queue is empty.
     pub fn close(&self) {
-        self.closed.set(true);
+        self.is_closed.set(true);
         self.changed.notify();
     }
 
@@ -62,14 +62,14 @@ impl Trash {
         self.close();
         loop {
             let epoch = self.changed.epoch();
-            if self.ended.get() {
+            if self.has_ended.get() {
                 return;
             }
             self.changed.changed(epoch).await;
         }
     }
 
-    async fn run<E: Env>(self: Rc<Self>, env: E) {
+    async fn process_queue<E: Env>(self: Rc<Self>, env: E) {
         loop {
             let epoch = self.changed.epoch();
             let next = self.queue.borrow_mut().pop();
@@ -78,11 +78,11 @@ impl Trash {
                 Some((path, Disposal::SetAside)) => {
                     drop(env.rename(&path, &path.with_extension("sst.damaged")).await);
                 }
-                None if self.closed.get() => break,
+                None if self.is_closed.get() => break,
                 None => self.changed.changed(epoch).await,
             }
         }
-        self.ended.set(true);
+        self.has_ended.set(true);
         self.changed.notify();
     }
 }

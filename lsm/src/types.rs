@@ -85,9 +85,9 @@ impl EntryKind {
 /// A borrowed entry. Iterators yield entries by key, and those of one key from new to old.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EntryRef<'a> {
-    /// The key.
+    /// Keys sort bytewise.
     pub key: &'a [u8],
-    /// Its sequence number.
+    /// Orders the versions of a key; higher is newer.
     pub seq: Seq,
     /// Put, tombstone, or put with an expiry.
     pub kind: EntryKind,

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Failed retries before a block can go into quarantine.
-const MIN_ATTEMPTS: u32 = 4;
+const MIN_READ_ATTEMPTS: u32 = 4;
 /// Retries pause for at most 1/8 of the timeout.
 const MAX_PAUSE_DIVISOR: u32 = 8;
 /// While writers are slowed down by level 0, only 1/5 of the timeout applies.
@@ -29,7 +29,7 @@ struct UnreadableTable {
     error: Error,
     /// When the timeout started.
     since: Nanos,
-    /// Failed retries since then.
+    /// Failed retries since the timeout started.
     attempts: u32,
     pause: Duration,
     next_attempt: Nanos,
@@ -163,7 +163,7 @@ impl<E: Env> KeyspaceTree<E> {
             self.scrubber.unreadable.record_failure(id, &unreadable, self.env.now(), max_pause);
         let timeout =
             if self.is_slowed_down() { timeout / SLOWDOWN_TIMEOUT_DIVISOR } else { timeout };
-        let has_timed_out = attempts >= MIN_ATTEMPTS && waited >= timeout;
+        let has_timed_out = attempts >= MIN_READ_ATTEMPTS && waited >= timeout;
         let quarantined = self.quarantine_damaged(scrub).await;
         if has_timed_out && quarantined.is_ok() {
             let reason = format!("{error}; {attempts} reads in {} s failed", waited.as_secs());

@@ -9,8 +9,8 @@ const MAX_RECORD_HEADER_BYTES: usize = 1 + 5 + 5 + 5 + EXPIRY_BYTES;
 /// Flag in the first byte of a record: a keyspace id follows. Without it the record belongs to the
 /// default keyspace.
 const HAS_KEYSPACE: u8 = 0x80;
-/// Kind of a record that changes a sum; the others are those of [`EntryKind`].
-const ADDITION: u8 = 4;
+/// Kind of a record that changes a sum; all other records have an [`EntryKind`].
+const KIND_ADDITION: u8 = 4;
 
 /// Puts, deletes and additions that are applied atomically, in one or several keyspaces.
 #[derive(Debug, Clone, Default)]
@@ -44,24 +44,24 @@ impl WriteBatch {
     /// Sets `key` to `value`. The entry expires after the default time to live of its keyspace, if
     /// there is one.
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
-        self.push(EntryKind::Put, key, [&[], value]);
+        self.push_entry(EntryKind::Put, key, [&[], value]);
     }
 
     /// Sets `key` to `value` until `expires_at`.
     pub fn put_until(&mut self, key: &[u8], value: &[u8], expires_at: Millis) {
-        self.push(EntryKind::PutUntil, key, [&expires_at.0.to_le_bytes(), value]);
+        self.push_entry(EntryKind::PutUntil, key, [&expires_at.0.to_le_bytes(), value]);
     }
 
     /// Deletes `key`.
     pub fn delete(&mut self, key: &[u8]) {
-        self.push(EntryKind::Delete, key, [&[], &[]]);
+        self.push_entry(EntryKind::Delete, key, [&[], &[]]);
     }
 
-    /// Adds `delta` to a sum of the keyspace, wrapping. `group` is the partition: the first two bytes,
-    /// big endian, of the keys that the sum is about. See [`crate::Keyspace::sums`].
+    /// Adds `delta` to a sum of the keyspace, wrapping. `group` is the partition: the first two
+    /// bytes, big endian, of the keys that the sum is about. See [`crate::Keyspace::sums`].
     pub fn add(&mut self, group: u16, slot: u8, delta: u64) {
         self.encoded.reserve(MAX_RECORD_HEADER_BYTES);
-        self.put_kind(ADDITION);
+        self.put_kind(KIND_ADDITION);
         self.encoded.extend_from_slice(&group.to_le_bytes());
         self.encoded.push(slot);
         self.encoded.extend_from_slice(&delta.to_le_bytes());
@@ -147,7 +147,7 @@ impl WriteBatch {
                     batch.put_until(key, value, Millis(now.0.saturating_add(millis)));
                 }
                 (RecordChange::Entry { kind, key, value }, _) => {
-                    batch.push(kind, key, [&[], value])
+                    batch.push_entry(kind, key, [&[], value])
                 }
                 (RecordChange::Addition(Addition { group, slot, delta }), _) => {
                     batch.add(group, slot, delta);
@@ -171,7 +171,7 @@ impl WriteBatch {
     }
 
     /// `value` consists of the encoded expiry, if any, and the value.
-    fn push(&mut self, kind: EntryKind, key: &[u8], value: [&[u8]; 2]) {
+    fn push_entry(&mut self, kind: EntryKind, key: &[u8], value: [&[u8]; 2]) {
         let stored = value[0].len() + value[1].len();
         self.encoded.reserve(MAX_RECORD_HEADER_BYTES + key.len() + value[1].len());
         self.put_kind(kind as u8);
@@ -212,7 +212,7 @@ pub(crate) enum RecordChange<'a> {
     Entry {
         kind: EntryKind,
         key: &'a [u8],
-        /// As stored, see [`crate::EntryRef::value`].
+        /// The value as stored, see [`crate::EntryRef::value`].
         value: &'a [u8],
     },
     Addition(Addition),
@@ -237,7 +237,7 @@ impl<'a> Records<'a> {
             keyspace = KeyspaceId(u32::try_from(get_varint(self.bytes, &mut at)?).ok()?);
         }
         let change = match first & !HAS_KEYSPACE {
-            ADDITION => RecordChange::Addition(get_addition(self.bytes, &mut at)?),
+            KIND_ADDITION => RecordChange::Addition(get_addition(self.bytes, &mut at)?),
             kind => {
                 let kind = EntryKind::from_byte(kind).filter(|kind| *kind != EntryKind::Blob)?;
                 get_entry(kind, self.bytes, &mut at)?

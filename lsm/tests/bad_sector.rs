@@ -31,7 +31,7 @@ fn options() -> Options {
 type Model = BTreeMap<u64, Vec<u8>>;
 
 /// Writes `keys` in one batch; the values depend on `seed`.
-async fn write(
+async fn write_keys(
     env: &SimEnv,
     engine: &TestEngine,
     model: &mut Model,
@@ -52,9 +52,9 @@ async fn build_engine(env: &SimEnv) -> Model {
     let engine = open(env, options()).await;
     let mut model = Model::new();
     for first in (0..KEYS).step_by(20) {
-        // In random order: the SSTables overlap and must be compacted.
+        // Random order makes the SSTables overlap, so that they must be compacted.
         let keys = (first..first + 20).map(|n| n * 919 % KEYS);
-        write(env, &engine, &mut model, keys, 0).await;
+        write_keys(env, &engine, &mut model, keys, 0).await;
     }
     engine.flush().await.unwrap();
     engine.compact().await.unwrap();
@@ -66,7 +66,7 @@ async fn build_engine(env: &SimEnv) -> Model {
 
 /// The SSTable and the offset of the block with the first key from `n` on. Skips the first blocks
 /// of a table, and the last ones, which are read together with the index when the table is opened.
-fn block_from(env: &SimEnv, n: u64) -> (PathBuf, u64) {
+fn find_block_from(env: &SimEnv, n: u64) -> (PathBuf, u64) {
     let mut blocks = Vec::new();
     for path in files(env, "sst") {
         let mut found = Vec::new();
@@ -82,7 +82,7 @@ fn block_from(env: &SimEnv, n: u64) -> (PathBuf, u64) {
 }
 
 /// Reads all keys: returns those that fail, and checks the values of the others.
-async fn unreadable_keys(engine: &TestEngine, model: &Model) -> Vec<u64> {
+async fn find_unreadable_keys(engine: &TestEngine, model: &Model) -> Vec<u64> {
     let mut unreadable = Vec::new();
     for (n, value) in model {
         match engine.get(&key(*n)).await {
@@ -95,7 +95,7 @@ async fn unreadable_keys(engine: &TestEngine, model: &Model) -> Vec<u64> {
 }
 
 /// Overwrites random keys of `range` for `time`, so that the engine flushes and compacts.
-async fn churn(
+async fn overwrite_keys(
     env: &SimEnv,
     engine: &TestEngine,
     model: &mut Model,
@@ -105,25 +105,25 @@ async fn churn(
     let end = env.now().after(time);
     while env.now() < end {
         let keys = (0..20).map(|_| range.start + env.random() % (range.end - range.start));
-        write(env, engine, model, keys, env.random()).await;
+        write_keys(env, engine, model, keys, env.random()).await;
         env.sleep(Duration::from_millis(1)).await;
     }
 }
 
 /// Overwrites random keys until a compaction has hit the unreadable block.
-async fn churn_until_unreadable(env: &SimEnv, engine: &TestEngine, model: &mut Model) {
+async fn overwrite_until_unreadable(env: &SimEnv, engine: &TestEngine, model: &mut Model) {
     for _ in 0..200 {
         if engine.stats().unreadable_tables > 0 {
             return;
         }
-        churn(env, engine, model, 0..KEYS, Duration::from_millis(20)).await;
+        overwrite_keys(env, engine, model, 0..KEYS, Duration::from_millis(20)).await;
     }
     panic!("no compaction needed the block");
 }
 
 /// Breaks a sector in the block of the middle key; some tests write only to keys far from it.
 fn break_middle_block(env: &SimEnv) -> (PathBuf, u64) {
-    let (path, block) = block_from(env, KEYS / 2);
+    let (path, block) = find_block_from(env, KEYS / 2);
     env.disk().break_sector(&path, block + 600).unwrap();
     (path, block)
 }
@@ -139,12 +139,13 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
         // Reopen with an empty cache.
         engine.close().await.unwrap();
         engine = open(&env, options()).await;
-        let unreadable = unreadable_keys(&engine, &model).await;
+        let unreadable = find_unreadable_keys(&engine, &model).await;
         assert!((5..50).contains(&unreadable.len()), "{unreadable:?}");
 
         // The first compaction of all levels needs the block.
-        churn(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT / 8).await;
-        churn(&env, &engine, &mut model, KEYS / 2 + 50..KEYS, UNREADABLE_TIMEOUT / 8).await;
+        overwrite_keys(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT / 8).await;
+        overwrite_keys(&env, &engine, &mut model, KEYS / 2 + 50..KEYS, UNREADABLE_TIMEOUT / 8)
+            .await;
         let met = engine.compact().await;
         assert!(matches!(met, Err(Error::Io { op: "read", .. })), "{met:?}");
         let stats = engine.stats();
@@ -168,7 +169,7 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
             env.disk().stats().faults - reads.faults + env.disk().stats().reads - reads.reads;
         assert!(tries < 20, "{tries} disk reads without any request");
 
-        churn(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT).await;
+        overwrite_keys(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT).await;
         let stats = engine.stats();
         assert_eq!((stats.unreadable_tables, stats.damaged_blocks), (0, 0));
         // Blocks that share a read with the sector are unreadable too.
@@ -182,15 +183,15 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
         let named = format!("keys in {} at offset {block} fail", path.display());
         assert!(incidents.iter().any(|line| line.contains(&named)), "{incidents:?}");
         engine.compact().await.unwrap();
-        assert_eq!(unreadable_keys(&engine, &model).await, unreadable);
+        assert_eq!(find_unreadable_keys(&engine, &model).await, unreadable);
         // A new write makes a quarantined key readable.
-        write(&env, &engine, &mut model, unreadable[..1].iter().copied(), 1).await;
+        write_keys(&env, &engine, &mut model, unreadable[..1].iter().copied(), 1).await;
         env.sleep(Duration::from_secs(1)).await;
         let set_aside = path.with_extension("sst.damaged");
         assert!(files(&env, "damaged").contains(&set_aside) && !files(&env, "sst").contains(&path));
         env.disk().repair_sectors();
         assert_eq!(
-            unreadable_keys(&engine, &model).await,
+            find_unreadable_keys(&engine, &model).await,
             unreadable[1..],
             "the repaired block must not return old values"
         );
@@ -199,7 +200,7 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
     env = sim.crash(&env);
     sim.block_on(async {
         let engine = open(&env, options()).await;
-        assert_eq!(unreadable_keys(&engine, &model).await, lost[1..]);
+        assert_eq!(find_unreadable_keys(&engine, &model).await, lost[1..]);
         engine.accept_loss().await.unwrap();
         assert_eq!(engine.get(&key(lost[1])).await.unwrap(), None);
     });
@@ -213,11 +214,11 @@ fn transient_read_error_loses_nothing() {
         let mut model = build_engine(&env).await;
         let engine = open(&env, options()).await;
         let (path, _) = break_middle_block(&env);
-        churn_until_unreadable(&env, &engine, &mut model).await;
-        churn(&env, &engine, &mut model, 0..KEYS, UNREADABLE_TIMEOUT / 8).await;
+        overwrite_until_unreadable(&env, &engine, &mut model).await;
+        overwrite_keys(&env, &engine, &mut model, 0..KEYS, UNREADABLE_TIMEOUT / 8).await;
         assert_eq!(engine.stats().unreadable_tables, 1);
         env.disk().repair_sectors();
-        churn(&env, &engine, &mut model, 0..KEYS, UNREADABLE_TIMEOUT * 2).await;
+        overwrite_keys(&env, &engine, &mut model, 0..KEYS, UNREADABLE_TIMEOUT * 2).await;
         engine.compact().await.unwrap();
         env.sleep(Duration::from_secs(1)).await;
         let stats = engine.stats();
@@ -229,7 +230,7 @@ fn transient_read_error_loses_nothing() {
             ),
             (0, 0, 0)
         );
-        assert_eq!(unreadable_keys(&engine, &model).await, [0; 0]);
+        assert_eq!(find_unreadable_keys(&engine, &model).await, [0; 0]);
         assert!(!files(&env, "sst").contains(&path), "the table was not compacted");
         assert!(files(&env, "damaged").is_empty());
     });
@@ -241,8 +242,8 @@ fn other_compactions_continue_while_a_block_is_unreadable() {
     let env = sim.node_env("node");
     sim.block_on(async {
         let mut model = build_engine(&env).await;
-        let patient = Options { unreadable_timeout: Duration::from_secs(3600), ..options() };
-        let engine = open(&env, patient).await;
+        let long_timeout = Options { unreadable_timeout: Duration::from_secs(3600), ..options() };
+        let engine = open(&env, long_timeout).await;
         // Empties level 1: an unreadable table there would rightly hold up level 0.
         engine
             .set_policy("leveled(fanout=100,level1=8KiB,table=64KiB)".parse().unwrap())
@@ -251,12 +252,12 @@ fn other_compactions_continue_while_a_block_is_unreadable() {
         engine.compact().await.unwrap();
         engine.set_policy(options().compaction).await.unwrap();
         env.sleep(Duration::from_secs(1)).await;
-        let (path, block) = block_from(&env, 100);
+        let (path, block) = find_block_from(&env, 100);
         env.disk().break_sector(&path, block + 600).unwrap();
-        churn_until_unreadable(&env, &engine, &mut model).await;
+        overwrite_until_unreadable(&env, &engine, &mut model).await;
         let before = engine.stats();
         for _ in 0..20 {
-            churn(&env, &engine, &mut model, 1_000..KEYS, Duration::from_secs(1)).await;
+            overwrite_keys(&env, &engine, &mut model, 1_000..KEYS, Duration::from_secs(1)).await;
             let stats = engine.stats();
             assert!(stats.level_runs[0] < 12, "{:?}", stats.level_runs);
         }
@@ -270,7 +271,7 @@ fn other_compactions_continue_while_a_block_is_unreadable() {
         env.disk().repair_sectors();
         env.sleep(Duration::from_secs(600)).await;
         engine.compact().await.unwrap();
-        assert_eq!(unreadable_keys(&engine, &model).await, [0; 0]);
+        assert_eq!(find_unreadable_keys(&engine, &model).await, [0; 0]);
     });
 }
 
@@ -282,16 +283,16 @@ fn unreadable_file_is_retried_and_never_quarantined() {
     sim.block_on(async {
         let mut model = build_engine(&env).await;
         let engine = open(&env, options()).await;
-        let (path, _) = block_from(&env, KEYS / 2);
+        let (path, _) = find_block_from(&env, KEYS / 2);
         let len = env.disk().read_raw(&path).unwrap().len() as u64;
         (0..len).step_by(512).for_each(|at| env.disk().break_sector(&path, at).unwrap());
-        churn(&env, &engine, &mut model, 0..KEYS, UNREADABLE_TIMEOUT * 4).await;
+        overwrite_keys(&env, &engine, &mut model, 0..KEYS, UNREADABLE_TIMEOUT * 4).await;
         let stats = engine.stats();
         assert_eq!((stats.unreadable_tables, stats.quarantined_ranges), (1, 0));
         env.disk().repair_sectors();
         env.sleep(UNREADABLE_TIMEOUT * 4).await;
         engine.compact().await.unwrap();
-        assert_eq!(unreadable_keys(&engine, &model).await, [0; 0]);
+        assert_eq!(find_unreadable_keys(&engine, &model).await, [0; 0]);
     });
 }
 
@@ -307,7 +308,8 @@ fn crash_restarts_the_unreadable_timeout() {
             if run == 0 {
                 break_middle_block(&env);
             }
-            churn(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT / 2).await;
+            overwrite_keys(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT / 2)
+                .await;
             let stats = engine.stats();
             assert_eq!((stats.unreadable_tables, stats.quarantined_ranges), (1, 0), "run {run}");
         });
@@ -315,7 +317,7 @@ fn crash_restarts_the_unreadable_timeout() {
     }
     sim.block_on(async {
         let engine = open(&env, options()).await;
-        churn(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT * 2).await;
+        overwrite_keys(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT * 2).await;
         let stats = engine.stats();
         assert_eq!(stats.unreadable_tables, 0);
         assert!(
@@ -333,10 +335,10 @@ fn scan_returns_every_key_before_a_bad_sector() {
     sim.block_on(async {
         let model = build_engine(&env).await;
         for n in (100..1_500).step_by(100) {
-            let (path, block) = block_from(&env, n);
+            let (path, block) = find_block_from(&env, n);
             env.disk().break_sector(&path, block + 600).unwrap();
             let engine = open(&env, options()).await;
-            let unreadable = unreadable_keys(&engine, &model).await;
+            let unreadable = find_unreadable_keys(&engine, &model).await;
             engine.close().await.unwrap();
             let engine = open(&env, options()).await;
             let mut scan = engine.scan(ScanRange::default()).await.unwrap();

@@ -17,18 +17,18 @@ use crash_support::model::{Contents, End, Model};
 use crash_support::workload::Workload;
 use crash_support::{DIR, create_keyspaces, create_parent_dirs, options, scan_all, scan_now};
 
-fn copy_dir(n: usize) -> PathBuf {
+fn checkpoint_dir(n: usize) -> PathBuf {
     PathBuf::from(format!("/data/checkpoint-{n}"))
 }
 
-async fn open(env: &SimEnv, dir: &Path, options: &Options) -> Engine<SimEnv> {
+async fn open_engine(env: &SimEnv, dir: &Path, options: &Options) -> Engine<SimEnv> {
     Engine::open(env.clone(), dir, options.clone()).await.expect("open")
 }
 
 /// Opens checkpoint `n` and checks that it holds a prefix of `from` to `to` batches.
-fn check(world: &World, n: usize, from: usize, to: usize) {
+fn check_checkpoint(world: &World, n: usize, from: usize, to: usize) {
     let (now, contents) = world.sim.block_on(async {
-        let copy = open(&world.env, &copy_dir(n), &world.options).await;
+        let copy = open_engine(&world.env, &checkpoint_dir(n), &world.options).await;
         let found = scan_now(&world.env, &copy).await;
         copy.close().await.expect("close");
         found
@@ -57,7 +57,7 @@ impl World {
     /// Opens the engine and runs a workload on it for a random time.
     fn start(&mut self) -> Rc<Workload> {
         let engine = self.sim.block_on(async {
-            let engine = open(&self.env, Path::new(DIR), &self.options).await;
+            let engine = open_engine(&self.env, Path::new(DIR), &self.options).await;
             create_keyspaces(&engine).await;
             engine
         });
@@ -79,19 +79,20 @@ fn checkpoint_under_load_is_a_prefix_of_the_history() {
         let mut spans = Vec::new();
         for n in 0..3 {
             let from = world.model.borrow().committed();
-            let done = world.sim.block_on(workload.engine.checkpoint(&copy_dir(n))).expect("copy");
+            let done =
+                world.sim.block_on(workload.engine.checkpoint(&checkpoint_dir(n))).expect("copy");
             spans.push((from, world.model.borrow().len()));
             tables.set(tables.get() + done.tables);
             copied.set(copied.get() + done.copied_bytes);
             let events = world.rng.below(3_000);
             world.sim.run_events(events);
-            // While the engine is still running.
-            check(&world, n, spans[n].0, spans[n].1);
+            // The checkpoint must open while the engine is still running.
+            check_checkpoint(&world, n, spans[n].0, spans[n].1);
         }
         world.sim.block_on(workload.stop());
         for (n, (from, to)) in spans.into_iter().enumerate() {
-            // After the engine has compacted the shared SSTables and recycled the WAL segments.
-            check(&world, n, from, to);
+            // The engine has since compacted the shared SSTables and recycled the WAL segments.
+            check_checkpoint(&world, n, from, to);
         }
         let found = world.sim.block_on(scan_now(&world.env, &workload.engine));
         let all = world.model.borrow().len();
@@ -112,7 +113,7 @@ fn crash_during_checkpoint_leaves_all_of_it_or_nothing() {
         let returned = Rc::new(Cell::new(false));
         let reported = returned.clone();
         world.env.spawn(TaskClass::Background, async move {
-            engine.checkpoint(&copy_dir(0)).await.expect("copy");
+            engine.checkpoint(&checkpoint_dir(0)).await.expect("copy");
             reported.set(true);
         });
         let events = world.rng.below(600);
@@ -125,23 +126,23 @@ fn crash_during_checkpoint_leaves_all_of_it_or_nothing() {
         };
         let World { sim, env, options, model, .. } = &world;
         let to = model.borrow().len();
-        let exists = sim.block_on(env.list(&copy_dir(0))).is_ok();
+        let exists = sim.block_on(env.list(&checkpoint_dir(0))).is_ok();
         assert!(exists || !returned.get(), "a completed checkpoint is missing");
         if exists {
-            check(&world, 0, from, to);
+            check_checkpoint(&world, 0, from, to);
         }
-        let engine = sim.block_on(open(env, Path::new(DIR), options));
+        let engine = sim.block_on(open_engine(env, Path::new(DIR), options));
         let (now, contents) = sim.block_on(scan_now(env, &engine));
         let contents = contents.expect("scan");
         model.borrow_mut().check_recovered(&contents, end, now);
-        let again = sim.block_on(engine.checkpoint(&copy_dir(0)));
+        let again = sim.block_on(engine.checkpoint(&checkpoint_dir(0)));
         if exists {
             whole.set(whole.get() + 1);
             assert!(matches!(again, Err(Error::Io { .. })), "{again:?}");
         } else {
             nothing.set(nothing.get() + 1);
             again.expect("the remains of the crashed checkpoint are removed");
-            check(&world, 0, 0, 0);
+            check_checkpoint(&world, 0, 0, 0);
         }
     });
     let single = std::env::var_os("CORONET_SIM_SEED").is_some();
@@ -163,14 +164,14 @@ fn engine_and_checkpoint_are_independent() {
     };
     sim.block_on(async {
         create_parent_dirs(&env).await;
-        let engine = open(&env, Path::new(DIR), &options).await;
+        let engine = open_engine(&env, Path::new(DIR), &options).await;
         put(&engine, b"table", b"1").await;
         engine.flush().await.unwrap();
         put(&engine, b"log", b"1").await;
-        let made = engine.checkpoint(&copy_dir(0)).await.unwrap();
+        let made = engine.checkpoint(&checkpoint_dir(0)).await.unwrap();
         assert_eq!((made.tables, made.seq), (1, engine.visible_seq()));
         assert!(made.copied_bytes > 0 && made.linked_bytes > 0);
-        let copy = open(&env, &copy_dir(0), &options).await;
+        let copy = open_engine(&env, &checkpoint_dir(0), &options).await;
         put(&engine, b"engine", b"2").await;
         put(&copy, b"copy", b"2").await;
         for engine in [&engine, &copy] {
@@ -184,13 +185,13 @@ fn engine_and_checkpoint_are_independent() {
         let own = expected(&[common[0], common[1], (b"copy", b"2")]);
         assert_eq!(scan_all(&copy).await.unwrap(), own);
         // An empty engine has nothing to copy; missing parent directories are created.
-        let empty = open(&env, Path::new("/data/empty"), &options).await;
+        let empty = open_engine(&env, Path::new("/data/empty"), &options).await;
         let made = empty.checkpoint(Path::new("/backups/today/empty")).await.unwrap();
         assert_eq!((made.tables, made.copied_bytes), (0, 0));
-        let copy = open(&env, Path::new("/backups/today/empty"), &options).await;
+        let copy = open_engine(&env, Path::new("/backups/today/empty"), &options).await;
         assert!(scan_all(&copy).await.unwrap().is_empty());
         empty.close().await.unwrap();
-        let rejected = empty.checkpoint(&copy_dir(1)).await;
+        let rejected = empty.checkpoint(&checkpoint_dir(1)).await;
         assert!(matches!(rejected, Err(Error::Closed)), "{rejected:?}");
     });
 }
@@ -202,7 +203,7 @@ fn wal_segments_are_recycled_after_a_checkpoint() {
     let options = Options::tiny();
     sim.block_on(async {
         create_parent_dirs(&env).await;
-        let engine = open(&env, Path::new(DIR), &options).await;
+        let engine = open_engine(&env, Path::new(DIR), &options).await;
         for n in 0..600u64 {
             let mut batch = WriteBatch::new();
             batch.put(&n.to_be_bytes(), &[7; 700]);
@@ -218,7 +219,7 @@ fn wal_segments_are_recycled_after_a_checkpoint() {
                 written.await.unwrap();
                 let engine = engine.clone();
                 env.spawn(TaskClass::Background, async move {
-                    engine.checkpoint(&copy_dir(0)).await.unwrap();
+                    engine.checkpoint(&checkpoint_dir(0)).await.unwrap();
                 });
             }
             env.sleep(Duration::from_micros(100)).await;
@@ -226,7 +227,7 @@ fn wal_segments_are_recycled_after_a_checkpoint() {
         engine.flush().await.unwrap();
         env.sleep(Duration::from_secs(1)).await;
         assert!(engine.stats().wal_segments <= 1, "{}", engine.stats().wal_segments);
-        let copy = open(&env, &copy_dir(0), &options).await;
+        let copy = open_engine(&env, &checkpoint_dir(0), &options).await;
         assert!(copy.keyspace(KeyspaceId::DEFAULT).is_ok());
         let rows = scan_all(&copy).await.unwrap().len();
         assert!(rows >= 300, "{rows}");

@@ -24,31 +24,31 @@ struct World {
     options: Options,
     model: Rc<RefCell<Model>>,
     /// I/O errors occur while the workload runs.
-    faulty: bool,
+    is_faulty: bool,
     /// The workload uses several keyspaces, and entries that expire.
-    wide: bool,
+    is_wide: bool,
 }
 
 impl World {
-    fn new(seed: u64, faulty: bool, wide: bool) -> Self {
+    fn new(seed: u64, is_faulty: bool, is_wide: bool) -> Self {
         let sim = Sim::new(seed);
         let env = sim.node_env("node");
         let mut rng = sim.rng();
         let options = options(&mut rng);
         sim.block_on(create_parent_dirs(&env));
-        World { sim, env, rng, options, model: Rc::default(), faulty, wide }
+        World { sim, env, rng, options, model: Rc::default(), is_faulty, is_wide }
     }
 
     fn open(&self) -> Engine<SimEnv> {
         let open = Engine::open(self.env.clone(), Path::new(DIR), self.options.clone());
         let engine = self.sim.block_on(open).expect("open on a healthy disk");
-        if self.wide {
+        if self.is_wide {
             self.sim.block_on(create_keyspaces(&engine));
         }
         engine
     }
 
-    fn end(&mut self, end: End) {
+    fn end_process(&mut self, end: End) {
         self.env = match end {
             End::Process => self.sim.kill(&self.env),
             End::Power | End::Closed => self.sim.crash(&self.env),
@@ -67,7 +67,7 @@ impl World {
         let events = self.rng.below(400);
         self.sim.run_events(events);
         let again = if self.rng.below(3) == 0 { End::Process } else { End::Power };
-        self.end(again);
+        self.end_process(again);
         if again == End::Power && before == End::Process { End::Power } else { before }
     }
 
@@ -75,8 +75,9 @@ impl World {
     /// contents.
     fn run_cycle(&mut self) {
         let engine = self.open();
-        let workload = Workload::with(&self.env, engine, &self.model, self.rng.fork(), self.wide);
-        if self.faulty {
+        let workload =
+            Workload::with(&self.env, engine, &self.model, self.rng.fork(), self.is_wide);
+        if self.is_faulty {
             workload.read_errors_allowed.set(true);
             self.env.disk().set_faults(Faults::io_errors(&mut self.rng));
         }
@@ -85,7 +86,7 @@ impl World {
         let events = self.rng.below(max_events);
         self.sim.run_events(events);
         let mut end = match self.rng.below(8) {
-            0 if !self.faulty => End::Closed,
+            0 if !self.is_faulty => End::Closed,
             0..3 => End::Process,
             _ => End::Power,
         };
@@ -95,11 +96,11 @@ impl World {
         }
         self.env.disk().set_faults(Faults::none());
         drop(workload);
-        self.end(end);
+        self.end_process(end);
         while self.rng.below(3) == 0 {
             end = self.crash_while_opening(end);
         }
-        self.check(end);
+        self.check_recovery(end);
     }
 
     fn check_recreated_keyspace(&self, engine: &Engine<SimEnv>) {
@@ -108,11 +109,11 @@ impl World {
         self.model.borrow_mut().recreated.check_recovered(found.as_ref());
     }
 
-    fn check(&mut self, end: End) {
+    fn check_recovery(&mut self, end: End) {
         let engine = self.open();
         let (now, contents) = self.sim.block_on(scan_now(&self.env, &engine));
         let contents = contents.expect("scan");
-        if self.wide {
+        if self.is_wide {
             self.check_recreated_keyspace(&engine);
         } else {
             // Entries of a wide workload may expire between the scan and the gets.
@@ -133,16 +134,16 @@ impl World {
         drop(engine);
         // Everything an open engine has returned must survive the next crash.
         let end = if self.rng.below(2) == 0 { End::Power } else { End::Process };
-        self.end(end);
+        self.end_process(end);
     }
 }
 
-fn run(seed: u64, faulty: bool) -> u64 {
-    run_with(seed, faulty, false)
+fn run_history(seed: u64, is_faulty: bool) -> u64 {
+    run_history_with(seed, is_faulty, false)
 }
 
-fn run_with(seed: u64, faulty: bool, wide: bool) -> u64 {
-    let mut world = World::new(seed, faulty, wide);
+fn run_history_with(seed: u64, is_faulty: bool, is_wide: bool) -> u64 {
+    let mut world = World::new(seed, is_faulty, is_wide);
     for _ in 0..world.rng.range(2, 4) {
         world.run_cycle();
     }
@@ -152,28 +153,28 @@ fn run_with(seed: u64, faulty: bool, wide: bool) -> u64 {
 #[test]
 fn acknowledged_writes_survive_crashes() {
     for_each_seed(0..200, |seed| {
-        run(seed, false);
+        run_history(seed, false);
     });
 }
 
 #[test]
 fn acknowledged_writes_survive_crashes_on_a_failing_disk() {
     for_each_seed(1000..1100, |seed| {
-        run(seed, true);
+        run_history(seed, true);
     });
 }
 
 #[test]
 fn keyspaces_and_expiries_survive_crashes() {
     for_each_seed(3000..3150, |seed| {
-        run_with(seed, false, true);
+        run_history_with(seed, false, true);
     });
 }
 
 #[test]
 fn keyspaces_and_expiries_survive_crashes_on_a_failing_disk() {
     for_each_seed(4000..4100, |seed| {
-        run_with(seed, true, true);
+        run_history_with(seed, true, true);
     });
 }
 
@@ -181,8 +182,8 @@ fn keyspaces_and_expiries_survive_crashes_on_a_failing_disk() {
 fn same_seed_replays_the_same_history() {
     let mut hashes = Vec::new();
     for seed in [3, 1003] {
-        let first = run(seed, seed >= 1000);
-        assert_eq!(first, run(seed, seed >= 1000), "seed={seed}");
+        let first = run_history(seed, seed >= 1000);
+        assert_eq!(first, run_history(seed, seed >= 1000), "seed={seed}");
         hashes.push(first);
     }
     assert_ne!(hashes[0], hashes[1]);

@@ -16,7 +16,7 @@ use crash_support::model::{Contents, End, Model};
 use crash_support::workload::Workload;
 use crash_support::{DIR, create_parent_dirs, options, scan_all, scan_now};
 
-async fn open(env: &SimEnv, options: &coronet_lsm::Options) -> Engine<SimEnv> {
+async fn open_engine(env: &SimEnv, options: &coronet_lsm::Options) -> Engine<SimEnv> {
     Engine::open(env.clone(), Path::new(DIR), options.clone()).await.expect("open")
 }
 
@@ -38,7 +38,7 @@ fn failed_wal_sync_ends_all_acknowledgments() {
         let model: Rc<RefCell<Model>> = Rc::default();
         let engine = sim.block_on(async {
             create_parent_dirs(&env).await;
-            open(&env, &options).await
+            open_engine(&env, &options).await
         });
         let workload = Workload::new(&env, engine.clone(), &model, rng.fork());
         workload.read_errors_allowed.set(true);
@@ -67,7 +67,7 @@ fn failed_wal_sync_ends_all_acknowledgments() {
         assert!(matches!(sim.block_on(engine.close()), Err(Error::WalFailed(_))));
         drop((engine, workload));
         let env = sim.crash(&env);
-        let engine = sim.block_on(open(&env, &options));
+        let engine = sim.block_on(open_engine(&env, &options));
         let (now, contents) = sim.block_on(scan_now(&env, &engine));
         let mut contents = contents.unwrap();
         // The model does not know this write, which may or may not have reached the device.
@@ -120,7 +120,7 @@ impl Filler {
     }
 
     /// Checks that a scan returns every acknowledged write; returns its entries.
-    async fn check(&self, engine: &Engine<SimEnv>) -> Contents {
+    async fn check_acknowledged(&self, engine: &Engine<SimEnv>) -> Contents {
         let acked = self.acked.borrow().clone();
         let contents = scan_all(engine).await.expect("scan");
         for (key, value) in &acked {
@@ -140,7 +140,7 @@ fn full_disk_rejects_writes_until_space_is_freed() {
         let options = options(&mut rng);
         let engine = sim.block_on(async {
             create_parent_dirs(&env).await;
-            open(&env, &options).await
+            open_engine(&env, &options).await
         });
         let filler = Rc::new(Filler {
             env: env.clone(),
@@ -154,7 +154,7 @@ fn full_disk_rejects_writes_until_space_is_freed() {
         let full = sim.block_on(filler.fill_disk());
         assert!(full.is_disk_full(), "{full}");
         assert!(engine.stats().writes_disk_full > 0);
-        sim.block_on(filler.check(&engine));
+        sim.block_on(filler.check_acknowledged(&engine));
         env.disk().set_faults(Faults::none());
         sim.run_for(Duration::from_secs(2));
         sim.block_on(async {
@@ -165,10 +165,12 @@ fn full_disk_rejects_writes_until_space_is_freed() {
         sim.run_for(Duration::from_secs(2));
         assert_eq!(filler.waiting.get(), 0, "commits that waited for space are done");
         assert!(filler.failed.borrow().is_empty(), "{:?}", filler.failed.borrow());
-        sim.block_on(filler.check(&engine));
+        sim.block_on(filler.check_acknowledged(&engine));
         drop(engine);
         let env = sim.crash(&env);
-        let contents = sim.block_on(async { filler.check(&open(&env, &options).await).await });
+        let contents = sim.block_on(async {
+            filler.check_acknowledged(&open_engine(&env, &options).await).await
+        });
         assert_eq!(contents.len(), filler.acked.borrow().len(), "a rejected write was applied");
     });
 }
@@ -190,7 +192,7 @@ fn failed_preparation_of_wal_segments_only_delays_writes() {
     let options = Options { memtable_bytes: 8 << 20, max_wal_bytes: 8 << 20, ..Options::tiny() };
     sim.block_on(async {
         create_parent_dirs(&env).await;
-        let engine = open(&env, &options).await;
+        let engine = open_engine(&env, &options).await;
         let write = async |number: u64| {
             let batch = one_put(format!("{number:06}").as_bytes(), &[number as u8; 900]);
             engine.write(&batch, SyncMode::Durable)?.await
@@ -200,7 +202,7 @@ fn failed_preparation_of_wal_segments_only_delays_writes() {
             write(written).await.expect("write");
             written += 1;
         }
-        // Segments 10 to 19.
+        // The pattern matches segments 10 to 19.
         let path_contains = Some("/00001".to_owned());
         let faults = Faults { write_error: 1_000_000, path_contains, ..Faults::none() };
         env.disk().set_faults(faults);
@@ -252,7 +254,7 @@ fn flush_never_runs_ahead_of_the_wal() {
         let options = Options { sync_interval: Duration::from_secs(3600), ..Options::tiny() };
         sim.block_on(create_parent_dirs(&env));
         for run in 0..3 {
-            let engine = sim.block_on(open(&env, &options));
+            let engine = sim.block_on(open_engine(&env, &options));
             let flushed = sim.block_on(async {
                 // Fill several WAL segments, then flush them all.
                 put_buffered(&env, &engine, run * 1000..run * 1000 + 200).await.expect("write");
@@ -264,7 +266,7 @@ fn flush_never_runs_ahead_of_the_wal() {
             });
             drop(engine);
             env = sim.crash(&env);
-            let engine = sim.block_on(open(&env, &options));
+            let engine = sim.block_on(open_engine(&env, &options));
             let found = sim.block_on(scan_all(&engine)).expect("scan");
             assert!(flushed.iter().all(|(key, value)| found.get(key) == Some(value)));
             drop(engine);
@@ -283,25 +285,25 @@ fn entries_recovered_after_a_failed_sync_survive_power_loss() {
         let env = sim.node_env("node");
         let options = Options::tiny();
         sim.block_on(create_parent_dirs(&env));
-        let engine = sim.block_on(open(&env, &options));
+        let engine = sim.block_on(open_engine(&env, &options));
         sim.block_on(async {
             put_buffered(&env, &engine, 0..5).await.expect("write");
             engine.flush().await.expect("flush");
             env.disk().set_faults(Faults { sync_error: 1_000_000, ..Faults::none() });
-            // Until the WAL fails.
+            // The puts stop when the WAL fails.
             let _ = put_buffered(&env, &engine, 5..20).await;
         });
-        // Longer than the sync interval.
+        // Waits longer than the sync interval.
         sim.run_for(Duration::from_millis(300));
         env.disk().set_faults(Faults::none());
         drop(engine);
         let env = sim.kill(&env);
-        let engine = sim.block_on(open(&env, &options));
+        let engine = sim.block_on(open_engine(&env, &options));
         let shown = sim.block_on(scan_all(&engine)).expect("scan");
         shown_unsynced.set(shown_unsynced.get() + shown.len().saturating_sub(5));
         drop(engine);
         let env = sim.crash(&env);
-        let engine = sim.block_on(open(&env, &options));
+        let engine = sim.block_on(open_engine(&env, &options));
         let found = sim.block_on(scan_all(&engine)).expect("scan");
         assert!(found == shown, "{} entries were shown, {} are left", shown.len(), found.len());
     });

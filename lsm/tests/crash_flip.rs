@@ -35,7 +35,7 @@ fn options() -> Options {
 
 /// Writes, overwrites and deletes in two keyspaces, with flushes, a compaction and a rest in the
 /// WAL.
-async fn fill(env: &SimEnv, model: &mut Model, close: bool) {
+async fn fill_engine(env: &SimEnv, model: &mut Model, close: bool) {
     create_parent_dirs(env).await;
     let engine = Engine::open(env.clone(), Path::new(DIR), options()).await.unwrap();
     let tiered = engine.create_keyspace(TIERED, KeyspaceOptions::default()).await.unwrap();
@@ -69,7 +69,7 @@ async fn fill(env: &SimEnv, model: &mut Model, close: bool) {
 
 /// The offsets to flip: all, but in long runs of zeros only one in 97 unless `CORONET_FLIP_ALL` is
 /// set.
-fn offsets(bytes: &[u8], rng: &mut Rng) -> BTreeSet<u64> {
+fn choose_offsets(bytes: &[u8], rng: &mut Rng) -> BTreeSet<u64> {
     let all = std::env::var_os("CORONET_FLIP_ALL").is_some();
     let near = |at: usize| bytes[at.saturating_sub(8)..bytes.len().min(at + 9)].iter();
     let chosen =
@@ -100,7 +100,7 @@ async fn check_gets(engine: &Engine<SimEnv>, expected: &Contents, flip: &str) ->
     reported
 }
 
-struct Damaged<'a> {
+struct DamagedEngine<'a> {
     sim: &'a Sim,
     env: SimEnv,
     image: DiskImage,
@@ -110,15 +110,15 @@ struct Damaged<'a> {
 
 /// Number of flips by their effect.
 #[derive(Debug, Default)]
-struct Outcome {
+struct FlipCounts {
     not_opened: u64,
     reported: u64,
     torn: u64,
     unharmed: u64,
 }
 
-impl Damaged<'_> {
-    fn try_flip(&mut self, path: &Path, offset: u64, mask: u8, outcome: &mut Outcome) {
+impl DamagedEngine<'_> {
+    fn try_flip(&mut self, path: &Path, offset: u64, mask: u8, outcome: &mut FlipCounts) {
         self.env = self.sim.kill(&self.env);
         self.env.disk().restore(&self.image);
         self.env.disk().flip(path, offset, mask).unwrap();
@@ -129,7 +129,7 @@ impl Damaged<'_> {
             return;
         };
         if engine.stats().torn_tails > 0 {
-            // A damaged last batch looks like a torn write and is dropped. The rest must still be a
+            // A damaged last batch resembles a torn write and is dropped. The rest must still be a
             // prefix of the history.
             outcome.torn += 1;
             if let Ok(found) = self.sim.block_on(scan_all(&engine)) {
@@ -166,23 +166,23 @@ async fn compact_everything(engine: &Engine<SimEnv>) {
     }
 }
 
-fn flip_everything(close: bool) -> Vec<(PathBuf, Outcome)> {
+fn flip_everything(close: bool) -> Vec<(PathBuf, FlipCounts)> {
     let sim = Sim::new(77 + u64::from(close));
     let env = sim.node_env("node");
     let mut rng = sim.rng();
     let mut model = Model::default();
-    sim.block_on(fill(&env, &mut model, close));
+    sim.block_on(fill_engine(&env, &mut model, close));
     sim.run_for(Duration::from_millis(200));
     let env = sim.kill(&env);
     let expected = model.contents(model.len(), Millis(0));
     let mut damaged =
-        Damaged { sim: &sim, image: env.disk().image(), env, model: &model, expected };
+        DamagedEngine { sim: &sim, image: env.disk().image(), env, model: &model, expected };
     let mut outcomes = Vec::new();
     for path in damaged.env.disk().files() {
         damaged.env.disk().restore(&damaged.image);
         let bytes = damaged.env.disk().read_raw(&path).unwrap();
-        let mut outcome = Outcome::default();
-        for offset in offsets(&bytes, &mut rng) {
+        let mut outcome = FlipCounts::default();
+        for offset in choose_offsets(&bytes, &mut rng) {
             damaged.try_flip(&path, offset, 1 << rng.below(8), &mut outcome);
         }
         outcomes.push((path, outcome));
@@ -200,7 +200,7 @@ fn flipped_byte_never_yields_a_wrong_value() {
         assert!(detected > 100 && unharmed > 0, "{outcomes:?}");
         let tables = outcomes.iter().filter(|(path, _)| path.to_string_lossy().ends_with(".sst"));
         for (path, outcome) in tables {
-            // A damaged SSTable must not keep the engine from opening.
+            // A damaged SSTable must not prevent the engine from opening.
             assert_eq!(outcome.not_opened, 0, "{}: {outcome:?}", path.display());
         }
         for kind in [".wal", ".sst", "MANIFEST"] {

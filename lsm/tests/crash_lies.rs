@@ -3,7 +3,7 @@
 //! vanishes without an error.
 //!
 //! The faults hit SSTables only. In the WAL not all of them can be detected: a corrupted last batch
-//! looks like one that a power failure has torn.
+//! resembles one that a power failure has torn.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::crash_support;
@@ -28,11 +28,11 @@ struct Coverage {
     reported: Cell<u64>,
     quarantined: Cell<u64>,
     /// Blocks that were quarantined because they could not be read.
-    given_up: Cell<u64>,
+    quarantined_unreadable: Cell<u64>,
     unconfirmed: Cell<u64>,
 }
 
-fn add(cell: &Cell<u64>, n: u64) {
+fn add_count(cell: &Cell<u64>, n: u64) {
     cell.set(cell.get() + n);
 }
 
@@ -53,12 +53,12 @@ impl World<'_> {
             self.env.disk().repair_sectors();
             opened = self.sim.block_on(open());
         }
-        opened.expect("damaged SSTables must not keep the engine from opening")
+        opened.expect("damaged SSTables must not prevent the engine from opening")
     }
 
     /// Checks that every get and scan fits a prefix of the history with all required writes, or
     /// fails.
-    fn check(&mut self, end: End) {
+    fn check_reads(&mut self, end: End) {
         let engine = self.open();
         let required = self.model.borrow().required(end);
         let keys = self.model.borrow().keys();
@@ -68,11 +68,11 @@ impl World<'_> {
             match found {
                 Ok(value) => {
                     self.model.borrow_mut().check_get(&key, value.as_deref(), required, now);
-                    add(&self.coverage.correct, 1);
+                    add_count(&self.coverage.correct, 1);
                 }
                 Err(error) => {
                     assert!(is_damage_report(&error), "{error}");
-                    add(&self.coverage.reported, 1);
+                    add_count(&self.coverage.reported, 1);
                 }
             }
         }
@@ -85,8 +85,11 @@ impl World<'_> {
             Err(error) => assert!(is_damage_report(&error), "{error}"),
         }
         self.sim.run_for(Duration::from_secs(2));
-        add(&self.coverage.quarantined, engine.stats().quarantined_ranges);
-        add(&self.coverage.given_up, engine.stats().unreadable_blocks_quarantined);
+        add_count(&self.coverage.quarantined, engine.stats().quarantined_ranges);
+        add_count(
+            &self.coverage.quarantined_unreadable,
+            engine.stats().unreadable_blocks_quarantined,
+        );
     }
 }
 
@@ -107,7 +110,7 @@ fn bad_sectors(rng: &mut Rng) -> Faults {
     }
 }
 
-fn run(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> u64 {
+fn run_history(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> u64 {
     let sim = Sim::new(seed);
     let env = sim.node_env("node");
     let mut rng = sim.rng();
@@ -128,9 +131,9 @@ fn run(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> u64 {
     workload.start();
     world.env.disk().set_faults(draw(&mut rng));
     world.sim.run_events(rng.range(2_000, 20_000));
-    add(&coverage.faults, world.env.disk().stats().faults);
-    add(&coverage.unconfirmed, engine.stats().damage_not_confirmed);
-    add(&coverage.given_up, engine.stats().unreadable_blocks_quarantined);
+    add_count(&coverage.faults, world.env.disk().stats().faults);
+    add_count(&coverage.unconfirmed, engine.stats().damage_not_confirmed);
+    add_count(&coverage.quarantined_unreadable, engine.stats().unreadable_blocks_quarantined);
     world.env.disk().set_faults(Faults::none());
     drop((engine, workload));
     let end = [End::Process, End::Power][rng.index(2)];
@@ -138,13 +141,13 @@ fn run(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> u64 {
         End::Process => world.sim.kill(&world.env),
         _ => world.sim.crash(&world.env),
     };
-    world.check(end);
+    world.check_reads(end);
     if rng.below(2) == 0 {
         world.env.disk().repair_sectors();
     }
     // The quarantine must survive a restart.
     world.env = world.sim.kill(&world.env);
-    world.check(end);
+    world.check_reads(end);
     world.sim.trace_hash()
 }
 
@@ -152,7 +155,7 @@ fn run(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> u64 {
 fn silent_corruption_never_yields_a_wrong_value() {
     let coverage = Coverage::default();
     for_each_seed(0..80, |seed| {
-        run(seed, |rng| Faults::silent_corruption(rng, ".sst|.blob"), &coverage);
+        run_history(seed, |rng| Faults::silent_corruption(rng, ".sst|.blob"), &coverage);
     });
     let Coverage { faults, correct, reported, quarantined, unconfirmed, .. } = &coverage;
     for reached in [faults, correct, reported, quarantined, unconfirmed] {
@@ -167,10 +170,10 @@ fn silent_corruption_never_yields_a_wrong_value() {
 fn bad_sectors_never_yield_a_wrong_value() {
     let coverage = Coverage::default();
     for_each_seed(5000..5080, |seed| {
-        run(seed, bad_sectors, &coverage);
+        run_history(seed, bad_sectors, &coverage);
     });
-    let Coverage { faults, correct, reported, quarantined, given_up, .. } = &coverage;
-    for reached in [faults, correct, reported, quarantined, given_up] {
+    let Coverage { faults, correct, reported, quarantined, quarantined_unreadable, .. } = &coverage;
+    for reached in [faults, correct, reported, quarantined, quarantined_unreadable] {
         assert!(
             reached.get() > 0 || std::env::var_os("CORONET_SIM_SEED").is_some(),
             "{coverage:?}"
@@ -182,5 +185,5 @@ fn bad_sectors_never_yield_a_wrong_value() {
 fn same_seed_replays_the_same_faults() {
     let coverage = Coverage::default();
     let faults = |rng: &mut Rng| Faults::silent_corruption(rng, ".sst|.blob");
-    assert_eq!(run(7, faults, &coverage), run(7, faults, &coverage));
+    assert_eq!(run_history(7, faults, &coverage), run_history(7, faults, &coverage));
 }

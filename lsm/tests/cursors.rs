@@ -26,7 +26,7 @@ fn entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a
     EntryRef { key, seq: Seq(seq), kind, value: value.as_deref().unwrap_or_default() }
 }
 
-async fn table(env: &SimEnv, model: &Model) -> VirtualTable<SimEnv> {
+async fn write_table(env: &SimEnv, model: &Model) -> VirtualTable<SimEnv> {
     let uid = TableUid(env.random());
     let path = std::path::PathBuf::from(format!("/{:016x}", uid.0));
     // Small tables get several index blocks, too.
@@ -40,7 +40,7 @@ async fn table(env: &SimEnv, model: &Model) -> VirtualTable<SimEnv> {
     VirtualTable::whole(Rc::new(Table::open(env, &path, uid).await.unwrap()))
 }
 
-fn memtable(model: &Model) -> Rc<RefCell<Memtable>> {
+fn build_memtable(model: &Model) -> Rc<RefCell<Memtable>> {
     let mut table = Memtable::new();
     for ((key, Reverse(seq)), value) in model {
         let e = entry(key, *seq, value);
@@ -65,17 +65,21 @@ fn split_at_keys(model: &Model, len: usize) -> Vec<Model> {
 }
 
 /// Puts the parts of a model into a memtable, two SSTables and a sorted run.
-async fn sources(env: &SimEnv, parts: &[Model; 4], options: &CursorOptions) -> Vec<Source<SimEnv>> {
-    let mut sources = vec![Source::Memtable(MemtableCursor::new(memtable(&parts[0])))];
+async fn build_sources(
+    env: &SimEnv,
+    parts: &[Model; 4],
+    options: &CursorOptions,
+) -> Vec<Source<SimEnv>> {
+    let mut sources = vec![Source::Memtable(MemtableCursor::new(build_memtable(&parts[0])))];
     for part in &parts[1..3] {
         if !part.is_empty() {
-            let table = table(env, part).await;
+            let table = write_table(env, part).await;
             sources.push(Source::Table(TableCursor::new(table, options.clone())));
         }
     }
     let mut run = Vec::new();
     for part in split_at_keys(&parts[3], 12) {
-        run.push(table(env, &part).await);
+        run.push(write_table(env, &part).await);
     }
     sources.push(Source::Run(RunCursor::new(Rc::new(run), options.clone())));
     sources
@@ -105,7 +109,7 @@ fn parts() -> impl Strategy<Value = [Model; 4]> {
     })
 }
 
-fn visible(model: &Model, from: &[u8], at: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn visible_entries(model: &Model, from: &[u8], at: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut newest: BTreeMap<&[u8], &Option<Vec<u8>>> = BTreeMap::new();
     for ((key, _), value) in model.iter().filter(|((k, s), _)| k.as_slice() >= from && s.0 <= at) {
         newest.entry(key).or_insert(value);
@@ -119,7 +123,7 @@ fn bounds(key: &[u8]) -> [Bound<&[u8]>; 3] {
     [Bound::Unbounded, Bound::Included(key), Bound::Excluded(key)]
 }
 
-fn within(key: &[u8], bound: Bound<&[u8]>) -> bool {
+fn is_within(key: &[u8], bound: Bound<&[u8]>) -> bool {
     match bound {
         Bound::Unbounded => true,
         Bound::Included(last) => key <= last,
@@ -139,7 +143,7 @@ proptest! {
         let env = sim.node_env("a");
         sim.block_on(async {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
-            let mut merge = MergeCursor::new(sources(&env, &parts, &options(compaction)).await);
+            let mut merge = MergeCursor::new(build_sources(&env, &parts, &options(compaction)).await);
             assert!(merge.entry().is_none());
             for from in std::iter::once(&Vec::new()).chain(&seeks) {
                 merge.seek(from).await.unwrap();
@@ -163,7 +167,7 @@ proptest! {
         sim.block_on(async {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
             for at in ats {
-                let merge = MergeCursor::new(sources(&env, &parts, &options(false)).await);
+                let merge = MergeCursor::new(build_sources(&env, &parts, &options(false)).await);
                 let mut view = VisibleCursor::new(env.clone(), merge, Seq(at), Millis(0));
                 assert!(view.entry().is_none());
                 for from in [b"".as_slice(), &from] {
@@ -174,7 +178,7 @@ proptest! {
                         shown.push((e.key.to_vec(), e.value.to_vec()));
                         view.advance().await.unwrap();
                     }
-                    assert_eq!(shown, visible(&all, from, at));
+                    assert_eq!(shown, visible_entries(&all, from, at));
                 }
             }
         });
@@ -189,11 +193,11 @@ proptest! {
         let env = sim.node_env("a");
         sim.block_on(async {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
-            let mut merge = MergeCursor::new(sources(&env, &parts, &options(compaction)).await);
+            let mut merge = MergeCursor::new(build_sources(&env, &parts, &options(compaction)).await);
             for key in &seeks {
                 for bound in bounds(key) {
                     merge.seek(Seek::Backward(bound)).await.unwrap();
-                    let inside = all.iter().rev().filter(|((k, _), _)| within(k, bound));
+                    let inside = all.iter().rev().filter(|((k, _), _)| is_within(k, bound));
                     for ((key, seq), value) in inside {
                         assert_eq!(merge.entry(), Some(entry(key, seq.0, value)));
                         merge.advance().await.unwrap();
@@ -221,7 +225,7 @@ proptest! {
         sim.block_on(async {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
             for at in ats {
-                let merge = MergeCursor::new(sources(&env, &parts, &options(false)).await);
+                let merge = MergeCursor::new(build_sources(&env, &parts, &options(false)).await);
                 let mut view = VisibleCursor::new(env.clone(), merge, Seq(at), Millis(0));
                 for bound in bounds(&key) {
                     let mut shown = Vec::new();
@@ -231,8 +235,8 @@ proptest! {
                         shown.push((e.key.to_vec(), e.value.to_vec()));
                         view.advance().await.unwrap();
                     }
-                    let mut expected = visible(&all, b"", at);
-                    expected.retain(|(k, _)| within(k, bound));
+                    let mut expected = visible_entries(&all, b"", at);
+                    expected.retain(|(k, _)| is_within(k, bound));
                     expected.reverse();
                     assert_eq!(shown, expected);
                 }
@@ -251,7 +255,7 @@ proptest! {
         sim.block_on(async {
             let mut run = Vec::new();
             for part in split_at_keys(&parts[3], 20) {
-                let mut table = table(&env, &part).await;
+                let mut table = write_table(&env, &part).await;
                 table.bounds = Bounds { first: first.as_slice().into(), last: last.as_slice().into() };
                 if table.smallest() <= table.largest() {
                     run.push(table);
@@ -268,7 +272,7 @@ proptest! {
             for bound in bounds(&from) {
                 cursor.seek(Seek::Backward(bound)).await.unwrap();
                 let inside = parts[3].iter().rev();
-                let inside = inside.filter(|((k, _), _)| *k >= first && *k <= last && within(k, bound));
+                let inside = inside.filter(|((k, _), _)| *k >= first && *k <= last && is_within(k, bound));
                 for ((key, seq), value) in inside {
                     assert_eq!(cursor.entry(), Some(entry(key, seq.0, value)));
                     cursor.advance().await.unwrap();
@@ -287,7 +291,7 @@ fn visible_cursor_ignores_concurrent_writes() {
         .map(|i| (((i * 2).to_be_bytes().to_vec(), Reverse(u64::from(i) + 1)), Some(vec![1])))
         .collect();
     sim.block_on(async {
-        let table = memtable(&before);
+        let table = build_memtable(&before);
         let sources = vec![Source::Memtable(MemtableCursor::new(table.clone()))];
         let mut view = VisibleCursor::new(env, MergeCursor::new(sources), Seq(500), Millis(0));
         view.seek(b"").await.unwrap();
@@ -317,7 +321,7 @@ fn scans_read_ahead_and_bypass_the_cache_in_both_directions() {
         .map(|i| ((i.to_be_bytes().to_vec(), Reverse(1)), Some(vec![7; 900])))
         .collect();
     sim.block_on(async {
-        let table = table(&env, &model).await;
+        let table = write_table(&env, &model).await;
         let blocks = table.table.info().data_bytes / 4096;
         let cache = Rc::new(BlockCache::new(64 << 20));
         for seek in [Seek::Forward(b""), Seek::Backward(Bound::Unbounded)] {
@@ -344,7 +348,7 @@ fn damaged_block_ends_a_merge_with_an_error() {
     let model: Model =
         (0..200u32).map(|i| ((i.to_be_bytes().to_vec(), Reverse(1)), Some(vec![7; 300]))).collect();
     sim.block_on(async {
-        let table = table(&env, &model).await;
+        let table = write_table(&env, &model).await;
         let bytes = env.disk().read_raw(table.table.path()).unwrap();
         let block = check_table(&bytes, |_, _| {}).blocks[5].offset;
         env.disk().flip(table.table.path(), block + 100, 1).unwrap();

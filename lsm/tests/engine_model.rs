@@ -30,7 +30,7 @@ fn run_history(seed: u64) {
             let found = collect(&engine, ScanRange::default()).await;
             assert_eq!(found, model.clone().into_iter().collect::<Vec<_>>(), "run {run}");
             for _ in 0..steps {
-                step(&env, &engine, &mut rng, &mut model).await;
+                run_step(&env, &engine, &mut rng, &mut model).await;
             }
             if rng.below(2) == 0 {
                 engine.close().await.unwrap();
@@ -40,7 +40,7 @@ fn run_history(seed: u64) {
     }
 }
 
-async fn step(
+async fn run_step(
     env: &SimEnv,
     engine: &TestEngine,
     rng: &mut Rng,
@@ -123,12 +123,14 @@ async fn move_randomly(
             2 => {
                 let from = key(rng.below(320));
                 scan.seek(&from).await.unwrap();
-                (at, forward) = (all.partition_point(|(k, _)| *k < from) as i64 + 1, true);
+                at = all.partition_point(|(k, _)| *k < from) as i64 + 1;
+                forward = true;
             }
             3 => {
                 let from = key(rng.below(320));
                 scan.seek_for_prev(&from).await.unwrap();
-                (at, forward) = (all.partition_point(|(k, _)| *k <= from) as i64, false);
+                at = all.partition_point(|(k, _)| *k <= from) as i64;
+                forward = false;
             }
             _ if shown.is_some() => {
                 scan.advance().await.unwrap();

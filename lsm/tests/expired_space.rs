@@ -192,7 +192,7 @@ type Model = BTreeMap<Vec<u8>, (Vec<u8>, Millis)>;
 /// Checks happen at multiples of this, and expiries halfway between two of them.
 const STEP_MILLIS: u64 = 100;
 
-async fn check(env: &SimEnv, engine: &TestEngine, model: &Model) {
+async fn check_contents(env: &SimEnv, engine: &TestEngine, model: &Model) {
     let now = Millis((env.wall_micros() / 1000 + STEP_MILLIS) / STEP_MILLIS * STEP_MILLIS);
     sleep_until(env, now).await;
     let shown = model.iter().filter(|(_, (_, until))| *until > now);
@@ -200,7 +200,7 @@ async fn check(env: &SimEnv, engine: &TestEngine, model: &Model) {
     assert_eq!(collect(engine, ScanRange::default()).await, expected);
 }
 
-async fn step(
+async fn run_step(
     env: &SimEnv,
     engine: &TestEngine,
     rng: &mut Rng,
@@ -236,7 +236,7 @@ async fn step(
         14 => engine.set_policy(policy(rng)).await.unwrap(),
         15 => engine.compact().await.unwrap(),
         16..18 => env.sleep(Duration::from_millis(rng.below(4_000))).await,
-        _ => check(env, engine, model).await,
+        _ => check_contents(env, engine, model).await,
     }
 }
 
@@ -250,14 +250,14 @@ fn run_history(seed: u64) {
     for run in 0..3 {
         sim.block_on(async {
             let engine = open(&env, Options::tiny()).await;
-            check(&env, &engine, &model).await;
+            check_contents(&env, &engine, &model).await;
             for _ in 0..rng.range(20, 120) {
-                step(&env, &engine, &mut rng, &mut model, has_permanent).await;
+                run_step(&env, &engine, &mut rng, &mut model, has_permanent).await;
             }
             if run == 2 {
                 engine.flush().await.unwrap();
                 env.sleep(Duration::from_secs(30)).await;
-                check(&env, &engine, &model).await;
+                check_contents(&env, &engine, &model).await;
                 let stats = engine.stats();
                 assert!(has_permanent || stats.table_bytes == 0, "{stats:?}");
             }

@@ -55,7 +55,12 @@ fn entry_expires_in_time_although_writes_are_rare() {
 }
 
 /// Crashes the engine and opens it again.
-fn restart(sim: &Sim, env: &mut SimEnv, engine: TestEngine, power_fails: bool) -> TestEngine {
+fn restart_engine(
+    sim: &Sim,
+    env: &mut SimEnv,
+    engine: TestEngine,
+    power_fails: bool,
+) -> TestEngine {
     drop(engine);
     *env = if power_fails { sim.crash(env) } else { sim.kill(env) };
     sim.block_on(open(env, fifo()))
@@ -75,7 +80,7 @@ fn entry_expires_in_time_despite_frequent_restarts() {
                 put(&env, &engine, &key(run), b"v").await;
                 env.sleep(Duration::from_secs(3)).await;
             });
-            engine = restart(&sim, &mut env, engine, power_fails);
+            engine = restart_engine(&sim, &mut env, engine, power_fails);
             // Time for the flush that follows the opening.
             sim.run_for(Duration::from_secs(2));
             for n in [0, run / 2, run] {
@@ -91,7 +96,7 @@ fn entry_expires_in_time_despite_frequent_restarts() {
 
 /// Writes after the opening must not share an SSTable with replayed entries that have expired.
 #[test]
-fn time_while_the_engine_is_closed_counts() {
+fn entry_that_expired_while_closed_is_dropped_after_opening() {
     let sim = Sim::new(3);
     let mut env = sim.node_env("a");
     let engine = sim.block_on(async {
@@ -101,7 +106,7 @@ fn time_while_the_engine_is_closed_counts() {
         engine
     });
     sim.run_for(5 * TTL);
-    let engine = restart(&sim, &mut env, engine, true);
+    let engine = restart_engine(&sim, &mut env, engine, true);
     sim.block_on(async {
         assert!(has_entry(&engine, 0).await, "the entry has not been flushed yet");
         put(&env, &engine, &key(1), b"young").await;
@@ -129,7 +134,7 @@ fn switch_to_fifo_flushes_old_memtable_entries() {
     });
 }
 
-/// A read of an absent key asks the filter of every sorted run.
+/// The number of sorted runs matters: a read of an absent key probes the filter of each.
 #[test]
 fn sorted_runs_stay_few_and_entries_are_written_twice() {
     let sim = Sim::new(5);
@@ -155,13 +160,13 @@ fn sorted_runs_stay_few_and_entries_are_written_twice() {
             }
         }
         let stats = engine.stats();
-        // Merged SSTables have less metadata.
-        let merged = stats.compaction_write_bytes as f64 / stats.flush_bytes as f64;
-        assert!((0.75..=1.0).contains(&merged), "merged {merged:.2} times");
+        // Compacted SSTables have less metadata.
+        let compacted = stats.compaction_write_bytes as f64 / stats.flush_bytes as f64;
+        assert!((0.75..=1.0).contains(&compacted), "compacted {compacted:.2} times");
     });
 }
 
-/// No read or write follows that could evict them.
+/// No later read or write could evict the blocks, so the drop has to.
 #[test]
 fn blocks_of_dropped_tables_leave_the_cache() {
     let sim = Sim::new(3);

@@ -13,14 +13,14 @@ fn options() -> Options {
     Options {
         reserve_segments: 3,
         full_probe_interval: Duration::from_millis(100),
-        // Each flush is merged into the only run of level 1, which drops tombstones.
+        // Each flush is compacted into the only run of level 1, which drops tombstones.
         compaction: "leveled(level0=1,level1=64MiB,table=32KiB)".parse().unwrap(),
         ..Options::tiny()
     }
 }
 
 /// Puts one key; retries while the engine is busy.
-async fn put(env: &SimEnv, engine: &TestEngine, n: u64) -> Result<(), Error> {
+async fn put_key(env: &SimEnv, engine: &TestEngine, n: u64) -> Result<(), Error> {
     let mut batch = WriteBatch::new();
     batch.put(&key(n), &value(n, 900));
     loop {
@@ -36,7 +36,7 @@ async fn fill_disk(env: &SimEnv, engine: &TestEngine, room: u64) -> u64 {
     let capacity = Some(env.disk().used() + room);
     env.disk().set_faults(Faults { capacity, ..Faults::none() });
     for n in 0..5_000 {
-        match put(env, engine, n).await {
+        match put_key(env, engine, n).await {
             Err(error) if error.is_disk_full() => return n,
             written => written.unwrap(),
         }
@@ -76,7 +76,7 @@ fn freeze_disk_usage(env: &SimEnv) {
 async fn check_recovery(env: &SimEnv, engine: &TestEngine) {
     env.disk().set_faults(Faults::none());
     env.sleep(Duration::from_secs(2)).await;
-    put(env, engine, 0).await.unwrap();
+    put_key(env, engine, 0).await.unwrap();
 }
 
 #[test]

@@ -16,9 +16,10 @@ use std::path::Path;
 
 const DIR: &str = "/data/engine";
 
-/// Writes to the default keyspace: the first `FLUSHED` are in an SSTable, the others in the WAL.
+/// Writes to the default keyspace: the first `FLUSHED_WRITES` are in an SSTable, the others in the
+/// WAL.
 const WRITES: u32 = 125;
-const FLUSHED: u32 = 120;
+const FLUSHED_WRITES: u32 = 120;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
@@ -36,7 +37,7 @@ fn options() -> Options {
 }
 
 /// Write `n` to the default keyspace; `None` is a delete.
-fn write(n: u32) -> (Vec<u8>, Option<Vec<u8>>) {
+fn nth_write(n: u32) -> (Vec<u8>, Option<Vec<u8>>) {
     let key = format!("user/{:03}/name", n * 7 % 90).into_bytes();
     let value = format!("value {n} of a golden file, {}", "abc".repeat(n as usize % 40));
     (key, (!n.is_multiple_of(11)).then(|| value.into_bytes()))
@@ -44,7 +45,7 @@ fn write(n: u32) -> (Vec<u8>, Option<Vec<u8>>) {
 
 fn expected_contents() -> Contents {
     let mut all = Contents::new();
-    for (key, value) in (0..WRITES).map(write) {
+    for (key, value) in (0..WRITES).map(nth_write) {
         match value {
             Some(value) => drop(all.insert(key, value)),
             None => drop(all.remove(&key)),
@@ -58,14 +59,14 @@ async fn write_engine(env: &SimEnv) {
     let options = Options { cache_bytes: 0, ..options() };
     let engine = Engine::open(env.clone(), Path::new(DIR), options).await.unwrap();
     for n in 0..WRITES {
-        let (key, value) = write(n);
+        let (key, value) = nth_write(n);
         let mut batch = WriteBatch::new();
         match value {
             Some(value) => batch.put(&key, &value),
             None => batch.delete(&key),
         }
         engine.write(&batch, SyncMode::Durable).unwrap().await.unwrap();
-        if n + 1 == FLUSHED {
+        if n + 1 == FLUSHED_WRITES {
             engine.flush().await.unwrap();
             golden_support::write_keyspaces(env, &engine).await;
         }
@@ -74,7 +75,7 @@ async fn write_engine(env: &SimEnv) {
 }
 
 /// The files that an engine writes today, without WAL segments that were never used.
-fn written_files() -> Files {
+fn write_current_files() -> Files {
     let sim = Sim::new(1);
     let env = sim.node_env("node");
     sim.block_on(write_engine(&env));
@@ -85,7 +86,7 @@ fn written_files() -> Files {
     files.filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0)).collect()
 }
 
-fn golden_files() -> Files {
+fn read_golden_files() -> Files {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/current");
     let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let files = paths.map(|path| {
@@ -109,7 +110,7 @@ async fn copy_to_disk(env: &SimEnv, files: &Files) {
 
 #[test]
 fn golden_files_open_with_their_recorded_contents() {
-    let files = golden_files();
+    let files = read_golden_files();
     let sim = Sim::new(5);
     let env = sim.node_env("node");
     sim.block_on(async {
@@ -130,7 +131,7 @@ fn golden_files_open_with_their_recorded_contents() {
 
 #[test]
 fn engine_writes_the_golden_bytes() {
-    let written = written_files();
+    let written = write_current_files();
     if let Some(out) = std::env::var_os("CORONET_GOLDEN_OUT") {
         std::fs::create_dir_all(&out).unwrap();
         for (name, bytes) in &written {
@@ -138,7 +139,7 @@ fn engine_writes_the_golden_bytes() {
         }
         return;
     }
-    let golden = golden_files();
+    let golden = read_golden_files();
     assert!(written.keys().eq(golden.keys()), "{:?}, not {:?}", written.keys(), golden.keys());
     for (name, bytes) in &written {
         let differs = bytes.iter().zip(&golden[name]).position(|(new, old)| new != old);

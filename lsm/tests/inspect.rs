@@ -9,7 +9,7 @@ const TABLE: &str = "000001.sst";
 const SEGMENTS: [&str; 2] = ["000134.wal", "000136.wal"];
 const MANIFEST: &str = "MANIFEST-000001";
 
-fn golden(name: &str) -> Vec<u8> {
+fn read_golden_file(name: &str) -> Vec<u8> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/current");
     std::fs::read(dir.join(name)).unwrap()
 }
@@ -17,43 +17,43 @@ fn golden(name: &str) -> Vec<u8> {
 #[test]
 fn intact_files_have_no_findings() {
     let mut entries = 0;
-    let table = check_table(&golden(TABLE), |_, _| entries += 1);
+    let table = check_table(&read_golden_file(TABLE), |_, _| entries += 1);
     let info = table.info.unwrap();
     assert!(table.findings.is_empty(), "{:?}", table.findings);
     assert_eq!((entries, table.version), (info.entries, 6));
     assert_eq!(table.blocks.iter().map(|block| block.entries).sum::<u64>(), entries);
     for name in SEGMENTS {
         let mut items = 0;
-        let log = check_segment(&golden(name), |_| items += 1);
-        assert!(log.findings.is_empty() && log.records > 0 && !log.has_torn_tail, "{log:?}");
-        assert_eq!(items, log.batches + log.records);
+        let wal = check_segment(&read_golden_file(name), |_| items += 1);
+        assert!(wal.findings.is_empty() && wal.records > 0 && !wal.has_torn_tail, "{wal:?}");
+        assert_eq!(items, wal.batches + wal.records);
     }
-    let manifest = check_manifest(&golden(MANIFEST), Some(1), |_| {});
+    let manifest = check_manifest(&read_golden_file(MANIFEST), Some(1), |_| {});
     assert!(manifest.findings.is_empty(), "{manifest:?}");
     assert_eq!((manifest.live.len(), manifest.records, manifest.quarantined_ranges), (4, 13, 1));
 }
 
 #[test]
 fn manifest_with_another_number_than_its_name_is_reported() {
-    assert_eq!(check_manifest(&golden(MANIFEST), Some(2), |_| {}).findings.len(), 1);
+    assert_eq!(check_manifest(&read_golden_file(MANIFEST), Some(2), |_| {}).findings.len(), 1);
 }
 
 #[test]
 fn truncated_files_are_reported() {
-    let table = golden(TABLE);
+    let table = read_golden_file(TABLE);
     for len in (0..table.len()).step_by(512) {
         assert!(!check_table(&table[..len], |_, _| {}).findings.is_empty(), "{len}");
     }
-    let manifest = golden(MANIFEST);
+    let manifest = read_golden_file(MANIFEST);
     for len in (4..8192).step_by(100) {
         assert!(!check_manifest(&manifest[..len], None, |_| {}).findings.is_empty(), "{len}");
     }
-    assert!(!check_segment(&golden(SEGMENTS[0])[..100], |_| {}).findings.is_empty());
+    assert!(!check_segment(&read_golden_file(SEGMENTS[0])[..100], |_| {}).findings.is_empty());
 }
 
 #[test]
 fn flipped_table_byte_is_reported_and_never_yields_a_wrong_entry() {
-    let table = golden(TABLE);
+    let table = read_golden_file(TABLE);
     let check = |bytes: &[u8]| {
         let mut entries = Vec::new();
         let report = check_table(bytes, |_, e| entries.push((e.key.to_vec(), e.value.to_vec())));
@@ -71,7 +71,7 @@ fn flipped_table_byte_is_reported_and_never_yields_a_wrong_entry() {
 
 #[test]
 fn damaged_batch_is_corruption_before_intact_ones_and_a_torn_tail_at_the_end() {
-    let segment = golden(SEGMENTS[0]);
+    let segment = read_golden_file(SEGMENTS[0]);
     let intact = check_segment(&segment, |_| {});
     assert!(intact.batches >= 2, "{intact:?}");
     let mut damaged = segment.clone();

@@ -35,7 +35,7 @@ async fn put_in(env: &SimEnv, keyspace: &Keyspace<SimEnv>, key: &[u8], value: &[
     }
 }
 
-async fn count(keyspace: &Keyspace<SimEnv>) -> usize {
+async fn count_entries(keyspace: &Keyspace<SimEnv>) -> usize {
     let mut scan = keyspace.scan(ScanRange::default()).await.unwrap();
     let mut count = 0;
     while scan.next().await.unwrap().is_some() {
@@ -55,7 +55,7 @@ fn same_key_has_its_own_value_in_every_keyspace() {
         assert_eq!(a.get(b"k").await.unwrap(), Some(b"in a".to_vec()));
         assert_eq!(b.get(b"k").await.unwrap(), None);
         assert_eq!(b.multi_get(&[b"only b".to_vec()]).await.unwrap(), [Some(b"b".to_vec())]);
-        assert_eq!((count(&a).await, count(&b).await), (1, 1));
+        assert_eq!((count_entries(&a).await, count_entries(&b).await), (1, 1));
     };
     sim.block_on(async {
         // With room for three memtables, only the test starts a flush.
@@ -194,14 +194,14 @@ fn dropped_keyspace_frees_its_files_and_its_id() {
         let dropped = engine.drop_keyspace(KeyspaceId::DEFAULT).await;
         assert!(matches!(dropped, Err(Error::Keyspace { .. })));
         let again = engine.create_keyspace(A, defaults()).await.unwrap();
-        assert_eq!(count(&again).await, 0);
+        assert_eq!(count_entries(&again).await, 0);
         put_in(&env, &again, b"new", b"life").await;
     });
     let env = sim.crash(&env);
     sim.block_on(async {
         let engine = open(&env, Options::tiny()).await;
         let a = engine.keyspace(A).unwrap();
-        assert_eq!(count(&a).await, 1, "replay restored entries of the dropped keyspace");
+        assert_eq!(count_entries(&a).await, 1, "replay restored entries of the dropped keyspace");
         assert_eq!(a.get(b"new").await.unwrap(), Some(b"life".to_vec()));
         engine.drop_keyspace(A).await.unwrap();
     });

@@ -1,5 +1,5 @@
-//! Writes that are in flight when the process is killed land while the next process runs, in WAL
-//! segments that it has replayed or reuses. The lock of the segments makes it wait for them.
+//! Writes that are in flight when the process is killed complete while the next process runs, in
+//! WAL segments that it has replayed or reuses. The segments' locks make the next process wait.
 #![allow(clippy::unwrap_used)]
 
 use crate::engine_support;
@@ -35,7 +35,7 @@ fn start_writers(env: &SimEnv, engine: &Rc<Engine<SimEnv>>, round: u64, known: &
 }
 
 /// Kills and reopens an engine several times. Returns the keys whose newest acknowledged value is
-/// missing, or the error that keeps the engine from opening.
+/// missing, or the error that prevents the engine from opening.
 fn find_lost_keys(seed: u64, ignores_locks: bool) -> Result<Vec<u64>> {
     let sim = Sim::new(seed);
     let mut env = sim.node_env("a");
@@ -73,7 +73,7 @@ fn engine_waits_for_writes_of_its_killed_predecessor() {
     });
 }
 
-/// Shows that the test above would find the loss.
+/// Proves that `find_lost_keys` detects the loss that the locks prevent.
 #[test]
 fn late_writes_destroy_acknowledged_ones_where_locks_do_not_work() {
     let mut outcomes = (0..300).map(|seed| find_lost_keys(seed, true));

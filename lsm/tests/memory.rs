@@ -20,7 +20,7 @@ fn options(cache_bytes: usize) -> Options {
     }
 }
 
-async fn fill(env: &SimEnv, engine: &TestEngine) {
+async fn fill_engine(env: &SimEnv, engine: &TestEngine) {
     for first in (0..KEYS).step_by(50) {
         let mut batch = WriteBatch::new();
         // Only even numbers, so that reads of odd ones miss.
@@ -32,7 +32,7 @@ async fn fill(env: &SimEnv, engine: &TestEngine) {
 }
 
 /// Reads existing and missing keys of the whole range; returns the engine's statistics.
-async fn read(engine: &TestEngine) -> EngineStats {
+async fn read_keys(engine: &TestEngine) -> EngineStats {
     for n in (0..KEYS).step_by(13) {
         assert_eq!(engine.get(&key(n * 7919 % KEYS * 2)).await.unwrap(), Some(value(n, 20)));
         assert_eq!(engine.get(&key(n * 2 + 1)).await.unwrap(), None);
@@ -61,11 +61,11 @@ fn indexes_and_filters_count_toward_the_cache_budget() {
     sim.block_on(async {
         let total = 96 << 10;
         let engine = open(&env, options(total)).await;
-        fill(&env, &engine).await;
-        check_budget_with_missing_filters(&read(&engine).await, total as u64);
+        fill_engine(&env, &engine).await;
+        check_budget_with_missing_filters(&read_keys(&engine).await, total as u64);
         engine.close().await.unwrap();
         let engine = open(&env, options(total)).await;
-        let stats = read(&engine).await;
+        let stats = read_keys(&engine).await;
         check_budget_with_missing_filters(&stats, total as u64);
         assert!(stats.table_probes < stats.gets * 51 / 100, "absent keys pass a filter");
         engine.close().await.unwrap();
@@ -73,7 +73,7 @@ fn indexes_and_filters_count_toward_the_cache_budget() {
         // With more memory all filters are loaded, and blocks get the rest.
         let total = 1 << 20;
         let engine = open(&env, options(total)).await;
-        let stats = read(&engine).await;
+        let stats = read_keys(&engine).await;
         assert_eq!(stats.metadata_misses, 0);
         assert!(stats.table_memory_bytes > KEYS * 60 / 8, "a filter is missing");
         assert_eq!(stats.cache_budget_bytes, total as u64 - stats.table_memory_bytes);

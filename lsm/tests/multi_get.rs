@@ -34,7 +34,8 @@ type MultiGetResult = Rc<RefCell<Option<Vec<Option<Vec<u8>>>>>>;
 
 /// Starts a multi-get of all keys, whose result appears in the returned cell.
 fn start_multi_get(env: &SimEnv, engine: &TestEngine) -> MultiGetResult {
-    let (engine, result): (_, MultiGetResult) = (engine.clone(), Rc::default());
+    let engine = engine.clone();
+    let result: MultiGetResult = Rc::default();
     let into = result.clone();
     env.spawn(TaskClass::Foreground, async move {
         let keys: Vec<_> = (0..KEYS).map(key).collect();
@@ -43,7 +44,7 @@ fn start_multi_get(env: &SimEnv, engine: &TestEngine) -> MultiGetResult {
     result
 }
 
-fn check(result: &MultiGetResult, len: usize) {
+fn check_values(result: &MultiGetResult, len: usize) {
     let values: Vec<_> = (0..KEYS).map(|n| Some(value(n, len))).collect();
     assert!(result.borrow().as_ref() == Some(&values));
 }
@@ -59,7 +60,7 @@ fn concurrent_disk_reads_are_bounded() {
     sim.run_for(Duration::from_secs(1));
     let stats = env.disk().stats();
     assert_eq!((stats.reads - before, stats.max_concurrent_reads), (KEYS, 64));
-    check(&result, 3_900);
+    check_values(&result, 3_900);
 }
 
 #[test]
@@ -75,9 +76,9 @@ fn block_with_many_requested_keys_is_read_once() {
     let results = [start_multi_get(&env, &engine), start_multi_get(&env, &engine)];
     sim.run_for(Duration::from_secs(1));
     assert_eq!(env.disk().stats().reads - before, blocks);
-    results.iter().for_each(|result| check(result, 100));
+    results.iter().for_each(|result| check_values(result, 100));
     let again = start_multi_get(&env, &engine);
     sim.run_for(Duration::from_secs(1));
-    check(&again, 100);
+    check_values(&again, 100);
     assert_eq!(env.disk().stats().reads - before, blocks, "all blocks are cached");
 }

@@ -60,7 +60,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// Compares a scan with the map: forward, backward and after seeks.
-async fn check(engine: &TestEngine, model: &Model, range: ScanRange) {
+async fn check_scan(engine: &TestEngine, model: &Model, range: ScanRange) {
     let expected: Vec<_> = model
         .range(range.start.clone()..)
         .take_while(|(key, _)| range.end.as_ref().is_none_or(|end| *key < end))
@@ -82,7 +82,7 @@ async fn check(engine: &TestEngine, model: &Model, range: ScanRange) {
     assert_eq!(scan.entry().map(|(key, _)| key), first.map(|(key, _)| &key[..]));
 }
 
-async fn run(env: &coronet_sim::SimEnv, steps: Vec<Step>) {
+async fn run_steps(env: &coronet_sim::SimEnv, steps: Vec<Step>) {
     let mut engine = open(env, options()).await;
     let mut model = Model::new();
     for (n, step) in steps.into_iter().enumerate() {
@@ -108,8 +108,10 @@ async fn run(env: &coronet_sim::SimEnv, steps: Vec<Step>) {
                 engine.close().await.unwrap();
                 engine = open(env, options()).await;
             }
-            Step::ScanPrefix(prefix) => check(&engine, &model, ScanRange::prefix(&prefix)).await,
-            Step::Scan(start, end) => check(&engine, &model, ScanRange { start, end }).await,
+            Step::ScanPrefix(prefix) => {
+                check_scan(&engine, &model, ScanRange::prefix(&prefix)).await
+            }
+            Step::Scan(start, end) => check_scan(&engine, &model, ScanRange { start, end }).await,
         }
     }
     engine.close().await.unwrap();
@@ -124,7 +126,7 @@ proptest! {
     ) {
         let sim = Sim::new(3);
         let env = sim.node_env("a");
-        sim.block_on(run(&env, steps));
+        sim.block_on(run_steps(&env, steps));
     }
 }
 
@@ -250,7 +252,7 @@ fn scan_loads_a_filter_that_is_not_in_memory() {
     });
 }
 
-/// Proves that the checks above notice a broken filter.
+/// Proves that `count_scan` detects a broken filter.
 #[cfg(debug_assertions)]
 #[test]
 fn false_negative_of_a_filter_hides_keys() {

@@ -41,7 +41,7 @@ async fn build_engine(env: &SimEnv) {
 
 /// Reads all keys: returns those that fail because of the damage, and checks the values of the
 /// others.
-async fn unreadable_keys(engine: &TestEngine, path: &Path, offset: Option<u64>) -> Vec<u64> {
+async fn find_unreadable_keys(engine: &TestEngine, path: &Path, offset: Option<u64>) -> Vec<u64> {
     let mut lost = Vec::new();
     for n in 0..KEYS {
         match engine.get(&key(n)).await {
@@ -67,7 +67,7 @@ fn damaged_block_is_quarantined_and_all_other_keys_are_served() {
         let block = block_offsets(&env, &path)[2];
         env.disk().flip(&path, block + 700, 4).unwrap();
         let engine = open(&env, options(0)).await;
-        let lost = unreadable_keys(&engine, &path, Some(block)).await;
+        let lost = find_unreadable_keys(&engine, &path, Some(block)).await;
         assert!((5..50).contains(&lost.len()), "{lost:?}");
         env.sleep(Duration::from_secs(1)).await;
         assert_eq!((engine.stats().quarantined_ranges, engine.stats().damaged_blocks), (1, 1));
@@ -91,7 +91,7 @@ fn damaged_block_is_quarantined_and_all_other_keys_are_served() {
         engine.compact().await.unwrap();
         env.sleep(Duration::from_secs(1)).await;
         assert!(!files(&env, "sst").contains(&path), "the damaged table is left");
-        let still = unreadable_keys(&engine, &path, Some(block)).await;
+        let still = find_unreadable_keys(&engine, &path, Some(block)).await;
         // Overwritten keys are newer than the damage and therefore readable.
         assert!(still.iter().all(|n| lost.contains(n) && n % 3 != 0), "{still:?}");
         assert_eq!(still.len(), lost.iter().filter(|n| *n % 3 != 0).count());
@@ -108,7 +108,7 @@ fn damaged_block_is_quarantined_and_all_other_keys_are_served() {
         assert!(matches!(stopped, Error::Corruption { .. }), "{stopped}");
         scan.seek(&key(lost[lost.len() - 1] + 2)).await.unwrap();
         while scan.next().await.unwrap().is_some() {}
-        // The same backward.
+        // A backward scan also fails at the range and can continue before it.
         scan.reverse().await.unwrap();
         let (stopped, last) = loop {
             let last = scan.entry().map(|(key, _)| key.to_vec());
@@ -156,7 +156,7 @@ fn accepted_loss_reads_as_absent_and_can_be_overwritten() {
         let block = block_offsets(&env, &path)[2];
         env.disk().flip(&path, block + 700, 4).unwrap();
         let engine = open(&env, options(0)).await;
-        let lost = unreadable_keys(&engine, &path, Some(block)).await;
+        let lost = find_unreadable_keys(&engine, &path, Some(block)).await;
         env.sleep(Duration::from_secs(1)).await;
         assert_eq!(engine.stats().quarantined_ranges, 1);
         // No compaction has removed the damaged block yet.
@@ -189,12 +189,12 @@ fn accepted_loss_is_not_served_from_the_cache() {
         let block = block_offsets(&env, &path)[2];
         let engine = open(&env, Options { cache_bytes: 4 << 20, ..options(1 << 30) }).await;
         // Fill the cache while the file is intact.
-        assert_eq!(unreadable_keys(&engine, &path, None).await, []);
+        assert_eq!(find_unreadable_keys(&engine, &path, None).await, []);
         env.disk().flip(&path, block + 700, 4).unwrap();
         engine.scrub_now();
         env.sleep(Duration::from_secs(1)).await;
         let misses = engine.stats().cache_misses;
-        assert!(!unreadable_keys(&engine, &path, Some(block)).await.is_empty());
+        assert!(!find_unreadable_keys(&engine, &path, Some(block)).await.is_empty());
         assert_eq!(
             engine.stats().cache_misses,
             misses,
@@ -355,7 +355,7 @@ fn table_with_damaged_metadata_is_rewritten_without_loss() {
         sim.block_on(async {
             let engine = open(&env, options(0)).await;
             assert_eq!(engine.stats().damaged_tables, 0);
-            assert_eq!(unreadable_keys(&engine, Path::new(""), None).await, [0; 0]);
+            assert_eq!(find_unreadable_keys(&engine, Path::new(""), None).await, [0; 0]);
         });
     }
 }
@@ -380,7 +380,7 @@ fn rewrite_of_a_damaged_table_survives_a_policy_change() {
         env.sleep(Duration::from_secs(3)).await;
         assert_eq!(engine.stats().rewritten_tables, 1);
         assert!(!files(&env, "sst").contains(&path), "the damaged table is left");
-        assert_eq!(unreadable_keys(&engine, Path::new(""), None).await, [0; 0]);
+        assert_eq!(find_unreadable_keys(&engine, Path::new(""), None).await, [0; 0]);
         engine.close().await.unwrap();
     });
 }
@@ -428,7 +428,7 @@ fn table_that_cannot_be_opened_is_quarantined() {
         env.disk().flip(&path, len - 4096 + 30, 1).unwrap();
         for _ in 0..2 {
             let engine = open(&env, options(0)).await;
-            let lost = unreadable_keys(&engine, &path, Some(0)).await;
+            let lost = find_unreadable_keys(&engine, &path, Some(0)).await;
             assert!(!lost.is_empty() && lost.len() < KEYS as usize, "{}", lost.len());
             engine.close().await.unwrap();
         }

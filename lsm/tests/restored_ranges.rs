@@ -70,7 +70,7 @@ async fn find_quarantined(engine: &TestEngine, expected: impl Fn(u64) -> Vec<u8>
     failed
 }
 
-fn contains(range: &ScanRange, n: u64) -> bool {
+fn has_key(range: &ScanRange, n: u64) -> bool {
     range.start <= key(n) && range.end.as_ref().is_none_or(|end| key(n) < *end)
 }
 
@@ -90,7 +90,7 @@ async fn open_damaged(env: &SimEnv) -> (TestEngine, ScanRange, Vec<u64>) {
     let ranges = keyspace.quarantined_ranges(9);
     assert_eq!(ranges.len(), 1, "{ranges:?}");
     let range = ranges[0].clone();
-    assert_eq!((0..KEYS).filter(|n| contains(&range, *n)).collect::<Vec<_>>(), lost);
+    assert_eq!((0..KEYS).filter(|n| has_key(&range, *n)).collect::<Vec<_>>(), lost);
     assert!(lost.len() > 5);
     (engine, range, lost)
 }
@@ -145,7 +145,7 @@ fn range_is_released_in_parts() {
     let (range, lost) = sim.block_on(async {
         let (engine, range, lost) = open_damaged(&env).await;
         let keyspace = default_keyspace(&engine);
-        // The part in the middle.
+        // Releasing the middle splits the range in two.
         let part = ScanRange { start: key(lost[2]), end: Some(key(lost[4])) };
         keyspace.accept_loss(part).await.unwrap();
         assert_eq!(keyspace.quarantined_ranges(9).len(), 2);
@@ -186,7 +186,7 @@ fn engine_opens_without_a_missing_table_and_quarantines_its_keys() {
         assert!(incidents.len() == 1 && incidents[0].contains("missing"), "{incidents:?}");
         let keyspace = default_keyspace(&engine);
         let ranges = keyspace.quarantined_ranges(9);
-        assert!(ranges.len() == 1 && (0..KEYS).all(|n| contains(&ranges[0], n)), "{ranges:?}");
+        assert!(ranges.len() == 1 && (0..KEYS).all(|n| has_key(&ranges[0], n)), "{ranges:?}");
         put(&env, &engine, &key(7), &new(7)).await;
         assert_eq!(find_quarantined(&engine, new).await.len() as u64, KEYS - 1);
         put(&env, &engine, b"zzz", b"outside").await;

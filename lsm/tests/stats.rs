@@ -65,8 +65,8 @@ fn byte_counters_match_the_file_sizes() {
         assert_eq!(stats.flush_bytes, first);
         assert_eq!((stats.table_bytes, stats.last_level_bytes), (first, first));
         assert_eq!(stats.space_amplification(), 1.0);
-        let log = stats.wal_bytes + stats.wal_preallocated_bytes;
-        let device = log + first + stats.manifest_bytes;
+        let wal = stats.wal_bytes + stats.wal_preallocated_bytes;
+        let device = wal + first + stats.manifest_bytes;
         assert_eq!(stats.write_amplification(), device as f64 / (KEYS * ENTRY_BYTES) as f64);
         assert_eq!(stats.table_write_amplification(), first as f64 / (KEYS * ENTRY_BYTES) as f64);
 
@@ -105,9 +105,9 @@ fn scan_reads_only_tables_with_keys_in_its_range() {
         }
         engine.close().await.unwrap();
         // First a run per prefix in level 0, then one run with an SSTable per prefix in level 1.
-        for merged in [false, true] {
+        for is_compacted in [false, true] {
             let engine = open(&env, options()).await;
-            if merged {
+            if is_compacted {
                 let policy = Options::tiny_policy("leveled(fanout=4)").level0(1);
                 engine.set_policy(policy).await.unwrap();
                 engine.compact().await.unwrap();
@@ -127,7 +127,7 @@ fn scan_reads_only_tables_with_keys_in_its_range() {
                 assert!(collect(&engine, range).await.is_empty());
                 assert!(collect(&engine, backward).await.is_empty());
             }
-            assert_eq!(engine.stats().block_read_bytes, before, "merged: {merged}");
+            assert_eq!(engine.stats().block_read_bytes, before, "is_compacted: {is_compacted}");
             let found = collect(&engine, ScanRange::prefix(b"c/")).await;
             assert_eq!(found.len() as u64, KEYS);
             let read = engine.stats().block_read_bytes - before;
@@ -177,7 +177,7 @@ fn reads_are_counted_by_what_they_touch() {
             skipped = engine.stats().level_filter_skips[0];
         }
         let stats = engine.stats();
-        // The last one is beyond the range. The filter rejects most of the others.
+        // The last absent key is beyond the range. The filter rejects most of the others.
         assert_eq!(skipped + stats.level_probes[0], KEYS - 1 + 2);
         assert!(skipped > KEYS / 2, "{skipped}");
 

@@ -1,4 +1,4 @@
-//! Durable sums: reads, and what takes them along.
+//! Durable sums across flushes, restarts, checkpoints and changes of cores.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
 use crate::engine_support;
@@ -15,17 +15,17 @@ use std::time::Duration;
 
 const OTHER: KeyspaceId = KeyspaceId(3);
 
-fn add(keyspace: KeyspaceId, group: u16, slot: u8, delta: u64) -> WriteBatch {
+fn build_addition(keyspace: KeyspaceId, group: u16, slot: u8, delta: u64) -> WriteBatch {
     let mut batch = WriteBatch::new();
     batch.in_keyspace(keyspace).add(group, slot, delta);
     batch
 }
 
-async fn write(engine: &TestEngine, batch: &WriteBatch) {
+async fn commit_batch(engine: &TestEngine, batch: &WriteBatch) {
     engine.write(batch, SyncMode::Durable).unwrap().await.unwrap();
 }
 
-fn sum(keyspace: &Keyspace<SimEnv>, group: u16, slot: u8) -> u64 {
+fn read_sum(keyspace: &Keyspace<SimEnv>, group: u16, slot: u8) -> u64 {
     keyspace.sums(group).map_or(0, |sums| sums[usize::from(slot)])
 }
 
@@ -37,16 +37,17 @@ fn addition_is_visible_before_its_commit() {
         let engine = open(&env, Options::tiny()).await;
         let keyspace = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
         assert_eq!((keyspace.sums(700), keyspace.total(700)), (None, 0));
-        let mut batch = add(KeyspaceId::DEFAULT, 700, 3, u64::MAX);
+        let mut batch = build_addition(KeyspaceId::DEFAULT, 700, 3, u64::MAX);
         batch.add(700, 9, 5);
         let commit = engine.write(&batch, SyncMode::Durable).unwrap();
         assert!(engine.visible_seq() < commit.seq());
-        assert_eq!((sum(&keyspace, 700, 3), sum(&keyspace, 700, 9)), (u64::MAX, 5));
+        assert_eq!((read_sum(&keyspace, 700, 3), read_sum(&keyspace, 700, 9)), (u64::MAX, 5));
         assert_eq!(keyspace.total(700), 4);
         commit.await.unwrap();
         assert_eq!(engine.stats().entries_written, 0, "additions are no entries");
-        write(&engine, &add(KeyspaceId::DEFAULT, 700, 3, 1)).await;
-        write(&engine, &add(KeyspaceId::DEFAULT, 700, 9, 0u64.wrapping_sub(5))).await;
+        commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 700, 3, 1)).await;
+        commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 700, 9, 0u64.wrapping_sub(5)))
+            .await;
         assert_eq!(keyspace.sums(700), None, "all sums are zero again");
         engine.close().await.unwrap();
     });
@@ -58,15 +59,15 @@ fn memtable_with_additions_alone_is_flushed_without_a_table() {
     let env = sim.node_env("a");
     sim.block_on(async {
         let engine = open(&env, Options::tiny()).await;
-        write(&engine, &add(KeyspaceId::DEFAULT, 1, 2, 3)).await;
+        commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 1, 2, 3)).await;
         engine.flush().await.unwrap();
         assert_eq!(engine.stats().flushes, 1);
         assert!(files(&env, "sst").is_empty());
-        write(&engine, &add(KeyspaceId::DEFAULT, 1, 2, 4)).await;
+        commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 1, 2, 4)).await;
         engine.close().await.unwrap();
         let engine = open(&env, Options::tiny()).await;
         assert_eq!(engine.stats().replayed_entries, 1, "the other one was flushed");
-        assert_eq!(sum(&engine.keyspace(KeyspaceId::DEFAULT).unwrap(), 1, 2), 7);
+        assert_eq!(read_sum(&engine.keyspace(KeyspaceId::DEFAULT).unwrap(), 1, 2), 7);
         engine.close().await.unwrap();
     });
 }
@@ -78,14 +79,14 @@ fn recreated_keyspace_starts_without_sums() {
     sim.block_on(async {
         let engine = open(&env, Options::tiny()).await;
         let keyspace = engine.create_keyspace(OTHER, KeyspaceOptions::default()).await.unwrap();
-        write(&engine, &add(OTHER, 1, 1, 1)).await;
+        commit_batch(&engine, &build_addition(OTHER, 1, 1, 1)).await;
         engine.flush().await.unwrap();
-        write(&engine, &add(OTHER, 1, 1, 1)).await;
-        write(&engine, &add(KeyspaceId::DEFAULT, 1, 1, 9)).await;
+        commit_batch(&engine, &build_addition(OTHER, 1, 1, 1)).await;
+        commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 1, 1, 9)).await;
         engine.drop_keyspace(OTHER).await.unwrap();
         assert_eq!(keyspace.total(1), 0);
         engine.create_keyspace(OTHER, KeyspaceOptions::default()).await.unwrap();
-        write(&engine, &add(OTHER, 1, 1, 5)).await;
+        commit_batch(&engine, &build_addition(OTHER, 1, 1, 5)).await;
         engine.close().await.unwrap();
         let engine = open(&env, Options::tiny()).await;
         assert_eq!(engine.keyspace(OTHER).unwrap().total(1), 5);
@@ -101,9 +102,9 @@ fn sums_stay_when_entries_expire() {
     sim.block_on(async {
         let engine = open(&env, Options::tiny()).await;
         let expiry = millis_from_now(&env, 100);
-        let mut batch = add(KeyspaceId::DEFAULT, 0, 0, 1);
+        let mut batch = build_addition(KeyspaceId::DEFAULT, 0, 0, 1);
         batch.put_until(b"\0\0key", b"value", expiry);
-        write(&engine, &batch).await;
+        commit_batch(&engine, &batch).await;
         engine.flush().await.unwrap();
         sleep_until(&env, expiry).await;
         engine.compact().await.unwrap();
@@ -119,12 +120,12 @@ fn checkpoint_has_flushed_and_logged_sums() {
     let env = sim.node_env("a");
     sim.block_on(async {
         let engine = open(&env, Options::tiny()).await;
-        write(&engine, &add(KeyspaceId::DEFAULT, 8, 0, 1)).await;
+        commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 8, 0, 1)).await;
         engine.flush().await.unwrap();
-        write(&engine, &add(KeyspaceId::DEFAULT, 8, 0, 10)).await;
+        commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 8, 0, 10)).await;
         let dir = Path::new("/data/copy");
         engine.checkpoint(dir).await.unwrap();
-        write(&engine, &add(KeyspaceId::DEFAULT, 8, 0, 100)).await;
+        commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 8, 0, 100)).await;
         engine.flush().await.unwrap();
         let copy = Engine::open(env.clone(), dir, Options::tiny()).await.unwrap();
         assert_eq!(copy.keyspace(KeyspaceId::DEFAULT).unwrap().total(8), 11);
@@ -148,7 +149,7 @@ fn sums_follow_their_partition_when_the_number_of_cores_changes() {
             let engine = Engine::open(env.clone(), dir, Options::tiny()).await.unwrap();
             engine.create_keyspace(OTHER, KeyspaceOptions::default()).await.unwrap();
             for group in n as u16 * 300..(n as u16 + 1) * 300 {
-                write(&engine, &add(OTHER, group, 1, u64::from(group) + 1)).await;
+                commit_batch(&engine, &build_addition(OTHER, group, 1, u64::from(group) + 1)).await;
             }
             engine.flush().await.unwrap();
             engine.close().await.unwrap();
@@ -170,7 +171,7 @@ fn sums_follow_their_partition_when_the_number_of_cores_changes() {
 
 /// Manifest bytes per user byte, percent, for random writes that change one sum each. Size of the
 /// memtable and number of sums have the same ratio as 64 MiB and 1024 partitions.
-fn manifest_percent(value_len: usize) -> f64 {
+fn measure_manifest_percent(value_len: usize) -> f64 {
     let sim = Sim::new(7);
     let env = sim.node_env("a");
     let options =
@@ -199,8 +200,8 @@ fn manifest_percent(value_len: usize) -> f64 {
 
 #[test]
 fn sums_add_little_to_what_a_flush_writes() {
-    let large = manifest_percent(1024);
-    let small = manifest_percent(100);
+    let large = measure_manifest_percent(1024);
+    let small = measure_manifest_percent(100);
     assert!(large < 1.0, "{large} % for values of 1 KiB");
     assert!(small < 6.0, "{small} % for values of 100 bytes");
 }

@@ -16,17 +16,17 @@ use coronet_sim::{Faults, Rng, Sim, SimEnv, for_each_seed};
 use crash_support::{DIR, KEYSPACES, create_keyspaces, create_parent_dirs, options};
 
 const GROUPS: u16 = 5;
-/// The default keyspace counts all batches here.
-const BATCHES: (u16, u8) = (GROUPS, 255);
+/// Group and slot of the sum in which the default keyspace counts all batches.
+const BATCH_COUNT_SUM: (u16, u8) = (GROUPS, 255);
 /// Entry with the number of the last batch that has entries.
-const LAST: &[u8] = b"last";
+const LAST_BATCH_KEY: &[u8] = b"last";
 
 /// Sums by index in `KEYSPACES`, group and slot.
 type Model = BTreeMap<(usize, u16, u8), u64>;
 
 /// Batch `n`, which is the same in every run, and whether it has entries. Its additions also change
 /// `model`.
-fn batch(n: u64, model: &mut Model) -> (WriteBatch, bool) {
+fn build_batch(n: u64, model: &mut Model) -> (WriteBatch, bool) {
     let mut rng = Rng::new(n);
     let mut batch = WriteBatch::new();
     let mut add = |batch: &mut WriteBatch, keyspace: usize, (group, slot), delta: u64| {
@@ -34,14 +34,14 @@ fn batch(n: u64, model: &mut Model) -> (WriteBatch, bool) {
         let sum = model.entry((keyspace, group, slot)).or_default();
         *sum = sum.wrapping_add(delta);
     };
-    add(&mut batch, 0, BATCHES, 1);
+    add(&mut batch, 0, BATCH_COUNT_SUM, 1);
     for _ in 0..rng.below(4) {
         let sum = (rng.below(GROUPS.into()) as u16, rng.below(3) as u8 * 100);
         add(&mut batch, rng.index(KEYSPACES.len()), sum, rng.next_u64());
     }
     let has_entries = rng.below(3) > 0;
     if has_entries {
-        batch.in_keyspace(KEYSPACES[0]).put(LAST, &n.to_le_bytes());
+        batch.in_keyspace(KEYSPACES[0]).put(LAST_BATCH_KEY, &n.to_le_bytes());
         let keyspace = KEYSPACES[rng.index(KEYSPACES.len())];
         let value = vec![7; rng.below(3_000) as usize];
         batch.in_keyspace(keyspace).put(&rng.below(50).to_be_bytes(), &value);
@@ -55,7 +55,7 @@ struct Load {
     engine: Engine<SimEnv>,
     /// Number of batches written so far.
     written: Cell<u64>,
-    /// Number of batches that must survive a power failure, and the death of the process.
+    /// Number of batches that must survive a power failure; `committed` must survive a kill.
     durable: Cell<u64>,
     committed: Cell<u64>,
 }
@@ -65,7 +65,7 @@ impl Load {
         loop {
             let n = self.written.get();
             let sync_mode = [SyncMode::Durable, SyncMode::Buffered][rng.index(2)];
-            match self.engine.write(&batch(n, &mut Model::new()).0, sync_mode) {
+            match self.engine.write(&build_batch(n, &mut Model::new()).0, sync_mode) {
                 Ok(commit) => {
                     self.written.set(n + 1);
                     let this = self.clone();
@@ -86,7 +86,7 @@ impl Load {
         }
     }
 
-    async fn maintain(self: Rc<Self>, mut rng: Rng) {
+    async fn flush_and_compact(self: Rc<Self>, mut rng: Rng) {
         loop {
             self.env.sleep(Duration::from_micros(rng.below(40_000))).await;
             let keyspace = self.engine.keyspace(KEYSPACES[rng.index(KEYSPACES.len())]);
@@ -98,7 +98,7 @@ impl Load {
     }
 }
 
-async fn open(env: &SimEnv, options: &Options) -> Engine<SimEnv> {
+async fn open_engine(env: &SimEnv, options: &Options) -> Engine<SimEnv> {
     let engine = Engine::open(env.clone(), Path::new(DIR), options.clone()).await.expect("open");
     create_keyspaces(&engine).await;
     engine
@@ -106,13 +106,13 @@ async fn open(env: &SimEnv, options: &Options) -> Engine<SimEnv> {
 
 /// Compares the sums of an engine with those of the first writes, as many as it counts. Returns
 /// their number.
-async fn check(engine: &Engine<SimEnv>) -> Result<u64, String> {
+async fn check_sums(engine: &Engine<SimEnv>) -> Result<u64, String> {
     let sum_of = |keyspace: usize, group: u16, slot: u8| {
         let sums = engine.keyspace(KEYSPACES[keyspace]).unwrap().sums(group);
         sums.map_or(0, |sums| sums[usize::from(slot)])
     };
-    let survived = sum_of(0, BATCHES.0, BATCHES.1);
-    let last = engine.get(LAST).await.unwrap();
+    let survived = sum_of(0, BATCH_COUNT_SUM.0, BATCH_COUNT_SUM.1);
+    let last = engine.get(LAST_BATCH_KEY).await.unwrap();
     let last = last.map(|last| u64::from_le_bytes(last.try_into().unwrap()));
     if last.is_some_and(|last| last >= survived) {
         return Err(format!("entries of batch {last:?} survived, sums of {survived} batches"));
@@ -120,7 +120,7 @@ async fn check(engine: &Engine<SimEnv>) -> Result<u64, String> {
     let mut model = Model::new();
     let mut expected_last = None;
     for n in 0..survived {
-        if batch(n, &mut model).1 {
+        if build_batch(n, &mut model).1 {
             expected_last = Some(n);
         }
     }
@@ -147,7 +147,7 @@ async fn check(engine: &Engine<SimEnv>) -> Result<u64, String> {
 }
 
 /// Runs and crashes an engine several times.
-fn run(seed: u64, faulty: bool) -> Result<(), String> {
+fn run_history(seed: u64, is_faulty: bool) -> Result<(), String> {
     let sim = Sim::new(seed);
     let mut env = sim.node_env("node");
     let mut rng = sim.rng();
@@ -155,8 +155,8 @@ fn run(seed: u64, faulty: bool) -> Result<(), String> {
     sim.block_on(create_parent_dirs(&env));
     let mut survived = 0;
     for _ in 0..rng.range(2, 5) {
-        let engine = sim.block_on(open(&env, &options));
-        if faulty {
+        let engine = sim.block_on(open_engine(&env, &options));
+        if is_faulty {
             env.disk().set_faults(Faults::io_errors(&mut rng));
         }
         let load = Rc::new(Load {
@@ -167,7 +167,7 @@ fn run(seed: u64, faulty: bool) -> Result<(), String> {
             committed: Cell::new(survived),
         });
         env.spawn(TaskClass::Foreground, load.clone().write(rng.fork()));
-        env.spawn(TaskClass::Foreground, load.clone().maintain(rng.fork()));
+        env.spawn(TaskClass::Foreground, load.clone().flush_and_compact(rng.fork()));
         let max_events = [500, 3_000, 12_000][rng.index(3)];
         let events = rng.below(max_events);
         sim.run_events(events);
@@ -175,8 +175,8 @@ fn run(seed: u64, faulty: bool) -> Result<(), String> {
         let is_power_failure = rng.below(3) > 0;
         env = if is_power_failure { sim.crash(&env) } else { sim.kill(&env) };
         let required = if is_power_failure { &load.durable } else { &load.committed };
-        let engine = sim.block_on(open(&env, &options));
-        survived = sim.block_on(check(&engine))?;
+        let engine = sim.block_on(open_engine(&env, &options));
+        survived = sim.block_on(check_sums(&engine))?;
         assert!((required.get()..=load.written.get()).contains(&survived), "lost batches");
         // What an open engine has returned survives the next crash.
         drop(engine);
@@ -187,19 +187,19 @@ fn run(seed: u64, faulty: bool) -> Result<(), String> {
 
 #[test]
 fn sums_match_the_surviving_writes_after_any_crash() {
-    for_each_seed(0..150, |seed| run(seed, false).unwrap());
+    for_each_seed(0..150, |seed| run_history(seed, false).unwrap());
 }
 
 #[test]
 fn sums_match_the_surviving_writes_on_a_failing_disk() {
-    for_each_seed(1000..1100, |seed| run(seed, true).unwrap());
+    for_each_seed(1000..1100, |seed| run_history(seed, true).unwrap());
 }
 
-/// Proves that the checks above notice a flush that loses sums.
+/// Proves that `check_sums` detects a flush that loses sums.
 #[cfg(debug_assertions)]
 #[test]
 fn flush_that_loses_sums_is_found() {
     use coronet_probe::{Bug, Watch};
     let _watch = Watch::start(Some(Bug::FlushLosesSums));
-    assert!((0..20).any(|seed| run(seed, false).is_err()));
+    assert!((0..20).any(|seed| run_history(seed, false).is_err()));
 }

@@ -6,7 +6,7 @@ use coronet_sim::Sim;
 use std::path::Path;
 
 /// Tables in the chunks that a change of one table copies.
-const MAX_COPIED: usize = 260;
+const MAX_COPIED_TABLES: usize = 260;
 
 #[test]
 fn versions_share_what_a_flush_or_compaction_step_leaves_unchanged() {
@@ -23,7 +23,7 @@ fn versions_share_what_a_flush_or_compaction_step_leaves_unchanged() {
                 assert_eq!(flushed.copied_tables(&before), 1, "only the new table");
                 tree.install_step(table, n * 97).await.unwrap();
                 let copied = tree.snapshot().copied_tables(&flushed);
-                assert!((1..=MAX_COPIED).contains(&copied), "{copied} of {tables} tables");
+                assert!((1..=MAX_COPIED_TABLES).contains(&copied), "{copied} of {tables} tables");
             }
             tree.engine().close().await.unwrap();
         });

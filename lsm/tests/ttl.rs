@@ -22,7 +22,7 @@ async fn put_until(env: &SimEnv, engine: &TestEngine, key: &[u8], value: &[u8], 
 }
 
 /// Reads a key with every kind of read; all results must agree.
-async fn read(engine: &TestEngine, key: &[u8]) -> Option<Vec<u8>> {
+async fn read_key(engine: &TestEngine, key: &[u8]) -> Option<Vec<u8>> {
     let found = engine.get(key).await.unwrap();
     assert_eq!(engine.get_latest(key).await.unwrap(), found);
     assert_eq!(engine.multi_get(&[key.to_vec()]).await.unwrap(), std::slice::from_ref(&found));
@@ -87,19 +87,19 @@ fn entry_is_visible_until_its_expiry_wherever_it_is_stored() {
             engine = sim.block_on(open(&env, options()));
         }
         sim.block_on(async {
-            assert_eq!(read(&engine, b"k").await, Some(b"v".to_vec()), "{location:?}");
-            assert_eq!(read(&engine, b"empty").await, Some(Vec::new()), "{location:?}");
+            assert_eq!(read_key(&engine, b"k").await, Some(b"v".to_vec()), "{location:?}");
+            assert_eq!(read_key(&engine, b"empty").await, Some(Vec::new()), "{location:?}");
             sleep_until(&env, Millis(until.0 - 1)).await;
             assert_eq!(engine.get(b"k").await.unwrap(), Some(b"v".to_vec()), "{location:?}");
             sleep_until(&env, until).await;
             assert_eq!(
-                read(&engine, b"k").await,
+                read_key(&engine, b"k").await,
                 None,
                 "{location:?}: an older version is visible"
             );
-            assert_eq!(read(&engine, b"empty").await, None, "{location:?}");
+            assert_eq!(read_key(&engine, b"empty").await, None, "{location:?}");
             put(&env, &engine, b"k", b"again").await;
-            assert_eq!(read(&engine, b"k").await, Some(b"again".to_vec()), "{location:?}");
+            assert_eq!(read_key(&engine, b"k").await, Some(b"again".to_vec()), "{location:?}");
         });
     }
 }
@@ -118,9 +118,9 @@ fn entry_expired_in_a_memtable_is_flushed_as_a_delete() {
         let before = engine.stats().flush_bytes;
         engine.flush().await.unwrap();
         assert!(engine.stats().flush_bytes - before < 5 * 4096, "the expired value was flushed");
-        assert_eq!(read(&engine, b"k").await, None);
+        assert_eq!(read_key(&engine, b"k").await, None);
         engine.compact().await.unwrap();
-        assert_eq!(read(&engine, b"k").await, None);
+        assert_eq!(read_key(&engine, b"k").await, None);
         assert_eq!(table_bytes(&engine), 0, "the value or its delete is left");
     });
 }
@@ -193,9 +193,9 @@ fn entry_stays_expired_when_the_clock_goes_back() {
         sleep_until(&env, until).await;
         assert_eq!(engine.get(b"k").await.unwrap(), None);
         env.set_wall_offset(-3_600_000_000);
-        assert_eq!(read(&engine, b"k").await, None);
+        assert_eq!(read_key(&engine, b"k").await, None);
         engine.flush().await.unwrap();
-        assert_eq!(read(&engine, b"k").await, None);
+        assert_eq!(read_key(&engine, b"k").await, None);
     });
 }
 
@@ -234,7 +234,7 @@ fn default_ttl_applies_at_the_time_of_the_write() {
         assert_eq!(visible().await, [false, false, true, true]);
         sleep_until(&env, Millis(written.0 + 5_000)).await;
         assert_eq!(visible().await, [false, false, false, true]);
-        assert_eq!(read(&engine, b"default keyspace").await, Some(b"v".to_vec()));
+        assert_eq!(read_key(&engine, b"default keyspace").await, Some(b"v".to_vec()));
     });
 }
 
@@ -258,12 +258,12 @@ fn replay_restores_the_expiry_of_every_entry() {
     sim.block_on(async {
         let engine = open(&env, options()).await;
         let a = engine.keyspace(A).unwrap();
-        assert_eq!(read(&engine, b"plain").await, Some(b"1".to_vec()));
-        assert_eq!(read(&engine, b"timed").await, Some(b"2".to_vec()));
+        assert_eq!(read_key(&engine, b"plain").await, Some(b"1".to_vec()));
+        assert_eq!(read_key(&engine, b"timed").await, Some(b"2".to_vec()));
         assert_eq!(a.get(b"timed").await.unwrap(), Some(b"3".to_vec()));
         assert_eq!(a.get(b"dead on arrival").await.unwrap(), None);
         sleep_until(&env, until).await;
-        assert_eq!(read(&engine, b"timed").await, None);
+        assert_eq!(read_key(&engine, b"timed").await, None);
         assert_eq!(a.get(b"timed").await.unwrap(), Some(b"3".to_vec()));
         sleep_until(&env, Millis(until.0 + 1_000)).await;
         assert_eq!(a.get(b"timed").await.unwrap(), None);
@@ -280,7 +280,7 @@ fn scan_does_not_read_the_expired_keys_behind_its_range() {
         for n in 0..1000 {
             put_until(&env, &engine, &key(n), &value(n, 1000), until).await;
         }
-        // Enough live data that no compaction is worth removing the others.
+        // With this much live data, the expired entries trigger no compaction.
         for n in 1000..11_000 {
             put(&env, &engine, &key(n), &value(n, 1000)).await;
         }

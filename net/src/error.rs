@@ -68,7 +68,7 @@ pub enum ErrorCode {
 }
 
 /// Code, number on the wire and text.
-const TABLE: &[(ErrorCode, u16, &str)] = &[
+const ERROR_CODES: &[(ErrorCode, u16, &str)] = &[
     (ErrorCode::BadFrame, ERROR | 1, "malformed frame"),
     (ErrorCode::UnsupportedVersion, ERROR | 2, "unsupported protocol version"),
     (ErrorCode::UnknownOp, ERROR | 3, "unknown operation"),
@@ -99,12 +99,12 @@ impl ErrorCode {
         if let ErrorCode::Unknown(number) = self {
             return number;
         }
-        TABLE.iter().find(|(code, ..)| *code == self).map_or(ERROR, |(_, number, _)| *number)
+        ERROR_CODES.iter().find(|(code, ..)| *code == self).map_or(ERROR, |(_, number, _)| *number)
     }
 
     /// Maps a number this version does not know to [`ErrorCode::Unknown`].
     pub fn from_u16(number: u16) -> Self {
-        let row = TABLE.iter().find(|(_, row_number, _)| *row_number == number);
+        let row = ERROR_CODES.iter().find(|(_, row_number, _)| *row_number == number);
         row.map_or(ErrorCode::Unknown(number), |(code, ..)| *code)
     }
 
@@ -120,13 +120,13 @@ impl ErrorCode {
 
     /// Short description for operators, as in the protocol specification.
     pub fn text(self) -> &'static str {
-        let row = TABLE.iter().find(|(code, ..)| *code == self);
+        let row = ERROR_CODES.iter().find(|(code, ..)| *code == self);
         row.map_or("unknown error code", |(.., text)| text)
     }
 
     /// All codes of this version.
     pub fn all() -> impl Iterator<Item = ErrorCode> {
-        TABLE.iter().map(|(code, ..)| *code)
+        ERROR_CODES.iter().map(|(code, ..)| *code)
     }
 }
 
@@ -183,7 +183,7 @@ mod tests {
     fn numbers_are_distinct_and_round_trip() {
         let numbers: std::collections::BTreeSet<u16> =
             ErrorCode::all().map(ErrorCode::to_u16).collect();
-        assert_eq!(numbers.len(), TABLE.len());
+        assert_eq!(numbers.len(), ERROR_CODES.len());
         for code in ErrorCode::all() {
             assert_eq!(ErrorCode::from_u16(code.to_u16()), code);
             assert_eq!(Status::from_u16(code.to_u16()), Status::Error(code));

@@ -4,7 +4,7 @@
 //! canonical it also checks that decoded data encodes to the same bytes. Unit tests run the targets
 //! on random input, `fuzz/run.sh` runs them with coverage guidance.
 
-use coronet_ring::gossip::message::Message as Gossip;
+use coronet_ring::gossip::message::Message;
 use coronet_ring::{CausalContext, KeyspaceId, ObjectRef, PlacementTable};
 
 use crate::codec::{
@@ -135,7 +135,7 @@ pub fn peer_message(bytes: &[u8]) {
 }
 
 pub fn gossip(bytes: &[u8]) {
-    if let Some(message) = Gossip::decode(bytes) {
+    if let Some(message) = Message::decode(bytes) {
         let mut reencoded = Vec::new();
         message.encode(&mut reencoded);
         assert_eq!(reencoded, bytes);

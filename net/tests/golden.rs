@@ -22,7 +22,7 @@ use coronet_ring::{
 const SPECIFICATION: &str = include_str!("../../docs/PROTOCOL.md");
 
 /// Parses the fenced blocks marked `golden NAME`: hex bytes, with comments after `;`.
-fn examples() -> BTreeMap<&'static str, Vec<u8>> {
+fn parse_examples() -> BTreeMap<&'static str, Vec<u8>> {
     let mut blocks = BTreeMap::new();
     let mut lines = SPECIFICATION.lines();
     while let Some(line) = lines.next() {
@@ -37,7 +37,7 @@ fn examples() -> BTreeMap<&'static str, Vec<u8>> {
     blocks
 }
 
-fn request(
+fn encode_request(
     request: Request<'_>,
     token: Option<[u8; 16]>,
     change: impl FnOnce(&mut RequestHeader),
@@ -49,7 +49,7 @@ fn request(
     out
 }
 
-fn reply(
+fn encode_reply(
     op: Op,
     status: Status,
     change: impl FnOnce(&mut ReplyHeader),
@@ -76,16 +76,16 @@ fn requests() -> Vec<(&'static str, Vec<u8>)> {
     };
     let put = PutBody { key: b"key", context: b"", value: b"value" };
     vec![
-        ("ping request", request(Request::Ping(b"hi"), None, |_| {})),
+        ("ping request", encode_request(Request::Ping(b"hi"), None, |_| {})),
         (
             "hello request",
-            request(Request::Hello(Hello::new(CoreId::ANY, "cli")), None, |header| {
+            encode_request(Request::Hello(Hello::new(CoreId::ANY, "cli")), None, |header| {
                 header.request_id = 0;
             }),
         ),
         (
             "put request",
-            request(Request::Put(put), Some(*b"0123456789abcdef"), |header| {
+            encode_request(Request::Put(put), Some(*b"0123456789abcdef"), |header| {
                 header.flags = RequestFlags::RETRY;
                 header.deadline_us = 1_000_000;
                 header.partition = PartitionId(515);
@@ -96,15 +96,19 @@ fn requests() -> Vec<(&'static str, Vec<u8>)> {
                 header.first_attempt = Some(1_000_000);
             }),
         ),
-        ("get request", request(Request::Get { key: b"key" }, None, |_| {})),
+        ("get request", encode_request(Request::Get { key: b"key" }, None, |_| {})),
         (
             "delete request",
-            request(Request::Delete(DeleteBody { key: b"key", context: b"ctx" }), None, |_| {}),
+            encode_request(
+                Request::Delete(DeleteBody { key: b"key", context: b"ctx" }),
+                None,
+                |_| {},
+            ),
         ),
-        ("multi_get request", request(Request::MultiGet(keys.as_list()), None, |_| {})),
+        ("multi_get request", encode_request(Request::MultiGet(keys.as_list()), None, |_| {})),
         (
             "list request",
-            request(
+            encode_request(
                 Request::List(ListBody {
                     page_limit: 1000,
                     credit: 4,
@@ -115,16 +119,16 @@ fn requests() -> Vec<(&'static str, Vec<u8>)> {
                 |_| {},
             ),
         ),
-        ("stats request", request(Request::Stats, None, |_| {})),
-        ("route request", request(Request::Route { key: b"key" }, None, |_| {})),
-        ("topology request", request(Request::Topology, None, |_| {})),
+        ("stats request", encode_request(Request::Stats, None, |_| {})),
+        ("route request", encode_request(Request::Route { key: b"key" }, None, |_| {})),
+        ("topology request", encode_request(Request::Topology, None, |_| {})),
         (
             "put request in a keyspace",
-            request(Request::Put(put), Some(*b"0123456789abcdef"), |header| {
+            encode_request(Request::Put(put), Some(*b"0123456789abcdef"), |header| {
                 header.keyspace = KeyspaceId::of("carts");
             }),
         ),
-        ("keyspace request", request(Request::Keyspace(create), None, |_| {})),
+        ("keyspace request", encode_request(Request::Keyspace(create), None, |_| {})),
     ]
 }
 
@@ -172,16 +176,16 @@ fn replies() -> Vec<(&'static str, Vec<u8>)> {
     };
     let ok = Status::Ok;
     vec![
-        ("hello reply", reply(Op::Hello, ok, |_| {}, |body| hello_reply().write(body))),
+        ("hello reply", encode_reply(Op::Hello, ok, |_| {}, |body| hello_reply().write(body))),
         (
             "put reply",
-            reply(Op::Put, ok, set_route, |body| {
+            encode_reply(Op::Put, ok, set_route, |body| {
                 PutReply::write(body, Hlc(0x0102), |context| context.extend_from_slice(b"ctx"));
             }),
         ),
         (
             "get reply",
-            reply(
+            encode_reply(
                 Op::Get,
                 ok,
                 |header| {
@@ -202,13 +206,13 @@ fn replies() -> Vec<(&'static str, Vec<u8>)> {
         ),
         (
             "get reply not found",
-            reply(Op::Get, Status::NotFound, set_route, |body| {
+            encode_reply(Op::Get, Status::NotFound, set_route, |body| {
                 GetReplyWriter::new(body).finish(|_| {})
             }),
         ),
         (
             "multi_get reply",
-            reply(
+            encode_reply(
                 Op::MultiGet,
                 ok,
                 |_| {},
@@ -229,7 +233,7 @@ fn replies() -> Vec<(&'static str, Vec<u8>)> {
         ),
         (
             "list reply",
-            reply(
+            encode_reply(
                 Op::List,
                 ok,
                 |header| header.partition = PartitionId(512),
@@ -247,11 +251,11 @@ fn replies() -> Vec<(&'static str, Vec<u8>)> {
         ),
         (
             "stats reply",
-            reply(Op::Stats, ok, |_| {}, |body| StatsReply::write(body, [("puts", 3)])),
+            encode_reply(Op::Stats, ok, |_| {}, |body| StatsReply::write(body, [("puts", 3)])),
         ),
         (
             "route reply",
-            reply(
+            encode_reply(
                 Op::Route,
                 ok,
                 |_| {},
@@ -268,7 +272,7 @@ fn replies() -> Vec<(&'static str, Vec<u8>)> {
         ),
         (
             "keyspace reply",
-            reply(
+            encode_reply(
                 Op::Keyspace,
                 Status::Ok,
                 |_| {},
@@ -285,7 +289,7 @@ fn replies() -> Vec<(&'static str, Vec<u8>)> {
         ),
         (
             "topology reply",
-            reply(
+            encode_reply(
                 Op::Topology,
                 ok,
                 |header| header.epoch = Epoch(1),
@@ -294,7 +298,7 @@ fn replies() -> Vec<(&'static str, Vec<u8>)> {
         ),
         (
             "error reply",
-            reply(
+            encode_reply(
                 Op::Put,
                 ErrorCode::Busy.into(),
                 |_| {},
@@ -330,7 +334,7 @@ const REPLY_FIELDS: &[(usize, &str)] = &[
     (8, "epoch"),
 ];
 
-fn dump(mut bytes: &[u8], fields: &[(usize, &str)]) -> String {
+fn format_hex_dump(mut bytes: &[u8], fields: &[(usize, &str)]) -> String {
     let mut text = String::new();
     let fields = fields.iter().map(|(len, name)| (*len, Some(*name)));
     for (len, name) in fields.chain(std::iter::repeat((16, None))) {
@@ -349,14 +353,15 @@ fn dump(mut bytes: &[u8], fields: &[(usize, &str)]) -> String {
 
 #[test]
 fn encoded_frames_match_the_specification() {
-    let examples = examples();
+    let examples = parse_examples();
     let mut differences = String::new();
     let mut count = 0;
     for (frames, fields) in [(requests(), REQUEST_FIELDS), (replies(), REPLY_FIELDS)] {
         for (name, bytes) in frames {
             count += 1;
             if examples.get(name) != Some(&bytes) {
-                writeln!(differences, "```golden {name}\n{}```", dump(&bytes, fields)).unwrap();
+                writeln!(differences, "```golden {name}\n{}```", format_hex_dump(&bytes, fields))
+                    .unwrap();
             }
         }
     }
@@ -366,7 +371,7 @@ fn encoded_frames_match_the_specification() {
 
 #[test]
 fn frames_of_the_specification_decode() {
-    let examples = examples();
+    let examples = parse_examples();
     for (name, _) in requests() {
         let Ok(Parsed::Frame { frame, consumed }) =
             RequestFrame::parse(&examples[name], Limits::default().max_frame)

@@ -260,7 +260,7 @@ fn chunked_body_is_joined() {
         matches!(Request::decode(&frame, &LIMITS), Ok(Request::Put(put)) if put.value == b"abcde")
     );
     conn.reply(&frame.header, Status::Ok, |body| PutReply::write(body, Hlc(1), |_| {}));
-    // Small chunks cost more than they carry.
+    // The framing of one-byte chunks exceeds the limit on wire bytes.
     conn.send(format!("{head}{}", "1\r\nx\r\n".repeat(20_000)));
     assert_eq!(parse(&conn.output()).0, 413);
 }
@@ -379,8 +379,8 @@ fn request_text() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![get, put, chunked, invalid].prop_map(String::into_bytes)
 }
 
-/// Answers all requests at once, until none is left. Returns the frames and what the client gets.
-fn run(pieces: &[&[u8]]) -> (Vec<u8>, String) {
+/// Replies to every request at once. Returns the request frames and the client's output.
+fn serve_input(pieces: &[&[u8]]) -> (Vec<u8>, String) {
     let mut conn = Connection::new();
     let mut all = Vec::new();
     let mut output = String::new();
@@ -405,7 +405,7 @@ fn run(pieces: &[&[u8]]) -> (Vec<u8>, String) {
 
 proptest! {
     #[test]
-    fn splits_of_the_input_do_not_matter(
+    fn split_input_gives_the_same_responses(
         requests in prop::collection::vec(request_text(), 1..8),
         cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..6),
     ) {
@@ -414,7 +414,7 @@ proptest! {
         cuts.extend([0, bytes.len()]);
         cuts.sort_unstable();
         let pieces: Vec<&[u8]> = cuts.windows(2).map(|cut| &bytes[cut[0]..cut[1]]).collect();
-        prop_assert_eq!(run(&[&bytes]), run(&pieces));
+        prop_assert_eq!(serve_input(&[&bytes]), serve_input(&pieces));
     }
 
     #[test]

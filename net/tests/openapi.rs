@@ -1,5 +1,5 @@
-//! Holds `docs/openapi.json` against the HTTP front end: each documented parameter, status and schema
-//! is real, and no status is missing.
+//! Checks `docs/openapi.json` against the HTTP front end: each documented parameter, status and
+//! schema is real, and no status is missing.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -14,19 +14,19 @@ use serde_json::Value;
 
 const LIMITS: Limits = Limits::new(64, 4096);
 
-/// The node's part of an exchange.
+/// The scripted reply of the node.
 #[derive(Debug, Clone, Copy)]
-enum Answer {
+enum NodeReply {
     Values(&'static [&'static [u8]]),
     Error(ErrorCode),
 }
 
-fn document() -> Value {
+fn load_document() -> Value {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/openapi.json");
     serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 
-fn resolve<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
+fn resolve_ref<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
     match value["$ref"].as_str() {
         Some(path) => document.pointer(path.strip_prefix('#').unwrap()).unwrap(),
         None => value,
@@ -34,8 +34,8 @@ fn resolve<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
 }
 
 /// Checks the parts of JSON Schema that the document uses.
-fn check(document: &Value, schema: &Value, value: &Value) {
-    let schema = resolve(document, schema);
+fn check_schema(document: &Value, schema: &Value, value: &Value) {
+    let schema = resolve_ref(document, schema);
     if let Some(allowed) = schema["enum"].as_array() {
         assert!(allowed.contains(value), "{value} is none of {allowed:?}");
     }
@@ -43,7 +43,11 @@ fn check(document: &Value, schema: &Value, value: &Value) {
         Some("string") => assert!(value.is_string(), "{value}"),
         Some("integer") => assert!(value.is_u64(), "{value}"),
         Some("array") => {
-            value.as_array().unwrap().iter().for_each(|v| check(document, &schema["items"], v));
+            value
+                .as_array()
+                .unwrap()
+                .iter()
+                .for_each(|v| check_schema(document, &schema["items"], v));
         }
         Some("object") => {
             let fields = value.as_object().unwrap();
@@ -53,7 +57,7 @@ fn check(document: &Value, schema: &Value, value: &Value) {
             for (name, field) in fields {
                 let schema = &schema["properties"][name];
                 assert!(!schema.is_null(), "{name} is not documented");
-                check(document, schema, field);
+                check_schema(document, schema, field);
             }
         }
         other => assert!(other.is_none() && schema["enum"].is_array(), "{schema}"),
@@ -61,7 +65,7 @@ fn check(document: &Value, schema: &Value, value: &Value) {
 }
 
 /// Sends one request. Returns status and body, and the operation if the node got one.
-fn call(request: &str, answer: Answer) -> (String, Value, Option<Op>) {
+fn send_request(request: &str, node_reply: NodeReply) -> (String, Value, Option<Op>) {
     let config = FrontEndConfig { limits: LIMITS, partitions: 64 };
     let mut front_end = FrontEnd::new(FrontEndProtocol::Http, config, [0; 2]);
     let context = ReadContext { now: 0, writes_are_ordered: false };
@@ -70,15 +74,15 @@ fn call(request: &str, answer: Answer) -> (String, Value, Option<Op>) {
     let mut op = None;
     if let Ok(Parsed::Frame { frame, .. }) = RequestFrame::parse(&frames, LIMITS.max_frame) {
         op = Some(frame.header.op);
-        let status = match answer {
-            Answer::Values([]) => Status::NotFound,
-            Answer::Values(_) => Status::Ok,
-            Answer::Error(code) => Status::Error(code),
+        let status = match node_reply {
+            NodeReply::Values([]) => Status::NotFound,
+            NodeReply::Values(_) => Status::Ok,
+            NodeReply::Error(code) => Status::Error(code),
         };
         let header = ReplyHeader::new(frame.header.op.to_u8(), frame.header.request_id, status);
         let mut reply = Vec::new();
         let mut writer = FrameWriter::reply(&mut reply, &header);
-        write_reply(writer.body(), frame.header.op, answer);
+        write_reply(writer.body(), frame.header.op, node_reply);
         writer.finish();
         front_end.read_replies(&mut reply, 0);
     }
@@ -89,10 +93,10 @@ fn call(request: &str, answer: Answer) -> (String, Value, Option<Op>) {
     (head[9..12].to_owned(), serde_json::from_str(body).unwrap(), op)
 }
 
-fn write_reply(body: &mut Vec<u8>, op: Op, answer: Answer) {
-    match (answer, op) {
-        (Answer::Error(_), _) => ErrorReply { retry_after_ms: 0, text: "text" }.write(body),
-        (Answer::Values(values), Op::Get) => {
+fn write_reply(body: &mut Vec<u8>, op: Op, node_reply: NodeReply) {
+    match (node_reply, op) {
+        (NodeReply::Error(_), _) => ErrorReply { retry_after_ms: 0, text: "text" }.write(body),
+        (NodeReply::Values(values), Op::Get) => {
             let mut reply = GetReplyWriter::new(body);
             for value in values {
                 reply.push(ReplySibling {
@@ -104,7 +108,7 @@ fn write_reply(body: &mut Vec<u8>, op: Op, answer: Answer) {
             }
             reply.finish(|context| context.push(1));
         }
-        (Answer::Values(values), Op::List) => {
+        (NodeReply::Values(values), Op::List) => {
             let mut page = ListPageWriter::new(body);
             for key in values {
                 page.push(ListEntry { key, siblings: 1, bytes: 1, hlc: Hlc(1) });
@@ -125,7 +129,7 @@ fn operations(document: &Value) -> Vec<(String, String, &Value, Vec<&Value>)> {
             }
             let parameters = [&item["parameters"], &operation["parameters"]].into_iter();
             let parameters = parameters.flat_map(|list| list.as_array().unwrap());
-            let parameters: Vec<_> = parameters.map(|p| resolve(document, p)).collect();
+            let parameters: Vec<_> = parameters.map(|p| resolve_ref(document, p)).collect();
             let url =
                 parameters.iter().filter(|p| p["in"] == "path").fold(path.clone(), |url, p| {
                     let name = format!("{{{}}}", p["name"].as_str().unwrap());
@@ -145,7 +149,7 @@ fn request(method: &str, url: &str, headers: &str) -> String {
 
 #[test]
 fn documented_responses_are_those_of_the_server() {
-    let document = document();
+    let document = load_document();
     let operations = operations(&document);
     assert_eq!(operations.len(), 8);
     for (url, method, operation, _) in operations {
@@ -154,22 +158,22 @@ fn documented_responses_are_those_of_the_server() {
             "GET" if url.contains("/kv/") => &[&[], &[b"a"], &[b"\xff"], &[b"a", b"\xff"]],
             _ => &[&[b"a", b"\xff"]],
         };
-        let answers = values.iter().map(|values| Answer::Values(values));
+        let node_replies = values.iter().map(|values| NodeReply::Values(values));
         let is_write = method != "GET";
-        // Only front ends make conditional writes, and not this one.
+        // Only the RESP front end makes conditional writes.
         let may_happen = |code: &ErrorCode| match code {
             ErrorCode::Changed => false,
             ErrorCode::InDoubt | ErrorCode::TooOld | ErrorCode::DiskFull => is_write,
             _ => true,
         };
-        let errors = ErrorCode::all().filter(may_happen).map(Answer::Error);
+        let errors = ErrorCode::all().filter(may_happen).map(NodeReply::Error);
         let mut seen = BTreeSet::new();
-        for answer in answers.chain(errors) {
-            let (status, body, _) = call(&request(&method, &url, ""), answer);
+        for node_reply in node_replies.chain(errors) {
+            let (status, body, _) = send_request(&request(&method, &url, ""), node_reply);
             let response = documented.get(&status);
             let response = response.unwrap_or_else(|| panic!("{method} {url}: {status}"));
-            let content = &resolve(&document, response)["content"]["application/json"];
-            check(&document, &content["schema"], &body);
+            let content = &resolve_ref(&document, response)["content"]["application/json"];
+            check_schema(&document, &content["schema"], &body);
             seen.insert(status);
         }
         assert!(documented.keys().eq(&seen), "{method} {url} returns only {seen:?}");
@@ -178,9 +182,9 @@ fn documented_responses_are_those_of_the_server() {
 
 #[test]
 fn documented_parameters_are_understood() {
-    let document = document();
+    let document = load_document();
     for (url, method, _, parameters) in operations(&document) {
-        let (ok, _, op) = call(&request(&method, &url, ""), Answer::Values(&[b"a"]));
+        let (ok, _, op) = send_request(&request(&method, &url, ""), NodeReply::Values(&[b"a"]));
         assert_eq!(ok, "200");
         for parameter in parameters.iter().filter(|p| p["in"] != "path") {
             let name = parameter["name"].as_str().unwrap();
@@ -189,10 +193,10 @@ fn documented_parameters_are_understood() {
                 Some("query") => request(&method, &format!("{url}?{name}={value}"), ""),
                 _ => request(&method, &url, &format!("{name}: {value}\r\n")),
             };
-            let (status, body, found) = call(&send(&example), Answer::Values(&[b"a"]));
+            let (status, body, found) = send_request(&send(&example), NodeReply::Values(&[b"a"]));
             assert_eq!((status.as_str(), found), ("200", op), "{name}: {example}: {body}");
             let takes_any_text = matches!(name, "prefix" | "Idempotency-Key");
-            let (status, ..) = call(&send("!"), Answer::Values(&[b"a"]));
+            let (status, ..) = send_request(&send("!"), NodeReply::Values(&[b"a"]));
             assert_eq!(status == "400", !takes_any_text, "{method} {url}, {name}: !");
         }
     }
@@ -200,11 +204,11 @@ fn documented_parameters_are_understood() {
 
 #[test]
 fn other_methods_are_refused() {
-    let document = document();
+    let document = load_document();
     for (path, item) in document["paths"].as_object().unwrap() {
         for method in ["PUT", "DELETE", "POST", "PATCH", "OPTIONS"] {
             if item[method.to_lowercase()].is_null() {
-                let (status, ..) = call(&request(method, path, ""), Answer::Values(&[]));
+                let (status, ..) = send_request(&request(method, path, ""), NodeReply::Values(&[]));
                 assert_eq!(status, "405", "{method} {path}");
             }
         }

@@ -16,15 +16,15 @@ use proptest::prelude::*;
 
 const LIMITS: Limits = Limits::new(64, 4096);
 const PARTITIONS: u32 = 16;
-/// Milliseconds.
+/// The fixed wall clock, in milliseconds since the Unix epoch.
 const NOW: u64 = 1_000_000;
 
-/// Keys with value and expiry, and a connection. Requests are answered at once.
+/// An in-memory node with one RESP connection; replies to every request at once.
 struct Node {
     front_end: FrontEnd,
     input: Vec<u8>,
     stored: BTreeMap<Vec<u8>, (Vec<u8>, Expiry)>,
-    /// The next conditional writes fail, because others write the key.
+    /// Number of upcoming conditional writes that fail with `Changed`.
     conflicts: u32,
     writes_are_ordered: bool,
 }
@@ -48,7 +48,7 @@ impl Node {
         self.front_end.take_frames()
     }
 
-    /// Sends bytes, answers all requests and returns what the client gets.
+    /// Sends bytes, serves all resulting requests and returns the client's output.
     fn send(&mut self, bytes: impl AsRef<[u8]>) -> String {
         let mut frames = self.read(bytes.as_ref());
         while !frames.is_empty() {
@@ -57,7 +57,7 @@ impl Node {
             while let Ok(Parsed::Frame { frame, consumed }) =
                 RequestFrame::parse(rest, LIMITS.max_frame)
             {
-                self.answer(&frame, &mut replies);
+                self.serve_request(&frame, &mut replies);
                 rest = &rest[consumed..];
             }
             assert!(rest.is_empty());
@@ -74,7 +74,7 @@ impl Node {
         self.send(encode(command))
     }
 
-    fn answer(&mut self, frame: &RequestFrame<'_>, replies: &mut Vec<u8>) {
+    fn serve_request(&mut self, frame: &RequestFrame<'_>, replies: &mut Vec<u8>) {
         let header = &frame.header;
         let request = Request::decode(frame, &LIMITS).unwrap();
         let is_conditional = header.flags.contains(RequestFlags::IF_UNCHANGED);
@@ -257,11 +257,8 @@ fn unsupported_commands_are_refused_with_the_reason() {
 #[test]
 fn resp3_has_maps_and_null() {
     let mut node = Node::new();
-    let greeting = node.call("HELLO 3");
-    assert!(
-        greeting.starts_with("%7\r\n$6\r\nserver\r\n")
-            && greeting.contains("$5\r\nproto\r\n:3\r\n")
-    );
+    let hello = node.call("HELLO 3");
+    assert!(hello.starts_with("%7\r\n$6\r\nserver\r\n") && hello.contains("$5\r\nproto\r\n:3\r\n"));
     assert_eq!(node.call("GET a"), "_\r\n");
     assert!(node.call("HELLO 2").starts_with("*14\r\n"));
     assert!(node.call("COMMAND").starts_with('*'));
@@ -270,7 +267,7 @@ fn resp3_has_maps_and_null() {
 }
 
 #[test]
-fn expiry_of_a_key_that_others_write_is_tried_again() {
+fn conflicting_expire_is_retried_up_to_a_limit() {
     let mut node = Node::new();
     node.call("SET a 1");
     node.conflicts = 3;
@@ -283,7 +280,7 @@ fn expiry_of_a_key_that_others_write_is_tried_again() {
 }
 
 /// Returns all keys and the number of calls.
-fn scan(node: &mut Node, options: &str) -> (Vec<String>, u32) {
+fn scan_all_keys(node: &mut Node, options: &str) -> (Vec<String>, u32) {
     let mut cursor = "0".to_owned();
     let mut keys = Vec::new();
     let mut calls = 0;
@@ -309,7 +306,7 @@ fn scan_returns_each_key_once() {
     for (options, count) in
         [("", 600), (" MATCH user:* COUNT 50", 300), (" MATCH *:1? COUNT 7", 20)]
     {
-        let (mut keys, calls) = scan(&mut node, options);
+        let (mut keys, calls) = scan_all_keys(&mut node, options);
         let all = keys.len();
         keys.sort();
         keys.dedup();
@@ -326,7 +323,7 @@ fn scan_splits_a_partition_with_too_many_keys_for_one_reply() {
     let keys = (0..).map(|n| format!("k{n}")).filter(is_in_partition).take(10_500);
     node.stored = keys.map(|key| (key.into_bytes(), (Vec::new(), Expiry::NEVER))).collect();
     // After two pages the partition has further keys.
-    let (mut keys, calls) = scan(&mut node, " COUNT 5000");
+    let (mut keys, calls) = scan_all_keys(&mut node, " COUNT 5000");
     keys.sort();
     assert!(keys.iter().map(|key| key.as_bytes()).eq(node.stored.keys().map(Vec::as_slice)));
     assert!(calls >= 256, "{calls}");
@@ -396,7 +393,7 @@ fn command() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn splits_of_the_input_do_not_matter(
+    fn split_input_gives_the_same_replies(
         commands in prop::collection::vec(command(), 1..12),
         cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..6),
     ) {

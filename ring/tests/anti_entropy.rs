@@ -17,7 +17,7 @@ use proptest::prelude::*;
 const ME: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);
 /// Keys that a page covers.
-const PAGE: usize = 5;
+const KEYS_PER_PAGE: usize = 5;
 const SECOND: u64 = 1_000_000;
 
 #[derive(Default, Clone)]
@@ -27,11 +27,11 @@ struct Replica {
     /// Reads of these keys fail.
     damaged: Vec<Vec<u8>>,
     listings: usize,
-    /// What the first leaf has too much.
+    /// Error added to the sum of leaf 0.
     sum_error: u64,
-    /// Written when the keys are listed.
+    /// A key that the replica writes during its next listing.
     written_on_listing: Option<Vec<u8>>,
-    /// What a listing says to have read.
+    /// The `read_bytes` that each page reports.
     read_bytes: u64,
 }
 
@@ -82,7 +82,8 @@ impl Replica {
                     self.write(ME, &key, Some(b"v"));
                 }
                 let behind = |key: &&Vec<u8>| after.as_ref().is_none_or(|after| *key > after);
-                let covered: Vec<_> = self.objects.keys().filter(behind).take(PAGE).collect();
+                let covered: Vec<_> =
+                    self.objects.keys().filter(behind).take(KEYS_PER_PAGE).collect();
                 let entries = covered.iter().filter(|key| leaves.contains(leaf_of(key_hash(key))));
                 let entries = entries.filter(|key| !self.damaged.contains(key));
                 let entries = entries.map(|key| KeyDigest {
@@ -91,7 +92,8 @@ impl Replica {
                     bytes: 1,
                 });
                 let entries = entries.filter(|entry| entry.digest != 0).collect();
-                let next = (covered.len() == PAGE).then(|| covered[PAGE - 1].clone());
+                let next =
+                    (covered.len() == KEYS_PER_PAGE).then(|| covered[KEYS_PER_PAGE - 1].clone());
                 ReplicaResponse::LeafKeys(LeafKeysPage {
                     entries,
                     next,
@@ -111,14 +113,14 @@ impl Replica {
     }
 }
 
-/// A key of this leaf.
-fn key_in(leaf: u8) -> Vec<u8> {
+/// Finds a key that hashes to `leaf`.
+fn find_key_in_leaf(leaf: u8) -> Vec<u8> {
     let keys = (0..u32::MAX).map(|n| n.to_le_bytes().to_vec());
     keys.into_iter().find(|key| leaf_of(key_hash(key)) == leaf).unwrap()
 }
 
 /// Runs a session to its end. `during_pause` happens once, when no request is in flight.
-fn run(
+fn sync_replicas(
     replicas: &mut [Replica; 2],
     is_full: bool,
     during_pause: impl FnOnce(&mut [Replica; 2]),
@@ -178,10 +180,10 @@ proptest! {
                 replicas[1 - at].merge(&[key], &object);
             }
         }
-        let report = run(&mut replicas, is_full, |_| {});
+        let report = sync_replicas(&mut replicas, is_full, |_| {});
         prop_assert!(report.is_equal());
         prop_assert_eq!(replicas[0].sums(), replicas[1].sums());
-        let again = run(&mut replicas, false, |_| {});
+        let again = sync_replicas(&mut replicas, false, |_| {});
         prop_assert_eq!(again, SessionReport::default(), "a second session finds nothing");
     }
 }
@@ -191,7 +193,7 @@ fn new_replica_gets_tombstones() {
     let mut replicas = <[Replica; 2]>::default();
     replicas[1].write(PEER, b"k", Some(b"v"));
     replicas[1].write(PEER, b"k", None);
-    assert!(run(&mut replicas, true, |_| {}).is_equal());
+    assert!(sync_replicas(&mut replicas, true, |_| {}).is_equal());
     assert_eq!(replicas[0].objects, replicas[1].objects);
 }
 
@@ -217,7 +219,7 @@ fn write_in_flight_is_not_repaired() {
         replicas[1].merge(b"k", &object);
         replicas[1].write(PEER, b"another leaf", Some(b"v"));
     };
-    let report = run(&mut replicas, false, arrive);
+    let report = sync_replicas(&mut replicas, false, arrive);
     assert_eq!(report, SessionReport::default());
     assert_eq!((replicas[0].listings, replicas[1].listings), (0, 0));
 }
@@ -227,7 +229,7 @@ fn wrong_sums_are_corrected() {
     let mut replicas = <[Replica; 2]>::default();
     replicas.iter_mut().for_each(|replica| replica.write(ME, b"k", Some(b"v")));
     replicas[1].sum_error = 5;
-    let report = run(&mut replicas, false, |_| {});
+    let report = sync_replicas(&mut replicas, false, |_| {});
     assert_eq!((report.leaves, report.keys_repaired, report.is_equal()), (1, 0, true));
     assert_eq!(replicas[1].sum_error, 0);
 }
@@ -236,8 +238,8 @@ fn wrong_sums_are_corrected() {
 fn wrong_sums_are_corrected_while_the_leaf_is_written() {
     let mut replicas = <[Replica; 2]>::default();
     replicas[1].sum_error = 5;
-    replicas[0].written_on_listing = Some(key_in(0));
-    let report = run(&mut replicas, false, |_| {});
+    replicas[0].written_on_listing = Some(find_key_in_leaf(0));
+    let report = sync_replicas(&mut replicas, false, |_| {});
     assert_eq!((report.leaves, report.keys_repaired, report.is_equal()), (1, 1, true));
     assert_eq!(replicas[1].sum_error, 0);
 }
@@ -261,7 +263,7 @@ fn wrong_size_of_a_page_does_not_close_the_throttle_for_long() {
     let mut replicas = <[Replica; 2]>::default();
     replicas[1].read_bytes = u64::MAX;
     (0..20).for_each(|key| replicas[0].write(ME, &[key], Some(b"v")));
-    let report = run(&mut replicas, false, |_| {});
+    let report = sync_replicas(&mut replicas, false, |_| {});
     assert_eq!(report.keys_repaired, 20);
     assert!(report.bytes < 1 << 30, "{report:?}");
 }
@@ -272,7 +274,7 @@ fn damaged_key_does_not_keep_others_from_repair() {
     (0..20).for_each(|key| replicas[0].write(ME, &[key], Some(b"v")));
     replicas[1].write(PEER, &[7], Some(b"v"));
     replicas[0].damaged.push(vec![7]);
-    let report = run(&mut replicas, false, |_| {});
+    let report = sync_replicas(&mut replicas, false, |_| {});
     assert_eq!((report.keys_repaired, report.keys_failed), (19, 1));
     assert!(!report.is_equal());
     assert_eq!(replicas[1].objects.len(), 20);

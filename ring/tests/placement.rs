@@ -21,9 +21,9 @@ fn table(partitions: u32, max_replicas: u8, nodes: Vec<PlacedNode>) -> Placement
     PlacementTable::create(Epoch(1), partitions, max_replicas, nodes).unwrap()
 }
 
-/// Lists have distinct nodes; a shorter list is the beginning of a longer one; replicas and
-/// fallbacks together are all nodes with a weight.
-fn check_lists(table: &PlacementTable) {
+/// Preference lists have distinct nodes; a shorter list is the beginning of a longer one; replicas
+/// and fallbacks together are all nodes with a weight.
+fn check_preference_lists(table: &PlacementTable) {
     for partition in (0..table.partitions()).map(|p| PartitionId(p as u16)) {
         let list = table.preference_list(partition, table.max_replicas());
         assert_eq!(list.iter().collect::<BTreeSet<_>>().len(), list.len());
@@ -214,7 +214,7 @@ proptest! {
                 table = table.rebalance(Epoch(2), nodes).unwrap();
                 prop_assert_eq!(&table, &again);
             }
-            check_lists(&table);
+            check_preference_lists(&table);
             let balance = table.balance();
             prop_assert_eq!(balance.racks_violated, 0);
             prop_assert!(balance.max_quota_gap <= 1, "{:?}", balance);
@@ -228,7 +228,7 @@ proptest! {
     }
 
     #[test]
-    fn corrupt_table_is_refused(at: prop::sample::Index, bit in 0_u32..8) {
+    fn corrupt_placement_table_is_refused(at: prop::sample::Index, bit in 0_u32..8) {
         let mut bytes = Vec::new();
         table(16, 3, nodes(4, 2)).encode(&mut bytes);
         let at = at.index(bytes.len());

@@ -13,7 +13,7 @@ use coronet_ring::topology::log::{Output, TopologyLog};
 use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable, Topology};
 
 const DEFAULT_SEEDS: Range<u64> = 0..100;
-const STEPS: usize = 5000;
+const STEPS_PER_SEED: usize = 5000;
 const TICK_MICROS: u64 = 50_000;
 
 /// SplitMix64, the only source of randomness.
@@ -42,14 +42,14 @@ fn placed(node: NodeId) -> PlacedNode {
 }
 
 struct SimNode {
-    /// `None` while it is down.
+    /// `None` while the node is down.
     log: Option<TopologyLog>,
     disk: Option<Vec<u8>>,
-    /// Not carried out yet; the first may be partly written.
+    /// Outputs that wait for execution; the first may be partly written.
     outputs: VecDeque<Output>,
-    /// By log or gossip.
+    /// The newest topology that the node has received, from the log or by gossip.
     known: Topology,
-    was_founder: bool,
+    is_initial_node: bool,
 }
 
 struct World {
@@ -63,15 +63,15 @@ struct World {
     /// Every version that a node has published.
     versions: BTreeMap<u64, Vec<u8>>,
     next_id: u128,
-    /// Disks that are gone while the log may still count on them.
+    /// Nodes that lost their disk while they may still be voters or members.
     lost: BTreeSet<NodeId>,
 }
 
 impl World {
     fn new(seed: u64) -> World {
         let mut rng = Rng(seed);
-        let founders = [1, 1, 2, 3, 3, 5, 6][rng.below(7)];
-        let nodes: Vec<_> = (1..=founders).map(|id| placed(NodeId(id))).collect();
+        let initial_nodes = [1, 1, 2, 3, 3, 5, 6][rng.below(7)];
+        let nodes: Vec<_> = (1..=initial_nodes).map(|id| placed(NodeId(id))).collect();
         let first = Topology::first(PlacementTable::create(Epoch(1), 4, 3, nodes).unwrap());
         let mut world = World {
             rng,
@@ -81,25 +81,30 @@ impl World {
             messages: Vec::new(),
             cut_off: BTreeSet::new(),
             versions: BTreeMap::new(),
-            next_id: founders + 1,
+            next_id: initial_nodes + 1,
             lost: BTreeSet::new(),
         };
-        (1..=founders).for_each(|id| world.add(NodeId(id), true));
+        (1..=initial_nodes).for_each(|id| world.add_node(NodeId(id), true));
         world
     }
 
-    fn add(&mut self, id: NodeId, was_founder: bool) {
-        let log = match was_founder {
+    fn add_node(&mut self, id: NodeId, is_initial_node: bool) {
+        let log = match is_initial_node {
             true => TopologyLog::found(id, self.first.clone()),
             false => TopologyLog::new(id),
         };
         let known = self.first.clone();
-        let node =
-            SimNode { log: Some(log), disk: None, outputs: VecDeque::new(), known, was_founder };
+        let node = SimNode {
+            log: Some(log),
+            disk: None,
+            outputs: VecDeque::new(),
+            known,
+            is_initial_node,
+        };
         self.nodes.insert(id, node);
     }
 
-    fn pick(&mut self) -> NodeId {
+    fn pick_node(&mut self) -> NodeId {
         let at = self.rng.below(self.nodes.len());
         *self.nodes.keys().nth(at).unwrap()
     }
@@ -121,8 +126,8 @@ impl World {
         }
     }
 
-    /// Carries out the oldest output of a node.
-    fn carry_out(&mut self, id: NodeId) {
+    /// Executes the oldest output of a node.
+    fn run_output(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(Output { save, topology, send }) = node.outputs.pop_front() else { return };
         if save.is_some() {
@@ -141,7 +146,7 @@ impl World {
         self.messages.extend(send.into_iter().map(|(to, bytes)| (id, to, bytes)));
     }
 
-    fn deliver(&mut self) {
+    fn deliver_message(&mut self) {
         if self.messages.is_empty() {
             return;
         }
@@ -168,12 +173,11 @@ impl World {
         }
     }
 
-    fn crash(&mut self, id: NodeId) {
+    fn crash_node(&mut self, id: NodeId) {
         let torn = self.rng.next() as usize;
         let node = self.nodes.get_mut(&id).unwrap();
         node.log = None;
-        // What is being written replaces the old state as a whole or not at all, and a part of it
-        // is never taken for the whole.
+        // A torn write of the state must never decode as a complete state.
         if let Some(Output { save: Some(bytes), .. }) = node.outputs.front()
             && let Some(part) = bytes.get(..torn % bytes.len())
         {
@@ -182,19 +186,19 @@ impl World {
         node.outputs.clear();
     }
 
-    fn restart(&mut self, id: NodeId) {
+    fn restart_node(&mut self, id: NodeId) {
         let first = self.first.clone();
         let node = self.nodes.get_mut(&id).unwrap();
         if node.log.is_none() {
             node.log = Some(match &node.disk {
                 Some(stored) => TopologyLog::restore(id, stored).unwrap(),
-                None if node.was_founder => TopologyLog::found(id, first),
+                None if node.is_initial_node => TopologyLog::found(id, first),
                 None => TopologyLog::new(id),
             });
         }
     }
 
-    /// Loses the disk of a node for good. One at a time, until no voter counts on it any more.
+    /// Destroys a node's disk, unless an earlier lost node is still a voter or member.
     fn lose_disk(&mut self, id: NodeId) {
         let logs = || self.nodes.values().filter_map(|node| node.log.as_ref());
         let trusted: BTreeSet<NodeId> = logs().flat_map(TopologyLog::voters).collect();
@@ -220,7 +224,7 @@ impl World {
     fn propose(&mut self, id: NodeId) {
         let known = self.nodes[&id].known.clone();
         let command = match (known.change(), known.target()) {
-            (None, _) => self.plan(&known),
+            (None, _) => self.plan_change(&known),
             (_, Some(target)) if self.rng.percent(10) => Command::Cancel { epoch: target.epoch() },
             (_, Some(target)) => {
                 let unfilled = target.nodes().iter().map(|node| (node.id, known.unfilled(node.id)));
@@ -230,7 +234,7 @@ impl World {
             }
             _ => Command::Finish { epoch: known.table().epoch() },
         };
-        // The node may have been shut down by now.
+        // Planning may have shut down the proposing node.
         let Some(node) = self.nodes.get_mut(&id) else { return };
         if let Some(log) = &mut node.log
             && let Ok(output) = log.propose(&command, &known)
@@ -239,7 +243,7 @@ impl World {
         }
     }
 
-    fn plan(&mut self, known: &Topology) -> Command {
+    fn plan_change(&mut self, known: &Topology) -> Command {
         let mut members: Vec<NodeId> = known.table().nodes().iter().map(|node| node.id).collect();
         let lost = members.iter().position(|id| self.lost.contains(id));
         if let Some(at) = lost.or((members.len() > 1 && self.rng.percent(40)).then_some(0)) {
@@ -254,7 +258,7 @@ impl World {
         Command::Begin { target, lost: self.lost.clone() }
     }
 
-    /// A node that runs, but is no member yet. Most of the removed ones are shut down by then.
+    /// Returns a running node that is not a member yet. Shuts down all but two removed nodes.
     fn spare_node(&mut self, known: &Topology) -> NodeId {
         let others = self.nodes.keys().copied().filter(|id| !known.nodes().contains(id));
         let (removed, spare): (Vec<_>, Vec<_>) = others.partition(|id| known.is_removed(*id));
@@ -262,28 +266,28 @@ impl World {
         spare.first().copied().unwrap_or_else(|| {
             let id = NodeId(self.next_id);
             self.next_id += 1;
-            self.add(id, false);
+            self.add_node(id, false);
             id
         })
     }
 
     fn step(&mut self) {
         self.now += self.rng.next() % TICK_MICROS;
-        let id = self.pick();
+        let id = self.pick_node();
         match self.rng.below(1000) {
-            0..380 => self.deliver(),
-            380..740 => self.carry_out(id),
+            0..380 => self.deliver_message(),
+            380..740 => self.run_output(id),
             740..840 => self.tick(id),
             840..900 => self.propose(id),
             900..954 => {
-                let other = self.pick();
+                let other = self.pick_node();
                 self.gossip(id, other);
             }
-            954..960 => self.crash(id),
-            960..985 => self.restart(id),
+            954..960 => self.crash_node(id),
+            960..985 => self.restart_node(id),
             985..988 => self.lose_disk(id),
             988..991 => {
-                self.cut_off = (0..self.rng.below(4)).map(|_| self.pick()).collect();
+                self.cut_off = (0..self.rng.below(4)).map(|_| self.pick_node()).collect();
             }
             991..995 => self.cut_off.clear(),
             _ => {
@@ -297,17 +301,17 @@ impl World {
     }
 
     /// Without faults, the cluster finishes what it began and can change again.
-    fn heal(&mut self) {
+    fn heal_cluster(&mut self) {
         self.cut_off.clear();
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
-        ids.iter().for_each(|id| self.restart(*id));
+        ids.iter().for_each(|id| self.restart_node(*id));
         let goal = self.newest().version() + 6;
         for round in 0..4000 {
             self.now += TICK_MICROS;
             for id in self.nodes.keys().copied().collect::<Vec<_>>() {
                 self.tick(id);
                 while !self.nodes[&id].outputs.is_empty() {
-                    self.carry_out(id);
+                    self.run_output(id);
                 }
             }
             for (from, to, bytes) in std::mem::take(&mut self.messages) {
@@ -315,8 +319,8 @@ impl World {
                 let output = node.log.as_mut().unwrap().receive(from, &bytes, self.now).unwrap();
                 node.outputs.push_back(output);
             }
-            let id = self.pick();
-            let other = self.pick();
+            let id = self.pick_node();
+            let other = self.pick_node();
             self.gossip(id, other);
             if round % 5 == 0 {
                 self.propose(id);
@@ -351,9 +355,9 @@ fn all_nodes_see_the_same_versions_and_none_is_lost() {
     for seed in seeds() {
         let run = std::panic::catch_unwind(|| {
             let mut world = World::new(seed);
-            (0..STEPS).for_each(|_| world.step());
+            (0..STEPS_PER_SEED).for_each(|_| world.step());
             let published = world.versions.keys().max().copied().unwrap_or(0);
-            world.heal();
+            world.heal_cluster();
             // Every version up to the newest was published once, with one content.
             assert!(world.newest().version() > published);
             published

@@ -35,9 +35,9 @@ pub enum FileKind {
 pub enum Content {
     Identity(Identity),
     CleanShutdown(CleanShutdown),
-    /// With the placement table, if there is one.
+    /// The gossip snapshot and its decoded topology, if it has one.
     ClusterView(Box<Snapshot>, Option<Box<Topology>>),
-    /// With the node that it belongs to.
+    /// Holds the id of the node that owns the log.
     TopologyLog(NodeId),
 }
 
@@ -55,7 +55,7 @@ impl FileKind {
         }
     }
 
-    /// For messages, without an article.
+    /// What messages call the file, without an article.
     pub fn description(self) -> &'static str {
         match self {
             FileKind::Identity => "identity of a data directory",
@@ -97,7 +97,7 @@ impl FileKind {
     /// Decodes a file of this kind.
     ///
     /// # Errors
-    /// What is wrong, and at which offset.
+    /// If the file is damaged or has another format version; the error gives the offset.
     pub fn read(self, bytes: &[u8]) -> Result<Content, FileError> {
         match self {
             FileKind::Identity => Identity::parse(bytes).map(Content::Identity),
@@ -244,7 +244,8 @@ mod tests {
         let check = xxhash_rust::xxh3::xxh3_64(&view[..end]);
         view[end..].copy_from_slice(&check.to_le_bytes());
         let [(_, mut identity), (_, mut mark), ..] = files();
-        (identity[8], mark[8]) = (9, 9);
+        identity[8] = 9;
+        mark[8] = 9;
         for (kind, bytes, offset) in [
             (FileKind::Identity, identity, 8),
             (FileKind::CleanShutdown, mark, 8),

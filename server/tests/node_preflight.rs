@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 /// Starts `coronetd` with `sh -c SCRIPT`, which must end with `exec "$@"`.
-fn coronetd_through(script: &str, args: &[&str]) -> Command {
+fn wrap_in_shell(script: &str, args: &[&str]) -> Command {
     let mut command = Command::new("sh");
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CORONET_") {
@@ -81,7 +81,7 @@ fn forbid_io_uring() -> io::Result<()> {
 #[allow(unsafe_code)]
 fn forbidden_io_uring_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let mut command = coronetd_through("exec \"$@\"", &dev_args(dir.path()));
+    let mut command = wrap_in_shell("exec \"$@\"", &dev_args(dir.path()));
     // SAFETY: `forbid_io_uring` makes two system calls and neither allocates nor locks.
     unsafe { command.pre_exec(forbid_io_uring) };
     let output = command.output().unwrap();
@@ -93,6 +93,6 @@ fn forbidden_io_uring_is_refused() {
 fn dev_cluster_that_cannot_start_reports_the_cause() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = [&dev_args(dir.path())[..], &["--nodes", "9"]].concat();
-    let output = coronetd_through("ulimit -n 8; exec \"$@\"", &nodes).output().unwrap();
+    let output = wrap_in_shell("ulimit -n 8; exec \"$@\"", &nodes).output().unwrap();
     assert_refusal(&output, 69, &["cannot start node 1", "open files"]);
 }

@@ -29,7 +29,7 @@ fn put(client: &Client, keys: std::ops::Range<u32>) {
     }
 }
 
-fn check(client: &Client, keys: std::ops::Range<u32>) {
+fn check_keys(client: &Client, keys: std::ops::Range<u32>) {
     for n in keys {
         let found = client.get(&key(n)).unwrap();
         assert_eq!(found.value(), Some(&value(n)[..]), "key {n}");
@@ -51,10 +51,10 @@ fn change_of_cores_keeps_all_data() {
         }
         let node = Node::start(dir.path(), &cores.to_string());
         let client = node.client();
-        check(&client, 0..total);
+        check_keys(&client, 0..total);
         put(&client, total..total + 150);
         total += 150;
-        check(&client, 0..total);
+        check_keys(&client, 0..total);
         node.stop();
     }
 }
@@ -68,13 +68,13 @@ fn acknowledged_writes_survive_kill_9() {
     for round in 0..5_u32 {
         let mut node = Node::start_on(port, &args);
         let client = node.client();
-        check(&client, 0..round * 100);
+        check_keys(&client, 0..round * 100);
         put(&client, round * 100..(round + 1) * 100);
         node.signal("-KILL");
         assert_eq!(node.wait().code(), None);
     }
     let node = Node::start(dir.path(), "1");
-    check(&node.client(), 0..500);
+    check_keys(&node.client(), 0..500);
     node.stop();
 }
 
@@ -302,7 +302,8 @@ fn node_serves_on_its_configured_address() {
     assert!(log.contains(&addr.to_string()) && log.contains("1 data cores"), "{log}");
 }
 
-/// Sends one HTTP request and returns the whole response, after which the node closes the connection.
+/// Sends one HTTP request and returns the whole response, after which the node closes the
+/// connection.
 fn exchange_http(node: &Node, request: &str) -> String {
     let mut socket = TcpStream::connect((node.addr.ip(), node.addr.port() + 2)).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -321,7 +322,7 @@ fn http_and_binary_clients_see_the_same_data() {
     client.put(b"greeting", b"hello").unwrap();
     let found = exchange_http(&node, "GET /kv/greeting HTTP/1.1\r\n\r\n");
     assert!(found.starts_with("HTTP/1.1 200 OK\r\n") && found.contains(r#""value":"hello""#));
-    // Arrives in many pieces.
+    // The request is large enough to arrive in many receives.
     let value = "large ".repeat(200_000);
     let head = format!("Content-Type: text/plain\r\nContent-Length: {}", value.len());
     let put = format!("PUT /kv/large HTTP/1.1\r\n{head}\r\n\r\n{value}");

@@ -11,7 +11,7 @@ use std::time::Duration;
 use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE, TaskClass};
 use coronet_server::rt::{self, CoresConfig, RtEnv};
 
-fn on_core<F, Fut, T>(test: F) -> T
+fn run_on_core<F, Fut, T>(test: F) -> T
 where
     F: FnOnce(RtEnv) -> Fut + Send + 'static,
     Fut: Future<Output = T> + 'static,
@@ -47,7 +47,7 @@ async fn poll_once<F: Future>(future: F) -> Option<F::Output> {
 fn written_data_is_read_back() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("deep/er/file");
-    on_core(|env| async move {
+    run_on_core(|env| async move {
         let dir = path.parent().unwrap();
         env.create_dir_all(dir).await.unwrap();
         env.create_dir_all(dir).await.unwrap();
@@ -80,7 +80,7 @@ fn written_data_is_read_back() {
 fn files_are_linked_renamed_and_removed() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().to_owned();
-    on_core(|env| async move {
+    run_on_core(|env| async move {
         let at = |name: &str| root.join(name);
         for name in ["b", "a"] {
             env.open(&at(name), OpenMode::CreateNew).await.unwrap();
@@ -108,7 +108,7 @@ fn files_are_linked_renamed_and_removed() {
 fn dropped_operations_keep_their_memory_until_completion() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("dropped-in-flight");
-    on_core(|env| async move {
+    run_on_core(|env| async move {
         let file = env.open(&path, OpenMode::CreateNew).await.unwrap();
         file.write_at(0, pattern(256, 1)).await.0.unwrap();
         for round in 0..200u8 {
@@ -136,7 +136,7 @@ fn dropped_operations_keep_their_memory_until_completion() {
 fn opening_for_writing_waits_for_the_last_write() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("file");
-    on_core(|env| async move {
+    run_on_core(|env| async move {
         let pages = 4096;
         let file = env.open(&path, OpenMode::CreateNew).await.unwrap();
         file.write_at(0, pattern(pages, 1)).await.0.unwrap();
@@ -154,7 +154,7 @@ fn opening_for_writing_waits_for_the_last_write() {
 fn operations_beyond_the_ring_size_complete() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("file");
-    on_core(|env| async move {
+    run_on_core(|env| async move {
         let file = env.open(&path, OpenMode::CreateNew).await.unwrap();
         let pages = 2000; // several times the ring's depth
         let writes = (0..pages).map(|page| {

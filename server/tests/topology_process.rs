@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use coronet_net::client::blocking::Client;
-use coronet_net::client::{Client as AsyncClient, RequestOptions};
+use coronet_net::client::{self, RequestOptions};
 use coronet_net::{Quorum, QuorumMode};
 use coronet_ring::gossip::snapshot;
 use coronet_ring::topology::Command;
@@ -27,7 +27,7 @@ struct Nodes {
 
 impl Nodes {
     /// A cluster of one node, which others can join.
-    fn found() -> Nodes {
+    fn bootstrap() -> Nodes {
         let mut nodes = Nodes { dir: create_dir(), running: Vec::new() };
         let peer = format!("127.0.0.1:{}", free_port());
         nodes.start(&[("LISTEN_PEERS", &peer), ("CLUSTER_INITIAL_NODES", &peer)]);
@@ -66,7 +66,7 @@ impl Nodes {
     }
 
     fn view_of(node: &Node) -> (Topology, Vec<PlacedNode>) {
-        let view = snapshot::decode(&pinned(node).cluster_view().unwrap());
+        let view = snapshot::decode(&connect_pinned(node).cluster_view().unwrap());
         let delta = view.unwrap().delta;
         let members = delta.members.into_iter();
         let placed =
@@ -76,7 +76,7 @@ impl Nodes {
 
     /// Moves the data to `count` nodes, without `leaving`, and waits until it has moved.
     fn rebalance(&self, count: usize, leaving: Option<NodeId>) {
-        wait("the members know each other", || {
+        wait_until("the members know each other", || {
             let others = self.view().1.into_iter().filter(|node| Some(node.id) != leaving);
             others.count() == count
         });
@@ -85,18 +85,18 @@ impl Nodes {
         let epoch = Epoch(topology.table().epoch().0 + 1);
         let target = topology.table().rebalance(epoch, nodes).unwrap();
         let begin = Command::Begin { target, lost: BTreeSet::new() };
-        pinned(self.running.last().unwrap()).change_topology(&begin).unwrap();
-        wait("the data moves", || {
+        connect_pinned(self.running.last().unwrap()).change_topology(&begin).unwrap();
+        wait_until("the data moves", || {
             let mut known = self.running.iter().map(|node| Self::view_of(node).0);
             known.all(|known| known.table().epoch() == epoch && known.change().is_none())
         });
     }
 
     /// Reads the keys of all clients through each node with a strict quorum.
-    fn check(&self, written: &[u32]) {
+    fn check_keys(&self, written: &[u32]) {
         let strict = RequestOptions::new().quorum_mode(QuorumMode::Strict).r(Quorum::MAJORITY);
         for node in &self.running {
-            let client = pinned(node);
+            let client = connect_pinned(node);
             for (number, count) in (0..).zip(written) {
                 for n in 0..*count {
                     let found = client.get_with(&key(number, n), &strict).unwrap();
@@ -112,15 +112,15 @@ impl Nodes {
 }
 
 /// A client that sends all requests to one node.
-fn pinned(node: &Node) -> Client {
+fn connect_pinned(node: &Node) -> Client {
     Client::connect_with(
-        AsyncClient::builder().pinned().request_timeout(TIMEOUT),
+        client::Client::builder().pinned().request_timeout(TIMEOUT),
         node.addr.to_string(),
     )
     .unwrap()
 }
 
-fn wait(what: &str, mut done: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !done() {
         assert!(started.elapsed() < TIMEOUT, "timed out: {what}");
@@ -132,12 +132,12 @@ fn key(client: u32, n: u32) -> Vec<u8> {
     format!("{client}/{n}").into_bytes()
 }
 
-/// Runs `change` while clients write keys and read them back. Returns how many each has written; fails
-/// if any request does.
-fn under_load(addresses: &[String], change: impl FnOnce()) -> Vec<u32> {
+/// Runs `change` while clients write keys and read them back. Returns how many each has written;
+/// fails if any request does.
+fn run_under_load(addresses: &[String], change: impl FnOnce()) -> Vec<u32> {
     let stop = AtomicBool::new(false);
     let run_client = |number: u32| {
-        let settings = AsyncClient::builder().request_timeout(TIMEOUT);
+        let settings = client::Client::builder().request_timeout(TIMEOUT);
         let client = Client::connect_with(settings, addresses.to_vec()).unwrap();
         let mut count = 0;
         while !stop.load(Ordering::Relaxed) {
@@ -162,33 +162,39 @@ fn under_load(addresses: &[String], change: impl FnOnce()) -> Vec<u32> {
 
 #[test]
 fn one_node_grows_to_three_under_load() {
-    let mut nodes = Nodes::found();
+    let mut nodes = Nodes::bootstrap();
     let addresses = nodes.addresses();
-    let written = under_load(&addresses, || {
+    let written = run_under_load(&addresses, || {
         nodes.join();
         nodes.join();
         nodes.rebalance(3, None);
     });
     assert!(written.iter().all(|count| *count > 0), "{written:?}");
-    nodes.check(&written);
+    nodes.check_keys(&written);
     // Every key now survives the loss of any node.
     drop(nodes.running.remove(0));
-    wait("the others notice", || {
-        pinned(&nodes.running[0]).topology().unwrap().unwrap().nodes.iter().any(|node| !node.alive)
+    wait_until("the others notice", || {
+        connect_pinned(&nodes.running[0])
+            .topology()
+            .unwrap()
+            .unwrap()
+            .nodes
+            .iter()
+            .any(|node| !node.alive)
     });
-    nodes.check(&written);
+    nodes.check_keys(&written);
 }
 
 #[test]
 fn node_leaves_a_cluster_of_four_under_load() {
-    let mut nodes = Nodes::found();
+    let mut nodes = Nodes::bootstrap();
     (0..3).for_each(|_| nodes.join());
     nodes.rebalance(4, None);
     let leaving = nodes.running[0].client().layout().node_id();
-    let written = under_load(&nodes.addresses(), || nodes.rebalance(3, Some(leaving)));
+    let written = run_under_load(&nodes.addresses(), || nodes.rebalance(3, Some(leaving)));
     assert!(written.iter().all(|count| *count > 0), "{written:?}");
     let left = nodes.running.remove(0);
     left.signal("-TERM");
-    nodes.check(&written);
+    nodes.check_keys(&written);
     assert!(nodes.view().0.is_removed(leaving));
 }

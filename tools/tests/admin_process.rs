@@ -18,7 +18,7 @@ fn read_counter(addr: &str, name: &str) -> u64 {
     stats[name].as_u64().unwrap_or_else(|| panic!("no counter {name}"))
 }
 
-fn fill(addr: &str, scratch: &Path, count: usize, bytes: usize) {
+fn load_files(addr: &str, scratch: &Path, count: usize, bytes: usize) {
     let tree = scratch.join("tree");
     fs::create_dir_all(&tree).unwrap();
     for n in 0..count {
@@ -28,7 +28,7 @@ fn fill(addr: &str, scratch: &Path, count: usize, bytes: usize) {
     run_ok(addr, &["load", "--quiet", tree.to_str().unwrap()]);
 }
 
-fn verify(addr: &str, scratch: &Path) -> bool {
+fn has_all_files(addr: &str, scratch: &Path) -> bool {
     let tree = scratch.join("tree");
     run(addr, &["verify", "--quiet", tree.to_str().unwrap()]).status.success()
 }
@@ -69,7 +69,7 @@ fn checkpoint_is_consistent_and_can_be_restored() {
     let server = Server::start_with(&dir, &SETTINGS);
     let addr = &server.addr;
     // 19 MiB, many times the size of a memtable.
-    fill(addr, scratch.path(), 300, 64 << 10);
+    load_files(addr, scratch.path(), 300, 64 << 10);
     run_ok(addr, &["keyspace", "create", "carts"]);
     run_ok(addr, &["put", "--keyspace", "carts", "mine", "full"]);
     run_ok(addr, &["checkpoint", "before"]);
@@ -96,7 +96,7 @@ fn checkpoint_is_consistent_and_can_be_restored() {
     let restored = scratch.path().join("restored");
     fs::rename(&copy, &restored).unwrap();
     let server = Server::start_with(&restored, &SETTINGS);
-    assert!(verify(&server.addr, scratch.path()));
+    assert!(has_all_files(&server.addr, scratch.path()));
     assert_eq!(run(&server.addr, &["get", "later"]).status.code(), Some(3));
     let value = run_ok(&server.addr, &["get", "--keyspace", "carts", "mine"]);
     assert_eq!(value, b"full", "the checkpoint lacks the keyspace");
@@ -106,7 +106,7 @@ fn checkpoint_is_consistent_and_can_be_restored() {
     // The original data directory is unchanged.
     let server = Server::start_with(&dir, &SETTINGS);
     assert_eq!(run_ok(&server.addr, &["get", "later"]), b"not in it");
-    assert!(verify(&server.addr, scratch.path()));
+    assert!(has_all_files(&server.addr, scratch.path()));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn scrub_finds_damage_and_loss_can_be_accepted() {
     let dir = scratch.path().join("data");
     let server = Server::start_with(&dir, &SETTINGS);
     let addr = &server.addr;
-    fill(addr, scratch.path(), 300, 64 << 10);
+    load_files(addr, scratch.path(), 300, 64 << 10);
     assert_eq!(run(addr, &["scrub"]).status.code(), Some(2), "needs an option");
     run_ok(addr, &["scrub", "--rate", "0"]);
     let off = run(addr, &["scrub", "--now"]);
@@ -163,13 +163,13 @@ fn scrub_finds_damage_and_loss_can_be_accepted() {
     let found = run(addr, &["scrub", "--now", "--wait"]);
     assert_eq!(found.status.code(), Some(8), "{found:?}");
     assert!(read_counter(addr, "engine.quarantined_ranges") > 0);
-    assert!(!verify(addr, scratch.path()), "a quarantined key was read without an error");
+    assert!(!has_all_files(addr, scratch.path()), "a quarantined key was read without an error");
 
     assert_eq!(run(addr, &["accept-loss"]).status.code(), Some(2), "it needs --yes");
     run_ok(addr, &["accept-loss", "--yes"]);
     assert_eq!(read_counter(addr, "engine.quarantined_ranges"), 0);
     // Writing the keys again restores them.
-    fill(addr, scratch.path(), 300, 64 << 10);
-    assert!(verify(addr, scratch.path()));
+    load_files(addr, scratch.path(), 300, 64 << 10);
+    assert!(has_all_files(addr, scratch.path()));
     assert!(server.stop().success());
 }

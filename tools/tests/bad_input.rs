@@ -26,7 +26,7 @@ struct RawClient {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Answer {
+enum Outcome {
     Reply(u64, Status),
     Closed,
 }
@@ -42,8 +42,8 @@ impl RawClient {
     /// Connects and sends HELLO.
     fn connect_with_hello(server: &Server) -> (RawClient, HelloReply) {
         let mut client = RawClient::connect(server);
-        client.send(&frame(&Request::Hello(Hello::new(CoreId::ANY, "bad input test")), 1));
-        let reply = client.reply(|reply| {
+        client.send(&encode_frame(&Request::Hello(Hello::new(CoreId::ANY, "bad input test")), 1));
+        let reply = client.read_reply(|reply| {
             assert_eq!(reply.header.status, Status::Ok);
             HelloReply::decode(reply.body).unwrap()
         });
@@ -55,7 +55,7 @@ impl RawClient {
         let _ = self.stream.write_all(bytes);
     }
 
-    fn reply<R>(&mut self, read: impl FnOnce(&ReplyFrame<'_>) -> R) -> Option<R> {
+    fn read_reply<R>(&mut self, read: impl FnOnce(&ReplyFrame<'_>) -> R) -> Option<R> {
         loop {
             if let Parsed::Frame { frame, consumed } =
                 ReplyFrame::parse(&self.input, MAX_REPLY_BYTES).expect("a sound reply")
@@ -69,39 +69,39 @@ impl RawClient {
                 Ok(0) => return None,
                 Ok(read) => self.input.extend_from_slice(&chunk[..read]),
                 Err(e) if e.kind() == ErrorKind::ConnectionReset => return None,
-                Err(e) => panic!("no answer: {e}"),
+                Err(e) => panic!("no reply: {e}"),
             }
         }
     }
 
-    fn answer(&mut self) -> Answer {
-        let reply = self.reply(|reply| {
+    fn read_outcome(&mut self) -> Outcome {
+        let reply = self.read_reply(|reply| {
             if let Status::Error(code) = reply.header.status {
                 let error = ErrorReply::decode(reply.body).expect("an error body");
                 assert!(!error.text.is_empty(), "{code} without a text");
             }
-            Answer::Reply(reply.header.request_id, reply.header.status)
+            Outcome::Reply(reply.header.request_id, reply.header.status)
         });
-        reply.unwrap_or(Answer::Closed)
+        reply.unwrap_or(Outcome::Closed)
     }
 
     /// Reads until the server closes the connection.
     fn drain(&mut self) {
-        while self.reply(|_| ()).is_some() {}
+        while self.read_reply(|_| ()).is_some() {}
     }
 
     fn expect_error(&mut self, bytes: &[u8], code: ErrorCode) {
         self.send(bytes);
-        assert_eq!(self.answer(), Answer::Reply(9, Status::Error(code)));
+        assert_eq!(self.read_outcome(), Outcome::Reply(9, Status::Error(code)));
     }
 
     fn ping(&mut self) {
-        self.send(&frame(&Request::Ping(b"still there?"), 77));
-        assert_eq!(self.answer(), Answer::Reply(77, Status::Ok));
+        self.send(&encode_frame(&Request::Ping(b"still there?"), 77));
+        assert_eq!(self.read_outcome(), Outcome::Reply(77, Status::Ok));
     }
 }
 
-fn frame(request: &Request<'_>, id: u64) -> Vec<u8> {
+fn encode_frame(request: &Request<'_>, id: u64) -> Vec<u8> {
     let mut out = Vec::new();
     request.encode(&RequestHeader::new(request.op(), id), None, &mut out);
     out
@@ -124,12 +124,12 @@ fn modify_frame(mut frame: Vec<u8>, change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8
     frame
 }
 
-fn put(key: &[u8], value: &[u8]) -> Vec<u8> {
-    frame(&Request::Put(PutBody { key, context: &[], value }), 9)
+fn encode_put(key: &[u8], value: &[u8]) -> Vec<u8> {
+    encode_frame(&Request::Put(PutBody { key, context: &[], value }), 9)
 }
 
-fn get(key: &[u8]) -> Vec<u8> {
-    frame(&Request::Get { key }, 9)
+fn encode_get(key: &[u8]) -> Vec<u8> {
+    encode_frame(&Request::Get { key }, 9)
 }
 
 /// Starts a server and stores the value that [`assert_serves`] checks.
@@ -153,26 +153,35 @@ fn connection_is_usable_after_rejected_requests() {
     let scratch = tempfile::tempdir().unwrap();
     let mut server = start_server(&scratch);
     let (mut client, hello) = RawClient::connect_with_hello(&server);
-    client.expect_error(&modify_frame(get(b"k"), |f| f[8] = 99), ErrorCode::UnsupportedVersion);
+    client.expect_error(
+        &modify_frame(encode_get(b"k"), |f| f[8] = 99),
+        ErrorCode::UnsupportedVersion,
+    );
     client.ping();
-    client.expect_error(&modify_frame(get(b"k"), |f| f[9] = 200), ErrorCode::UnknownOp);
+    client.expect_error(&modify_frame(encode_get(b"k"), |f| f[9] = 200), ErrorCode::UnknownOp);
     client.ping();
-    client.expect_error(&modify_frame(get(b"k"), |f| f[11] |= 0x40), ErrorCode::InvalidArgument);
+    client.expect_error(
+        &modify_frame(encode_get(b"k"), |f| f[11] |= 0x40),
+        ErrorCode::InvalidArgument,
+    );
     client.ping();
     client.expect_error(&frame_with_body(Op::Get, &100u32.to_le_bytes()), ErrorCode::BadFrame);
     client.expect_error(&frame_with_body(Op::Put, b"\x05"), ErrorCode::BadFrame);
     client.expect_error(&frame_with_body(Op::Stats, b"unexpected"), ErrorCode::BadFrame);
-    client.expect_error(&get(b""), ErrorCode::InvalidArgument);
+    client.expect_error(&encode_get(b""), ErrorCode::InvalidArgument);
     client.ping();
     let Limits { max_key, max_value, .. } = hello.limits;
     let long_key = vec![b'k'; max_key as usize + 1];
-    client.expect_error(&get(&long_key), ErrorCode::KeyTooLarge);
-    client.expect_error(&put(&long_key, b""), ErrorCode::KeyTooLarge);
+    client.expect_error(&encode_get(&long_key), ErrorCode::KeyTooLarge);
+    client.expect_error(&encode_put(&long_key, b""), ErrorCode::KeyTooLarge);
     client.ping();
-    client.expect_error(&put(b"k", &vec![1; max_value as usize + 1]), ErrorCode::ValueTooLarge);
+    client.expect_error(
+        &encode_put(b"k", &vec![1; max_value as usize + 1]),
+        ErrorCode::ValueTooLarge,
+    );
     client.ping();
     let forged_context = PutBody { key: b"canary", context: &[9; 40], value: b"gone?" };
-    client.expect_error(&frame(&Request::Put(forged_context), 9), ErrorCode::BadContext);
+    client.expect_error(&encode_frame(&Request::Put(forged_context), 9), ErrorCode::BadContext);
     client.ping();
     assert_serves(&mut server);
     assert!(server.stop().success());
@@ -186,10 +195,10 @@ fn largest_key_and_value_are_stored() {
     let Limits { max_key, max_value, .. } = hello.limits;
     let key = vec![b'k'; max_key as usize];
     let value = Random(5).bytes(max_value as usize);
-    client.send(&put(&key, &value));
-    assert_eq!(client.answer(), Answer::Reply(9, Status::Ok));
-    client.send(&get(&key));
-    let equal = client.reply(|reply| {
+    client.send(&encode_put(&key, &value));
+    assert_eq!(client.read_outcome(), Outcome::Reply(9, Status::Ok));
+    client.send(&encode_get(&key));
+    let equal = client.read_reply(|reply| {
         let versions = coronet_net::codec::GetReply::decode(reply.body).unwrap();
         versions.iter().next().is_some_and(|version| version.value == value)
     });
@@ -205,8 +214,8 @@ fn connection_is_closed_after_invalid_frame() {
     let closed = |mut client: RawClient, bytes: &[u8], code| {
         client.send(bytes);
         // Neither the request id nor the position of the next frame is known.
-        assert_eq!(client.answer(), Answer::Reply(0, Status::Error(code)));
-        assert_eq!(client.answer(), Answer::Closed);
+        assert_eq!(client.read_outcome(), Outcome::Reply(0, Status::Error(code)));
+        assert_eq!(client.read_outcome(), Outcome::Closed);
     };
     // Lengths below that of a header and above the limit.
     let lengths = [
@@ -222,24 +231,24 @@ fn connection_is_closed_after_invalid_frame() {
             } else {
                 RawClient::connect(&server)
             };
-            let mut bytes = get(b"k");
+            let mut bytes = encode_get(b"k");
             bytes[..4].copy_from_slice(&length.to_le_bytes());
             closed(client, &bytes, code);
         }
     }
     // A checksum mismatch.
-    let mut bytes = put(b"canary", b"damaged");
+    let mut bytes = encode_put(b"canary", b"damaged");
     *bytes.last_mut().unwrap() ^= 1;
     closed(RawClient::connect_with_hello(&server).0, &bytes, ErrorCode::BadFrame);
     // Before HELLO a large frame is rejected as soon as its header has arrived.
-    let large = put(b"canary", &vec![0; 100 << 10]);
+    let large = encode_put(b"canary", &vec![0; 100 << 10]);
     closed(RawClient::connect(&server), &large[..HEADER_BYTES], ErrorCode::FrameTooLarge);
     let mut client = RawClient::connect(&server);
     client.send(&large);
     client.drain();
     // Before HELLO no other request is accepted.
     let mut client = RawClient::connect(&server);
-    client.expect_error(&put(b"canary", b"without HELLO"), ErrorCode::HelloRequired);
+    client.expect_error(&encode_put(b"canary", b"without HELLO"), ErrorCode::HelloRequired);
     assert_serves(&mut server);
     assert!(server.stop().success());
 }
@@ -248,17 +257,17 @@ fn connection_is_closed_after_invalid_frame() {
 fn truncated_frames_are_ignored() {
     let scratch = tempfile::tempdir().unwrap();
     let mut server = start_server(&scratch);
-    let whole = put(b"canary", b"half");
+    let whole = encode_put(b"canary", b"half");
     for cut in 0..whole.len() {
         let (mut client, _) = RawClient::connect_with_hello(&server);
         client.send(&whole[..cut]);
     }
     // A frame that arrives byte by byte is valid.
     let (mut client, _) = RawClient::connect_with_hello(&server);
-    for byte in put(b"slow", b"but whole") {
+    for byte in encode_put(b"slow", b"but whole") {
         client.stream.write_all(&[byte]).unwrap();
     }
-    assert_eq!(client.answer(), Answer::Reply(9, Status::Ok));
+    assert_eq!(client.read_outcome(), Outcome::Reply(9, Status::Ok));
     assert_eq!(run_ok(&server.addr, &["get", "slow"]), b"but whole");
     assert_serves(&mut server);
     assert!(server.stop().success());
@@ -321,7 +330,7 @@ fn server_works_with_ten_thousand_half_open_connections() {
     let mut server = start_server(&scratch);
     let count = 10_000.min(max_files.saturating_sub(500));
     eprintln!("{count} connections; {max_files} open files allowed on each side");
-    let hello = frame(&Request::Hello(Hello::new(CoreId::ANY, "half open")), 1);
+    let hello = encode_frame(&Request::Hello(Hello::new(CoreId::ANY, "half open")), 1);
     let mut connections = Vec::new();
     for number in 0..count {
         let stream =
@@ -329,7 +338,7 @@ fn server_works_with_ten_thousand_half_open_connections() {
         let sent = match number % 3 {
             0 => Ok(()),
             1 => (&stream).write_all(&hello[..7]),
-            _ => (&stream).write_all(&[&hello[..], &put(b"never", b"whole")[..20]].concat()),
+            _ => (&stream).write_all(&[&hello[..], &encode_put(b"never", b"whole")[..20]].concat()),
         };
         sent.unwrap_or_else(|e| panic!("connection {number}: {e}"));
         connections.push(stream);

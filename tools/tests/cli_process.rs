@@ -9,7 +9,7 @@ use std::process::Stdio;
 
 use support::{Random, Server, coronet, free_addresses, run, run_ok};
 
-fn json(bytes: &[u8]) -> serde_json::Value {
+fn parse_json(bytes: &[u8]) -> serde_json::Value {
     serde_json::from_slice(bytes).expect("JSON")
 }
 
@@ -20,7 +20,7 @@ fn put_stdin(addr: &str, key: &str, value: &[u8]) {
 }
 
 #[test]
-fn put_get_delete_and_contexts_work() {
+fn get_reflects_puts_and_deletes_and_foreign_context_is_refused() {
     let scratch = tempfile::tempdir().unwrap();
     let server = Server::start(&scratch.path().join("data"));
     let addr = &server.addr;
@@ -35,7 +35,7 @@ fn put_get_delete_and_contexts_work() {
     put_stdin(addr, "empty", b"");
     assert_eq!(run_ok(addr, &["get", "empty"]), b"");
 
-    let reply = json(&run_ok(addr, &["get", "--json", "greeting"]));
+    let reply = parse_json(&run_ok(addr, &["get", "--json", "greeting"]));
     assert_eq!(reply["siblings"].as_array().unwrap().len(), 1);
     assert_eq!(reply["siblings"][0]["value"], "hello world");
     assert_eq!(reply["siblings"][0]["encoding"], "utf-8");
@@ -56,7 +56,7 @@ fn put_get_delete_and_contexts_work() {
     assert_eq!(gone.stdout.len(), 0);
     let gone = run(addr, &["get", "--json", "greeting"]);
     assert_eq!(gone.status.code(), Some(3));
-    assert_eq!(json(&gone.stdout)["siblings"].as_array().unwrap().len(), 0);
+    assert_eq!(parse_json(&gone.stdout)["siblings"].as_array().unwrap().len(), 0);
 
     run_ok(addr, &["put", "buffered", "x", "--durability", "buffered"]);
     assert_eq!(run_ok(addr, &["get", "buffered"]), b"x");
@@ -78,7 +78,7 @@ fn listing_is_complete_and_resumes_at_cursor() {
     run_ok(addr, &["load", "--quiet", "--prefix", "list/", tree.to_str().unwrap()]);
     let verified =
         run_ok(addr, &["verify", "--quiet", "--json", "--prefix", "list/", tree.to_str().unwrap()]);
-    assert_eq!(json(&verified)["files"], 500);
+    assert_eq!(parse_json(&verified)["files"], 500);
 
     let listed = String::from_utf8(run_ok(addr, &["ls", "list/"])).unwrap();
     let mut listed: Vec<&str> = listed.lines().collect();
@@ -98,7 +98,7 @@ fn listing_is_complete_and_resumes_at_cursor() {
         let page = String::from_utf8(run_ok(addr, &arguments)).unwrap();
         let mut next = None;
         for line in page.lines() {
-            let line = json(line.as_bytes());
+            let line = parse_json(line.as_bytes());
             match line["key"].as_str() {
                 Some(key) => paged.push(key.to_owned()),
                 None => next = line["cursor"].as_str().map(str::to_owned),
@@ -118,23 +118,23 @@ fn listing_is_complete_and_resumes_at_cursor() {
     let found =
         run(addr, &["verify", "--quiet", "--json", "--prefix", "list/", tree.to_str().unwrap()]);
     assert_eq!(found.status.code(), Some(8));
-    let found = json(&found.stdout);
+    let found = parse_json(&found.stdout);
     assert_eq!(found["missing"], 1);
     assert_eq!(found["different"], 1);
     assert!(server.stop().success());
 }
 
 #[test]
-fn stats_route_and_bench_work() {
+fn stats_route_and_bench_print_valid_json() {
     let scratch = tempfile::tempdir().unwrap();
     let server = Server::start(&scratch.path().join("data"));
     let addr = &server.addr;
-    assert!(json(&run_ok(addr, &["stats", "--json"])).is_object());
+    assert!(parse_json(&run_ok(addr, &["stats", "--json"])).is_object());
     assert!(!run_ok(addr, &["stats"]).is_empty());
-    let route = json(&run_ok(addr, &["route", "--json", "some key"]));
+    let route = parse_json(&run_ok(addr, &["route", "--json", "some key"]));
     assert!(route["partition"].is_u64(), "{route}");
     assert!(route["core"].is_u64(), "{route}");
-    let again = json(&run_ok(addr, &["route", "--json", "some key"]));
+    let again = parse_json(&run_ok(addr, &["route", "--json", "some key"]));
     assert_eq!(route["partition"], again["partition"]);
     let bench = run_ok(
         addr,
@@ -158,7 +158,7 @@ fn stats_route_and_bench_work() {
             "zipfian",
         ],
     );
-    let bench = json(&bench);
+    let bench = parse_json(&bench);
     assert_eq!(bench["requests"], 3000);
     assert_eq!(bench["errors"].as_object().unwrap().len(), 0, "{bench}");
     assert_eq!(bench["get"]["missing"], 0, "{bench}");

@@ -17,12 +17,12 @@ const UNUSED_ADDR: &str = "127.0.0.1:1";
 /// Generous, because the machine may be busy.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn datadir(verb: &str, paths: &[&Path]) -> Output {
+fn run_datadir(verb: &str, paths: &[&Path]) -> Output {
     let paths = paths.iter().map(|path| path.to_str().unwrap());
     run(UNUSED_ADDR, &["datadir", verb].into_iter().chain(paths).collect::<Vec<_>>())
 }
 
-fn json(verb: &str, path: &Path) -> Vec<Value> {
+fn run_json(verb: &str, path: &Path) -> Vec<Value> {
     let output = run(UNUSED_ADDR, &["datadir", verb, "--json", path.to_str().unwrap()]);
     assert!(output.stderr.is_empty(), "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
@@ -35,7 +35,7 @@ fn output_text(output: &Output) -> (String, String) {
 }
 
 /// Writes 5 MiB, several times the size of a memtable, to create SSTables.
-fn fill(server: &Server) {
+fn fill_node(server: &Server) {
     let bench = ["bench", "--keys", "80", "--value-size", "65536", "--load-only", "--quiet"];
     run_ok(&server.addr, &bench);
 }
@@ -46,7 +46,7 @@ fn create_data_dir(dir: &Path) {
     let small = ("CORONET_MEMORY_MEMTABLE", "1 MiB");
     let server = Server::start_with(dir, &[small]);
     run_ok(&server.addr, &["keyspace", "create", "docs", "--ttl", "300d"]);
-    fill(&server);
+    fill_node(&server);
     assert!(server.stop().success());
     let [peers] = free_addresses::<1>();
     let member = [
@@ -71,13 +71,13 @@ fn create_data_dir(dir: &Path) {
     run_ok(&server.addr, &["checkpoint", "copy"]);
 
     // Files that a running node changes would look damaged.
-    let running = datadir("verify", &[dir]);
+    let running = run_datadir("verify", &[dir]);
     let (out, err) = output_text(&running);
     assert_eq!(running.status.code(), Some(1), "{err}");
     assert_eq!(out, "", "{err}");
     assert!(err.contains("in use by a node"), "{err}");
     assert!(err.contains("coronet checkpoint"), "{err}");
-    let copy = datadir("verify", &[&dir.join("checkpoints/copy")]);
+    let copy = run_datadir("verify", &[&dir.join("checkpoints/copy")]);
     assert_eq!(copy.status.code(), Some(0), "{copy:?}");
     assert!(server.stop().success());
 }
@@ -91,8 +91,8 @@ fn find_manifest(core: &Path) -> PathBuf {
 }
 
 /// Returns the SSTables that the manifests name. An interrupted compaction may have left others.
-fn live_tables(dir: &Path) -> Vec<PathBuf> {
-    let lines = json("verify", dir);
+fn find_live_tables(dir: &Path) -> Vec<PathBuf> {
+    let lines = run_json("verify", dir);
     let live = lines.iter().filter(|line| line["state"] == "ok");
     let paths = live.filter_map(|line| line["file"].as_str()).map(PathBuf::from);
     paths.filter(|path| path.extension().is_some_and(|end| end == "sst")).collect()
@@ -104,7 +104,7 @@ fn dump_and_verify_accept_an_intact_data_directory() {
     let dir = scratch.path().join("data");
     create_data_dir(&dir);
     let small = METADATA_FILES.map(|name| dir.join(name));
-    let output = datadir("dump", &small.each_ref().map(PathBuf::as_path));
+    let output = run_datadir("dump", &small.each_ref().map(PathBuf::as_path));
     let (text, err) = output_text(&output);
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(err, "");
@@ -122,7 +122,7 @@ fn dump_and_verify_accept_an_intact_data_directory() {
     ] {
         assert!(text.contains(words), "{words:?} is not in:\n{text}");
     }
-    let [identity, mark, view] = small.each_ref().map(|path| json("dump", path));
+    let [identity, mark, view] = small.each_ref().map(|path| run_json("dump", path));
     assert_eq!(
         identity[0]["incarnation"], mark[0]["incarnation"],
         "the clean shutdown record has the node's incarnation"
@@ -135,26 +135,26 @@ fn dump_and_verify_accept_an_intact_data_directory() {
     assert_eq!(identity[0]["partitions"], partitions);
     assert!(view.iter().any(|item| item["keyspace"] == "docs"), "{view:?}");
 
-    let output = datadir("verify", &[&dir]);
+    let output = run_datadir("verify", &[&dir]);
     let (text, err) = output_text(&output);
     assert_eq!(output.status.code(), Some(0), "{text}");
     assert_eq!(err, "", "{text}");
-    let tables = live_tables(&dir).len();
+    let tables = find_live_tables(&dir).len();
     assert!(tables > 1, "tables, and those of the checkpoint");
     assert_eq!(text.matches("ok, SSTable of ").count(), tables, "{text}");
     let last = text.lines().last().unwrap();
     assert!(last.starts_with(&format!("{}: ok: ", dir.display())), "{last}");
     assert!(last.ends_with("0 damaged, 0 missing, 0 unknown"), "{last}");
-    let lines = json("verify", &dir);
+    let lines = run_json("verify", &dir);
     let totals = &lines.last().unwrap()["totals"];
     assert_eq!(totals["files"], lines.len() - 1);
     assert_eq!(totals["damaged"], 0);
     assert_eq!(lines.last().unwrap()["ok"], true);
     // The directory of a single engine, together with the data directory.
     let engine = dir.join("gen-000001/core-000");
-    let output = datadir("verify", &[&engine, &dir]);
+    let output = run_datadir("verify", &[&engine, &dir]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    assert_eq!(datadir("verify", &[&scratch.path().join("nowhere")]).status.code(), Some(8));
+    assert_eq!(run_datadir("verify", &[&scratch.path().join("nowhere")]).status.code(), Some(8));
 }
 
 /// A description, a modification of a file, and the text that its finding must contain.
@@ -185,30 +185,30 @@ fn every_kind_of_damage_is_reported_with_file_and_offset() {
             fs::write(&path, bytes).unwrap();
             let place = format!("coronet: {} at offset ", path.display());
             for (verb, given) in [("dump", &path), ("verify", &dir)] {
-                let output = datadir(verb, &[given]);
+                let output = run_datadir(verb, &[given]);
                 let (_, err) = output_text(&output);
                 assert_eq!(output.status.code(), Some(8), "{verb} {name} {what}: {err}");
                 let is_reported = err.starts_with(&place) && err.contains(words);
                 assert!(is_reported, "{verb} {name} {what}: {err}");
                 assert_eq!(err.lines().count(), 1, "{verb} {name} {what}: {err}");
             }
-            let found = json("dump", &path);
+            let found = run_json("dump", &path);
             let text = found[0]["damage"].as_str().unwrap();
             assert!(text.contains(words), "{found:?}");
             assert!(found[0]["offset"].is_u64(), "{found:?}");
         }
         fs::write(&path, intact).unwrap();
     }
-    assert_eq!(datadir("verify", &[&dir]).status.code(), Some(0));
+    assert_eq!(run_datadir("verify", &[&dir]).status.code(), Some(0));
 
     let manifest = find_manifest(&dir.join("gen-000001/core-000"));
-    let table = live_tables(&dir.join("gen-000001/core-000")).remove(0);
+    let table = find_live_tables(&dir.join("gen-000001/core-000")).remove(0);
     for (path, at) in [(manifest, 4096 + 40), (table, 100)] {
         let intact = fs::read(&path).unwrap();
         let mut bytes = intact.clone();
         bytes[at] ^= 1;
         fs::write(&path, bytes).unwrap();
-        let output = datadir("verify", &[&dir]);
+        let output = run_datadir("verify", &[&dir]);
         let (out, err) = output_text(&output);
         assert_eq!(output.status.code(), Some(8), "{err}");
         assert!(err.contains(&format!("{} at offset ", path.display())), "{err}");
@@ -223,9 +223,9 @@ fn missing_unknown_and_unused_files_are_reported() {
     let dir = scratch.path().join("data");
     create_data_dir(&dir);
     let core = dir.join("gen-000001/core-000");
-    let table = live_tables(&core).remove(0);
+    let table = find_live_tables(&core).remove(0);
     let wrong = |path: &Path, words: &str| {
-        let output = datadir("verify", &[&dir]);
+        let output = run_datadir("verify", &[&dir]);
         let (_, err) = output_text(&output);
         assert_eq!(output.status.code(), Some(8), "{err}");
         let line = format!("coronet: {}: {words}", path.display());
@@ -252,18 +252,18 @@ fn missing_unknown_and_unused_files_are_reported() {
         fs::remove_file(&path).unwrap();
     }
     // An SSTable under the name of another one.
-    let tables = live_tables(&core);
+    let tables = find_live_tables(&core);
     if let [first, second, ..] = &tables[..] {
         let intact = fs::read(first).unwrap();
         fs::copy(second, first).unwrap();
-        let output = datadir("verify", &[&dir]);
+        let output = run_datadir("verify", &[&dir]);
         assert_eq!(output.status.code(), Some(8), "{output:?}");
         assert!(output_text(&output).1.contains("the manifest lists"), "{output:?}");
         fs::write(first, intact).unwrap();
     }
 
     // Leftovers of a crash, which the next start removes, are not damage.
-    let unused = || json("verify", &dir).last().unwrap()["totals"]["unused"].as_u64().unwrap();
+    let unused = || run_json("verify", &dir).last().unwrap()["totals"]["unused"].as_u64().unwrap();
     let before = unused();
     fs::write(core.join("999999.sst"), "begun").unwrap();
     fs::write(core.join("MANIFEST-999999"), "").unwrap();
@@ -271,7 +271,7 @@ fn missing_unknown_and_unused_files_are_reported() {
     fs::write(core.join("000001.sst.damaged"), "kept").unwrap();
     fs::write(dir.join("node.new"), "").unwrap();
     fs::create_dir_all(dir.join("gen-000007/core-000")).unwrap();
-    let output = datadir("verify", &[&dir]);
+    let output = run_datadir("verify", &[&dir]);
     let (text, err) = output_text(&output);
     assert_eq!(output.status.code(), Some(0), "{text}");
     assert_eq!(err, "", "{text}");
@@ -285,8 +285,8 @@ fn killed_node_leaves_an_intact_data_directory() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("data");
     let server = Server::start_with(&dir, &[("CORONET_MEMORY_MEMTABLE", "1 MiB")]);
-    fill(&server);
+    fill_node(&server);
     server.kill9();
-    let output = datadir("verify", &[&dir]);
+    let output = run_datadir("verify", &[&dir]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
 }

@@ -65,7 +65,7 @@ fn run_command(command: &mut Command) -> Result<(), String> {
     Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()))
 }
 
-fn load(server: &Server, tree: &Path, prefix: &str, journal: &Path) -> Output {
+fn load_tree(server: &Server, tree: &Path, prefix: &str, journal: &Path) -> Output {
     coronet(&server.addr, &["load", "--quiet", "--in-flight", "8", "--prefix", prefix, "--acked"])
         .arg(journal)
         .arg(tree)
@@ -73,7 +73,7 @@ fn load(server: &Server, tree: &Path, prefix: &str, journal: &Path) -> Output {
         .unwrap()
 }
 
-fn verify(server: &Server, tree: &Path, prefix: &str, journal: &Path) {
+fn verify_journal(server: &Server, tree: &Path, prefix: &str, journal: &Path) {
     let output = coronet(&server.addr, &["verify", "--quiet", "--prefix", prefix, "--acked"])
         .arg(journal)
         .arg(tree)
@@ -84,12 +84,12 @@ fn verify(server: &Server, tree: &Path, prefix: &str, journal: &Path) {
 
 /// Loads the tree under new prefixes until a load fails. Returns the prefixes with their journals,
 /// and the output of the failed load.
-fn fill(server: &Server, tree: &Path, scratch: &Path) -> (Vec<(String, PathBuf)>, Output) {
+fn fill_disk(server: &Server, tree: &Path, scratch: &Path) -> (Vec<(String, PathBuf)>, Output) {
     let mut journals = Vec::new();
     for round in 0..200 {
         let prefix = format!("fill{round}/");
         let journal = scratch.join(format!("acked{round}"));
-        let output = load(server, tree, &prefix, &journal);
+        let output = load_tree(server, tree, &prefix, &journal);
         journals.push((prefix, journal));
         if !output.status.success() {
             return (journals, output);
@@ -120,7 +120,7 @@ fn full_disk_refuses_writes_and_recovers() {
 
     let data = disk.path().join("data");
     let mut server = Server::start_with(&data, &[("CORONET_MEMORY_MEMTABLE", "4 MiB")]);
-    let (journals, refused) = fill(&server, &tree, scratch.path());
+    let (journals, refused) = fill_disk(&server, &tree, scratch.path());
     let message = String::from_utf8_lossy(&refused.stderr).to_lowercase();
     assert!(message.contains("full") || message.contains("space"), "unclear error: {message}");
     assert_eq!(refused.status.code(), Some(5), "{message}");
@@ -128,7 +128,7 @@ fn full_disk_refuses_writes_and_recovers() {
 
     // Reads continue and return all acknowledged writes.
     for (prefix, journal) in &journals {
-        verify(&server, &tree, prefix, journal);
+        verify_journal(&server, &tree, prefix, journal);
     }
 
     // Writes resume without a restart when space is freed.
@@ -139,16 +139,16 @@ fn full_disk_refuses_writes_and_recovers() {
         std::thread::sleep(Duration::from_millis(200));
     }
     let journal = scratch.path().join("acked-after");
-    assert!(load(&server, &tree, "after/", &journal).status.success());
+    assert!(load_tree(&server, &tree, "after/", &journal).status.success());
     assert!(server.is_running());
 
     // Recovery after a crash finds all acknowledged writes.
     server.kill9();
     let server = Server::start(&data);
     for (prefix, journal) in &journals {
-        verify(&server, &tree, prefix, journal);
+        verify_journal(&server, &tree, prefix, journal);
     }
-    verify(&server, &tree, "after/", &journal);
+    verify_journal(&server, &tree, "after/", &journal);
     assert_eq!(run_ok(&server.addr, &["get", "after"]), b"space again");
     assert!(server.stop().success());
 }

@@ -15,7 +15,7 @@ const MAX_MUTATIONS_PER_TARGET: usize = 20_000;
 /// Bounds the run time of targets with large inputs.
 const MAX_INPUT_BYTES_PER_TARGET: usize = 32 << 20;
 
-fn corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
+fn read_corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
     let entries = std::fs::read_dir(&dir);
     let entries = entries.unwrap_or_else(|_| panic!("no corpus for {target}, see write_seeds"));
@@ -25,7 +25,7 @@ fn corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 /// Applies 1 to 5 changes: truncates, inserts, repeats, splices `other`, or changes a byte.
-fn mutate(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
+fn mutate_input(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
     for _ in 0..rng.range(1, 6) {
         let at = rng.index(bytes.len() + 1);
         match rng.below(7) {
@@ -56,7 +56,7 @@ fn mutate(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
 #[test]
 fn targets_accept_corpus_and_mutations() {
     for (name, target) in targets() {
-        let corpus = corpus(name);
+        let corpus = read_corpus(name);
         assert!(!corpus.is_empty(), "no corpus for {name}");
         for (path, bytes) in &corpus {
             assert!(bytes.len() <= 64 << 10, "{} is too large to keep", path.display());
@@ -67,7 +67,7 @@ fn targets_accept_corpus_and_mutations() {
         for n in 0..MAX_MUTATIONS_PER_TARGET {
             let mut bytes = corpus[n % corpus.len()].1.clone();
             let other = &corpus[rng.index(corpus.len())].1;
-            mutate(&mut rng, &mut bytes, other);
+            mutate_input(&mut rng, &mut bytes, other);
             let Some(remaining) = remaining_bytes.checked_sub(bytes.len()) else { break };
             remaining_bytes = remaining;
             target(&bytes);
@@ -123,7 +123,7 @@ fn write_seeds() {
     let golden =
         |name: &str| std::fs::read(root.join("lsm/tests/golden/current").join(name)).unwrap();
     let table = golden("000001.sst");
-    let log = golden("000134.wal");
+    let wal = golden("000134.wal");
     let manifest = golden("MANIFEST-000001");
     let footer = table.len() - 4096;
     let u32_at = |at: usize| u32::from_le_bytes(table[at..at + 4].try_into().unwrap()) as usize;
@@ -136,7 +136,7 @@ fn write_seeds() {
         ("table_block", with(&[table[5], table[16]], frame(0))),
         ("table_index", with(&[table[index + 12]], frame(index)[16..].to_vec())),
         ("table_filter", with(&[table[filter + 12]], frame(filter))),
-        ("wal_records", log[4096 + 64..4096 + 64 + 80].to_vec()),
+        ("wal_records", wal[4096 + 64..4096 + 64 + 80].to_vec()),
         ("manifest_edit", manifest[4096 + 32..4096 + 32 + 39].to_vec()),
         ("config_file", b"addr = \"127.0.0.1:4720\"\n[engine]\nblock_bytes = 8192\n".to_vec()),
         ("resp_reply", b"+OK\r\n$5\r\nhello\r\n$-1\r\n-ERR no\r\n_\r\n".to_vec()),
@@ -145,7 +145,7 @@ fn write_seeds() {
         ("cluster_view", cluster_view()),
         ("load_journal", b"plain\nnew%0aline\n100%25\n%ff%00\ntor".to_vec()),
         ("table_file", table),
-        ("wal_segment", log),
+        ("wal_segment", wal),
         ("manifest_file", manifest[..16384].to_vec()),
     ];
     for (name, _) in targets() {

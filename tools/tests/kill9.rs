@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 
 use support::{Random, Server, coronet, run};
 
-const ROUNDS: usize = 20;
-const FILES: u64 = 250;
+const KILL_ROUNDS: usize = 20;
+const TREE_FILES: u64 = 250;
 
 /// Creates files of 0 to 300 KiB whose paths contain spaces and non-ASCII characters.
 fn create_tree(root: &Path, random: &mut Random) {
-    for number in 0..FILES {
+    for number in 0..TREE_FILES {
         let dir = root.join(format!("d{}/ü {}", number % 7, number % 3));
         fs::create_dir_all(&dir).unwrap();
         let size = match number % 10 {
@@ -58,7 +58,7 @@ fn wait_for_keys(journal: &Path, keys: u64, load: &mut Child) {
     }
 }
 
-fn verify(server: &Server, tree: &Path, prefix: &str, journal: &Path) {
+fn verify_journal(server: &Server, tree: &Path, prefix: &str, journal: &Path) {
     let output = coronet(&server.addr, &["verify", "--quiet", "--prefix", prefix, "--acked"])
         .arg(journal)
         .arg(tree)
@@ -95,11 +95,11 @@ fn run_rounds(tree: &Path, files: u64, rounds: usize, random: &mut Random) -> us
             assert!(!ended.success(), "load succeeded without its server");
         }
         server = Server::start(&data);
-        verify(&server, tree, &prefix, &journal(round));
+        verify_journal(&server, tree, &prefix, &journal(round));
         eprintln!("round {round}: killed at {kill_after}, {acknowledged} acknowledged, none lost");
     }
     for round in 0..rounds {
-        verify(&server, tree, &format!("round{round}/"), &journal(round));
+        verify_journal(&server, tree, &format!("round{round}/"), &journal(round));
     }
     assert!(server.stop().success());
     interrupted
@@ -112,8 +112,8 @@ fn acknowledged_files_survive_twenty_kills() {
     let mut random = Random(seed);
     let tree = tempfile::tempdir().unwrap();
     create_tree(tree.path(), &mut random);
-    let interrupted = run_rounds(tree.path(), FILES, ROUNDS, &mut random);
-    assert!(interrupted >= ROUNDS / 2, "only {interrupted} kills interrupted a load");
+    let interrupted = run_rounds(tree.path(), TREE_FILES, KILL_ROUNDS, &mut random);
+    assert!(interrupted >= KILL_ROUNDS / 2, "only {interrupted} kills interrupted a load");
 }
 
 /// Uses the tree at `CORONET_LOAD_DIR`, for example `/usr/share`, for `CORONET_LOAD_ROUNDS` rounds

@@ -33,7 +33,7 @@ fn key(n: u32) -> Vec<u8> {
 
 type Values = BTreeSet<Vec<u8>>;
 
-fn values(client: &Client, key: &[u8], options: &RequestOptions) -> Option<Values> {
+fn read_values(client: &Client, key: &[u8], options: &RequestOptions) -> Option<Values> {
     let found = client.get_with(key, options).ok()?;
     let count = found.siblings.len();
     let values: Values = found.siblings.into_iter().map(|version| version.value).collect();
@@ -103,13 +103,13 @@ fn check_partition<const N: usize>(island: &[usize], island_quorum: u8, mainland
     for (n, base) in (0..).zip(&bases) {
         let mut siblings = write_side(&minority, "island", n, base, &island_options);
         assert_eq!(
-            values(&minority, &key(n), &island_options).as_ref(),
+            read_values(&minority, &key(n), &island_options).as_ref(),
             Some(&siblings),
             "key {n}"
         );
         let others = write_side(&majority, "mainland", n, base, &mainland_options);
         assert_eq!(
-            values(&majority, &key(n), &mainland_options).as_ref(),
+            read_values(&majority, &key(n), &mainland_options).as_ref(),
             Some(&others),
             "key {n}"
         );
@@ -125,14 +125,14 @@ fn check_partition<const N: usize>(island: &[usize], island_quorum: u8, mainland
         let options = strict().r(Quorum(1));
         wait("hints drain", || {
             let hinted = READ_KEYS..READ_KEYS + HINTED_KEYS;
-            hinted
-                .into_iter()
-                .all(|n| values(&client, &key(n), &options).as_ref() == Some(&expected[n as usize]))
+            hinted.into_iter().all(|n| {
+                read_values(&client, &key(n), &options).as_ref() == Some(&expected[n as usize])
+            })
         });
     }
     for (n, expected) in (0..READ_KEYS).zip(&expected) {
         for index in [0, island[0]] {
-            let read = values(&cluster.client(index), &key(n), &strict().r(Quorum(3)));
+            let read = read_values(&cluster.client(index), &key(n), &strict().r(Quorum(3)));
             assert_eq!(read.as_ref(), Some(expected), "key {n} through node {index}");
         }
     }
@@ -185,7 +185,7 @@ fn isolated_node_refuses_strict_requests_immediately() {
     assert_eq!(stored.info.racks, 2);
     proxies.heal();
     cluster.wait_until_connected(2);
-    let healed = values(&minority, b"k", &strict().r(Quorum(3)));
+    let healed = read_values(&minority, b"k", &strict().r(Quorum(3)));
     assert_eq!(healed, Some(Values::from([b"after".to_vec()])), "a refused write was applied");
 }
 

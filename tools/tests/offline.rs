@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-fn coronet(args: &[&str], file: &Path) -> Output {
+fn run_coronet(args: &[&str], file: &Path) -> Output {
     Command::new(env!("CARGO_BIN_EXE_coronet")).args(args).arg(file).output().unwrap()
 }
 
@@ -21,7 +21,7 @@ fn modified_copy(dir: &Path, name: &str, change: impl FnOnce(&mut Vec<u8>)) -> P
     path
 }
 
-fn lines(output: &Output) -> Vec<serde_json::Value> {
+fn parse_lines(output: &Output) -> Vec<serde_json::Value> {
     let text = String::from_utf8(output.stdout.clone()).unwrap();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
@@ -37,16 +37,16 @@ const COMMANDS: [(&[&str], &str); 5] = [
 #[test]
 fn valid_files_are_printed_as_text_and_json() {
     for (args, name) in COMMANDS {
-        let text = coronet(args, &golden(name));
+        let text = run_coronet(args, &golden(name));
         assert_eq!(text.status.code(), Some(0), "{args:?}: {text:?}");
         assert!(!text.stdout.is_empty(), "{args:?}: {text:?}");
         assert!(text.stderr.is_empty(), "{args:?}: {text:?}");
-        let json = coronet(&[args, &["--json"]].concat(), &golden(name));
+        let json = run_coronet(&[args, &["--json"]].concat(), &golden(name));
         assert_eq!(json.status.code(), Some(0));
-        assert!(!lines(&json).is_empty());
+        assert!(!parse_lines(&json).is_empty());
     }
-    let stats = &lines(&coronet(&["sst", "stats", "--json"], &golden("000001.sst")))[0];
-    let dump = lines(&coronet(&["sst", "dump", "--json"], &golden("000001.sst")));
+    let stats = &parse_lines(&run_coronet(&["sst", "stats", "--json"], &golden("000001.sst")))[0];
+    let dump = parse_lines(&run_coronet(&["sst", "dump", "--json"], &golden("000001.sst")));
     assert_eq!(stats["entries"], dump.len());
     assert!(dump.iter().any(|e| e["kind"] == "delete"));
     assert_eq!(stats["blocks_lz4"], 2);
@@ -63,22 +63,22 @@ fn damage_is_reported_with_file_and_offset() {
             ("empty", |bytes| bytes.clear()),
         ] {
             let path = modified_copy(dir.path(), name, change);
-            let output = coronet(args, &path);
+            let output = run_coronet(args, &path);
             assert_eq!(output.status.code(), Some(8), "{args:?} {what}: {output:?}");
             let stderr = String::from_utf8(output.stderr).unwrap();
             let place = format!("{} at offset ", path.display());
             assert!(stderr.contains(&place), "{args:?} {what}: {stderr}");
         }
-        assert_eq!(coronet(args, Path::new("/nowhere/at.all")).status.code(), Some(8));
+        assert_eq!(run_coronet(args, Path::new("/nowhere/at.all")).status.code(), Some(8));
     }
     let path = modified_copy(dir.path(), "000001.sst", |bytes| bytes[40] ^= 1);
-    let found = lines(&coronet(&["sst", "verify", "--json"], &path));
+    let found = parse_lines(&run_coronet(&["sst", "verify", "--json"], &path));
     assert_eq!(found[0]["offset"], 0);
     assert_eq!(found[0]["damage"], "block checksum mismatch");
 }
 
 /// Encodes a manifest record; the format is described under "Manifest" in `docs/FORMATS.md`.
-fn manifest_record(uid: &[u8], index: u64, edit: &[u8]) -> Vec<u8> {
+fn encode_manifest_record(uid: &[u8], index: u64, edit: &[u8]) -> Vec<u8> {
     let rest =
         [b"CRME", &(edit.len() as u64).to_le_bytes()[..], uid, &index.to_le_bytes(), edit].concat();
     let mut page = [&crc32c::crc32c(&rest).to_le_bytes()[..], &rest].concat();
@@ -92,7 +92,7 @@ fn manifest_dump_shows_accepted_losses() {
     let path = dir.path().join("MANIFEST-000001");
     let mut bytes = std::fs::read(golden("MANIFEST-000001")).unwrap();
     std::fs::write(&path, &bytes).unwrap();
-    let before = lines(&coronet(&["manifest", "dump", "--json"], &path));
+    let before = parse_lines(&run_coronet(&["manifest", "dump", "--json"], &path));
     let first = before.iter().find(|item| item["added"] == 1).unwrap();
     let number = |field: &str| before.last().unwrap()[field].as_u64().unwrap();
     let table = u64::from_str_radix(first["uid"].as_str().unwrap(), 16).unwrap();
@@ -103,16 +103,16 @@ fn manifest_dump_shows_accepted_losses() {
     edit.extend([99_u64, 400, 200].map(u64::to_le_bytes).concat());
     let uid = bytes[16..24].to_vec();
     bytes.truncate(number("end") as usize);
-    bytes.extend(manifest_record(&uid, number("records"), &edit));
+    bytes.extend(encode_manifest_record(&uid, number("records"), &edit));
     std::fs::write(&path, &bytes).unwrap();
-    let output = coronet(&["manifest", "dump", "--json"], &path);
+    let output = run_coronet(&["manifest", "dump", "--json"], &path);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    let items = lines(&output);
+    let items = parse_lines(&output);
     assert!(items.iter().any(|item| item["loss_accepted_in"] == 0), "{items:?}");
     let accepted = items.iter().find(|item| !item["accepted_loss_of"].is_null()).unwrap();
     assert_eq!(accepted["accepted_loss_of"], first["uid"]);
     assert_eq!(accepted["offset"], 8192);
-    let text = String::from_utf8(coronet(&["manifest", "dump"], &path).stdout).unwrap();
+    let text = String::from_utf8(run_coronet(&["manifest", "dump"], &path).stdout).unwrap();
     assert!(text.contains("block at 8192 of table"), "{text}");
     assert!(text.contains("loss accepted"), "{text}");
 }

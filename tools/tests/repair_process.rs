@@ -35,11 +35,11 @@ fn empty_disk(data_dir: &Path) {
     }
 }
 
-fn tables(dir: &Path) -> Vec<PathBuf> {
+fn find_sstables(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
-            found.extend(tables(&path));
+            found.extend(find_sstables(&path));
         } else if path.extension().is_some_and(|extension| extension == "sst") {
             found.push(path);
         }
@@ -47,7 +47,7 @@ fn tables(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn repair(addr: &str) -> serde_json::Value {
+fn run_repair(addr: &str) -> serde_json::Value {
     serde_json::from_slice(&run_ok(addr, &["repair", "--json"])).unwrap()
 }
 
@@ -61,16 +61,18 @@ fn replicas_without_data_or_hints_are_repaired() {
         client.put_with(&key(n), &n.to_le_bytes(), &two).expect("two of three replicas are up");
     }
     drop(client);
-    // With its data the node loses the hints for the one that is down. One full replica is left.
+    // Node 0 loses its data and its hints for node 2. One full replica is left.
     cluster.kill(0);
     empty_disk(&cluster.data_dir(0));
     cluster.restart(0);
     cluster.restart(2);
     (0..3).for_each(|index| cluster.wait_until_connected(index));
 
-    cluster::wait("the rebuild ends", || counter(&cluster, 0, "node.incomplete_partitions") == 0);
+    cluster::wait("the rebuild ends", || {
+        read_counter(&cluster, 0, "node.incomplete_partitions") == 0
+    });
     let addr = cluster.addresses().join(",");
-    repair(&addr);
+    run_repair(&addr);
     let own_copy = strict().r(Quorum(1));
     for index in 0..3 {
         let client = cluster.client(index);
@@ -79,14 +81,14 @@ fn replicas_without_data_or_hints_are_repaired() {
             assert_eq!(found.value(), Some(&n.to_le_bytes()[..]), "key {n} of node {index}");
         }
     }
-    let again = repair(&addr);
+    let again = run_repair(&addr);
     assert_eq!((again["nodes"].as_u64(), again["keys_repaired"].as_u64()), (Some(3), Some(0)));
     let status = run_ok(&cluster.addresses()[1], &["status"]);
     let status = String::from_utf8(status).unwrap();
     assert!(status.contains("replicas: all equal as of"), "{status}");
 }
 
-fn counter(cluster: &Cluster, index: usize, name: &str) -> u64 {
+fn read_counter(cluster: &Cluster, index: usize, name: &str) -> u64 {
     cluster.client(index).stats().unwrap().get(name).unwrap()
 }
 
@@ -101,15 +103,15 @@ fn assert_all_keys(cluster: &Cluster, index: usize, value: &[u8]) {
 /// Waits for the rebuild of node 0, then reads its copies while no other node can help.
 fn assert_rebuilt(mut cluster: Cluster, value: &[u8]) {
     cluster::wait("the rebuild ends", || {
-        counter(&cluster, 0, "engine.quarantined_ranges") == 0
-            && counter(&cluster, 0, "node.incomplete_partitions") == 0
+        read_counter(&cluster, 0, "engine.quarantined_ranges") == 0
+            && read_counter(&cluster, 0, "node.incomplete_partitions") == 0
     });
     cluster.kill(1);
     cluster.kill(2);
     assert_all_keys(&cluster, 0, value);
 }
 
-fn filled_cluster(value: &[u8]) -> Cluster {
+fn start_filled_cluster(value: &[u8]) -> Cluster {
     let cluster = Cluster::start::<3>(3);
     let client = cluster.client(0);
     let all = strict().w(Quorum(3));
@@ -122,31 +124,31 @@ const LONG_VALUE: &[u8] = &[7; 8 << 10];
 
 #[test]
 fn damaged_block_heals_without_an_operator() {
-    let cluster = filled_cluster(LONG_VALUE);
-    cluster::wait("a flush ends", || counter(&cluster, 0, "engine.flushes") > 0);
-    let table = tables(&cluster.data_dir(0)).into_iter().min().unwrap();
+    let cluster = start_filled_cluster(LONG_VALUE);
+    cluster::wait("a flush ends", || read_counter(&cluster, 0, "engine.flushes") > 0);
+    let table = find_sstables(&cluster.data_dir(0)).into_iter().min().unwrap();
     let file = fs::OpenOptions::new().write(true).open(table).unwrap();
     file.write_all_at(b"damage", file.metadata().unwrap().len() / 2).unwrap();
     run(&cluster.addresses()[0], &["scrub", "--now"]);
-    cluster::wait("the scrub finds it", || counter(&cluster, 0, "engine.damaged_blocks") > 0);
+    cluster::wait("the scrub finds it", || read_counter(&cluster, 0, "engine.damaged_blocks") > 0);
     assert_all_keys(&cluster, 0, LONG_VALUE);
     assert_rebuilt(cluster, LONG_VALUE);
 }
 
 #[test]
 fn deleted_table_heals_without_an_operator() {
-    let mut cluster = filled_cluster(LONG_VALUE);
-    cluster::wait("a flush ends", || counter(&cluster, 0, "engine.flushes") > 0);
+    let mut cluster = start_filled_cluster(LONG_VALUE);
+    cluster::wait("a flush ends", || read_counter(&cluster, 0, "engine.flushes") > 0);
     cluster.stop(0);
-    fs::remove_file(tables(&cluster.data_dir(0)).into_iter().min().unwrap()).unwrap();
+    fs::remove_file(find_sstables(&cluster.data_dir(0)).into_iter().min().unwrap()).unwrap();
     cluster.restart(0);
     assert_rebuilt(cluster, LONG_VALUE);
 }
 
 #[test]
 fn replaced_disk_takes_writes_and_gives_no_wrong_answer_until_it_is_rebuilt() {
-    let mut cluster = filled_cluster(b"old");
-    // Keeps the rebuild from ending.
+    let mut cluster = start_filled_cluster(b"old");
+    // The rebuild cannot end while this replica is down.
     cluster.kill(2);
     cluster.replace(0, 1);
     cluster.kill(0);

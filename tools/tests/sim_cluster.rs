@@ -21,7 +21,7 @@ const RARE_MARKS: [Mark; 7] = [
     Mark::TooManySiblings,
     // Needs two concurrent writes of a key whose versions are only on disk.
     Mark::KeyLocked,
-    // Needs a replica that applies a write after the coordinator has asked another one.
+    // Needs a replica that applies a write after the coordinator has retried on another one.
     Mark::WriteHasTwoDots,
     // Needs a node that lost data and kept its incarnation. Nodes of this simulation never stop
     // cleanly, so each start has a new incarnation.

@@ -17,8 +17,8 @@ fn hundred_nodes_agree_after_faults() {
     assert!(disturbances.get() > 3, "too few disturbances");
 }
 
-/// Of more than 100 nodes only 16 are initial nodes. In the end only the killed node is suspected,
-/// by all others.
+/// A cluster of more than 100 nodes has only 16 initial nodes. In the end all nodes suspect the
+/// killed node and no other.
 #[test]
 fn many_nodes_join_initial_nodes() {
     let report = run(1, &Options { nodes: 200, seconds: 5 });

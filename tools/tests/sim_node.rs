@@ -18,7 +18,7 @@ use coronet_tools::sim::model::{Model, StopKind};
 use coronet_tools::sim::workload::Workload;
 use coronet_tools::sim::{Client, SimNode};
 
-const DIR: &str = "/var/node";
+const DATA_DIR: &str = "/var/node";
 
 struct World {
     sim: Sim,
@@ -49,7 +49,7 @@ impl World {
         World { sim, env, rng, model: Rc::default(), options, acknowledged: 0 }
     }
 
-    fn end(&mut self, end: StopKind) {
+    fn stop_process(&mut self, end: StopKind) {
         self.env = match end {
             StopKind::PowerFailure => self.sim.crash(&self.env),
             StopKind::ProcessExit => self.sim.kill(&self.env),
@@ -71,16 +71,20 @@ impl World {
             let rng = self.rng.fork();
             let options = self.options.clone();
             self.env.spawn(TaskClass::Foreground, async move {
-                let node = SimNode::start(env, rng, Path::new(DIR), options).await;
+                let node = SimNode::start(env, rng, Path::new(DATA_DIR), options).await;
                 node.expect("start");
             });
             let events = self.rng.below(1_500);
             self.sim.run_events(events);
             let end = self.draw_end();
-            self.end(end);
+            self.stop_process(end);
         }
-        let start =
-            SimNode::start(self.env.clone(), self.rng.fork(), Path::new(DIR), self.options.clone());
+        let start = SimNode::start(
+            self.env.clone(),
+            self.rng.fork(),
+            Path::new(DATA_DIR),
+            self.options.clone(),
+        );
         self.sim.block_on(start).expect("start")
     }
 
@@ -89,8 +93,8 @@ impl World {
         let workload = Workload::new(node.network(), &self.model, self.rng.fork());
         self.sim.block_on(workload.verify_all_keys());
         workload.start();
-        let most = [1_000, 8_000, 30_000][self.rng.index(3)];
-        let events = self.rng.below(most);
+        let max_events = [1_000, 8_000, 30_000][self.rng.index(3)];
+        let events = self.rng.below(max_events);
         self.sim.run_events(events);
         if self.rng.below(6) == 0 {
             self.sim.block_on(async {
@@ -104,7 +108,7 @@ impl World {
         self.sim.note(workload.acknowledged.get(), node.network().log_lines().len() as u64);
         let end = self.draw_end();
         drop((workload, node));
-        self.end(end);
+        self.stop_process(end);
     }
 
     fn check(&mut self) {
@@ -112,7 +116,7 @@ impl World {
         let workload = Workload::new(node.network(), &self.model, self.rng.fork());
         self.sim.block_on(workload.verify_all_keys());
         drop((workload, node));
-        self.end(StopKind::PowerFailure);
+        self.stop_process(StopKind::PowerFailure);
     }
 }
 
@@ -167,7 +171,7 @@ fn context_of_lost_write_does_not_cover_later_writes() {
         let node = world.start();
         let old = world.sim.block_on(put(&world, &node, b"lost", b"", false));
         drop(node);
-        world.end(StopKind::PowerFailure);
+        world.stop_process(StopKind::PowerFailure);
         let node = world.start();
         if !world.sim.block_on(values(&node)).is_empty() {
             return; // the write survived this power failure

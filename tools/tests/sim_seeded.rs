@@ -8,13 +8,13 @@ use coronet_tools::sim::cluster::seeded::{checker_of, cluster_bugs, find_bug};
 use coronet_tools::sim::cluster::{Options, run};
 
 /// Several times as many seeds as any bug needs.
-const SEEDS: u64 = 300;
+const MAX_SEEDS_PER_BUG: u64 = 300;
 
 #[test]
 fn every_seeded_bug_is_found() {
     let mut missed = Vec::new();
     for bug in cluster_bugs() {
-        match find_bug(bug, 0..SEEDS) {
+        match find_bug(bug, 0..MAX_SEEDS_PER_BUG) {
             Some(report) => {
                 let line = &report.violations[0];
                 println!("{bug}: seed {}, {}: {line}", report.seed, checker_of(line));
@@ -22,7 +22,7 @@ fn every_seeded_bug_is_found() {
             None => missed.push(bug.name()),
         }
     }
-    assert!(missed.is_empty(), "not found within {SEEDS} seeds: {missed:?}");
+    assert!(missed.is_empty(), "not found within {MAX_SEEDS_PER_BUG} seeds: {missed:?}");
 }
 
 #[test]

@@ -181,7 +181,7 @@ impl<E: Env> Blob<'_, E> {
         is_cached.then(|| keys().map(|key| cache.get(key, &hint)).collect())?
     }
 
-    /// The value in all its pieces.
+    /// Concatenates the pieces to the value; a single piece is not copied.
     pub fn join<'b>(&self, pieces: &'b [Block]) -> Result<Cow<'b, [u8]>> {
         if let [piece] = pieces {
             return self.value_in(piece).map(Cow::Borrowed);

@@ -14,7 +14,7 @@ pub struct BlobHandle<'a> {
     pub uid: TableUid,
     /// File offset of the first piece.
     pub offset: u64,
-    /// Length of the value.
+    /// Length of the value before compression.
     pub value_bytes: usize,
     /// Frame length of each piece.
     pub(super) frames: &'a [[u8; 4]],

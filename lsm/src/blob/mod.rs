@@ -1,15 +1,15 @@
 //! Blobs: large values, stored outside the SSTables so that compactions need not rewrite them.
 //!
 //! A flush writes each value of at least [`crate::Options::blob_threshold`] bytes to a blob file,
-//! and a [`BlobHandle`] to the SSTable. The value is cut into *pieces*. Each is a data block with one
-//! entry, so it is checksummed, compressed and cached like any block, and no step handles more than
-//! one of them. Blob files are immutable, named by a random uid, and opened when first read.
+//! and a [`BlobHandle`] to the SSTable. The value is cut into *pieces*. Each is a data block with
+//! one entry, so it is checksummed, compressed and cached like any block, and no step handles more
+//! than one of them. Blob files are immutable, named by a random uid, and opened when first read.
 //!
-//! The manifest lists for each SSTable the blob files that it refers to, and how many of their bytes
-//! ([`BlobRef`]). Everything else follows from that: a file is deleted with the last SSTable that
-//! refers to it, its unreferenced bytes are *garbage* ([`BlobSet`]), and compaction policies count
-//! an SSTable with its blobs. Garbage is collected by compactions, which *relocate* the live values
-//! of chosen files to new ones (`compaction/blobs.rs`).
+//! The manifest lists for each SSTable the blob files that it refers to, and how many of their
+//! bytes ([`BlobRef`]). Everything else follows from that: a file is deleted with the last SSTable
+//! that refers to it, its unreferenced bytes are *garbage* ([`BlobSet`]), and compaction policies
+//! count an SSTable with its blobs. Garbage is collected by compactions, which *relocate* the live
+//! values of chosen files to new ones (`compaction/blobs.rs`).
 //!
 //! A damaged blob counts as damage of the SSTable block that holds its handle, so scrub, quarantine
 //! and repair need no cases of their own. A block refers to few blobs for that reason.

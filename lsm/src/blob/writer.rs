@@ -24,7 +24,7 @@ pub(crate) struct BlobWriter<E: Env> {
     write_bytes: usize,
     /// File offset of the current value.
     value_offset: u64,
-    /// Frame lengths of its pieces so far.
+    /// Frame lengths of the current value's pieces so far.
     frames: Vec<[u8; 4]>,
 }
 
@@ -45,7 +45,7 @@ impl<E: Env> BlobWriter<E> {
             blob_file,
             file,
             block: BlockBuilder::new(),
-            // A blob stays as it is on its way to the last level.
+            // Compactions do not recompress blobs, so they get the codec of the last level.
             compressor: Compressor::new(tree.options().compression[LEVELS - 1]),
             buffer,
             written_bytes: 0,

@@ -7,7 +7,7 @@ use crate::prefix::common_prefix;
 
 /// Most entries from one restart point to the next.
 const RESTART_ENTRIES: u32 = 16;
-/// The first entry at least this many bytes after a restart point is the next one, so that searches
+/// Most bytes from a restart point to the start of another entry of its interval, so that searches
 /// skip large values.
 const RESTART_BYTES: usize = 1024;
 

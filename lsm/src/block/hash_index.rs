@@ -20,8 +20,8 @@ const MAX_BYTES: usize = 1 << 16;
 /// Bytes prefetched of a restart interval: entry header, key and a value of common size.
 const PREFETCH_BYTES: usize = 1152;
 
-/// For the newest version of each key: 16 bits of its hash and the offset of its restart point.
-/// Empty if the block is not indexed.
+/// Holds 16 bits of each key's hash and the restart offset of its newest version. Empty if the
+/// block is not indexed.
 #[derive(Debug, Default)]
 pub(crate) struct BlockHashIndex(Box<[[u16; 2]]>);
 

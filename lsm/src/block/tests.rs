@@ -17,7 +17,7 @@ fn entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a
     EntryRef { key, seq: Seq(seq), kind, value: value.as_deref().unwrap_or_default() }
 }
 
-fn build(entries: &Entries, codec: Codec) -> AlignedBuf {
+fn build_frame(entries: &Entries, codec: Codec) -> AlignedBuf {
     let mut builder = BlockBuilder::new();
     let mut bound = 0;
     for ((key, Reverse(seq)), value) in entries {
@@ -30,7 +30,7 @@ fn build(entries: &Entries, codec: Codec) -> AlignedBuf {
     buf
 }
 
-fn open(buf: AlignedBuf) -> Result<Block, Damage> {
+fn open_block(buf: AlignedBuf) -> Result<Block, Damage> {
     let len = buf.len();
     Block::open(Rc::new(buf), 0, len, KEY)
 }
@@ -48,7 +48,7 @@ proptest! {
         probes in prop::collection::vec((prop::collection::vec(0u8..3, 0..8), 0u64..52), 60),
     ) {
         let codec = Codec::from_byte(codec).unwrap();
-        let block = open(build(&model, codec)).unwrap();
+        let block = open_block(build_frame(&model, codec)).unwrap();
         let index = BlockHashIndex::build(&block);
         let last = model.keys().next_back().unwrap().0.clone();
         let mut cursor = BlockCursor::default();
@@ -123,7 +123,7 @@ proptest! {
         seal(&mut bytes, FrameKind::Data, codec, (restarts + 3, restarts), KEY);
         let mut buf = AlignedBuf::default();
         buf.extend_from_slice(&bytes);
-        if let Ok(block) = open(buf) {
+        if let Ok(block) = open_block(buf) {
             let _ = block.search(&key, Seq(7));
             let _ = BlockHashIndex::build(&block).search(&block, &key, key_hash(&key), Seq(7));
             let mut cursor = BlockCursor::default();
@@ -141,7 +141,7 @@ proptest! {
 #[test]
 fn frame_is_bound_to_content_table_offset_and_kind() {
     let model = Entries::from([((b"k".to_vec(), Reverse(1)), Some(b"v".to_vec()))]);
-    let buf = build(&model, Codec::None);
+    let buf = build_frame(&model, Codec::None);
     let len = buf.len();
     assert!(verify(&buf, FrameKind::Data, KEY).is_ok());
     assert!(verify(&buf, FrameKind::Data, BlockKey { offset: 4096, ..KEY }).is_err());
@@ -152,7 +152,7 @@ fn frame_is_bound_to_content_table_offset_and_kind() {
     for at in 0..len {
         let mut flipped = buf.clone();
         flipped[at] ^= 0x10;
-        assert!(open(flipped).is_err(), "bit flip at {at} passed");
+        assert!(open_block(flipped).is_err(), "bit flip at {at} passed");
     }
 }
 
@@ -160,7 +160,7 @@ fn frame_is_bound_to_content_table_offset_and_kind() {
 fn shrink_to_fit_frees_pages_around_the_block() {
     let value = Some(vec![3; 5000]);
     let entries = Entries::from([((b"key".to_vec(), Reverse(1)), value.clone())]);
-    let frame = build(&entries, Codec::None);
+    let frame = build_frame(&entries, Codec::None);
     for (before, after) in [(0, 0), (100, 200), (3000, 4000), (4095, 512)] {
         let mut buf = AlignedBuf::zeroed(before);
         buf.extend_from_slice(&frame);
@@ -174,7 +174,7 @@ fn shrink_to_fit_frees_pages_around_the_block() {
     }
     // One surplus page is not worth copying a large block.
     let large = Entries::from([((b"key".to_vec(), Reverse(1)), Some(vec![3; 16 * PAGE]))]);
-    let frame = build(&large, Codec::None);
+    let frame = build_frame(&large, Codec::None);
     let mut buf = AlignedBuf::with_capacity(frame.len() + PAGE);
     buf.extend_from_slice(&frame);
     buf.extend_from_slice(&[9; PAGE]);

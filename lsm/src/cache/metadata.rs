@@ -1,7 +1,7 @@
 //! Index blocks and filter blocks in the cache budget.
 //!
-//! Their table holds them in [`MetadataSlot`]s, so a hit needs no hash lookup. The cache only counts
-//! their bytes and chooses which to evict, by CLOCK.
+//! Their table holds them in [`MetadataSlot`]s, so a hit needs no hash lookup. The cache only
+//! counts their bytes and chooses which to evict, by CLOCK.
 
 use super::{BlockCache, MAX_ROWS_DIVISOR};
 use std::cell::{Cell, Ref, RefCell};
@@ -10,12 +10,12 @@ use std::rc::Weak;
 
 /// Data blocks and rows keep at least 1/4 of the total.
 const MIN_BUDGET_DIVISOR: usize = 4;
-/// Metadata that no read has asked for is loaded while it takes at most 1/2 of the total.
+/// Metadata is preloaded while it takes at most 1/2 of the total.
 const PRELOAD_DIVISOR: usize = 2;
-/// Used blocks that one eviction passes; bounds its time when all blocks are in use.
-const MAX_SPARED: usize = 32;
+/// Most used blocks that one eviction skips; bounds its time when all blocks are in use.
+const MAX_SPARED_BLOCKS: usize = 32;
 
-/// The place of one index block or filter block.
+/// Holds one index block or filter block while it is cached.
 #[derive(Debug)]
 pub(crate) struct MetadataSlot<T> {
     block: RefCell<Option<T>>,
@@ -31,7 +31,7 @@ impl<T> Default for MetadataSlot<T> {
 }
 
 impl<T> MetadataSlot<T> {
-    /// Does not count as a use.
+    /// Returns the block without counting a use.
     #[inline]
     pub fn peek(&self) -> Option<Ref<'_, T>> {
         Ref::filter_map(self.block.borrow(), Option::as_ref).ok()
@@ -42,7 +42,7 @@ impl<T> MetadataSlot<T> {
         self.peek().inspect(|_| self.lives.set(lives))
     }
 
-    /// False if another reader has filled the slot.
+    /// Stores the block; returns false if another reader has filled the slot.
     pub fn fill(&self, block: T, bytes: u32) -> bool {
         if self.peek().is_some() {
             return false;
@@ -89,7 +89,7 @@ impl MetadataClock {
         let mut spared = 0;
         loop {
             let (owner, slot) = self.queue.pop_front()?;
-            match owner.upgrade().map(|owner| owner.evict(slot, spared < MAX_SPARED)) {
+            match owner.upgrade().map(|owner| owner.evict(slot, spared < MAX_SPARED_BLOCKS)) {
                 None => self.stale -= 1,
                 Some(Some(bytes)) => return Some(bytes),
                 Some(None) => {
@@ -100,7 +100,8 @@ impl MetadataClock {
         }
     }
 
-    /// Without evictions, this is what keeps stale elements from piling up.
+    /// Appends a slot. Also drops up to 4 stale elements, which would accumulate in a cache without
+    /// evictions.
     fn push(&mut self, owner: Weak<dyn SlotOwner>, slot: usize) {
         for _ in 0..4 {
             if self.stale > self.queue.len() / 2
@@ -117,7 +118,7 @@ impl MetadataClock {
 }
 
 impl BlockCache {
-    /// Whether there is room for metadata that no read has asked for.
+    /// Whether there is room for metadata that no read needs yet.
     pub(crate) fn can_preload(&self, bytes: usize) -> bool {
         self.reserved.get() + bytes <= self.total / PRELOAD_DIVISOR
     }
@@ -174,7 +175,7 @@ mod tests {
         }
     }
 
-    fn add(cache: &BlockCache) -> Rc<MetadataSlot<()>> {
+    fn add_filled_slot(cache: &BlockCache) -> Rc<MetadataSlot<()>> {
         let slot = Rc::<MetadataSlot<()>>::default();
         slot.fill((), 100);
         cache.add_slot(Rc::<MetadataSlot<()>>::downgrade(&slot), 0, 100);
@@ -184,10 +185,10 @@ mod tests {
     #[test]
     fn used_block_survives_a_stream_of_unused_ones() {
         let cache = BlockCache::new(1000);
-        let mut slots = vec![add(&cache)];
+        let mut slots = vec![add_filled_slot(&cache)];
         for _ in 0..100 {
             assert!(slots[0].get(1).is_some());
-            slots.push(add(&cache));
+            slots.push(add_filled_slot(&cache));
         }
         assert_eq!(slots.iter().map(|slot| slot.bytes()).sum::<usize>(), 700);
         assert_eq!(cache.stats().budget, 300);
@@ -196,9 +197,9 @@ mod tests {
     #[test]
     fn closed_tables_leave_nothing_behind() {
         let cache = BlockCache::new(1000);
-        let _open = add(&cache);
+        let _open = add_filled_slot(&cache);
         for _ in 0..1000 {
-            drop(add(&cache));
+            drop(add_filled_slot(&cache));
             cache.release(100, 1);
         }
         assert_eq!(cache.stats().table_bytes, 100);

@@ -9,7 +9,7 @@
 //! ([`metadata`]); data blocks and rows keep at least 1/4 of it. Rows may always take 1/4 of
 //! what is left, and up to 1/2 while blocks do not use it.
 //!
-//! Blocks of deleted SSTables are removed by the compaction that deleted them. Those that a reader
+//! Blocks of deleted SSTables are removed by the compaction that deleted them. Blocks that a reader
 //! of an older version loads afterwards are evicted like any other.
 //!
 //! Invariant: a cached row is the newest version of its key, committed or not. Every write
@@ -76,11 +76,11 @@ pub struct CacheStats {
 
 /// Data blocks and rows in memory, shared by all readers of one engine.
 pub struct BlockCache {
-    /// For blocks, rows, indexes and filters.
+    /// Bytes that blocks, rows, indexes and filters may hold together.
     total: usize,
-    /// For blocks and rows.
+    /// Bytes that data blocks and rows may hold.
     budget: Cell<usize>,
-    /// Taken by open SSTables.
+    /// Bytes held by indexes and filters of open SSTables.
     reserved: Cell<usize>,
     metadata: RefCell<MetadataClock>,
     metadata_misses: Cell<u64>,

@@ -7,15 +7,14 @@ use std::collections::VecDeque;
 
 /// Bounds the time of one eviction.
 const MAX_CHUNK_BYTES: usize = 128 << 10;
-/// With smaller chunks the cache holds no rows.
+/// If the budget allows only smaller chunks, the cache holds no rows.
 const MIN_CHUNK_BYTES: usize = 4 << 10;
 const CHUNKS_PER_BUDGET: usize = 16;
-/// Alignment of rows, bytes.
-const ALIGN: usize = 8;
+const ROW_ALIGN_BYTES: usize = 8;
 /// Hash, sequence number, namespace, two lengths, kind.
 const HEADER_BYTES: usize = 32;
 
-/// Address of a row: chunk and offset, in units of [`ALIGN`].
+/// Address of a row: chunk and offset, in units of [`ROW_ALIGN_BYTES`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RowPtr(pub u64);
 
@@ -33,7 +32,7 @@ pub(super) struct Row<'a> {
 
 impl Row<'_> {
     pub fn bytes_of(key: usize, value: usize) -> usize {
-        (HEADER_BYTES + key + value).next_multiple_of(ALIGN)
+        (HEADER_BYTES + key + value).next_multiple_of(ROW_ALIGN_BYTES)
     }
 
     pub fn bytes(&self) -> usize {
@@ -59,7 +58,7 @@ impl EvictedChunk {
             if at == self.bytes.len() {
                 return None;
             }
-            let ptr = RowPtr(self.first + (at / ALIGN) as u64);
+            let ptr = RowPtr(self.first + (at / ROW_ALIGN_BYTES) as u64);
             let row = decode(&self.bytes, at);
             at += row.bytes();
             Some((ptr, row))
@@ -82,7 +81,7 @@ pub(super) struct RowArena {
 impl RowArena {
     /// `budget` is that of the whole cache, in bytes.
     pub fn new(budget: usize) -> Self {
-        let fitting = (budget / CHUNKS_PER_BUDGET).min(MAX_CHUNK_BYTES) & !(ALIGN - 1);
+        let fitting = (budget / CHUNKS_PER_BUDGET).min(MAX_CHUNK_BYTES) & !(ROW_ALIGN_BYTES - 1);
         let chunk_bytes = if fitting < MIN_CHUNK_BYTES { 0 } else { fitting };
         RowArena {
             slots: Vec::new(),
@@ -142,7 +141,7 @@ impl RowArena {
         chunk.extend_from_slice(row.value);
         chunk.resize(at + bytes, 0);
         self.last_row_bytes = bytes;
-        RowPtr(self.first_unit(slot) + (at / ALIGN) as u64)
+        RowPtr(self.first_unit(slot) + (at / ROW_ALIGN_BYTES) as u64)
     }
 
     pub fn row(&self, ptr: RowPtr) -> Row<'_> {
@@ -175,12 +174,12 @@ impl RowArena {
     }
 
     fn first_unit(&self, slot: usize) -> u64 {
-        (slot * (self.chunk_bytes / ALIGN)) as u64
+        (slot * (self.chunk_bytes / ROW_ALIGN_BYTES)) as u64
     }
 
     fn locate(&self, ptr: RowPtr) -> (usize, usize) {
-        let units = (self.chunk_bytes / ALIGN) as u64;
-        ((ptr.0 / units) as usize, (ptr.0 % units) as usize * ALIGN)
+        let units = (self.chunk_bytes / ROW_ALIGN_BYTES) as u64;
+        ((ptr.0 / units) as usize, (ptr.0 % units) as usize * ROW_ALIGN_BYTES)
     }
 }
 

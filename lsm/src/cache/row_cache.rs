@@ -13,8 +13,8 @@ use crate::prefetch::prefetch;
 use crate::{EntryKind, EntryRef};
 use std::cell::Cell;
 
-/// Entries of one index set.
-const WAYS: usize = 8;
+/// Eight entries fill one cache line.
+const ENTRIES_PER_SET: usize = 8;
 /// Cache budget per index set, bytes.
 const BUDGET_PER_SET: usize = 4 << 10;
 /// A row takes at most 1/4 of a chunk.
@@ -26,10 +26,10 @@ const ADMIT_ONE_IN: u32 = 4;
 const MAX_SURVIVOR_QUARTERS: usize = 3;
 
 /// Bit of an index entry: the row was used since it was inserted or copied.
-const USED: u64 = 1 << 63;
+const USED_BIT: u64 = 1 << 63;
 /// Bits of an index entry that hold the row's address plus 1.
-const ADDRESS: u64 = (1 << 40) - 1;
-/// Lowest bit of the hash tag in an index entry, which extends to [`USED`].
+const ADDRESS_MASK: u64 = (1 << 40) - 1;
+/// Lowest bit of the hash tag in an index entry, which extends to [`USED_BIT`].
 const TAG_SHIFT: u32 = 40;
 
 /// Separates the rows of keyspaces. A keyspace changes it to invalidate its rows.
@@ -39,13 +39,13 @@ pub(crate) struct RowNamespace(pub u32);
 /// Entries `used | tag | address + 1`; zero is empty.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct IndexSet([Cell<u64>; WAYS]);
+struct IndexSet([Cell<u64>; ENTRIES_PER_SET]);
 
 #[derive(Debug)]
 pub(crate) struct RowCache {
     /// Allocated with the first candidate.
     sets: Vec<IndexSet>,
-    /// By hash: 16 other bits of the hash that was read last.
+    /// Admission filter, indexed by hash: 16 other bits of the hash that was read last.
     recent_reads: Vec<u16>,
     arena: RowArena,
     /// Candidates rejected since the last chunk was opened.
@@ -82,8 +82,8 @@ impl RowCache {
     pub fn get(&self, namespace: RowNamespace, key: &[u8], hash: u64) -> Option<EntryRef<'_>> {
         let hash = row_hash(namespace, hash);
         let entry = self.find(hash, |row| row.is_for(namespace, key))?;
-        if entry.get() & USED == 0 {
-            entry.set(entry.get() | USED);
+        if entry.get() & USED_BIT == 0 {
+            entry.set(entry.get() | USED_BIT);
         }
         let row = self.arena.row(row_ptr(entry.get()));
         Some(EntryRef { key: row.key, seq: row.seq, kind: row.kind, value: row.value })
@@ -95,8 +95,8 @@ impl RowCache {
         let tag = tag_of(hash);
         set.0.iter().find(|entry| {
             let entry = entry.get();
-            entry & ADDRESS != 0
-                && (entry & !USED) >> TAG_SHIFT == tag
+            entry & ADDRESS_MASK != 0
+                && (entry & !USED_BIT) >> TAG_SHIFT == tag
                 && is_match(&self.arena.row(row_ptr(entry)))
         })
     }
@@ -112,27 +112,27 @@ impl RowCache {
         }
     }
 
-    /// Second step: the start of the row that has the same tag, and its address translation.
-    /// Returns whether there is one.
+    /// Second step of a prefetch: the start of the row with the key's tag, and its address
+    /// translation. Returns whether there is such a row.
     pub fn prefetch_head(&self, namespace: RowNamespace, hash: u64) -> bool {
         let found = self.find_by_tag(namespace, hash);
         found.into_iter().for_each(|entry| self.arena.prefetch_head(row_ptr(entry)));
         found.is_some()
     }
 
-    /// Third step: the rest of that row.
+    /// Third step of a prefetch: the rest of the row with the key's tag.
     pub fn prefetch_row(&self, namespace: RowNamespace, hash: u64) {
         if let Some(entry) = self.find_by_tag(namespace, hash) {
             self.arena.prefetch(row_ptr(entry));
         }
     }
 
-    /// The first index entry with the same tag.
+    /// The first index entry whose tag matches the key's hash.
     fn find_by_tag(&self, namespace: RowNamespace, hash: u64) -> Option<u64> {
         let hash = row_hash(namespace, hash);
         let tag = tag_of(hash);
         let mut entries = self.sets[self.set_of(hash)?].0.iter().map(Cell::get);
-        entries.find(|entry| entry & ADDRESS != 0 && (entry & !USED) >> TAG_SHIFT == tag)
+        entries.find(|entry| entry & ADDRESS_MASK != 0 && (entry & !USED_BIT) >> TAG_SHIFT == tag)
     }
 
     /// Removes the row of a key that is being written.
@@ -155,7 +155,7 @@ impl RowCache {
         }
         if self.sets.is_empty() {
             self.sets.resize_with(self.set_count, IndexSet::default);
-            self.recent_reads.resize(self.set_count * WAYS, 0);
+            self.recent_reads.resize(self.set_count * ENTRIES_PER_SET, 0);
         }
         let hash = row_hash(namespace, hash);
         // Bits that are mostly outside both the set number and the tag.
@@ -224,8 +224,8 @@ impl RowCache {
         let Some(set) = self.set_of(hash) else { return };
         let set = &self.sets[set].0;
         let free = set.iter().position(|entry| entry.get() == 0);
-        let unused = || set.iter().position(|entry| entry.get() & USED == 0);
-        let at = free.or_else(unused).unwrap_or((hash >> 32) as usize % WAYS);
+        let unused = || set.iter().position(|entry| entry.get() & USED_BIT == 0);
+        let at = free.or_else(unused).unwrap_or((hash >> 32) as usize % ENTRIES_PER_SET);
         set[at].set(tag_of(hash) << TAG_SHIFT | (ptr.0 + 1));
     }
 
@@ -242,9 +242,9 @@ impl RowCache {
         let max_filled = self.arena.chunk_bytes() / 4 * MAX_SURVIVOR_QUARTERS;
         for (ptr, row) in oldest.rows() {
             let Some(set) = self.set_of(row.hash) else { continue };
-            let is_row = |entry: &&Cell<u64>| entry.get() & ADDRESS == ptr.0 + 1;
+            let is_row = |entry: &&Cell<u64>| entry.get() & ADDRESS_MASK == ptr.0 + 1;
             let Some(entry) = self.sets[set].0.iter().find(is_row) else { continue };
-            let is_used = entry.get() & USED != 0;
+            let is_used = entry.get() & USED_BIT != 0;
             if is_used && self.arena.filled_bytes() < max_filled && self.arena.has_room(row.bytes())
             {
                 let ptr = self.arena.push(&row);
@@ -258,7 +258,7 @@ impl RowCache {
 }
 
 fn row_ptr(entry: u64) -> RowPtr {
-    RowPtr((entry & ADDRESS) - 1)
+    RowPtr((entry & ADDRESS_MASK) - 1)
 }
 
 #[cfg(test)]

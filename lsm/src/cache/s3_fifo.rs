@@ -10,7 +10,7 @@
 //! under a load that never reads what it writes, copying all of them costs several percent of
 //! throughput.
 //!
-//! A hit writes one byte and moves nothing. The reader keeps the slot number as a hint; the next
+//! A hit writes one byte and moves nothing. The reader stores the slot number as a hint; the next
 //! lookup then costs one comparison instead of a hash lookup.
 
 use super::BlockKey;
@@ -26,7 +26,7 @@ const PROMOTION_USES: u8 = 1;
 /// The small queue takes 1/10 of the budget.
 const SMALL_QUEUE_DIVISOR: u64 = 10;
 /// The queues are compacted when they hold more removed blocks than this plus half of the others.
-const MAX_REMOVED: usize = 256;
+const MAX_REMOVED_SLOTS: usize = 256;
 /// Warm blocks enter the main queue while at least one in 9 is used before its eviction.
 const MAX_UNUSED_PER_USED: u32 = 8;
 /// While warm blocks are mostly unused, one in 16 is admitted as a sample.
@@ -89,7 +89,7 @@ impl Default for WarmOutcomes {
 }
 
 impl WarmOutcomes {
-    fn count(&mut self, is_used: bool) {
+    fn record_outcome(&mut self, is_used: bool) {
         let counter = if is_used { &mut self.used } else { &mut self.unused };
         *counter += 1;
         if self.used + self.unused >= WARM_WINDOW {
@@ -98,20 +98,20 @@ impl WarmOutcomes {
         }
     }
 
-    fn are_useful(&self) -> bool {
+    fn is_warming_useful(&self) -> bool {
         self.used * MAX_UNUSED_PER_USED >= self.unused
     }
 
     /// Admits all blocks while they are useful, otherwise samples.
     fn admits(&mut self) -> bool {
-        let is_admitted = self.are_useful() || self.rejected + 1 >= SAMPLE_ONE_IN;
+        let is_admitted = self.is_warming_useful() || self.rejected + 1 >= SAMPLE_ONE_IN;
         self.rejected = if is_admitted { 0 } else { self.rejected + 1 };
         is_admitted
     }
 }
 
 impl<B> S3Fifo<B> {
-    /// Empty, with a budget in bytes.
+    /// `budget` is in bytes.
     pub fn new(budget: u64) -> Self {
         // Fixed seeds make simulator runs reproducible.
         let hasher = || RandomState::with_seeds(1, 2, 3, 4);
@@ -160,7 +160,6 @@ impl<B> S3Fifo<B> {
         self.find(key, slot_hint)?.block.as_ref()
     }
 
-    /// Prefetches the slot.
     pub fn prefetch(&self, slot_hint: &Cell<u32>) {
         if let Some(slot) = self.slots.get(slot_hint.get() as usize) {
             prefetch(slot);
@@ -198,7 +197,7 @@ impl<B> S3Fifo<B> {
             return;
         }
         // Checked before the evictions below, which may drop the ghost.
-        let is_main = self.ghost_keys.remove(&key) || (is_warm && self.warm.are_useful());
+        let is_main = self.ghost_keys.remove(&key) || (is_warm && self.warm.is_warming_useful());
         while self.bytes + weight > self.budget {
             self.evict();
         }
@@ -229,7 +228,7 @@ impl<B> S3Fifo<B> {
         self.remove_block(at);
         // The queue entry stays until it reaches the front or the queues are compacted.
         self.removed += 1;
-        if self.removed > MAX_REMOVED + self.by_key.len() / 2 {
+        if self.removed > MAX_REMOVED_SLOTS + self.by_key.len() / 2 {
             self.compact_queues();
         }
     }
@@ -270,7 +269,7 @@ impl<B> S3Fifo<B> {
         }
         if slot.is_warm {
             slot.is_warm = false;
-            self.warm.count(slot.uses.get() > 0);
+            self.warm.record_outcome(slot.uses.get() > 0);
         }
         if slot.uses.get() >= PROMOTION_USES {
             slot.uses.set(0);
@@ -296,7 +295,7 @@ impl<B> S3Fifo<B> {
         }
         if slot.is_warm {
             slot.is_warm = false;
-            self.warm.count(slot.uses.get() > 0);
+            self.warm.record_outcome(slot.uses.get() > 0);
         }
         let uses = &slot.uses;
         match uses.get() {

@@ -123,7 +123,7 @@ impl Tree {
 }
 
 /// Tables as large as a flush, and a level 1 of four flushes.
-fn sized(policy: CompactionPolicy) -> CompactionPolicy {
+fn scale_policy(policy: CompactionPolicy) -> CompactionPolicy {
     let flush = FLUSH_ENTRIES as u64 * ENTRY_BYTES;
     policy.sized(4 * flush, flush)
 }
@@ -131,7 +131,12 @@ fn sized(policy: CompactionPolicy) -> CompactionPolicy {
 /// Entries that compactions write per entry flushed, while `keys` keys are inserted in random
 /// order, and while random ones are overwritten `rounds` times as often. Both phases end with a
 /// complete compaction.
-fn measure(policy: &CompactionPolicy, keys: u32, rounds: u32, level0_trigger: u32) -> [f64; 2] {
+fn measure_amplification(
+    policy: &CompactionPolicy,
+    keys: u32,
+    rounds: u32,
+    level0_trigger: u32,
+) -> [f64; 2] {
     let mut tree = Tree::default();
     // Linear congruential generator with the constants of Numerical Recipes.
     let mut state = 1u32;
@@ -157,9 +162,9 @@ fn measure(policy: &CompactionPolicy, keys: u32, rounds: u32, level0_trigger: u3
 /// 32 flushes of data: two levels below level 0, as in a quick run of `perf/engines`.
 #[test]
 fn compacting_a_burst_at_once_writes_less() {
-    let policy = sized(CompactionPolicy::leveled());
-    let [fill, overwrite] = measure(&policy, 2048, 4, 0);
-    let [burst_fill, burst_overwrite] = measure(&policy, 2048, 4, 16);
+    let policy = scale_policy(CompactionPolicy::leveled());
+    let [fill, overwrite] = measure_amplification(&policy, 2048, 4, 0);
+    let [burst_fill, burst_overwrite] = measure_amplification(&policy, 2048, 4, 16);
     assert!(fill < 4.5, "{fill:.2}");
     assert!(overwrite < 6.8, "{overwrite:.2}");
     assert!(burst_fill < 1.8, "{burst_fill:.2}");
@@ -169,8 +174,8 @@ fn compacting_a_burst_at_once_writes_less() {
 /// 512 flushes of data: three levels below level 0.
 #[test]
 fn tiered_writes_less_than_half_of_leveled() {
-    let leveled = measure(&sized(CompactionPolicy::leveled()), 32 << 10, 1, 0);
-    let tiered = measure(&sized(CompactionPolicy::tiered()), 32 << 10, 1, 0);
+    let leveled = measure_amplification(&scale_policy(CompactionPolicy::leveled()), 32 << 10, 1, 0);
+    let tiered = measure_amplification(&scale_policy(CompactionPolicy::tiered()), 32 << 10, 1, 0);
     assert!(tiered[0] < leveled[0] / 2.0, "leveled {leveled:.2?}, tiered {tiered:.2?}");
     assert!(tiered[1] < leveled[1] / 2.0, "leveled {leveled:.2?}, tiered {tiered:.2?}");
 }
@@ -178,7 +183,7 @@ fn tiered_writes_less_than_half_of_leveled() {
 /// After a change from FIFO, every compaction has a bounded number of inputs, and the debt shrinks.
 #[test]
 fn hundreds_of_runs_are_compacted_in_bounded_steps() {
-    for policy in [CompactionPolicy::leveled(), CompactionPolicy::tiered()].map(sized) {
+    for policy in [CompactionPolicy::leveled(), CompactionPolicy::tiered()].map(scale_policy) {
         let mut tree = Tree::default();
         for n in 0..300u32 {
             tree.flush((0..FLUSH_ENTRIES as u32).map(|at| at * 1_000 + n % 250).collect());

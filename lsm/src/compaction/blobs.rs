@@ -2,8 +2,8 @@
 //!
 //! A round selects *victims*, the files with the most garbage. From then on every compaction
 //! relocates their values, and the SSTables that still refer to them are rewritten in place when
-//! there is time. The victims disappear with the last of those tables. A round has no durable state:
-//! after a restart, half-emptied victims are the first to be selected again.
+//! there is time. The victims disappear with the last of those tables. A round has no durable
+//! state: after a restart, half-emptied victims are the first to be selected again.
 //!
 //! Limits are shares of the whole keyspace, because a round may have to rewrite all its SSTables.
 
@@ -16,14 +16,15 @@ use std::collections::BTreeSet;
 
 /// A round starts when garbage exceeds 1/4 of the keyspace.
 const START_DIVISOR: u64 = 4;
-/// After the disk was full, a round starts at 1/16.
+/// After the disk was full, a round starts when garbage exceeds 1/16 of the keyspace.
 const FULL_DISK_START_DIVISOR: u64 = 16;
-/// Above 1/2, the round goes before other compactions, whose debt then slows writers down.
+/// With garbage above 1/2 of the keyspace, a round goes before other compactions, whose debt then
+/// slows writers down.
 const URGENT_DIVISOR: u64 = 2;
 /// A round relocates at most 1/8 of the keyspace, which is the free space that it needs.
 const ROUND_DIVISOR: u64 = 8;
-/// Blob files below 1/64 of a memtable are merged by every compaction. Otherwise each flush with a
-/// single large value would leave a file.
+/// Every compaction relocates the values of blob files below 1/64 of a memtable. Otherwise each
+/// flush with a single large value would leave a file.
 const SMALL_FILE_DIVISOR: u64 = 64;
 
 #[derive(Debug, Default)]
@@ -63,7 +64,8 @@ impl<E: Env> KeyspaceTree<E> {
         self.next_victim_table().is_some() || self.is_round_due()
     }
 
-    /// Starts a round if one is due. Runs between steps, so no output in progress refers to a victim.
+    /// Starts a round if one is due. Runs between steps, so no output in progress refers to a
+    /// victim.
     pub(super) async fn plan_blob_round(&self) {
         self.update_round();
         if !self.is_round_due() {

@@ -23,7 +23,7 @@ pub(crate) struct Compactor {
     pub wake: Signal,
     pub health: Health,
     pub is_running: Cell<bool>,
-    /// By level: the key at which its next compaction begins.
+    /// The key at which the next compaction of each level begins.
     pub positions: RefCell<[Vec<u8>; LEVELS]>,
     /// Tables whose index, filter or footer is damaged.
     pub tables_to_rewrite: RefCell<BTreeSet<TableId>>,

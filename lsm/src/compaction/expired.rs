@@ -7,33 +7,33 @@ use super::picker::{Action, CompactionPick, PickContext};
 use super::shape::{RunShape, Shape, TableShape};
 use crate::{Millis, TableId};
 
-/// Tables of a run that one pick drops.
-const MAX_DROPPED: usize = 256;
+/// Bounds one pick, which drops tables of a single run.
+const MAX_DROPPED_TABLES: usize = 256;
 
 /// Drops tables whose entries have all expired.
 pub(super) fn pick_drop(shape: &Shape, now: Millis) -> Option<CompactionPick> {
     pick_obsolete(shape, |_, _, run| run.expired(now, |expiry| expiry.all))
 }
 
-/// Drops tables of one run, oldest run first. `find` returns the positions of those that may go, for
-/// a run, its level and its index there.
+/// Drops tables of one run, oldest run first. `find` receives a level, the index of a run in it and
+/// the run, and returns the positions of the obsolete tables.
 pub(super) fn pick_obsolete<'a, I: Iterator<Item = usize>>(
     shape: &'a Shape,
     find: impl Fn(usize, usize, &'a RunShape) -> I,
 ) -> Option<CompactionPick> {
-    oldest_first(shape).find_map(|(level, at, run)| {
+    iter_oldest_first(shape).find_map(|(level, at, run)| {
         let obsolete = find(level, at, run).filter_map(|position| run.tables.get(position));
         let can_drop = |table: &&TableShape| !has_older_overlap(shape, level, at, table);
-        let droppable = obsolete.filter(can_drop).take(MAX_DROPPED);
+        let droppable = obsolete.filter(can_drop).take(MAX_DROPPED_TABLES);
         let tables: Vec<TableId> = droppable.map(|table| table.id).collect();
         (!tables.is_empty()).then(|| pick_in_place(Action::Drop, level, run, tables))
     })
 }
 
-/// Rewrites a table in place of which at least half has expired, oldest first. Each entry is
+/// Rewrites in place a table that has expired by at least half, oldest run first. Each entry is
 /// rewritten at most once per halving of its table.
 pub(super) fn pick_rewrite(shape: &Shape, context: &PickContext<'_>) -> Option<CompactionPick> {
-    oldest_first(shape).find_map(|(level, _, run)| {
+    iter_oldest_first(shape).find_map(|(level, _, run)| {
         let due = run.expired(context.now, |expiry| expiry.half);
         let mut due = due.filter_map(|position| run.tables.get(position));
         let table = due.find(|table| !context.unreadable.contains(&table.id))?;
@@ -42,7 +42,7 @@ pub(super) fn pick_rewrite(shape: &Shape, context: &PickContext<'_>) -> Option<C
 }
 
 /// Each run with its level and its index there.
-fn oldest_first(shape: &Shape) -> impl Iterator<Item = (usize, usize, &RunShape)> {
+fn iter_oldest_first(shape: &Shape) -> impl Iterator<Item = (usize, usize, &RunShape)> {
     let levels = shape.levels.iter().enumerate().rev();
     levels.flat_map(|(level, runs)| {
         runs.iter().enumerate().rev().map(move |(at, run)| (level, at, run))

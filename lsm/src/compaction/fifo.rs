@@ -1,14 +1,15 @@
-//! FIFO: merges flushes inside time windows, and drops the oldest data by age or total size.
+//! FIFO: compacts flushes inside time windows, and drops the oldest data by age or total size.
 //!
 //! Level 0 has one sorted run per flush. From the oldest on, neighbors form a *window* while the
 //! times of their writes span at most [`FifoPolicy::window`] and their bytes 1/20 of the size
-//! limit. A window is complete when the next run does not fit; it is then merged into one run,
+//! limit. A window is complete when the next run does not fit; it is then compacted into one run,
 //! which is never written again. In the newest window, every [`FAN_IN`] runs of similar size are
-//! merged, so that reads search few runs there. An entry is thus written twice if a window has up
-//! to [`FAN_IN`] flushes, three times up to about 130, and once more for each further factor of 8.
+//! compacted, so that reads search few runs there. An entry is thus written twice if a window has
+//! up to [`FAN_IN`] flushes, three times up to about 130, and once more for each further factor of
+//! 8.
 //!
-//! Flushes of uneven size, or windows that are far shorter than the time to live, would leave any number
-//! of runs. Above [`MAX_RUNS`] the smallest neighbors are merged, whatever their times.
+//! Flushes of uneven size, or windows that are far shorter than the time to live, would leave any
+//! number of runs. Above [`MAX_RUNS`] the smallest neighbors are compacted, whatever their times.
 //!
 //! Whatever policy built the tree, a table is dropped only after all older tables that it overlaps:
 //! older versions must not reappear.
@@ -21,12 +22,12 @@ use crate::TableId;
 use crate::version::WriteTimes;
 use std::time::Duration;
 
-/// Number of similar runs that are merged before their window is complete.
+/// Number of similar runs that are compacted before their window is complete.
 const FAN_IN: usize = 16;
-/// A read of an absent key asks the filters of all runs.
+/// Bounds the cost of reading an absent key, which probes the filters of all runs.
 const MAX_RUNS: usize = 64;
-/// Windows that fill the size limit, at least.
-const SIZE_WINDOWS: u64 = 20;
+/// A window holds at most 1/20 of the size limit.
+const WINDOWS_PER_SIZE_LIMIT: u64 = 20;
 
 /// Dropping goes first: it costs only a manifest edit.
 pub(super) fn pick(
@@ -34,11 +35,11 @@ pub(super) fn pick(
     policy: &FifoPolicy,
     context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
-    pick_drop(shape, policy, context.wall_micros).or_else(|| pick_merge(shape, policy, context))
+    pick_drop(shape, policy, context.wall_micros).or_else(|| pick_window(shape, policy, context))
 }
 
-/// Picks the runs of one window to merge, of the oldest window first.
-fn pick_merge(
+/// Picks the runs of one window to compact, of the oldest window first.
+fn pick_window(
     shape: &Shape,
     policy: &FifoPolicy,
     context: &PickContext<'_>,
@@ -46,9 +47,9 @@ fn pick_merge(
     let mut runs = &shape.levels[0][..];
     while !runs.is_empty() {
         let (newer, window) = split_oldest_window(runs, policy);
-        let pick = select_merge(window, !newer.is_empty())
-            .and_then(|merged| pick_in_place(shape, 0, merged, context))
-            .filter(|pick| context.allows(pick));
+        let pick = select_inputs(window, !newer.is_empty())
+            .and_then(|inputs| pick_in_place(shape, 0, inputs, context))
+            .filter(|pick| context.can_run(pick));
         if pick.is_some() {
             return pick;
         }
@@ -64,7 +65,7 @@ fn pick_smallest(shape: &Shape, context: &PickContext<'_>) -> Option<CompactionP
     let smallest = runs.windows(FAN_IN).filter(can_read).min_by_key(|runs| total_bytes(runs));
     smallest
         .filter(|_| runs.len() > MAX_RUNS)
-        .and_then(|merged| pick_in_place(shape, 0, merged, context))
+        .and_then(|inputs| pick_in_place(shape, 0, inputs, context))
 }
 
 fn total_bytes(runs: &[RunShape]) -> u64 {
@@ -76,7 +77,7 @@ fn split_oldest_window<'a>(
     runs: &'a [RunShape],
     policy: &FifoPolicy,
 ) -> (&'a [RunShape], &'a [RunShape]) {
-    let max_bytes = policy.max_bytes.map_or(u64::MAX, |max| max / SIZE_WINDOWS);
+    let max_bytes = policy.max_bytes.map_or(u64::MAX, |max| max / WINDOWS_PER_SIZE_LIMIT);
     let max_micros = policy.window.map_or(u64::MAX, to_micros);
     let mut bytes = 0;
     let mut written = WriteTimes { oldest: u64::MAX, newest: 0 };
@@ -90,18 +91,18 @@ fn split_oldest_window<'a>(
     runs.split_at(runs.len() - len)
 }
 
-/// The neighbors to merge next in a window, newest first.
-fn select_merge(window: &[RunShape], is_complete: bool) -> Option<&[RunShape]> {
+/// The neighbors to compact next in a window, newest first.
+fn select_inputs(window: &[RunShape], is_complete: bool) -> Option<&[RunShape]> {
     if is_complete && window.len() <= MAX_INPUT_RUNS {
         return (window.len() > 1).then_some(window);
     }
-    let similar = window.windows(FAN_IN).rev().find(|runs| are_similar(runs));
+    let similar = window.windows(FAN_IN).rev().find(|runs| has_similar_sizes(runs));
     similar.or_else(|| is_complete.then(|| &window[window.len() - MAX_INPUT_RUNS..]))
 }
 
-/// Whether the largest run has at most 1/8 of all bytes. Then a merge makes the run of every entry
-/// that it writes at least eight times as large.
-fn are_similar(runs: &[RunShape]) -> bool {
+/// Whether the largest run has at most 1/8 of all bytes. Then a compaction makes the run of every
+/// entry that it writes at least eight times as large.
+fn has_similar_sizes(runs: &[RunShape]) -> bool {
     let largest = runs.iter().map(RunShape::bytes).max().unwrap_or(0);
     largest <= total_bytes(runs) / 8
 }
@@ -121,8 +122,8 @@ fn to_micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The runs of level 0 are ordered by time, and deeper levels are older. So everything older than an
-/// expired run has expired, too, whatever a clock that was ahead has noted as its time.
+/// The runs of level 0 are ordered by time, and deeper levels are older. So everything older than
+/// an expired run has expired too, even if a clock that was ahead gave it a later time.
 fn pick_expired(shape: &Shape, ttl: Duration, wall_micros: u64) -> Option<CompactionPick> {
     let last_expired = wall_micros.checked_sub(to_micros(ttl))?;
     let level0 = &shape.levels[0];
@@ -167,7 +168,7 @@ mod tests {
 
     const FLUSH_BYTES: u64 = 64 << 20;
 
-    /// What a long run with regular flushes leads to.
+    /// Measurements of one simulated series of flushes.
     struct Outcome {
         /// Most runs at one time: a read of an absent key searches all of them.
         max_runs: usize,
@@ -179,7 +180,7 @@ mod tests {
     }
 
     /// A run with keys of the whole key space.
-    fn run(number: u64, bytes: u64, oldest_entry: u64, newest_entry: u64) -> RunShape {
+    fn build_run(number: u64, bytes: u64, oldest_entry: u64, newest_entry: u64) -> RunShape {
         let table = TableShape {
             id: TableId(number),
             first: Rc::from(&b"a"[..]),
@@ -195,7 +196,7 @@ mod tests {
     }
 
     /// Runs the picks as a compaction would, without overwritten keys.
-    fn apply(runs: &mut Vec<RunShape>, pick: &CompactionPick) -> u64 {
+    fn apply_pick(runs: &mut Vec<RunShape>, pick: &CompactionPick) -> u64 {
         let names: Vec<u64> =
             pick.upper.iter().map(|(run, _)| *run).chain(pick.output_run).collect();
         let at = runs.iter().position(|run| names.contains(&run.number)).unwrap();
@@ -207,12 +208,12 @@ mod tests {
         let bytes = tables().map(|table| table.bytes).sum();
         let oldest = tables().map(|table| table.oldest_entry).min().unwrap();
         let newest = tables().map(|table| table.newest_entry).max().unwrap();
-        runs.insert(at, run(pick.output_run.unwrap(), bytes, oldest, newest));
+        runs.insert(at, build_run(pick.output_run.unwrap(), bytes, oldest, newest));
         bytes
     }
 
-    /// Memtables are never equally full.
-    fn simulate(policy: &str, interval: Duration) -> Outcome {
+    /// Varies the size of flushes, because memtables are never equally full.
+    fn simulate_policy(policy: &str, interval: Duration) -> Outcome {
         simulate_flushes(policy, interval, |n| FLUSH_BYTES / 2 + FLUSH_BYTES * (n * 7 % 16) / 16)
     }
 
@@ -237,7 +238,7 @@ mod tests {
             let now = n * interval;
             let bytes = flush_bytes(n);
             flushed += bytes;
-            shape.levels[0].insert(0, run(n, bytes, now - interval, now));
+            shape.levels[0].insert(0, build_run(n, bytes, now - interval, now));
             let context = PickContext {
                 positions: &[const { Vec::new() }; LEVELS],
                 has_filter: false,
@@ -249,10 +250,10 @@ mod tests {
             while let Some(pick) = picker::pick(&shape, &policy, &context) {
                 assert!(
                     pick.upper.len() <= MAX_INPUT_RUNS,
-                    "{} runs in one merge",
+                    "{} runs in one compaction",
                     pick.upper.len()
                 );
-                written += apply(&mut shape.levels[0], &pick);
+                written += apply_pick(&mut shape.levels[0], &pick);
             }
             let runs = &shape.levels[0];
             let oldest =
@@ -269,7 +270,7 @@ mod tests {
     #[test]
     fn runs_stay_few_and_entries_are_written_twice() {
         // Ten flushes per window.
-        let outcome = simulate("fifo(ttl=1000s)", Duration::from_secs(10));
+        let outcome = simulate_policy("fifo(ttl=1000s)", Duration::from_secs(10));
         assert!(outcome.max_runs <= 22, "{} runs", outcome.max_runs);
         let amplification = outcome.write_amplification;
         assert!((1.8..2.01).contains(&amplification), "written {amplification:.2} times");
@@ -277,8 +278,8 @@ mod tests {
     }
 
     #[test]
-    fn windows_of_many_flushes_are_merged_in_two_stages() {
-        let outcome = simulate("fifo(ttl=1000s)", Duration::from_secs(1));
+    fn windows_of_many_flushes_are_compacted_in_two_stages() {
+        let outcome = simulate_policy("fifo(ttl=1000s)", Duration::from_secs(1));
         assert!(outcome.max_runs <= 35, "{} runs", outcome.max_runs);
         let amplification = outcome.write_amplification;
         assert!(amplification < 3.01, "written {amplification:.2} times");
@@ -287,7 +288,7 @@ mod tests {
 
     #[test]
     fn size_limit_has_windows_of_its_own() {
-        let outcome = simulate("fifo(max=10GiB)", Duration::from_secs(1));
+        let outcome = simulate_policy("fifo(max=10GiB)", Duration::from_secs(1));
         assert!(outcome.max_runs <= 40, "{} runs", outcome.max_runs);
         let amplification = outcome.write_amplification;
         assert!(amplification < 2.01, "written {amplification:.2} times");
@@ -299,7 +300,7 @@ mod tests {
     fn runs_stay_few_with_uneven_flushes_and_short_windows() {
         let uneven = |n: u64| if n.is_multiple_of(10) { FLUSH_BYTES } else { FLUSH_BYTES / 64 };
         let uneven = simulate_flushes("fifo(ttl=100000s)", Duration::from_secs(1), uneven);
-        let short = simulate("fifo(ttl=1000s,window=1s)", Duration::from_secs(1));
+        let short = simulate_policy("fifo(ttl=1000s,window=1s)", Duration::from_secs(1));
         for outcome in [uneven, short] {
             assert!(outcome.max_runs <= MAX_RUNS + 1, "{} runs", outcome.max_runs);
             let amplification = outcome.write_amplification;
@@ -314,7 +315,7 @@ mod tests {
         let second = 1_000_000;
         let year = 365 * 86_400 * second;
         let next = 200 * second;
-        shape.levels[0] = vec![run(2, 1, next, next), run(1, 1, year, year)];
+        shape.levels[0] = vec![build_run(2, 1, next, next), build_run(1, 1, year, year)];
         let drop_at = |wall_micros| {
             let context = PickContext {
                 positions: &[const { Vec::new() }; LEVELS],
@@ -331,8 +332,8 @@ mod tests {
     }
 
     #[test]
-    fn rare_flushes_are_not_merged() {
-        let outcome = simulate("fifo(ttl=1000s)", Duration::from_secs(100));
+    fn rare_flushes_are_not_compacted() {
+        let outcome = simulate_policy("fifo(ttl=1000s)", Duration::from_secs(100));
         assert_eq!(outcome.write_amplification, 1.0);
         assert!(outcome.max_runs <= 11, "{} runs", outcome.max_runs);
     }

@@ -164,11 +164,12 @@ impl<E: Env> CompactionJob<E> {
         (tables, counts)
     }
 
-    /// Follows the runs into `version`, the first one after a step. For each element of
-    /// [`CompactionJob::inputs`], `finished` is the number of tables that the step left nothing of.
+    /// Moves the inputs to their runs in `version`, the first one after a step. `finished` has the
+    /// number of tables that the step read completely, for each element of
+    /// [`CompactionJob::inputs`].
     ///
-    /// A step reads a run from the front. So whatever it has put there, the tables that are left
-    /// keep their distance from the end of the run.
+    /// A step reads and replaces a run from the front, so the distance of the remaining tables from
+    /// the end of the run does not change.
     pub fn advance(&mut self, version: &Version<E>, finished: &[usize]) {
         for (input, finished) in self.inputs.iter_mut().zip(finished) {
             let left = input.positions.len() - finished;

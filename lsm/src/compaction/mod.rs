@@ -69,7 +69,7 @@ pub(crate) async fn compaction_task<E: Env>(tree: Rc<KeyspaceTree<E>>) {
     while !tree.closing.get() {
         let epoch = tree.compactor.wake.epoch();
         tree.plan_blob_round().await;
-        let checked_at = tree.check_time();
+        let checked_at = tree.read_clocks();
         let Some(mut job) = tree.next_job(&mut suspended) else {
             tree.compactor.is_running.set(false);
             // The job that failed is gone, or only a manifest change had failed and its retry
@@ -141,7 +141,7 @@ impl<E: Env> KeyspaceTree<E> {
         Ok(())
     }
 
-    /// Waits until there may be a job that there was not at `checked_at`.
+    /// Waits until a job may have become due since `checked_at`.
     async fn wait_for_job(&self, epoch: u64, checked_at: CheckTime) {
         let burst = self.compactor.burst_left(self.env.now());
         match burst.into_iter().chain(self.time_to_expiry(checked_at)).min() {
@@ -153,7 +153,7 @@ impl<E: Env> KeyspaceTree<E> {
     /// Time until the first SSTable exceeds its time to live, or expires by half or as a whole, if
     /// it had not at `checked_at`.
     fn time_to_expiry(&self, checked_at: CheckTime) -> Option<Duration> {
-        let time = self.check_time();
+        let time = self.read_clocks();
         let shape = self.versions.with(Shape::of);
         let expiry = shape.next_expiry(checked_at.now);
         let expiry = expiry.map(|at| Duration::from_millis(at.0.saturating_sub(time.now.0)));
@@ -166,7 +166,7 @@ impl<E: Env> KeyspaceTree<E> {
         Some(shortest.clamp(MIN_EXPIRY_WAIT, MAX_EXPIRY_WAIT))
     }
 
-    fn check_time(&self) -> CheckTime {
+    fn read_clocks(&self) -> CheckTime {
         CheckTime { now: self.engine.now(), wall_micros: self.engine.now_micros() }
     }
 
@@ -219,7 +219,8 @@ impl<E: Env> KeyspaceTree<E> {
                 && suspended.iter().all(|job| job.level > 0)
         });
         // Dropping SSTables writes only an edit. It goes first on a full disk, because it frees
-        // space, and under FIFO, where data must not outlive its time because a merge takes long.
+        // space, and under FIFO, where data must not outlive its time because a compaction takes
+        // long.
         let drops_first = self.compactor.health.is_disk_full() || policy.tree().is_none();
         if !is_level0_urgent
             && !drops_first

@@ -45,7 +45,7 @@ pub(crate) struct CompactionPick {
 /// What the picker considers besides shape and policy.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PickContext<'a> {
-    /// By level, the largest key of the last compaction of part of a run; the next one continues
+    /// The largest key of each level's last compaction of part of a run; the next one continues
     /// after it.
     pub positions: &'a [Vec<u8>; LEVELS],
     /// A compaction filter is set. It only sees entries that are rewritten.
@@ -61,7 +61,7 @@ pub(crate) struct PickContext<'a> {
 }
 
 impl PickContext<'_> {
-    pub(super) fn allows(&self, pick: &CompactionPick) -> bool {
+    pub(super) fn can_run(&self, pick: &CompactionPick) -> bool {
         let tables = pick.upper.iter().chain(&pick.middle).flat_map(|(_, tables)| tables);
         pick.action != Action::Compact
             || self.unreadable.is_empty()
@@ -105,12 +105,12 @@ fn pick_tree(
     let pick = scores.into_iter().find_map(|(level, _)| {
         let pick = match level {
             0 => pick_level0(shape, policy, context),
-            _ if shape.compacts_in_place(policy, level) => {
+            _ if shape.can_compact_in_place(policy, level) => {
                 pick_in_place(shape, level, select_oldest(&shape.levels[level]), context)
             }
             _ => pick_level(shape, policy, level, context),
         };
-        pick.filter(|pick| context.allows(pick))
+        pick.filter(|pick| context.can_run(pick))
     });
     let pick = pick.or_else(|| pick_mostly_deletes(shape, policy, context));
     pick.or_else(|| expired::pick_rewrite(shape, context))
@@ -143,7 +143,7 @@ fn pick_level0(
         .flatten();
     let moved = single.filter(|pick| pick.action == Action::Move);
     let skipping =
-        || pick_skipping_level1(shape, policy, runs, context).filter(|pick| context.allows(pick));
+        || pick_skipping_level1(shape, policy, runs, context).filter(|pick| context.can_run(pick));
     Some(moved.or_else(skipping).unwrap_or(all))
 }
 
@@ -204,7 +204,7 @@ fn pick_level(
     let [run] = runs else {
         return pick_into_next_level(shape, policy, level, &select_all(runs), context);
     };
-    if shape.compacts_whole(policy, level) {
+    if shape.is_compacted_whole(policy, level) {
         return pick_into_next_level(shape, policy, level, &select_all(runs), context);
     }
     let position = &context.positions[level][..];
@@ -212,7 +212,7 @@ fn pick_level(
     let mut picks = (next..run.tables.len()).chain(0..next).filter_map(|at| {
         pick_into_next_level(shape, policy, level, &[run.span(at..at + 1)], context)
     });
-    picks.find(|pick| context.allows(pick))
+    picks.find(|pick| context.can_run(pick))
 }
 
 /// Compacts a table above the last level that holds mostly tombstones. They slow down scans and
@@ -231,7 +231,7 @@ fn pick_mostly_deletes(
         run.mostly_deletes().find_map(|at| {
             let upper = [run.span(at..at + 1)];
             let pick = pick_into_next_level(shape, policy, level, &upper, context);
-            pick.filter(|pick| context.allows(pick))
+            pick.filter(|pick| context.can_run(pick))
         })
     })
 }
@@ -288,7 +288,7 @@ fn build_pick(
         output.level >= shape.last_level() && !shape.levels[output.level].iter().any(is_older);
     let needs_rewrite = is_last && (context.has_filter || upper.iter().any(TableSpan::has_deletes));
     let is_alone = lower.as_ref().is_none_or(TableSpan::is_empty);
-    let can_move = is_alone && !needs_rewrite && are_disjoint(upper);
+    let can_move = is_alone && !needs_rewrite && is_disjoint(upper);
     let ids = |span: &TableSpan<'_>| span.iter().map(|table| table.id).collect();
     Some(CompactionPick {
         action: if can_move { Action::Move } else { Action::Compact },
@@ -302,7 +302,7 @@ fn build_pick(
 }
 
 /// Whether no two spans have tables that overlap.
-fn are_disjoint(spans: &[TableSpan<'_>]) -> bool {
+fn is_disjoint(spans: &[TableSpan<'_>]) -> bool {
     let mut pairs =
         spans.iter().enumerate().flat_map(|(n, a)| spans[..n].iter().map(move |b| (a, b)));
     !pairs.any(|(a, b)| a.overlaps(b))

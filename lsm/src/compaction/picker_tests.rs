@@ -20,8 +20,7 @@ const ALL_READABLE: &BTreeSet<TableId> = &BTreeSet::new();
 /// Sequence number, and the time from which the value is not visible.
 type Entry = (u64, u64);
 
-/// Expiry of a tombstone.
-const DELETE: u64 = 0;
+const TOMBSTONE_EXPIRY: u64 = 0;
 /// Expiry of an entry that does not expire.
 const NEVER: u64 = u64::MAX;
 
@@ -41,7 +40,7 @@ impl Table {
     }
 
     fn shape(&self) -> TableShape {
-        let deletes = self.file.values().filter(|(_, until)| *until == DELETE).count();
+        let deletes = self.file.values().filter(|(_, until)| *until == TOMBSTONE_EXPIRY).count();
         let mut expiries: Vec<u64> = self.file.values().map(|(_, until)| *until).collect();
         expiries.sort_unstable();
         let half = expiries.get(deletes + self.file.len().div_ceil(2) - 1);
@@ -69,7 +68,7 @@ impl Table {
 
 #[derive(Debug, Default)]
 struct Tree {
-    /// By level and run number.
+    /// Keyed by level and run number.
     runs: BTreeMap<(usize, u64), Vec<Table>>,
     /// The newest version of each key.
     expected: BTreeMap<u16, Entry>,
@@ -86,7 +85,7 @@ impl Tree {
 
     /// Flushes keys without expiry; `true` is a tombstone.
     fn flush(&mut self, keys: &[(u16, bool)]) {
-        let expiry = |is_delete| if is_delete { DELETE } else { NEVER };
+        let expiry = |is_delete| if is_delete { TOMBSTONE_EXPIRY } else { NEVER };
         let keys: Vec<_> = keys.iter().map(|(key, is_delete)| (*key, expiry(*is_delete))).collect();
         self.flush_with_expiry(&keys);
     }
@@ -179,8 +178,10 @@ impl Tree {
             }
         }
         let expired = merged.values_mut().filter(|(_, until)| *until <= self.now);
-        expired.for_each(|(_, until)| *until = DELETE);
-        merged.retain(|key, (_, until)| *until > DELETE || self.is_in_older_run(target, *key));
+        expired.for_each(|(_, until)| *until = TOMBSTONE_EXPIRY);
+        merged.retain(|key, (_, until)| {
+            *until > TOMBSTONE_EXPIRY || self.is_in_older_run(target, *key)
+        });
         let per_table =
             policy.tree().map_or(8, |tree| (tree.table_bytes / ENTRY_BYTES).max(1)) as usize;
         let entries: Vec<_> = merged.into_iter().collect();
@@ -261,7 +262,7 @@ fn policies() -> impl Strategy<Value = CompactionPolicy> {
 
 fn ops() -> impl Strategy<Value = Vec<Op>> {
     let key = || prop_oneof![0..400u16, 0..30u16];
-    let until = prop_oneof![2 => Just(DELETE), 4 => Just(NEVER), 4 => 1..500u64];
+    let until = prop_oneof![2 => Just(TOMBSTONE_EXPIRY), 4 => Just(NEVER), 4 => 1..500u64];
     let entry = (key(), until);
     let flush = proptest::collection::vec(entry, 1..40).prop_map(Op::Flush);
     let op = prop_oneof![
@@ -360,7 +361,7 @@ proptest! {
     }
 
     #[test]
-    fn fifo_merges_keep_the_newest_versions(
+    fn fifo_compactions_keep_the_newest_versions(
         flushes in proptest::collection::vec(
             (proptest::collection::vec((0..60u16, any::<bool>()), 1..12), 0..60u16),
             1..120,
@@ -375,7 +376,7 @@ proptest! {
         let positions = [const { Vec::new() }; LEVELS];
         for (keys, cut) in flushes {
             tree.flush(&keys);
-            // Every other merge stops after the key `cut`, as if the engine was restarted.
+            // Every other compaction stops after the key `cut`, as if the engine was restarted.
             for cut in [Some(cut), None] {
                 if let Some(job) = pick(&tree.shape(), &policy, &context(&positions, false)) {
                     tree.run_compaction(&job, &policy, cut);
@@ -416,7 +417,7 @@ fn build_tree(policy: &CompactionPolicy, flushes: impl Iterator<Item = Vec<(u16,
 }
 
 /// Flushes whose keys are spread over the whole range.
-fn spread(count: u16) -> impl Iterator<Item = Vec<(u16, bool)>> {
+fn generate_spread_flushes(count: u16) -> impl Iterator<Item = Vec<(u16, bool)>> {
     (0..count).map(|n| (0..6).map(|k| ((n * 31 + k * 67) % 400, false)).collect())
 }
 
@@ -424,7 +425,7 @@ fn spread(count: u16) -> impl Iterator<Item = Vec<(u16, bool)>> {
 fn presets_build_their_shapes() {
     let sized = |policy: CompactionPolicy| policy.sized(240, 60);
     let runs = |policy: &CompactionPolicy| -> Vec<usize> {
-        let shape = build_tree(policy, spread(200)).shape();
+        let shape = build_tree(policy, generate_spread_flushes(200)).shape();
         shape.levels.iter().map(Vec::len).collect()
     };
     let leveled = runs(&sized(CompactionPolicy::leveled()));
@@ -433,7 +434,7 @@ fn presets_build_their_shapes() {
     assert!(tiered[1..].iter().any(|runs| *runs > 1), "{tiered:?}");
     assert!(tiered[1..].iter().all(|runs| *runs <= 3), "{tiered:?}");
     let lazy = sized(CompactionPolicy::lazy_leveled());
-    let shape = build_tree(&lazy, spread(200)).shape();
+    let shape = build_tree(&lazy, generate_spread_flushes(200)).shape();
     assert!(shape.last_level() > 1);
     assert_eq!(shape.levels[shape.last_level()].len(), 1);
 }

@@ -52,7 +52,7 @@ pub struct TreePolicy {
     pub last_runs: u32,
 }
 
-/// Merges SSTables written in the same window of time, and drops the oldest.
+/// Compacts SSTables written in the same window of time, and drops the oldest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FifoPolicy {
     /// Drops a table this long after its newest write; `None` for no limit.
@@ -65,7 +65,7 @@ pub struct FifoPolicy {
 }
 
 impl FifoPolicy {
-    /// With a time to live, the window is 1/10 of it.
+    /// Sets the window to 1/10 of the time to live, if there is one.
     pub fn new(ttl: Option<Duration>, max_bytes: Option<u64>) -> Self {
         let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let window = |ttl| Duration::from_millis((millis(ttl) / WINDOWS_PER_TTL).max(1));
@@ -82,10 +82,10 @@ impl FifoPolicy {
             }
         }
         if self.window.is_some_and(|window| window.is_zero()) {
-            return Err("window must be at least 1 ms".into());
+            return Err("window is 0, use at least 1 ms".into());
         }
         if self.ttl.is_some() && self.window.is_none() {
-            return Err("fifo with a ttl needs a window".into());
+            return Err("fifo with a ttl needs a window, for example 1/10 of the ttl".into());
         }
         Ok(())
     }
@@ -134,7 +134,7 @@ impl CompactionPolicy {
         self
     }
 
-    /// `None` for FIFO.
+    /// The parameters of the levels; `None` for FIFO.
     pub fn tree(&self) -> Option<&TreePolicy> {
         match self {
             CompactionPolicy::Tree(tree) => Some(tree),
@@ -212,7 +212,10 @@ impl TreePolicy {
         check("level0", self.level0_runs, 1, 64)?;
         check("last", self.last_runs, 1, 99)?;
         if self.level1_bytes == 0 || self.table_bytes == 0 {
-            return Err("level1 and table must be at least 1 byte".into());
+            return Err(format!(
+                "level1 is {} and table is {}, use at least 1 byte for both",
+                self.level1_bytes, self.table_bytes
+            ));
         }
         Ok(())
     }

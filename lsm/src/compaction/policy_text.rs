@@ -148,7 +148,7 @@ fn parse_u64(name: &str, value: &str) -> Result<u64, String> {
 }
 
 fn parse_u32(name: &str, value: &str) -> Result<u32, String> {
-    value.parse().map_err(|_| format!("{name}={value:?} is not a small whole number"))
+    value.parse().map_err(|_| format!("{name}={value:?} is not a whole number below 2^32"))
 }
 
 /// A number with `d`, `h`, `m`, `s` or `ms`; seconds without a unit.
@@ -164,7 +164,7 @@ fn parse_duration(name: &str, value: &str) -> Result<Duration, String> {
     parse_u64(name, digits)?
         .checked_mul(*millis)
         .map(Duration::from_millis)
-        .ok_or_else(|| format!("{name}={value:?} is too long"))
+        .ok_or_else(|| format!("{name}={value:?} is too long, use less than 2^64 ms"))
 }
 
 /// Numbers separated by `/`.
@@ -180,7 +180,7 @@ fn parse_bytes(name: &str, value: &str) -> Result<u64, String> {
     let (digits, factor) = unit.unwrap_or((value, 1));
     parse_u64(name, digits)?
         .checked_mul(factor)
-        .ok_or_else(|| format!("{name}={value:?} does not fit 64 bits"))
+        .ok_or_else(|| format!("{name}={value:?} does not fit 64 bits, use a smaller size"))
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub(crate) struct ShapeChunk {
     first_expiry: Millis,
     /// The earliest [`TableShape::newest_entry`].
     first_newest_entry: u64,
-    /// From the oldest to the newest write.
+    /// Times of the oldest and the newest write.
     written: WriteTimes,
 }
 
@@ -74,13 +74,13 @@ thread_local! {
     static VISITED_CHUNKS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
-/// How often this thread has looked into a chunk.
+/// Number of times that this thread has read the tables of a chunk.
 #[cfg(test)]
 pub(super) fn visited_chunks() -> usize {
     VISITED_CHUNKS.with(std::cell::Cell::get)
 }
 
-/// In small chunks, so that the tests of the picker meet their borders.
+/// Builds chunks of 3 tables, so that the picker's tests cross chunk boundaries.
 #[cfg(test)]
 impl FromIterator<TableShape> for ChunkList<ShapeChunk> {
     fn from_iter<I: IntoIterator<Item = TableShape>>(tables: I) -> Self {
@@ -93,7 +93,7 @@ impl FromIterator<TableShape> for ChunkList<ShapeChunk> {
 pub(crate) struct RunShape {
     /// A higher number means newer data, within a level.
     pub number: u64,
-    /// By key, without overlap.
+    /// Sorted by key, without overlap.
     pub tables: ChunkList<ShapeChunk>,
 }
 
@@ -126,7 +126,7 @@ impl RunShape {
         self.tables.chunks().iter().map(|chunk| chunk.bytes).sum()
     }
 
-    /// From the oldest to the newest write.
+    /// Times of the oldest and the newest write.
     pub fn written(&self) -> WriteTimes {
         let chunks = self.tables.chunks().iter().map(|chunk| chunk.written);
         chunks.reduce(WriteTimes::cover).unwrap_or_default()
@@ -138,7 +138,7 @@ impl RunShape {
         self.tables.search(can_match, move |table| table.newest_entry <= time)
     }
 
-    /// Some of the oldest tables, oldest first.
+    /// The tables of the chunk that holds the oldest table, oldest first.
     pub fn oldest_tables(&self) -> Vec<&TableShape> {
         let oldest = self.tables.chunks().iter().min_by_key(|chunk| chunk.first_newest_entry);
         let mut tables: Vec<_> = oldest.iter().flat_map(|chunk| chunk.items()).collect();
@@ -283,7 +283,7 @@ impl Shape {
         self.levels.iter().flatten().flat_map(|run| run.tables.chunks()).map(|chunk| &**chunk)
     }
 
-    /// Ratio of a level to what the policy allows; it needs a compaction from 1 on.
+    /// Ratio of a level to what the policy allows; a score of 1 or more requires a compaction.
     pub fn score(&self, level: usize, policy: &TreePolicy) -> f64 {
         let runs = self.levels[level].len() as f64;
         if level == 0 {
@@ -301,14 +301,14 @@ impl Shape {
     }
 
     /// Whether all runs of a level fit into one, so that compacting within the level suffices.
-    pub fn compacts_in_place(&self, policy: &TreePolicy, level: usize) -> bool {
+    pub fn can_compact_in_place(&self, policy: &TreePolicy, level: usize) -> bool {
         let max_runs = policy.runs(level, self.last_level()) as u64;
         let fits = self.level_bytes(level) <= policy.capacity(level) / max_runs;
         self.levels[level].len() > 1 && (fits || level + 1 == LEVELS)
     }
 
     /// Whether a level over its capacity moves down with all of its runs, not table by table.
-    pub fn compacts_whole(&self, policy: &TreePolicy, level: usize) -> bool {
+    pub fn is_compacted_whole(&self, policy: &TreePolicy, level: usize) -> bool {
         let is_leveled =
             policy.shape(level).runs == 1 && policy.runs(level + 1, self.last_level()) == 1;
         !is_leveled || self.levels[level].len() != 1
@@ -335,7 +335,7 @@ impl Shape {
                 continue;
             }
             let needs_compaction = self.score(level, policy) >= 1.0;
-            if level > 0 && needs_compaction && self.compacts_in_place(policy, level) {
+            if level > 0 && needs_compaction && self.can_compact_in_place(policy, level) {
                 debt = debt.saturating_add(self.level_bytes(level));
                 arriving = 0;
                 continue;
@@ -347,7 +347,7 @@ impl Shape {
             let excess = match level {
                 _ if arriving == 0 && !needs_compaction => 0,
                 0 => bytes,
-                _ if needs_compaction && self.compacts_whole(policy, level) => bytes,
+                _ if needs_compaction && self.is_compacted_whole(policy, level) => bytes,
                 _ => bytes.saturating_sub(policy.capacity(level)),
             };
             if excess == 0 {

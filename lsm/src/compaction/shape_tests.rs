@@ -72,7 +72,7 @@ proptest! {
 }
 
 /// A tree of one run per level, each with ten times the tables of the one above.
-fn leveled_tree(last_level: usize) -> Shape {
+fn build_leveled_tree(last_level: usize) -> Shape {
     let mut levels = vec![Vec::new(); LEVELS];
     for (level, runs) in levels.iter_mut().enumerate().take(last_level + 1).skip(1) {
         let count = 10u32.pow(level as u32);
@@ -85,7 +85,7 @@ fn leveled_tree(last_level: usize) -> Shape {
 }
 
 #[test]
-fn pick_visits_as_few_tables_in_a_large_tree() {
+fn pick_in_a_large_tree_visits_few_chunks() {
     let positions = [const { Vec::new() }; LEVELS];
     let ttl = Duration::from_secs(1);
     let context = PickContext {
@@ -98,7 +98,7 @@ fn pick_visits_as_few_tables_in_a_large_tree() {
         unreadable: &BTreeSet::new(),
     };
     for (last_level, tables) in [(3, 1_110), (5, 111_110)] {
-        let tree = leveled_tree(last_level);
+        let tree = build_leveled_tree(last_level);
         assert_eq!(tree.levels.iter().flatten().map(|run| run.tables.len()).sum::<usize>(), tables);
         let leveled = |tables| CompactionPolicy::leveled().sized(tables * TABLE_BYTES, TABLE_BYTES);
         for (policy, has_work) in [

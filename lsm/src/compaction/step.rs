@@ -1,4 +1,4 @@
-//! One step of a compaction: merges the inputs in key order and writes one SSTable.
+//! One step of a compaction: reads the inputs in key order and writes one SSTable.
 //!
 //! An older version of a key is dropped, a tombstone only if no older run may hold its key. The
 //! step ends when the output is full. One manifest edit then adds the output and cuts the keys that
@@ -17,14 +17,14 @@ use crate::{EntryKind, EntryRef, Error, Millis, Result, TableId};
 use coronet_probe::{Mark, mark};
 use std::rc::Rc;
 
-/// Key and value bytes merged between two yields.
+/// Key and value bytes compacted between two yields.
 const YIELD_BYTES: usize = 24 << 10;
 /// Size of an output whose policy does not set one.
 const DEFAULT_TABLE_BYTES: u64 = 64 << 20;
 
-/// Why [`Merge::run`] returned.
+/// Why [`StepState::run`] returned.
 enum Pause {
-    /// [`YIELD_BYTES`] were merged.
+    /// [`YIELD_BYTES`] were compacted.
     Yield,
     /// A cursor needs I/O.
     Load,
@@ -43,7 +43,7 @@ enum Pause {
 }
 
 /// Decides which entries to keep.
-struct Merge<'a, E: Env> {
+struct StepState<'a, E: Env> {
     tree: &'a KeyspaceTree<E>,
     now: Millis,
     cursor: MergeCursor<E>,
@@ -55,7 +55,7 @@ struct Merge<'a, E: Env> {
     /// Verdict of the compaction filter on the current entry, after [`Pause::FilterBlob`].
     is_blob_needed: Option<bool>,
     dropped: u64,
-    /// Bytes merged since the last call of the pacer.
+    /// Bytes compacted since the last call of the pacer.
     unpaced_bytes: usize,
 }
 
@@ -63,7 +63,7 @@ struct Merge<'a, E: Env> {
 struct Progress {
     /// The last key that was read; `None` if the inputs are exhausted.
     through: Option<Vec<u8>>,
-    /// Entries dropped.
+    /// Number of entries left out of the output.
     dropped: u64,
 }
 
@@ -109,7 +109,7 @@ impl<E: Env> KeyspaceTree<E> {
         id: TableId,
     ) -> Result<(Option<WrittenTable<E>>, Progress)> {
         let mut output = None;
-        let progress = self.merge_into(job, output_run, id, &mut output).await?;
+        let progress = self.compact_into(job, output_run, id, &mut output).await?;
         let Some(output) = output else { return Ok((None, progress)) };
         let through = progress.through.as_deref();
         let inputs = job.inputs.iter().flat_map(|input| read_tables(input, through));
@@ -117,7 +117,7 @@ impl<E: Env> KeyspaceTree<E> {
         Ok((Some(output.finish(written).await?), progress))
     }
 
-    async fn merge_into<'a>(
+    async fn compact_into<'a>(
         &'a self,
         job: &CompactionJob<E>,
         output_run: RunId,
@@ -133,7 +133,7 @@ impl<E: Env> KeyspaceTree<E> {
         let input_runs = job.inputs.iter().map(|input| input.id);
         let input_runs: Vec<u64> =
             input_runs.filter(|run| run.level == output_run.level).map(|run| run.run).collect();
-        let mut merge = Merge {
+        let mut step = StepState {
             tree: self,
             now: self.engine.now(),
             cursor,
@@ -146,9 +146,9 @@ impl<E: Env> KeyspaceTree<E> {
             unpaced_bytes: 0,
         };
         loop {
-            match merge.run(output.as_mut())? {
+            match step.run(output.as_mut())? {
                 Pause::Yield => {}
-                Pause::Load => merge.cursor.load().await?,
+                Pause::Load => step.cursor.load().await?,
                 Pause::OpenOutput => {
                     *output = Some(Output::create(self, id, output_run.level).await?)
                 }
@@ -159,16 +159,16 @@ impl<E: Env> KeyspaceTree<E> {
                 }
                 Pause::WriteBlob => {
                     if let Some(output) = output {
-                        merge.write_blob(output).await?;
+                        step.write_blob(output).await?;
                     }
                 }
-                Pause::FilterBlob => merge.filter_blob().await?,
+                Pause::FilterBlob => step.filter_blob().await?,
                 Pause::OutputFull => {
-                    return Ok(Progress { through: Some(merge.last_key), dropped: merge.dropped });
+                    return Ok(Progress { through: Some(step.last_key), dropped: step.dropped });
                 }
-                Pause::End => return Ok(Progress { through: None, dropped: merge.dropped }),
+                Pause::End => return Ok(Progress { through: None, dropped: step.dropped }),
             }
-            self.pace(std::mem::take(&mut merge.unpaced_bytes)).await;
+            self.pace_compaction(std::mem::take(&mut step.unpaced_bytes)).await;
             self.keep_reserve_released(&self.compactor.health);
             if self.closing.get() {
                 return Err(Error::Closed);
@@ -177,7 +177,7 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Yields, and sleeps if the pacer requires a pause after `bytes`.
-    async fn pace(&self, bytes: usize) {
+    async fn pace_compaction(&self, bytes: usize) {
         let now = self.env.now();
         match self.wal.pacer().pause_after(bytes, self.options().latency_target, now) {
             Some(pause) => {
@@ -196,17 +196,17 @@ impl<E: Env> KeyspaceTree<E> {
     }
 }
 
-impl<E: Env> Merge<'_, E> {
+impl<E: Env> StepState<'_, E> {
     /// Moves entries from the inputs to the output without waiting.
     fn run(&mut self, mut output: Option<&mut Output<'_, E>>) -> Result<Pause> {
-        let mut merged_bytes = 0;
+        let mut compacted_bytes = 0;
         loop {
             let Some(entry) = self.cursor.entry() else {
                 // Either the inputs are exhausted, or the cursor needs I/O.
                 return Ok(if self.cursor.try_advance()? { Pause::End } else { Pause::Load });
             };
             let bytes = entry.key.len() + entry.value.len();
-            merged_bytes += bytes;
+            compacted_bytes += bytes;
             self.unpaced_bytes += bytes;
             let entry = entry.expired_as_delete(self.now);
             let is_shadowed = self.has_last_key && self.last_key == entry.key;
@@ -246,7 +246,7 @@ impl<E: Env> Merge<'_, E> {
             if !is_loaded {
                 return Ok(Pause::Load);
             }
-            if merged_bytes >= YIELD_BYTES {
+            if compacted_bytes >= YIELD_BYTES {
                 return Ok(Pause::Yield);
             }
         }
@@ -260,7 +260,7 @@ impl<E: Env> Merge<'_, E> {
         self.cursor.table().map_or(Ok(None), |table| table.find_blob(entry))
     }
 
-    /// Reads the blob of the current entry. A failure counts as one of its table.
+    /// Reads the blob of the current entry. A failure is reported against the entry's SSTable.
     async fn read_blob(&self, blob: &Blob<'_, E>) -> Result<Vec<u8>> {
         self.tree.stats.update(|stats| stats.compaction_read_bytes += blob.handle.disk_bytes());
         let value = blob.read(Caching::Bypass).await;
@@ -332,7 +332,7 @@ fn is_needed<E: Env>(
     }
 }
 
-/// One merge source per input run. Each reads ahead in proportion to its share of an output of
+/// Opens one cursor per input run. Each reads ahead in proportion to its share of an output of
 /// `table_bytes`.
 fn open_sources<E: Env>(
     job: &CompactionJob<E>,

@@ -18,13 +18,13 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 /// WAL bytes copied between two yields.
-const CHUNK_BYTES: u64 = 1 << 20;
+const COPY_CHUNK_BYTES: u64 = 1 << 20;
 
 /// Contents of a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// It includes everything up to this sequence number; newer uncommitted writes may be included
-    /// too.
+    /// The checkpoint includes everything up to this sequence number, and possibly newer
+    /// uncommitted writes.
     pub seq: Seq,
     /// Number of SSTables.
     pub tables: u64,
@@ -65,7 +65,7 @@ struct Snapshot<E: Env> {
     state: ManifestState,
     seq: Seq,
     segments: Vec<PinnedSegment<E::File>>,
-    /// Keep the SSTables alive.
+    /// Prevents the deletion of the SSTables.
     versions: Vec<Rc<Version<E>>>,
 }
 
@@ -129,7 +129,7 @@ impl<E: Env> Snapshot<E> {
         let copy = env.open(to, OpenMode::CreateNew).await.map_err(failed("create"))?;
         let mut at = 0;
         while at < segment.bytes {
-            let len = (segment.bytes - at).min(CHUNK_BYTES) as usize;
+            let len = (segment.bytes - at).min(COPY_CHUNK_BYTES) as usize;
             let chunk = segment.file.read_at(at, len).await;
             let chunk = chunk.map_err(|e| Error::io("read", &segment.path, &e))?;
             if chunk.len() != len {

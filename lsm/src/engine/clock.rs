@@ -4,10 +4,10 @@ use crate::env::Nanos;
 use std::cell::Cell;
 use std::time::Duration;
 
-/// The wall clock may differ from the monotonic clock by this much at once.
+/// Largest step of the wall clock against the monotonic clock that is accepted immediately.
 const MAX_STEP: Duration = Duration::from_secs(1);
-/// A larger step is believed once it has lasted this long.
-const STEP_CONFIRMATION: Duration = Duration::from_secs(60);
+/// A step above [`MAX_STEP`] is accepted once it has lasted this long.
+const MIN_STEP_DURATION: Duration = Duration::from_secs(60);
 
 /// Follows the wall clock, but ignores a jump that is soon corrected: compaction would delete what
 /// has not expired. Runs backward only after a lasting correction: without it, a clock that was a
@@ -22,12 +22,12 @@ struct Reading {
     step: Option<Step>,
 }
 
-/// The wall clock is not where it should be.
+/// An unconfirmed jump of the wall clock.
 #[derive(Debug, Clone, Copy)]
 struct Step {
     since: Nanos,
     is_ahead: bool,
-    /// The least that it was off since then.
+    /// Smallest distance from the expected time since the jump.
     micros: u64,
 }
 
@@ -61,7 +61,7 @@ impl ExpiryClock {
                 Some(step) => Step { micros: step.micros.min(distance), ..step },
                 None => Step { since: monotonic, is_ahead, micros: distance },
             };
-            if monotonic.since(step.since) < STEP_CONFIRMATION {
+            if monotonic.since(step.since) < MIN_STEP_DURATION {
                 Reading { monotonic, wall_micros: expected, step: Some(step) }
             } else {
                 let corrected = match is_ahead {
@@ -80,44 +80,44 @@ impl ExpiryClock {
 mod tests {
     use super::*;
 
-    /// Seconds of the monotonic and the wall clock.
-    fn read(clock: &ExpiryClock, monotonic: u64, wall: u64) -> u64 {
+    /// Arguments and result are in seconds.
+    fn read_clock(clock: &ExpiryClock, monotonic: u64, wall: u64) -> u64 {
         clock.now(Nanos(monotonic * 1_000_000_000), wall * 1_000_000) / 1_000_000
     }
 
     #[test]
     fn short_jump_of_the_wall_clock_is_ignored() {
         let clock = ExpiryClock::new(Nanos(0), 1_000_000_000);
-        assert_eq!(read(&clock, 5, 1_005), 1_005);
-        assert_eq!(read(&clock, 6, 900_000), 1_006, "ahead");
-        assert_eq!(read(&clock, 7, 900_001), 1_007);
-        assert_eq!(read(&clock, 8, 1_008), 1_008, "corrected");
-        assert_eq!(read(&clock, 9, 500), 1_009, "behind");
-        assert_eq!(read(&clock, 10, 1_010), 1_010, "corrected");
+        assert_eq!(read_clock(&clock, 5, 1_005), 1_005);
+        assert_eq!(read_clock(&clock, 6, 900_000), 1_006, "ahead");
+        assert_eq!(read_clock(&clock, 7, 900_001), 1_007);
+        assert_eq!(read_clock(&clock, 8, 1_008), 1_008, "corrected");
+        assert_eq!(read_clock(&clock, 9, 500), 1_009, "behind");
+        assert_eq!(read_clock(&clock, 10, 1_010), 1_010, "corrected");
         assert_eq!(clock.now(Nanos(10_000_000_000), 1_009_900_000), 1_010_000_000, "adjusted");
     }
 
     #[test]
-    fn lasting_jump_is_believed_after_a_minute() {
+    fn lasting_jump_is_accepted_after_a_minute() {
         let clock = ExpiryClock::new(Nanos(0), 0);
-        assert_eq!(read(&clock, 10, 900_000), 10);
-        assert_eq!(read(&clock, 69, 900_059), 69);
-        assert_eq!(read(&clock, 70, 900_060), 900_060);
+        assert_eq!(read_clock(&clock, 10, 900_000), 10);
+        assert_eq!(read_clock(&clock, 69, 900_059), 69);
+        assert_eq!(read_clock(&clock, 70, 900_060), 900_060);
     }
 
     #[test]
     fn clock_that_was_ahead_at_first_is_corrected_after_a_minute() {
         let clock = ExpiryClock::new(Nanos(0), 900_000_000_000);
-        assert_eq!(read(&clock, 10, 1_010), 900_010);
-        assert_eq!(read(&clock, 69, 1_069), 900_069);
-        assert_eq!(read(&clock, 70, 1_070), 1_070);
+        assert_eq!(read_clock(&clock, 10, 1_010), 900_010);
+        assert_eq!(read_clock(&clock, 69, 1_069), 900_069);
+        assert_eq!(read_clock(&clock, 70, 1_070), 1_070);
     }
 
     #[test]
-    fn jump_during_the_confirmation_of_another_is_not_believed() {
+    fn jump_during_the_confirmation_of_another_is_not_accepted() {
         let clock = ExpiryClock::new(Nanos(0), 0);
-        assert_eq!(read(&clock, 10, 15), 10);
-        assert_eq!(read(&clock, 71, 900_000), 71);
-        assert_eq!(read(&clock, 72, 77), 72);
+        assert_eq!(read_clock(&clock, 10, 15), 10);
+        assert_eq!(read_clock(&clock, 71, 900_000), 71);
+        assert_eq!(read_clock(&clock, 72, 77), 72);
     }
 }

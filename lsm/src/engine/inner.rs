@@ -30,7 +30,7 @@ pub(crate) enum FloorChange {
 pub(crate) struct EngineInner<E: Env> {
     pub env: E,
     pub dir: PathBuf,
-    /// Each keyspace has its own, derived from these.
+    /// The defaults from which each keyspace derives its options.
     pub options: Rc<Options>,
     /// Counters that belong to no single keyspace.
     pub stats: Rc<Counters>,
@@ -73,12 +73,12 @@ impl<E: Env> EngineInner<E> {
         trees.values().filter(|tree| !tree.closing.get()).cloned().collect()
     }
 
-    /// The time at which entries expire.
+    /// The current time of the clock by which entries expire.
     pub fn now(&self) -> Millis {
         Millis(self.now_micros() / 1000)
     }
 
-    /// The same in microseconds since the Unix epoch.
+    /// [`EngineInner::now`] in microseconds since the Unix epoch.
     pub fn now_micros(&self) -> u64 {
         self.clock.now(self.env.now(), self.env.wall_micros())
     }
@@ -118,7 +118,7 @@ impl<E: Env> EngineInner<E> {
             let tree = trees.iter().find(|tree| tree.keyspace == id)?;
             tree.options().default_ttl
         };
-        // The wall clock may be right although it has jumped: rather keep an entry for too long.
+        // A wall clock that has jumped may be right, and a late expiry is safer than an early one.
         let now = self.now_micros().max(self.env.wall_micros());
         Some(batch.with_default_expiry(Millis(now / 1000), ttl_of))
     }

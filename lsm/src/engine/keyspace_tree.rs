@@ -16,7 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 /// Flush, compaction and scrub.
-const TASKS: usize = 3;
+const TASKS_PER_KEYSPACE: usize = 3;
 
 pub(crate) struct KeyspaceTree<E: Env> {
     pub keyspace: KeyspaceId,
@@ -72,7 +72,7 @@ impl<E: Env> KeyspaceTree<E> {
             debt: Cell::default(),
             progress: Signal::default(),
             closing: Cell::new(false),
-            running_tasks: Cell::new(TASKS),
+            running_tasks: Cell::new(TASKS_PER_KEYSPACE),
             reported_bytes: Cell::new(0),
         };
         tree.report_active_bytes();
@@ -90,7 +90,8 @@ impl<E: Env> KeyspaceTree<E> {
         self.compactor.wake.notify();
     }
 
-    /// Whether the keyspace accepts writes now. `frees_space`: also on a full disk.
+    /// Fails unless the keyspace accepts writes now. A write that `frees_space` is accepted even on
+    /// a full disk.
     pub fn admit(&self, frees_space: bool) -> Result<()> {
         if self.closing.get() {
             return Err(Error::Closed);
@@ -127,7 +128,8 @@ impl<E: Env> KeyspaceTree<E> {
         if is_dropped { Ok(()) } else { outcome }
     }
 
-    /// Makes a full memtable immutable if few enough wait, and updates the pressure on writers.
+    /// Makes a full memtable immutable, within [`Options::max_immutable_memtables`], and updates
+    /// the pressure on writers.
     pub fn on_memtable_change(&self) {
         self.report_active_bytes();
         let options = self.options();
@@ -213,8 +215,8 @@ impl<E: Env> KeyspaceTree<E> {
         self.progress.notify();
     }
 
-    /// Called while a flush or compaction writes: if its last attempt found the disk full, it keeps
-    /// the space of the WAL's reserve.
+    /// Leaves the space of the WAL's reserve to a running flush or compaction whose last attempt
+    /// found the disk full.
     pub fn keep_reserve_released(&self, health: &Health) {
         if health.is_disk_full() {
             self.wal.extend_release();

@@ -40,10 +40,10 @@ impl<E: Env> Engine<E> {
         let inner = &self.inner;
         let _changing = inner.keyspace_changes.lock().await;
         if inner.trees.borrow().contains_key(&id) {
-            // It may also be half dropped, after an interrupted call.
+            // An interrupted drop also leaves the keyspace in the map.
             return Err(Error::Keyspace { id, what: "already exists" });
         }
-        let resolved = resolve(&options, &inner.options)?;
+        let resolved = resolve_options(&options, &inner.options)?;
         let edit = VersionEdit {
             defined: vec![(id, options)],
             // Replay must skip WAL entries of an earlier keyspace with this id.
@@ -58,7 +58,7 @@ impl<E: Env> Engine<E> {
         let policy = resolved.compaction.clone();
         let memtables = MemtableSet::new(inner.pool.clone(), Sums::default());
         let tree = KeyspaceTree::new(id, inner, resolved, policy, memtables, versions);
-        open::start(inner, tree);
+        open::start_keyspace(inner, tree);
         self.keyspace(id)
     }
 
@@ -67,7 +67,7 @@ impl<E: Env> Engine<E> {
         let inner = &self.inner;
         let _changing = inner.keyspace_changes.lock().await;
         let tree = inner.tree(id)?;
-        let resolved = resolve(&options, &inner.options)?;
+        let resolved = resolve_options(&options, &inner.options)?;
         let edit = VersionEdit { defined: vec![(id, options)], ..VersionEdit::default() };
         inner.commit(edit, FloorChange::None).await?;
         tree.set_options(resolved);
@@ -104,7 +104,7 @@ impl<E: Env> Engine<E> {
     }
 }
 
-fn resolve(options: &KeyspaceOptions, engine: &Options) -> Result<Options> {
+fn resolve_options(options: &KeyspaceOptions, engine: &Options) -> Result<Options> {
     options.validate(engine).map_err(Error::BadOptions)?;
     Ok(options.resolve(engine))
 }
@@ -139,7 +139,7 @@ impl<E: Env> Clone for Keyspace<E> {
 }
 
 impl<E: Env> Keyspace<E> {
-    /// The id of the keyspace.
+    /// The id that was passed to [`Engine::create_keyspace`], or [`KeyspaceId::DEFAULT`].
     pub fn id(&self) -> KeyspaceId {
         self.tree.keyspace
     }
@@ -215,9 +215,9 @@ impl<E: Env> Keyspace<E> {
         self.tree.scan(options.into(), self.engine.visible_seq()).await
     }
 
-    /// The sums of a group by slot, including uncommitted additions; `None` if all of them are zero.
-    /// They change only through [`WriteBatch::add`], also if entries expire or a FIFO policy drops
-    /// them.
+    /// The sums of a group by slot, including uncommitted additions; `None` if all of them are
+    /// zero. They change only through [`WriteBatch::add`], also if entries expire or a FIFO policy
+    /// drops them.
     pub fn sums(&self, group: u16) -> Option<Box<GroupSums>> {
         self.tree.memtables.borrow().sums(group).copied().map(Box::new)
     }
@@ -232,8 +232,8 @@ impl<E: Env> Keyspace<E> {
     /// The first `max` key ranges in quarantine, ascending and disjoint: reads of their keys fail,
     /// unless the key was written again since the damage was found. To restore a range from another
     /// replica, write its keys, which does not read the old values, and then call
-    /// [`Keyspace::accept_loss`]. What is left of the range shows a scan with
-    /// [`ScanOptions::include_quarantined`].
+    /// [`Keyspace::accept_loss`]. A scan with [`ScanOptions::include_quarantined`] shows what is
+    /// left of the range.
     pub fn quarantined_ranges(&self, max: usize) -> Vec<ScanRange> {
         self.tree.versions.with(|version| version.quarantine.key_ranges(max))
     }
@@ -243,9 +243,9 @@ impl<E: Env> Keyspace<E> {
         self.tree.versions.quarantine_generation()
     }
 
-    /// Releases the keys of `range` from quarantine, durably: lost values stay lost, and reads return
-    /// what is left, which may be an older version. Damage that is found later puts keys of the range
-    /// into quarantine again.
+    /// Releases the keys of `range` from quarantine, durably: lost values stay lost, and reads
+    /// return what is left, which may be an older version. Damage that is found later puts keys of
+    /// the range into quarantine again.
     pub async fn accept_loss(&self, range: ScanRange) -> Result<()> {
         self.tree.accept_loss(range).await
     }
@@ -270,8 +270,8 @@ impl<E: Env> Keyspace<E> {
         self.tree.compact().await
     }
 
-    /// Statistics of the keyspace. Those of the engine as a whole are zero: WAL, caches and number
-    /// of write batches.
+    /// Statistics of the keyspace. Engine-wide fields are zero: WAL, caches and number of write
+    /// batches.
     pub fn stats(&self) -> EngineStats {
         self.tree.stats()
     }

@@ -14,11 +14,11 @@ use std::time::Duration;
 pub(crate) struct ImmutableMemtable {
     /// Empty if only sums changed.
     pub table: Rc<RefCell<Memtable>>,
-    /// What its records add to the sums.
+    /// What the memtable's records add to the sums.
     pub deltas: Rc<Sums>,
-    /// Its oldest entry.
+    /// Sequence number of the oldest record.
     pub first: Seq,
-    /// Its newest entry.
+    /// Sequence number of the newest record.
     pub last: Seq,
     pub written: WriteTimes,
 }
@@ -43,7 +43,7 @@ pub(crate) struct MemtableSet {
     active_deltas: Sums,
     /// Oldest first.
     immutable: VecDeque<ImmutableMemtable>,
-    /// With everything written so far.
+    /// Includes every addition so far, committed or not.
     sums: Sums,
 }
 
@@ -214,7 +214,7 @@ mod tests {
         EntryRef { key: b"key", seq: Seq(seq), kind: EntryKind::Put, value: b"value" }
     }
 
-    fn replayed(seconds: &[u64], max_age: Option<Duration>) -> MemtableSet {
+    fn replay_puts(seconds: &[u64], max_age: Option<Duration>) -> MemtableSet {
         let options = Options::tiny();
         let mut memtables =
             MemtableSet::new(ChunkPool::new(options.memtable_bytes), Sums::default());
@@ -225,7 +225,7 @@ mod tests {
     }
 
     /// Oldest and newest write of each immutable memtable, in seconds.
-    fn immutable(memtables: &MemtableSet) -> Vec<(u64, u64)> {
+    fn immutable_write_times(memtables: &MemtableSet) -> Vec<(u64, u64)> {
         let seconds = |memtable: &ImmutableMemtable| {
             let WriteTimes { oldest, newest } = memtable.written;
             (oldest / SECOND, newest / SECOND)
@@ -235,25 +235,25 @@ mod tests {
 
     #[test]
     fn replay_separates_entries_by_age() {
-        let mut memtables = replayed(&[900, 905, 909, 910, 919, 990, 995], MAX_AGE);
-        assert_eq!(immutable(&memtables), [(900, 909), (910, 919)]);
+        let mut memtables = replay_puts(&[900, 905, 909, 910, 919, 990, 995], MAX_AGE);
+        assert_eq!(immutable_write_times(&memtables), [(900, 909), (910, 919)]);
         assert_eq!(memtables.active_age(NOW), MAX_AGE);
         memtables.freeze_aged(MAX_AGE, NOW - 1);
-        assert_eq!(immutable(&memtables).len(), 2);
+        assert_eq!(immutable_write_times(&memtables).len(), 2);
         memtables.freeze_aged(MAX_AGE, NOW);
-        assert_eq!(immutable(&memtables)[2..], [(990, 995)]);
+        assert_eq!(immutable_write_times(&memtables)[2..], [(990, 995)]);
         assert_eq!(memtables.active_age(NOW), None);
         // Without a maximum age all entries share a memtable.
-        let mut memtables = replayed(&[900, 950, 990], None);
+        let mut memtables = replay_puts(&[900, 950, 990], None);
         memtables.freeze_aged(None, NOW);
-        assert_eq!(immutable(&memtables), []);
+        assert_eq!(immutable_write_times(&memtables), []);
         memtables.freeze(NOW);
-        assert_eq!(immutable(&memtables), [(900, 990)]);
+        assert_eq!(immutable_write_times(&memtables), [(900, 990)]);
     }
 
     #[test]
     fn write_times_never_run_backward() {
-        let mut memtables = replayed(&[995], MAX_AGE);
+        let mut memtables = replay_puts(&[995], MAX_AGE);
         memtables.insert(&entry(2), key_hash(b"key"), || {
             unreachable!("the memtable has an oldest entry")
         });
@@ -261,6 +261,6 @@ mod tests {
         memtables.insert(&entry(3), key_hash(b"key"), || NOW + 4 * SECOND);
         assert_eq!(memtables.active_age(NOW), Some(Duration::ZERO));
         memtables.freeze(NOW);
-        assert_eq!(immutable(&memtables), [(995, 1003), (1004, 1004)]);
+        assert_eq!(immutable_write_times(&memtables), [(995, 1003), (1004, 1004)]);
     }
 }

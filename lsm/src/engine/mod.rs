@@ -136,22 +136,22 @@ impl<E: Env> Engine<E> {
         let expiring = inner.with_default_expiry(batch, trees);
         let batch = expiring.as_ref().unwrap_or(batch);
         batch.check(&inner.options)?;
-        self.admit(trees, batch)?;
+        self.admit_batch(trees, batch)?;
         if batch.is_empty() {
             let completion = Rc::new(Completion::default());
             completion.complete(Ok(()));
             return Ok(Commit::new(self.visible_seq(), completion));
         }
         let (first, commit) = inner.wal.append(batch, sync_mode);
-        insert(trees, first, batch);
+        insert_batch(trees, first, batch);
         inner.stats.update(|stats| stats.writes += 1);
         count_written(trees, batch);
         trees.iter().for_each(|tree| tree.on_memtable_change());
         Ok(commit)
     }
 
-    /// Whether the WAL and all the keyspaces accept the batch now.
-    fn admit(&self, trees: &[Rc<KeyspaceTree<E>>], batch: &WriteBatch) -> Result<()> {
+    /// Fails unless the WAL and all keyspaces of the batch accept it now.
+    fn admit_batch(&self, trees: &[Rc<KeyspaceTree<E>>], batch: &WriteBatch) -> Result<()> {
         let frees_space = batch.frees_space();
         let wal = self.inner.wal.admit(batch.bytes(), frees_space);
         let admitted = wal.and_then(|()| trees.iter().try_for_each(|tree| tree.admit(frees_space)));
@@ -369,7 +369,7 @@ fn count_written<E: Env>(trees: &[Rc<KeyspaceTree<E>>], batch: &WriteBatch) {
 
 /// Applies the records of a batch, the first of which has the sequence number `first`, to their
 /// memtables and evicts the cached rows of their keys.
-fn insert<E: Env>(trees: &[Rc<KeyspaceTree<E>>], first: Seq, batch: &WriteBatch) {
+fn insert_batch<E: Env>(trees: &[Rc<KeyspaceTree<E>>], first: Seq, batch: &WriteBatch) {
     let mut at = 0;
     let mut memtables = trees[0].memtables.borrow_mut();
     // The batch encoded these records itself, so decoding cannot fail.

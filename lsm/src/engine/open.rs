@@ -44,7 +44,7 @@ pub(crate) async fn open<E: Env>(
     options.validate().map_err(Error::BadOptions)?;
     create_dir(&env, dir).await?;
     let trash = Trash::start(env.clone());
-    let recovered = recover(&env, dir, Rc::new(options), &trash).await;
+    let recovered = recover_engine(&env, dir, Rc::new(options), &trash).await;
     let engine = match recovered {
         Ok(engine) => engine,
         Err(error) => {
@@ -58,7 +58,7 @@ pub(crate) async fn open<E: Env>(
 }
 
 /// Adds a keyspace to the engine and starts its tasks.
-pub(super) fn start<E: Env>(engine: &Rc<EngineInner<E>>, tree: Rc<KeyspaceTree<E>>) {
+pub(super) fn start_keyspace<E: Env>(engine: &Rc<EngineInner<E>>, tree: Rc<KeyspaceTree<E>>) {
     engine.trees.borrow_mut().insert(tree.keyspace, tree.clone());
     tree.on_policy_change();
     engine.env.spawn(TaskClass::Flush, flush_task(tree.clone()));
@@ -74,7 +74,7 @@ struct RecoveredKeyspace {
     memtables: MemtableSet,
 }
 
-async fn recover<E: Env>(
+async fn recover_engine<E: Env>(
     env: &E,
     dir: &Path,
     options: Rc<Options>,
@@ -154,7 +154,10 @@ async fn recover<E: Env>(
         let tables = opened.tables.remove(&id).unwrap_or_default();
         let quarantine = Quarantine::new(&loaded.state.damaged, id);
         let versions = VersionSet::new(id, engine.manifest.clone(), tables, quarantine);
-        start(&engine, KeyspaceTree::new(id, &engine, options, policy, memtables, versions));
+        start_keyspace(
+            &engine,
+            KeyspaceTree::new(id, &engine, options, policy, memtables, versions),
+        );
     }
     for (keyspace, error) in &opened.damaged {
         let tree = engine.tree(*keyspace)?;

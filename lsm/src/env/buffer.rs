@@ -16,10 +16,10 @@ pub const PAGE: usize = 4096;
 #[repr(C, align(4096))]
 struct Page([u8; PAGE]);
 
-/// Smaller buffers, in pages, are pooled by exact size.
-const MIN_LARGE: usize = 16;
-/// Larger buffers, in pages, are not pooled.
-const MAX_POOLED: usize = 256;
+/// Smaller buffers are pooled by exact size.
+const MIN_LARGE_BUFFER_PAGES: usize = 16;
+/// Larger buffers are freed when dropped.
+const MAX_POOLED_BUFFER_PAGES: usize = 256;
 /// Pooled pages per thread: 4 MiB in large buffers, 1 MiB in small ones.
 const MAX_LARGE_PAGES: usize = 1024;
 const MAX_SMALL_PAGES: usize = 256;
@@ -27,7 +27,7 @@ const MAX_SMALL_PAGES: usize = 256;
 /// Memory of dropped buffers, with arbitrary contents.
 struct BufferPool {
     /// Indexed by the number of pages.
-    small: [Vec<Vec<Page>>; MIN_LARGE],
+    small: [Vec<Vec<Page>>; MIN_LARGE_BUFFER_PAGES],
     small_pages: usize,
     /// Least recently used first.
     large: VecDeque<Vec<Page>>,
@@ -37,7 +37,7 @@ struct BufferPool {
 thread_local! {
     static POOL: RefCell<BufferPool> = const {
         RefCell::new(BufferPool {
-            small: [const { Vec::new() }; MIN_LARGE],
+            small: [const { Vec::new() }; MIN_LARGE_BUFFER_PAGES],
             small_pages: 0,
             large: VecDeque::new(),
             large_pages: 0,
@@ -65,7 +65,7 @@ impl BufferPool {
     fn put(&mut self, memory: Vec<Page>) {
         match memory.len() {
             0 => {}
-            pages @ 1..MIN_LARGE => {
+            pages @ 1..MIN_LARGE_BUFFER_PAGES => {
                 self.small_pages += pages;
                 self.small[pages].push(memory);
                 while self.small_pages > MAX_SMALL_PAGES {
@@ -76,7 +76,7 @@ impl BufferPool {
                     self.small_pages -= largest.and_then(Vec::pop).map_or(0, |one| one.len());
                 }
             }
-            pages @ MIN_LARGE..=MAX_POOLED => {
+            pages @ MIN_LARGE_BUFFER_PAGES..=MAX_POOLED_BUFFER_PAGES => {
                 self.large_pages += pages;
                 self.large.push_back(memory);
                 while self.large_pages > MAX_LARGE_PAGES {

@@ -13,7 +13,7 @@ pub struct BlobReport {
     pub uid: Option<TableUid>,
     /// Intact pieces.
     pub pieces: u64,
-    /// Their bytes on disk.
+    /// Bytes of the intact pieces on disk.
     pub piece_bytes: u64,
     pub findings: Vec<Finding>,
 }

@@ -12,9 +12,9 @@ use crate::{TableId, TableUid};
 /// Kind of a file in an engine directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EngineFile {
-    /// With the number in its name.
+    /// Holds the number in the file name.
     Manifest(u64),
-    /// With the number in its name.
+    /// Holds the number in the file name.
     WalSegment(u64),
     Table(TableId),
     Blob(TableUid),

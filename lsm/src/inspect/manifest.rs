@@ -16,7 +16,7 @@ pub enum ManifestItem<'a> {
     /// Start of a record.
     Record {
         offset: u64,
-        /// Newest sequence number when it was written.
+        /// Newest sequence number when the record was written.
         last_seq: Seq,
         /// First WAL generation that a restart needs.
         wal_floor: u64,
@@ -63,7 +63,7 @@ pub enum ManifestItem<'a> {
     Sums {
         keyspace: KeyspaceId,
         group: u16,
-        /// What is added to each.
+        /// The amount added to each sum of the group.
         deltas: &'a GroupSums,
     },
     /// The compaction policy changed.
@@ -78,7 +78,7 @@ pub struct ManifestReport {
     pub records: u64,
     /// Live tables after the last record.
     pub live: Vec<(TableId, TableUid)>,
-    /// The blob files that they refer to, with the bytes of all their pieces.
+    /// The blob files that live tables refer to, with the bytes of all their pieces.
     pub blob_files: BTreeMap<TableUid, u64>,
     /// First WAL generation that a restart needs.
     pub wal_floor: u64,

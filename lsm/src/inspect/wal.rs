@@ -13,7 +13,7 @@ use std::path::Path;
 pub enum WalItem<'a> {
     Batch {
         offset: u64,
-        /// Sequence number of its first record.
+        /// Sequence number of the batch's first record.
         first: Seq,
         count: u32,
         /// Bytes of the segment that were synced when the batch was written.

@@ -6,8 +6,8 @@
 
 use crate::prefetch::prefetch;
 
-const PARTS: u32 = 64;
-const MIN_SLOTS: usize = 8;
+const PART_COUNT: u32 = 64;
+const MIN_SLOTS_PER_PART: usize = 8;
 
 #[derive(Debug, Default)]
 struct Part {
@@ -24,13 +24,13 @@ pub(super) struct HashIndex {
 
 impl Default for HashIndex {
     fn default() -> Self {
-        let parts: Vec<Part> = (0..PARTS).map(|_| Part::default()).collect();
+        let parts: Vec<Part> = (0..PART_COUNT).map(|_| Part::default()).collect();
         HashIndex { allocated: parts.capacity() * size_of::<Part>(), parts }
     }
 }
 
 fn part_of(hash: u64) -> usize {
-    (hash >> (64 - PARTS.ilog2())) as usize
+    (hash >> (64 - PART_COUNT.ilog2())) as usize
 }
 
 impl HashIndex {
@@ -88,7 +88,7 @@ impl Part {
     /// Doubles the part; returns the additional bytes.
     fn grow(&mut self) -> usize {
         let before = self.slots.len();
-        let slots = vec![0; (before * 2).max(MIN_SLOTS)];
+        let slots = vec![0; (before * 2).max(MIN_SLOTS_PER_PART)];
         let old_slots = std::mem::replace(&mut self.slots, slots);
         for slot in old_slots {
             if slot != 0 {
@@ -115,6 +115,6 @@ mod tests {
             assert_eq!(index.find(hash(n), |m| m == n), Some(n));
         }
         let slots: usize = index.parts.iter().map(|p| p.slots.capacity()).sum();
-        assert_eq!(index.memory_bytes(), slots * 8 + PARTS as usize * size_of::<Part>());
+        assert_eq!(index.memory_bytes(), slots * 8 + PART_COUNT as usize * size_of::<Part>());
     }
 }

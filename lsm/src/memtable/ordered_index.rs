@@ -140,7 +140,7 @@ impl OrderedIndex {
             sibling = self.insert_inner(inner, child + 1, new);
         }
         if let Some(new) = sibling {
-            self.grow(new);
+            self.add_root(new);
         }
         before
     }
@@ -186,7 +186,7 @@ impl OrderedIndex {
         })
     }
 
-    fn grow(&mut self, right: Sibling) {
+    fn add_root(&mut self, right: Sibling) {
         assert!(self.height < MAX_HEIGHT, "the ordered index is too high");
         let mut left = self.root;
         for _ in 0..self.height {
@@ -215,13 +215,13 @@ impl Node {
 mod tests {
     use super::*;
 
-    fn build(numbers: impl Iterator<Item = u64>) -> (OrderedIndex, Vec<u64>) {
+    fn build_index(numbers: impl Iterator<Item = u64>) -> (OrderedIndex, Vec<u64>) {
         let mut order = OrderedIndex::default();
         let mut stored = Vec::new();
         for n in numbers {
             let id = stored.len() as u32;
             // The upper bits are decided by the abbreviated key, the rest by full comparison.
-            let before = order.insert(u128::from(n >> 8), id, |k| stored_cmp(&stored, k, n));
+            let before = order.insert(u128::from(n >> 8), id, |k| compare_stored(&stored, k, n));
             let expected = stored.iter().copied().filter(|m| *m < n).max();
             assert_eq!(before.map(|k| stored[k as usize]), expected);
             stored.push(n);
@@ -229,7 +229,7 @@ mod tests {
         (order, stored)
     }
 
-    fn stored_cmp(stored: &[u64], k: u32, n: u64) -> Ordering {
+    fn compare_stored(stored: &[u64], k: u32, n: u64) -> Ordering {
         stored[k as usize].cmp(&n)
     }
 
@@ -239,9 +239,10 @@ mod tests {
         for numbers in
             [shuffled.collect::<Vec<_>>(), (0..6000).collect(), (0..6000).rev().collect()]
         {
-            let (order, stored) = build(numbers.into_iter());
+            let (order, stored) = build_index(numbers.into_iter());
             for n in (0..66_000).step_by(37) {
-                let found = order.predecessor(u128::from(n >> 8), |k| stored_cmp(&stored, k, n));
+                let found =
+                    order.predecessor(u128::from(n >> 8), |k| compare_stored(&stored, k, n));
                 let expected = stored.iter().copied().filter(|m| *m < n).max();
                 assert_eq!(found.map(|k| stored[k as usize]), expected, "before {n}");
             }
@@ -250,7 +251,7 @@ mod tests {
 
     #[test]
     fn ordered_inserts_fill_the_leaves() {
-        let (order, stored) = build(0..4096);
+        let (order, stored) = build_index(0..4096);
         assert_eq!(order.leaves.len(), stored.len() / FANOUT);
     }
 }

@@ -7,11 +7,14 @@ use std::ops::Bound;
 
 type Model = BTreeMap<(Vec<u8>, Reverse<u64>), (EntryKind, Vec<u8>)>;
 
-fn put(table: &mut Memtable, seq: u64, key: &[u8], value: &[u8]) {
+fn put_value(table: &mut Memtable, seq: u64, key: &[u8], value: &[u8]) {
     table.insert(Seq(seq), EntryKind::Put, key, key_hash(key), value);
 }
 
-fn walk(table: &Memtable, mut pos: Option<Pos>) -> Vec<(Vec<u8>, u64, EntryKind, Vec<u8>)> {
+fn collect_entries(
+    table: &Memtable,
+    mut pos: Option<Pos>,
+) -> Vec<(Vec<u8>, u64, EntryKind, Vec<u8>)> {
     let mut all = Vec::new();
     while let Some(at) = pos {
         let e = table.entry(at);
@@ -25,8 +28,8 @@ fn walk(table: &Memtable, mut pos: Option<Pos>) -> Vec<(Vec<u8>, u64, EntryKind,
 fn large_value_is_stored_once() {
     let mut table = Memtable::new();
     let large = vec![42; 16 << 20];
-    put(&mut table, 1, b"k", &large);
-    put(&mut table, 2, b"small", b"v");
+    put_value(&mut table, 1, b"k", &large);
+    put_value(&mut table, 2, b"small", b"v");
     let found = table.get(b"k", key_hash(b"k"), Seq(u64::MAX)).unwrap();
     assert!(found.value == large);
     assert!(table.bytes() < (16 << 20) + (32 << 10), "{} bytes", table.bytes());
@@ -46,7 +49,7 @@ fn empty_memtable_is_small() {
 fn scan_continues_during_inserts() {
     let mut table = Memtable::new();
     for i in (0..1000u32).step_by(2) {
-        put(&mut table, u64::from(i) + 1, &i.to_be_bytes(), b"old");
+        put_value(&mut table, u64::from(i) + 1, &i.to_be_bytes(), b"old");
     }
     let mut seen = Vec::new();
     let mut pos = table.first();
@@ -57,8 +60,8 @@ fn scan_continues_during_inserts() {
         }
         let n = u64::from_be_bytes([0, 0, 0, 0, e.key[0], e.key[1], e.key[2], e.key[3]]) as u32;
         if n < 2000 {
-            put(&mut table, 10_000 + u64::from(n), &(n + 1).to_be_bytes(), b"new");
-            put(&mut table, 20_000 + u64::from(n), &n.to_be_bytes(), b"new");
+            put_value(&mut table, 10_000 + u64::from(n), &(n + 1).to_be_bytes(), b"new");
+            put_value(&mut table, 20_000 + u64::from(n), &n.to_be_bytes(), b"new");
         }
         pos = table.next(at);
     }
@@ -74,10 +77,10 @@ fn random_keys_are_scanned_in_order() {
     for seq in 1..50_000u64 {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let key = format!("user{:06}", (state >> 33) % 30_000);
-        put(&mut table, seq, key.as_bytes(), &seq.to_le_bytes());
+        put_value(&mut table, seq, key.as_bytes(), &seq.to_le_bytes());
         model.insert((key.into_bytes(), Reverse(seq)), seq);
     }
-    let all = walk(&table, table.first());
+    let all = collect_entries(&table, table.first());
     assert_eq!(all.len(), model.len());
     for ((key, seq, _, _), ((model_key, Reverse(model_seq)), _)) in all.iter().zip(&model) {
         assert_eq!(key, model_key);
@@ -87,7 +90,7 @@ fn random_keys_are_scanned_in_order() {
 
 proptest! {
     #[test]
-    fn matches_an_ordered_map(
+    fn reads_after_random_writes_match_an_ordered_map(
         ops in prop::collection::vec(
             (prop::collection::vec(0u8..4, 0..10), 0u64..40, any::<bool>(), 0usize..40), 0..400),
         probes in prop::collection::vec((prop::collection::vec(0u8..4, 0..10), 0u64..42), 50),
@@ -105,9 +108,9 @@ proptest! {
                 .map(|((k, s), (kind, v))| (k.clone(), s.0, *kind, v.clone())).collect()
         };
         prop_assert_eq!(table.len(), model.len());
-        prop_assert_eq!(walk(&table, table.first()), flat(b""));
+        prop_assert_eq!(collect_entries(&table, table.first()), flat(b""));
         for (key, at) in probes {
-            prop_assert_eq!(walk(&table, table.seek(&key)), flat(&key));
+            prop_assert_eq!(collect_entries(&table, table.seek(&key)), flat(&key));
             for bound in [Bound::Included(&key[..]), Bound::Excluded(&key[..]), Bound::Unbounded] {
                 let inside = |k: &[u8]| match bound {
                     Bound::Included(last) => k <= last,

@@ -106,7 +106,7 @@ mod tests {
     }
 
     /// Runs and ratio that slow writers.
-    fn slowing(tracker: &DebtTracker) -> (usize, f64) {
+    fn slowing_debt(tracker: &DebtTracker) -> (usize, f64) {
         let debt = tracker.without_inherited();
         (debt.level0_runs, debt.level_ratio)
     }
@@ -115,9 +115,9 @@ mod tests {
     fn only_growth_after_a_policy_change_slows_writers() {
         let mut tracker = DebtTracker::default();
         tracker.on_policy_change(&debt(300, 50.0), L0_SLOWDOWN);
-        assert_eq!(slowing(&tracker), (4, 1.0));
+        assert_eq!(slowing_debt(&tracker), (4, 1.0));
         tracker.on_tree_change(&debt(330, 50.0));
-        assert_eq!(slowing(&tracker), (34, 1.0));
+        assert_eq!(slowing_debt(&tracker), (34, 1.0));
     }
 
     #[test]
@@ -126,13 +126,13 @@ mod tests {
         tracker.on_policy_change(&debt(300, 0.0), L0_SLOWDOWN);
         tracker.on_tree_change(&debt(320, 0.0));
         tracker.on_tree_change(&debt(288, 0.0));
-        assert_eq!(slowing(&tracker).0, 8, "24 - 32 / 2");
+        assert_eq!(slowing_debt(&tracker).0, 8, "24 - 32 / 2");
         let mut runs = 288;
         // Even writers that use all of that room let the inherited debt shrink to nothing.
         for _ in 0..20 {
             runs -= 32.min(runs);
             tracker.on_tree_change(&debt(runs, 0.0));
-            while slowing(&tracker).0 < L0_SLOWDOWN {
+            while slowing_debt(&tracker).0 < L0_SLOWDOWN {
                 runs += 1;
                 tracker.on_tree_change(&debt(runs, 0.0));
             }
@@ -146,15 +146,15 @@ mod tests {
         let mut tracker = DebtTracker::default();
         tracker.on_policy_change(&debt(100, 0.0), L0_SLOWDOWN);
         tracker.on_tree_change(&debt(68, 9.0));
-        assert_eq!(slowing(&tracker).1, 1.0);
+        assert_eq!(slowing_debt(&tracker).1, 1.0);
         tracker.on_tree_change(&debt(0, 30.0));
-        assert_eq!(slowing(&tracker).1, 1.0);
+        assert_eq!(slowing_debt(&tracker).1, 1.0);
         tracker.on_tree_change(&debt(0, 40.0));
-        assert_eq!(slowing(&tracker).1, 11.0, "no inherited run is left in level 0");
+        assert_eq!(slowing_debt(&tracker).1, 11.0, "no inherited run is left in level 0");
         tracker.on_tree_change(&debt(0, 20.0));
-        assert_eq!(slowing(&tracker).1, 1.0);
+        assert_eq!(slowing_debt(&tracker).1, 1.0);
         tracker.on_tree_change(&debt(0, 0.5));
-        assert_eq!(slowing(&tracker), (0, 0.5));
+        assert_eq!(slowing_debt(&tracker), (0, 0.5));
         assert_eq!(tracker, DebtTracker { current: debt(0, 0.5), ..DebtTracker::default() });
     }
 
@@ -170,6 +170,6 @@ mod tests {
             "less debt than before: nothing is inherited"
         );
         tracker.on_policy_change(&debt(30, 11.0), L0_SLOWDOWN);
-        assert_eq!(slowing(&tracker), (26, 6.0));
+        assert_eq!(slowing_debt(&tracker), (26, 6.0));
     }
 }

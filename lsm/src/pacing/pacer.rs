@@ -36,8 +36,8 @@ pub(crate) struct Pacer {
     latency: Cell<f64>,
     latency_at: Cell<Nanos>,
     last_disk_read: Cell<Option<Nanos>>,
-    /// By keyspace; 0: no debt, 1: compactions must not be paced. The highest applies to all,
-    /// because the compactions compete for one disk.
+    /// Urgency of each keyspace, from 0 (no debt) to 1 (compactions must not be paced). The highest
+    /// applies to all, because the compactions compete for one disk.
     urgencies: RefCell<BTreeMap<KeyspaceId, f64>>,
     accumulated_pause: Cell<Duration>,
 }

@@ -19,7 +19,7 @@ const MAX_DEEP_PRESSURE: f64 = 0.9;
 /// Inputs of the throttle for one keyspace.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct WritePressure {
-    /// Without inherited debt.
+    /// Excludes inherited debt, which does not slow writers.
     pub debt: CompactionDebt,
     pub immutable_memtables: usize,
     /// Fill of the active memtable; 1.0 is full.

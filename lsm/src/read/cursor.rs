@@ -14,7 +14,7 @@ pub struct MemtableCursor {
     memtable: Rc<RefCell<Memtable>>,
     direction: Direction,
     pos: Option<Pos>,
-    /// Backward: versions of the current key that are still to come, the newest first.
+    /// Versions of the current key that a backward cursor has yet to return, newest first.
     newer: Vec<Pos>,
     seq: Seq,
     kind: EntryKind,
@@ -23,7 +23,7 @@ pub struct MemtableCursor {
 }
 
 impl MemtableCursor {
-    /// Starts at the end; seek first.
+    /// Creates a cursor that has no entry until the first seek.
     pub fn new(memtable: Rc<RefCell<Memtable>>) -> Self {
         MemtableCursor {
             memtable,
@@ -51,7 +51,7 @@ impl MemtableCursor {
         self.move_to(pos);
     }
 
-    /// The current entry.
+    /// The current entry; `None` at the end.
     pub fn entry(&self) -> Option<EntryRef<'_>> {
         self.pos?;
         Some(EntryRef { key: &self.key, seq: self.seq, kind: self.kind, value: &self.value })
@@ -108,7 +108,7 @@ pub struct RunCursor<E: Env> {
 }
 
 impl<E: Env> RunCursor<E> {
-    /// Starts at the end; seek first.
+    /// Creates a cursor that has no entry until the first seek.
     pub fn new(tables: Rc<dyn RunTables<E>>, options: CursorOptions) -> Self {
         RunCursor {
             selected: 0..tables.count(),
@@ -132,11 +132,11 @@ impl<E: Env> RunCursor<E> {
         self.direction = seek.direction();
         self.tables_left = match self.direction {
             Direction::Forward => {
-                let start = self.partition_point(|table| seek.skips(table.largest()));
+                let start = self.partition_point(|table| seek.is_past(table.largest()));
                 start..self.selected.end
             }
             Direction::Backward => {
-                let end = self.partition_point(|table| !seek.skips(table.smallest()));
+                let end = self.partition_point(|table| !seek.is_past(table.smallest()));
                 self.selected.start..end
             }
         };

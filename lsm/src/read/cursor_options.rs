@@ -3,7 +3,6 @@
 use crate::BlockCache;
 use std::rc::Rc;
 
-/// Largest readahead.
 const MAX_READAHEAD_BYTES: usize = 256 << 10;
 /// Lower bound for the readahead limits of compactions.
 const MIN_READAHEAD_BYTES: usize = 32 << 10;
@@ -16,18 +15,19 @@ pub struct CursorOptions {
     /// Only checked for [`super::TableCursor::is_warm`].
     pub(super) warm_cache: Option<Rc<BlockCache>>,
     pub(super) max_readahead: usize,
-    /// Passes over damaged blocks, whose keys are in quarantine.
+    /// The cursor skips damaged blocks, whose keys are in quarantine.
     pub(super) skips_damaged: bool,
 }
 
 impl CursorOptions {
-    /// For user scans. The first block that is not cached is read into the cache, so that repeated
-    /// short scans need no I/O. Later ones are read ahead in growing spans and bypass the cache.
+    /// Options of a user scan. The first block that is not cached is read into the cache, so that
+    /// repeated short scans need no I/O. Later ones are read ahead in growing spans and bypass the
+    /// cache.
     pub fn scan(cache: Rc<BlockCache>) -> Self {
         CursorOptions { cache: Some(cache), skips_damaged: false, ..Self::compaction() }
     }
 
-    /// For reading everything once: large reads that bypass the cache. Skips damaged blocks, whose
+    /// Reads everything once, in large spans that bypass the cache. Skips damaged blocks, whose
     /// keys are in quarantine.
     pub fn compaction() -> Self {
         CursorOptions {
@@ -38,7 +38,7 @@ impl CursorOptions {
         }
     }
 
-    /// Passes over damaged blocks.
+    /// Makes the cursor skip damaged blocks instead of failing.
     pub fn skip_damaged(self) -> Self {
         CursorOptions { skips_damaged: true, ..self }
     }
@@ -48,7 +48,7 @@ impl CursorOptions {
         CursorOptions { warm_cache: Some(cache), ..self }
     }
 
-    /// For a reader that stops after about `bytes` of a table. Limits the readahead to half of it,
+    /// Limits the readahead to half of the `bytes` after which the reader will leave a table,
     /// because the next reader has to read the unused rest again.
     pub fn with_expected_bytes(self, bytes: u64) -> Self {
         let half = usize::try_from(bytes / 2).unwrap_or(MAX_READAHEAD_BYTES);

@@ -19,7 +19,7 @@ use std::rc::Rc;
 const MAX_CONCURRENT_READS: usize = 64;
 
 /// Reads the newest version, even if it is not committed yet.
-const LATEST: Seq = Seq(u64::MAX);
+const LATEST_SEQ: Seq = Seq(u64::MAX);
 
 /// Result of a read that never waits.
 #[derive(Debug)]
@@ -49,12 +49,12 @@ enum TableLookup<E: Env> {
 enum DiskRead<E: Env> {
     /// The search continues in a table.
     Search {
-        /// Index of the table among the [`candidates`].
+        /// Index of the table among the results of [`find_candidates`].
         candidate: usize,
-        /// False if the filter block is the one that is missing.
+        /// False if the read waits for the filter block, true if for an index or data block.
         has_passed_filter: bool,
     },
-    /// The entry is found, its blob is missing.
+    /// The entry was found, and its blob has to be read.
     Blob(Rc<Table<E>>, Hit),
 }
 
@@ -114,10 +114,10 @@ impl<E: Env> KeyspaceTree<E> {
         // Only the newest version of a key may become a row. A read of uncommitted data precedes a
         // write of the key, which would invalidate the row, and a compaction filter removes keys
         // without invalidating rows.
-        let mut can_cache_row = at != LATEST && self.compactor.filter.borrow().is_none();
+        let mut can_cache_row = at != LATEST_SEQ && self.compactor.filter.borrow().is_none();
         for memtable in self.memtables.borrow().newest_first() {
             let memtable = memtable.borrow();
-            let Some(mut entry) = memtable.get(key, hash, LATEST) else { continue };
+            let Some(mut entry) = memtable.get(key, hash, LATEST_SEQ) else { continue };
             if entry.seq > at {
                 can_cache_row = false;
                 match memtable.get(key, hash, at) {
@@ -287,7 +287,7 @@ impl<E: Env> KeyspaceTree<E> {
         };
         let hash = key_hash(key);
         let mut found = None;
-        for (n, (level, live)) in candidates(version, key).enumerate().skip(first) {
+        for (n, (level, live)) in find_candidates(version, key).enumerate().skip(first) {
             let table = live.file();
             let hit = if n == first && has_passed_filter {
                 table.search_on_disk(&self.cache, key, at).await
@@ -316,7 +316,7 @@ impl<E: Env> KeyspaceTree<E> {
         at: Seq,
     ) -> Result<TableLookup<E>> {
         let mut found = TableLookup::Absent;
-        for (n, (level, live)) in candidates(version, key).enumerate() {
+        for (n, (level, live)) in find_candidates(version, key).enumerate() {
             let needs_io = |has_passed_filter| {
                 TableLookup::NeedsIo(DiskRead::Search { candidate: n, has_passed_filter })
             };
@@ -364,7 +364,7 @@ impl<E: Env> KeyspaceTree<E> {
 }
 
 /// The SSTables whose range holds `key`, with their levels, newest data first.
-pub(super) fn candidates<'a, E: Env>(
+pub(super) fn find_candidates<'a, E: Env>(
     version: &'a Version<E>,
     key: &'a [u8],
 ) -> impl Iterator<Item = (usize, &'a LiveTable<E>)> {

@@ -8,7 +8,7 @@
 //! Prefetching changes no state and yields no result. A read that was not prefetched, or whose data
 //! moved since, is only slower.
 
-use super::get::candidates;
+use super::get::find_candidates;
 use crate::Memtable;
 use crate::cache::PrefetchStep;
 use crate::engine::KeyspaceTree;
@@ -38,7 +38,7 @@ struct ReadChain<'a, E: Env> {
     hash: u64,
     /// Memtable, counted from the newest, and record in it.
     record: Option<(usize, u32)>,
-    /// SSTable that may have the key, its index block, and the data block in that.
+    /// The SSTable that may hold the key, the index block, and the data block's position in it.
     table: Option<(&'a Table<E>, Rc<Index>, usize)>,
 }
 
@@ -96,7 +96,7 @@ impl<E: Env> KeyspaceTree<E> {
             chains.iter().flatten().for_each(|chain| memtable.prefetch_slot(chain.hash));
         });
         for chain in chains.iter().flatten() {
-            candidates(version, chain.key)
+            find_candidates(version, chain.key)
                 .for_each(|(_, live)| live.file().prefetch_filter(chain.hash));
         }
         self.for_each_memtable(|n, memtable| {
@@ -105,7 +105,7 @@ impl<E: Env> KeyspaceTree<E> {
             }
         });
         for chain in chains.iter_mut().flatten().filter(|chain| chain.record.is_none()) {
-            let mut tables = candidates(version, chain.key);
+            let mut tables = find_candidates(version, chain.key);
             let table =
                 tables.find(|(_, live)| live.file().may_contain_cached(chain.hash) != Some(false));
             chain.table = table.and_then(|(_, live)| {
@@ -130,7 +130,7 @@ impl<E: Env> KeyspaceTree<E> {
         }
     }
 
-    /// Newest memtable first.
+    /// Runs `f` on each memtable, newest first.
     fn for_each_memtable(&self, mut f: impl FnMut(usize, &Memtable)) {
         let memtables = self.memtables.borrow();
         memtables.newest_first().enumerate().for_each(|(n, memtable)| f(n, &memtable.borrow()));

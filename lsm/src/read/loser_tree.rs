@@ -19,7 +19,7 @@ impl LoserTree {
         self.losers.first().map_or(0, |w| *w as usize)
     }
 
-    /// Plays all matches.
+    /// Orders all inputs, with one comparison per inner node.
     pub fn rebuild(&mut self, is_before: impl Fn(usize, usize) -> bool) {
         let n = self.losers.len();
         // Winners of all nodes, from the leaves to the root.
@@ -44,7 +44,7 @@ impl LoserTree {
         }
     }
 
-    /// Plays the matches on the path of `changed`, which must be the winner.
+    /// Restores the order after the input `changed` advanced, which must be the winner.
     pub fn replay(&mut self, changed: usize, is_before: impl Fn(usize, usize) -> bool) {
         let mut winner = changed as u32;
         let mut node = (self.losers.len() + changed) / 2;
@@ -66,7 +66,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn merges_any_number_of_sorted_inputs(
+        fn winners_of_sorted_inputs_come_in_order(
             mut inputs in prop::collection::vec(prop::collection::vec(0u8..50, 0..20), 0..12)
         ) {
             inputs.iter_mut().for_each(|input| input.sort());

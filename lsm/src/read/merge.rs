@@ -19,7 +19,7 @@ pub struct MergeCursor<E: Env> {
 }
 
 impl<E: Env> MergeCursor<E> {
-    /// Starts at the end; seek first.
+    /// Creates a cursor that has no entry until the first seek.
     pub fn new(sources: Vec<Source<E>>) -> Self {
         MergeCursor {
             direction: Direction::Forward,
@@ -45,7 +45,7 @@ impl<E: Env> MergeCursor<E> {
         self.needs_load
     }
 
-    /// The current entry.
+    /// The current entry; `None` at the end or while a step waits for I/O.
     pub fn entry(&self) -> Option<EntryRef<'_>> {
         if self.needs_load {
             return None;

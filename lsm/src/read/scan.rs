@@ -25,11 +25,11 @@ pub struct ScanOptions {
     pub direction: Direction,
     /// Most entries to return; `None` for all.
     pub limit: Option<u64>,
-    /// Returns what is left of quarantined keys instead of failing: perhaps nothing, an older version,
-    /// or a value that was deleted.
+    /// Returns what is left of quarantined keys instead of failing: perhaps nothing, an older
+    /// version, or a value that was deleted.
     pub include_quarantined: bool,
-    /// Returns expired values that no compaction has removed yet. A caller that skips them itself can
-    /// stop in the middle of millions.
+    /// Returns expired values that no compaction has removed yet. A caller that skips them itself
+    /// can stop in the middle of millions.
     pub include_expired: bool,
 }
 
@@ -54,7 +54,7 @@ impl From<ScanRange> for ScanOptions {
 
 /// An ordered scan of the point in time at which it was created.
 ///
-/// It holds the memtables and SSTables of that time, so drop it when done.
+/// The scan holds the memtables and SSTables of that time, so drop it when done.
 pub struct Scan<E: Env> {
     cursor: VisibleCursor<E>,
     /// The value of the current entry, if it is a blob and was read.
@@ -64,7 +64,7 @@ pub struct Scan<E: Env> {
     direction: Direction,
     /// Entries that may still be returned.
     remaining: u64,
-    /// Values that have expired by then are not returned.
+    /// Values that have expired at this time are not returned.
     now: Millis,
     version: Rc<Version<E>>,
     dir: Rc<Path>,
@@ -206,7 +206,7 @@ impl<E: Env> KeyspaceTree<E> {
             version = Rc::new(version.with_quarantine(Quarantine::default()));
         }
         let now = if options.include_expired { Millis(0) } else { self.engine.now() };
-        let sources = self.scan_sources(&version, &options).await;
+        let sources = self.open_scan_sources(&version, &options).await;
         let cursor = VisibleCursor::new(self.env.clone(), MergeCursor::new(sources), at, now)
             .with_end(options.range.end.clone());
         let mut scan = Scan {
@@ -231,7 +231,7 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Takes the memtables before the first wait, so that they fit `version`.
-    async fn scan_sources(&self, version: &Version<E>, scan: &ScanOptions) -> Vec<Source<E>> {
+    async fn open_scan_sources(&self, version: &Version<E>, scan: &ScanOptions) -> Vec<Source<E>> {
         let mut sources: Vec<_> = (self.memtables.borrow().newest_first())
             .map(|memtable| Source::Memtable(MemtableCursor::new(memtable.clone())))
             .collect();
@@ -242,7 +242,7 @@ impl<E: Env> KeyspaceTree<E> {
         let mut pruning = FilterPruning::default();
         let prefix = scan.range.shared_prefix();
         for run in version.runs() {
-            let selected = pruning.prune(run, scan.range.find_tables(run), prefix).await;
+            let selected = pruning.prune_tables(run, scan.range.find_tables(run), prefix).await;
             if !selected.is_empty() {
                 sources.push(run_source(run, selected, options.clone()));
             }
@@ -267,7 +267,7 @@ struct FilterPruning {
 impl FilterPruning {
     /// Removes excluded tables from both ends of `selected`. A table between two others holds only
     /// keys with the prefix.
-    async fn prune<E: Env>(
+    async fn prune_tables<E: Env>(
         &mut self,
         run: &Run<E>,
         mut selected: Range<usize>,

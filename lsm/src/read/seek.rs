@@ -33,9 +33,9 @@ impl Direction {
 /// Where a cursor moves, and in which direction it continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seek<'a> {
-    /// To the first entry at or after this key, then forward.
+    /// Moves to the first entry at or after this key, then forward.
     Forward(&'a [u8]),
-    /// To the last entry within this bound, then backward.
+    /// Moves to the last entry within this bound, then backward.
     Backward(Bound<&'a [u8]>),
 }
 
@@ -48,7 +48,7 @@ impl Seek<'_> {
         }
     }
 
-    /// To the first entry in `direction`.
+    /// A seek to the first entry in `direction`.
     pub(super) fn to_first(direction: Direction) -> Self {
         match direction {
             Direction::Forward => Seek::Forward(&[]),
@@ -57,7 +57,7 @@ impl Seek<'_> {
     }
 
     /// Whether the seek moves past `key`.
-    pub(super) fn skips(&self, key: &[u8]) -> bool {
+    pub(super) fn is_past(&self, key: &[u8]) -> bool {
         match self {
             Seek::Forward(first) => key < *first,
             Seek::Backward(Bound::Included(last)) => key > *last,

@@ -20,12 +20,12 @@ pub struct TableCursor<E: Env> {
     forward: BlockCursor,
     /// Position in the current block if the direction is backward, otherwise empty.
     backward: ReverseBlockCursor,
-    /// The current index block, to which `block`, `blocks_left` and `span` refer. The top-level index
-    /// until one is entered.
+    /// The current index block, to which `block`, `blocks_left` and `span` refer. The top-level
+    /// index until one is entered.
     index: Rc<Index>,
-    /// Like `blocks_left`.
+    /// Index blocks within the bounds that the cursor has not entered yet.
     index_blocks_left: Range<usize>,
-    /// The current block.
+    /// Position of the current data block in `index`.
     block: usize,
     /// Blocks within the bounds not entered yet: taken from the start forward, from the end
     /// backward.
@@ -43,12 +43,12 @@ pub struct TableCursor<E: Env> {
 #[derive(Debug, Default)]
 struct Target {
     key: Vec<u8>,
-    /// Backward: whether an entry of `key` itself belongs to the range.
+    /// Whether a backward seek includes the entries of `key` itself.
     is_inclusive: bool,
 }
 
 impl<E: Env> TableCursor<E> {
-    /// Starts at the end; seek first.
+    /// Creates a cursor that has no entry until the first seek.
     pub fn new(table: VirtualTable<E>, options: CursorOptions) -> Self {
         TableCursor {
             index: table.table.top_index().clone(),
@@ -103,7 +103,7 @@ impl<E: Env> TableCursor<E> {
         self.blocks_left = 0..0;
         self.readahead = if self.options.cache.is_some() { 0 } else { self.options.max_readahead };
         self.leave_block();
-        self.enter_next()
+        self.enter_next_block()
     }
 
     /// The blocks of `index` between the target and the bound ahead.
@@ -120,7 +120,7 @@ impl<E: Env> TableCursor<E> {
         }
     }
 
-    /// The current entry.
+    /// The current entry; `None` at the end or while a step waits for I/O.
     #[inline]
     pub fn entry(&self) -> Option<EntryRef<'_>> {
         match self.direction {
@@ -154,7 +154,7 @@ impl<E: Env> TableCursor<E> {
             self.end_outside_bounds();
             return Ok(true);
         }
-        self.enter_next()
+        self.enter_next_block()
     }
 
     /// Completes a step or seek that needs I/O.
@@ -175,7 +175,7 @@ impl<E: Env> TableCursor<E> {
                     let block = table.load_block(&cache, &self.index, self.next_block()).await?;
                     self.readahead = INITIAL_READAHEAD_BYTES;
                     self.needs_load = false;
-                    if self.enter(block)? {
+                    if self.enter_block(block)? {
                         return Ok(());
                     }
                 }
@@ -197,7 +197,7 @@ impl<E: Env> TableCursor<E> {
                     self.readahead = (self.readahead * 2).min(self.options.max_readahead);
                 }
             }
-            self.enter_next()?;
+            self.enter_next_block()?;
         }
         Ok(())
     }
@@ -240,7 +240,7 @@ impl<E: Env> TableCursor<E> {
     }
 
     /// Enters blocks until one has an entry or none is left; false if that needs I/O.
-    fn enter_next(&mut self) -> Result<bool> {
+    fn enter_next_block(&mut self) -> Result<bool> {
         self.needs_load = false;
         while !self.blocks_left.is_empty() || !self.index_blocks_left.is_empty() {
             if self.blocks_left.is_empty() {
@@ -259,7 +259,7 @@ impl<E: Env> TableCursor<E> {
                 self.needs_load = true;
                 return Ok(false);
             };
-            if self.enter(block)? {
+            if self.enter_block(block)? {
                 return Ok(true);
             }
         }
@@ -285,7 +285,7 @@ impl<E: Env> TableCursor<E> {
     }
 
     /// Enters the next block; false if it has no entry at or after the target.
-    fn enter(&mut self, block: Block) -> Result<bool> {
+    fn enter_block(&mut self, block: Block) -> Result<bool> {
         self.block = self.next_block();
         self.direction.pop(&mut self.blocks_left);
         let is_cached =
@@ -311,7 +311,7 @@ impl<E: Env> TableCursor<E> {
 
     /// Moves to the end if the current entry is outside the bounds.
     fn end_outside_bounds(&mut self) {
-        // Only the last block in a direction can extend past them.
+        // Only the last block in a direction can extend past the bounds.
         if !self.blocks_left.is_empty() {
             return;
         }

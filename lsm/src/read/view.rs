@@ -22,15 +22,15 @@ pub struct VisibleCursor<E: Env> {
     /// `merge` leaves that key.
     pending: OwnedEntry,
     has_pending: bool,
-    /// Forward: entries from this key on are not skipped.
+    /// A forward cursor stops skipping entries at this key.
     end: Option<Vec<u8>>,
-    /// Backward: the SSTable of the pending entry, if that refers to a blob.
+    /// The SSTable of a backward cursor's pending entry, if that entry refers to a blob.
     pending_table: Option<Rc<Table<E>>>,
     /// Whether the cursor is on a visible entry or at the end.
     is_settled: bool,
 }
 
-/// A copy of an entry that `merge` has left. Forward only the key is set.
+/// A copy of an entry that the [`MergeCursor`] has left. A forward cursor sets only the key.
 #[derive(Debug)]
 struct OwnedEntry {
     key: Vec<u8>,
@@ -50,7 +50,7 @@ impl OwnedEntry {
     }
 }
 
-/// Why [`VisibleCursor::settle`] stopped.
+/// Why [`VisibleCursor::skip_invisible`] stopped.
 enum Progress {
     Settled,
     NeedsLoad,
@@ -59,7 +59,7 @@ enum Progress {
 }
 
 impl<E: Env> VisibleCursor<E> {
-    /// Starts at the end; seek first.
+    /// Creates a cursor that has no entry until the first seek.
     pub fn new(env: E, merge: MergeCursor<E>, at: Seq, now: Millis) -> Self {
         let pending =
             OwnedEntry { key: Vec::new(), seq: Seq(0), kind: EntryKind::Delete, value: Vec::new() };
@@ -77,8 +77,8 @@ impl<E: Env> VisibleCursor<E> {
         }
     }
 
-    /// Stops skipping forward at `end`; the caller must ignore an entry from there on. Otherwise the
-    /// scan of a short range would walk all deleted keys behind it.
+    /// Stops skipping forward at `end`; the caller must ignore an entry from there on. Otherwise
+    /// the scan of a short range would walk all deleted keys behind it.
     pub fn with_end(self, end: Option<Vec<u8>>) -> Self {
         VisibleCursor { end, ..self }
     }
@@ -124,13 +124,13 @@ impl<E: Env> VisibleCursor<E> {
             }
             self.is_settled = false;
         }
-        Ok(matches!(self.settle()?, Progress::Settled))
+        Ok(matches!(self.skip_invisible()?, Progress::Settled))
     }
 
     /// Completes a step for which [`VisibleCursor::try_advance`] returned false.
     pub async fn load(&mut self) -> Result<()> {
         loop {
-            match self.settle()? {
+            match self.skip_invisible()? {
                 Progress::Settled => return Ok(()),
                 Progress::NeedsLoad => self.merge.load().await?,
                 Progress::NeedsYield => self.env.coop().await,
@@ -147,7 +147,7 @@ impl<E: Env> VisibleCursor<E> {
     }
 
     /// Skips entries until one is visible.
-    fn settle(&mut self) -> Result<Progress> {
+    fn skip_invisible(&mut self) -> Result<Progress> {
         if self.is_settled {
             return Ok(Progress::Settled);
         }

@@ -6,9 +6,9 @@
 //! - A block that is damaged in two reads in a row goes into quarantine
 //!   ([`crate::version::quarantine`]): reads of its keys fail and compactions skip it; the other
 //!   blocks stay readable.
-//! - If footer, index or filter are damaged, compaction rewrites the table while memory, or the other
-//!   copy of an index block, still has what it needs. An index block without any intact copy goes into
-//!   quarantine like a data block.
+//! - If footer, index or filter are damaged, compaction rewrites the table while memory, or the
+//!   other copy of an index block, still has what it needs. An index block without any intact copy
+//!   goes into quarantine like a data block.
 //! - A block that the disk fails to read is only reported, since the failure may pass while a
 //!   quarantine stays. It is quarantined if a compaction needs it for too long
 //!   ([`crate::unreadable`]).
@@ -123,7 +123,7 @@ impl<E: Env> EngineInner<E> {
 pub(crate) struct Pass<E: Env> {
     /// Tables left, with the size of their data; the last one is next.
     tables: Vec<(TableId, u64)>,
-    /// Size of the tables left. Includes those that were compacted away since the pass began.
+    /// Size of the tables left, including any that were compacted away since the pass began.
     bytes_left: u64,
     current: Option<TableScrub<E>>,
 }

@@ -8,8 +8,8 @@ use crate::version::quarantine::{DamagedRange, file_name, key_after};
 use crate::{Error, Result, ScanRange, TableId};
 
 impl<E: Env> KeyspaceTree<E> {
-    /// Lifts the quarantine of a key range. From then on reads skip its damaged blocks, even after a
-    /// restart.
+    /// Lifts the quarantine of a key range. From then on reads skip its damaged blocks, even after
+    /// a restart.
     pub async fn accept_loss(&self, range: ScanRange) -> Result<()> {
         self.check_readable()?;
         let retry = async |error| self.wait_manifest_retry(&self.compactor.health, error).await;

@@ -10,10 +10,10 @@ use crate::{Error, Result};
 use std::ops::Range;
 use std::rc::Rc;
 
-/// Size of one read.
-const READ_BYTES: u64 = 256 << 10;
-/// A step ends after blobs of this size.
-const READ_BLOB_BYTES: u64 = 2 << 20;
+/// Bounds one read of several blocks; a single block may be larger.
+const MAX_READ_BYTES: u64 = 256 << 10;
+/// A step ends after the block whose blobs reach this total.
+const MAX_BLOB_BYTES_PER_STEP: u64 = 2 << 20;
 
 /// A data block, or an index block if `index` is the top-level index.
 #[derive(Debug, Clone)]
@@ -113,7 +113,7 @@ impl<E: Env> KeyspaceTree<E> {
         let block = |i| BlockRef { index: index.clone(), i };
         let first = scrub.blocks_left.start;
         let start = index.offset(first);
-        let limit = start - start % PAGE as u64 + READ_BYTES;
+        let limit = start - start % PAGE as u64 + MAX_READ_BYTES;
         let fits = |i: &usize| *i >= scrub.single_until && index.handle(*i).end() <= limit;
         let others = first + 1..scrub.blocks_left.end;
         let mut end = others.take_while(fits).last().map_or(first + 1, |i| i + 1);
@@ -127,7 +127,7 @@ impl<E: Env> KeyspaceTree<E> {
                         Err(_) => self.recheck_block(scrub, block(i)).await,
                     }
                     self.env.coop().await;
-                    if blob_bytes >= READ_BLOB_BYTES {
+                    if blob_bytes >= MAX_BLOB_BYTES_PER_STEP {
                         end = i + 1;
                         break;
                     }

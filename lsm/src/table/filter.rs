@@ -3,7 +3,8 @@
 //! The upper half of a key's hash selects a line of 512 bits, the lower half the bits within it.
 //! At 10 bits per key about 1.2 % of absent keys pass (a plain bloom filter: 0.8 %).
 //!
-//! On disk and in the cache the lines are grouped into filter blocks, so the hash selects the block, too.
+//! On disk and in the cache the lines are grouped into filter blocks, so the hash selects the
+//! block, too.
 //!
 //! The filter may also hold the keys' prefixes of one length, so that scans can skip tables.
 
@@ -16,12 +17,12 @@ use coronet_probe::{Bug, seeded};
 /// Most bits set per key; 32 bits of hash do not yield more independent ones.
 const MAX_PROBES: u32 = 16;
 const LINE_BYTES: usize = 64;
-/// Lines per filter block: 8 KiB.
-pub(super) const BLOCK_LINES: usize = 128;
+/// A filter block takes 8 KiB.
+pub(super) const LINES_PER_BLOCK: usize = 128;
 
 /// Bytes of the frames that hold this many lines.
 pub(super) fn frame_bytes(lines: usize) -> u64 {
-    (lines.div_ceil(BLOCK_LINES) * (FRAME_HEADER_BYTES + 4) + lines * LINE_BYTES) as u64
+    (lines.div_ceil(LINES_PER_BLOCK) * (FRAME_HEADER_BYTES + 4) + lines * LINE_BYTES) as u64
 }
 
 #[inline]
@@ -33,7 +34,7 @@ fn line_of(hash: u64, lines: u32) -> usize {
 #[inline]
 pub(super) fn locate(hash: u64, lines: u32) -> (usize, usize) {
     let line = line_of(hash, lines);
-    (line / BLOCK_LINES, line % BLOCK_LINES)
+    (line / LINES_PER_BLOCK, line % LINES_PER_BLOCK)
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +45,7 @@ struct CacheLine([u64; 8]);
 #[derive(Debug)]
 pub(super) struct FilterHashes {
     hashes: Vec<u64>,
-    /// Zero: whole keys only.
+    /// Length of the hashed key prefixes; zero if only whole keys are hashed.
     prefix_bytes: u32,
     prefix_count: u64,
 }
@@ -117,7 +118,7 @@ impl Filter {
     /// Cuts a whole filter into its blocks.
     pub fn blocks(&self) -> impl Iterator<Item = Filter> {
         self.lines
-            .chunks(BLOCK_LINES)
+            .chunks(LINES_PER_BLOCK)
             .map(|lines| Filter { lines: lines.to_vec(), probes: self.probes })
     }
 
@@ -177,7 +178,7 @@ mod tests {
     use super::*;
     use crate::key_hash;
 
-    fn false_positive_rate(bits_per_key: u32) -> f64 {
+    fn measure_false_positives(bits_per_key: u32) -> f64 {
         let keys = 100_000u64;
         let mut filter = Filter::with_capacity(keys as usize, bits_per_key);
         (0..keys).for_each(|k| filter.insert(key_hash(&k.to_le_bytes())));
@@ -190,7 +191,7 @@ mod tests {
     #[test]
     fn false_positive_rate_stays_below_bound() {
         for (bits_per_key, max_rate) in [(5, 0.13), (10, 0.013), (16, 0.003)] {
-            let rate = false_positive_rate(bits_per_key);
+            let rate = measure_false_positives(bits_per_key);
             assert!(rate < max_rate, "{bits_per_key} bits per key: {rate}");
         }
     }

@@ -40,7 +40,7 @@ pub(super) struct Footer {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BadFooter {
     Damaged(Damage),
-    /// Intact, but of this unknown format version.
+    /// The footer is intact but has this unknown format version.
     Version(u32),
 }
 

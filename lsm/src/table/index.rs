@@ -67,7 +67,7 @@ impl IndexBuilder {
 /// Cuts the index of a table into index blocks.
 #[derive(Debug, Default)]
 pub(super) struct IndexBlocks {
-    /// With the part of the file that their data blocks fill.
+    /// Each index block, with the file range of its data blocks.
     pub blocks: Vec<(IndexBuilder, Range<u64>)>,
     /// About the size of one copy of all index blocks.
     pub bytes: usize,
@@ -179,12 +179,12 @@ impl Index {
         &self.smallest
     }
 
-    /// No key of block `i` is smaller.
+    /// Inclusive lower bound of the keys in block `i`.
     pub fn lower_bound(&self, i: usize) -> &[u8] {
         i.checked_sub(1).map_or(self.smallest(), |previous| self.separator(previous))
     }
 
-    /// In the top-level index this is the largest key itself.
+    /// The last separator; in the top-level index, the table's largest key.
     pub fn largest(&self) -> &[u8] {
         self.len().checked_sub(1).map_or(&[], |last| self.separator(last))
     }
@@ -285,7 +285,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn build(keys: &[Vec<u8>], lens: &[usize]) -> (Vec<u8>, u64) {
+    fn encode_index(keys: &[Vec<u8>], lens: &[usize]) -> (Vec<u8>, u64) {
         let mut builder = IndexBuilder::default();
         for (key, len) in keys.iter().zip(lens) {
             builder.add(key, *len);
@@ -308,7 +308,7 @@ mod tests {
             keys.iter_mut().for_each(|key| { key.splice(0..0, common.iter().copied()); });
             keys.sort();
             let lens: Vec<usize> = (0..keys.len()).map(|i| len + i * 1000).collect();
-            let (bytes, end) = build(&keys, &lens);
+            let (bytes, end) = encode_index(&keys, &lens);
             let index = Index::decode(&bytes, keys.len() as u32, 0..end).unwrap();
             prop_assert_eq!(index.largest(), keys.last().unwrap().as_slice());
             let mut offset = 0;
@@ -350,7 +350,7 @@ mod tests {
             at in any::<prop::sample::Index>(), flip in 1u32..,
         ) {
             let keys: Vec<Vec<u8>> = (0..lens.len() as u8).map(|n| vec![n]).collect();
-            let (mut bytes, end) = build(&keys, &lens);
+            let (mut bytes, end) = encode_index(&keys, &lens);
             let at = 4 + at.index(lens.len()) * 8;
             let wrong = u32_at(&bytes, at).unwrap() ^ flip;
             bytes[at..at + 4].copy_from_slice(&wrong.to_le_bytes());
@@ -360,7 +360,7 @@ mod tests {
 
     #[test]
     fn wrong_count_or_end_is_rejected() {
-        let (bytes, end) = build(&[b"a".to_vec(), b"b".to_vec()], &[100, 100]);
+        let (bytes, end) = encode_index(&[b"a".to_vec(), b"b".to_vec()], &[100, 100]);
         assert!(Index::decode(&bytes, 2, 0..end).is_ok());
         assert!(Index::decode(&bytes, 2, 0..end + 1).is_err());
         assert!(Index::decode(&bytes, 1, 0..end).is_err());

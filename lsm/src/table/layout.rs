@@ -1,6 +1,6 @@
 //! Where the index blocks and filter blocks of an SSTable lie, and how they are decoded.
 
-use super::filter::{BLOCK_LINES, Filter, frame_bytes};
+use super::filter::{Filter, LINES_PER_BLOCK, frame_bytes};
 use super::footer::Footer;
 use super::index::Index;
 use crate::block::{BlockKey, Damage, FRAME_HEADER_BYTES, FrameKind, u64_at, verify};
@@ -76,12 +76,12 @@ impl Layout {
     }
 
     pub fn filter_blocks(&self) -> usize {
-        (self.footer.filter_lines as usize).div_ceil(BLOCK_LINES)
+        (self.footer.filter_lines as usize).div_ceil(LINES_PER_BLOCK)
     }
 
     pub fn filter_frame(&self, n: usize) -> Range<u64> {
-        let start = self.footer.filter_offset + frame_bytes(n * BLOCK_LINES);
-        start..self.footer.filter_end().min(start + frame_bytes(BLOCK_LINES))
+        let start = self.footer.filter_offset + frame_bytes(n * LINES_PER_BLOCK);
+        start..self.footer.filter_end().min(start + frame_bytes(LINES_PER_BLOCK))
     }
 
     pub fn decode_filter(&self, n: usize, file: FileBytes<'_>) -> Result<Filter> {

@@ -14,8 +14,8 @@ use std::ops::Range;
 use std::rc::Rc;
 
 const INDEX_LIVES: u8 = 1;
-/// A filter block outlives an index block: it also serves reads of absent keys, and so every put of a
-/// new key.
+/// A filter block outlives an index block: it also serves reads of absent keys, and so every put of
+/// a new key.
 const FILTER_LIVES: u8 = 3;
 
 /// The slots of one SSTable; those of the filter are numbered after those of the index.
@@ -44,18 +44,18 @@ impl Slots {
     fn insert_index(self: &Rc<Self>, n: usize, index: Rc<Index>) {
         let bytes = index.memory_bytes() + size_of::<Index>();
         if self.indexes[n].fill(index, bytes as u32) {
-            self.register(n, self.indexes[n].bytes());
+            self.register_slot(n, self.indexes[n].bytes());
         }
     }
 
     fn insert_filter(self: &Rc<Self>, n: usize, filter: Filter) {
         let bytes = filter.memory_bytes();
         if self.filters[n].fill(filter, bytes as u32) {
-            self.register(self.indexes.len() + n, bytes);
+            self.register_slot(self.indexes.len() + n, bytes);
         }
     }
 
-    fn register(self: &Rc<Self>, slot: usize, bytes: usize) {
+    fn register_slot(self: &Rc<Self>, slot: usize, bytes: usize) {
         if let Some(cache) = &self.cache {
             cache.add_slot(Rc::<Self>::downgrade(self), slot, bytes);
         }
@@ -72,13 +72,13 @@ impl Slots {
     }
 
     /// The bytes of each filled slot.
-    fn filled(&self) -> impl Iterator<Item = usize> {
+    fn filled_sizes(&self) -> impl Iterator<Item = usize> {
         let indexes = self.indexes.iter().map(MetadataSlot::bytes);
         indexes.chain(self.filters.iter().map(MetadataSlot::bytes)).filter(|bytes| *bytes > 0)
     }
 
     fn memory_bytes(&self) -> usize {
-        self.fixed_bytes + self.filled().sum::<usize>()
+        self.fixed_bytes + self.filled_sizes().sum::<usize>()
     }
 }
 
@@ -94,7 +94,7 @@ impl SlotOwner for Slots {
 impl Drop for Slots {
     fn drop(&mut self) {
         if let Some(cache) = &self.cache {
-            cache.release(self.memory_bytes(), self.filled().count());
+            cache.release(self.memory_bytes(), self.filled_sizes().count());
         }
     }
 }
@@ -132,7 +132,8 @@ impl<E: Env> Table<E> {
         Ok(index)
     }
 
-    /// Index block `n`, without adding it to the cache. Corruption means that both copies are damaged.
+    /// Index block `n`, without adding it to the cache. Corruption means that both copies are
+    /// damaged.
     pub(crate) async fn read_index(&self, n: usize) -> Result<Rc<Index>> {
         if let Some(index) = self.peek_index(n) {
             return Ok(index);
@@ -162,8 +163,8 @@ impl<E: Env> Table<E> {
         Some(self.slots.filters[n].get(FILTER_LIVES)?.has_in_line(line, hash))
     }
 
-    /// Whether a key with this hash may be in the table. True if the filter block cannot be read: that
-    /// is only slower, and the scrub has the table rewritten.
+    /// Whether a key with this hash may be in the table. True if the filter block cannot be read,
+    /// which only slows the read; the scrub requests a rewrite of the table.
     pub async fn may_contain(&self, hash: u64) -> bool {
         if let Some(may_contain) = self.may_contain_cached(hash) {
             return may_contain;
@@ -186,8 +187,8 @@ impl<E: Env> Table<E> {
         }
     }
 
-    /// Whether the filter excludes all keys that start with `prefix`. `None` if it cannot tell:
-    /// `prefix` is shorter than [`super::TableInfo::filter_prefix_bytes`].
+    /// Whether the filter excludes all keys that start with `prefix`. `None` if the filter holds no
+    /// prefixes, or `prefix` is shorter than [`super::TableInfo::filter_prefix_bytes`].
     pub async fn excludes_prefix(&self, prefix: &[u8]) -> Option<bool> {
         let prefix = prefix.get(..self.info().filter_prefix_bytes as usize);
         let hash = prefix_hash(prefix.filter(|prefix| !prefix.is_empty())?);

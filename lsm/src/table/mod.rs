@@ -2,15 +2,15 @@
 //!
 //! A file holds data blocks, an index with one separator key per block, a bloom filter and a footer
 //! (`docs/FORMATS.md`, "SSTable"). [`TableWriter`] writes it as a stream; index and filter are cut
-//! into blocks. An open [`Table`] keeps only the *top-level index*, with one separator per index
-//! block, and reads all blocks through the cache. Index blocks are stored twice, because the loss of
-//! one would cost hundreds of data blocks.
+//! into blocks. An open [`Table`] holds only the *top-level index*, with one separator per index
+//! block, and reads all blocks through the cache. Index blocks are stored twice, because the loss
+//! of one would cost hundreds of data blocks.
 //!
 //! A point read checks key range and filter, finds its block in the two levels of the index and
 //! searches that block. Only the versions of one key can extend over several blocks.
 //!
 //! An engine sees a file as a [`VirtualTable`]: keys outside its bounds do not exist. A resharding
-//! links one file into several engines, and a compaction step cuts the keys it is done with off its
+//! links one file into several engines, and a compaction step cuts the keys it has read off its
 //! inputs; neither copies data.
 //!
 //! A damaged block never yields data. Reads of it fail until the operator accepts the loss; then
@@ -47,9 +47,9 @@ pub struct TableInfo {
     pub uid: TableUid,
     /// Length of the file.
     pub file_bytes: u64,
-    /// Smallest key.
+    /// First key of the file, regardless of a [`VirtualTable`]'s bounds.
     pub smallest: Box<[u8]>,
-    /// Largest key.
+    /// Last key of the file, regardless of a [`VirtualTable`]'s bounds.
     pub largest: Box<[u8]>,
     /// Number of versions, tombstones included.
     pub entries: u64,
@@ -72,9 +72,9 @@ pub struct TableInfo {
 /// An inclusive key range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bounds {
-    /// First key.
+    /// Inclusive lower bound.
     pub first: Rc<[u8]>,
-    /// Last key.
+    /// Inclusive upper bound.
     pub last: Rc<[u8]>,
 }
 

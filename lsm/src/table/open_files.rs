@@ -22,7 +22,7 @@ pub(crate) struct TableFile<E: Env> {
     path: Rc<Path>,
     /// `None` while closed.
     handle: RefCell<Option<E::File>>,
-    /// Set by a read, cleared when [`OpenFiles`] spares the file for it.
+    /// Set by a read; [`OpenFiles`] then clears it once instead of closing the file.
     was_read: Cell<bool>,
     /// The limit that the file counts toward. Unset for a table without an engine, which stays
     /// open.
@@ -40,7 +40,7 @@ impl<E: Env> TableFile<E> {
         })
     }
 
-    /// A file that its first read opens.
+    /// Creates a closed file; the first read opens it.
     pub fn closed(env: &E, path: Rc<Path>, files: &Rc<OpenFiles<E>>) -> Rc<Self> {
         Rc::new(TableFile {
             env: env.clone(),
@@ -67,7 +67,7 @@ impl<E: Env> TableFile<E> {
         }
         let handle = self.env.open(&self.path, OpenMode::Read).await;
         let handle = handle.map_err(|error| {
-            // A failure of the disk counts like one of the read that needs the file.
+            // A disk failure during the open is reported as a failed read.
             let is_disk_failure = matches!(error.raw_os_error(), Some(EIO | EUCLEAN));
             Error::io(if is_disk_failure { "read" } else { "open" }, &self.path, &error)
         })?;
@@ -90,7 +90,7 @@ pub(crate) struct OpenFiles<E: Env> {
 }
 
 impl<E: Env> OpenFiles<E> {
-    /// Keeps up to `max` files open, at least 1.
+    /// Allows `max` open files; `max` must be at least 1.
     pub fn new(max: usize) -> Rc<Self> {
         Rc::new(OpenFiles { max, queue: RefCell::default() })
     }

@@ -18,7 +18,7 @@ use std::rc::Rc;
 /// An SSTable without its data blocks.
 pub(crate) struct Meta {
     pub info: TableInfo,
-    /// The index blocks of which a copy is intact.
+    /// Index blocks with at least one intact copy.
     pub indexes: Vec<Index>,
     /// Damage that leaves the rest readable, with its file offset.
     pub damage: Vec<(u64, String)>,
@@ -77,14 +77,14 @@ pub(crate) fn open_meta(bytes: &[u8]) -> Result<Meta, (u64, String)> {
         ),
     })?;
     let file = FileBytes { offset: 0, bytes };
-    let layout = Layout::decode(Path::new("").into(), footer, file).map_err(describe)?;
+    let layout = Layout::decode(Path::new("").into(), footer, file).map_err(describe_error)?;
     Ok(decode_blocks(&layout, file))
 }
 
 fn decode_blocks(layout: &Layout, file: FileBytes<'_>) -> Meta {
     let footer = &layout.footer;
     let mut damage = Vec::new();
-    let mut report = |error| damage.push(describe(error));
+    let mut report = |error| damage.push(describe_error(error));
     let indexes = (0..layout.top.len()).filter_map(|n| {
         let decode = |frame| layout.decode_index(n, &frame, file).map_err(&mut report).ok();
         let [first, second] = layout.index_frames(n).map(decode);
@@ -111,7 +111,7 @@ fn decode_blocks(layout: &Layout, file: FileBytes<'_>) -> Meta {
     }
 }
 
-fn describe(error: Error) -> (u64, String) {
+fn describe_error(error: Error) -> (u64, String) {
     match error {
         Error::Corruption { offset, what, .. } => (offset, what),
         other => (0, other.to_string()),

@@ -59,8 +59,8 @@ impl<E: Env> std::fmt::Debug for Table<E> {
 }
 
 impl<E: Env> Table<E> {
-    /// Opens a file and verifies footer, index and filter, which stay in memory. `uid` is the id that
-    /// the manifest names.
+    /// Opens a file and verifies footer, index and filter, which stay in memory. `uid` is the id
+    /// that the manifest names.
     pub async fn open(env: &E, path: &Path, uid: TableUid) -> Result<Table<E>> {
         let table = Self::open_lazily(env, path, uid, None).await?;
         table.verify_metadata(env).await?;
@@ -76,7 +76,7 @@ impl<E: Env> Table<E> {
     ) -> Result<Table<E>> {
         let file = env.open(path, OpenMode::Read).await;
         let file = file.map_err(|error| match error.kind() {
-            // The manifest knows the keys that are lost with it.
+            // Reported as corruption, so that the table's key range goes into quarantine.
             ErrorKind::NotFound => Error::corruption(path, 0, "the file is missing"),
             _ => Error::io("open", path, &error),
         })?;
@@ -176,7 +176,8 @@ impl<E: Env> Table<E> {
         cache.contains(self.block_key(index, i), index.cache_slot(i))
     }
 
-    /// Evicts the blocks of an obsolete table. Those without a cached index block are cold, and age out.
+    /// Evicts the blocks of an obsolete table. Data blocks whose index block is not cached are cold
+    /// and left to regular eviction.
     pub(crate) async fn evict_blocks(&self, env: &E, cache: &BlockCache) {
         for index in (0..self.top_index().len()).filter_map(|n| self.peek_index(n)) {
             (0..index.len()).for_each(|i| cache.remove_block(self.block_key(&index, i)));

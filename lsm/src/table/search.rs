@@ -19,7 +19,7 @@ pub enum Lookup {
     NeedsIo,
 }
 
-/// The version that a point read found. Keeps its block in memory.
+/// The version that a point read found; pins its block in memory.
 #[derive(Debug, Clone)]
 pub struct Hit {
     block: Block,
@@ -91,7 +91,8 @@ impl<E: Env> Table<E> {
     ) -> Result<Lookup> {
         let top = self.top_index();
         for n in self.first_index_block(key, at)..top.len() {
-            // A skipped block may still be cached; its values must not reappear until it is evicted.
+            // A skipped block may still be cached; its values must not reappear until it is
+            // evicted.
             let index = self.cached_index(n).filter(|_| !self.is_skipped(top, n));
             let Some(index) = index else { return Ok(Lookup::NeedsIo) };
             for i in index.find_block(key)..index.len() {
@@ -99,7 +100,13 @@ impl<E: Env> Table<E> {
                     return Ok(Lookup::NeedsIo);
                 }
                 let search = |block: &Block, hash_index: &BlockHashIndex| {
-                    self.resolve(&index, i, block, hash_index.search(block, key, hash, at), key)
+                    self.decide_next_step(
+                        &index,
+                        i,
+                        block,
+                        hash_index.search(block, key, hash, at),
+                        key,
+                    )
                 };
                 let Some(step) =
                     cache.lookup(self.block_key(&index, i), index.cache_slot(i), search)
@@ -163,7 +170,7 @@ impl<E: Env> Table<E> {
                     continue;
                 }
                 let block = self.load_block(cache, &index, i).await?;
-                match self.resolve(&index, i, &block, block.search(key, at), key)? {
+                match self.decide_next_step(&index, i, &block, block.search(key, at), key)? {
                     SearchStep::Found(hit) => return Ok(Some(hit)),
                     SearchStep::Absent => return Ok(None),
                     SearchStep::NextBlock => {}
@@ -173,7 +180,8 @@ impl<E: Env> Table<E> {
         Ok(None)
     }
 
-    /// The first index block that may lead to a visible version of `key`; their number if there is none.
+    /// The first index block that may lead to a visible version of `key`; the number of index
+    /// blocks if there is none.
     fn first_index_block(&self, key: &[u8], at: Seq) -> usize {
         let top = self.top_index();
         if at >= self.info().min_seq { top.find_block(key) } else { top.len() }
@@ -197,7 +205,7 @@ impl<E: Env> Table<E> {
     }
 
     /// How the search for `key` continues after `result` of block `i`.
-    fn resolve(
+    fn decide_next_step(
         &self,
         index: &Index,
         i: usize,

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 /// Default for [`TableWriter::with_write_size`].
-const WRITE_BYTES: usize = 512 << 10;
+const DEFAULT_WRITE_BYTES: usize = 512 << 10;
 /// Capacity of the write buffer beyond the write size, for the block that fills it.
 const BUFFER_SLACK_BYTES: usize = 64 << 10;
 /// Key and value bytes processed between two yields.
@@ -91,7 +91,7 @@ impl<E: Env> TableWriter<E> {
             index_block_entries: options.index_block_entries,
             hashes: FilterHashes::new(options.filter_prefix_bytes),
             buffer: AlignedBuf::default(),
-            write_bytes: WRITE_BYTES,
+            write_bytes: DEFAULT_WRITE_BYTES,
             warm_cache: None,
             warm_bytes: 0,
             written_bytes: 0,
@@ -236,7 +236,7 @@ impl<E: Env> TableWriter<E> {
             let block = block.map_err(|what| Error::corruption(&self.path, key.offset, what))?;
             cache.insert_warm(key, &block);
         }
-        append(&mut self.buffer, self.write_bytes, frame);
+        append_to_buffer(&mut self.buffer, self.write_bytes, frame);
         self.block.clear();
         self.block_blob_bytes = 0;
         Ok(())
@@ -256,7 +256,7 @@ impl<E: Env> TableWriter<E> {
             pages.clear();
             self.buffer = pages;
         }
-        append(&mut self.buffer, self.write_bytes, &rest);
+        append_to_buffer(&mut self.buffer, self.write_bytes, &rest);
         Ok(())
     }
 
@@ -337,7 +337,7 @@ impl<E: Env> TableWriter<E> {
         encode(&mut frame);
         let key = BlockKey { uid: self.uid, offset: self.offset() };
         seal(&mut frame, kind, Codec::None, (count, 0), key);
-        append(&mut self.buffer, self.write_bytes, &frame);
+        append_to_buffer(&mut self.buffer, self.write_bytes, &frame);
         frame.len()
     }
 
@@ -366,7 +366,7 @@ fn next_target(target: usize, disk_bytes: usize, raw: usize, compressed: usize) 
 }
 
 /// Appends to the write buffer; a new one gets room for a whole write.
-fn append(buffer: &mut AlignedBuf, write_bytes: usize, frame: &[u8]) {
+fn append_to_buffer(buffer: &mut AlignedBuf, write_bytes: usize, frame: &[u8]) {
     if buffer.capacity() == 0 {
         buffer.reserve(write_bytes + BUFFER_SLACK_BYTES);
     }

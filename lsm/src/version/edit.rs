@@ -22,7 +22,7 @@ const TAG_ADD: u8 = 14;
 const TAG_SUMS: u8 = 15;
 const TAG_BLOBS: u8 = 16;
 
-/// No blob file is larger, so sums of their sizes do not overflow.
+/// Upper limit of a blob file's size, so that sums of sizes fit 64 bits.
 const MAX_BLOB_FILE_BYTES: u64 = 1 << 40;
 
 /// An SSTable as the manifest records it.
@@ -30,7 +30,7 @@ const MAX_BLOB_FILE_BYTES: u64 = 1 << 40;
 pub struct TableMeta {
     pub keyspace: KeyspaceId,
     pub level: u8,
-    /// Number of its sorted run; within a level, higher is newer.
+    /// Number of the table's sorted run; within a level, higher is newer.
     pub run: u64,
     /// Number in the file name.
     pub id: TableId,
@@ -107,8 +107,8 @@ impl VersionEdit {
     }
 }
 
-/// Encodes an edit piece by piece: what precedes its new tables, each table, each group of sums, and
-/// the rest.
+/// Encodes an edit piece by piece: what precedes its new tables, each table, each group of sums,
+/// and the rest.
 pub struct EditEncoder {
     bytes: Vec<u8>,
     /// Keyspace of the items that follow.
@@ -163,7 +163,7 @@ impl EditEncoder {
         for (id, range) in &edit.accepted {
             self.select_keyspace(*id).put_item(TAG_ACCEPT_DAMAGE, &[]);
             self.put_bytes(&range.start);
-            // No range ends before the empty key.
+            // An empty end key encodes an unbounded range.
             self.put_bytes(range.end.as_deref().unwrap_or_default());
         }
         for range in &edit.damaged {
@@ -337,7 +337,7 @@ impl Reader<'_> {
         self.take(8)?.try_into().ok().map(u64::from_le_bytes)
     }
 
-    /// Bytes that follow their length.
+    /// Reads a byte string with a 32-bit length prefix.
     fn read_bytes(&mut self) -> Option<Rc<[u8]>> {
         let len = self.take(4)?.try_into().ok().map(u32::from_le_bytes)?;
         self.take(len as usize).map(Rc::from)

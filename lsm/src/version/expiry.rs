@@ -22,7 +22,7 @@ pub struct Expiry {
 impl Expiry {
     pub const NEVER: Millis = Millis(u64::MAX);
 
-    /// The earlier of both times that is still in the future.
+    /// The earlier of `all` and `half` that is still in the future.
     pub fn next(&self, now: Millis) -> Option<Millis> {
         let times = [self.all, self.half].into_iter();
         times.filter(|time| *time > now && *time < Expiry::NEVER).min()
@@ -79,7 +79,7 @@ impl ExpiryBuilder {
             expired += *bytes;
             expired * 2 >= self.total_bytes
         });
-        // Rounding up may have moved it past the last expiry.
+        // Rounding up may have moved `half` past the last expiry.
         let half = half.map(|(time, _)| time.saturating_mul(1 << self.shift).min(self.latest));
         Expiry { all: Millis(self.latest), half: half.map_or(Expiry::NEVER, Millis) }
     }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_without_expiry_keeps_the_table() {
+    fn table_with_a_plain_put_never_expires_as_a_whole() {
         let mut builder = ExpiryBuilder::default();
         add_entry(&mut builder, EntryKind::Delete, 0, 0);
         assert_eq!(builder.expiry(), Expiry { all: Millis(0), half: Expiry::NEVER });

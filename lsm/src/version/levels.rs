@@ -1,4 +1,4 @@
-//! The levels of one keyspace at one moment: sorted runs and their SSTables.
+//! One version of a keyspace: its levels, sorted runs and SSTables.
 
 use super::Expiry;
 use super::quarantine::{DamagedRange, Quarantine, key_after};
@@ -66,7 +66,7 @@ pub struct LiveTable<E: Env> {
     pub id: TableId,
     pub table: VirtualTable<E>,
     pub written: WriteTimes,
-    /// Of the whole file: the visible part expires no later.
+    /// Expiry of the whole file, and so an upper bound for the visible part.
     pub expiry: Expiry,
     guard: Rc<FileGuard<E>>,
 }
@@ -161,7 +161,7 @@ impl<E: Env> Version<E> {
             let runs = &mut levels[id.level];
             let at = runs.partition_point(|run| run.number > id.run);
             let old = runs.get(at).filter(|run| run.number == id.run);
-            let new = Run::changed(id.run, old.map(|run| &**run), change);
+            let new = Run::apply_change(id.run, old.map(|run| &**run), change);
             runs.splice(at..at + usize::from(old.is_some()), new.map(Rc::new));
         }
         Version { levels, quarantine: self.quarantine.clone() }
@@ -238,7 +238,8 @@ impl<E: Env> OlderRuns<E> {
         OlderRuns { runs: positions }
     }
 
-    /// Keys must ascend from call to call.
+    /// Whether the range of an older table covers the entry's key. Keys must ascend from call to
+    /// call.
     pub fn may_contain(&mut self, entry: &EntryRef<'_>) -> bool {
         self.runs.iter_mut().any(|RunPosition { run, next }| {
             if next.as_ref().is_some_and(|live| live.table.largest() < entry.key) {

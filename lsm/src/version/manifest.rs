@@ -4,8 +4,8 @@
 //! highest number whose first record is intact is the valid one. The others are deleted before the
 //! first edit is appended to a new one.
 //!
-//! The last edit of a killed process may reach the disk after the manifest was loaded. No caller has
-//! seen its effect, and both states can be opened: an engine writes its own manifest before it
+//! The last edit of a killed process may reach the disk after the manifest was loaded. No caller
+//! has seen its effect, and both states can be opened: an engine writes its own manifest before it
 //! deletes a file that either of them needs.
 
 use super::TABLES_PER_YIELD;
@@ -59,7 +59,7 @@ pub async fn load<E: Env>(env: &E, dir: &Path) -> Result<LoadedManifest> {
     numbers.sort_unstable();
     let highest = numbers.last().copied().unwrap_or(0);
     for number in numbers.iter().rev().copied() {
-        if let Some(state) = load_one(env, &manifest_path(dir, number), number).await? {
+        if let Some(state) = load_manifest_file(env, &manifest_path(dir, number), number).await? {
             return Ok(LoadedManifest { state, number, highest });
         }
     }
@@ -76,7 +76,11 @@ pub async fn load<E: Env>(env: &E, dir: &Path) -> Result<LoadedManifest> {
 }
 
 /// Loads one manifest; `None` if its header or first record is incomplete.
-async fn load_one<E: Env>(env: &E, path: &Path, number: u64) -> Result<Option<ManifestState>> {
+async fn load_manifest_file<E: Env>(
+    env: &E,
+    path: &Path,
+    number: u64,
+) -> Result<Option<ManifestState>> {
     let failed = |op| move |e: std::io::Error| Error::io(op, path, &e);
     let file = env.open(path, OpenMode::Read).await.map_err(failed("open"))?;
     let len = file.len().await.map_err(failed("length"))?;
@@ -253,7 +257,7 @@ impl<E: Env> Manifest<E> {
             written_bytes: offset,
             is_broken: false,
         };
-        manifest.remove_others().await?;
+        manifest.remove_other_manifests().await?;
         Ok(manifest)
     }
 
@@ -317,7 +321,7 @@ impl<E: Env> Manifest<E> {
         Ok(highest.max(self.number) + 1)
     }
 
-    async fn remove_others(&self) -> Result<()> {
+    async fn remove_other_manifests(&self) -> Result<()> {
         let names = self.env.list(&self.dir).await.map_err(|e| Error::io("list", &self.dir, &e))?;
         let mut has_removed = false;
         for path in names {

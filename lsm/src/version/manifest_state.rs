@@ -17,7 +17,7 @@ pub struct KeyspaceState {
     pub policy: Option<String>,
     /// Records up to here are in SSTables and sums, or older than the keyspace; replay skips them.
     pub flushed: Seq,
-    /// With all records up to `flushed`.
+    /// Includes the additions of all records up to `flushed`.
     pub sums: Rc<Sums>,
 }
 
@@ -25,7 +25,7 @@ pub struct KeyspaceState {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ManifestTables {
     by_id: BTreeMap<TableId, TableMeta>,
-    /// By run and first key: finds what a new table would overlap.
+    /// Index by run and first key, which finds the tables that a new one would overlap.
     by_key: BTreeMap<TableKey, TableId>,
 }
 
@@ -36,7 +36,7 @@ fn key_of(table: &TableMeta) -> TableKey {
     (table.keyspace, table.level, table.run, table.first.clone())
 }
 
-fn overlaps(a: &TableMeta, b: &TableMeta) -> bool {
+fn has_overlap(a: &TableMeta, b: &TableMeta) -> bool {
     (a.keyspace, a.level, a.run) == (b.keyspace, b.level, b.run)
         && a.first <= b.last
         && b.first <= a.last
@@ -51,7 +51,7 @@ impl ManifestTables {
         self.by_id.get(&id)
     }
 
-    /// By id.
+    /// The tables in ascending order of id.
     pub fn iter(&self) -> impl Iterator<Item = &TableMeta> {
         self.by_id.values()
     }
@@ -88,15 +88,15 @@ impl ManifestTables {
             |(_, id): (&TableKey, &TableId)| self.get(*id).filter(|other| !is_removed(other));
         let before = self.by_key.range(..&key).rev().find_map(kept);
         let after = self.by_key.range(&key..).find_map(kept);
-        before.into_iter().chain(after).find(|other| overlaps(table, other))
+        before.into_iter().chain(after).find(|other| has_overlap(table, other))
     }
 }
 
 /// The sum of all edits of a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManifestState {
-    /// Those of a dropped keyspace stay until [`ManifestState::forget_tables`], which happens before
-    /// its id is used again.
+    /// Tables of a dropped keyspace stay until [`ManifestState::forget_tables`], which runs before
+    /// the keyspace's id is used again.
     pub tables: ManifestTables,
     /// Damage whose loss was not accepted.
     pub damaged: Vec<DamagedRange>,
@@ -221,7 +221,7 @@ impl ManifestState {
         }
         let mut added: Vec<&TableMeta> = edit.added.iter().collect();
         added.sort_by_key(|table| key_of(table));
-        let between = added.windows(2).find(|pair| overlaps(pair[0], pair[1]));
+        let between = added.windows(2).find(|pair| has_overlap(pair[0], pair[1]));
         let with_live = || {
             let mut pairs =
                 added.iter().map(|new| (*new, self.tables.find_overlap(new, is_removed)));
@@ -285,7 +285,7 @@ impl ManifestState {
         let accepted: Vec<_> = self.damaged.extract_if(.., is_accepted).collect();
         for damaged in accepted {
             self.damaged.extend(damaged.without(range));
-            // The block may be there already, with another part of its keys.
+            // The block is listed already if the loss of another part of its keys was accepted.
             let loss =
                 AcceptedLoss::of(&damaged).filter(|loss| !self.accepted_losses.contains(loss));
             self.accepted_losses.extend(loss);

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 /// The manifest file and the state it describes.
-struct Durable<E: Env> {
+struct DurableManifest<E: Env> {
     manifest: Manifest<E>,
     state: ManifestState,
     is_closed: bool,
@@ -20,7 +20,7 @@ struct Durable<E: Env> {
 
 pub struct ManifestStore<E: Env> {
     /// Locked during a commit, so commits run one after the other.
-    durable: Mutex<Durable<E>>,
+    durable: Mutex<DurableManifest<E>>,
     next_table: Cell<u64>,
     stats: Rc<Counters>,
 }
@@ -36,7 +36,7 @@ impl<E: Env> ManifestStore<E> {
     ) -> Result<Rc<Self>> {
         let manifest = Manifest::create(env.clone(), dir, highest + 1, &state).await?;
         let next_table = Cell::new(state.counters.next_table);
-        let durable = Mutex::new(Durable { manifest, state, is_closed: false });
+        let durable = Mutex::new(DurableManifest { manifest, state, is_closed: false });
         Ok(Rc::new(ManifestStore { durable, next_table, stats }))
     }
 
@@ -78,7 +78,7 @@ impl<E: Env> ManifestStore<E> {
             return Err(Error::corruption(Path::new("MANIFEST"), 0, what));
         }
         let written_before = durable.manifest.written_bytes();
-        while let Err(error) = self.write(&mut durable, &edit).await {
+        while let Err(error) = self.append_edit(&mut durable, &edit).await {
             retry(error).await?;
         }
         let written = durable.manifest.written_bytes() - written_before;
@@ -120,7 +120,11 @@ impl<E: Env> ManifestStore<E> {
 
     /// Appends the edit. If an append failed before, or the manifest is too long, a new one
     /// replaces it first; that starts with the state before the edit.
-    async fn write(&self, durable: &mut Durable<E>, edit: &VersionEdit) -> Result<()> {
+    async fn append_edit(
+        &self,
+        durable: &mut DurableManifest<E>,
+        edit: &VersionEdit,
+    ) -> Result<()> {
         if durable.manifest.needs_rewrite() {
             self.stats.update(|stats| stats.manifest_rewrites += 1);
             durable.manifest.rewrite(&durable.state).await?;

@@ -29,13 +29,14 @@ pub struct DamagedRange {
     pub through: Seq,
     /// Name of the file when the damage was found.
     pub file: Rc<str>,
-    /// First key that may be lost.
+    /// Inclusive lower bound of the damaged keys.
     pub start: Rc<[u8]>,
-    /// First key after them.
+    /// Exclusive upper bound of the damaged keys.
     pub end: Rc<[u8]>,
 }
 
-/// A damaged block of which the loss was accepted, or of a part of its keys. Reads skip it while its table exists.
+/// A damaged block whose loss was accepted for some or all of its keys. Reads skip the block while
+/// its table exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcceptedLoss {
     pub keyspace: KeyspaceId,
@@ -75,7 +76,7 @@ impl DamagedRange {
         *range.start < *self.end && range.end.as_ref().is_none_or(|end| *self.start < **end)
     }
 
-    /// What is left of it before and after `range`.
+    /// The parts of the damaged range before and after `range`.
     pub fn without(&self, range: &ScanRange) -> impl Iterator<Item = DamagedRange> {
         let before =
             DamagedRange { end: self.end.clone().min((*range.start).into()), ..self.clone() };

@@ -120,7 +120,7 @@ pub struct Run<E: Env> {
     /// A higher number means newer data, within a level.
     pub number: u64,
     tables: ChunkList<RunChunk<E>>,
-    /// The same tables for the compaction picker.
+    /// The run's tables as the compaction picker sees them.
     pub shape: RunShape,
     pub bytes: RunBytes,
     abbreviator: KeyAbbreviator,
@@ -156,7 +156,7 @@ impl<E: Env> Run<E> {
     }
 
     /// The run after a change; `old` is `None` if it is new. Returns `None` if no table is left.
-    pub fn changed(number: u64, old: Option<&Run<E>>, change: RunChange<E>) -> Option<Self> {
+    pub fn apply_change(number: u64, old: Option<&Run<E>>, change: RunChange<E>) -> Option<Self> {
         let old_tables = old.map(|run| run.tables.clone()).unwrap_or_default();
         let old_chunks = old_tables.chunks();
         let chunk_of = |live: &LiveTable<E>| {

@@ -27,11 +27,11 @@ const OPEN_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A memtable that a change replaces.
 pub struct Flushed {
-    /// Its newest record.
+    /// Sequence number of the memtable's newest record.
     pub through: Seq,
     /// First WAL generation that is still needed.
     pub wal_floor: u64,
-    /// What its records add to the sums.
+    /// What the memtable's records add to the sums.
     pub deltas: Rc<Sums>,
 }
 
@@ -52,13 +52,13 @@ impl<E: Env> Default for Change<E> {
 }
 
 impl<E: Env> Change<E> {
-    /// The tables of which the version had no part.
-    fn created(&self) -> impl Iterator<Item = &Rc<LiveTable<E>>> {
+    /// The tables that the change adds to the version for the first time.
+    fn new_tables(&self) -> impl Iterator<Item = &Rc<LiveTable<E>>> {
         let is_old = |id| self.removed.iter().any(|(_, removed)| removed.id == id);
         self.added.iter().map(|(_, live)| live).filter(move |live| !is_old(live.id))
     }
 
-    /// The tables of which the version keeps no part.
+    /// The tables that the change removes completely.
     pub fn obsolete(&self) -> impl Iterator<Item = &PlacedTable<E>> {
         let is_kept = |id| self.added.iter().any(|(_, added)| added.id == id);
         self.removed.iter().filter(move |(_, removed)| !is_kept(removed.id))
@@ -141,7 +141,7 @@ impl<E: Env> VersionSet<E> {
         retry: impl AsyncFnMut(Error) -> Result<()>,
     ) -> Result<()> {
         // From here on new blob files must stay: even a commit that fails may be durable.
-        for live in change.created() {
+        for live in change.new_tables() {
             live.blobs().iter().for_each(|(_, file)| file.set_obsolete(false));
         }
         let flushed = || change.flushed.iter();
@@ -198,8 +198,8 @@ impl<E: Env> VersionSet<E> {
         self.manifest.commit(edit, last_seq, None, retry, install).await
     }
 
-    /// The keyspace was dropped: its files are deleted once no reader holds them. Does not block other
-    /// tasks for long.
+    /// The keyspace was dropped: its files are deleted once no reader holds them. Does not block
+    /// other tasks for long.
     pub async fn drop_tables(&self, env: &E) {
         loop {
             let next = |version: &Version<E>| -> Vec<PlacedTable<E>> {
@@ -233,7 +233,7 @@ impl<E: Env> VersionSet<E> {
     /// Counts new references first, so that a file that passes to a new table never seems unused.
     fn count_blobs(&self, change: &Change<E>) {
         let mut blobs = self.blobs.borrow_mut();
-        for live in change.created() {
+        for live in change.new_tables() {
             live.blobs().refs().iter().for_each(|used| blobs.add(used));
         }
         for (used, file) in change.obsolete().flat_map(|(_, live)| live.blobs().iter()) {
@@ -263,8 +263,8 @@ pub struct OpenedTables<E: Env> {
     pub damaged: Vec<(KeyspaceId, Error)>,
 }
 
-/// Opens an SSTable. If the disk keeps failing to read footer or top-level index, but returns another
-/// part of the file, they have a bad sector, which is reported as damage.
+/// Opens an SSTable. If reads of the footer or top-level index fail repeatedly while the first page
+/// is readable, the file has a bad sector, which is reported as damage.
 async fn open_table<E: Env>(
     env: &E,
     path: &Path,
@@ -305,7 +305,7 @@ pub async fn open_tables<E: Env>(
     files: &Rc<OpenFiles<E>>,
 ) -> Result<OpenedTables<E>> {
     let mut metas: Vec<TableMeta> = state.tables.iter().cloned().collect();
-    // If memory does not suffice for all indexes and filters, upper levels get theirs.
+    // Upper levels preload first, in case memory does not suffice for all indexes and filters.
     metas.sort_by_key(|meta| meta.level);
     let quarantines: BTreeMap<KeyspaceId, Quarantine> =
         state.keyspaces.keys().map(|id| (*id, Quarantine::new(&state.damaged, *id))).collect();

@@ -119,8 +119,8 @@ impl BatchHeader {
         crc
     }
 
-    /// The fields that are certain of the batch after sequence number `last`, whose batch has the
-    /// checksum `chain`. For [`BatchHeader::resembles`].
+    /// The predictable fields of the batch that follows sequence number `last` and checksum
+    /// `chain`. [`BatchHeader::resembles`] recognizes a torn write by them.
     pub fn following(segment: &SegmentHeader, chain: u32, last: Seq) -> Self {
         BatchHeader {
             len: 0,
@@ -210,7 +210,7 @@ mod tests {
         SegmentHeader { uid: 77, generation: 5, previous_seq: Seq(9) }
     }
 
-    fn sealed(records: &[u8], segment: &SegmentHeader) -> (BatchHeader, AlignedBuf) {
+    fn seal_batch(records: &[u8], segment: &SegmentHeader) -> (BatchHeader, AlignedBuf) {
         let mut batch = AlignedBuf::with_capacity(0);
         batch.extend_from_slice(&[0xAA; BATCH_HEADER]);
         batch.extend_from_slice(records);
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn batch_of_an_earlier_use_of_the_file_is_ignored() {
-        let (header, batch) = sealed(b"records", &segment());
+        let (header, batch) = seal_batch(b"records", &segment());
         assert_eq!(BatchHeader::decode(&batch, &segment()), Some(header));
         assert_eq!(header.last(), Seq(12));
         for other in
@@ -267,7 +267,7 @@ mod tests {
             at in any::<proptest::sample::Index>(),
             bit in 0..8u8,
         ) {
-            let (header, mut batch) = sealed(&records, &segment());
+            let (header, mut batch) = seal_batch(&records, &segment());
             let whole = BATCH_HEADER + records.len();
             prop_assert!(header.verify(&batch[..whole]));
             prop_assert_eq!(batch.len() as u64, header.disk_len());

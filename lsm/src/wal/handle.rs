@@ -1,7 +1,7 @@
 //! The engine's handle to the WAL.
 
 use super::replay::Replayed;
-use super::segments::MAX_SPARE;
+use super::segments::MAX_SPARE_SEGMENTS;
 use super::state::{CommitGroup, Phase, WalInner};
 use super::syncer;
 use super::writer::Writer;
@@ -44,7 +44,7 @@ impl<E: Env> Wal<E> {
         }
         env.spawn(TaskClass::Foreground, Writer::new(inner.clone(), replayed_through).run());
         env.spawn(TaskClass::Foreground, syncer::run(inner.clone()));
-        env.spawn(TaskClass::Background, inner.clone().keep_spares());
+        env.spawn(TaskClass::Background, inner.clone().prepare_spares());
         Wal { inner }
     }
 
@@ -60,8 +60,8 @@ impl<E: Env> Wal<E> {
         self.inner.state.borrow().is_disk_full
     }
 
-    /// Whether a batch of `bytes` would be accepted now. `frees_space`: also on a full disk, as far
-    /// as the prepared segments have room.
+    /// Fails unless the WAL accepts a batch of `bytes` now. A batch that `frees_space` is accepted
+    /// even on a full disk, while the prepared segments have room.
     pub fn admit(&self, bytes: usize, frees_space: bool) -> Result<()> {
         let state = self.inner.state.borrow();
         let has_room = self.inner.has_room(&state, bytes);
@@ -92,7 +92,7 @@ impl<E: Env> Wal<E> {
         });
         group.buf.extend_from_slice(batch.encoded());
         group.count += batch.len() as u32;
-        group.durable |= sync_mode == SyncMode::Durable;
+        group.is_durable |= sync_mode == SyncMode::Durable;
         let commit = Commit::new(last, group.completion.clone());
         drop(guard);
         inner.wake.notify();
@@ -157,7 +157,7 @@ impl<E: Env> Wal<E> {
         let mut state = self.inner.state.borrow_mut();
         let Some(floor) = state.pins.release(floor) else { return Vec::new() };
         let max_spares = match self.inner.reserve_pause(&state) {
-            Duration::ZERO => self.inner.target_spares().max(MAX_SPARE),
+            Duration::ZERO => self.inner.target_spares().max(MAX_SPARE_SEGMENTS),
             _ => self.inner.wanted_spares(&state),
         };
         let mut removable = Vec::new();
@@ -178,7 +178,7 @@ impl<E: Env> Wal<E> {
         removable
     }
 
-    /// For [`Wal::wait_segments_changed`].
+    /// The epoch to pass to [`Wal::wait_segments_changed`].
     pub fn segments_epoch(&self) -> u64 {
         self.inner.segments_changed.epoch()
     }

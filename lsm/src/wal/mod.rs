@@ -14,7 +14,7 @@
 //! A write can outlive its process: after a kill, the device may still store it when the next
 //! process has replayed the segment or uses it again. So replay opens every segment for writing
 //! before it reads the first one, and that waits for such writes ([`File`](crate::env::File)). On
-//! Linux 6.18 with 64 MiB in flight, reads after the death returned old data, the lock was released
+//! Linux 6.18 with 64 MiB in flight, reads after the kill returned old data, the lock was released
 //! 90 to 180 ms later, and nothing changed from then on. Segments are the only files that a later
 //! process writes again; all others are created new.
 //!
@@ -24,8 +24,8 @@
 //! attempt to prepare one is repeated.
 //!
 //! Invariants: a segment gets a successor only when it is durable as a whole; replay relies on this
-//! to tell a torn tail from damage. After a failed write or sync every further write fails until
-//! the engine is reopened: what is on the device is unknown.
+//! to distinguish a torn tail from damage. After a failed write or sync every further write fails
+//! until the engine is reopened: what is on the device is unknown.
 
 pub(crate) mod format;
 mod handle;

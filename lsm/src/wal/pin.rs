@@ -47,7 +47,7 @@ pub(crate) struct PinnedSegment<F> {
     pub file: F,
     pub path: Rc<Path>,
     pub generation: u64,
-    /// Length of the data at its start, which does not change.
+    /// Length of the written prefix of the segment, which does not change.
     pub bytes: u64,
 }
 

@@ -4,7 +4,9 @@
 //! counted) and damage to acknowledged batches, which fails the replay and is never skipped.
 
 use super::format::{BATCH_HEADER, BatchHeader, SegmentHeader};
-use super::segments::{MAX_SPARE, SealedSegment, Segment, TARGET_SPARE, segment_id};
+use super::segments::{
+    MAX_SPARE_SEGMENTS, SealedSegment, Segment, TARGET_SPARE_SEGMENTS, segment_id,
+};
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
 use crate::stats::Counters;
 use crate::write::{Record, Records};
@@ -12,8 +14,8 @@ use crate::{Error, Options, Result, Seq};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use std::path::{Path, PathBuf};
 
-/// Bytes per read.
-const READ_BYTES: usize = 1 << 20;
+/// Replay reads a segment in chunks of this size, or of one larger batch.
+const READ_CHUNK_BYTES: usize = 1 << 20;
 
 pub struct Replayed<F> {
     /// Segments whose records may not all be in SSTables yet, oldest first.
@@ -62,7 +64,7 @@ pub async fn replay<E: Env>(
         if header.is_none() {
             check_missing_header(env, &segment, floor, stats).await?;
         }
-        keep_spare(&mut replayed, segment, options);
+        reuse_or_discard_segment(&mut replayed, segment, options);
     }
     found.sort_by_key(|(_, header)| header.map(|h| h.generation));
     let segments: Vec<_> = found.into_iter().filter_map(|(s, h)| h.map(|h| (s, h))).collect();
@@ -73,7 +75,7 @@ pub async fn replay<E: Env>(
         let mut reader = SegmentReader::new(&segment, i + 1 == count);
         let end = reader.replay(env, &header, flushed, stats, &mut apply).await?;
         if reader.is_last {
-            reader.rewrite(env, end.synced_to, end.offset).await?;
+            reader.rewrite_range(env, end.synced_to, end.offset).await?;
         }
         // A killed process may have left batches that were written but not synced. Readers see them
         // from here on, and the next segment's header relies on them.
@@ -114,8 +116,8 @@ async fn find_segments<E: Env>(
     Ok(found)
 }
 
-fn keep_spare<F>(replayed: &mut Replayed<F>, segment: Segment<F>, options: &Options) {
-    let max_spares = MAX_SPARE.max(TARGET_SPARE + options.reserve_segments);
+fn reuse_or_discard_segment<F>(replayed: &mut Replayed<F>, segment: Segment<F>, options: &Options) {
+    let max_spares = MAX_SPARE_SEGMENTS.max(TARGET_SPARE_SEGMENTS + options.reserve_segments);
     if segment.len == options.wal_segment_bytes && replayed.spare.len() < max_spares {
         replayed.spare.push(segment);
     } else {
@@ -136,12 +138,12 @@ async fn check_missing_header<E: Env>(
     let mut at = PAGE as u64;
     let mut torn_bytes = 0;
     while at + PAGE as u64 <= segment.len {
-        let found = BatchHeader::segment_of(reader.bytes(at, BATCH_HEADER).await?);
+        let found = BatchHeader::segment_of(reader.read_bytes(at, BATCH_HEADER).await?);
         let Some((uid, generation)) = found.filter(|(_, generation)| *generation >= floor) else {
             break;
         };
         let header = SegmentHeader { uid, generation, previous_seq: Seq(0) };
-        let Some(batch) = reader.batch_at(at, &header).await? else { break };
+        let Some(batch) = reader.read_batch_at(at, &header).await? else { break };
         if batch.synced_to > 0 {
             return Err(Error::corruption(&segment.path, 0, "WAL segment has no valid header"));
         }
@@ -149,11 +151,11 @@ async fn check_missing_header<E: Env>(
         at += batch.disk_len();
         env.coop().await;
     }
-    count_torn(stats, torn_bytes);
+    count_torn_tail(stats, torn_bytes);
     Ok(())
 }
 
-fn count_torn(stats: &Counters, bytes: u64) {
+fn count_torn_tail(stats: &Counters, bytes: u64) {
     if bytes > 0 {
         mark(Mark::TornTail);
         stats.update(|stats| {
@@ -218,11 +220,11 @@ impl<'a, F: File> SegmentReader<'a, F> {
     }
 
     /// `len` bytes at `at`, a page boundary. The range must lie inside the segment.
-    async fn bytes(&mut self, at: u64, len: usize) -> Result<&[u8]> {
+    async fn read_bytes(&mut self, at: u64, len: usize) -> Result<&[u8]> {
         let end = at + len as u64;
         if at < self.buf_start || end > self.buf_start + self.buf.len() as u64 {
             let rest = self.segment.len.saturating_sub(at);
-            let want = (len.next_multiple_of(PAGE).max(READ_BYTES) as u64).min(rest);
+            let want = (len.next_multiple_of(PAGE).max(READ_CHUNK_BYTES) as u64).min(rest);
             self.buf = (self.segment.file.read_at(at, want as usize).await)
                 .map_err(|e| Error::io("read", &self.segment.path, &e))?;
             self.buf_start = at;
@@ -246,7 +248,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
         let mut chain = header.chain_seed();
         let mut last = header.previous_seq;
         let mut synced_to = 0;
-        while let Some(batch) = self.batch_at(at, header).await? {
+        while let Some(batch) = self.read_batch_at(at, header).await? {
             let is_next = if last == header.previous_seq {
                 batch.first > last
             } else {
@@ -256,7 +258,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
                 break;
             }
             if batch.last() > flushed {
-                self.apply(at, &batch, flushed, stats, apply).await?;
+                self.apply_batch(at, &batch, flushed, stats, apply).await?;
             }
             chain = batch.crc;
             last = batch.last();
@@ -273,11 +275,11 @@ impl<'a, F: File> SegmentReader<'a, F> {
 
     /// Writes the bytes from `from` to `to` again, unchanged. After a failed sync the page cache
     /// may return data that no later sync makes durable.
-    async fn rewrite<E: Env>(&self, env: &E, from: u64, to: u64) -> Result<()> {
+    async fn rewrite_range<E: Env>(&self, env: &E, from: u64, to: u64) -> Result<()> {
         let mut at = from / PAGE as u64 * PAGE as u64;
         let failed = |op| move |e: std::io::Error| Error::io(op, &self.segment.path, &e);
         while at < to {
-            let len = usize::try_from(to - at).unwrap_or(READ_BYTES).min(READ_BYTES);
+            let len = usize::try_from(to - at).unwrap_or(READ_CHUNK_BYTES).min(READ_CHUNK_BYTES);
             let bytes = self.segment.file.read_at(at, len).await.map_err(failed("read"))?;
             let (written, _) = self.segment.file.write_at(at, bytes).await;
             written.map_err(failed("write"))?;
@@ -288,23 +290,28 @@ impl<'a, F: File> SegmentReader<'a, F> {
     }
 
     /// The header of the batch at `at`; `None` if there is no complete, undamaged batch.
-    async fn batch_at(&mut self, at: u64, header: &SegmentHeader) -> Result<Option<BatchHeader>> {
+    async fn read_batch_at(
+        &mut self,
+        at: u64,
+        header: &SegmentHeader,
+    ) -> Result<Option<BatchHeader>> {
         if at + PAGE as u64 > self.segment.len {
             return Ok(None);
         }
-        let Some(batch) = BatchHeader::decode(self.bytes(at, BATCH_HEADER).await?, header) else {
+        let Some(batch) = BatchHeader::decode(self.read_bytes(at, BATCH_HEADER).await?, header)
+        else {
             return Ok(None);
         };
         if at + batch.disk_len() > self.segment.len {
             return Ok(None);
         }
-        let bytes = self.bytes(at, BATCH_HEADER + batch.len as usize).await?;
+        let bytes = self.read_bytes(at, BATCH_HEADER + batch.len as usize).await?;
         let is_valid = batch.verify(bytes) || seeded(Bug::WalChecksumIgnored);
         Ok(is_valid.then_some(batch))
     }
 
     /// Decodes the records of a batch and applies those newer than `flushed`.
-    async fn apply(
+    async fn apply_batch(
         &mut self,
         at: u64,
         batch: &BatchHeader,
@@ -313,7 +320,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
         apply: &mut impl FnMut(Seq, Record<'_>, u64),
     ) -> Result<()> {
         let path = self.segment.path.clone();
-        let bytes = self.bytes(at, BATCH_HEADER + batch.len as usize).await?;
+        let bytes = self.read_bytes(at, BATCH_HEADER + batch.len as usize).await?;
         let mut count = 0;
         for record in Records::new(&bytes[BATCH_HEADER..]) {
             let record = record.map_err(|offset| {
@@ -351,23 +358,23 @@ impl<'a, F: File> SegmentReader<'a, F> {
         let mut torn_bytes = 0;
         let mut at = end;
         while at + PAGE as u64 <= self.segment.len {
-            let page = self.bytes(at, BATCH_HEADER).await?;
+            let page = self.read_bytes(at, BATCH_HEADER).await?;
             if at == end && expected.resembles(page) {
                 torn_bytes += PAGE as u64;
             }
             if let Some(batch) = BatchHeader::decode(page, header) {
                 torn_bytes += batch.disk_len().min(self.segment.len - at);
-                if batch.synced_to > end && self.batch_at(at, header).await?.is_some() {
+                if batch.synced_to > end && self.read_batch_at(at, header).await?.is_some() {
                     let what = "WAL batch is damaged, but later batches are intact";
                     return Err(Error::corruption(&self.segment.path, end, what));
                 }
             }
             at += PAGE as u64;
-            if at.is_multiple_of(READ_BYTES as u64) {
+            if at.is_multiple_of(READ_CHUNK_BYTES as u64) {
                 env.coop().await;
             }
         }
-        count_torn(stats, torn_bytes);
+        count_torn_tail(stats, torn_bytes);
         Ok(())
     }
 }

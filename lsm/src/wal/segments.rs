@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 /// Spare segments prepared in advance. If the disk proves full while the second is prepared, the
 /// first takes the writes accepted until then.
-pub const TARGET_SPARE: usize = 2;
+pub const TARGET_SPARE_SEGMENTS: usize = 2;
 /// Spare segments kept for reuse, unless the reserve needs more; further ones are deleted.
-pub const MAX_SPARE: usize = 4;
+pub const MAX_SPARE_SEGMENTS: usize = 4;
 /// Bytes zeroed per write while a segment is prepared.
-const PREPARE_CHUNK: usize = 1 << 20;
+const PREPARE_CHUNK_BYTES: usize = 1 << 20;
 
 pub fn segment_path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:06}.wal"))
@@ -22,9 +22,8 @@ pub fn segment_id(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.strip_suffix(".wal")?.parse().ok()
 }
 
-/// One segment file.
 pub struct Segment<F> {
-    /// Number in its name.
+    /// Number in the file name.
     pub id: u64,
     pub path: PathBuf,
     pub file: F,
@@ -36,7 +35,7 @@ pub struct SealedSegment<F> {
     pub segment: Segment<F>,
     /// Position in the WAL: each activated segment gets the next one.
     pub generation: u64,
-    /// Its newest entry.
+    /// Sequence number of the segment's newest entry.
     pub last: Seq,
     /// Offset after the last batch.
     pub end: u64,
@@ -100,11 +99,12 @@ pub async fn prepare<E: Env>(env: &E, dir: &Path, id: u64, len: u64) -> Result<S
 }
 
 async fn fill_with_zeros<E: Env>(env: &E, file: &E::File, len: u64) -> std::io::Result<()> {
-    let mut buf =
-        AlignedBuf::zeroed(PREPARE_CHUNK.min(usize::try_from(len).unwrap_or(PREPARE_CHUNK)));
+    let mut buf = AlignedBuf::zeroed(
+        PREPARE_CHUNK_BYTES.min(usize::try_from(len).unwrap_or(PREPARE_CHUNK_BYTES)),
+    );
     let mut at = 0;
     while at < len {
-        buf.truncate(usize::try_from(len - at).unwrap_or(PREPARE_CHUNK));
+        buf.truncate(usize::try_from(len - at).unwrap_or(PREPARE_CHUNK_BYTES));
         let chunk = buf.len() as u64;
         let (written, returned) = file.write_at(at, buf).await;
         written?;

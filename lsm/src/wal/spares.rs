@@ -7,7 +7,7 @@
 //! but not while the flush or compaction still writes; then puts are accepted.
 
 use super::handle::Wal;
-use super::segments::{Segment, TARGET_SPARE, prepare};
+use super::segments::{Segment, TARGET_SPARE_SEGMENTS, prepare};
 use super::state::{Phase, WalInner, WalState};
 use crate::env::{Env, Nanos};
 use crate::{Error, Result};
@@ -26,7 +26,7 @@ const SPARES_FOR_DELETES: usize = 1;
 impl<E: Env> WalInner<E> {
     /// Spare segments that a disk with free space has.
     pub fn target_spares(&self) -> usize {
-        TARGET_SPARE + self.options.reserve_segments
+        TARGET_SPARE_SEGMENTS + self.options.reserve_segments
     }
 
     /// Time until the reserve may be prepared again; zero if it may now.
@@ -34,7 +34,7 @@ impl<E: Env> WalInner<E> {
         state.reserve_released_until.since(self.env.now())
     }
 
-    /// Spare segments to keep ready now.
+    /// Number of spare segments to prepare now; fewer while the reserve is released.
     pub fn wanted_spares(&self, state: &WalState<E::File>) -> usize {
         if self.reserve_pause(state).is_zero() { self.target_spares() } else { SPARES_FOR_DELETES }
     }
@@ -44,9 +44,9 @@ impl<E: Env> WalInner<E> {
         state.spare_segments.len() >= self.wanted_spares(&state)
     }
 
-    /// Task that keeps spare segments ready. A failure, such as too many open files, concerns no
+    /// Task that prepares spare segments. A failure, such as too many open files, concerns no
     /// written data, so the task retries until the WAL closes.
-    pub async fn keep_spares(self: Rc<Self>) {
+    pub async fn prepare_spares(self: Rc<Self>) {
         let mut pause = MIN_PREPARE_PAUSE;
         while matches!(self.state.borrow().phase, Phase::Open) {
             let epoch = self.segments_changed.epoch();
@@ -146,7 +146,7 @@ impl<E: Env> Wal<E> {
         self.inner.release_reserve()
     }
 
-    /// The work that got the space of the reserve still runs: keeps the reserve released.
+    /// Extends a running release of the reserve, for work that still needs its space.
     pub fn extend_release(&self) {
         let mut state = self.inner.state.borrow_mut();
         if !self.inner.reserve_pause(&state).is_zero() {

@@ -3,7 +3,7 @@
 use super::format::BATCH_HEADER;
 use super::pin::{ActiveExtent, Pins};
 use super::replay::Replayed;
-use super::segments::{SealedSegment, Segment, TARGET_SPARE};
+use super::segments::{SealedSegment, Segment, TARGET_SPARE_SEGMENTS};
 use super::syncer::SyncState;
 use crate::env::{AlignedBuf, Env, Nanos, PAGE};
 use crate::pacing::{Pacer, WriteThrottle};
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// Bounds the time of one write.
 const MAX_GROUP_BYTES: usize = 4 << 20;
 /// Group buffers kept for reuse.
-const MAX_BUFFERS: usize = 3;
+const MAX_POOLED_BUFFERS: usize = 3;
 /// Longest sleep of a delayed writer before it checks the pressure again.
 const MAX_DELAY_STEP: Duration = Duration::from_millis(2);
 
@@ -40,8 +40,8 @@ pub(super) struct CommitGroup {
     pub first: Seq,
     pub count: u32,
     /// At least one of the writes requires a sync.
-    pub durable: bool,
-    /// When its first write arrived.
+    pub is_durable: bool,
+    /// When the group's first write arrived.
     pub opened_at: Nanos,
     pub completion: Rc<Completion>,
 }
@@ -50,7 +50,14 @@ impl CommitGroup {
     pub fn new(mut buf: AlignedBuf, first: Seq, opened_at: Nanos) -> Self {
         buf.clear();
         buf.extend_from_slice(&[0; BATCH_HEADER]);
-        CommitGroup { buf, first, count: 0, durable: false, opened_at, completion: Rc::default() }
+        CommitGroup {
+            buf,
+            first,
+            count: 0,
+            is_durable: false,
+            opened_at,
+            completion: Rc::default(),
+        }
     }
 
     /// Sequence number of the last record.
@@ -64,7 +71,7 @@ pub(super) struct WalState<F> {
     pub next_seq: u64,
     /// Takes new writes.
     pub open_group: Option<CommitGroup>,
-    /// Wait for the writer, oldest first.
+    /// Groups that wait for the writer, oldest first.
     pub full_groups: VecDeque<CommitGroup>,
     /// Bytes of groups that are not written yet.
     pub pending_bytes: usize,
@@ -83,7 +90,7 @@ pub(super) struct WalState<F> {
     pub is_disk_full: bool,
     /// The reserve is not prepared again before this time.
     pub reserve_released_until: Nanos,
-    /// Not yet reported to the operator.
+    /// A failure that was not reported to the operator yet.
     pub incident: Option<String>,
     /// The throttle delays the next group until this time.
     pub delayed_until: Nanos,
@@ -104,8 +111,7 @@ pub(super) struct WalInner<E: Env> {
     /// A caller waits for a sync up to here.
     pub sync_requested: Cell<Seq>,
     pub sync: SyncState<E::File>,
-    /// The writer and the task of [`WalInner::keep_spares`], unless they ended. Only they change
-    /// files.
+    /// Counts the running tasks that change files: the writer and [`WalInner::prepare_spares`].
     pub running_tasks: Cell<usize>,
     /// Wakes the writer.
     pub wake: Signal,
@@ -196,7 +202,7 @@ impl<E: Env> WalInner<E> {
         self.segments_changed.notify();
     }
 
-    /// The writer ended.
+    /// Moves to [`Phase::Closed`] after the writer ended, unless the WAL has failed.
     pub fn finish_closing(&self) {
         let mut state = self.state.borrow_mut();
         if !matches!(state.phase, Phase::Failed(_)) {
@@ -207,7 +213,7 @@ impl<E: Env> WalInner<E> {
         self.sync_wake.notify();
     }
 
-    /// A task ended that changes files.
+    /// Records the end of a task that changes files.
     pub fn end_task(&self) {
         self.running_tasks.set(self.running_tasks.get() - 1);
         self.segments_changed.notify();
@@ -257,7 +263,7 @@ impl<E: Env> WalInner<E> {
         // full disk has no space for that.
         let segment_bytes = (BATCH_HEADER + bytes).next_multiple_of(PAGE) + PAGE;
         let is_oversized = segment_bytes as u64 > self.options.wal_segment_bytes;
-        let has_segment = state.spare_segments.len() >= TARGET_SPARE
+        let has_segment = state.spare_segments.len() >= TARGET_SPARE_SEGMENTS
             || need <= available
             || (need > self.options.wal_segment_bytes && state.pending_bytes == 0);
         state.pending_bytes <= self.max_pending_bytes()
@@ -323,7 +329,7 @@ impl<E: Env> WalInner<E> {
             active.written = written;
         }
         state.delayed_until = self.env.now().after(self.throttle.pause_after(buf.len()));
-        if state.buffers.len() < MAX_BUFFERS && buf.capacity() <= 2 * MAX_GROUP_BYTES {
+        if state.buffers.len() < MAX_POOLED_BUFFERS && buf.capacity() <= 2 * MAX_GROUP_BYTES {
             state.buffers.push(buf);
         }
     }

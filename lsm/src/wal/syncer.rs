@@ -15,11 +15,11 @@ use std::time::Duration;
 
 /// A written group that has not committed.
 pub(super) struct UnsyncedGroup {
-    /// Its newest entry.
+    /// Sequence number of the group's newest entry.
     pub last: Seq,
-    /// Commits only when synced.
-    pub durable: bool,
-    /// When its first write arrived.
+    /// The group commits only when it is synced.
+    pub is_durable: bool,
+    /// When the group's first write arrived.
     pub opened_at: Nanos,
     pub completion: Rc<Completion>,
 }
@@ -35,7 +35,7 @@ pub(super) struct SyncTarget<F> {
 }
 
 pub(super) struct SyncState<F> {
-    /// In commit order.
+    /// Written groups that have not committed, in commit order.
     unsynced: RefCell<VecDeque<UnsyncedGroup>>,
     target: RefCell<Option<SyncTarget<F>>>,
     /// When the oldest write arrived that no sync covers.
@@ -73,7 +73,7 @@ impl<F> SyncState<F> {
     pub fn has_backlog(&self) -> bool {
         let running = self.running.get();
         let is_covered = |group: &UnsyncedGroup| running.is_some_and(|upto| group.last <= upto);
-        self.unsynced.borrow().iter().any(|group| group.durable && !is_covered(group))
+        self.unsynced.borrow().iter().any(|group| group.is_durable && !is_covered(group))
     }
 
     pub fn close_file(&self) {
@@ -125,7 +125,7 @@ impl<E: Env> WalInner<E> {
     }
 
     /// Syncs everything up to `seq`, which is written.
-    pub async fn drain(&self, seq: Seq) -> Result<()> {
+    pub async fn sync_through(&self, seq: Seq) -> Result<()> {
         self.request_sync(seq);
         loop {
             let epoch = self.committed.epoch();
@@ -173,7 +173,7 @@ impl<E: Env> WalInner<E> {
         loop {
             let mut unsynced = self.sync.unsynced.borrow_mut();
             let is_ready =
-                |group: &mut UnsyncedGroup| !group.durable || group.last <= self.synced.get();
+                |group: &mut UnsyncedGroup| !group.is_durable || group.last <= self.synced.get();
             let Some(group) = unsynced.pop_front_if(is_ready) else { return };
             drop(unsynced);
             self.record_commit_latency(group.opened_at);

@@ -1,6 +1,6 @@
 //! The writer task: group commit.
 //!
-//! It owns the active segment and writes one group at a time. The open group keeps filling until it
+//! The writer owns the active segment and writes one group at a time. The open group grows until it
 //! is worth a sync: while a sync runs, at most one durable group waits for the next sync, and it is
 //! written early only if it is at least half as large as the previous one.
 
@@ -54,7 +54,7 @@ impl<E: Env> Writer<E> {
                 Step::Write(group) => self.write_group(group).await?,
                 Step::Delay(pause) => inner.env.sleep(pause).await,
                 Step::Wait => inner.wake.changed(epoch).await,
-                Step::Stop => return self.drain().await,
+                Step::Stop => return self.sync_written().await,
             }
         }
     }
@@ -86,7 +86,7 @@ impl<E: Env> Writer<E> {
     fn is_due(&self, open: &CommitGroup) -> bool {
         let sync = &self.inner.sync;
         let is_large = open.buf.len() * 2 >= self.last_durable_bytes;
-        !open.durable || (!sync.has_backlog() && (is_large || !sync.is_running()))
+        !open.is_durable || (!sync.has_backlog() && (is_large || !sync.is_running()))
     }
 
     /// Writes a group and hands it to the syncer, which commits it.
@@ -95,14 +95,14 @@ impl<E: Env> Writer<E> {
         let buf = std::mem::take(&mut group.buf);
         let written = self.write_batch(&group, buf).await;
         self.inner.release_pending(bytes);
-        if group.durable {
+        if group.is_durable {
             self.last_durable_bytes = bytes;
         }
         match written {
             Ok(target) => {
                 let unsynced = UnsyncedGroup {
                     last: target.last,
-                    durable: group.durable && !seeded(Bug::AckBeforeSync),
+                    is_durable: group.is_durable && !seeded(Bug::AckBeforeSync),
                     opened_at: group.opened_at,
                     completion: group.completion,
                 };
@@ -124,7 +124,7 @@ impl<E: Env> Writer<E> {
     ) -> Result<SyncTarget<E::File>> {
         let inner = self.inner.clone();
         let len = buf.padded_len() as u64;
-        let active = self.active_with_room(len).await?;
+        let active = self.ensure_segment_room(len).await?;
         let header = BatchHeader {
             len: (buf.len() - BATCH_HEADER) as u32,
             count: group.count,
@@ -152,24 +152,24 @@ impl<E: Env> Writer<E> {
     }
 
     /// The active segment, replaced if it has no room for `len` bytes.
-    async fn active_with_room(&mut self, len: u64) -> Result<&mut ActiveSegment<E::File>> {
+    async fn ensure_segment_room(&mut self, len: u64) -> Result<&mut ActiveSegment<E::File>> {
         if self.active.as_ref().is_some_and(|active| !active.has_room(len)) {
             // A segment gets a successor only when it is durable as a whole: replay relies on this
-            // to tell a torn tail from damage.
-            self.drain().await?;
+            // to distinguish a torn tail from damage.
+            self.sync_written().await?;
         }
         let active = match self.active.take() {
             Some(active) if active.has_room(len) => active,
             full => {
                 let spare = self.wait_spare(len + PAGE as u64).await?;
-                self.activate(full, spare).await?
+                self.rotate_segment(full, spare).await?
             }
         };
         Ok(self.active.insert(active))
     }
 
     /// Seals the full segment and activates `spare`.
-    async fn activate(
+    async fn rotate_segment(
         &mut self,
         full: Option<ActiveSegment<E::File>>,
         spare: Segment<E::File>,
@@ -230,9 +230,9 @@ impl<E: Env> Writer<E> {
     }
 
     /// Waits until everything written is synced.
-    async fn drain(&self) -> Result<()> {
+    async fn sync_written(&self) -> Result<()> {
         match &self.active {
-            Some(active) => self.inner.drain(active.last).await,
+            Some(active) => self.inner.sync_through(active.last).await,
             None => Ok(()),
         }
     }

@@ -22,7 +22,7 @@ fn op() -> impl Strategy<Value = Op> {
     (prop_oneof![Just(0), Just(1), any::<u32>()], kind, bytes(), bytes(), any::<u64>())
 }
 
-fn batch_of(ops: &[Op]) -> WriteBatch {
+fn build_batch(ops: &[Op]) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for (keyspace, kind, key, value, number) in ops {
         batch.in_keyspace(KeyspaceId(*keyspace));
@@ -41,7 +41,7 @@ fn batch_of(ops: &[Op]) -> WriteBatch {
 proptest! {
     #[test]
     fn records_round_trip(ops in proptest::collection::vec(op(), 0..20)) {
-        let batch = batch_of(&ops);
+        let batch = build_batch(&ops);
         prop_assert_eq!(batch.len(), ops.len());
         let entries = ops.iter().filter(|(_, kind, ..)| matches!(kind, OpKind::Entry(_)));
         prop_assert_eq!(batch.entries(), entries.count());
@@ -77,12 +77,12 @@ proptest! {
         ops in proptest::collection::vec(op(), 0..20), ttl in 0u64..1000)
     {
         let ttl_of = |id: KeyspaceId| (id.0 == 1).then(|| Duration::from_millis(ttl));
-        let batch = batch_of(&ops).with_default_expiry(Millis(5000), ttl_of);
+        let batch = build_batch(&ops).with_default_expiry(Millis(5000), ttl_of);
         let expected: Vec<Op> = ops.into_iter().map(|op| match op {
             (1, PUT, key, value, _) => (1, PUT_UNTIL, key, value, 5000 + ttl),
             op => op,
         }).collect();
-        let expected = batch_of(&expected);
+        let expected = build_batch(&expected);
         prop_assert_eq!(batch.encoded(), expected.encoded());
         prop_assert_eq!(batch.entries(), expected.entries());
     }
@@ -96,7 +96,7 @@ proptest! {
 
 /// The record bytes that `docs/FORMATS.md` documents.
 #[test]
-fn golden_bytes_of_every_kind_of_record() {
+fn every_record_kind_encodes_to_its_golden_bytes() {
     let mut batch = WriteBatch::new();
     batch.put(b"key", b"value");
     batch.delete(b"key");

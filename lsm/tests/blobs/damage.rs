@@ -5,7 +5,7 @@ use crate::engine_support::delete;
 use coronet_lsm::Error;
 
 /// The file with the value of key `n`, and an offset in the middle of that value.
-fn locate(env: &SimEnv, n: u64) -> (PathBuf, u64) {
+fn locate_value(env: &SimEnv, n: u64) -> (PathBuf, u64) {
     let mut found = None;
     for path in files(env, "blob") {
         check_blob_file(&env.disk().read_raw(&path).unwrap(), |offset, piece| {
@@ -18,7 +18,7 @@ fn locate(env: &SimEnv, n: u64) -> (PathBuf, u64) {
 }
 
 /// The keys whose reads fail; the others must have their values.
-async fn lost_keys(engine: &TestEngine, keys: impl Iterator<Item = u64>) -> Vec<u64> {
+async fn find_lost_keys(engine: &TestEngine, keys: impl Iterator<Item = u64>) -> Vec<u64> {
     let mut lost = Vec::new();
     for n in keys {
         match engine.get(&key(n)).await {
@@ -35,8 +35,8 @@ fn damage_found_by_scrub_get_or_scan_is_quarantined() {
     for finder in ["scrub", "get", "scan"] {
         simulate(async |env| {
             let engine = open(env, Options { cache_bytes: 0, ..options() }).await;
-            fill(env, &engine).await;
-            let (path, offset) = locate(env, 200);
+            fill_engine(env, &engine).await;
+            let (path, offset) = locate_value(env, 200);
             env.disk().flip(&path, offset, 1).unwrap();
             let report = check_blob_file(&env.disk().read_raw(&path).unwrap(), |_, _| {});
             assert_eq!(report.findings.len(), 1);
@@ -51,7 +51,7 @@ fn damage_found_by_scrub_get_or_scan_is_quarantined() {
 
             let engine = open(env, options()).await;
             assert_eq!(engine.stats().quarantined_ranges, 1);
-            let lost = lost_keys(&engine, 0..KEYS).await;
+            let lost = find_lost_keys(&engine, 0..KEYS).await;
             assert!(lost.contains(&200) && lost.len() < 20, "{lost:?}");
             engine.accept_loss().await.unwrap();
             assert_eq!(engine.get(&key(200)).await.unwrap(), None);
@@ -66,9 +66,9 @@ fn garbage_collection_gets_past_damage() {
         simulate(async |env| {
             let options = Options { scrub_bytes_per_second: 0, ..space::one_level() };
             let engine = open(env, options.clone()).await;
-            fill(env, &engine).await;
+            fill_engine(env, &engine).await;
             engine.close().await.unwrap();
-            let (path, offset) = locate(env, 200);
+            let (path, offset) = locate_value(env, 200);
             match fault {
                 "flip" => env.disk().flip(&path, offset, 1).unwrap(),
                 "bad sector" => env.disk().break_sector(&path, offset).unwrap(),
@@ -82,7 +82,7 @@ fn garbage_collection_gets_past_damage() {
             engine.flush().await.unwrap();
             env.sleep(Duration::from_secs(1000)).await;
             assert!(!files(env, "blob").contains(&path), "{fault}");
-            let lost = lost_keys(&engine, (0..KEYS).step_by(20)).await;
+            let lost = find_lost_keys(&engine, (0..KEYS).step_by(20)).await;
             assert!(lost.contains(&200) && lost.len() <= 5, "{fault}: {lost:?}");
         });
     }

@@ -33,15 +33,15 @@ fn simulate(test: impl AsyncFnOnce(&SimEnv)) {
 }
 
 /// Writes every key once, in scattered order.
-async fn fill(env: &SimEnv, engine: &TestEngine) {
+async fn fill_engine(env: &SimEnv, engine: &TestEngine) {
     for n in (0..KEYS).map(|n| n * 157 % KEYS) {
         put(env, engine, &key(n), &value(n, VALUE_BYTES)).await;
     }
-    settle(env, engine).await;
+    flush_and_compact(env, engine).await;
 }
 
 /// Flushes, compacts, and waits for the deletion of obsolete files.
-async fn settle(env: &SimEnv, engine: &TestEngine) {
+async fn flush_and_compact(env: &SimEnv, engine: &TestEngine) {
     engine.flush().await.unwrap();
     engine.compact().await.unwrap();
     env.sleep(Duration::from_secs(1)).await;
@@ -54,24 +54,33 @@ async fn check_keys(engine: &TestEngine, keys: impl Iterator<Item = u64>) {
 
 #[test]
 fn values_of_any_size_are_stored_in_pieces_and_read_back() {
-    const PIECE: usize = 68 << 10;
+    const PIECE_BYTES: usize = 68 << 10;
     for codec in [Codec::None, Codec::Lz4, Codec::Zstd] {
         simulate(async |env| {
             let compression = [codec; 7];
             let options = Options { compression, max_value_bytes: 2 << 20, ..options() };
             let engine = open(env, options.clone()).await;
-            let sizes = [0, 999, 1000, PIECE - 1, PIECE, PIECE + 1, 2 * PIECE, 1 << 20];
+            let sizes = [
+                0,
+                999,
+                1000,
+                PIECE_BYTES - 1,
+                PIECE_BYTES,
+                PIECE_BYTES + 1,
+                2 * PIECE_BYTES,
+                1 << 20,
+            ];
             let entry = |(n, len)| (key(n), value(n, 777).into_iter().cycle().take(len).collect());
             let mut all: Vec<(Vec<u8>, Vec<u8>)> = (0..).zip(sizes).map(entry).collect();
             for (key, value) in &all {
                 put(env, &engine, key, value).await;
             }
-            settle(env, &engine).await;
+            flush_and_compact(env, &engine).await;
             engine.close().await.unwrap();
             let mut stored = 0;
             for path in files(env, "blob") {
                 let report = check_blob_file(&env.disk().read_raw(&path).unwrap(), |_, piece| {
-                    assert!(piece.value.len() <= PIECE);
+                    assert!(piece.value.len() <= PIECE_BYTES);
                     stored += piece.value.len();
                 });
                 assert_eq!(report.findings, []);
@@ -97,7 +106,7 @@ fn compactions_do_not_rewrite_blobs() {
     for (blob_threshold, expected) in [(1000, 1.0..1.5), (0, 3.0..10.0)] {
         simulate(async |env| {
             let engine = open(env, Options { blob_threshold, ..options() }).await;
-            fill(env, &engine).await;
+            fill_engine(env, &engine).await;
             check_keys(&engine, 0..KEYS).await;
             let stats = engine.stats();
             let amplification = stats.table_write_amplification();
@@ -118,7 +127,7 @@ fn compaction_filter_sees_the_values_of_blobs() {
         let options = space::one_level();
         let engine = Engine::open_with(env.clone(), Path::new(DIR), options, Some(filter));
         let engine = engine.await.unwrap();
-        fill(env, &engine).await;
+        fill_engine(env, &engine).await;
         let kept = (0..KEYS).filter(|n| value(*n, VALUE_BYTES)[VALUE_BYTES - 1] >= 128);
         check_keys(&engine, kept).await;
     });
@@ -128,14 +137,14 @@ fn compaction_filter_sees_the_values_of_blobs() {
 fn checkpoint_and_scan_keep_blobs_that_the_engine_deletes() {
     simulate(async |env| {
         let engine = open(env, space::one_level()).await;
-        fill(env, &engine).await;
+        fill_engine(env, &engine).await;
         let dir = Path::new("/data/checkpoint");
         assert!(engine.checkpoint(dir).await.unwrap().linked_bytes > LIVE_BYTES);
         let mut scan = engine.scan(ScanRange::default()).await.unwrap();
         for n in 0..KEYS {
             put(env, &engine, &key(n), b"small").await;
         }
-        settle(env, &engine).await;
+        flush_and_compact(env, &engine).await;
         for n in 0..KEYS {
             assert!(scan.next().await.unwrap() == Some((key(n), value(n, VALUE_BYTES))));
         }
@@ -150,7 +159,7 @@ fn checkpoint_and_scan_keep_blobs_that_the_engine_deletes() {
 fn blobs_survive_a_split_and_a_merge_of_cores() {
     simulate(async |env| {
         let engine = open(env, options()).await;
-        fill(env, &engine).await;
+        fill_engine(env, &engine).await;
         engine.close().await.unwrap();
         let parts = ["/data/low", "/data/high"].map(PathBuf::from);
         for (dir, keys) in parts.iter().zip([0..111, 111..KEYS]) {
@@ -161,7 +170,7 @@ fn blobs_survive_a_split_and_a_merge_of_cores() {
         link_into(env, &parts, all, &ScanRange::default(), &options()).await.unwrap();
         for (dir, keys) in [(&*parts[0], 0..111), (&parts[1], 111..KEYS), (all, 0..KEYS)] {
             let engine = Engine::open(env.clone(), dir, options()).await.unwrap();
-            settle(env, &engine).await;
+            flush_and_compact(env, &engine).await;
             let stats = engine.stats();
             assert!(stats.blob_garbage_bytes <= stats.table_bytes / 4);
             check_keys(&engine, keys).await;
@@ -176,7 +185,7 @@ fn huge_blobs_are_read_in_steps_and_few_at_a_time() {
         let engine = open(env, options.clone()).await;
         put(env, &engine, b"large", &value(1, 1 << 20)).await;
         put(env, &engine, b"huge", &value(2, 2 << 20)).await;
-        settle(env, &engine).await;
+        flush_and_compact(env, &engine).await;
         let large = engine.get_cached(b"large", |found| found == Some(&value(1, 1 << 20)));
         assert!(matches!(large, Ok(CachedRead::Done(true))));
         assert!(matches!(engine.get_cached(b"huge", |_| ()), Ok(CachedRead::NeedsIo(_))));

@@ -16,7 +16,7 @@ pub fn one_level() -> Options {
 fn overwrites_leave_bounded_garbage() {
     simulate(async |env| {
         let engine = open(env, options()).await;
-        fill(env, &engine).await;
+        fill_engine(env, &engine).await;
         let mut rng = Rng::new(1);
         for _ in 0..5 * KEYS {
             let n = rng.below(KEYS);
@@ -24,7 +24,7 @@ fn overwrites_leave_bounded_garbage() {
             let stats = engine.stats();
             assert!(stats.blob_garbage_bytes <= stats.table_bytes * 5 / 8);
         }
-        settle(env, &engine).await;
+        flush_and_compact(env, &engine).await;
         let stats = engine.stats();
         assert!(stats.blob_relocated_bytes > 0);
         assert!(stats.blob_garbage_bytes <= stats.table_bytes / 4);
@@ -38,10 +38,10 @@ fn overwrites_leave_bounded_garbage() {
 fn deletes_free_a_full_disk() {
     simulate(async |env| {
         let engine = open(env, Options { reserve_segments: 6, ..one_level() }).await;
-        fill(env, &engine).await;
+        fill_engine(env, &engine).await;
         let full = env.disk().used();
         env.disk().set_faults(Faults { capacity: Some(full), ..Faults::none() });
-        // Less garbage than starts a round on a disk with free space.
+        // Deleting 1/5 of the keys would start no round on a disk with free space.
         let mut batch = WriteBatch::new();
         (0..KEYS).step_by(5).for_each(|n| batch.delete(&key(n)));
         write(env, &engine, &batch).await;
@@ -66,7 +66,7 @@ fn expired_blobs_are_invisible_and_reclaimed_without_writes() {
             }
             write(env, &engine, &batch).await;
         }
-        settle(env, &engine).await;
+        flush_and_compact(env, &engine).await;
         check_keys(&engine, 0..KEYS).await;
         env.sleep(Duration::from_secs(200)).await;
         check_keys(&engine, (0..KEYS).step_by(4)).await;
@@ -79,7 +79,7 @@ fn size_limit_of_fifo_includes_blobs() {
     simulate(async |env| {
         let compaction = CompactionPolicy::fifo(None, Some(1 << 20));
         let engine = open(env, Options { compaction, ..options() }).await;
-        fill(env, &engine).await;
+        fill_engine(env, &engine).await;
         let stats = engine.stats();
         assert!((1 << 19..=1 << 20).contains(&stats.table_bytes), "{}", stats.table_bytes);
         assert_eq!(stats.blob_files, files(env, "blob").len() as u64);
@@ -96,7 +96,7 @@ fn table_refers_to_a_bounded_number_of_files() {
                 put(env, &engine, &key(n), &value(n, 1000)).await;
                 // Makes the flush overlap the only table.
                 delete(env, &engine, &key(0)).await;
-                settle(env, &engine).await;
+                flush_and_compact(env, &engine).await;
             }
             assert_eq!(files(env, "sst").len(), 1);
             assert!(files(env, "blob").len() <= max_files);

@@ -96,7 +96,7 @@ fn tiered_halves_writes_and_leveled_halves_reads() {
     );
     println!("{report}");
     assert!(tiered.write_amplification * 2.0 <= leveled.write_amplification, "{report}");
-    // Not exactly half: it depends on how far the last compactions have got.
+    // The ratio varies around 2 with the progress of the last compactions.
     assert!(leveled.reads_per_scan * 1.9 <= tiered.reads_per_scan, "{report}");
     assert!(lazy.write_amplification < leveled.write_amplification, "{report}");
     assert!(lazy.reads_per_scan < tiered.reads_per_scan, "{report}");
@@ -245,12 +245,12 @@ fn level_0_preempts_a_long_compaction() {
     sim.block_on(write_runs(&env, &engine));
     sim.block_on(engine.set_policy(one_run())).unwrap();
     let start = engine.stats();
-    let writer = (env.clone(), engine.clone());
+    let writer_env = env.clone();
+    let writer_engine = engine.clone();
     env.spawn(TaskClass::Foreground, async move {
-        let (env, engine) = writer;
         for n in 0..12 {
-            put(&env, &engine, &key(n), &value(n, 100)).await;
-            engine.flush().await.unwrap();
+            put(&writer_env, &writer_engine, &key(n), &value(n, 100)).await;
+            writer_engine.flush().await.unwrap();
         }
     });
     let mut level_0_went_first = false;
@@ -289,12 +289,12 @@ fn preempting_compaction_never_overlaps_the_output_of_the_preempted_one() {
     assert_eq!(engine.stats().level_runs[..3], [0, 3, 0]);
     let one_run = CompactionPolicy::leveled().sized(16 << 20, TABLE_BYTES);
     sim.block_on(engine.set_policy(one_run)).unwrap();
-    let writer = (env.clone(), engine.clone());
+    let writer_env = env.clone();
+    let writer_engine = engine.clone();
     env.spawn(TaskClass::Foreground, async move {
-        let (env, engine) = writer;
         for n in 3_000..3_040 {
-            put(&env, &engine, &key(n), &value(n + 1, 100)).await;
-            engine.flush().await.unwrap();
+            put(&writer_env, &writer_engine, &key(n), &value(n + 1, 100)).await;
+            writer_engine.flush().await.unwrap();
         }
     });
     model.extend((3_000..3_040).map(|n| (key(n), value(n + 1, 100))));

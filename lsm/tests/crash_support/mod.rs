@@ -63,7 +63,7 @@ pub fn model_key(keyspace: KeyspaceId, key: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Creates the missing ones of `KEYSPACES`.
+/// Creates each of `KEYSPACES` that does not exist yet.
 pub async fn create_keyspaces(engine: &Engine<SimEnv>) {
     for id in KEYSPACES {
         let default_ttl = (id == KEYSPACES[2]).then_some(DEFAULT_TTL);
@@ -86,7 +86,7 @@ pub async fn scan_now(
     (now(env), scan_all(engine).await)
 }
 
-/// Shorter and longer than the prefixes in filters, whose length is random.
+/// Scan prefixes, both shorter and longer than the random prefix length of the filters.
 const PREFIXES: [&[u8]; 3] = [b"key/0000", b"key/00012", b"key/00030/with"];
 
 /// All entries of all keyspaces, from one snapshot, which is taken at the first poll. Also checks

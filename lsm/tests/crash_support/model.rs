@@ -44,7 +44,7 @@ pub struct Batch {
     pub ops: Vec<Op>,
     durability: SyncMode,
     acked: bool,
-    /// A reader has returned one of its values.
+    /// A reader has returned a value of this batch.
     seen: bool,
 }
 
@@ -129,13 +129,13 @@ impl Model {
             last.is_some_and(|(_, stored)| visible(stored.as_ref(), now) == value)
         });
         match shown {
-            // An absent value does not tell which of several deletes was read.
+            // An absent value does not identify which of several deletes was read.
             Some(batch) => batch.seen |= value.is_some(),
             None => panic!(
                 "get {} returned {}, expected {} or a later value",
                 String::from_utf8_lossy(key),
-                describe(value),
-                describe(oldest.as_deref())
+                describe_value(value),
+                describe_value(oldest.as_deref())
             ),
         }
     }
@@ -146,7 +146,7 @@ impl Model {
         if self.find_prefix(contents, from, to, now).is_none() {
             panic!(
                 "scan shows no prefix in {from}..={to}: {}",
-                self.differences(contents, from, now)
+                self.describe_differences(contents, from, now)
             );
         }
     }
@@ -161,7 +161,7 @@ impl Model {
                 "after {end:?} {} entries are no prefix of {from}..={to} writes ({} acked): {}",
                 contents.len(),
                 self.acked(),
-                self.differences(contents, from, now)
+                self.describe_differences(contents, from, now)
             );
         };
         // Several prefixes may give these contents. They stay equal, because values are unique and
@@ -190,7 +190,7 @@ impl Model {
     fn state(&self, upto: usize) -> State {
         let mut state = self.base.clone();
         for (key, stored) in self.history[..upto].iter().flat_map(|batch| &batch.ops) {
-            apply(&mut state, key, stored);
+            apply_op(&mut state, key, stored);
         }
         state
     }
@@ -215,14 +215,14 @@ impl Model {
             }
             for (key, stored) in self.history.get(upto).into_iter().flat_map(|batch| &batch.ops) {
                 wrong -= usize::from(differs(&state, key));
-                apply(&mut state, key, stored);
+                apply_op(&mut state, key, stored);
                 wrong += usize::from(differs(&state, key));
             }
         }
         None
     }
 
-    fn differences(&self, contents: &Contents, from: usize, now: Millis) -> String {
+    fn describe_differences(&self, contents: &Contents, from: usize, now: Millis) -> String {
         let state = self.contents(from, now);
         let mut keys: Vec<&Vec<u8>> = state.keys().chain(contents.keys()).collect();
         keys.sort();
@@ -236,15 +236,15 @@ impl Model {
             text.push_str(&format!(
                 "\n  {}: expected {}, found {}, written by {writes:?}",
                 String::from_utf8_lossy(key),
-                describe(state.get(key).map(Vec::as_slice)),
-                describe(contents.get(key).map(Vec::as_slice))
+                describe_value(state.get(key).map(Vec::as_slice)),
+                describe_value(contents.get(key).map(Vec::as_slice))
             ));
         }
         text
     }
 }
 
-fn apply(state: &mut State, key: &[u8], stored: &Option<Stored>) {
+fn apply_op(state: &mut State, key: &[u8], stored: &Option<Stored>) {
     match stored {
         Some(stored) => state.insert(key.to_vec(), stored.clone()),
         None => state.remove(key),
@@ -252,7 +252,7 @@ fn apply(state: &mut State, key: &[u8], stored: &Option<Stored>) {
 }
 
 /// The start of a value, which names the write (see `workload::value`), and its length.
-fn describe(value: Option<&[u8]>) -> String {
+fn describe_value(value: Option<&[u8]>) -> String {
     match value {
         None => "nothing".into(),
         Some(value) => {

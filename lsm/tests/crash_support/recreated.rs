@@ -9,7 +9,7 @@ pub const RECREATED: KeyspaceId = KeyspaceId(77);
 /// Whether the keyspace may and must exist, and what it must contain.
 #[derive(Debug, Default)]
 pub struct RecreatedKeyspace {
-    /// Number of times it was created. All values name the generation they were written in.
+    /// Number of times the keyspace was created. Each value names the generation that wrote it.
     generation: u64,
     may_exist: bool,
     must_exist: bool,
@@ -30,7 +30,7 @@ impl RecreatedKeyspace {
         self.may_exist = true;
     }
 
-    /// The creation is durable.
+    /// Records that the creation is durable.
     pub fn confirm_create(&mut self) {
         self.must_exist = true;
     }
@@ -44,12 +44,12 @@ impl RecreatedKeyspace {
         self.acked.clear();
     }
 
-    /// The drop is durable.
+    /// Records that the drop is durable.
     pub fn confirm_drop(&mut self) {
         self.may_exist = false;
     }
 
-    /// Checks its contents; `None` if it does not exist.
+    /// Checks the contents of the keyspace; `found` is `None` if the keyspace does not exist.
     pub fn check(&self, found: Option<&Contents>) {
         let Some(found) = found else {
             assert!(!self.must_exist, "the keyspace is lost: {self:?}");
@@ -66,10 +66,11 @@ impl RecreatedKeyspace {
         assert!(lost.is_none(), "an acknowledged write is lost: {lost:?} of {self:?}");
     }
 
-    /// Checks its contents after a restart, and continues from them.
+    /// Checks the keyspace after a restart, and adopts its contents as the expected state.
     pub fn check_recovered(&mut self, found: Option<&Contents>) {
         self.check(found);
-        (self.may_exist, self.must_exist) = (found.is_some(), found.is_some());
+        self.may_exist = found.is_some();
+        self.must_exist = found.is_some();
         self.acked = found.into_iter().flat_map(|found| found.keys().cloned()).collect();
     }
 }

@@ -25,7 +25,7 @@ pub struct Workload {
     /// that all SSTables overlap.
     window: Option<Cell<u64>>,
     /// Writes to several keyspaces, with and without an expiry.
-    wide: bool,
+    is_wide: bool,
     stop: Cell<bool>,
     running: Cell<usize>,
     uncommitted: Cell<usize>,
@@ -59,7 +59,7 @@ impl Workload {
         engine: Engine<SimEnv>,
         model: &Rc<RefCell<Model>>,
         mut rng: Rng,
-        wide: bool,
+        is_wide: bool,
     ) -> Rc<Self> {
         let is_clustered = rng.below(3) == 0;
         let keys = if is_clustered { rng.range(500, 4_000) } else { rng.range(5, 200) };
@@ -70,7 +70,7 @@ impl Workload {
             rng: RefCell::new(rng),
             keys,
             window: is_clustered.then(Cell::default),
-            wide,
+            is_wide,
             stop: Cell::new(false),
             running: Cell::new(0),
             uncommitted: Cell::new(0),
@@ -84,7 +84,7 @@ impl Workload {
         }
         self.spawn(|this| async move { this.read_until_stopped().await });
         self.spawn(|this| async move { this.maintain_until_stopped().await });
-        if self.wide {
+        if self.is_wide {
             self.spawn(|this| async move { this.recreate_until_stopped().await });
         }
     }
@@ -111,11 +111,11 @@ impl Workload {
         self.rng.borrow_mut().below(bound)
     }
 
-    fn keyspace(&self) -> KeyspaceId {
-        if self.wide { KEYSPACES[self.below(3) as usize] } else { KeyspaceId::DEFAULT }
+    fn draw_keyspace(&self) -> KeyspaceId {
+        if self.is_wide { KEYSPACES[self.below(3) as usize] } else { KeyspaceId::DEFAULT }
     }
 
-    fn key(&self) -> Vec<u8> {
+    fn draw_key(&self) -> Vec<u8> {
         let number = match &self.window {
             Some(window) => {
                 if self.below(60) == 0 {
@@ -170,8 +170,8 @@ impl Workload {
         let mut ops = Vec::new();
         let count = if self.below(4) == 0 { 1 + self.below(12) } else { 1 };
         for op in 0..count as usize {
-            let keyspace = self.keyspace();
-            let key = self.key();
+            let keyspace = self.draw_keyspace();
+            let key = self.draw_key();
             let name = model_key(keyspace, &key);
             batch.in_keyspace(keyspace);
             if self.below(5) == 0 {
@@ -183,7 +183,7 @@ impl Workload {
             let value = value(number, op, self.below(max) as usize);
             let now = now(&self.env);
             let mut expires_at = Millis(u64::MAX);
-            if self.wide && self.below(3) == 0 {
+            if self.is_wide && self.below(3) == 0 {
                 expires_at = Millis(now.0 + self.below(60));
                 batch.put_until(&key, &value, expires_at);
             } else {
@@ -220,8 +220,8 @@ impl Workload {
     }
 
     async fn read_one(&self) {
-        let keyspace = self.keyspace();
-        let key = self.key();
+        let keyspace = self.draw_keyspace();
+        let key = self.draw_key();
         let committed = self.model.borrow().committed();
         let now = now(&self.env);
         let handle = self.engine.keyspace(keyspace).expect("the keyspace exists");
@@ -235,8 +235,8 @@ impl Workload {
     }
 
     async fn read_many(&self) {
-        let keyspace = self.keyspace();
-        let keys: Vec<Vec<u8>> = (0..8).map(|_| self.key()).collect();
+        let keyspace = self.draw_keyspace();
+        let keys: Vec<Vec<u8>> = (0..8).map(|_| self.draw_key()).collect();
         let committed = self.model.borrow().committed();
         let now = now(&self.env);
         let handle = self.engine.keyspace(keyspace).expect("the keyspace exists");
@@ -276,7 +276,7 @@ impl Workload {
                     self.engine.set_policy(policy).await
                 }
                 1 | 2 => self.engine.compact().await,
-                3 if self.wide => self.alter().await,
+                3 if self.is_wide => self.alter_random_options().await,
                 _ => self.engine.flush().await,
             };
             if let Err(error) = done {
@@ -285,7 +285,7 @@ impl Workload {
         }
     }
 
-    async fn alter(&self) -> coronet_lsm::Result<()> {
+    async fn alter_random_options(&self) -> coronet_lsm::Result<()> {
         let options = KeyspaceOptions {
             memtable_percent: Some(20 + self.below(80) as u32),
             block_bytes: Some(1 << (9 + self.below(4))),
@@ -326,7 +326,7 @@ impl Workload {
 
     async fn use_recreated(&self, keyspace: &Keyspace<SimEnv>) -> coronet_lsm::Result<()> {
         for _ in 0..self.below(6) {
-            let key = self.key();
+            let key = self.draw_key();
             let value = self.model.borrow().recreated.value();
             let commit = match keyspace.put(&key, value.as_bytes()) {
                 Err(Error::Busy { .. }) => break,

@@ -20,8 +20,8 @@ fn flush_writes_tables_and_frees_the_wal() {
         for n in 400..500 {
             assert_eq!(engine.get(&key(n % 100)).await.unwrap(), Some(value(n, 700)));
         }
-        let segments = files(&env, "log").len();
-        assert!(segments <= 5, "{segments} WAL segments: they are not recycled");
+        let segments = files(&env, "wal").len();
+        assert!((1..=5).contains(&segments), "{segments} WAL segments: they are not recycled");
     });
 }
 

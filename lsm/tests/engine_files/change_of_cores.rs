@@ -13,13 +13,18 @@ fn core_dir(generation: u32, n: u8) -> PathBuf {
 }
 
 /// Writes to the engines of `count` cores; returns their contents.
-async fn fill(env: &SimEnv, generation: u32, count: u8, rng: &mut coronet_sim::Rng) -> Contents {
+async fn fill_engines(
+    env: &SimEnv,
+    generation: u32,
+    count: u8,
+    rng: &mut coronet_sim::Rng,
+) -> Contents {
     let mut model = Contents::new();
     for n in 0..count {
         let dir = core_dir(generation, n);
         let engine = Engine::open(env.clone(), &dir, Options::tiny()).await.unwrap();
         let range = range_of_core(n, count);
-        model.extend(contents(&engine, range.clone()).await);
+        model.extend(scan_contents(&engine, range.clone()).await);
         let low = u64::from(range.start[0]);
         let high = u64::from(range.end.unwrap()[0]);
         for _ in 0..rng.range(0, 400) {
@@ -48,7 +53,7 @@ fn change_core_count(seed: u64) {
     let mut rng = sim.rng();
     let mut count = rng.range(1, 4) as u8;
     for generation in 1..4 {
-        let model = sim.block_on(fill(&env, generation, count, &mut rng));
+        let model = sim.block_on(fill_engines(&env, generation, count, &mut rng));
         let before = count;
         count = rng.range(1, 4) as u8;
         let sources: Vec<PathBuf> = (0..before).map(|n| core_dir(generation, n)).collect();
@@ -65,10 +70,10 @@ fn change_core_count(seed: u64) {
             for n in 0..count {
                 let dir = core_dir(generation + 1, n);
                 let engine = Engine::open(env.clone(), &dir, Options::tiny()).await.unwrap();
-                let all = contents(&engine, ScanRange::default()).await;
+                let all = scan_contents(&engine, ScanRange::default()).await;
                 assert_eq!(
                     all,
-                    contents(&engine, range_of_core(n, count)).await,
+                    scan_contents(&engine, range_of_core(n, count)).await,
                     "keys of another core are visible"
                 );
                 for (key, value) in &all {
@@ -90,7 +95,7 @@ fn change_of_cores_keeps_every_entry_in_its_range() {
 
 #[test]
 fn link_into_rejects_an_unflushed_source() {
-    let (sim, env) = crashed_engine(6);
+    let (sim, env) = build_and_kill_engine(6);
     let sources = [PathBuf::from(DIR)];
     let dest = Path::new("/data/new");
     let range = ScanRange::default();
@@ -105,7 +110,7 @@ fn link_into_rejects_an_unflushed_source() {
 /// run.
 #[test]
 fn write_after_a_change_of_cores_is_newer_than_inherited_runs() {
-    let (sim, env) = crashed_engine(44);
+    let (sim, env) = build_and_kill_engine(44);
     let source = core_dir(1, 0);
     let dest = core_dir(2, 0);
     // Four runs, of which only the last has a key in the range.
@@ -164,6 +169,6 @@ fn change_of_cores_reads_little_of_a_divided_table() {
         let read_bytes = env.disk().stats().read_bytes - before;
         assert!(read_bytes < 1 << 20, "{read_bytes} bytes were read");
         let engine = Engine::open(env.clone(), &core_dir(2, 0), options).await.unwrap();
-        assert_eq!(contents(&engine, ScanRange::default()).await.len(), 220);
+        assert_eq!(scan_contents(&engine, ScanRange::default()).await.len(), 220);
     });
 }

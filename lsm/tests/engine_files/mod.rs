@@ -15,7 +15,7 @@ use std::time::Duration;
 
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
-async fn contents(engine: &Engine<SimEnv>, range: ScanRange) -> Contents {
+async fn scan_contents(engine: &Engine<SimEnv>, range: ScanRange) -> Contents {
     let mut scan = engine.scan(range).await.unwrap();
     let mut all = Contents::new();
     while let Some((key, value)) = scan.next().await.unwrap() {
@@ -30,7 +30,7 @@ fn files_with(env: &SimEnv, ending: &str) -> Vec<PathBuf> {
 }
 
 /// Kills an engine that has one SSTable and 20 batches in the WAL.
-fn crashed_engine(seed: u64) -> (Sim, SimEnv) {
+fn build_and_kill_engine(seed: u64) -> (Sim, SimEnv) {
     let sim = Sim::new(seed);
     let env = sim.node_env("a");
     sim.block_on(async {
@@ -70,7 +70,7 @@ fn find_batch(env: &SimEnv, n: u8) -> (PathBuf, u64) {
 fn damaged_wal_batch_is_reported_with_file_and_offset() {
     // Key 3 is in a sealed segment, key 17 in the last one.
     for n in [3, 17] {
-        let (sim, env) = crashed_engine(1);
+        let (sim, env) = build_and_kill_engine(1);
         let (segment, at) = find_batch(&env, n);
         env.disk().flip(&segment, at + 80, 0x10).unwrap();
         match open_error(&sim, &env) {
@@ -82,7 +82,7 @@ fn damaged_wal_batch_is_reported_with_file_and_offset() {
 
 #[test]
 fn torn_last_batch_is_dropped_and_counted() {
-    let (sim, env) = crashed_engine(2);
+    let (sim, env) = build_and_kill_engine(2);
     let (segment, at) = find_batch(&env, 19);
     env.disk().flip(&segment, at + 80, 0x10).unwrap();
     sim.block_on(async {
@@ -96,13 +96,13 @@ fn torn_last_batch_is_dropped_and_counted() {
     let env = sim.crash(&env);
     sim.block_on(async {
         let engine = Engine::open(env.clone(), Path::new(DIR), Options::tiny()).await.unwrap();
-        assert_eq!(contents(&engine, ScanRange::default()).await.len(), 21);
+        assert_eq!(scan_contents(&engine, ScanRange::default()).await.len(), 21);
     });
 }
 
 #[test]
 fn damaged_manifest_is_reported() {
-    let (sim, env) = crashed_engine(3);
+    let (sim, env) = build_and_kill_engine(3);
     let manifest = files_with(&env, "MANIFEST").remove(0);
     env.disk().flip(&manifest, 4096 + 40, 1).unwrap();
     assert!(matches!(open_error(&sim, &env), Error::Corruption { path, .. } if path == manifest));
@@ -111,7 +111,7 @@ fn damaged_manifest_is_reported() {
 /// On a full disk every attempt to create an engine leaves an empty manifest.
 #[test]
 fn empty_manifests_are_corruption_only_next_to_data() {
-    let (sim, env) = crashed_engine(6);
+    let (sim, env) = build_and_kill_engine(6);
     let whole = files_with(&env, "MANIFEST");
     let ours = env.disk().files().into_iter().filter(|path| path.starts_with(DIR));
     let others: Vec<PathBuf> = ours.filter(|path| !whole.contains(path)).collect();
@@ -132,7 +132,7 @@ fn empty_manifests_are_corruption_only_next_to_data() {
 
 #[test]
 fn unknown_format_version_is_rejected() {
-    let (sim, env) = crashed_engine(4);
+    let (sim, env) = build_and_kill_engine(4);
     let image = env.disk().image();
     for (ending, magic) in [("MANIFEST", &b"CRNTMAN\0"[..]), (".wal", b"CRNTLOG\0")] {
         env.disk().restore(&image);
@@ -168,7 +168,7 @@ fn missing_wal_segment_is_reported() {
     assert!(matches!(open_error(&sim, &env), Error::Corruption { .. }));
 }
 
-/// Otherwise the next user of the directory could list a file and fail to open it.
+/// A late deletion would let the next user of the directory list a file and fail to open it.
 #[test]
 fn closed_engine_changes_no_file() {
     for_each_seed(0..20, |seed| {
@@ -195,7 +195,7 @@ fn large_manifest_is_not_rewritten_at_every_edit() {
     let sim = Sim::new(8);
     let env = sim.node_env("a");
     let options = Options {
-        // Every flush is a window of its own, so nothing is merged.
+        // Every flush is a window of its own, so nothing is compacted.
         compaction: "fifo(max=1TiB,window=1ms)".parse().unwrap(),
         max_key_bytes: 64 << 10,
         memtable_bytes: 1 << 20,
@@ -245,8 +245,8 @@ fn tables_beyond_the_limit_of_open_files_are_opened_on_demand() {
         for n in (0..60u8).chain(0..60) {
             assert_eq!(engine.get(&[n]).await.unwrap(), Some(vec![n; 500]));
         }
-        // Beside the SSTables: the WAL and the manifest.
+        // The WAL and the manifest have open files too.
         assert!(env.disk().open_files() < 15, "{} files are open", env.disk().open_files());
-        assert_eq!(contents(&engine, ScanRange::default()).await.len(), 60);
+        assert_eq!(scan_contents(&engine, ScanRange::default()).await.len(), 60);
     });
 }

@@ -24,11 +24,11 @@ const DAMAGED: KeyspaceId = KeyspaceId(9);
 const FAR_FUTURE: Millis = Millis(4_102_444_800_000);
 const PAST: Millis = Millis(1);
 
-/// Writes to `CUSTOM`. It is flushed after each of `FLUSHES`; the last writes stay in the WAL.
+/// Number of writes to `CUSTOM`. A flush follows each of `FLUSHES`; the rest stays in the WAL.
 const CUSTOM_WRITES: u32 = 310;
 const FLUSHES: [u32; 3] = [100, 200, 300];
 /// Flush after which `CUSTOM` is compacted; the next SSTable stays on level 0.
-const COMPACTED: u32 = 200;
+const WRITES_BEFORE_COMPACTION: u32 = 200;
 
 const DAMAGED_KEYS: u32 = 90;
 /// The damaged block begins after offset 0 and not beyond this one.
@@ -36,7 +36,8 @@ const MAX_DAMAGED_OFFSET: u64 = 4096;
 
 fn custom_options() -> KeyspaceOptions {
     let mut compression = Options::tiny().compression;
-    (compression[0], compression[1]) = (Codec::Lz4, Codec::Zstd);
+    compression[0] = Codec::Lz4;
+    compression[1] = Codec::Zstd;
     KeyspaceOptions {
         memtable_percent: Some(50),
         max_memtable_bytes: None,
@@ -69,8 +70,8 @@ fn custom_value(n: u32) -> Vec<u8> {
     format!("value {n} of a keyspace, {}", "repeated ".repeat(n as usize % 50)).into_bytes()
 }
 
-/// Every hundredth write to `CUSTOM` changes a sum of this partition. The last of these writes stays
-/// in the WAL.
+/// Every hundredth write to `CUSTOM` changes a sum of this partition. The last of these writes
+/// stays in the WAL.
 const SUMS_PARTITION: u16 = 258;
 
 /// Write `n` to `CUSTOM`: a put that expires late, has expired or never expires, or a delete.
@@ -109,7 +110,7 @@ pub async fn write_keyspaces(env: &SimEnv, engine: &Engine<SimEnv>) {
         if FLUSHES.contains(&(n + 1)) {
             custom.flush().await.unwrap();
         }
-        if n + 1 == COMPACTED {
+        if n + 1 == WRITES_BEFORE_COMPACTION {
             custom.compact().await.unwrap();
         }
     }

@@ -6,9 +6,9 @@ use super::*;
 fn flipped_byte_is_detected_and_never_yields_a_wrong_value() {
     let sim = Sim::new(2);
     let env = sim.node_env("a");
-    let model = small();
+    let model = small_model();
     sim.block_on(async {
-        let info = write(&env, "/t", UID, &model).await;
+        let info = write_table(&env, "/t", UID, &model).await;
         let path = Path::new("/t");
         let good = env.disk().read_raw(path).unwrap();
         assert_eq!(good.len() as u64, info.file_bytes);
@@ -38,10 +38,10 @@ fn flipped_byte_is_detected_and_never_yields_a_wrong_value() {
 fn misplaced_page_is_detected() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
-    let model = small();
+    let model = small_model();
     sim.block_on(async {
-        write(&env, "/t", UID, &model).await;
-        write(&env, "/other", TableUid(1), &model).await;
+        write_table(&env, "/t", UID, &model).await;
+        write_table(&env, "/other", TableUid(1), &model).await;
         let path = Path::new("/t");
         let good = env.disk().read_raw(path).unwrap();
         let other = env.disk().read_raw(Path::new("/other")).unwrap();
@@ -62,7 +62,7 @@ fn misplaced_page_is_detected() {
             }
         }
         env.disk().write_raw(path, other).unwrap();
-        assert!(matches!(open(&env, "/t").await, Err(Error::Corruption { .. })));
+        assert!(matches!(open_table(&env, "/t").await, Err(Error::Corruption { .. })));
     });
 }
 
@@ -71,30 +71,30 @@ fn truncated_foreign_and_unknown_files_are_rejected() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");
     sim.block_on(async {
-        write(&env, "/t", UID, &small()).await;
+        write_table(&env, "/t", UID, &small_model()).await;
         let path = Path::new("/t");
         let good = env.disk().read_raw(path).unwrap();
         for len in (0..good.len()).step_by(PAGE).chain([1, 100, PAGE + 1, good.len() - 1]) {
             env.disk().write_raw(path, good[..len].to_vec()).unwrap();
-            let result = open(&env, "/t").await;
+            let result = open_table(&env, "/t").await;
             assert!(matches!(result, Err(Error::Corruption { .. })), "{len} bytes: {result:?}");
         }
         env.disk().write_raw(path, vec![7; 8 * PAGE]).unwrap();
-        assert!(matches!(open(&env, "/t").await, Err(Error::Corruption { .. })));
+        assert!(matches!(open_table(&env, "/t").await, Err(Error::Corruption { .. })));
         let mut newer = good.clone();
         let footer = good.len() - PAGE;
         newer[footer + 8] = 99;
         env.disk().write_raw(path, newer.clone()).unwrap();
-        let damaged = open(&env, "/t").await;
+        let damaged = open_table(&env, "/t").await;
         assert!(matches!(damaged, Err(Error::Corruption { .. })), "{damaged:?}");
         let parts = [&UID.0.to_le_bytes()[..], &(footer as u64).to_le_bytes()];
         let parts = parts.into_iter().chain([&newer[footer..footer + 12], &newer[footer + 16..]]);
         let crc = parts.fold(0, crc32c::crc32c_append);
         newer[footer + 12..footer + 16].copy_from_slice(&crc.to_le_bytes());
         env.disk().write_raw(path, newer).unwrap();
-        let result = open(&env, "/t").await;
+        let result = open_table(&env, "/t").await;
         let Err(Error::UnknownVersion { found: 99, .. }) = result else { panic!("{result:?}") };
-        let missing = open(&env, "/missing").await;
+        let missing = open_table(&env, "/missing").await;
         assert!(matches!(missing, Err(Error::Corruption { .. })), "{missing:?}");
     });
 }
@@ -106,13 +106,14 @@ fn flipped_byte_of_a_compressed_table_is_detected() {
     let (_, info) = sim.block_on(write_rows(&env, "/t", Codec::Lz4));
     let mut rng = sim.rng();
     for _ in 0..300 {
-        let (at, mask) = (rng.below(info.data_bytes), 1 << rng.below(8));
+        let at = rng.below(info.data_bytes);
+        let mask = 1 << rng.below(8);
         env.disk().flip(Path::new("/t"), at, mask).unwrap();
         sim.block_on(async {
-            let table = open(&env, "/t").await.unwrap();
+            let table = open_table(&env, "/t").await.unwrap();
             let mut cursor =
                 TableCursor::new(VirtualTable::whole(table), CursorOptions::compaction());
-            let found = scan(&mut cursor, b"").await;
+            let found = scan_from(&mut cursor, b"").await;
             assert!(matches!(found, Err(Error::Corruption { .. })), "flip at {at}");
         });
         env.disk().flip(Path::new("/t"), at, mask).unwrap();

@@ -30,7 +30,7 @@ fn entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a
     EntryRef { key, seq: Seq(seq), kind, value: value.as_deref().unwrap_or_default() }
 }
 
-async fn write(env: &SimEnv, path: &str, uid: TableUid, model: &Model) -> TableInfo {
+async fn write_table(env: &SimEnv, path: &str, uid: TableUid, model: &Model) -> TableInfo {
     write_prefixed(env, path, uid, model, 2).await
 }
 
@@ -55,23 +55,23 @@ async fn write_prefixed(
     info
 }
 
-async fn open(env: &SimEnv, path: &str) -> Result<Rc<Table<SimEnv>>, Error> {
+async fn open_table(env: &SimEnv, path: &str) -> Result<Rc<Table<SimEnv>>, Error> {
     Table::open(env, Path::new(path), UID).await.map(Rc::new)
 }
 
-type Seen = (u64, EntryKind, Vec<u8>);
+type OwnedHit = (u64, EntryKind, Vec<u8>);
 
-fn seen(hit: &Hit) -> Seen {
+fn copy_hit(hit: &Hit) -> OwnedHit {
     (hit.seq().0, hit.kind(), hit.value().to_vec())
 }
 
-fn newest(model: &Model, key: &[u8], at: u64) -> Option<Seen> {
+fn find_newest(model: &Model, key: &[u8], at: u64) -> Option<OwnedHit> {
     let ((k, seq), value) = model.range((key.to_vec(), Reverse(at))..).next()?;
     let e = entry(k, seq.0, value);
     (k == key).then(|| (e.seq.0, e.kind, e.value.to_vec()))
 }
 
-async fn scan(cursor: &mut TableCursor<SimEnv>, from: &[u8]) -> Result<Model, Error> {
+async fn scan_from(cursor: &mut TableCursor<SimEnv>, from: &[u8]) -> Result<Model, Error> {
     let mut all = Model::new();
     cursor.seek(from).await?;
     while let Some(e) = cursor.entry() {
@@ -133,7 +133,7 @@ proptest! {
         let env = sim.node_env("a");
         sim.block_on(async {
             let info = write_prefixed(&env, "/t", UID, &model, prefix_bytes).await;
-            let table = open(&env, "/t").await.unwrap();
+            let table = open_table(&env, "/t").await.unwrap();
             assert_eq!(&info, table.info());
             check_prefixes(&table, &model, prefix_bytes as usize);
             let report = check_table(&env.disk().read_raw(Path::new("/t")).unwrap(), |_, _| {});
@@ -148,28 +148,28 @@ proptest! {
             let bounded = VirtualTable { table: table.clone(), bounds };
             for (key, at) in &probes {
                 let hash = key_hash(key);
-                let want = newest(&model, key, *at);
+                let want = find_newest(&model, key, *at);
                 let got = table.get(&cache, key, hash, Seq(*at)).await.unwrap();
-                assert_eq!(got.as_ref().map(seen), want);
+                assert_eq!(got.as_ref().map(copy_hit), want);
                 match table.get_cached(&cache, key, hash, Seq(*at)).unwrap() {
-                    Lookup::Found(hit) => assert_eq!(Some(seen(&hit)), want),
+                    Lookup::Found(hit) => assert_eq!(Some(copy_hit(&hit)), want),
                     Lookup::Absent => assert_eq!(want, None),
                     Lookup::NeedsIo => assert!(cache_bytes < 8 << 20),
                 }
                 let inside = first <= *key && *key <= last;
                 let got = bounded.get(&cache, key, hash, Seq(*at)).await.unwrap();
-                assert_eq!(got.as_ref().map(seen), want.filter(|_| inside));
+                assert_eq!(got.as_ref().map(copy_hit), want.filter(|_| inside));
             }
             for options in [CursorOptions::scan(cache.clone()), CursorOptions::compaction()] {
                 let whole = VirtualTable::whole(table.clone());
                 let mut cursor = TableCursor::new(whole, options.clone());
                 assert!(cursor.entry().is_none());
-                assert_eq!(scan(&mut cursor, b"").await.unwrap(), model);
+                assert_eq!(scan_from(&mut cursor, b"").await.unwrap(), model);
                 let mut part = TableCursor::new(bounded.clone(), options);
                 for (key, _) in &probes[..10] {
-                    let got = scan(&mut cursor, key).await.unwrap();
+                    let got = scan_from(&mut cursor, key).await.unwrap();
                     assert_eq!(got, expected_scan(&model, key, &[4]));
-                    let got = scan(&mut part, key).await.unwrap();
+                    let got = scan_from(&mut part, key).await.unwrap();
                     assert_eq!(got, expected_scan(&model, key.max(&first), &last));
                 }
             }
@@ -178,7 +178,7 @@ proptest! {
 }
 
 /// A few blocks; the versions of one key span two of them.
-fn small() -> Model {
+fn small_model() -> Model {
     let mut model = Model::new();
     for i in 0..12u8 {
         model.insert((vec![b'k', i], Reverse(u64::from(i) + 1)), Some(vec![i + 1; 700]));
@@ -192,19 +192,19 @@ fn small() -> Model {
 
 /// Checks that every get and a scan return the correct entries or an error; returns the last error.
 async fn check_reads(env: &SimEnv, model: &Model) -> Result<(), Error> {
-    let table = open(env, "/t").await?;
+    let table = open_table(env, "/t").await?;
     let cache = Rc::new(BlockCache::new(1 << 20));
     let mut outcome = Ok(());
     for (key, _) in model.keys() {
         for at in [10, 23, 100] {
             match table.get(&cache, key, key_hash(key), Seq(at)).await {
-                Ok(hit) => assert_eq!(hit.as_ref().map(seen), newest(model, key, at)),
+                Ok(hit) => assert_eq!(hit.as_ref().map(copy_hit), find_newest(model, key, at)),
                 Err(e) => outcome = Err(e),
             }
         }
     }
     let mut cursor = TableCursor::new(VirtualTable::whole(table), CursorOptions::compaction());
-    match scan(&mut cursor, b"").await {
+    match scan_from(&mut cursor, b"").await {
         Ok(all) => assert_eq!(&all, model),
         Err(e) => outcome = Err(e),
     }
@@ -222,7 +222,7 @@ fn value_of_16_mib_can_be_written_and_read() {
         ((b"c".to_vec(), Reverse(3)), None),
     ]);
     sim.block_on(async {
-        write(&env, "/t", UID, &model).await;
+        write_table(&env, "/t", UID, &model).await;
         check_reads(&env, &model).await.unwrap();
     });
 }
@@ -253,7 +253,7 @@ fn table_bytes_are_stable() {
     let sim = Sim::new(9);
     let env = sim.node_env("a");
     sim.block_on(async {
-        write(&env, "/t", UID, &small()).await;
+        write_table(&env, "/t", UID, &small_model()).await;
         let bytes = env.disk().read_raw(Path::new("/t")).unwrap();
         assert_eq!((bytes.len() / PAGE, crc32c::crc32c(&bytes)), (6, 0x27c4507d));
     });
@@ -289,17 +289,17 @@ fn compressed_table_is_smaller_and_reads_the_same() {
             let ratio = info.data_bytes as f64 / plain.data_bytes as f64;
             assert!(ratio < max_ratio, "{path}: {ratio}");
             assert!(info.raw_bytes > info.data_bytes);
-            let table = open(&env, path).await.unwrap();
+            let table = open_table(&env, path).await.unwrap();
             assert_eq!(*table.info(), info);
             let cache = BlockCache::new(1 << 20);
             for ((key, Reverse(seq)), value) in &model {
                 let hit = table.get(&cache, key, key_hash(key), Seq(u64::MAX)).await.unwrap();
                 let e = entry(key, *seq, value);
-                assert_eq!(hit.map(|h| seen(&h)), Some((e.seq.0, e.kind, e.value.to_vec())));
+                assert_eq!(hit.map(|h| copy_hit(&h)), Some((e.seq.0, e.kind, e.value.to_vec())));
             }
             let mut cursor =
                 TableCursor::new(VirtualTable::whole(table), CursorOptions::compaction());
-            assert_eq!(scan(&mut cursor, b"").await.unwrap(), model);
+            assert_eq!(scan_from(&mut cursor, b"").await.unwrap(), model);
         }
     });
 }

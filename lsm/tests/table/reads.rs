@@ -6,16 +6,16 @@ use super::*;
 fn concurrent_readers_of_a_block_share_one_read() {
     let sim = Sim::new(6);
     let env = sim.node_env("a");
-    let model = small();
+    let model = small_model();
     sim.block_on(async {
-        write(&env, "/t", UID, &model).await;
-        let table = open(&env, "/t").await.unwrap();
+        write_table(&env, "/t", UID, &model).await;
+        let table = open_table(&env, "/t").await.unwrap();
         let cache = Rc::new(BlockCache::new(1 << 20));
         let before = env.disk().stats().reads;
         let key = b"k\x01";
         let gets = (0..8).map(|_| table.get(&cache, key, key_hash(key), Seq(100)));
         let hits = futures_util::future::try_join_all(gets).await.unwrap();
-        assert!(hits.iter().all(|hit| hit.as_ref().map(seen) == newest(&model, key, 100)));
+        assert!(hits.iter().all(|hit| hit.as_ref().map(copy_hit) == find_newest(&model, key, 100)));
         assert_eq!(env.disk().stats().reads - before, 1);
         // If the reader that loads the block is dropped, the next one reads it again.
         let last = b"k\x0b";
@@ -25,7 +25,7 @@ fn concurrent_readers_of_a_block_share_one_read() {
             assert!(futures_util::poll!(get.as_mut()).is_pending());
         }
         let hit = table.get(&cache, last, key_hash(last), Seq(100)).await.unwrap();
-        assert_eq!(hit.as_ref().map(seen), newest(&model, last, 100));
+        assert_eq!(hit.as_ref().map(copy_hit), find_newest(&model, last, 100));
         let stats = cache.stats();
         assert!(stats.bytes > 0 && stats.bytes <= stats.budget && stats.hits + stats.misses > 8);
     });
@@ -38,7 +38,7 @@ fn get_reads_only_the_disk_units_of_its_block() {
         let sim = Sim::new(seed);
         let env = sim.node_env("a");
         sim.block_on(async {
-            let info = write(&env, "/t", UID, &small()).await;
+            let info = write_table(&env, "/t", UID, &small_model()).await;
             let report = check_table(&env.disk().read_raw(Path::new("/t")).unwrap(), |_, _| {});
             let mut end = 0;
             for block in &report.blocks {
@@ -48,7 +48,7 @@ fn get_reads_only_the_disk_units_of_its_block() {
             assert_eq!((end, report.blocks.len() > 3), (info.data_bytes, true));
             let unit = env.open(Path::new("/t"), OpenMode::Read).await.unwrap().read_unit() as u64;
             units.push(unit);
-            let table = open(&env, "/t").await.unwrap();
+            let table = open_table(&env, "/t").await.unwrap();
             let cache = BlockCache::new(1 << 20);
             let before = env.disk().stats().read_bytes;
             let first = table.info().smallest.clone();
@@ -73,18 +73,18 @@ fn scans_and_compactions_bypass_the_cache() {
         .map(|i| ((i.to_be_bytes().to_vec(), Reverse(1)), Some(vec![1; 500])))
         .collect();
     sim.block_on(async {
-        let info = write(&env, "/t", UID, &model).await;
-        let table = open(&env, "/t").await.unwrap();
+        let info = write_table(&env, "/t", UID, &model).await;
+        let table = open_table(&env, "/t").await.unwrap();
         let cache = Rc::new(BlockCache::new(4 << 20));
         let before = env.disk().stats().reads;
         let whole = VirtualTable::whole(table);
         let mut cursor = TableCursor::new(whole.clone(), CursorOptions::compaction());
-        assert_eq!(scan(&mut cursor, b"").await.unwrap(), model);
+        assert_eq!(scan_from(&mut cursor, b"").await.unwrap(), model);
         assert_eq!(cache.stats().bytes, 0);
         let reads = env.disk().stats().reads - before;
         assert!(reads <= info.file_bytes / (200 << 10) + 1, "{reads} reads");
         let mut cursor = TableCursor::new(whole, CursorOptions::scan(cache.clone()));
-        assert_eq!(scan(&mut cursor, b"").await.unwrap(), model);
+        assert_eq!(scan_from(&mut cursor, b"").await.unwrap(), model);
         assert!(cache.stats().bytes < 16 << 10, "more than the first block is cached");
     });
 }

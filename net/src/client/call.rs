@@ -55,7 +55,7 @@ pub(super) struct Inner {
     cluster: Arc<Cluster>,
     tokens: TokenGenerator,
     keyspace: KeyspaceId,
-    /// Only for error messages: nodes know an unknown keyspace by its id.
+    /// Used only in error messages: nodes know an unknown keyspace only by its id.
     keyspace_name: Arc<str>,
 }
 
@@ -77,16 +77,15 @@ struct Call<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RetryDecision {
     Never,
-    /// Any node, after at least this delay.
+    /// Retry on any node after at least this delay.
     After(Duration),
-    /// Any node, after at least this delay. The nodes are overloaded and nothing was applied, so
-    /// the request waits its turn: this uses up time, but no retries, unless the application has
-    /// limited them for this request.
+    /// The nodes are overloaded and nothing was applied: retry on any node after at least this
+    /// delay. Counts as a retry only if the application limited the retries of this request.
     Busy(Duration),
-    /// The node failed: another one at once, or any after a backoff.
+    /// The node failed: retry on another node at once, or on any node after a backoff.
     NodeFailed,
-    /// The node works but cannot serve the request. Another one may reach more replicas or know the
-    /// keyspace: that one at once. Without another, only if the application asked for retries.
+    /// The node cannot serve the request: retry at once on another, which may reach more replicas
+    /// or know the keyspace. If there is none, retry only if the request sets `max_retries`.
     NodeRefused,
 }
 
@@ -110,7 +109,7 @@ impl Inner {
         }
     }
 
-    /// Shares the cluster and its connections.
+    /// A client for another keyspace that shares this client's connections.
     pub fn in_keyspace(&self, name: &str) -> Self {
         Self::new(Arc::clone(&self.cluster), name)
     }
@@ -182,7 +181,7 @@ impl Inner {
             let node = view.choose_node(target, &tried);
             tried.push(node.id);
             let has_alternative = view.has_alternative(target, &tried);
-            let attempt = self.attempt(&mut call, &view, &node, has_alternative).await;
+            let attempt = self.run_attempt(&mut call, &view, &node, has_alternative).await;
             let AttemptError { error, retry } = match attempt {
                 Ok(replies) => {
                     let epoch = replies.last.header.epoch;
@@ -197,9 +196,10 @@ impl Inner {
             let is_late = error.code() == Some(ErrorCode::TooOld) && !call.in_doubt;
             let retry = match is_late {
                 true => {
-                    if std::mem::replace(&mut call.was_late, true) {
-                        node.disconnect(); // HELLO tells the time
+                    if call.was_late {
+                        node.disconnect(); // the next HELLO reply resynchronizes the clock
                     }
+                    call.was_late = true;
                     RetryDecision::After(Duration::ZERO)
                 }
                 false => retry,
@@ -226,12 +226,12 @@ impl Inner {
                     sleep_until(next).await
                 }
                 _ => {
-                    // What a node replied says more than that the next one was unreachable.
+                    // A node's error reply is more informative than a later connection failure.
                     let unreachable = matches!(error, ClientError::Connect { .. });
                     let error =
                         if unreachable { last_server_error.unwrap_or(error) } else { error };
                     return Err(self
-                        .name_keyspace(error, request)
+                        .add_keyspace_name(error, request)
                         .after_attempt_in_doubt(call.in_doubt));
                 }
             }
@@ -247,7 +247,7 @@ impl Inner {
 
     /// Sends the request to one node. If there is an alternative and the request is safe to repeat,
     /// the attempt ends after the attempt timeout, or after half of the time that is left.
-    async fn attempt(
+    async fn run_attempt(
         &self,
         call: &mut Call<'_>,
         view: &ClusterView,
@@ -318,7 +318,7 @@ impl Inner {
     }
 
     /// Adds the keyspace's name to an unknown-keyspace error, because nodes only know its id.
-    fn name_keyspace(&self, mut error: ClientError, request: &Request<'_>) -> ClientError {
+    fn add_keyspace_name(&self, mut error: ClientError, request: &Request<'_>) -> ClientError {
         if let ClientError::Server { code: ErrorCode::UnknownKeyspace, text, .. } = &mut error {
             let name = match request {
                 Request::Keyspace(request) => request.name,
@@ -383,7 +383,7 @@ fn check_status(
         ErrorCode::NotEnoughReplicas | ErrorCode::UnknownKeyspace => RetryDecision::NodeRefused,
         ErrorCode::InDoubt if repeatable => after,
         ErrorCode::Busy => RetryDecision::Busy(delay),
-        // The replicas that this node has asked are slow.
+        // The replicas that this coordinator chose are slow.
         ErrorCode::DeadlineExceeded if has_time && repeatable => RetryDecision::NodeRefused,
         // The client's own deadline is about to pass.
         ErrorCode::DeadlineExceeded => RetryDecision::Never,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Clocks of healthy nodes differ by less.
+/// Largest accepted lead of a write's timestamp; the clocks of healthy nodes differ by less.
 const MAX_LEAD_MICROS: u64 = 1_000_000;
 
 /// What a node's clock showed when this client connected.
@@ -28,8 +28,8 @@ impl ClockReading {
     }
 }
 
-/// The latest time that any node has named, plus what has passed since. So a write is never sent
-/// with an earlier time than a write that this client knows of.
+/// The latest time that any node has reported, plus the time elapsed since. A write is therefore
+/// never sent with an earlier time than a write that this client knows of.
 #[derive(Debug)]
 pub(super) struct ServerClock {
     created: Instant,
@@ -42,8 +42,8 @@ impl ServerClock {
         Self { created: Instant::now(), offset: AtomicU64::new(0) }
     }
 
-    /// The time of a write. One from far in the future comes from a wrong clock, which must not
-    /// become that of this client.
+    /// Advances the clock to a write's timestamp. Ignores a timestamp more than 1 s ahead, which
+    /// comes from a wrong clock.
     pub fn observe_write(&self, time: u64, at: Instant) {
         if time <= self.at(at).saturating_add(MAX_LEAD_MICROS) {
             self.observe(ClockReading { time, at });
@@ -55,7 +55,7 @@ impl ServerClock {
         self.offset.fetch_max(offset, Ordering::Relaxed);
     }
 
-    /// Microseconds since the Unix epoch.
+    /// Server time at the instant `at`, in microseconds since the Unix epoch.
     pub fn at(&self, at: Instant) -> u64 {
         self.offset.load(Ordering::Relaxed).saturating_add(self.micros_until(at))
     }

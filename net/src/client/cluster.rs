@@ -131,7 +131,7 @@ impl ClusterView {
     }
 
     /// Whether the topology has a node in common with this view, and so describes the same cluster.
-    pub(super) fn shares_node_with(&self, topology: &Topology) -> bool {
+    pub(super) fn has_common_node(&self, topology: &Topology) -> bool {
         topology
             .nodes
             .iter()

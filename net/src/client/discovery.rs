@@ -88,7 +88,7 @@ impl Cluster {
         let mut last_error = ClientError::ConnectionLost { possibly_applied: false };
         while let Some(response) = queries.join_next().await {
             match response {
-                Ok(Ok((node, Some(topology)))) if view.shares_node_with(&topology) => {
+                Ok(Ok((node, Some(topology)))) if view.has_common_node(&topology) => {
                     return self.install_topology(&node, topology);
                 }
                 // A node of another cluster may have taken over the address.

@@ -68,7 +68,7 @@ pub enum ClientError {
     InvalidSize {
         /// `key` or `value`.
         what: &'static str,
-        /// Its length in bytes.
+        /// Length of the key or value in bytes.
         len: usize,
         /// Fewest bytes allowed.
         min: usize,

@@ -491,8 +491,8 @@ impl Client {
         Ok(replies.last.body)
     }
 
-    /// Changes the topology of the cluster: begins a change of its placement, or cancels one. Returns
-    /// once the change has begun, not when it has finished.
+    /// Changes the topology of the cluster: begins a change of its placement, or cancels one.
+    /// Returns once the change has begun, not when it has finished.
     ///
     /// ```no_run
     /// use coronet_ring::Epoch;

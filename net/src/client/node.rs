@@ -21,7 +21,7 @@ use crate::error::Status;
 use crate::frame::RequestHeader;
 
 /// How long other nodes are preferred after a failure of this one.
-const BACKOFF: Duration = Duration::from_secs(1);
+const NODE_FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The connection to one core, if there is one.
 #[derive(Debug, Default)]
@@ -95,10 +95,10 @@ impl Node {
 
     /// Records a failure of the node.
     pub fn back_off(&self) {
-        *lock(&self.backoff_until) = Some(Instant::now() + BACKOFF);
+        *lock(&self.backoff_until) = Some(Instant::now() + NODE_FAILURE_BACKOFF);
     }
 
-    /// Whether the node failed within the last [`BACKOFF`].
+    /// Whether the node failed within the last [`NODE_FAILURE_BACKOFF`].
     pub fn is_backed_off(&self) -> bool {
         lock(&self.backoff_until).is_some_and(|until| Instant::now() < until)
     }
@@ -146,8 +146,9 @@ impl Node {
         let (link, layout, _) = open_link(settings, &self.address, port, core, deadline).await?;
         if self.is_member.load(Ordering::Relaxed) && layout.node_id() != self.id {
             let cause = std::io::Error::other(format!(
-                "node {} answers at this address, not the expected one",
-                layout.node_id()
+                "node {} responds at this address, expected node {}",
+                layout.node_id(),
+                self.id
             ));
             return Err(connect_error(&self.address, port, cause));
         }

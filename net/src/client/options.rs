@@ -86,7 +86,8 @@ impl RequestOptions {
         self
     }
 
-    /// Lifetime of the written value, instead of that of the keyspace. Counts from the first attempt.
+    /// Lifetime of the written value, instead of that of the keyspace. Counts from the first
+    /// attempt.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
@@ -164,7 +165,7 @@ impl RequestOptions {
         self
     }
 
-    /// Without context and token: an update sets its own for each write.
+    /// A copy without context and token, because an update sets both for each write.
     pub(super) fn for_update(&self) -> Self {
         Self { context: Vec::new(), token: TokenChoice::Automatic, ..self.clone() }
     }

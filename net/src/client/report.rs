@@ -32,8 +32,8 @@ impl ExplanationSink {
 }
 
 impl RequestOptions {
-    /// Asks the node how it serves the request. Calls `receive` for each attempt that gets a reply,
-    /// errors included.
+    /// Makes the node explain how it serves the request. Calls `receive` for each attempt that gets
+    /// a reply, errors included.
     ///
     /// ```
     /// use coronet_net::client::RequestOptions;

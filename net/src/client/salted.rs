@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::token::TokenGenerator;
 use super::{Client, ClientError, GetResponse, PutResponse, RequestOptions, Sibling};
 
-/// A key that is written more often than one core can bear, stored as the keys `key#0`, `key#1`, …,
-/// which fall into different partitions.
+/// A key that is written more often than one core can handle, stored as the keys `key#0`, `key#1`,
+/// …, which fall into different partitions.
 ///
-/// Each write goes to one of them, in turn. A read fetches all and returns their values as siblings,
-/// so it costs as many reads as there are salts. All clients must use the same number of salts.
+/// Each write goes to one of them, in turn. A read fetches all and returns their values as
+/// siblings, so it costs as many reads as there are salts. All clients must use the same number of
+/// salts.
 ///
 /// ```no_run
 /// use std::num::NonZeroU8;
@@ -36,7 +37,7 @@ impl Client {
     /// Spreads the writes of `key` over `salts` keys. Sends no request.
     pub fn salted(&self, key: &[u8], salts: NonZeroU8) -> SaltedKey {
         let salt_key = |salt| [key, format!("#{salt}").as_bytes()].concat();
-        // Random, or clients that write only once would all use the same salt.
+        // A random start spreads clients that write only once over all salts.
         let first_salt = TokenGenerator::new().jitter() as usize;
         SaltedKey {
             client: self.clone(),
@@ -48,7 +49,7 @@ impl Client {
 }
 
 impl SaltedKey {
-    /// Options of all requests. Ignores their context and token.
+    /// Sets the options of all requests, except for context and token.
     #[must_use]
     pub fn with_options(self, options: &RequestOptions) -> Self {
         SaltedKey { options: options.for_update(), ..self }

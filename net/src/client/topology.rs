@@ -24,11 +24,11 @@ use crate::codec::{TopologyNode, TopologyReply};
 pub struct Topology {
     /// Replicas of a partition, unless the keyspace sets its own number.
     pub replicas: u8,
-    /// Ordered by id.
+    /// All known members, ordered by id.
     pub nodes: Vec<TopologyNode>,
     /// Maps partitions to nodes. `None` until the nodes of a new cluster have all found each other.
     pub table: Option<PlacementTable>,
-    /// Initial nodes of a new cluster that have not joined yet, by the address for other nodes.
+    /// Peer addresses of the initial nodes that have not joined a new cluster yet.
     pub missing: Vec<String>,
 }
 

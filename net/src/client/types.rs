@@ -22,19 +22,19 @@ use super::link::Replies;
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplyInfo {
-    /// Such as [`SLOPPY`](ReplyFlags::SLOPPY): a fallback replica took part.
+    /// Flags of the reply, such as [`SLOPPY`](ReplyFlags::SLOPPY) if a fallback replica took part.
     pub flags: ReplyFlags,
     /// Replicas that had responded when the node replied.
     pub acks: u8,
-    /// Distinct racks of those replicas.
+    /// Distinct racks of the responding replicas.
     pub racks: u8,
     /// Time between arrival and reply inside the node.
     pub server_time: Duration,
     /// The node that replied; in a cluster, the coordinator of the request.
     pub node: NodeId,
-    /// The data core of that node that owns the key, if known.
+    /// The data core that owns the key on the replying node, if known.
     pub owner: Option<CoreId>,
-    /// Epoch of that node's placement table.
+    /// Epoch of the replying node's placement table.
     pub epoch: Epoch,
 }
 
@@ -189,7 +189,7 @@ pub struct ListedKey {
     pub key: Vec<u8>,
     /// Number of siblings that have a value, at least 1.
     pub siblings: u16,
-    /// Total length of their values in bytes.
+    /// Total length of the siblings' values in bytes.
     pub bytes: u64,
     /// Hybrid logical timestamp of the latest sibling.
     pub hlc: Hlc,

@@ -11,11 +11,11 @@ use crate::error::ErrorCode;
 
 /// Most repetitions of an update because of concurrent writes. Siblings left after that are merged
 /// by the next update.
-const MAX_ROUNDS: u32 = 8;
+const MAX_UPDATE_ROUNDS: u32 = 8;
 
-/// Pause after the second write, doubled after each further one and jittered, so that colliding
+/// Backoff after the second write, doubled after each further one and jittered, so that colliding
 /// clients separate.
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
+const INITIAL_CONFLICT_BACKOFF: Duration = Duration::from_millis(2);
 
 impl Client {
     /// Reads a key, merges its siblings into one value with `merge`, and writes that value in their
@@ -44,8 +44,9 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of [`get`](Client::get) and [`put`](Client::put). [`ClientError::possibly_applied`]
-    /// covers the whole update: it is set if any of its writes was, or may have been, applied.
+    /// The errors of [`get`](Client::get) and [`put`](Client::put).
+    /// [`ClientError::possibly_applied`] covers the whole update: it is set if any of its writes
+    /// was, or may have been, applied.
     pub async fn update(
         &self,
         key: &[u8],
@@ -77,12 +78,12 @@ impl Client {
     ) -> Result<GetResponse, ClientError> {
         let options = options.for_update();
         let mut has_written = false;
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = INITIAL_CONFLICT_BACKOFF;
         let mut round = 0;
         let mut current = self.get_with(key, &options).await?;
         loop {
             current.siblings.retain(|sibling| !sibling.tombstone);
-            if has_written && (current.siblings.len() <= 1 || round >= MAX_ROUNDS) {
+            if has_written && (current.siblings.len() <= 1 || round >= MAX_UPDATE_ROUNDS) {
                 return Ok(current);
             }
             let Some(value) = merge(&current.siblings) else { return Ok(current) };
@@ -90,12 +91,12 @@ impl Client {
             match self.put_with(key, &value, &put).await {
                 Ok(_) => has_written = true,
                 // The siblings changed since they were read: read them again.
-                Err(error) if is_conflict(&error) && round < MAX_ROUNDS => {}
+                Err(error) if is_conflict(&error) && round < MAX_UPDATE_ROUNDS => {}
                 Err(error) => return Err(error.after_attempt_in_doubt(has_written)),
             }
             if round > 0 {
-                sleep(self.inner.add_jitter(pause)).await;
-                pause *= 2;
+                sleep(self.inner.add_jitter(backoff)).await;
+                backoff *= 2;
             }
             round += 1;
             let reread = self.get_with(key, &options).await;

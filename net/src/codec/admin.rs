@@ -39,7 +39,7 @@ pub enum AdminRequest<'a> {
     RemoveCheckpoint { name: &'a str },
     /// Starts a round of anti-entropy with the replicas of higher node ids now.
     Repair {
-        /// Empty: all keyspaces.
+        /// An empty name selects all keyspaces.
         keyspace: &'a str,
         /// Compares each key, whatever the sums of its leaf are.
         is_full: bool,

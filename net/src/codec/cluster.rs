@@ -2,8 +2,8 @@
 
 use super::DecodeError;
 
-const VIEW: u8 = 1;
-const CHANGE: u8 = 2;
+const ACTION_VIEW: u8 = 1;
+const ACTION_CHANGE: u8 = 2;
 
 /// The body of a CLUSTER request: action u8, then its argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,9 +19,9 @@ pub enum ClusterRequest<'a> {
 impl<'a> ClusterRequest<'a> {
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         match body.split_first() {
-            Some((&VIEW, [])) => Ok(ClusterRequest::View),
-            Some((&VIEW, rest)) => Err(DecodeError::Trailing(rest.len())),
-            Some((&CHANGE, command)) => Ok(ClusterRequest::Change(command)),
+            Some((&ACTION_VIEW, [])) => Ok(ClusterRequest::View),
+            Some((&ACTION_VIEW, rest)) => Err(DecodeError::Trailing(rest.len())),
+            Some((&ACTION_CHANGE, command)) => Ok(ClusterRequest::Change(command)),
             Some(_) => Err(DecodeError::OutOfBounds("action")),
             None => Err(DecodeError::Truncated("action")),
         }
@@ -29,9 +29,9 @@ impl<'a> ClusterRequest<'a> {
 
     pub(crate) fn write(&self, body: &mut Vec<u8>) {
         match self {
-            ClusterRequest::View => body.push(VIEW),
+            ClusterRequest::View => body.push(ACTION_VIEW),
             ClusterRequest::Change(command) => {
-                body.push(CHANGE);
+                body.push(ACTION_CHANGE);
                 body.extend_from_slice(command);
             }
         }
@@ -49,7 +49,7 @@ mod tests {
             action.write(&mut body);
             assert_eq!(ClusterRequest::decode(&body), Ok(action));
         }
-        assert_eq!(ClusterRequest::decode(&[VIEW, 0]), Err(DecodeError::Trailing(1)));
+        assert_eq!(ClusterRequest::decode(&[ACTION_VIEW, 0]), Err(DecodeError::Trailing(1)));
         assert!(ClusterRequest::decode(&[]).is_err());
         assert!(ClusterRequest::decode(&[9]).is_err());
     }

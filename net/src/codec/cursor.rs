@@ -21,7 +21,7 @@ pub enum CursorError {
          again"
     )]
     Version(u8),
-    #[error("cursor belongs to a listing of another prefix or keyspace")]
+    #[error("cursor belongs to a listing of another prefix or keyspace: start the listing again")]
     OtherPrefix,
     /// Made for another number of partitions, or names a partition that does not exist.
     #[error("cursor does not match {0} partitions: start the listing again")]

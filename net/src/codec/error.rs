@@ -23,7 +23,7 @@ pub enum DecodeError {
     #[error("value has {len} bytes, the limit is {limit}")]
     ValueTooLarge { len: usize, limit: u32 },
     /// Longer than any causal context can be.
-    #[error("context has {0} bytes, more than any valid context")]
+    #[error("context has {0} bytes, more than any valid context: read the key again")]
     ContextTooLarge(usize),
     /// This field is out of range.
     #[error("{0} is out of range")]

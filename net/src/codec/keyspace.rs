@@ -117,7 +117,6 @@ fn read_text<'a>(reader: &mut Reader<'a>, what: &'static str) -> Result<&'a str,
     std::str::from_utf8(read_u16_bytes(reader, what)?).map_err(|_| DecodeError::Text(what))
 }
 
-/// Definition of a keyspace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyspaceInfo {
     /// Derived from the name.

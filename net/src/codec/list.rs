@@ -12,7 +12,7 @@ use super::DecodeError;
 use crate::limits::{Limits, MAX_LIST_PAGE_ENTRIES, MAX_LIST_PAGES};
 
 /// Longest cursor, not counting the key in it.
-const CURSOR_OVERHEAD: u32 = 64;
+const CURSOR_OVERHEAD_BYTES: u32 = 64;
 
 /// The body of a LIST request: page limit u32, credit u16, reserved u16, prefix (u32 length),
 /// cursor (u32 length), then the bytes of prefix and cursor.
@@ -24,14 +24,14 @@ pub struct ListBody<'a> {
     pub credit: u16,
     /// Empty for all keys.
     pub prefix: &'a [u8],
-    /// From the previous page; empty to start.
+    /// The cursor of the previous page; empty to start a listing.
     pub cursor: &'a [u8],
 }
 
 impl<'a> ListBody<'a> {
     /// Longest cursor that a node accepts.
     pub(crate) fn max_cursor_bytes(limits: &Limits) -> u32 {
-        limits.max_key.saturating_add(CURSOR_OVERHEAD)
+        limits.max_key.saturating_add(CURSOR_OVERHEAD_BYTES)
     }
 
     pub fn write(&self, body: &mut Vec<u8>) {
@@ -77,9 +77,9 @@ pub struct ListEntry<'a> {
     pub key: &'a [u8],
     /// Number of siblings that have a value.
     pub siblings: u16,
-    /// Total length of their values.
+    /// Total length of the siblings' values.
     pub bytes: u64,
-    /// Timestamp of the latest one.
+    /// Timestamp of the latest sibling.
     pub hlc: Hlc,
 }
 

@@ -171,7 +171,7 @@ impl<'a> MultiGetWriter<'a> {
 pub struct MultiGetResult<'a> {
     /// Position of the key in the request.
     pub index: u16,
-    /// Without siblings if the key has no value.
+    /// The reply has no siblings if the key has no value.
     pub result: Result<GetReply<'a>, ErrorCode>,
 }
 
@@ -189,7 +189,7 @@ impl<'a> MultiGetResults<'a> {
         Ok(Self { reader, remaining })
     }
 
-    fn read(&mut self) -> Result<MultiGetResult<'a>, DecodeError> {
+    fn read_result(&mut self) -> Result<MultiGetResult<'a>, DecodeError> {
         let (Some(index), Some(status)) = (self.reader.u16(), self.reader.u16()) else {
             return Err(DecodeError::Truncated("result"));
         };
@@ -210,7 +210,7 @@ impl<'a> Iterator for MultiGetResults<'a> {
             self.reader = Reader::new(&[]);
             return (trailing > 0).then_some(Err(DecodeError::Trailing(trailing)));
         }
-        let entry = self.read();
+        let entry = self.read_result();
         self.remaining = if entry.is_ok() { self.remaining - 1 } else { 0 };
         if entry.is_err() {
             self.reader = Reader::new(&[]);

@@ -8,15 +8,15 @@ use super::{DecodeError, expect_end, read_u16_bytes, write_u16_bytes};
 /// Flags, timestamp and length of a sibling.
 const SIBLING_HEADER_BYTES: usize = 1 + 8 + 4;
 /// Flag of a sibling that is a deletion.
-const TOMBSTONE: u8 = 1;
+const FLAG_TOMBSTONE: u8 = 1;
 /// Flag of a sibling whose expiry follows its timestamp.
-const EXPIRES: u8 = 2;
+const FLAG_EXPIRES: u8 = 2;
 
 /// One of the values of a key, borrowed from a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplySibling<'a> {
     pub hlc: Hlc,
-    /// Whether it is a deletion, concurrent with the other siblings.
+    /// Whether the sibling is a deletion, concurrent with the other siblings.
     pub tombstone: bool,
     pub expiry: Expiry,
     pub value: &'a [u8],
@@ -26,15 +26,15 @@ impl<'a> ReplySibling<'a> {
     fn read(reader: &mut Reader<'a>) -> Option<Self> {
         let flags = reader.u8()?;
         let hlc = Hlc(reader.u64()?);
-        let expiry = if flags & EXPIRES != 0 { Expiry(reader.u64()?) } else { Expiry::NEVER };
+        let expiry = if flags & FLAG_EXPIRES != 0 { Expiry(reader.u64()?) } else { Expiry::NEVER };
         let len = usize::try_from(reader.u32()?).ok()?;
         let value = reader.take(len)?;
-        Some(Self { hlc, tombstone: flags & TOMBSTONE != 0, expiry, value })
+        Some(Self { hlc, tombstone: flags & FLAG_TOMBSTONE != 0, expiry, value })
     }
 }
 
-/// Encodes the body of a GET reply: count u16; per sibling flags u8 (1 tombstone, 2 expires), hlc u64,
-/// expiry u64 if flagged, value (u32 length, bytes); causal context (u16 length, bytes).
+/// Encodes the body of a GET reply: count u16; per sibling flags u8 (1 tombstone, 2 expires), hlc
+/// u64, expiry u64 if flagged, value (u32 length, bytes); causal context (u16 length, bytes).
 ///
 /// ```
 /// use coronet_net::codec::{GetReply, GetReplyWriter, ReplySibling};
@@ -42,7 +42,8 @@ impl<'a> ReplySibling<'a> {
 ///
 /// let mut body = Vec::new();
 /// let mut reply = GetReplyWriter::new(&mut body);
-/// let (hlc, expiry) = (Hlc(1), Expiry::NEVER);
+/// let hlc = Hlc(1);
+/// let expiry = Expiry::NEVER;
 /// reply.push(ReplySibling { hlc, tombstone: false, expiry, value: b"v" });
 /// reply.finish(|context| context.extend_from_slice(b"opaque"));
 /// let decoded = GetReply::decode(&body).unwrap();
@@ -73,8 +74,8 @@ impl<'a> GetReplyWriter<'a> {
         self.count += 1;
         self.body.reserve(SIBLING_HEADER_BYTES + len);
         let expires = sibling.expiry != Expiry::NEVER;
-        let flags = if sibling.tombstone { TOMBSTONE } else { 0 };
-        self.body.push(flags | if expires { EXPIRES } else { 0 });
+        let flags = if sibling.tombstone { FLAG_TOMBSTONE } else { 0 };
+        self.body.push(flags | if expires { FLAG_EXPIRES } else { 0 });
         self.body.extend_from_slice(&sibling.hlc.0.to_le_bytes());
         if expires {
             self.body.extend_from_slice(&sibling.expiry.0.to_le_bytes());
@@ -110,10 +111,10 @@ impl<'a> GetReply<'a> {
 
     /// Decodes the front of a longer body.
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        let count = reader.u16().ok_or(DecodeError::Truncated("number of versions"))?;
+        let count = reader.u16().ok_or(DecodeError::Truncated("number of siblings"))?;
         let start = reader.rest();
         for _ in 0..count {
-            ReplySibling::read(reader).ok_or(DecodeError::Truncated("version"))?;
+            ReplySibling::read(reader).ok_or(DecodeError::Truncated("sibling"))?;
         }
         let siblings = &start[..start.len() - reader.len()];
         let context = read_u16_bytes(reader, "context")?;

@@ -30,7 +30,7 @@ pub struct PutBody<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeleteBody<'a> {
     pub key: &'a [u8],
-    /// As in [`PutBody`].
+    /// Causal context of the client's last read or write of the key; empty for a blind delete.
     pub context: &'a [u8],
 }
 
@@ -50,7 +50,7 @@ pub enum Request<'a> {
     List(ListBody<'a>),
     /// Empty body.
     Stats,
-    /// Body: as of GET.
+    /// Body: key (u32 length, bytes).
     Route {
         key: &'a [u8],
     },

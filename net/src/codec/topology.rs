@@ -10,7 +10,7 @@ use super::{DecodeError, expect_end, read_u16_bytes, write_u16_bytes};
 pub struct TopologyNode {
     /// Identity of the node; survives a change of address.
     pub id: NodeId,
-    /// Whether the replying node can reach it.
+    /// Whether the replying node can reach this member.
     pub alive: bool,
     /// Number of data cores.
     pub cores: u16,
@@ -20,28 +20,28 @@ pub struct TopologyNode {
     pub rack: String,
 }
 
-/// The body of a TOPOLOGY reply: replicas u8; standalone u8; nodes u16, each id u128, alive u8, cores u16, address
-/// and rack (u16 length, UTF-8); table (u32 length, bytes); missing nodes u16, each an address (u16
-/// length, UTF-8).
+/// The body of a TOPOLOGY reply: replicas u8; standalone u8; nodes u16, each id u128, alive u8,
+/// cores u16, address and rack (u16 length, UTF-8); placement table (u32 length, bytes); missing
+/// nodes u16, each an address (u16 length, UTF-8).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TopologyReply {
     /// Replicas of a partition.
     pub replicas: u8,
-    /// No node can join: this one serves everything for good, and requests need no routing.
+    /// A standalone node serves all partitions, so requests need no routing.
     pub is_standalone: bool,
-    /// Ordered by id.
+    /// All known members, ordered by id.
     pub nodes: Vec<TopologyNode>,
     /// Encoded [`PlacementTable`](coronet_ring::PlacementTable); empty until the nodes of a new
     /// cluster have all found each other.
     pub table: Vec<u8>,
-    /// Addresses for other nodes of the initial nodes that have not joined yet.
+    /// Peer addresses of the initial nodes that have not joined yet.
     pub missing: Vec<String>,
 }
 
 impl TopologyReply {
     pub fn write(&self, body: &mut Vec<u8>) {
         body.extend_from_slice(&[self.replicas, u8::from(self.is_standalone)]);
-        body.extend_from_slice(&(self.nodes.len() as u16).to_le_bytes()); // far fewer
+        body.extend_from_slice(&(self.nodes.len() as u16).to_le_bytes()); // at most 4096 nodes
         for node in &self.nodes {
             body.extend_from_slice(&node.id.0.to_le_bytes());
             body.push(u8::from(node.alive));
@@ -51,7 +51,7 @@ impl TopologyReply {
         }
         body.extend_from_slice(&(self.table.len() as u32).to_le_bytes());
         body.extend_from_slice(&self.table);
-        body.extend_from_slice(&(self.missing.len() as u16).to_le_bytes()); // far fewer
+        body.extend_from_slice(&(self.missing.len() as u16).to_le_bytes()); // at most 4096 nodes
         for address in &self.missing {
             write_u16_bytes(body, |body| body.extend_from_slice(address.as_bytes()));
         }

@@ -11,7 +11,7 @@ pub enum TraceAction {
     Start = 1,
     /// Takes the oldest records.
     Read = 2,
-    /// Takes the oldest records and ends the recording; the others count as dropped.
+    /// Takes the oldest records and ends the recording; the remaining records count as dropped.
     Stop = 3,
 }
 
@@ -46,7 +46,7 @@ impl TraceRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum TracedOp {
-    /// Also each key of a MULTI_GET.
+    /// A GET, or one key of a MULTI_GET.
     Get = 1,
     Put = 2,
     Delete = 3,
@@ -56,9 +56,9 @@ pub enum TracedOp {
 /// One request. The fields are encoded in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceRecord {
-    /// Since the start of the recording.
+    /// Time since the start of the recording.
     pub micros: u64,
-    /// Equal for equal keys. For a LIST: of its cursor, or of its prefix without a cursor.
+    /// Seeded hash of the key. A LIST hashes its cursor, or its prefix if it has no cursor.
     pub key_id: u64,
     pub key_bytes: u32,
     /// PUT: bytes of the value. LIST: most keys in the reply. Otherwise 0.

@@ -13,7 +13,7 @@ use crate::op::Op;
 pub const HEADER_BYTES: usize = 40;
 
 /// The checksum covers the frame from this offset: everything after length and checksum.
-pub(crate) const CHECKED_FROM: usize = 8;
+pub(crate) const CHECKSUM_START_OFFSET: usize = 8;
 
 /// Start of every header, the same in both directions. No version may change it.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
@@ -62,7 +62,7 @@ const _: () = assert!(size_of::<WireReply>() == HEADER_BYTES);
 pub struct RequestHeader {
     pub op: Op,
     pub flags: RequestFlags,
-    /// Chosen by the client and repeated in the reply. Reusable once the request is answered.
+    /// Chosen by the client and repeated in the reply. Reusable after the last reply frame.
     pub request_id: u64,
     /// Time left until the client's deadline, in microseconds; 0 for the node's default.
     pub deadline_us: u32,
@@ -133,7 +133,7 @@ pub struct ReplyHeader {
     pub partition: PartitionId,
     /// Replicas that had responded when the reply was sent.
     pub acks: u8,
-    /// Distinct racks of those replicas.
+    /// Distinct racks of the responding replicas.
     pub racks: u8,
     pub status: Status,
     /// The core that owns the key, or [`CoreId::ANY`].

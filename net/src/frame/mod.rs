@@ -13,7 +13,7 @@
 //! * a frame longer than the reader's limit is refused before the reader buffers it;
 //! * after a bad length or checksum the next frame cannot be found, and the connection must be
 //!   closed ([`FrameError::is_fatal`]);
-//! * any later error is answered under the request's id, and the connection stays usable.
+//! * any later error is reported under the request's id, and the connection stays usable.
 
 mod flags;
 mod header;

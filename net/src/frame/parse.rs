@@ -7,7 +7,8 @@ use zerocopy::FromBytes;
 use super::TOKEN_BYTES;
 use super::flags::{Consistency, DIRECTION_REPLY, Quorum, RequestFlags};
 use super::header::{
-    CHECKED_FROM, HEADER_BYTES, ReplyHeader, RequestHeader, WirePrefix, WireReply, WireRequest,
+    CHECKSUM_START_OFFSET, HEADER_BYTES, ReplyHeader, RequestHeader, WirePrefix, WireReply,
+    WireRequest,
 };
 use crate::error::ErrorCode;
 use crate::op::Op;
@@ -34,7 +35,7 @@ pub enum FrameError {
     /// Shorter than a header or longer than the limit. Fatal: the next frame cannot be found.
     #[error("frame has {len} bytes, allowed are {HEADER_BYTES} to {limit}")]
     Length {
-        /// Length field included.
+        /// Length of the frame, length field included.
         len: u64,
         limit: u32,
     },
@@ -216,7 +217,7 @@ impl<'a> IntactFrame<'a> {
         let Ok((prefix, _)) = WirePrefix::ref_from_prefix(bytes) else {
             return Err(FrameError::Length { len, limit: max_frame });
         };
-        if crc32c::crc32c(&bytes[CHECKED_FROM..]) != prefix.crc.get() {
+        if crc32c::crc32c(&bytes[CHECKSUM_START_OFFSET..]) != prefix.crc.get() {
             return Err(FrameError::Checksum);
         }
         let frame = IntactFrame { bytes, prefix };

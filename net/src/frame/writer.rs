@@ -3,7 +3,7 @@
 use coronet_ring::KeyspaceId;
 use zerocopy::IntoBytes;
 
-use super::header::{CHECKED_FROM, HEADER_BYTES, ReplyHeader, RequestHeader};
+use super::header::{CHECKSUM_START_OFFSET, HEADER_BYTES, ReplyHeader, RequestHeader};
 use super::{RequestFlags, TOKEN_BYTES};
 
 /// Builds one frame in place at the end of a buffer.
@@ -29,8 +29,8 @@ pub struct FrameWriter<'a> {
 }
 
 impl<'a> FrameWriter<'a> {
-    /// Starts a request. Sets the flags TOKEN, FIRST_ATTEMPT, EXPIRY and KEYSPACE to match `token` and
-    /// the header.
+    /// Starts a request. Sets the flags TOKEN, FIRST_ATTEMPT, EXPIRY and KEYSPACE to match `token`
+    /// and the header.
     pub fn request(
         out: &'a mut Vec<u8>,
         header: &RequestHeader,
@@ -64,7 +64,6 @@ impl<'a> FrameWriter<'a> {
         Self { out, start, is_finished: false }
     }
 
-    /// Starts a reply.
     #[inline]
     pub fn reply(out: &'a mut Vec<u8>, header: &ReplyHeader) -> Self {
         let start = out.len();
@@ -106,8 +105,8 @@ impl<'a> FrameWriter<'a> {
     #[inline]
     pub fn finish(self) -> usize {
         let frame = &mut self.out[self.start..];
-        let crc = crc32c::crc32c(&frame[CHECKED_FROM..]);
-        frame[4..CHECKED_FROM].copy_from_slice(&crc.to_le_bytes());
+        let crc = crc32c::crc32c(&frame[CHECKSUM_START_OFFSET..]);
+        frame[4..CHECKSUM_START_OFFSET].copy_from_slice(&crc.to_le_bytes());
         self.finish_without_checksum()
     }
 

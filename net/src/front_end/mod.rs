@@ -1,13 +1,13 @@
 //! Front ends: other protocols for clients, translated to and from the binary one.
 //!
-//! A [`FrontEnd`] belongs to one connection. It turns the client's bytes into request frames, which the
-//! node executes like those of any client, and the node's reply frames into the client's protocol. So
-//! there is one implementation of reads, writes, limits and errors. It has no sockets, clocks or
-//! randomness.
+//! A [`FrontEnd`] belongs to one connection. It turns the client's bytes into request frames, which
+//! the node executes like those of any client, and the node's reply frames into the client's
+//! protocol. So there is one implementation of reads, writes, limits and errors. It has no sockets,
+//! clocks or randomness.
 //!
-//! * The node answers in any order; [`queue`] restores the order that these protocols promise.
-//! * A request waits for an earlier one with the same key if one of them is a write, because pipelined
-//!   requests take effect in their order. Others run at the same time.
+//! * The node replies in any order; [`queue`] restores the order that these protocols promise.
+//! * A request waits for an earlier one with the same key if one of them is a write, because
+//!   pipelined requests take effect in their order. Others run at the same time.
 //! * Lengths are checked before the bytes are buffered. Replies that wait for earlier ones count as
 //!   output, so a client that does not read them is stopped.
 
@@ -25,8 +25,8 @@ use crate::limits::Limits;
 use http::HttpConnection;
 use resp::RespConnection;
 
-/// Requests that are translated before the first is executed.
-const GROUP_REQUESTS: usize = 16;
+/// Most requests that are translated before the first is executed.
+const MAX_GROUP_REQUESTS: usize = 16;
 
 /// Larger buffers are freed once they are empty.
 const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
@@ -34,12 +34,12 @@ const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FrontEndProtocol {
     Http,
-    /// The protocols of Redis.
+    /// RESP2 and RESP3, the protocols of Redis.
     Resp,
 }
 
 impl FrontEndProtocol {
-    /// For the operator.
+    /// The name of the protocol's port in operator messages.
     pub fn port_name(self) -> &'static str {
         match self {
             FrontEndProtocol::Http => "HTTP port",
@@ -57,7 +57,7 @@ impl fmt::Display for FrontEndProtocol {
     }
 }
 
-/// What a front end has to know of its node.
+/// The node's settings that a front end depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct FrontEndConfig {
     pub limits: Limits,
@@ -65,17 +65,17 @@ pub struct FrontEndConfig {
     pub partitions: u32,
 }
 
-/// The circumstances in which requests are read.
+/// The node's state at the time requests are read.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadContext {
     /// Microseconds since the Unix epoch.
     pub now: u64,
-    /// The node applies the writes of a connection to one key in the order of their frames, because no
-    /// other node takes part.
+    /// The node applies the writes of a connection to one key in the order of their frames, because
+    /// no other node takes part.
     pub writes_are_ordered: bool,
 }
 
-/// What became of the front of the input.
+/// The result of translating the first request of the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Consumed {
     /// A request of this length was translated or refused.
@@ -86,7 +86,7 @@ enum Consumed {
     Blocked,
 }
 
-/// Idempotency tokens for writes, so that a node can have another replica repeat them.
+/// Generates idempotency tokens, so that the coordinator can retry a write on another replica.
 #[derive(Debug, Clone, Copy)]
 struct TokenSource {
     seed: [u64; 2],
@@ -122,7 +122,7 @@ pub struct FrontEnd {
 }
 
 impl FrontEnd {
-    /// `seed`: random, for the idempotency tokens of this connection.
+    /// `seed` must be random: the idempotency tokens of this connection derive from it.
     pub fn new(protocol: FrontEndProtocol, config: FrontEndConfig, seed: [u64; 2]) -> Self {
         let tokens = TokenSource { seed };
         let connection = match protocol {
@@ -138,12 +138,12 @@ impl FrontEnd {
         }
     }
 
-    /// Translates requests from the front of `input` and returns their length. The next call must pass
-    /// the rest and what has arrived since.
+    /// Translates requests from the front of `input` and returns their length. The next call must
+    /// pass the rest and what has arrived since.
     pub fn read_requests(&mut self, input: &[u8], context: ReadContext) -> usize {
         let mut at = 0;
         self.has_partial_request = false;
-        for _ in 0..GROUP_REQUESTS {
+        for _ in 0..MAX_GROUP_REQUESTS {
             let rest = &input[at..];
             if rest.is_empty() || self.is_blocked {
                 break;
@@ -181,7 +181,8 @@ impl FrontEnd {
         !self.frames.is_empty()
     }
 
-    /// Takes the translated requests; [`Self::return_frames`] returns those that the node did not take.
+    /// Takes the translated requests; [`Self::return_frames`] returns those that the node did not
+    /// take.
     pub fn take_frames(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.frames)
     }
@@ -244,7 +245,7 @@ impl FrontEnd {
         self.output.clear();
     }
 
-    /// Whether the connection ends once the requests so far are answered.
+    /// Whether the connection ends after the replies to the requests read so far.
     pub fn is_closed(&self) -> bool {
         match &self.connection {
             Connection::Http(http) => http.is_closed(),

@@ -1,10 +1,11 @@
-//! Puts replies in the order of their requests, and keeps requests for one key in order.
+//! Orders replies like their requests, and serializes conflicting requests for one key.
 
 use std::collections::{BTreeMap, VecDeque, btree_map};
 
-use super::GROUP_REQUESTS;
+use super::MAX_GROUP_REQUESTS;
 
-/// The requests of a connection without a complete reply, and the replies that wait for earlier ones.
+/// The requests of a connection without a complete reply, and the replies that wait for earlier
+/// ones.
 #[derive(Debug)]
 pub(super) struct ReplyQueue<T> {
     /// Id of the first entry; the others follow without gaps.
@@ -68,7 +69,7 @@ impl<T> ReplyQueue<T> {
         }
     }
 
-    /// Completes a request: encodes its reply to `output`, or keeps it until the earlier ones are
+    /// Completes a request: encodes its reply to `output`, or buffers it until the earlier ones are
     /// complete.
     pub(super) fn finish(
         &mut self,
@@ -119,22 +120,22 @@ pub(super) enum KeyUse {
     Update,
 }
 
-/// The keys of unanswered requests. A node may execute the requests of a connection in any order, but
+/// The keys of pending requests. A node may execute the requests of a connection in any order, but
 /// a client that pipelines a write and a read of one key expects to read what it has written.
 ///
-/// Uses of different kinds wait for each other, so those of one key at the same time are of one kind.
+/// Uses of different kinds wait for each other, so all concurrent uses of a key have one kind.
 #[derive(Debug, Default)]
 pub(super) struct KeysInUse {
-    /// Hashes of the keys of up to one group of reads. Most are answered at once and in order, and
-    /// need no search.
+    /// Key hashes of up to one group of reads. Most reads complete at once and in order, so their
+    /// removal needs no search.
     reads: VecDeque<u64>,
-    /// For the hash of each key: the number of further requests that use it.
+    /// The kind of use and the number of requests, by key hash, for all requests not in `reads`.
     others: BTreeMap<u64, (KeyUse, u32)>,
 }
 
 impl KeysInUse {
-    /// Whether a request must wait for an earlier one with the same key. Single writes need not wait
-    /// for each other if the node keeps their order.
+    /// Whether a request must wait for an earlier one with the same key. Single writes need not
+    /// wait for each other if the node preserves their order.
     pub(super) fn has_conflict(
         &self,
         hash: u64,
@@ -151,9 +152,9 @@ impl KeysInUse {
         })
     }
 
-    /// The request must have no conflict.
+    /// Registers a request's use of a key. The request must have no conflict.
     pub(super) fn add(&mut self, hash: u64, key_use: KeyUse) {
-        if key_use == KeyUse::Read && self.reads.len() < GROUP_REQUESTS {
+        if key_use == KeyUse::Read && self.reads.len() < MAX_GROUP_REQUESTS {
             return self.reads.push_back(hash);
         }
         self.others.entry(hash).or_insert((key_use, 0)).1 += 1;
@@ -214,8 +215,8 @@ mod tests {
     #[test]
     fn key_is_in_use_until_its_last_request_ends() {
         let mut keys = KeysInUse::default();
-        (0..=GROUP_REQUESTS).for_each(|_| keys.add(7, KeyUse::Read));
-        (0..GROUP_REQUESTS).for_each(|_| keys.remove(7));
+        (0..=MAX_GROUP_REQUESTS).for_each(|_| keys.add(7, KeyUse::Read));
+        (0..MAX_GROUP_REQUESTS).for_each(|_| keys.remove(7));
         assert!(keys.has_conflict(7, KeyUse::Write, true));
         keys.remove(7);
         assert!(!keys.has_conflict(7, KeyUse::Write, true));

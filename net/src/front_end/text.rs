@@ -1,4 +1,4 @@
-//! Forms of values that clients type.
+//! Text encodings of quorums, causal contexts, cursors and numbers.
 
 use base64::Engine;
 use base64::display::Base64Display;
@@ -7,10 +7,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::Quorum;
 
-/// Of causal contexts and cursors, which have to fit into URLs.
-const OPAQUE: GeneralPurpose = URL_SAFE_NO_PAD;
+/// Encodes causal contexts and cursors, which must be safe in URLs.
+const OPAQUE_ENCODING: GeneralPurpose = URL_SAFE_NO_PAD;
 
-/// `one`, `quorum`, `all` or a number of replicas.
+/// Parses `one`, `quorum`, `all` or a number of replicas.
 pub(super) fn parse_quorum(text: &str) -> Option<Quorum> {
     match text {
         "one" => Some(Quorum(1)),
@@ -21,18 +21,18 @@ pub(super) fn parse_quorum(text: &str) -> Option<Quorum> {
 }
 
 pub(super) fn encode_opaque(bytes: &[u8]) -> impl std::fmt::Display {
-    Base64Display::new(bytes, &OPAQUE)
+    Base64Display::new(bytes, &OPAQUE_ENCODING)
 }
 
 pub(super) fn decode_opaque(text: impl AsRef<[u8]>) -> Option<Vec<u8>> {
-    OPAQUE.decode(text).ok()
+    OPAQUE_ENCODING.decode(text).ok()
 }
 
 /// Like [`encode_opaque`], without the formatting machinery.
 pub(super) fn write_opaque(out: &mut Vec<u8>, bytes: &[u8]) {
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
-    let len = OPAQUE.encode_slice(bytes, &mut out[start..]).unwrap_or_default();
+    let len = OPAQUE_ENCODING.encode_slice(bytes, &mut out[start..]).unwrap_or_default();
     out.truncate(start + len);
 }
 

@@ -16,7 +16,7 @@ use crate::frame::Parsed;
 /// Length of a frame before its body.
 pub const FRAME_HEADER_BYTES: usize = 12;
 /// The CRC covers the frame from this offset.
-const CHECKED_FROM: usize = 8;
+const CHECKSUM_START_OFFSET: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
@@ -41,9 +41,9 @@ impl FrameKind {
 /// Totals since the link was opened, reported by the node that receives the batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Credit {
-    /// Bytes of requests that it has processed.
+    /// Bytes of requests that the receiver has processed.
     pub processed: u64,
-    /// Bytes that it has read from the connection, incomplete frames included.
+    /// Bytes that the receiver has read from the connection, incomplete frames included.
     pub received: u64,
 }
 
@@ -106,7 +106,7 @@ impl<'a> Frame<'a> {
             return Ok(Parsed::Incomplete { need: consumed });
         };
         let crc = u32::from_le_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]);
-        if crc32c::crc32c(&bytes[CHECKED_FROM..]) != crc {
+        if crc32c::crc32c(&bytes[CHECKSUM_START_OFFSET..]) != crc {
             return Err(PeerFrameError::Checksum);
         }
         let kind = FrameKind::from_u8(kind).ok_or(PeerFrameError::Kind(kind))?;
@@ -130,7 +130,7 @@ fn header_check(header: &[u8; FRAME_HEADER_BYTES]) -> [u8; 2] {
 
 fn begin_frame(kind: FrameKind, into: &mut Vec<u8>) -> usize {
     let start = into.len();
-    into.extend_from_slice(&[0; CHECKED_FROM]);
+    into.extend_from_slice(&[0; CHECKSUM_START_OFFSET]);
     into.extend_from_slice(&[PEER_VERSION, kind as u8, 0, 0]);
     start
 }
@@ -147,9 +147,10 @@ pub fn finish_frame(into: &mut [u8], start: usize) {
     let len = frame.len() as u32;
     frame[..4].copy_from_slice(&len.to_le_bytes());
     let check = frame.first_chunk().map(header_check);
-    frame[CHECKED_FROM + 2..FRAME_HEADER_BYTES].copy_from_slice(&check.unwrap_or_default());
-    let crc = crc32c::crc32c(&frame[CHECKED_FROM..]);
-    frame[4..CHECKED_FROM].copy_from_slice(&crc.to_le_bytes());
+    frame[CHECKSUM_START_OFFSET + 2..FRAME_HEADER_BYTES]
+        .copy_from_slice(&check.unwrap_or_default());
+    let crc = crc32c::crc32c(&frame[CHECKSUM_START_OFFSET..]);
+    frame[4..CHECKSUM_START_OFFSET].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// The messages in the body of a batch. Ends at the first truncated one.

@@ -43,7 +43,7 @@ pub enum PeerMessage {
     Response { rpc_id: u64, response: ReplicaResponse },
     /// An encoded [`gossip`](coronet_ring::gossip) message.
     Gossip(Vec<u8>),
-    /// For the [`topology log`](coronet_ring::topology::log) of the receiver.
+    /// An encoded message for the receiver's [`topology log`](coronet_ring::topology::log).
     TopologyLog(Vec<u8>),
 }
 
@@ -87,7 +87,7 @@ const LAST_RESORT: u8 = 2;
 const EXPIRY: u8 = 128;
 const IF_UNCHANGED: u8 = 129;
 
-/// Of `timeout_us` in an encoded request: behind kind, `rpc_id` and `topology`.
+/// Offset of `timeout_us` in an encoded request: after kind, `rpc_id` and `topology`.
 const TIMEOUT_OFFSET: usize = 1 + 8 + 8;
 
 /// Errors of replicas, indexed by their number on the wire.

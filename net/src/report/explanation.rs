@@ -13,11 +13,11 @@ pub struct Explanation {
     /// The node that has received the request.
     pub node: String,
     pub op: String,
-    /// Of the placement table.
+    /// Epoch of the node's placement table.
     pub epoch: u64,
     /// R or W, N and the quorum mode.
     pub quorum: String,
-    /// For each key, in the order in which the coordinator prefers them.
+    /// The replicas of each key, in the coordinator's order of preference.
     pub replicas: Vec<ExplainedReplica>,
     pub steps: Vec<Step>,
     /// The causal context of the reply, as `actor:counter` for each entry of its version vector.
@@ -39,9 +39,10 @@ pub struct ExplainedReplica {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Step {
-    /// Since the arrival of the request.
+    /// Time since the arrival of the request.
     pub micros: u64,
-    /// `forward`, `local`, `request`, `hedge`, `response`, `failure`, `repair`, `hint` or `omitted`.
+    /// `forward`, `local`, `request`, `hedge`, `response`, `failure`, `repair`, `hint` or
+    /// `omitted`.
     pub event: String,
     pub node: String,
     pub detail: String,

@@ -23,7 +23,7 @@ pub struct NodeStatus {
     pub most_read: Vec<HotKey>,
     pub most_written: Vec<HotKey>,
     pub largest_values: Vec<LargeValue>,
-    /// The newest first.
+    /// Recent slow requests, newest first.
     pub slow_requests: Vec<SlowRequest>,
 }
 
@@ -49,7 +49,7 @@ pub struct RingStatus {
 #[serde(default)]
 pub struct MemberStatus {
     pub node: String,
-    /// Of the binary protocol.
+    /// Client address for the binary protocol.
     pub address: String,
     pub rack: String,
     pub reachable: bool,
@@ -62,9 +62,9 @@ pub struct MemberStatus {
 #[serde(default)]
 pub struct OpStatus {
     pub op: String,
-    /// Since the start.
+    /// Requests since the node started.
     pub total: u64,
-    /// Since the start.
+    /// Failed requests since the node started.
     pub errors: u64,
     pub per_second: f64,
     pub p50_micros: u64,
@@ -77,15 +77,15 @@ pub struct OpStatus {
 pub struct HintStatus {
     pub target: String,
     pub hints: u64,
-    /// Since the node last had none for the target, or since its start.
+    /// Time since the node last had no hints for the target, or since the node started.
     pub age_seconds: u64,
 }
 
-/// Anti-entropy, for the pairs of replicas that the node compares.
+/// Anti-entropy progress for the pairs of replicas that the node compares.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RepairStatus {
-    /// Since the start of the last round that found all replicas equal; `None` before there is one.
+    /// Time since the start of the last round that found all replicas equal; `None` until then.
     pub lag_seconds: Option<u64>,
     pub progress_percent: u64,
     pub keys_repaired: u64,
@@ -99,7 +99,7 @@ pub struct KeyspaceStatus {
     pub memtable_bytes: u64,
     pub table_bytes: u64,
     pub compaction_debt_bytes: u64,
-    /// Of SSTables, since the start.
+    /// Counts SSTable writes since the node started.
     pub write_amplification: f64,
 }
 
@@ -108,7 +108,7 @@ pub struct KeyspaceStatus {
 pub struct HotKey {
     pub keyspace: String,
     pub key: String,
-    /// Estimated from a sample.
+    /// Request rate, estimated from a sample.
     pub per_second: f64,
     pub p99_micros: u64,
 }
@@ -130,6 +130,6 @@ pub struct SlowRequest {
     pub key: String,
     pub result: String,
     pub micros: u64,
-    /// Requests that arrived and were answered together; `key` is that of the first.
+    /// Number of requests that arrived and completed together; `key` belongs to the first.
     pub requests: u64,
 }

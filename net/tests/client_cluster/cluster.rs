@@ -14,7 +14,7 @@ const REPLICAS: u8 = 2;
 
 /// What a node does with a request.
 pub enum Action {
-    /// Replies to a GET with the value `v`, and that anything else was written.
+    /// Replies to a GET with the value `v` and acknowledges any other request as a write.
     Serve,
     /// Replies with this body.
     Reply(Vec<u8>),
@@ -60,7 +60,7 @@ impl Cluster {
                         if matches!(action, Action::Disconnect) {
                             return;
                         }
-                        perform(action, &mut conn, &request).await;
+                        perform_action(action, &mut conn, &request).await;
                     }
                 }
             };
@@ -74,7 +74,7 @@ impl Cluster {
     /// Makes all nodes announce this epoch and report the nodes in `dead` as unreachable.
     pub fn announce(&self, epoch: u64, dead: &[usize]) {
         let mut encoded = Vec::new();
-        table(epoch, self.nodes.len()).encode(&mut encoded);
+        placement_table(epoch, self.nodes.len()).encode(&mut encoded);
         let nodes = self.nodes.iter().enumerate().map(|(at, node)| TopologyNode {
             id: NodeId(at as u128),
             alive: !dead.contains(&at),
@@ -125,7 +125,7 @@ impl Cluster {
     }
 }
 
-async fn perform(action: Action, conn: &mut FakeConn, request: &ReceivedRequest) {
+async fn perform_action(action: Action, conn: &mut FakeConn, request: &ReceivedRequest) {
     match action {
         Action::Serve if request.header.op == Op::Get => conn.reply_value(request, b"v").await,
         Action::Serve => conn.reply_written(request).await,
@@ -135,7 +135,7 @@ async fn perform(action: Action, conn: &mut FakeConn, request: &ReceivedRequest)
     }
 }
 
-fn table(epoch: u64, count: usize) -> PlacementTable {
+fn placement_table(epoch: u64, count: usize) -> PlacementTable {
     let placed = (0..count).map(|at| PlacedNode {
         id: NodeId(at as u128),
         rack: format!("rack {at}"),
@@ -146,7 +146,7 @@ fn table(epoch: u64, count: usize) -> PlacementTable {
 
 /// Indexes of the nodes that hold a key, in order of preference.
 pub fn replicas(key: &[u8], count: usize) -> Vec<usize> {
-    let table = table(1, count);
+    let table = placement_table(1, count);
     let map = PartitionMap::new(PARTITIONS, 1).unwrap();
     table.preference_list(map.partition_of(key), 2).iter().map(|id| id.0 as usize).collect()
 }

@@ -43,7 +43,7 @@ async fn reply_with_newer_epoch_triggers_a_topology_refresh() {
     }
     client.get(b"k").await.unwrap();
     assert_eq!(cluster.log.lock().unwrap().last().unwrap().1.header.epoch, Epoch(2));
-    // An older epoch does not replace it.
+    // An older epoch does not replace the cached topology.
     cluster.announce(1, &[]);
     client.topology().await.unwrap();
     assert_eq!(epoch(&client), Epoch(2));

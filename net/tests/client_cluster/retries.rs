@@ -10,13 +10,13 @@ use crate::cluster::{Action, Cluster, key_at};
 use crate::fake::{NodeConfig, ReceivedRequest};
 
 /// Node 0 loses every request.
-fn breaks(at: usize, _: &ReceivedRequest) -> Action {
+fn disconnect_node_0(at: usize, _: &ReceivedRequest) -> Action {
     if at == 0 { Action::Disconnect } else { Action::Serve }
 }
 
 #[tokio::test]
 async fn lost_write_is_retried_on_the_next_replica_with_its_token() {
-    let cluster = Cluster::start(3, breaks).await;
+    let cluster = Cluster::start(3, disconnect_node_0).await;
     let stored = cluster.connect(1).await.put(&key_at(&[0, 2], 3), b"v").await.unwrap();
     assert_eq!(stored.info.node, NodeId(2));
     let log = cluster.log.lock().unwrap();
@@ -28,8 +28,8 @@ async fn lost_write_is_retried_on_the_next_replica_with_its_token() {
 }
 
 #[tokio::test]
-async fn retry_has_no_time_from_the_future_of_its_node() {
-    let cluster = Cluster::start(2, breaks).await;
+async fn retry_caps_first_attempt_at_the_clock_of_its_node() {
+    let cluster = Cluster::start(2, disconnect_node_0).await;
     let config = cluster.nodes[0].config();
     cluster.nodes[0].set_config(NodeConfig { wall_micros: 900_000_000, ..config });
     cluster.connect(0).await.put(&key_at(&[0], 2), b"v").await.unwrap();

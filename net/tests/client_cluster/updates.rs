@@ -20,8 +20,8 @@ struct Register {
 }
 
 impl Register {
-    /// The body of the reply.
-    fn serve(&mut self, request: &ReceivedRequest) -> Vec<u8> {
+    /// Executes a request and returns the body of its reply.
+    fn serve_request(&mut self, request: &ReceivedRequest) -> Vec<u8> {
         let mut body = Vec::new();
         if let Request::Put(put) = request.decode() {
             let seen = put.context.first().copied().unwrap_or(0);
@@ -55,7 +55,8 @@ fn union_with(byte: u8) -> impl FnMut(&[Sibling]) -> Option<Vec<u8>> {
 #[tokio::test]
 async fn concurrent_updates_merge_all_siblings() {
     let register = Mutex::new(Register::default());
-    let serve = move |_, request: &_| Action::Reply(register.lock().unwrap().serve(request));
+    let serve =
+        move |_, request: &_| Action::Reply(register.lock().unwrap().serve_request(request));
     let cluster = Cluster::start(2, serve).await;
     let client = cluster.connect(0).await;
     let found = client.update(b"k", union_with(1)).await.unwrap();
@@ -70,7 +71,7 @@ async fn concurrent_updates_merge_all_siblings() {
     // Without a merged value the key stays unchanged.
     let unchanged = client.update(b"k", |_| None).await.unwrap();
     assert_eq!(unchanged.value(), Some(&[1, 2, 3, 4][..]));
-    // Concurrent updates.
+    // Concurrent updates lose no element.
     let mut tasks = tokio::task::JoinSet::new();
     for byte in 10..18 {
         let client = client.clone();

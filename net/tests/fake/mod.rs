@@ -66,7 +66,7 @@ impl NodeConfig {
             let placed = PlacementTable::create(self.epoch, self.partitions, 1, placed).unwrap();
             let mut table = Vec::new();
             placed.encode(&mut table);
-            let address = "127.0.0.1:1".to_owned(); // a client keeps the address that it has used
+            let address = "127.0.0.1:1".to_owned(); // clients ignore this address
             let node = TopologyNode { id, alive: true, cores, address, rack };
             let nodes = vec![node];
             TopologyReply { replicas: 1, is_standalone: true, nodes, table, missing: Vec::new() }
@@ -106,7 +106,7 @@ pub struct FakeConn {
 }
 
 impl FakeConn {
-    /// Returns the next request, or `None` once the client closed the connection. Answers TOPOLOGY
+    /// Returns the next request, or `None` once the client closed the connection. Handles TOPOLOGY
     /// itself.
     pub async fn next(&mut self) -> Option<ReceivedRequest> {
         loop {
@@ -199,7 +199,7 @@ impl FakeConn {
         .await;
     }
 
-    async fn handshake(&mut self) -> bool {
+    async fn accept_handshake(&mut self) -> bool {
         let Some(request) = self.next().await else { return false };
         assert_eq!(request.header.op, Op::Hello);
         let hello = Hello::decode(&request.body).unwrap();
@@ -277,7 +277,7 @@ impl FakeNode {
                 };
                 let serve = Arc::clone(&serve);
                 let conn_task = tokio::spawn(async move {
-                    if conn.handshake().await {
+                    if conn.accept_handshake().await {
                         conn.reads = 0;
                         serve(conn).await;
                     }

@@ -27,7 +27,7 @@ pub fn total(sums: &LeafSums) -> u64 {
     sums.iter().fold(0, |sum, leaf| sum.wrapping_add(*leaf))
 }
 
-/// What `ours` has more than `theirs`, by leaf.
+/// The wrapping difference `ours - theirs` of each leaf.
 pub fn differences(ours: &LeafSums, theirs: &LeafSums) -> Box<LeafSums> {
     let difference = |leaf: usize| match leaf % 2 == 1 && seeded(Bug::LeafNotCompared) {
         true => 0,
@@ -64,7 +64,7 @@ fn hash_dot(hash: u64, dot: Dot) -> u64 {
     key_hash(&bytes)
 }
 
-/// A set of leaves.
+/// A bitmap with one bit per leaf.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LeafSet([u64; LEAVES / 64]);
 
@@ -178,7 +178,7 @@ mod tests {
         }
 
         /// The sums that are not zero.
-        fn kept_sums(&self) -> BTreeMap<u8, u64> {
+        fn incremental_sums(&self) -> BTreeMap<u8, u64> {
             let sums = self.sums.iter().filter(|(_, sum)| **sum != 0);
             sums.map(|(leaf, sum)| (*leaf, *sum)).collect()
         }
@@ -195,7 +195,7 @@ mod tests {
         }
     }
 
-    fn run(replicas: &mut [Replica; 3], at: u64, step: &Step) {
+    fn run_step(replicas: &mut [Replica; 3], at: u64, step: &Step) {
         let stored = replicas[step.replica].objects.get(&step.key).cloned();
         let object = match step.source {
             Some(source) => {
@@ -229,12 +229,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sums_kept_by_differences_equal_sums_from_scratch(steps in vec(step(), 0..40)) {
+        fn incremental_sums_equal_sums_from_scratch(steps in vec(step(), 0..40)) {
             let mut replicas = <[Replica; 3]>::default();
             for (at, step) in steps.iter().enumerate() {
-                run(&mut replicas, at as u64 + 1, step);
+                run_step(&mut replicas, at as u64 + 1, step);
                 let replica = &replicas[step.replica];
-                prop_assert_eq!(replica.kept_sums(), replica.sums_from_scratch());
+                prop_assert_eq!(replica.incremental_sums(), replica.sums_from_scratch());
             }
             // Replicas that have merged all copies of each other are equal.
             for key in 0..4 {
@@ -243,8 +243,8 @@ mod tests {
                     replicas.iter_mut().for_each(|replica| replica.store(key, merged.clone()));
                 }
             }
-            prop_assert_eq!(replicas[0].kept_sums(), replicas[1].kept_sums());
-            prop_assert_eq!(replicas[0].kept_sums(), replicas[2].kept_sums());
+            prop_assert_eq!(replicas[0].incremental_sums(), replicas[1].incremental_sums());
+            prop_assert_eq!(replicas[0].incremental_sums(), replicas[2].incremental_sums());
         }
     }
 

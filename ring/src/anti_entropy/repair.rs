@@ -13,8 +13,8 @@ use crate::coordinate::Micros;
 use crate::coordinate::message::{Durability, KeyDigest, ReplicaRequest, ReplicaResponse};
 use crate::ids::NodeId;
 
-/// Most bytes that one page or key counts: what the other node reports could otherwise close the
-/// throttle for ever. Objects are smaller, and a page ends with the first that exceeds 1 MiB.
+/// Most bytes charged for one page or key, so that a wrong size from the peer cannot close the
+/// throttle forever. Objects are smaller, and a page ends once it exceeds 1 MiB.
 const MAX_COUNTED_BYTES: u64 = 64 << 20;
 /// Keys of a session that are read or merged at once.
 const MAX_KEYS_IN_REPAIR: usize = 32;
@@ -36,13 +36,13 @@ impl Listing {
         Listing { node, entries, position, is_complete: false, is_pending: false }
     }
 
-    /// Whether the replica lacks this key, which is smaller than its next entry, if any.
-    fn covers(&self, key: &[u8]) -> bool {
+    /// Whether the pages received so far reach `key`, so that a missing entry means a missing key.
+    fn has_covered(&self, key: &[u8]) -> bool {
         self.is_complete || self.position.as_deref().is_some_and(|position| position >= key)
     }
 }
 
-/// A key whose copies differ. Both arrays have the own copy first.
+/// A key whose copies differ. The local copy comes first.
 #[derive(Default)]
 struct KeyRepair {
     /// `None` until the replica has responded.
@@ -52,10 +52,10 @@ struct KeyRepair {
 
 pub(super) struct Repair {
     leaves: LeafSet,
-    /// Of this node and of the other replica.
+    /// The local listing, then the peer's.
     listings: [Listing; 2],
     keys: BTreeMap<Vec<u8>, KeyRepair>,
-    /// Leaves the other replica as it is.
+    /// Only the local replica is repaired.
     pub(super) is_pull: bool,
     pub(super) report: SessionReport,
 }
@@ -107,8 +107,8 @@ impl Repair {
         loop {
             let order = match (ours.entries.front(), theirs.entries.front()) {
                 (Some(our), Some(their)) => our.key.cmp(&their.key),
-                (Some(our), None) if theirs.covers(&our.key) => Ordering::Less,
-                (None, Some(their)) if ours.covers(&their.key) => Ordering::Greater,
+                (Some(our), None) if theirs.has_covered(&our.key) => Ordering::Less,
+                (None, Some(their)) if ours.has_covered(&their.key) => Ordering::Greater,
                 _ => return None,
             };
             let our = if order.is_le() { ours.entries.pop_front() } else { None };
@@ -145,7 +145,7 @@ impl Repair {
             }
             ReplicaResponse::Copy(copy) => self.on_copy(at, key, copy, effects),
             ReplicaResponse::Stored => self.on_merged(key),
-            // Without its list no key of the replica can be compared.
+            // A listing request failed, so the remaining keys cannot be compared.
             _ if key.is_empty() => return false,
             _ => self.fail_key(key),
         }

@@ -7,7 +7,7 @@ use crate::ids::PartitionId;
 /// What a round compares.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoundScope {
-    /// With their numbers of replicas.
+    /// Each keyspace with its number of replicas.
     pub keyspaces: Vec<(KeyspaceId, u8)>,
     pub partitions: u32,
     /// Lists all leaves, whatever their sums.
@@ -83,7 +83,7 @@ impl Round {
         self.is_equal &= is_equal;
     }
 
-    /// A replica is unreachable, so it is not compared.
+    /// Records that an unreachable replica was not compared.
     pub fn skip_replica(&mut self) {
         self.is_equal = false;
     }

@@ -32,9 +32,9 @@ pub struct SessionReport {
     /// Leaves whose keys were listed.
     pub leaves: u32,
     pub keys_repaired: u64,
-    /// Keys that differ still, because a replica has refused a request.
+    /// Keys that still differ because a replica refused a request or did not respond.
     pub keys_failed: u64,
-    /// Listed, read and sent.
+    /// Bytes charged to the throttle for listings and copies.
     pub bytes: u64,
     /// A replica did not respond, or refused the session.
     pub is_aborted: bool,
@@ -52,7 +52,7 @@ impl SessionReport {
 }
 
 enum Phase {
-    /// Waits for the own sums, then for those of the other replica.
+    /// Waits for the local sums, then for the peer's.
     Compare {
         own: Option<Box<LeafSums>>,
         comparison: Comparison,
@@ -60,18 +60,18 @@ enum Phase {
     /// Waits before it compares again.
     Pause {
         until: Micros,
-        /// Those of the first comparison.
+        /// Differences found by the first comparison.
         differences: Box<LeafSums>,
     },
     Repair {
         repair: Box<Repair>,
-        /// Those of the listed leaves before the repair; `None` in a full session.
+        /// Differences of the listed leaves before the repair; `None` in a full session.
         differences: Option<Box<LeafSums>>,
     },
     Done,
 }
 
-/// Each but the first has the differences that the one before has found.
+/// A session compares sums up to three times; later comparisons carry the previous differences.
 enum Comparison {
     First,
     /// Selects the leaves to list.
@@ -91,8 +91,8 @@ impl Session {
     /// Compares the sums of `me` and `peer` and repairs the leaves that differ.
     ///
     /// A missed write changes the difference of its leaf once, writes in flight change it again and
-    /// again. `lists_written_leaves`: lists leaves of the second kind, too; costly, but without it a
-    /// write that a permanently written leaf has missed would never be found.
+    /// again. `lists_written_leaves`: lists leaves of the second kind, too; costly, but without it
+    /// a write that a permanently written leaf has missed would never be found.
     pub fn start(
         me: NodeId,
         peer: NodeId,
@@ -112,8 +112,8 @@ impl Session {
         Session { me, peer, phase, lists_written_leaves: true }
     }
 
-    /// Like [`start_full`](Self::start_full), but repairs only this replica. The other one may have a
-    /// full disk, or have dropped old keys on purpose (FIFO compaction).
+    /// Like [`start_full`](Self::start_full), but repairs only this replica. The other one may have
+    /// a full disk, or have dropped old keys on purpose (FIFO compaction).
     pub fn start_pull(me: NodeId, peer: NodeId) -> Self {
         let mut session = Session::start_full(me, peer);
         if let Phase::Repair { repair, .. } = &mut session.phase {
@@ -139,7 +139,7 @@ impl Session {
         effects.push(SessionEffect::Send { to, key: Vec::new(), request });
     }
 
-    /// `key`: that of the request.
+    /// Handles the response to the request for `key`, which is empty for a partition request.
     pub fn on_response(
         &mut self,
         from: NodeId,
@@ -215,8 +215,8 @@ impl Session {
         }
     }
 
-    /// Both replicas correct their sums, which differ although the replicas hold the same values. The
-    /// session does not wait for that.
+    /// Both replicas correct their sums, which differ although the replicas hold the same values.
+    /// The session does not wait for that.
     fn request_recounts(&self, effects: &mut Vec<SessionEffect>) {
         mark(Mark::SumsRecounted);
         for to in [self.me, self.peer] {

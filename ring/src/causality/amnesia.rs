@@ -1,6 +1,6 @@
 //! Detects a replica that has lost its own writes.
 //!
-//! A replica stores a write before it sends the dot to anyone, so no object or context that it
+//! A replica stores a write before it publishes the dot, so no object or context that it
 //! receives can contain a newer dot of its own than its copy of the key. If one does, the replica
 //! lost data: a failed disk, a restored backup, a copied data directory. Under the same incarnation
 //! it would issue those dots again, and other replicas would drop the new writes as already seen.

@@ -47,7 +47,7 @@ pub const MAX_CONTEXT_BYTES: usize =
 /// The bytes are not a context of this key, or a context cannot be encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ContextError {
-    /// Cut off, or longer than any context.
+    /// The bytes are truncated or exceed [`MAX_CONTEXT_BYTES`].
     #[error("context has an invalid length of {0} bytes")]
     Length(usize),
     /// Written by a later version.
@@ -270,7 +270,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn round_trip(context in context()) {
+        fn encoded_context_decodes_unchanged(context in context()) {
             prop_assert_eq!(CausalContext::decode(&encoded(&context), KEY, SECRET), Ok(context));
         }
 

@@ -69,7 +69,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// With writes that replace what their client has not seen.
+/// Like [`step`], plus writes that replace siblings their client has not seen.
 fn replacing_step() -> impl Strategy<Value = Step> {
     prop_oneof![9 => step(), 1 => (0..REPLICAS).prop_map(|replica| Step::Replace { replica })]
 }
@@ -86,7 +86,7 @@ fn contested_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// With pauses after which tokens are forgotten.
+/// Like [`replacing_step`], plus pauses after which tokens are forgotten.
 fn slow_step() -> impl Strategy<Value = Step> {
     prop_oneof![9 => replacing_step(), 1 => (1..90_u64).prop_map(|seconds| Step::Pause { seconds })]
 }
@@ -96,7 +96,7 @@ fn slow_step() -> impl Strategy<Value = Step> {
 struct Write {
     number: u64,
     context: Option<CausalContext>,
-    /// What its author had seen.
+    /// Writes that the client had seen before this one.
     past: WriteSet,
     delete: bool,
     replace: bool,
@@ -110,7 +110,7 @@ struct World {
     clients: [(CausalContext, WriteSet); CLIENTS],
     writes: BTreeMap<u64, Write>,
     issued: u64,
-    /// Microseconds.
+    /// Simulated time in microseconds.
     now: u64,
 }
 
@@ -208,8 +208,8 @@ impl World {
         self.stored.iter().flatten().map(Vec::as_slice).collect()
     }
 
-    /// Whether no copy, and no merge of copies, has more superseded tokens than an object keeps.
-    fn remembers_all_tokens(&self) -> bool {
+    /// Whether the merge of all copies stays within the limit on superseded tokens.
+    fn has_all_tokens(&self) -> bool {
         let all = merge_all(self.copies()).unwrap();
         all.is_none_or(|all| {
             ObjectRef::decode(&all).unwrap().superseded().forgotten() == Hlc::default()
@@ -247,10 +247,10 @@ proptest! {
         }
     }
 
-    /// With repeated writes. Their tokens are known only where they were superseded, so an old
-    /// value may return, but none is lost.
+    /// The token of a repeated write is known only where the write was superseded, so an old value
+    /// may return, but no value is lost.
     #[test]
-    fn no_write_is_lost(steps in prop::collection::vec(slow_step(), 1..60)) {
+    fn repeated_writes_lose_no_value(steps in prop::collection::vec(slow_step(), 1..60)) {
         let world = World::run(&steps);
         if let Some(all) = merge_all(world.copies()).unwrap() {
             let values = values(&all);
@@ -277,7 +277,7 @@ proptest! {
         steps in prop::collection::vec(prop_oneof![step(), contested_step()], 1..12),
     ) {
         let world = World::run(&steps);
-        prop_assume!(world.remembers_all_tokens());
+        prop_assume!(world.has_all_tokens());
         let copies = world.copies();
         for a in &copies {
             for b in &copies {
@@ -290,7 +290,7 @@ proptest! {
         }
     }
 
-    /// Also after tokens have been forgotten.
+    /// The histories include pauses after which tokens are forgotten.
     #[test]
     fn merge_covers_both_copies_in_either_order(
         steps in prop::collection::vec(slow_step(), 1..60),
@@ -309,7 +309,7 @@ proptest! {
 
     /// In whatever order replicas exchange their copies, two rounds make them equal.
     #[test]
-    fn copies_become_equal(steps in prop::collection::vec(slow_step(), 1..60)) {
+    fn two_sync_rounds_make_copies_equal(steps in prop::collection::vec(slow_step(), 1..60)) {
         let mut world = World::run(&steps);
         for _ in 0..2 {
             for from in 0..REPLICAS {
@@ -362,7 +362,7 @@ fn interleaved_blind_writes_leave_two_siblings() {
     assert_eq!(values(world.stored[0].as_ref().unwrap()).len(), 2);
 }
 
-/// As above, but the clients use the contexts of their last writes and never read.
+/// Two clients write in turn, each with the context of its own last write.
 #[test]
 fn interleaved_writes_without_reads_leave_two_siblings() {
     let mut world = World::default();

@@ -68,7 +68,7 @@ fn merged_values(replicas: &[&Replica]) -> Vec<Vec<u8>> {
 
 /// The disk lost everything, the counter included, and the replica writes under its old actor.
 #[test]
-fn lost_disk() {
+fn lost_disk_is_detected_as_never_issued() {
     let mut a = Replica::new(1);
     let mut b = Replica::new(2);
     a.put(b"old 1");
@@ -91,7 +91,7 @@ fn lost_disk() {
 /// Only this key was lost, to a corrupt block or a lost WAL tail. The counter kept rising, so the
 /// new write claims to have seen the old one.
 #[test]
-fn lost_key() {
+fn lost_key_is_detected_as_forgotten() {
     let mut a = Replica::new(1);
     let mut b = Replica::new(2);
     a.put(b"old");
@@ -112,14 +112,15 @@ fn lost_key() {
 
 /// A tombstone was collected while one replica still had it; then the key was written again.
 #[test]
-fn tombstone_collected_too_early() {
+fn early_tombstone_collection_is_detected() {
     let mut a = Replica::new(1);
     let mut stale = Replica::new(3);
     let context = a.put(b"old");
     a.write(None, Some(&context));
     stale.receive(&a).unwrap();
     // The counter was stored in the object and is gone with it.
-    (a.stored, a.issued) = (None, 0);
+    a.stored = None;
+    a.issued = 0;
     a.put(b"new");
     let unguarded = merged_values(&[&a, &stale]);
     assert!(unguarded.is_empty(), "without detection the new write is lost");
@@ -133,7 +134,7 @@ fn tombstone_collected_too_early() {
 
 /// A backup restored an old copy and an old counter.
 #[test]
-fn restored_backup() {
+fn restored_backup_is_detected_before_its_first_write() {
     let mut a = Replica::new(1);
     let mut b = Replica::new(2);
     a.put(b"kept");
@@ -141,7 +142,8 @@ fn restored_backup() {
     let issued = a.issued;
     a.put(b"after the backup");
     b.receive(&a).unwrap();
-    (a.stored, a.issued) = (backup, issued);
+    a.stored = backup;
+    a.issued = issued;
     // Any context that contains the lost write reveals the loss, a client's as well as a replica's.
     // Once the replica has written, it can no longer detect it: so a restore must always take a new
     // incarnation.
@@ -159,7 +161,7 @@ fn restored_backup() {
 
 /// Two replicas have the same actor. The first to receive a write of the other must stop.
 #[test]
-fn duplicate_actor() {
+fn duplicate_actor_is_detected_on_receive() {
     let mut one = Replica::new(1);
     let mut two = Replica::new(1);
     one.put(b"first");
@@ -179,7 +181,7 @@ fn duplicate_actor() {
 /// A fallback replica handed its object off, deleted it, and serves as fallback again. Its second
 /// write must not claim to have seen its first.
 #[test]
-fn fallback_writes_again_after_handoff() {
+fn fallback_needs_a_new_actor_after_handoff() {
     let mut replica = Replica::new(1);
     let mut fallback = Replica::new(9);
     fallback.put(b"hinted");

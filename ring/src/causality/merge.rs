@@ -81,7 +81,8 @@ fn merge_objects(
     let mut superseded = ours.superseded();
     superseded.merge(theirs.superseded());
     let mut siblings = Vec::with_capacity(ours.len() + theirs.len());
-    let (ours, theirs): (Vec<_>, Vec<_>) = (ours.siblings().collect(), theirs.siblings().collect());
+    let ours: Vec<_> = ours.siblings().collect();
+    let theirs: Vec<_> = theirs.siblings().collect();
     let mut i = 0;
     let mut j = 0;
     while i < ours.len() || j < theirs.len() {

@@ -1,6 +1,6 @@
 //! Selects which siblings a reader sees.
 //!
-//! Replicas keep all siblings whatever the keyspace's policy; the policy applies at the read, and
+//! Replicas store all siblings whatever the keyspace's policy; the policy applies at the read, and
 //! the next write supersedes what was read. So copies converge under either policy, and a keyspace
 //! can switch between them.
 

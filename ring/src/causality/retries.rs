@@ -30,7 +30,7 @@ impl Replica {
         Replica { me: Actor(me), stored: None }
     }
 
-    /// `at`: seconds.
+    /// Applies `change` at second `at`.
     fn try_write(&mut self, at: u64, change: &Change<'_>) -> Result<Applied, ChangeError> {
         let last_dot = Dot { actor: self.me, counter: 0 };
         let mut bytes = Vec::new();
@@ -66,7 +66,7 @@ fn sent(first: u64, now: u64) -> Option<Attempt> {
     Some(Attempt { first: first * SECOND, now: now * SECOND })
 }
 
-/// The write that arrives more than once. `at`: seconds, when it arrives.
+/// The repeated write, first sent at second 10 and arriving at second `at`.
 fn old(at: u64) -> Change<'static> {
     let value = Some(&b"old"[..]);
     let token = Some(&OLD);

@@ -39,16 +39,16 @@ use crate::extensions::{ExtensionError, ExtensionWriter};
 /// Servers refuse a write this long after its first attempt. Clients stop repeating it before.
 pub const RETRY_HORIZON_MICROS: u64 = 60_000_000;
 
-/// A token is kept this much longer than the newest token of the object is old: the retry horizon,
-/// and as much for the difference between the clocks of two nodes.
+/// A token is dropped once it is this much older than the object's newest token: the retry horizon,
+/// plus the same again for clock skew between nodes.
 pub const TOKEN_AGE_MICROS: u64 = 2 * RETRY_HORIZON_MICROS;
 
-/// Most tokens of superseded siblings in one object, the newest.
+/// Most tokens of superseded siblings in one object; the oldest are dropped first.
 pub const MAX_TOKENS: usize = 4;
 
-const TOKENS: u8 = 1;
-const FORGOTTEN: u8 = 2;
-const KEEP_UNTIL: u8 = 3;
+const EXTENSION_TOKENS: u8 = 1;
+const EXTENSION_FORGOTTEN: u8 = 2;
+const EXTENSION_KEEP_UNTIL: u8 = 3;
 
 /// Encoded size of a token: time u64, hash u64, flags u8.
 const ENTRY_BYTES: usize = 17;
@@ -93,7 +93,7 @@ impl Superseded {
         self.tokens.iter().find(|known| known.hash == hash).map(|known| known.written)
     }
 
-    /// Writes applied until then may have been superseded without a token here.
+    /// Timestamp up to which writes may have been superseded without leaving a token.
     pub fn forgotten(&self) -> Hlc {
         self.forgotten
     }
@@ -169,17 +169,17 @@ impl Superseded {
         }
     }
 
-    /// Reads an extension of an object; `false` if it is none of these.
+    /// Validates an extension of an object; `false` if its type is unknown.
     pub(super) fn validate(kind: u8, body: &[u8]) -> Result<bool, ExtensionError> {
         let is_valid = match kind {
-            TOKENS => {
+            EXTENSION_TOKENS => {
                 let flags = body.iter().skip(ENTRY_BYTES - 1).step_by(ENTRY_BYTES);
                 body.len().is_multiple_of(ENTRY_BYTES)
                     && (1..=MAX_TOKENS).contains(&(body.len() / ENTRY_BYTES))
                     && read_tokens(body).is_sorted_by(|a, b| a < b)
                     && flags.max() <= Some(&FLAG_LATER)
             }
-            FORGOTTEN | KEEP_UNTIL => body.len() == 8 && body != [0; 8],
+            EXTENSION_FORGOTTEN | EXTENSION_KEEP_UNTIL => body.len() == 8 && body != [0; 8],
             _ => return Ok(false),
         };
         if is_valid { Ok(true) } else { Err(ExtensionError::Malformed(kind)) }
@@ -189,16 +189,16 @@ impl Superseded {
     pub(super) fn read(&mut self, kind: u8, body: &[u8]) {
         let number = || Reader::new(body).u64().unwrap_or_default();
         match kind {
-            TOKENS => self.tokens = read_tokens(body).collect(),
-            FORGOTTEN => self.forgotten = Hlc(number()),
-            KEEP_UNTIL => self.keep_until = Expiry(number()),
+            EXTENSION_TOKENS => self.tokens = read_tokens(body).collect(),
+            EXTENSION_FORGOTTEN => self.forgotten = Hlc(number()),
+            EXTENSION_KEEP_UNTIL => self.keep_until = Expiry(number()),
             _ => {}
         }
     }
 
     pub(super) fn write(&self, mut extensions: ExtensionWriter<'_>) {
         if !self.tokens.is_empty() {
-            extensions.push(TOKENS, |into| {
+            extensions.push(EXTENSION_TOKENS, |into| {
                 for token in &self.tokens {
                     into.extend_from_slice(&token.written.0.to_le_bytes());
                     into.extend_from_slice(&token.hash.to_le_bytes());
@@ -206,7 +206,9 @@ impl Superseded {
                 }
             });
         }
-        for (kind, number) in [(FORGOTTEN, self.forgotten.0), (KEEP_UNTIL, self.keep_until.0)] {
+        for (kind, number) in
+            [(EXTENSION_FORGOTTEN, self.forgotten.0), (EXTENSION_KEEP_UNTIL, self.keep_until.0)]
+        {
             if number != 0 {
                 extensions.push(kind, |into| into.extend_from_slice(&number.to_le_bytes()));
             }

@@ -30,7 +30,7 @@ pub const MAX_WRITE_SIBLINGS: usize = 64;
 /// A write that arrives this long after its first attempt is late: its client may have repeated it
 /// elsewhere, or given up and written again. Longer than a healthy node needs, and than the clocks
 /// of two nodes differ.
-const LATE_MICROS: u64 = 2_000_000;
+const LATE_WRITE_AGE_MICROS: u64 = 2_000_000;
 
 /// The age of a write, in microseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,13 +43,14 @@ pub struct Attempt {
 
 impl Attempt {
     fn is_late(self) -> bool {
-        self.now > self.first.saturating_add(LATE_MICROS)
+        self.now > self.first.saturating_add(LATE_WRITE_AGE_MICROS)
     }
 
     /// Whether the write is late and `other` was applied in between. A timestamp in the future
     /// comes from a wrong clock and proves nothing.
     fn is_late_after(self, other: Hlc) -> bool {
-        other.micros() > self.first.saturating_add(LATE_MICROS) && other.micros() <= self.now
+        other.micros() > self.first.saturating_add(LATE_WRITE_AGE_MICROS)
+            && other.micros() <= self.now
     }
 }
 
@@ -65,9 +66,9 @@ pub struct Change<'a> {
     pub token: Option<&'a Token>,
     /// `None` if the client did not send the time of its first attempt.
     pub attempt: Option<Attempt>,
-    /// Lifetime of the new sibling; `None` for ever.
+    /// Lifetime of the new sibling; `None` is unlimited.
     pub ttl: Option<Duration>,
-    /// Replaces `ttl`.
+    /// Absolute expiry, which takes precedence over `ttl`.
     pub expiry: Option<Expiry>,
     /// Refuse the write if others have written the key since the client read it.
     pub if_unchanged: bool,
@@ -79,7 +80,7 @@ impl Change<'_> {
     }
 
     /// Whether the write supersedes siblings that its client has not seen.
-    fn replaces_unseen(&self) -> bool {
+    fn can_replace_unseen(&self) -> bool {
         let is_blind = self.context.is_none() || seeded(Bug::DeleteIgnoresContext);
         // A blind deletion removes all siblings that this replica has.
         let replaces = self.replace && !seeded(Bug::BlindWriteKeepsSiblings);
@@ -173,7 +174,7 @@ pub fn apply(
 ) -> Result<Applied, ChangeError> {
     let stored = stored_bytes.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
     let mut superseded = stored.superseded();
-    if let Some(applied) = find_earlier(&stored, &superseded, change) {
+    if let Some(applied) = find_earlier_attempt(&stored, &superseded, change) {
         mark(Mark::RetryDeduplicated);
         into.extend_from_slice(stored_bytes.unwrap_or_default());
         return Ok(applied);
@@ -189,16 +190,16 @@ pub fn apply(
     let mut siblings = Vec::with_capacity(stored.len() + 1);
     for old in stored.siblings() {
         let is_later = change.is_later_than(&old);
-        // A tombstone gives way to a later write: it has only its dot, and the context keeps that.
-        // Beside an earlier one it stays, because that may turn out to be a repeated write.
+        // A later write removes a tombstone, whose dot stays in the context. An earlier write
+        // leaves the tombstone, because that write may turn out to be a repeated one.
         let is_gone = (old.tombstone && is_later) || old.expiry.has_passed(now.micros() / 1000);
-        if is_gone || change.replaces_unseen() || change.has_seen(old.dot) {
+        if is_gone || change.can_replace_unseen() || change.has_seen(old.dot) {
             superseded.add(&old, is_later);
         } else {
             siblings.push(old);
         }
     }
-    // Also marks those that are the same write as one that this write has just superseded.
+    // Also marks siblings that share a token with one that this write has just superseded.
     superseded.mark_repeated(&mut siblings);
     siblings.extract_if(.., |old| old.repeated).for_each(|old| superseded.add(&old, true));
     let hlc = now.max(Hlc(stored.latest_hlc().0.saturating_add(1)));
@@ -234,8 +235,8 @@ pub fn apply(
     })
 }
 
-/// Whether the write has been applied before.
-fn find_earlier(
+/// The result of an earlier attempt with the same token, if one was applied.
+fn find_earlier_attempt(
     stored: &ObjectRef<'_>,
     superseded: &Superseded,
     change: &Change<'_>,
@@ -288,7 +289,7 @@ fn check_age(
     let is_later =
         |old: SiblingRef<'_>| !change.has_seen(old.dot) && attempt.is_late_after(old.hlc);
     let undoes_later = || {
-        (change.replaces_unseen() || stored.is_deleted())
+        (change.can_replace_unseen() || stored.is_deleted())
             && !(stored.is_deleted() && change.value.is_none())
             && stored.current().any(is_later)
     };

@@ -5,19 +5,19 @@ use super::Micros;
 /// A token bucket that refills with time, with [deposits](Budget::deposit), or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
-    /// In millionths of a token, like `capacity`.
+    /// Available tokens in millionths, the unit of `capacity` too.
     balance: u64,
     capacity: u64,
     tokens_per_second: u64,
     last_refill: Micros,
 }
 
-const TOKEN: u64 = 1_000_000;
+const UNITS_PER_TOKEN: u64 = 1_000_000;
 
 impl Budget {
     /// A full bucket of `burst` tokens.
     pub fn new(tokens_per_second: u32, burst: u32) -> Self {
-        let capacity = u64::from(burst) * TOKEN;
+        let capacity = u64::from(burst) * UNITS_PER_TOKEN;
         let tokens_per_second = u64::from(tokens_per_second);
         Self { balance: capacity, capacity, tokens_per_second, last_refill: 0 }
     }
@@ -29,16 +29,16 @@ impl Budget {
         // Tokens per second equal millionths of a token per microsecond.
         let refill = elapsed.saturating_mul(self.tokens_per_second);
         self.balance = self.balance.saturating_add(refill).min(self.capacity);
-        let is_enough = self.balance >= TOKEN;
+        let is_enough = self.balance >= UNITS_PER_TOKEN;
         if is_enough {
-            self.balance -= TOKEN;
+            self.balance -= UNITS_PER_TOKEN;
         }
         is_enough
     }
 
     /// Adds thousandths of a token. A deposit of 50 per request allows one hedge in 20 requests.
     pub fn deposit(&mut self, thousandths: u32) {
-        let amount = u64::from(thousandths) * (TOKEN / 1_000);
+        let amount = u64::from(thousandths) * (UNITS_PER_TOKEN / 1_000);
         self.balance = self.balance.saturating_add(amount).min(self.capacity);
     }
 }

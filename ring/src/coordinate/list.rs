@@ -72,12 +72,12 @@ pub struct ListRequest {
     /// listing ends, replicas fail or the deadline passes, and at most R + 1 times as many, where
     /// replicas differ.
     pub limit: u32,
-    /// R, for each partition.
+    /// Responses required for each partition (R).
     pub quorum: QuorumSize,
     pub conflicts: Conflicts,
     /// Milliseconds since the Unix epoch: keys that have expired by then are not listed.
     pub wall_millis: u64,
-    /// The page is returned with the keys found so far.
+    /// At this time the page is returned with the keys found so far.
     pub deadline: Micros,
 }
 
@@ -131,7 +131,7 @@ impl ListCoordinator {
         PartitionId(self.position.partition as u16) // at most 2^15
     }
 
-    /// `partition` is the one that the request was about.
+    /// Handles a replica's response to a request for `partition`.
     pub fn on_response(
         &mut self,
         from: NodeId,
@@ -172,7 +172,7 @@ impl ListCoordinator {
         }
     }
 
-    /// The node became unreachable.
+    /// Handles a node that became unreachable.
     pub fn on_failed(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
         let Some((_, state)) = self.replicas.iter_mut().find(|(peer, _)| peer.node == node) else {
             return;
@@ -190,7 +190,7 @@ impl ListCoordinator {
         }
     }
 
-    /// To be called at [`next_tick`](ListCoordinator::next_tick).
+    /// Fails over or times out; due at [`next_tick`](ListCoordinator::next_tick).
     pub fn tick(&mut self, now: Micros, effects: &mut Vec<Effect>) {
         if self.done {
             return;

@@ -35,7 +35,7 @@ pub struct ClientWrite {
     /// When the client first sent the write: microseconds since the Unix epoch, by the servers'
     /// clocks as the client knows them.
     pub first_attempt: Option<u64>,
-    /// `None`: as the keyspace says.
+    /// `None` applies the keyspace's time to live.
     pub expiry: Option<Expiry>,
     /// Refuse the write if the issuing replica has writes that the context does not cover.
     pub if_unchanged: bool,
@@ -184,7 +184,7 @@ pub enum ReplicaResponse {
         /// Includes the last matching key of the partition.
         complete: bool,
     },
-    /// `None` if the requester knows their total.
+    /// The sums of the partition; `None` if they add up to the request's `known_total`.
     LeafSums(Option<Box<LeafSums>>),
     LeafKeys(LeafKeysPage),
     Refused(ReplicaError),

@@ -14,7 +14,7 @@ pub enum QuorumSize {
     Quorum,
     All,
     Count(u8),
-    /// The setting of a keyspace, which may have more replicas than there are nodes yet: at most all.
+    /// A keyspace's setting, capped at the replica count: the cluster may have fewer than N nodes.
     AtMost(u8),
 }
 
@@ -59,9 +59,9 @@ pub enum QuorumMode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer {
     pub node: NodeId,
-    /// Any number that is equal for nodes on the same rack only.
+    /// Rack number; equal only for nodes on the same rack.
     pub rack: u16,
-    /// The failure detector considers it reachable.
+    /// The failure detector considers the node reachable.
     pub alive: bool,
 }
 
@@ -71,18 +71,18 @@ pub struct ReplicaSet {
     /// The N replicas in the order in which requests are sent; the coordinator itself first if it
     /// is one.
     pub replicas: Vec<Peer>,
-    /// Best first.
+    /// Fallback replicas, best first.
     pub fallbacks: Vec<Peer>,
     /// While the partition moves, its second set of replicas, which may share nodes with the first:
-    /// W of each must acknowledge a write. Reads ask only the first.
+    /// W of each must acknowledge a write. Reads use only the first.
     pub moving: Vec<MovingReplica>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MovingReplica {
     pub peer: Peer,
-    /// A new replica fetches all data that the others have, so writes need not wait for it while it
-    /// is unreachable.
+    /// False while the replica has yet to fetch the partition's data. Until then, sloppy writes
+    /// need not wait for it if it is unreachable.
     pub is_filled: bool,
 }
 
@@ -105,7 +105,7 @@ impl ReplicaSet {
 pub struct AckSummary {
     /// Distinct nodes that responded in time.
     pub acknowledgments: u8,
-    /// Distinct racks of those nodes.
+    /// Distinct racks of the responding nodes.
     pub racks: u8,
     /// A fallback replica was counted.
     pub sloppy: bool,

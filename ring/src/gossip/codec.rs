@@ -12,8 +12,8 @@
 //! items.
 //!
 //! * Version: generation 8, revision 8, heartbeat 8.
-//! * Digest: complete 1, topology version 8, topology hash 8, members (id 16, version), keyspaces (id 4,
-//!   version 8, author 16).
+//! * Digest: complete 1, topology version 8, topology hash 8, members (id 16, version), keyspaces
+//!   (id 4, version 8, author 16).
 //! * Delta: members, heartbeats (id 16, version), keyspaces, topology (length 4, bytes; length 0
 //!   for none), 1 and a digest, or 0.
 //! * Member: id 16, version, incarnation 8, status 1, client address, peer address, rack, weight 4,

@@ -32,22 +32,22 @@ const SAMPLE_WINDOW: u16 = 200;
 
 /// Longer intervals count as this long, so that an outage does not make the detector slower
 /// afterwards. Microseconds.
-const MAX_SAMPLE: u32 = 5_000_000;
+const MAX_SAMPLE_MICROS: u32 = 5_000_000;
 
 /// Lowest deviation assumed, microseconds: a short hiccup after very regular heartbeats is no
 /// failure.
-const MIN_DEVIATION: f64 = 200_000.0;
+const MIN_DEVIATION_MICROS: f64 = 200_000.0;
 
 /// Up to this many nodes all heartbeats arrive directly, without a gossip delay.
 const NODES_WITHOUT_DELAY: f64 = 2.0;
 
-/// One other node. Small, because every node has one for every other.
+/// Contact statistics of one peer. Small, because every node stores one per peer.
 #[derive(Debug, Clone)]
 struct History {
     last_contact: u64,
     /// Number of samples, up to [`SAMPLE_WINDOW`].
     count: u16,
-    /// Of the intervals, in microseconds; older ones count less.
+    /// Mean interval between contacts in microseconds; older intervals weigh less.
     mean: f64,
     variance: f64,
 }
@@ -101,7 +101,7 @@ impl FailureDetector {
         }
     }
 
-    /// `None` for a node without any contact.
+    /// The suspicion level of a node; `None` before the first contact.
     pub fn phi(&self, node: NodeId, now: u64) -> Option<f64> {
         let gossip_delay = self.gossip_delay();
         self.nodes.get(&node).map(|history| history.phi(now, gossip_delay))
@@ -121,7 +121,7 @@ impl FailureDetector {
 
 impl History {
     fn add_sample(&mut self, interval: u64) {
-        let interval = u32::try_from(interval).unwrap_or(MAX_SAMPLE).min(MAX_SAMPLE);
+        let interval = u32::try_from(interval).unwrap_or(MAX_SAMPLE_MICROS).min(MAX_SAMPLE_MICROS);
         self.count = (self.count + 1).min(SAMPLE_WINDOW);
         let weight = 1.0 / f64::from(self.count);
         let difference = f64::from(interval) - self.mean;
@@ -131,7 +131,7 @@ impl History {
 
     fn phi(&self, now: u64, gossip_delay: f64) -> f64 {
         let mean = self.mean + gossip_delay;
-        let deviation = self.variance.sqrt().max(MIN_DEVIATION).max(self.mean / 4.0);
+        let deviation = self.variance.sqrt().max(MIN_DEVIATION_MICROS).max(self.mean / 4.0);
         let silence = now.saturating_sub(self.last_contact) as f64;
         let y = (silence - mean) / deviation;
         // Logistic approximation of the normal distribution's tail, computed as a logarithm so that
@@ -152,7 +152,7 @@ mod tests {
     const OTHER: NodeId = NodeId(2);
 
     /// One contact per second for a minute, two ticks per second; and the time of the last contact.
-    fn steady() -> (FailureDetector, u64) {
+    fn steady_detector() -> (FailureDetector, u64) {
         let mut detector = FailureDetector::new(SECOND);
         for half in 0..120 {
             detector.tick(half * SECOND / 2);
@@ -163,7 +163,7 @@ mod tests {
         (detector, 118 * SECOND / 2)
     }
 
-    fn wait(detector: &mut FailureDetector, from: u64, micros: u64) -> u64 {
+    fn advance_time(detector: &mut FailureDetector, from: u64, micros: u64) -> u64 {
         let end = from + micros;
         let mut now = from;
         while now < end {
@@ -175,10 +175,10 @@ mod tests {
 
     #[test]
     fn silent_node_is_suspected_within_four_seconds_until_next_contact() {
-        let (mut detector, last) = steady();
-        let now = wait(&mut detector, last, SECOND * 3 / 2);
+        let (mut detector, last) = steady_detector();
+        let now = advance_time(&mut detector, last, SECOND * 3 / 2);
         assert!(!detector.is_suspect(OTHER, now), "{:?}", detector.phi(OTHER, now));
-        let now = wait(&mut detector, now, SECOND * 2);
+        let now = advance_time(&mut detector, now, SECOND * 2);
         assert!(detector.is_suspect(OTHER, now), "{:?}", detector.phi(OTHER, now));
         detector.record_contact(OTHER, now);
         assert!(!detector.is_suspect(OTHER, now));
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn phi_rises_with_silence() {
-        let (detector, last) = steady();
+        let (detector, last) = steady_detector();
         let mut before = f64::MIN;
         for step in 0..400 {
             let phi = detector.phi(OTHER, last + step * SECOND / 4).unwrap();
@@ -198,11 +198,11 @@ mod tests {
 
     #[test]
     fn own_pause_causes_no_suspicion() {
-        let (mut detector, last) = steady();
+        let (mut detector, last) = steady_detector();
         let woke = last + 60 * SECOND;
         assert_eq!(detector.tick(woke), Some(woke - 119 * SECOND / 2));
         assert!(!detector.is_suspect(OTHER, woke));
-        let now = wait(&mut detector, woke, 4 * SECOND);
+        let now = advance_time(&mut detector, woke, 4 * SECOND);
         assert!(detector.is_suspect(OTHER, now), "silence after the pause counts");
     }
 
@@ -213,7 +213,7 @@ mod tests {
         for n in 0..10_000 {
             detector.record_contact(OTHER, n * 100);
         }
-        let now = wait(&mut detector, SECOND, SECOND);
+        let now = advance_time(&mut detector, SECOND, SECOND);
         assert!(!detector.is_suspect(OTHER, now));
     }
 
@@ -227,9 +227,9 @@ mod tests {
                 detector.tick(now);
                 (0..others).for_each(|n| detector.record_contact(NodeId(n), now));
             }
-            let now = wait(&mut detector, now, 2_500_000);
+            let now = advance_time(&mut detector, now, 2_500_000);
             assert_eq!(detector.is_suspect(OTHER, now), suspects, "{others} others");
-            let now = wait(&mut detector, now, 2_000_000);
+            let now = advance_time(&mut detector, now, 2_000_000);
             assert!(detector.is_suspect(OTHER, now), "{others} others");
         }
     }
@@ -237,7 +237,7 @@ mod tests {
     proptest! {
         #[test]
         fn mean_and_variance_are_exact_within_the_window(
-            intervals in prop::collection::vec(1_u32..MAX_SAMPLE, 1..=usize::from(SAMPLE_WINDOW)),
+            intervals in prop::collection::vec(1_u32..MAX_SAMPLE_MICROS, 1..=usize::from(SAMPLE_WINDOW)),
         ) {
             let mut history =
                 History { last_contact: 0, count: 0, mean: 0.0, variance: 0.0 };

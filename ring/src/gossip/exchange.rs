@@ -239,7 +239,7 @@ impl Gossip {
     fn apply_member(&mut self, from: NodeId, member: Member, events: &mut Vec<GossipEvent>) {
         let id = member.id;
         if id == self.me {
-            return self.refute(member, events);
+            return self.refute_own_entry(member, events);
         }
         if self.is_removed(id) {
             return;
@@ -258,7 +258,7 @@ impl Gossip {
     /// Handles an entry about this node that another node sent. It can be newer than this node's
     /// own entry: written before a restart, when the clock was ahead, or by another process with
     /// this id. This node then raises its generation above it, so that its own entry wins.
-    fn refute(&mut self, member: Member, events: &mut Vec<GossipEvent>) {
+    fn refute_own_entry(&mut self, member: Member, events: &mut Vec<GossipEvent>) {
         let Some(me) = self.members.get_mut(&self.me) else { return };
         if member.version.generation < me.version.generation {
             return;

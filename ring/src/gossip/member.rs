@@ -11,12 +11,12 @@ pub const MAX_GENERATION_SECS: u64 = 1 << 40;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum MemberStatus {
-    /// Has no data yet.
+    /// The node has no data yet.
     Joining = 1,
     Up = 2,
-    /// Transfers its data to other nodes.
+    /// The node transfers its data to other nodes.
     Leaving = 3,
-    /// Removed. The entry stays, so that an old one cannot bring the node back.
+    /// The node was removed. Its entry stays, so that an old one cannot bring the node back.
     Left = 4,
 }
 

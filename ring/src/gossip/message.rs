@@ -20,7 +20,7 @@ pub struct ClusterFingerprint {
 }
 
 impl ClusterFingerprint {
-    /// The id of every cluster that consists of one node for good.
+    /// The cluster id of every standalone node.
     pub(super) const STANDALONE_ID: u128 = 0;
 
     pub fn is_standalone(&self) -> bool {
@@ -52,8 +52,7 @@ pub struct Delta {
     pub keyspaces: Vec<KeyspaceDefinition>,
     /// The encoded topology.
     pub topology: Option<Vec<u8>>,
-    /// The sender's own digest, to be answered with a delta; `None` in the last message of an
-    /// exchange.
+    /// The sender's digest, which requests a delta; `None` in the last message of an exchange.
     pub digest: Option<Digest>,
 }
 

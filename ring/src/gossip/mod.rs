@@ -13,12 +13,12 @@
 //!   heartbeat; the heartbeat advances only while the node's data cores make progress.
 //! * [`keyspace`]: ordered by version, then by author.
 //! * The [`topology`](crate::topology): ordered by version. Version 1 is computed by every initial
-//!   node alone, from the same bootstrap settings, once it knows all of them. Later versions come from
-//!   the topology log, through [`Gossip::adopt_topology`](state::Gossip::adopt_topology).
+//!   node alone, from the same bootstrap settings, once it knows all of them. Later versions come
+//!   from the topology log, through [`Gossip::adopt_topology`](state::Gossip::adopt_topology).
 //!
 //! The failure [`detector`] is one node's local opinion. It never leaves the node, and only the
-//! topology removes a member: that is an operator's decision. A [`snapshot`] of everything known lets a
-//! whole cluster stop and start again.
+//! topology removes a member: that is an operator's decision. A [`snapshot`] of everything known
+//! lets a whole cluster stop and start again.
 //!
 //! Limits: 4096 nodes, 1024 keyspaces, about 48 KiB of members and keyspaces per message; what does
 //! not fit follows in later rounds. Messages of another cluster, or of a node that was bootstrapped

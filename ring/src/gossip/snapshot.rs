@@ -18,7 +18,7 @@ use crate::ids::NodeId;
 pub enum SnapshotError {
     #[error("the stored cluster state {0}")]
     Format(#[from] FormatError),
-    /// From another cluster, or from one with other bootstrap settings.
+    /// The snapshot has another cluster id or other bootstrap settings.
     #[error("the stored cluster state belongs to another cluster or to other bootstrap settings")]
     OtherCluster,
 }
@@ -60,11 +60,10 @@ impl Gossip {
     }
 }
 
-/// A decoded snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
     pub cluster: ClusterFingerprint,
-    /// The node that stored it.
+    /// The node that stored the snapshot.
     pub from: NodeId,
     pub delta: Delta,
 }

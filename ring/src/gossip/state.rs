@@ -27,7 +27,7 @@ pub struct BootstrapConfig {
 }
 
 impl BootstrapConfig {
-    /// For a node that is a cluster of its own. Its peer address must be [`Self::STANDALONE`].
+    /// The settings of a standalone node, whose peer address must be [`Self::STANDALONE`].
     pub fn standalone(partitions: u32) -> Self {
         BootstrapConfig {
             cluster_id: ClusterFingerprint::STANDALONE_ID,
@@ -38,7 +38,7 @@ impl BootstrapConfig {
         }
     }
 
-    /// For a node that joins the cluster whose view it has.
+    /// The settings of a node that joins a running cluster.
     pub fn joined(cluster: ClusterFingerprint, table: &PlacementTable) -> Self {
         BootstrapConfig {
             cluster_id: cluster.cluster_id,
@@ -49,7 +49,7 @@ impl BootstrapConfig {
         }
     }
 
-    /// In place of the peer address of a node that no other node can reach.
+    /// Placeholder for the peer address of a standalone node.
     pub const STANDALONE: &'static str = "standalone";
 
     pub fn fingerprint(&self) -> ClusterFingerprint {
@@ -120,7 +120,7 @@ impl Gossip {
         self.keyspaces.values().filter(|keyspace| !keyspace.dropped)
     }
 
-    /// Includes dropped keyspaces.
+    /// All keyspace definitions, dropped ones included.
     pub fn definitions(&self) -> &BTreeMap<KeyspaceId, KeyspaceDefinition> {
         &self.keyspaces
     }
@@ -180,7 +180,7 @@ impl Gossip {
         Ok(id)
     }
 
-    /// One place stays free for the default keyspace, which exists before it is defined.
+    /// One entry is reserved for the default keyspace, which exists before it is defined.
     fn has_room_for_keyspace(&self, id: KeyspaceId) -> bool {
         let has_default = self.keyspaces.contains_key(&KeyspaceId::DEFAULT);
         let is_reserved = !has_default && id != KeyspaceId::DEFAULT;
@@ -238,8 +238,8 @@ impl Gossip {
         self.unknown_seeds = seeds.filter(|seed| !known.contains(seed.as_str())).cloned().collect();
     }
 
-    /// Creates the first topology once all initial nodes are known. It depends only on the bootstrap
-    /// settings and the entries of those nodes, so every node computes the same one.
+    /// Creates the first topology once all initial nodes are known. It depends only on the
+    /// bootstrap settings and the entries of those nodes, so every node computes the same one.
     pub(super) fn create_first_topology(&mut self) -> Option<u64> {
         let is_complete = self.unknown_seeds.is_empty() && self.bootstrap.joined.is_none();
         if self.topology.is_some() || !is_complete {

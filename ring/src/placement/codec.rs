@@ -49,11 +49,11 @@ impl PlacementTable {
         if xxh3_64(payload) != u64::from_le_bytes(*check) {
             return Err(PlacementTableError::Damaged);
         }
-        read(&mut Reader::new(payload)).ok_or(PlacementTableError::Damaged)
+        read_placement_table(&mut Reader::new(payload)).ok_or(PlacementTableError::Damaged)
     }
 }
 
-fn read(reader: &mut Reader<'_>) -> Option<PlacementTable> {
+fn read_placement_table(reader: &mut Reader<'_>) -> Option<PlacementTable> {
     let is_known = reader.array::<4>()? == *MAGIC && reader.u8()? == VERSION;
     let bits = reader.u8()?;
     let max_replicas = reader.u8()?;
@@ -91,7 +91,7 @@ fn read(reader: &mut Reader<'_>) -> Option<PlacementTable> {
     are_valid.then_some(PlacementTable { epoch, max_replicas, nodes, slots })
 }
 
-/// A list has distinct, existing nodes, then empty slots.
+/// A valid preference list has distinct, existing nodes, then empty slots.
 fn is_valid_list(list: &[u16], node_count: usize) -> bool {
     let filled = list.iter().position(|slot| *slot == EMPTY).unwrap_or(list.len());
     let (filled, empty) = list.split_at(filled);

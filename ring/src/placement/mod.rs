@@ -7,7 +7,7 @@
 //! different N share one table. Within a node each data core owns a contiguous range of partitions
 //! ([`partition`]).
 //!
-//! [`plan`] derives the next table from the last one and the new set of nodes:
+//! [`plan`] derives the next placement table from the last one and the new set of nodes:
 //!
 //! 1. `quota` gives each node a number of replicas by weight, within what its rack may hold.
 //! 2. Replicas of removed nodes are reassigned, and replicas move from nodes above their quota to

@@ -1,4 +1,4 @@
-//! Orders the nodes within each partition's list.
+//! Orders the nodes within each preference list.
 //!
 //! A keyspace with N = 1 uses only the first node of each list, so every prefix of the lists must
 //! be balanced, not only the whole lists. Nodes are exchanged only within a list, so nothing moves
@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-/// Balances the prefixes of all lists with as few exchanges as possible.
+/// Balances the prefixes of all preference lists with as few exchanges as possible.
 pub(super) fn order_lists(
     mut lists: Vec<Vec<u16>>,
     racks: &[u16],
@@ -17,7 +17,7 @@ pub(super) fn order_lists(
     let mut held = vec![0; nodes];
     lists.iter().flatten().for_each(|node| held[usize::from(*node)] += 1);
     for column in 0..replicas.saturating_sub(1) {
-        Column { column, replicas, held: &held, racks }.balance(&mut lists);
+        Column { column, replicas, held: &held, racks }.balance_prefix(&mut lists);
     }
     lists
 }
@@ -45,7 +45,7 @@ struct Column<'a> {
 }
 
 impl Column<'_> {
-    fn balance(&self, lists: &mut [Vec<u16>]) {
+    fn balance_prefix(&self, lists: &mut [Vec<u16>]) {
         let mut count = vec![0; self.held.len()];
         for list in lists.iter() {
             list.iter().take(self.column + 1).for_each(|node| count[usize::from(*node)] += 1);

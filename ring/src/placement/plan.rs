@@ -15,7 +15,7 @@ use super::table::{
 use crate::ids::Epoch;
 
 impl PlacementTable {
-    /// The first table of a cluster.
+    /// Creates the first placement table of a cluster.
     pub fn create(
         epoch: Epoch,
         partitions: u32,
@@ -33,8 +33,8 @@ impl PlacementTable {
         empty.rebalance(epoch, nodes)
     }
 
-    /// The next table, with the same partitions on these nodes. Nodes may be added or removed, or
-    /// have another weight or rack.
+    /// Derives the next placement table, with the same partitions on these nodes. Nodes may be
+    /// added or removed, or have another weight or rack.
     pub fn rebalance(
         &self,
         epoch: Epoch,
@@ -53,7 +53,7 @@ impl PlacementTable {
         let mut plan = Plan::new(self, nodes);
         plan.fill_lists();
         plan.separate_racks();
-        plan.balance();
+        plan.balance_replicas();
         let Plan { nodes, lists, quotas, racks, .. } = plan;
         let lists = order::order_lists(lists, &racks, nodes.len(), quotas.replicas);
         let max_replicas = usize::from(self.max_replicas);
@@ -66,7 +66,8 @@ impl PlacementTable {
     }
 }
 
-/// A table under construction. Nodes are indexes of `nodes`, partitions are indexes of `lists`.
+/// A placement table under construction. Nodes are indexes of `nodes`, partitions are indexes of
+/// `lists`.
 struct Plan {
     nodes: Vec<PlacedNode>,
     /// A number for the rack of each node.
@@ -82,7 +83,7 @@ struct Plan {
 }
 
 impl Plan {
-    /// Starts with the replicas of the old table whose nodes remain.
+    /// Starts with the replicas of the old placement table whose nodes remain.
     fn new(old: &PlacementTable, nodes: Vec<PlacedNode>) -> Plan {
         let mut names: Vec<&str> = nodes.iter().map(|node| node.rack.as_str()).collect();
         names.sort_unstable();
@@ -175,7 +176,7 @@ impl Plan {
     }
 
     /// The node with the fewest partitions, on a rack with room if there is one. Ignores quotas;
-    /// [`balance`](Plan::balance) restores them.
+    /// [`balance_replicas`](Plan::balance_replicas) restores them.
     fn find_least_loaded(&self, partition: usize) -> Option<u16> {
         let list = &self.lists[partition];
         (0..self.nodes.len() as u16)
@@ -220,7 +221,7 @@ impl Plan {
     }
 
     /// Moves replicas from nodes above their quota to nodes below it.
-    fn balance(&mut self) {
+    fn balance_replicas(&mut self) {
         let is_over = |plan: &Plan, node: &usize| plan.held[*node] > plan.quotas.of_node[*node];
         let mut is_stuck = vec![false; self.nodes.len()];
         loop {

@@ -1,10 +1,10 @@
-//! Reports on a table's balance, and on the data that a change of the table moves.
+//! Reports the balance of a placement table, and the data that a change moves.
 
 use super::quota::compute_quotas;
 use super::table::{PlacedNode, PlacementTable};
 use crate::ids::{NodeId, PartitionId};
 
-/// One node's share of a table.
+/// One node's share of a placement table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeShare {
     pub id: NodeId,
@@ -12,9 +12,9 @@ pub struct NodeShare {
     pub weight: u32,
     /// Partitions that have a replica on this node.
     pub partitions: usize,
-    /// Partitions that it should have by weight, as far as racks allow.
+    /// Partitions that the node should have by weight, as far as racks allow.
     pub quota: usize,
-    /// Partitions of which it is the first replica.
+    /// Partitions whose first replica is this node.
     pub first: usize,
 }
 
@@ -24,7 +24,7 @@ pub struct Balance {
     pub nodes: Vec<NodeShare>,
     /// The largest difference between a node's partitions and its quota.
     pub max_quota_gap: usize,
-    /// Partitions with fewer replicas than the table has room for, because there are too few nodes.
+    /// Partitions with fewer than `max_replicas` replicas, because there are too few nodes.
     pub under_replicated: usize,
     /// Partitions with two or more replicas on one rack.
     pub racks_shared: usize,
@@ -32,18 +32,18 @@ pub struct Balance {
     pub racks_violated: usize,
 }
 
-/// What moves when one table replaces another.
+/// What moves when one placement table replaces another.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Moves {
-    /// Replicas in the new table.
+    /// Replicas in the new placement table.
     pub replicas: usize,
     /// Replicas that must be copied to a node that had none.
     pub moved: usize,
     /// Partitions whose first replica changes: what moves for a keyspace with N = 1.
     pub first_moved: usize,
-    /// Nodes of the new table that receive partitions, and how many.
+    /// Nodes that receive partitions, and how many.
     pub receivers: Vec<(NodeId, usize)>,
-    /// Nodes of the old table that lose partitions, and how many.
+    /// Nodes that lose partitions, and how many.
     pub givers: Vec<(NodeId, usize)>,
 }
 
@@ -90,7 +90,7 @@ impl PlacementTable {
         balance
     }
 
-    /// What moves when `next` replaces this table. Both must have the same number of partitions.
+    /// What moves when `next` replaces `self`. Both must have the same number of partitions.
     pub fn moves_to(&self, next: &PlacementTable) -> Moves {
         let mut moves = Moves::default();
         let mut received = vec![0; next.nodes.len()];

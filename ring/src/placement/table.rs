@@ -41,7 +41,7 @@ pub enum PlacementTableError {
          a weight"
     )]
     Nodes(usize),
-    #[error("rack name has {0} bytes, the limit is {MAX_RACK_BYTES}")]
+    #[error("rack name has {0} bytes, the limit is {MAX_RACK_BYTES}: use a shorter name")]
     Rack(usize),
     /// Truncated or corrupt bytes, or a later version.
     #[error("placement table is damaged or has an unknown version")]

@@ -1,15 +1,15 @@
 //! Encodings of the topology document and of commands, little endian.
 //!
 //! Document, format 1: `CRTP`, version 1, stage 1 (0 no change, 1 filling, 2 settling), document
-//! version 8, versions 8 that changed the replicas last and before, serving table, removed nodes; if there is a
-//! change, the other table and the lost nodes; if filling, a count 2 and for each node its id 16 and filled
-//! partitions; XXH3-64 of all bytes before.
+//! version 8, versions 8 that changed the replicas last and before, serving placement table,
+//! removed nodes; if there is a change, the other table and the lost nodes; if filling, a count 2
+//! and for each node its id 16 and filled partitions; XXH3-64 of all bytes before.
 //!
 //! Command: kind 1, then for `Begin` a table and the lost nodes, else an epoch 8 and for `Filled` a
 //! node 16 and partitions.
 //!
-//! Tables have a length (4) before their own encoding, lists of nodes a count (4) and ids (16), lists
-//! of partitions a count (2) and ids (2), ascending.
+//! Placement tables have a length (4) before their own encoding, lists of nodes a count (4) and ids
+//! (16), lists of partitions a count (2) and ids (2), ascending.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +24,8 @@ use crate::placement::table::{MAX_NODES, PlacementTable};
 const MAGIC: &[u8; 4] = b"CRTP";
 const VERSION: u8 = 1;
 
-/// Longest encoded document: two tables of 2^15 partitions with 16 replicas, 4096 nodes, and the
-/// filled partitions.
+/// Longest encoded document: two placement tables of 2^15 partitions with 16 replicas, 4096 nodes,
+/// and the filled partitions.
 pub const MAX_TOPOLOGY_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]

@@ -2,7 +2,7 @@
 //! changes.
 //!
 //! All of it is one versioned [`document`]: the placement table that serves reads and, during a
-//! change, a second table. A few *voters* keep the document in a replicated [`log`] of commands;
+//! change, a second one. A few *voters* store the document in a replicated [`log`] of commands;
 //! every other node receives the newest version by gossip. The data path never waits for the log: a
 //! node serves requests with the last version that it knows.
 //!
@@ -15,8 +15,8 @@
 //!
 //! A node does not yet delete the data of partitions that it gave up.
 //!
-//! Invariants: a removed id never returns; an epoch is used for one table only; the first version is
-//! a function of the bootstrap settings, so all initial nodes begin with the same one.
+//! Invariants: a removed id never returns; an epoch is used for one placement table only; the first
+//! version is a function of the bootstrap settings, so all initial nodes begin with the same one.
 
 pub mod codec;
 pub mod document;

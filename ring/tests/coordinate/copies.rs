@@ -22,7 +22,7 @@ fn object(first_actor: u64) -> Vec<u8> {
 }
 
 /// The effects of a read with N = 3 and R = 2 after these copies of nodes 1, 2 and so on.
-fn read(copies: &[&[u8]]) -> Vec<Effect> {
+fn read_copies(copies: &[&[u8]]) -> Vec<Effect> {
     let peer = |n: u128| Peer { node: NodeId(n), rack: 0, alive: true };
     let replicas = ReplicaSet { replicas: (1..=3).map(peer).collect(), ..ReplicaSet::default() };
     let mut budgets = Budgets { repair: Budget::new(0, 0), hedge: Budget::new(0, 0) };
@@ -38,7 +38,7 @@ fn read(copies: &[&[u8]]) -> Vec<Effect> {
 
 #[test]
 fn read_fails_if_its_copies_cannot_be_merged() {
-    let effects = read(&[&object(0), &object(1)]);
+    let effects = read_copies(&[&object(0), &object(1)]);
     let replies: Vec<_> = effects.iter().filter(|e| matches!(e, Effect::Reply(_))).collect();
     let [Effect::Reply(RequestOutcome::Failed(error))] = replies[..] else {
         panic!("{replies:?}");
@@ -49,9 +49,9 @@ fn read_fails_if_its_copies_cannot_be_merged() {
 #[test]
 fn damaged_copy_does_not_count_and_another_replica_is_read() {
     let is_sent_to_third = |e: &Effect| matches!(e, Effect::Send { to: NodeId(3), .. });
-    let effects = read(&[&object(0), b"damaged"]);
+    let effects = read_copies(&[&object(0), b"damaged"]);
     assert!(effects.iter().any(is_sent_to_third));
     assert!(!effects.iter().any(|e| matches!(e, Effect::Reply(_))));
-    let effects = read(&[&object(0), b"damaged", &object(0)]);
+    let effects = read_copies(&[&object(0), b"damaged", &object(0)]);
     assert!(effects.iter().any(|e| matches!(e, Effect::Reply(RequestOutcome::Read { .. }))));
 }

@@ -50,7 +50,7 @@ fn listed_key_has_the_siblings_size_and_time_of_a_read() {
     assert!(matches!(world.put(b"k2", put(b"left")), RequestOutcome::Written { .. }));
     let RequestOutcome::Written { hlc, .. } = world.put(b"k2", put(b"right")) else { panic!() };
     let RequestOutcome::Page(Page { keys, next: None }) =
-        world.page(ListPosition::default(), 9, QuorumSize::Quorum)
+        world.list_page(ListPosition::default(), 9, QuorumSize::Quorum)
     else {
         panic!()
     };
@@ -74,7 +74,7 @@ fn listing_fails_with_too_few_replicas() {
     let (mut world, _) = filled_world();
     (1..=2).for_each(|node| world.set_down(node, true, true));
     let unavailable = CoordinationError::Unavailable { alive: 1, required: 2 };
-    let page = world.page(ListPosition::default(), 7, QuorumSize::Quorum);
+    let page = world.list_page(ListPosition::default(), 7, QuorumSize::Quorum);
     assert_eq!(page, RequestOutcome::Failed(unavailable));
 }
 
@@ -95,7 +95,7 @@ proptest! {
             let known = world.rng.chance(50);
             (1..=3).for_each(|node| world.set_down(node, node == down, known));
             let RequestOutcome::Page(Page { keys: more, next }) =
-                world.page(position, limit, QuorumSize::Quorum)
+                world.list_page(position, limit, QuorumSize::Quorum)
             else {
                 panic!("two of three replicas are always up")
             };

@@ -293,7 +293,7 @@ proptest! {
                 acknowledged.push(value);
             }
             if !sloppy {
-                // Any R reachable replicas return it at once.
+                // Any R reachable replicas return all acknowledged writes.
                 world.network.drop_percent = 0;
                 let request = get_request(QuorumSize::Count(r as u8), QuorumMode::Strict);
                 let read = world.get(KEY, request);

@@ -10,27 +10,27 @@ use coronet_ring::{Hlc, NodeId, Object};
 
 use crate::world::put_request;
 
-struct Put {
+struct MovingWrite {
     coordinator: PutCoordinator,
     sent: Vec<(u128, bool)>,
     hints: Vec<u128>,
     outcome: Option<RequestOutcome>,
 }
 
-impl Put {
-    /// The nodes `old` serve reads, `new` will.
-    fn start(old: &[u128], new: &[u128]) -> Put {
-        Put::start_with(old, new, &[], false, QuorumMode::Strict)
+impl MovingWrite {
+    /// Starts a strict write while the partition moves from the nodes `old` to `new`.
+    fn start(old: &[u128], new: &[u128]) -> MovingWrite {
+        MovingWrite::start_with(old, new, &[], false, QuorumMode::Strict)
     }
 
-    /// The nodes `down` are unreachable.
+    /// Starts a write while the nodes in `down` are unreachable.
     fn start_with(
         old: &[u128],
         new: &[u128],
         down: &[u128],
         is_filled: bool,
         mode: QuorumMode,
-    ) -> Put {
+    ) -> MovingWrite {
         let peer =
             |id: &u128| Peer { node: NodeId(*id), rack: *id as u16, alive: !down.contains(id) };
         let moving =
@@ -43,12 +43,13 @@ impl Put {
         let request = put_request(b"value", QuorumSize::Quorum, mode);
         let mut effects = Vec::new();
         let coordinator = PutCoordinator::start(request, &replicas, 0, &mut effects);
-        let mut put = Put { coordinator, sent: Vec::new(), hints: Vec::new(), outcome: None };
-        put.record(effects);
+        let mut put =
+            MovingWrite { coordinator, sent: Vec::new(), hints: Vec::new(), outcome: None };
+        put.record_effects(effects);
         put
     }
 
-    fn record(&mut self, effects: Vec<Effect>) {
+    fn record_effects(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
                 Effect::Send { to, request } => {
@@ -64,10 +65,10 @@ impl Put {
     fn respond(&mut self, from: u128, response: ReplicaResponse) {
         let mut effects = Vec::new();
         self.coordinator.on_response(NodeId(from), response, 1, &mut effects);
-        self.record(effects);
+        self.record_effects(effects);
     }
 
-    fn apply(&mut self, from: u128) {
+    fn respond_applied(&mut self, from: u128) {
         let mut object = Vec::new();
         Object::default().encode(&mut object).unwrap();
         let applied = ReplicaResponse::Applied {
@@ -87,9 +88,9 @@ impl Put {
 
 #[test]
 fn write_waits_for_a_quorum_of_both_sets() {
-    let mut put = Put::start(&[1, 2, 3], &[3, 4, 5]);
+    let mut put = MovingWrite::start(&[1, 2, 3], &[3, 4, 5]);
     assert_eq!(put.sent, [(1, true)]);
-    put.apply(1);
+    put.respond_applied(1);
     assert_eq!(put.sent[1..], [(2, false), (3, false), (4, false), (5, false)]);
     put.respond(2, ReplicaResponse::Stored);
     assert!(!put.is_written(), "two of the old replicas, none of the new ones");
@@ -101,9 +102,10 @@ fn write_waits_for_a_quorum_of_both_sets() {
 
 #[test]
 fn sloppy_quorum_does_not_await_an_unreachable_new_replica_without_data() {
-    let start = |is_filled, mode| Put::start_with(&[1], &[1, 2, 3], &[2, 3], is_filled, mode);
+    let start =
+        |is_filled, mode| MovingWrite::start_with(&[1], &[1, 2, 3], &[2, 3], is_filled, mode);
     let mut put = start(false, QuorumMode::Sloppy);
-    put.apply(1);
+    put.respond_applied(1);
     let Some(RequestOutcome::Written { acks, .. }) = &put.outcome else { panic!("refused") };
     assert!(acks.sloppy);
     assert_eq!((acks.acknowledgments, &put.hints[..]), (1, &[2, 3][..]));
@@ -116,8 +118,8 @@ fn sloppy_quorum_does_not_await_an_unreachable_new_replica_without_data() {
 
 #[test]
 fn quorum_grows_with_the_second_set() {
-    let mut put = Put::start(&[1], &[1, 2, 3]);
-    put.apply(1);
+    let mut put = MovingWrite::start(&[1], &[1, 2, 3]);
+    put.respond_applied(1);
     assert!(!put.is_written(), "a majority of three is two");
     put.respond(2, ReplicaResponse::Stored);
     assert!(put.is_written());
@@ -126,10 +128,10 @@ fn quorum_grows_with_the_second_set() {
 #[test]
 fn incomplete_replica_counts_toward_the_quorum_but_applies_last() {
     let incomplete = || ReplicaResponse::Refused(ReplicaError::Incomplete);
-    let start = || Put::start_with(&[1, 2, 3], &[], &[3], true, QuorumMode::Strict);
+    let start = || MovingWrite::start_with(&[1, 2, 3], &[], &[3], true, QuorumMode::Strict);
     let mut put = start();
     put.respond(1, incomplete());
-    put.apply(2);
+    put.respond_applied(2);
     assert_eq!(put.sent, [(1, true), (2, true), (1, false)]);
     put.respond(1, ReplicaResponse::Stored);
     assert!(put.is_written());

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Time between two rounds of a node, microseconds.
-const INTERVAL: u64 = 300_000;
+const GOSSIP_INTERVAL: u64 = 300_000;
 
 /// Each node's failure detector, fed by its gossip events.
 struct Detectors {
@@ -13,17 +13,17 @@ struct Detectors {
 
 impl Detectors {
     fn new(count: usize) -> Self {
-        Self { detectors: vec![FailureDetector::new(INTERVAL * 2); count], rounds: 0 }
+        Self { detectors: vec![FailureDetector::new(GOSSIP_INTERVAL * 2); count], rounds: 0 }
     }
 
     /// One round of all nodes except `down`. Returns how many false suspicions ended: news arrived
     /// of a node that was suspected.
-    fn round(&mut self, cluster: &mut Cluster, down: Option<usize>) -> usize {
+    fn run_round(&mut self, cluster: &mut Cluster, down: Option<usize>) -> usize {
         let mut suspected = 0;
         let count = cluster.nodes.len() as u64;
         for from in (0..cluster.nodes.len()).filter(|from| Some(*from) != down) {
             // Nodes start their rounds evenly distributed over the interval.
-            let now = self.rounds * INTERVAL + from as u64 * INTERVAL / count;
+            let now = self.rounds * GOSSIP_INTERVAL + from as u64 * GOSSIP_INTERVAL / count;
             self.detectors[from].tick(now);
             cluster.nodes[from].advance_heartbeat();
             let random = cluster.rng.next();
@@ -31,7 +31,7 @@ impl Detectors {
                 let GossipTarget::Node(id) = target else { continue };
                 let to = id.0 as usize - 1;
                 if Some(to) != down {
-                    suspected += self.exchange(cluster, from, to, message, now);
+                    suspected += self.run_exchange(cluster, from, to, message, now);
                 }
             }
         }
@@ -39,7 +39,7 @@ impl Detectors {
         suspected
     }
 
-    fn exchange(
+    fn run_exchange(
         &mut self,
         cluster: &mut Cluster,
         mut from: usize,
@@ -69,7 +69,7 @@ impl Detectors {
     /// How many other nodes suspect a node.
     fn count_suspecting(&self, node: usize) -> usize {
         let id = NodeId(node as u128 + 1);
-        let now = self.rounds * INTERVAL;
+        let now = self.rounds * GOSSIP_INTERVAL;
         let others = self.detectors.iter().enumerate().filter(|(n, _)| *n != node);
         others.filter(|(_, detector)| detector.is_suspect(id, now)).count()
     }
@@ -83,13 +83,13 @@ fn only_the_failed_node_of_250_is_suspected() {
     cluster.converge(40);
     let mut detectors = Detectors::new(COUNT);
     for _ in 0..10 {
-        detectors.round(&mut cluster, None);
+        detectors.run_round(&mut cluster, None);
     }
-    let suspected: usize = (0..70).map(|_| detectors.round(&mut cluster, None)).sum();
+    let suspected: usize = (0..70).map(|_| detectors.run_round(&mut cluster, None)).sum();
     assert_eq!(suspected, 0, "reachable nodes were suspected");
     assert_eq!(detectors.count_suspecting(7), 0);
     let within = (1..30).find(|_| {
-        detectors.round(&mut cluster, Some(7));
+        detectors.run_round(&mut cluster, Some(7));
         detectors.count_suspecting(7) == COUNT - 1
     });
     println!("the failed node is suspected by all after {within:?} rounds");

@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     /// Every node advances its heartbeat and starts one exchange; any message may be lost.
-    fn round(&mut self) {
+    fn run_round(&mut self) {
         for from in 0..self.nodes.len() {
             self.nodes[from].advance_heartbeat();
             let random = self.rng.next();
@@ -97,12 +97,12 @@ impl Cluster {
                         (0..self.nodes.len()).find(|n| address(*n) == seed).unwrap()
                     }
                 };
-                self.exchange(from, to, message);
+                self.run_exchange(from, to, message);
             }
         }
     }
 
-    fn exchange(&mut self, mut from: usize, mut to: usize, message: Message) {
+    fn run_exchange(&mut self, mut from: usize, mut to: usize, message: Message) {
         let mut next = Some(message);
         while let Some(message) = next {
             if self.rng.next() % 100 < self.drop_percent {
@@ -119,7 +119,8 @@ impl Cluster {
         }
     }
 
-    /// Whether all nodes know the same members, apart from heartbeats, keyspaces and placement.
+    /// Whether all nodes know the same members (ignoring heartbeats), keyspaces and placement
+    /// table.
     fn has_converged(&self) -> bool {
         let view = |node: &Gossip| -> Vec<Member> {
             let without_heartbeat = |m: &Member| Member {
@@ -144,7 +145,7 @@ impl Cluster {
             if self.has_converged() {
                 return round;
             }
-            self.round();
+            self.run_round();
         }
         panic!("not converged after {max_rounds} rounds");
     }
@@ -189,11 +190,11 @@ fn changes_and_heartbeats_reach_all_nodes() {
     let heartbeat =
         |cluster: &Cluster| cluster.nodes[0].member(NodeId(18)).unwrap().version.heartbeat;
     let before = heartbeat(&cluster);
-    (0..10).for_each(|_| cluster.round());
+    (0..10).for_each(|_| cluster.run_round());
     assert!(heartbeat(&cluster) > before);
 }
 
-/// The three initial nodes compute the first table; the other two receive it.
+/// The three initial nodes compute the first placement table; the other two receive it.
 #[test]
 fn newer_placement_table_replaces_the_first_one() {
     let mut cluster = Cluster::new(5, 3, 3, 0);
@@ -277,7 +278,7 @@ fn two_topologies_of_one_version_are_a_conflict() {
         let next = table.rebalance(Epoch(2), table.nodes()[keep].to_vec()).unwrap();
         cluster.nodes[node].adopt_topology(Topology::first(next));
     }
-    (0..5).for_each(|_| cluster.round());
+    (0..5).for_each(|_| cluster.run_round());
     assert!(cluster.events.iter().any(|event| matches!(event, GossipEvent::TopologyConflict(_))));
 }
 

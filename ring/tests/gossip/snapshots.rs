@@ -41,9 +41,9 @@ fn whole_cluster_restarts_from_its_snapshots() {
     assert_eq!(names, ["kept"]);
 }
 
-/// A single initial node must not compute its first table again after its rack changed.
+/// A single initial node must not compute its first placement table again after its rack changed.
 #[test]
-fn restored_table_is_not_replaced_by_bootstrap() {
+fn restored_placement_table_is_not_replaced_by_bootstrap() {
     let node = Gossip::new(member(0), bootstrap(1));
     let table = node.table().unwrap().clone();
     let mut stored = Vec::new();

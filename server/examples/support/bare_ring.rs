@@ -73,10 +73,10 @@ impl BareRing {
             listener,
         };
         for id in 0..BUFFER_COUNT {
-            ring.recycle(id);
+            ring.recycle_buffer(id);
         }
         if ring.listener.is_some() {
-            ring.accept();
+            ring.submit_accept();
         }
         Ok(ring)
     }
@@ -93,7 +93,7 @@ impl BareRing {
             is_open: true,
         });
         self.dirty.push(index);
-        self.receive(index);
+        self.submit_receive(index);
     }
 
     /// Runs until `until`. `on_bytes` receives a connection's input and appends its output.
@@ -104,7 +104,7 @@ impl BareRing {
     ) -> io::Result<()> {
         let mut batch: Vec<(u64, i32, u32)> = Vec::new();
         while until.is_none_or(|until| Instant::now() < until) {
-            self.flush();
+            self.flush_output();
             let timeout = types::Timespec::from(Duration::from_millis(100));
             let args = types::SubmitArgs::new().timespec(&timeout);
             let entered = match until {
@@ -138,7 +138,7 @@ impl BareRing {
             self.add(OwnedFd::from(stream), Vec::new());
         }
         if !cqueue::more(flags) {
-            self.accept();
+            self.submit_accept();
         }
     }
 
@@ -158,11 +158,11 @@ impl BareRing {
                 connection.is_queued = true;
                 self.dirty.push(index);
             }
-            self.recycle(id);
+            self.recycle_buffer(id);
         }
         if !cqueue::more(flags) {
             if result > 0 || result == -libc::ENOBUFS {
-                self.receive(index);
+                self.submit_receive(index);
             } else {
                 self.connections[index].is_open = false;
             }
@@ -177,7 +177,7 @@ impl BareRing {
         };
         connection.sent += count;
         if connection.sent < connection.sending.len() {
-            return self.send(index);
+            return self.submit_send(index);
         }
         connection.sending.clear();
         if !connection.output.is_empty() && !connection.is_queued {
@@ -186,7 +186,7 @@ impl BareRing {
         }
     }
 
-    fn flush(&mut self) {
+    fn flush_output(&mut self) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for index in dirty.drain(..) {
             let connection = &mut self.connections[index];
@@ -195,13 +195,13 @@ impl BareRing {
             {
                 std::mem::swap(&mut connection.sending, &mut connection.output);
                 connection.sent = 0;
-                self.send(index);
+                self.submit_send(index);
             }
         }
         self.dirty = dirty;
     }
 
-    fn send(&mut self, index: usize) {
+    fn submit_send(&mut self, index: usize) {
         let connection = &self.connections[index];
         let rest = &connection.sending[connection.sent..];
         let fd = types::Fd(connection.socket.as_raw_fd());
@@ -211,13 +211,13 @@ impl BareRing {
         self.push(entry.user_data((index as u64) << 8 | SEND));
     }
 
-    fn receive(&mut self, index: usize) {
+    fn submit_receive(&mut self, index: usize) {
         let fd = types::Fd(self.connections[index].socket.as_raw_fd());
         let entry = opcode::RecvMulti::new(fd, BUFFER_GROUP).build();
         self.push(entry.user_data((index as u64) << 8 | RECEIVE));
     }
 
-    fn accept(&mut self) {
+    fn submit_accept(&mut self) {
         let Some(listener) = &self.listener else { return };
         let fd = types::Fd(listener.as_raw_fd());
         let entry = opcode::AcceptMulti::new(fd).flags(libc::SOCK_CLOEXEC).build();
@@ -234,7 +234,7 @@ impl BareRing {
         }
     }
 
-    fn recycle(&mut self, id: u16) {
+    fn recycle_buffer(&mut self, id: u16) {
         let at = usize::from(self.tail & (BUFFER_COUNT - 1));
         let start = usize::from(id) * BUFFER_BYTES;
         let address = self.data.spare_mut()[start..].as_mut_ptr() as u64;

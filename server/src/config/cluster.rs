@@ -20,12 +20,12 @@ pub struct ClusterSettings {
     /// `cluster.initial_nodes`: peer addresses of all initial nodes including this one, the same on
     /// each. Empty for a standalone node.
     pub initial_nodes: Vec<SocketAddr>,
-    /// `cluster.join`: client address of any node of the cluster that this node joins when it starts
-    /// with an empty data directory. Later starts do not contact it, but need the setting to know
-    /// that the node is no standalone one.
+    /// `cluster.join`: client address of any node of the cluster that this node joins when it
+    /// starts with an empty data directory. Later starts do not contact it, but need the setting to
+    /// know that the node is no standalone one.
     pub join: Option<String>,
-    /// `cluster.replace`: with `cluster.join`, the id of a node that has lost its disk. This node takes
-    /// its place and rebuilds its partitions.
+    /// `cluster.replace`: with `cluster.join`, the id of a node that has lost its disk. This node
+    /// takes its place and rebuilds its partitions.
     pub replace: Option<NodeId>,
     /// `cluster.advertise_address`: the address in `cluster.initial_nodes` at which other nodes
     /// reach this one, if it differs from `listen.peers` (all interfaces, forwarded ports).
@@ -90,8 +90,8 @@ impl ClusterSettings {
         ))
     }
 
-    /// Warning for the operator if nodes on other machines tell clients an address that only this
-    /// machine can reach.
+    /// Warning for the operator if nodes on other machines advertise a client address that only
+    /// this machine can reach.
     pub fn local_clients_only(&self, config: &Config) -> Option<String> {
         let is_remote = !self.advertised_address(config).ip().is_loopback();
         if !self.is_clustered() || !is_remote || !config.clients.ip().is_loopback() {
@@ -234,8 +234,8 @@ mod tests {
 
     #[test]
     fn advertised_address_must_be_in_the_node_list() {
-        let (here, outside): (SocketAddr, SocketAddr) =
-            (([127, 0, 0, 1], 4721).into(), ([10, 0, 0, 1], 7000).into());
+        let here = SocketAddr::from(([127, 0, 0, 1], 4721));
+        let outside = SocketAddr::from(([10, 0, 0, 1], 7000));
         let mut config = Config { peers: here, ..Config::default() };
         config.cluster.initial_nodes = vec![outside];
         let refused = config.cluster.validate(&config).unwrap_err();
@@ -253,11 +253,11 @@ mod tests {
         assert!(refused.to_string().contains("set cluster.advertise_address"), "{refused}");
         config.cluster.advertise_address = Some(([10, 0, 0, 1], 7000).into());
         assert_eq!(config.cluster.validate(&config), Ok(()));
-        let told = |listening: ([u8; 4], u16)| {
+        let advertised = |listening: ([u8; 4], u16)| {
             config.cluster.advertised_client_address(&config, listening.into())
         };
-        assert_eq!(told(([0, 0, 0, 0], 4720)), ([10, 0, 0, 1], 4720).into());
-        assert_eq!(told(([10, 5, 0, 1], 4720)), ([10, 5, 0, 1], 4720).into());
+        assert_eq!(advertised(([0, 0, 0, 0], 4720)), ([10, 0, 0, 1], 4720).into());
+        assert_eq!(advertised(([10, 5, 0, 1], 4720)), ([10, 5, 0, 1], 4720).into());
         let warning = config.cluster.local_clients_only(&config).unwrap();
         assert!(warning.contains("127.0.0.1:4720"), "{warning}");
         config.clients = any;

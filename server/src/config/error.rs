@@ -10,7 +10,7 @@ pub enum ConfigError {
     #[error("{file}:{line}: {message}; correct the TOML syntax there")]
     Syntax {
         file: String,
-        /// From 1.
+        /// The first line is 1.
         line: usize,
         message: String,
     },

@@ -53,8 +53,8 @@ const SETTINGS: &[(&str, Setter)] = &[
     }),
     ("memory.memtable", |c, v| store(&mut c.memtable_bytes, read_size_within(v, 1 << 20, 4 << 30))),
     ("write.durability", |c, v| store(&mut c.buffered_by_default, read_buffered(v))),
-    ("write.sync_interval", |c, v| store(&mut c.sync_interval, read_interval(v))),
-    ("write.blind", |c, v| store(&mut c.blind_writes, read_blind(v))),
+    ("write.sync_interval", |c, v| store(&mut c.sync_interval, read_sync_interval(v))),
+    ("write.blind", |c, v| store(&mut c.blind_writes, read_blind_writes(v))),
     ("limits.key", |c, v| store(&mut c.max_key_bytes, read_size_within(v, 1, 64 << 10))),
     ("limits.value", |c, v| {
         store(&mut c.max_value_bytes, read_size_within(v, 1, MAX_VALUE_LIMIT_BYTES.into()))
@@ -65,7 +65,7 @@ const SETTINGS: &[(&str, Setter)] = &[
     }),
     ("limits.connections", |c, v| store(&mut c.max_connections, read_count(v, 1, 1_000_000))),
     ("limits.idle_timeout", |c, v| store(&mut c.idle_timeout, read_duration(v))),
-    ("limits.commit_timeout", |c, v| store(&mut c.commit_timeout, read_commit_wait(v))),
+    ("limits.commit_timeout", |c, v| store(&mut c.commit_timeout, read_commit_timeout(v))),
     ("monitor.slow_request", |c, v| store(&mut c.slow_request, read_duration(v))),
     ("shutdown.delay", |c, v| store(&mut c.shutdown_delay, read_duration(v))),
 ];
@@ -112,7 +112,7 @@ fn read_buffered(value: &Value) -> Result<bool, String> {
     }
 }
 
-fn read_blind(value: &Value) -> Result<BlindWrites, String> {
+fn read_blind_writes(value: &Value) -> Result<BlindWrites, String> {
     match value.as_str() {
         Some("replace") => Ok(BlindWrites::Replace),
         Some("siblings") => Ok(BlindWrites::Siblings),
@@ -120,8 +120,8 @@ fn read_blind(value: &Value) -> Result<BlindWrites, String> {
     }
 }
 
-/// A healthy disk needs up to a millisecond.
-fn read_commit_wait(value: &Value) -> Result<Duration, String> {
+/// The minimum is 1 ms, which a healthy disk may need for one commit.
+fn read_commit_timeout(value: &Value) -> Result<Duration, String> {
     let wait = read_duration(value)?;
     if wait < Duration::from_millis(1) || wait > Duration::from_secs(3600) {
         return Err("must be a duration from 1 ms to 1 h".to_owned());
@@ -129,7 +129,7 @@ fn read_commit_wait(value: &Value) -> Result<Duration, String> {
     Ok(wait)
 }
 
-fn read_interval(value: &Value) -> Result<Duration, String> {
+fn read_sync_interval(value: &Value) -> Result<Duration, String> {
     let interval = read_duration(value)?;
     if interval.is_zero() || interval > Duration::from_secs(60) {
         return Err("must be a duration from 1 ms to 60 s".to_owned());
@@ -144,7 +144,10 @@ impl Config {
             return Err(ConfigError::Unknown {
                 place: String::new(),
                 name: name.to_owned(),
-                closest: closest_name(name, SETTINGS.iter().map(|(known, _)| (*known).to_owned())),
+                closest: find_closest_name(
+                    name,
+                    SETTINGS.iter().map(|(known, _)| (*known).to_owned()),
+                ),
             });
         };
         set(self, value).map_err(|expected| ConfigError::Invalid {
@@ -185,11 +188,11 @@ pub(super) fn setting_of_variable(variable: &str) -> Option<&'static str> {
 
 /// The variable that was probably meant.
 pub(super) fn similar_variable(variable: &str) -> Option<String> {
-    let closest = closest_name(variable, SETTINGS.iter().map(|(name, _)| variable_name(name)));
+    let closest = find_closest_name(variable, SETTINGS.iter().map(|(name, _)| variable_name(name)));
     (edit_distance(variable, &closest) <= MAX_TYPOS).then_some(closest)
 }
 
-fn closest_name(name: &str, candidates: impl Iterator<Item = String>) -> String {
+fn find_closest_name(name: &str, candidates: impl Iterator<Item = String>) -> String {
     candidates.min_by_key(|known| edit_distance(name, known)).unwrap_or_default()
 }
 

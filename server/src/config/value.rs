@@ -6,11 +6,11 @@ use toml::Value;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DataCores {
-    /// One on each CPU that this process may use, except the control core's.
+    /// One data core on each CPU that this process may use, except the control core's.
     All,
-    /// This many, on the first free CPUs.
+    /// A fixed number of data cores, on the first free CPUs.
     Count(usize),
-    /// One on each of these CPUs.
+    /// One data core on each listed CPU.
     Cpus(Vec<usize>),
 }
 
@@ -45,7 +45,7 @@ pub enum ControlCore {
 
 pub(super) const MAX_DATA_CORES: usize = 256;
 
-/// A number of bytes, or text such as `64 MiB`.
+/// Accepts a number of bytes, or text such as `64 MiB`.
 pub(super) fn read_size(value: &Value) -> Result<u64, String> {
     let expected = || "must be a size such as 67108864 or \"64 MiB\"".to_owned();
     match value {
@@ -55,7 +55,7 @@ pub(super) fn read_size(value: &Value) -> Result<u64, String> {
     }
 }
 
-/// Bytes of text such as `512`, `64 MiB` or `1GB`.
+/// Converts text such as `512`, `64 MiB` or `1GB` to bytes.
 pub fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -75,7 +75,7 @@ pub fn parse_size(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
-/// Text such as `50 ms`, `10 s`, `5 min`, or `0`.
+/// Accepts text such as `50 ms`, `10 s`, `5 min`, or `0`.
 pub(super) fn read_duration(value: &Value) -> Result<Duration, String> {
     let expected = || "must be a duration such as \"50 ms\", \"10 s\" or \"5 min\"".to_owned();
     match value {
@@ -127,12 +127,12 @@ pub(super) fn read_text(value: &Value) -> Result<&str, String> {
         .ok_or_else(|| "must be non-empty text".to_owned())
 }
 
-/// `"all"`, a number of cores, or a list of CPUs (`[0, 1]`, `"0-3,6"`).
+/// Accepts `"all"`, a number of cores, or a list of CPUs (`[0, 1]`, `"0-3,6"`).
 pub(super) fn read_data_cores(value: &Value) -> Result<DataCores, String> {
     let expected =
         || "must be \"all\", a number of cores such as 2, or CPUs such as [0, 1] or \"0-3,6\"";
     let cpus = match value {
-        Value::Integer(count) => return data_core_count(usize::try_from(*count).ok()),
+        Value::Integer(count) => return check_core_count(usize::try_from(*count).ok()),
         Value::Array(items) => items
             .iter()
             .map(|item| item.as_integer().and_then(|cpu| usize::try_from(cpu).ok()))
@@ -141,7 +141,7 @@ pub(super) fn read_data_cores(value: &Value) -> Result<DataCores, String> {
         Value::String(text) if text == "all" => return Ok(DataCores::All),
         Value::String(text) => {
             if let Ok(count) = text.trim().parse::<usize>() {
-                return data_core_count(Some(count));
+                return check_core_count(Some(count));
             }
             parse_cpus(text).ok_or_else(expected)?
         }
@@ -159,7 +159,7 @@ pub(super) fn read_data_cores(value: &Value) -> Result<DataCores, String> {
     Ok(DataCores::Cpus(cpus))
 }
 
-fn data_core_count(count: Option<usize>) -> Result<DataCores, String> {
+fn check_core_count(count: Option<usize>) -> Result<DataCores, String> {
     count
         .filter(|count| (1..=MAX_DATA_CORES).contains(count))
         .map(DataCores::Count)
@@ -170,7 +170,8 @@ fn parse_cpus(text: &str) -> Option<Vec<usize>> {
     let mut cpus = Vec::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last): (usize, usize) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+        let first: usize = first.trim().parse().ok()?;
+        let last: usize = last.trim().parse().ok()?;
         if first > last || last - first > MAX_DATA_CORES {
             return None;
         }
@@ -179,7 +180,7 @@ fn parse_cpus(text: &str) -> Option<Vec<usize>> {
     Some(cpus)
 }
 
-/// `"shared"` or a CPU.
+/// Accepts `"shared"` or the number of a CPU.
 pub(super) fn read_control_core(value: &Value) -> Result<ControlCore, String> {
     let cpu = match value {
         Value::Integer(cpu) => usize::try_from(*cpu).ok(),

@@ -14,10 +14,10 @@ const PURGE_DELAY: mi_option_t = 15;
 /// Smaller allocations are not counted: blocks, memtable chunks and buffers are what grows.
 const MIN_COUNTED_BYTES: usize = 4096;
 /// A power of two. Threads beyond this number share counters.
-const COUNTERS: usize = 64;
+const THREAD_COUNTERS: usize = 64;
 
-static IN_USE: [CachePadded<AtomicUsize>; COUNTERS] =
-    [const { CachePadded::new(AtomicUsize::new(0)) }; COUNTERS];
+static IN_USE: [CachePadded<AtomicUsize>; THREAD_COUNTERS] =
+    [const { CachePadded::new(AtomicUsize::new(0)) }; THREAD_COUNTERS];
 static NEXT_COUNTER: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
@@ -42,7 +42,7 @@ pub(super) fn disable_purge() {
 
 /// Bytes in allocations of at least 4 KiB.
 pub(super) fn bytes_in_use() -> usize {
-    // Another thread may free a block than allocated it: single counters wrap below zero, their
+    // One thread may free a block that another allocated: single counters wrap below zero, their
     // sum does not.
     let sum = IN_USE
         .iter()
@@ -50,14 +50,14 @@ pub(super) fn bytes_in_use() -> usize {
     if sum > isize::MAX as usize { 0 } else { sum }
 }
 
-fn count(freed: usize, allocated: usize) {
+fn record_usage(freed: usize, allocated: usize) {
     let freed = if freed >= MIN_COUNTED_BYTES { freed } else { 0 };
     let allocated = if allocated >= MIN_COUNTED_BYTES { allocated } else { 0 };
     if freed == allocated {
         return;
     }
     let counter = COUNTER.get().unwrap_or_else(|| {
-        let next = NEXT_COUNTER.fetch_add(1, Ordering::Relaxed) % COUNTERS;
+        let next = NEXT_COUNTER.fetch_add(1, Ordering::Relaxed) % THREAD_COUNTERS;
         COUNTER.set(Some(next));
         next
     });
@@ -72,26 +72,26 @@ pub struct Allocator;
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(0, layout.size());
-        // SAFETY: the caller's promise.
+        record_usage(0, layout.size());
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        count(layout.size(), 0);
-        // SAFETY: the caller's promise.
+        record_usage(layout.size(), 0);
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.dealloc(block, layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        count(0, layout.size());
-        // SAFETY: the caller's promise.
+        record_usage(0, layout.size());
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count(layout.size(), size);
-        // SAFETY: the caller's promise.
+        record_usage(layout.size(), size);
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.realloc(block, layout, size) }
     }
 }

@@ -77,12 +77,12 @@ pub struct ServeArgs {
     /// CPU of the control core, or "shared" to run it on the first data core.
     #[arg(long, value_name = "CPU|shared")]
     pub control_core: Option<String>,
-    /// Join the running cluster of the node with this client address. Keep the flag for later starts:
-    /// they do not contact the address, but without it the node would be standalone.
+    /// Join the running cluster of the node with this client address. Keep the flag for later
+    /// starts: they do not contact the address, but without it the node would be standalone.
     #[arg(long, value_name = "HOST:PORT")]
     pub join: Option<String>,
-    /// With --join and an empty data directory: take the place of a node that has lost its disk, and
-    /// rebuild its data from the other replicas. `coronet status` shows the id.
+    /// With --join and an empty data directory: take the place of a node that has lost its disk,
+    /// and rebuild its data from the other replicas. `coronet status` shows the id.
     #[arg(long, value_name = "NODE_ID")]
     pub replace: Option<String>,
     /// Allow listening on addresses that other machines can reach. Connections are neither

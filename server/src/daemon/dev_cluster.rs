@@ -87,7 +87,7 @@ fn start_nodes(
             }
             Err(cause) => {
                 children.iter().for_each(|child| terminate(child.id()));
-                // They end because of this error, which says more.
+                // The spawn error is the cause, so the exit statuses of these nodes are ignored.
                 let _ = wait_for_all(children);
                 return Err(DaemonError::Node { node: index + 1, cause });
             }
@@ -96,7 +96,7 @@ fn start_nodes(
     Ok(children)
 }
 
-/// Asks all nodes to end.
+/// Sends SIGTERM to all nodes.
 struct NodeStopper {
     pids: Vec<u32>,
     stopping: AtomicBool,
@@ -146,7 +146,7 @@ fn spawn_node(args: &DevArgs, dir: &Path, index: u16) -> std::io::Result<Child> 
         .arg("--data-dir")
         .arg(&node_dir)
         .args(["--listen", &loopback(port)])
-        .args(["--cores", &data_cores_of(&args.cores, index, &available_cpus())])
+        .args(["--cores", &choose_data_cores(&args.cores, index, &available_cpus())])
         .env("CORONET_LISTEN_PEERS", loopback(port + 1))
         .env("CORONET_LISTEN_HTTP", loopback(port + 2))
         .env("CORONET_CLUSTER_INITIAL_NODES", peers.join(","))
@@ -182,7 +182,7 @@ fn end_with_parent(command: &mut Command) {
 
 /// The `cores.data` setting of one node. If `cores` is a number, each node gets that many CPUs, and
 /// nodes share a CPU only once all are in use. A list of CPUs applies to every node.
-fn data_cores_of(cores: &str, index: u16, cpus: &[usize]) -> String {
+fn choose_data_cores(cores: &str, index: u16, cpus: &[usize]) -> String {
     let count = cores.trim().parse().ok().filter(|count| (1..=cpus.len()).contains(count));
     let Some(count) = count else { return cores.to_owned() };
     let first = usize::from(index) * count;
@@ -242,16 +242,16 @@ fn usage_hint(args: &DevArgs, dir: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::data_cores_of;
+    use super::choose_data_cores;
 
     #[test]
     fn nodes_share_cpus_only_once_all_are_in_use() {
         let cpus = [2, 3, 5];
-        let of = |cores, index| data_cores_of(cores, index, &cpus);
+        let of = |cores, index| choose_data_cores(cores, index, &cpus);
         assert_eq!([of("1", 0), of("1", 1), of("1", 2), of("1", 3)], ["2-2", "3-3", "5-5", "2-2"]);
         assert_eq!([of("2", 0), of("2", 1)], ["2-2,3-3", "2-2,5-5"]);
         // The node itself refuses values that are not valid.
         assert_eq!([of("0-1", 1), of("all", 1), of("9", 1)], ["0-1", "all", "9"]);
-        assert_eq!(data_cores_of("1", 0, &[]), "1");
+        assert_eq!(choose_data_cores("1", 0, &[]), "1");
     }
 }

@@ -1,4 +1,4 @@
-//! Lets load balancers turn away from a node before it stops.
+//! Gives load balancers time to remove a node before it stops.
 //!
 //! After SIGTERM the node reports that it is not ready, but serves for `shutdown.delay`. A node
 //! whose readiness has not been checked in the last minute stops at once.

@@ -52,13 +52,13 @@ pub enum DaemonError {
     #[error("cannot close the engine of {core}: {cause}; writes acknowledged as durable are safe")]
     Close { core: coronet_ring::CoreId, cause: coronet_lsm::Error },
     #[error("cannot create a temporary directory: {0}; pass --data-dir DIR")]
-    TemporaryFolder(String),
+    TemporaryDir(String),
     #[error("cannot start node {node}: {cause}")]
     Node { node: u16, cause: std::io::Error },
     #[error("node {node} failed; its last lines above give the cause")]
     NodeFailed {
         node: usize,
-        /// `None` if a signal ended it.
+        /// `None` if a signal ended the node.
         code: Option<u8>,
     },
     #[error(transparent)]
@@ -80,7 +80,7 @@ impl DaemonError {
             DaemonError::Join { .. } => 63,
             DaemonError::Engine { .. } => 66,
             DaemonError::Close { .. } => 67,
-            DaemonError::TemporaryFolder(_) => 68,
+            DaemonError::TemporaryDir(_) => 68,
             DaemonError::Runtime(_) | DaemonError::Signals(_) | DaemonError::Node { .. } => 69,
             DaemonError::NodeFailed { code, .. } => code.unwrap_or(69),
             DaemonError::Start(error) => error.exit_code(),

@@ -13,10 +13,10 @@ use crate::config::Config;
 use crate::inspect::FileKind;
 use crate::node::{ClusterError, StoredCluster};
 
-/// A node under full load may answer late.
+/// A node under full load may respond late.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The view of another node.
+/// The cluster view fetched from the node at `cluster.join`.
 #[derive(Clone)]
 pub(super) struct JoinedView {
     pub encoded: Vec<u8>,
@@ -24,8 +24,8 @@ pub(super) struct JoinedView {
     pub partitions: u32,
 }
 
-/// Fetches the view that a node with this data directory has to begin with; `None` if it has one, or
-/// joins no cluster.
+/// Fetches the cluster view for the first start. Returns `None` if the data directory has a view,
+/// or if `cluster.join` is not set.
 pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedView>, DaemonError> {
     let Some(address) = &config.cluster.join else { return Ok(None) };
     if dir.join(FileKind::ClusterView.name()).exists() {
@@ -78,7 +78,7 @@ fn check_replaceable(client: &blocking::Client, node: NodeId) -> Result<(), Stri
     }
 }
 
-/// The cluster that this node has joined, from what it has stored.
+/// Derives the configuration of the joined cluster from the stored view.
 pub(super) fn bootstrap_config(
     stored: &StoredCluster,
     me: NodeId,

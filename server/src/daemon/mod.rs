@@ -128,7 +128,7 @@ fn create_temporary_dir() -> Result<tempfile::TempDir, DaemonError> {
     tempfile::Builder::new()
         .prefix("coronet-dev-")
         .tempdir()
-        .map_err(|error| DaemonError::TemporaryFolder(error.to_string()))
+        .map_err(|error| DaemonError::TemporaryDir(error.to_string()))
 }
 
 fn usage_hint(ready: &run::Ready, is_temporary: bool) -> String {

@@ -18,9 +18,9 @@ const MIN_USED_BYTES: usize = 32 << 20;
 /// Populated beyond 9/8 of the memory in use. The allocator starts a segment of 32 MiB per size
 /// class, and writes at full speed take 100 MiB per second.
 const RESERVE_BYTES: usize = 256 << 20;
-/// At most this part of the memory that the process may still use is populated ahead, so that small
-/// containers keep the rest for other purposes.
-const MAX_RESERVE_SHARE: usize = 8;
+/// At most 1/8 of the memory that the process may still use is populated ahead, which leaves room
+/// in small containers.
+const RESERVE_DIVISOR: usize = 8;
 /// Pages are populated one huge page at a time.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// The allocator maps arenas of at least 1 GiB; smaller mappings belong to something else.
@@ -30,11 +30,13 @@ const MIN_ARENA_BYTES: usize = 512 << 20;
 pub(super) fn start() {
     let mut arenas = Vec::new();
     if find_new_arenas(&mut arenas).is_some() {
-        let _ = std::thread::Builder::new().name("prefault".to_owned()).spawn(|| run(arenas));
+        let _ = std::thread::Builder::new()
+            .name("prefault".to_owned())
+            .spawn(|| populate_ahead(arenas));
     }
 }
 
-fn run(mut arenas: Vec<Arena>) -> Option<()> {
+fn populate_ahead(mut arenas: Vec<Arena>) -> Option<()> {
     set_idle_priority();
     let limit = usize::try_from(memory_limit()).unwrap_or(usize::MAX);
     let mut last_used = 0;
@@ -72,7 +74,7 @@ fn target_bytes(in_use: usize, limit: usize) -> usize {
     if in_use < MIN_USED_BYTES {
         return 0;
     }
-    in_use + (in_use / 8 + RESERVE_BYTES).min(limit.saturating_sub(in_use) / MAX_RESERVE_SHARE)
+    in_use + (in_use / 8 + RESERVE_BYTES).min(limit.saturating_sub(in_use) / RESERVE_DIVISOR)
 }
 
 /// A memory range of the allocator, which uses it from the lowest address up.
@@ -189,8 +191,8 @@ mod tests {
         let size = 4 * HUGE_PAGE_BYTES;
         // SAFETY: a new mapping, unmapped after its last use.
         let start = unsafe {
-            let (access, kind) =
-                (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+            let access = libc::PROT_READ | libc::PROT_WRITE;
+            let kind = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
             libc::mmap(std::ptr::null_mut(), size, access, kind, -1, 0)
         };
         assert_ne!(start, libc::MAP_FAILED);

@@ -280,8 +280,8 @@ fn run_cores(
     results.into_iter().try_for_each(|result| result?)
 }
 
-/// The first SIGTERM or SIGINT stops the cores, SIGTERM after the drain; the second ends the process.
-/// SIGHUP is reserved for log rotation.
+/// The first SIGTERM or SIGINT stops the cores, SIGTERM after the drain; the second ends the
+/// process. SIGHUP is reserved for log rotation.
 fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Drain) {
     let mut stopping = false;
     for signal in &mut signals {

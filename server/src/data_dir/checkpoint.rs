@@ -14,7 +14,7 @@ use coronet_ring::Incarnation;
 
 use super::{DataDirError, Identity, identity, layout};
 
-/// A checkpoint has generations, these have engines, and these have files.
+/// A checkpoint nests three levels: generations, engines and files.
 const DIRECTORY_LEVELS: usize = 3;
 
 pub fn dir(data: &Path, name: &str) -> PathBuf {
@@ -89,8 +89,8 @@ async fn sum_file_sizes<E: Env>(env: &E, checkpoint: PathBuf) -> u64 {
     bytes
 }
 
-/// Returns whether the checkpoint existed. Its identity goes first, so that what a crash leaves is
-/// an incomplete checkpoint. Symbolic links are removed, not followed.
+/// Returns whether the checkpoint existed. The identity is removed first, so that a crash leaves an
+/// incomplete checkpoint. Symbolic links are removed, not followed.
 pub async fn remove<E: Env>(env: &E, checkpoint: &Path) -> Result<bool, DataDirError> {
     let failed = |error| DataDirError::io("remove", checkpoint, &error);
     match env.remove(checkpoint).await {

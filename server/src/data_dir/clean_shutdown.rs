@@ -22,8 +22,7 @@ use super::{DataDirError, Identity, layout};
 
 pub(crate) const MAGIC: &[u8; 8] = b"CORONETE";
 pub(crate) const VERSION: u32 = 1;
-/// Bytes that the checksum covers.
-const BODY: usize = 32;
+const CHECKSUMMED_BYTES: usize = 32;
 /// Longer than any restart, shorter than the age of a backup.
 const MAX_AGE_MICROS: u64 = 60 * 60 * 1_000_000;
 
@@ -56,7 +55,7 @@ impl CleanShutdown {
     }
 
     /// # Errors
-    /// What is wrong, and at which offset.
+    /// If the page is damaged or has another format version; the error gives the offset.
     pub fn parse(page: &[u8]) -> Result<Self, FileError> {
         FileError::check_magic(page, MAGIC, "a clean shutdown record")?;
         let short = || FileError::new(page.len(), FileErrorKind::CutOff);
@@ -66,7 +65,9 @@ impl CleanShutdown {
         if found != VERSION {
             return Err(FileError::new(8, FileErrorKind::Version { found, supported: VERSION }));
         }
-        if page[BODY..BODY + 4] != crc32c::crc32c(&page[..BODY]).to_le_bytes() {
+        if page[CHECKSUMMED_BYTES..CHECKSUMMED_BYTES + 4]
+            != crc32c::crc32c(&page[..CHECKSUMMED_BYTES]).to_le_bytes()
+        {
             return Err(FileError::new(0, FileErrorKind::Checksum));
         }
         let _zero = reader.u32().ok_or_else(short)?;
@@ -158,7 +159,7 @@ mod tests {
             CleanShutdown::parse(&page[..40]),
             Err(FileError::new(40, FileErrorKind::CutOff))
         );
-        for at in 0..BODY + 4 {
+        for at in 0..CHECKSUMMED_BYTES + 4 {
             let mut changed = page.to_vec();
             changed[at] ^= 1;
             assert!(CleanShutdown::parse(&changed).is_err(), "byte {at}");

@@ -13,8 +13,7 @@ use super::file_error::{FileError, FileErrorKind};
 
 pub(crate) const MAGIC: &[u8; 8] = b"CORONETN";
 pub(crate) const VERSION: u32 = 2;
-/// Bytes that the checksum covers.
-const BODY: usize = 64;
+const CHECKSUMMED_BYTES: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
@@ -24,7 +23,7 @@ pub struct Identity {
     pub incarnation: Incarnation,
     /// Fixed when the directory is created.
     pub partitions: u32,
-    /// Data cores, and engines of the valid generation.
+    /// Number of data cores, and so of engines in the valid generation.
     pub cores: u16,
     /// Generation of engine directories in use, from 1.
     pub generation: u64,
@@ -43,7 +42,7 @@ impl Identity {
         page.extend_from_slice(&self.incarnation.0.to_le_bytes());
         page.extend_from_slice(&self.generation.to_le_bytes());
         page.extend_from_slice(&self.cores.to_le_bytes());
-        page.extend_from_slice(&[0; BODY - 50]);
+        page.extend_from_slice(&[0; CHECKSUMMED_BYTES - 50]);
         let sum = crc32c::crc32c(&page);
         page.extend_from_slice(&sum.to_le_bytes());
         page.pad_to_page();
@@ -56,7 +55,7 @@ impl Identity {
     }
 
     /// # Errors
-    /// What is wrong, and at which offset.
+    /// If the page is damaged or has another format version; the error gives the offset.
     pub fn parse(page: &[u8]) -> Result<Self, FileError> {
         FileError::check_magic(page, MAGIC, "an identity file")?;
         let short = || FileError::new(page.len(), FileErrorKind::CutOff);
@@ -66,7 +65,9 @@ impl Identity {
         if found != VERSION {
             return Err(FileError::new(8, FileErrorKind::Version { found, supported: VERSION }));
         }
-        if page[BODY..BODY + 4] != crc32c::crc32c(&page[..BODY]).to_le_bytes() {
+        if page[CHECKSUMMED_BYTES..CHECKSUMMED_BYTES + 4]
+            != crc32c::crc32c(&page[..CHECKSUMMED_BYTES]).to_le_bytes()
+        {
             return Err(FileError::new(0, FileErrorKind::Checksum));
         }
         let identity = Identity {
@@ -160,7 +161,7 @@ mod tests {
     #[test]
     fn flipped_bit_is_detected() {
         let page = identity().encode();
-        for bit in 0..(BODY + 4) * 8 {
+        for bit in 0..(CHECKSUMMED_BYTES + 4) * 8 {
             let mut bad = page.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             assert!(Identity::decode(Path::new("node"), &bad).is_err(), "bit {bit}");

@@ -71,7 +71,7 @@ impl DataDir {
             Some(identity) => (identity, false),
             None => {
                 let node_id = NodeId(u128::from(env.random()) << 64 | u128::from(env.random()));
-                (create(env, dir, options, node_id).await?, true)
+                (create_identity(env, dir, options, node_id).await?, true)
             }
         };
         PartitionMap::new(identity.partitions, options.cores)?;
@@ -102,7 +102,7 @@ impl DataDir {
     ) -> Result<NodeId, DataDirError> {
         Ok(match Identity::read(env, dir).await? {
             Some(identity) => identity.node_id,
-            None => create(env, dir, options, node_id).await?.node_id,
+            None => create_identity(env, dir, options, node_id).await?.node_id,
         })
     }
 
@@ -137,7 +137,7 @@ impl DataDir {
 
 /// Gives a new directory its identity. If engines exist without one, the identity was lost, and
 /// replacing it would hide that.
-async fn create<E: Env>(
+async fn create_identity<E: Env>(
     env: &E,
     dir: &Path,
     options: &DataDirOptions,

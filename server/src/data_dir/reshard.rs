@@ -21,7 +21,7 @@ pub(super) async fn change_cores<E: Env>(
     let after = PartitionMap::new(old.partitions, options.cores)?;
     let identity = Identity { cores: options.cores, generation: old.generation + 1, ..old.clone() };
     for core in 0..old.cores {
-        flush(env, &layout::core_dir(dir, old.generation, core), options).await?;
+        flush_engine(env, &layout::core_dir(dir, old.generation, core), options).await?;
     }
     for core in 0..options.cores {
         let range = after.range_of(CoreId(core));
@@ -45,7 +45,11 @@ pub(super) async fn change_cores<E: Env>(
 }
 
 /// Moves everything from the WAL into SSTables, which can be linked.
-async fn flush<E: Env>(env: &E, path: &Path, options: &DataDirOptions) -> Result<(), DataDirError> {
+async fn flush_engine<E: Env>(
+    env: &E,
+    path: &Path,
+    options: &DataDirOptions,
+) -> Result<(), DataDirError> {
     let engine = Engine::open(env.clone(), path, options.engine.clone()).await?;
     let flushed = engine.flush().await;
     let closed = engine.close().await;

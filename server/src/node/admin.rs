@@ -31,7 +31,7 @@ impl From<&AdminRequest<'_>> for AdminCommand {
 
 impl AdminTask {
     /// Whether this task would delete files of a checkpoint that `other` then seals as complete.
-    fn undermines(&self, other: &AdminTask) -> bool {
+    fn can_damage(&self, other: &AdminTask) -> bool {
         match (self, other) {
             (
                 AdminTask::RemoveCheckpoint { name: removed },
@@ -80,7 +80,7 @@ impl AdminJobs {
         task: AdminTask,
         cores: u16,
     ) -> Vec<(CoreId, CoreMessage)> {
-        if self.running.values().any(|job| job.task.undermines(&task) || task.undermines(&job.task))
+        if self.running.values().any(|job| job.task.can_damage(&task) || task.can_damage(&job.task))
         {
             let text = "this checkpoint is being created or removed";
             return vec![(reply_to.core, reply_to.encode_error(ErrorCode::Busy, text))];

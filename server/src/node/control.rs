@@ -1,4 +1,4 @@
-//! The control core: what concerns the whole node.
+//! The control core: node-wide work.
 //!
 //! It dispatches messages to the cluster, sums the counters of the data cores, runs admin jobs and
 //! pings every data core. While one of them is stuck, the heartbeat of this node does not advance,
@@ -20,7 +20,7 @@ use super::{Cluster, ControlMessage, CoreMessage, CoreStats, NodeEnv};
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A data core that answers no ping for this long counts as stuck.
-const STUCK_AFTER: Duration = Duration::from_secs(5);
+const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to the control core; clones share its state.
 pub struct Control<E: NodeEnv> {
@@ -222,7 +222,7 @@ impl<E: NodeEnv> State<E> {
         for (index, core) in self.cores.iter_mut().enumerate() {
             let id = CoreId(index as u16); // the number of cores is a u16
             let silence = now.since(core.last_pong);
-            if silence >= STUCK_AFTER && !core.is_stuck {
+            if silence >= PONG_TIMEOUT && !core.is_stuck {
                 core.is_stuck = true;
                 self.health.set_condition(id, CoreCondition::Stuck);
                 let seconds = silence.as_secs();

@@ -126,7 +126,7 @@ impl<E: NodeEnv> NodeCore<E> {
         self.with_shard(Shard::in_flight).unwrap_or(0) + coordinated
     }
 
-    /// On the control core.
+    /// `None` unless this executor runs the control core.
     pub fn cluster(&self) -> Option<&Cluster<E>> {
         self.control.as_ref().map(Control::cluster)
     }

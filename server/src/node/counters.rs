@@ -17,7 +17,7 @@ macro_rules! counters {
         }
 
         impl NodeStats {
-            /// The documentation of each of [`Self::fields`]. That of a gauge ends with "current".
+            /// The documentation of each of [`Self::fields`]. A gauge's text ends with "current".
             pub const DOCS: &[&str] = &[$(concat!($($doc),*),)*];
 
             /// Name and value of every counter, in a fixed order.

@@ -51,6 +51,7 @@ pub trait NodeEnv: Env {
         None
     }
 
-    /// Writes one line for the operator (to standard error in production; the simulator keeps it).
+    /// Writes one line for the operator: to standard error in production, to memory in the
+    /// simulator.
     fn log(&self, line: &str);
 }

@@ -1,11 +1,11 @@
-//! Guesses the size of a response before it is there, from earlier ones.
+//! Estimates the size of the next response from earlier ones.
 
 /// Size of the largest recent response; falls by 1/16 with each smaller one.
 #[derive(Debug, Clone, Copy)]
 pub struct ExpectedSize(usize);
 
 impl Default for ExpectedSize {
-    /// The first large responses may follow many small ones.
+    /// Starts at 1 MiB, because the first responses may be large.
     fn default() -> Self {
         ExpectedSize(1 << 20)
     }

@@ -1,4 +1,4 @@
-//! Words for the steps of an explained request, shared by data cores and the control core.
+//! Describes the steps of an explained request, for data cores and the control core.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use coronet_net::report::{Step, short_id};
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::{CausalContext, Dot, NodeId, ObjectRef};
 
-/// `elapsed`: since the arrival of the request.
+/// `elapsed` counts from the arrival of the request.
 pub(super) fn new_step(elapsed: Duration, event: &str, node: NodeId, detail: String) -> Step {
     let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
     Step { micros, event: event.to_owned(), node: node.to_string(), detail }

@@ -81,12 +81,13 @@ pub enum CoreMessage {
         reply_to: ReplyTo,
         outcome: RequestOutcome,
     },
-    /// To the control core; everything below comes from it, except [`Self::RenewIncarnation`].
+    /// A message for the control core, which sends all variants below except
+    /// [`Self::RenewIncarnation`].
     Control(ControlMessage),
     /// Placement or reachability has changed.
     Placement(PlacementView),
     ShardRequest(ShardRequest),
-    /// This node is reachable again: send the hints stored for it.
+    /// `target` is reachable again: send its hints.
     ReplayHints {
         target: NodeId,
     },
@@ -122,7 +123,6 @@ pub enum CoreMessage {
     Ping,
 }
 
-/// A message to the control core.
 #[derive(Debug)]
 pub enum ControlMessage {
     Coordinate(Box<CoordinatedRequest>),
@@ -201,7 +201,7 @@ pub enum Operation {
     PutApplied {
         options: PutOptions,
         applied: ReplicaResponse,
-        /// Under this id the data core reports the commit. Drawn by the data core, see
+        /// The data core chooses this id and reports the commit under it, see
         /// [`Self::first_rpc_id`].
         rpc_id: u64,
     },
@@ -209,8 +209,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Each data core draws the ids of its own writes from a range of its own; the control core
-    /// stays below them.
+    /// Each data core has its own range of RPC ids; the ids of the control core are below all of
+    /// these ranges.
     pub(super) fn first_rpc_id(core: CoreId) -> u64 {
         (u64::from(core.0) + 1) << 48
     }
@@ -337,7 +337,7 @@ pub struct HintDelivery {
     pub keyspace: KeyspaceId,
     pub partition: PartitionId,
     pub key: Vec<u8>,
-    /// As stored when the hint was read.
+    /// The object as it was stored when the hint was read.
     pub object: Vec<u8>,
 }
 
@@ -353,9 +353,9 @@ pub struct DefinitionResult {
 /// An operator's command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdminCommand {
-    /// For all data cores.
+    /// Runs on all data cores.
     Cores(AdminTask),
-    /// For the control core.
+    /// Runs on the control core.
     Repair(RepairCommand),
 }
 

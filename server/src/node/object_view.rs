@@ -6,7 +6,7 @@ use coronet_net::{ErrorCode, RequestHeader, Status};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::{Conflicts, ObjectError, ObjectRef, visible};
 
-/// The policy of a request: that of its keyspace, unless it asks for last write wins.
+/// The keyspace's conflict policy applies, unless the request chooses last write wins.
 pub(super) fn effective_conflicts(header: &RequestHeader, keyspace: Conflicts) -> Conflicts {
     if header.consistency.lww { Conflicts::LastWriteWins } else { keyspace }
 }

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use coronet_ring::coordinate::quorum::{MovingReplica, Peer, ReplicaSet};
 use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Topology};
 
-/// Distinct sets that a new one is compared with: a large cluster has thousands.
-const MAX_COMPARED: usize = 64;
+/// Bounds the search for an equal set to share: a large cluster has thousands of sets.
+const MAX_COMPARED_SETS: usize = 64;
 
 /// What a coordinator needs to know of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,13 +39,13 @@ pub struct PlacementView {
 pub(super) struct ReplicaSets {
     me: NodeId,
     view: PlacementView,
-    /// By N, valid for `view`.
+    /// The sets computed from `view`, keyed by N.
     cached: RefCell<BTreeMap<u8, CachedSets>>,
 }
 
-/// Equal sets are shared, so that those of all partitions stay in the processor's cache.
+/// Partitions share equal sets, so that all sets fit the processor's cache.
 struct CachedSets {
-    /// Those beyond the first [`MAX_COMPARED`] may repeat earlier ones.
+    /// Sets beyond the first [`MAX_COMPARED_SETS`] may repeat earlier ones.
     distinct: Vec<Rc<ReplicaSet>>,
     /// Positions in `distinct`.
     by_partition: Vec<Option<u16>>,
@@ -101,13 +101,13 @@ impl ReplicaSets {
             by_partition: vec![None; self.partitions() as usize],
         });
         let Some(known) = sets.by_partition.get_mut(usize::from(partition.0)) else {
-            return Rc::new(self.compute(partition, n));
+            return Rc::new(self.compute_replicas(partition, n));
         };
         if let Some(at) = *known {
             return Rc::clone(&sets.distinct[usize::from(at)]);
         }
-        let replicas = self.compute(partition, n);
-        let mut compared = sets.distinct.iter().take(MAX_COMPARED);
+        let replicas = self.compute_replicas(partition, n);
+        let mut compared = sets.distinct.iter().take(MAX_COMPARED_SETS);
         let at = compared.position(|other| **other == replicas);
         let at = at.unwrap_or_else(|| {
             sets.distinct.push(Rc::new(replicas));
@@ -122,7 +122,7 @@ impl ReplicaSets {
         replicas.replicas.first().is_some_and(|first| first.node == self.me)
     }
 
-    fn compute(&self, partition: PartitionId, n: u8) -> ReplicaSet {
+    fn compute_replicas(&self, partition: PartitionId, n: u8) -> ReplicaSet {
         let Some(topology) = &self.view.topology else { return ReplicaSet::default() };
         let table = topology.table();
         let peer = |node: NodeId| Peer {
@@ -151,7 +151,7 @@ impl ReplicaSets {
     }
 }
 
-/// Distinct for each rack: the index of its first node.
+/// Numbers a rack by the index of its first node in the placement table.
 fn rack_number(table: &PlacementTable, node: NodeId) -> u16 {
     let Some(rack) = table.node(node).map(|placed| placed.rack.as_str()) else { return u16::MAX };
     let first = table.nodes().iter().position(|placed| placed.rack == rack);

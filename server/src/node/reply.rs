@@ -71,7 +71,7 @@ impl ReplyAddress {
         env.send(self.core, self.encode_reply(Status::Ok, Epoch(0), write_body));
     }
 
-    /// `epoch`: of the placement table in the reply.
+    /// `epoch` is the version of the placement table in the reply.
     pub(super) fn send_placement<E: NodeEnv>(
         &self,
         env: &E,

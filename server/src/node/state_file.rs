@@ -10,8 +10,7 @@ use crate::data_dir::{FileError, FileErrorKind};
 
 /// Magic, then length u32 and CRC-32C of the content, which has a format and version of its own.
 pub(crate) const HEADER_BYTES: usize = 16;
-/// Upper bound of the content.
-const MAX_BYTES: usize = 16 << 20;
+const MAX_CONTENT_BYTES: usize = 16 << 20;
 
 pub(crate) struct StateFile {
     pub name: &'static str,
@@ -33,7 +32,7 @@ impl StateFile {
     pub fn encode(&self, content: &[u8]) -> AlignedBuf {
         let mut bytes = AlignedBuf::with_capacity(HEADER_BYTES + content.len() + PAGE);
         bytes.extend_from_slice(self.magic);
-        bytes.extend_from_slice(&(content.len() as u32).to_le_bytes()); // below MAX_BYTES
+        bytes.extend_from_slice(&(content.len() as u32).to_le_bytes()); // below MAX_CONTENT_BYTES
         bytes.extend_from_slice(&crc32c::crc32c(content).to_le_bytes());
         bytes.extend_from_slice(content);
         bytes.pad_to_page();
@@ -106,7 +105,7 @@ impl StateFile {
         let (Some(len), Some(sum)) = (reader.u32(), reader.u32()) else {
             return Err(FileError::new(bytes.len(), FileErrorKind::CutOff));
         };
-        match usize::try_from(len).ok().filter(|len| *len <= MAX_BYTES) {
+        match usize::try_from(len).ok().filter(|len| *len <= MAX_CONTENT_BYTES) {
             Some(len) => Ok((len, sum)),
             None => Err(FileError::new(8, FileErrorKind::Invalid("an invalid length"))),
         }

@@ -86,7 +86,7 @@ impl NamedCounters {
         }
     }
 
-    /// Counters that the engine keeps per keyspace; levels only where they are in use.
+    /// Adds the engine's counters of one keyspace, without unused levels.
     fn push_keyspace(&mut self, group: &str, stats: &EngineStats) {
         for (name, value) in [
             ("entries_written", stats.entries_written),

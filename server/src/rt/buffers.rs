@@ -12,7 +12,7 @@ use io_uring::types::BufRingEntry;
 
 use super::ring::Ring;
 
-/// A power of two.
+/// The kernel requires a power of two.
 const BUFFER_COUNT: u16 = 256;
 /// Holds several pipelined requests or a piece of a large value.
 const BUFFER_BYTES: usize = 16 * 1024;
@@ -23,7 +23,7 @@ pub(super) struct ReceiveBuffers {
     entries: AlignedBuf,
     data: AlignedBuf,
     tail: u16,
-    registered: bool,
+    is_registered: bool,
 }
 
 impl ReceiveBuffers {
@@ -36,11 +36,11 @@ impl ReceiveBuffers {
             submitter.register_buf_ring_with_flags(address, BUFFER_COUNT, BUFFER_GROUP, 0)
         })?;
         let data = AlignedBuf::zeroed(usize::from(BUFFER_COUNT) * BUFFER_BYTES);
-        let mut buffers = Self { entries, data, tail: 0, registered: true };
+        let mut buffers = Self { entries, data, tail: 0, is_registered: true };
         for id in 0..BUFFER_COUNT {
-            buffers.put(id);
+            buffers.push_buffer(id);
         }
-        buffers.publish();
+        buffers.publish_tail();
         Ok(buffers)
     }
 
@@ -50,12 +50,12 @@ impl ReceiveBuffers {
     }
 
     pub(super) fn recycle(&mut self, id: u16) {
-        self.put(id);
-        self.publish();
+        self.push_buffer(id);
+        self.publish_tail();
     }
 
     #[allow(unsafe_code)]
-    fn put(&mut self, id: u16) {
+    fn push_buffer(&mut self, id: u16) {
         let at = usize::from(self.tail & (BUFFER_COUNT - 1));
         let start = usize::from(id) * BUFFER_BYTES;
         let address = self.data.spare_mut()[start..start + BUFFER_BYTES].as_mut_ptr() as u64;
@@ -71,7 +71,7 @@ impl ReceiveBuffers {
     }
 
     #[allow(unsafe_code)]
-    fn publish(&mut self) {
+    fn publish_tail(&mut self) {
         let base = self.entries.as_ptr().cast::<BufRingEntry>();
         // SAFETY: `base` is the group's first entry; its tail field is an aligned u16 that lives as
         // long as the group and that only this thread writes.
@@ -84,14 +84,14 @@ impl ReceiveBuffers {
     /// No receive may be in flight.
     pub(super) fn release(&mut self, ring: &Ring) {
         if ring.with_submitter(|submitter| submitter.unregister_buf_ring(BUFFER_GROUP)).is_ok() {
-            self.registered = false;
+            self.is_registered = false;
         }
     }
 }
 
 impl Drop for ReceiveBuffers {
     fn drop(&mut self) {
-        if self.registered {
+        if self.is_registered {
             // The kernel may still write to this memory: leak it.
             std::mem::forget(std::mem::take(&mut self.entries));
             std::mem::forget(std::mem::take(&mut self.data));

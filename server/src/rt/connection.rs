@@ -16,7 +16,7 @@ pub(super) enum ReceiveState {
     Off,
     /// A multishot receive is in flight.
     Armed,
-    /// Canceled; its last completion is still to come.
+    /// The receive is canceled, and its last completion is pending.
     Canceling,
 }
 
@@ -103,7 +103,7 @@ impl Connection {
     /// Whether the handler takes input now. A client that does not read its replies may send no
     /// further requests. On a peer link only one side sends messages; the other reports progress,
     /// which must arrive during a long send.
-    pub(super) fn accepts_input(&self) -> bool {
+    pub(super) fn can_accept_input(&self) -> bool {
         let has_unread_replies = self.kind.is_client() && self.is_sending() && self.output_pending;
         !self.paused && !has_unread_replies
     }
@@ -148,7 +148,7 @@ impl Connection {
         unsafe { core.ring.push(entry) };
     }
 
-    /// Also completes operations in flight.
+    /// Shutting the socket down also completes its operations in flight.
     #[allow(unsafe_code)]
     pub(super) fn shutdown(&self, how: libc::c_int) {
         // SAFETY: no memory is passed. It fails only if the connection is closed already.
@@ -171,7 +171,7 @@ impl Connection {
 struct SendBuffer(Vec<u8>);
 
 impl SendBuffer {
-    /// The send has completed.
+    /// Call only after the send has completed.
     fn finish(mut self) -> Vec<u8> {
         std::mem::take(&mut self.0)
     }

@@ -103,7 +103,7 @@ impl Core {
     /// is over and timers may have expired.
     pub(super) fn has_driver_work(&self) -> bool {
         self.ring.has_events()
-            || (self.mesh.borrow().has_rung() && self.sockets.borrow().accepts_messages())
+            || (self.mesh.borrow().has_rung() && self.sockets.borrow().can_accept_messages())
             || glommio::executor().need_preempt()
     }
 

@@ -17,7 +17,7 @@ use super::op::{Op, OpResources};
 use super::timers::Sleep;
 use crate::node::ConnKind;
 
-/// Linux itself gives up only after about 2 minutes.
+/// The connect timeout of Linux is about 2 minutes, too long for a peer link.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A socket address in the kernel's format.

@@ -17,7 +17,7 @@ use super::core::{Core, Envelope};
 use super::ring::{Completion, OpKind, tag};
 
 /// A core without work for this long reports itself idle to the watchdog.
-const IDLE_AFTER: Duration = Duration::from_millis(2);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(2);
 /// Longest wait while messages wait for room in another core's queue.
 const MESH_RETRY_INTERVAL: Duration = Duration::from_micros(20);
 /// Interval of timeouts and other periodic work; also the longest wait.
@@ -95,7 +95,7 @@ impl Driver {
                 OpKind::Ignore => {}
             }
         }
-        if sockets.accepts_messages() && core.mesh.borrow_mut().receive(&mut self.inbox) > 0 {
+        if sockets.can_accept_messages() && core.mesh.borrow_mut().receive(&mut self.inbox) > 0 {
             worked = true;
             for envelope in self.inbox.drain(..) {
                 sockets.deliver(core, envelope);
@@ -123,7 +123,7 @@ impl Driver {
         core.driver_waker.is_notified()
             || core.ring.has_events()
             || core.mesh.borrow().has_outbound()
-            || (core.mesh.borrow().has_inbound() && core.sockets.borrow().accepts_messages())
+            || (core.mesh.borrow().has_inbound() && core.sockets.borrow().can_accept_messages())
     }
 
     fn submit(&self) -> io::Result<()> {
@@ -138,7 +138,7 @@ impl Driver {
         if !is_single_core {
             mesh.doorbell().set_sleeping();
         }
-        let inbound = mesh.has_inbound() && core.sockets.borrow().accepts_messages();
+        let inbound = mesh.has_inbound() && core.sockets.borrow().can_accept_messages();
         let result = if core.driver_waker.is_notified() || inbound {
             core.ring.submit()
         } else if mesh.has_outbound() {
@@ -148,7 +148,7 @@ impl Driver {
                 core.timers.next_deadline().map_or(self.next_tick, |next| next.min(self.next_tick));
             let mut wait = deadline.since(core.now());
             if self.idle_turns < 2 {
-                wait = wait.min(IDLE_AFTER);
+                wait = wait.min(IDLE_TIMEOUT);
             } else {
                 core.watchdog.set_idle();
             }

@@ -30,8 +30,7 @@ const DIR_MODE: u32 = 0o750;
 /// Longest wait for the writes of a killed process. Linux gives up on a request to a disk after
 /// 30 s by default, then resets the disk.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause between two attempts to lock a file.
-const LOCK_RETRY: Duration = Duration::from_millis(5);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Clones share the core.
 #[derive(Clone)]
@@ -75,14 +74,14 @@ impl RtEnv {
     }
 
     /// Waits until no other open file can change this one.
-    async fn lock(&self, file: &RtFile) -> io::Result<()> {
-        let give_up_at = self.now().after(LOCK_TIMEOUT);
+    async fn lock_file(&self, file: &RtFile) -> io::Result<()> {
+        let deadline = self.now().after(LOCK_TIMEOUT);
         while !file.try_lock()? {
-            if self.now() >= give_up_at {
+            if self.now() >= deadline {
                 let what = "a process that was killed still writes to it: the disk may hang";
                 return Err(io::Error::new(io::ErrorKind::ResourceBusy, what));
             }
-            self.sleep(LOCK_RETRY).await;
+            self.sleep(LOCK_RETRY_INTERVAL).await;
         }
         Ok(())
     }
@@ -146,7 +145,7 @@ impl Env for RtEnv {
         };
         let file = self.open_with(path, flags | libc::O_DIRECT).await?;
         if mode != OpenMode::Read {
-            self.lock(&file).await?;
+            self.lock_file(&file).await?;
         }
         Ok(file)
     }

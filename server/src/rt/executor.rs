@@ -28,10 +28,10 @@ use crate::node::CoreId;
 /// and two system calls.
 const TIME_SLICE: Duration = Duration::from_millis(4);
 /// Time slice before the core's first step. An executor that is preempted before that step parks
-/// for good, because the watchdog has no waker of it yet.
+/// forever, because the watchdog does not have its waker yet.
 const STARTUP_TIME_SLICE: Duration = Duration::from_secs(3600);
 /// Registered I/O buffers of glommio, bytes: the least it accepts, as file I/O runs on our ring.
-const EXECUTOR_IO_MEMORY: usize = 64 * 1024;
+const EXECUTOR_IO_BYTES: usize = 64 * 1024;
 /// Depth of glommio's own rings, which carry only its timers.
 const EXECUTOR_RING_DEPTH: usize = 32;
 /// Longest wait for operations in flight after the core's main future has finished.
@@ -179,7 +179,7 @@ where
         let thread = LocalExecutorBuilder::new(Placement::Fixed(cpu))
             .name(&format!("core-{id}"))
             .preempt_timer(STARTUP_TIME_SLICE)
-            .io_memory(EXECUTOR_IO_MEMORY)
+            .io_memory(EXECUTOR_IO_BYTES)
             .ring_depth(EXECUTOR_RING_DEPTH)
             .spawn(move || async move { run_core(slot, port, watchdog, main).await })
             .map_err(|error| RtError::Start { cpu, cause: error.to_string() })?;

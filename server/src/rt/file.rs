@@ -68,7 +68,7 @@ impl RtFile {
         types::Fd(self.fd.as_raw_fd())
     }
 
-    /// For calls that do not wait for the disk.
+    /// Duplicates the descriptor, for blocking calls that do not wait for the disk.
     fn to_std(&self) -> io::Result<fs::File> {
         Ok(fs::File::from(self.fd.try_clone()?))
     }

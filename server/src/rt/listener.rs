@@ -17,8 +17,8 @@ use crate::node::ConnKind;
 const KEEPALIVE_IDLE_SECONDS: libc::c_int = 60;
 const KEEPALIVE_INTERVAL_SECONDS: libc::c_int = 10;
 const KEEPALIVE_PROBES: libc::c_int = 3;
-/// A client that reads nothing for so long is disconnected, because its replies fill memory. Not
-/// less than the time of the probes above, which this limit ends, too.
+/// A client that reads nothing for 90 s is disconnected, because its replies fill memory. This
+/// timeout also ends keepalive probing, so it must not be shorter than that.
 const UNREAD_TIMEOUT_MILLIS: libc::c_int = 90_000;
 /// Connections that the kernel completes before they are accepted.
 const LISTEN_BACKLOG: i32 = 4096;
@@ -74,7 +74,7 @@ impl Listener {
         }
     }
 
-    /// Accepts connections, unless it does already or must wait for the next tick.
+    /// Submits a multishot accept, unless one is in flight or the listener backs off or closes.
     #[allow(unsafe_code)]
     pub(super) fn arm(&mut self, core: &Core) {
         if self.armed || self.backing_off || self.closing {

@@ -21,7 +21,7 @@ const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 
 static STANDARD_ERROR: OnceLock<LineWriter> = OnceLock::new();
 
-/// Never blocks.
+/// Queues the line and never blocks; a full queue drops it.
 pub fn log_line(line: impl Into<String>) {
     standard_error().push(line.into());
 }
@@ -88,17 +88,17 @@ impl LineWriter {
     }
 
     fn flush(&self) {
-        let give_up_at = Instant::now() + FLUSH_TIMEOUT;
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
         let (done_tx, done_rx) = mpsc::channel();
         let mut entry = Entry::Flush(done_tx);
         while let Err(TrySendError::Full(rejected)) = self.entries.try_send(entry) {
-            if Instant::now() >= give_up_at {
+            if Instant::now() >= deadline {
                 return;
             }
             entry = rejected;
             thread::sleep(FULL_QUEUE_PAUSE);
         }
-        let _ = done_rx.recv_timeout(give_up_at.saturating_duration_since(Instant::now()));
+        let _ = done_rx.recv_timeout(deadline.saturating_duration_since(Instant::now()));
     }
 }
 

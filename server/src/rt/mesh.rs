@@ -92,7 +92,7 @@ struct Outbound<M> {
 /// One core's access to the mesh.
 pub struct MeshPort<M> {
     core: usize,
-    /// By core; `None` for this core.
+    /// Indexed by the receiving core; `None` for this core.
     outbound: Vec<Option<Outbound<M>>>,
     inbound: Vec<Consumer<M>>,
     /// Messages to this core itself.
@@ -140,8 +140,8 @@ impl<M: Send> MeshPort<M> {
         self.outbound.len()
     }
 
-    /// Messages of one pair arrive in order, each once. Core 0 receives those to a core beyond the
-    /// mesh: a control core without an executor of its own.
+    /// Messages of one pair arrive in order, each once. Core 0 receives messages for a core beyond
+    /// the mesh, which is a control core without its own executor.
     pub fn send(&mut self, to: usize, message: M) {
         let to = if to < self.outbound.len() { to } else { 0 };
         if to == self.core {

@@ -47,7 +47,7 @@ pub(super) enum OpKind {
     Doorbell = 5,
 }
 
-/// The kind takes the 4 bits above.
+/// The id takes the low 60 bits of a tag, the kind the high 4.
 const ID_BITS: u32 = 60;
 pub(super) const ID_MASK: u64 = (1 << ID_BITS) - 1;
 
@@ -256,7 +256,7 @@ fn cpu_set(cpu: usize) -> libc::cpu_set_t {
     }
 }
 
-/// Blocking, because `io_uring` fails reads of non-blocking eventfds instead of waiting.
+/// The eventfd blocks, because `io_uring` fails reads of non-blocking ones instead of waiting.
 #[allow(unsafe_code)]
 pub(super) fn create_eventfd() -> io::Result<OwnedFd> {
     use std::os::fd::FromRawFd;

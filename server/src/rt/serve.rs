@@ -96,9 +96,9 @@ pub struct NetStats {
     pub accept_failures: u64,
     /// Receives that ended because all receive buffers were in use.
     pub buffer_shortages: u64,
-    /// Bytes.
+    /// Bytes received on all connections of this core.
     pub received: u64,
-    /// Bytes.
+    /// Bytes sent on all connections of this core.
     pub sent: u64,
 }
 

@@ -111,7 +111,7 @@ impl Sockets {
     }
 
     /// Whether messages of other cores can be delivered, or dropped because serving has ended.
-    pub(super) fn accepts_messages(&self) -> bool {
+    pub(super) fn can_accept_messages(&self) -> bool {
         !matches!(self.phase, Phase::NotStarted)
     }
 
@@ -133,7 +133,7 @@ impl Sockets {
         let matches_tag = |listener: &&mut Listener| listener.index == completion.id();
         let Some(listener) = self.listeners.iter_mut().find(matches_tag) else { return };
         if let Some((socket, kind)) = listener.on_accept(core, completion, &mut self.stats) {
-            self.add(core, socket, kind, &[]);
+            self.add_connection(core, socket, kind, &[]);
         }
     }
 
@@ -142,7 +142,7 @@ impl Sockets {
         match (envelope, &self.handler) {
             (Envelope::Message(message), Some(handler)) => handler.core_message(message),
             (Envelope::Socket { socket, kind, unread }, Some(_)) => {
-                self.add(core, socket, kind, &unread);
+                self.add_connection(core, socket, kind, &unread);
             }
             (Envelope::DialFailed { dial_id }, Some(handler)) => handler.dial_failed(dial_id),
             (Envelope::Message(_) | Envelope::DialFailed { .. }, None) => {}
@@ -152,7 +152,7 @@ impl Sockets {
         }
     }
 
-    fn add(&mut self, core: &Core, socket: OwnedFd, kind: ConnKind, unread: &[u8]) {
+    fn add_connection(&mut self, core: &Core, socket: OwnedFd, kind: ConnKind, unread: &[u8]) {
         let Some(handler) = self.handler.clone() else { return };
         let slot = self.free.pop().unwrap_or_else(|| {
             self.connections.push(None);
@@ -169,7 +169,7 @@ impl Sockets {
         if matches!(self.phase, Phase::Open | Phase::Draining(_)) {
             self.reconcile(core, id);
         } else {
-            self.abort(core, id);
+            self.abort_connection(core, id);
         }
     }
 
@@ -196,11 +196,11 @@ impl Sockets {
             self.buffers.recycle(buffer);
         }
         match -completion.result {
-            0 => self.input_ended(core, id),
+            0 => self.on_end_of_input(core, id),
             count if count < 0 => {}
             libc::ENOBUFS => self.stats.buffer_shortages += 1,
             libc::ECANCELED | libc::EINTR | libc::EAGAIN => {}
-            _ => return self.abort(core, id),
+            _ => return self.abort_connection(core, id),
         }
         if !more {
             self.reconcile(core, id);
@@ -208,7 +208,7 @@ impl Sockets {
     }
 
     /// The peer closed its sending side.
-    fn input_ended(&mut self, core: &Core, id: ConnId) {
+    fn on_end_of_input(&mut self, core: &Core, id: ConnId) {
         let Some(connection) = find(&mut self.connections, id) else { return };
         if connection.input_ended {
             return;
@@ -216,7 +216,7 @@ impl Sockets {
         connection.input_ended = true;
         match (connection.stage, &self.handler) {
             (Stage::Open, Some(handler)) => handler.end_of_input(id),
-            (Stage::Lingering(_), _) => self.abort(core, id),
+            (Stage::Lingering(_), _) => self.abort_connection(core, id),
             _ => {}
         }
     }
@@ -240,7 +240,7 @@ impl Sockets {
             }
             Err(_) => {
                 connection.abandon_send();
-                self.abort(core, id);
+                self.abort_connection(core, id);
             }
         }
     }
@@ -299,7 +299,7 @@ impl Sockets {
         let Some(connection) = find(&mut self.connections, id) else { return };
         let is_drained = !connection.is_sending() && !connection.output_pending;
         let wants_input = match connection.stage {
-            Stage::Open => connection.accepts_input(),
+            Stage::Open => connection.can_accept_input(),
             Stage::Moving(_) => {
                 if is_drained && connection.receive == ReceiveState::Off {
                     self.moving.push(id);
@@ -311,7 +311,7 @@ impl Sockets {
             Stage::Closing(_) | Stage::Lingering(_) => true,
             Stage::Dead => {
                 if connection.is_idle() {
-                    self.remove(core, id);
+                    self.remove_connection(core, id);
                 }
                 return;
             }
@@ -329,7 +329,7 @@ impl Sockets {
     fn start_lingering(&mut self, core: &Core, id: ConnId) {
         let Some(connection) = find(&mut self.connections, id) else { return };
         if connection.input_ended {
-            return self.abort(core, id);
+            return self.abort_connection(core, id);
         }
         connection.stage = Stage::Lingering(Instant::now() + LINGER_TIMEOUT);
         connection.shutdown(libc::SHUT_WR);
@@ -348,7 +348,7 @@ impl Sockets {
     }
 
     /// Closes the connection; its slot is freed when its operations have completed.
-    fn abort(&mut self, core: &Core, id: ConnId) {
+    fn abort_connection(&mut self, core: &Core, id: ConnId) {
         let Some(connection) = find(&mut self.connections, id) else { return };
         if connection.stage != Stage::Dead {
             connection.stage = Stage::Dead;
@@ -359,7 +359,7 @@ impl Sockets {
         self.reconcile(core, id);
     }
 
-    fn remove(&mut self, core: &Core, id: ConnId) {
+    fn remove_connection(&mut self, core: &Core, id: ConnId) {
         let slot = slot_of(id);
         self.connections[slot] = None;
         self.free.push(slot as u32);
@@ -367,7 +367,7 @@ impl Sockets {
         core.process.connections.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Moves the connection to the core that it asked for, after its last output was sent.
+    /// Moves the connection to the requested core, after its last output was sent.
     fn hand_over(&mut self, core: &Core, id: ConnId) {
         self.take_output(core, id);
         let Some(handler) = self.handler.clone() else { return };
@@ -398,7 +398,7 @@ impl Sockets {
             Stage::Closing(until) | Stage::Lingering(until) => until <= now,
             _ => false,
         };
-        self.ids_where(is_overdue).into_iter().for_each(|id| self.abort(core, id));
+        self.ids_where(is_overdue).into_iter().for_each(|id| self.abort_connection(core, id));
     }
 
     /// Advances the shutdown; called every turn once the process is stopping.
@@ -420,7 +420,9 @@ impl Sockets {
                         .any(|c| c.is_sending() || c.output_pending);
                 if !busy || Instant::now() >= until {
                     self.phase = Phase::Closing;
-                    self.ids_where(|_| true).into_iter().for_each(|id| self.abort(core, id));
+                    self.ids_where(|_| true)
+                        .into_iter()
+                        .for_each(|id| self.abort_connection(core, id));
                 }
             }
             Phase::Closing => {

@@ -1,9 +1,10 @@
 //! Thread that wakes executors which park although they have runnable tasks.
 //!
-//! glommio 0.9.0 does this: its scheduler reports "nothing ran" both if no task was runnable and if
-//! it was preempted before it ran one. Only a wake-up from another thread helps. Every millisecond
-//! this thread wakes a task on each active core whose driver has made no turn since the last check.
-//! A core that blocks in its own ring reports itself idle; if all are idle, the thread sleeps.
+//! glommio 0.9.0 has this defect: its scheduler reports "nothing ran" both if no task was runnable
+//! and if it was preempted before it ran one. Only a wake-up from another thread helps. Every
+//! millisecond this thread wakes a task on each active core whose driver has made no turn since the
+//! last check. A core that blocks in its own ring reports itself idle; if all are idle, the thread
+//! sleeps.
 
 use std::future::poll_fn;
 use std::io;
@@ -18,7 +19,7 @@ use crossbeam_utils::CachePadded;
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// Bounds the delay if an unpark is lost while all cores are idle.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Checks after a core's last step, 5 s: its executor needs them to end.
+/// Checks continue for 5 s after a core's last step, because its executor may park while it ends.
 const FINAL_CHECKS: u32 = 5_000;
 
 /// State that a core shares with the watchdog thread.
@@ -157,9 +158,10 @@ fn run_checks(handles: &[Arc<WatchdogHandle>], stop: &AtomicBool) {
             }
             any_active = true;
             let current = handle.turns.load(Ordering::Relaxed);
-            if std::mem::replace(turns, current) == current {
+            if *turns == current {
                 handle.wake();
             }
+            *turns = current;
         }
         thread::park_timeout(if any_active { CHECK_INTERVAL } else { IDLE_CHECK_INTERVAL });
     }

@@ -14,7 +14,7 @@ use coronet_server::node::{CoreMessage, ShardRequest};
 /// Actor of the test nodes.
 const ACTOR: Actor = Actor(77);
 
-fn node(cores: u16) -> TestNode {
+fn start_node(cores: u16) -> TestNode {
     TestNode::with(config(cores))
 }
 
@@ -72,7 +72,7 @@ fn dots(object: &[u8]) -> Vec<Dot> {
     ObjectRef::decode(object).unwrap().siblings().map(|sibling| sibling.dot).collect()
 }
 
-fn values(a: &[u8], b: &[u8]) -> Vec<Vec<u8>> {
+fn merge_values(a: &[u8], b: &[u8]) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     merge(Some(a), b, &mut all).unwrap();
     let all = if all.is_empty() { a } else { &all };
@@ -84,20 +84,20 @@ fn incarnation_renewals(node: &TestNode) -> u64 {
     node.cores.iter().map(|core| core.shard().unwrap().stats().node.incarnation_renewals).sum()
 }
 
-/// Without a hint of the loss two writes share a dot, and a merge drops one of them.
+/// If nothing reveals the loss, two writes share a dot, and a merge drops one of them.
 #[test]
 fn undetected_amnesia_issues_a_dot_twice() {
-    let before = node(1);
-    let after = node(1);
+    let before = start_node(1);
+    let after = start_node(1);
     let (old, _) = apply_write(&before, b"k", b"old", b"");
     let (new, _) = apply_write(&after, b"k", b"new", b"");
-    assert_eq!((dots(&old), values(&old, &new).len()), (dots(&new), 1));
+    assert_eq!((dots(&old), merge_values(&old, &new).len()), (dots(&new), 1));
 }
 
 #[test]
 fn merged_object_reveals_amnesia() {
-    let before = node(2);
-    let after = node(2);
+    let before = start_node(2);
+    let after = start_node(2);
     let one = before.key_of(0, 1);
     let two = before.key_of(1, 1);
     let (old, _) = apply_write(&before, &two, b"old", b"");
@@ -106,28 +106,28 @@ fn merged_object_reveals_amnesia() {
     merge_object(&after, &one, &other);
     let (new, _) = apply_write(&after, &two, b"new", b"");
     assert!(dots(&new).iter().all(|dot| dot.actor != ACTOR), "{:?}", dots(&new));
-    assert_eq!(values(&old, &new).len(), 2, "the writes are siblings");
+    assert_eq!(merge_values(&old, &new).len(), 2, "the writes are siblings");
     assert_eq!(incarnation_renewals(&after), 2, "once per core");
     assert!(after.cores.iter().all(|core| !core.shard().unwrap().has_initial_incarnation()));
 }
 
 #[test]
 fn causal_context_reveals_amnesia() {
-    let before = node(1);
-    let after = node(1);
+    let before = start_node(1);
+    let after = start_node(1);
     apply_write(&before, b"k", b"older", b"");
     let (old, context) = apply_write(&before, b"k", b"old", b"");
     let (new, _) = apply_write(&after, b"k", b"new", &context);
     assert!(dots(&new).iter().all(|dot| dot.actor != ACTOR));
-    assert!(values(&old, &new).contains(&b"new".to_vec()));
+    assert!(merge_values(&old, &new).contains(&b"new".to_vec()));
     assert_eq!(incarnation_renewals(&after), 1);
 }
 
 /// The engine's counters are above the old dot; only this key's object is stale.
 #[test]
 fn stale_copy_of_one_key_reveals_amnesia() {
-    let before = node(1);
-    let after = node(1);
+    let before = start_node(1);
+    let after = start_node(1);
     let (old, _) = apply_write(&before, b"k", b"old", b"");
     (0..50).for_each(|n| drop(apply_write(&after, format!("k{n}").as_bytes(), b"v", b"")));
     merge_object(&after, b"k", &old);
@@ -140,7 +140,7 @@ fn stale_copy_of_one_key_reveals_amnesia() {
 /// Read repairs, hints and contexts contain only dots that this node knows.
 #[test]
 fn node_without_amnesia_keeps_its_incarnation() {
-    let node = node(2);
+    let node = start_node(2);
     for core in 0..2 {
         let key = node.key_of(core, 7);
         let (first, context) = apply_write(&node, &key, b"first", b"");
@@ -161,7 +161,7 @@ fn node_without_amnesia_keeps_its_incarnation() {
 /// Two replicas of a partitioned cluster may each accept a value of the maximum size.
 #[test]
 fn merge_is_not_limited_by_the_size_of_a_value() {
-    let one = node(1);
+    let one = start_node(1);
     let mut other = config(1);
     other.incarnation = coronet_ring::Incarnation(78);
     let other = TestNode::with(other);
@@ -208,8 +208,8 @@ fn object_dropped_by_age_is_no_lost_write() {
         (&[("ttl", "30d")][..], 1),
         (&[][..], 1),
     ] {
-        let before = node(1);
-        let node = node(1);
+        let before = start_node(1);
+        let node = start_node(1);
         let keyspace = define_keyspace(&before, options);
         let (old, _) = apply_write_in(&before, keyspace, b"k", b"old", b"");
         define_keyspace(&node, options);

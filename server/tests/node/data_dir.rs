@@ -29,7 +29,7 @@ fn engine_key(n: u32) -> (Vec<u8>, Vec<u8>) {
     (key, full)
 }
 
-async fn engines(env: &SimEnv, data: &DataDir) -> Vec<Engine<SimEnv>> {
+async fn open_engines(env: &SimEnv, data: &DataDir) -> Vec<Engine<SimEnv>> {
     let mut engines = Vec::new();
     for core in 0..data.identity().cores {
         let dir = data.core_dir(core);
@@ -38,9 +38,9 @@ async fn engines(env: &SimEnv, data: &DataDir) -> Vec<Engine<SimEnv>> {
     engines
 }
 
-async fn write(env: &SimEnv, data: &DataDir, from: u32, to: u32) {
+async fn write_keys(env: &SimEnv, data: &DataDir, from: u32, to: u32) {
     let map = PartitionMap::new(PARTITIONS, data.identity().cores).unwrap();
-    let engines = engines(env, data).await;
+    let engines = open_engines(env, data).await;
     for n in from..to {
         let (key, full) = engine_key(n);
         let mut batch = WriteBatch::new();
@@ -63,9 +63,9 @@ async fn write(env: &SimEnv, data: &DataDir, from: u32, to: u32) {
 }
 
 /// Checks that each key is in the engine that owns it and in no other.
-async fn check(env: &SimEnv, data: &DataDir, keys: u32) {
+async fn check_keys(env: &SimEnv, data: &DataDir, keys: u32) {
     let map = PartitionMap::new(PARTITIONS, data.identity().cores).unwrap();
-    let engines = engines(env, data).await;
+    let engines = open_engines(env, data).await;
     for n in 0..keys {
         let (key, full) = engine_key(n);
         for (core, engine) in engines.iter().enumerate() {
@@ -122,10 +122,10 @@ fn number_of_cores_can_grow_and_shrink() {
             let data = open(&env, cores).await.unwrap();
             let issued = *incarnation.get_or_insert(data.identity().incarnation);
             assert_eq!(data.identity().incarnation, issued);
-            check(&env, &data, keys).await;
-            write(&env, &data, keys, keys + KEYS).await;
+            check_keys(&env, &data, keys).await;
+            write_keys(&env, &data, keys, keys + KEYS).await;
             keys += KEYS;
-            check(&env, &data, keys).await;
+            check_keys(&env, &data, keys).await;
             data.record_clean_shutdown(&env).await.unwrap();
         }
         let generations = env.list(Path::new(DIR)).await.unwrap();
@@ -144,7 +144,7 @@ fn crash_during_a_change_of_cores_loses_nothing() {
         let before = 1 + rng.below(4) as u16;
         sim.block_on(async {
             let data = open(&env, before).await.unwrap();
-            write(&env, &data, 0, KEYS).await;
+            write_keys(&env, &data, 0, KEYS).await;
         });
         for _ in 0..3 {
             let cores = 1 + rng.below(4) as u16;
@@ -160,7 +160,7 @@ fn crash_during_a_change_of_cores_loses_nothing() {
         sim.block_on(async {
             let data = open(&env, after).await.unwrap();
             assert_eq!(data.identity().cores, after);
-            check(&env, &data, KEYS).await;
+            check_keys(&env, &data, KEYS).await;
         });
     });
 }
@@ -181,7 +181,7 @@ impl TestDir {
         let env = &self.env;
         self.sim.block_on(async move {
             let data = DataDir::open(env, Path::new(DIR), &options).await.unwrap();
-            write(env, &data, 0, 1).await;
+            write_keys(env, &data, 0, 1).await;
             data
         })
     }

@@ -59,13 +59,17 @@ fn get(conn: &Conn<'_>, keyspace: &str, key: &[u8]) -> Reply {
     call(conn, keyspace, &Request::Get { key })
 }
 
-/// Lists all keys of a keyspace.
-fn keys(conn: &Conn<'_>, keyspace: &str) -> Vec<Vec<u8>> {
-    keys_with(conn, keyspace, b"", 7)
+fn list_keys(conn: &Conn<'_>, keyspace: &str) -> Vec<Vec<u8>> {
+    list_keys_with_prefix(conn, keyspace, b"", 7)
 }
 
 /// Lists all keys with a prefix, `page_limit` per page.
-fn keys_with(conn: &Conn<'_>, keyspace: &str, prefix: &[u8], page_limit: u32) -> Vec<Vec<u8>> {
+fn list_keys_with_prefix(
+    conn: &Conn<'_>,
+    keyspace: &str,
+    prefix: &[u8],
+    page_limit: u32,
+) -> Vec<Vec<u8>> {
     let mut cursor = Vec::new();
     let mut found = Vec::new();
     loop {
@@ -105,15 +109,15 @@ fn keyspaces_have_separate_keys() {
     }
     assert_eq!(put(&conn, "carts", b"only here", b"v").status(), Status::Ok);
     assert_eq!(get(&conn, "users", b"only here").status(), Status::NotFound);
-    assert_eq!((keys(&conn, "carts").len(), keys(&conn, "users").len()), (3, 2));
+    assert_eq!((list_keys(&conn, "carts").len(), list_keys(&conn, "users").len()), (3, 2));
     let delete = coronet_net::codec::DeleteBody { key: b"only here", context: b"" };
     assert_eq!(call(&conn, "carts", &Request::Delete(delete)).status(), Status::Ok);
-    assert_eq!(keys(&conn, "carts").len(), 2);
+    assert_eq!(list_keys(&conn, "carts").len(), 2);
     let mut list = KeyListBuf::new();
     assert!(list.push(&node.key_of(0, 1)) && list.push(&node.key_of(1, 1)));
     let many = call(&conn, "users", &Request::MultiGet(list.as_list()));
     assert_eq!(many.status(), Status::Ok);
-    let missing = call(&conn, "nobody", &Request::MultiGet(list.as_list()));
+    let missing = call(&conn, "missing", &Request::MultiGet(list.as_list()));
     assert_eq!(missing.status(), Status::Error(ErrorCode::UnknownKeyspace));
 }
 
@@ -194,7 +198,7 @@ fn last_write_wins_returns_one_sibling() {
 }
 
 /// A counter of a keyspace, summed over all cores.
-fn counter(conn: &Conn<'_>, keyspace: &str, name: &str) -> u64 {
+fn read_counter(conn: &Conn<'_>, keyspace: &str, name: &str) -> u64 {
     let stats = conn.call(&Request::Stats);
     let name = format!("keyspace.{}.{name}", KeyspaceId::of(keyspace).0);
     StatsReply::decode(&stats.body).unwrap().get(&name).expect("the counter is there")
@@ -218,18 +222,18 @@ fn listings_skip_sstables_by_prefix_filter() {
     let check = |keyspace, page_limit| {
         for user in 0..80 {
             let prefix = format!("user/{user:03}/");
-            let found = keys_with(&conn, keyspace, prefix.as_bytes(), page_limit);
+            let found = list_keys_with_prefix(&conn, keyspace, prefix.as_bytes(), page_limit);
             let wanted: Vec<_> = (0..4).filter(|_| user % 2 == 0).map(|n| key(user, n)).collect();
             assert_eq!(found, wanted, "{keyspace} {user}");
         }
-        // Shorter than the prefix in the filters.
-        assert_eq!(keys_with(&conn, keyspace, b"user/01", 5).len(), 20);
-        let asked = |name| counter(&conn, keyspace, name);
-        (asked("scan_filter_skips"), asked("scan_filter_probes"))
+        // This prefix is shorter than the one in the filters.
+        assert_eq!(list_keys_with_prefix(&conn, keyspace, b"user/01", 5).len(), 20);
+        let read = |name| read_counter(&conn, keyspace, name);
+        (read("scan_filter_skips"), read("scan_filter_probes"))
     };
     assert_eq!(check("plain", 3), (0, 0));
     let (skips, probes) = check("users", 3);
-    assert!(probes > 0 && skips > probes * 10, "{skips} skipped, {probes} asked in vain");
+    assert!(probes > 0 && skips > probes * 10, "{skips} skipped, {probes} probed");
     check("users", 1);
     check("users", 100);
 
@@ -303,6 +307,6 @@ fn keys_expire_after_the_ttl_of_their_keyspace() {
     assert_eq!(get(&conn, "short", b"k").status(), Status::Ok);
     node.advance(Duration::from_secs(20));
     assert_eq!(get(&conn, "short", b"k").status(), Status::NotFound);
-    assert!(keys(&conn, "short").is_empty());
+    assert!(list_keys(&conn, "short").is_empty());
     assert_eq!(get(&conn, "default", b"k").status(), Status::Ok);
 }

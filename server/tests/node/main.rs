@@ -1,5 +1,5 @@
-//! One node on a simulated disk. One program, because each further one would compile the generic node
-//! again, for 30 s.
+//! Tests of one node on a simulated disk. They share one binary, because each further binary would
+//! take 30 s to compile the generic node again.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod amnesia;

@@ -7,7 +7,7 @@ use coronet_net::codec::{PutBody, Request, StatsReply};
 use coronet_net::{ErrorCode, Quorum, RequestHeader, Status};
 use coronet_server::node::Operation;
 
-fn node() -> TestNode {
+fn start_node() -> TestNode {
     let mut config = config(1);
     config.replicas = 3;
     config.engine.cache_bytes = 4096;
@@ -19,8 +19,8 @@ fn header(conn: &Conn<'_>) -> RequestHeader {
 }
 
 #[test]
-fn unreadable_copy_makes_a_read_ask_other_replicas() {
-    let node = node();
+fn read_of_an_unreadable_copy_goes_to_other_replicas() {
+    let node = start_node();
     let conn = node.client(0);
     conn.put(b"key", &[7; 500]);
     for n in 0..400_u32 {
@@ -43,7 +43,7 @@ fn unreadable_copy_makes_a_read_ask_other_replicas() {
 
 #[test]
 fn coordinated_write_in_doubt_is_counted() {
-    let node = node();
+    let node = start_node();
     node.pretend_replicas();
     let conn = node.client(0);
     let header = RequestHeader { deadline_us: 5_000, ..header(&conn) };

@@ -49,7 +49,7 @@ fn commands_reach_keys_of_all_cores() {
 }
 
 #[test]
-fn values_expire_when_their_command_says() {
+fn value_with_a_ttl_expires_unless_persisted() {
     let node = TestNode::new(2);
     let conn = node.connect_as(0, RESP);
     for key in ["a", "b", "c"] {

@@ -49,7 +49,7 @@ impl NodeEnv for CoreEnv {
     fn output_ready(&self) {}
 
     fn dial(&self, _: u64, address: SocketAddr) {
-        unreachable!("a single node dials nobody, not even {address}");
+        unreachable!("a standalone node dialed {address}");
     }
 
     fn log(&self, line: &str) {
@@ -162,8 +162,8 @@ impl TestNode {
         node
     }
 
-    /// Makes the data cores believe that there are two more nodes. The control core knows better:
-    /// it looks for replicas on this node only. The default keyspace must have several replicas.
+    /// Sends the data cores a placement with two more nodes; the control core still uses only this
+    /// node. The default keyspace must have several replicas.
     pub fn pretend_replicas(&self) {
         let nodes = [self.config.node_id, NodeId(101), NodeId(102)];
         let placed = nodes.map(|id| PlacedNode { id, rack: format!("rack {id}"), weight: 1 });

@@ -112,7 +112,7 @@ impl Drop for Node {
     }
 }
 
-/// Beside the build output, because `/tmp` may lack direct I/O.
+/// Creates the directory beside the build output, because `/tmp` may lack direct I/O.
 pub fn create_dir() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }

@@ -187,7 +187,10 @@ fn input_pauses_while_output_is_unread() {
     // The server stops reading once the socket buffers of both directions are full.
     while refusals < 200 {
         match stream.write(&chunk) {
-            Ok(count) => (sent, refusals) = (sent + count, 0),
+            Ok(count) => {
+                sent += count;
+                refusals = 0;
+            }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 refusals += 1;
                 thread::sleep(Duration::from_millis(1));
@@ -254,7 +257,7 @@ fn panic_of_one_core_stops_the_others() {
     assert!(matches!(results[1], Err(RtError::Panicked(CoreId(1)))), "{:?}", results[1]);
 }
 
-/// An executor that is preempted before its first step must not park for good.
+/// An executor that is preempted before its first step must not park forever.
 #[test]
 fn cores_start_and_end_on_busy_cpus() {
     let busy = Arc::new(std::sync::atomic::AtomicBool::new(true));

@@ -68,18 +68,18 @@ fn messages_wake_sleeping_cores() {
 
 #[test]
 fn flood_of_messages_overflows_without_loss() {
-    const FLOOD: u64 = 100_000;
+    const FLOOD_MESSAGES: u64 = 100_000;
     let received = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&received);
     let (_, cores) = serve(2, 10, move |env| {
-        for _ in 0..if env.core() == CoreId(0) { FLOOD } else { 0 } {
+        for _ in 0..if env.core() == CoreId(0) { FLOOD_MESSAGES } else { 0 } {
             env.send(CoreId(1), message());
         }
         PingPong { env, left: Cell::new(0), received: Arc::clone(&counter) }
     });
-    while received.load(Ordering::Relaxed) < FLOOD {
+    while received.load(Ordering::Relaxed) < FLOOD_MESSAGES {
         thread::sleep(Duration::from_millis(5));
     }
     finish(cores);
-    assert_eq!(received.load(Ordering::Relaxed), FLOOD);
+    assert_eq!(received.load(Ordering::Relaxed), FLOOD_MESSAGES);
 }

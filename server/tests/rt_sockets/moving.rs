@@ -92,7 +92,7 @@ fn moving_between_cores_keeps_all_input() {
         sent.extend_from_slice(format!(">{to}{text}?").as_bytes());
         expected.extend_from_slice(format!("{to}{text}?").as_bytes());
     }
-    // Pieces that split commands.
+    // Writes of 61 bytes split some commands.
     let mut writer = stream.try_clone().unwrap();
     let writing = thread::spawn(move || {
         for piece in sent.chunks(61) {

@@ -11,7 +11,7 @@ pub const AVAILABLE: bool = cfg!(debug_assertions);
 /// Enables a seeded bug and counts marks on this thread until it is dropped.
 #[derive(Debug)]
 pub struct Watch {
-    /// Prevents sending it to another thread, whose state it would not change.
+    /// Keeps the watch on the thread whose state it controls.
     _not_send: std::marker::PhantomData<*const ()>,
 }
 

@@ -16,9 +16,9 @@ use crate::rng::Rng;
 use crate::trace::Tag;
 
 /// Wall clock at virtual time zero (2023-11-14), microseconds since the Unix epoch.
-const WALL_START: i64 = 1_700_000_000_000_000;
+const WALL_START_MICROS: i64 = 1_700_000_000_000_000;
 /// Pause before another attempt to open a locked file.
-const LOCK_RETRY: Duration = Duration::from_micros(500);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_micros(500);
 /// Longer than any late write takes: a file that is still locked then was never closed.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -142,7 +142,7 @@ impl SimEnv {
         complete: impl FnOnce(&Disk) -> T + 'static,
     ) -> io::Result<T> {
         if !self.is_alive() {
-            return Err(crashed());
+            return Err(crash_error());
         }
         let at = self.now().after(self.node.disk.draw_latency(op));
         let at = at.max(self.node.disk_hangs_until.get()).0;
@@ -168,7 +168,7 @@ impl SimEnv {
         change: impl FnOnce(&Disk) -> io::Result<T>,
     ) -> io::Result<T> {
         if !self.is_alive() {
-            return Err(crashed());
+            return Err(crash_error());
         }
         let result = change(&self.node.disk);
         self.executor.note(Tag::Directory, u64::from(self.node.id), u64::from(result.is_ok()));
@@ -177,7 +177,7 @@ impl SimEnv {
     }
 }
 
-fn crashed() -> io::Error {
+fn crash_error() -> io::Error {
     io::Error::other("the simulated node has crashed")
 }
 
@@ -203,7 +203,7 @@ impl Env for SimEnv {
     fn wall_micros(&self) -> u64 {
         let virtual_micros = i64::try_from(self.executor.now() / 1000).unwrap_or(i64::MAX);
         let clock_offset = self.node.clock_offset(self.executor.now());
-        let wall = WALL_START.saturating_add(virtual_micros).saturating_add(clock_offset);
+        let wall = WALL_START_MICROS.saturating_add(virtual_micros).saturating_add(clock_offset);
         u64::try_from(wall).unwrap_or(0)
     }
 
@@ -253,7 +253,7 @@ impl Env for SimEnv {
                 Err(error)
                     if error.kind() == io::ErrorKind::WouldBlock && self.now() < give_up_at =>
                 {
-                    self.sleep(LOCK_RETRY).await;
+                    self.sleep(LOCK_RETRY_INTERVAL).await;
                 }
                 handle => return Ok(SimFile { handle: handle? }),
             }
@@ -334,7 +334,7 @@ impl File for SimFile {
     async fn read_at(&self, offset: u64, len: usize) -> io::Result<AlignedBuf> {
         self.check_alignment(self.read_unit(), offset, len);
         if !self.handle.env.is_alive() {
-            return Err(crashed());
+            return Err(crash_error());
         }
         let handle = Rc::clone(&self.handle);
         handle.env.node.disk.begin_read();
@@ -350,7 +350,7 @@ impl File for SimFile {
             return (Err(error), buf);
         }
         if !self.handle.env.is_alive() {
-            return (Err(crashed()), buf);
+            return (Err(crash_error()), buf);
         }
         let handle = Rc::clone(&self.handle);
         let id = handle.env.node.disk.begin_write(handle.ino, offset, buf);
@@ -367,7 +367,7 @@ impl File for SimFile {
 
     async fn sync(&self) -> io::Result<()> {
         if !self.handle.env.is_alive() {
-            return Err(crashed());
+            return Err(crash_error());
         }
         let handle = Rc::clone(&self.handle);
         let point = handle.env.node.disk.begin_sync(handle.ino);

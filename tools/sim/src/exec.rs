@@ -25,7 +25,7 @@ pub(crate) struct ProcessId {
 /// Owns what outlives the processes of the nodes, whose numbers start at 1.
 pub(crate) const KERNEL: ProcessId = ProcessId { node: 0, number: 0 };
 
-const ROOT: u64 = u64::MAX;
+const ROOT_TASK_ID: u64 = u64::MAX;
 
 type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
 type Action = Box<dyn FnOnce()>;
@@ -66,7 +66,6 @@ struct DeferredWork {
     timers: Vec<Timer>,
 }
 
-/// Result of one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StepResult {
     /// A task was polled or a timer fired.
@@ -248,7 +247,7 @@ impl Executor {
         }
         let next_timer = state.timers.first_key_value().map(|(key, _)| *key);
         if let Some(key) = next_timer.filter(|key| key.0 <= state.now) {
-            return self.fire(state, key);
+            return self.fire_timer(state, key);
         }
         let rng = &mut state.rng;
         let picked = self.ready.with(|ready| {
@@ -258,7 +257,7 @@ impl Executor {
             })
         });
         match (picked, next_timer) {
-            (Some(ROOT), _) => StepResult::Root,
+            (Some(ROOT_TASK_ID), _) => StepResult::Root,
             (Some(id), _) => {
                 drop(state);
                 self.poll(id);
@@ -271,7 +270,7 @@ impl Executor {
                 }
                 None => {
                     state.now = key.0;
-                    self.fire(state, key)
+                    self.fire_timer(state, key)
                 }
             },
             (None, None) => match limit {
@@ -285,7 +284,7 @@ impl Executor {
         }
     }
 
-    fn fire(&self, mut state: std::cell::RefMut<'_, State>, key: TimerKey) -> StepResult {
+    fn fire_timer(&self, mut state: std::cell::RefMut<'_, State>, key: TimerKey) -> StepResult {
         let timer = state.timers.remove(&key);
         state.trace.note(Tag::Timer, key.0, key.1);
         if let Some(timer) = timer {
@@ -338,19 +337,21 @@ impl Executor {
     /// Runs until `future` completes.
     pub(crate) fn block_on<F: Future>(&self, future: F) -> F::Output {
         let mut future = std::pin::pin!(future);
-        let root = TaskWaker::new(ROOT, &self.ready);
+        let root = TaskWaker::new(ROOT_TASK_ID, &self.ready);
         root.wake_by_ref();
         let waker = Waker::from(Arc::clone(&root));
         loop {
             match self.step(None) {
                 StepResult::Ran | StepResult::Limit => {}
-                StepResult::Idle => panic!("seed={}: deadlock: {}", self.seed, self.describe()),
+                StepResult::Idle => {
+                    panic!("seed={}: deadlock: {}", self.seed, self.describe_deadlock())
+                }
                 StepResult::Root => {
                     root.start_poll();
-                    self.note(Tag::Poll, ROOT, self.now());
+                    self.note(Tag::Poll, ROOT_TASK_ID, self.now());
                     if let Poll::Ready(out) = future.as_mut().poll(&mut Context::from_waker(&waker))
                     {
-                        self.ready.with(|ready| ready.retain(|id| *id != ROOT));
+                        self.ready.with(|ready| ready.retain(|id| *id != ROOT_TASK_ID));
                         return out;
                     }
                 }
@@ -358,7 +359,7 @@ impl Executor {
         }
     }
 
-    fn describe(&self) -> String {
+    fn describe_deadlock(&self) -> String {
         let state = self.state.borrow();
         let mut text = format!(
             "nothing is ready and no timer is set at {} ns after {} events; waiting tasks:",

@@ -10,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 /// If `check` does, or if the variable is neither a number nor a range.
 pub fn for_each_seed(seeds: Range<u64>, check: impl Fn(u64)) {
     let seeds = match std::env::var("CORONET_SIM_SEED") {
-        Ok(text) => match parse(&text) {
+        Ok(text) => match parse_seeds(&text) {
             Some(seeds) => seeds,
             None => panic!("CORONET_SIM_SEED is {text:?}, use a number or a range like 10..20"),
         },
@@ -24,7 +24,7 @@ pub fn for_each_seed(seeds: Range<u64>, check: impl Fn(u64)) {
     }
 }
 
-fn parse(text: &str) -> Option<Range<u64>> {
+fn parse_seeds(text: &str) -> Option<Range<u64>> {
     match text.trim().split_once("..") {
         Some((from, to)) => Some(from.parse().ok()?..to.parse().ok()?),
         None => {
@@ -40,9 +40,9 @@ mod tests {
 
     #[test]
     fn seed_and_range_are_parsed() {
-        assert_eq!(parse("7"), Some(7..8));
-        assert_eq!(parse(" 10..20\n"), Some(10..20));
-        assert_eq!(parse("x"), None);
-        assert_eq!(parse("1..y"), None);
+        assert_eq!(parse_seeds("7"), Some(7..8));
+        assert_eq!(parse_seeds(" 10..20\n"), Some(10..20));
+        assert_eq!(parse_seeds("x"), None);
+        assert_eq!(parse_seeds("1..y"), None);
     }
 }

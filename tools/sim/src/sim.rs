@@ -85,11 +85,11 @@ impl Sim {
             let at = env.now().after(delay).0;
             let node = Rc::clone(env.node());
             let executor = Rc::clone(&self.executor);
-            let land = move || {
-                node.disk().land(id);
+            let complete = move || {
+                node.disk().complete_late_write(id);
                 executor.note(Tag::Write, id, at);
             };
-            self.executor.schedule(KERNEL, at, Box::new(land));
+            self.executor.schedule(KERNEL, at, Box::new(complete));
         }
         SimEnv::new(&self.executor, env.node(), owner)
     }

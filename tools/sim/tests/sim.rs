@@ -18,12 +18,12 @@ fn page(byte: u8) -> AlignedBuf {
     buf
 }
 
-async fn create(env: &SimEnv, path: &str) -> SimFile {
+async fn create_file(env: &SimEnv, path: &str) -> SimFile {
     env.open(Path::new(path), OpenMode::CreateNew).await.unwrap()
 }
 
 /// Runs tasks that sleep, yield and write; returns the trace hash and their order of completion.
-fn history(seed: u64) -> (u64, Vec<u64>) {
+fn run_history(seed: u64) -> (u64, Vec<u64>) {
     let sim = Sim::new(seed);
     let env = sim.node_env("a");
     let order = Rc::new(RefCell::new(Vec::new()));
@@ -31,7 +31,7 @@ fn history(seed: u64) -> (u64, Vec<u64>) {
         let env = env.clone();
         let order = Rc::clone(&order);
         env.clone().spawn(TaskClass::Background, async move {
-            let file = create(&env, &format!("/{task}")).await;
+            let file = create_file(&env, &format!("/{task}")).await;
             for _ in 0..5 {
                 env.sleep(Duration::from_micros(env.random() % 100)).await;
                 env.coop().await;
@@ -53,8 +53,8 @@ fn same_seed_gives_same_history() {
     let mut hashes = BTreeSet::new();
     let mut orders = BTreeSet::new();
     for seed in 0..20 {
-        let first = history(seed);
-        assert_eq!(first, history(seed), "seed={seed}");
+        let first = run_history(seed);
+        assert_eq!(first, run_history(seed), "seed={seed}");
         hashes.insert(first.0);
         orders.insert(first.1);
     }
@@ -112,7 +112,7 @@ fn crash_drops_only_tasks_and_handles_of_its_node() {
             }
         });
     }
-    let file = sim.block_on(create(&a, "/f"));
+    let file = sim.block_on(create_file(&a, "/f"));
     sim.run_for(Duration::from_millis(10));
     let before = counts.0.get();
     let again = sim.crash(&a);
@@ -155,12 +155,12 @@ fn power_failure_may_lose_only_unsynced_bytes_and_names() {
         let sim = Sim::new(seed);
         let env = sim.node_env("a");
         sim.block_on(async {
-            let synced = create(&env, "/synced").await;
+            let synced = create_file(&env, "/synced").await;
             synced.write_at(0, page(1)).await.0.unwrap();
             synced.sync().await.unwrap();
             env.sync_dir(Path::new("/")).await.unwrap();
             synced.write_at(PAGE as u64, page(2)).await.0.unwrap();
-            let nameless = create(&env, "/nameless").await;
+            let nameless = create_file(&env, "/nameless").await;
             nameless.write_at(0, page(3)).await.0.unwrap();
             nameless.sync().await.unwrap();
         });
@@ -190,7 +190,7 @@ fn killed_process_loses_no_completed_write() {
         let env = sim.node_env("a");
         let node = env.clone();
         env.spawn(TaskClass::Foreground, async move {
-            let file = create(&node, "/f").await;
+            let file = create_file(&node, "/f").await;
             file.write_at(0, page(1)).await.0.unwrap();
             node.spawn(TaskClass::Foreground, async move {
                 drop(file.write_at(PAGE as u64, page(2)).await);
@@ -217,7 +217,7 @@ fn write_of_killed_process_lands_late_but_before_the_file_is_opened_for_writing(
         let env = sim.node_env("a");
         let node = env.clone();
         env.spawn(TaskClass::Foreground, async move {
-            let file = create(&node, "/f").await;
+            let file = create_file(&node, "/f").await;
             file.write_at(0, page(1)).await.0.unwrap();
             file.write_at(0, page(2)).await.0.unwrap();
         });
@@ -241,7 +241,7 @@ fn hard_link_shares_bytes_and_outlives_first_name() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let file = create(&env, "/one").await;
+        let file = create_file(&env, "/one").await;
         env.link(Path::new("/one"), Path::new("/two")).await.unwrap();
         file.write_at(0, page(9)).await.0.unwrap();
         drop(file);
@@ -259,7 +259,7 @@ fn read_ends_at_unaligned_end_of_file() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let file = create(&env, "/f").await;
+        let file = create_file(&env, "/f").await;
         file.set_len(PAGE as u64 + 100).await.unwrap();
         assert_eq!(file.len().await.unwrap(), PAGE as u64 + 100);
         assert_eq!(file.read_at(0, 3 * PAGE).await.unwrap().len(), PAGE + 100);
@@ -273,7 +273,7 @@ fn unaligned_read_panics() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let file = create(&env, "/f").await;
+        let file = create_file(&env, "/f").await;
         drop(file.read_at(100, PAGE).await);
     });
 }
@@ -283,7 +283,7 @@ fn faults_are_reported_and_counted() {
     let sim = Sim::new(6);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let file = create(&env, "/f").await;
+        let file = create_file(&env, "/f").await;
         file.write_at(0, page(1)).await.0.unwrap();
         let always = 1_000_000;
         env.disk().set_faults(Faults {
@@ -314,8 +314,8 @@ fn full_disk_refuses_only_growth_until_space_is_freed() {
     sim.block_on(async {
         let capacity = Some(2 * PAGE as u64);
         env.disk().set_faults(Faults { capacity, ..Faults::none() });
-        let a = create(&env, "/a").await;
-        let b = create(&env, "/b").await;
+        let a = create_file(&env, "/a").await;
+        let b = create_file(&env, "/b").await;
         a.write_at(0, page(1)).await.0.unwrap();
         b.write_at(0, page(1)).await.0.unwrap();
         let full = b.write_at(PAGE as u64, page(1)).await.0.unwrap_err();
@@ -335,7 +335,7 @@ fn image_restores_flipped_and_overwritten_bytes() {
     let env = sim.node_env("a");
     let path = Path::new("/f");
     sim.block_on(async {
-        let file = create(&env, "/f").await;
+        let file = create_file(&env, "/f").await;
         file.write_at(0, page(1)).await.0.unwrap();
         file.sync().await.unwrap();
         env.sync_dir(Path::new("/")).await.unwrap();

@@ -15,7 +15,7 @@ use super::workload::{Mix, Workload};
 use crate::cli::exit::CliError;
 use crate::cli::options::{DurabilityArg, parse_quorum, parse_size};
 
-/// A longer run has longer intervals.
+/// Limit of the time series of one measurement; a longer run has longer intervals.
 const MAX_INTERVALS: f64 = 3600.0;
 
 #[derive(Debug, clap::Args)]
@@ -43,7 +43,7 @@ pub enum BenchCommand {
 pub struct CompareArgs {
     /// Output of `coronet bench --json` for the baseline; one or more runs.
     pub a: PathBuf,
-    /// The same for the candidate.
+    /// Output of `coronet bench --json` for the candidate.
     pub b: PathBuf,
     /// Ignore changes below this. Defaults to 3, or to 10 if a side has fewer than three runs.
     #[arg(long, value_name = "PERCENT", value_parser = parse_not_negative)]
@@ -85,7 +85,8 @@ pub struct RunArgs {
     /// Number of keys [default: 100000].
     #[arg(long)]
     pub keys: Option<u64>,
-    /// Value size, as in 100 or 4KiB. Values are incompressible and identify their key [default: 1024].
+    /// Value size, as in 100 or 4KiB. Values are incompressible and identify their key [default:
+    /// 1024].
     #[arg(long, value_parser = parse_size::<u32>)]
     pub value_size: Option<u32>,
     /// Key size in bytes [default: 24].
@@ -200,7 +201,10 @@ impl RunArgs {
             }
         };
         if self.connections < self.processes {
-            return Err(CliError::usage("each process needs a connection: raise --connections"));
+            return Err(CliError::usage(format!(
+                "--connections is {}, but each process needs a connection: use at least {}",
+                self.connections, self.processes
+            )));
         }
         let setup = Setup {
             part: Part { index: 0, count: self.processes.into() },

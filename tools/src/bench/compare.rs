@@ -12,7 +12,7 @@ use crate::html::{Table, format_number};
 const MIN_RUNS: usize = 3;
 const SLICES_PER_RUN: usize = 5;
 const THRESHOLD_PERCENT: f64 = 3.0;
-/// Higher, because slices do not show what varies from run to run.
+/// Exceeds [`THRESHOLD_PERCENT`], because slices do not show what varies from run to run.
 const SLICE_THRESHOLD_PERCENT: f64 = 10.0;
 
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +28,7 @@ pub enum CompareError {
     TooFewSamples,
 }
 
-/// Of B against A.
+/// How the candidate B compares with the baseline A.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "&str")]
 pub enum Verdict {
@@ -72,7 +72,7 @@ impl Metric {
         }
     }
 
-    fn of_run(self, run: &Report) -> Option<f64> {
+    fn read_from_run(self, run: &Report) -> Option<f64> {
         match self {
             Metric::Throughput => Some(run.throughput),
             // Searches end at different rates, where the other figures are not comparable.
@@ -84,7 +84,7 @@ impl Metric {
     }
 
     /// The mean over the intervals.
-    fn of_slice(self, slice: &[Sample]) -> Option<f64> {
+    fn average_slice(self, slice: &[Sample]) -> Option<f64> {
         let values = slice.iter().filter_map(|sample| match self {
             Metric::Throughput => Some(sample.throughput),
             Metric::P50(op) => Some(sample.ops.get(&op)?.p50_us),
@@ -94,18 +94,18 @@ impl Metric {
         Some(values.clone().reduce(|a, b| a + b)? / values.count() as f64)
     }
 
-    fn samples(self, runs: &[&Report], uses_slices: bool) -> Vec<f64> {
+    fn collect_samples(self, runs: &[&Report], uses_slices: bool) -> Vec<f64> {
         if !uses_slices {
-            return runs.iter().filter_map(|run| self.of_run(run)).collect();
+            return runs.iter().filter_map(|run| self.read_from_run(run)).collect();
         }
         let slices = runs.iter().flat_map(|run| {
             let start = |slice| slice * run.series.len() / SLICES_PER_RUN;
             (0..SLICES_PER_RUN).map(move |slice| &run.series[start(slice)..start(slice + 1)])
         });
-        slices.filter_map(|slice| self.of_slice(slice)).collect()
+        slices.filter_map(|slice| self.average_slice(slice)).collect()
     }
 
-    fn judge(self, ratio: &Ratio, threshold_percent: f64) -> Verdict {
+    fn judge_ratio(self, ratio: &Ratio, threshold_percent: f64) -> Verdict {
         let factor = 1.0 + threshold_percent / 100.0;
         let is_higher = ratio.low > factor;
         if !is_higher && ratio.high >= 1.0 / factor {
@@ -162,7 +162,7 @@ pub fn compare(
         comparison.compare_metrics(quorums, &a, &b, threshold)?;
         comparison.compare_failures(&a, &b);
     }
-    a.iter().chain(b).flat_map(Report::warnings).for_each(|warning| comparison.note(warning));
+    a.iter().chain(b).flat_map(Report::warnings).for_each(|warning| comparison.add_note(warning));
     Ok(comparison)
 }
 
@@ -181,18 +181,18 @@ impl Comparison {
         }
         let default = if uses_slices { SLICE_THRESHOLD_PERCENT } else { THRESHOLD_PERCENT };
         let threshold = threshold.unwrap_or(default);
-        self.note(format!("a change counts if its whole interval lies beyond {threshold} %"));
+        self.add_note(format!("a change counts if its whole interval lies beyond {threshold} %"));
         if uses_slices {
-            self.note(format!(
+            self.add_note(format!(
                 "with fewer than {MIN_RUNS} runs a side, only the noise within a run is known: \
                  repeat the runs for a firmer verdict"
             ));
         }
         let latencies = Op::ALL.into_iter().flat_map(|op| [Metric::P50(op), Metric::P99(op)]);
         for metric in [Metric::Throughput].into_iter().chain(latencies).chain([Metric::ServerCpu]) {
-            let [a, b] = [a, b].map(|runs| metric.samples(runs, uses_slices));
+            let [a, b] = [a, b].map(|runs| metric.collect_samples(runs, uses_slices));
             let Some(ratio) = Ratio::estimate(&a, &b) else { continue };
-            let verdict = metric.judge(&ratio, threshold);
+            let verdict = metric.judge_ratio(&ratio, threshold);
             self.verdict = self.verdict.and(verdict);
             let quorums = quorums.to_owned();
             self.rows.push(Row { quorums, metric: metric.name(), ratio, verdict });
@@ -208,14 +208,14 @@ impl Comparison {
         };
         let [a, b] = [a, b].map(|runs| runs.iter().map(failed).sum::<f64>() / runs.len() as f64);
         if a > 0.0 || b > 0.0 {
-            self.note(format!("failed requests or intervals: {a:.2} % in A, {b:.2} % in B"));
+            self.add_note(format!("failed requests or intervals: {a:.2} % in A, {b:.2} % in B"));
         }
         if a.max(b) > 2.0 * a.min(b) + 0.1 {
             self.verdict = self.verdict.and(if b > a { Verdict::Worse } else { Verdict::Better });
         }
     }
 
-    fn note(&mut self, note: String) {
+    fn add_note(&mut self, note: String) {
         if !self.notes.contains(&note) {
             self.notes.push(note);
         }

@@ -139,7 +139,7 @@ fn fetch_topology(
     stream: &mut TcpStream,
     max_reply: u32,
 ) -> Result<Option<TopologyReply>, BenchError> {
-    call(stream, &Request::Topology, max_reply, |header, body| {
+    send_request(stream, &Request::Topology, max_reply, |header, body| {
         check_status(header)?;
         let topology = TopologyReply::decode(body);
         let topology = topology.map_err(|e| BenchError::Protocol(e.to_string()))?;
@@ -185,7 +185,7 @@ fn connect(
 ) -> Result<(TcpStream, HelloReply), BenchError> {
     let mut stream = dial(addr, timeout)?;
     let hello = Request::Hello(Hello::new(core, CLIENT_NAME));
-    let reply = call(&mut stream, &hello, MAX_HELLO_REPLY_BYTES, |header, body| {
+    let reply = send_request(&mut stream, &hello, MAX_HELLO_REPLY_BYTES, |header, body| {
         check_status(header)?;
         HelloReply::decode(body).map_err(|e| BenchError::Protocol(e.to_string()))
     })?;
@@ -195,7 +195,7 @@ fn connect(
 /// Returns the counters of one node.
 pub fn fetch_counters(addr: &str, timeout: Duration) -> Result<Counters, BenchError> {
     let (mut stream, hello) = connect(addr, CoreId::ANY, timeout)?;
-    call(&mut stream, &Request::Stats, hello.limits.max_reply, |header, body| {
+    send_request(&mut stream, &Request::Stats, hello.limits.max_reply, |header, body| {
         check_status(header)?;
         let stats = StatsReply::decode(body).map_err(|e| BenchError::Protocol(e.to_string()))?;
         Ok(Counters::new(stats.counters))
@@ -203,7 +203,7 @@ pub fn fetch_counters(addr: &str, timeout: Duration) -> Result<Counters, BenchEr
 }
 
 /// Sends one request on a blocking socket and waits for its reply.
-fn call<R>(
+fn send_request<R>(
     stream: &mut TcpStream,
     request: &Request<'_>,
     max_reply: u32,
@@ -250,7 +250,7 @@ impl Driver for CoronetDriver {
         self.targets.iter().map(|target| target.addr.clone()).collect()
     }
 
-    fn home(&self, number: usize) -> usize {
+    fn preferred_node(&self, number: usize) -> usize {
         let core = number % self.cores();
         self.targets.iter().rposition(|target| target.first_core <= core).unwrap_or(0)
     }
@@ -261,7 +261,7 @@ impl Driver for CoronetDriver {
         node: usize,
         timeout: Duration,
     ) -> Result<TcpStream, BenchError> {
-        let core = number % self.cores() - self.targets[self.home(number)].first_core;
+        let core = number % self.cores() - self.targets[self.preferred_node(number)].first_core;
         // On another node with as many cores, the same core owns these keys.
         let target = &self.targets[node];
         Ok(connect(&target.addr, CoreId(core as u16 % target.cores), timeout)?.0)

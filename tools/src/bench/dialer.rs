@@ -1,4 +1,5 @@
-//! Replaces lost connections on a thread of its own, so that the others are measured undisturbed.
+//! Replaces lost connections on a separate thread, so that dialing does not disturb the
+//! measurement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;
@@ -18,8 +19,8 @@ pub struct DialedConnection {
     pub stream: TcpStream,
 }
 
-/// Connects to another node while the home of a connection is down, and to its home again when
-/// that is back. The thread ends with this handle.
+/// Connects to another node while the preferred node of a connection is down, and to the preferred
+/// node once it is back. Dropping the dialer ends its thread.
 pub struct Dialer {
     lost: Sender<usize>,
     dialed: Receiver<DialedConnection>,
@@ -29,7 +30,7 @@ impl Dialer {
     pub fn start<D: Driver>(driver: D) -> Dialer {
         let (lost, requests) = channel();
         let (results, dialed) = channel();
-        std::thread::spawn(move || serve(&driver, &requests, &results));
+        std::thread::spawn(move || redial_connections(&driver, &requests, &results));
         Dialer { lost, dialed }
     }
 
@@ -43,28 +44,36 @@ impl Dialer {
     }
 }
 
-fn serve<D: Driver>(driver: &D, requests: &Receiver<usize>, results: &Sender<DialedConnection>) {
+fn redial_connections<D: Driver>(
+    driver: &D,
+    requests: &Receiver<usize>,
+    results: &Sender<DialedConnection>,
+) {
     let nodes = driver.nodes().len();
-    // Connections that are not at their home, and whether another node serves them.
-    let mut away: BTreeMap<usize, bool> = BTreeMap::new();
+    // Connections without their preferred node, and whether another node serves them.
+    let mut displaced: BTreeMap<usize, bool> = BTreeMap::new();
     loop {
-        let timeout = if away.is_empty() { Duration::MAX } else { REDIAL_INTERVAL };
+        let timeout = if displaced.is_empty() { Duration::MAX } else { REDIAL_INTERVAL };
         let first = match requests.recv_timeout(timeout) {
             Err(RecvTimeoutError::Disconnected) => return,
             received => received.ok(),
         };
-        away.extend(first.into_iter().chain(requests.try_iter()).map(|number| (number, false)));
+        displaced
+            .extend(first.into_iter().chain(requests.try_iter()).map(|number| (number, false)));
         let mut down = BTreeSet::new();
-        away.retain(|&number, is_served| {
-            let home = driver.home(number);
+        displaced.retain(|&number, is_served| {
+            let preferred = driver.preferred_node(number);
             let turn = number / driver.cores();
-            let others = (1..nodes).map(|step| (home + 1 + (turn + step) % (nodes - 1)) % nodes);
-            for node in [home].into_iter().chain(others).take(if *is_served { 1 } else { nodes }) {
+            let others =
+                (1..nodes).map(|step| (preferred + 1 + (turn + step) % (nodes - 1)) % nodes);
+            for node in
+                [preferred].into_iter().chain(others).take(if *is_served { 1 } else { nodes })
+            {
                 if !down.contains(&node)
                     && let Ok(stream) = driver.connect(number, node, DIAL_TIMEOUT)
                 {
                     *is_served = results.send(DialedConnection { number, node, stream }).is_ok();
-                    return node != home;
+                    return node != preferred;
                 }
                 down.insert(node);
             }

@@ -128,7 +128,7 @@ impl BenchError {
     }
 }
 
-/// The defaults are those of a single server that does not expose its cores.
+/// A wire protocol. The default methods suit a single server that does not expose its cores.
 pub trait Driver: Clone + Send + 'static {
     /// Addresses of the servers.
     fn nodes(&self) -> Vec<String>;
@@ -144,7 +144,7 @@ pub trait Driver: Clone + Send + 'static {
     }
 
     /// The node that has the core of a connection.
-    fn home(&self, _number: usize) -> usize {
+    fn preferred_node(&self, _number: usize) -> usize {
         0
     }
 

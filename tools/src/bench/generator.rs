@@ -16,7 +16,7 @@ use super::source::KeySource;
 use super::workload::Workload;
 
 /// Timeouts and replaced connections are noticed at most this late.
-const UPKEEP_NANOS: u64 = 20_000_000;
+const UPKEEP_INTERVAL_NANOS: u64 = 20_000_000;
 /// The loop spins instead of sleeping for the last 2 ms before a scheduled send, because epoll
 /// sleeps in whole milliseconds.
 const SPIN_NANOS: u64 = 2_000_000;
@@ -28,7 +28,7 @@ const MIN_KEYS_PER_CORE: u64 = 256;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Setup {
     pub part: Part,
-    /// Of all processes together.
+    /// Total number of connections of all processes.
     pub connections: usize,
     /// Maximum number of requests in flight on each connection.
     pub depth: usize,
@@ -45,7 +45,7 @@ pub struct Generator<D> {
     driver: D,
     setup: Setup,
     pool: Pool,
-    /// One per server core.
+    /// One key source per server core.
     sources: Vec<KeySource>,
     format: KeyFormat,
     values: Values,
@@ -101,13 +101,13 @@ impl<D: Driver> Generator<D> {
         loop {
             let now = self.now();
             if let Some(rate) = plan.rate {
-                self.send_due(rate, now, &mut phase);
+                self.send_due_requests(rate, now, &mut phase);
             }
             if now >= next_upkeep {
-                next_upkeep = now + UPKEEP_NANOS;
+                next_upkeep = now + UPKEEP_INTERVAL_NANOS;
                 self.maintain_connections(now, &mut phase)?;
                 if !phase.is_stopping {
-                    phase.result.ended_early = self.reason_to_end(now, &phase, stop);
+                    phase.result.ended_early = self.find_reason_to_end(now, &phase, stop);
                 }
             }
             if !phase.is_stopping {
@@ -145,15 +145,17 @@ impl<D: Driver> Generator<D> {
     }
 
     /// A phase without a time limit would wait forever for a server that stays down.
-    fn reason_to_end(&self, now: u64, phase: &Phase, stop: &AtomicBool) -> Option<String> {
+    fn find_reason_to_end(&self, now: u64, phase: &Phase, stop: &AtomicBool) -> Option<String> {
         if stop.load(Ordering::Relaxed) {
             return Some("interrupted".to_owned());
         }
-        let silence = Duration::from_nanos(now.saturating_sub(phase.last_success)).as_secs_f64();
+        let stalled_seconds =
+            Duration::from_nanos(now.saturating_sub(phase.last_success)).as_secs_f64();
         let pause = phase.plan.rate.map_or(0.0, |rate| self.setup.part.count as f64 / rate);
         let limit = 2.0 * self.setup.timeout.as_secs_f64() + pause;
-        (phase.plan.time.is_none() && silence > limit)
-            .then(|| format!("no request has succeeded for {silence:.0} s; check the server's log"))
+        (phase.plan.time.is_none() && stalled_seconds > limit).then(|| {
+            format!("no request has succeeded for {stalled_seconds:.0} s; check the server's log")
+        })
     }
 
     fn maintain_connections(&mut self, now: u64, phase: &mut Phase) -> Result<(), BenchError> {
@@ -164,7 +166,7 @@ impl<D: Driver> Generator<D> {
             if oldest.is_some_and(|request| now.saturating_sub(request.sent) > timeout) {
                 self.fail_connection(index, "timeout", phase);
             }
-            self.top_up(index, phase);
+            self.refill_connection(index, phase);
         }
         Ok(())
     }
@@ -188,8 +190,8 @@ impl<D: Driver> Generator<D> {
         let rate = phase.plan.rate.filter(|_| phase.can_issue());
         let timeout = match rate.map(|rate| phase.next_send(rate).saturating_sub(now)) {
             // A request is overdue, so all connections are full until a reply arrives.
-            None | Some(0) => UPKEEP_NANOS,
-            Some(wait) => wait.saturating_sub(SPIN_NANOS).min(UPKEEP_NANOS),
+            None | Some(0) => UPKEEP_INTERVAL_NANOS,
+            Some(wait) => wait.saturating_sub(SPIN_NANOS).min(UPKEEP_INTERVAL_NANOS),
         };
         match self.pool.poll.poll(events, Some(Duration::from_nanos(timeout))) {
             Err(e) if e.kind() == std::io::ErrorKind::Interrupted => return Ok(()),
@@ -200,7 +202,7 @@ impl<D: Driver> Generator<D> {
             let is_closed = event.is_read_closed() || event.is_error();
             let received = if event.is_readable() { self.receive(index, phase) } else { Ok(()) };
             match received {
-                Ok(()) if !is_closed => self.top_up(index, phase),
+                Ok(()) if !is_closed => self.refill_connection(index, phase),
                 Err(error @ BenchError::Protocol(_)) => return Err(error),
                 _ => self.fail_connection(index, "connection-lost", phase),
             }
@@ -212,7 +214,7 @@ impl<D: Driver> Generator<D> {
     ///
     /// Requests that become due in the same iteration share a connection, as those of a pipelining
     /// client do; the next iteration uses the next connection.
-    fn send_due(&mut self, rate: f64, now: u64, phase: &mut Phase) {
+    fn send_due_requests(&mut self, rate: f64, now: u64, phase: &mut Phase) {
         let count = self.pool.connections.len();
         let mut due = phase.next_send(rate);
         for _ in 0..count {
@@ -222,7 +224,7 @@ impl<D: Driver> Generator<D> {
             let index = self.next_connection;
             self.next_connection = (index + 1) % count;
             if self.pool.connections[index].has_room() {
-                while due <= now && self.issue(index, due, now, phase) {
+                while due <= now && self.issue_request(index, due, now, phase) {
                     due = phase.next_send(rate);
                 }
                 self.flush(index, phase);
@@ -231,10 +233,10 @@ impl<D: Driver> Generator<D> {
     }
 
     /// Sends pending output, in a closed loop after filling the connection up to its depth.
-    fn top_up(&mut self, index: usize, phase: &mut Phase) {
+    fn refill_connection(&mut self, index: usize, phase: &mut Phase) {
         if phase.plan.rate.is_none() && self.pool.connections[index].has_room() {
             let now = self.now();
-            while self.issue(index, now, now, phase) {}
+            while self.issue_request(index, now, now, phase) {}
         }
         self.flush(index, phase);
     }
@@ -247,7 +249,7 @@ impl<D: Driver> Generator<D> {
 
     /// Appends the next request to the connection's output; returns false if there is none, or no
     /// room for it.
-    fn issue(&mut self, index: usize, scheduled: u64, now: u64, phase: &mut Phase) -> bool {
+    fn issue_request(&mut self, index: usize, scheduled: u64, now: u64, phase: &mut Phase) -> bool {
         if !phase.can_issue() || !self.pool.connections[index].has_room() {
             return false;
         }
@@ -310,7 +312,7 @@ impl<D: Driver> Generator<D> {
             }
             Ok(())
         });
-        // Also after an error, so that these requests fail with their connection.
+        // The writes are queued even after an error, so that they fail with their connection.
         for (request, context) in write_backs {
             self.format.write(request.key, &mut self.key);
             values.write(request.key, &mut self.value);

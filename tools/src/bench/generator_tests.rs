@@ -58,7 +58,7 @@ fn serve(stream: TcpStream, store: &Store, refuse: &Mutex<u32>) -> std::io::Resu
     }
 }
 
-fn server(refuse: u32) -> (String, Store) {
+fn start_server(refuse: u32) -> (String, Store) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let store = Store::default();
@@ -102,37 +102,37 @@ fn run(addr: &str, setup: Setup, plan: Plan) -> PhaseResult {
     generator.run(plan, &AtomicBool::new(false), drop).unwrap()
 }
 
-fn fill() -> Plan {
+fn fill_plan() -> Plan {
     Plan { is_fill: true, ..Plan::default() }
 }
 
-fn requests(count: u64) -> Plan {
+fn plan_requests(count: u64) -> Plan {
     Plan { requests: Some(count), ..Plan::default() }
 }
 
 #[test]
 fn fill_repeats_refused_writes() {
-    let (addr, store) = server(7);
-    let filled = run(&addr, setup(500, 100), fill());
+    let (addr, store) = start_server(7);
+    let filled = run(&addr, setup(500, 100), fill_plan());
     assert_eq!(store.lock().unwrap().len(), 500);
     assert_eq!(filled.window.successes, 500);
     assert_eq!(filled.recorder.errors["BUSY"], 7);
-    let get = run(&addr, setup(500, 100), requests(2000)).recorder.figures(Op::Get).unwrap();
+    let get = run(&addr, setup(500, 100), plan_requests(2000)).recorder.figures(Op::Get).unwrap();
     assert_eq!((get.count, get.missing), (2000, 0));
 }
 
 #[test]
 fn reply_larger_than_read_buffer_is_reassembled() {
-    let (addr, _store) = server(0);
+    let (addr, _store) = start_server(0);
     let setup = setup(6, 3 * READ_BYTES + 17);
-    run(&addr, setup.clone(), fill());
-    assert_eq!(run(&addr, setup, requests(60)).window.successes, 60);
+    run(&addr, setup.clone(), fill_plan());
+    assert_eq!(run(&addr, setup, plan_requests(60)).window.successes, 60);
 }
 
 #[test]
 fn missing_and_wrong_values_are_counted_separately() {
-    let (addr, store) = server(0);
-    let read = || run(&addr, setup(1, 20), requests(1)).recorder;
+    let (addr, store) = start_server(0);
+    let read = || run(&addr, setup(1, 20), plan_requests(1)).recorder;
     assert_eq!(read().figures(Op::Get).unwrap().missing, 1);
     store.lock().unwrap().insert(b"k:000000000000".to_vec(), vec![0; 20]);
     assert_eq!(read().errors["wrong-content"], 1);
@@ -142,8 +142,8 @@ fn missing_and_wrong_values_are_counted_separately() {
 
 #[test]
 fn open_loop_sends_at_the_fixed_rate() {
-    let (addr, _store) = server(0);
-    let result = run(&addr, setup(10, 10), Plan { rate: Some(5_000.0), ..requests(500) });
+    let (addr, _store) = start_server(0);
+    let result = run(&addr, setup(10, 10), Plan { rate: Some(5_000.0), ..plan_requests(500) });
     assert_eq!(result.window.successes, 500);
     // The last of 500 requests is due 99.8 ms after the first.
     assert!(result.window.length >= Duration::from_micros(99_800), "{:?}", result.window);
@@ -152,15 +152,15 @@ fn open_loop_sends_at_the_fixed_rate() {
 
 #[test]
 fn read_modify_write_writes_and_counts_once() {
-    let (addr, store) = server(0);
+    let (addr, store) = start_server(0);
     let mut setup = setup(1, 10);
     setup.workload.mix = Mix { read_modify_write: 100, ..Mix::default() };
-    assert_eq!(run(&addr, setup, requests(20)).recorder.figures(Op::Rmw).unwrap().count, 20);
+    assert_eq!(run(&addr, setup, plan_requests(20)).recorder.figures(Op::Rmw).unwrap().count, 20);
     assert_eq!(store.lock().unwrap().len(), 1);
 }
 
-/// Greets the first connection and then closes or ignores it; serves a second one.
-fn failing_server(closes: bool) -> (String, Store) {
+/// Replies to the PING of the first connection, then closes or ignores it; serves a second one.
+fn start_failing_server(closes: bool) -> (String, Store) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let store = Store::default();
@@ -177,8 +177,8 @@ fn failing_server(closes: bool) -> (String, Store) {
 
 #[test]
 fn lost_connection_is_reported_and_replaced() {
-    let (addr, store) = failing_server(true);
-    let result = run(&addr, Setup { connections: 1, ..setup(10, 10) }, fill());
+    let (addr, store) = start_failing_server(true);
+    let result = run(&addr, Setup { connections: 1, ..setup(10, 10) }, fill_plan());
     assert_eq!(result.recorder.errors["connection-lost"], 4);
     let events: Vec<_> = result.events.iter().map(|event| &event.what).collect();
     assert_eq!(events, ["connection-lost", "reconnected"]);
@@ -194,8 +194,8 @@ fn run_against_silent_or_refusing_server_ends() {
         generator
     };
     let stop = AtomicBool::new(false);
-    let silent = open(&failing_server(false).0).run(requests(4), &stop, drop).unwrap();
+    let silent = open(&start_failing_server(false).0).run(plan_requests(4), &stop, drop).unwrap();
     assert_eq!(silent.recorder.errors["timeout"], 4);
-    let refused = open(&server(u32::MAX).0).run(fill(), &stop, drop).unwrap();
+    let refused = open(&start_server(u32::MAX).0).run(fill_plan(), &stop, drop).unwrap();
     assert!(refused.ended_early.unwrap().contains("no request has succeeded"));
 }

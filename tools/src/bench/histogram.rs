@@ -79,7 +79,7 @@ impl<const DIGITS: u8> From<Latencies<DIGITS>> for Vec<(u64, u64)> {
     }
 }
 
-/// In microseconds.
+/// Summary of a latency distribution, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Percentiles {
     pub mean: f64,

@@ -18,7 +18,7 @@ pub enum Distribution {
 }
 
 /// A prime above [`MAX_KEYS`], so it is coprime to every allowed number of keys.
-const SCATTER: u64 = 2_654_435_761;
+const SCATTER_PRIME: u64 = 2_654_435_761;
 /// Maximum number of keys of a run.
 pub const MAX_KEYS: u64 = 2_000_000_000;
 
@@ -55,14 +55,14 @@ impl KeyPicker {
             Distribution::Uniform => self.random.below(self.keys),
             Distribution::Zipfian => self.draw_scattered(),
             Distribution::Latest => self.next_insert - 1 - self.zipf.sample(&mut self.random),
-            Distribution::Sequential => advance(&mut self.next_read, self.keys),
+            Distribution::Sequential => advance_counter(&mut self.next_read, self.keys),
         }
     }
 
     #[inline]
     pub fn next_update(&mut self) -> u64 {
         match self.distribution {
-            Distribution::Sequential => advance(&mut self.next_update, self.keys),
+            Distribution::Sequential => advance_counter(&mut self.next_update, self.keys),
             _ => self.next_read(),
         }
     }
@@ -77,12 +77,12 @@ impl KeyPicker {
     #[inline]
     fn draw_scattered(&mut self) -> u64 {
         let rank = self.zipf.sample(&mut self.random);
-        (u128::from(rank) * u128::from(SCATTER) % u128::from(self.keys)) as u64
+        (u128::from(rank) * u128::from(SCATTER_PRIME) % u128::from(self.keys)) as u64
     }
 }
 
 #[inline]
-fn advance(counter: &mut u64, keys: u64) -> u64 {
+fn advance_counter(counter: &mut u64, keys: u64) -> u64 {
     let number = *counter;
     *counter = if number + 1 == keys { 0 } else { number + 1 };
     number
@@ -133,13 +133,13 @@ pub struct Values {
 /// Number of positions in the pattern at which a value can start; a power of two. It is this large
 /// so that values of adjacent keys, which share a block of an SSTable, rarely have bytes in common
 /// that the server could compress.
-const OFFSETS: u64 = 1 << 22;
+const PATTERN_OFFSETS: u64 = 1 << 22;
 /// Each value starts with its key number.
 const STAMP_BYTES: usize = 8;
 
 impl Values {
     pub fn new(size: usize) -> Values {
-        let mut pattern = vec![0; size + OFFSETS as usize];
+        let mut pattern = vec![0; size + PATTERN_OFFSETS as usize];
         // A constant seed: a later run with another seed must be able to verify these values.
         Random::new(0x636f_726f_6e65_7431).fill(&mut pattern);
         Values { size, pattern }
@@ -156,7 +156,7 @@ impl Values {
         let stamp = STAMP_BYTES.min(self.size);
         // The top bits of the product spread adjacent keys over the whole pattern.
         let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let offset = (spread >> (64 - OFFSETS.trailing_zeros())) as usize;
+        let offset = (spread >> (64 - PATTERN_OFFSETS.trailing_zeros())) as usize;
         (number.to_le_bytes(), stamp, &self.pattern[offset..offset + self.size - stamp])
     }
 
@@ -199,9 +199,9 @@ mod tests {
     #[test]
     fn scatter_is_one_to_one() {
         for keys in [1u64, 2, 10, 1000, 4096, 1_000_000, MAX_KEYS] {
-            assert_eq!(gcd(SCATTER, keys), 1);
+            assert_eq!(gcd(SCATTER_PRIME, keys), 1);
         }
-        let hit: BTreeSet<u64> = (0..1000u64).map(|rank| rank * SCATTER % 1000).collect();
+        let hit: BTreeSet<u64> = (0..1000u64).map(|rank| rank * SCATTER_PRIME % 1000).collect();
         assert_eq!(hit.len(), 1000);
     }
 

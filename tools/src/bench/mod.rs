@@ -2,8 +2,8 @@
 //!
 //! A `session` runs phases (fill, warm-up, measurement) on one or more generator processes
 //! (`workers` in the parent, `worker` in the child). In each of them one thread drives all its
-//! connections (`generator`), and a [`driver::Driver`] encodes the requests for Coronet, Redis or the
-//! raw baseline. The processes return histograms, which the parent adds up, while its `sampler`
+//! connections (`generator`), and a [`driver::Driver`] encodes the requests for Coronet, Redis or
+//! the raw baseline. The processes return histograms, which the parent adds up, while its `sampler`
 //! reads the counters of the nodes. Each measurement becomes a [`report::Report`], from which text,
 //! JSON, the `page` and the verdict of `compare` are derived.
 //!

@@ -10,7 +10,7 @@ use super::sampler::NodeSample;
 use super::series::Sample;
 use crate::html::{Axis, Chart, Page, Series, Table, format_number};
 
-/// Interrupts a line.
+/// A point that interrupts the line of a chart.
 const GAP: (f64, f64) = (f64::NAN, f64::NAN);
 
 /// Runs whose histograms are added up, under one name.
@@ -32,7 +32,7 @@ pub fn render_runs(runs: &[Report]) -> String {
         add_headline(&mut page, run);
     }
     add_searches(&mut page, runs);
-    page.heading("Latency").table(&latency_table(runs));
+    page.heading("Latency").table(&build_latency_table(runs));
     add_distributions(&mut page, &group_by_quorums("", runs));
     add_client_series(&mut page, runs);
     add_failures(&mut page, runs);
@@ -47,12 +47,13 @@ pub fn render_comparison(comparison: &Comparison, a: &[Report], b: &[Report]) ->
     for note in &comparison.notes {
         page.paragraph(&format!("Note: {note}."));
     }
-    let mut throughput = time_chart("Throughput", Axis::linear("requests/s"), &[]);
+    let mut throughput = build_time_chart("Throughput", Axis::linear("requests/s"), &[]);
     let mut groups = Vec::new();
     for (name, runs) in [("A", a), ("B", b)] {
         let command = runs.first().map_or("", |run| &run.command);
         page.code(&format!("{name} ({} x): {command}", runs.len()));
-        throughput.add(Series::line(name, client_points(runs, |sample| Some(sample.throughput))));
+        throughput
+            .add(Series::line(name, collect_client_points(runs, |sample| Some(sample.throughput))));
         groups.extend(group_by_quorums(name, runs));
     }
     page.chart(&throughput);
@@ -68,7 +69,7 @@ fn group_by_quorums<'a>(side: &str, runs: &'a [Report]) -> Vec<Group<'a>> {
         .collect()
 }
 
-fn named(runs: &[Report]) -> impl Iterator<Item = (String, &Report)> {
+fn name_runs(runs: &[Report]) -> impl Iterator<Item = (String, &Report)> {
     (1..).zip(runs).map(|(number, run)| (format!("{number}: {}", run.quorums), run))
 }
 
@@ -81,7 +82,7 @@ fn add_headline(page: &mut Page, run: &Report) {
 }
 
 fn add_searches(page: &mut Page, runs: &[Report]) {
-    for (name, run) in named(runs) {
+    for (name, run) in name_runs(runs) {
         let Some(search) = &run.search else { continue };
         let mut chart = Chart::new("Trials", Axis::linear("requests/s"), Axis::log("p99, ms"));
         for (name, passed) in [("kept", true), ("missed", false)] {
@@ -96,11 +97,11 @@ fn add_searches(page: &mut Page, runs: &[Report]) {
     }
 }
 
-fn latency_table(runs: &[Report]) -> Table {
+fn build_latency_table(runs: &[Report]) -> Table {
     let header =
         ["run", "operation", "requests/s", "failed", "p50", "p90", "p99", "p99.9", "p99.99", "max"];
     let mut table = Table::new(&header);
-    for (name, run) in named(runs) {
+    for (name, run) in name_runs(runs) {
         for (op, figures) in run.ops() {
             let rate = format_number(figures.count as f64 / run.seconds);
             let counts = [name.clone(), op.to_string(), rate, figures.failed.to_string()];
@@ -150,7 +151,7 @@ fn tail_curve(mut buckets: Vec<(f64, u64)>) -> Vec<(f64, f64)> {
 }
 
 /// The runs follow each other on one time axis; returns each with its start.
-fn timeline(runs: &[Report]) -> impl Iterator<Item = (f64, &Report)> {
+fn pair_with_start_times(runs: &[Report]) -> impl Iterator<Item = (f64, &Report)> {
     runs.iter().scan(0.0, |end, run| {
         let start = *end;
         *end += run.series.last().map_or(0.0, |sample| sample.at);
@@ -158,9 +159,9 @@ fn timeline(runs: &[Report]) -> impl Iterator<Item = (f64, &Report)> {
     })
 }
 
-fn time_chart(title: &str, y: Axis, runs: &[Report]) -> Chart {
+fn build_time_chart(title: &str, y: Axis, runs: &[Report]) -> Chart {
     let mut chart = Chart::new(title, Axis::linear("seconds"), y);
-    for (start, run) in timeline(runs) {
+    for (start, run) in pair_with_start_times(runs) {
         for event in &run.events {
             chart.mark(start + event.at, &event.what);
         }
@@ -171,22 +172,25 @@ fn time_chart(title: &str, y: Axis, runs: &[Report]) -> Chart {
     chart
 }
 
-fn client_points(runs: &[Report], value: impl Fn(&Sample) -> Option<f64>) -> Vec<(f64, f64)> {
+fn collect_client_points(
+    runs: &[Report],
+    value: impl Fn(&Sample) -> Option<f64>,
+) -> Vec<(f64, f64)> {
     let mut points = Vec::new();
-    for (start, run) in timeline(runs) {
+    for (start, run) in pair_with_start_times(runs) {
         points.extend(run.series.iter().map(|s| value(s).map_or(GAP, |y| (start + s.at, y))));
         points.push(GAP);
     }
     points
 }
 
-fn node_points(
+fn collect_node_points(
     runs: &[Report],
     addr: &str,
     value: impl Fn(&NodeSample) -> Option<f64>,
 ) -> Vec<(f64, f64)> {
     let mut points = Vec::new();
-    for (start, run) in timeline(runs) {
+    for (start, run) in pair_with_start_times(runs) {
         // The last reading follows the last reply, a little after the end of the run.
         let end = run.series.last().map_or(0.0, |sample| sample.at);
         let series = run.nodes.iter().filter(|node| node.addr == addr).flat_map(|n| &n.series);
@@ -198,14 +202,14 @@ fn node_points(
 }
 
 fn add_client_series(page: &mut Page, runs: &[Report]) {
-    let mut throughput = time_chart("Throughput", Axis::linear("requests/s"), runs);
-    throughput.add(Series::line("succeeded", client_points(runs, |s| Some(s.throughput))));
-    let failed = client_points(runs, |s| Some(s.errors as f64 / s.seconds));
+    let mut throughput = build_time_chart("Throughput", Axis::linear("requests/s"), runs);
+    throughput.add(Series::line("succeeded", collect_client_points(runs, |s| Some(s.throughput))));
+    let failed = collect_client_points(runs, |s| Some(s.errors as f64 / s.seconds));
     throughput.add(Series::line("failed", failed).with_color(3));
-    let mut latency = time_chart("Latency", Axis::log("ms"), runs);
+    let mut latency = build_time_chart("Latency", Axis::log("ms"), runs);
     for op in BTreeSet::from_iter(runs.iter().flat_map(Report::ops).map(|(op, _)| op)) {
-        let p99 = client_points(runs, |s| Some(s.ops.get(&op)?.p99_us / 1e3));
-        let p50 = client_points(runs, |s| Some(s.ops.get(&op)?.p50_us / 1e3));
+        let p99 = collect_client_points(runs, |s| Some(s.ops.get(&op)?.p99_us / 1e3));
+        let p50 = collect_client_points(runs, |s| Some(s.ops.get(&op)?.p50_us / 1e3));
         latency.add(Series::line(&format!("{op} p99"), p99).with_color(op as usize));
         latency.add(Series::dashed(&format!("{op} p50"), p50).with_color(op as usize));
     }
@@ -217,7 +221,7 @@ fn add_failures(page: &mut Page, runs: &[Report]) {
         return;
     }
     let mut table = Table::new(&["run", "what", "detail"]);
-    for (name, run) in named(runs) {
+    for (name, run) in name_runs(runs) {
         for event in &run.events {
             let detail = format!("{} at {:.1} s", event.node, event.at);
             table.row([name.clone(), event.what.clone(), detail]);
@@ -229,7 +233,7 @@ fn add_failures(page: &mut Page, runs: &[Report]) {
     page.heading("Failures").table(&table);
 }
 
-fn server_table(runs: &[Report]) -> Table {
+fn build_server_table(runs: &[Report]) -> Table {
     let mut table = Table::new(&[
         "run",
         "CPU us per request",
@@ -240,7 +244,7 @@ fn server_table(runs: &[Report]) -> Table {
         "write delay, ms",
         "write stall, ms",
     ]);
-    for (name, run) in named(runs) {
+    for (name, run) in name_runs(runs) {
         let storage = run.storage.as_ref();
         let figures = [
             run.server.as_ref().map(|cpu| cpu.micros_per_request),
@@ -258,26 +262,30 @@ fn server_table(runs: &[Report]) -> Table {
 
 fn add_servers(page: &mut Page, runs: &[Report]) {
     if runs.iter().any(|run| run.server.is_some() || run.storage.is_some()) {
-        page.heading("Work of the servers").table(&server_table(runs));
+        page.heading("Work of the servers").table(&build_server_table(runs));
     }
     let nodes = || runs.iter().flat_map(|run| &run.nodes);
     if nodes().next().is_none() {
         return;
     }
-    let mut cpu = time_chart("CPU per core", Axis::linear("%"), runs);
+    let mut cpu = build_time_chart("CPU per core", Axis::linear("%"), runs);
     let cores = nodes().flat_map(|node| node.cpu_percent.keys().map(|core| (&node.addr, core)));
     for (addr, core) in BTreeSet::from_iter(cores) {
-        let points = node_points(runs, addr, |sample| sample.cpu_percent.get(core).copied());
+        let points =
+            collect_node_points(runs, addr, |sample| sample.cpu_percent.get(core).copied());
         cpu.add(Series::line(&format!("{addr} core {core}"), points));
     }
-    let mut disk = time_chart("Disk writes, and reads (dashed)", Axis::linear("MiB/s"), runs);
-    let mut debt = time_chart("Compaction debt", Axis::linear("MiB"), runs);
+    let mut disk = build_time_chart("Disk writes, and reads (dashed)", Axis::linear("MiB/s"), runs);
+    let mut debt = build_time_chart("Compaction debt", Axis::linear("MiB"), runs);
     for (color, addr) in BTreeSet::from_iter(nodes().map(|node| &node.addr)).iter().enumerate() {
-        let written = node_points(runs, addr, |sample| Some(sample.written_mib_per_second));
-        let read = node_points(runs, addr, |sample| Some(sample.read_mib_per_second));
+        let written = collect_node_points(runs, addr, |sample| Some(sample.written_mib_per_second));
+        let read = collect_node_points(runs, addr, |sample| Some(sample.read_mib_per_second));
         disk.add(Series::line(addr, written).with_color(color));
         disk.add(Series::dashed("", read).with_color(color));
-        debt.add(Series::line(addr, node_points(runs, addr, |s| Some(s.compaction_debt_mib))));
+        debt.add(Series::line(
+            addr,
+            collect_node_points(runs, addr, |s| Some(s.compaction_debt_mib)),
+        ));
     }
     page.chart(&cpu).chart(&disk).chart(&debt);
 }
@@ -286,7 +294,7 @@ fn add_overhead(page: &mut Page, runs: &[Report]) {
     let header =
         ["run", "processes", "CPU, % of a core", "CPU per request", "send lag p99", "unsent"];
     let mut table = Table::new(&header);
-    for (name, run) in named(runs) {
+    for (name, run) in name_runs(runs) {
         table.row([
             name,
             run.processes.to_string(),

@@ -29,7 +29,7 @@ impl Part {
     }
 }
 
-/// Rate and requests are those of all processes together.
+/// What a phase sends. Rate and requests are totals of all processes.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Plan {
     /// Write each key once instead of running the workload.
@@ -54,7 +54,7 @@ pub struct Event {
     pub what: String,
 }
 
-/// From the first request until the time was over, else until the last reply.
+/// The measured span: from the first request to the time limit, or else to the last reply.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Window {
     pub length: Duration,

@@ -11,7 +11,7 @@ use super::driver::{BenchError, Driver};
 use super::generator::Setup;
 use super::phase::Event;
 
-/// Further events of a phase are not reported.
+/// Limit of the reported events of one phase.
 const MAX_EVENTS: usize = 200;
 
 pub struct Pool {
@@ -23,7 +23,7 @@ pub struct Pool {
     nodes: Vec<String>,
     lost_nodes: BTreeSet<usize>,
     dialer: Dialer,
-    /// New sockets that wait until the requests on the old ones are answered.
+    /// New sockets that wait until the requests on the old ones have completed.
     replacements: BTreeMap<usize, DialedConnection>,
 }
 
@@ -41,7 +41,7 @@ impl Pool {
             replacements: BTreeMap::new(),
         };
         for (index, number) in numbers.map(|number| number as usize).enumerate() {
-            let node = driver.home(number);
+            let node = driver.preferred_node(number);
             pool.connections.push(Connection::new(node, number % driver.cores(), setup.depth));
             match driver.connect(number, node, setup.timeout) {
                 Ok(stream) => pool.attach(DialedConnection { number, node, stream })?,
@@ -68,7 +68,7 @@ impl Pool {
         self.connections[index].close()
     }
 
-    /// Puts the sockets that the dialer has opened to use.
+    /// Attaches the sockets that the dialer has opened.
     pub fn adopt_dialed(&mut self, at: Duration) -> Result<(), BenchError> {
         while let Some(dialed) = self.dialer.next_dialed() {
             if self.lost_nodes.remove(&dialed.node) {

@@ -47,7 +47,7 @@ pub struct Recorder {
     ops: [OpRecord; Op::ALL.len()],
     /// Number of errors by kind.
     pub errors: BTreeMap<String, u64>,
-    /// From the scheduled to the actual send time; empty in a closed loop.
+    /// Time from the scheduled to the actual send; empty in a closed loop.
     pub send_lag: Latencies<2>,
     is_open_loop: bool,
     #[serde(skip)]
@@ -136,9 +136,9 @@ pub struct OpFigures {
     /// Reads of missing keys, and scans that found none.
     pub missing: u64,
     pub failed: u64,
-    /// From the send time to the reply.
+    /// Time from the send to the reply.
     pub service_us: Percentiles,
-    /// From the scheduled send time to the reply; only for an open loop.
+    /// Time from the scheduled send to the reply; `None` in a closed loop.
     pub response_us: Option<Percentiles>,
     /// Median over all intervals of the 99th percentile in that interval. On a virtual machine
     /// whose host steals CPU time this is more meaningful than the 99th percentile of the run.
@@ -148,7 +148,7 @@ pub struct OpFigures {
 }
 
 impl OpFigures {
-    /// What a user waits: the response time, which in a closed loop is the service time.
+    /// The latency that a user sees: the response time, or the service time in a closed loop.
     pub fn latency(&self) -> &Percentiles {
         self.response_us.as_ref().unwrap_or(&self.service_us)
     }

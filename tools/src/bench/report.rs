@@ -15,7 +15,7 @@ use super::series::Sample;
 use super::server_side::Storage;
 use super::workload::Workload;
 
-/// A closed loop whose processes are busier than this is limited by them.
+/// CPU load per generator process above which the generator limits a closed loop.
 const SATURATED_PERCENT: f64 = 90.0;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub struct Report {
     pub connections: usize,
     /// Maximum number of requests in flight on each connection.
     pub depth: usize,
-    /// As in `R=1 W=all`.
+    /// R and W as text, such as `R=1 W=all`.
     pub quorums: String,
     pub workload: Workload,
     pub keys: u64,
@@ -61,11 +61,11 @@ pub struct Report {
     pub events: Vec<Event>,
     /// Why the run was not completed.
     pub ended_early: Option<String>,
-    /// Sum over the processes.
+    /// CPU use of all generator processes together.
     pub generator: Cpu,
-    /// From the scheduled to the actual send time of an open loop.
+    /// Time from the scheduled to the actual send in an open loop.
     pub send_lag_us: Option<Percentiles>,
-    /// Of the processes of `--server-pid`, else of the cores of all nodes.
+    /// CPU use of the processes of `--server-pid`, or else of the cores of all nodes.
     pub server: Option<Cpu>,
     pub storage: Option<Storage>,
     pub nodes: Vec<NodeWork>,
@@ -106,7 +106,7 @@ impl Report {
         self.failed() as f64 / (self.failed() + succeeded).max(1) as f64
     }
 
-    /// Equal for runs whose figures are comparable, apart from R and W.
+    /// Runs are comparable if this text is equal; it omits R and W.
     pub fn describe_load(&self) -> String {
         let pacing = match (&self.search, self.rate) {
             (Some(search), _) => format!("search for p99 {}", format_micros(search.objective_us)),

@@ -54,7 +54,7 @@ fn read_line(input: &[u8]) -> Result<Option<(&[u8], usize)>, BenchError> {
         Some(end) if end > 0 && search[end - 1] == b'\r' => Ok(Some((&search[..end - 1], end + 1))),
         Some(_) => Err(BenchError::Protocol("a line without carriage return".into())),
         None if input.len() >= MAX_LINE_BYTES => {
-            Err(BenchError::Protocol("an endless line".into()))
+            Err(BenchError::Protocol(format!("a line exceeds {MAX_LINE_BYTES} bytes")))
         }
         None => Ok(None),
     }
@@ -79,13 +79,13 @@ impl Driver for RespDriver {
     fn connect(&self, _: usize, _: usize, timeout: Duration) -> Result<TcpStream, BenchError> {
         let stream = dial(&self.addr, timeout)?;
         // Detects a server that speaks another protocol before the run starts.
-        (&stream).write_all(b"PING\r\n").map_err(|e| BenchError::io("greeting", e))?;
+        (&stream).write_all(b"PING\r\n").map_err(|e| BenchError::io("sending PING", e))?;
         let mut reply = [0u8; 7];
         std::io::Read::read_exact(&mut (&stream), &mut reply)
             .map_err(|e| BenchError::io("waiting for the reply to PING", e))?;
         if &reply != b"+PONG\r\n" {
             return Err(BenchError::Refused(format!(
-                "{} is not a RESP server without a password; it answers PING with {:?}",
+                "{} is not a RESP server without a password; it replies to PING with {:?}",
                 self.addr,
                 String::from_utf8_lossy(&reply)
             )));

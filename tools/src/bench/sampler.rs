@@ -17,7 +17,7 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Serialize, Deserialize)]
 pub struct NodeWork {
     pub addr: String,
-    /// By the name of the core; 100 is fully used.
+    /// CPU load by core name; 100 is a fully used core.
     pub cpu_percent: BTreeMap<String, f64>,
     /// `None` where the node did not respond.
     pub series: Vec<Option<NodeSample>>,
@@ -49,7 +49,7 @@ fn cpu_percent(growth: &Counters, seconds: f64) -> BTreeMap<String, f64> {
     growth.cpu_by_core().map(|(core, micros)| (core.to_owned(), percent(micros))).collect()
 }
 
-/// A thread per node, so that one that hangs does not delay the readings of the others.
+/// Each node has its own thread, so that a hung node does not delay the readings of the others.
 pub struct Sampler {
     stop: Sender<()>,
     thread: JoinHandle<Readings>,
@@ -72,9 +72,9 @@ impl Sampler {
             let (stop, stopped) = channel();
             let thread = std::thread::spawn(move || {
                 while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                    readings.read();
+                    readings.take_reading();
                 }
-                readings.read();
+                readings.take_reading();
                 readings
             });
             Sampler { stop, thread }
@@ -82,7 +82,7 @@ impl Sampler {
         nodes.iter().zip(first).map(start).collect()
     }
 
-    /// Returns the work of each node, and what the counters of all have grown.
+    /// Returns the work of each node, and the growth of the counters summed over all nodes.
     pub fn finish_all(samplers: Vec<Sampler>) -> (Vec<NodeWork>, Counters) {
         samplers.iter().for_each(|sampler| _ = sampler.stop.send(()));
         let mut nodes = Vec::new();
@@ -112,7 +112,7 @@ struct Readings {
 }
 
 impl Readings {
-    fn read(&mut self) {
+    fn take_reading(&mut self) {
         self.series.truncate(MAX_SAMPLES);
         let Some((after, now)) = read_node(&self.addr) else { return self.series.push(None) };
         let Some((before, then)) = self.last.replace((after.clone(), now)) else { return };

@@ -1,4 +1,4 @@
-//! Finds the highest rate that keeps a latency objective, by bisection below the peak throughput.
+//! Finds the highest rate that meets a latency objective, by bisection below the peak throughput.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,8 +7,8 @@ use super::histogram::format_micros;
 use super::report::Report;
 
 /// The search ends when the best rate is within 5 % of one that failed.
-const PRECISION: f64 = 1.05;
-/// It gives up below this share of the peak.
+const RATE_PRECISION: f64 = 1.05;
+/// The search ends below this share of the peak throughput.
 const MIN_SHARE_OF_PEAK: f64 = 0.002;
 const MAX_FAILED_SHARE: f64 = 0.001;
 const MAX_UNSENT_SHARE: f64 = 0.01;
@@ -16,7 +16,7 @@ const MAX_UNSENT_SHARE: f64 = 0.01;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Search {
     pub objective_us: f64,
-    /// `None` if no rate kept the objective.
+    /// `None` if no rate met the objective.
     pub best_rate: Option<f64>,
     pub trials: Vec<Trial>,
 }
@@ -24,7 +24,7 @@ pub struct Search {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Trial {
     pub rate: f64,
-    /// Of the slowest operation.
+    /// The 99th percentile of the slowest operation.
     pub p99_us: Option<f64>,
     pub passed: bool,
 }
@@ -39,7 +39,7 @@ impl Search {
     }
 
     /// Records a trial and returns whether it passed.
-    fn judge(&mut self, rate: f64, report: &Report) -> bool {
+    fn record_trial(&mut self, rate: f64, report: &Report) -> bool {
         let p99_us = report.ops().map(|(_, figures)| figures.latency().p99).reduce(f64::max);
         let passed = p99_us.is_some_and(|p99| p99 <= self.objective_us)
             && report.failed_share() <= MAX_FAILED_SHARE
@@ -59,14 +59,14 @@ pub fn find_highest_rate(
     let mut shown = measure(None)?;
     let floor = (shown.throughput * MIN_SHARE_OF_PEAK).max(1.0);
     let mut low = 0.0;
-    let mut high = shown.throughput * PRECISION;
+    let mut high = shown.throughput * RATE_PRECISION;
     let mut is_second_try = false;
-    while high > floor.max(low * PRECISION) && shown.ended_early.is_none() {
+    while high > floor.max(low * RATE_PRECISION) && shown.ended_early.is_none() {
         let rate = (low + high) / 2.0;
         let report = measure(Some(rate))?;
         if report.ended_early.is_some() {
             shown.ended_early = report.ended_early;
-        } else if search.judge(rate, &report) {
+        } else if search.record_trial(rate, &report) {
             search.best_rate = Some(rate);
             low = rate;
             shown = report;
@@ -106,7 +106,7 @@ mod tests {
             Ok(queue(rate.filter(|_| calls != 2)))
         });
         let report = report.unwrap();
-        assert!((7_500.0 / PRECISION..=7_500.0).contains(&report.rate.unwrap()), "{report:?}");
+        assert!((7_500.0 / RATE_PRECISION..=7_500.0).contains(&report.rate.unwrap()), "{report:?}");
         assert_eq!(report.search.unwrap().best_rate, report.rate);
     }
 

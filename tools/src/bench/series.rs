@@ -8,7 +8,7 @@ use super::driver::Op;
 use super::histogram::format_micros;
 use super::record::Interval;
 
-/// A series ends here. Only a run without a time limit gets that far, after 10 hours.
+/// Only a run without a time limit reaches this length, after 10 hours.
 pub const MAX_SAMPLES: usize = 36_000;
 
 #[derive(Debug, Default, Serialize, Deserialize)]

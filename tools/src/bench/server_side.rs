@@ -7,7 +7,7 @@ use coronet_lsm::histogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 /// The counters in [`Storage`] that are current sizes, not totals.
-const SIZES: [&str; 3] =
+const SIZE_GAUGES: [&str; 3] =
     ["engine.table_bytes", "engine.last_level_bytes", "engine.compaction_debt_bytes"];
 
 /// Counters that STATS returned, of one node or summed over several.
@@ -25,14 +25,13 @@ impl Counters {
         }
     }
 
-    /// Adds what the counters of a node have grown between two readings, and takes over its current
-    /// sizes.
+    /// Adds the growth of a node's counters between two readings, and copies its current gauges.
     pub fn add_growth(&mut self, before: &Counters, after: &Counters) {
-        // The reply to a reading counts, so the next one is higher unless the node has restarted.
+        // Each STATS reply adds to `bytes_sent`, so the counter falls only at a restart.
         let has_restarted = after.get("node.bytes_sent") < before.get("node.bytes_sent");
         for (name, &value) in &after.0 {
             let total = self.0.entry(name.clone()).or_default();
-            if SIZES.contains(&name.as_str()) {
+            if SIZE_GAUGES.contains(&name.as_str()) {
                 *total = value;
             } else {
                 *total +=
@@ -75,7 +74,7 @@ pub struct Storage {
     pub flush_bytes: u64,
     pub compaction_bytes: u64,
     pub manifest_bytes: u64,
-    /// Sum of the five above.
+    /// Sum of the WAL, preallocation, flush, compaction and manifest bytes.
     pub device_bytes: u64,
     /// `device_bytes` per user byte.
     pub write_amplification: Option<f64>,
@@ -87,7 +86,7 @@ pub struct Storage {
     pub scan_read_bytes: u64,
     pub compaction_read_bytes: u64,
     pub scrub_bytes: u64,
-    /// Sum of the four above.
+    /// Sum of the block, scan, compaction and scrub reads.
     pub device_read_bytes: u64,
     /// SSTables probed per point read.
     pub read_amplification: Option<f64>,
@@ -108,7 +107,7 @@ pub struct Storage {
     pub compaction_paced_ms: f64,
     /// Compaction debt at the end.
     pub compaction_debt_bytes: u64,
-    /// By operation; only operations that occurred.
+    /// Latencies of the operations that occurred, by name.
     pub latency: BTreeMap<String, ServerLatency>,
 }
 
@@ -336,7 +335,7 @@ mod tests {
 
     #[test]
     fn growth_continues_across_a_restart() {
-        let reading = |sent, size| counters(&[("node.bytes_sent", sent), (SIZES[0], size)]);
+        let reading = |sent, size| counters(&[("node.bytes_sent", sent), (SIZE_GAUGES[0], size)]);
         let mut total = Counters::default();
         total.add_growth(&reading(100, 9), &reading(150, 8));
         total.add_growth(&reading(150, 8), &reading(20, 7));

@@ -63,9 +63,11 @@ impl Session<'_> {
         let name = if plan.is_fill { "fill" } else { "measure" };
         let (mut result, series) = self.run_phase(name, plan)?;
         let seconds = started.elapsed().as_secs_f64();
-        let of_pids = self.read_server_cpu().zip(cpu_before).map(|(a, b)| a.saturating_sub(b));
+        let process_micros =
+            self.read_server_cpu().zip(cpu_before).map(|(a, b)| a.saturating_sub(b));
         let (nodes, growth) = Sampler::finish_all(samplers);
-        let of_cores = growth.cpu_by_core().map(|(_, micros)| micros).reduce(u64::saturating_add);
+        let core_micros =
+            growth.cpu_by_core().map(|(_, micros)| micros).reduce(u64::saturating_add);
         result.events.splice(..0, earlier_events);
         // The CPU times cover the whole phase, so they are divided by all of its requests.
         let requests = (result.recorder.successes() + result.recorder.error_count()).max(1) as f64;
@@ -77,10 +79,10 @@ impl Session<'_> {
             request_bytes: result.sent_bytes as f64 / requests,
             reply_bytes: result.received_bytes as f64 / requests,
             generator: cpu(result.cpu_micros),
-            server: of_pids.or(of_cores).map(cpu),
+            server: process_micros.or(core_micros).map(cpu),
             storage: Storage::between(&Counters::default(), &growth),
             nodes,
-            ..with_results(self.describe(plan), result, series)
+            ..add_results(self.describe_settings(plan), result, series)
         })
     }
 
@@ -116,7 +118,7 @@ impl Session<'_> {
     }
 
     /// A report with the settings only.
-    fn describe(&self, plan: Plan) -> Report {
+    fn describe_settings(&self, plan: Plan) -> Report {
         let setup = &self.job.setup;
         let target = match self.job.protocol {
             Protocol::Coronet(_) => "coronet",
@@ -143,7 +145,7 @@ impl Session<'_> {
     }
 }
 
-fn with_results(settings: Report, result: PhaseResult, series: Vec<Sample>) -> Report {
+fn add_results(settings: Report, result: PhaseResult, series: Vec<Sample>) -> Report {
     let figures = |op| {
         let median_second_p99_us = median_p99(&series, op);
         Some(OpFigures { median_second_p99_us, ..result.recorder.figures(op)? })

@@ -44,7 +44,7 @@ impl KeySource {
             Operation::ReadModifyWrite => Op::Rmw,
             Operation::Delete => Op::Delete,
         };
-        // Each process inserts its own keys, and reads no new keys but those.
+        // Each process inserts its own keys, and never reads the inserts of another process.
         let inserted = key.checked_sub(self.keys);
         (op, inserted.map_or(key, |n| self.keys + self.part.interleave(n)))
     }

@@ -41,7 +41,7 @@ impl Ratio {
 
 struct LogMean {
     mean: f64,
-    /// Of the mean, not of the samples.
+    /// Variance of the mean, not of the samples.
     variance: f64,
     freedom: f64,
 }

@@ -1,4 +1,4 @@
-//! A generator process: reads orders from standard input and writes results to standard output,
+//! A generator process: reads commands from standard input and writes results to standard output,
 //! one JSON value per line.
 
 use std::io::Write;
@@ -50,29 +50,29 @@ pub enum Update {
 static STOP: AtomicBool = AtomicBool::new(false);
 
 pub fn serve() {
-    let (sender, orders) = channel();
-    std::thread::spawn(move || read_orders(&sender));
-    if let Ok(WorkerCommand::Open(job)) = orders.recv()
-        && let Err(error) = run_job(*job, &orders)
+    let (sender, commands) = channel();
+    std::thread::spawn(move || read_commands(&sender));
+    if let Ok(WorkerCommand::Open(job)) = commands.recv()
+        && let Err(error) = run_job(*job, &commands)
     {
         let is_unavailable = error.is_unavailable();
-        send(&Update::Failed { message: error.to_string(), is_unavailable });
+        send_update(&Update::Failed { message: error.to_string(), is_unavailable });
     }
 }
 
 /// Ends the process at the end of the input, so that no load outlives a killed parent.
-fn read_orders(sender: &Sender<WorkerCommand>) {
+fn read_commands(sender: &Sender<WorkerCommand>) {
     for line in std::io::stdin().lines().map_while(Result::ok) {
         match serde_json::from_str(&line) {
             Ok(WorkerCommand::Stop) => STOP.store(true, Ordering::Relaxed),
-            Ok(order) => drop(sender.send(order)),
+            Ok(command) => drop(sender.send(command)),
             Err(_) => break,
         }
     }
     std::process::exit(0);
 }
 
-fn run_job(job: Job, orders: &Receiver<WorkerCommand>) -> Result<(), BenchError> {
+fn run_job(job: Job, commands: &Receiver<WorkerCommand>) -> Result<(), BenchError> {
     let Job { addr, protocol, setup, cpu } = job;
     if let Some(id) = cpu
         && !core_affinity::set_for_current(core_affinity::CoreId { id })
@@ -84,13 +84,13 @@ fn run_job(job: Job, orders: &Receiver<WorkerCommand>) -> Result<(), BenchError>
     match protocol {
         Protocol::Coronet(settings) => {
             let driver = CoronetDriver::new(&addr, settings, setup.depth, setup.timeout)?;
-            run_plans(driver, setup, orders)
+            run_plans(driver, setup, commands)
         }
-        Protocol::Resp => run_plans(RespDriver::new(&addr), setup, orders),
+        Protocol::Resp => run_plans(RespDriver::new(&addr), setup, commands),
         Protocol::Raw { request_bytes, reply_bytes } => {
             let value_bytes = setup.workload.value_size as usize;
             let driver = RawDriver::new(&addr, request_bytes, reply_bytes, value_bytes)?;
-            run_plans(driver, setup, orders)
+            run_plans(driver, setup, commands)
         }
     }
 }
@@ -98,23 +98,23 @@ fn run_job(job: Job, orders: &Receiver<WorkerCommand>) -> Result<(), BenchError>
 fn run_plans<D: Driver>(
     driver: D,
     setup: Setup,
-    orders: &Receiver<WorkerCommand>,
+    commands: &Receiver<WorkerCommand>,
 ) -> Result<(), BenchError> {
     let nodes = driver.nodes();
     let mut generator = Generator::open(driver, setup)?;
-    send(&Update::Opened { nodes });
-    while let Ok(WorkerCommand::Run(plan)) = orders.recv() {
+    send_update(&Update::Opened { nodes });
+    while let Ok(WorkerCommand::Run(plan)) = commands.recv() {
         let cpu_before = read_cpu_micros(std::process::id())?;
-        let on_interval = |interval| send(&Update::Interval(Box::new(interval)));
+        let on_interval = |interval| send_update(&Update::Interval(Box::new(interval)));
         let mut result = generator.run(plan, &STOP, on_interval)?;
         result.cpu_micros = read_cpu_micros(std::process::id())?.saturating_sub(cpu_before);
-        send(&Update::Done(Box::new(result)));
+        send_update(&Update::Done(Box::new(result)));
     }
     Ok(())
 }
 
-fn send(update: &Update) {
-    // Fails only if the parent is gone, which `read_orders` notices.
+fn send_update(update: &Update) {
+    // Fails only if the parent is gone, which `read_commands` notices.
     let _ = write_line(&mut std::io::stdout(), update);
 }
 

@@ -36,10 +36,10 @@ impl Worker {
         Ok(Worker { child, updates })
     }
 
-    fn send(&mut self, order: &WorkerCommand) {
+    fn send(&mut self, command: &WorkerCommand) {
         if let Some(input) = &mut self.child.stdin {
             // `receive` reports a dead worker when its output closes.
-            let _ = write_line(input, order);
+            let _ = write_line(input, command);
         }
     }
 }

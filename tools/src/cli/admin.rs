@@ -12,7 +12,7 @@ use super::exit::{CliError, Exit};
 use super::options::parse_size;
 use super::{print, print_json};
 
-/// A checkpoint copies the WAL and links every SSTable.
+/// Allows for the slowest job, a checkpoint, which copies the WAL and links every SSTable.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(600);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -45,7 +45,7 @@ pub struct AcceptLossArgs {
     pub json: bool,
 }
 
-/// Bytes per second.
+/// Returns bytes per second.
 fn parse_rate(text: &str) -> Result<u64, String> {
     parse_size(text.strip_suffix("/s").unwrap_or(text))
 }

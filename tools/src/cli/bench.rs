@@ -27,7 +27,7 @@ pub fn run(addr: &str, keyspace: &str, args: &BenchArgs) -> Result<Exit, CliErro
 fn measure(addr: &str, keyspace: &str, args: &RunArgs) -> Result<Exit, CliError> {
     let mut session = Session::open(args.job(addr, keyspace)?, args)?;
     let mut runs = Vec::new();
-    // A wrong path shows before the run, not after it.
+    // Reports a wrong path before the run starts.
     write_page(args.html.as_deref(), || page::render_runs(&runs))?;
     interrupt::defer();
     for plan in args.plans() {
@@ -45,10 +45,10 @@ fn measure(addr: &str, keyspace: &str, args: &RunArgs) -> Result<Exit, CliError>
             break;
         }
     }
-    Ok(runs.iter().map(exit_of).find(|exit| *exit != Exit::Ok).unwrap_or(Exit::Ok))
+    Ok(runs.iter().map(to_exit).find(|exit| *exit != Exit::Ok).unwrap_or(Exit::Ok))
 }
 
-fn exit_of(run: &Report) -> Exit {
+fn to_exit(run: &Report) -> Exit {
     if interrupt::is_requested() {
         Exit::Interrupted
     } else if run.wrong() > 0 || run.search.as_ref().is_some_and(|s| s.best_rate.is_none()) {

@@ -53,9 +53,9 @@ fn parse_name(text: &str) -> Result<String, String> {
 pub async fn run(client: &Client, args: &CheckpointArgs) -> Result<Exit, CliError> {
     match (&args.command, &args.name) {
         (Some(CheckpointCommand::Create(NameArg { name })), None) | (None, Some(name)) => {
-            create(client, name, args.json).await?;
+            create_checkpoint(client, name, args.json).await?;
         }
-        (Some(CheckpointCommand::Ls), None) => list(client, args.json).await?,
+        (Some(CheckpointCommand::Ls), None) => list_checkpoints(client, args.json).await?,
         (Some(CheckpointCommand::Rm(NameArg { name })), None) => {
             let reply = send(client, AdminRequest::RemoveCheckpoint { name }).await?;
             print_reply(&reply, args.json, format!("removed checkpoints/{name}\n"))?;
@@ -65,7 +65,7 @@ pub async fn run(client: &Client, args: &CheckpointArgs) -> Result<Exit, CliErro
     Ok(Exit::Ok)
 }
 
-async fn create(client: &Client, name: &str, json: bool) -> Result<(), CliError> {
+async fn create_checkpoint(client: &Client, name: &str, json: bool) -> Result<(), CliError> {
     let reply = send(client, AdminRequest::Checkpoint { name }).await?;
     let get = |name: &str| reply.get(name).unwrap_or(0);
     let text = format!(
@@ -77,7 +77,7 @@ async fn create(client: &Client, name: &str, json: bool) -> Result<(), CliError>
     print_reply(&reply, json, text)
 }
 
-async fn list(client: &Client, json: bool) -> Result<(), CliError> {
+async fn list_checkpoints(client: &Client, json: bool) -> Result<(), CliError> {
     let reply = send(client, AdminRequest::ListCheckpoints).await?;
     let mut table = Table::new(&["name", "size", "state"]);
     for (counter, bytes) in &reply.counters {

@@ -10,7 +10,7 @@ use super::options::{DurabilityArg, ReadArgs, RequestArgs, WriteArgs};
 use crate::transfer::Store;
 
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const CHECK_PORT: &str = "check that --addr is the client port of a Coronet node (4720 by default), \
+const CHECK_PORT_ADVICE: &str = "check that --addr is the client port of a Coronet node (4720 by default), \
                           not one for HTTP or Redis";
 
 /// Connects within the deadline of a request. Each address gets an equal share of it.
@@ -19,8 +19,9 @@ pub async fn connect_for(addr: &str, request: &RequestArgs) -> Result<Client, Cl
     let share = deadline / addr.split(',').count() as u32;
     let connecting = builder().connect_timeout(share.min(MAX_CONNECT_TIMEOUT)).connect(addr);
     let connected = tokio::time::timeout(deadline, connecting).await.map_err(|_| {
-        let text =
-            format!("{addr} did not answer in {deadline:?}: raise --deadline-ms, or {CHECK_PORT}");
+        let text = format!(
+            "{addr} did not reply in {deadline:?}: raise --deadline-ms, or {CHECK_PORT_ADVICE}"
+        );
         CliError::new(Exit::Unavailable, text)
     })?;
     Ok(connected?)
@@ -42,16 +43,16 @@ fn builder() -> ClientBuilder {
 
 impl From<ClientError> for CliError {
     fn from(error: ClientError) -> CliError {
-        let advice = advice(&error).map(|advice| format!("; {advice}")).unwrap_or_default();
+        let advice = suggest_fix(&error).map(|advice| format!("; {advice}")).unwrap_or_default();
         CliError::new(to_exit(&error), format!("{error}{advice}"))
     }
 }
 
 /// What to do next; `None` if the error says so itself.
-fn advice(error: &ClientError) -> Option<&'static str> {
+fn suggest_fix(error: &ClientError) -> Option<&'static str> {
     Some(match error {
         ClientError::InvalidAddress(_) | ClientError::InvalidSize { .. } => return None,
-        ClientError::Protocol(_) => CHECK_PORT,
+        ClientError::Protocol(_) => CHECK_PORT_ADVICE,
         _ if error.possibly_applied() => {
             "see `coronet status` and the node's log, and check the result before you repeat it"
         }
@@ -59,15 +60,15 @@ fn advice(error: &ClientError) -> Option<&'static str> {
             std::io::ErrorKind::ConnectionRefused => {
                 "start a node with `coronetd dev`, or name one with --addr or CORONET_ADDR"
             }
-            _ => CHECK_PORT,
+            _ => CHECK_PORT_ADVICE,
         },
         ClientError::ConnectionLost { .. } => "check --addr and the node's log, then try again",
-        ClientError::Timeout { .. } => return advice_for_code(ErrorCode::DeadlineExceeded),
-        ClientError::Server { code, .. } => return advice_for_code(*code),
+        ClientError::Timeout { .. } => return suggest_fix_for_code(ErrorCode::DeadlineExceeded),
+        ClientError::Server { code, .. } => return suggest_fix_for_code(*code),
     })
 }
 
-fn advice_for_code(code: ErrorCode) -> Option<&'static str> {
+fn suggest_fix_for_code(code: ErrorCode) -> Option<&'static str> {
     Some(match code {
         ErrorCode::InvalidArgument | ErrorCode::KeyTooLarge | ErrorCode::ValueTooLarge => {
             return None;
@@ -178,7 +179,7 @@ impl Connected {
         Connected { client, options }
     }
 
-    /// The lower limit of the server's and the user's, bytes.
+    /// The smaller of the server's and the user's limit, in bytes.
     pub fn max_value(&self, user_limit: Option<u64>) -> u64 {
         let limit = u64::from(self.client.layout().limits().max_value);
         user_limit.map_or(limit, |user_limit| user_limit.min(limit))

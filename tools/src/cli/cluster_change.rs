@@ -20,8 +20,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show what a change of nodes would move. Nodes that were started with `coronetd --join` and have
-    /// no data yet are included. Changes nothing.
+    /// Show what a change of nodes would move. Nodes that were started with `coronetd --join` and
+    /// have no data yet are included. Changes nothing.
     Plan(ChangeArgs),
     /// Change the nodes of the cluster as `plan` shows it, while the cluster serves requests.
     Commit(CommitArgs),
@@ -33,17 +33,18 @@ pub enum ClusterCommand {
 
 #[derive(Debug, Default, Args)]
 pub struct ChangeArgs {
-    /// Move all data off the node with this client address, so that it can be stopped. Can be repeated.
+    /// Move all data off the node with this client address, so that it can be stopped. Can be
+    /// repeated.
     #[arg(long, value_name = "ADDRESS")]
     pub leave: Vec<String>,
-    /// Give up a node that is lost for good: the other replicas restore its data on other nodes. Can be
-    /// repeated.
+    /// Remove a node that is permanently lost: the other replicas restore its data on other nodes.
+    /// Can be repeated.
     #[arg(long, value_name = "ADDRESS")]
     pub remove: Vec<String>,
     /// Give a node another share of the data; 1 is normal. Can be repeated.
     #[arg(long, value_name = "ADDRESS=WEIGHT")]
     pub weight: Vec<String>,
-    /// Tell that a node is on another rack. Can be repeated.
+    /// Assign a node to another rack. Can be repeated.
     #[arg(long, value_name = "ADDRESS=RACK")]
     pub rack: Vec<String>,
     /// Print JSON.
@@ -83,7 +84,7 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
                 .change_topology(&Command::Begin { target: plan.target, lost: plan.lost })
                 .await?;
             match args.wait {
-                true => wait_for(client, epoch).await,
+                true => wait_for_epoch(client, epoch).await,
                 false => Ok(Exit::Ok),
             }
         }
@@ -114,8 +115,8 @@ fn print_nothing_to_do() -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-/// Polls the cluster until the table of this epoch is the only one.
-async fn wait_for(client: &Client, epoch: Epoch) -> Result<Exit, CliError> {
+/// Polls the cluster until the change to the placement table of `epoch` is complete.
+async fn wait_for_epoch(client: &Client, epoch: Epoch) -> Result<Exit, CliError> {
     let mut last = String::new();
     loop {
         let cluster = ClusterState::fetch(client).await?;
@@ -136,7 +137,6 @@ async fn wait_for(client: &Client, epoch: Epoch) -> Result<Exit, CliError> {
     }
 }
 
-/// A new placement.
 struct ChangePlan {
     target: PlacementTable,
     lost: BTreeSet<NodeId>,
@@ -146,7 +146,7 @@ struct ChangePlan {
 struct ClusterState {
     topology: Topology,
     members: Vec<Member>,
-    /// As the node sees it.
+    /// The members that the queried node considers alive.
     reachable: BTreeSet<NodeId>,
 }
 
@@ -155,7 +155,7 @@ impl ClusterState {
         let view = client.cluster_view().await?;
         let failed = |text: String| CliError::new(Exit::Failed, text);
         let view = snapshot::decode(&view)
-            .map_err(|error| failed(format!("what the node knows of its cluster {error}")))?;
+            .map_err(|error| failed(format!("the node's view of its cluster {error}")))?;
         if view.cluster.is_standalone() {
             let text = "this node is standalone and no other can join it; to begin a cluster, start \
                         coronetd with cluster.initial_nodes set to its own peer address";
@@ -176,8 +176,8 @@ impl ClusterState {
         member.map_or_else(|| id.to_string(), |member| member.client_address.clone())
     }
 
-    /// The node of the placement with this client address or id.
-    fn find(&self, nodes: &[PlacedNode], name: &str) -> Result<usize, CliError> {
+    /// Returns the index of the node with this client address or id.
+    fn find_node(&self, nodes: &[PlacedNode], name: &str) -> Result<usize, CliError> {
         let is_named =
             |node: &PlacedNode| self.name(node.id) == name || node.id.to_string() == name;
         nodes.iter().position(is_named).ok_or_else(|| {
@@ -202,21 +202,22 @@ impl ClusterState {
         }));
         for change in &args.weight {
             let (name, weight) = split_assignment(change)?;
-            let at = self.find(&nodes, name)?;
-            nodes[at].weight =
-                weight.parse().map_err(|_| usage(format!("the weight {weight:?} is no number")))?;
+            let at = self.find_node(&nodes, name)?;
+            nodes[at].weight = weight.parse().map_err(|_| {
+                usage(format!("the weight {weight:?} is invalid: use a whole number"))
+            })?;
         }
         for change in &args.rack {
             let (name, rack) = split_assignment(change)?;
-            let at = self.find(&nodes, name)?;
+            let at = self.find_node(&nodes, name)?;
             nodes[at].rack = rack.to_owned();
         }
         let mut lost = BTreeSet::new();
         for name in &args.remove {
-            lost.insert(nodes.remove(self.find(&nodes, name)?).id);
+            lost.insert(nodes.remove(self.find_node(&nodes, name)?).id);
         }
         for name in &args.leave {
-            nodes.remove(self.find(&nodes, name)?);
+            nodes.remove(self.find_node(&nodes, name)?);
         }
         nodes.sort();
         if nodes == table.nodes() {

@@ -45,20 +45,20 @@ fn build_config(args: &DoctorArgs) -> Result<Config, CliError> {
     })
 }
 
-/// The ports of a node that already serves on `clients` are no problem of this machine.
+/// Accepts ports in use if a Coronet node already serves on `clients`.
 fn accept_running_node(findings: &mut [Finding], clients: SocketAddr) {
     for finding in findings {
         if let Err(StartError::Port { cause, .. }) = &finding.result
             && cause.kind() == io::ErrorKind::AddrInUse
-            && ping(clients).unwrap_or(false)
+            && is_coronet_node(clients).unwrap_or(false)
         {
             finding.result = Ok(format!("in use; a Coronet node already serves on {clients}"));
         }
     }
 }
 
-/// Whether a Coronet node answers at `address`. A node accepts PING before HELLO.
-fn ping(address: SocketAddr) -> io::Result<bool> {
+/// Whether a Coronet node replies at `address`. A node accepts PING before HELLO.
+fn is_coronet_node(address: SocketAddr) -> io::Result<bool> {
     let mut stream = TcpStream::connect_timeout(&address, PING_TIMEOUT)?;
     stream.set_read_timeout(Some(PING_TIMEOUT))?;
     stream.set_write_timeout(Some(PING_TIMEOUT))?;

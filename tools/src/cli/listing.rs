@@ -102,7 +102,7 @@ struct Output {
     buffer: Vec<u8>,
 }
 
-const FLUSH_BYTES: usize = 32 << 10;
+const OUTPUT_BUFFER_BYTES: usize = 32 << 10;
 
 impl Output {
     fn new(args: &LsArgs) -> Output {
@@ -110,7 +110,7 @@ impl Output {
             is_json: args.json,
             is_escaped: args.escaped,
             omitted: 0,
-            buffer: Vec::with_capacity(FLUSH_BYTES + 4096),
+            buffer: Vec::with_capacity(OUTPUT_BUFFER_BYTES + 4096),
         }
     }
 
@@ -129,14 +129,14 @@ impl Output {
         } else if self.is_escaped {
             escape_key(&listed.key, &mut self.buffer);
         } else if listed.key.iter().any(u8::is_ascii_control) {
-            // Whatever stood for it on this line could be the name of another key.
+            // Any placeholder for this key could be mistaken for another key.
             self.omitted += 1;
             return Ok(());
         } else {
             self.buffer.extend_from_slice(&listed.key);
         }
         self.buffer.push(b'\n');
-        if self.buffer.len() >= FLUSH_BYTES { self.flush() } else { Ok(()) }
+        if self.buffer.len() >= OUTPUT_BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<(), CliError> {

@@ -127,7 +127,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
             );
             interrupt::defer();
             let summary = load(&store, args, store.max_value(args.tree.max_value)).await?;
-            finish(&summary, "stored", args.tree.json)
+            print_summary(&summary, "stored", args.tree.json)
         }
         Command::Verify(args) => {
             ensure_dir_readable(&args.tree.dir)?;
@@ -138,7 +138,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
             );
             interrupt::defer();
             let summary = verify(&store, args, store.max_value(args.tree.max_value)).await?;
-            finish(&summary, "verified", args.tree.json)
+            print_summary(&summary, "verified", args.tree.json)
         }
         Command::Bench(_)
         | Command::Doctor(_)
@@ -155,7 +155,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
     }
 }
 
-fn finish(summary: &Summary, verb: &str, json: bool) -> Result<Exit, CliError> {
+fn print_summary(summary: &Summary, verb: &str, json: bool) -> Result<Exit, CliError> {
     if json {
         print_json(summary)?;
     } else {

@@ -53,7 +53,7 @@ impl RepairingNode {
         self.now.get("cluster.repair_round").unwrap_or(0) >= self.round
     }
 
-    fn gained(&self, name: &str) -> u64 {
+    fn counter_growth(&self, name: &str) -> u64 {
         let get = |stats: &StatsReply| stats.get(&format!("cluster.{name}")).unwrap_or(0);
         get(&self.now).saturating_sub(get(&self.before))
     }
@@ -110,7 +110,7 @@ impl Summary {
     }
 }
 
-/// Of two replicas one compares, so all nodes have to run a round.
+/// Runs a round on every live node, because only one replica of each pair starts their comparison.
 pub async fn repair(client: &Client, args: &RepairArgs) -> Result<Exit, CliError> {
     let Some(topology) = client.topology().await? else {
         return Err(CliError::new(Exit::Failed, "this node is standalone: no replica to compare"));
@@ -131,14 +131,15 @@ pub async fn repair(client: &Client, args: &RepairArgs) -> Result<Exit, CliError
         }
         if shows_progress {
             let running = nodes.iter().filter(|node| !node.has_finished()).count();
-            let repaired: u64 = nodes.iter().map(|node| node.gained("repair_keys_repaired")).sum();
+            let repaired: u64 =
+                nodes.iter().map(|node| node.counter_growth("repair_keys_repaired")).sum();
             eprint!("\r{running} nodes compare, {repaired} keys repaired  ");
         }
     }
     if shows_progress {
         eprintln!();
     }
-    let sum = |name: &str| nodes.iter().map(|node| node.gained(name)).sum::<u64>();
+    let sum = |name: &str| nodes.iter().map(|node| node.counter_growth(name)).sum::<u64>();
     let summary = Summary {
         nodes: nodes.len(),
         nodes_down: down.len() + topology.missing.len(),
@@ -160,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn summary_says_what_is_left_to_do() {
+    fn incomplete_repair_is_reported_in_summary() {
         let clean = Summary { nodes: 3, keys_repaired: 7, bytes: 90, ..Summary::default() };
         let text = "compared the replicas on 3 nodes: repaired 7 keys, 90 bytes listed, read and \
                     sent\n";

@@ -1,4 +1,4 @@
-//! What `coronet status` asks every node: whether its replicas are complete and equal to the others.
+//! The replica section of `coronet status`: whether all replicas are complete and equal.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,7 +13,7 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default, Serialize)]
 pub(super) struct ReplicaStatus {
-    /// Since a moment at which all replicas were equal; `None` if not all nodes know of one.
+    /// Time since all replicas were last equal; `None` unless every node reports such a time.
     seconds_since_equal: Option<u64>,
     /// Partitions that are left to rebuild, by the address of their node.
     incomplete_partitions: BTreeMap<String, u64>,

@@ -89,7 +89,7 @@ impl RingPlan {
         }
     }
 
-    /// `verb`: "would move" or "moves".
+    /// `verb` is "would move" for a plan and "moves" for a commit.
     pub(super) fn text(&self, verb: &str) -> String {
         let RingPlan { replicas, moved, first_moved, .. } = self;
         let share = *moved as f64 * 100.0 / (*replicas).max(1) as f64;

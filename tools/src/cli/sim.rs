@@ -109,7 +109,7 @@ pub fn run(args: &SimArgs) -> Result<Exit, CliError> {
         totals.add(&report);
         print_report(args, &report)?;
         if !report.violations.is_empty() || args.seed.is_some() {
-            examine(args, &options, report)?;
+            examine_run(args, &options, report)?;
         }
         let timed_out = limit.is_some_and(|limit| began.elapsed() >= limit);
         if timed_out || totals.failed.len() >= MAX_FAILED_SEEDS {
@@ -155,7 +155,8 @@ fn run_gossip_only(args: &SimArgs, nodes: usize) -> Result<Exit, CliError> {
     let mut runs = 0_u64;
     for seed in args.seeds() {
         let report = gossip_only::run(seed, &options);
-        (simulated, runs) = (simulated + report.simulated, runs + 1);
+        simulated += report.simulated;
+        runs += 1;
         print_line(&format!(
             "seed {seed}: {nodes} nodes, {:.0} s, bootstrapped after {:.0} s, agreement {:.0} s after \
              the last of {} faults and changes; {} messages, {:.1} MB; without faults {:.2} \
@@ -193,7 +194,7 @@ fn run_gossip_only(args: &SimArgs, nodes: usize) -> Result<Exit, CliError> {
 }
 
 /// Minimizes a failing run and writes its events, if the arguments request it.
-fn examine(args: &SimArgs, options: &Options, report: Report) -> Result<(), CliError> {
+fn examine_run(args: &SimArgs, options: &Options, report: Report) -> Result<(), CliError> {
     let seed = report.seed;
     let mut options = options.clone();
     if args.minimize

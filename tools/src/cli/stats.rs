@@ -128,8 +128,8 @@ impl Page<'_> {
         ];
         let [unreadable, rewritten, skipped, quarantined_blocks] =
             names.map(|name| self.get(&format!("engine.{name}")));
-        let read = mebibytes(self.get("engine.scrub_bytes"));
-        let left = mebibytes(self.get("engine.scrub_remaining_bytes"));
+        let read = format_mebibytes(self.get("engine.scrub_bytes"));
+        let left = format_mebibytes(self.get("engine.scrub_remaining_bytes"));
         writeln!(
             self.out,
             "damage      {quarantined} key ranges quarantined; {blocks} blocks and {tables} tables \
@@ -179,7 +179,7 @@ impl Page<'_> {
             for (head, name) in columns {
                 let value = self.get(&counter(*row, name));
                 let text = match *head {
-                    head if head.starts_with("MiB") => mebibytes(value),
+                    head if head.starts_with("MiB") => format_mebibytes(value),
                     _ if name.ends_with("_percent") => format!("{:.2}", value as f64 / 100.0),
                     _ => value.to_string(),
                 };
@@ -191,7 +191,7 @@ impl Page<'_> {
     }
 }
 
-fn mebibytes(bytes: u64) -> String {
+fn format_mebibytes(bytes: u64) -> String {
     format!("{:.1}", bytes as f64 / f64::from(1 << 20))
 }
 

@@ -9,12 +9,12 @@ pub struct Axis {
 }
 
 impl Axis {
-    /// Always includes 0.
+    /// A linear axis always includes 0.
     pub fn linear(title: &str) -> Axis {
         Axis { title: title.to_owned(), is_log: false, ticks: Vec::new() }
     }
 
-    /// Points that are not above 0 are left out.
+    /// A logarithmic axis shows only points above 0.
     pub fn log(title: &str) -> Axis {
         Axis { is_log: true, ..Axis::linear(title) }
     }
@@ -33,8 +33,8 @@ impl Axis {
         let ranges = values.map(|value| (value, value));
         let (min, max) = ranges.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1))).unwrap_or((1.0, 1.0));
         let round = match self.is_log {
-            true => log_ticks(min, max),
-            false => linear_ticks(min.min(0.0), max.max(0.0)),
+            true => choose_log_ticks(min, max),
+            false => choose_linear_ticks(min.min(0.0), max.max(0.0)),
         };
         let low = round.first().copied().unwrap_or(min);
         let high = round.last().copied().unwrap_or(max);
@@ -64,7 +64,7 @@ impl Scale {
     }
 }
 
-fn linear_ticks(min: f64, max: f64) -> Vec<f64> {
+fn choose_linear_ticks(min: f64, max: f64) -> Vec<f64> {
     let max = if max - min > 1e-100 { max } else { min + 1.0 };
     let least_step = (max - min) / 7.0;
     let power = 10f64.powf(least_step.log10().floor());
@@ -73,10 +73,10 @@ fn linear_ticks(min: f64, max: f64) -> Vec<f64> {
     ((min / step).floor() as i64..=(max / step).ceil() as i64).map(|n| n as f64 * step).collect()
 }
 
-fn log_ticks(min: f64, max: f64) -> Vec<f64> {
+fn choose_log_ticks(min: f64, max: f64) -> Vec<f64> {
     let (min, max) = if max / min < 1.05 { (min / 1.05, max * 1.05) } else { (min, max) };
     let factors: &[f64] = match max / min {
-        ..3.5 => return linear_ticks(min, max),
+        ..3.5 => return choose_linear_ticks(min, max),
         ..300.0 => &[1.0, 2.0, 5.0],
         _ => &[1.0],
     };

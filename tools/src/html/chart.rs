@@ -12,11 +12,11 @@ const LEFT: f64 = 60.0;
 const RIGHT: f64 = WIDTH - 22.0;
 const TOP: f64 = 16.0;
 const BOTTOM: f64 = HEIGHT - 44.0;
-/// Size of a character of a label, estimated from above.
+/// Upper estimate of the width of one character of a label.
 const CHAR_WIDTH: f64 = 6.4;
 const LINE_HEIGHT: f64 = 13.0;
 /// Number of colors in `style.css`.
-const COLORS: usize = 8;
+const COLOR_COUNT: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Style {
@@ -154,7 +154,7 @@ impl Canvas<'_> {
                 Style::Dashed => "dashed",
                 Style::Scatter => "scatter",
             };
-            let class = format!("{style} c{}", series.color.unwrap_or(index) % COLORS);
+            let class = format!("{style} c{}", series.color.unwrap_or(index) % COLOR_COUNT);
             write!(self.out, r#"<g class="{class}">"#)?;
             self.draw_series(series)?;
             self.out.push_str("</g>");

@@ -112,7 +112,7 @@ impl Table {
         }
     }
 
-    /// The same table for a terminal.
+    /// Formats the table for a terminal.
     pub fn text(&self) -> String {
         let lines = || std::iter::once(&self.header).chain(self.rows.iter().map(|row| &row.cells));
         let width = |column: usize| {

@@ -70,7 +70,8 @@ pub struct ExperimentArgs {
     /// Take the requests from a file of `coronet trace record`.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["workload", "keys"])]
     pub trace: Option<PathBuf>,
-    /// Number of keys. Defaults to that of the workload; --quick limits it to 10000 keys and 20 MiB.
+    /// Number of keys. Defaults to that of the workload; --quick limits it to 10000 keys and 20
+    /// MiB.
     #[arg(long)]
     pub keys: Option<u64>,
     /// Measured requests of each run. Defaults to four per key.

@@ -39,14 +39,14 @@ pub fn trade_off(title: &str, axes: [Metric; 2], rows: &[Row], data_bytes: u64) 
         let own = rows.iter().filter(|row| row.configuration.strategy == strategy);
         let named = Strategy::NAMED.iter().position(|named| *named == strategy);
         let series = Series::scatter(&strategy.name(), own.clone().map(|row| point(&row.figures)))
-            .with_labels(own.map(|row| label(row, &base)))
+            .with_labels(own.map(|row| format_label(row, &base)))
             .with_color(named.unwrap_or(OTHER_STRATEGY_COLOR + index % 3));
         chart.add(series);
     }
     chart
 }
 
-fn label(Row { configuration, .. }: &Row, base: &Tuning) -> String {
+fn format_label(Row { configuration, .. }: &Row, base: &Tuning) -> String {
     let mut parts = vec![format!("T={}", configuration.fanout)];
     parts.extend(configuration.tuning.differences(base));
     parts.join(" ")

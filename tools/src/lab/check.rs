@@ -19,10 +19,10 @@ pub fn run(target: Target<'_>, args: &CheckArgs) -> Result<Verdict, LabError> {
         runs.push(figures);
     }
     let measured = Figures::median(runs.iter()).ok_or(LabError::NoRuns)?;
-    Ok(compare(&predicted.figures, &measured, args.tolerance))
+    Ok(compare_figures(&predicted.figures, &measured, args.tolerance))
 }
 
-fn compare(predicted: &Figures, measured: &Figures, tolerance: u32) -> Verdict {
+fn compare_figures(predicted: &Figures, measured: &Figures, tolerance: u32) -> Verdict {
     let within = format!("within {tolerance} %");
     let mut table = Table::new(&["", "predicted", "measured", "deviation", &within]);
     let mut is_positive = true;
@@ -59,7 +59,7 @@ mod tests {
             figures.0.insert(Metric::Space, space);
             figures
         };
-        let holds = |space| compare(&figures(2.0), &figures(space), 20).is_positive;
+        let holds = |space| compare_figures(&figures(2.0), &figures(space), 20).is_positive;
         assert_eq!([1.5, 1.7, 2.3, 2.5].map(holds), [false, true, true, false]);
     }
 }

@@ -45,12 +45,12 @@ pub struct Experiment {
     pub origin: Origin,
     pub seed: u64,
     pub keys: u64,
-    /// Of the keys and values that exist at the start.
+    /// Size of the keys and values that exist at the start.
     pub data_bytes: u64,
     pub compressible_percent: u8,
     pub cache_bytes: u64,
     pub is_durable: bool,
-    /// Of the measured phase.
+    /// Number of requests in the measured phase.
     pub requests: u64,
     /// Requests per second.
     pub rate: u64,
@@ -72,7 +72,7 @@ impl Experiment {
         let keys = source.initial_data().count() as u64;
         let data_bytes: u64 = source.initial_data().map(|put| u64::from(entry_bytes(&put))).sum();
         let sample = source.requests(args.seed);
-        let usual_rate = default_rate(sample, data_bytes / keys.max(1));
+        let usual_rate = choose_default_rate(sample, data_bytes / keys.max(1));
         let rate = args.rate.unwrap_or(usual_rate);
         let recorded = match &source {
             Source::Recorded(trace) => trace.records.len() as u64,
@@ -94,11 +94,11 @@ impl Experiment {
         Ok((experiment, source))
     }
 
-    /// For an experiment that was stored.
+    /// Reopens the workload or trace of a stored experiment; fails if the trace has changed.
     pub fn open_source(&self) -> Result<Source, LabError> {
         match &self.origin {
             Origin::Workload(workload) => {
-                validate(workload)?;
+                validate_workload(workload)?;
                 Ok(Source::Generated(workload.clone()))
             }
             Origin::Trace { path, checksum } => match Trace::read(path)? {
@@ -112,12 +112,12 @@ impl Experiment {
         self.requests / 4
     }
 
-    /// Requests that are sent as fast as the node answers, after the measured phase.
+    /// Number of unpaced requests after the measured phase.
     pub fn burst_requests(&self) -> u64 {
         self.requests / 2
     }
 
-    /// Of one run, if the node can serve four times the rate.
+    /// Estimates one run, assuming that the node can serve four times the rate.
     pub fn estimate_duration(&self) -> Duration {
         let unpaced = self.keys + self.burst_requests();
         Duration::from_secs(2 + (self.warmup_requests() + self.requests + unpaced / 4) / self.rate)
@@ -140,17 +140,17 @@ fn choose_workload(args: &ExperimentArgs, is_quick: bool) -> Result<Workload, La
         workload.keys = workload.keys.min(fitting).min(QUICK_KEYS);
     }
     workload.keys = args.keys.unwrap_or(workload.keys);
-    validate(&workload)?;
+    validate_workload(&workload)?;
     Ok(workload)
 }
 
-fn validate(workload: &Workload) -> Result<(), LabError> {
+fn validate_workload(workload: &Workload) -> Result<(), LabError> {
     workload.validate()?;
     LabError::check_limit("the number of keys", workload.keys, MAX_KEYS)
 }
 
-/// Does not depend on the machine, so that others can repeat the experiment.
-fn default_rate(requests: impl Iterator<Item = TraceRecord>, mean_entry_bytes: u64) -> u64 {
+/// The rate does not depend on the machine, so that the experiment is repeatable elsewhere.
+fn choose_default_rate(requests: impl Iterator<Item = TraceRecord>, mean_entry_bytes: u64) -> u64 {
     let mut written = 1;
     let mut read = 1;
     for request in requests.take(SAMPLED_REQUESTS as usize) {
@@ -197,7 +197,7 @@ mod tests {
     fn default_rate_falls_for_large_values_and_scans() {
         let rate = |op, size| {
             let request = TraceRecord { micros: 0, key_id: 0, key_bytes: 24, size, op };
-            default_rate(std::iter::repeat(request), 1000)
+            choose_default_rate(std::iter::repeat(request), 1000)
         };
         assert_eq!(rate(TracedOp::Put, 100), MAX_DEFAULT_RATE);
         assert_eq!(rate(TracedOp::Put, 100_000), 62);

@@ -11,7 +11,7 @@ pub const MIN_MEMTABLE_BYTES: u64 = 64 << 10;
 pub const FULL_SIZE_BYTES: u64 = 64 << 20;
 /// Flushes that are compacted together. Half the default, so that little data gives a deep tree.
 pub const LEVEL0_RUNS: u32 = 2;
-/// Fills the last level to between 2/3 and 4/5 at fanouts of 3, 4 and 8.
+/// Data size in memtables. Fills the last level to between 2/3 and 4/5 at fanouts of 3, 4 and 8.
 const MEMTABLES_OF_DATA: u64 = 72;
 const MAX_CONFIGURATIONS: u64 = 1_000;
 
@@ -39,7 +39,7 @@ impl Strategy {
         }
     }
 
-    /// Most sorted runs in the upper levels and in the last one.
+    /// Maximum number of sorted runs in each upper level, and in the last level.
     pub fn max_runs(self, fanout: u32) -> (u32, u32) {
         let tiered = fanout.saturating_sub(1);
         match self {
@@ -67,7 +67,7 @@ pub struct Tuning {
     pub table_bytes: u64,
     pub filter_bits: u32,
     pub compression: String,
-    /// Bytes; 0: off.
+    /// Minimum size of a blob in bytes; 0 disables blobs.
     pub blob_threshold: u64,
 }
 
@@ -85,7 +85,7 @@ impl Tuning {
         }
     }
 
-    /// Each changes one parameter.
+    /// Each variant differs from `self` in one parameter.
     fn variants(&self, is_quick: bool) -> Vec<Tuning> {
         let mut variants = vec![
             Tuning { filter_bits: 4, ..self.clone() },
@@ -177,10 +177,14 @@ pub fn build(
     is_quick: bool,
 ) -> Result<Vec<Configuration>, LabError> {
     let base = Tuning::base(data_bytes);
-    if *args == GridArgs::default() { Ok(preset(&base, is_quick)) } else { combine(args, &base) }
+    if *args == GridArgs::default() {
+        Ok(build_preset(&base, is_quick))
+    } else {
+        build_combinations(args, &base)
+    }
 }
 
-fn preset(base: &Tuning, is_quick: bool) -> Vec<Configuration> {
+fn build_preset(base: &Tuning, is_quick: bool) -> Vec<Configuration> {
     let fanouts: &[u32] = if is_quick { &[4, 8] } else { &[3, 4, 6, 8, 10] };
     let runs: &[u32] = if is_quick { &[3] } else { &[2, 3, 5] };
     let tuned: &[Strategy] = if is_quick { &[Strategy::LazyLeveled] } else { &Strategy::NAMED };
@@ -195,25 +199,25 @@ fn preset(base: &Tuning, is_quick: bool) -> Vec<Configuration> {
     grid
 }
 
-fn combine(args: &GridArgs, base: &Tuning) -> Result<Vec<Configuration>, LabError> {
+fn build_combinations(args: &GridArgs, base: &Tuning) -> Result<Vec<Configuration>, LabError> {
     let mut strategies = args.strategy.clone();
     strategies.extend(args.runs.iter().copied().map(Strategy::Runs));
     if strategies.is_empty() {
         strategies.extend(Strategy::NAMED);
     }
     let mut grid = vec![Configuration::new(Strategy::Leveled, 4, base, base)];
-    vary(&mut grid, &args.memtable, |c| &mut c.tuning.memtable_bytes)?;
-    vary(&mut grid, &args.table, |c| &mut c.tuning.table_bytes)?;
-    vary(&mut grid, &args.filter_bits, |c| &mut c.tuning.filter_bits)?;
-    vary(&mut grid, &args.compression, |c| &mut c.tuning.compression)?;
-    vary(&mut grid, &args.blob_threshold, |c| &mut c.tuning.blob_threshold)?;
-    vary(&mut grid, &args.fanout, |c| &mut c.fanout)?;
-    vary(&mut grid, &strategies, |c| &mut c.strategy)?;
+    vary_field(&mut grid, &args.memtable, |c| &mut c.tuning.memtable_bytes)?;
+    vary_field(&mut grid, &args.table, |c| &mut c.tuning.table_bytes)?;
+    vary_field(&mut grid, &args.filter_bits, |c| &mut c.tuning.filter_bits)?;
+    vary_field(&mut grid, &args.compression, |c| &mut c.tuning.compression)?;
+    vary_field(&mut grid, &args.blob_threshold, |c| &mut c.tuning.blob_threshold)?;
+    vary_field(&mut grid, &args.fanout, |c| &mut c.fanout)?;
+    vary_field(&mut grid, &strategies, |c| &mut c.strategy)?;
     Ok(grid.iter().map(|c| Configuration::new(c.strategy, c.fanout, &c.tuning, base)).collect())
 }
 
 /// Replaces each configuration by one per distinct value, if there are any.
-fn vary<T: Clone>(
+fn vary_field<T: Clone>(
     grid: &mut Vec<Configuration>,
     values: &[T],
     field: fn(&mut Configuration) -> &mut T,
@@ -234,7 +238,7 @@ fn vary<T: Clone>(
     Ok(())
 }
 
-/// Exact, in the syntax of settings.
+/// Formats a size without rounding, in the syntax of settings.
 pub fn format_size(bytes: u64) -> String {
     match bytes.trailing_zeros() {
         30.. => format!("{}GiB", bytes >> 30),

@@ -1,4 +1,4 @@
-//! The machine under the lab: what it is, and whether its device is quiet.
+//! Describes the lab's machine, and waits until its device is quiet.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -12,9 +12,9 @@ use super::LabError;
 /// A device is quiet if it transfers at most [`MAX_QUIET_SECTORS`] of 512 bytes in this time.
 const QUIET_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_QUIET_SECTORS: u64 = 1024;
-const MAX_INTERVALS: usize = 15;
+const MAX_QUIET_CHECKS: usize = 15;
 
-/// Runs are comparable only if this is equal.
+/// Runs are comparable only if hardware and server build are equal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     pub hardware: String,
@@ -49,7 +49,7 @@ pub fn wait_until_quiet(dir: &Path) -> Option<bool> {
     let minor = (device & 0xff) | ((device >> 12) & 0xf_ff00);
     let path = format!("/sys/dev/block/{major}:{minor}/stat");
     let sectors = || fs::read_to_string(&path).ok().map(|stat| count_sectors(&stat));
-    for _ in 0..MAX_INTERVALS {
+    for _ in 0..MAX_QUIET_CHECKS {
         let before = sectors();
         std::thread::sleep(QUIET_INTERVAL);
         if sectors()?.saturating_sub(before?) <= MAX_QUIET_SECTORS {

@@ -39,7 +39,7 @@ pub fn run(
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(LabError::Generator)?.block_on(async {
-            let client = prepare(target, configuration).await?;
+            let client = prepare_keyspace(target, configuration).await?;
             tokio::select! {
                 figures = run_phases(&client, experiment, source) => figures,
                 () = wait_for_interrupt() => Err(LabError::Interrupted),
@@ -56,7 +56,7 @@ async fn wait_for_interrupt() {
     }
 }
 
-async fn prepare(
+async fn prepare_keyspace(
     target: Target<'_>,
     configuration: Option<&Configuration>,
 ) -> Result<Client, LabError> {

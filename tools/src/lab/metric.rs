@@ -91,7 +91,7 @@ impl Figures {
         parts.collect::<Vec<_>>().join(", ")
     }
 
-    /// Of each metric; `None` without runs.
+    /// Returns the median of each metric; `None` without runs.
     pub fn median<'a>(runs: impl Iterator<Item = &'a Figures>) -> Option<Figures> {
         let runs: Vec<_> = runs.collect();
         let mut medians = Figures::clone(runs.first()?);

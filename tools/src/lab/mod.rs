@@ -60,7 +60,7 @@ pub fn run(addr: &str, keyspace: &str, args: &LabArgs) -> Result<Verdict, LabErr
     match &args.command {
         Some(LabCommand::Check(check)) => check::run(Target { addr, keyspace }, check),
         None => {
-            // So that the node and its data go with the lab.
+            // Lets the lab stop its node and delete the node's data before it exits.
             interrupt::defer();
             // Ctrl-C also stops the node, which the lab may notice first.
             run_grid(keyspace, &args.run).map_err(|error| {

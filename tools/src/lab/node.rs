@@ -16,7 +16,7 @@ pub fn find_server() -> Result<PathBuf, LabError> {
     if server.is_file() { Ok(server) } else { Err(LabError::NoServer(server)) }
 }
 
-/// Dropping it kills the process and deletes its data.
+/// Dropping a node kills its process and deletes its data.
 pub struct Node {
     child: Child,
     dir: PathBuf,
@@ -56,7 +56,7 @@ impl Node {
         Ok(node)
     }
 
-    /// From the example commands that a node prints when it is ready; `None` if it exits.
+    /// Parses the example commands that a node prints when it is ready; `None` if the node exits.
     fn read_address(&mut self) -> Option<String> {
         let mut lines = BufReader::new(self.child.stdout.take()?).lines().map_while(Result::ok);
         lines.find_map(|line| Some(line.split_once("--addr ")?.1.split(' ').next()?.to_owned()))

@@ -47,7 +47,7 @@ fn parse_millis(text: &str) -> Result<f64, String> {
 
 pub struct Choice<'a> {
     pub row: &'a Row,
-    /// Limits that it exceeds. If there are any, no configuration fits and this one is closest.
+    /// Limits that `row` exceeds. If there are any, no configuration fits and `row` is closest.
     pub missed: Vec<Metric>,
 }
 
@@ -73,7 +73,7 @@ impl Objective {
     }
 
     /// The limits that a row exceeds, each with the factor. Keeping the rate is always required.
-    fn excesses(&self, Row { figures, .. }: &Row, rate: u64) -> Vec<(Metric, f64)> {
+    fn find_excesses(&self, Row { figures, .. }: &Row, rate: u64) -> Vec<(Metric, f64)> {
         let factors = self.limits().map(|(metric, limit)| (metric, figures.get(metric) / limit));
         let mut excesses: Vec<_> = factors.filter(|(_, factor)| *factor > 1.0).collect();
         if !figures.has_kept_rate(rate) {
@@ -83,17 +83,17 @@ impl Objective {
     }
 
     pub fn is_met(&self, row: &Row, rate: u64) -> bool {
-        self.excesses(row, rate).is_empty()
+        self.find_excesses(row, rate).is_empty()
     }
 
     /// `None` without rows.
     pub fn choose<'a>(&self, rows: &'a [Row], rate: u64) -> Option<Choice<'a>> {
-        let excess = |row| self.excesses(row, rate).iter().map(|(_, by)| by).product::<f64>();
+        let excess = |row| self.find_excesses(row, rate).iter().map(|(_, by)| by).product::<f64>();
         let goal = |row: &Row| row.figures.get(self.goal());
         let row = rows
             .iter()
             .min_by(|a, b| excess(a).total_cmp(&excess(b)).then(goal(a).total_cmp(&goal(b))))?;
-        let missed = self.excesses(row, rate).into_iter().map(|(metric, _)| metric).collect();
+        let missed = self.find_excesses(row, rate).into_iter().map(|(metric, _)| metric).collect();
         Some(Choice { row, missed })
     }
 }
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn time_needs_a_unit() {
+    fn time_without_unit_is_refused() {
         let parsed = ["2ms", "500us", "1.5s", "2", "0ms"].map(|text| parse_millis(text).ok());
         assert_eq!(parsed, [Some(2.0), Some(0.5), Some(1500.0), None, None]);
     }

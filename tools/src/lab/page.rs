@@ -15,18 +15,18 @@ pub struct Report<'a> {
     pub rows: &'a [Row],
     pub objective: &'a Objective,
     pub choice: Choice<'a>,
-    /// For the command.
+    /// The keyspace that the recommended command names.
     pub keyspace: &'a str,
 }
 
 impl Report<'_> {
     pub fn text(&self) -> String {
         let mut lines = vec![self.table(&Metric::HEADLINE).text()];
-        lines.extend(self.theory_verdict());
-        lines.extend(self.warnings());
-        lines.push(format!("\n{}", self.verdict()));
+        lines.extend(self.compare_with_theory());
+        lines.extend(self.collect_warnings());
+        lines.push(format!("\n{}", self.format_verdict()));
         lines.push(format!("  {}", self.choice.row.configuration.command(self.keyspace)));
-        if let Some((note, command)) = self.full_size() {
+        if let Some((note, command)) = self.scale_to_full_size() {
             lines.push(format!("{note}\n  {command}"));
         }
         lines.join("\n")
@@ -43,7 +43,7 @@ impl Report<'_> {
         page.render()
     }
 
-    fn verdict(&self) -> String {
+    fn format_verdict(&self) -> String {
         let Choice { row, missed } = &self.choice;
         let name = &row.configuration.name;
         if missed.is_empty() {
@@ -58,7 +58,7 @@ impl Report<'_> {
     }
 
     /// A note and a command, if the lab's tree is a scale model.
-    fn full_size(&self) -> Option<(String, String)> {
+    fn scale_to_full_size(&self) -> Option<(String, String)> {
         let chosen = &self.choice.row.configuration;
         let factor = FULL_SIZE_BYTES as f64 / chosen.tuning.memtable_bytes as f64;
         let data_bytes = self.results.experiment.data_bytes;
@@ -70,7 +70,7 @@ impl Report<'_> {
         (factor > 1.0).then(|| (note, chosen.at_full_size().command(self.keyspace)))
     }
 
-    fn warnings(&self) -> Vec<String> {
+    fn collect_warnings(&self) -> Vec<String> {
         let Row { configuration, figures } = self.choice.row;
         let rate = self.results.experiment.rate;
         let mut warnings = Vec::new();
@@ -105,7 +105,7 @@ impl Report<'_> {
         warnings
     }
 
-    fn theory_verdict(&self) -> Vec<String> {
+    fn compare_with_theory(&self) -> Vec<String> {
         let comparisons = theory::compare(self.rows);
         if comparisons.is_empty() {
             return Vec::new();
@@ -139,13 +139,13 @@ impl Report<'_> {
 
     fn add_recommendation(&self, page: &mut Page) {
         let Row { configuration, figures } = self.choice.row;
-        page.callout(&self.verdict());
+        page.callout(&self.format_verdict());
         page.figures(&Metric::HEADLINE.map(|metric| (metric.title(), figures.format(metric))));
         page.code(&configuration.command(self.keyspace));
-        if let Some((note, command)) = self.full_size() {
+        if let Some((note, command)) = self.scale_to_full_size() {
             page.paragraph(&note).code(&command);
         }
-        for warning in self.warnings() {
+        for warning in self.collect_warnings() {
             page.callout(&warning);
         }
     }
@@ -195,7 +195,7 @@ impl Report<'_> {
             "At equal fanout, tiered should write least, leveled should have the fewest sorted \
              runs, lazy-leveled should lie between them in both, and tiered should need most space.",
         );
-        for line in self.theory_verdict() {
+        for line in self.compare_with_theory() {
             page.callout(&line);
         }
         let mut header = vec!["configuration"];

@@ -18,7 +18,7 @@ const RESULTS_FILE: &str = "results.json";
 pub struct Results {
     pub experiment: Experiment,
     pub machine: Machine,
-    /// By the objective of the last lab that finished.
+    /// The configuration that the last finished lab recommended.
     pub chosen: Option<Configuration>,
     pub runs: Vec<Run>,
 }
@@ -27,7 +27,7 @@ pub struct Results {
 pub struct Run {
     pub configuration: Configuration,
     pub figures: Figures,
-    /// The device, before the run; `None` if unknown.
+    /// Whether the device was quiet before the run; `None` if unknown.
     pub was_quiet: Option<bool>,
 }
 
@@ -118,7 +118,7 @@ impl ResultsDir {
 
 #[cfg(test)]
 impl Row {
-    /// With write, read and space amplification, at 100 requests per second.
+    /// A row with the given write, read and space amplification, at 100 requests per second.
     pub fn example(strategy: super::grid::Strategy, amplifications: [f64; 3]) -> Row {
         use super::metric::Metric;
         let base = super::grid::Tuning::base(0);

@@ -1,4 +1,4 @@
-//! Sends requests with made-up keys and values, at given times or as fast as the node answers.
+//! Sends requests with synthetic keys and values, at given times or as fast as the node replies.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use tokio::task::{JoinError, JoinSet};
 use super::LabError;
 use crate::bench::random::Random;
 
-/// Of all keys that are sent, so that they overwrite no data of an application.
+/// Separates the lab's keys from the data of applications.
 pub const KEY_PREFIX: &str = "lab:";
-/// Requests in flight. One with a large value counts once more for each [`BYTES_PER_PERMIT`].
+/// Limit of requests in flight. A request takes one more permit per [`BYTES_PER_PERMIT`] of value.
 const CLOSED_LOOP_PERMITS: u32 = 64;
 const OPEN_LOOP_PERMITS: u32 = 1024;
 const BYTES_PER_PERMIT: u32 = 256 << 10;
-/// Much larger than a block, so that its values do not compress by repeating each other.
+/// The pool is much larger than a block, so that the values in a block do not repeat each other.
 const VALUE_POOL_BYTES: usize = 4 << 20;
 /// Long enough for any write stall.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,12 +30,12 @@ pub enum Pace {
     Unlimited,
     /// Requests per second.
     Rate(u64),
-    /// At the times of the records, this many times faster.
+    /// Follows the recorded times, sped up by this factor.
     Recorded(f64),
 }
 
 impl Pace {
-    /// In whole milliseconds, so that the generator can sleep between requests.
+    /// Rounds to whole milliseconds, so that the generator can sleep between requests.
     fn due_after(self, index: u64, request: &TraceRecord) -> Option<Duration> {
         let millis = match self {
             Pace::Unlimited => return None,
@@ -47,10 +47,10 @@ impl Pace {
 }
 
 pub struct SendSummary {
-    /// Microseconds from when a request was due, so a stall counts for all that it delays.
+    /// Microseconds from when a request was due, so a stall counts for every request it delays.
     latencies: Histogram<u64>,
     pub elapsed: Duration,
-    /// Of keys and values.
+    /// Size of the keys and values written.
     pub written_bytes: u64,
 }
 
@@ -105,7 +105,7 @@ impl Sender {
         Sender { executor, entry_sizes: RefCell::default(), live_bytes: Cell::new(0) }
     }
 
-    /// Of the keys and values that the requests so far have left.
+    /// Size of the keys and values that exist after the requests sent so far.
     pub fn live_bytes(&self) -> u64 {
         self.live_bytes.get()
     }

@@ -17,31 +17,31 @@ impl Source {
     pub fn initial_data(&self) -> Requests<'_> {
         match self {
             Source::Generated(workload) => {
-                Box::new((0..workload.keys).map(|key| put(workload, key)))
+                Box::new((0..workload.keys).map(|key| build_put(workload, key)))
             }
             Source::Recorded(trace) => Box::new(trace.initial_data().into_iter()),
         }
     }
 
-    /// Endless: a trace starts over.
+    /// The iterator never ends: a trace repeats.
     pub fn requests(&self, seed: u64) -> Requests<'_> {
         match self {
-            Source::Generated(workload) => generate(workload, seed),
+            Source::Generated(workload) => generate_requests(workload, seed),
             Source::Recorded(trace) => Box::new(trace.records.iter().copied().cycle()),
         }
     }
 }
 
-fn put(workload: &Workload, key_id: u64) -> TraceRecord {
+fn build_put(workload: &Workload, key_id: u64) -> TraceRecord {
     let key_bytes = workload.key_size;
     TraceRecord { micros: 0, key_id, key_bytes, size: workload.value_size, op: TracedOp::Put }
 }
 
-fn generate(workload: &Workload, seed: u64) -> Requests<'_> {
+fn generate_requests(workload: &Workload, seed: u64) -> Requests<'_> {
     let mut operations = workload.operations(seed);
     let next = move || {
         let (operation, key) = operations.draw();
-        let put = put(workload, key);
+        let put = build_put(workload, key);
         let other = |op, size| Some(TraceRecord { op, size, ..put });
         match operation {
             Operation::Read => [other(TracedOp::Get, 0), None],

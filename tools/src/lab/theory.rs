@@ -6,9 +6,9 @@ use super::metric::{Figures, Metric};
 use super::results::Row;
 use crate::bench::keys::Distribution;
 
-/// By metric, a strategy that theory puts below another one. Leveled and lazy-leveled need about
-/// the same space.
-const ORDER: [(Metric, Strategy, Strategy); 6] = [
+/// Each entry has a metric, the strategy that theory ranks lower, and the one it ranks higher.
+/// Leveled and lazy-leveled need about the same space.
+const EXPECTED_ORDER: [(Metric, Strategy, Strategy); 6] = [
     (Metric::Writes, Strategy::Tiered, Strategy::LazyLeveled),
     (Metric::Writes, Strategy::LazyLeveled, Strategy::Leveled),
     (Metric::Reads, Strategy::Leveled, Strategy::LazyLeveled),
@@ -38,7 +38,7 @@ pub fn predict(strategy: Strategy, fanout: u32, memtables: f64) -> Figures {
 /// Two rows that differ only in their strategy.
 pub struct Comparison<'a> {
     metric: Metric,
-    /// By theory.
+    /// The row for which theory predicts the lower value.
     lower: &'a Row,
     higher: &'a Row,
 }
@@ -50,7 +50,7 @@ pub fn compare(rows: &[Row]) -> Vec<Comparison<'_>> {
             .filter(move |Row { configuration: c, .. }| c.strategy == strategy && c.fanout > 2)
     };
     let mut comparisons = Vec::new();
-    for (metric, low, high) in ORDER {
+    for (metric, low, high) in EXPECTED_ORDER {
         for lower in rows_of(low) {
             let own = &lower.configuration;
             let higher = rows_of(high).find(|Row { configuration: c, .. }| {
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn formulas_give_the_expected_order_and_meet_at_fanout_2() {
-        for (metric, low, high) in ORDER {
+        for (metric, low, high) in EXPECTED_ORDER {
             assert_eq!(predict(low, 2, 72.0), predict(high, 2, 72.0));
             for fanout in 3..=12 {
                 let value = |strategy| predict(strategy, fanout, 72.0).get(metric);

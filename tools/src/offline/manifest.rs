@@ -62,7 +62,7 @@ enum Item {
         keyspace: u32,
         /// Number of sums that change.
         slots: usize,
-        /// Added to all of them together, wrapping.
+        /// Wrapping total of the changes to all sums.
         delta: u64,
     },
     Policy {

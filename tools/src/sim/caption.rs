@@ -5,7 +5,7 @@ use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 
 /// Messages of one batch that are described; the others are counted.
-const MAX_DESCRIBED: usize = 6;
+const MAX_DESCRIBED_MESSAGES: usize = 6;
 
 /// Returns the description and whether a client's request is concerned: gossip, handshakes and
 /// credit do not count.
@@ -13,7 +13,7 @@ pub fn caption(mut bytes: &[u8]) -> (String, bool) {
     let mut parts = Vec::new();
     let mut concerns_clients = false;
     let mut omitted = 0;
-    let mut push = |what: String| match parts.len() < MAX_DESCRIBED {
+    let mut push = |what: String| match parts.len() < MAX_DESCRIBED_MESSAGES {
         true => parts.push(what),
         false => omitted += 1,
     };
@@ -29,10 +29,10 @@ pub fn caption(mut bytes: &[u8]) -> (String, bool) {
                     let is_gossip =
                         matches!(message, Ok(PeerMessage::Gossip(_) | PeerMessage::TopologyLog(_)));
                     concerns_clients |= !is_gossip;
-                    push(
-                        message
-                            .map_or_else(|error| error.to_string(), |message| describe(&message)),
-                    );
+                    push(message.map_or_else(
+                        |error| error.to_string(),
+                        |message| describe_message(&message),
+                    ));
                 }
             }
         }
@@ -47,7 +47,7 @@ pub fn caption(mut bytes: &[u8]) -> (String, bool) {
     (parts.join(", "), concerns_clients)
 }
 
-fn describe(message: &PeerMessage) -> String {
+fn describe_message(message: &PeerMessage) -> String {
     match message {
         PeerMessage::Gossip(_) => "gossip".to_owned(),
         PeerMessage::TopologyLog(_) => "topology log".to_owned(),

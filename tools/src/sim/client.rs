@@ -147,12 +147,12 @@ impl Client {
                 Err(error) => panic!("the node sent a bad frame: {error}"),
             };
             used += consumed;
-            self.dispatch(reply);
+            self.dispatch_reply(reply);
         }
         input.drain(..used);
     }
 
-    fn dispatch(&self, reply: Reply) {
+    fn dispatch_reply(&self, reply: Reply) {
         let mut pending = self.pending.borrow_mut();
         let id = reply.header.request_id;
         let more = reply.header.has_more();

@@ -120,8 +120,8 @@ impl KeyModel {
                 "{} ({:?}): {why}: returned {:?}, base {:?}, attempts {:?}",
                 String::from_utf8_lossy(key),
                 self.mode,
-                names(shown.iter()),
-                names(self.base.iter()),
+                format_values(shown.iter()),
+                format_values(self.base.iter()),
                 self.attempts.iter().map(Attempt::describe).collect::<Vec<_>>()
             )
         };
@@ -129,7 +129,7 @@ impl KeyModel {
             fail("the same write is returned twice");
         }
         let last = self.attempts.iter().rposition(|attempt| attempt.is_acked);
-        // Of the acknowledged writes of one writer only the last one is visible.
+        // Only the last acknowledged write of a writer is visible.
         let is_superseded = |value: &Vec<u8>| {
             let at = self.attempts.iter().position(|a| a.value.as_ref() == Some(value));
             match (at, self.mode) {
@@ -173,7 +173,7 @@ impl KeyModel {
         if must.iter().all(|value| shown.contains(*value)) {
             return false;
         }
-        // An attempt in doubt may have replaced it: a deletion leaves nothing to see, a write is
+        // An attempt in doubt may have replaced the missing value: any deletion, or a write that is
         // visible now.
         let deleted = self.attempts.iter().filter(is_in_doubt).any(|a| a.value.is_none());
         let replaced = self
@@ -196,7 +196,7 @@ impl KeyModel {
 impl Attempt {
     fn describe(&self) -> String {
         let value = match &self.value {
-            Some(value) => name(value),
+            Some(value) => format_value(value),
             None => format!("delete {}", self.number),
         };
         let durability = if self.is_durable { "durable" } else { "buffered" };
@@ -205,12 +205,12 @@ impl Attempt {
     }
 }
 
-fn name(value: &[u8]) -> String {
+fn format_value(value: &[u8]) -> String {
     String::from_utf8_lossy(&value[..value.len().min(16)]).into_owned()
 }
 
-fn names<'a>(values: impl Iterator<Item = &'a Vec<u8>>) -> Vec<String> {
-    values.map(|value| name(value)).collect()
+fn format_values<'a>(values: impl Iterator<Item = &'a Vec<u8>>) -> Vec<String> {
+    values.map(|value| format_value(value)).collect()
 }
 
 #[cfg(test)]
@@ -231,7 +231,7 @@ mod tests {
         key
     }
 
-    fn accepts(key: &KeyModel, shown: &[&str]) -> bool {
+    fn is_accepted(key: &KeyModel, shown: &[&str]) -> bool {
         let shown: Vec<Vec<u8>> = shown.iter().map(|v| v.as_bytes().to_vec()).collect();
         let check = std::panic::AssertUnwindSafe(|| key.check(b"k", &shown));
         std::panic::catch_unwind(check).is_ok()
@@ -240,36 +240,36 @@ mod tests {
     #[test]
     fn last_write_wins_returns_last_acknowledged_or_doubtful_value() {
         let history = key(WriteMode::Replace, &[("a", true), ("b", true), ("c", false)]);
-        assert!(accepts(&history, &["b"]));
-        assert!(accepts(&history, &["c"]));
-        assert!(!accepts(&history, &["a"]));
-        assert!(!accepts(&history, &[]));
-        assert!(!accepts(&history, &["b", "c"]));
-        assert!(!accepts(&history, &["x"]));
+        assert!(is_accepted(&history, &["b"]));
+        assert!(is_accepted(&history, &["c"]));
+        assert!(!is_accepted(&history, &["a"]));
+        assert!(!is_accepted(&history, &[]));
+        assert!(!is_accepted(&history, &["b", "c"]));
+        assert!(!is_accepted(&history, &["x"]));
         let deleted = key(WriteMode::Replace, &[("a", true), ("", false)]);
-        assert!(accepts(&deleted, &["a"]));
-        assert!(accepts(&deleted, &[]));
+        assert!(is_accepted(&deleted, &["a"]));
+        assert!(is_accepted(&deleted, &[]));
         let gone = key(WriteMode::Replace, &[("a", true), ("", true)]);
-        assert!(!accepts(&gone, &["a"]));
-        assert!(accepts(&gone, &[]));
+        assert!(!is_accepted(&gone, &["a"]));
+        assert!(is_accepted(&gone, &[]));
     }
 
     #[test]
     fn doubtful_write_may_stay_as_sibling_of_last_acknowledged() {
         let history = key(WriteMode::Context, &[("a", true), ("b", false), ("c", true)]);
-        assert!(accepts(&history, &["c"]));
-        assert!(accepts(&history, &["b", "c"]));
-        assert!(!accepts(&history, &["a", "c"]));
-        assert!(!accepts(&history, &[]));
+        assert!(is_accepted(&history, &["c"]));
+        assert!(is_accepted(&history, &["b", "c"]));
+        assert!(!is_accepted(&history, &["a", "c"]));
+        assert!(!is_accepted(&history, &[]));
     }
 
     #[test]
     fn blind_writes_all_remain_once() {
         let history = key(WriteMode::Blind, &[("a", true), ("b", false), ("c", true)]);
-        assert!(accepts(&history, &["a", "c"]));
-        assert!(accepts(&history, &["a", "b", "c"]));
-        assert!(!accepts(&history, &["a"]));
-        assert!(!accepts(&history, &["a", "a", "c"]));
+        assert!(is_accepted(&history, &["a", "c"]));
+        assert!(is_accepted(&history, &["a", "b", "c"]));
+        assert!(!is_accepted(&history, &["a"]));
+        assert!(!is_accepted(&history, &["a", "a", "c"]));
     }
 
     #[test]
@@ -280,9 +280,9 @@ mod tests {
         model.key(b"k").record_attempt(number, Some(b"a".to_vec()), false);
         model.key(b"k").record_ack(number);
         model.on_stop(StopKind::ProcessExit);
-        assert!(!accepts(model.key(b"k"), &[]));
+        assert!(!is_accepted(model.key(b"k"), &[]));
         model.on_stop(StopKind::PowerFailure);
-        assert!(accepts(model.key(b"k"), &[]));
-        assert!(accepts(model.key(b"k"), &["a"]));
+        assert!(is_accepted(model.key(b"k"), &[]));
+        assert!(is_accepted(model.key(b"k"), &["a"]));
     }
 }

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm as lsm;
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_ring::PartitionMap;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
@@ -76,12 +75,13 @@ impl SimNode {
             blind_writes: membership.blind_writes,
             is_new_node: data_dir.is_new_node,
             limits: membership.limits(),
-            ..shard_config(data_dir.identity(), &options, &membership.settings)
+            ..build_shard_config(data_dir.identity(), &options, &membership.settings)
         };
         let map = PartitionMap::new(config.partitions, config.cores).map_err(OpenError::from)?;
         let address = membership.address.to_string();
         let settings = &membership.settings;
-        let cluster = cluster_config(settings, &address, data_dir.identity(), dir, view, &env);
+        let cluster =
+            build_cluster_config(settings, &address, data_dir.identity(), dir, view, &env);
         let control_env = SimNodeEnv::new(env.clone(), CoreId(options.cores), Rc::clone(&network));
         let cluster = Cluster::new(control_env.clone(), cluster, map)?;
         let control = Control::new(control_env, options.cores, cluster);
@@ -102,11 +102,12 @@ impl SimNode {
         let network = NodeTransport::new(env.clone(), rng, options.cores, None);
         let node = SimNode { network: Rc::clone(&network) };
         let settings = ClusterSettings::default();
-        let config = shard_config(data_dir.identity(), &options, &settings);
+        let config = build_shard_config(data_dir.identity(), &options, &settings);
         let map = PartitionMap::new(config.partitions, config.cores).map_err(OpenError::from)?;
         let view = read_stored_cluster(&env, dir).await.map_err(StartError::View)?;
         let address = BootstrapConfig::STANDALONE;
-        let cluster = cluster_config(&settings, address, data_dir.identity(), dir, view, &env);
+        let cluster =
+            build_cluster_config(&settings, address, data_dir.identity(), dir, view, &env);
         let control_env = SimNodeEnv::new(env.clone(), CoreId(options.cores), Rc::clone(&network));
         let cluster = Cluster::new(control_env.clone(), cluster, map)?;
         let control = Control::new(control_env, options.cores, cluster);
@@ -144,7 +145,7 @@ impl SimNode {
     }
 
     /// Clean shutdown: refuses new requests, finishes the pending ones, then closes the engines.
-    pub async fn stop(&self) -> Result<(), lsm::Error> {
+    pub async fn stop(&self) -> Result<(), coronet_lsm::Error> {
         let cores = self.network.node_cores();
         cores.iter().for_each(NodeCore::drain);
         while cores.iter().any(|core| core.in_flight() > 0) {
@@ -174,7 +175,7 @@ impl SimNode {
     }
 }
 
-fn shard_config(
+fn build_shard_config(
     identity: &Identity,
     options: &DataDirOptions,
     settings: &ClusterSettings,
@@ -202,7 +203,7 @@ impl Membership {
 }
 
 /// What production derives from its settings and the data directory.
-fn cluster_config(
+fn build_cluster_config(
     settings: &ClusterSettings,
     address: &str,
     identity: &Identity,

@@ -57,7 +57,8 @@ impl NodeTransport {
         self.peer_network.as_ref().map(|(_, host)| *host)
     }
 
-    /// Reads this replica's copy of a key without a coordinator. The outer `None`: no response.
+    /// Reads this replica's copy of a key without a coordinator. The outer `None` means no
+    /// response.
     pub async fn probe(
         self: &Rc<Self>,
         partitions: u32,
@@ -66,7 +67,7 @@ impl NodeTransport {
     ) -> Option<Option<Vec<u8>>> {
         let partition = PartitionMap::new(partitions, 1).ok()?.partition_of(key);
         let request = ReplicaRequest::Fetch;
-        match self.ask(partitions, keyspace, (partition, key), request).await? {
+        match self.send_rpc(partitions, keyspace, (partition, key), request).await? {
             ReplicaResponse::Copy(copy) => Some(copy),
             _ => None,
         }
@@ -80,13 +81,13 @@ impl NodeTransport {
         partition: PartitionId,
     ) -> Option<Box<LeafSums>> {
         let request = ReplicaRequest::SumLeaves { known_total: None };
-        match self.ask(partitions, keyspace, (partition, b""), request).await? {
+        match self.send_rpc(partitions, keyspace, (partition, b""), request).await? {
             ReplicaResponse::LeafSums(sums) => sums,
             _ => None,
         }
     }
 
-    async fn ask(
+    async fn send_rpc(
         self: &Rc<Self>,
         partitions: u32,
         keyspace: KeyspaceId,

@@ -63,10 +63,9 @@ impl Recorder {
         from: Nanos,
         text: impl FnOnce() -> String,
     ) {
-        self.add(kind, lane, None, (from, self.clock.now()), text);
+        self.add_event(kind, lane, None, (from, self.clock.now()), text);
     }
 
-    /// Records an instant.
     pub fn record_instant(&self, kind: EventKind, lane: Lane, text: impl FnOnce() -> String) {
         self.record_span(kind, lane, self.clock.now(), text);
     }
@@ -74,7 +73,7 @@ impl Recorder {
     /// Records a fault that starts now and lasts for `duration`.
     pub fn record_fault(&self, lane: Lane, duration: Duration, text: impl FnOnce() -> String) {
         let now = self.clock.now();
-        self.add(EventKind::Fault, lane, None, (now, now.after(duration)), text);
+        self.add_event(EventKind::Fault, lane, None, (now, now.after(duration)), text);
     }
 
     /// Records bytes that are sent now and arrive completely at `arrives`.
@@ -84,7 +83,7 @@ impl Recorder {
             let (words, concerns_clients) = caption(bytes);
             let kind = if concerns_clients { EventKind::Message } else { EventKind::Chatter };
             let text = || format!("{words}: {} bytes", bytes.len());
-            self.add(kind, Lane::Host(from), Some(to), times, text);
+            self.add_event(kind, Lane::Host(from), Some(to), times, text);
         }
     }
 
@@ -92,7 +91,7 @@ impl Recorder {
         self.events.is_some()
     }
 
-    fn add(
+    fn add_event(
         &self,
         kind: EventKind,
         lane: Lane,

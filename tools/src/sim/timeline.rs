@@ -3,7 +3,7 @@
 
 use super::record::{Event, EventKind, Lane};
 
-/// Drawn messages. The last ones are kept, because they are nearest to the failure.
+/// The page draws only the last messages, which are nearest to the failure.
 const MAX_MESSAGES: usize = 100_000;
 
 /// Renders the page; `about` is a line below the title.
@@ -36,8 +36,8 @@ pub fn page(title: &str, about: &str, events: &[Event]) -> String {
     include_str!("timeline.html")
         .replace("@title@", &escape(title))
         .replace("@about@", &escape(about))
-        .replace("@lanes@", &script_json(&serde_json::json!(names)))
-        .replace("@events@", &script_json(&serde_json::Value::Array(rows)))
+        .replace("@lanes@", &escape_script_json(&serde_json::json!(names)))
+        .replace("@events@", &escape_script_json(&serde_json::Value::Array(rows)))
 }
 
 fn escape(text: &str) -> String {
@@ -45,7 +45,7 @@ fn escape(text: &str) -> String {
 }
 
 /// Escapes JSON for a `<script>` element, which a `</script>` in a string would end.
-fn script_json(value: &serde_json::Value) -> String {
+fn escape_script_json(value: &serde_json::Value) -> String {
     value.to_string().replace('<', "\\u003c")
 }
 

@@ -54,10 +54,10 @@ impl Progress {
         self.bytes += bytes;
         if let Some(bar) = &self.bar {
             bar.set_position(self.files);
-            bar.set_message(self.amount());
+            bar.set_message(self.format_amount());
         } else if self.last_line.elapsed() >= LINE_INTERVAL {
             self.last_line = Instant::now();
-            eprintln!("{} {} files  {}", self.verb, self.files, self.amount());
+            eprintln!("{} {} files  {}", self.verb, self.files, self.format_amount());
         }
     }
 
@@ -77,7 +77,7 @@ impl Progress {
         self.started.elapsed().as_secs_f64()
     }
 
-    fn amount(&self) -> String {
+    fn format_amount(&self) -> String {
         let rate = self.bytes as f64 / self.started.elapsed().as_secs_f64().max(1e-3);
         format!("{}  {}/s", HumanBytes(self.bytes), HumanBytes(rate as u64))
     }

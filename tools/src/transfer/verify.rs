@@ -53,7 +53,7 @@ pub async fn verify<S: Store>(
             }
             read = reader.next(), if may_read => match read {
                 _ if interrupt::is_requested() => has_more = false,
-                Some(Ok(file)) => reads.push(compare(store, &args.tree.prefix, file)),
+                Some(Ok(file)) => reads.push(compare_file(store, &args.tree.prefix, file)),
                 Some(Err(reason)) => summary.skipped.count(&reason, &progress),
                 None => has_more = false,
             },
@@ -94,7 +94,7 @@ enum Verdict {
     Different { offset: usize, stored_bytes: usize },
 }
 
-async fn compare<S: Store>(
+async fn compare_file<S: Store>(
     store: &S,
     prefix: &str,
     file: FileContent,

@@ -11,11 +11,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::cluster::{Cluster, wait};
 use super::support::{Server, free_addresses, run, run_ok};
 
-fn status(addr: &str) -> NodeStatus {
+fn fetch_status(addr: &str) -> NodeStatus {
     serde_json::from_slice(&run_ok(addr, &["top", "--json"])).expect("a status")
 }
 
-fn explain(addr: &str, args: &[&str]) -> String {
+fn explain_request(addr: &str, args: &[&str]) -> String {
     String::from_utf8_lossy(&run(addr, &[args, &["--explain"]].concat()).stderr).into_owned()
 }
 
@@ -23,27 +23,27 @@ fn explain(addr: &str, args: &[&str]) -> String {
 fn explain_and_top_show_a_node_that_is_down_and_its_hints() {
     let mut cluster = Cluster::start::<3>(3);
     let addr = &cluster.addresses()[0];
-    let text = explain(addr, &["put", "key", "a", "--w", "all"]);
+    let text = explain_request(addr, &["put", "key", "a", "--w", "all"]);
     assert!(text.contains("W = 3 of N = 3"), "{text}");
     assert!(text.matches("  stored").count() >= 3, "{text}");
-    let text = explain(addr, &["get", "key", "--r", "all"]);
+    let text = explain_request(addr, &["get", "key", "--r", "all"]);
     assert!(text.matches("values 1, clock").count() >= 3, "{text}");
 
     cluster.kill(2);
-    let refused = || explain(addr, &["get", "key", "--r", "all", "--strict"]);
+    let refused = || explain_request(addr, &["get", "key", "--r", "all", "--strict"]);
     wait("a failed read is explained", || refused().contains("replica, unreachable"));
     let client = cluster.client(0);
     for key in [b"a", b"b", b"a"] {
         client.put(key, b"value").expect("two replicas are left");
     }
-    wait("hints are counted", || status(addr).hints.iter().map(|of| of.hints).eq([2]));
+    wait("hints are counted", || fetch_status(addr).hints.iter().map(|of| of.hints).eq([2]));
     let top = String::from_utf8_lossy(&run_ok(addr, &["top"])).into_owned();
     assert!(
         top.lines().any(|line| line.contains("unreachable") && line.contains(" 2 for ")),
         "{top}"
     );
     cluster.restart(2);
-    wait("hints are delivered", || status(addr).hints.is_empty());
+    wait("hints are delivered", || fetch_status(addr).hints.is_empty());
 }
 
 #[test]

@@ -5,25 +5,26 @@ use coronet_tools::bench::driver::Op;
 use coronet_tools::bench::report::Report;
 
 use crate::cluster::{Cluster, wait};
-use crate::{ok, press_ctrl_c, start_node, support, words};
+use crate::{press_ctrl_c, run_line, start_node, support, words};
 
-const SMALL: &str = "bench --json --check --keys 1000 --value-size 20 --connections 6 --depth 1";
+const SMALL_BENCH: &str =
+    "bench --json --check --keys 1000 --value-size 20 --connections 6 --depth 1";
 
-fn bench(addr: &str, options: &str) -> Report {
-    serde_json::from_str(&ok(addr, &format!("{SMALL} {options}"))).unwrap()
+fn run_bench(addr: &str, options: &str) -> Report {
+    serde_json::from_str(&run_line(addr, &format!("{SMALL_BENCH} {options}"))).unwrap()
 }
 
 #[test]
 fn ycsb_workloads_run_their_operations() {
     let (_scratch, server) = start_node();
-    bench(&server.addr, "--load-only --durability buffered");
+    run_bench(&server.addr, "--load-only --durability buffered");
     for (name, ops) in [
         ("a", &[Op::Get, Op::Put][..]),
         ("d", &[Op::Get, Op::Put]),
         ("e", &[Op::Put, Op::Scan]),
         ("f", &[Op::Get, Op::Rmw]),
     ] {
-        let report = bench(&server.addr, &format!("--workload {name} --requests 200"));
+        let report = run_bench(&server.addr, &format!("--workload {name} --requests 200"));
         assert_eq!((report.requests, report.failed()), (200, 0), "{}", report.text());
         assert_eq!(report.ops().map(|(op, _)| op).collect::<Vec<_>>(), ops);
         assert!(report.ops().all(|(_, op)| op.missing < op.count), "{}", report.text());
@@ -38,27 +39,30 @@ fn processes_share_fill_and_requests_of_a_workload_file() {
     let file = scratch.path().join("workload.toml");
     let options = format!("--workload {} --durability buffered --requests 100", file.display());
     std::fs::write(&file, "mix.insert = 100").unwrap();
-    let report = bench(&server.addr, &format!("{options} --load --processes 3"));
+    let report = run_bench(&server.addr, &format!("{options} --load --processes 3"));
     assert_eq!(report.put.unwrap().count, 100);
-    assert_eq!(ok(&server.addr, "ls").lines().count(), 1100);
+    assert_eq!(run_line(&server.addr, "ls").lines().count(), 1100);
     std::fs::write(&file, "distribution = 'sequential'\nmix.delete = 100").unwrap();
-    bench(&server.addr, &options);
-    assert_eq!(ok(&server.addr, "ls").lines().count(), 1000);
+    run_bench(&server.addr, &options);
+    assert_eq!(run_line(&server.addr, "ls").lines().count(), 1000);
 }
 
 #[test]
 fn saved_rounds_are_compared_and_drawn_by_quorum() {
     let (scratch, server) = start_node();
     let file = scratch.path().join("runs.json");
-    let runs = ok(&server.addr, &format!("{SMALL} --requests 30 --rounds 3 --quorums 1/1,all/all"));
+    let runs = run_line(
+        &server.addr,
+        &format!("{SMALL_BENCH} --requests 30 --rounds 3 --quorums 1/1,all/all"),
+    );
     assert_eq!(runs.lines().count(), 6);
     std::fs::write(&file, runs).unwrap();
-    let text = ok("", &format!("bench compare {0} {0}", file.display()));
+    let text = run_line("", &format!("bench compare {0} {0}", file.display()));
     assert!(text.contains("R=all W=all get p99") && text.ends_with("no difference\n"), "{text}");
-    let page = ok("", &format!("bench page {}", file.display()));
+    let page = run_line("", &format!("bench page {}", file.display()));
     assert!(page.contains("Distribution of get") && page.contains("R=1 W=1"));
     assert!(!page.contains("NaN"));
-    let too_many = bench(&server.addr, "--requests 100 --quorums 1/2");
+    let too_many = run_bench(&server.addr, "--requests 100 --quorums 1/2");
     assert!(too_many.put.is_none() && too_many.failed() > 0, "W reaches the server");
 }
 
@@ -66,7 +70,7 @@ fn saved_rounds_are_compared_and_drawn_by_quorum() {
 fn run_outlives_a_killed_node_and_reports_after_ctrl_c() {
     let mut cluster = Cluster::start::<3>(3);
     let addresses = cluster.addresses();
-    let line = format!("{SMALL} --seconds 120 --interval 0.2 --processes 2");
+    let line = format!("{SMALL_BENCH} --seconds 120 --interval 0.2 --processes 2");
     let mut command = support::coronet(&addresses[0], &words(&line));
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut progress = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
@@ -76,7 +80,7 @@ fn run_outlives_a_killed_node_and_reports_after_ctrl_c() {
     progress.find(|line| line.contains("put p99") && line.ends_with("errors 0")).unwrap();
     cluster.restart(1);
     wait("the load returns to the node", || {
-        let stats = ok(&addresses[1], "stats --json");
+        let stats = run_line(&addresses[1], "stats --json");
         serde_json::from_str::<serde_json::Value>(&stats).unwrap()["latency.get.count"] != 0
     });
     press_ctrl_c(&child);

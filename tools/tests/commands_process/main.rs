@@ -22,12 +22,12 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 /// Returns the output of a command that must succeed.
-fn ok(addr: &str, line: &str) -> String {
+fn run_line(addr: &str, line: &str) -> String {
     String::from_utf8(support::run_ok(addr, &words(line))).unwrap()
 }
 
 /// Checks the exit code of a command and a part of its message.
-fn fails(addr: &str, line: &str, code: i32, message: &str) {
+fn assert_fails(addr: &str, line: &str, code: i32, message: &str) {
     let output = support::run(addr, &words(line));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(code) && stderr.contains(message), "{line}: {output:?}");

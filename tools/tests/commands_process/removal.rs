@@ -1,39 +1,41 @@
 use coronet_ring::KeyspaceId;
 
 use crate::cluster::{Cluster, wait};
-use crate::{fails, ok, start_node};
+use crate::{assert_fails, run_line, start_node};
 
 #[test]
 fn drop_reaches_a_node_that_was_down_and_has_altered_the_keyspace_since() {
     let mut cluster = Cluster::start::<3>(3);
     let nodes = cluster.addresses();
     let tree = format!("keyspace.{}.", KeyspaceId::of("carts").0);
-    let has_tree = |addr: &str| ok(addr, "stats --all").contains(&tree);
-    ok(&nodes[0], "keyspace create carts");
-    ok(&nodes[0], "put k old --keyspace carts --w all");
-    ok(&nodes[0], "put k kept --w all");
+    let has_tree = |addr: &str| run_line(addr, "stats --all").contains(&tree);
+    run_line(&nodes[0], "keyspace create carts");
+    run_line(&nodes[0], "put k old --keyspace carts --w all");
+    run_line(&nodes[0], "put k kept --w all");
     assert!(has_tree(&nodes[2]));
     cluster.kill(2);
-    ok(&nodes[0], "put k hinted --keyspace carts");
-    fails(&nodes[0], "keyspace drop carts", 2, "--yes");
-    fails(&nodes[0], "keyspace drop default --yes", 2, "cannot be dropped");
-    fails(&nodes[0], "keyspace drop crats --yes", 5, "keyspace ls");
-    ok(&nodes[0], "keyspace drop carts --yes");
-    ok(&nodes[0], "keyspace drop carts --yes");
+    run_line(&nodes[0], "put k hinted --keyspace carts");
+    assert_fails(&nodes[0], "keyspace drop carts", 2, "--yes");
+    assert_fails(&nodes[0], "keyspace drop default --yes", 2, "cannot be dropped");
+    assert_fails(&nodes[0], "keyspace drop crats --yes", 5, "keyspace ls");
+    run_line(&nodes[0], "keyspace drop carts --yes");
+    run_line(&nodes[0], "keyspace drop carts --yes");
     assert!(!has_tree(&nodes[0]));
     cluster.kill(0);
     cluster.kill(1);
     cluster.restart(2);
-    ok(&nodes[2], "keyspace set carts --lww");
+    run_line(&nodes[2], "keyspace set carts --lww");
     cluster.restart(0);
     cluster.restart(1);
     for (index, addr) in nodes.iter().enumerate() {
         cluster.wait_until_connected(index);
-        wait("the data is gone", || !has_tree(addr) && !ok(addr, "keyspace ls").contains("carts"));
+        wait("the data is gone", || {
+            !has_tree(addr) && !run_line(addr, "keyspace ls").contains("carts")
+        });
     }
-    fails(&nodes[2], "get k --keyspace carts", 5, "unknown keyspace");
-    fails(&nodes[2], "keyspace create carts", 2, "use another name");
-    assert_eq!(ok(&nodes[2], "get k"), "kept");
+    assert_fails(&nodes[2], "get k --keyspace carts", 5, "unknown keyspace");
+    assert_fails(&nodes[2], "keyspace create carts", 2, "use another name");
+    assert_eq!(run_line(&nodes[2], "get k"), "kept");
 }
 
 #[test]
@@ -41,12 +43,12 @@ fn checkpoints_are_listed_and_removed_without_following_links() {
     let (scratch, server) = start_node();
     let addr = &server.addr;
     let data = scratch.path().join("data");
-    assert_eq!(ok(addr, "checkpoint ls --json"), "");
-    ok(addr, "put k v");
-    ok(addr, "checkpoint create a");
-    ok(addr, "checkpoint b");
+    assert_eq!(run_line(addr, "checkpoint ls --json"), "");
+    run_line(addr, "put k v");
+    run_line(addr, "checkpoint create a");
+    run_line(addr, "checkpoint b");
     std::fs::remove_file(data.join("checkpoints/b/node")).unwrap();
-    let listed = ok(addr, "checkpoint ls");
+    let listed = run_line(addr, "checkpoint ls");
     let lines: Vec<_> = listed.lines().collect();
     assert!(lines[1].starts_with("a ") && lines[1].ends_with("iB    complete"), "{listed}");
     assert!(lines[2].starts_with("b ") && lines[2].ends_with("incomplete"), "{listed}");
@@ -54,10 +56,10 @@ fn checkpoints_are_listed_and_removed_without_following_links() {
         std::os::unix::fs::symlink(&data, data.join(link)).unwrap();
     }
     for name in ["a", "b", "c"] {
-        ok(addr, &format!("checkpoint rm {name}"));
+        run_line(addr, &format!("checkpoint rm {name}"));
     }
-    fails(addr, "checkpoint rm a", 2, "checkpoint ls");
+    assert_fails(addr, "checkpoint rm a", 2, "checkpoint ls");
     assert_eq!(std::fs::read_dir(data.join("checkpoints")).unwrap().count(), 0);
     assert!(data.join("node").exists());
-    assert_eq!(ok(addr, "get k"), "v");
+    assert_eq!(run_line(addr, "get k"), "v");
 }

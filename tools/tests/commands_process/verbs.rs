@@ -3,7 +3,7 @@ use std::net::TcpListener;
 use std::process::{Output, Stdio};
 
 use crate::cluster::wait;
-use crate::{fails, ok, press_ctrl_c, start_node, support, words};
+use crate::{assert_fails, press_ctrl_c, run_line, start_node, support, words};
 
 fn pipe_into(addr: &str, line: &str, input: &str) -> Output {
     let mut command = support::coronet(addr, &words(line));
@@ -16,13 +16,13 @@ fn pipe_into(addr: &str, line: &str, input: &str) -> Output {
 fn put_stores_only_what_was_meant_as_a_value() {
     let (_scratch, server) = start_node();
     let addr = &server.addr;
-    ok(addr, "set k -5");
-    fails(addr, "put k --verbose", 2, "no value is given");
-    fails(addr, "put k", 2, "no value is given");
-    assert_eq!(ok(addr, "get k"), "-5");
+    run_line(addr, "set k -5");
+    assert_fails(addr, "put k --verbose", 2, "no value is given");
+    assert_fails(addr, "put k", 2, "no value is given");
+    assert_eq!(run_line(addr, "get k"), "-5");
     for (line, value) in [("put k -", "piped"), ("put k", "-"), ("put k -", "")] {
         assert!(pipe_into(addr, line, value).status.success());
-        assert_eq!(ok(addr, "get k"), value);
+        assert_eq!(run_line(addr, "get k"), value);
     }
 }
 
@@ -31,24 +31,24 @@ fn listed_lines_never_name_other_keys() {
     let (_scratch, server) = start_node();
     let addr = &server.addr;
     for key in ["victim", "p/plain", "p/%0avictim", "p/%00%ff%20%5c%25"] {
-        ok(addr, &format!("put --escaped {key} v"));
+        run_line(addr, &format!("put --escaped {key} v"));
     }
     assert_eq!(support::run(addr, &["ls", "p/"]).stdout, b"p/plain\n");
-    fails(addr, "ls p/", 8, "left out 2 keys");
-    for key in ok(addr, "ls -e p%2f").lines() {
-        ok(addr, &format!("del -e {key}"));
+    assert_fails(addr, "ls p/", 8, "left out 2 keys");
+    for key in run_line(addr, "ls -e p%2f").lines() {
+        run_line(addr, &format!("del -e {key}"));
     }
-    assert_eq!(ok(addr, "list"), "victim\n");
-    fails(addr, "get -e 100%", 2, "%25");
-    fails(addr, "ls --cursor abc", 2, "invalid cursor");
-    fails(addr, "ls --cursor -bcdabcd", 2, "invalid cursor");
+    assert_eq!(run_line(addr, "list"), "victim\n");
+    assert_fails(addr, "get -e 100%", 2, "%25");
+    assert_fails(addr, "ls --cursor abc", 2, "invalid cursor");
+    assert_fails(addr, "ls --cursor -bcdabcd", 2, "invalid cursor");
 }
 
 #[test]
 fn wrong_address_is_explained() {
     let [unused] = support::free_addresses();
-    fails(&unused, "get k", 5, "coronetd dev");
-    for (answer, options, code, message) in [
+    assert_fails(&unused, "get k", 5, "coronetd dev");
+    for (reply, options, code, message) in [
         ("HTTP/1.1 400 Bad Request\r\n\r\n", "", 1, "speaks HTTP"),
         ("-ERR unknown command\r\n", "", 1, "speaks RESP"),
         ("", " --deadline-ms 50", 5, "client port"),
@@ -57,11 +57,11 @@ fn wrong_address_is_explained() {
         let addr = listener.local_addr().unwrap().to_string();
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
-                let _ = stream.write_all(answer.as_bytes());
+                let _ = stream.write_all(reply.as_bytes());
                 let _ = stream.read_to_end(&mut Vec::new());
             }
         });
-        fails(&addr, &format!("get k{options}"), code, message);
+        assert_fails(&addr, &format!("get k{options}"), code, message);
     }
 }
 
@@ -89,7 +89,7 @@ fn interrupted_load_prints_its_summary() {
 #[test]
 fn shell_script_keeps_its_keyspace_and_ends_at_a_failure() {
     let (_scratch, server) = start_node();
-    ok(&server.addr, "keyspace create carts --compaction fifo(max=1GB)");
+    run_line(&server.addr, "keyspace create carts --compaction fifo(max=1GB)");
     let script = "use carts\n# note\nput 'a b' \"c d\"\nget a\\ b\nuse default\nget 'a b'\nping\n";
     let output = pipe_into(&server.addr, "shell", script);
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(3), &b"c d"[..]));
@@ -98,9 +98,9 @@ fn shell_script_keeps_its_keyspace_and_ends_at_a_failure() {
 #[test]
 fn completions_and_man_pages_cover_subcommands() {
     for shell in ["bash", "zsh", "fish"] {
-        assert!(ok("", &format!("completions {shell}")).contains("fail-on-siblings"));
+        assert!(run_line("", &format!("completions {shell}")).contains("fail-on-siblings"));
     }
     let dir = tempfile::tempdir().unwrap();
-    ok("", &format!("man {}", dir.path().display()));
+    run_line("", &format!("man {}", dir.path().display()));
     assert!(dir.path().join("coronet-keyspace-drop.1").exists());
 }

@@ -1,8 +1,8 @@
-//! The command line.
+//! Keyspaces through the command line.
 
 use super::*;
 
-fn coronet(addr: &str, args: &[&str]) -> Output {
+fn run_coronet(addr: &str, args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_coronet"))
         .args(["--addr", addr])
         .args(args)
@@ -11,10 +11,10 @@ fn coronet(addr: &str, args: &[&str]) -> Output {
 }
 
 #[test]
-fn keyspace_commands_work() {
+fn created_keyspace_is_listed_and_isolates_its_keys() {
     let dir = tempfile::tempdir().unwrap();
     let server = support::Server::start_with(dir.path(), &[]);
-    let run = |args: &[&str]| coronet(&server.addr, args);
+    let run = |args: &[&str]| run_coronet(&server.addr, args);
     let text = |output: Output| {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
@@ -52,7 +52,7 @@ fn unknown_keyspace_is_named_in_the_error() {
     let set = &["keyspace", "set", "nowhere", "--ttl", "1h"];
     let set_beside = &["keyspace", "set", "nowhere", "--ttl", "1h", "--keyspace", "other"];
     for args in [get, put, set, set_beside] {
-        let refused = coronet(&server.addr, args);
+        let refused = run_coronet(&server.addr, args);
         let stderr = String::from_utf8(refused.stderr).unwrap();
         assert_eq!(refused.status.code(), Some(5), "{args:?}: {stderr}");
         assert!(stderr.contains("\"nowhere\""), "{args:?}: {stderr}");
@@ -84,11 +84,11 @@ fn filter_prefix_lengths(checkpoint: &Path) -> BTreeSet<u64> {
 const PARTITION_BYTES: u64 = 2;
 
 #[test]
-fn filter_prefix_is_configurable() {
+fn filter_prefix_setting_applies_to_new_sstables() {
     let dir = tempfile::tempdir().unwrap();
     let small = [("CORONET_MEMORY_MEMTABLE", "1 MiB")];
     let server = support::Server::start_with(dir.path(), &small);
-    let run = |args: &[&str]| coronet(&server.addr, args);
+    let run = |args: &[&str]| run_coronet(&server.addr, args);
     let text = |args: &[&str]| {
         let output = run(args);
         assert!(output.status.success(), "{args:?}: {output:?}");

@@ -41,7 +41,7 @@ fn wait_until_served(client: &Client, replicas: u8) {
     wait("the keyspace is served", || (0..64).all(|n| client.get_with(&key(n), &all).is_ok()));
 }
 
-fn listed(client: &Client) -> BTreeSet<Vec<u8>> {
+fn list_keys(client: &Client) -> BTreeSet<Vec<u8>> {
     client.list(b"").map(|entry| entry.unwrap().key).collect()
 }
 
@@ -85,10 +85,10 @@ fn keyspace_is_usable_on_all_nodes_with_its_own_settings() {
     assert_eq!(first.keyspace("single").get(&key(7)).unwrap().value(), Some(&b"single"[..]));
     third.put(b"default only", b"v").unwrap();
     let expected: BTreeSet<_> = (0..60).map(key).chain([b"warm".to_vec()]).collect();
-    assert_eq!(listed(&second.keyspace("single")), expected);
+    assert_eq!(list_keys(&second.keyspace("single")), expected);
     let expected: BTreeSet<_> = expected.into_iter().filter(|name| *name != key(7)).collect();
-    assert_eq!(listed(&second.keyspace("carts")), expected);
-    assert_eq!(listed(&first), BTreeSet::from([b"default only".to_vec()]));
+    assert_eq!(list_keys(&second.keyspace("carts")), expected);
+    assert_eq!(list_keys(&first), BTreeSet::from([b"default only".to_vec()]));
 
     // Concurrent writes become siblings, or the last one wins, depending on the keyspace.
     for (name, versions) in [("carts", 2), ("latest", 1)] {
@@ -198,7 +198,7 @@ fn restarted_node_receives_keyspaces_and_hints() {
             found.is_ok_and(|found| found.value() == Some(b"kept"))
         })
     });
-    assert!(listed(&back).is_empty(), "a hint was applied to the default keyspace");
+    assert!(list_keys(&back).is_empty(), "a hint was applied to the default keyspace");
 
     // Definitions survive the loss of all nodes, and changes reach all of them.
     drop((client, later, back));

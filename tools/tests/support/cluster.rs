@@ -22,7 +22,7 @@ pub struct Cluster {
     /// Unchanged by restarts.
     client_addresses: Vec<String>,
     replicas: u8,
-    /// For nodes on a replaced disk: the address that they join, and their id.
+    /// The address to join and the node id of each node whose disk was replaced.
     replaced: BTreeMap<usize, (String, String)>,
     /// Present if the network can be partitioned.
     pub proxies: Option<Proxies>,
@@ -41,7 +41,7 @@ impl Cluster {
         let peers = free_addresses::<N>().to_vec();
         let proxies = Proxies::new(&peers);
         let cluster = Cluster::launch_all(replicas, peers, Some(proxies));
-        let node = |index| cluster.client(index).get(b"who").expect("an answer").info.node;
+        let node = |index| cluster.client(index).get(b"who").expect("a reply").info.node;
         if let Some(proxies) = &cluster.proxies {
             proxies.set_nodes((0..N).map(node));
         }
@@ -127,12 +127,12 @@ impl Cluster {
         });
     }
 
-    /// SIGKILL.
+    /// Ends the node with SIGKILL.
     pub fn kill(&mut self, index: usize) {
         self.nodes[index].take().expect("the node runs").kill9();
     }
 
-    /// SIGTERM; the node must exit with success.
+    /// Sends SIGTERM; the node must exit with success.
     pub fn stop(&mut self, index: usize) {
         assert!(self.nodes[index].take().expect("the node runs").stop().success());
     }
@@ -142,7 +142,7 @@ impl Cluster {
         let client = self.client(contact);
         let address = self.client_addresses[index].clone();
         let member = || {
-            let nodes = client.topology().expect("an answer").expect("a cluster").nodes;
+            let nodes = client.topology().expect("a reply").expect("a cluster").nodes;
             nodes.into_iter().find(|node| node.address == address).expect("a member")
         };
         self.kill(index);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::NamedTempFile;
 
-/// For starting and stopping a server. Generous, because the machine may run other tests.
+/// Longest wait for a server to start or stop. Generous, because the machine may run other tests.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns `CORONETD` if it is set, otherwise the binary next to `coronet`. Cargo builds only the
@@ -151,9 +151,9 @@ impl Server {
         self.child.try_wait().expect("wait").is_none()
     }
 
-    /// SIGSTOP. Returns when all threads have stopped; connections stay open.
+    /// Sends SIGSTOP and returns when all threads have stopped; connections stay open.
     pub fn pause(&self) {
-        self.signal(rustix::process::Signal::STOP);
+        self.send_signal(rustix::process::Signal::STOP);
         let is_stopped =
             |stat: String| stat.rsplit(')').next().is_some_and(|s| s.starts_with(" T"));
         let all_stopped = || {
@@ -167,25 +167,25 @@ impl Server {
         }
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn resume(&self) {
-        self.signal(rustix::process::Signal::CONT);
+        self.send_signal(rustix::process::Signal::CONT);
     }
 
-    fn signal(&self, signal: rustix::process::Signal) {
+    fn send_signal(&self, signal: rustix::process::Signal) {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, signal).expect("signal");
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL and waits for the process.
     pub fn kill9(mut self) {
         self.child.kill().expect("kill -9");
         self.child.wait().expect("wait");
     }
 
-    /// SIGTERM; waits for the process.
+    /// Sends SIGTERM and waits for the process.
     pub fn stop(mut self) -> ExitStatus {
-        self.signal(rustix::process::Signal::TERM);
+        self.send_signal(rustix::process::Signal::TERM);
         let started = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().expect("wait") {
@@ -215,7 +215,7 @@ pub fn free_addresses<const N: usize>() -> [String; N] {
     let start = std::process::id().wrapping_mul(97);
     [(); N].map(|()| {
         loop {
-            // Unless told otherwise, a node also listens on the two ports behind its client port.
+            // By default a node also listens on the two ports after its client port.
             let port = 10_000 + start.wrapping_add(NEXT.fetch_add(3, Ordering::Relaxed)) % 20_000;
             let address = |port| format!("127.0.0.1:{port}");
             if (port..port + 3).all(|port| TcpListener::bind(address(port)).is_ok()) {

@@ -59,7 +59,7 @@ impl Proxies {
             let address = listener.local_addr().expect("address").to_string();
             let state = Arc::clone(&state);
             let target = target.parse().expect("an address");
-            thread::spawn(move || accept(&listener, index, target, &state));
+            thread::spawn(move || accept_connections(&listener, index, target, &state));
             address
         };
         let addresses = targets.iter().enumerate().map(start_proxy).collect();
@@ -111,11 +111,18 @@ fn close(stream: &TcpStream) {
     let _ = stream.shutdown(Shutdown::Both);
 }
 
-fn accept(listener: &TcpListener, index: usize, target: SocketAddr, state: &Arc<Mutex<State>>) {
+fn accept_connections(
+    listener: &TcpListener,
+    index: usize,
+    target: SocketAddr,
+    state: &Arc<Mutex<State>>,
+) {
     for stream in listener.incoming().flatten() {
         let state = Arc::clone(state);
         thread::spawn(move || {
-            if forward(stream.try_clone().expect("handle"), index, target, &state).is_none() {
+            if forward_connection(stream.try_clone().expect("handle"), index, target, &state)
+                .is_none()
+            {
                 close(&stream);
             }
         });
@@ -123,7 +130,7 @@ fn accept(listener: &TcpListener, index: usize, target: SocketAddr, state: &Arc<
 }
 
 /// Connects `dialer` to the node at `target`. Returns `None` if one of them is gone.
-fn forward(
+fn forward_connection(
     mut dialer: TcpStream,
     index: usize,
     target: SocketAddr,
@@ -154,7 +161,7 @@ fn forward(
         state.connections.push(Connection { from, to: index, sockets, is_cut });
     }
     for (source, destination, is_cut) in directions {
-        thread::spawn(move || copy(source, destination, &is_cut));
+        thread::spawn(move || copy_bytes(source, destination, &is_cut));
     }
     Some(())
 }
@@ -179,7 +186,7 @@ fn read_handshake(dialer: &mut TcpStream) -> Option<(Vec<u8>, NodeId)> {
 }
 
 /// Copies bytes until one side closes; discards them while the connection is cut.
-fn copy(mut source: TcpStream, mut destination: TcpStream, is_cut: &AtomicBool) {
+fn copy_bytes(mut source: TcpStream, mut destination: TcpStream, is_cut: &AtomicBool) {
     let mut buffer = vec![0; 64 << 10];
     loop {
         match source.read(&mut buffer) {

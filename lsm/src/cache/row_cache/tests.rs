@@ -3,9 +3,9 @@ use crate::{Seq, key_hash};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-const BUDGET: usize = 1 << 20;
+const BUDGET_BYTES: usize = 1 << 20;
 
-fn put(
+fn offer_row(
     rows: &mut RowCache,
     namespace: RowNamespace,
     key: &[u8],
@@ -20,29 +20,29 @@ fn put(
     }
 }
 
-fn get(rows: &RowCache, namespace: RowNamespace, key: &[u8]) -> Option<(u64, Vec<u8>)> {
+fn get_row(rows: &RowCache, namespace: RowNamespace, key: &[u8]) -> Option<(u64, Vec<u8>)> {
     rows.get(namespace, key, key_hash(key)).map(|row| (row.seq.0, row.value.to_vec()))
 }
 
 #[test]
 fn row_is_cached_from_the_second_read_until_removed() {
-    let mut rows = RowCache::new(BUDGET);
-    put(&mut rows, RowNamespace(1), b"k", b"v", 7, BUDGET);
-    assert_eq!(get(&rows, RowNamespace(1), b"k"), None, "read once");
-    put(&mut rows, RowNamespace(1), b"k", b"v", 7, BUDGET);
-    assert_eq!(get(&rows, RowNamespace(1), b"k"), Some((7, b"v".to_vec())));
-    assert_eq!(get(&rows, RowNamespace(2), b"k"), None, "another namespace");
+    let mut rows = RowCache::new(BUDGET_BYTES);
+    offer_row(&mut rows, RowNamespace(1), b"k", b"v", 7, BUDGET_BYTES);
+    assert_eq!(get_row(&rows, RowNamespace(1), b"k"), None, "read once");
+    offer_row(&mut rows, RowNamespace(1), b"k", b"v", 7, BUDGET_BYTES);
+    assert_eq!(get_row(&rows, RowNamespace(1), b"k"), Some((7, b"v".to_vec())));
+    assert_eq!(get_row(&rows, RowNamespace(2), b"k"), None, "another namespace");
     rows.remove(RowNamespace(2), b"k", key_hash(b"k"));
     rows.remove(RowNamespace(1), b"other", key_hash(b"other"));
-    assert!(get(&rows, RowNamespace(1), b"k").is_some());
+    assert!(get_row(&rows, RowNamespace(1), b"k").is_some());
     rows.remove(RowNamespace(1), b"k", key_hash(b"k"));
-    assert_eq!(get(&rows, RowNamespace(1), b"k"), None);
+    assert_eq!(get_row(&rows, RowNamespace(1), b"k"), None);
 }
 
 #[test]
 fn large_rows_and_tombstones_are_not_admitted() {
-    let mut rows = RowCache::new(BUDGET);
-    let large = vec![1; BUDGET / 16];
+    let mut rows = RowCache::new(BUDGET_BYTES);
+    let large = vec![1; BUDGET_BYTES / 16];
     let hash = key_hash(b"k");
     for (kind, value) in [(EntryKind::Put, &large[..]), (EntryKind::Delete, &b""[..])] {
         let entry = EntryRef { key: b"k", seq: Seq(1), kind, value };
@@ -58,23 +58,25 @@ fn large_rows_and_tombstones_are_not_admitted() {
 
 #[test]
 fn hot_rows_survive_a_flood_within_the_limit() {
-    let mut rows = RowCache::new(BUDGET);
-    let max_bytes = BUDGET / 4;
+    let mut rows = RowCache::new(BUDGET_BYTES);
+    let max_bytes = BUDGET_BYTES / 4;
     let hot = |n: u32| format!("hot{n}").into_bytes();
     for n in 0..2 {
-        (0..50).for_each(|key| put(&mut rows, RowNamespace(1), &hot(key), &[3; 100], n, max_bytes));
+        (0..50).for_each(|key| {
+            offer_row(&mut rows, RowNamespace(1), &hot(key), &[3; 100], n, max_bytes)
+        });
     }
     for n in 0..20_000u32 {
         let key = format!("flood{n}").into_bytes();
-        put(&mut rows, RowNamespace(1), &key, &[4; 100], 1, max_bytes);
-        put(&mut rows, RowNamespace(1), &key, &[4; 100], 1, max_bytes);
-        get(&rows, RowNamespace(1), &hot(n % 50));
+        offer_row(&mut rows, RowNamespace(1), &key, &[4; 100], 1, max_bytes);
+        offer_row(&mut rows, RowNamespace(1), &key, &[4; 100], 1, max_bytes);
+        get_row(&rows, RowNamespace(1), &hot(n % 50));
         assert!(rows.bytes() <= max_bytes, "{} bytes after {n}", rows.bytes());
     }
-    let kept = (0..50).filter(|n| get(&rows, RowNamespace(1), &hot(*n)).is_some()).count();
+    let kept = (0..50).filter(|n| get_row(&rows, RowNamespace(1), &hot(*n)).is_some()).count();
     assert!(kept >= 45, "{kept} of 50 hot rows are left");
     while rows.shrink() {}
-    assert!((0..50).all(|n| get(&rows, RowNamespace(1), &hot(n)).is_none()));
+    assert!((0..50).all(|n| get_row(&rows, RowNamespace(1), &hot(n)).is_none()));
 }
 
 proptest! {
@@ -97,11 +99,11 @@ proptest! {
                 4 => {
                     rows.shrink();
                 }
-                _ => match get(&rows, RowNamespace(namespace), &key) {
+                _ => match get_row(&rows, RowNamespace(namespace), &key) {
                     Some(found) => prop_assert_eq!(Some(&found), newest.get(&id)),
                     None => {
                         if let Some((seq, value)) = newest.get(&id) {
-                            put(&mut rows, RowNamespace(namespace), &key, value, *seq, 64 << 10);
+                            offer_row(&mut rows, RowNamespace(namespace), &key, value, *seq, 64 << 10);
                         }
                     }
                 },

@@ -14,7 +14,7 @@ fn check_invariants(cache: &S3Fifo<u64>) {
     assert_eq!(cache.small_bytes, cache.small.iter().map(weight).sum::<u64>());
     assert!(cache.bytes <= cache.budget);
     assert_eq!(cache.by_key.len() + cache.removed, queued.len());
-    assert!(cache.removed <= MAX_REMOVED + cache.by_key.len() / 2);
+    assert!(cache.removed <= MAX_REMOVED_SLOTS + cache.by_key.len() / 2);
     assert!(
         queued.iter().filter(holds).all(|at| cache.by_key[&cache.slots[*at as usize].key] == *at)
     );

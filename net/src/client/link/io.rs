@@ -35,7 +35,7 @@ pub(super) async fn exchange_hello(
     let mut input = Vec::with_capacity(4096);
     loop {
         let parsed = ReplyFrame::parse(&input, MAX_HELLO_REPLY_BYTES).map_err(|error| {
-            ClientError::Protocol(name_other_protocol(&input).unwrap_or(error.to_string()))
+            ClientError::Protocol(detect_other_protocol(&input).unwrap_or(error.to_string()))
         })?;
         if let Parsed::Frame { frame, consumed } = parsed {
             let reply = decode_hello_reply(&frame)?;
@@ -48,8 +48,8 @@ pub(super) async fn exchange_hello(
     }
 }
 
-/// Recognizes the answer of a server that did not understand HELLO.
-fn name_other_protocol(input: &[u8]) -> Option<String> {
+/// Recognizes the reply of a server that did not understand HELLO.
+fn detect_other_protocol(input: &[u8]) -> Option<String> {
     let protocol = match input {
         [b'H', b'T', b'T', b'P', ..] => "HTTP",
         [b'-', b'A'..=b'Z', b'A'..=b'Z', ..] => "RESP (Redis)",
@@ -65,7 +65,7 @@ fn decode_hello_reply(frame: &ReplyFrame<'_>) -> Result<HelloReply, ClientError>
             let text = ErrorReply::decode(frame.body).unwrap_or_default().text.to_owned();
             Err(ClientError::Server { code, text, possibly_applied: false })
         }
-        _ => Err(ClientError::Protocol("the first reply does not answer HELLO".to_owned())),
+        _ => Err(ClientError::Protocol("the first reply is not a HELLO reply".to_owned())),
     }
 }
 
@@ -112,7 +112,7 @@ async fn read_replies(
     shared: &Shared,
 ) -> io::Result<()> {
     loop {
-        let need = deliver_all(&mut input, shared)?;
+        let need = deliver_replies(&mut input, shared)?;
         if input.is_empty() && input.capacity() > MAX_IDLE_BUFFER_BYTES {
             input = Vec::new();
         }
@@ -125,12 +125,12 @@ async fn read_replies(
 }
 
 /// Delivers all complete frames. Returns the input length that the next frame needs.
-fn deliver_all(input: &mut Vec<u8>, shared: &Shared) -> io::Result<usize> {
+fn deliver_replies(input: &mut Vec<u8>, shared: &Shared) -> io::Result<usize> {
     let mut consumed_total = 0;
     loop {
         match ReplyFrame::parse(&input[consumed_total..], shared.max_reply) {
             Ok(Parsed::Frame { frame, consumed }) => {
-                shared.deliver(Reply { header: frame.header, body: frame.body.to_vec() });
+                shared.deliver_reply(Reply { header: frame.header, body: frame.body.to_vec() });
                 consumed_total += consumed;
             }
             Ok(Parsed::Incomplete { need }) => {

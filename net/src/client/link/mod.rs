@@ -82,7 +82,7 @@ struct State {
     last_received: Option<Instant>,
 }
 
-/// Shared by the handle and the connection's task.
+/// State shared by the handle and the connection's task.
 #[derive(Debug)]
 struct Shared {
     node: NodeId,
@@ -140,7 +140,7 @@ impl Link {
         let in_flight = Arc::clone(&self.shared.in_flight);
         let permit = in_flight.acquire_owned().await.map_err(|_| LinkLost { sent: false })?;
         self.wait_for_output_space().await;
-        let result = self.shared.enqueue(permit, encode)?;
+        let result = self.shared.enqueue_request(permit, encode)?;
         *queued = true;
         result.await.unwrap_or(Err(LinkLost { sent: true }))
     }
@@ -160,7 +160,7 @@ impl Link {
         }
     }
 
-    /// Requests in flight fail as if the node had closed the connection.
+    /// Closes the connection; requests in flight fail as if the node had closed it.
     pub fn disconnect(&self) {
         self.task.abort();
         self.shared.close();
@@ -189,7 +189,7 @@ impl Drop for Link {
 }
 
 impl Shared {
-    fn enqueue(
+    fn enqueue_request(
         &self,
         permit: OwnedSemaphorePermit,
         encode: impl FnOnce(u64, &mut Vec<u8>),
@@ -232,7 +232,7 @@ impl Shared {
     }
 
     /// Passes a reply to its request. Drops replies with an unknown request id.
-    fn deliver(&self, reply: Reply) {
+    fn deliver_reply(&self, reply: Reply) {
         let mut state = lock(&self.state);
         let id = reply.header.request_id;
         if reply.header.has_more() {
@@ -244,7 +244,7 @@ impl Shared {
         let Some(pending) = state.pending.remove(&id) else { return };
         drop(state);
         let replies = Replies { node: self.node, earlier: pending.earlier, last: reply };
-        // Fails if the caller gave up.
+        // Sending fails only if the caller dropped the request.
         let _ = pending.result.send(Ok(replies));
     }
 

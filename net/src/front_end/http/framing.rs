@@ -1,8 +1,8 @@
 //! Cuts requests from the byte stream of a connection: head, `Content-Length` and chunked bodies.
 //!
 //! Strict where two parsers could disagree about the end of a request, because a proxy in front of
-//! the node would then pass on requests that it has not seen: a request with both lengths, a repeated
-//! length or another transfer coding is refused, and the connection closes.
+//! the node would then pass on requests that it has not seen: a request with both lengths, a
+//! repeated length or another transfer coding is refused, and the connection closes.
 
 use std::borrow::Cow;
 use std::mem::MaybeUninit;
@@ -23,7 +23,7 @@ pub(super) struct MessageLimits {
     pub(super) body: usize,
 }
 
-/// Headers that have a meaning here.
+/// The headers that the front end interprets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Field {
     Accept,
@@ -104,7 +104,7 @@ pub(super) enum Framed<'a> {
 pub(super) struct Framing {
     /// Bytes that were searched for the end of the head.
     searched: usize,
-    /// Length from which it is worth to parse again.
+    /// Input length below which parsing again cannot succeed.
     needed: usize,
     chunks: ChunkScan,
     has_continued: bool,
@@ -119,7 +119,7 @@ impl Framing {
         limits: MessageLimits,
     ) -> Result<Framed<'a>, Refusal> {
         const INCOMPLETE: Framed<'_> = Framed::Incomplete { wants_continue: false };
-        if input.len() < self.needed || (self.searched > 0 && !self.finds_head_end(input)) {
+        if input.len() < self.needed || (self.searched > 0 && !self.find_head_end(input)) {
             check_head_length(self.searched, limits)?;
             return Ok(INCOMPLETE);
         }
@@ -139,7 +139,7 @@ impl Framing {
                     return self.wait_for_body(&head);
                 }
             },
-            BodyLength::Chunked => match self.chunks.advance(after_head, limits.body)? {
+            BodyLength::Chunked => match self.chunks.scan_chunks(after_head, limits.body)? {
                 Some(len) => (Cow::Owned(join_chunks(after_head, self.chunks.decoded)), len),
                 None => {
                     self.searched = 0;
@@ -162,8 +162,8 @@ impl Framing {
         Ok(Framed::Incomplete { wants_continue })
     }
 
-    /// Whether the bytes that have arrived since contain the end of the head: an empty line.
-    fn finds_head_end(&mut self, input: &[u8]) -> bool {
+    /// Searches the newly arrived bytes for the empty line that ends the head.
+    fn find_head_end(&mut self, input: &[u8]) -> bool {
         let start = self.searched.saturating_sub(3);
         self.searched = input.len();
         let recent = input.get(start..).unwrap_or_default();
@@ -181,7 +181,7 @@ fn check_head_length(len: usize, limits: MessageLimits) -> Result<(), Refusal> {
 }
 
 impl<'a> Head<'a> {
-    /// `None` if it is incomplete.
+    /// Parses the head and returns it with its length; `None` if it is incomplete.
     fn parse(input: &'a [u8]) -> Result<Option<(Self, usize)>, Refusal> {
         let mut headers = [const { MaybeUninit::uninit() }; MAX_HEADERS];
         let mut request = httparse::Request::new(&mut []);
@@ -208,7 +208,7 @@ impl<'a> Head<'a> {
                 _ if field.is_some() => {
                     return Err(Refusal::fatal(400, format!("header {}: repeated", header.name)));
                 }
-                // Others trim only these, and would find other lengths of the body.
+                // Trim only what proxies trim, so that both agree on the body length.
                 _ => *field = Some(value.trim_matches([' ', '\t'])),
             }
         }
@@ -220,7 +220,7 @@ impl<'a> Head<'a> {
     }
 
     /// Whether further requests may follow.
-    pub(super) fn keeps_alive(&self) -> bool {
+    pub(super) fn is_keep_alive(&self) -> bool {
         let Some(options) = self.get(Field::Connection) else { return self.is_1_1 };
         let has =
             |name: &str| options.split(',').any(|option| option.trim().eq_ignore_ascii_case(name));
@@ -229,7 +229,7 @@ impl<'a> Head<'a> {
 
     /// The value of `Connection` in the response, if it needs one.
     pub(super) fn connection_header(&self) -> Option<&'static str> {
-        match (self.keeps_alive(), self.is_1_1) {
+        match (self.is_keep_alive(), self.is_1_1) {
             (false, _) => Some("close"),
             (true, false) => Some("keep-alive"),
             (true, true) => None,
@@ -267,13 +267,13 @@ impl<'a> Head<'a> {
 struct ChunkScan {
     /// Start of the next chunk, from the start of the body.
     at: usize,
-    /// Bytes of the chunks before it.
+    /// Payload bytes of the chunks scanned so far.
     decoded: usize,
 }
 
 impl ChunkScan {
     /// Returns the length of the encoded body once it is complete.
-    fn advance(&mut self, body: &[u8], limit: usize) -> Result<Option<usize>, Refusal> {
+    fn scan_chunks(&mut self, body: &[u8], limit: usize) -> Result<Option<usize>, Refusal> {
         while let Some(rest) = body.get(self.at..) {
             let Some((line, size)) = parse_chunk_line(rest)? else { return Ok(None) };
             if size == 0 {
@@ -328,7 +328,10 @@ fn trailer_len(bytes: &[u8]) -> Result<Option<usize>, Refusal> {
         }
     }
     if bytes.len() == MAX_TRAILER_BYTES {
-        return Err(Refusal::fatal(431, "the trailers are too long"));
+        return Err(Refusal::fatal(
+            431,
+            format!("the trailers exceed {MAX_TRAILER_BYTES} bytes: omit them"),
+        ));
     }
     Ok(None)
 }

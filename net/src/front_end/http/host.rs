@@ -14,8 +14,8 @@ pub(super) fn check_host(head: &Head<'_>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Whether the value of `Host` is an address or a name that has no owner on the Internet. Who owns a
-/// name can point it at this node; then a browser lets the pages of that name use the node.
+/// Whether `Host` is an IP address or a name that cannot be registered publicly. The owner of a
+/// public name can point it at this node, and browsers then let that site's pages use the node.
 fn is_private_host(host: &str) -> bool {
     // The usual case; no top-level domain is a number.
     if host.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b':')) {

@@ -1,7 +1,7 @@
 //! HTTP/1.1: `docs/HTTP.md` describes the resources for clients.
 //!
-//! [`framing`] cuts requests from the stream, [`request`] decodes them into the typed requests of the
-//! binary protocol, [`response`] encodes the replies, [`refusal`] has the errors.
+//! [`framing`] cuts requests from the stream, [`request`] decodes them into the typed requests of
+//! the binary protocol, [`response`] encodes the replies, [`refusal`] has the errors.
 //! [`monitoring`] serves the resources for operators.
 
 mod framing;
@@ -26,20 +26,20 @@ use refusal::Refusal;
 use request::{Action, Call};
 use response::{KeysJson, ResponseOptions, write_refusal, write_response};
 
-/// Values that are not UTF-8. Contexts and cursors use the alphabet for URLs.
+/// Encodes values that are not UTF-8. Contexts and cursors use the URL-safe alphabet instead.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Headers besides the request line, whose key may be percent-encoded.
+/// Most bytes of a request head, not counting the percent-encoded key.
 const MAX_HEADER_BYTES: usize = 24 << 10;
-/// A body beyond the largest value: names, context and escapes.
+/// Bytes that a body may have besides its value: field names, context and escapes.
 const BODY_OVERHEAD_BYTES: usize = 16 << 10;
 /// A listing stops collecting pages at this size and returns a cursor.
 const MAX_LISTING_BYTES: usize = 1 << 20;
 
-/// One connection.
+/// The HTTP state of one client connection.
 #[derive(Debug)]
 pub(super) struct HttpConnection {
     limits: Limits,
@@ -58,11 +58,11 @@ pub(super) struct HttpConnection {
 #[derive(Debug, Default)]
 struct Exchange {
     options: ResponseOptions<'static>,
-    /// Of the key in use.
+    /// The request's entry in [`KeysInUse`], removed with the reply.
     key_hash: Option<u64>,
     listing: Option<Box<Listing>>,
     report: Option<ReportKind>,
-    /// Of a listing, that of its last request.
+    /// The node's explanation as JSON; a listing stores only that of its last request.
     explanation: Vec<u8>,
 }
 
@@ -77,7 +77,7 @@ impl Exchange {
 struct Listing {
     header: RequestHeader,
     prefix: Vec<u8>,
-    /// Keys that are still wanted.
+    /// Number of keys that the response may still take.
     remaining: u32,
     keys: KeysJson,
 }
@@ -90,7 +90,7 @@ impl HttpConnection {
             limits,
             message_limits: MessageLimits {
                 head: MAX_HEADER_BYTES + 3 * max_key,
-                // Text with many escapes may not fit. It can be sent as it is.
+                // A value with many JSON escapes may not fit; clients can send it raw.
                 body: BODY_OVERHEAD_BYTES + 2 * max_value,
             },
             framing: Framing::default(),
@@ -131,24 +131,24 @@ impl HttpConnection {
                 return Consumed::Incomplete;
             }
             Err(refusal) => {
-                self.refuse(&refusal, ResponseOptions::default(), output);
+                self.refuse_request(&refusal, ResponseOptions::default(), output);
                 return Consumed::Bytes(input.len());
             }
         };
-        let is_last = self.is_stop_announced || !message.head.keeps_alive();
+        let is_last = self.is_stop_announced || !message.head.is_keep_alive();
         let options = ResponseOptions {
             is_head: message.head.method == "HEAD",
             connection: if is_last { Some("close") } else { message.head.connection_header() },
             ..ResponseOptions::default()
         };
-        match monitoring::decode(&message.head) {
+        match monitoring::decode_resource(&message.head) {
             Ok(None) => match request::decode(&message, &self.limits, context.now) {
                 Ok(call) => {
-                    if !self.start(&call, options, context, frames) {
+                    if !self.start_request(&call, options, context, frames) {
                         return Consumed::Blocked;
                     }
                 }
-                Err(refusal) => self.refuse(&refusal, options, output),
+                Err(refusal) => self.refuse_request(&refusal, options, output),
             },
             Ok(Some(Resource::Page)) => {
                 self.queue.push_reply(output, |out| monitoring::write_page(out, options));
@@ -158,14 +158,14 @@ impl HttpConnection {
                 let header = RequestHeader::new(Op::Report, self.queue.push(exchange));
                 Request::Report(kind).encode(&header, None, frames);
             }
-            Err(refusal) => self.refuse(&refusal, options, output),
+            Err(refusal) => self.refuse_request(&refusal, options, output),
         }
         self.is_closed |= is_last;
         Consumed::Bytes(message.consumed)
     }
 
     /// Appends the frame of a request; false if it must wait for another one with the same key.
-    fn start(
+    fn start_request(
         &mut self,
         call: &Call<'_>,
         options: ResponseOptions<'static>,
@@ -204,7 +204,7 @@ impl HttpConnection {
         true
     }
 
-    fn refuse(
+    fn refuse_request(
         &mut self,
         refusal: &Refusal,
         options: ResponseOptions<'static>,
@@ -246,8 +246,9 @@ impl HttpConnection {
                 _ => write_response(out, reply, exchange.options()),
             });
         };
-        listing.keys.add(&page);
-        listing.remaining = listing.remaining.saturating_sub(page.len() as u32); // a page has few keys
+        listing.keys.add_page(&page);
+        // The cast is safe: a page has few keys.
+        listing.remaining = listing.remaining.saturating_sub(page.len() as u32);
         let cursor = page.cursor();
         if !cursor.is_empty() && listing.remaining > 0 && listing.keys.len() < MAX_LISTING_BYTES {
             let header = RequestHeader { request_id: id, ..listing.header };
@@ -266,6 +267,6 @@ impl HttpConnection {
 
     pub(super) fn on_timeout(&mut self, output: &mut Vec<u8>) {
         let text = "the rest of the request did not arrive in time";
-        self.refuse(&Refusal::fatal(408, text), ResponseOptions::default(), output);
+        self.refuse_request(&Refusal::fatal(408, text), ResponseOptions::default(), output);
     }
 }

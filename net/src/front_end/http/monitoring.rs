@@ -11,8 +11,8 @@ const PAGE: &str = include_str!("page.html");
 /// The page shows keys that any client can choose; it may load nothing from elsewhere.
 const PAGE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src \
                            'unsafe-inline'; connect-src 'self'; img-src data:";
-const TEXT: &str = "text/plain; charset=utf-8";
-const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
+const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Resource {
@@ -20,8 +20,8 @@ pub(super) enum Resource {
     Report(ReportKind),
 }
 
-/// `None` if the request is for another resource.
-pub(super) fn decode(head: &Head<'_>) -> Result<Option<Resource>, Refusal> {
+/// The monitoring resource that a request addresses; `None` for any other resource.
+pub(super) fn decode_resource(head: &Head<'_>) -> Result<Option<Resource>, Refusal> {
     if head.target.starts_with("/kv/") {
         return Ok(None);
     }
@@ -56,10 +56,12 @@ pub(super) fn write_report(
     options: ResponseOptions<'_>,
 ) {
     let (status, content_type) = match kind {
-        ReportKind::Liveness | ReportKind::Readiness if report == HEALTHY.as_bytes() => (200, TEXT),
-        ReportKind::Liveness | ReportKind::Readiness => (503, TEXT),
+        ReportKind::Liveness | ReportKind::Readiness if report == HEALTHY.as_bytes() => {
+            (200, TEXT_CONTENT_TYPE)
+        }
+        ReportKind::Liveness | ReportKind::Readiness => (503, TEXT_CONTENT_TYPE),
         ReportKind::Status => (200, JSON),
-        ReportKind::Metrics => (200, PROMETHEUS),
+        ReportKind::Metrics => (200, PROMETHEUS_CONTENT_TYPE),
     };
     let mut response = ResponseWriter::start(out, status, content_type, options);
     response.header("Cache-Control").extend_from_slice(b"no-store");

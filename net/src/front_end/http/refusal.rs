@@ -1,4 +1,4 @@
-//! Requests that are answered without a node's help, and the status of a node's errors.
+//! Requests that the front end refuses itself, and the HTTP status of a node's errors.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,7 @@ use crate::ErrorCode;
 pub(super) struct Refusal {
     pub(super) status: u16,
     pub(super) text: Cow<'static, str>,
-    /// Methods of the resource, if it has not the one that was used.
+    /// Value of the `Allow` header in a 405 response.
     pub(super) allow: Option<&'static str>,
     /// The next request cannot be found or is not wanted: the connection closes.
     pub(super) is_fatal: bool,
@@ -31,11 +31,11 @@ impl Refusal {
 
     /// The body exceeds the limit. It is not read, so the connection closes.
     pub(super) fn body(limit: usize) -> Self {
-        Refusal::fatal(413, format!("the body exceeds {limit} bytes"))
+        Refusal::fatal(413, format!("the body exceeds {limit} bytes: send a smaller value"))
     }
 }
 
-/// 404 is not among these: it always means that the key has no value.
+/// The HTTP status of an error. Never 404, which always means that the key has no value.
 pub(super) fn status_of(code: ErrorCode) -> u16 {
     match code {
         ErrorCode::KeyTooLarge | ErrorCode::ValueTooLarge | ErrorCode::FrameTooLarge => 413,

@@ -1,4 +1,4 @@
-//! From an HTTP request to the typed request of the binary protocol.
+//! Decodes an HTTP request into a typed request of the binary protocol.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -18,15 +18,15 @@ use crate::limits::{Limits, MAX_LIST_PAGE_ENTRIES};
 use crate::{Durability, Op, QuorumMode, RequestFlags, RequestHeader};
 
 const DEFAULT_LIST_LIMIT: u32 = 1000;
-const RAW: &str = "application/octet-stream";
-const RESOURCES: &str = "no such resource: use /kv/{key}, /kv?prefix=, /ks/{keyspace}/kv/{key}, \
+const RAW_CONTENT_TYPE: &str = "application/octet-stream";
+const UNKNOWN_RESOURCE_ERROR: &str = "no such resource: use /kv/{key}, /kv?prefix=, /ks/{keyspace}/kv/{key}, \
                          /status, /metrics, /livez or /readyz";
 
 /// A request for the node, with its decoded fields.
 #[derive(Debug, Clone)]
 pub(super) struct Call<'a> {
     pub(super) header: RequestHeader,
-    /// Of a write that the client may repeat.
+    /// Idempotency token, derived from the `Idempotency-Key` header.
     pub(super) token: Option<Token>,
     pub(super) action: Action<'a>,
     /// The value travels as the body and the causal context as a header.
@@ -75,7 +75,7 @@ struct JsonBody<'a> {
     context: Option<String>,
 }
 
-/// `now`: microseconds since the Unix epoch.
+/// Decodes a request for a key or a listing. `now` is in microseconds since the Unix epoch.
 pub(super) fn decode<'a>(
     message: &Message<'a>,
     limits: &Limits,
@@ -98,17 +98,17 @@ pub(super) fn decode<'a>(
                 return Err(Refusal::new(400, text));
             }
             Some(key) => Some(decode_key(key, limits)?),
-            None => return Err(Refusal::new(400, RESOURCES)),
+            None => return Err(Refusal::new(400, UNKNOWN_RESOURCE_ERROR)),
         },
-        None => return Err(Refusal::new(400, RESOURCES)),
+        None => return Err(Refusal::new(400, UNKNOWN_RESOURCE_ERROR)),
     };
     let (action, is_raw) = match (head.method, key) {
-        ("GET" | "HEAD", Some(key)) => (Action::Get { key }, accepts_raw(head)),
+        ("GET" | "HEAD", Some(key)) => (Action::Get { key }, is_raw_accepted(head)),
         ("GET" | "HEAD", None) => (decode_list(query, limits)?, false),
         ("PUT", Some(key)) => decode_put(message, key, limits)?,
         ("DELETE", Some(key)) => {
             let context = decode_json_context(message)?;
-            (Action::Delete { key, context }, accepts_raw(head))
+            (Action::Delete { key, context }, is_raw_accepted(head))
         }
         (_, Some(_)) => return Err(Refusal::method("GET, HEAD, PUT, DELETE")),
         (_, None) => return Err(Refusal::method("GET, HEAD")),
@@ -131,10 +131,10 @@ pub(super) fn decode<'a>(
     }
     // An explanation is a field of the JSON body.
     let is_raw = is_raw && !header.flags.contains(RequestFlags::EXPLAIN);
-    Ok(Call { header, token: head.get(Field::IdempotencyKey).map(token_of), action, is_raw })
+    Ok(Call { header, token: head.get(Field::IdempotencyKey).map(derive_token), action, is_raw })
 }
 
-/// Path and query. Proxies may send a whole URL.
+/// Splits a request target into path and query. Proxies may send a whole URL.
 pub(super) fn split_target(target: &str) -> (&str, &str) {
     let path = match target.strip_prefix("http://") {
         Some(rest) => rest.find('/').map_or("/", |at| &rest[at..]),
@@ -211,11 +211,11 @@ fn decode_list(query: &str, limits: &Limits) -> Result<Action<'static>, Refusal>
     Ok(Action::List { prefix, cursor, limit })
 }
 
-fn accepts_raw(head: &Head<'_>) -> bool {
-    head.get(Field::Accept).is_some_and(|types| types.contains(RAW))
+fn is_raw_accepted(head: &Head<'_>) -> bool {
+    head.get(Field::Accept).is_some_and(|types| types.contains(RAW_CONTENT_TYPE))
 }
 
-/// Only these content types mean JSON; `curl --data` sends the last one if it is not told otherwise.
+/// Whether the body is JSON. Form encoding counts, because it is the default of `curl --data`.
 fn has_json_body(head: &Head<'_>) -> bool {
     let content_type = head.get(Field::ContentType).unwrap_or_default();
     let media_type = content_type.split(';').next().unwrap_or_default().trim();
@@ -287,7 +287,7 @@ fn parse_json(bytes: &[u8]) -> Result<JsonBody<'_>, Refusal> {
     serde_json::from_slice(bytes).map_err(|error| {
         let text = format!(
             "the body must be {{\"value\": \"text\", \"context\": \"...\"}}: {error}; to send a value \
-             as it is, use Content-Type: {RAW}"
+             as it is, use Content-Type: {RAW_CONTENT_TYPE}"
         );
         Refusal::new(400, text)
     })
@@ -344,7 +344,7 @@ fn decode_options(head: &Head<'_>, header: &mut RequestHeader) -> Result<(), Ref
     Ok(())
 }
 
-/// A number with its unit.
+/// Parses a number with a unit, such as `500ms` or `7d`.
 fn parse_duration(text: &str) -> Option<Duration> {
     let digits = text.find(|c: char| !c.is_ascii_digit())?;
     let number: u64 = text[..digits].parse().ok()?;
@@ -359,8 +359,8 @@ fn parse_duration(text: &str) -> Option<Duration> {
     number.checked_mul(unit).map(Duration::from_millis)
 }
 
-/// The same for each repetition of a request.
-fn token_of(idempotency_key: &str) -> Token {
+/// Hashes an idempotency key, so that every retry of a request has the same token.
+fn derive_token(idempotency_key: &str) -> Token {
     let mut token = Token::default();
     let (first, second) = token.split_at_mut(8);
     first.copy_from_slice(&key_hash(idempotency_key.as_bytes()).to_le_bytes());

@@ -1,4 +1,4 @@
-//! From a reply of the binary protocol to an HTTP response.
+//! Encodes a reply of the binary protocol as an HTTP response.
 
 use std::io::Write;
 
@@ -10,10 +10,10 @@ use crate::codec::{ErrorReply, GetReply, ListPage, PutReply};
 use crate::front_end::text::{encode_opaque, write_decimal, write_opaque};
 use crate::{ErrorCode, Op, ReplyFlags, ReplyFrame, Status};
 
-/// Digits reserved for the length of a body, which is known only after it.
+/// Digits reserved for `Content-Length`, which is known only once the body is written.
 const LENGTH_DIGITS: usize = 10;
 pub(super) const JSON: &str = "application/json";
-const RAW: &str = "application/octet-stream";
+const RAW_CONTENT_TYPE: &str = "application/octet-stream";
 
 /// What a response depends on besides the reply.
 #[derive(Debug, Clone, Copy, Default)]
@@ -115,7 +115,7 @@ pub(super) fn write_response(
         _ => None,
     };
     if written.is_none() {
-        // Both sides are this node.
+        // This node encoded the reply itself, so a decoding failure is a bug.
         let refusal = Refusal::new(500, "the reply could not be decoded; report this as a bug");
         write_refusal(out, &refusal, options);
     }
@@ -133,7 +133,7 @@ fn write_get(
     let (status, content_type) = match first {
         None => (404, JSON),
         Some(_) if !is_single => (300, JSON),
-        Some(_) if options.is_raw => (200, RAW),
+        Some(_) if options.is_raw => (200, RAW_CONTENT_TYPE),
         Some(_) => (200, JSON),
     };
     let mut response = ResponseWriter::start(out, status, content_type, options);
@@ -216,7 +216,7 @@ fn write_error_body(body: &mut Vec<u8>, text: &str) {
 pub(super) struct KeysJson(Vec<u8>);
 
 impl KeysJson {
-    pub(super) fn add(&mut self, page: &ListPage<'_>) {
+    pub(super) fn add_page(&mut self, page: &ListPage<'_>) {
         for entry in page.entries() {
             self.0.extend_from_slice(if self.0.is_empty() { b"{" } else { b",{" });
             write_bytes(&mut self.0, "key", entry.key);
@@ -228,7 +228,7 @@ impl KeysJson {
         self.0.len()
     }
 
-    /// `cursor`: where the listing continues; empty at its end.
+    /// Writes the response. `cursor` is where the listing continues; empty at its end.
     pub(super) fn write(&self, out: &mut Vec<u8>, cursor: &[u8], options: ResponseOptions<'_>) {
         ResponseWriter::start(out, 200, JSON, options).finish(|body| {
             body.extend_from_slice(b"{\"keys\":[");

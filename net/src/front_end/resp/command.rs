@@ -1,20 +1,20 @@
-//! From the arguments of a command to what the node has to do.
+//! Decodes the arguments of a Redis command into the operation that the node executes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use coronet_ring::Expiry;
 
-use super::table::{COMMANDS, CommandSpec, refusal};
+use super::table::{COMMANDS, CommandSpec, describe_refusal};
 use crate::Quorum;
 use crate::front_end::text::{decode_opaque, parse_quorum};
 
-/// Keys of one command. Each is a request of its own.
-const MAX_KEYS: usize = 16_384;
+/// Most keys of one command; each key becomes a separate request.
+const MAX_COMMAND_KEYS: usize = 16_384;
 const MAX_PATTERN_BYTES: usize = 1024;
 const DEFAULT_SCAN_COUNT: u32 = 10;
 const MAX_SCAN_COUNT: u32 = 10_000;
-const SYNTAX: &str = "ERR syntax error";
+const SYNTAX_ERROR: &str = "ERR syntax error";
 
 /// The arguments of a command, its name included, borrowed from the input.
 #[derive(Debug, Clone, Copy)]
@@ -28,12 +28,12 @@ impl<'a> Arguments<'a> {
         self.ranges.len()
     }
 
-    /// Empty if there are fewer.
+    /// The argument at `index`; empty if the command has no such argument.
     pub(super) fn get(&self, index: usize) -> &'a [u8] {
         self.ranges.get(index).and_then(|range| self.input.get(range.clone())).unwrap_or_default()
     }
 
-    /// In capitals, for names and options. Commands have short ones.
+    /// The first 32 bytes of an argument in upper case, to match command names and options.
     pub(super) fn word(&self, index: usize) -> String {
         let bytes = self.get(index);
         String::from_utf8_lossy(&bytes[..bytes.len().min(32)]).to_uppercase()
@@ -48,20 +48,20 @@ impl<'a> Arguments<'a> {
         number.ok_or_else(|| "ERR value is not an integer or out of range".to_owned())
     }
 
-    fn quorum(&self, index: usize) -> Result<Quorum, String> {
+    fn decode_quorum(&self, index: usize) -> Result<Quorum, String> {
         let text = std::str::from_utf8(self.get(index)).ok();
         let quorum = text.and_then(parse_quorum);
         quorum.ok_or_else(|| "ERR R and W must be one, quorum, all or a number".to_owned())
     }
 }
 
-/// What a client wants to know of a value.
+/// The property of a value that a read command returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadReply {
     Value,
     Length,
     Type,
-    /// In units of this many milliseconds.
+    /// The remaining lifetime, in units of this many milliseconds.
     TimeToLive(u64),
     /// All siblings with their causal context.
     Siblings,
@@ -70,7 +70,7 @@ pub(super) enum ReadReply {
 /// The expiry of a value that replaces another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NewExpiry {
-    /// That of the keyspace.
+    /// The keyspace's time to live applies.
     Default,
     Keep,
     At(Expiry),
@@ -87,7 +87,7 @@ pub(super) enum UpdateReply {
 /// Reads a key and writes it again, unless others have written it in between.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Update {
-    /// `None` keeps the value, and does nothing if there is none.
+    /// `None` rewrites the current value, and does nothing if there is none.
     pub(super) value: Option<Vec<u8>>,
     pub(super) expiry: NewExpiry,
     pub(super) reply: UpdateReply,
@@ -138,14 +138,16 @@ pub(super) enum Command<'a> {
         count: u32,
     },
     CountKeys,
-    /// Concerns only the connection.
+    /// A command that concerns only the connection.
     Session,
 }
 
 /// Decodes a command; the error is the text of the reply. `now`: milliseconds since the Unix epoch.
 pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> {
     let is_named = |spec: &&CommandSpec| args.get(0).eq_ignore_ascii_case(spec.name.as_bytes());
-    let Some(spec) = COMMANDS.iter().find(is_named) else { return Err(refusal(&args.word(0))) };
+    let Some(spec) = COMMANDS.iter().find(is_named) else {
+        return Err(describe_refusal(&args.word(0)));
+    };
     let name = spec.name;
     let read = |reply| Ok(Command::Read { key: args.get(1), reply, r: Quorum::DEFAULT });
     let wrong_count =
@@ -179,13 +181,13 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         "DEL" | "UNLINK" => {
             let mut seen = BTreeSet::new();
             let keys = args.from(1).filter(|key| seen.insert(*key)).collect();
-            many(keys, ManyKeys::Delete)
+            build_multi_key_command(keys, ManyKeys::Delete)
         }
-        "EXISTS" => many(args.from(1).collect(), ManyKeys::Count),
-        "MGET" => many(args.from(1).collect(), ManyKeys::Values),
+        "EXISTS" => build_multi_key_command(args.from(1).collect(), ManyKeys::Count),
+        "MGET" => build_multi_key_command(args.from(1).collect(), ManyKeys::Values),
         "MSET" if count % 2 == 0 => wrong_count(),
         "MSET" => {
-            // Of equal keys the last value counts.
+            // If a key is repeated, its last value wins.
             let mut seen = BTreeSet::new();
             let indexes = (1..args.len()).step_by(2).rev();
             let last = indexes.filter(|index| seen.insert(args.get(*index)));
@@ -199,7 +201,7 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
             (2, _) => read(ReadReply::Siblings),
             (4, "R") => {
                 let key = args.get(1);
-                let r = args.quorum(3)?;
+                let r = args.decode_quorum(3)?;
                 Ok(Command::Read { key, reply: ReadReply::Siblings, r })
             }
             _ => Err("ERR use CORONET.GET key [R one|quorum|all|N]".to_owned()),
@@ -209,16 +211,18 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
     }
 }
 
-fn many(keys: Vec<&[u8]>, kind: ManyKeys) -> Result<Command<'_>, String> {
+fn build_multi_key_command(keys: Vec<&[u8]>, kind: ManyKeys) -> Result<Command<'_>, String> {
     check_key_count(keys.len())?;
     Ok(Command::Many { keys, kind })
 }
 
 fn check_key_count(count: usize) -> Result<(), String> {
-    if count <= MAX_KEYS {
+    if count <= MAX_COMMAND_KEYS {
         return Ok(());
     }
-    Err(format!("ERR the command has {count} keys, the limit is {MAX_KEYS}: use several commands"))
+    Err(format!(
+        "ERR the command has {count} keys, the limit is {MAX_COMMAND_KEYS}: use several commands"
+    ))
 }
 
 fn invalid_expiry(args: Arguments<'_>) -> String {
@@ -250,7 +254,7 @@ fn decode_expire(args: Arguments<'_>, base: u64, unit: i64) -> Result<Command<'_
     Ok(Command::Update { key: args.get(1), update })
 }
 
-/// The expiry that an option such as `EX 10` asks for; `None` if it is another option.
+/// The expiry set by an option such as `EX 10`; `None` for any other option.
 fn decode_expiry(args: Arguments<'_>, at: usize, now: u64) -> Result<Option<Expiry>, String> {
     let (now, unit) = match args.word(at).as_str() {
         "EX" => (now, 1000),
@@ -260,7 +264,7 @@ fn decode_expiry(args: Arguments<'_>, at: usize, now: u64) -> Result<Option<Expi
         _ => return Ok(None),
     };
     if at + 1 >= args.len() {
-        return Err(SYNTAX.to_owned());
+        return Err(SYNTAX_ERROR.to_owned());
     }
     expiry_after(args, at + 1, now, unit).map(Some)
 }
@@ -287,7 +291,7 @@ fn decode_set<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> 
                      same time; read with CORONET.GET, then write with CORONET.PUT and the context"
                 ));
             }
-            _ => return Err(SYNTAX.to_owned()),
+            _ => return Err(SYNTAX_ERROR.to_owned()),
         }
         at += 1;
     }
@@ -309,8 +313,8 @@ fn decode_getex<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String
             return Ok(Command::Read { key, reply, r });
         }
         (3, "PERSIST") => Expiry::NEVER,
-        (4, _) => decode_expiry(args, 2, now)?.ok_or(SYNTAX)?,
-        _ => return Err(SYNTAX.to_owned()),
+        (4, _) => decode_expiry(args, 2, now)?.ok_or(SYNTAX_ERROR)?,
+        _ => return Err(SYNTAX_ERROR.to_owned()),
     };
     let expiry = NewExpiry::At(expiry);
     let reply = UpdateReply::OldValue;
@@ -323,21 +327,23 @@ fn decode_scan<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {
     let mut pattern = b"*".to_vec();
     let mut count = DEFAULT_SCAN_COUNT;
     if args.len() % 2 == 1 {
-        return Err(SYNTAX.to_owned());
+        return Err(SYNTAX_ERROR.to_owned());
     }
     for at in (2..args.len()).step_by(2) {
         match args.word(at).as_str() {
             "MATCH" if args.get(at + 1).len() > MAX_PATTERN_BYTES => {
-                return Err(format!("ERR the pattern exceeds {MAX_PATTERN_BYTES} bytes"));
+                return Err(format!(
+                    "ERR the pattern exceeds {MAX_PATTERN_BYTES} bytes: shorten it"
+                ));
             }
             "MATCH" => pattern = args.get(at + 1).to_vec(),
             "COUNT" => {
                 let number = u32::try_from(args.number(at + 1)?).ok().filter(|count| *count > 0);
-                count = number.ok_or(SYNTAX)?.min(MAX_SCAN_COUNT);
+                count = number.ok_or(SYNTAX_ERROR)?.min(MAX_SCAN_COUNT);
             }
             "TYPE" if args.word(at + 1) == "STRING" => {}
             "TYPE" => return Err("ERR all values are of type string".to_owned()),
-            _ => return Err(SYNTAX.to_owned()),
+            _ => return Err(SYNTAX_ERROR.to_owned()),
         }
     }
     Ok(Command::Scan { cursor, pattern, count })
@@ -358,7 +364,7 @@ fn decode_put<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {
                 context = decode_opaque(args.get(at + 1))
                     .ok_or("ERR invalid context: use one that CORONET.GET or PUT has returned")?;
             }
-            "W" => w = args.quorum(at + 1)?,
+            "W" => w = args.decode_quorum(at + 1)?,
             _ => return Err(usage.to_owned()),
         }
     }

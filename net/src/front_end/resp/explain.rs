@@ -4,8 +4,8 @@ use super::command::Arguments;
 use super::reply::Encoder;
 use crate::report::Explanation;
 
-/// The further requests of a command are not explained once the text has this length.
-const MAX_TEXT_BYTES: usize = 16 << 10;
+/// Once a command's explanation has this length, its remaining requests are omitted.
+const MAX_EXPLANATION_BYTES: usize = 16 << 10;
 
 /// The command to run, and whether it is to be explained.
 pub(super) fn strip_prefix(args: Arguments<'_>) -> (Arguments<'_>, bool) {
@@ -21,7 +21,7 @@ pub(super) struct Explanations(String);
 
 impl Explanations {
     pub(super) fn add(&mut self, body: &[u8]) {
-        if self.0.len() < MAX_TEXT_BYTES
+        if self.0.len() < MAX_EXPLANATION_BYTES
             && let Some(explanation) = Explanation::decode(body)
         {
             self.0.push_str(&format!("{explanation}\n"));
@@ -30,8 +30,8 @@ impl Explanations {
 
     /// Starts a pair with the lines of the text; the caller appends the reply of the command.
     pub(super) fn start_reply(&self, encoder: &mut Encoder<'_>) {
-        encoder.array(2);
-        encoder.array(self.0.lines().count());
-        self.0.lines().for_each(|line| encoder.bulk(line.as_bytes()));
+        encoder.write_array(2);
+        encoder.write_array(self.0.lines().count());
+        self.0.lines().for_each(|line| encoder.write_bulk(line.as_bytes()));
     }
 }

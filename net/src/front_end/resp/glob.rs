@@ -1,19 +1,21 @@
 //! Patterns of SCAN MATCH, as in Redis: `*`, `?`, `[a-z]`, `[^a]` and `\` before a literal.
 
 /// Whether the whole of `text` matches. Takes at most the product of both lengths in steps.
-pub(super) fn matches(pattern: &[u8], text: &[u8]) -> bool {
+pub(super) fn is_match(pattern: &[u8], text: &[u8]) -> bool {
     let mut p = 0;
     let mut t = 0;
-    // After the last star, and the text that it has swallowed.
+    // Backtracking point: the pattern position after the last star, and the end of its match.
     let mut star: Option<(usize, usize)> = None;
     while t < text.len() {
         if pattern.get(p) == Some(&b'*') {
             star = Some((p + 1, t));
             p += 1;
         } else if let Some(next) = match_one(&pattern[p..], text[t]) {
-            (p, t) = (p + next, t + 1);
+            p += next;
+            t += 1;
         } else if let Some((after, swallowed)) = star {
-            (p, t) = (after, swallowed + 1);
+            p = after;
+            t = swallowed + 1;
             star = Some((after, swallowed + 1));
         } else {
             return false;
@@ -86,8 +88,8 @@ mod tests {
             ("[a", "a", "b"),
             ("", "", "a"),
         ] {
-            assert!(matches(pattern.as_bytes(), yes.as_bytes()), "{pattern} {yes}");
-            assert!(!matches(pattern.as_bytes(), no.as_bytes()), "{pattern} {no}");
+            assert!(is_match(pattern.as_bytes(), yes.as_bytes()), "{pattern} {yes}");
+            assert!(!is_match(pattern.as_bytes(), no.as_bytes()), "{pattern} {no}");
         }
         assert_eq!(literal_prefix(b"user:4?*"), b"user:4");
     }
@@ -95,6 +97,6 @@ mod tests {
     #[test]
     fn many_stars_take_polynomial_time() {
         let pattern = "a*".repeat(500) + "b";
-        assert!(!matches(pattern.as_bytes(), &[b'a'; 5_000]));
+        assert!(!is_match(pattern.as_bytes(), &[b'a'; 5_000]));
     }
 }

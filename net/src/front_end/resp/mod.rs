@@ -1,8 +1,8 @@
 //! RESP2 and RESP3, the protocols of Redis: `docs/REDIS.md` lists the commands.
 //!
-//! [`parse`] cuts commands from the stream, [`command`] decodes them, [`session`] answers those that
-//! concern only the connection. The others become a [`task`] of one or more requests of the binary
-//! protocol, whose replies [`reply`] encodes.
+//! [`parse`] cuts commands from the stream, [`command`] decodes them, [`session`] handles those
+//! that concern only the connection. The others become a [`task`] of one or more requests of the
+//! binary protocol, whose replies [`reply`] encodes.
 
 mod command;
 mod explain;
@@ -30,12 +30,12 @@ use scan::{KeyCount, Scan};
 use session::Session;
 use task::{ManyTask, Task, UpdateTask};
 
-/// The requests of a command have consecutive ids, which leave room for this number.
-const MAX_REQUESTS: u64 = 1 << 16;
-/// Names, lengths and options of a command besides its values.
+/// Each command reserves this many consecutive request ids.
+const MAX_COMMAND_REQUESTS: u64 = 1 << 16;
+/// Bytes that a command may have besides its values: names, lengths and options.
 const COMMAND_OVERHEAD_BYTES: usize = 1 << 20;
 
-/// One connection.
+/// The RESP state of one client connection.
 #[derive(Debug)]
 pub(super) struct RespConnection {
     limits: Limits,
@@ -46,7 +46,7 @@ pub(super) struct RespConnection {
     keys: KeysInUse,
     tokens: TokenSource,
     session: Session,
-    /// Of the commands in progress.
+    /// Bytes of values buffered by the commands in progress.
     collected_bytes: usize,
     is_closed: bool,
 }
@@ -55,12 +55,12 @@ pub(super) struct RespConnection {
 struct Pending {
     task: Task,
     is_resp3: bool,
-    /// Of the keys in use.
+    /// The command's entries in [`KeysInUse`], removed when it completes.
     key_hashes: KeyHashes,
     explanations: Option<Box<Explanations>>,
 }
 
-/// Allocates only for commands with several keys.
+/// The key hashes of a command. Allocates only for commands with several keys.
 #[derive(Debug, Default)]
 struct KeyHashes {
     first: Option<u64>,
@@ -125,7 +125,7 @@ impl RespConnection {
             Ok(Some(length)) => length,
             Ok(None) => return Consumed::Incomplete,
             Err(error) => {
-                self.refuse(&format!("ERR Protocol error: {error}"), output);
+                self.refuse_command(&format!("ERR Protocol error: {error}"), output);
                 self.is_closed = true;
                 return Consumed::Bytes(input.len());
             }
@@ -135,13 +135,13 @@ impl RespConnection {
         }
         let parser = std::mem::take(&mut self.parser);
         let arguments = Arguments { input, ranges: parser.arguments() };
-        let is_started = self.execute(arguments, context, frames, output);
+        let is_started = self.execute_command(arguments, context, frames, output);
         self.parser = parser;
         if is_started { Consumed::Bytes(length) } else { Consumed::Blocked }
     }
 
-    /// Starts or answers a command; false if it must wait for another one with the same key.
-    fn execute(
+    /// Starts or completes a command; false if it must wait for another one with the same key.
+    fn execute_command(
         &mut self,
         args: Arguments<'_>,
         context: ReadContext,
@@ -151,14 +151,14 @@ impl RespConnection {
         let name = args.get(0);
         if name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:") {
             // A web page makes a browser send HTTP here, with commands in the body.
-            self.refuse("ERR this is not an HTTP port", output);
+            self.refuse_command("ERR this is not an HTTP port", output);
             self.is_closed = true;
             return true;
         }
         let (args, is_explained) = explain::strip_prefix(args);
         let command = match command::decode(args, context.now / 1000) {
             Ok(Command::Session) if is_explained => {
-                self.refuse(
+                self.refuse_command(
                     "ERR CORONET.EXPLAIN takes a command that reads or writes keys",
                     output,
                 );
@@ -172,12 +172,12 @@ impl RespConnection {
             }
             Ok(command) => command,
             Err(error) => {
-                self.refuse(&error, output);
+                self.refuse_command(&error, output);
                 return true;
             }
         };
         if let Err(error) = self.check_sizes(&command) {
-            self.refuse(&error, output);
+            self.refuse_command(&error, output);
             return true;
         }
         let key_hashes = KeyHashes::of(&command);
@@ -187,8 +187,8 @@ impl RespConnection {
         if key_hashes.iter().any(has_conflict) {
             return false;
         }
-        let Some(task) = self.start(command, is_explained, context.now, frames) else {
-            self.refuse("ERR invalid cursor", output);
+        let Some(task) = self.start_task(command, is_explained, context.now, frames) else {
+            self.refuse_command("ERR invalid cursor", output);
             return true;
         };
         key_hashes.iter().for_each(|hash| self.keys.add(*hash, key_use));
@@ -203,7 +203,7 @@ impl RespConnection {
     }
 
     /// Appends the first requests of a command; `None` for a SCAN with an invalid cursor.
-    fn start(
+    fn start_task(
         &mut self,
         command: Command<'_>,
         is_explained: bool,
@@ -211,7 +211,7 @@ impl RespConnection {
         frames: &mut Vec<u8>,
     ) -> Option<Task> {
         let mut requests = Requests { frames, tokens: &mut self.tokens, now, is_explained };
-        let first_id = self.queue.next_id() * MAX_REQUESTS;
+        let first_id = self.queue.next_id() * MAX_COMMAND_REQUESTS;
         let task = match command {
             Command::Read { key, reply, r } => {
                 requests.read(first_id, key, r, reply == command::ReadReply::Siblings);
@@ -246,7 +246,7 @@ impl RespConnection {
             }
             Command::Scan { cursor, pattern, count } => {
                 let scan = Scan::new(cursor, pattern, count, self.partitions)?;
-                scan.start(first_id, &mut requests);
+                scan.request_first_page(first_id, &mut requests);
                 Task::Scan(Box::new(scan))
             }
             Command::CountKeys => {
@@ -259,7 +259,7 @@ impl RespConnection {
         Some(task)
     }
 
-    /// The node would close the connection after a frame that is too long.
+    /// Checks key and value sizes early: the node closes a connection after an oversized frame.
     fn check_sizes(&self, command: &Command<'_>) -> Result<(), String> {
         let max_key = self.limits.max_key as usize;
         let max_value = self.limits.max_value as usize;
@@ -279,9 +279,9 @@ impl RespConnection {
         result
     }
 
-    fn refuse(&mut self, text: &str, output: &mut Vec<u8>) {
+    fn refuse_command(&mut self, text: &str, output: &mut Vec<u8>) {
         let is_resp3 = self.session.is_resp3;
-        self.queue.push_reply(output, |out| Encoder { out, is_resp3 }.error(text));
+        self.queue.push_reply(output, |out| Encoder { out, is_resp3 }.write_error(text));
     }
 
     pub(super) fn on_reply(
@@ -292,8 +292,8 @@ impl RespConnection {
         output: &mut Vec<u8>,
     ) {
         let id = reply.header.request_id;
-        let entry = id / MAX_REQUESTS;
-        let part = (id % MAX_REQUESTS) as usize;
+        let entry = id / MAX_COMMAND_REQUESTS;
+        let part = (id % MAX_COMMAND_REQUESTS) as usize;
         let Some(pending) = self.queue.get_mut(entry) else { return };
         if reply.header.flags.contains(ReplyFlags::EXPLANATION) {
             return pending.explanations.iter_mut().for_each(|all| all.add(reply.body));
@@ -319,7 +319,7 @@ impl RespConnection {
     }
 
     pub(super) fn on_timeout(&mut self, output: &mut Vec<u8>) {
-        self.refuse("ERR the rest of the command did not arrive in time", output);
+        self.refuse_command("ERR the rest of the command did not arrive in time", output);
         self.is_closed = true;
     }
 }
@@ -337,7 +337,7 @@ impl Command<'_> {
         }
     }
 
-    /// The same for all keys of the command.
+    /// How the command uses each of its keys.
     fn key_use(&self) -> KeyUse {
         match self {
             Command::Write { .. } | Command::Put { .. } | Command::WriteMany(_) => KeyUse::Write,

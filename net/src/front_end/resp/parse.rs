@@ -20,16 +20,16 @@ pub(super) struct CommandParser {
     arguments: Vec<Range<usize>>,
     /// Arguments still to come; `None` before the length of the array is known.
     remaining: Option<usize>,
-    /// End of what is parsed.
+    /// Offset of the first unparsed byte.
     at: usize,
-    /// End of what was searched for the end of a line.
+    /// Offset at which the search for a line ending continues.
     searched: usize,
 }
 
 impl CommandParser {
     /// Parses the first command of `input`. Returns its length, and its arguments in
-    /// [`Self::arguments`], which is empty for an empty line. Until a command is complete, the next call
-    /// must pass the same bytes and more.
+    /// [`Self::arguments`], which is empty for an empty line. Until a command is complete, the next
+    /// call must pass the same bytes and more.
     ///
     /// # Errors
     /// The next command cannot be found: the connection must be closed.
@@ -50,7 +50,7 @@ impl CommandParser {
                 }
                 _ => {
                     split_line(input, line, &mut self.arguments)?;
-                    return Ok(Some(self.finish()));
+                    return Ok(Some(self.finish_command()));
                 }
             }
         }
@@ -72,17 +72,19 @@ impl CommandParser {
             })?;
             let end = self.at + length;
             if end > limits.command {
-                return Err(format!("the command exceeds {} bytes", limits.command));
+                return Err(format!("the command exceeds {} bytes: split it", limits.command));
             }
             if input.len() < end + 2 {
-                (self.at, self.searched) = (at, searched);
+                self.at = at;
+                self.searched = searched;
                 return Ok(None);
             }
             self.arguments.push(self.at..end);
-            (self.at, self.searched) = (end + 2, end + 2);
+            self.at = end + 2;
+            self.searched = self.at;
             self.remaining = Some(remaining - 1);
         }
-        Ok(Some(self.finish()))
+        Ok(Some(self.finish_command()))
     }
 
     /// The arguments of a complete command: positions in its input.
@@ -90,9 +92,11 @@ impl CommandParser {
         &self.arguments
     }
 
-    fn finish(&mut self) -> usize {
+    fn finish_command(&mut self) -> usize {
         let length = self.at;
-        (self.remaining, self.at, self.searched) = (None, 0, 0);
+        self.remaining = None;
+        self.at = 0;
+        self.searched = 0;
         length
     }
 
@@ -111,7 +115,8 @@ impl CommandParser {
         if end - start > MAX_LINE_BYTES {
             return Err("too big inline request or length".to_owned());
         }
-        (self.at, self.searched) = (end + 1, end + 1);
+        self.at = end + 1;
+        self.searched = self.at;
         let has_return = input[start..end].last() == Some(&b'\r');
         Ok(Some(start..end - usize::from(has_return)))
     }
@@ -119,7 +124,7 @@ impl CommandParser {
 
 fn parse_length(digits: &[u8]) -> Option<i64> {
     match digits {
-        // Most lengths of commands, names and keys.
+        // Fast path: most lengths of commands, names and keys have one or two digits.
         [ones @ b'0'..=b'9'] => Some(i64::from(ones - b'0')),
         [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => {
             Some(i64::from((tens - b'0') * 10 + (ones - b'0')))

@@ -14,23 +14,23 @@ pub(super) struct Encoder<'a> {
 
 // Writing to a `Vec` cannot fail.
 impl Encoder<'_> {
-    pub(super) fn simple(&mut self, text: &str) {
+    pub(super) fn write_simple(&mut self, text: &str) {
         let _ = write!(self.out, "+{text}\r\n");
     }
 
     /// `text` begins with the kind of the error in capitals.
-    pub(super) fn error(&mut self, text: &str) {
+    pub(super) fn write_error(&mut self, text: &str) {
         self.out.push(b'-');
         // A line break would end the reply.
         self.out.extend(text.bytes().map(|byte| if byte.is_ascii_control() { b' ' } else { byte }));
         self.out.extend_from_slice(b"\r\n");
     }
 
-    pub(super) fn integer(&mut self, number: i64) {
+    pub(super) fn write_integer(&mut self, number: i64) {
         let _ = write!(self.out, ":{number}\r\n");
     }
 
-    pub(super) fn bulk(&mut self, bytes: &[u8]) {
+    pub(super) fn write_bulk(&mut self, bytes: &[u8]) {
         self.out.push(b'$');
         write_decimal(self.out, bytes.len());
         self.out.extend_from_slice(b"\r\n");
@@ -38,28 +38,28 @@ impl Encoder<'_> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    pub(super) fn null(&mut self) {
+    pub(super) fn write_null(&mut self) {
         self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"$-1\r\n" });
     }
 
-    pub(super) fn optional(&mut self, bytes: Option<&[u8]>) {
+    pub(super) fn write_optional(&mut self, bytes: Option<&[u8]>) {
         match bytes {
-            Some(bytes) => self.bulk(bytes),
-            None => self.null(),
+            Some(bytes) => self.write_bulk(bytes),
+            None => self.write_null(),
         }
     }
 
-    /// The caller appends `len` values.
-    pub(super) fn array(&mut self, len: usize) {
+    /// Starts an array; the caller appends `len` values.
+    pub(super) fn write_array(&mut self, len: usize) {
         let _ = write!(self.out, "*{len}\r\n");
     }
 
-    /// The caller appends `len` keys, each followed by its value.
-    pub(super) fn map(&mut self, len: usize) {
+    /// Starts a map; the caller appends `len` keys, each followed by its value.
+    pub(super) fn write_map(&mut self, len: usize) {
         if self.is_resp3 {
             let _ = write!(self.out, "%{len}\r\n");
         } else {
-            self.array(2 * len);
+            self.write_array(2 * len);
         }
     }
 }
@@ -73,11 +73,11 @@ mod tests {
         let encode = |is_resp3| {
             let mut out = Vec::new();
             let mut encoder = Encoder { out: &mut out, is_resp3 };
-            encoder.map(1);
-            encoder.bulk(b"a\r\n");
-            encoder.null();
-            encoder.error("ERR two\r\nlines");
-            encoder.integer(-1);
+            encoder.write_map(1);
+            encoder.write_bulk(b"a\r\n");
+            encoder.write_null();
+            encoder.write_error("ERR two\r\nlines");
+            encoder.write_integer(-1);
             String::from_utf8(out).unwrap()
         };
         assert_eq!(encode(true), "%1\r\n$3\r\na\r\n\r\n_\r\n-ERR two  lines\r\n:-1\r\n");

@@ -1,4 +1,4 @@
-//! Requests for the node, in the order in which a command needs them.
+//! Encodes the binary-protocol requests of Redis commands.
 
 use coronet_ring::Expiry;
 
@@ -35,14 +35,18 @@ impl Requests<'_> {
     }
 
     pub(super) fn delete(&mut self, id: u64, key: &[u8]) {
-        self.write(id, &Request::Delete(DeleteBody { key, context: &[] }), WriteOptions::default());
+        self.send_write(
+            id,
+            &Request::Delete(DeleteBody { key, context: &[] }),
+            WriteOptions::default(),
+        );
     }
 
     pub(super) fn put(&mut self, id: u64, put: PutBody<'_>, options: WriteOptions) {
-        self.write(id, &Request::Put(put), options);
+        self.send_write(id, &Request::Put(put), options);
     }
 
-    fn write(&mut self, id: u64, request: &Request<'_>, options: WriteOptions) {
+    fn send_write(&mut self, id: u64, request: &Request<'_>, options: WriteOptions) {
         let mut header = self.header(request.op(), id);
         header.w = options.w;
         header.expiry = options.expiry;
@@ -57,7 +61,7 @@ impl Requests<'_> {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct WriteOptions {
     pub(super) w: Quorum,
-    /// `None`: that of the keyspace.
+    /// `None` applies the keyspace's time to live.
     pub(super) expiry: Option<Expiry>,
     /// Refuse the write if others have written the key since the context was read.
     pub(super) if_unchanged: bool,

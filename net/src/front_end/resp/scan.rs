@@ -1,9 +1,10 @@
 //! SCAN and DBSIZE: walks through the keys of all partitions.
 //!
-//! Redis clients expect a cursor of 64 bits, which has no room for a key. So a reply ends with a whole
-//! partition, and the cursor names the next one. A partition that continues after [`MAX_REPLY_KEYS`] keys
-//! is walked 256 times: each reply has the keys whose hash ends with one byte. Either way a key that
-//! exists during the whole scan is returned, and the node keeps no state.
+//! Redis clients expect a cursor of 64 bits, which has no room for a key. So a reply ends with a
+//! whole partition, and the cursor names the next one. A partition that continues after
+//! [`MAX_REPLY_KEYS`] keys is walked 256 times: each reply has the keys whose hash ends with one
+//! byte. Either way a key that exists during the whole scan is returned, and the node stores no
+//! state.
 
 use coronet_ring::{KeyspaceId, PartitionId, key_hash};
 
@@ -15,7 +16,7 @@ use crate::codec::{Cursor, ListBody, ListPage, Request};
 /// Most keys of one reply, unless a slice of a partition has more.
 const MAX_REPLY_KEYS: usize = 10_000;
 const MAX_PAGE_KEYS: u32 = 10_000;
-const SLICES: u16 = 256;
+const SLICES_PER_PARTITION: u16 = 256;
 /// DBSIZE counts up to this number and estimates the rest.
 const MAX_COUNTED_KEYS: u64 = 100_000;
 
@@ -34,10 +35,10 @@ impl Position {
         let partition = cursor >> 16;
         let slice = (cursor & 0xffff) as u16;
         let partition = u32::try_from(partition).ok().filter(|number| *number < partitions)?;
-        (slice <= SLICES).then_some(Position { partition, slice })
+        (slice <= SLICES_PER_PARTITION).then_some(Position { partition, slice })
     }
 
-    /// 0, which also starts a scan, at the end.
+    /// The cursor for the client; 0 at the end of the scan.
     fn to_cursor(self, partitions: u32) -> u64 {
         if self.partition >= partitions {
             return 0;
@@ -47,22 +48,21 @@ impl Position {
 
     fn next(self) -> Self {
         match self.slice {
-            slice @ 1..SLICES => Position { slice: slice + 1, ..self },
+            slice @ 1..SLICES_PER_PARTITION => Position { slice: slice + 1, ..self },
             _ => Position { partition: self.partition + 1, slice: 0 },
         }
     }
 
-    fn has(self, hash: u64) -> bool {
+    fn has_hash(self, hash: u64) -> bool {
         self.slice == 0 || hash & 0xff == u64::from(self.slice - 1)
     }
 }
 
-/// A key that was listed.
 #[derive(Debug)]
 struct ListedKey {
     partition: u32,
     hash: u64,
-    /// `None` if it does not match the pattern.
+    /// `None` if the key does not match the pattern.
     key: Option<Vec<u8>>,
 }
 
@@ -87,11 +87,11 @@ impl Scan {
         Some(Scan { partitions, start, pattern, count, keys, next: None })
     }
 
-    /// Requests the first page.
-    pub(super) fn start(&self, id: u64, requests: &mut Requests<'_>) {
+    pub(super) fn request_first_page(&self, id: u64, requests: &mut Requests<'_>) {
         let mut cursor = Vec::new();
         if self.start != Position::START {
-            let partition = PartitionId(self.start.partition as u16); // below the number of partitions
+            // The cast is safe: there are at most 2^15 partitions.
+            let partition = PartitionId(self.start.partition as u16);
             Cursor { partition, last_key: &[] }.encode(
                 KeyspaceId::DEFAULT,
                 self.prefix(),
@@ -107,7 +107,7 @@ impl Scan {
     }
 
     fn request_page(&self, id: u64, cursor: &[u8], requests: &mut Requests<'_>) {
-        // One more than wanted shows that a partition is complete. Pages grow with the partition.
+        // One extra key shows whether a partition is complete. Pages grow with the partition.
         let page_limit = match self.start.slice {
             0 => (self.count.max(self.keys.len()) as u32 + 1).min(MAX_PAGE_KEYS),
             _ => MAX_PAGE_KEYS,
@@ -125,8 +125,8 @@ impl Scan {
     ) -> bool {
         for entry in page.entries() {
             let hash = key_hash(entry.key);
-            if self.start.has(hash) {
-                let key = glob::matches(&self.pattern, entry.key).then(|| entry.key.to_vec());
+            if self.start.has_hash(hash) {
+                let key = glob::is_match(&self.pattern, entry.key).then(|| entry.key.to_vec());
                 let partition = partition_of(hash, self.partitions);
                 self.keys.push(ListedKey { partition, hash, key });
             }
@@ -166,16 +166,16 @@ impl Scan {
             return Some(Position { partition: reached, slice: 0 });
         }
         self.start = Position { partition: reached, slice: 1 };
-        self.keys.retain(|key| self.start.has(key.hash));
+        self.keys.retain(|key| self.start.has_hash(key.hash));
         None
     }
 
     pub(super) fn write(&self, encoder: &mut Encoder<'_>) {
         let cursor = self.next.map_or(0, |next| next.to_cursor(self.partitions));
-        encoder.array(2);
-        encoder.bulk(cursor.to_string().as_bytes());
-        encoder.array(self.keys.iter().filter(|key| key.key.is_some()).count());
-        self.keys.iter().filter_map(|key| key.key.as_ref()).for_each(|key| encoder.bulk(key));
+        encoder.write_array(2);
+        encoder.write_bulk(cursor.to_string().as_bytes());
+        encoder.write_array(self.keys.iter().filter(|key| key.key.is_some()).count());
+        self.keys.iter().filter_map(|key| key.key.as_ref()).for_each(|key| encoder.write_bulk(key));
     }
 }
 
@@ -184,7 +184,7 @@ fn partition_of(hash: u64, partitions: u32) -> u32 {
     ((u128::from(hash) * u128::from(partitions)) >> 64) as u32 // less than `partitions`
 }
 
-/// DBSIZE. Keys are spread evenly over the partitions, so the first ones tell about the rest.
+/// DBSIZE. Keys are spread evenly, so the count of the first partitions can be extrapolated.
 #[derive(Debug)]
 pub(super) struct KeyCount {
     partitions: u32,
@@ -224,6 +224,6 @@ impl KeyCount {
     }
 
     pub(super) fn write(&self, encoder: &mut Encoder<'_>) {
-        encoder.integer(i64::try_from(self.counted).unwrap_or(i64::MAX));
+        encoder.write_integer(i64::try_from(self.counted).unwrap_or(i64::MAX));
     }
 }

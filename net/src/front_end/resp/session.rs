@@ -1,16 +1,15 @@
-//! Commands that concern only the connection: greetings, names, and what clients ask about a server
-//! before they use it.
+//! Commands that concern only the connection: handshake, client name and server information.
 
 use super::command::Arguments;
 use super::glob;
 use super::reply::Encoder;
 use super::table::{COMMANDS, CommandSpec};
 
-/// The version of Redis whose commands these are; clients choose their features by it.
+/// The Redis version reported to clients, which choose their features by it.
 const REDIS_VERSION: &str = "7.2.0";
 const MAX_NAME_BYTES: usize = 255;
 
-/// What a client has told about itself.
+/// The settings that a client has chosen for its connection.
 #[derive(Debug, Default)]
 pub(super) struct Session {
     /// Unique per node.
@@ -18,7 +17,7 @@ pub(super) struct Session {
     /// The client has chosen RESP3.
     pub(super) is_resp3: bool,
     name: Vec<u8>,
-    /// The client ends the connection.
+    /// The client has sent QUIT.
     pub(super) has_quit: bool,
 }
 
@@ -30,37 +29,40 @@ impl Session {
     /// Appends the reply to a command without keys.
     pub(super) fn reply(&mut self, args: Arguments<'_>, out: &mut Vec<u8>) {
         if args.word(0) == "HELLO" {
-            // The reply is in the protocol that it agrees on.
-            if let Err(error) = self.greet(args) {
-                return self.encoder(out).error(&error);
+            // The reply already uses the negotiated protocol.
+            if let Err(error) = self.apply_hello(args) {
+                return self.encoder(out).write_error(&error);
             }
         }
         let mut encoder = self.encoder(out);
         match (args.word(0).as_str(), args.word(1).as_str()) {
-            ("HELLO", _) => write_greeting(&mut encoder, self.client_id),
-            ("PING", _) if args.len() == 1 => encoder.simple("PONG"),
+            ("HELLO", _) => write_hello_reply(&mut encoder, self.client_id),
+            ("PING", _) if args.len() == 1 => encoder.write_simple("PONG"),
             ("PING", _) if args.len() > 2 => {
-                encoder.error("ERR wrong number of arguments for 'ping' command");
+                encoder.write_error("ERR wrong number of arguments for 'ping' command");
             }
-            ("PING" | "ECHO", _) => encoder.bulk(args.get(1)),
-            ("SELECT", "0") => encoder.simple("OK"),
-            ("SELECT", _) => encoder.error("ERR DB index is out of range: there is only 0"),
-            ("AUTH", _) => encoder.error("ERR there are no passwords: connect without AUTH"),
+            ("PING" | "ECHO", _) => encoder.write_bulk(args.get(1)),
+            ("SELECT", "0") => encoder.write_simple("OK"),
+            ("SELECT", _) => encoder.write_error("ERR DB index is out of range: there is only 0"),
+            ("AUTH", _) => encoder.write_error("ERR there are no passwords: connect without AUTH"),
             ("QUIT", _) => {
-                encoder.simple("OK");
+                encoder.write_simple("OK");
                 self.has_quit = true;
             }
             ("RESET", _) => {
-                (self.is_resp3, self.name) = (false, Vec::new());
-                self.encoder(out).simple("RESET");
+                self.is_resp3 = false;
+                self.name = Vec::new();
+                self.encoder(out).write_simple("RESET");
             }
-            ("INFO", _) => encoder.bulk(info().as_bytes()),
+            ("INFO", _) => encoder.write_bulk(format_info().as_bytes()),
             ("CONFIG", "GET") => write_config(&mut encoder, args),
             ("CONFIG", _) => {
-                encoder.error("ERR CONFIG SET is not supported: change the settings of coronetd");
+                encoder.write_error(
+                    "ERR CONFIG SET is not supported: change the settings of coronetd",
+                );
             }
-            ("COMMAND", "COUNT") => encoder.integer(COMMANDS.len() as i64), // some dozens
-            ("COMMAND", "DOCS") => encoder.map(0),
+            ("COMMAND", "COUNT") => encoder.write_integer(COMMANDS.len() as i64), // some dozens
+            ("COMMAND", "DOCS") => encoder.write_map(0),
             ("COMMAND", "") => write_commands(&mut encoder, COMMANDS.iter().map(Some)),
             ("COMMAND", "INFO") => {
                 let find = |index| {
@@ -71,7 +73,7 @@ impl Session {
                 write_commands(&mut encoder, found.into_iter());
             }
             ("CLIENT", _) => self.reply_client(args, out),
-            _ => encoder.error("ERR this form of the command is not supported"),
+            _ => encoder.write_error("ERR this form of the command is not supported"),
         }
     }
 
@@ -79,8 +81,8 @@ impl Session {
         Encoder { out, is_resp3: self.is_resp3 }
     }
 
-    /// `HELLO [version [AUTH user password] [SETNAME name]]`.
-    fn greet(&mut self, args: Arguments<'_>) -> Result<(), String> {
+    /// Applies `HELLO [version [AUTH user password] [SETNAME name]]`.
+    fn apply_hello(&mut self, args: Arguments<'_>) -> Result<(), String> {
         let is_resp3 = match args.get(1) {
             b"" => self.is_resp3,
             b"2" => false,
@@ -117,36 +119,36 @@ impl Session {
         };
         let mut encoder = self.encoder(out);
         match (args.word(1).as_str(), is_valid_name) {
-            (_, Err(error)) => encoder.error(&error),
-            ("SETNAME" | "SETINFO" | "NO-EVICT" | "NO-TOUCH", _) => encoder.simple("OK"),
-            ("ID", _) => encoder.integer(self.client_id),
-            ("GETNAME", _) if self.name.is_empty() => encoder.null(),
-            ("GETNAME", _) => encoder.bulk(&self.name),
-            (other, _) => encoder.error(&format!("ERR CLIENT {other} is not supported")),
+            (_, Err(error)) => encoder.write_error(&error),
+            ("SETNAME" | "SETINFO" | "NO-EVICT" | "NO-TOUCH", _) => encoder.write_simple("OK"),
+            ("ID", _) => encoder.write_integer(self.client_id),
+            ("GETNAME", _) if self.name.is_empty() => encoder.write_null(),
+            ("GETNAME", _) => encoder.write_bulk(&self.name),
+            (other, _) => encoder.write_error(&format!("ERR CLIENT {other} is not supported")),
         }
     }
 }
 
-fn write_greeting(encoder: &mut Encoder<'_>, client_id: i64) {
-    encoder.map(7);
+fn write_hello_reply(encoder: &mut Encoder<'_>, client_id: i64) {
+    encoder.write_map(7);
     for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
-        encoder.bulk(name.as_bytes());
-        encoder.bulk(value.as_bytes());
+        encoder.write_bulk(name.as_bytes());
+        encoder.write_bulk(value.as_bytes());
     }
-    encoder.bulk(b"proto");
-    encoder.integer(if encoder.is_resp3 { 3 } else { 2 });
-    encoder.bulk(b"id");
-    encoder.integer(client_id);
+    encoder.write_bulk(b"proto");
+    encoder.write_integer(if encoder.is_resp3 { 3 } else { 2 });
+    encoder.write_bulk(b"id");
+    encoder.write_integer(client_id);
     for (name, value) in [("mode", "standalone"), ("role", "master")] {
-        encoder.bulk(name.as_bytes());
-        encoder.bulk(value.as_bytes());
+        encoder.write_bulk(name.as_bytes());
+        encoder.write_bulk(value.as_bytes());
     }
-    encoder.bulk(b"modules");
-    encoder.array(0);
+    encoder.write_bulk(b"modules");
+    encoder.write_array(0);
 }
 
-/// Clients wait until `loading` is 0.
-fn info() -> String {
+/// The text of the INFO reply. Clients wait until `loading` is 0.
+fn format_info() -> String {
     format!(
         "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\ncoronet_version:{}\r\n\
          \r\n# Persistence\r\nloading:0\r\n\r\n# Replication\r\nrole:master\r\nconnected_slaves:0\r\n",
@@ -154,22 +156,22 @@ fn info() -> String {
     )
 }
 
-/// `redis-benchmark` prints these.
+/// Replies to CONFIG GET with the few settings that tools such as `redis-benchmark` read.
 fn write_config(encoder: &mut Encoder<'_>, args: Arguments<'_>) {
-    let is_asked = |(name, _): &(&str, &str)| {
+    let is_requested = |(name, _): &(&str, &str)| {
         (2..args.len()).any(|at| {
             let pattern = args.word(at).to_lowercase();
-            glob::matches(pattern.as_bytes(), name.as_bytes())
+            glob::is_match(pattern.as_bytes(), name.as_bytes())
         })
     };
     let found: Vec<_> = [("save", ""), ("appendonly", "yes"), ("databases", "1")]
         .into_iter()
-        .filter(is_asked)
+        .filter(is_requested)
         .collect();
-    encoder.map(found.len());
+    encoder.write_map(found.len());
     for (name, value) in found {
-        encoder.bulk(name.as_bytes());
-        encoder.bulk(value.as_bytes());
+        encoder.write_bulk(name.as_bytes());
+        encoder.write_bulk(value.as_bytes());
     }
 }
 
@@ -177,19 +179,19 @@ fn write_commands<'a>(
     encoder: &mut Encoder<'_>,
     specs: impl ExactSizeIterator<Item = Option<&'a CommandSpec>>,
 ) {
-    encoder.array(specs.len());
+    encoder.write_array(specs.len());
     for spec in specs {
         let Some(spec) = spec else {
-            encoder.null();
+            encoder.write_null();
             continue;
         };
-        encoder.array(7);
-        encoder.bulk(spec.name.to_lowercase().as_bytes());
-        encoder.integer(spec.arity);
-        encoder.array(1);
-        encoder.simple(if spec.is_write { "write" } else { "readonly" });
+        encoder.write_array(7);
+        encoder.write_bulk(spec.name.to_lowercase().as_bytes());
+        encoder.write_integer(spec.arity);
+        encoder.write_array(1);
+        encoder.write_simple(if spec.is_write { "write" } else { "readonly" });
         let (first, last, step) = spec.keys;
-        [first, last, step].into_iter().for_each(|number| encoder.integer(number));
-        encoder.array(0); // ACL categories, which clients of RESP3 expect
+        [first, last, step].into_iter().for_each(|number| encoder.write_integer(number));
+        encoder.write_array(0); // ACL categories, which clients of RESP3 expect
     }
 }

@@ -1,6 +1,6 @@
 //! The commands that are served, and why others are not.
 
-/// As COMMAND reports it.
+/// A command's metadata, as COMMAND reports it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CommandSpec {
     pub(super) name: &'static str,
@@ -20,7 +20,7 @@ const fn spec(
     CommandSpec { name, arity, is_write, keys }
 }
 
-/// The most frequent ones come first, because they are found by trying one after the other.
+/// The supported commands, most frequent first because the lookup is linear.
 pub(super) const COMMANDS: &[CommandSpec] = &[
     spec("GET", 2, false, (1, 1, 1)),
     spec("SET", -3, true, (1, 1, 1)),
@@ -59,10 +59,10 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     spec("SELECT", 2, false, (0, 0, 0)),
 ];
 
-const REFUSED: &[(&[&str], &str)] = &[
+const REFUSED_COMMANDS: &[(&[&str], &str)] = &[
     (
         &["MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"],
-        "there are no transactions, because replicas accept writes without asking each other",
+        "there are no transactions, because replicas accept writes independently",
     ),
     (
         &[
@@ -93,9 +93,9 @@ const REFUSED: &[(&[&str], &str)] = &[
     ),
 ];
 
-/// Why a command is refused.
-pub(super) fn refusal(name: &str) -> String {
-    match REFUSED.iter().find(|(names, _)| names.contains(&name)) {
+/// The error reply to an unsupported or unknown command.
+pub(super) fn describe_refusal(name: &str) -> String {
+    match REFUSED_COMMANDS.iter().find(|(names, _)| names.contains(&name)) {
         Some((_, reason)) => format!("ERR {name} is not supported: {reason}"),
         None => format!(
             "ERR unknown command '{name}': there are strings, but no data structures; COMMAND lists \

@@ -10,9 +10,9 @@ use crate::codec::{ErrorReply, GetReply, ListPage, PutBody, PutReply, ReplySibli
 use crate::front_end::text::encode_opaque;
 use crate::{ErrorCode, Quorum, ReplyFrame, Status};
 
-/// Attempts to write a key again that others keep changing.
-const MAX_ATTEMPTS: u32 = 10;
-/// Values that one MGET collects.
+/// Most attempts of a conditional write while other clients change the key.
+const MAX_UPDATE_ATTEMPTS: u32 = 10;
+/// Most bytes of values that one MGET collects.
 const MAX_COLLECTED_BYTES: usize = 64 << 20;
 
 /// A command in progress.
@@ -39,7 +39,7 @@ pub(super) struct UpdateTask {
     result: Option<Result<bool, String>>,
 }
 
-/// One request per key.
+/// A multi-key command, executed as one request per key.
 #[derive(Debug)]
 pub(super) struct ManyTask {
     kind: ManyKind,
@@ -69,24 +69,24 @@ impl UpdateTask {
     fn on_reply(&mut self, reply: &ReplyFrame<'_>, requests: &mut Requests<'_>) -> bool {
         let id = reply.header.request_id;
         self.result = match (reply.header.status, GetReply::decode(reply.body)) {
-            (Status::Error(ErrorCode::Changed), _) if self.attempts < MAX_ATTEMPTS => {
+            (Status::Error(ErrorCode::Changed), _) if self.attempts < MAX_UPDATE_ATTEMPTS => {
                 requests.read(id, &self.key, Quorum::DEFAULT, false);
                 None
             }
             (Status::Error(code), _) => Some(Err(error_text(code, reply.body))),
             (_, Ok(found)) if reply.header.op == crate::Op::Get.to_u8() => {
-                self.write(id, &found, requests).err().map(Ok)
+                self.send_update(id, &found, requests).err().map(Ok)
             }
             _ => Some(Ok(true)),
         };
         self.result.is_some()
     }
 
-    /// Writes what follows from the value found.
+    /// Sends the conditional write that updates the value in `found`.
     ///
     /// # Errors
     /// There is nothing to write.
-    fn write(
+    fn send_update(
         &mut self,
         id: u64,
         found: &GetReply<'_>,
@@ -101,10 +101,10 @@ impl UpdateTask {
             NewExpiry::Keep => Some(old_expiry),
             NewExpiry::At(expiry) => Some(expiry),
         };
-        let keeps_expiry = expiry == Some(Expiry::NEVER) && old_expiry == Expiry::NEVER;
+        let is_already_persistent = expiry == Some(Expiry::NEVER) && old_expiry == Expiry::NEVER;
         let value = match (&self.update.value, &self.old) {
             (Some(value), _) => value,
-            (None, Some(value)) if !keeps_expiry => value,
+            (None, Some(value)) if !is_already_persistent => value,
             (None, _) => return Err(false),
         };
         self.attempts += 1;
@@ -116,11 +116,11 @@ impl UpdateTask {
 
     fn write_reply(&self, encoder: &mut Encoder<'_>) {
         match (&self.result, self.update.reply) {
-            (Some(Err(error)), _) => encoder.error(error),
-            (_, UpdateReply::Ok) => encoder.simple("OK"),
-            (_, UpdateReply::OldValue) => encoder.optional(self.old.as_deref()),
+            (Some(Err(error)), _) => encoder.write_error(error),
+            (_, UpdateReply::Ok) => encoder.write_simple("OK"),
+            (_, UpdateReply::OldValue) => encoder.write_optional(self.old.as_deref()),
             (result, UpdateReply::IsChanged) => {
-                encoder.integer(i64::from(matches!(result, Some(Ok(true)))));
+                encoder.write_integer(i64::from(matches!(result, Some(Ok(true)))));
             }
         }
     }
@@ -142,7 +142,7 @@ impl ManyTask {
         ManyTask { kind: ManyKind::Write, missing: count, collected_bytes: 0, error: None }
     }
 
-    /// `part`: position of the key in the command. Returns true once all replies are there.
+    /// Handles the reply for the key at position `part`; true once all replies have arrived.
     fn on_reply(
         &mut self,
         part: usize,
@@ -160,10 +160,11 @@ impl ManyTask {
                 self.collected_bytes += value.len();
                 if self.collected_bytes > MAX_COLLECTED_BYTES {
                     let text = format!(
-                        "ERR the values exceed {MAX_COLLECTED_BYTES} bytes: ask for fewer keys"
+                        "ERR the values exceed {MAX_COLLECTED_BYTES} bytes: request fewer keys"
                     );
                     self.error = Some(text);
-                    (*values, self.collected_bytes) = (Vec::new(), 0);
+                    *values = Vec::new();
+                    self.collected_bytes = 0;
                 } else if let Some(slot) = values.get_mut(part) {
                     *slot = Some(value.to_vec());
                 }
@@ -193,16 +194,16 @@ impl ManyTask {
 
     fn write_reply(&self, encoder: &mut Encoder<'_>) {
         match (&self.error, &self.kind) {
-            (Some(error), _) => encoder.error(error),
+            (Some(error), _) => encoder.write_error(error),
             (None, ManyKind::Values(values)) => {
-                encoder.array(values.len());
-                values.iter().for_each(|value| encoder.optional(value.as_deref()));
+                encoder.write_array(values.len());
+                values.iter().for_each(|value| encoder.write_optional(value.as_deref()));
             }
             (None, ManyKind::Count(count) | ManyKind::Deleting(count)) => {
-                encoder.integer(*count as i64); // far below
+                encoder.write_integer(*count as i64); // at most 16,384 keys
             }
-            (None, ManyKind::Delete(_)) => encoder.integer(0),
-            (None, ManyKind::Write) => encoder.simple("OK"),
+            (None, ManyKind::Delete(_)) => encoder.write_integer(0),
+            (None, ManyKind::Write) => encoder.write_simple("OK"),
         }
     }
 }
@@ -230,7 +231,7 @@ impl Task {
         }
     }
 
-    /// Values held until the command is complete.
+    /// Bytes of values buffered until the command is complete.
     pub(super) fn collected_bytes(&self) -> usize {
         match self {
             Task::Many(many) => many.collected_bytes,
@@ -243,16 +244,16 @@ impl Task {
         match (self, last.header.status) {
             (Task::Update(update), _) => update.write_reply(encoder),
             (Task::Many(many), _) => many.write_reply(encoder),
-            (_, Status::Error(code)) => encoder.error(&error_text(code, last.body)),
+            (_, Status::Error(code)) => encoder.write_error(&error_text(code, last.body)),
             (Task::Read(reply), _) => match GetReply::decode(last.body) {
                 Ok(found) => write_value(*reply, &found, now, encoder),
-                Err(error) => encoder.error(&format!("ERR reply of the node: {error}")),
+                Err(error) => encoder.write_error(&format!("ERR reply of the node: {error}")),
             },
-            (Task::Write, _) => encoder.simple("OK"),
+            (Task::Write, _) => encoder.write_simple("OK"),
             (Task::Put, _) => {
                 let context = PutReply::decode(last.body).map(|reply| reply.context);
                 let context = encode_opaque(context.unwrap_or_default()).to_string();
-                encoder.bulk(context.as_bytes());
+                encoder.write_bulk(context.as_bytes());
             }
             (Task::Scan(scan), _) => scan.write(encoder),
             (Task::CountKeys(count), _) => count.write(encoder),
@@ -263,25 +264,26 @@ impl Task {
 fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut Encoder<'_>) {
     let newest: Option<ReplySibling<'_>> = found.iter().next();
     match (reply, newest) {
-        (ReadReply::Value, newest) => encoder.optional(newest.map(|sibling| sibling.value)),
+        (ReadReply::Value, newest) => encoder.write_optional(newest.map(|sibling| sibling.value)),
         (ReadReply::Length, newest) => {
-            encoder.integer(newest.map_or(0, |sibling| sibling.value.len()) as i64); // a value is small
+            // The cast is safe: a value is small.
+            encoder.write_integer(newest.map_or(0, |sibling| sibling.value.len()) as i64);
         }
         (ReadReply::Type, newest) => {
-            encoder.simple(if newest.is_some() { "string" } else { "none" })
+            encoder.write_simple(if newest.is_some() { "string" } else { "none" })
         }
-        (ReadReply::TimeToLive(_), None) => encoder.integer(-2),
+        (ReadReply::TimeToLive(_), None) => encoder.write_integer(-2),
         (ReadReply::TimeToLive(_), Some(sibling)) if sibling.expiry == Expiry::NEVER => {
-            encoder.integer(-1);
+            encoder.write_integer(-1);
         }
         (ReadReply::TimeToLive(unit), Some(sibling)) => {
             let left = sibling.expiry.0.saturating_sub(now) + unit / 2;
-            encoder.integer(i64::try_from(left / unit).unwrap_or(i64::MAX));
+            encoder.write_integer(i64::try_from(left / unit).unwrap_or(i64::MAX));
         }
         (ReadReply::Siblings, _) => {
-            encoder.array(1 + found.len());
-            encoder.bulk(encode_opaque(found.context()).to_string().as_bytes());
-            found.iter().for_each(|sibling| encoder.bulk(sibling.value));
+            encoder.write_array(1 + found.len());
+            encoder.write_bulk(encode_opaque(found.context()).to_string().as_bytes());
+            found.iter().for_each(|sibling| encoder.write_bulk(sibling.value));
         }
     }
 }

@@ -266,15 +266,15 @@ impl<'a> ObjectRef<'a> {
     /// next write supersedes what it has read. A superseded write that another replica still has
     /// may then come back as a sibling; an unseen one is never superseded.
     pub fn encode_context(&self, key_hash: u64, secret: u64, into: &mut Vec<u8>) {
-        let mut of_siblings = Vec::new();
+        let mut sibling_dots = Vec::new();
         let mut dots = self.dots;
         if dots.len() > MAX_DOTS * DOT_BYTES {
             let vector = self.vector();
             let single = self.siblings().map(|s| s.dot).filter(|dot| !vector.contains(*dot));
-            single.take(MAX_DOTS).for_each(|dot| dot.write(&mut of_siblings));
-            dots = &of_siblings;
+            single.take(MAX_DOTS).for_each(|dot| dot.write(&mut sibling_dots));
+            dots = &sibling_dots;
         }
-        // Both are bounded: by `decode` and above.
+        // The casts are safe: `decode` bounds the vector, `MAX_DOTS` the dots.
         let counts = ((self.vector.len() / DOT_BYTES) as u16, (dots.len() / DOT_BYTES) as u16);
         encode_entries(counts, key_hash, secret, into, |into| {
             into.extend_from_slice(self.vector);

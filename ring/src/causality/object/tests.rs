@@ -35,7 +35,7 @@ fn encoded(object: &Object) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn round_trip(object in object()) {
+    fn encoded_object_decodes_unchanged(object in object()) {
         let bytes = encoded(&object);
         let view = ObjectRef::decode(&bytes).unwrap();
         prop_assert_eq!(view.len(), object.siblings.len());

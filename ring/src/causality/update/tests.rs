@@ -9,7 +9,7 @@ fn put(value: &[u8]) -> Change<'_> {
     Change { value: Some(value), ..Change::default() }
 }
 
-fn run(stored: &mut Option<Vec<u8>>, change: &Change<'_>) -> Applied {
+fn apply_change(stored: &mut Option<Vec<u8>>, change: &Change<'_>) -> Applied {
     let mut bytes = Vec::new();
     let applied = apply(stored.as_deref(), change, ME, Hlc(5), &mut bytes).unwrap();
     *stored = Some(bytes);
@@ -29,19 +29,19 @@ fn first_context(applied: Applied) -> CausalContext {
 #[test]
 fn write_supersedes_only_what_its_context_has_seen() {
     let mut stored = None;
-    let first = first_context(run(&mut stored, &put(b"a")));
-    run(&mut stored, &put(b"b"));
+    let first = first_context(apply_change(&mut stored, &put(b"a")));
+    apply_change(&mut stored, &put(b"b"));
     assert_eq!(values(&stored), [b"a".to_vec(), b"b".to_vec()]);
-    run(&mut stored, &Change { context: Some(&first), ..put(b"c") });
+    apply_change(&mut stored, &Change { context: Some(&first), ..put(b"c") });
     assert_eq!(values(&stored), [b"b".to_vec(), b"c".to_vec()]);
 }
 
 #[test]
 fn returned_context_excludes_concurrent_siblings() {
     let mut stored = None;
-    run(&mut stored, &put(b"a"));
-    let second = first_context(run(&mut stored, &put(b"b")));
-    run(&mut stored, &Change { context: Some(&second), ..put(b"c") });
+    apply_change(&mut stored, &put(b"a"));
+    let second = first_context(apply_change(&mut stored, &put(b"b")));
+    apply_change(&mut stored, &Change { context: Some(&second), ..put(b"c") });
     assert_eq!(values(&stored), [b"a".to_vec(), b"c".to_vec()]);
 }
 
@@ -49,12 +49,12 @@ fn returned_context_excludes_concurrent_siblings() {
 #[test]
 fn chained_write_contexts_stay_encodable() {
     let mut stored = None;
-    run(&mut stored, &put(b"other"));
-    let mut context = first_context(run(&mut stored, &put(b"0")));
+    apply_change(&mut stored, &put(b"other"));
+    let mut context = first_context(apply_change(&mut stored, &put(b"0")));
     for n in 1..3 * MAX_DOTS {
         let value = n.to_string();
         let change = Change { context: Some(&context), ..put(value.as_bytes()) };
-        context = first_context(run(&mut stored, &change));
+        context = first_context(apply_change(&mut stored, &change));
         assert_eq!(values(&stored), [b"other".to_vec(), value.into_bytes()]);
         context.encode(1, 2, &mut Vec::new()).unwrap();
     }
@@ -63,11 +63,11 @@ fn chained_write_contexts_stay_encodable() {
 #[test]
 fn replacing_write_leaves_one_sibling() {
     let mut stored = None;
-    run(&mut stored, &put(b"a"));
-    run(&mut stored, &put(b"b"));
-    let context = first_context(run(&mut stored, &Change { replace: true, ..put(b"c") }));
+    apply_change(&mut stored, &put(b"a"));
+    apply_change(&mut stored, &put(b"b"));
+    let context = first_context(apply_change(&mut stored, &Change { replace: true, ..put(b"c") }));
     assert_eq!(values(&stored), [b"c".to_vec()]);
-    run(&mut stored, &Change { context: Some(&context), ..put(b"d") });
+    apply_change(&mut stored, &Change { context: Some(&context), ..put(b"d") });
     assert_eq!(values(&stored), [b"d".to_vec()]);
 }
 
@@ -76,9 +76,9 @@ fn repeated_token_changes_nothing() {
     let mut stored = None;
     let token = [3; 16];
     let once = Change { token: Some(&token), ..put(b"a") };
-    run(&mut stored, &once);
+    apply_change(&mut stored, &once);
     let before = stored.clone();
-    assert!(run(&mut stored, &once).is_retry);
+    assert!(apply_change(&mut stored, &once).is_retry);
     assert_eq!(stored, before);
 }
 
@@ -103,7 +103,7 @@ fn applied_twice() -> (Option<Vec<u8>>, [CausalContext; 2]) {
 fn context_with_one_dot_of_a_retried_write_supersedes_both() {
     for by in 0..2 {
         let (mut stored, contexts) = applied_twice();
-        run(&mut stored, &Change { context: Some(&contexts[by]), ..put(b"b") });
+        apply_change(&mut stored, &Change { context: Some(&contexts[by]), ..put(b"b") });
         assert_eq!(values(&stored), [b"other".to_vec(), b"b".to_vec()], "context {by}");
     }
 }
@@ -112,7 +112,7 @@ fn context_with_one_dot_of_a_retried_write_supersedes_both() {
 fn retry_returns_a_context_with_all_dots_of_the_write() {
     let token = [3; 16];
     let (mut stored, _) = applied_twice();
-    let retried = run(&mut stored, &Change { token: Some(&token), ..put(b"a") });
+    let retried = apply_change(&mut stored, &Change { token: Some(&token), ..put(b"a") });
     assert!(retried.is_retry);
     // The next write must replace it on replicas that hold only one of the two.
     for actor in [1, 2] {
@@ -124,11 +124,11 @@ fn retry_returns_a_context_with_all_dots_of_the_write() {
 #[test]
 fn deletion_does_not_reset_the_counter() {
     let mut stored = None;
-    let context = first_context(run(&mut stored, &put(b"a")));
-    run(&mut stored, &Change { value: None, ..put(b"") });
+    let context = first_context(apply_change(&mut stored, &put(b"a")));
+    apply_change(&mut stored, &Change { value: None, ..put(b"") });
     assert!(values(&stored).is_empty());
-    run(&mut stored, &put(b"b"));
-    run(&mut stored, &Change { context: Some(&context), ..put(b"c") });
+    apply_change(&mut stored, &put(b"b"));
+    apply_change(&mut stored, &Change { context: Some(&context), ..put(b"c") });
     assert_eq!(values(&stored), [b"b".to_vec(), b"c".to_vec()], "the context has seen only `a`");
 }
 
@@ -136,7 +136,7 @@ fn deletion_does_not_reset_the_counter() {
 fn dots_lost_in_a_crash_are_not_reissued() {
     let mut lost = None;
     let mut stored = None;
-    let old = first_context(run(&mut lost, &put(b"lost")));
+    let old = first_context(apply_change(&mut lost, &put(b"lost")));
     let after = Dot { counter: 100, ..ME };
     let new = apply(None, &put(b"new"), after, Hlc(5), stored.insert(Vec::new())).unwrap();
     assert!(!old.contains(Dot { counter: 101, ..ME }) && new.context.contains(after));
@@ -150,12 +150,12 @@ fn dots_lost_in_a_crash_are_not_reissued() {
 fn too_many_siblings_are_refused_until_resolved() {
     let mut stored = None;
     for n in 0..MAX_WRITE_SIBLINGS {
-        run(&mut stored, &put(&[n as u8]));
+        apply_change(&mut stored, &put(&[n as u8]));
     }
     let refused = apply(stored.as_deref(), &put(b"x"), ME, Hlc(5), &mut Vec::new());
     assert_eq!(refused, Err(ChangeError::TooManySiblings));
     let all = CausalContext::new(ObjectRef::decode(stored.as_deref().unwrap()).unwrap().vector());
-    run(&mut stored, &Change { context: Some(&all), ..put(b"x") });
+    apply_change(&mut stored, &Change { context: Some(&all), ..put(b"x") });
     assert_eq!(values(&stored), [b"x".to_vec()]);
 }
 
@@ -164,13 +164,13 @@ fn size_limits_writes_that_add_a_value() {
     let mut stored = None;
     let token = [3; 16];
     let once = Change { token: Some(&token), ..put(&[1; 60]) };
-    let first = run(&mut stored, &once);
+    let first = apply_change(&mut stored, &once);
     assert_eq!(first.check_size(&once, 101, 100), Ok(()), "a single value");
     let beside = put(&[2; 60]);
-    let second = run(&mut stored, &beside);
+    let second = apply_change(&mut stored, &beside);
     let refused = Err(ChangeError::TooLarge { bytes: 101, limit: 100 });
     assert_eq!(second.check_size(&beside, 101, 100), refused);
-    assert_eq!(run(&mut stored, &once).check_size(&once, 101, 100), Ok(()), "a retry");
+    assert_eq!(apply_change(&mut stored, &once).check_size(&once, 101, 100), Ok(()), "a retry");
 }
 
 #[test]

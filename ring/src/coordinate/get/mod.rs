@@ -35,7 +35,7 @@ const MAX_INLINE_BYTES: u32 = 512;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetRequest {
-    /// R.
+    /// Responses required for the reply (R).
     pub quorum: QuorumSize,
     pub mode: QuorumMode,
     /// Before the reply, write the merged object to N + 1 - R replicas, so that every later read
@@ -91,7 +91,7 @@ impl GetCoordinator {
         get
     }
 
-    /// `has_first`: the first replica has got the request already.
+    /// Sends the first reads; with `has_first`, the caller has already read the first replica.
     fn start_reads(
         request: GetRequest,
         replicas: &ReplicaSet,
@@ -179,7 +179,7 @@ impl GetCoordinator {
         self.advance(now, budgets, effects);
     }
 
-    /// The node became unreachable.
+    /// Handles a node that became unreachable.
     pub fn on_failed(
         &mut self,
         node: NodeId,
@@ -195,7 +195,7 @@ impl GetCoordinator {
         }
     }
 
-    /// To be called at [`next_tick`](GetCoordinator::next_tick).
+    /// Hedges, fails over or times out; due at [`next_tick`](GetCoordinator::next_tick).
     pub fn tick(&mut self, now: Micros, budgets: &mut Budgets, effects: &mut Vec<Effect>) {
         if self.done {
             return;
@@ -239,8 +239,8 @@ impl GetCoordinator {
         (!self.done).then_some(next)
     }
 
-    /// Requests whole copies from the replicas that have not got the read: each of the pending ones
-    /// may be stuck.
+    /// Requests whole copies from the replicas that have not received the read: each of the pending
+    /// ones may be stuck.
     fn fail_over(&mut self, effects: &mut Vec<Effect>) {
         for at in 0..self.slots.replica_count() {
             if self.slots[at].state == SlotState::Unsent {

@@ -1,4 +1,4 @@
-//! The nodes that a read can ask, and their responses.
+//! The nodes that can serve a read, and their responses.
 
 use std::borrow::Cow;
 use std::ops::{Index, IndexMut};
@@ -47,12 +47,12 @@ impl ReadSlot {
     }
 }
 
-/// One slot per replica, then those of fallbacks.
+/// One slot per replica, followed by one per fallback replica.
 #[derive(Debug, Clone)]
 pub(super) struct ReadSlots {
     slots: Vec<ReadSlot>,
     replica_count: usize,
-    /// A replica that is being rebuilt has refused. An empty fallback must not answer in its place.
+    /// An incomplete replica refused the read, so a fallback without a copy must not count.
     pub(super) has_incomplete: bool,
 }
 
@@ -75,7 +75,6 @@ impl ReadSlots {
         ReadSlots { slots, replica_count, has_incomplete: false }
     }
 
-    /// N.
     pub(super) fn replica_count(&self) -> usize {
         self.replica_count
     }

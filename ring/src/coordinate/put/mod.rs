@@ -48,7 +48,7 @@ pub struct PutCoordinator {
     write: Option<ClientWrite>,
     /// W as a number.
     required: usize,
-    /// W of the second set; 0 unless the partition moves.
+    /// W of the second replica set; 0 unless the partition moves.
     required_moving: usize,
     slots: WriteSlots,
     /// Slot of the issuing replica.
@@ -111,7 +111,7 @@ impl PutCoordinator {
             }
             ReplicaResponse::Refused(ReplicaError::Incomplete) if !self.slots[at].is_incomplete => {
                 self.slots[at].is_incomplete = true;
-                // It still counts toward W, once another replica has applied the write.
+                // An incomplete replica counts toward W once another has applied the write.
                 if self.applied.is_none() && self.slots[at].state == SlotState::Pending {
                     self.slots[at].state = SlotState::Unsent;
                     self.send_apply(now, effects);
@@ -132,7 +132,7 @@ impl PutCoordinator {
         self.advance(now, effects);
     }
 
-    /// The node became unreachable.
+    /// Handles a node that became unreachable.
     pub fn on_failed(&mut self, node: NodeId, now: Micros, effects: &mut Vec<Effect>) {
         self.slots.remove_fallback(node);
         if let Some(at) = self.slots.find(node)
@@ -143,7 +143,7 @@ impl PutCoordinator {
         }
     }
 
-    /// To be called at [`next_tick`](PutCoordinator::next_tick).
+    /// Retries or times out; due at [`next_tick`](PutCoordinator::next_tick).
     pub fn tick(&mut self, now: Micros, effects: &mut Vec<Effect>) {
         if self.done {
             return;
@@ -255,7 +255,7 @@ impl PutCoordinator {
         for at in 0..self.slots.len() {
             match self.slots[at].state {
                 SlotState::Unsent => self.send_merge(at, effects),
-                // Its apply request timed out without a response.
+                // This replica's apply request timed out without a response.
                 SlotState::Pending if at != self.issuer => self.send_merge(at, effects),
                 SlotState::Failed => self.send_hint(at, effects),
                 SlotState::Pending | SlotState::Busy | SlotState::Stored => {}

@@ -11,7 +11,7 @@ use crate::ids::NodeId;
 pub(super) enum SlotState {
     Unsent,
     Pending,
-    /// Refused the object for now.
+    /// The node refused the object because it was busy; the request may be retried.
     Busy,
     Stored,
     /// The replica will get a hint.
@@ -29,16 +29,16 @@ impl SlotState {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReplicaSlot {
     pub replica: Peer,
-    /// Stores the copy: the replica itself, or a fallback in its place.
+    /// The node that stores the copy: the replica itself, or a fallback in its place.
     pub assigned: Peer,
     pub state: SlotState,
-    /// Has refused to apply the write, because it is being rebuilt.
+    /// The node refused to apply the write because it is being rebuilt.
     pub is_incomplete: bool,
-    /// In the set that serves reads.
+    /// The replica belongs to the set that serves reads.
     is_serving: bool,
-    /// In the second set of a partition that moves.
+    /// The replica belongs to the second set of a moving partition.
     is_moving: bool,
-    /// Has all data, or fetches it later.
+    /// False while a new replica has yet to fetch the partition's data.
     is_filled: bool,
 }
 
@@ -96,8 +96,8 @@ impl WriteSlots {
         self.slots.iter().position(|slot| slot.assigned.node == node)
     }
 
-    /// The first node that has not received the write: complete replicas, then incomplete ones, then
-    /// fallbacks.
+    /// The first node that has not received the write: complete replicas, then incomplete ones,
+    /// then fallbacks.
     pub(super) fn next_unsent(&self) -> Option<usize> {
         let is_replica = |slot: &ReplicaSlot| slot.is_serving && slot.hint_for().is_none();
         let unsent = (0..self.len()).filter(|at| self[*at].state == SlotState::Unsent);
@@ -114,8 +114,8 @@ impl WriteSlots {
         AckSummary::count(slots.map(|slot| (slot.assigned, slot.hint_for().is_some())))
     }
 
-    /// Counts the second set of a partition that moves. In a sloppy quorum, an unreachable replica that has
-    /// yet to fetch its data counts, too: a hint waits for it.
+    /// Counts the second set of a partition that moves. In a sloppy quorum, an unreachable replica
+    /// that has yet to fetch its data counts, too: a hint waits for it.
     pub(super) fn count_moving(&self, is_counted: impl Fn(SlotState) -> bool) -> usize {
         let is_enough = |slot: &&ReplicaSlot| {
             let will_fetch = self.mode == QuorumMode::Sloppy
@@ -126,7 +126,7 @@ impl WriteSlots {
         self.slots.iter().filter(is_enough).count()
     }
 
-    /// The copies that both sets have at least.
+    /// Counts the stored copies; for a moving partition, the lower count of its two replica sets.
     pub(super) fn summarize(&self) -> AckSummary {
         let is_stored = |state| state == SlotState::Stored;
         let serving = self.count(is_stored);
@@ -156,7 +156,7 @@ impl WriteSlots {
         }
     }
 
-    /// Never assigns a node that has become unreachable.
+    /// Excludes an unreachable node from later assignments.
     pub(super) fn remove_fallback(&mut self, node: NodeId) {
         self.fallbacks.retain(|peer| peer.node != node);
     }

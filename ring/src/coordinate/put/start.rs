@@ -1,4 +1,4 @@
-//! What a client asks for, and the first step of its write.
+//! The parameters of a client write, and the start of its coordinator.
 
 use super::PutCoordinator;
 use super::slots::{SlotState, WriteSlots};
@@ -16,14 +16,14 @@ pub struct PutRequest {
 /// How a write is acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutOptions {
-    /// W.
+    /// Acknowledgments required for the reply (W).
     pub quorum: QuorumSize,
     /// Distinct racks that the acknowledgments must come from; 0 and 1 require nothing.
     pub min_racks: u8,
     pub mode: QuorumMode,
     pub durability: Durability,
-    /// The client gets "in doubt", and replicas that did not respond get hints. After the reply
-    /// they get them within 2 s.
+    /// At this time the client gets "in doubt" and silent replicas get hints. After an earlier
+    /// reply, the hints follow within 2 s.
     pub deadline: Micros,
     /// A write with a token is sent to another replica if the first has not applied it after this
     /// time.
@@ -90,7 +90,7 @@ impl PutCoordinator {
                 put.slots[at].state = SlotState::Pending;
                 put.on_response(issuer, applied, now, effects);
             }
-            // The placement has changed since.
+            // The placement table changed after the issuer applied the write.
             None => {
                 let error = put.in_doubt_error();
                 put.fail(error, effects);

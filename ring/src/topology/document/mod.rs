@@ -1,4 +1,4 @@
-//! The topology document: who serves what, and the change that is under way.
+//! The topology document: the placement table and the change that is under way.
 
 #[cfg(test)]
 mod tests;
@@ -14,24 +14,24 @@ use crate::placement::table::{MAX_NODES, PlacementTable, PlacementTableError};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
     pub(super) version: u64,
-    /// Version that changed the replicas of partitions last.
+    /// The latest version that changed the replica sets.
     pub(super) placed_since: u64,
-    /// Version that changed them before that.
+    /// The previous value of `placed_since`.
     pub(super) compatible_since: u64,
-    /// Serves reads.
+    /// The placement table that serves reads.
     pub(super) table: PlacementTable,
     pub(super) change: Option<Change>,
-    /// Ids that never return.
+    /// Ids of removed nodes, which can never rejoin.
     pub(super) removed: BTreeSet<NodeId>,
 }
 
-/// While the placement changes, writes go to the replicas of two tables.
+/// While the placement changes, writes go to the replicas of two placement tables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub stage: Stage,
-    /// The table that does not serve reads: the target while filling, then the previous one.
+    /// The placement table that serves no reads: the target while filling, then the previous one.
     pub other: PlacementTable,
-    /// Nodes that the operator has given up: no transfer waits for them or for their data.
+    /// Nodes that the operator declared lost: no transfer waits for them or for their data.
     pub lost: BTreeSet<NodeId>,
 }
 
@@ -42,21 +42,23 @@ pub enum Stage {
         /// Partitions whose data a new replica has.
         filled: BTreeMap<NodeId, BTreeSet<PartitionId>>,
     },
-    /// The new table serves reads. Nodes that do not know that yet still read from the previous
-    /// one, so its replicas get all writes until every node knows the new one.
+    /// The new placement table serves reads. Nodes that do not know that yet still read from the
+    /// previous one, so its replicas get all writes until every node knows the new one.
     Settling,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     /// Begin to replace the placement table. The next epoch and the nodes of the target say what
-    /// changes: nodes join, leave, or have another weight or rack. No transfer waits for `lost` nodes.
+    /// changes: nodes join, leave, or have another weight or rack. No transfer waits for `lost`
+    /// nodes.
     Begin { target: PlacementTable, lost: BTreeSet<NodeId> },
-    /// A node has the data of partitions that it gains with the table of this epoch.
+    /// A node has the data of partitions that it gains with the placement table of this epoch.
     Filled { epoch: Epoch, node: NodeId, partitions: BTreeSet<PartitionId> },
-    /// Every node knows the table of this epoch: the previous replicas get no more writes.
+    /// Every node knows the placement table of this epoch: the previous replicas get no more
+    /// writes.
     Finish { epoch: Epoch },
-    /// Keep the old table; possible until the new one serves reads.
+    /// Keep the old placement table; possible until the new one serves reads.
     Cancel { epoch: Epoch },
 }
 
@@ -72,7 +74,7 @@ pub enum CommandError {
         "node {0} was removed from the cluster and cannot return: give it an empty data directory"
     )]
     Removed(NodeId),
-    #[error("a node that was given up cannot get data")]
+    #[error("a node declared lost cannot receive data: remove it from the new placement")]
     LostNodeKept,
     #[error("the new placement has another number of partitions or replicas than the cluster")]
     OtherShape,
@@ -103,18 +105,18 @@ impl Topology {
         self.version
     }
 
-    /// The version that changed last which replicas partitions have. Later ones only record progress.
+    /// The latest version that changed the replica sets. Later versions only record progress.
     pub fn placed_since(&self) -> u64 {
         self.placed_since
     }
 
-    /// Coordinators that choose replicas by an older version than this one could miss writes, or hide
-    /// theirs from others.
+    /// The oldest version by which a coordinator may choose replicas. With an older one it could
+    /// miss writes, or hide its own from other coordinators.
     pub fn compatible_since(&self) -> u64 {
         self.compatible_since
     }
 
-    /// The table that serves reads.
+    /// The placement table that serves reads.
     pub fn table(&self) -> &PlacementTable {
         &self.table
     }
@@ -123,12 +125,13 @@ impl Topology {
         self.change.as_ref()
     }
 
-    /// The second table whose replicas get all writes.
+    /// The second placement table whose replicas get all writes.
     pub fn other_table(&self) -> Option<&PlacementTable> {
         self.change.as_ref().map(|change| &change.other)
     }
 
-    /// The table that new replicas fetch their data for, and the partitions that they have.
+    /// The placement table that new replicas fetch their data for, and the partitions that they
+    /// have.
     fn filling(&self) -> Option<(&PlacementTable, &BTreeMap<NodeId, BTreeSet<PartitionId>>)> {
         match &self.change {
             Some(Change { stage: Stage::Filling { filled }, other, .. }) => Some((other, filled)),
@@ -136,12 +139,12 @@ impl Topology {
         }
     }
 
-    /// The table that will serve reads once its replicas are filled.
+    /// The placement table that will serve reads once its replicas are filled.
     pub fn target(&self) -> Option<&PlacementTable> {
         self.filling().map(|(target, _)| target)
     }
 
-    /// Ids that never return.
+    /// Ids of removed nodes, which can never rejoin.
     pub fn removed(&self) -> &BTreeSet<NodeId> {
         &self.removed
     }
@@ -150,7 +153,7 @@ impl Topology {
         self.removed.contains(&node)
     }
 
-    /// Nodes of this table and of the one that replaces it, ascending.
+    /// Nodes of the serving placement table and, during a change, of the second one.
     pub fn nodes(&self) -> BTreeSet<NodeId> {
         let tables = std::iter::once(&self.table).chain(self.other_table());
         tables.flat_map(PlacementTable::nodes).map(|node| node.id).collect()
@@ -173,14 +176,14 @@ impl Topology {
         gained
     }
 
-    /// Number of new partitions that a node has got.
+    /// Number of new partitions that a node has fetched.
     pub fn filled_count(&self, node: NodeId) -> usize {
         self.filling().and_then(|(_, filled)| filled.get(&node)).map_or(0, BTreeSet::len)
     }
 
     pub fn is_filled(&self, node: NodeId, partition: PartitionId) -> bool {
         self.filling().is_none_or(|(target, filled)| {
-            !gains(&self.table, target, node, partition)
+            !is_gaining(&self.table, target, node, partition)
                 || filled.get(&node).is_some_and(|filled| filled.contains(&partition))
         })
     }
@@ -205,9 +208,11 @@ impl Topology {
         let mut next = self.clone();
         next.version += 1;
         match command {
-            Command::Begin { target, lost } => next.begin(target, lost)?,
-            Command::Filled { epoch, node, partitions } => next.fill(*epoch, *node, partitions)?,
-            Command::Finish { epoch } => next.finish(*epoch)?,
+            Command::Begin { target, lost } => next.begin_change(target, lost)?,
+            Command::Filled { epoch, node, partitions } => {
+                next.record_filled(*epoch, *node, partitions)?
+            }
+            Command::Finish { epoch } => next.finish_change(*epoch)?,
             Command::Cancel { epoch } => {
                 if next.target().is_none_or(|target| target.epoch() != *epoch) {
                     return Err(CommandError::Outdated);
@@ -226,7 +231,7 @@ impl Topology {
         self.placed_since = self.version;
     }
 
-    fn begin(
+    fn begin_change(
         &mut self,
         target: &PlacementTable,
         lost: &BTreeSet<NodeId>,
@@ -260,7 +265,7 @@ impl Topology {
         Ok(())
     }
 
-    fn fill(
+    fn record_filled(
         &mut self,
         epoch: Epoch,
         node: NodeId,
@@ -291,7 +296,7 @@ impl Topology {
         }
     }
 
-    fn finish(&mut self, epoch: Epoch) -> Result<(), CommandError> {
+    fn finish_change(&mut self, epoch: Epoch) -> Result<(), CommandError> {
         match &self.change {
             Some(Change { stage: Stage::Settling, other: previous, .. })
                 if self.table.epoch() == epoch =>
@@ -308,9 +313,14 @@ impl Topology {
     }
 }
 
-/// Whether a node gets a place further ahead in a partition's list, and so the data of keyspaces
+/// Whether a node enters a preference list or moves up in it, and so gains the data of keyspaces
 /// whose N did not include it.
-fn gains(old: &PlacementTable, new: &PlacementTable, node: NodeId, partition: PartitionId) -> bool {
+fn is_gaining(
+    old: &PlacementTable,
+    new: &PlacementTable,
+    node: NodeId,
+    partition: PartitionId,
+) -> bool {
     let position = |table: &PlacementTable| table.list(partition).position(|at| at.id == node);
     match (position(old), position(new)) {
         (_, None) => false,
@@ -325,5 +335,5 @@ fn gained_partitions(
     node: NodeId,
 ) -> BTreeSet<PartitionId> {
     let partitions = (0..new.partitions()).map(|partition| PartitionId(partition as u16)); // 2^15
-    partitions.filter(|partition| gains(old, new, node, *partition)).collect()
+    partitions.filter(|partition| is_gaining(old, new, node, *partition)).collect()
 }

@@ -12,19 +12,17 @@
 //! | 6 propose | a command |
 //! | 7 take over | |
 //!
-//! The sender is that of the enclosing message. Stored state, format 1: version 1, node 16, forgotten
-//! 1, term 8, vote (0, or 1 and an id 8), position, voters and entries of the log, topology at the position (0,
-//! or 1 and the document).
+//! The sender is that of the enclosing message. Stored state, format 1: version 1, node 16,
+//! forgotten 1, term 8, vote (0, or 1 and an id 8), position, voters and entries of the log,
+//! topology at the position (0, or 1 and the document).
 //!
-//! Position: term 8, index 8. Voters: present and next ones and listeners, each a count 1 and ids 8. Entries:
-//! position before them, count 2, and for each a kind 1 with a term 8 (1), voters (2), or a command
-//! (3: length 4, bytes).
+//! Position: term 8, index 8. Voters: present and next ones and listeners, each a count 1 and ids
+//! 8. Entries: position before them, count 2, and for each a kind 1 with a term 8 (1), voters (2),
+//! or a command (3: length 4, bytes).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use noraft::{
-    ClusterConfig, Log, LogEntries, LogEntry, LogIndex, LogPosition, Message, NodeId as LogId, Term,
-};
+use noraft::{ClusterConfig, Log, LogEntries, LogEntry, LogIndex, LogPosition, Message, Term};
 
 use super::super::document::Topology;
 use crate::bytes::Reader;
@@ -32,8 +30,8 @@ use crate::ids::NodeId;
 
 const STATE_VERSION: u8 = 1;
 /// Above every real term or index; keeps sums of damaged numbers from overflowing.
-const MAX_NUMBER: u64 = 1 << 48;
-/// Of one kind.
+const MAX_TERM_OR_INDEX: u64 = 1 << 48;
+/// Most ids in each set of a configuration: voters, next voters and listeners.
 const MAX_VOTERS: usize = 64;
 
 /// Encoded commands by log index.
@@ -41,9 +39,9 @@ pub(super) type Payloads = BTreeMap<u64, Vec<u8>>;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum WireMessage {
-    /// With the commands of its entries.
+    /// A Raft message and the commands of its entries.
     Raft(Message, Payloads),
-    /// `call` has the sender's term.
+    /// Replaces the start of the receiver's log. `call` carries the sender's term.
     Snapshot {
         call: Message,
         position: LogPosition,
@@ -60,15 +58,15 @@ pub(super) struct StoredState {
     pub node: NodeId,
     pub has_forgotten: bool,
     pub term: Term,
-    pub voted_for: Option<LogId>,
+    pub voted_for: Option<noraft::NodeId>,
     pub log: Log,
     pub commands: Payloads,
     /// The topology at the beginning of the log.
     pub snapshot: Option<Topology>,
 }
 
-/// `None` if a command is missing, because a snapshot has replaced it. Entries that exceed
-/// `max_bytes` are left out; the receiver asks for them.
+/// Encodes a Raft message; `None` if a snapshot has replaced one of its commands. Entries beyond
+/// `max_bytes` are left for a later message.
 pub(super) fn encode_raft(
     message: &Message,
     commands: &Payloads,
@@ -97,7 +95,7 @@ pub(super) fn encode_raft(
 }
 
 impl WireMessage {
-    /// For snapshots and proposals.
+    /// Encodes without a size limit; [`encode_raft`] bounds Raft messages.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             WireMessage::Raft(message, commands) => {
@@ -121,8 +119,8 @@ impl WireMessage {
         }
     }
 
-    /// `from`: the sender.
-    pub fn decode(bytes: &[u8], from: LogId) -> Option<WireMessage> {
+    /// Decodes a message sent by `from`; `None` if it is malformed.
+    pub fn decode(bytes: &[u8], from: noraft::NodeId) -> Option<WireMessage> {
         let mut reader = Reader::new(bytes);
         let kind = reader.u8()?;
         if kind == 6 {
@@ -171,7 +169,7 @@ pub(super) fn encode_state(state: &StoredState) -> Vec<u8> {
     into.push(u8::from(state.voted_for.is_some()));
     state.voted_for.iter().for_each(|id| put_u64(id.get(), &mut into));
     write_config(state.log.snapshot_config(), &mut into);
-    // Cannot fail: the log keeps the command of every entry.
+    // Cannot fail: the log stores the command of every entry.
     let _ = write_entries(state.log.entries(), &state.commands, usize::MAX, &mut into);
     into.push(u8::from(state.snapshot.is_some()));
     state.snapshot.iter().for_each(|snapshot| snapshot.encode(&mut into));
@@ -188,7 +186,7 @@ pub(super) fn decode_state(bytes: &[u8]) -> Option<StoredState> {
     let term = Term::new(read_number(&mut reader)?);
     let voted_for = match reader.u8()? {
         0 => None,
-        _ => Some(LogId::new(reader.u64()?)),
+        _ => Some(noraft::NodeId::new(reader.u64()?)),
     };
     let config = read_config(&mut reader)?;
     let mut commands = Payloads::new();
@@ -206,7 +204,7 @@ fn put_u64(number: u64, into: &mut Vec<u8>) {
 }
 
 fn read_number(reader: &mut Reader<'_>) -> Option<u64> {
-    reader.u64().filter(|number| *number < MAX_NUMBER)
+    reader.u64().filter(|number| *number < MAX_TERM_OR_INDEX)
 }
 
 fn write_position(position: LogPosition, into: &mut Vec<u8>) {
@@ -231,7 +229,7 @@ fn read_config(reader: &mut Reader<'_>) -> Option<ClusterConfig> {
         let count = Some(usize::from(reader.u8()?)).filter(|count| *count <= MAX_VOTERS)?;
         let mut voters = BTreeSet::new();
         for _ in 0..count {
-            voters.insert(LogId::new(reader.u64()?));
+            voters.insert(noraft::NodeId::new(reader.u64()?));
         }
         Some(voters)
     };

@@ -50,7 +50,7 @@ pub enum LogError {
     Contradiction,
 }
 
-/// The node that has saved this state; `None` if the bytes are no state of a log.
+/// The node that saved this state; `None` if the bytes cannot be decoded.
 pub fn owner_of_state(stored: &[u8]) -> Option<NodeId> {
     codec::decode_state(stored).map(|state| state.node)
 }
@@ -70,9 +70,9 @@ pub struct Output {
 /// The topology at two positions of the log.
 #[derive(Debug, Clone)]
 struct Documents {
-    /// At the beginning of the log.
+    /// The topology at the beginning of the log.
     snapshot: Topology,
-    /// After the command at index `applied`.
+    /// The topology after the command at index `applied`.
     current: Topology,
     applied: u64,
 }
@@ -87,15 +87,15 @@ pub struct TopologyLog {
     documents: Option<Documents>,
     /// Nodes by their id in the log.
     names: BTreeMap<noraft::NodeId, NodeId>,
-    /// Who appended entries last.
+    /// The node that last appended entries to this log.
     leader: Option<noraft::NodeId>,
     next_heartbeat: Micros,
-    /// When this node may ask for votes; `None` before the first tick.
+    /// When this node may request votes; `None` before the first tick.
     election_at: Option<Micros>,
     needs_save: bool,
-    /// May have voted or acknowledged entries that it does not know.
+    /// This node lost its log, so it may have voted or acknowledged entries without a record.
     has_forgotten: bool,
-    /// Gets a message to take over.
+    /// The voter that receives `TakeOver` with the next output.
     successor: Option<NodeId>,
 }
 
@@ -103,7 +103,8 @@ fn log_id(node: NodeId) -> noraft::NodeId {
     noraft::NodeId::new(node.0 as u64 ^ (node.0 >> 64) as u64) // folded: both halves are random
 }
 
-/// The next voters may be nodes that only a command names which this node does not know to be agreed on.
+/// Records the nodes of a `Begin` command: they may become voters before this node learns that the
+/// command is committed.
 fn learn_names_in(command: &[u8], names: &mut BTreeMap<noraft::NodeId, NodeId>) {
     if let Some(Command::Begin { target, .. }) = Command::decode(command) {
         names.extend(target.nodes().iter().map(|node| (log_id(node.id), node.id)));
@@ -111,21 +112,21 @@ fn learn_names_in(command: &[u8], names: &mut BTreeMap<noraft::NodeId, NodeId>) 
 }
 
 impl TopologyLog {
-    /// For a node that was never a voter.
+    /// Creates the empty log of a node that was never a voter.
     pub fn new(me: NodeId) -> TopologyLog {
         let mut log = Self::with_raft(me, Node::start(log_id(me)));
         log.needs_save = true;
         log
     }
 
-    /// For a node that may have been a voter and has lost its log, because it was restored from a
-    /// checkpoint. It does not vote before a leader has sent it the log.
+    /// Creates the log of a node that was restored from a checkpoint and may have been a voter. The
+    /// node does not vote until a leader has sent it the log.
     pub fn forgotten(me: NodeId) -> TopologyLog {
         TopologyLog { has_forgotten: true, ..Self::new(me) }
     }
 
-    /// Founds the log of a new cluster. Every initial node calls this with the same topology, so all
-    /// voters begin with the same log.
+    /// Bootstraps the log of a new cluster. Every initial node calls this with the same topology,
+    /// so all voters begin with the same log.
     pub fn found(me: NodeId, first: Topology) -> TopologyLog {
         let nodes: Vec<NodeId> = first.lasting_nodes().collect();
         let voters: BTreeSet<_> =
@@ -137,10 +138,11 @@ impl TopologyLog {
         // Index 1, not 0: a later voter begins at 0 and so gets a snapshot.
         let start = LogPosition::new(Term::ZERO, LogIndex::new(1));
         let log = Log::new(config, LogEntries::new(start));
-        let mut founded = Self::with_raft(me, Node::restart(log_id(me), Term::ZERO, None, log));
-        founded.set_documents(first, 1);
-        founded.needs_save = true;
-        founded
+        let mut bootstrapped =
+            Self::with_raft(me, Node::restart(log_id(me), Term::ZERO, None, log));
+        bootstrapped.set_documents(first, 1);
+        bootstrapped.needs_save = true;
+        bootstrapped
     }
 
     /// Restarts a node with the state that it saved last.
@@ -246,7 +248,7 @@ impl TopologyLog {
 
     fn append(&mut self, command: &Command, bytes: Vec<u8>) {
         // A node that has left may be shut down, so it must not vote any more.
-        if matches!(command, Command::Finish { .. }) && !self.are_voters_lasting() {
+        if matches!(command, Command::Finish { .. }) && !self.has_only_lasting_voters() {
             return;
         }
         let position = self.raft.propose_command();
@@ -255,7 +257,7 @@ impl TopologyLog {
         }
     }
 
-    fn are_voters_lasting(&self) -> bool {
+    fn has_only_lasting_voters(&self) -> bool {
         let Some(topology) = self.topology() else { return false };
         let lasting: BTreeSet<_> = topology.lasting_nodes().map(log_id).collect();
         let config = self.raft.config();
@@ -292,7 +294,7 @@ impl TopologyLog {
                     self.election_at = Some(now.saturating_add(LEADER_TIMEOUT));
                 }
                 self.raft.handle_message(&message).map_err(|_| LogError::Contradiction)?;
-                self.keep_commands(payloads);
+                self.store_commands(payloads);
             }
             WireMessage::Snapshot { call, position, config, topology } => {
                 // Raises the term first, as the snapshot's must not exceed it.
@@ -319,7 +321,7 @@ impl TopologyLog {
 
     /// Stores the commands of the entries that a message has just appended, and drops those of
     /// entries that it removed.
-    fn keep_commands(&mut self, mut payloads: Payloads) {
+    fn store_commands(&mut self, mut payloads: Payloads) {
         let Some(appended) = &self.raft.actions().append_log_entries else {
             self.commands.split_off(&(self.raft.log().last_position().index.get() + 1));
             return;

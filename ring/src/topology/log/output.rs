@@ -7,10 +7,10 @@ use super::{Output, TopologyLog};
 use crate::topology::document::{Command, Topology};
 
 /// Committed commands that stay in the log, for voters that are a little behind.
-const KEPT_COMMANDS: u64 = 8;
+const RETAINED_COMMANDS: u64 = 8;
 /// Entries of the log after which older ones are replaced by a snapshot.
-const MAX_ENTRIES: usize = 32;
-/// Entries follow in another message after this size.
+const MAX_LOG_ENTRIES: usize = 32;
+/// Size at which a message is cut; the remaining entries follow in another message.
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 impl TopologyLog {
@@ -58,11 +58,11 @@ impl TopologyLog {
     /// Moves the snapshot forward once the log is long.
     fn discard_old_entries(&mut self) {
         let Some(documents) = &mut self.documents else { return };
-        if self.raft.log().entries().len() < MAX_ENTRIES {
+        if self.raft.log().entries().len() < MAX_LOG_ENTRIES {
             return;
         }
         let start = self.raft.log().snapshot_position().index.get();
-        let index = documents.applied.saturating_sub(KEPT_COMMANDS);
+        let index = documents.applied.saturating_sub(RETAINED_COMMANDS);
         let found = self.raft.log().get_position_and_config(LogIndex::new(index));
         let Some((position, config)) = found.filter(|_| index > start) else { return };
         let config = config.clone();
@@ -100,8 +100,8 @@ impl TopologyLog {
     }
 }
 
-/// Applies the commands after index `from`, up to index `to`. Those that are not valid any more
-/// change nothing, on every node.
+/// Applies the commands after index `from`, up to index `to`. Every node skips the same outdated
+/// commands.
 fn apply_commands(topology: &mut Topology, commands: &Payloads, from: u64, to: u64) {
     if from >= to {
         return;

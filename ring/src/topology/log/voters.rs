@@ -1,4 +1,4 @@
-//! Who votes, and when a voter asks for votes.
+//! The choice of voters and the timing of elections.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +8,9 @@ use super::{LEADER_TIMEOUT, TopologyLog, log_id};
 use crate::coordinate::Micros;
 use crate::ids::NodeId;
 
-/// Longest random pause before a voter asks for votes, so that seldom two do it at once.
+/// Longest random delay before a voter requests votes; makes split votes rare.
 const MAX_ELECTION_DELAY: Micros = 2_000_000;
-/// Members that receive the log without voting, so that former voters learn that they are none.
+/// Most members that receive the log without voting. Former voters learn of their removal that way.
 const MAX_LISTENERS: usize = 16;
 
 /// The number of voters in a cluster: odd, because an even number tolerates no more failures.
@@ -23,11 +23,11 @@ pub(super) fn voter_count(nodes: usize) -> usize {
 }
 
 impl TopologyLog {
-    /// A leader that has replaced the voters, but not itself among them, may have stopped before the new
-    /// ones had stored that. It is still needed to elect a leader then, but `noraft` lets only voters of
-    /// the newest configuration take part. So this node drops that configuration and what follows. Its own
-    /// copy of those entries counts for no majority, and if they were committed, the new voters elect
-    /// no node that lacks them.
+    /// A leader that has replaced the voters, but not itself among them, may have stopped before
+    /// the new ones had stored that. It is still needed to elect a leader then, but `noraft` lets
+    /// only voters of the newest configuration take part. So this node drops that configuration and
+    /// what follows. Its own copy of those entries counts for no majority, and if they were
+    /// committed, the new voters elect no node that lacks them.
     pub(super) fn return_to_voters(&mut self, now: Micros, is_reachable: &dyn Fn(NodeId) -> bool) {
         let leader = self.leader.and_then(|leader| self.names.get(&leader).copied());
         let is_led = leader.is_some_and(is_reachable);
@@ -49,7 +49,8 @@ impl TopologyLog {
         if newest <= commit_index || !was_voter {
             return;
         }
-        entries.truncate((newest.get() - entries.prev_position().index.get() - 1) as usize); // in memory
+        // The cast is safe: all entries are in memory.
+        entries.truncate((newest.get() - entries.prev_position().index.get() - 1) as usize);
         let log = Log::new(log.snapshot_config().clone(), entries);
         self.raft = Node::restart(me, self.raft.current_term(), self.raft.voted_for(), log);
         self.commands.split_off(&newest.get());
@@ -98,7 +99,7 @@ impl TopologyLog {
         let mut voters: BTreeSet<_> = chosen.iter().map(|node| log_id(*node)).collect();
         if !members.contains(&self.me) {
             if voters.is_subset(&config.voters) {
-                return self.hand_over(present, is_reachable);
+                return self.choose_successor(present, is_reachable);
             }
             // A leader that removed itself could be needed for an election, but not take part.
             voters.insert(self.raft.id());
@@ -118,8 +119,8 @@ impl TopologyLog {
         }
     }
 
-    /// Asks a voter that stays to become the leader.
-    fn hand_over(&mut self, voters: Vec<NodeId>, is_reachable: &dyn Fn(NodeId) -> bool) {
+    /// Chooses a reachable, up-to-date voter as the next leader.
+    fn choose_successor(&mut self, voters: Vec<NodeId>, is_reachable: &dyn Fn(NodeId) -> bool) {
         let last = self.raft.log().last_position().index;
         let is_ready = |node: &NodeId| {
             is_reachable(*node) && self.raft.follower_match_index(log_id(*node)) == Some(last)

@@ -87,7 +87,7 @@ fn write_that_its_coordinator_has_applied_only_needs_the_others() {
     put.on_response(NodeId(1), ReplicaResponse::Stored, 1, &mut effects);
     put.on_response(NodeId(3), ReplicaResponse::Stored, 2, &mut effects);
     assert!(matches!(take_sent(&mut effects).1, Some(RequestOutcome::Written { .. })));
-    // The other replicas have become unreachable since: never "not applied".
+    // If the other replicas fail after the apply, the outcome is "in doubt", never "not applied".
     let mut cut_off = replicas(3, 0);
     cut_off.replicas[1..].iter_mut().for_each(|peer| peer.alive = false);
     assert!(!PutCoordinator::can_succeed(&options, &cut_off));
@@ -220,7 +220,7 @@ fn busy_replicas_get_the_object_again_while_the_quorum_needs_them() {
 }
 
 #[test]
-fn busy_replicas_get_the_object_ever_more_rarely() {
+fn busy_replica_is_retried_with_doubling_backoff() {
     let mut effects = Vec::new();
     let request = put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
     let mut put = PutCoordinator::start(request, &replicas(2, 0), 0, &mut effects);

@@ -56,7 +56,7 @@ fn slow_read_is_hedged_once_within_the_budget() {
     }
 }
 
-/// One stuck replica out of three must not fail reads, however many there are.
+/// One stuck replica out of three must not fail reads, even when the hedge budget is empty.
 #[test]
 fn read_of_a_stuck_replica_goes_to_the_others_without_budget() {
     for r in [1, 2] {

@@ -117,17 +117,22 @@ impl World {
         let replicas = self.replicas(PartitionId(0));
         let mut effects = Vec::new();
         let put = PutCoordinator::start(request, &replicas, 0, &mut effects);
-        self.run(key, Coordinator::Put(put), effects)
+        self.run_coordinator(key, Coordinator::Put(put), effects)
     }
 
     pub fn get(&mut self, key: &[u8], request: GetRequest) -> RequestOutcome {
         let replicas = self.replicas(PartitionId(0));
         let mut effects = Vec::new();
         let get = GetCoordinator::start(request, &replicas, &mut effects);
-        self.run(key, Coordinator::Get(get), effects)
+        self.run_coordinator(key, Coordinator::Get(get), effects)
     }
 
-    pub fn page(&mut self, from: ListPosition, limit: u32, quorum: QuorumSize) -> RequestOutcome {
+    pub fn list_page(
+        &mut self,
+        from: ListPosition,
+        limit: u32,
+        quorum: QuorumSize,
+    ) -> RequestOutcome {
         let request = ListRequest {
             prefix: b"k".to_vec(),
             from,
@@ -139,11 +144,11 @@ impl World {
         };
         let mut effects = Vec::new();
         let list = ListCoordinator::start(request, &*self, 0, &mut effects);
-        self.run(b"", Coordinator::List(list), effects)
+        self.run_coordinator(b"", Coordinator::List(list), effects)
     }
 
     /// Runs a coordinator until it is done.
-    fn run(
+    fn run_coordinator(
         &mut self,
         key: &[u8],
         mut coordinator: Coordinator,
@@ -156,7 +161,7 @@ impl World {
             for effect in std::mem::take(&mut effects) {
                 match effect {
                     Effect::Send { to, request } => {
-                        self.send(Message::Request(to, request), &mut queue)
+                        self.send_message(Message::Request(to, request), &mut queue)
                     }
                     Effect::Repair { to, object } => queue.push(Message::Repair(to, object)),
                     Effect::Reply(reply) => {
@@ -199,8 +204,8 @@ impl World {
                         queue.push(Message::Failure(to));
                         continue;
                     }
-                    for response in node.handle(to, key, request) {
-                        self.send(Message::Response(to, response), &mut queue);
+                    for response in node.handle_request(to, key, request) {
+                        self.send_message(Message::Response(to, response), &mut queue);
                     }
                 }
                 Message::Repair(to, object) => {
@@ -230,7 +235,7 @@ impl World {
         }
     }
 
-    fn send(&mut self, message: Message, queue: &mut Vec<Message>) {
+    fn send_message(&mut self, message: Message, queue: &mut Vec<Message>) {
         if self.rng.chance(self.network.drop_percent) {
             return;
         }
@@ -266,7 +271,7 @@ impl World {
         let mut keys = Vec::new();
         let mut from = Some(ListPosition::default());
         while let Some(position) = from {
-            match self.page(position, limit, quorum) {
+            match self.list_page(position, limit, quorum) {
                 RequestOutcome::Page(Page { keys: more, next }) => {
                     keys.extend(more.into_iter().map(|live| live.key));
                     from = next;

@@ -25,7 +25,7 @@ impl Node {
         }
     }
 
-    pub fn handle(
+    pub fn handle_request(
         &mut self,
         me: NodeId,
         key: &[u8],
@@ -46,7 +46,9 @@ impl Node {
                 }
                 copy => ReplicaResponse::Copy(copy.cloned()),
             }],
-            ReplicaRequest::List { prefix, after, limit } => vec![self.list(&prefix, after, limit)],
+            ReplicaRequest::List { prefix, after, limit } => {
+                vec![self.list_keys(&prefix, after, limit)]
+            }
             ReplicaRequest::SumLeaves { .. }
             | ReplicaRequest::Fetch
             | ReplicaRequest::RecountLeaves
@@ -108,7 +110,7 @@ impl Node {
         }
     }
 
-    fn list(&self, prefix: &[u8], after: Option<Vec<u8>>, limit: u32) -> ReplicaResponse {
+    fn list_keys(&self, prefix: &[u8], after: Option<Vec<u8>>, limit: u32) -> ReplicaResponse {
         let is_after = |key: &Vec<u8>| after.as_ref().is_none_or(|after| key > after);
         let mut rest =
             self.store.iter().filter(|(key, _)| key.starts_with(prefix) && is_after(key));

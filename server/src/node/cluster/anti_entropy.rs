@@ -1,8 +1,8 @@
 //! Runs anti-entropy: rounds over all partitions, and the sessions that compare and repair them.
 //!
-//! Of two replicas the one with the lower node id starts their sessions. A round takes a minute while
-//! all replicas are equal, longer if repairs reach the configured rate. The logic of rounds and
-//! sessions is in `coronet_ring::anti_entropy`.
+//! Of two replicas the one with the lower node id starts their sessions. A round takes a minute
+//! while all replicas are equal, longer if repairs reach the configured rate. The logic of rounds
+//! and sessions is in `coronet_ring::anti_entropy`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,7 +33,7 @@ const MAX_ACTIVE_SESSIONS: usize = 32;
 const MAX_SESSIONS: usize = 1024;
 /// Bytes per second that transfers and rebuilds may list, read and send.
 const TRANSFER_RATE: u64 = 256 << 20;
-/// Partitions to look at before other work of the control core gets a turn; most have no session to
+/// Partitions to check before other work of the control core gets a turn; most have no session to
 /// start on the node with the highest id.
 const STEPS_PER_TURN: usize = 1000;
 /// In one of 8 rounds, sessions also list the leaves that are written all the time.
@@ -55,9 +55,9 @@ struct RunningSession {
 }
 
 pub(super) struct AntiEntropy {
-    /// `None`: off.
+    /// `None` if anti-entropy is off.
     throttle: Option<Throttle>,
-    /// Of the sessions that fetch the data of new and incomplete partitions.
+    /// Limits the sessions that fetch the data of new and incomplete partitions.
     transfer_throttle: Throttle,
     round: Option<Round>,
     /// Wall clock at the start of `round`, in seconds since the Unix epoch.
@@ -125,7 +125,8 @@ impl AntiEntropy {
         self.sessions.len() < MAX_SESSIONS && self.active_sessions() < MAX_ACTIVE_SESSIONS
     }
 
-    /// The sessions to tick: the active ones, and those whose pause has ended, as far as there is room.
+    /// The sessions to tick: the active ones, and those whose pause has ended, as far as there is
+    /// room.
     fn due_sessions(&self, now: Micros) -> Vec<u64> {
         let mut room = MAX_ACTIVE_SESSIONS.saturating_sub(self.active_sessions());
         let is_due = |(id, running): (&u64, &RunningSession)| {
@@ -140,7 +141,7 @@ impl AntiEntropy {
         self.sessions.iter().filter_map(is_due).collect()
     }
 
-    fn record(&mut self, session: &RunningSession, report: &SessionReport) {
+    fn record_session(&mut self, session: &RunningSession, report: &SessionReport) {
         let counters = &mut self.counters;
         counters.sessions += 1;
         counters.leaves += u64::from(report.leaves);
@@ -156,7 +157,7 @@ impl AntiEntropy {
         self.has_ended_sessions = true;
     }
 
-    /// A replica is unreachable.
+    /// Records that the round leaves out an unreachable replica.
     fn skip_replica(&mut self) {
         self.counters.replicas_skipped += 1;
         self.round.iter_mut().for_each(Round::skip_replica);
@@ -177,8 +178,8 @@ impl AntiEntropy {
     }
 }
 
-/// Whether replicas of the keyspace are meant to be equal: with FIFO compaction each drops old data on
-/// its own.
+/// Whether replicas of the keyspace are meant to be equal: with FIFO compaction each drops old data
+/// on its own.
 fn is_comparable(keyspace: &KeyspaceDefinition) -> bool {
     let settings = EngineSettings::parse(&keyspace.options).unwrap_or_default();
     !matches!(settings.policy, Some(CompactionPolicy::Fifo(_)))
@@ -200,7 +201,7 @@ impl<E: NodeEnv> ClusterState<E> {
     pub(super) fn tick_anti_entropy(&mut self) {
         let now = micros(self.env.now());
         for id in self.anti_entropy.due_sessions(now) {
-            self.feed_session(id, Session::tick);
+            self.drive_session(id, Session::tick);
         }
         let has_placement = self.members.gossip.table().is_some();
         if self.anti_entropy.throttle.is_none() || !has_placement {
@@ -272,7 +273,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let id = self.anti_entropy.last_session;
         self.anti_entropy.sessions.insert(id, session);
         self.run_session_effects(id, effects);
-        self.feed_session(id, Session::tick);
+        self.drive_session(id, Session::tick);
     }
 
     /// Fetches everything that the source has of a partition of a keyspace.
@@ -285,7 +286,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     fn end_session(&mut self, id: u64, report: &SessionReport) {
         let Some(ended) = self.anti_entropy.sessions.remove(&id) else { return };
-        self.anti_entropy.record(&ended, report);
+        self.anti_entropy.record_session(&ended, report);
         let copies = match ended.purpose {
             SessionPurpose::Round(_) => return,
             SessionPurpose::Transfer => &mut self.transfer.copies,
@@ -297,7 +298,7 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// Passes an input to a session and carries out its effects.
-    fn feed_session(
+    fn drive_session(
         &mut self,
         id: u64,
         input: impl FnOnce(&mut Session, Micros, &mut Throttle, &mut Vec<SessionEffect>),
@@ -361,14 +362,14 @@ impl<E: NodeEnv> ClusterState<E> {
         key: &[u8],
         response: ReplicaResponse,
     ) {
-        self.feed_session(id, |session, now, throttle, effects| {
+        self.drive_session(id, |session, now, throttle, effects| {
             session.on_response(from, key, response, now, throttle, effects);
         });
     }
 
     /// A request of a session gets no response.
     pub(super) fn on_session_response_lost(&mut self, id: u64, key: &[u8]) {
-        self.feed_session(id, |session, now, throttle, effects| {
+        self.drive_session(id, |session, now, throttle, effects| {
             session.on_no_response(key, now, throttle, effects);
         });
     }
@@ -378,12 +379,12 @@ impl<E: NodeEnv> ClusterState<E> {
         let with_node = sessions.filter(|(_, running)| running.session.peer() == node);
         let ids: Vec<u64> = with_node.map(|(id, _)| *id).collect();
         for id in ids {
-            self.feed_session(id, |session, _, _, effects| session.abort(effects));
+            self.drive_session(id, |session, _, _, effects| session.abort(effects));
         }
     }
 
-    /// Starts a round at once. The reply names it; `cluster.repair_round` reaches that number when the
-    /// round has ended.
+    /// Starts a round at once. The reply names it; `cluster.repair_round` reaches that number when
+    /// the round has ended.
     pub(super) fn on_repair_command(&mut self, reply_to: ReplyAddress, command: &RepairCommand) {
         match self.start_urgent_round(command) {
             Ok(round) => {

@@ -16,7 +16,7 @@ use crate::node::message::{CoordinatedRequest, Operation, ReplyAddress};
 use crate::node::{NodeEnv, micros};
 
 impl Operation {
-    /// Approximate size of its values.
+    /// Approximate size of the values that the operation carries.
     fn bytes(&self) -> usize {
         match self {
             Operation::Get { own_copy, .. } => {

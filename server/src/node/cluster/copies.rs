@@ -6,8 +6,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
-/// Partitions that are copied at once.
-const MAX_PARTITIONS: usize = 16;
+const MAX_CONCURRENT_PARTITIONS: usize = 16;
 /// Pause after a failed copy.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -19,23 +18,26 @@ pub(super) struct PartitionCopy {
     pub source: NodeId,
 }
 
-/// Runs one copy of a partition at a time, so that later ones fetch only what the first source lacks.
+/// Runs one copy of a partition at a time, so that later ones fetch only what the first source
+/// lacks.
 #[derive(Default)]
 pub(super) struct Copies {
-    /// Those that have not succeeded yet.
+    /// The copies that have not succeeded yet.
     remaining: BTreeMap<PartitionId, Vec<PartitionCopy>>,
     running: BTreeSet<PartitionId>,
-    /// Still running, but their results no longer count.
+    /// Partitions whose copy still runs, but whose result no longer counts.
     canceled: BTreeSet<PartitionId>,
     retry_at: Nanos,
 }
 
 impl Copies {
-    /// How many further partitions may begin. Those that wait for an unreachable source take no room.
+    /// How many further partitions may begin. Partitions that wait for an unreachable source do not
+    /// count.
     pub(super) fn room(&self, is_reachable: impl Fn(NodeId) -> bool) -> usize {
         let can_continue =
             |copies: &&Vec<PartitionCopy>| copies.iter().any(|copy| is_reachable(copy.source));
-        MAX_PARTITIONS.saturating_sub(self.remaining.values().filter(can_continue).count())
+        MAX_CONCURRENT_PARTITIONS
+            .saturating_sub(self.remaining.values().filter(can_continue).count())
     }
 
     pub(super) fn contains(&self, partition: PartitionId) -> bool {
@@ -51,7 +53,7 @@ impl Copies {
         self.canceled.clone_from(&self.running);
     }
 
-    /// The copies that the caller must start now. Those from an unreachable source wait.
+    /// The copies that the caller must start now. Copies from an unreachable source wait.
     pub(super) fn start(
         &mut self,
         now: Nanos,
@@ -64,7 +66,7 @@ impl Copies {
             copies.iter().copied().find(|copy| is_reachable(copy.source))
         };
         let next = self.remaining.values().filter_map(first_reachable);
-        let room = MAX_PARTITIONS.saturating_sub(self.running.len());
+        let room = MAX_CONCURRENT_PARTITIONS.saturating_sub(self.running.len());
         next.filter(|copy| self.running.insert(copy.partition)).take(room).collect()
     }
 
@@ -108,8 +110,12 @@ mod tests {
         assert_eq!(copies.start(Nanos(0), |node| node == NodeId(2)), [from(2)]);
         assert_eq!(copies.start(Nanos(0), |_| true), [], "one at a time");
         copies.finish(from(2), true, Nanos(0));
-        assert_eq!(copies.room(|node| node == NodeId(2)), MAX_PARTITIONS, "it only waits");
-        assert_eq!(copies.room(|_| true), MAX_PARTITIONS - 1);
+        assert_eq!(
+            copies.room(|node| node == NodeId(2)),
+            MAX_CONCURRENT_PARTITIONS,
+            "it only waits"
+        );
+        assert_eq!(copies.room(|_| true), MAX_CONCURRENT_PARTITIONS - 1);
         assert_eq!(copies.start(Nanos(0), |_| true), [from(1)]);
         copies.finish(from(1), false, Nanos(0));
         assert_eq!(copies.take_copied(), []);

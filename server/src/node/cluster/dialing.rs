@@ -15,18 +15,18 @@ pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(3);
 /// After this time the operator learns of an address that was never reached.
 const UNREACHED_NOTICE_AFTER: Duration = Duration::from_secs(5);
 
-/// An address to which this node keeps a link.
+/// An address to which this node maintains a link.
 pub(super) struct DialTarget {
-    /// The node that answered there last.
+    /// The node of the last handshake at this address.
     pub node: Option<NodeId>,
     pub is_dialing: bool,
     pub conn: Option<ConnId>,
     pub next_attempt: Nanos,
     pub backoff: Duration,
     first_attempt: Nanos,
-    /// The operator knows of the failure since the last success.
+    /// A failure was logged since the last successful handshake.
     pub failure_reported: bool,
-    /// The operator knows that the node also answers at another address.
+    /// The log has reported that the node also has another address.
     pub duplicate_reported: bool,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Dial {
 }
 
 impl PeerLinks {
-    /// Keeps a link to this address from now on.
+    /// Maintains a link to this address from now on.
     pub(super) fn add_target(&mut self, address: &str, now: Nanos) {
         if !self.targets.contains_key(address) {
             let target = DialTarget {

@@ -35,7 +35,7 @@ impl<E: NodeEnv> ClusterState<E> {
         effects
     }
 
-    /// Carries out effects in order, with those that follow from failed sends behind them.
+    /// Runs effects in order; the effects of failed sends join the end of the queue.
     pub(super) fn run_effects(&mut self, id: u64, effects: Vec<Effect>) {
         let mut queue = VecDeque::from(effects);
         while let Some(effect) = queue.pop_front() {
@@ -85,7 +85,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
     }
 
-    /// To the core that holds the client's connection, which encodes the reply.
+    /// Sends the outcome to the core that holds the client's connection, which encodes the reply.
     pub(super) fn send_outcome(&self, reply_to: ReplyTo, outcome: RequestOutcome) {
         self.env.send(reply_to.core(), CoreMessage::Outcome { reply_to, outcome });
     }

@@ -1,4 +1,4 @@
-//! Describes inputs and effects of a coordinator whose client has asked for an explanation.
+//! Describes inputs and effects of a coordinator whose client has requested an explanation.
 
 use std::time::Duration;
 
@@ -37,10 +37,10 @@ impl ExplainedTurn {
     pub(super) fn with_start(mut self, me: NodeId, operation: &Operation) -> Self {
         match operation {
             Operation::Get { own_copy: Some(copy), .. } => {
-                self.add("local", me, describe_object(copy.as_deref()))
+                self.add_step("local", me, describe_object(copy.as_deref()))
             }
             Operation::PutApplied { applied, .. } => {
-                self.add("local", me, describe_response(applied))
+                self.add_step("local", me, describe_response(applied))
             }
             _ => {}
         }
@@ -50,9 +50,11 @@ impl ExplainedTurn {
     pub(super) fn with_input(mut self, input: &Input) -> Self {
         match input {
             Input::Response { from, response, .. } => {
-                self.add("response", *from, describe_response(response))
+                self.add_step("response", *from, describe_response(response))
             }
-            Input::NodeFailed(node) => self.add("failure", *node, "will not respond".to_owned()),
+            Input::NodeFailed(node) => {
+                self.add_step("failure", *node, "will not respond".to_owned())
+            }
             Input::Tick => self.is_tick = true,
         }
         self
@@ -63,14 +65,16 @@ impl ExplainedTurn {
         for effect in effects {
             match effect {
                 Effect::Send { to, request: ReplicaRequest::Read { .. } } if self.is_tick => {
-                    self.add("hedge", *to, "read, because another replica is slow".to_owned());
+                    self.add_step("hedge", *to, "read, because another replica is slow".to_owned());
                 }
-                Effect::Send { to, request } => self.add("request", *to, describe_request(request)),
+                Effect::Send { to, request } => {
+                    self.add_step("request", *to, describe_request(request))
+                }
                 Effect::Repair { to, object } => {
-                    self.add("repair", *to, describe_object(Some(object)))
+                    self.add_step("repair", *to, describe_object(Some(object)))
                 }
                 Effect::Hint { target, .. } => {
-                    self.add("hint", *target, "stored until the replica is back".to_owned())
+                    self.add_step("hint", *target, "stored until the replica is back".to_owned())
                 }
                 Effect::Reply(_) | Effect::Done => {}
             }
@@ -78,7 +82,7 @@ impl ExplainedTurn {
         env.send(self.to.core, CoreMessage::ExplainedSteps { to: self.to, steps: self.steps });
     }
 
-    fn add(&mut self, event: &str, node: NodeId, detail: String) {
+    fn add_step(&mut self, event: &str, node: NodeId, detail: String) {
         self.steps.push(new_step(self.elapsed, event, node, detail));
     }
 }

@@ -1,4 +1,4 @@
-//! Sends and receives gossip, and follows what it reveals.
+//! Sends gossip and handles the events that received gossip causes.
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
@@ -49,7 +49,7 @@ impl<E: NodeEnv> ClusterState<E> {
         self.links.send(to, &PeerMessage::Gossip(bytes));
     }
 
-    pub(super) fn gossip_round(&mut self, now: Nanos) {
+    pub(super) fn run_gossip_round(&mut self, now: Nanos) {
         let round = self.members.tick(now, self.env.random());
         if !round.is_empty() {
             let silent = self.members.silent_nodes(&self.links, now);
@@ -93,8 +93,8 @@ impl<E: NodeEnv> ClusterState<E> {
         }
     }
 
-    /// A node has dialed, so it runs: dials it without waiting for the backoff. It gets no
-    /// responses before this node has a link of its own to it.
+    /// Dials a node that has dialed this one, without waiting for the backoff: responses to that
+    /// node need this node's own link.
     pub(super) fn dial_back(&mut self, node: NodeId) {
         let now = self.env.now();
         self.refresh_placement();

@@ -49,7 +49,7 @@ impl PeerLinks {
             target.backoff = MIN_BACKOFF;
             target.failure_reported = false;
         }
-        // If a node answers at two addresses, the newer link replaces the older one.
+        // If a node is reachable at two addresses, the newer link replaces the older one.
         if let Some(old) = self.outbound.insert(peer.node, conn) {
             self.close(old);
             self.on_second_address(peer.node, old, address);
@@ -68,8 +68,8 @@ impl PeerLinks {
         Ok(peer)
     }
 
-    /// A node answers at `address` and at that of the link `old`. Either it has moved, or two
-    /// processes run with the same data. The old address is not dialed for a while.
+    /// A node is reachable both at `address` and over the link `old`. Either it has moved, or two
+    /// processes run with the same data. The old address is not dialed for 3 s.
     fn on_second_address(&mut self, node: NodeId, old: ConnId, address: &str) {
         let Some(LinkDirection::Outbound(old_address)) =
             self.links.get(&old).map(|link| &link.direction)
@@ -116,8 +116,13 @@ mod tests {
         PeerLinks::new(PeerHandshake::new(cluster, NodeId(node), Incarnation(1), Epoch(1)))
     }
 
-    /// Dials an address at which `there` answers; returns the notices on this side.
-    fn meet(here: &mut PeerLinks, there: &mut PeerLinks, conn: u64, address: &str) -> Vec<String> {
+    /// Dials `there` at `address` and returns the notices of `here`.
+    fn run_handshake(
+        here: &mut PeerLinks,
+        there: &mut PeerLinks,
+        conn: u64,
+        address: &str,
+    ) -> Vec<String> {
         let now = Nanos(1);
         let conn = ConnId(conn);
         here.add_target(address, now);
@@ -130,10 +135,10 @@ mod tests {
         bytes.clear();
         there.take_output(conn, &mut bytes);
         here.receive(conn, &bytes);
-        notices(here)
+        take_notices(here)
     }
 
-    fn notices(links: &mut PeerLinks) -> Vec<String> {
+    fn take_notices(links: &mut PeerLinks) -> Vec<String> {
         let notices = links.events.drain(..).filter_map(|event| match event {
             LinkEvent::OperatorNotice(text) => Some(text),
             _ => None,
@@ -144,14 +149,14 @@ mod tests {
     #[test]
     fn failed_handshake_is_reported_with_address_and_cause() {
         let mut here = links(7, 1);
-        let notices = meet(&mut here, &mut links(8, 2), 1, "127.0.0.1:2");
+        let notices = run_handshake(&mut here, &mut links(8, 2), 1, "127.0.0.1:2");
         assert!(notices[0].contains("127.0.0.1:2"), "{notices:?}");
         assert!(notices[0].contains("cluster.initial_nodes"), "{notices:?}");
-        let notices = meet(&mut here, &mut links(7, 1), 2, "127.0.0.1:3");
+        let notices = run_handshake(&mut here, &mut links(7, 1), 2, "127.0.0.1:3");
         assert!(notices[0].contains("127.0.0.1:3"), "{notices:?}");
         assert!(notices[0].contains("data directory"), "{notices:?}");
-        assert!(meet(&mut here, &mut links(7, 4), 3, "127.0.0.1:4").is_empty());
-        let notices = meet(&mut here, &mut links(7, 4), 4, "127.0.0.1:5");
+        assert!(run_handshake(&mut here, &mut links(7, 4), 3, "127.0.0.1:4").is_empty());
+        let notices = run_handshake(&mut here, &mut links(7, 4), 4, "127.0.0.1:5");
         assert!(notices[0].contains("127.0.0.1:4 and 127.0.0.1:5"), "{notices:?}");
         // The old link closes, and its address is not dialed again at once.
         here.disconnect(ConnId(3));
@@ -168,7 +173,7 @@ mod tests {
         for _ in 0..400 {
             now = now.after(Duration::from_millis(50));
             here.tick(now, 0).into_iter().for_each(|dial| here.dial_failed(dial.id));
-            all.extend(notices(&mut here));
+            all.extend(take_notices(&mut here));
         }
         assert_eq!(all.len(), 1, "{all:?}");
         assert!(all[0].contains("127.0.0.1:9 has been unreachable"), "{all:?}");

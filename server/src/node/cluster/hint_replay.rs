@@ -1,4 +1,4 @@
-//! Asks the data cores for hints once their targets, or other replicas, can get them.
+//! Starts hinted handoff on the data cores once the targets, or other replicas, are reachable.
 
 use coronet_lsm::env::Nanos;
 use coronet_ring::CoreId;
@@ -6,25 +6,24 @@ use coronet_ring::CoreId;
 use super::ClusterState;
 use crate::node::{CoreMessage, NodeEnv};
 
-/// Removed nodes for which hints are looked for at a time.
-const REMOVED_PER_REPLAY: usize = 16;
+/// One replay covers the hints of at most 16 removed nodes; the next continues with the rest.
+const MAX_REMOVED_NODES_PER_REPLAY: usize = 16;
 
 impl<E: NodeEnv> ClusterState<E> {
-    /// Asks the data cores for hints for nodes that have left; other replicas get them.
+    /// Replays the hints for nodes that have left; other replicas receive the objects.
     pub(super) fn reroute_hints(&mut self) {
         let Some(topology) = self.members.gossip.topology() else { return };
         let removed = topology.removed();
         let skipped = self.rerouted_hints % removed.len().max(1);
-        for target in removed.iter().skip(skipped).take(REMOVED_PER_REPLAY) {
+        for target in removed.iter().skip(skipped).take(MAX_REMOVED_NODES_PER_REPLAY) {
             for core in 0..self.partition_map.cores() {
                 self.env.send(CoreId(core), CoreMessage::ReplayHints { target: *target });
             }
         }
-        self.rerouted_hints = skipped + REMOVED_PER_REPLAY;
+        self.rerouted_hints = skipped + MAX_REMOVED_NODES_PER_REPLAY;
     }
 
-    /// Asks the data cores for hints for all reachable nodes, except those that still receive
-    /// earlier ones.
+    /// Replays the hints for each reachable node that has no delivery in progress.
     pub(super) fn replay_hints(&mut self, now: Nanos) {
         self.reroute_hints();
         for target in self.members.gossip.members().map(|member| member.id) {

@@ -12,16 +12,15 @@ use coronet_ring::NodeId;
 
 use crate::node::expected_size::ExpectedSize;
 
-/// Responses to one node: those on their way and the expected ones of running requests.
+/// Bounds the responses to one node, both undelivered and expected of running requests.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
-/// Requests of one node that run at once.
-const MAX_RUNNING: usize = 1024;
+const MAX_RUNNING_PER_NODE: usize = 1024;
 /// Header fields, ids and timestamps of a response.
 const RESPONSE_OVERHEAD_BYTES: usize = 64;
 
 pub(super) struct InboundRequest {
     pub message: PeerMessage,
-    /// Its size, owed as credit.
+    /// Size of the encoded message, owed to the sender as credit.
     pub bytes: u64,
     pub arrived: Nanos,
 }
@@ -39,7 +38,7 @@ impl NodeRequests {
         let expected = (self.running + 1).saturating_mul(self.response.bytes());
         // A response larger than the limit is sent alone.
         (self.running == 0 && undelivered < MAX_RESPONSE_BYTES)
-            || (self.running < MAX_RUNNING
+            || (self.running < MAX_RUNNING_PER_NODE
                 && undelivered.saturating_add(expected) <= MAX_RESPONSE_BYTES)
     }
 }
@@ -91,7 +90,7 @@ impl InboundRequests {
         }
     }
 
-    /// A request has got its last response, or will get none.
+    /// Ends a request after its last response, or when no response will follow.
     pub(super) fn finish(&mut self, from: NodeId) {
         if let Some(node) = self.nodes.get_mut(&from) {
             node.running = node.running.saturating_sub(1);
@@ -140,8 +139,8 @@ mod tests {
         (0..7).for_each(|_| requests.finish(PEER));
         (0..300).for_each(|_| requests.record_response(PEER, 100));
         assert_eq!(start_all(&mut requests, 0), 300 - 16 - 7, "small responses need little room");
-        push(&mut requests, MAX_RUNNING);
-        assert_eq!(start_all(&mut requests, 0), MAX_RUNNING - (300 - 16 - 7));
+        push(&mut requests, MAX_RUNNING_PER_NODE);
+        assert_eq!(start_all(&mut requests, 0), MAX_RUNNING_PER_NODE - (300 - 16 - 7));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Keyspaces of a cluster: definitions by clients.
+//! Creates, alters, drops and lists the keyspaces of a cluster.
 
 use coronet_net::ErrorCode;
 use coronet_net::codec::KeyspaceAction;
@@ -22,7 +22,8 @@ impl<E: NodeEnv> ClusterState<E> {
         if let Some(keyspace) = self.members.gossip.definitions().get(&id) {
             self.rollout.deploy(keyspace.clone());
             if keyspace.dropped {
-                // Its copies would fail forever; the next tick plans the others again.
+                // Copies of a dropped keyspace would fail forever; the next tick plans the others
+                // again.
                 self.transfer.copies.cancel_all();
                 self.rebuild.copies.cancel_all();
             }

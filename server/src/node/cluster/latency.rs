@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use coronet_ring::NodeId;
 
 /// Weight of one measurement: 1/8.
-const WEIGHT: u64 = 8;
+const SMOOTHING_DIVISOR: u64 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Latencies(BTreeMap<NodeId, NodeLatency>);
@@ -33,11 +33,13 @@ fn class(micros: u64) -> u8 {
 }
 
 impl Latencies {
-    /// A node has responded after this time, or its response was given up.
+    /// Records the time until a node responded, or until the coordinator stopped waiting.
     pub(super) fn record(&mut self, node: NodeId, micros: u64) {
         let first = || NodeLatency { average: micros, class: 0 };
         let latency = self.0.entry(node).or_insert_with(first);
-        latency.set_average(latency.average - latency.average / WEIGHT + micros / WEIGHT);
+        latency.set_average(
+            latency.average - latency.average / SMOOTHING_DIVISOR + micros / SMOOTHING_DIVISOR,
+        );
     }
 
     /// Halves the averages, so that a node that was slow is tried again after some seconds. Call

@@ -26,7 +26,7 @@ pub(super) fn remaining_micros(deadline: Nanos, now: Nanos) -> u32 {
 /// An encoded request that waits for credit.
 struct QueuedRequest {
     message: Vec<u8>,
-    /// The coordinator gives up then, and the request is dropped.
+    /// The coordinator's deadline, at which the request is dropped.
     deadline: Option<Nanos>,
 }
 

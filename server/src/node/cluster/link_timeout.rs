@@ -15,7 +15,7 @@ use super::links::{LinkEvent, PeerLinks};
 use crate::node::ConnId;
 
 /// Time without progress before the link is closed, so that its requests fail over.
-const CLOSE_AFTER: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A longer gap between two ticks means that this node was suspended: the gap does not count.
 const MAX_TICK_GAP: Duration = Duration::from_millis(500);
 
@@ -33,7 +33,7 @@ impl PeerLinks {
             }
             link.has_progressed = false;
             let silence = now.since(link.last_progress);
-            if silence >= CLOSE_AFTER {
+            if silence >= STALL_TIMEOUT {
                 stalled.push((*node, silence));
             }
         }
@@ -165,7 +165,7 @@ mod tests {
     fn stalled_link_is_closed_and_dialed_again() {
         let mut pair = Pair::new();
         pair.send();
-        assert!(!is_down(&pair.advance(CLOSE_AFTER - TICK * 2, false)), "closed too early");
+        assert!(!is_down(&pair.advance(STALL_TIMEOUT - TICK * 2, false)), "closed too early");
         assert!(is_down(&pair.advance(TICK * 4, false)));
         assert!(!pair.here.can_send_to(THERE));
         // A new connection works while the old one is still open.
@@ -174,13 +174,13 @@ mod tests {
         pair.here.disconnect(old);
         assert!(pair.here.can_send_to(THERE), "the old connection does not close the new link");
         pair.send();
-        assert!(!is_down(&pair.advance(CLOSE_AFTER * 2, true)));
+        assert!(!is_down(&pair.advance(STALL_TIMEOUT * 2, true)));
     }
 
     #[test]
     fn idle_link_and_slow_requests_do_not_time_out() {
         let mut pair = Pair::new();
-        assert!(pair.advance(CLOSE_AFTER * 3, true).is_empty(), "nothing was sent");
+        assert!(pair.advance(STALL_TIMEOUT * 3, true).is_empty(), "nothing was sent");
         // The request is received, but never processed.
         let message = PeerMessage::Request {
             rpc_id: 1,
@@ -192,7 +192,7 @@ mod tests {
             request: ReplicaRequest::Read { max_inline_bytes: 0 },
         };
         assert_eq!(pair.here.send_request(THERE, &message, None), Ok(()));
-        assert!(pair.advance(CLOSE_AFTER * 3, true).is_empty());
+        assert!(pair.advance(STALL_TIMEOUT * 3, true).is_empty());
     }
 
     /// On a slow network a message may take far longer than the timeout.
@@ -204,7 +204,7 @@ mod tests {
         pair.here.take_output(pair.conn, &mut message);
         for bytes in message.chunks(100) {
             pair.there.receive(pair.conn, bytes);
-            let events = pair.advance(CLOSE_AFTER / 2, true);
+            let events = pair.advance(STALL_TIMEOUT / 2, true);
             assert!(events.is_empty(), "{events:?}");
         }
         let arrived = pair.there.events.pop_back();
@@ -216,7 +216,7 @@ mod tests {
         let mut pair = Pair::new();
         pair.send();
         pair.advance(TICK, false);
-        pair.now = pair.now.after(CLOSE_AFTER * 4);
+        pair.now = pair.now.after(STALL_TIMEOUT * 4);
         assert!(!is_down(&pair.advance(TICK, false)));
         assert!(!is_down(&pair.advance(TICK, true)));
     }

@@ -33,8 +33,8 @@ use super::requests::MAX_UNANSWERED_BYTES;
 use crate::node::shard::OutputState;
 use crate::node::{ConnId, ConnKind};
 
-/// Requests that wait for credit on one link. All that clients wait for fits twice: so of several
-/// slow replicas only the slowest runs full, and writes still reach their quorum.
+/// Bounds the requests that wait for credit on one link. The limit is twice that of pending client
+/// requests, so only the slowest replica's queue fills and writes still reach their quorum.
 const MAX_QUEUED_BYTES: usize = 2 * MAX_UNANSWERED_BYTES;
 /// A frame holds at least the largest object. Independent of this node's `limits.value`, because
 /// other nodes may have a higher one. An object may have several siblings.
@@ -46,7 +46,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum LinkEvent {
     /// This node can now send to the other one.
     Up(NodeId),
-    /// It no longer can; the last messages may or may not have arrived.
+    /// This node can no longer send to the other one; the last messages may be lost.
     Down(NodeId),
     /// The node has dialed this one.
     InboundUp(NodeId),
@@ -133,8 +133,8 @@ impl PeerLinks {
         self.mark_dirty(conn);
     }
 
-    /// Sends a request, or queues it until there is credit. An error is a refusal in the node's
-    /// place: the request never leaves.
+    /// Sends a request, or queues it until there is credit. After an error the request was not
+    /// sent, and the caller treats it as refused by the replica.
     pub(super) fn send_request(
         &mut self,
         to: NodeId,
@@ -158,17 +158,17 @@ impl PeerLinks {
         Some(link.undelivered_bytes())
     }
 
-    /// This node has processed a request of this size.
+    /// Records a processed request, whose `bytes` return to the sender as credit.
     pub(super) fn record_consumed(&mut self, from: NodeId, bytes: u64) {
         let Some(conn) = self.inbound.get(&from).copied() else { return };
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.consumed.processed += bytes;
-        self.report_much_credit(conn);
+        self.report_credit_if_urgent(conn);
     }
 
     /// Reports credit at once when it has become a quarter of the window; the rest is reported with
     /// the next tick.
-    fn report_much_credit(&mut self, conn: ConnId) {
+    fn report_credit_if_urgent(&mut self, conn: ConnId) {
         if let Some(link) = self.links.get_mut(&conn)
             && link.owes_much_credit()
         {
@@ -254,7 +254,7 @@ impl PeerLinks {
         if let Some(link) = self.links.get_mut(&conn) {
             link.input = input;
         }
-        self.report_much_credit(conn);
+        self.report_credit_if_urgent(conn);
     }
 
     /// Handles the whole frames at the front of `input` and returns their length.

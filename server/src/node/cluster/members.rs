@@ -98,8 +98,8 @@ impl Members {
             || (links.is_connected(node) && !self.has_conflict(node, now) && !is_suspect())
     }
 
-    /// A node uses another placement table of the same epoch: it would look for data, and store it,
-    /// on other nodes than this one does.
+    /// Records that a node uses another placement table of the same epoch: it would read and write
+    /// other replicas than this node does.
     pub(super) fn record_conflict(&mut self, node: NodeId, now: Nanos) {
         self.conflicts.insert(node, now);
     }
@@ -166,7 +166,7 @@ impl Members {
         true
     }
 
-    /// What the data cores get to see.
+    /// The view that the control core sends to the data cores.
     pub(super) fn placement_view(&self) -> &PlacementView {
         self.replica_sets.view()
     }

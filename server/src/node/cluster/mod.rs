@@ -13,9 +13,10 @@
 //!
 //! [`anti_entropy`] compares the replicas of all partitions in the background and repairs them.
 //! [`members`] and [`gossip`] exchange gossip every 300 ms and decide which nodes coordinators can
-//! rely on. [`topology`] takes part in the log that changes the cluster, [`transfer`] fetches the data
-//! of partitions that this node gains, [`rebuild`] that of partitions that have lost data. [`links`]
-//! carries all messages between nodes. [`keyspaces`] and [`schema_agreement`] define keyspaces.
+//! rely on. [`topology`] takes part in the log that changes the cluster, [`transfer`] fetches the
+//! data of partitions that this node gains, [`rebuild`] that of partitions that have lost data.
+//! [`links`] carries all messages between nodes. [`keyspaces`] and [`schema_agreement`] define
+//! keyspaces.
 //!
 //! Invariants: a node counts as alive only while messages can travel both ways. The heartbeat of
 //! this node advances only while all its data cores make progress. A node whose stored view of the
@@ -83,7 +84,7 @@ use topology::TopologyDriver;
 use topology_change::PendingChange;
 use transfer::Transfer;
 
-/// How often the data cores are asked for hints for reachable nodes.
+/// How often the data cores replay their hints for reachable nodes.
 const HINT_REPLAY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timer resolution: a request times out at most 5 ms late, because the timer task does not notice
 /// new requests while it sleeps.
@@ -145,9 +146,9 @@ struct ClusterState<E: NodeEnv> {
     pending_changes: Vec<PendingChange>,
     /// This node takes no further part in the topology log.
     has_failed_topology_log: bool,
-    /// Removed nodes whose hints were looked for since the first one.
+    /// Position among the removed nodes at which the next hint replay continues.
     rerouted_hints: usize,
-    /// The placement that the operator knows of.
+    /// The last epoch that was written to the log.
     reported_epoch: Epoch,
 }
 
@@ -401,7 +402,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
     }
 
-    /// `bytes`: size of the message; that of a request is owed as credit.
+    /// `bytes`: size of the message, which is owed as credit if it is a request.
     fn on_peer_message(&mut self, from: NodeId, message: PeerMessage, bytes: u64) {
         match message {
             PeerMessage::Request { .. } => {
@@ -432,7 +433,7 @@ impl<E: NodeEnv> ClusterState<E> {
         if is_healthy {
             self.members.gossip.advance_heartbeat();
         }
-        self.gossip_round(now);
+        self.run_gossip_round(now);
         self.tick_topology();
         let me = self.config.me.id;
         for member in self.members.gossip.members().filter(|member| member.id != me) {

@@ -13,11 +13,10 @@ use crate::node::HintDelivery;
 pub(super) const BACKGROUND_RPC_TIMEOUT: Duration = Duration::from_secs(30);
 /// 1 Mbit/s.
 const SLOWEST_NETWORK_BYTES_PER_SECOND: usize = 128 << 10;
-/// How long after its deadline a request of another node counts as processed. Its data core is
-/// stuck, and must not hold up the requests to the others.
-const INBOUND_GRACE: Duration = Duration::from_secs(1);
+/// How long after its deadline a request of another node counts as processed, so that a stuck data
+/// core does not block requests to the other cores.
+const INBOUND_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// What an RPC is for.
 pub(super) enum RpcPurpose {
     Request {
         id: u64,
@@ -25,10 +24,10 @@ pub(super) enum RpcPurpose {
     },
     /// Read repair: the response is ignored.
     FireAndForget,
-    /// A hint for a data core of this node. Kept in case the core refuses it.
+    /// Stores a hint on a data core of this node; holds the request for a retry.
     StoreHint(Box<OutgoingRequest>),
     HintDelivery(Box<HintDelivery>),
-    /// From a session that compares or repairs replicas.
+    /// A request of a session that compares or repairs replicas.
     AntiEntropy {
         session: u64,
         /// Empty if the request concerns the partition.
@@ -39,8 +38,8 @@ pub(super) enum RpcPurpose {
         keyspace: KeyspaceId,
         core: CoreId,
     },
-    /// From another node's coordinator, with its id there. `bytes` are returned as credit with the
-    /// last response.
+    /// A request of another node's coordinator, which chose `rpc_id`. `bytes` are returned as
+    /// credit with the last response.
     Inbound {
         rpc_id: u64,
         bytes: u64,
@@ -80,10 +79,10 @@ impl PendingRpc {
                 age >= BACKGROUND_RPC_TIMEOUT + Duration::from_secs(seconds as u64)
             }
             RpcPurpose::Inbound { deadline: Some(deadline), .. } => {
-                now.since(*deadline) >= INBOUND_GRACE
+                now.since(*deadline) >= INBOUND_GRACE_PERIOD
             }
             RpcPurpose::Inbound { deadline: None, .. } => age >= BACKGROUND_RPC_TIMEOUT,
-            // Ends with its request.
+            // The RPC ends with its client request.
             RpcPurpose::Request { .. } => false,
         }
     }

@@ -1,8 +1,8 @@
 //! Rebuilds partitions that have lost data, after damage or on a replaced disk.
 //!
-//! This node compares each with *every* other replica, key by key: a write that it has acknowledged
-//! with W = 2 may be left on any one of them. So the rebuild waits for a replica that is down, until
-//! that returns or the operator removes it.
+//! This node compares each such partition with *every* other replica, key by key: a write that it
+//! has acknowledged with W = 2 may survive on any one of them. So the rebuild waits for a replica
+//! that is down, until the replica returns or the operator removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

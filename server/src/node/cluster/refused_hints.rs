@@ -1,11 +1,12 @@
 //! Hints that a data core of this node has refused because it is busy or its disk is full.
 //!
-//! The client has its reply and no other node has the hint, so they are kept and stored again.
+//! The client has its reply and no other node has the hint, so the control core buffers the hint
+//! and retries.
 
 use super::rpc::OutgoingRequest;
 
 /// Further hints are dropped: their replicas get the objects by anti-entropy.
-const MAX_BYTES: usize = 32 << 20;
+const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
 #[derive(Default)]
 pub(super) struct RefusedHints {
@@ -17,7 +18,7 @@ pub(super) struct RefusedHints {
 impl RefusedHints {
     pub(super) fn push(&mut self, hint: OutgoingRequest) {
         let bytes = hint.size();
-        if self.bytes.saturating_add(bytes) > MAX_BYTES {
+        if self.bytes.saturating_add(bytes) > MAX_BUFFERED_BYTES {
             self.dropped += 1;
             return;
         }
@@ -25,7 +26,7 @@ impl RefusedHints {
         self.hints.push(hint);
     }
 
-    /// Removes the hints. Also returns the number of those dropped since the last call.
+    /// Removes the hints. Also returns how many were dropped since the last call.
     pub(super) fn take(&mut self) -> (Vec<OutgoingRequest>, usize) {
         let RefusedHints { hints, dropped, .. } = std::mem::take(self);
         (hints, dropped)
@@ -40,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hints_are_kept_up_to_the_limit() {
+    fn hint_beyond_the_limit_is_dropped_and_counted() {
         let hint = |bytes| OutgoingRequest {
             keyspace: KeyspaceId::DEFAULT,
             partition: PartitionId(0),
@@ -53,10 +54,12 @@ mod tests {
             },
         };
         let mut refused = RefusedHints::default();
-        [MAX_BYTES / 2, MAX_BYTES, 10].into_iter().for_each(|bytes| refused.push(hint(bytes)));
+        [MAX_BUFFERED_BYTES / 2, MAX_BUFFERED_BYTES, 10]
+            .into_iter()
+            .for_each(|bytes| refused.push(hint(bytes)));
         let (hints, dropped) = refused.take();
         assert_eq!((hints.len(), dropped), (2, 1));
-        refused.push(hint(MAX_BYTES / 2));
+        refused.push(hint(MAX_BUFFERED_BYTES / 2));
         let (hints, dropped) = refused.take();
         assert_eq!((hints.len(), dropped), (1, 0));
     }

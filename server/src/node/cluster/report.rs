@@ -70,7 +70,7 @@ impl<E: NodeEnv> Cluster<E> {
     }
 }
 
-/// The partitions of each node, and the number of those that move.
+/// Returns the number of partitions of each node, and the number of moving partitions.
 fn count_partitions(topology: &Topology, n: u8) -> (BTreeMap<NodeId, u64>, u64) {
     let mut by_node = BTreeMap::new();
     let mut moving = 0;

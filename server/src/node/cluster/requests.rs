@@ -25,9 +25,9 @@ const HEDGE_MILLIS_PER_REQUEST: u32 = 50;
 
 /// Further requests are answered "busy".
 const MAX_REQUESTS: usize = 100_000;
-/// Bytes of requests and of responses to them; beyond, further requests are answered "busy", and
-/// reads whose responses do not fit.
-const MAX_BYTES: usize = 512 << 20;
+/// Bounds the running requests and their responses. New requests, and reads whose responses do not
+/// fit, are refused as "busy".
+const MAX_RUNNING_BYTES: usize = 512 << 20;
 /// Bytes of client requests without a reply; beyond, further requests are answered "busy". All of
 /// them fit into the queue of each peer link, so a write that was accepted reaches its replicas.
 pub(super) const MAX_UNANSWERED_BYTES: usize = 64 << 20;
@@ -55,10 +55,10 @@ pub(super) struct RequestInfo {
 struct RunningRequest {
     info: RequestInfo,
     coordinator: Coordinator,
-    /// The key of its entry in [`Requests::timers`].
+    /// The key of the request's entry in [`Requests::timers`].
     next_tick: Option<Micros>,
     pending_rpcs: Vec<u64>,
-    /// Approximate size of its key, value and copies.
+    /// Approximate size of the key, the value and the received copies.
     bytes: usize,
     /// Size of the client's request until it has its reply, then 0.
     unanswered_bytes: usize,
@@ -70,7 +70,8 @@ pub(super) struct Requests {
     bytes: usize,
     unanswered_bytes: usize,
     timers: BTreeSet<(Micros, u64)>,
-    /// What iterates over them sorts by id: the order of a hash map depends on the processor.
+    /// Code that iterates over the RPCs sorts by id: the order of a hash map depends on the
+    /// processor.
     rpcs: Map<u64, PendingRpc>,
     /// Requests and RPCs share the sequence.
     last_id: u64,
@@ -114,7 +115,7 @@ impl Requests {
     pub(super) fn has_room_for(&self, bytes: usize) -> bool {
         let unanswered = self.unanswered_bytes.saturating_add(bytes);
         self.running.len() < MAX_REQUESTS
-            && self.bytes.saturating_add(bytes) <= MAX_BYTES
+            && self.bytes.saturating_add(bytes) <= MAX_RUNNING_BYTES
             // A request above the limit is accepted alone.
             && (unanswered <= MAX_UNANSWERED_BYTES || self.unanswered_bytes == 0)
     }
@@ -143,7 +144,7 @@ impl Requests {
             unanswered_bytes: bytes,
         };
         self.running.insert(id, Box::new(request));
-        self.schedule(id);
+        self.update_timer(id);
     }
 
     pub(super) fn get(&self, id: u64) -> Option<&RequestInfo> {
@@ -159,7 +160,7 @@ impl Requests {
         })
     }
 
-    /// Where the outcome goes; once. The request may continue in the background.
+    /// Returns `None` from the second call on. The request may continue in the background.
     pub(super) fn take_reply_address(&mut self, id: u64) -> Option<ReplyTo> {
         let request = self.running.get_mut(&id)?;
         self.unanswered_bytes -= std::mem::take(&mut request.unanswered_bytes);
@@ -307,7 +308,7 @@ impl Requests {
         if let Input::Response { response, .. } = &input {
             let bytes = object_bytes(response);
             let is_write = matches!(request.coordinator, Coordinator::Put(_));
-            if !is_write && bytes > 0 && self.bytes.saturating_add(bytes) > MAX_BYTES {
+            if !is_write && bytes > 0 && self.bytes.saturating_add(bytes) > MAX_RUNNING_BYTES {
                 let error = CoordinationError::Refused(ReplicaError::Busy);
                 effects.push(Effect::Reply(RequestOutcome::Failed(error)));
                 return effects.push(Effect::Done);
@@ -334,11 +335,10 @@ impl Requests {
             (Coordinator::List(list), Input::NodeFailed(node)) => list.on_failed(node, effects),
             (Coordinator::List(list), Input::Tick) => list.tick(now, effects),
         }
-        self.schedule(id);
+        self.update_timer(id);
     }
 
-    /// Updates the timer of a request.
-    fn schedule(&mut self, id: u64) {
+    fn update_timer(&mut self, id: u64) {
         let Some(request) = self.running.get_mut(&id) else { return };
         let next_tick = match &request.coordinator {
             Coordinator::Put(put) => put.next_tick(),

@@ -40,7 +40,7 @@ impl OutgoingRequest {
         }
     }
 
-    /// Size of its key and object.
+    /// Bytes of the key and the object.
     pub(super) fn size(&self) -> usize {
         let object = match &self.request {
             ReplicaRequest::Merge { object, .. } => object.len(),
@@ -66,8 +66,8 @@ fn merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> ReplicaRequest {
 }
 
 impl<E: NodeEnv> ClusterState<E> {
-    /// Sends a request to a node, which may be this one. An error is a refusal in the node's place:
-    /// the request never leaves.
+    /// Sends a request to a node, which may be this one. After an error the request was not sent,
+    /// and the caller treats it as refused by the replica.
     pub(super) fn send_request(
         &mut self,
         to: NodeId,
@@ -130,7 +130,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let timeout = Duration::from_micros(u64::from(timeout_us));
         let deadline = (timeout_us > 0).then(|| arrived.after(timeout));
         if deadline.is_some_and(|deadline| deadline <= now) {
-            // Its coordinator has given up.
+            // The coordinator no longer waits for a response.
             return self.finish_inbound_request(from, bytes);
         }
         let has_key = request.has_key();
@@ -252,7 +252,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
     }
 
-    /// A node has responded to a request, or its response was given up.
+    /// Records the time until a node responded, or until the coordinator stopped waiting.
     pub(super) fn record_latency(&mut self, node: NodeId, sent_at: Nanos) {
         if node != self.config.me.id {
             let elapsed = self.env.now().since(sent_at).as_micros();
@@ -302,7 +302,7 @@ impl<E: NodeEnv> ClusterState<E> {
         hints.into_iter().for_each(|hint| self.store_hint(hint));
     }
 
-    /// Where a hint goes: to its target, or if that is no replica any more, to one that is.
+    /// The target of a hint, or a reachable replica if the target is no longer a replica.
     fn hint_receiver(&self, delivery: &HintDelivery) -> NodeId {
         let keyspace = delivery.keyspace;
         let partition = delivery.partition;

@@ -22,7 +22,7 @@ pub struct StoredCluster {
     pub topology_log: Option<Vec<u8>>,
 }
 
-/// Reads what this node has saved of its cluster.
+/// Reads the cluster view and the topology log from the data directory.
 ///
 /// # Errors
 /// When a file cannot be read or is damaged: the node must not start as if there were none.
@@ -33,7 +33,7 @@ pub async fn read_stored_cluster<E: Env>(env: &E, dir: &Path) -> io::Result<Stor
     })
 }
 
-/// Stores the view of another node, with which a new one begins.
+/// Stores the view that a joining node has fetched from a member.
 pub async fn store_cluster_view<E: Env>(env: &E, dir: &Path, view: &[u8]) -> io::Result<()> {
     CLUSTER_VIEW.write(env, dir, view).await
 }
@@ -51,7 +51,8 @@ pub enum ClusterError {
 pub(super) struct StoredView {
     /// `None` on the first start.
     pub snapshot: Option<Vec<u8>>,
-    /// Keyspaces of an earlier life of this node, which the cluster may not know.
+    /// Keyspaces from before a switch between standalone and cluster mode; the cluster may not know
+    /// them.
     pub keyspaces: Vec<KeyspaceDefinition>,
 }
 
@@ -77,7 +78,7 @@ impl StoredView {
         }
         let was_standalone = cluster.is_standalone();
         let keyspaces = snapshot::keyspaces(&bytes)?.into_iter().map(|keyspace| {
-            // Made while there was one node. The older version lets the cluster's own definition
+            // A standalone node limits N to 1. The older version lets the cluster's own definition
             // win.
             let is_limited = was_standalone && keyspace.n == 1;
             let version = keyspace.version.saturating_sub(1);

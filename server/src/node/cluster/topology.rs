@@ -1,8 +1,8 @@
-//! This node's part in the topology log: carries out its outputs and lets it take time.
+//! Drives the topology log on this node: passes it messages and ticks, and runs its outputs.
 //!
-//! Outputs are carried out one after the other: the state is written first, then a new topology is
-//! adopted and spread by gossip, and messages are sent. While the disk is slow, messages of other logs
-//! are dropped; they are repeated.
+//! Outputs run one after the other: the state is written first, then a new topology is adopted and
+//! spread by gossip, and messages are sent. While the disk is slow, this node drops incoming
+//! messages; their senders repeat them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use crate::node::state_file::TOPOLOGY_LOG;
 use crate::node::{NodeEnv, micros};
 
 /// Outputs that wait for the disk; further inputs are dropped.
-const MAX_OUTPUTS: usize = 64;
+const MAX_PENDING_OUTPUTS: usize = 64;
 /// Pause before the state is written again after an error.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often this node repeats what it proposes.
 const PROPOSAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The log and what it has asked for.
+/// The topology log and its pending outputs.
 pub(super) struct TopologyDriver {
     /// `None` before the first topology is known, and on a standalone node.
     log: Option<TopologyLog>,
@@ -69,7 +69,7 @@ impl<E: NodeEnv> Cluster<E> {
         self.inner.has_topology_task.set(false);
     }
 
-    /// Retries until it succeeds: what follows from the state must not happen before.
+    /// Retries until the write succeeds: the rest of the output depends on a durable state.
     async fn save_topology_log(&self, log: &[u8]) {
         let dir = self.inner.state.borrow().config.data_dir.clone();
         let env = &self.inner.env;
@@ -108,7 +108,8 @@ impl<E: NodeEnv> ClusterState<E> {
         let now = micros(self.env.now());
         self.open_topology_log();
         let driver = &mut self.topology;
-        let Some(log) = driver.log.as_mut().filter(|_| driver.outputs.len() < MAX_OUTPUTS) else {
+        let Some(log) = driver.log.as_mut().filter(|_| driver.outputs.len() < MAX_PENDING_OUTPUTS)
+        else {
             return;
         };
         match log.receive(from, message, now) {
@@ -121,7 +122,8 @@ impl<E: NodeEnv> ClusterState<E> {
         }
     }
 
-    /// Every initial node founds the log with the first topology; later ones begin without.
+    /// Initial nodes bootstrap the log with the first topology; nodes that join begin with an empty
+    /// log.
     fn open_topology_log(&mut self) {
         let is_standalone = self.config.bootstrap.fingerprint().is_standalone();
         if self.topology.log.is_some() || self.has_failed_topology_log || is_standalone {
@@ -129,10 +131,10 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         let Some(topology) = self.members.gossip.topology() else { return };
         let me = self.config.me.id;
-        let is_founder = self.config.bootstrap.joined.is_none() && topology.version() == 1;
+        let is_bootstrapping = self.config.bootstrap.joined.is_none() && topology.version() == 1;
         self.topology.log = Some(match topology.table().node(me) {
-            _ if is_founder => TopologyLog::found(me, topology.clone()),
-            // Without data it could not be a voter; with data it has stored a log.
+            _ if is_bootstrapping => TopologyLog::found(me, topology.clone()),
+            // A node in the placement table has stored a log before, so that log is lost.
             Some(_) => TopologyLog::forgotten(me),
             None => TopologyLog::new(me),
         });
@@ -145,7 +147,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let members = &self.members;
         let links = &self.links;
         if let Some(log) = &mut self.topology.log
-            && self.topology.outputs.len() < MAX_OUTPUTS
+            && self.topology.outputs.len() < MAX_PENDING_OUTPUTS
         {
             let is_alive = |node| members.is_alive(node, links, now);
             let output = log.tick(micros(now), random, is_alive);
@@ -182,7 +184,7 @@ impl<E: NodeEnv> ClusterState<E> {
         })
     }
 
-    /// Proposes a change of the topology. It may get lost.
+    /// Proposes a change of the topology. The proposal may be lost, so callers repeat it.
     ///
     /// # Errors
     /// When the command would not change the topology.

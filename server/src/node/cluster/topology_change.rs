@@ -35,7 +35,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 None => reply_to.send_error(
                     &self.env,
                     ErrorCode::InvalidArgument,
-                    "the change is damaged, or from a later release",
+                    "the change is damaged, or from a later release: use a client of this release",
                 ),
             },
         }
@@ -48,7 +48,8 @@ impl<E: NodeEnv> ClusterState<E> {
             return reply_to.send_error(&self.env, ErrorCode::InvalidArgument, text);
         }
         if self.pending_changes.len() >= MAX_PENDING_CHANGES {
-            return reply_to.send_error(&self.env, ErrorCode::Busy, "too many changes at once");
+            let text = format!("{MAX_PENDING_CHANGES} changes are already pending: retry later");
+            return reply_to.send_error(&self.env, ErrorCode::Busy, &text);
         }
         match self.propose(&command) {
             Ok(()) => {
@@ -76,7 +77,7 @@ impl<E: NodeEnv> ClusterState<E> {
         });
     }
 
-    /// Proposes again what may have got lost.
+    /// Proposes the pending changes again, because a proposal may be lost.
     pub(super) fn repeat_changes(&mut self) {
         for change in std::mem::take(&mut self.pending_changes) {
             if let Err(error) = self.propose(&change.command) {

@@ -2,10 +2,10 @@
 //!
 //! A transfer begins once every reachable node sends its writes to the new replicas, too. For each
 //! partition and keyspace this node then lists all keys on each of the old replicas and itself, and
-//! fetches what it lacks (a session of `anti_entropy`). After that it lacks nothing: what was written
-//! before is on one of the old replicas, what is written later reaches it directly or as a hint. It
-//! reports the partition to the topology log; a restart or a lost connection repeats at most the
-//! comparison, not the copying.
+//! fetches what it lacks (a session of `anti_entropy`). After that it lacks nothing: what was
+//! written before is on one of the old replicas, what is written later reaches it directly or as a
+//! hint. It reports the partition to the topology log; a restart or a lost connection repeats at
+//! most the comparison, not the copying.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,17 +19,17 @@ use super::anti_entropy::SessionPurpose;
 use super::copies::{Copies, PartitionCopy};
 use crate::node::NodeEnv;
 
-/// Writes that were in flight when the last node learned of the new replicas have arrived by then.
+/// Time for writes to arrive that were in flight when the last node learned of the new replicas.
 const START_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Transfer {
-    /// Of the table that this node gets data for.
+    /// Epoch of the placement table for which this node fetches data.
     epoch: Epoch,
     /// When copying may start; `None` until all reachable nodes know the new replicas.
     starts_at: Option<Nanos>,
     pub(super) copies: Copies,
-    /// Has all data, which the topology may not show yet.
+    /// Partitions that are completely copied, which the topology may not show yet.
     filled: BTreeSet<PartitionId>,
 }
 
@@ -68,14 +68,14 @@ impl<E: NodeEnv> ClusterState<E> {
         self.continue_transfer();
     }
 
-    /// What this node has to copy of a partition: for each keyspace that it becomes a replica of, from
-    /// every old replica. One of them alone may lack writes that others have acknowledged.
+    /// Plans one copy from every old replica, for each keyspace in which this node gains the
+    /// partition. A single source may lack writes that others have acknowledged.
     fn plan_copies(&self, partition: PartitionId) -> Vec<PartitionCopy> {
         let Some(topology) = self.members.gossip.topology() else { return Vec::new() };
         let me = self.config.me.id;
         let mut copies = Vec::new();
         for (keyspace, n) in self.keyspace_replicas() {
-            for source in sources(topology, partition, n, me) {
+            for source in find_sources(topology, partition, n, me) {
                 copies.push(PartitionCopy { partition, keyspace, source });
             }
         }
@@ -92,8 +92,8 @@ impl<E: NodeEnv> ClusterState<E> {
         keyspaces
     }
 
-    /// Starts the next copies of the partitions in progress. An unreachable replica is waited for,
-    /// unless the operator gives it up.
+    /// Starts the next copies of the partitions in progress. The transfer waits for an unreachable
+    /// replica, unless the operator declares it lost.
     pub(super) fn continue_transfer(&mut self) {
         self.transfer.filled.extend(self.transfer.copies.take_copied());
         let is_reachable = |node| self.members.is_reachable(node);
@@ -102,7 +102,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
     }
 
-    /// Reports the partitions that this node has got, until the topology shows them.
+    /// Proposes the copied partitions to the topology log until the topology shows them as filled.
     pub(super) fn report_filled_partitions(&mut self) {
         let Some(topology) = self.members.gossip.topology() else { return };
         let node = self.config.me.id;
@@ -118,7 +118,7 @@ impl<E: NodeEnv> ClusterState<E> {
 }
 
 /// The old replicas of a partition, if `me` becomes one of the `n` new ones.
-fn sources(topology: &Topology, partition: PartitionId, n: u8, me: NodeId) -> Vec<NodeId> {
+fn find_sources(topology: &Topology, partition: PartitionId, n: u8, me: NodeId) -> Vec<NodeId> {
     let (Some(target), Some(change)) = (topology.target(), topology.change()) else {
         return Vec::new();
     };

@@ -14,7 +14,7 @@ const COMPACTION: &str = "compaction";
 const COMPRESSION: &str = "compression";
 /// Option: size from which objects are stored in blob files, or `off`.
 const BLOB_THRESHOLD: &str = "blob_threshold";
-/// Below this, the position and framing of a blob take about as much space as the object.
+/// Below 128 bytes, the position and framing of a blob take about as much space as the object.
 const MIN_BLOB_THRESHOLD: usize = 128;
 /// Option: size of the filters of new SSTables, in bits per key.
 const FILTER_BITS: &str = "filter_bits";
@@ -31,14 +31,14 @@ const MAX_FILTER_PREFIX: u32 = 256;
 const PARTITION_BYTES: u32 = 2;
 
 /// Suffix and length in milliseconds.
-const UNITS: [(&str, u64); 5] =
+const DURATION_UNITS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// `None` means the default of the node.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct EngineSettings {
     pub policy: Option<CompactionPolicy>,
-    /// By level; applies to SSTables written from now on.
+    /// One codec per level; applies to SSTables written from now on.
     pub compression: Option<[Codec; LEVELS]>,
     /// Bytes of the stored object; 0 turns blobs off.
     pub blob_threshold: Option<usize>,
@@ -107,7 +107,7 @@ fn parse_codecs(text: &str) -> Result<[Codec; LEVELS], String> {
     let parsed: Result<Vec<Codec>, String> = text.split('/').map(str::parse).collect();
     let parsed = parsed?;
     let Some(last) = parsed.last().filter(|_| parsed.len() <= LEVELS) else {
-        return Err(format!("{COMPRESSION} lists too many levels, use at most {LEVELS}"));
+        return Err(format!("{COMPRESSION} lists {} levels, use at most {LEVELS}", parsed.len()));
     };
     let mut codecs = [*last; LEVELS];
     codecs[..parsed.len()].copy_from_slice(&parsed);
@@ -141,7 +141,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let number: u64 = number.parse().map_err(|_| invalid())?;
-    let (_, millis) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(invalid)?;
+    let (_, millis) = DURATION_UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(invalid)?;
     let duration = number.checked_mul(*millis).map(Duration::from_millis);
     duration.filter(|duration| !duration.is_zero()).ok_or_else(invalid)
 }

@@ -83,7 +83,7 @@ impl Save {
 struct Deployment {
     definition: KeyspaceDefinition,
     pending_cores: BTreeSet<CoreId>,
-    /// The latest reason why a core could not apply it.
+    /// The latest reason why a core could not apply the definition.
     error: Option<String>,
 }
 
@@ -103,7 +103,7 @@ pub struct Rollout<E: NodeEnv> {
 }
 
 impl<E: NodeEnv> Rollout<E> {
-    /// For a node with `cores` data cores.
+    /// `cores` is the number of data cores.
     pub fn new(env: E, cores: u16) -> Self {
         Rollout {
             env,

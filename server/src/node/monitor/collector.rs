@@ -13,13 +13,13 @@ use crate::node::{CoreMessage, NodeEnv, ReplyAddress};
 const COLLECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_WAITING_CLIENTS: usize = 64;
 
-/// Clients that ask during a collection share it.
+/// Requests that arrive during a collection share its result.
 #[derive(Debug, Default)]
 pub(crate) struct Collector {
     waiting: Vec<(ReplyAddress, ReportKind)>,
     deadline: Nanos,
-    /// Cores that owe a report. They are not asked again, or requests would pile up at a stuck one.
-    asked: Vec<CoreId>,
+    /// Cores that owe a report get no further request, so that none pile up at a stuck core.
+    pending_cores: Vec<CoreId>,
     reports: Vec<CoreReport>,
 }
 
@@ -39,37 +39,37 @@ impl Collector {
             }
             _ if self.waiting.len() >= MAX_WAITING_CLIENTS => {
                 let text =
-                    format!("{MAX_WAITING_CLIENTS} clients wait for a report: ask less often");
+                    format!("{MAX_WAITING_CLIENTS} clients wait for a report: poll less often");
                 reply_to.send_error(env, ErrorCode::Busy, &text);
             }
             ReportKind::Status | ReportKind::Metrics => {
                 if self.waiting.is_empty() {
-                    self.ask_cores(env, health.cores.len());
+                    self.request_reports(env, health.cores.len());
                 }
                 self.waiting.push((reply_to, kind));
             }
         }
     }
 
-    fn ask_cores(&mut self, env: &impl NodeEnv, cores: usize) {
+    fn request_reports(&mut self, env: &impl NodeEnv, cores: usize) {
         self.deadline = env.now().after(COLLECTION_TIMEOUT);
         for core in (0..).map(CoreId).take(cores) {
-            if !self.asked.contains(&core) {
-                self.asked.push(core);
+            if !self.pending_cores.contains(&core) {
+                self.pending_cores.push(core);
                 env.send(core, CoreMessage::CollectReport);
             }
         }
     }
 
     pub fn on_core_report(&mut self, report: CoreReport) {
-        self.asked.retain(|core| *core != report.core);
+        self.pending_cores.retain(|core| *core != report.core);
         if !self.waiting.is_empty() {
             self.reports.push(report);
         }
     }
 
     pub fn is_due(&self, now: Nanos) -> bool {
-        !self.waiting.is_empty() && (self.asked.is_empty() || now >= self.deadline)
+        !self.waiting.is_empty() && (self.pending_cores.is_empty() || now >= self.deadline)
     }
 
     pub fn reply(&mut self, env: &impl NodeEnv, cluster: &ClusterReport, health: &Health) {

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use coronet_lsm::histogram::Histogram;
 
-/// Buckets end at these powers of two, 16 µs to 17 s, where those of [`Histogram`] end, too.
+/// Buckets end at these powers of two, 16 µs to 17 s, which are also bounds of [`Histogram`].
 const BUCKET_EXPONENTS: RangeInclusive<u32> = 4..=24;
 
 type Labels<'a> = [(&'a str, &'a str)];
@@ -41,7 +41,7 @@ impl Exposition {
         self
     }
 
-    /// The only sample of its family.
+    /// Writes the only sample of the current family.
     pub fn set(&mut self, value: impl Display) {
         self.add(&[], value);
     }

@@ -18,7 +18,7 @@ const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CoreCondition {
     Serving,
-    /// It does not know the placement or all its keyspaces yet.
+    /// The core does not know the placement or all its keyspaces yet.
     Starting,
     DiskFull,
     /// The engine accepts no writes until a restart.

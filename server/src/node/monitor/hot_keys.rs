@@ -27,7 +27,7 @@ pub(crate) struct Sampler {
     gap: u32,
     /// Mean of the gaps.
     interval: u32,
-    /// At this interval, in this tick.
+    /// Samples taken in this tick; halved whenever the interval doubles.
     samples: u32,
     random: u64,
 }
@@ -91,7 +91,7 @@ impl KeyName {
     }
 }
 
-/// Distinct for distinct keys, as labels of metrics have to be.
+/// Distinct keys get distinct texts, as metric labels require.
 impl fmt::Display for KeyName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.start.get(..self.len) {
@@ -113,7 +113,7 @@ pub(crate) struct CountedKey {
 /// The Space-Saving algorithm: a new key replaces the one with the lowest rank, and inherits it.
 #[derive(Debug, Default)]
 struct Window {
-    /// Id and rank of each of `keys`; apart from them, so that a search touches 2 KiB.
+    /// Id and rank of each of `keys`, stored separately so that a search touches only 2 KiB.
     ranks: Vec<(NonZeroU64, u64)>,
     keys: Vec<CountedKey>,
 }
@@ -187,7 +187,7 @@ pub(crate) struct SizedValue {
     written: Nanos,
 }
 
-/// The largest first. Not sampled: a single large value matters.
+/// Sorted by size, largest first. Every write is checked, because a single large value matters.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LargestValues(pub(super) Vec<SizedValue>);
 

@@ -1,4 +1,4 @@
-//! Monitoring: what a node tells operators about itself (`docs/MONITORING.md`).
+//! Monitoring: what a node reports to operators (`docs/MONITORING.md`).
 //!
 //! A request is observed by the data core that holds its connection. It gets a [`RequestTag`] when
 //! it arrives, which travels in its reply address. Replies that leave together are recorded
@@ -6,9 +6,9 @@
 //! (results and latency), [`hot_keys`] (a sample) and [`slow_log`]. Nothing is allocated per
 //! request.
 //!
-//! The control core answers REPORT. It knows [`health`] without asking. For [`status`] and
-//! [`metrics`] the [`collector`] gets a [`CoreReport`] from each data core; after 2 s it answers
-//! without the cores that are stuck, because that is when operators need the others most.
+//! The control core serves REPORT and tracks [`health`] itself. For [`status`] and [`metrics`] the
+//! [`collector`] gets a [`CoreReport`] from each data core; after 2 s it replies without the cores
+//! that are stuck, because that is when operators need the others most.
 //!
 //! Invariants: memory is bounded whatever keys, keyspaces and quorums clients name. Observing draws
 //! no randomness from the environment and sends no message unless asked, so it does not change a
@@ -38,7 +38,7 @@ pub(super) use slow_log::SlowLog;
 pub use tag::RequestTag;
 pub(super) use tag::{AnsweredRequests, KeyStart, RequestResult};
 
-/// The default turns off what would log or read on its own.
+/// By default the node logs no slow requests and counts no hints.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MonitorConfig {
     /// Requests that take at least this long are logged; zero: none.

@@ -30,11 +30,11 @@ pub struct CoreReport {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HintBacklog {
     pub hints: u64,
-    /// The core has had some ever since.
+    /// Since when the core has had hints for the target without interruption.
     pub since: Nanos,
 }
 
-/// The view of the cluster, as far as it is checked with every tick.
+/// The part of the cluster view that the control core checks with every tick.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ClusterHealth {
     /// 0 before the cluster is bootstrapped.
@@ -55,11 +55,11 @@ pub(crate) struct ClusterReport {
     pub ring: RingStatus,
     pub members: Vec<MemberStatus>,
     pub keyspaces: BTreeMap<KeyspaceId, String>,
-    /// As STATS names them.
+    /// The cluster counters under their STATS names.
     pub counters: Vec<(String, u64)>,
     pub has_anti_entropy: bool,
     pub now: Nanos,
-    /// Since the Unix epoch.
+    /// Seconds since the Unix epoch.
     pub wall_seconds: u64,
 }
 

@@ -12,7 +12,7 @@ use crate::node::counters::{OpLatencies, TimedOp};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RequestKind {
     pub op: TimedOp,
-    /// A [`Quorum`]; all numbers that no keyspace allows are one.
+    /// A [`Quorum`]; all counts above [`MAX_REPLICAS`] share one value.
     quorum: u8,
     pub result: RequestResult,
 }
@@ -29,7 +29,7 @@ impl RequestKind {
     }
 }
 
-/// Since the start.
+/// Totals of one keyspace since the node started.
 #[derive(Debug, Clone, Default)]
 pub(super) struct KeyspaceRequests {
     pub latencies: OpLatencies,
@@ -39,7 +39,7 @@ pub(super) struct KeyspaceRequests {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RequestStats {
     pub(super) keyspaces: BTreeMap<KeyspaceId, Box<KeyspaceRequests>>,
-    /// All keyspaces, in the current window and the one before.
+    /// Latencies of all keyspaces, in the current window and the one before.
     pub(super) recent: Box<[OpLatencies; 2]>,
 }
 
@@ -62,7 +62,7 @@ impl RequestStats {
         self.recent[1] = std::mem::take(&mut self.recent[0]);
     }
 
-    /// Of all keyspaces, since the start.
+    /// Sums the latencies of all keyspaces since the node started.
     pub fn latencies(&self) -> OpLatencies {
         let mut sum = OpLatencies::default();
         self.keyspaces.values().for_each(|keyspace| sum.add(&keyspace.latencies));

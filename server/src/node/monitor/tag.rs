@@ -1,4 +1,4 @@
-//! What is remembered of a request until its reply has left.
+//! The data that monitoring stores about a request until its reply is sent.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -26,7 +26,7 @@ pub struct RequestTag {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct KeyStart {
     bytes: [u8; KEY_START_BYTES],
-    /// Of the whole key, at most 255.
+    /// Length of the whole key, capped at 255.
     len: u8,
 }
 
@@ -109,7 +109,7 @@ impl RequestResult {
 pub(crate) struct AnsweredRequests {
     pub op: u8,
     pub arrived: Nanos,
-    /// Of the first request; no other one is in the sample.
+    /// Tag of the first request; the other requests are never in the sample.
     pub tag: RequestTag,
     pub result: RequestResult,
     pub flags: ReplyFlags,

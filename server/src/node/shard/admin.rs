@@ -48,7 +48,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 self.drop_damaged_keys(|_, _, _| true).await.map_err(engine_error)?;
                 Ok(vec![("accepted_ranges".into(), ranges)])
             }
-            AdminTask::Checkpoint { name } => self.checkpoint(name).await,
+            AdminTask::Checkpoint { name } => self.create_checkpoint(name).await,
             AdminTask::ListCheckpoints | AdminTask::RemoveCheckpoint { .. } if self.me.0 > 0 => {
                 Ok(Vec::new())
             }
@@ -70,7 +70,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    async fn checkpoint(&self, name: &str) -> AdminResult {
+    async fn create_checkpoint(&self, name: &str) -> AdminResult {
         let (data_dir, target) = self.checkpoint_dirs(name)?;
         // The engine has the same place in the checkpoint as in the data directory.
         let target = match self.engine_dir.strip_prefix(&data_dir) {
@@ -85,7 +85,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 ("copied_bytes".into(), checkpoint.copied_bytes),
             ]),
             Err(lsm::Error::Io { kind: io::ErrorKind::AlreadyExists, .. }) => {
-                Err(self.checkpoint_exists(name).await)
+                Err(self.describe_existing_checkpoint(name).await)
             }
             Err(error) => Err(engine_error(error)),
         }
@@ -103,7 +103,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// A client that repeats a request after a lost reply has to learn whether the first one
     /// succeeded.
-    async fn checkpoint_exists(&self, name: &str) -> AdminError {
+    async fn describe_existing_checkpoint(&self, name: &str) -> AdminError {
         let is_whole = match self.checkpoint_dirs(name) {
             Ok((_, target)) => checkpoint::is_sealed(&self.env, &target).await.unwrap_or(false),
             Err(_) => false,

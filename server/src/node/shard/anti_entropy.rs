@@ -1,4 +1,4 @@
-//! The replica side of anti-entropy: sums of a partition's leaves, and the keys behind them.
+//! The replica side of anti-entropy: sums and keys of a partition's leaves.
 
 use std::rc::Rc;
 
@@ -18,8 +18,8 @@ use crate::node::NodeEnv;
 
 /// A page ends once its entries reach this size.
 const PAGE_BYTES: usize = 64 << 10;
-/// A page ends once this much was read for it, so that the throttle of the session that requests the
-/// pages can limit the load on the disk.
+/// A page ends once this much was read for it, so that the throttle of the session that requests
+/// the pages can limit the load on the disk.
 const PAGE_READ_BYTES: u64 = 1 << 20;
 
 /// What the stored object of a key adds to the sum of its leaf. The next write of the key replaces
@@ -89,8 +89,8 @@ impl<E: NodeEnv> ShardInner<E> {
             range.start.push(0); // the smallest key behind it
         }
         let now = self.engine.wall_micros() / 1000;
-        // Damaged keys do not keep the others from repair. But the only replica must not move without
-        // them before the operator has accepted their loss.
+        // Damaged keys must not block the repair of other keys. But a partition's only replica must
+        // not move without its damaged keys before the operator has accepted their loss.
         let include_quarantined =
             self.replica_sets.borrow().get(partition, keyspace.n).replicas.len() != 1;
         let options = ScanOptions { include_quarantined, ..scan_options(range) };

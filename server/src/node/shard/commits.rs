@@ -23,7 +23,7 @@ struct PendingCommit<T, C> {
 /// Writes of one sync mode, in the order in which they were applied.
 pub(super) struct CommitQueue<T, C = Commit> {
     pending: RefCell<VecDeque<PendingCommit<T, C>>>,
-    /// The task, while the queue is empty.
+    /// Wakes the task that runs the queue; set while the queue is empty.
     idle_task: Cell<Option<Waker>>,
     is_closed: Cell<bool>,
 }

@@ -13,7 +13,6 @@ use crate::node::CoreId;
 use crate::node::expected_size::ExpectedSize;
 use crate::node::monitor::AnsweredRequests;
 
-/// Limits of one connection.
 #[derive(Debug, Clone)]
 pub struct Limits {
     pub max_key_bytes: usize,
@@ -64,7 +63,7 @@ pub(super) enum Timeout {
 /// memory of its largest value.
 const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
 
-/// The metrics of a node with many cores and keyspaces.
+/// Fits the metrics of a node with many cores and keyspaces.
 const EXPECTED_REPORT_BYTES: usize = 2 << 20;
 
 /// A client may send a large frame this slowly.
@@ -90,7 +89,7 @@ pub(super) struct Connection {
     pub(super) is_dirty: bool,
     in_flight: usize,
     in_flight_bytes: usize,
-    /// The next reply to a GET or LIST that is not answered at once.
+    /// Estimated size of the next reply to a pending GET or LIST.
     expected_reply: ExpectedSize,
     /// The paused state that the shell knows.
     reported_pause: bool,
@@ -99,7 +98,7 @@ pub(super) struct Connection {
     arrived: Nanos,
     /// Requests answered since the shell took the output.
     answered: Vec<AnsweredRequests>,
-    /// Of the explained requests in flight.
+    /// One entry per explained request in flight.
     pub(super) explanations: Vec<PendingExplanation>,
     /// Tasks that wait for space in the output.
     blocked_writers: Vec<Waker>,
@@ -145,8 +144,8 @@ impl Connection {
             || self.output.len() >= limits.max_output_bytes
     }
 
-    /// Whether the shell can take output now. Replies that the front end holds back do not count:
-    /// the shell would ask for them again without end.
+    /// Whether the shell can take output now. Replies that wait in the front end do not count: the
+    /// shell would poll for them forever.
     pub(super) fn has_output(&self) -> bool {
         !self.output.is_empty() || self.front_end.as_ref().is_some_and(|f| f.has_output())
     }
@@ -162,16 +161,16 @@ impl Connection {
     }
 
     /// Whether the front end may translate further requests.
-    pub(super) fn accepts_input(&self, limits: &Limits) -> bool {
-        self.accepts_requests(limits) && self.translated_len() < limits.max_output_bytes
+    pub(super) fn can_accept_input(&self, limits: &Limits) -> bool {
+        self.can_accept_requests(limits) && self.translated_len() < limits.max_output_bytes
     }
 
     /// Whether the requests that the front end has translated may be executed. Replies to later
     /// requests may wait for them: then they are executed although the output is full.
-    pub(super) fn accepts_translated(&self, limits: &Limits) -> bool {
+    pub(super) fn can_accept_translated(&self, limits: &Limits) -> bool {
         let waits_for_requests = |front_end: &FrontEnd| !front_end.has_output();
-        self.accepts_input(limits)
-            || (self.accepts_requests(limits)
+        self.can_accept_input(limits)
+            || (self.can_accept_requests(limits)
                 && self.front_end.as_deref().is_some_and(waits_for_requests))
     }
 
@@ -193,12 +192,12 @@ impl Connection {
         frame_bytes.saturating_add(reply_bytes)
     }
 
-    pub(super) fn accepts_requests(&self, limits: &Limits) -> bool {
+    pub(super) fn can_accept_requests(&self, limits: &Limits) -> bool {
         !self.is_closing && self.hand_over.is_none() && !self.is_full(limits)
     }
 
     /// Deadlines count from here, or from the arrival of older input that still waits.
-    pub(super) fn note_arrival(&mut self, now: Nanos) {
+    pub(super) fn record_arrival(&mut self, now: Nanos) {
         if self.input.is_empty() {
             self.arrived = now;
         }
@@ -235,16 +234,16 @@ impl Connection {
             }
         } else if used > 0 {
             input.drain(..used);
-            // Not later than now. The time of the bytes before would make the requests of a
-            // connection whose input never runs empty seem ever older.
+            // The remaining input counts from now. Otherwise the requests of a connection whose
+            // input is never empty would seem ever older.
             self.arrived = now;
         }
         self.input = input;
     }
 
-    /// `is_partial`: the input starts with an incomplete frame; `is_new`: with another one than at
-    /// the last call.
-    pub(super) fn note_partial_frame(&mut self, is_partial: bool, is_new: bool, now: Nanos) {
+    /// `is_partial`: the input starts with an incomplete frame. `is_new`: that frame has begun
+    /// since the last call.
+    pub(super) fn record_partial_frame(&mut self, is_partial: bool, is_new: bool, now: Nanos) {
         self.partial_since = match (is_partial, self.partial_since) {
             (false, _) => None,
             (true, Some(since)) if !is_new => Some(since),
@@ -257,7 +256,7 @@ impl Connection {
         self.in_flight_bytes += cost;
     }
 
-    /// `cost` as at its start.
+    /// `cost` must equal the value passed to [`Self::start_request`].
     pub(super) fn finish_request(&mut self, cost: usize) {
         assert!(self.in_flight > 0, "a reply without a request in flight");
         self.in_flight -= 1;
@@ -289,16 +288,16 @@ impl Connection {
     }
 
     /// Whether the shell does not know the current paused state.
-    pub(super) fn pause_changed(&self, limits: &Limits) -> bool {
+    pub(super) fn has_pause_changed(&self, limits: &Limits) -> bool {
         self.reported_pause != self.is_paused(limits)
     }
 
     fn is_paused(&self, limits: &Limits) -> bool {
         let is_blocked = self.front_end.as_ref().is_some_and(|front_end| front_end.is_blocked());
-        is_blocked || !self.accepts_input(limits)
+        is_blocked || !self.can_accept_input(limits)
     }
 
-    /// The paused state, for the shell.
+    /// Returns whether input is paused, and records that the shell knows it.
     pub(super) fn report_pause(&mut self, limits: &Limits) -> bool {
         self.reported_pause = self.is_paused(limits);
         self.reported_pause

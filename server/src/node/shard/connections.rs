@@ -58,7 +58,7 @@ impl Connections {
         self.in_flight.set(self.in_flight.get() + 1);
     }
 
-    /// The whole reply of `bytes` is in the connection's output.
+    /// Call once the whole reply, `bytes` long, is in the connection's output.
     pub(super) fn finish_request(
         &self,
         conn: &mut Connection,

@@ -1,7 +1,8 @@
 //! Replaces quarantined keys by the copies of the other replicas.
 //!
-//! The order makes every step safe against a crash: the partitions become incomplete, the core takes a
-//! new incarnation, the engine drops the damaged blocks, and the control core rebuilds the partitions.
+//! The order makes every step safe against a crash: the partitions become incomplete, the core
+//! takes a new incarnation, the engine drops the damaged blocks, and the control core rebuilds the
+//! partitions.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -72,7 +73,7 @@ impl<E: NodeEnv> ShardInner<E> {
             }
         }
         if self.has_damaged_hints() {
-            // Anti-entropy makes up for them.
+            // Anti-entropy repairs the replicas whose hints are lost.
             self.engine.keyspace(HINTS)?.accept_loss(ScanRange::default()).await?;
         }
         Ok(())

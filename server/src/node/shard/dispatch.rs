@@ -1,4 +1,4 @@
-//! Admission of requests and their way to a handler on this core or on the core that owns the key.
+//! Admits requests and routes them to a handler on this core or on the core that owns the key.
 
 use std::rc::Rc;
 
@@ -27,7 +27,7 @@ pub(super) struct DecodedRequest<'a> {
     pub now: Nanos,
 }
 
-/// A key with what is derived from it.
+/// A user key with its hash and partition.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HashedKey<'a> {
     pub key: &'a [u8],
@@ -81,24 +81,26 @@ impl<E: NodeEnv> ShardInner<E> {
             frame.finish();
             return Ok(ReplyState::Answered);
         }
-        self.admit(request, reply)?;
+        self.admit_request(request, reply)?;
         let keyspace = self.keyspaces.require(request.header.effective_keyspace())?;
         self.tracer.observe(request, reply);
         match &request.body {
-            Request::Get { key } => self.on_owner(request, &keyspace, reply, out, key, Self::get),
+            Request::Get { key } => {
+                self.run_on_owner(request, &keyspace, reply, out, key, Self::get)
+            }
             Request::Put(put) => {
-                self.on_owner(request, &keyspace, reply, out, put.key, Self::write)
+                self.run_on_owner(request, &keyspace, reply, out, put.key, Self::write)
             }
             Request::Delete(delete) => {
-                self.on_owner(request, &keyspace, reply, out, delete.key, Self::write)
+                self.run_on_owner(request, &keyspace, reply, out, delete.key, Self::write)
             }
             Request::MultiGet(keys) => Ok(self.multi_get(request, keyspace, keys, reply)),
             Request::List(list) => self.list(request, &keyspace, list, reply),
             Request::Route { key } => {
-                self.route(key, reply, out);
+                self.write_route_reply(key, reply, out);
                 Ok(ReplyState::Answered)
             }
-            Request::Trace(trace) => self.tracer.answer(request, *trace, reply, out),
+            Request::Trace(trace) => self.tracer.handle_request(request, *trace, reply, out),
             Request::Stats => {
                 self.send_to_control(ControlMessage::Stats(reply.to));
                 Ok(ReplyState::Pending)
@@ -137,7 +139,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// Checks that apply to every operation.
-    fn admit(
+    fn admit_request(
         &self,
         request: &DecodedRequest<'_>,
         reply: &PendingReply,
@@ -153,7 +155,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// Runs a handler on the core that owns the key.
-    fn on_owner(
+    fn run_on_owner(
         self: &Rc<Self>,
         request: &DecodedRequest<'_>,
         keyspace: &Rc<OpenKeyspace<E>>,
@@ -190,7 +192,7 @@ impl<E: NodeEnv> ShardInner<E> {
         Ok(ReplyState::Pending)
     }
 
-    fn route(&self, key: &[u8], reply: &mut PendingReply, out: &mut Vec<u8>) {
+    fn write_route_reply(&self, key: &[u8], reply: &mut PendingReply, out: &mut Vec<u8>) {
         let partition = self.partition_map.partition_of(key);
         let core = self.partition_map.core_of(partition);
         reply.partition = partition;
@@ -201,7 +203,7 @@ impl<E: NodeEnv> ShardInner<E> {
         frame.finish();
     }
 
-    /// Hands a request of this core's client, or of another core's, to the control core.
+    /// Passes a client request, local or forwarded, to the control core.
     pub(super) fn coordinate(
         &self,
         reply_to: ReplyTo,
@@ -227,7 +229,7 @@ impl<E: NodeEnv> ShardInner<E> {
 }
 
 impl DecodedRequest<'_> {
-    /// `hash`: of key and keyspace.
+    /// `hash` covers key and keyspace.
     pub(super) fn client_reply<E: NodeEnv>(
         &self,
         keyspace: &OpenKeyspace<E>,

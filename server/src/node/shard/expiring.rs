@@ -1,9 +1,9 @@
-//! Remembers which keyspaces have had values with an expiry of their own.
+//! Tracks which keyspaces have had values with an expiry of their own.
 //!
-//! The engine drops expired objects, so a context may then cover writes that this node no longer has.
-//! That is no sign of lost writes ([`incarnation`](super::incarnation)). Keyspaces with a time to live
-//! say so in their settings. For the others the first such write of each core adds a marker to the
-//! keyspace of the hints, which the next start finds.
+//! The engine drops expired objects, so a context may then cover writes that this node no longer
+//! has. That is no sign of lost writes ([`incarnation`](super::incarnation)). Keyspaces with a time
+//! to live say so in their settings. For the others the first such write of each core adds a marker
+//! to the keyspace of the hints, which the next start finds.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -21,8 +21,8 @@ impl ExpiringKeyspaces {
         self.0.borrow().contains(&keyspace)
     }
 
-    /// Adds a marker to the batch of the first write that expires. `engine_key`: that of the write, so
-    /// that the marker follows its partition when the number of cores changes.
+    /// Adds a marker to the batch of the first write that expires. The marker takes the partition
+    /// of the write's `engine_key`, so it follows that partition when the number of cores changes.
     pub(super) fn record(&self, batch: &mut WriteBatch, keyspace: KeyspaceId, engine_key: &[u8]) {
         if self.0.borrow_mut().insert(keyspace) {
             let partition = &engine_key[..engine_key.len().min(2)];
@@ -31,7 +31,7 @@ impl ExpiringKeyspaces {
         }
     }
 
-    /// Adds the keyspace if this key of the hints is a marker; the keys of hints are longer.
+    /// Records the keyspace if `key`, from the hint keyspace, is a marker; hints have longer keys.
     pub(super) fn load(&self, key: &[u8]) {
         if let Some((_, keyspace)) = key.split_first_chunk::<2>()
             && let Ok(keyspace) = <[u8; 4]>::try_from(keyspace)

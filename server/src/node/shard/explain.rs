@@ -19,12 +19,12 @@ use crate::node::{NodeEnv, ReplyAddress, micros};
 /// A listing has two steps per replica and partition.
 const MAX_STEPS: usize = 64;
 /// Keys of a MULTI_GET whose replicas are listed.
-const MAX_KEYS: usize = 8;
+const MAX_EXPLAINED_KEYS: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct PendingExplanation {
     request_id: u64,
-    /// Of key and keyspace, if the request has one key.
+    /// Hash of key and keyspace, if the request has one key.
     hash: Option<u64>,
     explanation: Explanation,
 }
@@ -44,7 +44,7 @@ impl<E: NodeEnv> ShardInner<E> {
         {
             explanation.quorum = self.describe_quorum(header, &keyspace);
             let keys: Vec<_> = match &request.body {
-                Request::MultiGet(keys) => keys.iter().take(MAX_KEYS).collect(),
+                Request::MultiGet(keys) => keys.iter().take(MAX_EXPLAINED_KEYS).collect(),
                 body => body.key().into_iter().collect(),
             };
             let replicas = keys.iter().flat_map(|key| self.describe_replicas(key, keyspace.n));
@@ -163,7 +163,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 }
 
-/// A request for one key that has needed no coordinator.
+/// Describes a request for one key that needed no coordinator.
 fn describe_local(header: &ReplyHeader, state: ReplyState) -> &'static str {
     match state {
         _ if header.op != Op::Get.to_u8() => "applied and committed; there is no other replica",

@@ -1,5 +1,4 @@
-//! Connections of clients that speak HTTP or the protocol of Redis: their bytes pass through a
-//! [`FrontEnd`], behind which everything is as for the binary protocol.
+//! Connections of HTTP and Redis clients, which a [`FrontEnd`] translates to the binary protocol.
 
 use std::rc::Rc;
 
@@ -17,8 +16,8 @@ impl<E: NodeEnv> ShardInner<E> {
         FrontEnd::new(protocol, config, [self.env.random(), self.env.random()])
     }
 
-    /// Executes whole requests from the front of `bytes`, and requests that earlier replies gave rise
-    /// to. Returns how many bytes were used.
+    /// Executes whole requests from the front of `bytes`, and requests that earlier replies gave
+    /// rise to. Returns how many bytes were used.
     pub(super) fn execute_translated(
         self: &Rc<Self>,
         conn: &mut Connection,
@@ -27,11 +26,11 @@ impl<E: NodeEnv> ShardInner<E> {
         now: Nanos,
     ) -> usize {
         let mut at = 0;
-        while conn.accepts_translated(&self.config.limits) {
-            let accepts_input = conn.accepts_input(&self.config.limits);
+        while conn.can_accept_translated(&self.config.limits) {
+            let can_accept_input = conn.can_accept_input(&self.config.limits);
             let Some(front_end) = &mut conn.front_end else { break };
             if !front_end.has_frames() {
-                if !accepts_input {
+                if !can_accept_input {
                     break;
                 }
                 let context = ReadContext {
@@ -68,7 +67,7 @@ impl<E: NodeEnv> ShardInner<E> {
             let is_partial = front_end.has_partial_request();
             let is_closed = front_end.is_closed();
             conn.has_ended |= is_closed;
-            conn.note_partial_frame(is_partial, at > 0, now);
+            conn.record_partial_frame(is_partial, at > 0, now);
         }
         at
     }
@@ -87,11 +86,11 @@ impl Connection {
         let Some(front_end) = &mut self.front_end else { return false };
         match timeout {
             Timeout::PartialFrame => front_end.on_timeout(),
-            // The client would take a message for the reply to its next request.
+            // The client would mistake an error message for the reply to its next request.
             Timeout::Hello | Timeout::Idle => self.is_closing = true,
         }
         self.has_ended = true;
-        self.note_partial_frame(false, false, Nanos(0));
+        self.record_partial_frame(false, false, Nanos(0));
         true
     }
 }

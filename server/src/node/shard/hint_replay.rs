@@ -1,7 +1,7 @@
 //! Progress of the hint deliveries to one target.
 //!
-//! A pass reads the hints in the order of their keys and keeps up to 1 MiB of them unanswered, so
-//! that they arrive as fast as the target stores them. A refused hint backs off alone.
+//! A pass reads the hints in key order with up to 1 MiB in flight, so that they arrive as fast as
+//! the target stores them. The backoff of a refused hint does not delay other hints.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 
 /// Hints on their way from one core to one target.
-const MAX_UNANSWERED_BYTES: usize = 1 << 20;
+const MAX_IN_FLIGHT_BYTES: usize = 1 << 20;
 /// Pause before a refused hint is sent again. Doubles with each refusal.
 const MIN_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// Further refused hints are sent again in the next pass.
-const MAX_BACKED_OFF: usize = 10_000;
+const MAX_BACKED_OFF_HINTS: usize = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Position {
@@ -32,8 +32,8 @@ struct Refusal {
 pub(super) struct HintReplay {
     position: Position,
     is_reading: bool,
-    unanswered_bytes: usize,
-    /// By the key of the hint.
+    in_flight_bytes: usize,
+    /// Backoff of each refused hint, by hint key.
     refused: BTreeMap<Vec<u8>, Refusal>,
 }
 
@@ -41,11 +41,10 @@ impl Default for HintReplay {
     fn default() -> Self {
         let position = Position::End;
         let refused = BTreeMap::new();
-        HintReplay { position, is_reading: false, unanswered_bytes: 0, refused }
+        HintReplay { position, is_reading: false, in_flight_bytes: 0, refused }
     }
 }
 
-/// What to read next.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NextRead {
     /// Continue behind the hint with this key.
@@ -54,18 +53,18 @@ pub(super) struct NextRead {
 }
 
 impl HintReplay {
-    /// Starts a pass. No hint is on its way: answers that have not arrived are lost.
+    /// Call only while no hint is in flight: missing responses count as lost.
     pub(super) fn start_pass(&mut self) {
         if !self.is_reading {
             self.position = Position::Start;
-            self.unanswered_bytes = 0;
+            self.in_flight_bytes = 0;
         }
     }
 
     /// `None` if enough hints are on their way, or none are left. Call
     /// [`finish_read`](Self::finish_read) after the read.
     pub(super) fn start_read(&mut self) -> Option<NextRead> {
-        if self.is_reading || self.unanswered_bytes > MAX_UNANSWERED_BYTES / 2 {
+        if self.is_reading || self.in_flight_bytes > MAX_IN_FLIGHT_BYTES / 2 {
             return None;
         }
         let after = match &self.position {
@@ -74,31 +73,31 @@ impl HintReplay {
             Position::End => return None,
         };
         self.is_reading = true;
-        Some(NextRead { after, max_bytes: MAX_UNANSWERED_BYTES - self.unanswered_bytes })
+        Some(NextRead { after, max_bytes: MAX_IN_FLIGHT_BYTES - self.in_flight_bytes })
     }
 
-    /// `last_key`: of the last hint that was read; `None` if no hints are left.
+    /// `last_key` is the key of the last hint that was read, or `None` if no hints are left.
     pub(super) fn finish_read(&mut self, last_key: Option<Vec<u8>>, bytes: usize) {
         self.is_reading = false;
-        self.unanswered_bytes += bytes;
+        self.in_flight_bytes += bytes;
         self.position = last_key.map_or(Position::End, Position::After);
     }
 
     pub(super) fn record_stored(&mut self, key: &[u8], bytes: usize) {
-        self.unanswered_bytes = self.unanswered_bytes.saturating_sub(bytes);
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
         self.refused.remove(key);
     }
 
     pub(super) fn record_refused(&mut self, key: Vec<u8>, bytes: usize, now: Nanos) {
-        self.unanswered_bytes = self.unanswered_bytes.saturating_sub(bytes);
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
         let backoff = match self.refused.get(&key) {
             Some(refusal) => (refusal.backoff * 2).min(MAX_BACKOFF),
             None => MIN_BACKOFF,
         };
-        if self.refused.len() >= MAX_BACKED_OFF {
+        if self.refused.len() >= MAX_BACKED_OFF_HINTS {
             self.refused.retain(|_, refusal| refusal.next_attempt > now);
         }
-        if self.refused.len() < MAX_BACKED_OFF {
+        if self.refused.len() < MAX_BACKED_OFF_HINTS {
             self.refused.insert(key, Refusal { next_attempt: now.after(backoff), backoff });
         }
     }
@@ -113,11 +112,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_continue_as_the_target_answers() {
+    fn reads_continue_as_the_target_responds() {
         let mut replay = HintReplay::default();
         assert_eq!(replay.start_read(), None, "no pass has started");
         replay.start_pass();
-        let max_bytes = MAX_UNANSWERED_BYTES;
+        let max_bytes = MAX_IN_FLIGHT_BYTES;
         assert_eq!(replay.start_read(), Some(NextRead { after: None, max_bytes }));
         assert_eq!(replay.start_read(), None, "one read at a time");
         replay.finish_read(Some(b"k".to_vec()), max_bytes);

@@ -1,7 +1,7 @@
 //! Hints: which replicas missed an object that this node stores.
 //!
 //! A fallback replica stores an object like any replica, under its own key, and a hint in the same
-//! batch. Once the target is reachable, the control core asks for the hints, sends it the objects
+//! batch. Once the target is reachable, the control core requests the hints, sends it the objects
 //! and reports each response; a delivered hint is deleted (`hint_replay`). The object stays: this
 //! node may have issued dots for the key, and if it forgot them, its next write would claim to have
 //! seen the earlier ones and replace them.
@@ -32,7 +32,7 @@ const HINT_OVERHEAD_BYTES: usize = 64;
 /// Hints read before other tasks of the core may run.
 const HINTS_PER_YIELD: usize = 64;
 /// The value of a hint: format 2.
-const FORMAT: &[u8] = &[2];
+const HINT_FORMAT: &[u8] = &[2];
 
 /// Where the hints for one target in one partition are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl HintLocation {
         [&self.partition.0.to_be_bytes()[..], &self.target.0.to_be_bytes()].concat()
     }
 
-    /// Also returns the rest of the hint's key.
+    /// Splits a hint key into its location and the remaining bytes.
     pub(super) fn parse(hint_key: &[u8]) -> Option<(Self, &[u8])> {
         let (partition, rest) = hint_key.split_first_chunk::<2>()?;
         let (target, rest) = rest.split_first_chunk::<16>()?;
@@ -63,7 +63,7 @@ fn hint_key(target: NodeId, keyspace: KeyspaceId, engine_key: &[u8]) -> Vec<u8> 
 
 /// Keyspace and user key of a hint.
 fn decode_hint<'a>(hint_key: &'a [u8], value: &[u8]) -> Option<(KeyspaceId, &'a [u8])> {
-    let (_, rest) = HintLocation::parse(hint_key).filter(|_| value == FORMAT)?;
+    let (_, rest) = HintLocation::parse(hint_key).filter(|_| value == HINT_FORMAT)?;
     let (keyspace, key) = rest.split_first_chunk::<4>()?;
     Some((KeyspaceId(u32::from_be_bytes(*keyspace)), key))
 }
@@ -80,7 +80,7 @@ pub(super) struct HintStore<E: NodeEnv> {
 struct HintBatch {
     deliveries: Vec<HintDelivery>,
     bytes: usize,
-    /// Includes hints that are not delivered now.
+    /// Key of the last hint that was read, even if it is not delivered now.
     last_key: Option<Vec<u8>>,
 }
 
@@ -89,7 +89,7 @@ fn delivery_bytes(delivery: &HintDelivery) -> usize {
 }
 
 impl<E: NodeEnv> HintStore<E> {
-    /// For a standalone node, which has no hints.
+    /// A store that has not loaded any hint locations.
     pub(super) fn empty(engine: Engine<E>) -> Self {
         HintStore { engine, partitions: RefCell::default(), replays: RefCell::default() }
     }
@@ -144,8 +144,8 @@ impl<E: NodeEnv> HintStore<E> {
         let key = hint_key(target, keyspace, engine_key);
         batch.in_keyspace(HINTS);
         match expiry {
-            Some(at) => batch.put_until(&key, FORMAT, at),
-            None => batch.put(&key, FORMAT),
+            Some(at) => batch.put_until(&key, HINT_FORMAT, at),
+            None => batch.put(&key, HINT_FORMAT),
         }
         let (location, _) = HintLocation::parse(&key)?;
         self.mark(location);
@@ -266,8 +266,8 @@ impl<E: NodeEnv> ShardInner<E> {
         max_bytes: usize,
         batch: &mut HintBatch,
     ) -> Result<()> {
-        // Unmark before the read: a hint that commits during it marks the location again. Marked
-        // until the read has shown that there are no hints.
+        // Unmark before the read: a hint that commits during the read marks the location again. The
+        // location stays unmarked only if the read finds no hints.
         if after.is_none() {
             self.hints.unmark(location);
         }
@@ -308,7 +308,7 @@ impl<E: NodeEnv> ShardInner<E> {
             if self.keyspaces.is_dropped(id) {
                 self.hints.delete(&hint_key);
             }
-            // Without the keyspace, it was dropped or its definition has not arrived yet.
+            // A missing keyspace was dropped, or its definition has not arrived yet.
             let Some(keyspace) = self.keyspaces.get(id) else { continue };
             let mut engine_key = Vec::new();
             Self::write_engine_key(partition, key, &mut engine_key);
@@ -339,7 +339,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// The target has stored or refused the object.
-    pub(super) fn on_hint_answered(self: &Rc<Self>, delivery: HintDelivery, is_stored: bool) {
+    pub(super) fn on_hint_response(self: &Rc<Self>, delivery: HintDelivery, is_stored: bool) {
         let target = delivery.target;
         let bytes = delivery_bytes(&delivery);
         let mut engine_key = Vec::new();
@@ -384,11 +384,11 @@ mod tests {
         let key = hint_key(NodeId(7), KeyspaceId(99), b"\x01\x02key");
         let location = HintLocation { target: NodeId(7), partition: PartitionId(0x0102) };
         assert_eq!(HintLocation::parse(&key).unwrap().0, location);
-        assert_eq!(decode_hint(&key, FORMAT), Some((KeyspaceId(99), &b"key"[..])));
+        assert_eq!(decode_hint(&key, HINT_FORMAT), Some((KeyspaceId(99), &b"key"[..])));
         assert!(key.starts_with(b"\x01\x02"), "sorted by partition like its object");
         assert!(key.starts_with(&location.key_prefix()));
         assert_eq!(
-            (HintLocation::parse(&key[..17]), decode_hint(&key[..19], FORMAT)),
+            (HintLocation::parse(&key[..17]), decode_hint(&key[..19], HINT_FORMAT)),
             (None, None)
         );
         assert_eq!(decode_hint(&key, &[3]), None, "an unknown format");

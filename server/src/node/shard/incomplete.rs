@@ -1,10 +1,11 @@
-//! Incomplete partitions: this node may lack writes of them that it has acknowledged.
+//! Incomplete partitions, in which this node may lack writes that it has acknowledged.
 //!
-//! All partitions of a lost engine are incomplete, and those with damaged keys (`damage`). Until the
-//! control core has rebuilt one from the other replicas, it merges objects and refuses reads.
+//! All partitions of a lost engine are incomplete, as are partitions with damaged keys (`damage`).
+//! Until the control core has rebuilt a partition from the other replicas, this node merges its
+//! objects and refuses its reads.
 //!
-//! Each has a marker in a keyspace of the engine, which exists from the first loss on. The key is the
-//! partition, so the marker follows it when the number of cores changes.
+//! Each incomplete partition has a marker in an engine keyspace that is created at the first loss.
+//! The key is the partition, so the marker follows it when the number of cores changes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,37 +21,42 @@ use super::keyspaces::OpenKeyspace;
 use crate::node::message::Loss;
 use crate::node::{ControlMessage, NodeEnv};
 
-const MARKERS: lsm::KeyspaceId = lsm::KeyspaceId(2);
+const MARKER_KEYSPACE: lsm::KeyspaceId = lsm::KeyspaceId(2);
 
 pub(super) struct IncompletePartitions<E: NodeEnv> {
     engine: Engine<E>,
-    /// The number of the latest loss of each.
+    /// The number of the latest loss of each incomplete partition.
     losses: RefCell<BTreeMap<PartitionId, u64>>,
     last_loss: Cell<u64>,
 }
 
 impl<E: NodeEnv> IncompletePartitions<E> {
-    /// `own`: the partitions of this core. `is_engine_lost`: the engine is new, but the node is not.
+    /// `own`: the partitions of this core. `is_engine_lost`: the engine is new, but the node is
+    /// not.
     pub(super) async fn open(
         engine: Engine<E>,
         own: Range<u16>,
         is_engine_lost: bool,
     ) -> Result<Self> {
         let incomplete = Self { engine, losses: RefCell::default(), last_loss: Cell::new(0) };
-        match incomplete.load().await {
+        match incomplete.load_markers().await {
             Ok(()) if !is_engine_lost => {}
             // Any marker may have been in a damaged block.
             Ok(()) | Err(lsm::Error::Corruption { .. }) => {
                 incomplete.insert(own.map(PartitionId)).await?;
-                incomplete.engine.keyspace(MARKERS)?.accept_loss(ScanRange::default()).await?;
+                incomplete
+                    .engine
+                    .keyspace(MARKER_KEYSPACE)?
+                    .accept_loss(ScanRange::default())
+                    .await?;
             }
             Err(error) => return Err(error),
         }
         Ok(incomplete)
     }
 
-    async fn load(&self) -> Result<()> {
-        let Ok(markers) = self.engine.keyspace(MARKERS) else { return Ok(()) };
+    async fn load_markers(&self) -> Result<()> {
+        let Ok(markers) = self.engine.keyspace(MARKER_KEYSPACE) else { return Ok(()) };
         let mut scan = markers.scan(ScanRange::default()).await?;
         while let Some((key, _)) = scan.next().await? {
             if let Some(partition) = key.first_chunk() {
@@ -66,12 +72,12 @@ impl<E: NodeEnv> IncompletePartitions<E> {
 
     /// Marks partitions durably. A rebuild that has already begun no longer completes them.
     pub(super) async fn insert(&self, partitions: impl Iterator<Item = PartitionId>) -> Result<()> {
-        if self.engine.keyspace(MARKERS).is_err() {
-            self.engine.create_keyspace(MARKERS, KeyspaceOptions::default()).await?;
+        if self.engine.keyspace(MARKER_KEYSPACE).is_err() {
+            self.engine.create_keyspace(MARKER_KEYSPACE, KeyspaceOptions::default()).await?;
         }
         self.last_loss.set(self.last_loss.get() + 1);
         let mut batch = WriteBatch::new();
-        batch.in_keyspace(MARKERS);
+        batch.in_keyspace(MARKER_KEYSPACE);
         batch.accept_when_full();
         for partition in partitions {
             self.losses.borrow_mut().insert(partition, self.last_loss.get());
@@ -89,7 +95,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         mark(Mark::PartitionRebuilt);
         losses.remove(&loss.partition);
         let mut batch = WriteBatch::new();
-        batch.in_keyspace(MARKERS);
+        batch.in_keyspace(MARKER_KEYSPACE);
         batch.delete(&loss.partition.0.to_be_bytes());
         // If the marker stays, the next start compares the partition once more.
         let _ = self.engine.write(&batch, SyncMode::Buffered);
@@ -97,7 +103,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
-    /// Whether other replicas must answer in place of this one.
+    /// Whether other replicas must serve reads in place of this one.
     pub(super) fn is_incomplete(&self, partition: PartitionId, keyspace: &OpenKeyspace<E>) -> bool {
         self.incomplete.losses.borrow().contains_key(&partition)
             && self.replica_sets.borrow().get(partition, keyspace.n).replicas.len() != 1

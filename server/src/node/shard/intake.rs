@@ -22,7 +22,7 @@ use crate::node::{ConnId, CoreId, NodeEnv, RequestTag};
 
 /// Requests that are parsed before the first of them is executed, so that the engine can prefetch
 /// for all of them.
-const GROUP_REQUESTS: usize = 16;
+const MAX_GROUP_REQUESTS: usize = 16;
 
 /// Bytes of a reply beyond the stored object.
 const REPLY_OVERHEAD_BYTES: u32 = 64 << 10;
@@ -47,8 +47,8 @@ impl<E: NodeEnv> ShardInner<E> {
         let Some(mut conn) = self.connections.get(id) else { return };
         let now = self.env.now();
         add(&self.counters.bytes_received, bytes.len() as u64);
-        conn.note_arrival(now);
-        if conn.has_input() || !conn.accepts_requests(&self.config.limits) {
+        conn.record_arrival(now);
+        if conn.has_input() || !conn.can_accept_requests(&self.config.limits) {
             conn.buffer_input(bytes);
             self.execute_buffered(&mut conn, id, now);
         } else {
@@ -56,13 +56,13 @@ impl<E: NodeEnv> ShardInner<E> {
             let used = self.execute_input(&mut conn, id, bytes, now);
             conn.buffer_input(&bytes[used..]);
         }
-        if conn.has_output() || conn.pause_changed(&self.config.limits) {
+        if conn.has_output() || conn.has_pause_changed(&self.config.limits) {
             self.connections.mark_dirty(&mut conn, id);
         }
     }
 
     fn execute_buffered(self: &Rc<Self>, conn: &mut Connection, id: ConnId, now: Nanos) {
-        if conn.has_input() && conn.accepts_requests(&self.config.limits) {
+        if conn.has_input() && conn.can_accept_requests(&self.config.limits) {
             let input = conn.take_input();
             let used = self.execute_input(conn, id, &input, now);
             conn.return_input(input, used, now);
@@ -94,11 +94,11 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> usize {
         let mut at = 0;
         let mut partial = false;
-        while conn.accepts_requests(&self.config.limits) && at < bytes.len() && !partial {
+        while conn.can_accept_requests(&self.config.limits) && at < bytes.len() && !partial {
             let group = self.parse_group(conn, &bytes[at..]);
             let prefetched = (group.frames.len() > 1).then(|| self.prefetch(&group.frames));
             for (n, (frame, consumed)) in group.frames.iter().enumerate() {
-                if !conn.accepts_requests(&self.config.limits) {
+                if !conn.can_accept_requests(&self.config.limits) {
                     break;
                 }
                 if let Some(core) = self.core_to_move_to(conn, frame) {
@@ -115,7 +115,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 self.execute_frame(conn, id, frame, frame_bytes, now);
             }
             // The group may not be used up: its end does not matter yet.
-            if !conn.accepts_requests(&self.config.limits) {
+            if !conn.can_accept_requests(&self.config.limits) {
                 break;
             }
             match group.end {
@@ -124,14 +124,14 @@ impl<E: NodeEnv> ShardInner<E> {
                 GroupEnd::Invalid(error) => at += self.reject_frame(conn, &error),
             }
         }
-        conn.note_partial_frame(partial, at > 0, now);
+        conn.record_partial_frame(partial, at > 0, now);
         at
     }
 
     fn parse_group<'a>(&self, conn: &Connection, bytes: &'a [u8]) -> ParsedGroup<'a> {
         // HELLO is parsed alone: it decides on the limit of the next frame.
         let (max_bytes, max_frames) = if conn.has_greeted {
-            (self.wire_limits.max_frame, GROUP_REQUESTS)
+            (self.wire_limits.max_frame, MAX_GROUP_REQUESTS)
         } else {
             (PRE_HELLO_MAX_FRAME_BYTES, 1)
         };
@@ -157,7 +157,7 @@ impl<E: NodeEnv> ShardInner<E> {
     fn prefetch(&self, frames: &[(RequestFrame<'_>, usize)]) -> PrefetchedGroup {
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
-        let mut ends = [0; GROUP_REQUESTS];
+        let mut ends = [0; MAX_GROUP_REQUESTS];
         for ((frame, _), end) in frames.iter().zip(&mut ends) {
             if let Some(key) = self.key_to_prefetch(frame) {
                 let partition = self.partition_map.partition_of_hash(key_hash(key));
@@ -168,7 +168,7 @@ impl<E: NodeEnv> ShardInner<E> {
             *end = scratch.key.len();
         }
         let mut start = 0;
-        let keys: [&[u8]; GROUP_REQUESTS] = std::array::from_fn(|n| {
+        let keys: [&[u8]; MAX_GROUP_REQUESTS] = std::array::from_fn(|n| {
             let end = ends[n].max(start);
             let key = &scratch.key[start..end];
             start = end;
@@ -239,7 +239,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 let error = RequestError::new(error.code(), error.to_string());
                 reply.write_error(&error, &mut conn.output);
             }
-            Ok(Request::Hello(hello)) => self.hello(conn, &reply, &hello),
+            Ok(Request::Hello(hello)) => self.reply_to_hello(conn, &reply, &hello),
             Ok(body) => {
                 let header = &frame.header;
                 let token = frame.token;
@@ -256,7 +256,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    fn hello(&self, conn: &mut Connection, reply: &PendingReply, hello: &Hello<'_>) {
+    fn reply_to_hello(&self, conn: &mut Connection, reply: &PendingReply, hello: &Hello<'_>) {
         let Some(version) = negotiate(hello.min_version, hello.max_version) else {
             count(&self.counters.protocol_errors);
             let low = coronet_net::MIN_VERSION;
@@ -365,7 +365,7 @@ impl<E: NodeEnv> ShardInner<E> {
             self.connections.mark_dirty(&mut conn, id);
             self.env.output_ready();
         }
-        let is_done = conn.has_ended && conn.in_flight() == 0 && conn.accepts_requests(limits);
+        let is_done = conn.has_ended && conn.in_flight() == 0 && conn.can_accept_requests(limits);
         OutputState {
             close_after: !conn.has_output() && (conn.is_closing || is_done),
             paused: conn.report_pause(limits),

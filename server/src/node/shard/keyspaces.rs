@@ -102,9 +102,9 @@ impl<E: NodeEnv> Keyspaces<E> {
         })
     }
 
-    /// Applies what decides about objects of the default keyspace at once: requests that arrive
-    /// behind the definition must already follow it, and this keyspace is open from the start.
-    fn follow_default(&self, definition: &KeyspaceDefinition) {
+    /// Applies N, quorums, conflict policy and time to live of the default keyspace at once: it is
+    /// open from the start, and requests that arrive after the definition must follow it.
+    fn update_default_keyspace(&self, definition: &KeyspaceDefinition) {
         if definition.id() != KeyspaceId::DEFAULT {
             return;
         }
@@ -220,7 +220,7 @@ impl<E: NodeEnv> Keyspaces<E> {
 impl<E: NodeEnv> ShardInner<E> {
     /// Applies a definition after those that arrived earlier, and reports the result.
     pub(super) fn define_keyspace(self: &Rc<Self>, definition: KeyspaceDefinition) {
-        self.keyspaces.follow_default(&definition);
+        self.keyspaces.update_default_keyspace(&definition);
         self.keyspaces.queue.borrow_mut().push_back(definition);
         if self.keyspaces.is_applying.get() {
             return;

@@ -43,7 +43,8 @@ struct Listing<E: NodeEnv> {
     page_limit: u32,
     /// Pages that may still be sent.
     credit: u16,
-    /// The page that is filled then is the last one, even if it is empty: deleted keys take time, too.
+    /// After this time the current page is the last one, even if it is empty: skipping deleted keys
+    /// takes time, too.
     end_at: Nanos,
     /// Partitions of this core.
     partitions: Range<u16>,
@@ -96,7 +97,8 @@ impl<E: NodeEnv> ShardInner<E> {
                 wall_millis: self.engine.wall_micros() / 1000,
                 deadline: deadline(request.header, reply.to.arrived),
             });
-            (reply.partition, reply.owner) = (PartitionId::NONE, CoreId::ANY);
+            reply.partition = PartitionId::NONE;
+            reply.owner = CoreId::ANY;
             let key = HashedKey { key: &[], hash: 0, partition: PartitionId::NONE };
             let client = request.client_reply(keyspace, key.hash, reply);
             self.coordinate(client.into(), keyspace, key, operation);
@@ -293,7 +295,7 @@ impl<E: NodeEnv> ShardInner<E> {
 }
 
 impl<E: NodeEnv> Listing<E> {
-    /// From the position to the end of the partition, or of all partitions of this core.
+    /// The keys from the position to the end of the partition, or of all partitions of this core.
     fn remaining_range(&self) -> ScanRange {
         let (partition, last_key) = &self.position;
         let mut start = partition.0.to_be_bytes().to_vec();

@@ -1,6 +1,6 @@
 //! A data core: client connections, partitions and a storage engine.
 //!
-//! The way of a request:
+//! The path of a request:
 //!
 //! 1. `intake` cuts frames from the received bytes. It stops reading from a connection whose
 //!    requests in flight or unsent replies reach their [`Limits`].
@@ -95,14 +95,14 @@ use write::CommitWaiter;
 /// The effect of a write without causal context on existing siblings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum BlindWrites {
-    /// Replaces them: the last write wins.
+    /// The write replaces all siblings: the last write wins.
     #[default]
     Replace,
     /// Adds a sibling.
     Siblings,
 }
 
-/// The same for all cores of a node.
+/// Settings that all data cores of a node share.
 #[derive(Debug, Clone)]
 pub struct ShardConfig {
     /// Number of data cores.
@@ -118,14 +118,14 @@ pub struct ShardConfig {
     pub context_secret: u64,
     /// The client port, sent in the reply to HELLO.
     pub port: u16,
-    /// For writes that do not choose one.
+    /// Default for writes that choose no durability.
     pub durability: Durability,
     pub blind_writes: BlindWrites,
     /// N of the default keyspace until a client defines it.
     pub replicas: u8,
-    /// For requests that do not choose one.
+    /// Default for requests that choose no quorum mode.
     pub quorum_mode: QuorumMode,
-    /// Bytes per second that all cores together may read to count sums again; 0: they count none.
+    /// Bytes per second that all cores together may read to recount sums; 0 disables recounts.
     pub repair_rate: u64,
     pub limits: Limits,
     pub monitor: MonitorConfig,
@@ -186,10 +186,10 @@ pub struct Shard<E: NodeEnv> {
 struct Scratch {
     key: Vec<u8>,
     object: Vec<u8>,
-    /// What the object that `object` replaces adds to the sum of its leaf.
+    /// Contribution of the replaced object to the sum of its leaf.
     stored_sum: u64,
     batch: coronet_lsm::WriteBatch,
-    /// For replies that a front end translates at once; otherwise empty.
+    /// Holds replies that a front end translates at once; otherwise empty.
     replies: Vec<u8>,
 }
 
@@ -205,7 +205,7 @@ struct ShardInner<E: NodeEnv> {
     replica_sets: RefCell<ReplicaSets>,
     /// Requests of other cores that arrived before the first placement, when the node starts.
     early_messages: RefCell<Vec<CoreMessage>>,
-    /// For the commit of the next write that the control core coordinates.
+    /// Identifies the commit of the next write that the control core coordinates.
     next_rpc_id: Cell<u64>,
     wire_limits: coronet_net::Limits,
     clock: RefCell<HybridClock>,
@@ -340,7 +340,7 @@ impl<E: NodeEnv> Shard<E> {
     pub fn core_message(&self, message: CoreMessage) {
         let inner = &self.inner;
         match message {
-            CoreMessage::Request { .. } | CoreMessage::ReadKeys(_) if !inner.knows_placement() => {
+            CoreMessage::Request { .. } | CoreMessage::ReadKeys(_) if !inner.has_placement() => {
                 inner.early_messages.borrow_mut().push(message);
             }
             CoreMessage::Request { reply_to, frame } => inner.execute_forwarded(reply_to, &frame),
@@ -348,7 +348,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::ReadKeys(reads) => inner.read_own_keys(reads),
             CoreMessage::Outcome { reply_to, outcome } => inner.on_outcome(reply_to, outcome),
             CoreMessage::Placement(view) => {
-                if !inner.knows_placement() {
+                if !inner.has_placement() {
                     inner.request_rebuild();
                 }
                 inner.replica_sets.borrow_mut().update(view);
@@ -374,7 +374,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::RenewIncarnation => inner.renew_incarnation(),
             CoreMessage::DefineKeyspace(definition) => inner.define_keyspace(*definition),
             CoreMessage::HintResponse { delivery, is_stored } => {
-                inner.on_hint_answered(*delivery, is_stored);
+                inner.on_hint_response(*delivery, is_stored);
             }
             // `NodeCore` passes these to the control core.
             CoreMessage::Control(_) => {}
@@ -461,9 +461,8 @@ impl<E: NodeEnv> ShardInner<E> {
         Dot { actor: self.actor.get(), counter }
     }
 
-    /// Whether the control core has sent a placement, which may be that of a cluster without a
-    /// table.
-    fn knows_placement(&self) -> bool {
+    /// Whether the control core has sent a placement view, even one without a placement table.
+    fn has_placement(&self) -> bool {
         !self.replica_sets.borrow().view().members.is_empty()
     }
 

@@ -19,7 +19,7 @@ use crate::node::monitor::{
 use crate::node::{ControlMessage, CoreStats, NodeEnv, ReplyAddress};
 
 /// Rates and recent latencies cover the current window and the one before.
-const WINDOW: Duration = Duration::from_secs(5);
+const WINDOW_DURATION: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct CoreMonitor {
@@ -54,7 +54,7 @@ impl CoreMonitor {
     pub(super) fn tick(&mut self, now: Nanos) {
         self.reads.sampler.tick();
         self.writes.sampler.tick();
-        if now.since(self.window_start) >= WINDOW {
+        if now.since(self.window_start) >= WINDOW_DURATION {
             self.previous_window_start = self.window_start;
             self.window_start = now;
             self.requests.start_window();
@@ -104,8 +104,8 @@ impl<E: NodeEnv> ShardInner<E> {
         RequestTag { keyspace, quorum, is_explained, is_translated, sample, key: KeyStart::of(key) }
     }
 
-    /// The output has the end of a reply from `start` on. `state`: what executing the request has
-    /// returned.
+    /// Records the reply whose last frame begins at `start` of the output. `state` is the result of
+    /// executing the request.
     #[inline]
     pub(super) fn observe_reply(
         &self,
@@ -128,7 +128,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    /// The replies of a connection leave at `now`.
+    /// Records result and latency of the replies that leave a connection at `now`.
     pub(super) fn record_answered(&self, conn: &mut Connection, now: Nanos) {
         let monitor = &mut *self.monitor.borrow_mut();
         let slow_request = self.config.monitor.slow_request;
@@ -189,7 +189,7 @@ impl<E: NodeEnv> ShardInner<E> {
         match self.engine.check_writable() {
             Err(error) if error.is_disk_full() => CoreCondition::DiskFull,
             Err(_) => CoreCondition::Failed,
-            Ok(()) if !self.knows_placement() || self.keyspaces.is_applying() => {
+            Ok(()) if !self.has_placement() || self.keyspaces.is_applying() => {
                 CoreCondition::Starting
             }
             Ok(()) => CoreCondition::Serving,

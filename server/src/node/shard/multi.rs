@@ -1,9 +1,9 @@
 //! MULTI_GET: many keys, read as single keys are, with one reply of several frames.
 //!
-//! The core of the connection reads [`BATCH_KEYS`] keys at a time. It sends each key to the core
-//! that owns it, which answers alone or has the control core ask other replicas. Once a batch has
-//! [`BATCH_BYTES`], the rest is "busy" and belongs to the next batch. That has only as many keys as
-//! fit if all are as large as the largest, and waits until most of the reply is read.
+//! The core of the connection reads [`MAX_BATCH_KEYS`] keys at a time. It sends each key to the
+//! core that owns it, which reads it alone or passes it to a coordinator. Once a batch has
+//! [`BATCH_BYTES`], the remaining keys move to the next batch. The next batch is sized for the
+//! largest object of the previous one, and waits until the client has read most of the reply.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -32,23 +32,23 @@ use crate::node::{ConnId, CoreMessage, NodeEnv, micros, nanos};
 
 /// A frame ends once its body reaches this size.
 const FRAME_BYTES: usize = 256 << 10;
-const BATCH_KEYS: usize = 256;
-/// Objects of a batch, plus the last one.
+const MAX_BATCH_KEYS: usize = 256;
+/// Bounds the objects of a batch; the last object may exceed the limit.
 pub(super) const BATCH_BYTES: usize = 4 << 20;
 /// Keys in one read of the engine.
-const DISK_READ_KEYS: usize = 32;
+const MAX_DISK_READ_KEYS: usize = 32;
 
 type KeyResult = Result<Option<Vec<u8>>, ErrorCode>;
 
 /// Keys that are being read.
 struct KeyBatch {
     conn: ConnId,
-    /// Their positions in the request, ascending.
+    /// Positions of the keys in the request, ascending.
     indexes: Vec<u16>,
-    /// One per key.
+    /// One entry per key; `None` while its read is pending.
     results: Vec<Option<KeyResult>>,
     missing: usize,
-    /// Of the objects in `results`.
+    /// Total size of the objects in `results`.
     bytes: usize,
     largest: usize,
     /// The minimum over all keys that were read.
@@ -75,7 +75,7 @@ impl MultiGets {
         running.last_id
     }
 
-    /// The connection has closed.
+    /// Drops the batches of a closed connection and wakes their tasks.
     pub(super) fn forget(&self, closed: ConnId) {
         let forgotten = |_: &u64, batch: &mut KeyBatch| batch.conn == closed;
         let closed: Vec<_> = self.0.borrow_mut().batches.extract_if(.., forgotten).collect();
@@ -104,7 +104,7 @@ impl MultiGets {
         batch.bytes += if is_full { 0 } else { len };
         batch.missing -= 1;
         if let Some(acks) = acks {
-            batch.acks = Some(batch.acks.map_or(acks, |all| weaker(all, acks)));
+            batch.acks = Some(batch.acks.map_or(acks, |all| combine_acks(all, acks)));
         }
         if batch.missing == 0
             && let Some(task) = batch.task.take()
@@ -145,7 +145,7 @@ impl<E: NodeEnv> ShardInner<E> {
             conflicts: effective_conflicts(header, keyspace.conflicts),
             keyspace,
             remaining: (0..keys.len() as u16).collect(), // the codec accepts fewer
-            batch_keys: BATCH_KEYS,
+            batch_keys: MAX_BATCH_KEYS,
             keys: keys.iter().map(<[u8]>::to_vec).collect(),
             acks: None,
         };
@@ -157,7 +157,7 @@ impl<E: NodeEnv> ShardInner<E> {
     async fn run_multi_get(self: &Rc<Self>, mut multi_get: MultiGet<E>) {
         while !multi_get.remaining.is_empty() {
             let Some(mut batch) = self.read_batch(&mut multi_get).await else { return };
-            multi_get.batch_keys = (BATCH_BYTES / batch.largest.max(1)).clamp(1, BATCH_KEYS);
+            multi_get.batch_keys = (BATCH_BYTES / batch.largest.max(1)).clamp(1, MAX_BATCH_KEYS);
             multi_get.postpone_busy(&mut batch);
             if !self.send_results(&multi_get, &batch) || !self.wait_for_room(&multi_get.reply).await
             {
@@ -174,8 +174,8 @@ impl<E: NodeEnv> ShardInner<E> {
         });
     }
 
-    /// Reads the next keys; those that are late have no result. `None` if the connection has
-    /// closed.
+    /// Reads the next keys; a key that misses the deadline has no result. Returns `None` if the
+    /// connection has closed.
     async fn read_batch(self: &Rc<Self>, multi_get: &mut MultiGet<E>) -> Option<KeyBatch> {
         let count = multi_get.remaining.len().min(multi_get.batch_keys);
         let indexes: Vec<u16> = multi_get.remaining.drain(..count).collect();
@@ -185,7 +185,7 @@ impl<E: NodeEnv> ShardInner<E> {
             failover_at: micros(now.after(READ_FAILOVER_DELAY)),
             deadline: match multi_get.reply.deadline {
                 Some(_) => multi_get.request.deadline,
-                // The client may take its time for the batches before.
+                // Each batch gets the full timeout: the client may read earlier ones slowly.
                 None => micros(now.after(DEFAULT_REQUEST_TIMEOUT)),
             },
             ..multi_get.request.clone()
@@ -298,13 +298,14 @@ impl<E: NodeEnv> ShardInner<E> {
                     Ok(found) => {
                         let object = found.get(at).cloned().flatten();
                         let len = object.as_ref().map_or(0, Vec::len);
-                        (bytes, largest) = (bytes + len, largest.max(len));
+                        bytes += len;
+                        largest = largest.max(len);
                         self.send_own_copy(reply_to, object);
                     }
                     Err(error) => self.refuse_key(reply_to, replica_error(error)),
                 }
             }
-            count = (BATCH_BYTES / largest).clamp(1, DISK_READ_KEYS);
+            count = (BATCH_BYTES / largest).clamp(1, MAX_DISK_READ_KEYS);
         }
         reads.into_iter().for_each(|(to, _)| self.refuse_key(to, ReplicaError::Busy));
     }
@@ -379,7 +380,7 @@ impl<E: NodeEnv> MultiGet<E> {
     /// Moves keys that were refused as busy to the next batch, as long as others are answered.
     fn postpone_busy(&mut self, batch: &mut KeyBatch) {
         self.acks = match (self.acks, batch.acks) {
-            (Some(all), Some(acks)) => Some(weaker(all, acks)),
+            (Some(all), Some(acks)) => Some(combine_acks(all, acks)),
             (all, acks) => all.or(acks),
         };
         let is_busy = |result: &Option<KeyResult>| matches!(result, Some(Err(ErrorCode::Busy)));
@@ -396,7 +397,7 @@ impl<E: NodeEnv> MultiGet<E> {
     }
 }
 
-fn weaker(a: AckSummary, b: AckSummary) -> AckSummary {
+fn combine_acks(a: AckSummary, b: AckSummary) -> AckSummary {
     AckSummary {
         acknowledgments: a.acknowledgments.min(b.acknowledgments),
         racks: a.racks.min(b.racks),

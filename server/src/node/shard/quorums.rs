@@ -1,4 +1,4 @@
-//! What a request asks of the replicas, and whether this core can answer it alone.
+//! Quorums and deadlines of requests, and whether this core can serve a request alone.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::keyspaces::OpenKeyspace;
 use super::reply::RequestError;
 use crate::node::{NodeEnv, micros};
 
-/// For requests without a deadline.
+/// Applies to requests without a deadline.
 pub(super) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a write tries another replica as the issuing one.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -28,11 +28,11 @@ pub(super) const READ_FAILOVER_DELAY: Duration = Duration::from_millis(100);
 /// How this core takes part in a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadPath {
-    /// Its copy is enough.
+    /// The local copy is enough.
     Alone,
-    /// Its copy is one of several.
+    /// The local copy is one of several that the read needs.
     First,
-    /// This node is no replica, or an incomplete one.
+    /// This node is not a replica, or is an incomplete one.
     Remote,
 }
 
@@ -41,15 +41,15 @@ pub(super) enum ReadPath {
 pub(super) enum WritePath {
     /// There is no other replica.
     Alone,
-    /// It applies the write before the others.
+    /// This node is the issuing replica.
     First,
-    /// Another replica applies it, or none: too few nodes are reachable.
+    /// The coordinator chooses the issuing replica, or refuses the write.
     Remote,
 }
 
 /// `default` is R or W of the keyspace, `n` its N.
 fn quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
-    // A majority stays one while there are fewer than N nodes: 3 of 5 must not become 3 of 3.
+    // A majority remains a majority with fewer than N nodes: 3 of 5 must not become 3 of 3.
     let default = default.filter(|count| *count != n / 2 + 1);
     match quorum {
         Quorum::DEFAULT => default.map_or(QuorumSize::Quorum, QuorumSize::AtMost),
@@ -59,7 +59,7 @@ fn quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
     }
 }
 
-fn not_bootstrapped(missing: &[String]) -> String {
+fn describe_missing_nodes(missing: &[String]) -> String {
     let missing = missing.join(", ");
     format!("the cluster is not bootstrapped yet: waiting for the initial nodes {missing}")
 }
@@ -123,7 +123,7 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> Result<Rc<ReplicaSet>, RequestError> {
         let replicas = self.replica_sets.borrow().get(partition, keyspace.n);
         if replicas.replicas.is_empty() {
-            let text = not_bootstrapped(&self.replica_sets.borrow().view().missing);
+            let text = describe_missing_nodes(&self.replica_sets.borrow().view().missing);
             return Err(RequestError::new(ErrorCode::NotEnoughReplicas, text));
         }
         Ok(replicas)
@@ -134,7 +134,7 @@ impl<E: NodeEnv> ShardInner<E> {
         if !self.replica_sets.borrow().includes_me(replicas) {
             return ReadPath::Remote;
         }
-        // A sloppy read also asks the fallbacks of unreachable replicas.
+        // A sloppy read also goes to the fallbacks of unreachable replicas.
         let is_complete = request.mode == QuorumMode::Strict || nodes.iter().all(|peer| peer.alive);
         let is_enough = request.quorum.of(nodes.len()) == Some(1) && is_complete;
         match is_enough && (!request.monotonic || nodes.len() == 1) {

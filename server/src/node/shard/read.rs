@@ -26,12 +26,12 @@ struct DiskRead<E: NodeEnv> {
     keyspace: Rc<OpenKeyspace<E>>,
     engine_key: Vec<u8>,
     client: ClientReply,
-    /// For the other replicas, if there are any and this core is too slow.
+    /// Goes to a coordinator if the disk is too slow; `None` if there is no other replica.
     request: Option<GetRequest>,
 }
 
 impl<E: NodeEnv> ShardInner<E> {
-    /// `hash`: of key and keyspace.
+    /// `hash` covers key and keyspace.
     pub(super) fn object_view(&self, hash: u64, conflicts: Conflicts, now: Nanos) -> ObjectView {
         let now = self.engine.wall_micros_at(now) / 1000;
         ObjectView { hash, context_secret: self.config.context_secret, conflicts, now }
@@ -103,7 +103,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let copy = keyspace.tree.get_cached(&scratch.key, |stored| stored.map(<[u8]>::to_vec));
         match copy {
             Ok(CachedRead::Done(copy)) => Some(copy),
-            // The coordinator asks again, with a deadline, and other replicas if that fails.
+            // The coordinator repeats the read with a deadline, and can fail over.
             Ok(CachedRead::NeedsIo(_)) | Err(_) => None,
         }
     }

@@ -27,10 +27,10 @@ use crate::node::{NodeEnv, micros};
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A partition that is written without a pause for this many polls, or whose writes do not commit,
 /// is left for the next round.
-const MAX_POLLS: usize = 5000;
+const MAX_COMMIT_POLLS: usize = 5000;
 const THROTTLE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Further partitions are left for the next round.
-const MAX_QUEUED: usize = 4096;
+const MAX_QUEUED_PARTITIONS: usize = 4096;
 
 /// The partitions to count. The first one is being counted, and stays until that is done: two
 /// corrections of the same error would add up.
@@ -45,7 +45,7 @@ impl<E: NodeEnv> ShardInner<E> {
         partition: PartitionId,
     ) {
         let queued = self.recounts.borrow().len();
-        if queued >= MAX_QUEUED || self.config.repair_rate == 0 {
+        if queued >= MAX_QUEUED_PARTITIONS || self.config.repair_rate == 0 {
             return self.refuse(rpc_id, ReplicaError::Busy);
         }
         self.recounts.borrow_mut().insert((keyspace, partition));
@@ -71,20 +71,23 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    /// Adds the difference between the counted and the stored sums. It stays right while writes go
-    /// on, because they add only what they change.
+    /// Adds the difference between the counted and the stored sums. The difference stays valid
+    /// during concurrent writes, because they add only what they change.
     async fn correct_sums(
         &self,
         keyspace: &OpenKeyspace<E>,
         partition: PartitionId,
         throttle: &mut Throttle,
     ) -> lsm::Result<()> {
-        let Some(stored) = self.settled_sums(keyspace, partition).await else { return Ok(()) };
+        let Some(stored) = self.wait_for_settled_sums(keyspace, partition).await else {
+            return Ok(());
+        };
         // No await since the sums were read: the scan sees exactly the writes that they include.
         let range = ScanRange::prefix(&partition.0.to_be_bytes());
         let options = ScanOptions { range, include_quarantined: true, ..ScanOptions::default() };
         let mut scan = keyspace.tree.scan(options).await?;
-        let (mut counted, mut entries_read): (LeafSums, u32) = ([0; LEAVES], 0);
+        let mut counted: LeafSums = [0; LEAVES];
+        let mut entries_read = 0_u32;
         while let Some((engine_key, object)) = scan.entry() {
             let leaf = leaf_of(key_hash(user_key(engine_key)));
             let sum = &mut counted[usize::from(leaf)];
@@ -123,20 +126,21 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// The sums at a moment at which all writes that they include are visible to scans. `None` if
     /// there is no such moment soon.
-    async fn settled_sums(
+    async fn wait_for_settled_sums(
         &self,
         keyspace: &OpenKeyspace<E>,
         partition: PartitionId,
     ) -> Option<Box<LeafSums>> {
         let mut sums = keyspace.leaf_sums(partition);
         let mut written = self.engine.last_seq();
-        for _ in 0..MAX_POLLS {
+        for _ in 0..MAX_COMMIT_POLLS {
             if self.engine.visible_seq() >= written {
                 let now = keyspace.leaf_sums(partition);
                 if now == sums {
                     return Some(sums);
                 }
-                (sums, written) = (now, self.engine.last_seq());
+                sums = now;
+                written = self.engine.last_seq();
             }
             if self.is_draining.get() {
                 return None;

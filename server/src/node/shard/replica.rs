@@ -52,7 +52,7 @@ impl<E: NodeEnv> ShardInner<E> {
         if request.deadline.is_some_and(|deadline| deadline <= self.env.now()) {
             return self.send_to_control(ControlMessage::ResponseLost { rpc_id });
         }
-        // No other node has a hint yet: it would be lost.
+        // A draining core still stores hints, because no other node has them.
         let is_hint = matches!(request.request, ReplicaRequest::Merge { hint_for: Some(_), .. });
         if self.is_draining.get() && !is_hint {
             return self.refuse(rpc_id, ReplicaError::ShuttingDown);

@@ -39,8 +39,8 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    /// Writes a reply to a connection of this core. A value for which the output has no room gets
-    /// the client "busy" instead: more replies were larger than expected than it has read.
+    /// Writes a reply to a connection of this core. If earlier replies were larger than expected
+    /// and the output has no room for a value, the client gets "busy" instead.
     pub(super) fn finish_request(&self, to: &ReplyAddress, write: impl FnOnce(&mut Vec<u8>)) {
         let Some(mut conn) = self.connections.get(to.conn) else { return };
         let start = conn.output.len();
@@ -119,7 +119,7 @@ impl RequestError {
     }
 }
 
-/// For reads, and for writes that the engine rejected before it applied anything.
+/// Maps errors of reads, and of writes that the engine rejected before it applied anything.
 impl From<&lsm::Error> for RequestError {
     fn from(error: &lsm::Error) -> Self {
         match error {
@@ -168,7 +168,7 @@ impl From<&CoordinationError> for RequestError {
     }
 }
 
-/// What a client gets to see of a replica's refusal.
+/// The code that a client receives for a replica's error.
 fn error_code(error: ReplicaError) -> ErrorCode {
     match error {
         ReplicaError::Busy => ErrorCode::Busy,
@@ -189,7 +189,7 @@ fn error_code(error: ReplicaError) -> ErrorCode {
     }
 }
 
-/// For requests that the engine rejected before it applied anything.
+/// Maps the error of a request that the engine rejected before it applied anything.
 pub(super) fn replica_error(error: &lsm::Error) -> ReplicaError {
     match error {
         lsm::Error::Busy { .. } => ReplicaError::Busy,

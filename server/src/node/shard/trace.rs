@@ -65,7 +65,7 @@ impl Tracer {
         }
     }
 
-    pub(super) fn answer(
+    pub(super) fn handle_request(
         &self,
         request: &DecodedRequest<'_>,
         trace: TraceRequest,

@@ -62,7 +62,7 @@ struct ParsedWrite {
     first_attempt: Option<u64>,
     attempt: Option<Attempt>,
     ttl: Option<Duration>,
-    /// As the client wants it.
+    /// The expiry that the client has requested.
     expiry: Option<Expiry>,
     if_unchanged: bool,
     /// Also replaces siblings that the context does not cover.
@@ -115,7 +115,8 @@ impl<E: NodeEnv> ShardInner<E> {
                 match self.apply_alone(&mut scratch, keyspace, &write, value, reply) {
                     Ok(true) => return Ok(ReplyState::Pending),
                     Ok(false) => {
-                        let update = Self::queued_write(keyspace, reply.clone(), write, value);
+                        let update =
+                            Self::build_queued_write(keyspace, reply.clone(), write, value);
                         self.update_after_read(keyspace, &scratch.key, update);
                         return Ok(ReplyState::Pending);
                     }
@@ -130,7 +131,7 @@ impl<E: NodeEnv> ShardInner<E> {
             WritePath::First => self.apply_first(&mut scratch, keyspace, &write, value)?,
             WritePath::Remote => None,
         };
-        // Otherwise the coordinator has the write applied, here or elsewhere.
+        // If this core has not applied the write, the coordinator chooses the issuing replica.
         let operation = operation.unwrap_or_else(|| {
             Operation::Put(PutRequest {
                 write: ClientWrite {
@@ -151,8 +152,8 @@ impl<E: NodeEnv> ShardInner<E> {
         Ok(ReplyState::Pending)
     }
 
-    /// An invalid context is an error. Without it the write could destroy siblings that the client
-    /// never saw, or keep some that it meant to replace.
+    /// An invalid context is an error: if it were ignored, the write could destroy siblings that
+    /// the client never saw, or leave some that it meant to replace.
     fn parse_write(
         &self,
         request: &DecodedRequest<'_>,
@@ -343,13 +344,14 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// A write of the only replica that waits for the lock of its key.
-    fn queued_write(
+    fn build_queued_write(
         keyspace: &Rc<OpenKeyspace<E>>,
         reply: PendingReply,
         write: ParsedWrite,
         value: Option<&[u8]>,
     ) -> KeyUpdate<E> {
-        let (keyspace, value) = (Rc::clone(keyspace), value.map(<[u8]>::to_vec));
+        let keyspace = Rc::clone(keyspace);
+        let value = value.map(<[u8]>::to_vec);
         Box::new(move |shard, key, stored| {
             let applied = match stored {
                 Ok(stored) => {

@@ -25,13 +25,13 @@ pub(super) fn check_data_dir(path: &Path) -> Result<DirLock, StartError> {
         .truncate(false)
         .open(path.join(LOCK_FILE))
         .map_err(broken)?;
-    let is_there = || {
+    let is_same_file = || {
         let held = file.metadata()?;
         let found = fs::metadata(path.join(LOCK_FILE))?;
         io::Result::Ok(held.ino() == found.ino())
     };
     match file.try_lock() {
-        Ok(()) if is_there().map_err(broken)? => Ok(DirLock { _file: file }),
+        Ok(()) if is_same_file().map_err(broken)? => Ok(DirLock { _file: file }),
         // `check_all` in another process removed the lock file after it was opened.
         Ok(()) => Err(StartError::InUse { path: path.to_owned() }),
         Err(TryLockError::WouldBlock) => Err(StartError::InUse { path: path.to_owned() }),
@@ -41,7 +41,7 @@ pub(super) fn check_data_dir(path: &Path) -> Result<DirLock, StartError> {
 
 /// Paths that the check of the data directory creates.
 pub(super) struct CreatedPaths {
-    /// Innermost first.
+    /// Directories that did not exist before, innermost first.
     dirs: Vec<PathBuf>,
     lock: Option<PathBuf>,
 }
@@ -90,13 +90,13 @@ fn is_disk_full(cause: &io::Error) -> bool {
     matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-pub(super) fn check_space(path: &Path, need: u64) -> Result<String, StartError> {
+pub(super) fn check_space(path: &Path, required: u64) -> Result<String, StartError> {
     let have =
         free_bytes(path).map_err(|cause| StartError::DataDir { path: path.to_owned(), cause })?;
-    if have >= need {
-        Ok(format!("{have} bytes free, {need} needed"))
+    if have >= required {
+        Ok(format!("{have} bytes free, {required} needed"))
     } else {
-        Err(StartError::Space { path: path.to_owned(), have, need })
+        Err(StartError::Space { path: path.to_owned(), have, need: required })
     }
 }
 

@@ -53,7 +53,7 @@ pub struct Requirements {
     /// Created if it does not exist.
     pub data_dir: PathBuf,
     pub client_address: Option<SocketAddr>,
-    /// Of other protocols for clients.
+    /// Addresses for HTTP and Redis clients.
     pub front_end_addresses: Vec<(FrontEndProtocol, SocketAddr)>,
     /// `None` for a standalone node.
     pub peer_address: Option<SocketAddr>,
@@ -68,7 +68,7 @@ pub struct Requirements {
 
 impl Requirements {
     /// A node with data starts on a full disk, because only a running node can delete keys.
-    fn tolerates(&self, error: &StartError) -> bool {
+    fn can_tolerate(&self, error: &StartError) -> bool {
         self.has_data && matches!(error, StartError::Space { .. })
     }
 }
@@ -116,7 +116,7 @@ pub fn prepare(requirements: &Requirements) -> Result<Prepared, StartError> {
     let lock = check_data_dir(&requirements.data_dir)?;
     check_direct_io(&requirements.data_dir)?;
     match check_space(&requirements.data_dir, requirements.free_bytes) {
-        Err(error) if requirements.tolerates(&error) => {
+        Err(error) if requirements.can_tolerate(&error) => {
             log_line(format!("coronetd: warning: {error}; until then, writes may fail"));
         }
         checked => drop(checked?),
@@ -152,7 +152,7 @@ pub fn check_all(requirements: &Requirements) -> Vec<Finding> {
     if usable {
         findings.push(Finding { name: "direct I/O", result: check_direct_io(dir) });
         let result = match check_space(dir, requirements.free_bytes) {
-            Err(error) if requirements.tolerates(&error) => Ok(format!("warning: {error}")),
+            Err(error) if requirements.can_tolerate(&error) => Ok(format!("warning: {error}")),
             checked => checked,
         };
         findings.push(Finding { name: "space", result });
@@ -281,7 +281,7 @@ fn bind_with_retry(address: SocketAddr) -> Result<TcpListener, StartError> {
     }
 }
 
-/// Without SO_REUSEPORT, so that a second server fails.
+/// Binds without SO_REUSEPORT, so that a second server on the port fails.
 fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
     TcpListener::bind(address).map_err(|cause| StartError::Port {
         address,

@@ -62,7 +62,7 @@ fn check_all_leaves_no_files_behind() {
 fn open_files_cover_connections_and_engines() {
     assert_eq!(required_open_files(12_000, 2), 12_000 + 2 * FILES_PER_CORE);
     assert_eq!(required_open_files(u64::MAX, 1), u64::MAX);
-    // Besides SSTables, an engine has some 100 WAL segments, checkpoints and merges open.
+    // Besides SSTables, an engine has some 100 WAL segments, checkpoints and compactions open.
     let tables = coronet_lsm::Options::default().max_open_tables as u64;
     assert!(tables + 200 <= FILES_PER_CORE, "{tables} SSTables");
 }

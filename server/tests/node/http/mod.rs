@@ -24,7 +24,7 @@ fn delete(key: &str) -> String {
 }
 
 /// Status and body of each response.
-fn responses(mut text: &str) -> Vec<(u16, String)> {
+fn parse_responses(mut text: &str) -> Vec<(u16, String)> {
     let mut found = Vec::new();
     while let Some((head, rest)) = text.split_once("\r\n\r\n") {
         let length = head.lines().find_map(|line| line.strip_prefix("Content-Length:")).unwrap();
@@ -42,13 +42,13 @@ fn context(body: &str) -> &str {
 
 /// Sends one request and returns its response.
 fn call(conn: &Conn<'_>, request: String) -> (u16, String) {
-    let mut responses = responses(&conn.exchange(request));
+    let mut responses = parse_responses(&conn.exchange(request));
     assert_eq!(responses.len(), 1);
     responses.remove(0)
 }
 
 #[test]
-fn keys_of_all_cores_are_served_by_each() {
+fn one_connection_serves_keys_of_all_cores() {
     let node = TestNode::new(3);
     let conn = node.connect_as(1, HTTP);
     for owner in 0..3 {
@@ -96,7 +96,7 @@ fn pipelined_requests_take_effect_in_their_order() {
         requests += &get(&key);
         requests += &get("missing");
     }
-    let responses = responses(&conn.exchange(requests));
+    let responses = parse_responses(&conn.exchange(requests));
     assert_eq!(responses.len(), 120);
     for (n, three) in responses.chunks(3).enumerate() {
         let statuses = [three[0].0, three[1].0, three[2].0];
@@ -115,7 +115,7 @@ fn reply_that_waits_for_an_earlier_one_leaves_the_core_idle() {
     let takes = std::iter::from_fn(|| conn.core().next_dirty()).take(10);
     let takes = takes.map(|id| conn.core().take_output(id, &mut output)).count();
     assert!(takes < 10 && output.is_empty(), "{takes}");
-    assert_eq!(responses(&conn.exchange("")).len(), 2);
+    assert_eq!(parse_responses(&conn.exchange("")).len(), 2);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn input_is_paused_while_a_request_waits_for_its_key() {
     let conn = node.connect_as(0, HTTP);
     conn.send_bytes((put("a", "1", "") + &get("a")).as_bytes());
     assert!(conn.take().1.paused, "the write is not durable yet");
-    assert_eq!(responses(&conn.exchange("")).len(), 2);
+    assert_eq!(parse_responses(&conn.exchange("")).len(), 2);
     assert!(!conn.take().1.paused);
 }
 
@@ -138,7 +138,10 @@ fn client_that_reads_nothing_is_stopped() {
     conn.send_bytes(get("large").repeat(20).as_bytes());
     let (first, state) = conn.take();
     assert!(first.len() < 40_000 && state.paused, "{} bytes", first.len());
-    assert_eq!(responses(&(String::from_utf8(first).unwrap() + &conn.exchange(""))).len(), 20);
+    assert_eq!(
+        parse_responses(&(String::from_utf8(first).unwrap() + &conn.exchange(""))).len(),
+        20
+    );
 }
 
 #[test]
@@ -157,7 +160,7 @@ fn slow_request_times_out_and_last_response_closes_the_connection() {
     conn.send_bytes((last + &get("a")).as_bytes());
     assert!(!conn.take().1.close_after, "the write is not durable yet");
     node.settle();
-    assert_eq!(responses(&String::from_utf8(conn.take().0).unwrap()).len(), 1);
+    assert_eq!(parse_responses(&String::from_utf8(conn.take().0).unwrap()).len(), 1);
     assert!(conn.take().1.close_after);
 }
 

@@ -8,7 +8,7 @@ use coronet_net::report::NodeStatus;
 use coronet_server::node::ConnKind;
 use serde_json::Value;
 
-use super::{HTTP, call, get, put, responses};
+use super::{HTTP, call, get, parse_responses, put};
 use crate::support::{Conn, TestNode, config};
 
 fn fetch(conn: &Conn<'_>, path: &str) -> (u16, String) {
@@ -116,7 +116,7 @@ fn stuck_core_fails_liveness_but_not_the_metrics() {
     assert_eq!(fetch(&conn, "/livez").0, 503);
     conn.send_bytes(b"GET /metrics HTTP/1.1\r\n\r\n");
     node.settle_and_tick();
-    let (_, metrics) = responses(&conn.exchange("")).remove(0);
+    let (_, metrics) = parse_responses(&conn.exchange("")).remove(0);
     assert!(metrics.contains("coronet_core_stuck{core=\"1\"} 1"));
     assert!(metrics.contains("coronet_node_connections{core=\"0\"} 1"));
 }

@@ -96,7 +96,8 @@ fn multi_get_reads_keys_of_all_cores() {
             let n = u32::from(entry.index);
             let value = found.iter().next().map(|version| version.value.to_vec());
             assert_eq!(value, (n % 3 != 0).then(|| n.to_le_bytes().to_vec()));
-            assert!(!std::mem::replace(&mut seen[n as usize], true), "{n} twice");
+            assert!(!seen[n as usize], "{n} twice");
+            seen[n as usize] = true;
         }
     }
     assert!(seen.iter().all(|seen| *seen));

@@ -25,8 +25,8 @@ impl Disk {
         state.free_unreachable();
     }
 
-    /// Closes all files. Writes in progress end complete, partial or absent, or stay in flight:
-    /// returns the ids of those, and after which time [`Disk::land`] completes them.
+    /// Closes all files. Writes in progress end complete, partial or absent, or stay in flight.
+    /// Returns the id of each write in flight and the delay until [`Disk::complete_late_write`].
     pub(crate) fn kill_process(&self) -> Vec<(u64, Duration)> {
         let state = &mut *self.state.borrow_mut();
         state.reading = 0;
@@ -52,7 +52,7 @@ impl Disk {
     }
 
     /// Completes a write that has outlived its process, unless a power failure came first.
-    pub(crate) fn land(&self, id: u64) {
+    pub(crate) fn complete_late_write(&self, id: u64) {
         let state = &mut *self.state.borrow_mut();
         if let Some(write) = state.late.remove(&id) {
             state.inode(write.ino).write(to_usize(write.offset), &write.buf);

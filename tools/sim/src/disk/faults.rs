@@ -69,7 +69,7 @@ impl Faults {
         }
     }
 
-    fn affects(&self, path: &Path) -> bool {
+    fn can_affect(&self, path: &Path) -> bool {
         let parts = self.path_contains.as_deref();
         parts.is_none_or(|parts| parts.split('|').any(|part| path.to_string_lossy().contains(part)))
     }
@@ -84,7 +84,7 @@ impl State {
         pick: impl Fn(&Faults) -> u32,
         kind: u64,
     ) -> bool {
-        let hit = self.faults.affects(path) && self.rng.chance(pick(&self.faults));
+        let hit = self.faults.can_affect(path) && self.rng.chance(pick(&self.faults));
         if hit {
             self.stats.faults += 1;
             self.notes.push((Tag::Fault, kind, 0));
@@ -95,7 +95,7 @@ impl State {
     /// The file a misdirected write lands in: in half of the cases the right one.
     fn draw_misdirected_target(&mut self, ino: u64) -> u64 {
         let files = self.directories.files();
-        let affected = files.into_iter().filter(|(path, _)| self.faults.affects(path));
+        let affected = files.into_iter().filter(|(path, _)| self.faults.can_affect(path));
         let others: Vec<u64> = affected.map(|(_, ino)| ino).collect();
         if others.is_empty() || self.rng.chance(500_000) {
             return ino;
@@ -132,9 +132,9 @@ pub(super) fn injected_error(what: &str, path: &Path) -> io::Error {
 pub struct Latency {
     pub read: Duration,
     pub write: Duration,
-    /// Of a file or a directory.
+    /// Typical time to sync a file or a directory.
     pub sync: Duration,
-    /// Of opening, removing, renaming and listing.
+    /// Typical time to open, remove, rename or list.
     pub directory: Duration,
     /// Slow operations per million.
     pub slow: u32,

@@ -25,34 +25,34 @@ pub(crate) struct Inode {
     bad_sectors: BTreeSet<usize>,
     /// Number of open handles.
     pub(crate) open: u32,
-    /// One of them is for writing.
+    /// One of the open handles is writable.
     pub(crate) is_locked: bool,
 }
 
 /// Which un-synced changes of a file survive a power failure.
-enum Keep {
-    /// Each sector independently, with this chance per million.
+enum Survival {
+    /// Each sector survives independently, with this chance per million.
     Sectors(u32),
-    /// This many changes; the next one is torn.
+    /// The number of changes that survive; the next change is torn.
     Prefix(usize),
 }
 
-impl Keep {
+impl Survival {
     fn draw(rng: &mut Rng, changes: usize) -> Self {
         match rng.below(8) {
-            0 | 1 => Keep::Sectors(0),
-            2 => Keep::Sectors(1_000_000),
-            3 | 4 => Keep::Prefix(rng.index(changes + 1)),
-            5 => Keep::Sectors(100_000),
-            6 => Keep::Sectors(500_000),
-            _ => Keep::Sectors(900_000),
+            0 | 1 => Survival::Sectors(0),
+            2 => Survival::Sectors(1_000_000),
+            3 | 4 => Survival::Prefix(rng.index(changes + 1)),
+            5 => Survival::Sectors(100_000),
+            6 => Survival::Sectors(500_000),
+            _ => Survival::Sectors(900_000),
         }
     }
 
     fn sector_chance(&self, position: usize) -> u32 {
         match self {
-            Keep::Sectors(chance) => *chance,
-            Keep::Prefix(kept) => match position.cmp(kept) {
+            Survival::Sectors(chance) => *chance,
+            Survival::Prefix(kept) => match position.cmp(kept) {
                 std::cmp::Ordering::Less => 1_000_000,
                 std::cmp::Ordering::Equal => 500_000,
                 std::cmp::Ordering::Greater => 0,
@@ -61,7 +61,7 @@ impl Keep {
     }
 }
 
-fn put(bytes: &mut Vec<u8>, offset: usize, data: &[u8]) {
+fn write_bytes(bytes: &mut Vec<u8>, offset: usize, data: &[u8]) {
     let end = offset + data.len();
     if bytes.len() < end {
         bytes.resize(end, 0);
@@ -83,7 +83,7 @@ impl Inode {
         self.changes
     }
 
-    fn change(&mut self, change: Change) {
+    fn record_change(&mut self, change: Change) {
         self.changes += 1;
         self.pending.push((self.changes, change));
     }
@@ -92,15 +92,15 @@ impl Inode {
         if data.is_empty() {
             return; // a torn write without data must not grow the file
         }
-        put(&mut self.content, offset, data);
+        write_bytes(&mut self.content, offset, data);
         // The device remaps a bad sector when it is written.
         self.bad_sectors.retain(|at| !(offset..offset + data.len()).contains(&(at * SECTOR)));
-        self.change(Change::Write { offset, data: data.to_vec() });
+        self.record_change(Change::Write { offset, data: data.to_vec() });
     }
 
     pub(crate) fn set_len(&mut self, len: usize) {
         self.content.resize(len, 0);
-        self.change(Change::SetLen(len));
+        self.record_change(Change::SetLen(len));
     }
 
     /// Closes the handles of a process that ended.
@@ -151,7 +151,7 @@ impl Inode {
         let split = self.pending.partition_point(|(number, _)| *number <= upto);
         for (_, change) in self.pending.drain(..split) {
             match change {
-                Change::Write { offset, data } => put(&mut self.durable, offset, &data),
+                Change::Write { offset, data } => write_bytes(&mut self.durable, offset, &data),
                 Change::SetLen(len) => self.durable.resize(len, 0),
             }
         }
@@ -165,14 +165,14 @@ impl Inode {
 
     /// Keeps a random part of the un-synced changes, torn at sectors.
     pub(crate) fn lose_power(&mut self, rng: &mut Rng) {
-        let keep = Keep::draw(rng, self.pending.len());
+        let keep = Survival::draw(rng, self.pending.len());
         for (position, (_, change)) in std::mem::take(&mut self.pending).into_iter().enumerate() {
             let chance = keep.sector_chance(position);
             match change {
                 Change::Write { offset, data } => {
                     for (at, sector) in data.chunks(SECTOR).enumerate() {
                         if rng.chance(chance) {
-                            put(&mut self.durable, offset + at * SECTOR, sector);
+                            write_bytes(&mut self.durable, offset + at * SECTOR, sector);
                         }
                     }
                 }

@@ -1,6 +1,6 @@
 //! A simulated disk that distinguishes synced from un-synced changes.
 //!
-//! It has no clock: the environment draws a latency and completes the operation when it has passed.
+//! The disk has no clock: the environment draws a latency and then completes the operation.
 
 mod control;
 mod crash;

@@ -8,13 +8,13 @@ use crate::cli::options::CliArgs;
 
 /// What can follow the words of a line.
 #[derive(Debug, PartialEq)]
-enum Expected {
+enum Expectation {
     Words(Vec<String>),
     Keyspace,
     Key,
 }
 
-fn expected_after(words: &[String], is_option: bool) -> Expected {
+fn predict_next_word(words: &[String], is_option: bool) -> Expectation {
     let mut root = CliArgs::command();
     root.build();
     let mut command = &root;
@@ -33,13 +33,13 @@ fn expected_after(words: &[String], is_option: bool) -> Expected {
     }
     if is_option {
         let names = command.get_arguments().filter_map(clap::Arg::get_long);
-        return Expected::Words(names.map(|name| format!("--{name}")).collect());
+        return Expectation::Words(names.map(|name| format!("--{name}")).collect());
     }
     let first = words.first().map_or("", String::as_str);
     let argument = open_option.or(command.get_positionals().nth(positionals));
     match (first, argument.map(|arg| arg.get_id().as_str())) {
-        ("use", _) | ("keyspace", Some("name")) | (_, Some("in_keyspace")) => Expected::Keyspace,
-        (_, Some("key" | "prefix")) => Expected::Key,
+        ("use", _) | ("keyspace", Some("name")) | (_, Some("in_keyspace")) => Expectation::Keyspace,
+        (_, Some("key" | "prefix")) => Expectation::Key,
         _ => {
             let values = argument.map(clap::Arg::get_possible_values).unwrap_or_default();
             let mut names: Vec<&str> = values.iter().map(|value| value.get_name()).collect();
@@ -50,7 +50,7 @@ fn expected_after(words: &[String], is_option: bool) -> Expected {
             if words.is_empty() {
                 names.extend(["use", "exit"]);
             }
-            Expected::Words(names.into_iter().map(String::from).collect())
+            Expectation::Words(names.into_iter().map(String::from).collect())
         }
     }
 }
@@ -67,10 +67,12 @@ impl Completer for Shell {
         let start = line[..cursor].rfind(' ').map_or(0, |space| space + 1);
         let typed = &line[start..cursor];
         let Some(words) = shlex::split(&line[..start]) else { return Ok((start, Vec::new())) };
-        let mut candidates = match expected_after(&words, typed.starts_with('-')) {
-            Expected::Words(words) => words,
-            Expected::Keyspace => self.keyspaces(),
-            Expected::Key => self.query(&["ls", "--limit=100", "--deadline-ms=1000", "--", typed]),
+        let mut candidates = match predict_next_word(&words, typed.starts_with('-')) {
+            Expectation::Words(words) => words,
+            Expectation::Keyspace => self.keyspaces(),
+            Expectation::Key => {
+                self.query(&["ls", "--limit=100", "--deadline-ms=1000", "--", typed])
+            }
         };
         candidates.retain(|candidate| candidate.starts_with(typed));
         candidates.sort();
@@ -92,7 +94,7 @@ mod tests {
 
     #[test]
     fn position_in_the_line_decides_what_is_completed() {
-        let after = |line, is_option| expected_after(&shlex::split(line).unwrap(), is_option);
+        let after = |line, is_option| predict_next_word(&shlex::split(line).unwrap(), is_option);
         for (line, word) in [
             ("", "use"),
             ("checkpoint", "rm"),
@@ -101,14 +103,14 @@ mod tests {
         ] {
             let expected = after(line, word.starts_with('-'));
             assert!(
-                matches!(expected, Expected::Words(all) if all.contains(&word.into())),
+                matches!(expected, Expectation::Words(all) if all.contains(&word.into())),
                 "{line}"
             );
         }
-        assert_eq!(after("get --json --r 1", false), Expected::Key);
-        assert_eq!(after("put k", false), Expected::Words(Vec::new()));
+        assert_eq!(after("get --json --r 1", false), Expectation::Key);
+        assert_eq!(after("put k", false), Expectation::Words(Vec::new()));
         for line in ["use", "keyspace drop", "get --keyspace"] {
-            assert_eq!(after(line, false), Expected::Keyspace);
+            assert_eq!(after(line, false), Expectation::Keyspace);
         }
     }
 }

@@ -36,7 +36,7 @@ pub fn run(addr: &str, keyspace: &str) -> Result<ExitCode, CliError> {
     if !std::io::stdin().is_terminal() {
         return shell.run_script();
     }
-    shell.interact().map_err(|e| {
+    shell.run_prompt().map_err(|e| {
         CliError::new(Exit::Failed, format!("cannot use the terminal: {e}; pipe the commands in"))
     })?;
     Ok(Exit::Ok.into())
@@ -46,7 +46,7 @@ impl Shell {
     fn run_script(&mut self) -> Result<ExitCode, CliError> {
         for line in std::io::stdin().lines() {
             let line = line.map_err(|e| CliError::local("cannot read standard input", &e))?;
-            match self.execute(&line, Stdio::null())? {
+            match self.execute_line(&line, Stdio::null())? {
                 Some(0) => {}
                 Some(code) => return Ok(code.into()),
                 None => break,
@@ -55,7 +55,7 @@ impl Shell {
         Ok(Exit::Ok.into())
     }
 
-    fn interact(&mut self) -> rustyline::Result<()> {
+    fn run_prompt(&mut self) -> rustyline::Result<()> {
         // A handler, unlike an ignored signal, is not inherited by the commands.
         signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::new(AtomicBool::new(false)))?;
         let config = Config::builder()
@@ -65,7 +65,7 @@ impl Shell {
             .completion_type(CompletionType::List);
         let mut editor = Editor::<Shell, FileHistory>::with_config(config.build())?;
         let mut history = history_path();
-        // There is none at the first start.
+        // The history file does not exist at the first start.
         history.iter().for_each(|path| _ = editor.load_history(path));
         eprintln!("{GREETING}");
         loop {
@@ -80,7 +80,7 @@ impl Shell {
                 eprintln!("coronet: cannot save the history: {error}; set CORONET_HISTORY");
                 history = None;
             }
-            match self.execute(&line, Stdio::inherit()) {
+            match self.execute_line(&line, Stdio::inherit()) {
                 Ok(None) => return Ok(()),
                 Ok(Some(_)) => {}
                 Err(error) => eprintln!("coronet: {error}"),
@@ -89,7 +89,7 @@ impl Shell {
     }
 
     /// Returns the exit code of the line, or `None` if it ends the shell.
-    fn execute(&mut self, line: &str, input: Stdio) -> Result<Option<u8>, CliError> {
+    fn execute_line(&mut self, line: &str, input: Stdio) -> Result<Option<u8>, CliError> {
         let words = shlex::split(line)
             .ok_or_else(|| CliError::usage("a quote is open: close it, or escape it with \\"))?;
         match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -100,7 +100,7 @@ impl Shell {
             }
             ["use", ..] => return Err(CliError::usage("use a name that `keyspace ls` shows")),
             _ => {
-                let status = self.command().args(&words).stdin(input).status();
+                let status = self.build_command().args(&words).stdin(input).status();
                 let status = status.map_err(|e| CliError::local("cannot run coronet", &e))?;
                 return Ok(Some(status.code().map_or(Exit::Interrupted as u8, |code| code as u8)));
             }
@@ -108,7 +108,7 @@ impl Shell {
         Ok(Some(0))
     }
 
-    fn command(&self) -> Command {
+    fn build_command(&self) -> Command {
         let mut command = Command::new(&self.program);
         command.env("CORONET_ADDR", &self.addr).env("CORONET_KEYSPACE", &self.keyspace);
         command
@@ -116,7 +116,7 @@ impl Shell {
 
     /// The lines that a command prints; none if it fails.
     fn query(&self, args: &[&str]) -> Vec<String> {
-        let output = self.command().args(args).output().map(|output| output.stdout);
+        let output = self.build_command().args(args).output().map(|output| output.stdout);
         String::from_utf8_lossy(&output.unwrap_or_default()).lines().map(String::from).collect()
     }
 

@@ -14,19 +14,19 @@ pub const MAX_RECORDS: u64 = 20_000_000;
 const MAGIC: &[u8] = b"CORTRC01";
 const MAX_FILE_BYTES: u64 = MAX_RECORDS * TraceRecord::BYTES as u64 + 20;
 const MAX_KEY_BYTES: u32 = 64 << 10;
-/// For a trace without any PUT.
+/// Value size of the initial data if a trace has no PUT.
 const DEFAULT_VALUE_BYTES: u32 = 1024;
 
 #[derive(Debug)]
 pub struct Trace {
-    /// At least one; by time, which starts at 0. Keys are numbered as they first appear.
+    /// Never empty, and sorted by time, which starts at 0. Keys are numbered as they first appear.
     pub records: Vec<TraceRecord>,
     pub dropped: u64,
     pub checksum: u32,
 }
 
 /// Orders the records, numbers their keys and limits their sizes to what a request can have.
-fn normalize(records: &mut [TraceRecord]) {
+fn normalize_records(records: &mut [TraceRecord]) {
     records.sort_by_key(|record| record.micros);
     let start = records.first().map_or(0, |first| first.micros);
     let mut numbers = HashMap::new();
@@ -45,7 +45,7 @@ fn normalize(records: &mut [TraceRecord]) {
 
 /// Keeps the oldest `max_records`.
 pub fn encode(mut batch: TraceBatch, max_records: usize) -> Vec<u8> {
-    normalize(&mut batch.records);
+    normalize_records(&mut batch.records);
     batch.records.truncate(max_records);
     let mut bytes = MAGIC.to_vec();
     batch.write(&mut bytes);
@@ -64,7 +64,7 @@ impl Trace {
 
     fn decode(bytes: &[u8]) -> Result<Trace, &'static str> {
         const DAMAGED: &str = "it is damaged or incomplete; copy or record it again";
-        let rest = bytes.strip_prefix(MAGIC).ok_or("it is no file of `coronet trace record`")?;
+        let rest = bytes.strip_prefix(MAGIC).ok_or("it is not a file of `coronet trace record`")?;
         let (body, stored) = rest.split_last_chunk().ok_or(DAMAGED)?;
         let checksum = crc32c::crc32c(body);
         if checksum != u32::from_le_bytes(*stored) {
@@ -75,7 +75,7 @@ impl Trace {
             return Err("it has no requests; record while clients use the node and the keyspace");
         }
         // Another program may have written the file.
-        normalize(&mut batch.records);
+        normalize_records(&mut batch.records);
         Ok(Trace { records: batch.records, dropped: batch.dropped, checksum })
     }
 

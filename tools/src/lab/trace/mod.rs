@@ -2,7 +2,7 @@
 //!
 //! Each data core buffers time, operation, sizes and a hash of the key of the requests it receives;
 //! `record` drains the buffers, orders the records by time and replaces each hash by a number. The
-//! `file` therefore tells which requests had the same key, and nothing else of keys or values. A
+//! `file` therefore shows which requests had the same key, and nothing else of keys or values. A
 //! replay makes up keys and values of the recorded sizes. A trace is held in memory, so it has at
 //! most 20 million requests.
 

@@ -17,12 +17,12 @@ use crate::lab::LabError;
 
 /// The buffer of a core lasts for 65 ms at a million requests per second.
 const READ_INTERVAL: Duration = Duration::from_millis(10);
-/// After this many records, a core may have more: it is read again without a pause.
-const BUSY_RECORDS: usize = 1_000;
+/// A read that returns at least this many records is repeated without a pause.
+const MIN_BUSY_RECORDS: usize = 1_000;
 
 pub async fn record(client: &Client, args: &RecordArgs) -> Result<(), LabError> {
     let file_error = LabError::file(&args.file);
-    // A wrong directory shows before the recording, and a failure leaves an older file as it is.
+    // A temporary file reveals a wrong directory early, and protects an older trace from a failure.
     let dir = args.file.parent().unwrap_or(Path::new("."));
     let mut temporary = NamedTempFile::new_in(dir).map_err(&file_error)?;
     let session = RandomState::new().hash_one(std::process::id());
@@ -38,7 +38,7 @@ pub async fn record(client: &Client, args: &RecordArgs) -> Result<(), LabError> 
         && started.elapsed().as_secs_f64() < args.seconds
         && !interrupt::is_requested()
     {
-        if send_to_cores(client, request(TraceAction::Read), &mut all).await? < BUSY_RECORDS {
+        if send_to_cores(client, request(TraceAction::Read), &mut all).await? < MIN_BUSY_RECORDS {
             tokio::time::sleep(READ_INTERVAL).await;
         }
     }

@@ -1,4 +1,4 @@
-//! Verifies the files of one engine, and that they are those that its manifest names.
+//! Verifies the files of one engine, and compares them with its manifest.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -163,7 +163,7 @@ fn verify_tables(
     }
 }
 
-/// `uid` is the table's identity according to the manifest.
+/// `uid` is the SSTable's identity according to the manifest.
 fn verify_table(path: &Path, uid: Option<TableUid>, out: &mut Report) {
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,

@@ -46,7 +46,7 @@ impl Report {
 
     /// Records a file that was read; it is damaged if there are findings.
     pub fn add_file(&mut self, file: &Path, bytes: usize, what: &str, findings: &[Finding]) {
-        self.count(bytes as u64);
+        self.count_file(bytes as u64);
         if findings.is_empty() {
             self.totals.ok += 1;
             return self.print_file(file, "ok", what, bytes as u64);
@@ -60,13 +60,13 @@ impl Report {
     /// Records a file that no engine reads. `verify` does not read it either.
     pub fn add_unused(&mut self, file: &Path, why: &str) {
         let bytes = std::fs::metadata(file).map_or(0, |found| found.len());
-        self.count(bytes);
+        self.count_file(bytes);
         self.totals.unused += 1;
         self.print_file(file, "unused", why, bytes);
     }
 
     pub fn add_unreadable(&mut self, file: &Path, error: &std::io::Error) {
-        self.count(0);
+        self.count_file(0);
         self.totals.damaged += 1;
         self.print_damage(file, None, &error.to_string());
     }
@@ -95,7 +95,7 @@ impl Report {
         self.out
     }
 
-    fn count(&mut self, bytes: u64) {
+    fn count_file(&mut self, bytes: u64) {
         self.totals.files += 1;
         self.totals.bytes += bytes;
     }

@@ -5,14 +5,14 @@ pub fn format_utc(micros: u64) -> String {
     let seconds = micros / 1_000_000;
     let days = seconds / 86_400;
     let second = seconds % 86_400;
-    let (year, month, day) = date(days);
+    let (year, month, day) = to_date(days);
     let hour = second / 3_600;
     let minute = second / 60 % 60;
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{:02} UTC", second % 60)
 }
 
 /// Converts days since 1970-01-01 to year, month and day.
-fn date(days: u64) -> (u64, u64, u64) {
+fn to_date(days: u64) -> (u64, u64, u64) {
     // 400 years have 146,097 days; skipping them bounds the loop, as 2^64 microseconds end in year
     // 586,524.
     let mut year = 1970 + days / 146_097 * 400;

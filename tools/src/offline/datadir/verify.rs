@@ -14,12 +14,11 @@ use super::engine::verify_engine;
 use super::report::{Report, sorted_entries};
 use crate::cli::exit::{CliError, Exit};
 
-/// Runs `coronet datadir verify`.
 pub fn verify(args: &VerifyArgs) -> Result<Exit, CliError> {
     let mut exit = Exit::Ok;
     let mut out = Report::new(args.json);
     for dir in args.dirs.iter().map(PathBuf::from) {
-        let _lock = lock(&dir)?;
+        let _lock = lock_data_dir(&dir)?;
         let paths = sorted_entries(&dir)
             .map_err(|error| CliError::local(format!("cannot read {}", dir.display()), &error))?;
         let has_engine_files = paths.iter().any(|path| EngineFile::of(path).is_some());
@@ -37,9 +36,9 @@ pub fn verify(args: &VerifyArgs) -> Result<Exit, CliError> {
 }
 
 /// Prevents a node from starting on the directory while it is read. Fails if one is running.
-fn lock(dir: &Path) -> Result<Option<File>, CliError> {
+fn lock_data_dir(dir: &Path) -> Result<Option<File>, CliError> {
     // A copy may have no lock file, or one that this user cannot open.
-    let Ok(file) = File::open(dir.join(LOCK)) else { return Ok(None) };
+    let Ok(file) = File::open(dir.join(LOCK_FILE)) else { return Ok(None) };
     match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Err(CliError::new(
             Exit::Failed,
@@ -54,7 +53,7 @@ fn lock(dir: &Path) -> Result<Option<File>, CliError> {
 }
 
 /// Lock file that a running node holds.
-const LOCK: &str = "LOCK";
+const LOCK_FILE: &str = "LOCK";
 
 fn verify_datadir(dir: &Path, paths: &[PathBuf], out: &mut Report) {
     let mut generations = Vec::new();
@@ -66,7 +65,7 @@ fn verify_datadir(dir: &Path, paths: &[PathBuf], out: &mut Report) {
             // `mkfs` creates it at the root of a file system.
             (true, "lost+found") => {}
             (true, _) if name.starts_with("gen-") => generations.push(path),
-            (false, LOCK) => out.add_file(path, 0, "lock of a running node", &[]),
+            (false, LOCK_FILE) => out.add_file(path, 0, "lock of a running node", &[]),
             (false, ".direct-io-probe") => {
                 out.add_unused(path, "left over from a start-up check");
             }

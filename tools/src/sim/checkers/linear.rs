@@ -90,38 +90,38 @@ mod tests {
     use super::super::testing::{read, unknown, write};
     use super::*;
 
-    const PLENTY: usize = 1_000_000;
+    const MAX_STATES: usize = 1_000_000;
 
-    fn holds(ops: &[Op]) -> bool {
-        check(ops, PLENTY) == Verdict::Linearizable
+    fn is_linearizable(ops: &[Op]) -> bool {
+        check(ops, MAX_STATES) == Verdict::Linearizable
     }
 
     #[test]
     fn reads_return_last_or_concurrent_write() {
-        assert!(holds(&[]));
-        assert!(holds(&[read(0, 1, 0), write(2, 3, 7), read(4, 5, 7)]));
-        assert!(holds(&[write(0, 9, 7), read(1, 2, 0), read(3, 4, 7)]));
-        assert!(holds(&[write(0, 9, 7), write(1, 8, 8), read(10, 11, 7)]));
-        assert!(holds(&[unknown(0, 7), read(1, 2, 0), read(90, 91, 7)]));
-        assert!(holds(&[unknown(0, 7), read(90, 91, 0)]));
+        assert!(is_linearizable(&[]));
+        assert!(is_linearizable(&[read(0, 1, 0), write(2, 3, 7), read(4, 5, 7)]));
+        assert!(is_linearizable(&[write(0, 9, 7), read(1, 2, 0), read(3, 4, 7)]));
+        assert!(is_linearizable(&[write(0, 9, 7), write(1, 8, 8), read(10, 11, 7)]));
+        assert!(is_linearizable(&[unknown(0, 7), read(1, 2, 0), read(90, 91, 7)]));
+        assert!(is_linearizable(&[unknown(0, 7), read(90, 91, 0)]));
     }
 
     #[test]
     fn history_without_order_is_rejected() {
-        assert!(!holds(&[write(0, 1, 7), read(2, 3, 0)]), "a lost write");
-        assert!(!holds(&[read(0, 1, 7)]), "a value that was never written");
-        assert!(!holds(&[read(0, 1, 7), write(2, 3, 7)]), "a value from the future");
+        assert!(!is_linearizable(&[write(0, 1, 7), read(2, 3, 0)]), "a lost write");
+        assert!(!is_linearizable(&[read(0, 1, 7)]), "a value that was never written");
+        assert!(!is_linearizable(&[read(0, 1, 7), write(2, 3, 7)]), "a value from the future");
         let back = [write(0, 1, 7), write(2, 9, 8), read(3, 4, 8), read(5, 6, 7)];
-        assert!(!holds(&back), "new, then old");
+        assert!(!is_linearizable(&back), "new, then old");
         let torn = [write(0, 9, 7), write(0, 9, 8), read(10, 11, 7), read(12, 13, 8)];
-        assert!(!holds(&torn), "two reads after both writes that differ");
+        assert!(!is_linearizable(&torn), "two reads after both writes that differ");
         assert_eq!(check(&torn, 3), Verdict::Undecided);
     }
 
     #[test]
     fn violation_lists_unplaced_operations() {
         let ops = [write(0, 1, 7), read(2, 3, 7), read(4, 5, 9)];
-        assert_eq!(check(&ops, PLENTY), Verdict::Violation(vec![2]));
+        assert_eq!(check(&ops, MAX_STATES), Verdict::Violation(vec![2]));
     }
 
     /// Tries every order of every subset that contains all operations with a response.
@@ -170,8 +170,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_brute_force(ops in prop::collection::vec(any_op(), 0..7)) {
-            prop_assert_eq!(holds(&ops), has_valid_order(&ops, &mut Vec::new()));
+        fn verdict_on_random_history_matches_brute_force(ops in prop::collection::vec(any_op(), 0..7)) {
+            prop_assert_eq!(is_linearizable(&ops), has_valid_order(&ops, &mut Vec::new()));
         }
     }
 }

@@ -7,14 +7,14 @@
 //!
 //! * one replica, the coordinator itself if it is one, applies a write first; then the coordinator
 //!   sends the result to the others;
-//! * a read asks exactly R replicas, the coordinator itself first, then in preference-list order;
+//! * a read queries exactly R replicas, the coordinator itself first, then in preference-list
+//!   order;
 //! * requests of a node to itself take no network time, and a copy is visible once committed.
 
 use coronet_ring::NodeId;
 use coronet_sim::Rng;
 
-/// Trials per read.
-const TRIALS: u32 = 64;
+const TRIALS_PER_READ: u32 = 64;
 /// Minimum commit time, and maximum of the random part that is added to it. A durable write takes
 /// one write and one sync of the simulated disk, and waits up to as long for the group commit
 /// before it; a buffered write does not wait for a sync.
@@ -48,10 +48,10 @@ pub fn chance(
         return 0;
     }
     let mut stale = 0;
-    for _ in 0..TRIALS {
+    for _ in 0..TRIALS_PER_READ {
         stale += u64::from(is_stale_in_trial(access, preference_list, delays, rng));
     }
-    stale * 1_000_000 / u64::from(TRIALS)
+    stale * 1_000_000 / u64::from(TRIALS_PER_READ)
 }
 
 /// Simulates the write and the read once, with random delays.
@@ -122,8 +122,8 @@ mod tests {
         assert_eq!(mean_chance(1, 2, 1, 1, 60_000), 0);
     }
 
-    /// W = 2 is reached when the faster of two other replicas has responded. The read asks only the
-    /// third replica, whose message was late in one of eight cases.
+    /// W = 2 is reached when the faster of two other replicas has responded. The read queries only
+    /// the third replica, whose message was late in one of eight cases.
     #[test]
     fn single_replica_read_may_hit_the_late_replica() {
         let chance = mean_chance(1, 2, 2, 1, 6_000);
@@ -131,10 +131,10 @@ mod tests {
         assert_eq!(mean_chance(1, 1, 2, 1, 6_000), 0, "the coordinator reads what it wrote");
     }
 
-    /// Coordinators without a copy ask the first replica of the list, which applied the write
+    /// Coordinators without a copy query the first replica of the list, which applied the write
     /// first.
     #[test]
-    fn coordinator_without_copy_asks_issuing_replica() {
+    fn coordinator_without_copy_reads_issuing_replica() {
         assert_eq!(mean_chance(8, 9, 1, 1, 0), 0);
         assert!(mean_chance(3, 9, 1, 1, 0) > 100_000, "unless another replica coordinated it");
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Known {
     pub id: u64,
-    /// Lower bound of the replicas that have it.
+    /// Lower bound of the replicas that store the write.
     pub copies: u8,
 }
 
@@ -62,7 +62,7 @@ mod tests {
         assert!(missed(&session, 2, &[9], &[1]).is_empty(), "a later write replaced it");
         assert!(
             missed(&session, 1, &[], &[]).is_empty(),
-            "the read may have asked the third replica"
+            "the read may have reached only the third replica"
         );
         assert_eq!(missed(&session, 2, &[9], &[]), [1]);
     }

@@ -34,8 +34,8 @@ struct Disturbance {
 #[derive(Debug, Default)]
 pub struct Disturbances {
     faults: Vec<Disturbance>,
-    /// Partitions move. Their data can fill the tiny buffers of the simulated engines; clients repeat a
-    /// write that is refused for this reason.
+    /// Set when partitions move: their data can fill the tiny buffers of the simulated engines, and
+    /// clients retry the writes that are refused as busy.
     pub may_be_busy: bool,
 }
 
@@ -56,7 +56,7 @@ impl Disturbances {
 
     /// Whether every key has a majority of `replicas` on hosts that nothing disturbs in the given
     /// span, and `coordinator` is such a host.
-    fn leave_majority(&self, coordinator: usize, replicas: u8, span: (Nanos, Nanos)) -> bool {
+    fn has_healthy_majority(&self, coordinator: usize, replicas: u8, span: (Nanos, Nanos)) -> bool {
         let (from, until) = span;
         let meanwhile =
             self.faults.iter().filter(|fault| fault.from <= until && from <= fault.until);
@@ -73,7 +73,7 @@ impl Disturbances {
 pub struct MajorityRequest {
     /// "read" or "write".
     pub what: &'static str,
-    /// Host of the node that coordinates it; `None` if that is unknown.
+    /// Host of the coordinator; `None` if unknown.
     pub coordinator: Option<usize>,
     pub since: Nanos,
 }
@@ -114,7 +114,7 @@ impl Disturbances {
             return None;
         }
         let span = (request.since, now);
-        self.leave_majority(request.coordinator?, replicas, span).then(|| {
+        self.has_healthy_majority(request.coordinator?, replicas, span).then(|| {
             let what = request.what;
             let millis = took.as_millis();
             format!(
@@ -131,7 +131,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    fn find(disturbances: &Disturbances, ending: Ending, at: u64, millis: u64) -> bool {
+    fn is_reported(disturbances: &Disturbances, ending: Ending, at: u64, millis: u64) -> bool {
         let since = Nanos(at * SECOND);
         let request = MajorityRequest { what: "read", coordinator: Some(0), since };
         let now = since.after(Duration::from_millis(millis));
@@ -142,20 +142,23 @@ mod tests {
     fn failure_or_delay_is_reported_while_a_majority_is_healthy() {
         let mut disturbances = Disturbances::default();
         let refused = Ending::Refused(ErrorCode::DeadlineExceeded);
-        assert!(!find(&disturbances, Ending::Success, 1, 100));
-        assert!(find(&disturbances, Ending::Success, 1, 2_500));
-        assert!(find(&disturbances, refused, 1, 100));
-        assert!(!find(&disturbances, Ending::Refused(ErrorCode::InvalidArgument), 1, 100));
-        assert!(!find(&disturbances, Ending::NoResponse, 1, 100), "the client was impatient");
-        assert!(find(&disturbances, Ending::NoResponse, 1, 2_500));
+        assert!(!is_reported(&disturbances, Ending::Success, 1, 100));
+        assert!(is_reported(&disturbances, Ending::Success, 1, 2_500));
+        assert!(is_reported(&disturbances, refused, 1, 100));
+        assert!(!is_reported(&disturbances, Ending::Refused(ErrorCode::InvalidArgument), 1, 100));
+        assert!(
+            !is_reported(&disturbances, Ending::NoResponse, 1, 100),
+            "the client was impatient"
+        );
+        assert!(is_reported(&disturbances, Ending::NoResponse, 1, 2_500));
         disturbances.begin(Place::Host(1), Nanos(0), Some(Nanos(9 * SECOND)));
-        assert!(find(&disturbances, refused, 1, 100), "two of three replicas are left");
+        assert!(is_reported(&disturbances, refused, 1, 100), "two of three replicas are left");
         disturbances.begin(Place::Host(2), Nanos(5 * SECOND), None);
-        assert!(find(&disturbances, refused, 1, 100), "the second fault begins later");
-        assert!(!find(&disturbances, refused, 6, 100));
+        assert!(is_reported(&disturbances, refused, 1, 100), "the second fault begins later");
+        assert!(!is_reported(&disturbances, refused, 6, 100));
         disturbances.end(Place::Host(2), Nanos(6 * SECOND));
-        assert!(!find(&disturbances, refused, 7, 100), "it recovers");
-        assert!(find(&disturbances, refused, 20, 100));
+        assert!(!is_reported(&disturbances, refused, 7, 100), "it recovers");
+        assert!(is_reported(&disturbances, refused, 20, 100));
     }
 
     #[test]
@@ -163,7 +166,7 @@ mod tests {
         for place in [Place::Host(0), Place::Network] {
             let mut disturbances = Disturbances::default();
             disturbances.begin(place, Nanos(0), None);
-            assert!(!find(&disturbances, Ending::NoResponse, 1, 5_000), "{place:?}");
+            assert!(!is_reported(&disturbances, Ending::NoResponse, 1, 5_000), "{place:?}");
         }
     }
 }

@@ -43,7 +43,7 @@ pub fn check(world: &mut World) {
     let is_anti_entropy_off = world.hosts[0].is_anti_entropy_off();
     world.sim.block_on(async {
         let mut members: Vec<Member> = Vec::new();
-        if !ends_changes(&env, &networks).await {
+        if !wait_for_topology_changes(&env, &networks).await {
             failed.push("liveness: a change of the topology does not end".to_owned());
         }
         for (at, network) in networks.iter().enumerate() {
@@ -230,8 +230,8 @@ impl HealedCluster<'_> {
     }
 }
 
-/// Whether changes of the topology that have begun come to an end.
-async fn ends_changes(env: &SimEnv, networks: &[Rc<NodeTransport>]) -> bool {
+/// Returns whether all topology changes ended within [`SERVE_TIMEOUT`].
+async fn wait_for_topology_changes(env: &SimEnv, networks: &[Rc<NodeTransport>]) -> bool {
     let mut clients = Vec::new();
     for network in networks {
         clients.extend(connect(env, network).await);

@@ -41,7 +41,6 @@ struct HeldContext {
     seen: BTreeSet<WriteId>,
 }
 
-/// State of one client.
 struct ClientState {
     number: usize,
     step: u64,
@@ -56,7 +55,7 @@ impl ClientState {
 
 /// State shared by all clients.
 #[derive(Default)]
-struct Shared {
+struct SharedClientState {
     is_stopping: Cell<bool>,
     running: Cell<usize>,
     /// If set, only these steps are performed.
@@ -73,7 +72,7 @@ pub struct Clients {
     directory: Directory,
     pub(super) history: Rc<RefCell<History>>,
     keys: Vec<Vec<u8>>,
-    shared: Rc<Shared>,
+    shared: Rc<SharedClientState>,
     pub(super) mix: Mix,
     recorder: Rc<Recorder>,
 }
@@ -89,7 +88,7 @@ impl Clients {
             directory: Rc::clone(&world.directory),
             history: Rc::clone(&world.history),
             keys,
-            shared: Rc::new(Shared { selection, ..Shared::default() }),
+            shared: Rc::new(SharedClientState { selection, ..SharedClientState::default() }),
             mix,
             recorder: Rc::clone(&world.recorder),
         }
@@ -125,7 +124,7 @@ impl Clients {
     }
 
     /// Whether the client performs its current step; records it if so.
-    fn is_selected(&self, state: &ClientState, key: usize, at: Nanos) -> bool {
+    fn select_step(&self, state: &ClientState, key: usize, at: Nanos) -> bool {
         let step = state.step_id();
         let is_selected = self.shared.selection.as_ref().is_none_or(|c| c.0.contains_key(&step));
         if is_selected {
@@ -146,7 +145,7 @@ impl Clients {
         now.after(pause)
     }
 
-    fn record(&self, state: &ClientState, since: Nanos, text: impl FnOnce() -> String) {
+    fn record_operation(&self, state: &ClientState, since: Nanos, text: impl FnOnce() -> String) {
         let lane = Lane::Client(state.number);
         let text = || format!("{} (step {}.{})", text(), state.number + 1, state.step);
         self.recorder.record_span(EventKind::Operation, lane, since, text);
@@ -185,9 +184,9 @@ impl Clients {
             let start = self.pause(&state).await;
             let (step, at) = {
                 let rng = &mut self.rng.borrow_mut();
-                (self.mix.step(rng), self.mix.key(rng, self.keys.len()))
+                (self.mix.draw_action(rng), self.mix.draw_key(rng, self.keys.len()))
             };
-            let is_selected = self.is_selected(&state, at, start);
+            let is_selected = self.select_step(&state, at, start);
             // Drawn also for skipped steps, so that later steps use the same node.
             if self.below(8) == 0 || client.as_ref().is_none_or(|client| !client.is_open()) {
                 client = self.connect_to_any_node().await;
@@ -237,7 +236,7 @@ impl Clients {
         let Some((held, values)) = self.read(open, state, key).await else { return };
         let items = values.iter().flat_map(|value| cart::items(value)).collect();
         if self.history.borrow().write_count(key) < MAX_WRITES_PER_KEY {
-            self.send(client, state, key, &held, Some(|id| cart::encode(id, &items))).await;
+            self.send_write(client, state, key, &held, Some(|id| cart::encode(id, &items))).await;
         }
     }
 
@@ -250,7 +249,8 @@ impl Clients {
         let Some(open) = client else { return };
         let Some((held, _)) = self.read(open, state, key).await else { return };
         if self.history.borrow().write_count(key) < MAX_WRITES_PER_KEY {
-            let (id, _) = self.send(client, state, key, &held, Some(|id| value_of(id, 9))).await;
+            let (id, _) =
+                self.send_write(client, state, key, &held, Some(|id| value_of(id, 9))).await;
             self.history.borrow().learn_own_write(&mut state.session, key, id);
         }
     }
@@ -267,7 +267,7 @@ impl Clients {
         if self.history.borrow().write_count(key) >= MAX_WRITES_PER_KEY {
             return None;
         }
-        let context_choice = self.mix.context_choice(&mut self.rng.borrow_mut());
+        let context_choice = self.mix.draw_context_choice(&mut self.rng.borrow_mut());
         let held = match context_choice {
             _ if self.history.borrow().is_last_write_wins(key) => HeldContext::default(),
             ContextChoice::Blind => HeldContext::default(),
@@ -279,17 +279,17 @@ impl Clients {
             }
         };
         let deletes =
-            style != KeyStyle::Register && self.mix.should_delete(&mut self.rng.borrow_mut());
-        let len = self.mix.value_len(&mut self.rng.borrow_mut());
+            style != KeyStyle::Register && self.mix.draw_delete(&mut self.rng.borrow_mut());
+        let len = self.mix.draw_value_len(&mut self.rng.borrow_mut());
         let content = (!deletes).then_some(|id| value_of(id, len));
-        let (id, context) = self.send(client, state, key, &held, content).await;
+        let (id, context) = self.send_write(client, state, key, &held, content).await;
         self.history.borrow().learn_own_write(&mut state.session, key, id);
         let bytes = context.filter(|_| style == KeyStyle::Siblings)?;
         Some(HeldContext { bytes, seen: self.history.borrow().causal_past(id) })
     }
 
     /// Sends a write or deletion; returns its id and the context of the response.
-    async fn send(
+    async fn send_write(
         &self,
         client: &mut Option<Rc<Client>>,
         state: &ClientState,
@@ -308,7 +308,7 @@ impl Clients {
             ..Consistency::default()
         };
         let intent = Intent {
-            has_token: !is_register && self.mix.has_token(&mut self.rng.borrow_mut()),
+            has_token: !is_register && self.mix.draw_token(&mut self.rng.borrow_mut()),
             replaces: self.history.borrow().replaces(key, &held.bytes, content.is_none()),
             is_strict: self.history.borrow().is_strict_mode(consistency.mode),
             seen: held.seen.clone(),
@@ -332,7 +332,7 @@ impl Clients {
             RequestHeader { w, consistency, deadline_us, keyspace, ..RequestHeader::new(op, 0) };
         let delivery = Delivery { clients: self, request, header, token: has_token.then_some(id) };
         let (outcome, context) = delivery.run(client).await;
-        self.record(state, now, || {
+        self.record_operation(state, now, || {
             let verb = if value.is_some() { "write" } else { "delete" };
             let w = describe::quorum(w);
             let outcome = describe::outcome(&outcome);

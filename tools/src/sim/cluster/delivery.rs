@@ -20,7 +20,7 @@ const MAX_ATTEMPTS: usize = 4;
 /// Time until a coordinator tries a second issuing replica.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bound on the wait of a client that is about to miss a reply.
-const IMPATIENT_TIMEOUT: Duration = Duration::from_millis(20);
+const LOST_REPLY_TIMEOUT: Duration = Duration::from_millis(20);
 
 pub(super) struct Delivery<'a> {
     pub clients: &'a Clients,
@@ -43,7 +43,7 @@ impl Delivery<'_> {
         for attempt in 0..MAX_ATTEMPTS {
             if let Some(open) = client {
                 let since = clients.env.now();
-                let reply = self.attempt(open).await;
+                let reply = self.send_attempt(open).await;
                 match reply.as_ref().map(|reply| (reply, reply.header.status)) {
                     Some((reply, Status::Ok)) => {
                         let (ack, context) = self.decode_acknowledgment(reply, open);
@@ -69,14 +69,14 @@ impl Delivery<'_> {
         (if maybe_applied { Outcome::Unknown } else { Outcome::NotApplied }, None)
     }
 
-    async fn attempt(&self, client: &Client) -> Option<Reply> {
+    async fn send_attempt(&self, client: &Client) -> Option<Reply> {
         let clients = self.clients;
         let mut token = [0; TOKEN_BYTES];
         token[..8].copy_from_slice(&self.token.unwrap_or(0).to_le_bytes());
-        let is_impatient =
-            self.token.is_some() && clients.mix.loses_reply(&mut clients.rng.borrow_mut());
-        let most = if is_impatient { IMPATIENT_TIMEOUT } else { RESPONSE_TIMEOUT };
-        let timeout = Duration::from_micros(1 + clients.below(most.as_micros() as u64));
+        let loses_reply =
+            self.token.is_some() && clients.mix.draw_lost_reply(&mut clients.rng.borrow_mut());
+        let max_timeout = if loses_reply { LOST_REPLY_TIMEOUT } else { RESPONSE_TIMEOUT };
+        let timeout = Duration::from_micros(1 + clients.below(max_timeout.as_micros() as u64));
         let since = clients.env.now();
         let sent = client.call(&self.request, &self.header, self.token.map(|_| &token));
         let reply = with_timeout(&clients.env, timeout, sent).await.flatten();
@@ -87,11 +87,11 @@ impl Delivery<'_> {
     /// A write without a token waits for the replica that may have applied it.
     fn check_availability(&self, client: &Client, since: Nanos, reply: Option<&Reply>) {
         let deadline = Duration::from_micros(u64::from(self.header.deadline_us));
-        let is_patient = deadline.is_zero() || deadline > MAX_LATENCY;
+        let has_long_deadline = deadline.is_zero() || deadline > MAX_LATENCY;
         let mut history = self.clients.history.borrow_mut();
         let replicas = history.replicas;
         let needs_majority = quorum_size(self.header.w, replicas) <= replicas / 2 + 1;
-        if self.token.is_none() || !is_patient || !needs_majority {
+        if self.token.is_none() || !has_long_deadline || !needs_majority {
             return;
         }
         let ending = match reply.map(|reply| reply.header.status) {

@@ -1,5 +1,5 @@
-//! Checks that anti-entropy alone makes all replicas equal, before any read repairs them, and that the
-//! sums by which it compares them equal sums built from scratch.
+//! Checks that anti-entropy alone makes all replicas equal, before any read repairs them, and that
+//! the sums by which it compares them equal sums built from scratch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::requests::{self, RESPONSE_TIMEOUT, with_timeout};
 use super::world::PARTITIONS;
 
 /// A replica that is suspected for a moment is compared in the next round only.
-const MAX_ROUNDS: usize = 5;
+const MAX_REPAIR_ROUNDS: usize = 5;
 
 /// Sums of one replica, by node and partition.
 type Sums = BTreeMap<(KeyspaceId, PartitionId, usize), Box<LeafSums>>;
@@ -21,8 +21,8 @@ type Sums = BTreeMap<(KeyspaceId, PartitionId, usize), Box<LeafSums>>;
 impl HealedCluster<'_> {
     pub(super) async fn check_anti_entropy(&self) -> Vec<String> {
         let mut differences = Vec::new();
-        for _ in 0..MAX_ROUNDS {
-            if self.repair().await.is_none() {
+        for _ in 0..MAX_REPAIR_ROUNDS {
+            if self.run_repair_round().await.is_none() {
                 return vec!["equality: a round of anti-entropy does not end".to_owned()];
             }
             differences = self.find_differences().await;
@@ -37,15 +37,15 @@ impl HealedCluster<'_> {
             return vec!["equality: a node had to correct its sums".to_owned()];
         }
         let before = self.sum_counters("cluster.repair_keys_repaired").await;
-        let is_done = self.repair().await.is_some();
+        let is_done = self.run_repair_round().await.is_some();
         if !is_done || self.sum_counters("cluster.repair_keys_repaired").await != before {
             return vec!["equality: another round repairs equal replicas".to_owned()];
         }
         Vec::new()
     }
 
-    /// Runs a round on each node. `None`: it does not end.
-    async fn repair(&self) -> Option<()> {
+    /// Runs a round on each node. Returns `None` after [`SERVE_TIMEOUT`].
+    async fn run_repair_round(&self) -> Option<()> {
         let end = self.env.now().after(SERVE_TIMEOUT);
         for member in &self.members {
             let round = loop {

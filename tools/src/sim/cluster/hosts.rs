@@ -8,7 +8,7 @@ use std::time::Duration;
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_ring::CoreId;
 use coronet_server::data_dir::DataDirOptions;
-use coronet_sim::{Faults as DiskFaults, Latency, Rng, SimEnv};
+use coronet_sim::{Faults, Latency, Rng, SimEnv};
 
 use super::availability::Place;
 use super::nemesis::{MIN_REPLACEMENT_TIME, Recovery};
@@ -16,8 +16,8 @@ use super::world::World;
 use crate::sim::record::{EventKind, Lane};
 use crate::sim::{Membership, SimNode};
 
-const DIR: &str = "/var/node";
-/// Delay before a process is started again that failed to start because of its disk.
+const DATA_DIR: &str = "/var/node";
+/// Delay before the restart of a process whose start failed because of its disk.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 
 /// Result of a process start; `None` until it is known.
@@ -100,7 +100,7 @@ impl World {
         let membership = host.membership.clone();
         host.env.spawn(TaskClass::Foreground, async move {
             let started =
-                SimNode::start_member(env, rng, Path::new(DIR), data_dir_options, &membership)
+                SimNode::start_member(env, rng, Path::new(DATA_DIR), data_dir_options, &membership)
                     .await;
             *start_result.borrow_mut() = Some(started.map_err(|error| error.to_string()));
         });
@@ -159,7 +159,7 @@ impl World {
     pub fn repair_disk(&mut self, at: usize) {
         let disk = self.hosts[at].env.disk();
         disk.set_latency(Latency::default());
-        disk.set_faults(DiskFaults::none());
+        disk.set_faults(Faults::none());
         let host = &mut self.hosts[at];
         let is_corrupt = host.has_corrupt_disk;
         let needs_restart = host.is_running && (host.has_failed_disk || is_corrupt);
@@ -181,7 +181,7 @@ impl World {
     /// Replaces the disk of a stopped host. The node's identity, its view of the cluster and its
     /// topology log are copied to the new disk; the data is lost.
     pub fn replace_disk(&mut self, at: usize) {
-        let kept = ["node", "cluster", "topology"].map(|name| Path::new(DIR).join(name));
+        let kept = ["node", "cluster", "topology"].map(|name| Path::new(DATA_DIR).join(name));
         self.hosts[at].env.disk().keep_only(&[&kept[0], &kept[1], &kept[2]]);
         self.history.borrow_mut().disk_losses.push(self.hosts[at].env.now());
     }

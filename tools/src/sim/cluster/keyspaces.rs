@@ -13,9 +13,9 @@ use super::history::{KeyRules, KeyStyle};
 use super::requests::{RESPONSE_TIMEOUT, with_timeout};
 use crate::sim::Client;
 
-const NAME: &str = "special";
+const KEYSPACE_NAME: &str = "special";
 
-/// What is special about the keyspace.
+/// The setting in which the keyspace differs from the default one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Special {
     LastWriteWins,
@@ -41,7 +41,7 @@ impl Special {
 
     /// Rules of a key that would have this style in the default keyspace.
     pub fn rules(self, style: KeyStyle) -> KeyRules {
-        let keyspace = KeyspaceId::of(NAME);
+        let keyspace = KeyspaceId::of(KEYSPACE_NAME);
         // Items of a cart may not get lost, and a register must keep its value.
         let style = match (self, style) {
             (Special::LastWriteWins, _) => KeyStyle::LastWriteWins,
@@ -71,7 +71,8 @@ impl Special {
         let (name, value) = self.setting();
         let mut buffer = Vec::new();
         let settings = Settings::encode([(name, value.as_str())], &mut buffer);
-        let request = KeyspaceRequest { action: KeyspaceAction::Create, name: NAME, settings };
+        let request =
+            KeyspaceRequest { action: KeyspaceAction::Create, name: KEYSPACE_NAME, settings };
         let request = Request::Keyspace(request);
         let header = RequestHeader::new(Op::Keyspace, 0);
         let end = env.now().after(timeout);

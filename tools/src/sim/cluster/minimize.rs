@@ -28,7 +28,7 @@ pub fn violation_kind(violation: &str) -> String {
         })
 }
 
-/// Minimizes a failing run with at most `most` further runs.
+/// Minimizes a failing run with at most `max_runs` further runs.
 pub fn minimize(
     options: &Options,
     report: Report,
@@ -46,7 +46,7 @@ pub fn minimize(
     let mut before = None;
     while before != Some(search.size()) {
         before = Some(search.size());
-        search.shorten();
+        search.shorten_chaos_phase();
         search.drop_faults();
         search.drop_operations();
     }
@@ -67,7 +67,7 @@ impl<F: FnMut(&Options) -> Report> Minimizer<F> {
     }
 
     /// Runs with `options` and keeps them if the run still fails with the same kind of violation.
-    fn attempt(&mut self, options: Options) -> bool {
+    fn try_options(&mut self, options: Options) -> bool {
         if self.best.runs >= self.max_runs {
             return false;
         }
@@ -81,13 +81,13 @@ impl<F: FnMut(&Options) -> Report> Minimizer<F> {
     }
 
     /// Ends the chaos phase earlier. The time before its end does not change, so bisection works.
-    fn shorten(&mut self) {
+    fn shorten_chaos_phase(&mut self) {
         let mut passes = 0;
         let mut fails = self.best.options.millis.unwrap_or(0);
         while fails > passes + 1 + fails / 64 {
             let middle = passes + (fails - passes) / 2;
             let shorter = Options { millis: Some(middle), ..self.best.options.clone() };
-            match self.attempt(shorter) {
+            match self.try_options(shorter) {
                 true => fails = middle,
                 false => passes = middle,
             }
@@ -105,15 +105,16 @@ impl<F: FnMut(&Options) -> Report> Minimizer<F> {
                     fault_ids.retain(|number| !drop.contains(number));
                 }
                 if fewer.fault_ids != self.best.options.fault_ids {
-                    self.attempt(fewer);
+                    self.try_options(fewer);
                 }
             }
             part /= 2;
         }
     }
 
-    /// Leaves out client operations in the same way. They are ordered by key, so operations on
-    /// unrelated keys go first. The others keep their start times.
+    /// Leaves out client operations: all, halves, quarters, down to single ones. They are ordered
+    /// by key, so operations on unrelated keys go first. Remaining operations keep their start
+    /// times.
     fn drop_operations(&mut self) {
         let mut part = self.best.report.operations.len();
         while part > 0 {
@@ -124,7 +125,7 @@ impl<F: FnMut(&Options) -> Report> Minimizer<F> {
                 let kept: Vec<Operation> = before.iter().filter(left).copied().collect();
                 if kept.len() < before.len() {
                     let operations = Some(StepSelection::from_operations(&kept));
-                    self.attempt(Options { operations, ..self.best.options.clone() });
+                    self.try_options(Options { operations, ..self.best.options.clone() });
                 }
             }
             part /= 2;

@@ -17,7 +17,7 @@ pub enum Action {
 pub enum ContextChoice {
     /// A blind write.
     Blind,
-    /// Any of the last four, also if a write has used it before.
+    /// One of the client's last four contexts, even if a write has already used it.
     Old,
     Latest,
 }
@@ -43,11 +43,11 @@ pub struct Mix {
     hot: u64,
     /// Length of the longest values, bytes: close to the limit of the nodes in some seeds.
     max_value_len: usize,
-    /// Percentage of values that may be as long; the others have up to 60 bytes.
+    /// Percentage of values with up to `max_value_len` bytes; the others have up to 60 bytes.
     long_values: u64,
 }
 
-/// Longest value where the limit is far above.
+/// Longest value in seeds that do not test the nodes' limit.
 const SMALL_VALUE_LEN: usize = 6_000;
 /// Space for the id that a value starts with.
 const ID_LEN: usize = 32;
@@ -70,7 +70,7 @@ impl Mix {
         }
     }
 
-    pub fn step(&self, rng: &mut Rng) -> Action {
+    pub fn draw_action(&self, rng: &mut Rng) -> Action {
         let at = rng.below(100);
         let [lists, probes, reads] = self.steps;
         match at {
@@ -81,7 +81,7 @@ impl Mix {
         }
     }
 
-    pub fn context_choice(&self, rng: &mut Rng) -> ContextChoice {
+    pub fn draw_context_choice(&self, rng: &mut Rng) -> ContextChoice {
         let at = rng.below(100);
         match at {
             _ if at < self.context_choices[0] => ContextChoice::Blind,
@@ -90,25 +90,25 @@ impl Mix {
         }
     }
 
-    pub fn should_delete(&self, rng: &mut Rng) -> bool {
+    pub fn draw_delete(&self, rng: &mut Rng) -> bool {
         rng.below(100) < self.deletes
     }
 
-    pub fn has_token(&self, rng: &mut Rng) -> bool {
+    pub fn draw_token(&self, rng: &mut Rng) -> bool {
         rng.below(100) < self.tokens
     }
 
-    pub fn loses_reply(&self, rng: &mut Rng) -> bool {
+    pub fn draw_lost_reply(&self, rng: &mut Rng) -> bool {
         rng.below(100) < self.lost_replies
     }
 
-    pub fn value_len(&self, rng: &mut Rng) -> usize {
+    pub fn draw_value_len(&self, rng: &mut Rng) -> usize {
         let is_long = rng.below(100) < self.long_values;
         rng.index(if is_long { self.max_value_len } else { 60 })
     }
 
     /// Index of the next step's key.
-    pub fn key(&self, rng: &mut Rng, keys: usize) -> usize {
+    pub fn draw_key(&self, rng: &mut Rng, keys: usize) -> usize {
         if rng.below(100) < self.hot { 0 } else { rng.index(keys) }
     }
 }

@@ -20,7 +20,8 @@
 //! * [`clients`], [`operations`], [`requests`], `delivery`: what clients do, and how.
 //! * `keyspaces`: a keyspace with a time to live, FIFO compaction or last write wins.
 //! * [`history`]: what clients wrote and read, and the checks of each response.
-//! * [`check`], `copy_count`, `equality`, `reply_checks`: the checks of the healed cluster and of quorums.
+//! * [`check`], `copy_count`, `equality`, `reply_checks`: the checks of the healed cluster and of
+//!   quorums.
 //! * [`availability`]: requests succeed in time while a majority of the replicas is healthy.
 //! * [`seeded`]: finds every seeded bug, as a test of the checkers.
 //! * [`recovery_time`]: how soon a restarted node serves again.

@@ -8,7 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_sim::{Faults as DiskFaults, Latency, Rng};
+use coronet_sim::{Faults, Latency, Rng};
 
 use super::fault::{self, Fault};
 use super::world::World;
@@ -216,7 +216,7 @@ impl Nemesis {
     }
 }
 
-/// Draws a time below `most`.
+/// Draws a time below `max`.
 fn draw_time(rng: &mut Rng, max: Duration) -> Duration {
     Duration::from_nanos(rng.below(u64::try_from(max.as_nanos()).unwrap_or(u64::MAX)))
 }
@@ -240,7 +240,6 @@ fn inject_stop(world: &mut World, fault: Fault, host: usize, rng: &mut Rng) -> O
     Some(Recovery::StartProcess(host))
 }
 
-/// Injects a disk fault.
 fn inject_disk_fault(world: &mut World, fault: Fault, host: usize, rng: &mut Rng) {
     let disk = world.hosts[host].env.disk();
     let faults = match fault {
@@ -251,10 +250,10 @@ fn inject_disk_fault(world: &mut World, fault: Fault, host: usize, rng: &mut Rng
         }
         Fault::FullDisk => {
             let capacity = Some(disk.used() + rng.below(MAX_FREE_BYTES));
-            DiskFaults { capacity, ..DiskFaults::none() }
+            Faults { capacity, ..Faults::none() }
         }
-        Fault::Rot => DiskFaults::silent_corruption(rng, TABLE_SUFFIXES),
-        _ => DiskFaults::io_errors(rng),
+        Fault::Rot => Faults::silent_corruption(rng, TABLE_SUFFIXES),
+        _ => Faults::io_errors(rng),
     };
     disk.set_faults(faults);
     if fault == Fault::Rot {

@@ -15,8 +15,7 @@ pub type StepId = (u64, u64);
 /// Bound on the length of a parsed range of steps.
 const MAX_STEPS_PER_RANGE: u64 = 1_000_000;
 
-/// Nanoseconds per second.
-const SECOND: u64 = 1_000_000_000;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// Selected steps and their start times. Without a start time a step begins after a random pause.
 ///
@@ -53,7 +52,7 @@ fn parse_seconds(text: &str) -> Option<Nanos> {
     }
     let whole = whole.parse::<u64>().ok()?;
     let nanos = format!("{part:0<9}").parse::<u64>().ok()?;
-    whole.checked_mul(SECOND)?.checked_add(nanos).map(Nanos)
+    whole.checked_mul(NANOS_PER_SECOND)?.checked_add(nanos).map(Nanos)
 }
 
 impl FromStr for StepSelection {
@@ -94,7 +93,9 @@ impl fmt::Display for StepSelection {
             }
             write!(f, "{comma}{client}.{first}")?;
             match at {
-                Some(Nanos(at)) => write!(f, "@{}.{:09}", at / SECOND, at % SECOND)?,
+                Some(Nanos(at)) => {
+                    write!(f, "@{}.{:09}", at / NANOS_PER_SECOND, at % NANOS_PER_SECOND)?
+                }
                 None if first == last => {}
                 None => write!(f, "-{last}")?,
             }

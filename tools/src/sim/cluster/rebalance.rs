@@ -1,7 +1,7 @@
 //! An operator who moves data between the nodes while they serve requests.
 //!
-//! Nodes get other weights, also none at all: such a node hands over its partitions and gets others, or
-//! the same ones, later. Enough nodes keep a weight for all replicas of a key.
+//! Nodes get new weights. A node with weight 0 hands over all its partitions and may gain
+//! partitions later. At least N nodes retain a positive weight.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -19,7 +19,7 @@ use super::requests::{RESPONSE_TIMEOUT, connect, with_timeout};
 use super::world::World;
 use crate::sim::{Client, NodeTransport};
 
-/// Of 100 operators who find a change under way, how many cancel it.
+/// Chance that the operator cancels a change that is under way.
 const CANCEL_PERCENT: u64 = 20;
 
 /// Begins or cancels a change through a random node that runs.
@@ -41,19 +41,19 @@ pub fn start(world: &World, rng: &mut Rng) {
     let cancels = rng.below(100) < CANCEL_PERCENT;
     let env = world.sim.node_env("operator");
     env.clone().spawn(TaskClass::Foreground, async move {
-        change(&env, &network, &weights, cancels).await;
+        change_topology(&env, &network, &weights, cancels).await;
     });
 }
 
-/// `None` if a node does not answer; the operator gives up then.
-async fn change(
+/// Returns `None` if the node does not reply or no change was made; the operator does not retry.
+async fn change_topology(
     env: &SimEnv,
     network: &Rc<NodeTransport>,
     weights: &[u32],
     cancels: bool,
 ) -> Option<()> {
     let client = connect(env, network).await?;
-    let topology = topology(env, &client).await?;
+    let topology = fetch_topology(env, &client).await?;
     let command = match (topology.change(), topology.target()) {
         (None, _) => {
             let mut nodes = topology.table().nodes().to_vec();
@@ -67,10 +67,14 @@ async fn change(
     };
     let mut encoded = Vec::new();
     command.encode(&mut encoded);
-    request(env, &client, ClusterRequest::Change(&encoded)).await.map(drop)
+    send_request(env, &client, ClusterRequest::Change(&encoded)).await.map(drop)
 }
 
-async fn request(env: &SimEnv, client: &Client, request: ClusterRequest<'_>) -> Option<Vec<u8>> {
+async fn send_request(
+    env: &SimEnv,
+    client: &Client,
+    request: ClusterRequest<'_>,
+) -> Option<Vec<u8>> {
     let header = RequestHeader::new(Op::Cluster, 0);
     let request = Request::Cluster(request);
     let reply = with_timeout(env, RESPONSE_TIMEOUT, client.call(&request, &header, None)).await??;
@@ -78,8 +82,8 @@ async fn request(env: &SimEnv, client: &Client, request: ClusterRequest<'_>) -> 
 }
 
 /// The topology that a node knows.
-async fn topology(env: &SimEnv, client: &Client) -> Option<Topology> {
-    let view = snapshot::decode(&request(env, client, ClusterRequest::View).await?).ok()?;
+async fn fetch_topology(env: &SimEnv, client: &Client) -> Option<Topology> {
+    let view = snapshot::decode(&send_request(env, client, ClusterRequest::View).await?).ok()?;
     Topology::decode(&view.delta.topology?).ok()
 }
 
@@ -89,7 +93,7 @@ pub async fn wait_for_end(env: &SimEnv, clients: &[Rc<Client>], timeout: Duratio
     loop {
         let mut versions = BTreeSet::new();
         for client in clients {
-            let known = topology(env, client).await.filter(|known| known.change().is_none());
+            let known = fetch_topology(env, client).await.filter(|known| known.change().is_none());
             versions.insert(known.map(|known| known.version()));
         }
         if versions.len() == 1 && !versions.contains(&None) {

@@ -10,7 +10,7 @@ use super::requests::{self, connect};
 use super::world::World;
 
 /// The host that is killed.
-const RESTARTED: usize = 0;
+const RESTARTED_HOST: usize = 0;
 /// Pause before a refused read is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -18,17 +18,17 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecoveryTimes {
     pub replicas: u8,
-    /// Until strict reads of all replicas succeed through the restarted node.
+    /// Time until strict reads of all replicas succeed through the restarted node.
     pub restarted: Duration,
-    /// Until they succeed through another node.
+    /// Time until strict reads of all replicas succeed through another node.
     pub other: Duration,
 }
 
-/// Kills one of three nodes and restarts it after `away`.
+/// Kills one of three nodes and restarts it after `downtime`.
 ///
 /// # Panics
 /// If the node does not start.
-pub fn measure(seed: u64, away: Duration) -> RecoveryTimes {
+pub fn measure(seed: u64, downtime: Duration) -> RecoveryTimes {
     let options = Options {
         nodes: Some(3),
         faults: Some(Vec::new()),
@@ -37,15 +37,15 @@ pub fn measure(seed: u64, away: Duration) -> RecoveryTimes {
     };
     let mut world = World::new(seed, &options);
     world.bootstrap();
-    world.stop_process(RESTARTED, false);
-    world.run_for(away);
-    world.start_process(RESTARTED);
-    while world.directory.borrow()[RESTARTED].is_none() {
+    world.stop_process(RESTARTED_HOST, false);
+    world.run_for(downtime);
+    world.start_process(RESTARTED_HOST);
+    while world.directory.borrow()[RESTARTED_HOST].is_none() {
         world.run_for(Duration::from_millis(1));
     }
     let ready_at = world.sim.elapsed();
-    let restarted = wait_for_reads(&world, RESTARTED).saturating_sub(ready_at);
-    let other = wait_for_reads(&world, RESTARTED + 1).saturating_sub(ready_at);
+    let restarted = wait_for_reads(&world, RESTARTED_HOST).saturating_sub(ready_at);
+    let other = wait_for_reads(&world, RESTARTED_HOST + 1).saturating_sub(ready_at);
     let replicas = world.history.borrow().replicas;
     RecoveryTimes { replicas, restarted, other }
 }

@@ -10,7 +10,6 @@ use super::history::History;
 use super::requests::{self, RESPONSE_TIMEOUT, with_timeout};
 use crate::sim::Client;
 
-/// Size of a quorum.
 pub(super) fn quorum_size(quorum: Quorum, replicas: u8) -> u8 {
     match quorum {
         Quorum::DEFAULT | Quorum::MAJORITY => replicas / 2 + 1,
@@ -28,9 +27,9 @@ pub(super) fn check_quorum(
     (quorum, mode): (Quorum, Option<QuorumMode>),
     (nodes, is_sloppy): (u8, bool),
 ) {
-    let need = quorum_size(quorum, history.replicas);
-    if nodes < need {
-        let text = format!("quorum: {nodes} nodes responded to a {what} that needs {need}");
+    let required = quorum_size(quorum, history.replicas);
+    if nodes < required {
+        let text = format!("quorum: {nodes} nodes responded to a {what} that needs {required}");
         history.violation(key, &text);
     }
     if history.is_strict_mode(mode) && is_sloppy {
@@ -39,8 +38,8 @@ pub(super) fn check_quorum(
     }
 }
 
-/// Writes a key with the causal context of another one; reports if the node accepts it. Both are in the
-/// default keyspace.
+/// Writes a key with the causal context of another one; reports if the node accepts it. Both are in
+/// the default keyspace.
 pub(super) async fn check_context_binding(
     env: &SimEnv,
     client: &Client,

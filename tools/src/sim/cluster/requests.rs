@@ -45,7 +45,6 @@ pub async fn connect(env: &SimEnv, network: &Rc<NodeTransport>) -> Option<Rc<Cli
     Some(client)
 }
 
-/// A GET response.
 #[derive(Debug, Clone)]
 pub struct GetResult {
     pub values: Vec<Vec<u8>>,
@@ -53,13 +52,12 @@ pub struct GetResult {
     pub context: Vec<u8>,
     /// Nodes that responded.
     pub responses: u8,
-    /// Whether fallback replicas were among them.
+    /// Whether `responses` includes fallback replicas.
     pub is_sloppy: bool,
     /// Whether a hedge request was sent.
     pub is_hedged: bool,
 }
 
-/// Reads a key.
 pub async fn get(
     env: &SimEnv,
     client: &Client,
@@ -131,15 +129,15 @@ pub async fn list(
 /// Starts a round of anti-entropy on a node; returns its number. `None`: no response, or an error.
 pub async fn repair(env: &SimEnv, client: &Client) -> Option<u64> {
     let command = AdminRequest::Repair { keyspace: "", is_full: false };
-    counters(env, client, &Request::Admin(command), Op::Admin).await?.get("repair_round")
+    fetch_counters(env, client, &Request::Admin(command), Op::Admin).await?.get("repair_round")
 }
 
 /// Returns the counters of a node. `None`: no response, or an error.
 pub async fn stats(env: &SimEnv, client: &Client) -> Option<StatsReply> {
-    counters(env, client, &Request::Stats, Op::Stats).await
+    fetch_counters(env, client, &Request::Stats, Op::Stats).await
 }
 
-async fn counters(
+async fn fetch_counters(
     env: &SimEnv,
     client: &Client,
     request: &Request<'_>,

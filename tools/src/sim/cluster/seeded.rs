@@ -11,8 +11,8 @@ use coronet_probe::Bug;
 use super::fault::Fault;
 use super::{Options, Report, run};
 
-/// The bugs that the checkers must find. A cluster cannot show the others, because the node does not
-/// use the damaged part of the engine yet; `lsm/tests` find them.
+/// The bugs that the checkers must find. A cluster cannot show the others, because the node does
+/// not use the damaged part of the engine yet; `lsm/tests` find them.
 pub fn cluster_bugs() -> impl Iterator<Item = Bug> {
     Bug::ALL.iter().copied().filter(|bug| *bug != Bug::FlushLosesSums)
 }
@@ -53,7 +53,7 @@ pub fn checker_of(violation: &str) -> &'static str {
 }
 
 /// Options of the runs that search for a bug: the faults that can reveal it, if few can.
-fn options_for(bug: Bug) -> Options {
+fn choose_options(bug: Bug) -> Options {
     let all = Options { bug: Some(bug), ..Options::default() };
     let with_faults = |faults: &[Fault]| Options { faults: Some(faults.to_vec()), ..all.clone() };
     match bug {
@@ -103,7 +103,7 @@ fn options_for(bug: Bug) -> Options {
 
 /// Returns the report of the first seed that fails with the bug and passes without it.
 pub fn find_bug(bug: Bug, mut seeds: Range<u64>) -> Option<Report> {
-    let broken = options_for(bug);
+    let broken = choose_options(bug);
     let right = Options { bug: None, ..broken.clone() };
     seeds.find_map(|seed| {
         let report = run(seed, &broken);
@@ -113,15 +113,15 @@ pub fn find_bug(bug: Bug, mut seeds: Range<u64>) -> Option<Report> {
 }
 
 /// A row of the table: the bug, its first seed from 0 on, the checkers that find it there. `Err`
-/// if no seed below `most` finds it.
-pub fn table_row(bug: Bug, most: u64) -> Result<String, String> {
+/// if no seed below `max_seeds` finds it.
+pub fn table_row(bug: Bug, max_seeds: u64) -> Result<String, String> {
     let text = bug.text();
-    let Some(report) = find_bug(bug, 0..most) else {
-        return Err(format!("| `{bug}` | {text} | not found below seed {most} | |"));
+    let Some(report) = find_bug(bug, 0..max_seeds) else {
+        return Err(format!("| `{bug}` | {text} | not found below seed {max_seeds} | |"));
     };
     let checkers: BTreeSet<_> = report.violations.iter().map(|line| checker_of(line)).collect();
     let checkers: Vec<_> = checkers.into_iter().collect();
-    let seed = format!("`--seed {}{}`", report.seed, format_arguments(&options_for(bug)));
+    let seed = format!("`--seed {}{}`", report.seed, format_arguments(&choose_options(bug)));
     Ok(format!("| `{bug}` | {text} | {seed} | {} |", checkers.join(", ")))
 }
 

@@ -7,12 +7,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm::Options as EngineOptions;
 use coronet_probe::Watch;
 use coronet_ring::coordinate::quorum::QuorumMode;
 use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::DataDirOptions;
-use coronet_server::node::{BlindWrites, Limits as NodeLimits};
+use coronet_server::node::{BlindWrites, Limits};
 use coronet_sim::{Rng, Sim};
 
 use super::Options;
@@ -85,7 +84,7 @@ impl World {
                 address: address(at),
                 blind_writes,
                 max_value_bytes: max_value_bytes
-                    .unwrap_or_else(|| NodeLimits::default().max_value_bytes),
+                    .unwrap_or_else(|| Limits::default().max_value_bytes),
             },
         };
         let hosts: Vec<Host> = (0..nodes).map(host).collect();
@@ -122,13 +121,13 @@ impl World {
         world
     }
 
-    fn add_keys(&mut self, most: Option<u64>) {
+    fn add_keys(&mut self, max_keys: Option<u64>) {
         let mut history = self.history.borrow_mut();
         history.replicas = self.hosts[0].membership.settings.effective_replicas();
         history.is_strict = self.hosts[0].membership.settings.quorum_mode == QuorumMode::Strict;
         history.has_monotonic_reads = self.rng.below(2) == 0;
         let drawn = self.rng.range(2, 12);
-        for number in 0..drawn.min(most.unwrap_or(drawn)) {
+        for number in 0..drawn.min(max_keys.unwrap_or(drawn)) {
             let style = match self.rng.below(8) {
                 0 | 1 => KeyStyle::LastWriteWins,
                 2 => KeyStyle::Cart,
@@ -153,8 +152,8 @@ fn draw_conditions(rng: &mut Rng) -> NetworkConditions {
     }
 }
 
-fn draw_engine_options(rng: &mut Rng, seed: u64) -> EngineOptions {
-    EngineOptions {
+fn draw_engine_options(rng: &mut Rng, seed: u64) -> coronet_lsm::Options {
+    coronet_lsm::Options {
         memtable_bytes: 16 << (10 + rng.below(4)),
         max_key_bytes: (64 << 10) + 64,
         max_value_bytes: 2 << 20,
@@ -162,7 +161,7 @@ fn draw_engine_options(rng: &mut Rng, seed: u64) -> EngineOptions {
         filter_prefix_bytes: [0, 6, 7][(seed % 3) as usize],
         // In a quarter of the seeds most objects are blobs.
         blob_threshold: if seed % 4 == 1 { 80 } else { 16 << 10 },
-        ..EngineOptions::tiny()
+        ..coronet_lsm::Options::tiny()
     }
 }
 

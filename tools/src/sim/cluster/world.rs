@@ -171,7 +171,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        // Nodes and clients hold their transports, which hold them.
+        // Breaks the reference cycles between transports and their nodes and clients.
         for network in self.directory.borrow().iter().flatten() {
             network.disconnect_clients();
         }

@@ -12,7 +12,7 @@ const MAX_OFF_QUOTA: usize = 1;
 
 /// Describes the first disagreement. `removed` are the nodes that never return, `latest` is the
 /// newest placement.
-pub fn disagreement(
+pub fn find_disagreement(
     nodes: &[Rc<GossipNode>],
     removed: &[NodeId],
     latest: Option<&PlacementTable>,
@@ -41,7 +41,7 @@ pub fn disagreement(
             return Some(format!("{id} and {} have different placements", first.id()));
         }
         for other in expected_members.keys().filter(|other| **other != id) {
-            let suspected = node.suspects(*other);
+            let suspected = node.is_suspect(*other);
             let is_removed = removed.contains(other);
             if suspected != is_removed {
                 return Some(format!("{id} suspects {other}: {suspected}, gone: {is_removed}"));

@@ -116,11 +116,11 @@ impl GossipNetwork {
             let bytes = Rc::clone(&bytes);
             // Scheduled in the receiver's environment: delivery waits while the receiver is paused
             // and is dropped when it ends.
-            node.env.after(self.delay(), move || there.receive(&this, from, &bytes));
+            node.env.after(self.draw_delay(), move || there.receive(&this, from, &bytes));
         }
     }
 
-    fn delay(&self) -> Duration {
+    fn draw_delay(&self) -> Duration {
         let conditions = self.conditions.get();
         let mut rng = self.rng.borrow_mut();
         let late = if rng.chance(conditions.late) { LATE_FACTOR } else { 1 };

@@ -15,10 +15,10 @@ use coronet_sim::SimEnv;
 
 use super::network::GossipNetwork;
 
-/// Gossip interval; equal to that of a real node.
-pub const INTERVAL: Duration = Duration::from_millis(300);
+/// Equals the interval of a real node.
+pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(300);
 /// Rounds between two checks whether the view must be stored.
-const STORE_EVERY: u64 = 8;
+const STORE_INTERVAL_ROUNDS: u64 = 8;
 
 /// The stored view of a host; survives its processes.
 pub type Disk = Rc<RefCell<Option<Vec<u8>>>>;
@@ -76,7 +76,7 @@ impl GossipNode {
             network.violations.borrow_mut().push(format!("node {index} does not start: {error}"));
             Gossip::new(me, bootstrap_config)
         });
-        let interval = u64::try_from(INTERVAL.as_micros()).unwrap_or(u64::MAX);
+        let interval = u64::try_from(GOSSIP_INTERVAL.as_micros()).unwrap_or(u64::MAX);
         let node = Rc::new(GossipNode {
             env: host.env.clone(),
             host: index,
@@ -101,7 +101,7 @@ impl GossipNode {
     }
 
     async fn run(&self, network: &Rc<GossipNetwork>) {
-        let interval = u64::try_from(INTERVAL.as_micros()).unwrap_or(u64::MAX);
+        let interval = u64::try_from(GOSSIP_INTERVAL.as_micros()).unwrap_or(u64::MAX);
         self.env.sleep(Duration::from_micros(self.env.random() % interval)).await;
         for round in 0_u64.. {
             self.detector.borrow_mut().tick(self.micros());
@@ -117,15 +117,14 @@ impl GossipNode {
                     network.send(self.host, to, &message);
                 }
             }
-            if round % STORE_EVERY == 0 && self.has_unstored_changes.get() {
-                self.store();
+            if round % STORE_INTERVAL_ROUNDS == 0 && self.has_unstored_changes.get() {
+                self.store_view();
             }
-            self.env.sleep(INTERVAL).await;
+            self.env.sleep(GOSSIP_INTERVAL).await;
         }
     }
 
-    /// Stores the view.
-    pub fn store(&self) {
+    pub fn store_view(&self) {
         let mut bytes = Vec::new();
         self.gossip.borrow().snapshot(&mut bytes);
         *self.disk.borrow_mut() = Some(bytes);
@@ -175,7 +174,7 @@ impl GossipNode {
         detector.record_contact(id, now);
     }
 
-    pub fn suspects(&self, other: NodeId) -> bool {
+    pub fn is_suspect(&self, other: NodeId) -> bool {
         let mut detector = self.detector.borrow_mut();
         detector.tick(self.micros());
         detector.is_suspect(other, self.micros())

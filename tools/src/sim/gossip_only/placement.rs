@@ -51,7 +51,7 @@ impl World {
                 self.report.violations.extend(check::find_placement_violations(&new));
                 if let Some(node) = self.draw_node() {
                     node.gossip.borrow_mut().adopt_topology(Topology::first(new.clone()));
-                    node.store();
+                    node.store_view();
                 }
                 self.latest = Some(new.clone());
                 Some(new)

@@ -22,7 +22,7 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 /// minute for 1000.
 const MAX_ALL_INITIAL: usize = 100;
 const INITIAL_NODES: usize = 16;
-const SECOND: Duration = Duration::from_secs(1);
+const AGREEMENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Nodes agree if this many successive checks, one second apart, succeed.
 const AGREEMENT_CHECKS: u32 = 5;
 /// Length of the measurement without faults.
@@ -31,7 +31,7 @@ const FAULT_FREE_TIME: Duration = Duration::from_secs(30);
 const MAX_FALSE_SUSPICIONS: f64 = 1.0;
 /// Time within which all nodes must suspect a dead one.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
-const STEP: Duration = Duration::from_millis(100);
+const DETECTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A fault, or a decision about the cluster.
 #[derive(Debug, Clone, Copy)]
@@ -133,7 +133,7 @@ impl World {
             let disturbance = DISTURBANCES[self.rng.index(DISTURBANCES.len())];
             self.report.disturbances += 1;
             self.sim.note(disturbance as u64, self.report.disturbances);
-            self.apply(disturbance);
+            self.apply_disturbance(disturbance);
             let pause = Duration::from_millis(self.rng.below(2_000));
             self.sim.run_for(pause);
         }
@@ -156,7 +156,7 @@ impl World {
         let mut since = start_time;
         while successes < AGREEMENT_CHECKS {
             let nodes = self.network.nodes();
-            match check::disagreement(&nodes, &removed, self.latest.as_ref()) {
+            match check::find_disagreement(&nodes, &removed, self.latest.as_ref()) {
                 None => {
                     if successes == 0 {
                         since = self.sim.elapsed();
@@ -170,7 +170,7 @@ impl World {
                 }
                 Some(_) => successes = 0,
             }
-            self.sim.run_for(SECOND);
+            self.sim.run_for(AGREEMENT_CHECK_INTERVAL);
         }
         since - start_time
     }
@@ -211,7 +211,7 @@ impl World {
         self.removed.insert(at);
         let nodes = self.network.nodes();
         let died = self.sim.elapsed();
-        while let Some(trusting) = nodes.iter().find(|node| !node.suspects(dead)) {
+        while let Some(trusting) = nodes.iter().find(|node| !node.is_suspect(dead)) {
             if self.sim.elapsed() >= died + DETECTION_TIMEOUT {
                 let text = format!(
                     "{} does not suspect {dead} {DETECTION_TIMEOUT:?} after its failure",
@@ -219,7 +219,7 @@ impl World {
                 );
                 return self.report.violations.push(text);
             }
-            self.sim.run_for(STEP);
+            self.sim.run_for(DETECTION_CHECK_INTERVAL);
         }
         self.report.detection = self.sim.elapsed() - died;
     }
@@ -245,7 +245,7 @@ impl World {
         (0..count).map(|_| self.rng.index(self.hosts.len())).collect()
     }
 
-    fn apply(&mut self, disturbance: Disturbance) {
+    fn apply_disturbance(&mut self, disturbance: Disturbance) {
         match disturbance {
             Disturbance::Conditions => {
                 let mut draw = |most: u64| u32::try_from(self.rng.below(most)).unwrap_or(0);
@@ -334,10 +334,10 @@ impl World {
         if let Err(error) = node.gossip.borrow_mut().define_keyspace(keyspace) {
             self.report.violations.push(format!("a keyspace definition is refused: {error}"));
         }
-        node.store();
+        node.store_view();
     }
 
-    /// Removes a node for good, at most a tenth of all.
+    /// Removes a node permanently, unless a tenth of all nodes is already removed.
     fn remove_node(&mut self) {
         if self.removed.len() < self.hosts.len() / 10 {
             let at = self.rng.index(self.hosts.len());

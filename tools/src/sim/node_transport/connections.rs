@@ -18,7 +18,6 @@ pub(in crate::sim) enum RemoteEnd {
     Peer(PipeEnd),
 }
 
-/// One connection.
 pub(in crate::sim) struct Connection {
     core: CoreId,
     pub(in crate::sim) remote: RemoteEnd,
@@ -48,7 +47,7 @@ impl NodeTransport {
         };
         if is_resumed {
             let this = Rc::clone(self);
-            self.env.after(self.delay(5), move || this.deliver_unread(conn));
+            self.env.after(self.draw_delay(5), move || this.deliver_unread(conn));
         }
     }
 
@@ -61,7 +60,7 @@ impl NodeTransport {
         if let Some(bytes) = next {
             self.receive(conn, &bytes);
             let this = Rc::clone(self);
-            self.env.after(self.delay(5), move || this.deliver_unread(conn));
+            self.env.after(self.draw_delay(5), move || this.deliver_unread(conn));
         }
     }
 
@@ -112,7 +111,7 @@ impl NodeTransport {
 
     pub(in crate::sim) fn send_to_node(self: &Rc<Self>, conn: ConnId, bytes: Vec<u8>) {
         for chunk in self.split_randomly(bytes) {
-            let delay = self.delay(30);
+            let delay = self.draw_delay(30);
             let at = match self.connections.borrow_mut().get_mut(&conn) {
                 Some(connection) => {
                     connection.last_inbound =
@@ -152,7 +151,7 @@ impl NodeTransport {
             return peer_network.send(pipe, bytes);
         }
         for chunk in self.split_randomly(bytes) {
-            let delay = self.delay(30);
+            let delay = self.draw_delay(30);
             let (at, client) = match self.connections.borrow_mut().get_mut(&conn) {
                 Some(connection) => {
                     connection.last_outbound =

@@ -56,7 +56,7 @@ pub struct NodeTransport {
 pub(super) const FIRST_PROBE_ID: u64 = 1 << 63;
 
 impl NodeTransport {
-    /// Whether the control core has its own executor is drawn.
+    /// Draws from `rng` whether the control core has its own executor.
     pub fn new(
         env: SimEnv,
         mut rng: Rng,
@@ -113,7 +113,7 @@ impl NodeTransport {
     }
 
     /// A delay of up to twice the typical one; one in 50 is 40 times longer.
-    fn delay(&self, typical_micros: u64) -> Duration {
+    fn draw_delay(&self, typical_micros: u64) -> Duration {
         let factor = if self.below(50) == 0 { 40 } else { 1 };
         Duration::from_nanos(self.below(typical_micros * 2_000) * factor)
     }
@@ -166,7 +166,6 @@ impl NodeTransport {
         self.cores.borrow().iter().filter_map(|slot| slot.node.clone()).collect()
     }
 
-    /// Number of data cores.
     pub fn data_cores(&self) -> u16 {
         self.data_cores
     }
@@ -189,7 +188,7 @@ impl NodeTransport {
             |core| if core == CoreId(self.data_cores) { self.control_core } else { core };
         let from = executor(from);
         let to = executor(to);
-        let delay = self.delay(3);
+        let delay = self.draw_delay(3);
         let at = {
             let mut last = self.last_message.borrow_mut();
             let last = last.entry((from, to)).or_default();
@@ -225,13 +224,13 @@ impl NodeTransport {
             _ => return,
         }
         let this = Rc::clone(self);
-        self.env.after(self.delay(5), move || this.pump(core));
+        self.env.after(self.draw_delay(5), move || this.pump_output(core));
     }
 
-    fn pump(self: &Rc<Self>, core: CoreId) {
+    fn pump_output(self: &Rc<Self>, core: CoreId) {
         if let Some(left) = self.stall_left(core) {
             let this = Rc::clone(self);
-            return self.env.after(left, move || this.pump(core));
+            return self.env.after(left, move || this.pump_output(core));
         }
         if let Some(slot) = self.cores.borrow_mut().get_mut(core.index()) {
             slot.is_pump_scheduled = false;
@@ -246,7 +245,8 @@ impl NodeTransport {
                 self.close_connection(conn);
             } else if let Some(target) = state.hand_over {
                 let this = Rc::clone(self);
-                self.env.after(self.delay(20), move || this.move_connection(conn, core, target));
+                self.env
+                    .after(self.draw_delay(20), move || this.move_connection(conn, core, target));
             }
         }
     }

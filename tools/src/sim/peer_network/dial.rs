@@ -31,7 +31,7 @@ impl PeerNetwork {
         };
         match to {
             Some(to) if reachable(to) => {
-                let delay = self.delay(from, to) + self.delay(to, from);
+                let delay = self.draw_delay(from, to) + self.draw_delay(to, from);
                 self.env.after(delay, move || this.connect(from, caller, dial_id, to));
             }
             _ => self.env.after(DIAL_TIMEOUT, move || {

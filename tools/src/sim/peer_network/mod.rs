@@ -204,7 +204,7 @@ impl PeerNetwork {
     fn reset(self: &Rc<Self>, pipe: u64) {
         let Some(pipe) = self.pipes.borrow_mut().remove(&pipe) else { return };
         for end in pipe.ends {
-            let delay = self.delay(end.host, end.host);
+            let delay = self.draw_delay(end.host, end.host);
             self.env.after(delay, move || {
                 if let Some(network) = end.network.upgrade() {
                     network.disconnect(end.conn);
@@ -250,7 +250,7 @@ impl PeerNetwork {
         Some(is_receiver_paused || self.cuts.borrow().contains(&(a, b)))
     }
 
-    fn delay(&self, from: usize, to: usize) -> Duration {
+    fn draw_delay(&self, from: usize, to: usize) -> Duration {
         let conditions = self.conditions.get();
         let mut rng = self.rng.borrow_mut();
         let late = if rng.chance(conditions.late) { conditions.late_factor } else { 1 };
@@ -292,7 +292,7 @@ impl PeerNetwork {
             Some(pipe) => (pipe.ends[from.side].host, pipe.ends[1 - from.side].host),
             None => return,
         };
-        let due = self.env.now().after(self.delay(hosts.0, hosts.1));
+        let due = self.env.now().after(self.draw_delay(hosts.0, hosts.1));
         let at = match self.pipes.borrow_mut().get_mut(&from.pipe) {
             Some(pipe) => {
                 pipe.last_arrival[from.side] = due.max(pipe.last_arrival[from.side]);
@@ -301,7 +301,7 @@ impl PeerNetwork {
             None => return,
         };
         let this = Rc::clone(self);
-        self.env.after(at.since(self.env.now()), move || this.arrive(from, packet));
+        self.env.after(at.since(self.env.now()), move || this.on_arrival(from, packet));
     }
 
     /// Samples the time until the last send has arrived, including the wait for earlier packets of
@@ -328,7 +328,7 @@ impl PeerNetwork {
         }
     }
 
-    fn arrive(self: &Rc<Self>, from: PipeEnd, packet: Packet) {
+    fn on_arrival(self: &Rc<Self>, from: PipeEnd, packet: Packet) {
         let Some(is_blocked) = self.is_blocked(from) else { return };
         {
             let mut pipes = self.pipes.borrow_mut();

@@ -201,7 +201,7 @@ impl Workload {
         }
         let is_durable = self.below(2) == 0;
         let deletes = mode != WriteMode::Blind && self.below(5) == 0;
-        let value = (!deletes).then(|| self.value(number));
+        let value = (!deletes).then(|| self.draw_value(number));
         key_model.record_attempt(number, value.clone(), is_durable);
         let mut header = RequestHeader::new(if deletes { Op::Delete } else { Op::Put }, 0);
         header.consistency = Consistency {
@@ -217,7 +217,7 @@ impl Workload {
         Some(PendingWrite { key: key.to_vec(), number, value, context, header, token, replies })
     }
 
-    fn value(&self, number: u64) -> Vec<u8> {
+    fn draw_value(&self, number: u64) -> Vec<u8> {
         let most = if self.below(20) == 0 { 5_000 } else { 200 };
         let mut value = format!("{number}:").into_bytes();
         let start = value.len();

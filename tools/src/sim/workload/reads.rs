@@ -147,7 +147,7 @@ impl Workload {
             let (shown, context) = loop {
                 let reply = client.call(&Request::Get { key: &key }, &header, None).await;
                 match reply.as_ref().and_then(decode_versions) {
-                    Some(answer) => break answer,
+                    Some(decoded) => break decoded,
                     None => assert!(client.is_open(), "an idle connection broke"),
                 }
                 self.pause(1_000).await;

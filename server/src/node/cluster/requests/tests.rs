@@ -48,7 +48,7 @@ fn start_get(requests: &mut Requests, bytes: usize) -> u64 {
 #[test]
 fn bytes_of_requests_are_bounded_and_released() {
     let mut requests = Requests::new();
-    let first = start_get(&mut requests, MAX_BYTES - 100);
+    let first = start_get(&mut requests, MAX_RUNNING_BYTES - 100);
     assert!(!requests.has_room_for(1), "the client waits for its reply");
     requests.take_reply_address(first);
     assert!(requests.has_room_for(100) && !requests.has_room_for(101));
@@ -61,7 +61,7 @@ fn bytes_of_requests_are_bounded_and_released() {
     assert!(!requests.has_room_for(1));
     requests.finish(first);
     requests.finish(second);
-    assert!(requests.has_room_for(MAX_BYTES), "a large request is accepted alone");
+    assert!(requests.has_room_for(MAX_RUNNING_BYTES), "a large request is accepted alone");
     assert_eq!((requests.bytes, requests.unanswered_bytes), (0, 0));
     start_get(&mut requests, MAX_UNANSWERED_BYTES - 10);
     assert!(requests.has_room_for(10) && !requests.has_room_for(11));
@@ -70,7 +70,7 @@ fn bytes_of_requests_are_bounded_and_released() {
 #[test]
 fn read_is_busy_if_its_copy_does_not_fit() {
     let mut requests = Requests::new();
-    let large = start_get(&mut requests, MAX_BYTES - 100);
+    let large = start_get(&mut requests, MAX_RUNNING_BYTES - 100);
     let small = start_get(&mut requests, 0);
     let mut respond = |bytes| {
         let response = ReplicaResponse::Copy(Some(vec![0; bytes]));
@@ -120,7 +120,7 @@ fn unanswered_rpcs_end_with_their_request() {
 }
 
 #[test]
-fn background_rpcs_time_out() {
+fn background_rpc_without_a_response_times_out() {
     let mut requests = Requests::new();
     let id = start_get(&mut requests, 10);
     add_rpc(&mut requests, 1, RpcPurpose::Request { id, partition: PartitionId(0) });

@@ -13,11 +13,11 @@ fn only_the_client_can_time_out() {
     assert_eq!(conn.timed_out(&limits, at(9)), None);
     assert_eq!(conn.timed_out(&limits, at(10)), Some(Timeout::Hello));
     conn.has_greeted = true;
-    conn.note_partial_frame(true, false, at(10));
-    conn.note_partial_frame(true, false, at(39));
+    conn.record_partial_frame(true, false, at(10));
+    conn.record_partial_frame(true, false, at(39));
     assert_eq!(conn.timed_out(&limits, at(39)), None);
     assert_eq!(conn.timed_out(&limits, at(40)), Some(Timeout::PartialFrame));
-    conn.note_partial_frame(false, false, at(40));
+    conn.record_partial_frame(false, false, at(40));
     conn.start_request(10);
     assert_eq!(conn.timed_out(&limits, at(100)), None);
     conn.finish_request(10);
@@ -36,9 +36,9 @@ fn each_limit_pauses_input_until_there_is_room() {
     assert!(!conn.report_pause(&limits));
     conn.start_request(1);
     conn.start_request(1);
-    assert!(conn.pause_changed(&limits) && conn.report_pause(&limits));
+    assert!(conn.has_pause_changed(&limits) && conn.report_pause(&limits));
     conn.finish_request(1);
-    assert!(conn.pause_changed(&limits) && !conn.report_pause(&limits));
+    assert!(conn.has_pause_changed(&limits) && !conn.report_pause(&limits));
     conn.start_request(200);
     conn.finish_request(1);
     assert!(conn.is_full(&limits));
@@ -69,7 +69,7 @@ fn replies_that_wait_for_earlier_ones_take_room() {
 fn requests_on_a_busy_connection_count_from_their_own_arrival() {
     let mut conn = Connection::new(at(0));
     for second in 1..60 {
-        conn.note_arrival(at(second));
+        conn.record_arrival(at(second));
         conn.buffer_input(b"the end of a frame, and the start of the next");
         let input = conn.take_input();
         conn.return_input(input, 20, at(second));

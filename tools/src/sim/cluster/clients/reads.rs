@@ -41,7 +41,7 @@ impl Clients {
         let keyspace = self.history.borrow().rules(key).keyspace;
         let found = requests::get(&self.env, client, (keyspace, key), r, consistency).await;
         self.check_read_availability(client, (r, monotonic), since, &found);
-        self.record(state, since, || match &found {
+        self.record_operation(state, since, || match &found {
             Ok(found) => {
                 let ids: Vec<_> = found.values.iter().map(|value| number_of(value)).collect();
                 let count = found.responses;

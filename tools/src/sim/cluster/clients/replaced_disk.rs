@@ -1,4 +1,4 @@
-//! Reads at a node that has lost its disk. Ordinary clients rarely meet the short time of a rebuild.
+//! Reads at a node that has lost its disk. Ordinary clients rarely read during the short rebuild.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -17,7 +17,6 @@ use crate::sim::checkers::{Kind, Op, linear, regular};
 const MAX_STATES: usize = 200_000;
 
 impl History {
-    /// Checks the result of a read.
     pub fn check_read(&mut self, key: &[u8], result: &ReadResult) {
         self.reads += 1;
         let rules = self.rules(key);
@@ -29,7 +28,7 @@ impl History {
         }
         let must_be_visible = |write: &Write| match write.outcome {
             Outcome::Acknowledged(ack) => {
-                let copies = self.witnesses(write, &ack);
+                let copies = self.count_witnesses(write, &ack);
                 copies.saturating_add(result.responses) > self.replicas
                     && ack.at < result.since
                     && !ack.is_sloppy
@@ -91,7 +90,7 @@ impl History {
 
     fn select_linearizable_ops(&self, ops: Vec<Op>) -> Vec<Op> {
         match self.replicas {
-            1 if !self.any_process_ended() => ops,
+            1 if !self.has_any_process_ended() => ops,
             0 | 1 => Vec::new(),
             _ if self.has_monotonic_reads => self.remove_unsafe_reads(keep_newest_values(ops)),
             _ => Vec::new(),
@@ -123,7 +122,7 @@ impl History {
 
     /// Checks the session guarantees of a read, then adds its result to the session.
     pub fn check_session(&mut self, session: &mut Session, key: &[u8], result: &ReadResult) {
-        if self.any_process_ended()
+        if self.has_any_process_ended()
             || !self.corrupt_disks.is_empty()
             || self.is_last_write_wins(key)
         {
@@ -239,7 +238,8 @@ impl History {
     fn is_stored(&self, write: &Write) -> bool {
         match write.outcome {
             Outcome::Acknowledged(ack) => {
-                self.copies_left(write, &ack) > 0 && (ack.is_durable || !self.any_process_ended())
+                self.count_copies_left(write, &ack) > 0
+                    && (ack.is_durable || !self.has_any_process_ended())
             }
             Outcome::Unknown | Outcome::NotApplied => false,
         }

@@ -67,9 +67,9 @@ impl KeyRules {
 #[derive(Debug, Clone, Default)]
 pub struct Intent {
     pub has_token: bool,
-    /// The write supersedes all that its issuing replica has.
+    /// The write supersedes every sibling on its issuing replica.
     pub replaces: bool,
-    /// Only replicas issue it, no fallback.
+    /// The issuing replica cannot be a fallback replica.
     pub is_strict: bool,
     /// The writes that its context covers.
     pub seen: BTreeSet<WriteId>,
@@ -81,7 +81,7 @@ pub enum Outcome {
     /// In progress, in doubt, or the response was lost.
     Unknown,
     Acknowledged(Acknowledgment),
-    /// The node reported that it was not applied.
+    /// The node reported that the write was not applied.
     NotApplied,
 }
 
@@ -90,13 +90,13 @@ pub struct Acknowledgment {
     /// Arrival time of the response.
     pub at: Nanos,
     pub acks: u8,
-    /// Whether fallback replicas were among them.
+    /// Whether `acks` includes fallback replicas.
     pub is_sloppy: bool,
-    /// Whether they had synced it.
+    /// Whether the replicas synced the write before they acknowledged it.
     pub is_durable: bool,
     /// The write was sent once, and its coordinator had no time to try a second issuing replica.
     pub is_applied_once: bool,
-    /// Coordinator.
+    /// The coordinator of the write.
     pub by: NodeId,
 }
 
@@ -107,9 +107,9 @@ pub struct Write {
     /// Only writes with a token are retried. A retried write may have two dots, of which a later
     /// write may have covered only one.
     pub has_token: bool,
-    /// It supersedes all that its issuing replica has.
+    /// The write supersedes every sibling on its issuing replica.
     pub replaces: bool,
-    /// The writes it covers.
+    /// The earlier writes that this write covers.
     pub seen: BTreeSet<WriteId>,
     pub outcome: Outcome,
     /// Time of the first attempt.
@@ -117,18 +117,17 @@ pub struct Write {
     value: Vec<u8>,
 }
 
-/// The result of a read.
 #[derive(Debug, Clone)]
 pub struct ReadResult {
     /// Time of the request.
     pub since: Nanos,
     /// Nodes that responded.
     pub responses: u8,
-    /// Whether fallback replicas were among them.
+    /// Whether `responses` includes fallback replicas.
     pub is_sloppy: bool,
     /// Lower bound of the replicas that hold the result: 1 unless the read was monotonic.
     pub copies: u8,
-    /// Coordinator.
+    /// The coordinator of the read.
     pub by: NodeId,
     /// Whether a hedge request was sent.
     pub is_hedged: bool,
@@ -153,7 +152,7 @@ type DotContent = (u64, u64, bool);
 pub struct History {
     writes: BTreeMap<WriteId, Write>,
     writes_by_key: BTreeMap<Vec<u8>, Vec<WriteId>>,
-    /// By write, the writes that cover it.
+    /// Maps each write to the writes that cover it.
     covering_writes: BTreeMap<WriteId, Vec<WriteId>>,
     rules: BTreeMap<Vec<u8>, KeyRules>,
     dots: BTreeMap<(Vec<u8>, Dot), DotContent>,
@@ -260,7 +259,6 @@ impl History {
         (id, value)
     }
 
-    /// Records the outcome of a write.
     pub fn end_write(&mut self, id: WriteId, outcome: Outcome) {
         if matches!(outcome, Outcome::Acknowledged(_)) {
             self.acknowledged += 1;
@@ -320,7 +318,7 @@ impl History {
         }
     }
 
-    /// Whether requests must ask for the last write, because the keyspace returns siblings.
+    /// Whether requests must set last write wins, because the keyspace returns siblings.
     pub fn requests_last_write(&self, key: &[u8]) -> bool {
         let rules = self.rules(key);
         self.is_last_write_wins(key)
@@ -369,22 +367,22 @@ impl History {
         ids.iter().filter_map(|id| self.writes.get_key_value(id))
     }
 
-    pub fn any_process_ended(&self) -> bool {
+    pub fn has_any_process_ended(&self) -> bool {
         !self.process_ends.is_empty()
     }
 
     /// Lower bound of the copies left: each disk replaced since the write may have had one.
-    fn copies_left(&self, write: &Write, ack: &Acknowledgment) -> u8 {
+    fn count_copies_left(&self, write: &Write, ack: &Acknowledgment) -> u8 {
         let lost = self.disk_losses.iter().filter(|at| **at >= write.start_time).count();
         ack.acks.saturating_sub(u8::try_from(lost + self.corrupt_disks.len()).unwrap_or(u8::MAX))
     }
 
-    /// Lower bound of the replicas that return the write or refuse to answer. A replica that loses it
-    /// after the acknowledgment gets it back, if any copy is left.
-    fn witnesses(&self, write: &Write, ack: &Acknowledgment) -> u8 {
+    /// Lower bound of the replicas that return the write or refuse the read. A replica that loses
+    /// the write after the acknowledgment rebuilds it, if any copy is left.
+    fn count_witnesses(&self, write: &Write, ack: &Acknowledgment) -> u8 {
         let is_during = |at: &&Nanos| (write.start_time..=ack.at).contains(at);
         let lost = self.disk_losses.iter().filter(is_during).count();
-        match self.copies_left(write, ack) {
+        match self.count_copies_left(write, ack) {
             0 => 0,
             _ => ack.acks.saturating_sub(u8::try_from(lost).unwrap_or(u8::MAX)),
         }

@@ -40,7 +40,7 @@ impl History {
         self.covering(id).any(|(_, later)| later.may_be_applied()) || self.may_be_replaced(id)
     }
 
-    /// Whether a write that replaces what it finds may have found this one.
+    /// Whether a replacing write may have been applied after write `id`.
     pub(super) fn may_be_replaced(&self, id: WriteId) -> bool {
         let Some(write) = self.writes.get(&id) else { return false };
         self.writes_of(&write.key).any(|(other, later)| {
@@ -59,8 +59,7 @@ impl History {
             && (!is_refused_late || later.start_time.after(RETRY_TOLERANCE) >= earlier.start_time)
     }
 
-    /// What a write that replaces certainly supersedes if only replicas can issue it: the writes
-    /// that all replicas have.
+    /// The writes that all replicas store. A strict replacing write certainly supersedes them.
     pub fn stored_by_all_replicas(&self, key: &[u8]) -> BTreeSet<WriteId> {
         if !self.keeps_disks || self.rules(key).may_lose_values() {
             return BTreeSet::new();

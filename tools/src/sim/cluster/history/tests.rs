@@ -6,17 +6,17 @@ const REPLACE: Intent =
     Intent { has_token: false, replaces: true, is_strict: true, seen: BTreeSet::new() };
 
 /// A history with three replicas and a clock that advances with each event.
-struct Story {
+struct Scenario {
     history: History,
     now: u64,
 }
 
-impl Story {
-    fn new(style: KeyStyle) -> Story {
-        Story::with_rules(KeyRules::new(style))
+impl Scenario {
+    fn new(style: KeyStyle) -> Scenario {
+        Scenario::with_rules(KeyRules::new(style))
     }
 
-    fn with_rules(rules: KeyRules) -> Story {
+    fn with_rules(rules: KeyRules) -> Scenario {
         let mut history = History {
             replicas: 3,
             hosts: 3,
@@ -25,7 +25,7 @@ impl Story {
             ..History::default()
         };
         history.add_key(KEY, rules);
-        Story { history, now: 0 }
+        Scenario { history, now: 0 }
     }
 
     fn tick(&mut self) -> Nanos {
@@ -94,160 +94,164 @@ impl Story {
         self.history.check_final(KEY, &ids.iter().copied().collect());
     }
 
-    fn found(&self, what: &str) -> bool {
+    fn has_violation(&self, what: &str) -> bool {
         self.history.violations.iter().any(|line| line.contains(what))
     }
 }
 
 #[test]
 fn concurrent_siblings_are_accepted() {
-    let mut story = Story::new(KeyStyle::Siblings);
-    let a = story.write(2, true, &[]);
-    let b = story.write(2, true, &[]);
-    story.read(2, &[a, b]);
-    let c = story.write(2, true, &[a, b]);
-    story.read(2, &[c]);
-    story.read(1, &[a, b]); // one replica may be behind
-    story.end(&[c]);
-    assert!(!story.found(""), "{:?}", story.history.violations);
+    let mut scenario = Scenario::new(KeyStyle::Siblings);
+    let a = scenario.write(2, true, &[]);
+    let b = scenario.write(2, true, &[]);
+    scenario.read(2, &[a, b]);
+    let c = scenario.write(2, true, &[a, b]);
+    scenario.read(2, &[c]);
+    scenario.read(1, &[a, b]); // one replica may be behind
+    scenario.end(&[c]);
+    assert!(!scenario.has_violation(""), "{:?}", scenario.history.violations);
 }
 
 #[test]
 fn lost_write_is_reported() {
-    let mut story = Story::new(KeyStyle::Siblings);
-    let a = story.write(2, true, &[]);
-    let b = story.write(2, true, &[]);
-    story.read(2, &[b]);
-    assert!(story.found("lost: acknowledged write 1"), "{a}");
-    let mut story = Story::new(KeyStyle::Siblings);
-    story.write(1, true, &[]);
-    story.end(&[]);
-    assert!(story.found("final read: lost"));
+    let mut scenario = Scenario::new(KeyStyle::Siblings);
+    let a = scenario.write(2, true, &[]);
+    let b = scenario.write(2, true, &[]);
+    scenario.read(2, &[b]);
+    assert!(scenario.has_violation("lost: acknowledged write 1"), "{a}");
+    let mut scenario = Scenario::new(KeyStyle::Siblings);
+    scenario.write(1, true, &[]);
+    scenario.end(&[]);
+    assert!(scenario.has_violation("final read: lost"));
 }
 
 #[test]
 fn covered_sibling_is_reported() {
-    let mut story = Story::new(KeyStyle::Siblings);
-    let a = story.write(2, true, &[]);
-    let b = story.write(2, true, &[a]);
-    story.read(1, &[a, b]);
-    assert!(story.found("false sibling"));
+    let mut scenario = Scenario::new(KeyStyle::Siblings);
+    let a = scenario.write(2, true, &[]);
+    let b = scenario.write(2, true, &[a]);
+    scenario.read(1, &[a, b]);
+    assert!(scenario.has_violation("false sibling"));
 }
 
 #[test]
 fn resurrected_value_is_reported() {
-    let mut story = Story::new(KeyStyle::Siblings);
-    let a = story.write(3, true, &[]);
-    story.write(2, false, &[a]);
-    story.read(1, &[a]);
-    assert!(!story.found(""), "one replica may be behind");
-    story.end(&[a]);
-    assert!(story.found("resurrected: 1 was deleted"));
+    let mut scenario = Scenario::new(KeyStyle::Siblings);
+    let a = scenario.write(3, true, &[]);
+    scenario.write(2, false, &[a]);
+    scenario.read(1, &[a]);
+    assert!(!scenario.has_violation(""), "one replica may be behind");
+    scenario.end(&[a]);
+    assert!(scenario.has_violation("resurrected: 1 was deleted"));
 }
 
 #[test]
 fn replaced_disk_excuses_one_lost_copy() {
     for (acks, excused) in [(1, true), (2, false)] {
-        let mut story = Story::new(KeyStyle::Siblings);
-        story.write(acks, true, &[]);
-        let at = story.tick();
-        story.history.disk_losses.push(at);
-        story.end(&[]);
-        assert_eq!(!story.found(""), excused, "{acks} copies");
+        let mut scenario = Scenario::new(KeyStyle::Siblings);
+        scenario.write(acks, true, &[]);
+        let at = scenario.tick();
+        scenario.history.disk_losses.push(at);
+        scenario.end(&[]);
+        assert_eq!(!scenario.has_violation(""), excused, "{acks} copies");
     }
-    let mut story = Story::new(KeyStyle::Siblings);
-    let at = story.tick();
-    story.history.disk_losses.push(at);
-    story.write(1, true, &[]);
-    story.end(&[]);
-    assert!(story.found("lost"), "the disk was lost before the write");
+    let mut scenario = Scenario::new(KeyStyle::Siblings);
+    let at = scenario.tick();
+    scenario.history.disk_losses.push(at);
+    scenario.write(1, true, &[]);
+    scenario.end(&[]);
+    assert!(scenario.has_violation("lost"), "the disk was lost before the write");
 }
 
 #[test]
 fn phantom_value_is_reported() {
-    let mut story = Story::new(KeyStyle::Siblings);
-    let a = story.write(2, true, &[]);
-    story.history.identify(KEY, &[value_of(a, 5)]);
-    assert!(!story.found(""));
-    story.history.identify(KEY, &[value_of(9, 5)]);
-    assert!(story.found("was never written"));
-    story.history.identify(KEY, &[value_of(a, 4)]);
-    assert!(story.found("is not what was written"));
-    story.history.identify(KEY, &[value_of(a, 5), value_of(a, 5)]);
-    assert!(story.found("returned twice"));
-    story.history.end_write(a, Outcome::NotApplied);
-    story.history.identify(KEY, &[value_of(a, 5)]);
-    assert!(story.found("answered \"not applied\""));
+    let mut scenario = Scenario::new(KeyStyle::Siblings);
+    let a = scenario.write(2, true, &[]);
+    scenario.history.identify(KEY, &[value_of(a, 5)]);
+    assert!(!scenario.has_violation(""));
+    scenario.history.identify(KEY, &[value_of(9, 5)]);
+    assert!(scenario.has_violation("was never written"));
+    scenario.history.identify(KEY, &[value_of(a, 4)]);
+    assert!(scenario.has_violation("is not what was written"));
+    scenario.history.identify(KEY, &[value_of(a, 5), value_of(a, 5)]);
+    assert!(scenario.has_violation("returned twice"));
+    scenario.history.end_write(a, Outcome::NotApplied);
+    scenario.history.identify(KEY, &[value_of(a, 5)]);
+    assert!(scenario.has_violation("answered \"not applied\""));
 }
 
 #[test]
 fn missing_cart_item_is_reported() {
-    let mut story = Story::new(KeyStyle::Cart);
-    let a = story.write(2, true, &[]);
-    let b = story.write(2, true, &[]);
+    let mut scenario = Scenario::new(KeyStyle::Cart);
+    let a = scenario.write(2, true, &[]);
+    let b = scenario.write(2, true, &[]);
     let both = cart::encode(b, &BTreeSet::from([a]));
-    story.history.check_cart(KEY, &[both]);
-    assert!(!story.found(""));
-    story.history.check_cart(KEY, &[cart::encode(b, &BTreeSet::new())]);
-    assert!(story.found("items are missing from the cart: [1]"));
+    scenario.history.check_cart(KEY, &[both]);
+    assert!(!scenario.has_violation(""));
+    scenario.history.check_cart(KEY, &[cart::encode(b, &BTreeSet::new())]);
+    assert!(scenario.has_violation("items are missing from the cart: [1]"));
 }
 
 #[test]
 fn register_that_returns_older_value_is_reported() {
-    let mut story = Story::new(KeyStyle::Register);
-    let a = story.write(2, true, &[]);
-    story.read(2, &[a]);
-    let b = story.write(2, true, &[a]);
-    story.read(2, &[b]);
-    story.history.check_register(KEY);
-    assert!(!story.found(""), "{:?}", story.history.violations);
-    story.history.replicas = 9; // disables the overlap checks
-    story.read(2, &[a]);
-    story.history.check_register(KEY);
-    assert!(story.found("irregular"));
+    let mut scenario = Scenario::new(KeyStyle::Register);
+    let a = scenario.write(2, true, &[]);
+    scenario.read(2, &[a]);
+    let b = scenario.write(2, true, &[a]);
+    scenario.read(2, &[b]);
+    scenario.history.check_register(KEY);
+    assert!(!scenario.has_violation(""), "{:?}", scenario.history.violations);
+    scenario.history.replicas = 9; // disables the overlap checks
+    scenario.read(2, &[a]);
+    scenario.history.check_register(KEY);
+    assert!(scenario.has_violation("irregular"));
 }
 
 #[test]
 fn new_then_old_read_is_reported_if_reads_are_monotonic() {
     for (monotonic, dies) in [(false, false), (true, false), (true, true)] {
-        let mut story = Story::new(KeyStyle::Register);
-        story.history.has_monotonic_reads = monotonic;
-        let a = story.write(2, true, &[]);
-        let b = story.write(0, true, &[a]); // never acknowledged
-        story.read(2, &[b]);
+        let mut scenario = Scenario::new(KeyStyle::Register);
+        scenario.history.has_monotonic_reads = monotonic;
+        let a = scenario.write(2, true, &[]);
+        let b = scenario.write(0, true, &[a]); // never acknowledged
+        scenario.read(2, &[b]);
         if dies {
-            let at = story.tick();
-            story.history.process_ends.push(at);
+            let at = scenario.tick();
+            scenario.history.process_ends.push(at);
         }
-        story.read(2, &[a]);
-        story.history.check_register(KEY);
-        assert_eq!(story.found("not linearizable"), monotonic && !dies, "{monotonic} {dies}");
+        scenario.read(2, &[a]);
+        scenario.history.check_register(KEY);
+        assert_eq!(
+            scenario.has_violation("not linearizable"),
+            monotonic && !dies,
+            "{monotonic} {dies}"
+        );
     }
-    let mut story = Story::new(KeyStyle::Register);
-    story.history.has_monotonic_reads = true;
-    let a = story.write(0, true, &[]);
-    let b = story.write(2, true, &[]);
-    story.read(2, &[a, b]); // the write in doubt remains as a sibling
-    story.read(2, &[b]);
-    story.history.check_register(KEY);
-    assert!(!story.found(""), "{:?}", story.history.violations);
+    let mut scenario = Scenario::new(KeyStyle::Register);
+    scenario.history.has_monotonic_reads = true;
+    let a = scenario.write(0, true, &[]);
+    let b = scenario.write(2, true, &[]);
+    scenario.read(2, &[a, b]); // the write in doubt remains as a sibling
+    scenario.read(2, &[b]);
+    scenario.history.check_register(KEY);
+    assert!(!scenario.has_violation(""), "{:?}", scenario.history.violations);
 }
 
 #[test]
 fn last_write_wins_key_must_keep_a_value() {
-    let mut story = Story::new(KeyStyle::LastWriteWins);
-    story.write(2, true, &[]);
-    let b = story.write(2, true, &[]);
-    story.end(&[b]);
-    assert!(!story.found(""));
-    story.end(&[]);
-    assert!(story.found("no acknowledged value remains"));
+    let mut scenario = Scenario::new(KeyStyle::LastWriteWins);
+    scenario.write(2, true, &[]);
+    let b = scenario.write(2, true, &[]);
+    scenario.end(&[b]);
+    assert!(!scenario.has_violation(""));
+    scenario.end(&[]);
+    assert!(scenario.has_violation("no acknowledged value remains"));
 }
 
 #[test]
 fn session_remembers_values_it_has_read() {
-    let mut story = Story::new(KeyStyle::Siblings);
-    let a = story.write(0, true, &[]);
+    let mut scenario = Scenario::new(KeyStyle::Siblings);
+    let a = scenario.write(0, true, &[]);
     let mut session = Session::default();
     let mut read = |responses, ids: &[WriteId]| {
         let ids = ids.iter().copied().collect();
@@ -263,8 +267,8 @@ fn session_remembers_values_it_has_read() {
             is_hedged: false,
             ids,
         };
-        story.history.check_session(&mut session, KEY, &shown);
-        story.history.violations.len()
+        scenario.history.check_session(&mut session, KEY, &shown);
+        scenario.history.violations.len()
     };
     assert_eq!(read(1, &[a]), 0);
     assert_eq!(read(2, &[]), 0);
@@ -273,49 +277,52 @@ fn session_remembers_values_it_has_read() {
 
 #[test]
 fn blind_write_may_replace_only_what_was_sent_before_its_end() {
-    let mut story = Story::new(KeyStyle::Siblings);
-    let a = story.write(2, true, &[]);
-    let b = story.replace(2, true);
-    story.read(2, &[a, b]); // the issuing replica of the second write had not got the first one
-    story.read(2, &[b]);
-    assert!(!story.found(""), "{:?}", story.history.violations);
-    let c = story.write(2, true, &[]);
-    story.read(2, &[c]);
-    assert!(!story.found(&format!("write {a} ")));
-    assert!(story.found(&format!("lost: acknowledged write {b}")), "the third write keeps it");
+    let mut scenario = Scenario::new(KeyStyle::Siblings);
+    let a = scenario.write(2, true, &[]);
+    let b = scenario.replace(2, true);
+    scenario.read(2, &[a, b]); // the issuing replica of the second write had not got the first one
+    scenario.read(2, &[b]);
+    assert!(!scenario.has_violation(""), "{:?}", scenario.history.violations);
+    let c = scenario.write(2, true, &[]);
+    scenario.read(2, &[c]);
+    assert!(!scenario.has_violation(&format!("write {a} ")));
+    assert!(
+        scenario.has_violation(&format!("lost: acknowledged write {b}")),
+        "the third write keeps it"
+    );
 }
 
 #[test]
 fn blind_write_replaces_what_all_replicas_have() {
-    let mut story = Story::new(KeyStyle::Siblings);
-    let a = story.write(3, true, &[]);
-    let b = story.replace(2, true);
-    story.read(2, &[a, b]);
-    assert!(story.found("false sibling"));
-    let mut story = Story::new(KeyStyle::Siblings);
-    story.history.keeps_disks = false;
-    let a = story.write(3, true, &[]);
-    let b = story.replace(2, true);
-    story.read(2, &[a, b]);
-    assert!(!story.found(""), "a new disk did not have the first write");
+    let mut scenario = Scenario::new(KeyStyle::Siblings);
+    let a = scenario.write(3, true, &[]);
+    let b = scenario.replace(2, true);
+    scenario.read(2, &[a, b]);
+    assert!(scenario.has_violation("false sibling"));
+    let mut scenario = Scenario::new(KeyStyle::Siblings);
+    scenario.history.keeps_disks = false;
+    let a = scenario.write(3, true, &[]);
+    let b = scenario.replace(2, true);
+    scenario.read(2, &[a, b]);
+    assert!(!scenario.has_violation(""), "a new disk did not have the first write");
 }
 
 #[test]
 fn last_write_hides_older_writes() {
-    let mut story = Story::new(KeyStyle::LastWriteWins);
-    let a = story.replace(2, true);
-    let b = story.replace(2, true);
-    story.read(1, &[a]); // one replica may be behind
-    assert!(!story.found(""));
-    story.read(2, &[a]);
-    assert!(story.found(&format!("undone: acknowledged write {b}")));
-    let mut story = Story::new(KeyStyle::LastWriteWins);
-    let a = story.replace(2, true);
-    story.replace(2, false);
-    story.read(2, &[]);
-    assert!(!story.found(""));
-    story.read(2, &[a]);
-    assert!(story.found("undone: acknowledged deletion"));
+    let mut scenario = Scenario::new(KeyStyle::LastWriteWins);
+    let a = scenario.replace(2, true);
+    let b = scenario.replace(2, true);
+    scenario.read(1, &[a]); // one replica may be behind
+    assert!(!scenario.has_violation(""));
+    scenario.read(2, &[a]);
+    assert!(scenario.has_violation(&format!("undone: acknowledged write {b}")));
+    let mut scenario = Scenario::new(KeyStyle::LastWriteWins);
+    let a = scenario.replace(2, true);
+    scenario.replace(2, false);
+    scenario.read(2, &[]);
+    assert!(!scenario.has_violation(""));
+    scenario.read(2, &[a]);
+    assert!(scenario.has_violation("undone: acknowledged deletion"));
 }
 
 #[test]
@@ -323,13 +330,17 @@ fn late_retry_that_undoes_a_later_write_is_reported() {
     // Only writes with a token are refused if they arrive late.
     for (seconds, has_token, is_reported) in [(4, true, true), (4, false, false), (2, true, false)]
     {
-        let mut story = Story::new(KeyStyle::LastWriteWins);
-        let a = story.begin(true, Intent { has_token, ..REPLACE });
-        story.now += seconds * 1_000_000_000;
-        story.replace(2, true);
-        story.acknowledge(a, 2);
-        story.read(2, &[a]);
-        assert_eq!(story.found("undone"), is_reported, "{seconds} s, token: {has_token}");
+        let mut scenario = Scenario::new(KeyStyle::LastWriteWins);
+        let a = scenario.begin(true, Intent { has_token, ..REPLACE });
+        scenario.now += seconds * 1_000_000_000;
+        scenario.replace(2, true);
+        scenario.acknowledge(a, 2);
+        scenario.read(2, &[a]);
+        assert_eq!(
+            scenario.has_violation("undone"),
+            is_reported,
+            "{seconds} s, token: {has_token}"
+        );
     }
 }
 
@@ -337,15 +348,15 @@ fn late_retry_that_undoes_a_later_write_is_reported() {
 fn value_may_be_absent_after_its_time_to_live() {
     let time_to_live = Some(Duration::from_secs(1));
     let rules = KeyRules { time_to_live, ..KeyRules::new(KeyStyle::Siblings) };
-    let mut story = Story::with_rules(rules);
-    let a = story.write(2, true, &[]);
-    story.read(2, &[]);
-    assert!(story.found("lost"), "too early");
-    story.history.violations.clear();
-    story.now += 1_000_000_000;
-    story.read(2, &[]);
-    story.end(&[]);
-    assert!(!story.found(""), "{:?}", story.history.violations);
-    story.end(&[a]);
-    assert!(story.found("expired"));
+    let mut scenario = Scenario::with_rules(rules);
+    let a = scenario.write(2, true, &[]);
+    scenario.read(2, &[]);
+    assert!(scenario.has_violation("lost"), "too early");
+    scenario.history.violations.clear();
+    scenario.now += 1_000_000_000;
+    scenario.read(2, &[]);
+    scenario.end(&[]);
+    assert!(!scenario.has_violation(""), "{:?}", scenario.history.violations);
+    scenario.end(&[a]);
+    assert!(scenario.has_violation("expired"));
 }
