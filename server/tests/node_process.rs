@@ -264,7 +264,7 @@ fn invalid_settings_prevent_the_start() {
     write("data_dir = '/x'\n[memory]\nblock_cache = '1 GiB'\n");
     let fine = run_with(&["check-config", path]);
     assert!(fine.status.success());
-    assert!(String::from_utf8_lossy(&fine.stdout).contains("1073741824"));
+    assert!(String::from_utf8_lossy(&fine.stdout).contains("1 GiB"));
     let version = run_with(&["--version"]);
     assert!(String::from_utf8_lossy(&version.stdout).contains(env!("CARGO_PKG_VERSION")));
 }

@@ -1,18 +1,21 @@
-//! `coronetd` where its surroundings misbehave: nothing reads its log, its parent is killed,
-//! variables belong to other programs.
+//! `coronetd` and its surroundings: systemd, log rotation, limits, a log that is not read, a parent
+//! that is killed, variables of other programs.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod process;
 
 use std::io::{PipeReader, Read, Write};
 use std::net::TcpListener;
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use coronet_net::client::blocking::Client;
 use process::{Node, TIMEOUT, children, command, create_dir, free_port, free_ports, run_to_end};
 
 /// Starts a node that logs to a pipe. Returns the pipe's reader.
-fn start_with_log_pipe(dir: &std::path::Path, is_full: bool) -> (Node, PipeReader) {
+fn start_with_log_pipe(dir: &Path, is_full: bool) -> (Node, PipeReader) {
     let (reader, mut writer) = std::io::pipe().unwrap();
     if is_full {
         writer.write_all(&[b'x'; 64 << 10]).unwrap(); // the capacity of a pipe
@@ -40,7 +43,7 @@ fn node_serves_and_stops_while_nothing_reads_its_log() {
 }
 
 #[test]
-fn sighup_is_logged_and_ignored() {
+fn sighup_without_a_log_file_is_only_logged() {
     let dir = create_dir();
     let (node, mut reader) = start_with_log_pipe(dir.path(), false);
     node.signal("-HUP");
@@ -49,7 +52,70 @@ fn sighup_is_logged_and_ignored() {
     node.stop();
     let mut log = String::new();
     reader.read_to_string(&mut log).unwrap();
-    assert!(log.contains("ignored SIGHUP"), "{log}");
+    assert!(log.contains("received SIGHUP"), "{log}");
+}
+
+fn wait_for_line(log: &Path, text: &str) {
+    let started = Instant::now();
+    while !std::fs::read_to_string(log).is_ok_and(|log| log.contains(text)) {
+        assert!(started.elapsed() < TIMEOUT, "{} lacks {text}", log.display());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn sighup_continues_a_renamed_log_in_a_new_file() {
+    let dir = create_dir();
+    let logs = create_dir();
+    let log = logs.path().join("log");
+    let args = ["--data-dir", dir.path().to_str().unwrap()];
+    let node = Node::start_with(command().env("CORONET_LOG_FILE", &log), free_port(), &args);
+    wait_for_line(&log, "ready: clients");
+    std::fs::rename(&log, logs.path().join("log.1")).unwrap();
+    node.signal("-HUP");
+    wait_for_line(&log, "Z coronetd: received SIGHUP");
+    node.stop();
+}
+
+#[test]
+fn systemd_is_notified_of_start_progress_and_stop() {
+    let dir = create_dir();
+    // The path of a socket has at most 107 bytes.
+    let sockets = tempfile::tempdir_in("/tmp").unwrap();
+    let path = sockets.path().join("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut command = command();
+    command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "800000").env_remove("WATCHDOG_PID");
+    let args = ["--data-dir", dir.path().to_str().unwrap()];
+    let mut node = Node::start_with(&mut command, free_port(), &args);
+    let mut states = std::iter::repeat_with(|| receive_state(&socket));
+    let first: Vec<String> = states.by_ref().take(3).collect();
+    assert_eq!(first, ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]);
+    node.signal("-TERM");
+    assert_eq!(states.find(|state| state != "WATCHDOG=1").unwrap(), "STOPPING=1");
+    assert!(node.wait().success());
+}
+
+fn receive_state(socket: &UnixDatagram) -> String {
+    let mut bytes = [0; 64];
+    loop {
+        match socket.recv(&mut bytes) {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            len => return String::from_utf8_lossy(&bytes[..len.unwrap()]).trim().to_owned(),
+        }
+    }
+}
+
+#[test]
+fn example_file_is_valid_and_connections_fit_the_limit_of_open_files() {
+    let script = "ulimit -n 4096; \"$0\" example-config | \"$0\" check-config /dev/stdin";
+    let mut shell = Command::new("/bin/sh");
+    shell.env_clear().env("CORONET_DATA_DIR", "/x").env("CORONET_CORES_DATA", "1");
+    let output = shell.args(["-c", script, env!("CARGO_BIN_EXE_coronetd")]).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    let line = text.lines().find(|line| line.starts_with("limits.connections "));
+    assert!(line.is_some_and(|line| line.ends_with("limit of open files")), "{output:?}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::link::{Replies, Reply};
 use super::{Client, ClientError, RequestOptions};
 use crate::ReplyFlags;
 use crate::codec::Request;
-use crate::report::{Explanation, NodeStatus, ReportKind};
+use crate::report::{Explanation, NodeStatus, ReportKind, SettingStatus};
 
 /// Receives the explanations of a request.
 #[derive(Clone)]
@@ -51,10 +51,25 @@ impl Client {
     /// Reads load, latency, hot keys and the view of the cluster of the node this client connected
     /// to first.
     pub async fn node_status(&self) -> Result<NodeStatus, ClientError> {
-        let request = Request::Report(ReportKind::Status);
+        serde_json::from_str(&self.fetch_report(ReportKind::Status).await?)
+            .map_err(|error| ClientError::Protocol(format!("status of the node: {error}")))
+    }
+
+    /// Reads the settings in effect on the node this client connected to first.
+    pub async fn settings(&self) -> Result<Vec<SettingStatus>, ClientError> {
+        serde_json::from_str(&self.fetch_report(ReportKind::Settings).await?)
+            .map_err(|error| ClientError::Protocol(format!("settings of the node: {error}")))
+    }
+
+    /// Reads the metrics of the node this client connected to first, in the format of Prometheus.
+    pub async fn metrics(&self) -> Result<String, ClientError> {
+        self.fetch_report(ReportKind::Metrics).await
+    }
+
+    async fn fetch_report(&self, kind: ReportKind) -> Result<String, ClientError> {
+        let request = Request::Report(kind);
         let options = RequestOptions::default();
         let replies = self.inner.call(Target::Core(CoreId(0)), &request, &options).await?;
-        serde_json::from_slice(&replies.last.body)
-            .map_err(|error| ClientError::Protocol(format!("status of the node: {error}")))
+        Ok(String::from_utf8_lossy(&replies.last.body).into_owned())
     }
 }

@@ -11,6 +11,7 @@ const CHECKPOINT: u8 = 4;
 const REPAIR: u8 = 5;
 const LIST_CHECKPOINTS: u8 = 6;
 const REMOVE_CHECKPOINT: u8 = 7;
+const SET: u8 = 8;
 
 /// Longest checkpoint name.
 pub const MAX_CHECKPOINT_NAME_BYTES: usize = 64;
@@ -44,6 +45,8 @@ pub enum AdminRequest<'a> {
         /// Compares each key, whatever the sums of its leaf are.
         is_full: bool,
     },
+    /// Changes a live setting until the node restarts.
+    Set { name: &'a str, value: &'a str },
 }
 
 impl<'a> AdminRequest<'a> {
@@ -62,9 +65,7 @@ impl<'a> AdminRequest<'a> {
                 AdminRequest::RemoveCheckpoint { name: read_checkpoint_name(&mut reader)? }
             }
             REPAIR => {
-                let keyspace = read_u16_bytes(&mut reader, "keyspace")?;
-                let keyspace =
-                    std::str::from_utf8(keyspace).map_err(|_| DecodeError::Text("keyspace"))?;
+                let keyspace = read_text(&mut reader, "keyspace")?;
                 let is_full = match reader.u8().ok_or(DecodeError::Truncated("full"))? {
                     0 => false,
                     1 => true,
@@ -72,6 +73,10 @@ impl<'a> AdminRequest<'a> {
                 };
                 AdminRequest::Repair { keyspace, is_full }
             }
+            SET => AdminRequest::Set {
+                name: read_text(&mut reader, "setting name")?,
+                value: read_text(&mut reader, "setting value")?,
+            },
             _ => return Err(DecodeError::OutOfBounds("action")),
         };
         expect_end(&reader)?;
@@ -100,13 +105,21 @@ impl<'a> AdminRequest<'a> {
                 write_u16_bytes(body, |body| body.extend_from_slice(keyspace.as_bytes()));
                 body.push(u8::from(*is_full));
             }
+            AdminRequest::Set { name, value } => {
+                body.push(SET);
+                write_u16_bytes(body, |body| body.extend_from_slice(name.as_bytes()));
+                write_u16_bytes(body, |body| body.extend_from_slice(value.as_bytes()));
+            }
         }
     }
 }
 
+fn read_text<'a>(reader: &mut Reader<'a>, field: &'static str) -> Result<&'a str, DecodeError> {
+    std::str::from_utf8(read_u16_bytes(reader, field)?).map_err(|_| DecodeError::Text(field))
+}
+
 fn read_checkpoint_name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, DecodeError> {
-    let name = read_u16_bytes(reader, "checkpoint name")?;
-    let name = std::str::from_utf8(name).map_err(|_| DecodeError::Text("checkpoint name"))?;
+    let name = read_text(reader, "checkpoint name")?;
     if !is_valid_checkpoint_name(name) {
         return Err(DecodeError::OutOfBounds("checkpoint name"));
     }
@@ -137,6 +150,7 @@ mod tests {
             AdminRequest::RemoveCheckpoint { name: "a" },
             AdminRequest::Repair { keyspace: "", is_full: true },
             AdminRequest::Repair { keyspace: "carts", is_full: false },
+            AdminRequest::Set { name: "write.blind", value: "siblings" },
         ];
         for action in actions {
             let mut body = Vec::new();

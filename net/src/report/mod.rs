@@ -6,9 +6,11 @@
 //! protocol: readers ignore unknown fields and take defaults for missing ones.
 
 mod explanation;
+mod settings;
 mod status;
 
 pub use explanation::{ExplainedReplica, Explanation, Step};
+pub use settings::SettingStatus;
 pub use status::{
     HintStatus, HotKey, KeyspaceStatus, LargeValue, MemberStatus, NodeStatus, OpStatus,
     RepairStatus, RingStatus, SlowRequest,
@@ -31,6 +33,8 @@ pub enum ReportKind {
     Status = 3,
     /// The text format of Prometheus.
     Metrics = 4,
+    /// An array of [`SettingStatus`].
+    Settings = 5,
 }
 
 impl ReportKind {
@@ -41,6 +45,7 @@ impl ReportKind {
             [2] => Ok(ReportKind::Readiness),
             [3] => Ok(ReportKind::Status),
             [4] => Ok(ReportKind::Metrics),
+            [5] => Ok(ReportKind::Settings),
             [_] => Err(DecodeError::OutOfBounds("kind of report")),
             [_, rest @ ..] => Err(DecodeError::Trailing(rest.len())),
         }

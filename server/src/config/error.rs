@@ -36,6 +36,8 @@ pub enum ConfigError {
          --insecure)"
     )]
     Exposed { name: &'static str, address: SocketAddr },
+    #[error("{change} needs a restart: edit the settings file and restart the node")]
+    NeedsRestart { change: String },
     #[error(
         "CPU {cpu} is in both cores.data and cores.control; give the control core another CPU, or \
          set cores.control = \"shared\""
@@ -58,19 +60,4 @@ pub enum ConfigError {
          entry in cluster.initial_nodes"
     )]
     NotDialable { peers: SocketAddr },
-}
-
-impl ConfigError {
-    /// Adds the file, environment variable or flag that contained the value.
-    pub(super) fn with_place(self, place: &str) -> Self {
-        match self {
-            ConfigError::Unknown { name, closest, .. } => {
-                ConfigError::Unknown { place: place.to_owned(), name, closest }
-            }
-            ConfigError::Invalid { name, expected, found, .. } => {
-                ConfigError::Invalid { place: place.to_owned(), name, expected, found }
-            }
-            other => other,
-        }
-    }
 }

@@ -1,27 +1,14 @@
-//! The default size of the block cache, from the memory that this process may use.
+//! The memory that this process may use, under cgroups of version 1 and 2.
 
 use std::fs;
 use std::path::Path;
 
-/// The block cache gets 1/8 of the memory.
-const CACHE_DIVISOR: u64 = 8;
-const MIN_DEFAULT_CACHE_BYTES: u64 = 64 << 20;
-const MAX_DEFAULT_CACHE_BYTES: u64 = 64 << 30;
 /// Assumed if `/proc/meminfo` cannot be read, bytes.
 const FALLBACK_MEMORY_BYTES: u64 = 2 << 30;
-
-/// Default of `memory.block_cache`, bytes. The cache allocates memory as it fills.
-pub(crate) fn default_cache_bytes() -> u64 {
-    cache_bytes_for(memory_limit())
-}
 
 /// Memory that this process may use, bytes.
 pub(crate) fn memory_limit() -> u64 {
     available_memory(Path::new("/proc"), Path::new("/sys/fs/cgroup"))
-}
-
-fn cache_bytes_for(memory: u64) -> u64 {
-    (memory / CACHE_DIVISOR).clamp(MIN_DEFAULT_CACHE_BYTES, MAX_DEFAULT_CACHE_BYTES)
 }
 
 /// The machine's memory or the lowest limit of the process's cgroup and its ancestors, bytes.
@@ -94,14 +81,5 @@ mod tests {
         assert_eq!(available_memory(&proc, &cgroups), 16 * GIB);
         fs::write(&limit, format!("{GIB}\n")).unwrap();
         assert_eq!(available_memory(&proc, &cgroups), GIB);
-    }
-
-    #[test]
-    fn cache_is_an_eighth_of_memory_within_bounds() {
-        assert_eq!(cache_bytes_for(16 * GIB), 2 * GIB);
-        assert_eq!(cache_bytes_for(0), MIN_DEFAULT_CACHE_BYTES);
-        assert_eq!(cache_bytes_for(u64::MAX), MAX_DEFAULT_CACHE_BYTES);
-        let here = default_cache_bytes();
-        assert!((MIN_DEFAULT_CACHE_BYTES..=MAX_DEFAULT_CACHE_BYTES).contains(&here));
     }
 }

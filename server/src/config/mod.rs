@@ -4,17 +4,30 @@
 //! (`CORONET_GROUP_NAME`), the settings file or its default, in this order of precedence. An
 //! unknown name in the settings file is an error that suggests the closest valid one; an unknown
 //! variable is only a warning, because it may belong to another program.
+//!
+//! The table in `settings` is the source of the parser, the example file and what `coronet config
+//! get` shows. Before a node starts, `resources` fits the defaults to the machine. Afterwards only
+//! *live* settings change (`effective`), and never in the file.
 
 mod cluster;
+mod effective;
 mod error;
+mod example;
 pub(crate) mod memory;
+mod names;
+mod resources;
+mod setting;
 mod settings;
 mod value;
 
 pub use cluster::ClusterSettings;
+pub use effective::Override;
 pub use error::ConfigError;
+pub use example::example_file;
+pub use resources::Resources;
 pub use value::{ControlCore, DataCores, parse_size};
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -86,6 +99,10 @@ pub struct Config {
     pub slow_request: Duration,
     /// `shutdown.delay`: how long a node behind a load balancer still serves after SIGTERM.
     pub shutdown_delay: Duration,
+    /// `log.file`: replaces standard error.
+    pub log_file: Option<PathBuf>,
+    /// The settings that were given a value, by name.
+    pub overrides: BTreeMap<&'static str, Override>,
 }
 
 impl Default for Config {
@@ -116,6 +133,8 @@ impl Default for Config {
             commit_timeout: Duration::from_secs(30),
             slow_request: Duration::from_millis(100),
             shutdown_delay: Duration::from_secs(10),
+            log_file: None,
+            overrides: BTreeMap::new(),
         }
     }
 }
@@ -137,9 +156,7 @@ impl Config {
         }
         config.apply_env(env)?;
         for (name, value) in flags {
-            config
-                .set(name, &toml::Value::String(value))
-                .map_err(|cause| cause.with_place("flag"))?;
+            config.set(name, &toml::Value::String(value), "flag")?;
         }
         config.validate()?;
         Ok(config)
@@ -157,8 +174,8 @@ impl Config {
                 message: error.message().to_owned(),
             }
         })?;
-        for (name, value) in settings::flatten(&table) {
-            self.set(&name, value).map_err(|cause| cause.with_place(source))?;
+        for (name, value) in names::flatten(&table) {
+            self.set(&name, value, source)?;
         }
         Ok(())
     }
@@ -171,9 +188,8 @@ impl Config {
         let mut variables: Vec<_> = env.into_iter().collect();
         variables.sort();
         for (variable, value) in variables {
-            if let Some(name) = settings::setting_of_variable(&variable) {
-                self.set(name, &toml::Value::String(value))
-                    .map_err(|cause| cause.with_place(&variable))?;
+            if let Some(name) = names::setting_of_variable(&variable) {
+                self.set(name, &toml::Value::String(value), &variable)?;
             }
         }
         Ok(())
@@ -215,11 +231,11 @@ pub fn unknown_variables(env: impl IntoIterator<Item = (String, String)>) -> Opt
     let is_unknown = |name: &str| {
         name.starts_with(ENV_PREFIX)
             && !CLIENT_VARIABLES.contains(&name)
-            && settings::setting_of_variable(name).is_none()
+            && names::setting_of_variable(name).is_none()
     };
     let unknown = env.into_iter().map(|(name, _)| name).filter(|name| is_unknown(name));
     let mut unknown: Vec<String> = unknown
-        .map(|name| match settings::similar_variable(&name) {
+        .map(|name| match names::similar_variable(&name) {
             Some(similar) => format!("{name} (did you mean {similar}?)"),
             None => name,
         })
@@ -243,9 +259,7 @@ mod tests {
         config.apply_file("test.toml", text)?;
         config.apply_env(env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())))?;
         for (name, value) in flags {
-            config
-                .set(name, &toml::Value::String((*value).to_owned()))
-                .map_err(|cause| cause.with_place("flag"))?;
+            config.set(name, &toml::Value::String((*value).to_owned()), "flag")?;
         }
         config.validate()?;
         Ok(config)

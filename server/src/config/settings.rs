@@ -1,4 +1,4 @@
-//! The table of settings: name, bounds and field of each.
+//! The table of settings: name, bounds, field, default and help of each.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,67 +7,139 @@ use std::time::Duration;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use toml::Value;
 
+use super::cluster;
+use super::setting::Setting;
 use super::value::{
     read_boolean, read_control_core, read_count, read_data_cores, read_duration, read_size,
     read_text,
 };
-use super::{Config, ConfigError, ENV_PREFIX, cluster};
 use crate::node::BlindWrites;
 
-/// Edits between a misspelled variable and the one that is suggested for it.
-const MAX_TYPOS: usize = 3;
-
-/// Stores a value in its field or returns what is expected.
-type Setter = fn(&mut Config, &Value) -> Result<(), String>;
-
-const SETTINGS: &[(&str, Setter)] = &[
-    ("data_dir", |c, v| store(&mut c.data_dir, read_text(v).map(|path| Some(PathBuf::from(path))))),
-    ("insecure", |c, v| store(&mut c.insecure, read_boolean(v))),
-    ("partitions", |c, v| store(&mut c.partitions, read_partitions(v))),
-    ("listen.clients", |c, v| store(&mut c.clients, read_address(v))),
-    ("listen.peers", |c, v| store(&mut c.peers, read_address(v))),
-    ("listen.http", |c, v| store(&mut c.http, read_address(v).map(Some))),
-    ("listen.resp", |c, v| store(&mut c.resp, read_address(v).map(Some))),
-    ("cores.data", |c, v| store(&mut c.data_cores, read_data_cores(v))),
-    ("cores.control", |c, v| store(&mut c.control_core, read_control_core(v))),
-    ("cluster.name", |c, v| store(&mut c.cluster.name, read_text(v).map(str::to_owned))),
-    ("cluster.initial_nodes", |c, v| store(&mut c.cluster.initial_nodes, cluster::read_nodes(v))),
-    ("cluster.join", |c, v| store(&mut c.cluster.join, read_text(v).map(|at| Some(at.to_owned())))),
-    ("cluster.replace", |c, v| store(&mut c.cluster.replace, cluster::read_node_id(v).map(Some))),
-    ("cluster.advertise_address", |c, v| {
-        store(&mut c.cluster.advertise_address, read_address(v).map(Some))
-    }),
-    ("cluster.replicas", |c, v| {
-        store(&mut c.cluster.replicas, read_count(v, 1, 7).map(|n| n as u8))
-    }),
-    ("cluster.rack", |c, v| store(&mut c.cluster.rack, read_text(v).map(str::to_owned))),
-    ("cluster.quorum_mode", |c, v| store(&mut c.cluster.quorum_mode, cluster::read_quorum_mode(v))),
-    ("cluster.repair_rate", |c, v| {
-        store(&mut c.cluster.repair_rate, read_size_within(v, 0, 1 << 40))
-    }),
-    ("cluster.context_secret", |c, v| {
-        store(&mut c.cluster.context_secret, read_text(v).map(|secret| Some(secret.to_owned())))
-    }),
-    ("memory.block_cache", |c, v| {
-        store(&mut c.block_cache_bytes, read_size_within(v, 1 << 20, 1 << 44).map(Some))
-    }),
-    ("memory.memtable", |c, v| store(&mut c.memtable_bytes, read_size_within(v, 1 << 20, 4 << 30))),
-    ("write.durability", |c, v| store(&mut c.buffered_by_default, read_buffered(v))),
-    ("write.sync_interval", |c, v| store(&mut c.sync_interval, read_sync_interval(v))),
-    ("write.blind", |c, v| store(&mut c.blind_writes, read_blind_writes(v))),
-    ("limits.key", |c, v| store(&mut c.max_key_bytes, read_size_within(v, 1, 64 << 10))),
-    ("limits.value", |c, v| {
-        store(&mut c.max_value_bytes, read_size_within(v, 1, MAX_VALUE_LIMIT_BYTES.into()))
-    }),
-    ("limits.in_flight", |c, v| store(&mut c.max_in_flight, read_count(v, 1, 65_536))),
-    ("limits.output_buffer", |c, v| {
-        store(&mut c.output_buffer_bytes, read_size_within(v, 64 << 10, 1 << 30))
-    }),
-    ("limits.connections", |c, v| store(&mut c.max_connections, read_count(v, 1, 1_000_000))),
-    ("limits.idle_timeout", |c, v| store(&mut c.idle_timeout, read_duration(v))),
-    ("limits.commit_timeout", |c, v| store(&mut c.commit_timeout, read_commit_timeout(v))),
-    ("monitor.slow_request", |c, v| store(&mut c.slow_request, read_duration(v))),
-    ("shutdown.delay", |c, v| store(&mut c.shutdown_delay, read_duration(v))),
+/// In the order of the example file.
+#[rustfmt::skip] // one layout for all entries
+pub(super) const SETTINGS: &[Setting] = &[
+    Setting::new("data_dir",
+        |c, v| store(&mut c.data_dir, read_text(v).map(|path| Some(PathBuf::from(path)))))
+        .example("/var/lib/coronet")
+        .help("Everything that the node stores, on a file system with direct I/O. Required."),
+    Setting::new("insecure", |c, v| store(&mut c.insecure, read_boolean(v)))
+        .default("false")
+        .help("Listen on addresses that other machines can reach, although connections are \
+               neither encrypted nor authenticated."),
+    Setting::new("partitions", |c, v| store(&mut c.partitions, read_partitions(v)))
+        .default("1024")
+        .help("A power of two from 16 to 32768, the same on all nodes. Fixed at the first start."),
+    Setting::new("listen.clients", |c, v| store(&mut c.clients, read_address(v)))
+        .default("127.0.0.1:4720")
+        .help("Address for clients of the binary protocol."),
+    Setting::new("listen.peers", |c, v| store(&mut c.peers, read_address(v)))
+        .default("127.0.0.1:4721")
+        .help("Address for the other nodes of a cluster."),
+    Setting::new("listen.http", |c, v| store(&mut c.http, read_address(v).map(Some)))
+        .example("127.0.0.1:4722")
+        .help("Address for HTTP and metrics; by default 2 ports above listen.clients."),
+    Setting::new("listen.resp", |c, v| store(&mut c.resp, read_address(v).map(Some)))
+        .example("127.0.0.1:6379")
+        .help("Address for Redis clients; not served by default."),
+    Setting::new("cores.data", |c, v| store(&mut c.data_cores, read_data_cores(v)))
+        .default("all")
+        .help("Number of data cores, or their CPUs as in 0-3,6. A CPU quota lowers the default."),
+    Setting::new("cores.control", |c, v| store(&mut c.control_core, read_control_core(v)))
+        .default("shared")
+        .help("CPU of the control core, unless it shares that of the first data core."),
+    Setting::new("cluster.name", |c, v| store(&mut c.cluster.name, read_text(v).map(str::to_owned)))
+        .default("coronet")
+        .help("Nodes with another name are refused."),
+    Setting::new("cluster.initial_nodes",
+        |c, v| store(&mut c.cluster.initial_nodes, cluster::read_nodes(v)))
+        .example("10.0.0.1:4721, 10.0.0.2:4721, 10.0.0.3:4721")
+        .help("Peer addresses of the nodes that begin a cluster, the same on each of them. It \
+               stays as it is when nodes join or leave."),
+    Setting::new("cluster.join",
+        |c, v| store(&mut c.cluster.join, read_text(v).map(|at| Some(at.to_owned()))))
+        .example("10.0.0.1:4720")
+        .help("Client address of any node of the running cluster that this node joins."),
+    Setting::new("cluster.replace",
+        |c, v| store(&mut c.cluster.replace, cluster::read_node_id(v).map(Some)))
+        .example("e2dd0fab7bf8198c77e7e1dd7f6efddb")
+        .help("With cluster.join: id of a node with a lost disk, whose place this one takes."),
+    Setting::new("cluster.advertise_address",
+        |c, v| store(&mut c.cluster.advertise_address, read_address(v).map(Some)))
+        .example("10.0.0.1:4721")
+        .help("Where other nodes reach this one, if not at listen.peers."),
+    Setting::new("cluster.replicas",
+        |c, v| store(&mut c.cluster.replicas, read_count(v, 1, 7).map(|n| n as u8)))
+        .default("3")
+        .help("N, the replicas of a key, for keyspaces that do not choose it: 1 to 7."),
+    Setting::new("cluster.rack", |c, v| store(&mut c.cluster.rack, read_text(v).map(str::to_owned)))
+        .default("default")
+        .help("Failure domain. The replicas of a key are placed on distinct racks."),
+    Setting::new("cluster.quorum_mode",
+        |c, v| store(&mut c.cluster.quorum_mode, cluster::read_quorum_mode(v)))
+        .default("sloppy").live()
+        .help("For requests that do not choose: sloppy counts fallback replicas, strict does not."),
+    Setting::new("cluster.repair_rate",
+        |c, v| store(&mut c.cluster.repair_rate, read_size_within(v, 0, 1 << 40)))
+        .default("16 MiB").live()
+        .help("Bytes per second that anti-entropy may read and send; 0 at the start turns it off."),
+    Setting::new("cluster.context_secret",
+        |c, v| store(&mut c.cluster.context_secret, read_text(v).map(|secret| Some(secret.to_owned()))))
+        .example("32 random characters").secret()
+        .help("Authenticates causal contexts; the same on all nodes. By default cluster.name, \
+               which prevents accidents but no attacks."),
+    Setting::new("memory.block_cache",
+        |c, v| store(&mut c.block_cache_bytes, read_size_within(v, 1 << 20, 1 << 44).map(Some)))
+        .example("8 GiB")
+        .help("Cache of all data cores together; by default 1/8 of the available memory."),
+    Setting::new("memory.memtable",
+        |c, v| store(&mut c.memtable_bytes, read_size_within(v, 1 << 20, 4 << 30)))
+        .default("64 MiB")
+        .help("Size at which a memtable is flushed. A data core holds up to 4 times this; the \
+               default is lower with less than 1 GiB of memory per core."),
+    Setting::new("write.durability", |c, v| store(&mut c.buffered_by_default, read_buffered(v)))
+        .default("durable").live()
+        .help("For writes that do not choose: durable waits for the disk, buffered does not."),
+    Setting::new("write.sync_interval", |c, v| store(&mut c.sync_interval, read_sync_interval(v)))
+        .default("50 ms")
+        .help("Longest time until a buffered write is synced."),
+    Setting::new("write.blind", |c, v| store(&mut c.blind_writes, read_blind_writes(v)))
+        .default("replace").live()
+        .help("What a write without causal context does to existing values: replace, or siblings."),
+    Setting::new("limits.key", |c, v| store(&mut c.max_key_bytes, read_size_within(v, 1, 64 << 10)))
+        .default("64 KiB")
+        .help("Largest key."),
+    Setting::new("limits.value",
+        |c, v| store(&mut c.max_value_bytes, read_size_within(v, 1, MAX_VALUE_LIMIT_BYTES.into())))
+        .default("16 MiB")
+        .help("Largest value, up to 64 MiB."),
+    Setting::new("limits.in_flight", |c, v| store(&mut c.max_in_flight, read_count(v, 1, 65_536)))
+        .default("1024")
+        .help("Requests in flight per connection."),
+    Setting::new("limits.output_buffer",
+        |c, v| store(&mut c.output_buffer_bytes, read_size_within(v, 64 << 10, 1 << 30)))
+        .default("8 MiB")
+        .help("Unsent replies of a connection above which its further requests wait."),
+    Setting::new("limits.connections",
+        |c, v| store(&mut c.max_connections, read_count(v, 1, 1_000_000)))
+        .default("12000")
+        .help("Client connections of the node. A low limit of open files lowers the default."),
+    Setting::new("limits.idle_timeout", |c, v| store(&mut c.idle_timeout, read_duration(v)))
+        .default("0 s")
+        .help("Closes connections without requests after this time; 0 never does."),
+    Setting::new("limits.commit_timeout",
+        |c, v| store(&mut c.commit_timeout, read_commit_timeout(v)))
+        .default("30 s").live()
+        .help("Longest wait for the disk of a write without deadline; then it is in doubt."),
+    Setting::new("monitor.slow_request", |c, v| store(&mut c.slow_request, read_duration(v)))
+        .default("100 ms").live()
+        .help("Requests that take this long are logged; 0 turns that off."),
+    Setting::new("log.file",
+        |c, v| store(&mut c.log_file, read_text(v).map(|path| Some(path.into()))))
+        .example("/var/log/coronet/coronet.log")
+        .help("Log to this file instead of standard error. SIGHUP reopens it."),
+    Setting::new("shutdown.delay", |c, v| store(&mut c.shutdown_delay, read_duration(v)))
+        .default("10 s")
+        .help("How long a node behind a load balancer still serves after SIGTERM."),
 ];
 
 fn store<T>(field: &mut T, value: Result<T, String>) -> Result<(), String> {
@@ -135,101 +207,4 @@ fn read_sync_interval(value: &Value) -> Result<Duration, String> {
         return Err("must be a duration from 1 ms to 60 s".to_owned());
     }
     Ok(interval)
-}
-
-impl Config {
-    /// Sets one value by name. The caller adds the place to an error.
-    pub(super) fn set(&mut self, name: &str, value: &Value) -> Result<(), ConfigError> {
-        let Some((_, set)) = SETTINGS.iter().find(|(known, _)| *known == name) else {
-            return Err(ConfigError::Unknown {
-                place: String::new(),
-                name: name.to_owned(),
-                closest: find_closest_name(
-                    name,
-                    SETTINGS.iter().map(|(known, _)| (*known).to_owned()),
-                ),
-            });
-        };
-        set(self, value).map_err(|expected| ConfigError::Invalid {
-            place: String::new(),
-            name: name.to_owned(),
-            expected,
-            found: value.to_string(),
-        })
-    }
-}
-
-/// All values of a file under their full names.
-pub(super) fn flatten(table: &toml::Table) -> Vec<(String, &Value)> {
-    let mut found = Vec::new();
-    let mut open: Vec<(String, &toml::Table)> = vec![(String::new(), table)];
-    while let Some((prefix, table)) = open.pop() {
-        for (key, value) in table {
-            let name = format!("{prefix}{key}");
-            match value {
-                Value::Table(inner) => open.push((format!("{name}."), inner)),
-                _ => found.push((name, value)),
-            }
-        }
-    }
-    found.sort_by(|a, b| a.0.cmp(&b.0));
-    found
-}
-
-fn variable_name(name: &str) -> String {
-    format!("{ENV_PREFIX}{}", name.replace('.', "_").to_uppercase())
-}
-
-/// The setting that belongs to an environment variable.
-pub(super) fn setting_of_variable(variable: &str) -> Option<&'static str> {
-    let found = SETTINGS.iter().find(|(name, _)| variable_name(name) == variable);
-    found.map(|(name, _)| *name)
-}
-
-/// The variable that was probably meant.
-pub(super) fn similar_variable(variable: &str) -> Option<String> {
-    let closest = find_closest_name(variable, SETTINGS.iter().map(|(name, _)| variable_name(name)));
-    (edit_distance(variable, &closest) <= MAX_TYPOS).then_some(closest)
-}
-
-fn find_closest_name(name: &str, candidates: impl Iterator<Item = String>) -> String {
-    candidates.min_by_key(|known| edit_distance(name, known)).unwrap_or_default()
-}
-
-/// Levenshtein distance in bytes. Only the first 64 bytes of `a` count, which bounds the cost of a
-/// hostile file.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let a = a.as_bytes().get(..64).unwrap_or(a.as_bytes());
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.iter().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let replaced = diagonal + usize::from(*x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn distance_counts_edits() {
-        assert_eq!(edit_distance("cache", "cache"), 0);
-        assert_eq!(edit_distance("cahce", "cache"), 2);
-        assert_eq!(edit_distance("", "abc"), 3);
-    }
-
-    #[test]
-    fn variable_names_are_unique() {
-        let mut names: Vec<_> = SETTINGS.iter().map(|(name, _)| variable_name(name)).collect();
-        names.sort();
-        let all = names.len();
-        names.dedup();
-        assert_eq!(names.len(), all);
-    }
 }

@@ -55,6 +55,8 @@ pub enum Command {
         /// Settings file (TOML).
         file: PathBuf,
     },
+    /// Print a settings file that explains every setting and its default.
+    ExampleConfig,
 }
 
 #[derive(Debug, Args)]

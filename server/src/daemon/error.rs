@@ -15,6 +15,11 @@ pub enum DaemonError {
          `coronetd dev` for a temporary node"
     )]
     NoDataDir,
+    #[error(
+        "cannot open log.file {}: {cause}; create its directory and make this user the owner",
+        path.display()
+    )]
+    LogFile { path: std::path::PathBuf, cause: std::io::Error },
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]
@@ -70,7 +75,7 @@ pub enum DaemonError {
 impl DaemonError {
     pub fn exit_code(&self) -> u8 {
         match self {
-            DaemonError::Config(_) | DaemonError::NoDataDir => 64,
+            DaemonError::Config(_) | DaemonError::NoDataDir | DaemonError::LogFile { .. } => 64,
             DaemonError::DataDir(_)
             | DaemonError::ClusterView(_)
             | DaemonError::Cluster(_)

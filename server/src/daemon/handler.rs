@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use super::drain::Drain;
-use crate::node::{ConnId, ConnKind, CoreMessage, NodeCore, OutputState};
+use super::service_manager::ServiceManager;
+use crate::node::{ConnId, ConnKind, CoreMessage, NodeCore, NodeEnv, OutputState};
 use crate::rt::{ConnectionHandler, RtEnv};
 
 pub(super) struct CoreHandler {
     pub core: NodeCore<RtEnv>,
     pub env: RtEnv,
     pub drain: Arc<Drain>,
+    pub service: Arc<ServiceManager>,
 }
 
 impl ConnectionHandler for CoreHandler {
@@ -51,6 +53,7 @@ impl ConnectionHandler for CoreHandler {
 
     fn tick(&self) {
         self.core.tick();
+        self.service.record_tick(self.env.core());
         self.drain.tick(&self.core, &self.env);
     }
 

@@ -4,8 +4,8 @@
 //! directory on a short-lived executor, then starts one executor per core and opens an engine on
 //! each data core. The node serves once all engines are open. The first SIGTERM or SIGINT finishes
 //! requests in flight, closes the engines and records the clean shutdown; the second ends the
-//! process at once; SIGHUP is ignored. Each kind of failure is one line and has its own exit code
-//! ([`DaemonError`]).
+//! process at once; SIGHUP reopens the log file. Each kind of failure is one line and has its own
+//! exit code ([`DaemonError`]).
 
 mod allocator;
 mod cli;
@@ -17,11 +17,12 @@ mod join;
 mod prefault;
 mod requirements;
 mod run;
+mod service_manager;
 
 pub use allocator::Allocator;
 pub use cli::{Cli, Command, DevArgs, ServeArgs};
 pub use error::DaemonError;
-pub use requirements::requirements;
+pub use requirements::{detect_resources, requirements};
 
 use std::io::Write;
 use std::path::Path;
@@ -29,8 +30,8 @@ use std::process::ExitCode;
 
 use coronet_net::front_end::FrontEndProtocol;
 
-use crate::config::{Config, unknown_variables};
-use crate::rt::{flush_log, install_log, log_line};
+use crate::config::{Config, example_file, unknown_variables};
+use crate::rt::{flush_log, install_log, log_line, log_to_file, log_to_standard_error};
 
 /// Runs `coronetd` with these arguments. Call it before other threads start, as it changes
 /// process-wide options of the allocator.
@@ -41,10 +42,16 @@ pub fn main(cli: Cli) -> ExitCode {
         None => serve(&cli.serve),
         Some(Command::Dev(args)) => run_dev(&args),
         Some(Command::CheckConfig { file }) => check_config(&file),
+        Some(Command::ExampleConfig) => {
+            print_line(example_file().trim_end());
+            Ok(())
+        }
     };
     let exit_code = match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
+            // The cause of an exit belongs where the service manager or the terminal shows it.
+            log_to_standard_error();
             log_line(format!("coronetd: {error}"));
             ExitCode::from(error.exit_code())
         }
@@ -60,7 +67,18 @@ fn load_config(
     if let Some(warning) = unknown_variables(environment()) {
         log_line(format!("coronetd: {warning}"));
     }
-    Ok(Config::load(file, environment(), flags)?)
+    let mut config = Config::load(file, environment(), flags)?;
+    let resources = detect_resources();
+    config.fit_to(&resources)?;
+    if let Some(warning) = config.find_memory_shortfall(&resources) {
+        log_line(format!("coronetd: {warning}"));
+    }
+    Ok(config)
+}
+
+fn open_log_file(config: &Config) -> Result<(), DaemonError> {
+    let Some(path) = &config.log_file else { return Ok(()) };
+    log_to_file(path).map_err(|cause| DaemonError::LogFile { path: path.clone(), cause })
 }
 
 /// The process's environment variables, without those whose names are not UTF-8.
@@ -75,6 +93,7 @@ fn serve(args: &ServeArgs) -> Result<(), DaemonError> {
     if config.data_dir.is_none() {
         return Err(DaemonError::NoDataDir);
     }
+    open_log_file(&config)?;
     run::run_node(&config, |_| {})
 }
 
@@ -83,7 +102,8 @@ fn check_config(file: &Path) -> Result<(), DaemonError> {
     if config.data_dir.is_none() {
         return Err(DaemonError::NoDataDir);
     }
-    print_line(&format!("{} is valid:\n{config:#?}", file.display()));
+    print_line(&format!("{} is valid:", file.display()));
+    config.list_settings().iter().for_each(|setting| print_line(&setting.to_string()));
     Ok(())
 }
 
@@ -121,6 +141,7 @@ fn run_dev(args: &DevArgs) -> Result<(), DaemonError> {
     if let Some(dir) = &temporary {
         config.data_dir = Some(dir.path().to_owned());
     }
+    open_log_file(&config)?;
     run::run_node(&config, |ready| print_line(&usage_hint(ready, temporary.is_some())))
 }
 

@@ -4,10 +4,22 @@ use std::path::PathBuf;
 
 use coronet_net::front_end::FrontEndProtocol;
 
-use crate::config::{Config, ControlCore};
+use crate::config::memory::memory_limit;
+use crate::config::{Config, ControlCore, Resources};
 use crate::inspect::FileKind;
 use crate::rt::executor::available_cpus;
-use crate::rt::preflight::{MIN_FREE_BYTES, Requirements, required_open_files};
+use crate::rt::preflight::{MIN_FREE_BYTES, Requirements, open_files_limit, required_open_files};
+
+pub fn detect_resources() -> Resources {
+    Resources {
+        cpus: available_cpus(),
+        // The standard library reads the quotas of cgroups of version 1 and 2.
+        cpu_quota: std::thread::available_parallelism().map_or(usize::MAX, usize::from),
+        memory_bytes: memory_limit(),
+        open_files: open_files_limit(),
+        files_per_core: required_open_files(0, 1),
+    }
+}
 
 /// Requirements of a node with these settings and the data directory `data_dir`.
 pub fn requirements(config: &Config, data_dir: PathBuf) -> Requirements {

@@ -11,7 +11,6 @@ use coronet_lsm::Options;
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use coronet_ring::PartitionMap;
-use coronet_ring::coordinate::message::Durability;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -19,8 +18,9 @@ use signal_hook::iterator::Signals;
 use super::drain::Drain;
 use super::handler::CoreHandler;
 use super::join::{self, JoinedView};
+use super::service_manager::ServiceManager;
 use super::{DaemonError, prefault, requirements};
-use crate::config::{Config, ControlCore, memory};
+use crate::config::{Config, ControlCore};
 use crate::data_dir::{DataDir, DataDirOptions};
 use crate::node::{
     Cluster, ClusterConfig, Control, CoreId, Limits, MonitorConfig, NodeCore, NodeEnv, Shard,
@@ -30,6 +30,7 @@ use crate::rt::executor::available_cpus;
 use crate::rt::preflight::{Prepared, prepare};
 use crate::rt::{
     self, CoreContext, CoresConfig, RtEnv, RtError, ServeOptions, Stopper, flush_log, log_line,
+    reopen_log,
 };
 
 /// Largest stored object. Client writes are limited by `limits.value`, but replicas that could not
@@ -46,6 +47,7 @@ pub(super) struct Ready {
 
 /// What the cores' threads share.
 struct NodeSetup {
+    settings: Config,
     data: DataDir,
     shard: ShardConfig,
     /// CPU of each core. The control core comes last if it has its own.
@@ -62,6 +64,7 @@ struct NodeSetup {
     incarnation_renewed: AtomicBool,
     ready_tx: mpsc::Sender<()>,
     drain: Arc<Drain>,
+    service: Arc<ServiceManager>,
 }
 
 /// Runs a node until a signal ends it. Calls `on_ready` once the node serves.
@@ -93,6 +96,8 @@ pub(super) fn run_node(config: &Config, on_ready: impl FnOnce(&Ready)) -> Result
         .collect();
     let (ready_tx, ready_rx) = mpsc::channel();
     let setup = Arc::new(NodeSetup {
+        settings: config.clone(),
+        service: Arc::new(ServiceManager::new(cpus.len())),
         cluster: cluster_config(config, &data, &dir, client_address, stored_cluster)?,
         shard: shard_config(config, &data, client_address.port()),
         data,
@@ -111,6 +116,7 @@ pub(super) fn run_node(config: &Config, on_ready: impl FnOnce(&Ready)) -> Result
     let result = run_cores(&setup, &ready_rx, || {
         let ready = Ready { client_address, front_ends, data_dir: dir.clone() };
         log_ready(&setup, &ready);
+        setup.service.report_ready();
         on_ready(&ready);
     });
     drop(lock);
@@ -204,13 +210,14 @@ fn cluster_config(
 /// Options of the engine of one data core out of `cores`.
 fn engine_options(config: &Config, cores: u16) -> Options {
     let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
-    let cache = config.block_cache_bytes.unwrap_or_else(memory::default_cache_bytes);
+    let defaults = Options::default();
+    let core_cache = config.block_cache_bytes.map(|cache| cache / u64::from(cores.max(1)));
     Options {
         memtable_bytes: bytes(config.memtable_bytes),
-        cache_bytes: bytes(cache / u64::from(cores.max(1))),
+        cache_bytes: core_cache.map_or(defaults.cache_bytes, bytes),
         sync_interval: config.sync_interval,
         max_value_bytes: MAX_OBJECT_BYTES,
-        ..Options::default()
+        ..defaults
     }
 }
 
@@ -225,7 +232,6 @@ fn shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
         max_in_flight_bytes: defaults.max_in_flight_bytes.max(bytes(config.max_value_bytes) * 2),
         max_output_bytes: bytes(config.output_buffer_bytes),
         idle_timeout: config.idle_timeout,
-        commit_timeout: config.commit_timeout,
         ..defaults
     };
     let node_id = identity.node_id;
@@ -234,17 +240,10 @@ fn shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
         is_new_node: data.is_new_node,
         context_secret: config.cluster.context_key(),
         replicas: config.cluster.default_replicas(),
-        quorum_mode: config.cluster.quorum_mode,
-        repair_rate: config.cluster.repair_rate,
         port,
-        durability: if config.buffered_by_default {
-            Durability::Buffered
-        } else {
-            Durability::Durable
-        },
-        blind_writes: config.blind_writes,
+        live: config.live_settings(),
         limits,
-        monitor: MonitorConfig { slow_request: config.slow_request, counts_hints: true },
+        monitor: MonitorConfig { counts_hints: true },
         engine: engine_options(config, identity.cores),
         ..ShardConfig::new(identity.cores, identity.partitions, node_id, incarnation)
     }
@@ -281,14 +280,13 @@ fn run_cores(
 }
 
 /// The first SIGTERM or SIGINT stops the cores, SIGTERM after the drain; the second ends the
-/// process. SIGHUP is reserved for log rotation.
+/// process. SIGHUP reopens the log file.
 fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Drain) {
     let mut stopping = false;
     for signal in &mut signals {
         if signal == SIGHUP {
-            log_line(
-                "coronetd: ignored SIGHUP: there is no log file to reopen; to stop, send SIGTERM",
-            );
+            reopen_log();
+            log_line("coronetd: received SIGHUP and continues; to stop, send SIGTERM");
             continue;
         }
         if stopping {
@@ -297,6 +295,7 @@ fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Drain) {
             std::process::exit(128 + signal);
         }
         stopping = true;
+        ServiceManager::report_stopping();
         log_line("coronetd: shutting down: finishing requests in flight");
         if signal == SIGTERM { drain.start() } else { stopper.stop() }
     }
@@ -331,7 +330,12 @@ async fn run_core(setup: Arc<NodeSetup>, context: CoreContext) -> Result<(), Dae
         let _ = setup.ready_tx.send(());
     }
     let core = NodeCore::new(shard.clone(), control);
-    let handler = CoreHandler { core, env: env.clone(), drain: Arc::clone(&setup.drain) };
+    let handler = CoreHandler {
+        core,
+        env: env.clone(),
+        drain: Arc::clone(&setup.drain),
+        service: Arc::clone(&setup.service),
+    };
     env.serve(Rc::new(handler), options).await;
     match shard {
         Some(shard) => close_shard(&setup, &env, shard).await,
@@ -383,7 +387,7 @@ fn build_control(setup: &NodeSetup, env: &RtEnv) -> Result<Control<RtEnv>, Daemo
         .map_err(|cause| DaemonError::Engine { core: env.core(), cause: cause.into() })?;
     let cluster = Cluster::new(env.clone(), setup.cluster.clone(), map);
     let cluster = cluster.map_err(DaemonError::Cluster)?;
-    Ok(Control::new(env.clone(), setup.data_cores, cluster))
+    Ok(Control::new(env.clone(), setup.data_cores, cluster).with_settings(setup.settings.clone()))
 }
 
 fn log_ready(setup: &NodeSetup, ready: &Ready) {

@@ -20,6 +20,9 @@ impl From<&AdminRequest<'_>> for AdminCommand {
             AdminRequest::RemoveCheckpoint { name } => {
                 AdminTask::RemoveCheckpoint { name: (*name).to_owned() }
             }
+            AdminRequest::Set { name, value } => {
+                return AdminCommand::Set { name: (*name).to_owned(), value: (*value).to_owned() };
+            }
             AdminRequest::Repair { keyspace, is_full } => {
                 let keyspace = (*keyspace).to_owned();
                 let is_full = *is_full;
@@ -47,7 +50,8 @@ impl AdminTask {
             AdminTask::Checkpoint { name } => {
                 Some(AdminTask::SealCheckpoint { name: name.clone() })
             }
-            AdminTask::SetScrubRate(_)
+            AdminTask::ApplySettings(_)
+            | AdminTask::SetScrubRate(_)
             | AdminTask::StartScrub
             | AdminTask::AcceptLoss
             | AdminTask::ListCheckpoints

@@ -10,13 +10,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
+use coronet_net::ErrorCode;
 use coronet_net::codec::StatsReply;
 use coronet_ring::CoreId;
 
 use super::admin::AdminJobs;
-use super::message::{AdminCommand, ReplyAddress};
+use super::message::{AdminCommand, AdminTask, ReplyAddress};
 use super::monitor::{Collector, CoreCondition, Health};
 use super::{Cluster, ControlMessage, CoreMessage, CoreStats, NodeEnv};
+use crate::config::Config;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A data core that answers no ping for this long counts as stuck.
@@ -43,6 +45,7 @@ struct State<E: NodeEnv> {
     admin_jobs: AdminJobs,
     health: Health,
     collector: Collector,
+    settings: Config,
 }
 
 struct CoreHealth {
@@ -70,9 +73,17 @@ impl<E: NodeEnv> Control<E> {
             admin_jobs: AdminJobs::default(),
             health: Health::new(cores, now),
             collector: Collector::default(),
+            settings: Config::default(),
             env,
         };
         Control { state: Rc::new(RefCell::new(state)), cluster }
+    }
+
+    /// Replaces the default settings with those that the data cores were opened with.
+    #[must_use]
+    pub fn with_settings(self, settings: Config) -> Self {
+        self.state.borrow_mut().settings = settings;
+        self
     }
 
     pub fn cluster(&self) -> &Cluster<E> {
@@ -105,11 +116,10 @@ impl<E: NodeEnv> Control<E> {
                 self.cluster.on_repair_command(reply_to, &command);
             }
             ControlMessage::Admin { reply_to, command: AdminCommand::Cores(task) } => {
-                let state = &mut *self.state.borrow_mut();
-                let cores = u16::try_from(state.cores.len()).unwrap_or(u16::MAX);
-                for (core, message) in state.admin_jobs.start(reply_to, task, cores) {
-                    state.env.send(core, message);
-                }
+                self.state.borrow_mut().start_admin_job(reply_to, task);
+            }
+            ControlMessage::Admin { reply_to, command: AdminCommand::Set { name, value } } => {
+                self.change_setting(reply_to, &name, &value);
             }
             ControlMessage::AdminDone(done) => {
                 let state = &mut *self.state.borrow_mut();
@@ -118,8 +128,8 @@ impl<E: NodeEnv> Control<E> {
                 }
             }
             ControlMessage::Report { reply_to, kind } => {
-                let state = &mut *self.state.borrow_mut();
-                state.collector.on_request(&state.env, &mut state.health, reply_to, kind);
+                let State { collector, env, health, settings, .. } = &mut *self.state.borrow_mut();
+                collector.on_request(env, health, settings, reply_to, kind);
             }
             ControlMessage::CoreReport(report) => {
                 self.state.borrow_mut().collector.on_core_report(*report);
@@ -151,6 +161,18 @@ impl<E: NodeEnv> Control<E> {
         state.health.has_load_balancer(state.env.now())
     }
 
+    /// The reply leaves once all data cores use the new value.
+    fn change_setting(&self, reply_to: ReplyAddress, name: &str, value: &str) {
+        let state = &mut *self.state.borrow_mut();
+        if let Err(error) = state.settings.set_live(name, value) {
+            return reply_to.send_error(&state.env, ErrorCode::InvalidArgument, &error.to_string());
+        }
+        state.env.log(&format!("{name} is {} until the next restart", value.trim()));
+        let live = state.settings.live_settings();
+        self.cluster.set_repair_rate(live.repair_rate);
+        state.start_admin_job(reply_to, AdminTask::ApplySettings(live));
+    }
+
     fn send_due_reports(&self) {
         let state = &mut *self.state.borrow_mut();
         if state.collector.is_due(state.env.now()) {
@@ -164,6 +186,13 @@ impl<E: NodeEnv> Control<E> {
 }
 
 impl<E: NodeEnv> State<E> {
+    fn start_admin_job(&mut self, reply_to: ReplyAddress, task: AdminTask) {
+        let cores = u16::try_from(self.cores.len()).unwrap_or(u16::MAX);
+        for (core, message) in self.admin_jobs.start(reply_to, task, cores) {
+            self.env.send(core, message);
+        }
+    }
+
     fn collect_stats(&mut self, reply_to: ReplyAddress) {
         self.last_collection += 1;
         let collection = self.last_collection;

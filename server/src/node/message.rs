@@ -15,6 +15,7 @@ use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Conflicts, CoreId, Epoch, KeyspaceId, NodeId, PartitionId};
 
 use super::counters::CoreStats;
+use super::live_settings::LiveSettings;
 use super::monitor::{CoreCondition, CoreReport, RequestTag};
 use super::replica_sets::PlacementView;
 
@@ -357,6 +358,8 @@ pub enum AdminCommand {
     Cores(AdminTask),
     /// Runs on the control core.
     Repair(RepairCommand),
+    /// Changes a live setting, first on the control core.
+    Set { name: String, value: String },
 }
 
 /// Starts a round of anti-entropy.
@@ -371,6 +374,7 @@ pub struct RepairCommand {
 /// One core's part of an operator's command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdminTask {
+    ApplySettings(LiveSettings),
     /// Sets the scrub rate, in bytes per second of the whole node.
     SetScrubRate(u64),
     /// Starts a new pass of the scrub.
@@ -378,14 +382,20 @@ pub enum AdminTask {
     /// Takes every key range out of quarantine.
     AcceptLoss,
     /// Links and copies the core's engine to the checkpoint of this name.
-    Checkpoint { name: String },
+    Checkpoint {
+        name: String,
+    },
     /// Turns a checkpoint with all engines into a data directory: adds the keyspace definitions
     /// and the identity of the node.
-    SealCheckpoint { name: String },
+    SealCheckpoint {
+        name: String,
+    },
     /// Core 0 reports size and state of each checkpoint.
     ListCheckpoints,
     /// Core 0 deletes the checkpoint of this name.
-    RemoveCheckpoint { name: String },
+    RemoveCheckpoint {
+        name: String,
+    },
 }
 
 /// Counters for the operator by name, or why the task failed.

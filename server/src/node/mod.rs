@@ -21,6 +21,7 @@ mod env;
 mod expected_size;
 mod explain;
 mod keyspaces;
+mod live_settings;
 mod map;
 mod message;
 mod monitor;
@@ -39,6 +40,7 @@ pub use control::Control;
 pub use coronet_ring::CoreId;
 pub use counters::{CoreStats, NodeStats, OpLatencies};
 pub use env::{ConnKind, NodeEnv};
+pub use live_settings::{BlindWrites, LiveSettings};
 pub use message::{
     AdminCommand, AdminResult, AdminTask, ClientReply, ConnId, ControlMessage, CoordinatedRequest,
     CoreDone, CoreMessage, DefinitionResult, HintDelivery, KeyReads, KeyspaceCommand, Loss,
@@ -46,7 +48,7 @@ pub use message::{
 };
 pub use monitor::{CoreCondition, CoreReport, MonitorConfig, RequestTag};
 pub use replica_sets::{MemberView, PlacementView};
-pub use shard::{BlindWrites, Limits, OpenError, OutputState, Shard, ShardConfig};
+pub use shard::{Limits, OpenError, OutputState, Shard, ShardConfig};
 
 use coronet_lsm::env::Nanos;
 

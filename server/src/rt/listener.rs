@@ -20,8 +20,8 @@ const KEEPALIVE_PROBES: libc::c_int = 3;
 /// A client that reads nothing for 90 s is disconnected, because its replies fill memory. This
 /// timeout also ends keepalive probing, so it must not be shorter than that.
 const UNREAD_TIMEOUT_MILLIS: libc::c_int = 90_000;
-/// Connections that the kernel completes before they are accepted.
-const LISTEN_BACKLOG: i32 = 4096;
+/// Connections that the kernel completes before they are accepted, up to `net.core.somaxconn`.
+const LISTEN_BACKLOG: i32 = 65_535;
 
 pub(super) struct Listener {
     socket: TcpListener,

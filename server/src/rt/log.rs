@@ -1,4 +1,4 @@
-//! Lines for the operator, on standard error.
+//! Lines for the operator, on standard error or in a file.
 //!
 //! A write to standard error blocks while its pipe is full or its terminal is stopped, and fails
 //! once its reader is gone. Cores must not wait for it, so a thread writes the lines. If 1024 lines
@@ -7,11 +7,14 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use super::log_file::LogFile;
 
 const MAX_QUEUED_LINES: usize = 1024;
 /// Longest wait of an ending process for a reader that is stopped.
@@ -19,22 +22,38 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a flush checks whether the queue has room.
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 
-static STANDARD_ERROR: OnceLock<LineWriter> = OnceLock::new();
+static WRITER: OnceLock<LineWriter> = OnceLock::new();
 
 /// Queues the line and never blocks; a full queue drops it.
 pub fn log_line(line: impl Into<String>) {
-    standard_error().push(line.into());
+    shared_writer().push(line.into());
+}
+
+/// Appends all further lines to a file instead of standard error.
+pub fn log_to_file(path: &Path) -> io::Result<()> {
+    shared_writer().push_command(Entry::Redirect(Some(LogFile::open(path)?)));
+    Ok(())
+}
+
+/// Closes the log file, if there is one.
+pub fn log_to_standard_error() {
+    shared_writer().push_command(Entry::Redirect(None));
+}
+
+/// Continues in a new log file if the old one was renamed.
+pub fn reopen_log() {
+    shared_writer().push_command(Entry::Reopen);
 }
 
 /// Waits until all lines are written, at most 1 s. Call it before the process ends.
 pub fn flush_log() {
-    standard_error().flush();
+    shared_writer().flush();
 }
 
 /// Starts the writer and logs panics through it. Call it on the main thread: a thread started by a
 /// core would be pinned to the core's CPU.
 pub fn install_log() {
-    standard_error();
+    shared_writer();
     std::panic::set_hook(Box::new(|panic| {
         let thread = thread::current();
         let name = thread.name().unwrap_or("without name");
@@ -43,8 +62,8 @@ pub fn install_log() {
     }));
 }
 
-fn standard_error() -> &'static LineWriter {
-    STANDARD_ERROR.get_or_init(|| {
+fn shared_writer() -> &'static LineWriter {
+    WRITER.get_or_init(|| {
         // A duplicated descriptor: a thread that blocks in `io::stderr()` holds its lock.
         match io::stderr().as_fd().try_clone_to_owned() {
             Ok(fd) => LineWriter::start(File::from(fd)),
@@ -57,6 +76,9 @@ enum Entry {
     Line(String),
     /// Dropped once all earlier lines are written.
     Flush(mpsc::Sender<()>),
+    /// `None`: to standard error.
+    Redirect(Option<LogFile>),
+    Reopen,
 }
 
 struct LineWriter {
@@ -87,10 +109,9 @@ impl LineWriter {
         }
     }
 
-    fn flush(&self) {
+    /// Waits up to 1 s for room in the queue, so cores must not call it.
+    fn push_command(&self, mut entry: Entry) {
         let deadline = Instant::now() + FLUSH_TIMEOUT;
-        let (done_tx, done_rx) = mpsc::channel();
-        let mut entry = Entry::Flush(done_tx);
         while let Err(TrySendError::Full(rejected)) = self.entries.try_send(entry) {
             if Instant::now() >= deadline {
                 return;
@@ -98,25 +119,40 @@ impl LineWriter {
             entry = rejected;
             thread::sleep(FULL_QUEUE_PAUSE);
         }
+    }
+
+    fn flush(&self) {
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        let (done_tx, done_rx) = mpsc::channel();
+        self.push_command(Entry::Flush(done_tx));
         let _ = done_rx.recv_timeout(deadline.saturating_duration_since(Instant::now()));
     }
 }
 
 fn write_lines(mut output: impl Write, queue: &Receiver<Entry>, dropped: &AtomicU64) {
+    let mut file: Option<LogFile> = None;
     for entry in queue {
-        let line = match entry {
-            Entry::Line(line) => line,
-            Entry::Flush(done) => {
-                drop(done);
-                continue;
+        match entry {
+            Entry::Line(line) => {
+                write_line(&mut output, file.as_mut(), &line);
+                let count = dropped.swap(0, Ordering::Relaxed);
+                if count > 0 {
+                    let notice = format!("coronetd: {count} lines dropped: the log was blocked");
+                    write_line(&mut output, file.as_mut(), &notice);
+                }
             }
-        };
-        // Fails while the reader is gone or the disk of the log is full; later lines may succeed.
-        let _ = output.write_all(format!("{line}\n").as_bytes());
-        let count = dropped.swap(0, Ordering::Relaxed);
-        if count > 0 {
-            let _ = writeln!(output, "coronetd: {count} lines dropped: standard error was blocked");
+            Entry::Flush(done) => drop(done),
+            Entry::Redirect(target) => file = target,
+            Entry::Reopen => file.iter_mut().for_each(LogFile::reopen),
         }
+    }
+}
+
+/// A line that the file does not take, as on a full disk, goes to `output`.
+fn write_line(output: &mut impl Write, file: Option<&mut LogFile>, line: &str) {
+    if file.is_none_or(|file| file.append_line(line).is_err()) {
+        // Fails while the reader is gone; later lines may succeed.
+        let _ = output.write_all(format!("{line}\n").as_bytes());
     }
 }
 

@@ -185,7 +185,7 @@ fn invalid_keyspace_settings_are_refused() {
 #[test]
 fn last_write_wins_returns_one_sibling() {
     let mut config = crate::support::config(1);
-    config.blind_writes = coronet_server::node::BlindWrites::Siblings;
+    config.live.blind_writes = coronet_server::node::BlindWrites::Siblings;
     let node = TestNode::with(config);
     let conn = node.client(0);
     create(&node, "latest", &[("conflicts", "lww")]);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use coronet_net::codec::Request;
 use coronet_net::{Op, Parsed, ReplyFrame, RequestHeader};
 use coronet_server::config::{Config, DataCores};
-use coronet_server::daemon::{environment, requirements};
+use coronet_server::daemon::{detect_resources, environment, requirements};
 use coronet_server::rt::preflight::{Finding, StartError, check_all};
 
 use super::exit::{CliError, Exit};
@@ -23,7 +23,8 @@ pub fn doctor(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     // The default is on the file system that `coronetd dev` would use.
     let temporary = tempfile::tempdir()
         .map_err(|e| CliError::local("cannot create a temporary directory", &e))?;
-    let config = build_config(args)?;
+    let mut config = build_config(args)?;
+    config.fit_to(&detect_resources()).map_err(CliError::usage)?;
     let data_dir = config.data_dir.clone().unwrap_or_else(|| temporary.path().to_owned());
     let mut findings = check_all(&requirements(&config, data_dir));
     accept_running_node(&mut findings, config.clients);

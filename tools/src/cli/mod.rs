@@ -9,6 +9,8 @@ mod checkpoint;
 pub mod client;
 pub mod cluster;
 mod cluster_change;
+mod config;
+mod debug;
 pub mod doctor;
 pub mod exit;
 mod health;
@@ -110,6 +112,10 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         Command::Checkpoint(args) => {
             checkpoint::run(&client::connect_pinned(addr).await?, args).await
         }
+        Command::Config(command) => {
+            config::run(&client::connect_pinned(addr).await?, command).await
+        }
+        Command::Debug(command) => debug::run(addr, command).await,
         Command::Repair(args) => repair::repair(&client::connect(addr).await?, args).await,
         Command::Route(args) => verbs::route(&client::connect(addr).await?, args).await,
         Command::Keyspace(command) => keyspace::run(&client::connect(addr).await?, command).await,

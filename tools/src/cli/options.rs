@@ -10,6 +10,8 @@ use coronet_net::Quorum;
 use super::admin::{AcceptLossArgs, ScrubArgs};
 use super::checkpoint::CheckpointArgs;
 use super::cluster_change::ClusterCommand;
+use super::config::ConfigCommand;
+use super::debug::DebugCommand;
 use super::exit;
 use super::key::KeyArg;
 use super::keyspace::KeyspaceCommand;
@@ -78,6 +80,12 @@ pub enum Command {
     /// Create, change, list and drop keyspaces.
     #[command(subcommand)]
     Keyspace(KeyspaceCommand),
+    /// Show and change the settings of a running node.
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Collect what a bug report needs.
+    #[command(subcommand)]
+    Debug(DebugCommand),
     /// Show statistics of a node: requests, latencies, I/O, levels and keyspaces.
     Stats(StatsArgs),
     /// Watch a node: load, latency, hot keys, slow requests, hints, repair and compaction debt.

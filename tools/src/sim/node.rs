@@ -12,8 +12,8 @@ use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::{DataDir, DataDirError, DataDirOptions, Identity};
 use coronet_server::node::{
-    BlindWrites, Cluster, ClusterConfig, ClusterError, Control, CoreId, Limits, NodeCore,
-    OpenError, Shard, ShardConfig, StoredCluster, read_stored_cluster,
+    BlindWrites, Cluster, ClusterConfig, ClusterError, Control, CoreId, Limits, LiveSettings,
+    NodeCore, OpenError, Shard, ShardConfig, StoredCluster, read_stored_cluster,
 };
 use coronet_sim::{Rng, SimEnv};
 use thiserror::Error;
@@ -71,12 +71,12 @@ impl SimNode {
         let network = NodeTransport::new(env.clone(), rng, options.cores, peers);
         network.set_node_id(data_dir.identity().node_id);
         let node = SimNode { network: Rc::clone(&network) };
-        let config = ShardConfig {
-            blind_writes: membership.blind_writes,
+        let mut config = ShardConfig {
             is_new_node: data_dir.is_new_node,
             limits: membership.limits(),
             ..build_shard_config(data_dir.identity(), &options, &membership.settings)
         };
+        config.live.blind_writes = membership.blind_writes;
         let map = PartitionMap::new(config.partitions, config.cores).map_err(OpenError::from)?;
         let address = membership.address.to_string();
         let settings = &membership.settings;
@@ -183,9 +183,12 @@ fn build_shard_config(
     ShardConfig {
         context_secret: settings.context_key(),
         replicas: settings.default_replicas(),
-        quorum_mode: settings.quorum_mode,
-        repair_rate: settings.repair_rate,
-        blind_writes: BlindWrites::Siblings,
+        live: LiveSettings {
+            quorum_mode: settings.quorum_mode,
+            repair_rate: settings.repair_rate,
+            blind_writes: BlindWrites::Siblings,
+            ..LiveSettings::default()
+        },
         engine: options.engine.clone(),
         ..ShardConfig::new(
             options.cores,

@@ -9,6 +9,7 @@ mod proxies;
 mod support;
 
 mod bench;
+mod operations;
 mod removal;
 mod verbs;
 

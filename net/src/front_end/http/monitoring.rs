@@ -60,7 +60,7 @@ pub(super) fn write_report(
             (200, TEXT_CONTENT_TYPE)
         }
         ReportKind::Liveness | ReportKind::Readiness => (503, TEXT_CONTENT_TYPE),
-        ReportKind::Status => (200, JSON),
+        ReportKind::Status | ReportKind::Settings => (200, JSON),
         ReportKind::Metrics => (200, PROMETHEUS_CONTENT_TYPE),
     };
     let mut response = ResponseWriter::start(out, status, content_type, options);

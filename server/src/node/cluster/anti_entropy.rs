@@ -99,6 +99,11 @@ impl AntiEntropy {
         }
     }
 
+    /// Anti-entropy that is off stays off.
+    pub(super) fn set_rate(&mut self, bytes_per_second: u64) {
+        self.throttle = self.throttle.map(|_| Throttle::new(bytes_per_second));
+    }
+
     pub(super) fn counters(&self) -> [(&'static str, u64); 11] {
         let counters = &self.counters;
         [

@@ -256,6 +256,10 @@ impl<E: NodeEnv> Cluster<E> {
         self.update(|state| state.on_response(state.config.me.id, rpc_id, response));
     }
 
+    pub(super) fn set_repair_rate(&self, bytes_per_second: u64) {
+        self.inner.state.borrow_mut().anti_entropy.set_rate(bytes_per_second);
+    }
+
     /// A data core will not respond: the request may or may not have been applied.
     pub fn on_response_lost(&self, rpc_id: u64) {
         self.update(|state| state.on_response_lost(rpc_id));

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_net::report::ReportKind;
+use coronet_net::report::{ReportKind, SettingStatus};
 use coronet_ring::CoreId;
 
 use super::{ClusterReport, CoreReport, Health, metrics, status};
+use crate::config::Config;
 use crate::node::{CoreMessage, NodeEnv, ReplyAddress};
 
 const COLLECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,6 +29,7 @@ impl Collector {
         &mut self,
         env: &impl NodeEnv,
         health: &mut Health,
+        settings: &Config,
         reply_to: ReplyAddress,
         kind: ReportKind,
     ) {
@@ -36,6 +38,9 @@ impl Collector {
             ReportKind::Readiness => {
                 health.record_probe(env.now());
                 send_text(env, &reply_to, health.readiness());
+            }
+            ReportKind::Settings => {
+                send_text(env, &reply_to, &SettingStatus::encode_list(&settings.list_settings()));
             }
             _ if self.waiting.len() >= MAX_WAITING_CLIENTS => {
                 let text =

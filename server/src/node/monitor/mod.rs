@@ -25,8 +25,6 @@ mod slow_log;
 mod status;
 mod tag;
 
-use std::time::Duration;
-
 pub(super) use collector::Collector;
 pub use health::CoreCondition;
 pub(super) use health::Health;
@@ -38,11 +36,9 @@ pub(super) use slow_log::SlowLog;
 pub use tag::RequestTag;
 pub(super) use tag::{AnsweredRequests, KeyStart, RequestResult};
 
-/// By default the node logs no slow requests and counts no hints.
+/// By default the node counts no hints.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MonitorConfig {
-    /// Requests that take at least this long are logged; zero: none.
-    pub slow_request: Duration,
     /// Count the stored hints in the background.
     pub counts_hints: bool,
 }

@@ -30,6 +30,10 @@ impl<E: NodeEnv> ShardInner<E> {
 
     async fn run_admin_task(&self, task: &AdminTask) -> AdminResult {
         match task {
+            AdminTask::ApplySettings(settings) => {
+                self.live.set(*settings);
+                Ok(Vec::new())
+            }
             AdminTask::SetScrubRate(rate) => {
                 // Rounded up, because a core with rate 0 would not scrub at all.
                 let core_rate = rate.div_ceil(u64::from(self.config.cores.max(1)));

@@ -29,10 +29,6 @@ pub struct Limits {
     pub frame_timeout: Duration,
     /// Idle connections are closed after this time; zero: never.
     pub idle_timeout: Duration,
-    /// Longest wait for the commit of a write without a deadline; then the client gets "in
-    /// doubt". The write stays in the WAL and may still be committed: a full disk, for example,
-    /// delays it until there is space.
-    pub commit_timeout: Duration,
 }
 
 impl Default for Limits {
@@ -46,7 +42,6 @@ impl Default for Limits {
             hello_timeout: Duration::from_secs(10),
             frame_timeout: Duration::from_secs(30),
             idle_timeout: Duration::ZERO,
-            commit_timeout: Duration::from_secs(30),
         }
     }
 }

@@ -65,8 +65,6 @@ use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Engine, Options, Result, SyncMode};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::coordinate::message::Durability;
-use coronet_ring::coordinate::quorum::QuorumMode;
 use coronet_ring::{
     Actor, CoreId, Dot, HybridClock, Incarnation, NodeId, PartitionId, PartitionMap,
     PartitionMapError,
@@ -76,7 +74,7 @@ use super::counters::{Counters, count};
 use super::map::{Map, new_map};
 use super::message::Operation;
 use super::replica_sets::ReplicaSets;
-use super::{ConnId, ControlMessage, CoreMessage, CoreStats, MonitorConfig, NodeEnv};
+use super::{ConnId, ControlMessage, CoreMessage, CoreStats, LiveSettings, MonitorConfig, NodeEnv};
 use commits::CommitQueue;
 use connection::Connection;
 use connections::Connections;
@@ -91,16 +89,6 @@ use multi::MultiGets;
 use recount::Recounts;
 use trace::Tracer;
 use write::CommitWaiter;
-
-/// The effect of a write without causal context on existing siblings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum BlindWrites {
-    /// The write replaces all siblings: the last write wins.
-    #[default]
-    Replace,
-    /// Adds a sibling.
-    Siblings,
-}
 
 /// Settings that all data cores of a node share.
 #[derive(Debug, Clone)]
@@ -118,15 +106,10 @@ pub struct ShardConfig {
     pub context_secret: u64,
     /// The client port, sent in the reply to HELLO.
     pub port: u16,
-    /// Default for writes that choose no durability.
-    pub durability: Durability,
-    pub blind_writes: BlindWrites,
     /// N of the default keyspace until a client defines it.
     pub replicas: u8,
-    /// Default for requests that choose no quorum mode.
-    pub quorum_mode: QuorumMode,
-    /// Bytes per second that all cores together may read to recount sums; 0 disables recounts.
-    pub repair_rate: u64,
+    /// The values of the live settings at the start.
+    pub live: LiveSettings,
     pub limits: Limits,
     pub monitor: MonitorConfig,
     pub engine: Options,
@@ -142,11 +125,8 @@ impl ShardConfig {
             is_new_node: true,
             context_secret: 0,
             port: coronet_net::DEFAULT_PORT,
-            durability: Durability::Durable,
-            blind_writes: BlindWrites::Replace,
             replicas: 1,
-            quorum_mode: QuorumMode::Sloppy,
-            repair_rate: 16 << 20,
+            live: LiveSettings::default(),
             limits: Limits::default(),
             monitor: MonitorConfig::default(),
             engine: Options::default(),
@@ -197,6 +177,7 @@ struct ShardInner<E: NodeEnv> {
     env: E,
     me: CoreId,
     config: ShardConfig,
+    live: Cell<LiveSettings>,
     engine: Engine<E>,
     engine_dir: PathBuf,
     /// The actor of the dots that this node issues.
@@ -256,6 +237,7 @@ impl<E: NodeEnv> Shard<E> {
         let limits = &config.limits;
         let inner = Rc::new(ShardInner {
             me: env.core(),
+            live: Cell::new(config.live),
             actor: Cell::new(config.incarnation.into()),
             partition_map,
             replica_sets: RefCell::new(ReplicaSets::new(config.node_id)),

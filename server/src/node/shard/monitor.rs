@@ -131,7 +131,7 @@ impl<E: NodeEnv> ShardInner<E> {
     /// Records result and latency of the replies that leave a connection at `now`.
     pub(super) fn record_answered(&self, conn: &mut Connection, now: Nanos) {
         let monitor = &mut *self.monitor.borrow_mut();
-        let slow_request = self.config.monitor.slow_request;
+        let slow_request = self.live.get().slow_request;
         for mut answered in conn.take_answered() {
             let Some(op) = TimedOp::of(answered.op) else { continue };
             if self.keyspaces.get(answered.tag.keyspace).is_none() {

@@ -91,7 +91,7 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> GetRequest {
         GetRequest {
             quorum: self.read_quorum(header, keyspace),
-            mode: header.consistency.mode.unwrap_or(self.config.quorum_mode),
+            mode: header.consistency.mode.unwrap_or(self.live.get().quorum_mode),
             monotonic: header.consistency.monotonic,
             deadline: deadline(header, arrived),
             hedge_at: micros(now.after(HEDGE_DELAY)),
@@ -108,8 +108,8 @@ impl<E: NodeEnv> ShardInner<E> {
         PutOptions {
             quorum: quorum_size(header.w, keyspace.quorums.map(|(_, w)| w), keyspace.n),
             min_racks: header.consistency.racks,
-            mode: header.consistency.mode.unwrap_or(self.config.quorum_mode),
-            durability: header.consistency.durability.unwrap_or(self.config.durability),
+            mode: header.consistency.mode.unwrap_or(self.live.get().quorum_mode),
+            durability: header.consistency.durability.unwrap_or(self.live.get().durability),
             deadline: deadline(header, arrived),
             apply_timeout: u64::try_from(APPLY_TIMEOUT.as_micros()).unwrap_or(u64::MAX),
         }

@@ -45,7 +45,7 @@ impl<E: NodeEnv> ShardInner<E> {
         partition: PartitionId,
     ) {
         let queued = self.recounts.borrow().len();
-        if queued >= MAX_QUEUED_PARTITIONS || self.config.repair_rate == 0 {
+        if queued >= MAX_QUEUED_PARTITIONS || self.live.get().repair_rate == 0 {
             return self.refuse(rpc_id, ReplicaError::Busy);
         }
         self.recounts.borrow_mut().insert((keyspace, partition));
@@ -57,7 +57,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     async fn run_recounts(&self) {
-        let core_rate = self.config.repair_rate.div_ceil(u64::from(self.config.cores.max(1)));
+        let core_rate = self.live.get().repair_rate.div_ceil(u64::from(self.config.cores.max(1)));
         let mut throttle = Throttle::new(core_rate);
         loop {
             let next = self.recounts.borrow().first().copied();

@@ -235,7 +235,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let sync_mode = sync_mode(options.durability);
         let commit =
             keyspace.tree.write(batch, sync_mode).map_err(|error| replica_error(&error))?;
-        let deadline = self.env.now().after(self.config.limits.commit_timeout);
+        let deadline = self.env.now().after(self.live.get().commit_timeout);
         let waiter = CommitWaiter::Replica(ReplicaWrite { rpc_id: options.rpc_id, hint });
         self.commit_queue(sync_mode).push(commit, deadline, waiter);
         Ok(())

@@ -22,12 +22,12 @@ use super::keyspaces::OpenKeyspace;
 use super::quorums::WritePath;
 use super::replica::ReplicaWrite;
 use super::reply::RequestError;
-use super::{BlindWrites, Scratch, ShardInner, anti_entropy};
-use crate::node::NodeEnv;
+use super::{Scratch, ShardInner, anti_entropy};
 use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::Operation;
 use crate::node::object_view::effective_conflicts;
+use crate::node::{BlindWrites, NodeEnv};
 
 /// What waits for a commit.
 #[derive(Debug)]
@@ -169,7 +169,8 @@ impl<E: NodeEnv> ShardInner<E> {
                     .map_err(|error| RequestError::new(ErrorCode::BadContext, error.to_string()))?,
             ),
         };
-        let blind_replace = context.is_none() && self.config.blind_writes == BlindWrites::Replace;
+        let blind_replace =
+            context.is_none() && self.live.get().blind_writes == BlindWrites::Replace;
         let conflicts = effective_conflicts(request.header, keyspace.conflicts);
         Ok(ParsedWrite {
             context,
@@ -292,7 +293,7 @@ impl<E: NodeEnv> ShardInner<E> {
         };
         let rpc_id = self.next_rpc_id.get();
         self.next_rpc_id.set(rpc_id + 1);
-        let deadline = self.env.now().after(self.config.limits.commit_timeout);
+        let deadline = self.env.now().after(self.live.get().commit_timeout);
         let waiter = CommitWaiter::Replica(ReplicaWrite { rpc_id, hint: None });
         self.commit_queue(sync_mode).push(commit, deadline, waiter);
         let applied = ReplicaResponse::Applied {
@@ -318,7 +319,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let sync_mode = sync_mode(write.options.durability);
         let commit = self.write_object(scratch, keyspace, applied, sync_mode)?;
         let ack = ClientAck { reply: reply.clone(), hlc: applied.hlc, encoded_context };
-        let timeout = || reply.to.arrived.after(self.config.limits.commit_timeout);
+        let timeout = || reply.to.arrived.after(self.live.get().commit_timeout);
         let deadline = reply.deadline.unwrap_or_else(timeout);
         self.commit_queue(sync_mode).push(commit, deadline, CommitWaiter::Client(ack));
         Ok(())

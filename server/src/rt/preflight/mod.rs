@@ -78,6 +78,11 @@ pub fn required_open_files(connections: u64, data_cores: usize) -> u64 {
     connections.saturating_add(FILES_PER_CORE.saturating_mul(data_cores as u64))
 }
 
+/// The hard limit of descriptors, to which a starting node raises its soft limit.
+pub fn open_files_limit() -> u64 {
+    resource_limit(libc::RLIMIT_NOFILE).1
+}
+
 /// One line of the report of `coronet doctor`.
 #[derive(Debug)]
 pub struct Finding {

@@ -124,7 +124,7 @@ fn stuck_core_fails_liveness_but_not_the_metrics() {
 #[test]
 fn only_slow_requests_are_in_the_slow_log() {
     let mut config = config(1);
-    config.monitor.slow_request = Duration::from_secs(5);
+    config.live.slow_request = Duration::from_secs(5);
     let node = TestNode::with(config);
     let conn = node.connect_as(0, HTTP);
     call(&conn, put("fast", "a", ""));

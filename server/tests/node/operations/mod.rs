@@ -25,10 +25,9 @@ fn written_context(reply: &Reply) -> Vec<u8> {
 }
 
 fn node_with_siblings() -> TestNode {
-    TestNode::with(coronet_server::node::ShardConfig {
-        blind_writes: BlindWrites::Siblings,
-        ..config(1)
-    })
+    let mut config = config(1);
+    config.live.blind_writes = BlindWrites::Siblings;
+    TestNode::with(config)
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn write_is_in_doubt_if_its_deadline_passes_before_the_sync() {
 #[test]
 fn write_without_deadline_is_in_doubt_after_the_commit_timeout() {
     let mut config = config(1);
-    config.limits.commit_timeout = Duration::from_micros(15);
+    config.live.commit_timeout = Duration::from_micros(15);
     let node = TestNode::with(config);
     let conn = node.client(0);
     conn.send(&conn.header(), &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
@@ -61,7 +61,7 @@ fn durable_write_is_acknowledged_after_the_sync() {
 #[test]
 fn writes_wait_for_a_disk_read_of_their_key_in_order() {
     let mut config = config(1);
-    config.blind_writes = BlindWrites::Siblings;
+    config.live.blind_writes = BlindWrites::Siblings;
     config.engine.cache_bytes = 4096;
     let node = TestNode::with(config);
     let conn = node.client(0);

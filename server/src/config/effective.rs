@@ -1,0 +1,112 @@
+//! The settings in effect: where each value comes from, and changes while the node runs.
+
+use coronet_net::report::SettingStatus;
+use coronet_ring::coordinate::message::Durability;
+use toml::Value;
+
+use super::names::find_setting;
+use super::setting::Setting;
+use super::settings::SETTINGS;
+use super::{Config, ConfigError};
+use crate::node::LiveSettings;
+
+const LIVE_SOURCE: &str = "coronet config set";
+
+/// A value that replaces the default of a setting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Override {
+    /// As written; secrets are hidden.
+    value: String,
+    source: String,
+}
+
+impl Config {
+    /// `source` names the file, variable or command in errors and reports.
+    pub(super) fn set(
+        &mut self,
+        name: &str,
+        value: &Value,
+        source: &str,
+    ) -> Result<(), ConfigError> {
+        let setting = find_setting(name, source)?;
+        (setting.set)(self, value).map_err(|expected| ConfigError::Invalid {
+            place: source.to_owned(),
+            name: name.to_owned(),
+            expected,
+            found: setting.format_value(value),
+        })?;
+        let value = setting.format_value(value);
+        self.overrides.insert(setting.name, Override { value, source: source.to_owned() });
+        Ok(())
+    }
+
+    /// Changes a live setting. After an error nothing has changed.
+    pub fn set_live(&mut self, name: &str, value: &str) -> Result<(), ConfigError> {
+        if !find_setting(name, LIVE_SOURCE)?.is_live {
+            return Err(ConfigError::NeedsRestart { change: format!("changing `{name}`") });
+        }
+        let mut changed = self.clone();
+        changed.set(name, &Value::from(value), LIVE_SOURCE)?;
+        // Without a rate, the sessions of a running round would never end.
+        if (changed.cluster.repair_rate == 0) != (self.cluster.repair_rate == 0) {
+            let change = "turning anti-entropy off or on".to_owned();
+            return Err(ConfigError::NeedsRestart { change });
+        }
+        *self = changed;
+        Ok(())
+    }
+
+    pub fn live_settings(&self) -> LiveSettings {
+        LiveSettings {
+            durability: match self.buffered_by_default {
+                true => Durability::Buffered,
+                false => Durability::Durable,
+            },
+            blind_writes: self.blind_writes,
+            quorum_mode: self.cluster.quorum_mode,
+            repair_rate: self.cluster.repair_rate,
+            commit_timeout: self.commit_timeout,
+            slow_request: self.slow_request,
+        }
+    }
+
+    /// All settings, in the order of the example file.
+    pub fn list_settings(&self) -> Vec<SettingStatus> {
+        SETTINGS.iter().map(|setting| self.describe_setting(setting)).collect()
+    }
+
+    fn describe_setting(&self, setting: &Setting) -> SettingStatus {
+        let given = self.overrides.get(setting.name);
+        let default = setting.has_default.then(|| setting.sample.to_owned());
+        SettingStatus {
+            name: setting.name.to_owned(),
+            value: given.map(|given| given.value.clone()).or(default),
+            source: given.map_or("default", |given| &given.source).to_owned(),
+            live: setting.is_live,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_the_live_settings_reach_the_cores() {
+        let values = ["7", "7 s", "strict", "buffered", "siblings"];
+        for setting in SETTINGS {
+            let has_effect = |value: &&str| {
+                let mut config = Config::default();
+                config.set(setting.name, &Value::from(*value), "test").is_ok()
+                    && config.live_settings() != Config::default().live_settings()
+            };
+            assert_eq!(values.iter().any(has_effect), setting.is_live, "{}", setting.name);
+        }
+    }
+
+    #[test]
+    fn invalid_secret_is_not_repeated() {
+        let error = Config::default().apply_file("a", "cluster.context_secret = 4711").unwrap_err();
+        assert!(!error.to_string().contains("4711"), "{error}");
+    }
+}

@@ -1,0 +1,72 @@
+//! The commented settings file that `coronetd example-config` prints.
+
+use toml::Value;
+
+use super::setting::Setting;
+use super::settings::SETTINGS;
+
+const MAX_LINE_CHARS: usize = 100;
+
+const HEADER: &str = "\
+# Settings of coronetd. To change one, remove the # in front of its name, check the file with
+# `coronetd check-config FILE` and restart the node. Values are defaults unless marked as examples.
+# Flags and environment variables (cluster.rack is CORONET_CLUSTER_RACK) override this file.
+";
+
+/// Has dotted names instead of tables, so that a line means the same wherever it is added.
+pub fn example_file() -> String {
+    let mut file = HEADER.to_owned();
+    for setting in SETTINGS {
+        let mut help = setting.help.to_owned();
+        if setting.is_live {
+            help.push_str(" `coronet config set` changes it without a restart.");
+        }
+        if !setting.has_default {
+            help.push_str(" Example:");
+        }
+        let value = parse_sample(setting);
+        file.push_str(&format!("\n{}#{} = {value}\n", wrap_comment(&help), setting.name));
+    }
+    file
+}
+
+/// Numbers, booleans and arrays need no quotes.
+fn parse_sample(setting: &Setting) -> Value {
+    setting.sample.parse().unwrap_or_else(|_| Value::from(setting.sample))
+}
+
+fn wrap_comment(text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < MAX_LINE_CHARS => line.extend([" ", word]),
+            _ => lines.push(format!("# {word}")),
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    fn load(text: &str) -> Config {
+        let mut config = Config::default();
+        config.apply_file("example", text).unwrap();
+        config.overrides.clear();
+        config
+    }
+
+    #[test]
+    fn each_line_is_valid_and_defaults_are_those_of_the_code() {
+        let file = example_file();
+        assert_eq!(load(&file), Config::default());
+        for setting in SETTINGS {
+            let name = setting.name;
+            assert!(setting.help.ends_with('.'), "{name} needs a sentence of help");
+            let config = load(&file.replace(&format!("\n#{name} ="), &format!("\n{name} =")));
+            assert_eq!(config == Config::default(), setting.has_default, "{name}");
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Finds settings by their names in files and in the environment.
+
+use toml::Value;
+
+use super::setting::Setting;
+use super::settings::SETTINGS;
+use super::{ConfigError, ENV_PREFIX};
+
+/// Edits between a misspelled variable and the one that is suggested for it.
+const MAX_TYPOS: usize = 3;
+
+/// `source` names the file, variable or command in the error.
+pub(super) fn find_setting(name: &str, source: &str) -> Result<&'static Setting, ConfigError> {
+    SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| ConfigError::Unknown {
+        place: source.to_owned(),
+        name: name.to_owned(),
+        closest: find_closest_name(name, SETTINGS.iter().map(|setting| setting.name.to_owned())),
+    })
+}
+
+/// All values of a file under their full names.
+pub(super) fn flatten(table: &toml::Table) -> Vec<(String, &Value)> {
+    let mut found = Vec::new();
+    let mut open: Vec<(String, &toml::Table)> = vec![(String::new(), table)];
+    while let Some((prefix, table)) = open.pop() {
+        for (key, value) in table {
+            let name = format!("{prefix}{key}");
+            match value {
+                Value::Table(inner) => open.push((format!("{name}."), inner)),
+                _ => found.push((name, value)),
+            }
+        }
+    }
+    found.sort_by(|a, b| a.0.cmp(&b.0));
+    found
+}
+
+fn variable_name(name: &str) -> String {
+    format!("{ENV_PREFIX}{}", name.replace('.', "_").to_uppercase())
+}
+
+/// The setting that belongs to an environment variable.
+pub(super) fn setting_of_variable(variable: &str) -> Option<&'static str> {
+    let found = SETTINGS.iter().find(|setting| variable_name(setting.name) == variable);
+    found.map(|setting| setting.name)
+}
+
+/// The variable that was probably meant.
+pub(super) fn similar_variable(variable: &str) -> Option<String> {
+    let closest =
+        find_closest_name(variable, SETTINGS.iter().map(|setting| variable_name(setting.name)));
+    (edit_distance(variable, &closest) <= MAX_TYPOS).then_some(closest)
+}
+
+fn find_closest_name(name: &str, candidates: impl Iterator<Item = String>) -> String {
+    candidates.min_by_key(|known| edit_distance(name, known)).unwrap_or_default()
+}
+
+/// Levenshtein distance in bytes. Only the first 64 bytes of `a` count, which bounds the cost of a
+/// hostile file.
+fn edit_distance(a: &str, b: &str) -> usize {
+    let a = a.as_bytes().get(..64).unwrap_or(a.as_bytes());
+    let mut row: Vec<usize> = (0..=b.len()).collect();
+    for (i, x) in a.iter().enumerate() {
+        let mut diagonal = row[0];
+        row[0] = i + 1;
+        for (j, y) in b.bytes().enumerate() {
+            let replaced = diagonal + usize::from(*x != y);
+            diagonal = row[j + 1];
+            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
+        }
+    }
+    row[b.len()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn distance_counts_edits() {
+        assert_eq!(edit_distance("cache", "cache"), 0);
+        assert_eq!(edit_distance("cahce", "cache"), 2);
+        assert_eq!(edit_distance("", "abc"), 3);
+    }
+
+    #[test]
+    fn variable_names_are_unique() {
+        let mut names: Vec<_> =
+            SETTINGS.iter().map(|setting| variable_name(setting.name)).collect();
+        names.sort();
+        let all = names.len();
+        names.dedup();
+        assert_eq!(names.len(), all);
+    }
+}

@@ -1,0 +1,133 @@
+//! Fits defaults to the CPU time, memory and descriptors that the process may use.
+
+use toml::Value;
+
+use super::{Config, ConfigError, ControlCore, DataCores};
+
+const MIB: u64 = 1 << 20;
+/// The block cache gets 1/8 of the memory.
+const CACHE_DIVISOR: u64 = 8;
+const MAX_DEFAULT_CACHE_MIB: u64 = 64 << 10;
+/// Memtables get at most 1/4 of the memory.
+const MEMTABLE_DIVISOR: u64 = 4;
+/// Two immutable memtables, and an active one that may grow to twice its size.
+const MEMTABLES_PER_CORE: u64 = 4;
+/// With room for fewer connections, the start fails and names the limit to raise.
+const MIN_DEFAULT_CONNECTIONS: u64 = 1000;
+
+/// What the machine, or the container on it, grants this process.
+#[derive(Debug, Clone)]
+pub struct Resources {
+    pub cpus: Vec<usize>,
+    /// Whole CPUs that the cgroup's quota can keep busy; without a quota, all of `cpus`.
+    pub cpu_quota: usize,
+    pub memory_bytes: u64,
+    /// Hard limit of descriptors.
+    pub open_files: u64,
+    /// Descriptors that the engine of a data core needs.
+    pub files_per_core: u64,
+}
+
+impl Config {
+    /// Changes only settings that the operator has left at their defaults.
+    pub fn fit_to(&mut self, resources: &Resources) -> Result<(), ConfigError> {
+        if self.data_cores == DataCores::All && resources.cpu_quota < resources.cpus.len() {
+            let control_cores = usize::from(self.control_core != ControlCore::Shared);
+            let granted = resources.cpu_quota.saturating_sub(control_cores) as u64;
+            let cores = granted.clamp(1, self.count_data_cores(resources));
+            self.set_default("cores.data", cores.to_string(), "CPU quota")?;
+        }
+        let cores = self.count_data_cores(resources);
+        let memory_mib = resources.memory_bytes / MIB;
+        let cache_mib = (memory_mib / CACHE_DIVISOR).clamp(1, MAX_DEFAULT_CACHE_MIB);
+        self.set_default("memory.block_cache", format!("{cache_mib} MiB"), "available memory")?;
+        let memtable_mib = (memory_mib / MEMTABLE_DIVISOR / MEMTABLES_PER_CORE / cores).max(1);
+        if memtable_mib * MIB < self.memtable_bytes {
+            self.set_default("memory.memtable", format!("{memtable_mib} MiB"), "available memory")?;
+        }
+        let connections = resources.open_files.saturating_sub(cores * resources.files_per_core);
+        if (MIN_DEFAULT_CONNECTIONS..self.max_connections).contains(&connections) {
+            self.set_default("limits.connections", connections.to_string(), "limit of open files")?;
+        }
+        Ok(())
+    }
+
+    /// Warning for the operator if cache and memtables alone can exhaust the memory.
+    pub fn find_memory_shortfall(&self, resources: &Resources) -> Option<String> {
+        let memtables = self.count_data_cores(resources) * MEMTABLES_PER_CORE * self.memtable_bytes;
+        let needed_mib = (self.block_cache_bytes.unwrap_or(0) + memtables) / MIB;
+        let memory_mib = resources.memory_bytes / MIB;
+        (needed_mib > memory_mib).then(|| {
+            format!(
+                "block cache and memtables may take {needed_mib} MiB, but the process may use \
+                 {memory_mib} MiB; the kernel may kill it under load; lower memory.block_cache or \
+                 memory.memtable"
+            )
+        })
+    }
+
+    fn count_data_cores(&self, resources: &Resources) -> u64 {
+        self.data_cores.choose(&resources.cpus, self.control_core).len().max(1) as u64
+    }
+
+    fn set_default(&mut self, name: &str, value: String, source: &str) -> Result<(), ConfigError> {
+        if self.overrides.contains_key(name) {
+            return Ok(());
+        }
+        self.set(name, &Value::String(value), source)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn container() -> Resources {
+        Resources {
+            cpus: (0..64).collect(),
+            cpu_quota: 4,
+            memory_bytes: 1024 * MIB,
+            open_files: 8000,
+            files_per_core: 1000,
+        }
+    }
+
+    fn fit(file: &str, resources: &Resources) -> Config {
+        let mut config = Config::default();
+        config.apply_file("test.toml", file).unwrap();
+        config.fit_to(resources).unwrap();
+        config
+    }
+
+    #[test]
+    fn defaults_shrink_in_a_small_container_on_a_large_host() {
+        let config = fit("", &container());
+        assert_eq!(config.data_cores, DataCores::Count(4));
+        assert_eq!(config.block_cache_bytes, Some(128 * MIB));
+        assert_eq!(config.memtable_bytes, 16 * MIB);
+        assert_eq!(config.max_connections, 4000);
+        assert_eq!(config.find_memory_shortfall(&container()), None);
+        assert_eq!(fit("cores.control = 9", &container()).data_cores, DataCores::Count(3));
+    }
+
+    #[test]
+    fn only_the_cache_grows_on_a_large_machine() {
+        let machine = Resources {
+            cpu_quota: 64,
+            memory_bytes: u64::MAX,
+            open_files: u64::MAX,
+            ..container()
+        };
+        let config = fit("", &machine);
+        assert_eq!(config.block_cache_bytes, Some(64 << 30));
+        assert_eq!(config.overrides.len(), 1);
+    }
+
+    #[test]
+    fn given_values_stay_and_excess_is_reported() {
+        let config = fit("cores.data = 'all'\nmemory.memtable = '64 MiB'", &container());
+        assert_eq!(config.data_cores, DataCores::All);
+        let warning = config.find_memory_shortfall(&container()).unwrap();
+        assert!(warning.contains("16512 MiB"), "{warning}");
+    }
+}

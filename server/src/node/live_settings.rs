@@ -1,0 +1,47 @@
+//! The settings that can change while a node runs.
+
+use std::time::Duration;
+
+use coronet_ring::coordinate::message::Durability;
+use coronet_ring::coordinate::quorum::QuorumMode;
+
+/// The effect of a write without causal context on existing siblings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum BlindWrites {
+    /// The write replaces all siblings: the last write wins.
+    #[default]
+    Replace,
+    /// Adds a sibling.
+    Siblings,
+}
+
+/// Each data core has a copy, which the control core replaces for `coronet config set`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LiveSettings {
+    /// Durability of writes that do not choose one.
+    pub durability: Durability,
+    pub blind_writes: BlindWrites,
+    /// Quorum mode of requests that do not choose one.
+    pub quorum_mode: QuorumMode,
+    /// Bytes per second that all cores together may read to count sums again; 0: they count none.
+    pub repair_rate: u64,
+    /// Longest wait for the commit of a write without a deadline; then the client gets "in
+    /// doubt". The write stays in the WAL and may still be committed: a full disk, for example,
+    /// delays it until there is space.
+    pub commit_timeout: Duration,
+    /// Requests that take at least this long are logged; zero: none.
+    pub slow_request: Duration,
+}
+
+impl Default for LiveSettings {
+    fn default() -> Self {
+        LiveSettings {
+            durability: Durability::Durable,
+            blind_writes: BlindWrites::Replace,
+            quorum_mode: QuorumMode::Sloppy,
+            repair_rate: 16 << 20,
+            commit_timeout: Duration::from_secs(30),
+            slow_request: Duration::ZERO,
+        }
+    }
+}

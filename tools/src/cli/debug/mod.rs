@@ -1,0 +1,98 @@
+//! `coronet debug bundle`: one archive with what a maintainer needs for a bug report.
+//!
+//! `nodes` asks every member of the cluster for its reports, `host` reads facts and the log of the
+//! machine on which the command runs. A bundle is needed when something is broken, so a part that
+//! fails is noted in `errors.txt` and the others are still collected.
+//!
+//! Invariant: a bundle has no values, secrets or keys; a key may be a session token. Nothing here
+//! reads the data directory, the settings file or the environment, and nodes hide their secrets
+//! themselves. Addresses and the names of keyspaces and users remain.
+
+mod host;
+mod nodes;
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use clap::{Args, Subcommand};
+
+use super::exit::{CliError, Exit};
+use super::print;
+
+const OWNER_ONLY_MODE: u32 = 0o600;
+
+#[derive(Debug, Subcommand)]
+pub enum DebugCommand {
+    /// Write the settings, status and counters of all nodes, and facts and log of this machine, to
+    /// a tar archive. It has no keys, values or secrets.
+    Bundle(BundleArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct BundleArgs {
+    /// Archive to create; it must not exist.
+    #[arg(long, value_name = "FILE", default_value = "coronet-bundle.tar")]
+    out: PathBuf,
+    /// Take the log from this file instead of the journal of the unit `coronet`.
+    #[arg(long, value_name = "FILE")]
+    log: Option<PathBuf>,
+}
+
+#[derive(Default)]
+struct Bundle {
+    /// Path and text.
+    files: Vec<(String, String)>,
+    /// One line per missing part.
+    errors: String,
+}
+
+impl Bundle {
+    fn add_file(&mut self, path: &str, text: Result<String, impl Display>) {
+        match text {
+            Ok(text) => self.files.push((path.to_owned(), text)),
+            Err(error) => self.add_error(path, error),
+        }
+    }
+
+    fn add_error(&mut self, part: &str, error: impl Display) {
+        let line = format!("left out {part}: {error}\n");
+        eprint!("{line}");
+        self.errors.push_str(&line);
+    }
+
+    fn write_archive(mut self, file: File) -> io::Result<()> {
+        self.files.push(("errors.txt".to_owned(), self.errors));
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut archive = tar::Builder::new(file);
+        for (path, text) in &self.files {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(text.len() as u64);
+            header.set_mode(OWNER_ONLY_MODE);
+            header.set_mtime(now.as_secs());
+            let path = Path::new("coronet-bundle").join(path);
+            archive.append_data(&mut header, path, text.as_bytes())?;
+        }
+        archive.finish()
+    }
+}
+
+pub async fn run(addr: &str, command: &DebugCommand) -> Result<Exit, CliError> {
+    let DebugCommand::Bundle(args) = command;
+    let mut bundle = Bundle::default();
+    nodes::collect_cluster(&mut bundle, addr).await;
+    host::collect_host(&mut bundle, args.log.as_deref());
+    let out = args.out.display();
+    let file = File::options().write(true).create_new(true).mode(OWNER_ONLY_MODE).open(&args.out);
+    file.and_then(|file| bundle.write_archive(file)).map_err(|error| {
+        CliError::new(
+            Exit::Data,
+            format!("cannot write {out}: {error}; name a new file with --out"),
+        )
+    })?;
+    print(format!("wrote {out}; read it before you share it: tar -xOf {out}\n").as_bytes())?;
+    Ok(Exit::Ok)
+}
