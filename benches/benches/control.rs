@@ -109,6 +109,7 @@ impl World {
                 weight: 1,
                 cores: 1,
                 topology: 0,
+                cleaned: 0,
             };
             let config = ClusterConfig {
                 bootstrap: bootstrap.clone(),

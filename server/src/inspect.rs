@@ -188,6 +188,7 @@ mod tests {
             weight: 1,
             cores: 2,
             topology: 0,
+            cleaned: 0,
         };
         let addresses = [me.peer_address.clone()].into();
         let bootstrap = BootstrapConfig {

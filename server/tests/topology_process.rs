@@ -12,7 +12,7 @@ use coronet_net::client::{self, RequestOptions};
 use coronet_net::{Quorum, QuorumMode};
 use coronet_ring::gossip::snapshot;
 use coronet_ring::topology::Command;
-use coronet_ring::{Epoch, NodeId, PlacedNode, Topology};
+use coronet_ring::{Epoch, NodeId, PartitionMap, PlacedNode, Topology};
 use process::{Node, command, create_dir, free_port};
 use tempfile::TempDir;
 
@@ -197,4 +197,31 @@ fn node_leaves_a_cluster_of_four_under_load() {
     left.signal("-TERM");
     nodes.check_keys(&written);
     assert!(nodes.view().0.is_removed(leaving));
+}
+
+#[test]
+fn old_replicas_delete_exactly_the_copies_that_a_fourth_node_takes() {
+    let mut nodes = Nodes::bootstrap();
+    (0..2).for_each(|_| nodes.join());
+    nodes.rebalance(3, None);
+    let client = connect_pinned(&nodes.running[0]);
+    let all = RequestOptions::new().quorum_mode(QuorumMode::Strict).w(Quorum::ALL);
+    for n in 0..40_u32 {
+        wait_until("all replicas store a key", || {
+            client.put_with(&key(0, n), &n.to_le_bytes(), &all).is_ok()
+        });
+    }
+    nodes.join();
+    nodes.rebalance(4, None);
+    let fourth = connect_pinned(&nodes.running[3]).layout().node_id();
+    let topology = nodes.view().0;
+    let map = PartitionMap::new(64, 1).unwrap();
+    let has_moved = |n: &u32| topology.needs_copy(fourth, map.partition_of(&key(0, *n)), 3);
+    let moved = (0..40).filter(has_moved).count() as u64;
+    wait_until("the leftovers are deleted", || {
+        let deleted =
+            |node| connect_pinned(node).stats().unwrap().get("node.leftovers_deleted").unwrap();
+        nodes.running[..3].iter().map(deleted).sum::<u64>() == moved
+    });
+    nodes.check_keys(&[40]);
 }

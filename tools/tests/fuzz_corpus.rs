@@ -102,6 +102,7 @@ fn cluster_view() -> Vec<u8> {
         weight: 1,
         cores: 1,
         topology: 0,
+        cleaned: 0,
     };
     let addresses = [me.peer_address.clone()].into();
     let mut gossip = Gossip::new(

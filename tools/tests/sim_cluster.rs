@@ -11,7 +11,7 @@ use std::time::Duration;
 use coronet_probe::{AVAILABLE, Bug, Mark};
 use coronet_sim::for_each_seed;
 use coronet_tools::sim::checkers::staleness::Staleness;
-use coronet_tools::sim::cluster::fault::{ALL, Fault};
+use coronet_tools::sim::cluster::fault::{ALL, Fault, MEMBERSHIP};
 use coronet_tools::sim::cluster::operations::{Operation, StepSelection};
 use coronet_tools::sim::cluster::{Options, Report, recovery_time, run};
 
@@ -129,6 +129,15 @@ fn cluster_survives_each_fault_alone() {
     for (number, fault) in (0..).zip(ALL) {
         assert_survives(fault, [100 + number, 200 + number]);
     }
+}
+
+#[test]
+fn nodes_join_leave_and_are_removed_amid_crashes() {
+    let faults = Some([&MEMBERSHIP[..], &[Fault::Rebalance, Fault::Power]].concat());
+    let options = Options { nodes: Some(4), faults, millis: Some(12_000), ..Options::default() };
+    for_each_seed(0..8, |seed| {
+        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+    });
 }
 
 /// Regression, seed 106: a frame with a corrupt length stalled its link for minutes.

@@ -17,7 +17,7 @@
 //! * Delta: members, heartbeats (id 16, version), keyspaces, topology (length 4, bytes; length 0
 //!   for none), 1 and a digest, or 0.
 //! * Member: id 16, version, incarnation 8, status 1, client address, peer address, rack, weight 4,
-//!   cores 2, topology version 8.
+//!   cores 2, topology version 8, cleaned stage 8.
 //! * Keyspace: name, version 8, author 16, dropped 1, N 1, R 1, W 1, conflicts 1 (0 siblings, 1
 //!   last write wins), options (name, value).
 //!
@@ -205,6 +205,7 @@ fn write_member(member: &Member, into: &mut Vec<u8>) {
     into.extend_from_slice(&member.weight.to_le_bytes());
     into.extend_from_slice(&member.cores.to_le_bytes());
     into.extend_from_slice(&member.topology.to_le_bytes());
+    into.extend_from_slice(&member.cleaned.to_le_bytes());
 }
 
 fn read_member(reader: &mut Reader<'_>) -> Option<Member> {
@@ -220,6 +221,7 @@ fn read_member(reader: &mut Reader<'_>) -> Option<Member> {
         weight: reader.u32()?,
         cores: reader.u16()?,
         topology: reader.u64()?,
+        cleaned: reader.u64()?,
     })
 }
 

@@ -1,6 +1,7 @@
 //! A member's entry: what a node publishes about itself.
 
 use crate::ids::{Incarnation, NodeId};
+use crate::topology::Topology;
 
 pub const MAX_ADDRESS_BYTES: usize = 255;
 
@@ -64,4 +65,14 @@ pub struct Member {
     pub cores: u16,
     /// Version of the topology by which the node coordinates requests; 0 before it knows one.
     pub topology: u64,
+    /// The latest stage of the topology, by the version that began it, for which the node has
+    /// deleted its leftovers or, if it leaves, delivered its hints.
+    pub cleaned: u64,
+}
+
+impl Member {
+    /// Whether the node has yet to finish its cleanup for the present stage.
+    pub fn is_in_cleanup(&self, topology: &Topology) -> bool {
+        self.cleaned < topology.placed_since() && topology.needs_cleanup(self.id)
+    }
 }

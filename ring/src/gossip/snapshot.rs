@@ -44,14 +44,17 @@ impl Gossip {
         into.extend_from_slice(&check.to_le_bytes());
     }
 
-    /// Restarts a node from its snapshot. `me` replaces the node's own stored entry.
+    /// Restarts a node from its snapshot. `me` replaces the node's own stored entry, except
+    /// for [`Member::cleaned`].
     pub fn restore(
         me: Member,
         bootstrap: BootstrapConfig,
         stored: &[u8],
     ) -> Result<Gossip, SnapshotError> {
         let Snapshot { cluster, from, delta } = decode(stored)?;
-        let mut gossip = Gossip::without_topology(me, bootstrap);
+        let stored_me = delta.members.iter().find(|member| member.id == me.id);
+        let cleaned = stored_me.map_or(0, |member| member.cleaned);
+        let mut gossip = Gossip::without_topology(Member { cleaned, ..me }, bootstrap);
         if cluster != gossip.cluster {
             return Err(SnapshotError::OtherCluster);
         }

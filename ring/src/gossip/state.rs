@@ -222,6 +222,12 @@ impl Gossip {
         self.update_self(|me| me.topology = version);
     }
 
+    /// The members that have not finished their cleanup for the present stage of the topology.
+    pub fn members_in_cleanup(&self) -> impl Iterator<Item = &Member> {
+        self.members()
+            .filter(|member| self.topology().is_some_and(|known| member.is_in_cleanup(known)))
+    }
+
     pub(super) fn is_removed(&self, node: NodeId) -> bool {
         self.topology.as_ref().is_some_and(|topology| topology.is_removed(node))
     }

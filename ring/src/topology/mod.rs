@@ -11,9 +11,10 @@
 //! | stage | reads | writes are acknowledged by W of | ends when |
 //! |---|---|---|---|
 //! | filling | old replicas | the old and the new replicas | each new replica has fetched its data |
-//! | settling | new replicas | the old and the new replicas | every reachable node knows that the new ones serve reads |
+//! | settling | new replicas | the old and the new replicas | every reachable node knows that the new ones serve reads, and leaving nodes have delivered their hints |
 //!
-//! A node does not yet delete the data of partitions that it gave up.
+//! A node deletes its copies that the cluster does not [need](Topology::needs_copy) before it fetches
+//! any data, and again after the change.
 //!
 //! Invariants: a removed id never returns; an epoch is used for one placement table only; the first
 //! version is a function of the bootstrap settings, so all initial nodes begin with the same one.

@@ -47,6 +47,7 @@ fn member(n: usize) -> Member {
         weight: 1,
         cores: 4,
         topology: 0,
+        cleaned: 0,
     }
 }
 

@@ -192,6 +192,7 @@ fn cluster_config(
         weight: 1,
         cores: identity.cores,
         topology: 0,
+        cleaned: 0,
     };
     Ok(ClusterConfig {
         bootstrap: match settings.join {

@@ -66,6 +66,8 @@ counters! {
     sums_corrected,
     /// Partitions that have lost data and are not rebuilt yet; current.
     incomplete_partitions,
+    /// Objects deleted because this node does not serve their partition.
+    leftovers_deleted,
     /// Retries recognized by their token.
     retries_deduplicated,
     /// Requests sent on to the core that owns the key.

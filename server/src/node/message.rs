@@ -102,6 +102,11 @@ pub enum CoreMessage {
     RenewIncarnation,
     /// The partition has everything that its other replicas have.
     Rebuilt(Loss),
+    /// Delete the leftovers of the stage that began with this version of the topology; in the settling
+    /// stage, wait until no hints are left. Answered with [`ControlMessage::CleanedUp`].
+    CleanUp {
+        stage: u64,
+    },
     /// Create the keyspace, or change it to this definition.
     DefineKeyspace(Box<KeyspaceDefinition>),
     /// What the coordinator of an explained request has done.
@@ -139,6 +144,10 @@ pub enum ControlMessage {
     DeliverHint(HintDelivery),
     /// All incomplete partitions of a data core.
     Rebuild(Vec<Loss>),
+    CleanedUp {
+        core: CoreId,
+        stage: u64,
+    },
     /// A client creates, alters or lists keyspaces.
     Keyspace {
         reply_to: ReplyAddress,

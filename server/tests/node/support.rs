@@ -78,6 +78,7 @@ fn cluster_config(config: &ShardConfig, stored: StoredCluster) -> ClusterConfig 
         weight: 1,
         cores: config.cores,
         topology: 0,
+        cleaned: 0,
     };
     ClusterConfig {
         bootstrap: BootstrapConfig::standalone(config.partitions),

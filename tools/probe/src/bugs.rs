@@ -75,6 +75,10 @@ crate::named_enum! {
         EmptyReplicaAnswers = "empty-replica-answers",
         /// A partition counts as rebuilt without a copy from the other replicas.
         RebuildCopiesNothing = "rebuild-copies-nothing",
+        /// A node that joins serves its partitions without a copy from the old replicas.
+        TransferCopiesNothing = "transfer-copies-nothing",
+        /// A node does not delete the partitions that it gave up.
+        LeftoversKept = "leftovers-kept",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.

@@ -59,6 +59,8 @@ crate::named_enum! {
         DamageDropped = "damage-dropped",
         /// A partition that had lost data serves reads again.
         PartitionRebuilt = "partition-rebuilt",
+        /// A node deletes an object of a partition that it does not serve.
+        LeftoverDeleted = "leftover-deleted",
         /// The WAL ends with an incomplete batch.
         TornTail = "torn-tail",
         /// The WAL continues in a new segment.

@@ -342,6 +342,7 @@ mod tests {
             weight: 1,
             cores: 1,
             topology: 1,
+            cleaned: 0,
         }
     }
 

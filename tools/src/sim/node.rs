@@ -51,6 +51,8 @@ pub struct Membership {
     pub settings: ClusterSettings,
     /// Address at which the other nodes reach this one.
     pub address: SocketAddr,
+    /// The view with which the node begins, unless it is an initial node.
+    pub joined_view: Option<Vec<u8>>,
     pub blind_writes: BlindWrites,
     /// Longest value that a client may write.
     pub max_value_bytes: usize,
@@ -66,7 +68,8 @@ impl SimNode {
         membership: &Membership,
     ) -> Result<Self, StartError> {
         let data_dir = DataDir::open(&env, dir, &options).await?;
-        let view = read_stored_cluster(&env, dir).await.map_err(StartError::View)?;
+        let mut view = read_stored_cluster(&env, dir).await.map_err(StartError::View)?;
+        view.view = view.view.or_else(|| membership.joined_view.clone());
         let peers = Some((Rc::clone(&membership.peer_network), membership.host));
         let network = NodeTransport::new(env.clone(), rng, options.cores, peers);
         network.set_node_id(data_dir.identity().node_id);
@@ -80,8 +83,11 @@ impl SimNode {
         let map = PartitionMap::new(config.partitions, config.cores).map_err(OpenError::from)?;
         let address = membership.address.to_string();
         let settings = &membership.settings;
-        let cluster =
+        let mut cluster =
             build_cluster_config(settings, &address, data_dir.identity(), dir, view, &env);
+        if membership.joined_view.is_some() {
+            cluster.bootstrap.joined = Some(cluster.bootstrap.fingerprint());
+        }
         let control_env = SimNodeEnv::new(env.clone(), CoreId(options.cores), Rc::clone(&network));
         let cluster = Cluster::new(control_env.clone(), cluster, map)?;
         let control = Control::new(control_env, options.cores, cluster);
@@ -226,6 +232,7 @@ fn build_cluster_config(
         weight: 1,
         cores: identity.cores,
         topology: 0,
+        cleaned: 0,
     };
     ClusterConfig {
         bootstrap: settings.bootstrap_config(identity.partitions),

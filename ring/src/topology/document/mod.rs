@@ -1,5 +1,6 @@
 //! The topology document: the placement table and the change that is under way.
 
+mod roles;
 #[cfg(test)]
 mod tests;
 
@@ -249,7 +250,7 @@ impl Topology {
         if let Some(node) = target.nodes().iter().find(|node| self.removed.contains(&node.id)) {
             return Err(CommandError::Removed(node.id));
         }
-        if self.removed.len() + self.table.nodes().len() > MAX_NODES * 4 {
+        if self.removed.len() + self.table.nodes().len() + lost.len() > MAX_NODES * 4 {
             return Err(CommandError::TooManyRemoved);
         }
         if lost.iter().any(|node| target.node(*node).is_some()) {
@@ -298,12 +299,12 @@ impl Topology {
 
     fn finish_change(&mut self, epoch: Epoch) -> Result<(), CommandError> {
         match &self.change {
-            Some(Change { stage: Stage::Settling, other: previous, .. })
+            Some(Change { stage: Stage::Settling, other: previous, lost })
                 if self.table.epoch() == epoch =>
             {
                 let nodes = previous.nodes().iter().map(|node| node.id);
                 let gone = nodes.filter(|id| self.table.node(*id).is_none());
-                self.removed.extend(gone);
+                self.removed.extend(gone.chain(lost.iter().copied()));
                 self.change = None;
                 self.begin_stage();
                 Ok(())

@@ -85,3 +85,28 @@ fn encoded_topologies_and_commands_round_trip() {
     }
     assert!(topology.is_removed(NodeId(1)) && topology.change().is_none());
 }
+
+#[test]
+fn copy_is_needed_from_its_transfer_until_its_successor_alone_serves() {
+    let needed = |topology: &Topology| {
+        [1, 2].map(|node| topology.needs_copy(NodeId(node), PartitionId(0), 1))
+    };
+    let first = Topology::first(table(1, &[1]));
+    let filling = first.apply(&begin(&first, &[2])).unwrap();
+    assert_eq!(needed(&filling), [true, false]);
+    let partitions = BTreeSet::from([PartitionId(0)]);
+    let filled = Command::Filled { epoch: Epoch(2), node: NodeId(2), partitions };
+    let half = filling.apply(&filled).unwrap();
+    assert_eq!(needed(&half), [true, true]);
+    assert_eq!(needed(&half.apply(&Command::Cancel { epoch: Epoch(2) }).unwrap()), [true, false]);
+    let settling = half.apply(&fill(&half, 2)).unwrap();
+    assert_eq!(needed(&settling), [true, true]);
+    for stage in [&half, &settling] {
+        assert_eq!(stage.changing_since(), Some(filling.version()));
+        assert_eq!(stage.successor(NodeId(1), PartitionId(0), 1), Some(NodeId(2)));
+        assert_eq!(stage.successor(NodeId(2), PartitionId(0), 1), None);
+        assert!(stage.is_leaving(NodeId(1)));
+    }
+    let last = settling.apply(&Command::Finish { epoch: Epoch(2) }).unwrap();
+    assert_eq!(needed(&last), [false, true]);
+}

@@ -64,6 +64,7 @@ impl<E: NodeEnv> ClusterState<E> {
                     // If this fails, the next read repairs the replica.
                     let _ = self.send_request(to, request, RpcPurpose::FireAndForget);
                 }
+                Effect::Hint { target, .. } if self.members.is_replaced(target) => {}
                 Effect::Hint { target, object } => {
                     let Some(info) = self.requests.get(id) else { continue };
                     // If this node itself has missed the object, it needs no hint to merge it.

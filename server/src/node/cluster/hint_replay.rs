@@ -1,7 +1,7 @@
 //! Starts hinted handoff on the data cores once the targets, or other replicas, are reachable.
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::CoreId;
+use coronet_ring::{CoreId, Topology};
 
 use super::ClusterState;
 use crate::node::{CoreMessage, NodeEnv};
@@ -26,9 +26,11 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Replays the hints for each reachable node that has no delivery in progress.
     pub(super) fn replay_hints(&mut self, now: Nanos) {
         self.reroute_hints();
+        let placed = self.members.gossip.topology().map(Topology::nodes).unwrap_or_default();
         for target in self.members.gossip.members().map(|member| member.id) {
+            let is_rerouted = self.members.is_replaced(target) || !placed.contains(&target);
             if target != self.config.me.id
-                && self.members.is_alive(target, &self.links, now)
+                && (is_rerouted || self.members.is_alive(target, &self.links, now))
                 && !self.requests.is_delivering_hints_to(target)
             {
                 for core in 0..self.partition_map.cores() {

@@ -176,6 +176,19 @@ impl Members {
         self.replica_sets.is_reachable(node)
     }
 
+    /// Whether a transfer may copy from a node: it is reachable, and passes later writes on to the new
+    /// replicas.
+    pub(super) fn can_be_source(&self, node: NodeId) -> bool {
+        let stage = self.gossip.topology().map_or(0, Topology::placed_since);
+        self.is_reachable(node)
+            && self.gossip.member(node).is_some_and(|member| member.topology >= stage)
+    }
+
+    /// Whether a node was declared lost and other replicas serve in its place.
+    pub(super) fn is_replaced(&self, node: NodeId) -> bool {
+        self.gossip.topology().is_some_and(|known| known.is_settling() && known.is_lost(node))
+    }
+
     /// Whether this node is a replica.
     pub(super) fn includes_me(&self, replicas: &ReplicaSet) -> bool {
         self.replica_sets.includes_me(replicas)

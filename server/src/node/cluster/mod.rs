@@ -16,13 +16,14 @@
 //! rely on. [`topology`] takes part in the log that changes the cluster, [`transfer`] fetches the
 //! data of partitions that this node gains, [`rebuild`] that of partitions that have lost data.
 //! [`links`] carries all messages between nodes. [`keyspaces`] and [`schema_agreement`] define
-//! keyspaces.
+//! keyspaces. [`cleanup`] deletes the partitions that this node gives up.
 //!
 //! Invariants: a node counts as alive only while messages can travel both ways. The heartbeat of
 //! this node advances only while all its data cores make progress. A node whose stored view of the
 //! cluster is damaged does not start, because it would not know where its data belongs.
 
 mod anti_entropy;
+mod cleanup;
 mod client_requests;
 mod copies;
 mod dialing;
@@ -71,6 +72,7 @@ use super::shard::OutputState;
 use super::state_file::CLUSTER_VIEW;
 use super::{ConnId, ConnKind, CoreMessage, HintDelivery, NodeEnv, nanos};
 use anti_entropy::AntiEntropy;
+use cleanup::Cleanup;
 use inbound::{InboundRequest, InboundRequests};
 use links::{LinkEvent, PeerLinks};
 use members::Members;
@@ -141,6 +143,7 @@ struct ClusterState<E: NodeEnv> {
     saves: SaveTracker,
     topology: TopologyDriver,
     transfer: Transfer,
+    cleanup: Cleanup,
     rebuild: Rebuild,
     /// Operators who wait for the beginning of a change.
     pending_changes: Vec<PendingChange>,
@@ -178,6 +181,7 @@ impl<E: NodeEnv> Cluster<E> {
         let mut state = ClusterState {
             env: env.clone(),
             links: PeerLinks::new(handshake),
+            cleanup: Cleanup::new(me.id, partition_map.cores(), &members.gossip),
             members,
             requests: Requests::new(),
             inbound: InboundRequests::default(),
@@ -271,6 +275,10 @@ impl<E: NodeEnv> Cluster<E> {
 
     pub(super) fn rebuild(&self, losses: &[Loss]) {
         self.update(|state| state.start_rebuild(losses));
+    }
+
+    pub(super) fn on_cleaned_up(&self, core: CoreId, stage: u64) {
+        self.update(|state| state.cleanup.on_core_done(core, stage));
     }
 
     pub fn deliver_hint(&self, delivery: HintDelivery) {

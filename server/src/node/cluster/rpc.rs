@@ -10,7 +10,7 @@ use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
 use coronet_ring::coordinate::quorum::ReplicaSet;
-use coronet_ring::{KeyspaceId, NodeId, PartitionId, key_hash};
+use coronet_ring::{KeyspaceId, NodeId, PartitionId, Topology, key_hash};
 
 use super::ClusterState;
 use super::inbound::InboundRequest;
@@ -121,7 +121,7 @@ impl<E: NodeEnv> ClusterState<E> {
             keyspace,
             partition,
             key,
-            request,
+            mut request,
         } = message
         else {
             return;
@@ -148,6 +148,13 @@ impl<E: NodeEnv> ClusterState<E> {
             let response = ReplicaResponse::Refused(error);
             self.links.send(from, &PeerMessage::Response { rpc_id, response });
             return self.finish_inbound_request(from, bytes);
+        }
+        // A coordinator that does not know of the change leaves out the new replicas.
+        if Some(topology) < self.members.gossip.topology().and_then(Topology::changing_since)
+            && let ReplicaRequest::Apply { hint_for, .. } | ReplicaRequest::Merge { hint_for, .. } =
+                &mut request
+        {
+            *hint_for = hint_for.or(self.successor(self.config.me.id, keyspace, partition));
         }
         let purpose = RpcPurpose::Inbound { rpc_id, bytes, deadline };
         let rpc_id = self.requests.add_rpc(PendingRpc { node: from, purpose, sent_at: now });
@@ -184,8 +191,21 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     fn replicas_of(&self, keyspace: KeyspaceId, partition: PartitionId) -> Rc<ReplicaSet> {
-        let n = self.members.gossip.keyspace(keyspace).map_or(self.config.replicas, |k| k.n);
-        self.members.replicas(partition, n)
+        self.members.replicas(partition, self.replica_count(keyspace))
+    }
+
+    /// N of a keyspace.
+    pub(super) fn replica_count(&self, keyspace: KeyspaceId) -> u8 {
+        self.members.gossip.keyspace(keyspace).map_or(self.config.replicas, |defined| defined.n)
+    }
+
+    fn successor(
+        &self,
+        node: NodeId,
+        keyspace: KeyspaceId,
+        partition: PartitionId,
+    ) -> Option<NodeId> {
+        self.members.gossip.topology()?.successor(node, partition, self.replica_count(keyspace))
     }
 
     /// `bytes`: size of the request, returned as credit.
@@ -306,6 +326,11 @@ impl<E: NodeEnv> ClusterState<E> {
     fn hint_receiver(&self, delivery: &HintDelivery) -> NodeId {
         let keyspace = delivery.keyspace;
         let partition = delivery.partition;
+        if self.members.gossip.topology().is_some_and(Topology::is_settling)
+            && let Some(successor) = self.successor(delivery.target, keyspace, partition)
+        {
+            return successor;
+        }
         if self.is_replica(delivery.target, keyspace, partition) {
             return delivery.target;
         }
@@ -316,13 +341,15 @@ impl<E: NodeEnv> ClusterState<E> {
 
     pub(super) fn deliver_hint(&mut self, delivery: HintDelivery) {
         let target = self.hint_receiver(&delivery);
+        // The target's successor may have copied the partition already.
+        let hint_for = self.successor(target, delivery.keyspace, delivery.partition);
         let core = delivery.core;
         let request = OutgoingRequest {
             keyspace: delivery.keyspace,
             partition: delivery.partition,
             key: delivery.key.clone(),
             deadline: None,
-            request: merge_request(delivery.object.clone(), None),
+            request: merge_request(delivery.object.clone(), hint_for),
         };
         let delivery = Box::new(delivery);
         if seeded(Bug::HintDeletedWhenSent) {

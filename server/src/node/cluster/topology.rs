@@ -11,7 +11,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::gossip::exchange::GossipEvent;
 use coronet_ring::topology::log::{LogError, Output, TopologyLog};
-use coronet_ring::topology::{Command, CommandError, Stage};
+use coronet_ring::topology::{Command, CommandError};
 use coronet_ring::{NodeId, Topology};
 
 use super::{Cluster, ClusterState};
@@ -160,14 +160,20 @@ impl<E: NodeEnv> ClusterState<E> {
             self.repeat_changes();
         }
         self.reply_to_changes();
+        self.cleanup.tick(&self.env, &mut self.members.gossip, &mut self.saves);
         self.tick_transfer();
     }
 
-    /// Ends the second stage of a change once every reachable node reads from the new replicas.
+    /// Ends the second stage of a change once every reachable node reads from the new replicas,
+    /// and no leaving node has hints.
     fn finish_change(&mut self) {
         let Some(topology) = self.members.gossip.topology() else { return };
-        let is_settling = topology.change().is_some_and(|change| change.stage == Stage::Settling);
-        if is_settling && self.topology.is_leader() && self.is_placement_known() {
+        let has_hints = self.members.gossip.members_in_cleanup().next().is_some();
+        if topology.is_settling()
+            && !has_hints
+            && self.topology.is_leader()
+            && self.is_placement_known()
+        {
             let epoch = topology.table().epoch();
             // Repeated until the topology shows its effect.
             let _ = self.propose(&Command::Finish { epoch });

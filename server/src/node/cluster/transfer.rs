@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
+use coronet_probe::{Bug, seeded};
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, KeyspaceId, NodeId, PartitionId, Topology};
 
@@ -48,7 +49,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.transfer.copies.cancel_all();
         }
         let unfilled = topology.unfilled(self.config.me.id);
-        if unfilled.is_empty() {
+        if unfilled.is_empty() || !self.cleanup.is_done(topology) {
             return;
         }
         if self.transfer.starts_at.is_none() && self.is_placement_known() {
@@ -58,7 +59,7 @@ impl<E: NodeEnv> ClusterState<E> {
             return;
         }
         let Transfer { filled, copies, .. } = &self.transfer;
-        let room = copies.room(|node| self.members.is_reachable(node));
+        let room = copies.room(|node| self.members.can_be_source(node));
         let unplanned =
             unfilled.difference(filled).copied().filter(|partition| !copies.contains(*partition));
         for partition in unplanned.take(room).collect::<Vec<_>>() {
@@ -96,7 +97,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// replica, unless the operator declares it lost.
     pub(super) fn continue_transfer(&mut self) {
         self.transfer.filled.extend(self.transfer.copies.take_copied());
-        let is_reachable = |node| self.members.is_reachable(node);
+        let is_reachable = |node| self.members.can_be_source(node);
         for copy in self.transfer.copies.start(self.env.now(), is_reachable) {
             self.copy_partition(copy, SessionPurpose::Transfer);
         }
@@ -123,7 +124,10 @@ fn find_sources(topology: &Topology, partition: PartitionId, n: u8, me: NodeId) 
         return Vec::new();
     };
     let old = topology.table().preference_list(partition, n);
-    if old.contains(&me) || !target.preference_list(partition, n).contains(&me) {
+    if seeded(Bug::TransferCopiesNothing)
+        || old.contains(&me)
+        || !target.preference_list(partition, n).contains(&me)
+    {
         return Vec::new();
     }
     old.into_iter().filter(|node| !change.lost.contains(node)).collect()

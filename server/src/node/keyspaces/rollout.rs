@@ -59,7 +59,7 @@ impl SaveTracker {
         Some(Save { number: self.last_started, state: Rc::clone(&self.state) })
     }
 
-    fn last_durable(&self) -> u64 {
+    pub fn last_durable(&self) -> u64 {
         self.state.get().last_durable
     }
 }

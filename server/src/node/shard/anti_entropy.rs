@@ -83,6 +83,12 @@ impl<E: NodeEnv> ShardInner<E> {
         leaves: &LeafSet,
         after: Option<&[u8]>,
     ) -> Result<LeafKeysPage, ReplicaError> {
+        // A transfer must not miss a write that is acknowledged later, but must be able to read
+        // from a full disk.
+        if after.is_none() && !self.wait_for_commits().await && self.engine.check_writable().is_ok()
+        {
+            return Err(ReplicaError::Busy);
+        }
         let mut range = ScanRange::prefix(&partition.0.to_be_bytes());
         if let Some(after) = after {
             range.start.extend_from_slice(after);

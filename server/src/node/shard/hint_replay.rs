@@ -53,6 +53,10 @@ pub(super) struct NextRead {
 }
 
 impl HintReplay {
+    pub(super) fn is_reading(&self) -> bool {
+        self.is_reading
+    }
+
     /// Call only while no hint is in flight: missing responses count as lost.
     pub(super) fn start_pass(&mut self) {
         if !self.is_reading {

@@ -172,6 +172,28 @@ impl<E: NodeEnv> HintStore<E> {
         self.partitions.borrow().is_empty()
     }
 
+    /// Whether no hints are left. A read unmarks its location until it has ended.
+    pub(super) fn is_drained(&self) -> bool {
+        self.is_empty() && !self.replays.borrow().values().any(HintReplay::is_reading)
+    }
+
+    /// The engine keys that have no committed hint.
+    pub(super) async fn without_hinted(
+        &self,
+        keyspace: KeyspaceId,
+        mut keys: Vec<Vec<u8>>,
+    ) -> Result<Vec<Vec<u8>>> {
+        let mut targets: BTreeSet<_> = self.replays.borrow().keys().copied().collect();
+        targets.extend(self.partitions.borrow().keys());
+        let tree = self.engine.keyspace(HINTS)?;
+        for target in targets {
+            let hints: Vec<_> = keys.iter().map(|key| hint_key(target, keyspace, key)).collect();
+            let mut found = tree.multi_get(&hints).await?.into_iter();
+            keys.retain(|_| found.next().flatten().is_none());
+        }
+        Ok(keys)
+    }
+
     fn has_hints_for(&self, target: NodeId) -> bool {
         self.partitions.borrow().contains_key(&target)
     }

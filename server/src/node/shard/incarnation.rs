@@ -66,6 +66,11 @@ impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn renew_incarnation(&self) {
         mark(Mark::IncarnationRenewed);
         count(&self.counters.incarnation_renewals);
+        self.replace_actor();
+    }
+
+    /// Issues this core's further dots under an actor that no object has yet.
+    pub(super) fn replace_actor(&self) {
         self.actor.set(Actor::from(Incarnation(self.env.random().max(1))));
     }
 }

@@ -18,7 +18,7 @@ use super::{Map, ShardInner, new_map};
 use crate::node::NodeEnv;
 
 /// Receives the engine key and the stored object. Returns the object that it wrote, or `None` if it
-/// wrote nothing.
+/// wrote nothing. An empty object means that it deleted the key.
 pub(super) type KeyUpdate<E> =
     Box<dyn FnOnce(&ShardInner<E>, &[u8], Result<Option<&[u8]>, &Error>) -> Option<Vec<u8>>>;
 
@@ -123,7 +123,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 Ok(mut stored) => {
                     for update in queue {
                         let written = update(&shard, &key, Ok(stored.as_deref()));
-                        stored = written.or(stored);
+                        stored = written.or(stored).filter(|object| !object.is_empty());
                     }
                 }
                 Err(error) => {

@@ -43,6 +43,7 @@ mod incomplete;
 mod intake;
 mod key_locks;
 mod keyspaces;
+mod leftovers;
 mod list;
 mod monitor;
 mod multi;
@@ -84,6 +85,7 @@ use hints::{HINTS, HintStore};
 use incomplete::IncompletePartitions;
 use key_locks::KeyLocks;
 use keyspaces::Keyspaces;
+use leftovers::Leftovers;
 use monitor::CoreMonitor;
 use multi::MultiGets;
 use recount::Recounts;
@@ -201,6 +203,7 @@ struct ShardInner<E: NodeEnv> {
     keyspaces: Keyspaces<E>,
     tracer: Tracer,
     recounts: Recounts,
+    leftovers: Leftovers,
     incomplete: IncompletePartitions<E>,
     is_repairing_damage: Cell<bool>,
     hints: HintStore<E>,
@@ -258,6 +261,7 @@ impl<E: NodeEnv> Shard<E> {
             keyspaces: Keyspaces::new(engine.clone(), config.replicas)?,
             tracer: Tracer::default(),
             recounts: Recounts::default(),
+            leftovers: Leftovers::default(),
             incomplete,
             is_repairing_damage: Cell::new(false),
             hints,
@@ -353,6 +357,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::ShardRequest(request) => inner.execute_replica_request(request),
             CoreMessage::ReplayHints { target } => inner.replay_hints(target),
             CoreMessage::Rebuilt(loss) => inner.incomplete.remove(loss),
+            CoreMessage::CleanUp { stage } => leftovers::start_cleanup(inner, stage),
             CoreMessage::RenewIncarnation => inner.renew_incarnation(),
             CoreMessage::DefineKeyspace(definition) => inner.define_keyspace(*definition),
             CoreMessage::HintResponse { delivery, is_stored } => {

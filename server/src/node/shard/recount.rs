@@ -56,6 +56,18 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
+    /// Waits until reads see all writes so far. Returns false if these do not commit soon.
+    pub(super) async fn wait_for_commits(&self) -> bool {
+        let written = self.engine.last_seq();
+        for _ in 0..MAX_COMMIT_POLLS {
+            if self.engine.visible_seq() >= written || self.engine.check_writable().is_err() {
+                break;
+            }
+            self.env.sleep(COMMIT_POLL_INTERVAL).await;
+        }
+        self.engine.visible_seq() >= written
+    }
+
     async fn run_recounts(&self) {
         let core_rate = self.live.get().repair_rate.div_ceil(u64::from(self.config.cores.max(1)));
         let mut throttle = Throttle::new(core_rate);

@@ -232,6 +232,9 @@ impl<E: NodeEnv> ShardInner<E> {
         let hint = options
             .hint_for
             .and_then(|target| self.hints.put(batch, target, keyspace.id, key, expiry));
+        if hint.is_some() {
+            self.leftovers.spare(keyspace.id, key);
+        }
         let sync_mode = sync_mode(options.durability);
         let commit =
             keyspace.tree.write(batch, sync_mode).map_err(|error| replica_error(&error))?;

@@ -15,6 +15,7 @@ use coronet_sim::SimEnv;
 
 use super::clients::PREFIX;
 use super::history::{History, KeyStyle};
+use super::hosts::HostRole;
 use super::requests::{self, RESPONSE_TIMEOUT, connect, with_timeout};
 use super::world::{PARTITIONS, World};
 use super::{copy_count, rebalance, reply_checks};
@@ -35,7 +36,7 @@ pub fn check(world: &mut World) {
     let env = world.sim.node_env("clients");
     let networks: Vec<_> = world.directory.borrow().iter().flatten().map(Rc::clone).collect();
     let mut failed = Vec::new();
-    if networks.len() < world.hosts.len() {
+    if networks.len() < world.hosts.iter().filter(|host| host.role == HostRole::Member).count() {
         failed.push(format!("liveness: only {} nodes serve", networks.len()));
     }
     let history = Rc::clone(&world.history);

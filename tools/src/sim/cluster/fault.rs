@@ -51,8 +51,18 @@ pub enum Fault {
     Rot,
     /// An operator gives the nodes other weights, so that partitions move between them.
     Rebalance,
+    /// A new node joins. Only on request.
+    Join,
+    /// A node hands over its data and is shut down for good. Only on request.
+    Leave,
+    /// A node is declared lost and is shut down for good at once. Only on request.
+    Remove,
 }
 
+/// The faults that change the set of nodes.
+pub const MEMBERSHIP: [Fault; 3] = [Fault::Join, Fault::Leave, Fault::Remove];
+
+/// The faults from which a seed draws its own.
 pub const ALL: [Fault; 21] = [
     Fault::Partition,
     Fault::Bridge,
@@ -88,7 +98,7 @@ impl Fault {
             | Fault::Loss
             | Fault::Corrupt
             | Fault::Rebalance => nodes > 1,
-            Fault::Bridge | Fault::EmptyDisk | Fault::Rot => nodes > 2,
+            Fault::Bridge | Fault::EmptyDisk | Fault::Rot | Fault::Remove => nodes > 2,
             _ => true,
         }
     }
@@ -117,7 +127,10 @@ impl Fault {
             | Fault::EmptyDisk
             | Fault::Skew
             | Fault::Drift
-            | Fault::Rebalance => None,
+            | Fault::Rebalance
+            | Fault::Join
+            | Fault::Leave
+            | Fault::Remove => None,
         }
     }
 
@@ -125,7 +138,7 @@ impl Fault {
     pub(super) fn max_per_seed(self) -> usize {
         match self {
             Fault::EmptyDisk => 2,
-            Fault::Rot => 1,
+            Fault::Rot | Fault::Remove => 1,
             _ => usize::MAX,
         }
     }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Env, TaskClass};
-use coronet_ring::CoreId;
+use coronet_ring::{CoreId, NodeId};
 use coronet_server::data_dir::DataDirOptions;
 use coronet_sim::{Faults, Latency, Rng, SimEnv};
 
@@ -23,7 +23,19 @@ const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// Result of a process start; `None` until it is known.
 pub(super) type StartResult = Rc<RefCell<Option<Result<SimNode, String>>>>;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HostRole {
+    /// The host runs no node yet.
+    Spare,
+    Member,
+    /// The host is shut down for good.
+    Retired,
+}
+
 pub struct Host {
+    pub(super) role: HostRole,
+    /// Known once the host's first process has started.
+    pub(super) node: Option<NodeId>,
     /// Environment of the current process.
     pub env: SimEnv,
     pub(super) start_result: StartResult,
@@ -53,7 +65,7 @@ impl World {
     /// disk.
     pub(super) fn publish_started(&mut self) {
         let mut failed = Vec::new();
-        for (at, host) in self.hosts.iter().enumerate() {
+        for (at, host) in self.hosts.iter_mut().enumerate() {
             let mut directory = self.directory.borrow_mut();
             if matches!(&*host.start_result.borrow(), Some(Ok(node)) if !node.is_rebuilding()) {
                 self.history.borrow_mut().disturbances.end(Place::Host(at), host.env.now());
@@ -63,6 +75,7 @@ impl World {
             }
             match &*host.start_result.borrow() {
                 Some(Ok(node)) => {
+                    host.node = node.network().node_id();
                     directory[at] = Some(Rc::clone(node.network()));
                     if let Some(clients) = self.clients.as_ref().filter(|_| node.is_rebuilding()) {
                         clients.read_at_replaced_disk(Rc::clone(node.network()));
@@ -90,7 +103,7 @@ impl World {
     pub fn start_process(&mut self, at: usize) {
         let rng = self.rng.fork();
         let host = &mut self.hosts[at];
-        if host.is_running {
+        if host.is_running || host.role != HostRole::Member {
             return;
         }
         host.is_running = true;
@@ -181,6 +194,9 @@ impl World {
     /// Replaces the disk of a stopped host. The node's identity, its view of the cluster and its
     /// topology log are copied to the new disk; the data is lost.
     pub fn replace_disk(&mut self, at: usize) {
+        if self.hosts[at].role != HostRole::Member {
+            return;
+        }
         let kept = ["node", "cluster", "topology"].map(|name| Path::new(DATA_DIR).join(name));
         self.hosts[at].env.disk().keep_only(&[&kept[0], &kept[1], &kept[2]]);
         self.history.borrow_mut().disk_losses.push(self.hosts[at].env.now());

@@ -22,6 +22,7 @@
 //! * [`history`]: what clients wrote and read, and the checks of each response.
 //! * [`check`], `copy_count`, `equality`, `reply_checks`: the checks of the healed cluster and of
 //!   quorums.
+//! * `rebalance`, `membership`, `leftovers`: changes of the topology, and what they must delete.
 //! * [`availability`]: requests succeed in time while a majority of the replicas is healthy.
 //! * [`seeded`]: finds every seeded bug, as a test of the checkers.
 //! * [`recovery_time`]: how soon a restarted node serves again.
@@ -38,6 +39,8 @@ pub mod fault;
 pub mod history;
 mod hosts;
 mod keyspaces;
+mod leftovers;
+mod membership;
 pub mod minimize;
 mod mix;
 pub mod nemesis;

@@ -12,7 +12,7 @@ use coronet_sim::{Faults, Latency, Rng};
 
 use super::fault::{self, Fault};
 use super::world::World;
-use super::{Options, network_faults, rebalance};
+use super::{Options, membership, network_faults, rebalance};
 use crate::sim::record::Lane;
 
 /// Minimum time until a host with a replaced disk starts again.
@@ -187,9 +187,13 @@ impl Nemesis {
                 world.hosts[host].env.set_wall_drift(ppm);
                 None
             }
-            Fault::Rebalance => {
+            Fault::Rebalance | Fault::Join | Fault::Leave | Fault::Remove => {
                 world.history.borrow_mut().disturbances.may_be_busy = true;
-                rebalance::start(world, &mut rng);
+                world.history.borrow_mut().topology_changes += 1;
+                match fault {
+                    Fault::Rebalance => rebalance::start(world, &mut rng),
+                    _ => membership::start(world, planned),
+                }
                 None
             }
             Fault::StuckCore => {

@@ -12,7 +12,7 @@ use coronet_net::codec::{ClusterRequest, Request};
 use coronet_net::{Op, RequestHeader, Status};
 use coronet_ring::gossip::snapshot;
 use coronet_ring::topology::Command;
-use coronet_ring::{Epoch, Topology};
+use coronet_ring::{Epoch, PlacedNode, Topology};
 use coronet_sim::{Rng, SimEnv};
 
 use super::requests::{RESPONSE_TIMEOUT, connect, with_timeout};
@@ -30,18 +30,11 @@ pub fn start(world: &World, rng: &mut Rng) {
     }
     let network = Rc::clone(&running[rng.index(running.len())]);
     let replicas = usize::from(world.history.borrow().replicas);
-    let mut weights: Vec<u32> = world.hosts.iter().map(|_| rng.below(3) as u32).collect(); // below 3
-    let count = weights.len();
-    let first = rng.index(weights.len());
-    for at in (0..count).map(|at| (first + at) % count) {
-        if weights.iter().filter(|weight| **weight > 0).count() < replicas {
-            weights[at] = weights[at].max(1);
-        }
-    }
+    let own_rng = rng.fork();
     let cancels = rng.below(100) < CANCEL_PERCENT;
     let env = world.sim.node_env("operator");
     env.clone().spawn(TaskClass::Foreground, async move {
-        change_topology(&env, &network, &weights, cancels).await;
+        change_topology(&env, &network, replicas, own_rng, cancels).await;
     });
 }
 
@@ -49,7 +42,8 @@ pub fn start(world: &World, rng: &mut Rng) {
 async fn change_topology(
     env: &SimEnv,
     network: &Rc<NodeTransport>,
-    weights: &[u32],
+    replicas: usize,
+    mut rng: Rng,
     cancels: bool,
 ) -> Option<()> {
     let client = connect(env, network).await?;
@@ -57,20 +51,37 @@ async fn change_topology(
     let command = match (topology.change(), topology.target()) {
         (None, _) => {
             let mut nodes = topology.table().nodes().to_vec();
-            nodes.iter_mut().zip(weights).for_each(|(node, weight)| node.weight = *weight);
+            draw_weights(&mut nodes, replicas, &mut rng);
             let epoch = Epoch(topology.table().epoch().0 + 1);
             let target = topology.table().rebalance(epoch, nodes).ok()?;
             Command::Begin { target, lost: BTreeSet::new() }
         }
-        (Some(_), Some(target)) if cancels => Command::Cancel { epoch: target.epoch() },
+        (Some(change), Some(target)) if cancels && change.lost.is_empty() => {
+            Command::Cancel { epoch: target.epoch() }
+        }
         _ => return None,
     };
-    let mut encoded = Vec::new();
-    command.encode(&mut encoded);
-    send_request(env, &client, ClusterRequest::Change(&encoded)).await.map(drop)
+    send_command(env, &client, &command).await
 }
 
-async fn send_request(
+fn draw_weights(nodes: &mut [PlacedNode], replicas: usize, rng: &mut Rng) {
+    nodes.iter_mut().for_each(|node| node.weight = rng.below(3) as u32); // below 3
+    let count = nodes.len();
+    let first = rng.index(count);
+    for at in (0..count).map(|at| (first + at) % count) {
+        if nodes.iter().filter(|node| node.weight > 0).count() < replicas {
+            nodes[at].weight = nodes[at].weight.max(1);
+        }
+    }
+}
+
+pub(super) async fn send_command(env: &SimEnv, client: &Client, command: &Command) -> Option<()> {
+    let mut encoded = Vec::new();
+    command.encode(&mut encoded);
+    send_request(env, client, ClusterRequest::Change(&encoded)).await.map(drop)
+}
+
+pub(super) async fn send_request(
     env: &SimEnv,
     client: &Client,
     request: ClusterRequest<'_>,

@@ -18,7 +18,8 @@ pub fn cluster_bugs() -> impl Iterator<Item = Bug> {
 }
 
 /// Names of checkers and a part of the violations they report; the first match counts.
-const CHECKERS: [(&str, &str); 25] = [
+const CHECKERS: [(&str, &str); 26] = [
+    ("leftover", "leftover: "),
     ("reply quorum", "quorum: "),
     ("context binding", "context: "),
     ("phantom", "phantom: "),
@@ -67,6 +68,12 @@ fn choose_options(bug: Bug) -> Options {
             clients: Some(2),
             millis: Some(6_000),
             ..with_faults(&[Fault::EmptyDisk])
+        },
+        Bug::TransferCopiesNothing | Bug::LeftoversKept => Options {
+            nodes: Some(3),
+            clients: Some(2),
+            millis: Some(6_000),
+            ..with_faults(&[Fault::Join, Fault::Leave])
         },
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {

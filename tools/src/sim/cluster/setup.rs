@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use coronet_lsm::env::Nanos;
 use coronet_probe::Watch;
 use coronet_ring::coordinate::quorum::QuorumMode;
 use coronet_server::config::ClusterSettings;
@@ -15,10 +16,12 @@ use coronet_server::node::{BlindWrites, Limits};
 use coronet_sim::{Rng, Sim};
 
 use super::Options;
-use super::fault::Fault;
+use super::availability::Place;
+use super::fault::{Fault, MEMBERSHIP};
 use super::history::{History, KeyRules, KeyStyle};
-use super::hosts::Host;
+use super::hosts::{Host, HostRole};
 use super::keyspaces::Special;
+use super::membership::SPARE_HOSTS;
 use super::nemesis::Nemesis;
 use super::world::{MAX_NODES, PARTITIONS, World};
 use crate::sim::Membership;
@@ -39,8 +42,12 @@ impl World {
         let sim = Sim::new(seed);
         let mut rng = sim.rng();
         let drawn = [1, 2, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7, 9][rng.index(16)];
-        let nodes = options.nodes.unwrap_or(drawn).clamp(1, MAX_NODES);
+        let initial_nodes = options.nodes.unwrap_or(drawn).clamp(1, MAX_NODES);
+        let has_joins = options.faults.iter().flatten().any(|fault| *fault == Fault::Join);
+        let nodes = initial_nodes + if has_joins { SPARE_HOSTS } else { 0 };
         let replicas = [1, 2, 3, 3, 3, 3, 5][rng.index(7)];
+        // The checkers assume that the number of replicas does not grow.
+        let replicas = if has_joins { u8::min(replicas, initial_nodes as u8) } else { replicas };
         let normal_conditions = draw_conditions(&mut rng);
         let addresses: Vec<SocketAddr> = (0..nodes).map(address).collect();
         let recorder = Recorder::new(sim.node_env("recorder"), options.record);
@@ -56,6 +63,8 @@ impl World {
         };
         let max_value_bytes = (rng.below(8) == 0).then_some(LOW_VALUE_LIMIT);
         let host = |at: usize| Host {
+            role: if at < initial_nodes { HostRole::Member } else { HostRole::Spare },
+            node: None,
             env: sim.node_env(&format!("node-{}", at + 1)),
             start_result: Rc::default(),
             is_running: false,
@@ -71,7 +80,7 @@ impl World {
                 peer_network: Rc::clone(&peer_network),
                 host: at,
                 settings: ClusterSettings {
-                    initial_nodes: addresses.clone(),
+                    initial_nodes: addresses[..initial_nodes].to_vec(),
                     replicas,
                     rack: format!("rack-{at}"),
                     quorum_mode: mode,
@@ -82,6 +91,7 @@ impl World {
                     ..ClusterSettings::default()
                 },
                 address: address(at),
+                joined_view: None,
                 blind_writes,
                 max_value_bytes: max_value_bytes
                     .unwrap_or_else(|| Limits::default().max_value_bytes),
@@ -95,6 +105,9 @@ impl World {
         let mut history = new_history(&nemesis, normal_conditions);
         history.recorder = Some(Rc::clone(&recorder));
         history.hosts = nodes;
+        for spare in initial_nodes..nodes {
+            history.disturbances.begin(Place::Host(spare), Nanos(0), None);
+        }
         history.blind_writes_replace = blind_writes == BlindWrites::Replace;
         let history = Rc::new(RefCell::new(history));
         let mut world = World {
@@ -103,6 +116,7 @@ impl World {
             client_count: options.clients.unwrap_or(clients),
             step_selection: options.operations.clone(),
             clients: None,
+            operator: nemesis.has_any(&MEMBERSHIP).then(Rc::default),
             bug: options.bug,
             max_value_bytes,
             special_keyspace: Special::draw(&mut rng),
@@ -169,7 +183,7 @@ fn draw_engine_options(rng: &mut Rng, seed: u64) -> coronet_lsm::Options {
 fn new_history(nemesis: &Nemesis, conditions: NetworkConditions) -> History {
     let mut history = History::default();
     history.has_exact_clocks = !nemesis.has_any(&[Fault::Skew, Fault::Drift]);
-    history.keeps_disks = !nemesis.has_any(&[Fault::EmptyDisk, Fault::Rot]);
+    history.keeps_disks = !nemesis.has_any(&[Fault::EmptyDisk, Fault::Rot, Fault::Remove]);
     let is_fault_free = nemesis.fault_ids().is_empty();
     history.staleness_conditions = is_fault_free.then_some((conditions.delay, conditions.late));
     history

@@ -13,10 +13,11 @@ use super::clients::{Clients, Directory};
 use super::history::History;
 use super::hosts::Host;
 use super::keyspaces::Special;
+use super::membership::{self, Operator};
 use super::nemesis::Nemesis;
 use super::operations::StepSelection;
 use super::requests::connect;
-use super::{Report, check};
+use super::{Report, check, leftovers};
 use crate::sim::peer_network::{NetworkConditions, PeerNetwork};
 use crate::sim::record::Recorder;
 
@@ -44,6 +45,8 @@ pub struct World {
     pub max_value_bytes: Option<usize>,
     pub(super) special_keyspace: Option<Special>,
     pub(super) nemesis: Nemesis,
+    /// Present in runs whose nodes may join or leave.
+    pub(super) operator: Option<Rc<RefCell<Operator>>>,
     pub(super) watch: Watch,
     pub(super) fault_ids: Vec<u64>,
     pub(super) bug: Option<Bug>,
@@ -84,6 +87,7 @@ impl World {
         self.bootstrap();
         let client_env = self.sim.node_env("clients");
         self.create_keyspace(&client_env);
+        membership::start_operator(self);
         let rng = self.rng.fork();
         let step_selection = self.step_selection.take();
         let clients = Clients::new(client_env, rng, self, step_selection);
@@ -106,7 +110,9 @@ impl World {
         if !clients.has_ended() {
             self.history.borrow_mut().violation(b"", "liveness: a client waits forever");
         }
+        membership::wait_until_settled(self);
         check::check(self);
+        leftovers::check(self);
     }
 
     /// Runs the simulation for a span of virtual time; publishes started nodes and applies due
@@ -120,6 +126,7 @@ impl World {
             }
             self.sim.run_for(left.min(Duration::from_millis(20)));
             self.publish_started();
+            membership::retire_hosts(self);
             let due = self.nemesis.take_due(self.sim.elapsed());
             due.into_iter().for_each(|recovery| recovery.apply(self));
         }
@@ -127,6 +134,7 @@ impl World {
 
     fn heal(&mut self) {
         self.nemesis.clear_recoveries();
+        self.operator.iter().for_each(|operator| operator.borrow_mut().is_idle = true);
         self.peer_network.heal(self.normal_conditions);
         for at in 0..self.hosts.len() {
             self.resume(at);

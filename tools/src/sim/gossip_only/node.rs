@@ -67,6 +67,7 @@ impl GossipNode {
             weight: 100,
             cores: 1,
             topology: 0,
+            cleaned: 0,
         };
         let gossip = match host.disk.borrow().as_deref() {
             Some(stored) => Gossip::restore(me.clone(), bootstrap_config.clone(), stored),

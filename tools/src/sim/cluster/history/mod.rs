@@ -181,6 +181,8 @@ pub struct History {
     /// No disk is replaced in this run.
     pub keeps_disks: bool,
     pub hosts: usize,
+    /// Changes of the topology that were attempted.
+    pub topology_changes: usize,
     pub disturbances: Disturbances,
     pub recorder: Option<Rc<Recorder>>,
     pub violations: Vec<String>,

@@ -1,0 +1,66 @@
+//! What a change of the placement means for a single node.
+
+use super::{Stage, Topology};
+use crate::ids::{NodeId, PartitionId};
+use crate::placement::table::PlacementTable;
+
+impl Topology {
+    /// The placement tables before and after the change that is under way.
+    pub fn old_and_new(&self) -> Option<(&PlacementTable, &PlacementTable)> {
+        self.change.as_ref().map(|change| match change.stage {
+            Stage::Filling { .. } => (&self.table, &change.other),
+            Stage::Settling => (&change.other, &self.table),
+        })
+    }
+
+    pub fn is_settling(&self) -> bool {
+        self.change.as_ref().is_some_and(|change| change.stage == Stage::Settling)
+    }
+
+    /// The version that began the change under way.
+    pub fn changing_since(&self) -> Option<u64> {
+        self.change.as_ref().map(|change| match change.stage {
+            Stage::Filling { .. } => self.placed_since,
+            Stage::Settling => self.compatible_since,
+        })
+    }
+
+    /// Whether the change under way removes a node without waiting for it.
+    pub fn is_lost(&self, node: NodeId) -> bool {
+        self.change.as_ref().is_some_and(|change| change.lost.contains(&node))
+    }
+
+    /// Whether the change under way removes a node once it has handed over its data.
+    pub fn is_leaving(&self, node: NodeId) -> bool {
+        let Some((old, new)) = self.old_and_new() else { return false };
+        old.node(node).is_some() && new.node(node).is_none() && !self.is_lost(node)
+    }
+
+    /// Whether a node must delete its leftovers in this stage or, while settling, deliver its hints.
+    /// A removed node deletes nothing: if it was declared lost, it may have the only copy of a write.
+    pub fn needs_cleanup(&self, node: NodeId) -> bool {
+        match self.is_settling() {
+            true => self.is_leaving(node),
+            false => self.version > 1 && !self.is_removed(node),
+        }
+    }
+
+    /// Whether the cluster relies on a node's copy of a partition, in a keyspace with `n` replicas:
+    /// the copy serves reads, or may do so without a further transfer.
+    pub fn needs_copy(&self, node: NodeId, partition: PartitionId, n: u8) -> bool {
+        let is_listed =
+            |table: &PlacementTable| table.preference_list(partition, n).contains(&node);
+        is_listed(&self.table)
+            || self.other_table().is_some_and(is_listed) && self.is_filled(node, partition)
+    }
+
+    /// The replica that takes the place of `node`, if the change under way takes the partition from
+    /// it. Distinct nodes have distinct successors, unless the partition gets fewer replicas.
+    pub fn successor(&self, node: NodeId, partition: PartitionId, n: u8) -> Option<NodeId> {
+        let (old, new) = self.old_and_new()?;
+        let old = old.preference_list(partition, n);
+        let new = new.preference_list(partition, n);
+        let at = old.iter().filter(|id| !new.contains(id)).position(|id| *id == node)?;
+        new.iter().filter(|id| !old.contains(id)).nth(at).or(new.first()).copied()
+    }
+}

@@ -1,0 +1,246 @@
+//! Deletes leftovers: objects of partitions that this node does not serve.
+//!
+//! An object with a hint stays, because it may be the only copy of a write. The control core decides
+//! when to delete, and remembers that it was done (`cluster::cleanup`).
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm as lsm;
+use coronet_lsm::env::TaskClass;
+use coronet_lsm::{Commit, ScanOptions, ScanRange, SyncMode, WriteBatch};
+use coronet_probe::{Bug, Mark, mark, seeded};
+use coronet_ring::anti_entropy::leaves::leaf_of;
+use coronet_ring::{KeyspaceId, ObjectRef, PartitionId, Topology, key_hash};
+
+use super::anti_entropy::stored_sum;
+use super::keyspaces::OpenKeyspace;
+use super::list::scan_options;
+use super::{ShardInner, user_key};
+use crate::node::counters::count;
+use crate::node::{ControlMessage, NodeEnv};
+
+/// A page of keys is deleted at once. It ends at either limit.
+const MAX_PAGE_KEYS: usize = 256;
+const MAX_PAGE_BYTES: usize = 1 << 20;
+/// Least time per page, which limits a core to 64,000 deletions per second.
+const PAGE_INTERVAL: Duration = Duration::from_millis(4);
+const BUSY_BACKOFF: Duration = Duration::from_millis(100);
+const ERROR_BACKOFF: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct Leftovers {
+    is_running: Cell<bool>,
+    page: RefCell<Option<Page>>,
+}
+
+/// The deletion of some keys of one partition.
+struct Page {
+    keyspace: KeyspaceId,
+    partition: PartitionId,
+    /// Engine keys that got a hint since the page began.
+    spared: BTreeSet<Vec<u8>>,
+    /// One per key that is done; `None` if nothing was deleted.
+    results: Vec<lsm::Result<Option<Commit>>>,
+}
+
+impl Leftovers {
+    /// Protects an object that is being written with a hint.
+    pub(super) fn spare(&self, keyspace: KeyspaceId, engine_key: &[u8]) {
+        if let Some(page) = &mut *self.page.borrow_mut()
+            && page.keyspace == keyspace
+            && engine_key.starts_with(&page.partition.0.to_be_bytes())
+        {
+            page.spared.insert(engine_key.to_vec());
+        }
+    }
+
+    fn is_deleting(&self, keys: usize) -> bool {
+        self.page.borrow().as_ref().is_some_and(|page| page.results.len() < keys)
+    }
+}
+
+/// Starts this core's cleanup for a stage of the topology. Reports its end to the control core, which
+/// repeats the request until then.
+pub(super) fn start_cleanup<E: NodeEnv>(shard: &Rc<ShardInner<E>>, stage: u64) {
+    let topology = shard.replica_sets.borrow().view().topology.clone();
+    let Some(topology) = topology.filter(|topology| topology.placed_since() == stage) else {
+        return;
+    };
+    if shard.leftovers.is_running.get() || shard.keyspaces.is_applying() {
+        return;
+    }
+    shard.leftovers.is_running.set(true);
+    let sweep = Sweep { shard: Rc::clone(shard), stage };
+    shard.env.spawn(TaskClass::Background, async move {
+        let shard = &sweep.shard;
+        let is_done = match topology.is_settling() {
+            true => shard.wait_for_commits().await && shard.hints.is_drained(),
+            false => sweep.delete_all(&topology).await,
+        };
+        shard.leftovers.is_running.set(false);
+        if is_done {
+            shard.send_to_control(ControlMessage::CleanedUp { core: shard.me, stage });
+        }
+    });
+}
+
+/// One pass over the partitions of a core.
+struct Sweep<E: NodeEnv> {
+    shard: Rc<ShardInner<E>>,
+    stage: u64,
+}
+
+impl<E: NodeEnv> Sweep<E> {
+    fn is_current(&self) -> bool {
+        let replica_sets = self.shard.replica_sets.borrow();
+        let stage = replica_sets.view().topology.as_deref().map(Topology::placed_since);
+        stage == Some(self.stage) && !self.shard.is_draining.get()
+    }
+
+    /// Returns whether all leftovers are deleted durably.
+    async fn delete_all(&self, topology: &Topology) -> bool {
+        let shard = &self.shard;
+        for keyspace in shard.keyspaces.all() {
+            for partition in shard.partition_map.range_of(shard.me).map(PartitionId) {
+                let is_needed = topology.needs_copy(shard.config.node_id, partition, keyspace.n);
+                if is_needed || seeded(Bug::LeftoversKept) {
+                    continue;
+                }
+                if let Err(error) = self.delete_partition(&keyspace, partition).await {
+                    shard.env.log(&format!(
+                        "cannot delete {partition}, which this node does not serve: {error}; \
+                         retrying; until then this node fetches no partitions"
+                    ));
+                    shard.env.sleep(ERROR_BACKOFF).await;
+                    return false;
+                }
+                shard.env.coop().await;
+            }
+        }
+        self.is_current()
+    }
+
+    async fn delete_partition(
+        &self,
+        keyspace: &Rc<OpenKeyspace<E>>,
+        partition: PartitionId,
+    ) -> lsm::Result<()> {
+        let mut range = ScanRange::prefix(&partition.0.to_be_bytes());
+        while self.is_current() {
+            let keys = read_page(keyspace, range.clone()).await?;
+            let Some(last) = keys.last() else { break };
+            let next = [&last[..], &[0]].concat(); // the smallest key behind it
+            let deleted = self.delete_page(keyspace, partition, keys).await;
+            self.shard.leftovers.page.take();
+            match deleted {
+                Ok(true) => range.start = next,
+                Ok(false) | Err(lsm::Error::Busy { .. }) => {
+                    self.shard.env.sleep(BUSY_BACKOFF).await
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if nothing was deleted, because earlier writes do not commit.
+    async fn delete_page(
+        &self,
+        keyspace: &Rc<OpenKeyspace<E>>,
+        partition: PartitionId,
+        keys: Vec<Vec<u8>>,
+    ) -> lsm::Result<bool> {
+        let shard = &self.shard;
+        let page =
+            Page { keyspace: keyspace.id, partition, spared: BTreeSet::new(), results: Vec::new() };
+        shard.leftovers.page.replace(Some(page));
+        // After this wait each hint is either readable or recorded in the page.
+        if !shard.wait_for_commits().await {
+            return Ok(false);
+        }
+        let keys = shard.hints.without_hinted(keyspace.id, keys).await?;
+        let key_count = keys.len();
+        keys.into_iter().for_each(|key| self.start_deletion(keyspace, key));
+        shard.env.sleep(PAGE_INTERVAL).await;
+        while shard.leftovers.is_deleting(key_count) {
+            shard.env.sleep(PAGE_INTERVAL).await;
+        }
+        let results = shard.leftovers.page.take().map(|page| page.results).unwrap_or_default();
+        for result in results {
+            if let Some(commit) = result? {
+                commit.await?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Deletes a key under its lock, and adds the result to the page.
+    fn start_deletion(&self, keyspace: &Rc<OpenKeyspace<E>>, key: Vec<u8>) {
+        let tree = keyspace.tree.clone();
+        self.shard.update_key(
+            keyspace,
+            key,
+            Box::new(move |shard, key, stored| {
+                let mut page = shard.leftovers.page.borrow_mut();
+                let page = page.as_mut()?;
+                let result = match stored {
+                    Ok(Some(object)) if !page.spared.contains(key) => {
+                        delete_object(shard, &tree, page.partition, key, object).map(Some)
+                    }
+                    Ok(_) => Ok(None),
+                    Err(error) => Err(error.clone()),
+                };
+                let is_deleted = matches!(result, Ok(Some(_)));
+                page.results.push(result);
+                is_deleted.then(Vec::new)
+            }),
+        );
+    }
+}
+
+/// The first engine keys of a range.
+async fn read_page<E: NodeEnv>(
+    keyspace: &OpenKeyspace<E>,
+    range: ScanRange,
+) -> lsm::Result<Vec<Vec<u8>>> {
+    let options = ScanOptions { include_quarantined: true, ..scan_options(range) };
+    let mut scan = keyspace.tree.scan(options).await?;
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    while let Some((key, object)) = scan.entry() {
+        bytes += key.len() + object.len();
+        keys.push(key.to_vec());
+        if keys.len() >= MAX_PAGE_KEYS || bytes >= MAX_PAGE_BYTES {
+            break;
+        }
+        scan.advance().await?;
+    }
+    Ok(keys)
+}
+
+fn delete_object<E: NodeEnv>(
+    shard: &ShardInner<E>,
+    tree: &lsm::Keyspace<E>,
+    partition: PartitionId,
+    key: &[u8],
+    object: &[u8],
+) -> lsm::Result<Commit> {
+    // The next dot of an actor covers its earlier ones, so it would replace the forgotten writes.
+    let has_own_dot = |object: ObjectRef<'_>| object.context().highest(shard.actor.get()) > 0;
+    if ObjectRef::decode(object).is_ok_and(has_own_dot) {
+        shard.replace_actor();
+    }
+    let mut batch = WriteBatch::new();
+    batch.in_keyspace(tree.id());
+    batch.accept_when_full();
+    batch.delete(key);
+    let leaf = leaf_of(key_hash(user_key(key)));
+    batch.add(partition.0, leaf, stored_sum(key, Some(object)).wrapping_neg());
+    let commit = tree.write(&batch, SyncMode::Durable)?;
+    mark(Mark::LeftoverDeleted);
+    count(&shard.counters.leftovers_deleted);
+    Ok(commit)
+}

@@ -1,0 +1,56 @@
+//! Checks that after a change of the topology only replicas have copies and sums of a partition.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_ring::{PartitionMap, Topology};
+
+use super::history::History;
+use super::world::{PARTITIONS, World};
+use super::{membership, rebalance};
+use crate::sim::NodeTransport;
+
+/// Time for a change to begin in the healed cluster, and for the operator to see it.
+const BEGIN_TIME: Duration = Duration::from_secs(3);
+
+/// Makes a last change without clients, whose writes would leave new copies on fallback replicas.
+pub(super) fn check(world: &mut World) {
+    let Some(operator) = world.operator.clone() else { return };
+    let topology = || operator.borrow().view.as_ref().map(|view| view.topology.clone());
+    let before = topology();
+    let mut rng = world.rng.fork();
+    rebalance::start(world, &mut rng);
+    world.run_for(BEGIN_TIME);
+    membership::wait_until_settled(world);
+    let Some(after) = topology().filter(|after| Some(after) != before.as_ref()) else { return };
+    let nodes: Vec<_> = world.directory.borrow().iter().flatten().map(Rc::clone).collect();
+    let keys = world.history.borrow().keys();
+    for node in &nodes {
+        for key in &keys {
+            let found =
+                world.sim.block_on(find_leftover(node, key, &after, &world.history.borrow()));
+            found.iter().for_each(|what| world.history.borrow_mut().violation(key, what));
+        }
+    }
+}
+
+async fn find_leftover(
+    node: &Rc<NodeTransport>,
+    key: &[u8],
+    topology: &Topology,
+    history: &History,
+) -> Option<String> {
+    let id = node.node_id()?;
+    let rules = history.rules(key);
+    let partition = PartitionMap::new(PARTITIONS, 1).ok()?.partition_of(key);
+    if topology.table().preference_list(partition, history.replicas).contains(&id) {
+        return None;
+    }
+    if node.probe(PARTITIONS, rules.keyspace, key).await?.is_some() {
+        return Some(format!("leftover: node {id} is no replica, but has a copy"));
+    }
+    let sums = node.leaf_sums(PARTITIONS, rules.keyspace, partition).await?;
+    // FIFO compaction drops objects without changing the sums.
+    (!rules.is_fifo && sums.iter().any(|sum| *sum != 0))
+        .then(|| format!("leftover: node {id} is no replica, but has sums of {partition}"))
+}
