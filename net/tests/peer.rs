@@ -4,11 +4,12 @@
 use coronet_net::fuzz;
 use coronet_net::peer::{MessageError, PeerMessage};
 use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSet};
+use coronet_ring::collection::cycles::Progress;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeyDigest, KeySummary, LeafKeysPage, ReplicaError, ReplicaRequest,
     ReplicaResponse,
 };
-use coronet_ring::{Expiry, Hlc, NodeId, PartitionId};
+use coronet_ring::{Cycle, Expiry, Hlc, Horizon, NodeId, PartitionId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -62,6 +63,9 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
         any::<Option<u64>>().prop_map(|known_total| ReplicaRequest::SumLeaves { known_total }),
         Just(ReplicaRequest::RecountLeaves),
         Just(ReplicaRequest::Fetch),
+        proptest::option::of(bytes()).prop_map(|copy| ReplicaRequest::TakeOver { copy }),
+        (any::<u64>(), proptest::option::of(bytes()))
+            .prop_map(|(cycle, after)| ReplicaRequest::ListGarbage { cycle: Cycle(cycle), after }),
         (sums(), proptest::option::of(bytes())).prop_map(|(sums, after)| {
             let leaves = LeafSet::unchanged(&sums, &sums);
             ReplicaRequest::ListLeaves { leaves, after }
@@ -97,6 +101,7 @@ fn replica_response() -> impl Strategy<Value = ReplicaResponse> {
         ReplicaError::UnknownKeyspace,
         ReplicaError::Io,
         ReplicaError::Incomplete,
+        ReplicaError::Outdated,
         ReplicaError::TooOld,
         ReplicaError::Changed,
         ReplicaError::TooLarge { bytes: 18 << 20, limit: 16 << 20 },
@@ -122,12 +127,13 @@ fn replica_response() -> impl Strategy<Value = ReplicaResponse> {
 
 fn message() -> impl Strategy<Value = PeerMessage> {
     prop_oneof![
-        (any::<[u64; 2]>(), any::<[u32; 2]>(), any::<u16>(), bytes(), replica_request()).prop_map(
-            |([rpc_id, topology], [timeout_us, keyspace], partition, key, request)| {
+        (any::<[u64; 3]>(), any::<[u32; 2]>(), any::<u16>(), bytes(), replica_request()).prop_map(
+            |([rpc_id, topology, cycle], [timeout_us, keyspace], partition, key, request)| {
                 PeerMessage::Request {
                     rpc_id,
                     topology,
                     timeout_us,
+                    cycle: Cycle(cycle),
                     keyspace,
                     partition: PartitionId(partition),
                     key,
@@ -138,6 +144,13 @@ fn message() -> impl Strategy<Value = PeerMessage> {
         (any::<u64>(), replica_response())
             .prop_map(|(rpc_id, response)| PeerMessage::Response { rpc_id, response }),
         bytes().prop_map(PeerMessage::Gossip),
+        any::<[u64; 6]>().prop_map(|numbers| PeerMessage::Progress(Progress {
+            horizon: Horizon { cycle: Cycle(numbers[0]), stable_point: Hlc(numbers[1]) },
+            disturbed_in: Cycle(numbers[2]),
+            last_garbage: Cycle(numbers[3]),
+            finished_for: numbers[4],
+            equal_at: Hlc(numbers[5]),
+        })),
     ]
 }
 
@@ -182,6 +195,7 @@ fn apply_request_encodes_to_known_bytes() {
         rpc_id: 0x0102,
         topology: 3,
         timeout_us: 4,
+        cycle: Cycle(8),
         keyspace: 6,
         partition: PartitionId(9),
         key: b"k".to_vec(),
@@ -189,8 +203,8 @@ fn apply_request_encodes_to_known_bytes() {
     };
     let mut encoded = Vec::new();
     message.write(&mut encoded);
-    let mut golden =
-        vec![1, 2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 6, 0, 0, 0];
+    let mut golden = vec![1, 2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0];
+    golden.extend([8, 0, 0, 0, 0, 0, 0, 0, 6, 0, 0, 0]);
     golden.extend([9, 0, 1, 0, 0, 0, b'k']);
     golden.extend([1, 1, 0, 0, 0, b'v', 2, 0, 0, 0, b'c', b'x', 1, 1]);
     golden.extend([7; 16]);
@@ -209,6 +223,7 @@ fn leaf_messages_encode_to_known_bytes() {
         rpc_id: 1,
         topology: 2,
         timeout_us: 3,
+        cycle: Cycle(8),
         keyspace: 4,
         partition: PartitionId(5),
         key: Vec::new(),
@@ -217,7 +232,7 @@ fn leaf_messages_encode_to_known_bytes() {
     let mut encoded = Vec::new();
     request.write(&mut encoded);
     let mut golden = vec![6, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
-    golden.extend([4, 0, 0, 0, 5, 0, 0, 0, 0, 0, 1, 2]);
+    golden.extend([8, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 5, 0, 0, 0, 0, 0, 1, 2]);
     golden.extend([0; 30]);
     golden.extend([1, 1, 0, 0, 0, b'k', 0]);
     assert_eq!(encoded, golden);

@@ -11,12 +11,14 @@
 //! * [`gossip`]: membership, keyspace definitions, the placement table; the failure detector.
 //! * [`topology`]: the cluster's nodes and placement while they change; the log that agrees on
 //!   them.
+//! * [`collection`]: when tombstones and retired actors may be forgotten.
 //! * [`ids`], [`mod@hash`], [`bytes`], [`extensions`]: identifiers, the key hash, the
 //!   bounds-checked reader, optional fields of formats.
 
 pub mod anti_entropy;
 pub mod bytes;
 pub mod causality;
+pub mod collection;
 pub mod coordinate;
 pub mod extensions;
 pub mod gossip;
@@ -34,6 +36,7 @@ pub use causality::merge::{Merged, merge, merge_all};
 pub use causality::object::{Object, ObjectError, ObjectRef, Sibling, SiblingRef, Token};
 pub use causality::resolve::{Conflicts, visible};
 pub use causality::vector::VersionVector;
+pub use collection::cycles::{Cycle, Horizon};
 pub use gossip::keyspace::KeyspaceId;
 pub use hash::key_hash;
 pub use ids::{Actor, CoreId, Epoch, Incarnation, NodeId, PartitionId};

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSums, contribution, digest, leaf_of, total};
-use coronet_ring::anti_entropy::session::{Session, SessionEffect, SessionReport};
+use coronet_ring::anti_entropy::session::{Pull, Session, SessionEffect, SessionReport};
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::coordinate::message::{
@@ -103,7 +103,9 @@ impl Replica {
             _ if self.damaged.iter().any(|damaged| damaged == key) => {
                 ReplicaResponse::Refused(ReplicaError::Corrupt)
             }
-            ReplicaRequest::Fetch => ReplicaResponse::Copy(self.objects.get(key).cloned()),
+            ReplicaRequest::Fetch | ReplicaRequest::Read { .. } => {
+                ReplicaResponse::Copy(self.objects.get(key).cloned())
+            }
             ReplicaRequest::Merge { object, .. } => {
                 self.merge(key, &object);
                 ReplicaResponse::Stored
@@ -205,7 +207,12 @@ fn pull_writes_nothing_to_its_source() {
     replicas[1].write(PEER, b"both", Some(b"w"));
     replicas[1].write(PEER, b"theirs", Some(b"w"));
     let source = replicas[1].objects.clone();
-    let report = run_session(Session::start_pull(ME, PEER), Vec::new(), &mut replicas, |_| {});
+    let report = run_session(
+        Session::start_pull(ME, PEER, Pull::Transfer),
+        Vec::new(),
+        &mut replicas,
+        |_| {},
+    );
     assert_eq!(report.keys_repaired, 2);
     assert_eq!(replicas[1].objects, source);
 }

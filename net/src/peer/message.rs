@@ -13,12 +13,13 @@
 
 use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSet};
 use coronet_ring::bytes::Reader;
+use coronet_ring::collection::cycles::Progress;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeyDigest, KeySummary, LeafKeysPage, ReplicaError, ReplicaRequest,
     ReplicaResponse,
 };
 use coronet_ring::extensions::{self, ExtensionError, ExtensionWriter};
-use coronet_ring::{Expiry, Hlc, NodeId, PartitionId};
+use coronet_ring::{Cycle, Expiry, Hlc, NodeId, PartitionId};
 use thiserror::Error;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +33,8 @@ pub enum PeerMessage {
         /// Microseconds until the coordinator gives up; 0 for no limit. The replica skips expired
         /// requests.
         timeout_us: u32,
+        /// The cycle of garbage collection in which the operation began.
+        cycle: Cycle,
         /// Keyspace id; 0 for the default keyspace.
         keyspace: u32,
         partition: PartitionId,
@@ -45,6 +48,8 @@ pub enum PeerMessage {
     Gossip(Vec<u8>),
     /// An encoded message for the receiver's [`topology log`](coronet_ring::topology::log).
     TopologyLog(Vec<u8>),
+    /// The sender's part in [garbage collection](coronet_ring::collection).
+    Progress(Progress),
 }
 
 /// Why a message could not be decoded.
@@ -70,6 +75,8 @@ const REQUEST_SUM_LEAVES: u8 = 5;
 const REQUEST_LIST_LEAVES: u8 = 6;
 const REQUEST_RECOUNT_LEAVES: u8 = 7;
 const REQUEST_FETCH: u8 = 8;
+const REQUEST_LIST_GARBAGE: u8 = 9;
+const REQUEST_TAKE_OVER: u8 = 10;
 const RESPONSE_APPLIED: u8 = 16;
 const RESPONSE_STORED: u8 = 17;
 const RESPONSE_COPY: u8 = 18;
@@ -80,6 +87,7 @@ const RESPONSE_LEAF_SUMS: u8 = 22;
 const RESPONSE_LEAF_KEYS: u8 = 23;
 const GOSSIP: u8 = 32;
 const TOPOLOGY_LOG: u8 = 33;
+const PROGRESS: u8 = 34;
 
 /// Extensions of an apply request.
 const FIRST_ATTEMPT: u8 = 1;
@@ -91,7 +99,7 @@ const IF_UNCHANGED: u8 = 129;
 const TIMEOUT_OFFSET: usize = 1 + 8 + 8;
 
 /// Errors of replicas, indexed by their number on the wire.
-const REPLICA_ERRORS: [ReplicaError; 15] = [
+const REPLICA_ERRORS: [ReplicaError; 16] = [
     ReplicaError::Busy,
     ReplicaError::NotReplica,
     ReplicaError::DiskFull,
@@ -107,6 +115,7 @@ const REPLICA_ERRORS: [ReplicaError; 15] = [
     ReplicaError::Changed,
     ReplicaError::TooLarge { bytes: 0, limit: 0 },
     ReplicaError::Incomplete,
+    ReplicaError::Outdated,
 ];
 
 /// [`ReplicaError::TooLarge`], followed by its two numbers.
@@ -119,6 +128,7 @@ impl PeerMessage {
                 rpc_id,
                 topology,
                 timeout_us,
+                cycle,
                 keyspace,
                 partition,
                 key,
@@ -133,10 +143,13 @@ impl PeerMessage {
                     ReplicaRequest::SumLeaves { .. } => REQUEST_SUM_LEAVES,
                     ReplicaRequest::ListLeaves { .. } => REQUEST_LIST_LEAVES,
                     ReplicaRequest::RecountLeaves => REQUEST_RECOUNT_LEAVES,
+                    ReplicaRequest::ListGarbage { .. } => REQUEST_LIST_GARBAGE,
+                    ReplicaRequest::TakeOver { .. } => REQUEST_TAKE_OVER,
                 });
                 into.extend_from_slice(&rpc_id.to_le_bytes());
                 into.extend_from_slice(&topology.to_le_bytes());
                 into.extend_from_slice(&timeout_us.to_le_bytes());
+                into.extend_from_slice(&cycle.0.to_le_bytes());
                 into.extend_from_slice(&keyspace.to_le_bytes());
                 into.extend_from_slice(&partition.0.to_le_bytes());
                 write_bytes(key, into);
@@ -159,6 +172,10 @@ impl PeerMessage {
             PeerMessage::Gossip(gossip) => {
                 into.push(GOSSIP);
                 write_bytes(gossip, into);
+            }
+            PeerMessage::Progress(progress) => {
+                into.push(PROGRESS);
+                progress.write(into);
             }
             PeerMessage::TopologyLog(message) => {
                 into.push(TOPOLOGY_LOG);
@@ -271,6 +288,11 @@ fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
             });
         }
         ReplicaRequest::Fetch | ReplicaRequest::RecountLeaves => {}
+        ReplicaRequest::TakeOver { copy } => write_option(copy.as_deref(), into, write_bytes),
+        ReplicaRequest::ListGarbage { cycle, after } => {
+            into.extend_from_slice(&cycle.0.to_le_bytes());
+            write_option(after.as_deref(), into, write_bytes);
+        }
         ReplicaRequest::ListLeaves { leaves, after } => {
             leaves.write(into);
             write_option(after.as_deref(), into, write_bytes);
@@ -353,10 +375,11 @@ fn read_option<T>(
 fn read_message(reader: &mut Reader<'_>) -> Decoded<PeerMessage> {
     let kind = require(reader.u8())?;
     match kind {
-        REQUEST_APPLY..=REQUEST_FETCH => {
+        REQUEST_APPLY..=REQUEST_TAKE_OVER => {
             let rpc_id = require(reader.u64())?;
             let topology = require(reader.u64())?;
             let timeout_us = require(reader.u32())?;
+            let cycle = Cycle(require(reader.u64())?);
             let keyspace = require(reader.u32())?;
             let partition = PartitionId(require(reader.u16())?);
             let key = read_bytes(reader)?;
@@ -365,6 +388,7 @@ fn read_message(reader: &mut Reader<'_>) -> Decoded<PeerMessage> {
                 rpc_id,
                 topology,
                 timeout_us,
+                cycle,
                 keyspace,
                 partition,
                 key,
@@ -375,6 +399,7 @@ fn read_message(reader: &mut Reader<'_>) -> Decoded<PeerMessage> {
             let rpc_id = require(reader.u64())?;
             Ok(PeerMessage::Response { rpc_id, response: read_response(kind, reader)? })
         }
+        PROGRESS => Ok(PeerMessage::Progress(require(Progress::read(reader))?)),
         GOSSIP => Ok(PeerMessage::Gossip(read_bytes(reader)?)),
         TOPOLOGY_LOG => Ok(PeerMessage::TopologyLog(read_bytes(reader)?)),
         value => Err(MessageError::Unknown { what: "kind", value }),
@@ -420,6 +445,13 @@ fn read_request(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaRequest> {
             ReplicaRequest::SumLeaves { known_total }
         }
         REQUEST_RECOUNT_LEAVES => ReplicaRequest::RecountLeaves,
+        REQUEST_TAKE_OVER => {
+            ReplicaRequest::TakeOver { copy: read_option(reader, "copy", read_bytes)? }
+        }
+        REQUEST_LIST_GARBAGE => ReplicaRequest::ListGarbage {
+            cycle: Cycle(require(reader.u64())?),
+            after: read_option(reader, "position", read_bytes)?,
+        },
         _ => ReplicaRequest::ListLeaves {
             leaves: require(LeafSet::read(reader))?,
             after: read_option(reader, "position", read_bytes)?,

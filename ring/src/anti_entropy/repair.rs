@@ -10,8 +10,10 @@ use super::session::{SessionEffect, SessionReport};
 use super::throttle::Throttle;
 use crate::causality::merge::merge_all;
 use crate::coordinate::Micros;
-use crate::coordinate::message::{Durability, KeyDigest, ReplicaRequest, ReplicaResponse};
-use crate::ids::NodeId;
+use crate::coordinate::message::{
+    Durability, KeyDigest, ReplicaError, ReplicaRequest, ReplicaResponse,
+};
+use crate::{Cycle, NodeId};
 
 /// Most bytes charged for one page or key, so that a wrong size from the peer cannot close the
 /// throttle forever. Objects are smaller, and a page ends once it exceeds 1 MiB.
@@ -50,13 +52,27 @@ struct KeyRepair {
     pending_merges: u8,
 }
 
+/// Why a session repairs only the own replica. The other one may have a full disk, or have dropped
+/// old keys on purpose (FIFO compaction).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pull {
+    /// This node gains the partition.
+    Transfer,
+    /// This replica is incomplete, and the other one may be so, too.
+    Rebuild,
+    /// A rebuild that also drops ghosts, as long as the other replica is complete.
+    TakeOver,
+    /// Fetches only the garbage of a cycle.
+    Garbage(Cycle),
+}
+
 pub(super) struct Repair {
     leaves: LeafSet,
-    /// The local listing, then the peer's.
+    /// The own listing comes first.
     listings: [Listing; 2],
     keys: BTreeMap<Vec<u8>, KeyRepair>,
-    /// Only the local replica is repaired.
-    pub(super) is_pull: bool,
+    /// `None` repairs both replicas.
+    pub(super) pull: Option<Pull>,
     pub(super) report: SessionReport,
 }
 
@@ -64,8 +80,18 @@ impl Repair {
     pub(super) fn new(me: NodeId, peer: NodeId, leaves: LeafSet) -> Self {
         let report = SessionReport { leaves: leaves.len(), ..SessionReport::default() };
         let listings = [me, peer].map(Listing::new);
-        let keys = BTreeMap::new();
-        Repair { leaves, listings, keys, is_pull: false, report }
+        Repair { leaves, listings, keys: BTreeMap::new(), pull: None, report }
+    }
+
+    /// The requests for the own and the other copy of a key. An incomplete replica may hold ghosts,
+    /// so only a rebuild gets its copies.
+    fn copy_requests(&self) -> [ReplicaRequest; 2] {
+        const READ: ReplicaRequest = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
+        match self.pull {
+            Some(Pull::Rebuild) => [ReplicaRequest::Fetch, ReplicaRequest::Fetch],
+            Some(_) => [ReplicaRequest::Fetch, READ],
+            None => [READ, READ],
+        }
     }
 
     /// Starts what the throttle allows. Returns whether everything is done.
@@ -79,8 +105,7 @@ impl Repair {
             let Some((key, bytes)) = self.next_difference() else { break };
             throttle.spend(bytes, now);
             self.report.bytes += bytes;
-            for listing in &self.listings {
-                let request = ReplicaRequest::Fetch;
+            for (listing, request) in self.listings.iter().zip(self.copy_requests()) {
                 effects.push(SessionEffect::Send { to: listing.node, key: key.clone(), request });
             }
             self.keys.insert(key, KeyRepair::default());
@@ -90,9 +115,11 @@ impl Repair {
                 listing.entries.is_empty() && !listing.is_complete && !listing.is_pending;
             if needs_page && throttle.is_open(now) {
                 listing.is_pending = true;
-                let leaves = self.leaves;
                 let after = listing.position.clone();
-                let request = ReplicaRequest::ListLeaves { leaves, after };
+                let request = match self.pull {
+                    Some(Pull::Garbage(cycle)) => ReplicaRequest::ListGarbage { cycle, after },
+                    _ => ReplicaRequest::ListLeaves { leaves: self.leaves, after },
+                };
                 effects.push(SessionEffect::Send { to: listing.node, key: Vec::new(), request });
             }
         }
@@ -114,7 +141,8 @@ impl Repair {
             let our = if order.is_le() { ours.entries.pop_front() } else { None };
             let their = if order.is_ge() { theirs.entries.pop_front() } else { None };
             let digest = |entry: &Option<KeyDigest>| entry.as_ref().map(|entry| entry.digest);
-            if digest(&our) != digest(&their) && (their.is_some() || !self.is_pull) {
+            let is_relevant = their.is_some() || matches!(self.pull, None | Some(Pull::TakeOver));
+            if is_relevant && digest(&our) != digest(&their) {
                 let bytes: u64 = our.iter().chain(&their).map(|entry| u64::from(entry.bytes)).sum();
                 return our.or(their).map(|entry| (entry.key, bytes.min(MAX_COUNTED_BYTES)));
             }
@@ -145,6 +173,13 @@ impl Repair {
             }
             ReplicaResponse::Copy(copy) => self.on_copy(at, key, copy, effects),
             ReplicaResponse::Stored => self.on_merged(key),
+            ReplicaResponse::Refused(ReplicaError::Incomplete)
+                if matches!(self.pull, Some(Pull::TakeOver | Pull::Rebuild)) =>
+            {
+                self.pull = Some(Pull::Rebuild);
+                let request = ReplicaRequest::Fetch;
+                effects.push(SessionEffect::Send { to: from, key: key.to_vec(), request });
+            }
             // A listing request failed, so the remaining keys cannot be compared.
             _ if key.is_empty() => return false,
             _ => self.fail_key(key),
@@ -162,12 +197,18 @@ impl Repair {
         let Some(repair) = self.keys.get_mut(key) else { return };
         repair.copies[at] = Some(copy);
         let [Some(ours), Some(theirs)] = &repair.copies else { return };
+        if self.pull == Some(Pull::TakeOver) && ours != theirs {
+            repair.pending_merges = 1;
+            let to = self.listings[0].node;
+            let request = ReplicaRequest::TakeOver { copy: theirs.clone() };
+            return effects.push(SessionEffect::Send { to, key: key.to_vec(), request });
+        }
         let Ok(merged) = merge_all([ours, theirs].into_iter().flatten().map(Vec::as_slice)) else {
             return self.fail_key(key);
         };
         for (listing, copy) in self.listings.iter().zip([ours, theirs]) {
             let is_own = listing.node == self.listings[0].node;
-            let is_skipped = if is_own { seeded(Bug::RepairOneWay) } else { self.is_pull };
+            let is_skipped = if is_own { seeded(Bug::RepairOneWay) } else { self.pull.is_some() };
             if let Some(object) = merged.as_ref().filter(|_| *copy != merged && !is_skipped) {
                 repair.pending_merges += 1;
                 let request = ReplicaRequest::Merge {

@@ -3,6 +3,7 @@
 use coronet_probe::{Mark, mark};
 
 use super::leaves::{LEAVES, LeafSet, LeafSums, differences, total};
+pub use super::repair::Pull;
 use super::repair::Repair;
 use super::throttle::Throttle;
 use crate::coordinate::Micros;
@@ -112,12 +113,11 @@ impl Session {
         Session { me, peer, phase, lists_written_leaves: true }
     }
 
-    /// Like [`start_full`](Self::start_full), but repairs only this replica. The other one may have
-    /// a full disk, or have dropped old keys on purpose (FIFO compaction).
-    pub fn start_pull(me: NodeId, peer: NodeId) -> Self {
+    /// Like [`start_full`](Self::start_full), but repairs only this replica.
+    pub fn start_pull(me: NodeId, peer: NodeId, pull: Pull) -> Self {
         let mut session = Session::start_full(me, peer);
         if let Phase::Repair { repair, .. } = &mut session.phase {
-            repair.is_pull = true;
+            repair.pull = Some(pull);
         }
         session
     }

@@ -10,6 +10,7 @@ use crate::causality::expiry::Expiry;
 use crate::causality::hlc::Hlc;
 use crate::causality::object::Token;
 use crate::causality::update::ChangeError;
+use crate::collection::cycles::Cycle;
 use crate::hash::key_hash;
 use crate::ids::NodeId;
 
@@ -90,6 +91,16 @@ pub enum ReplicaRequest {
         /// Exclusive lower bound; `None` starts at the first key.
         after: Option<Vec<u8>>,
     },
+    /// List the keys for which the replica recorded garbage in a cycle, each with the [`digest`] of
+    /// its object. The replica responds with [`LeafKeys`](ReplicaResponse::LeafKeys).
+    ListGarbage {
+        cycle: Cycle,
+        /// Exclusive lower bound; `None` starts at the first key.
+        after: Option<Vec<u8>>,
+    },
+    /// Merge the copy of a complete replica into an incomplete one, and drop the ghosts that it
+    /// reveals. The replica responds with [`Stored`](ReplicaResponse::Stored).
+    TakeOver { copy: Option<Vec<u8>> },
 }
 
 impl ReplicaRequest {
@@ -102,6 +113,8 @@ impl ReplicaRequest {
             ReplicaRequest::Read { .. } | ReplicaRequest::List { .. } => true,
             ReplicaRequest::Merge { .. }
             | ReplicaRequest::Fetch
+            | ReplicaRequest::TakeOver { .. }
+            | ReplicaRequest::ListGarbage { .. }
             | ReplicaRequest::SumLeaves { .. }
             | ReplicaRequest::RecountLeaves
             | ReplicaRequest::ListLeaves { .. } => false,
@@ -114,8 +127,10 @@ impl ReplicaRequest {
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::Merge { .. }
             | ReplicaRequest::Read { .. }
+            | ReplicaRequest::TakeOver { .. }
             | ReplicaRequest::Fetch => true,
             ReplicaRequest::List { .. }
+            | ReplicaRequest::ListGarbage { .. }
             | ReplicaRequest::SumLeaves { .. }
             | ReplicaRequest::RecountLeaves
             | ReplicaRequest::ListLeaves { .. } => false,
@@ -245,6 +260,10 @@ pub enum ReplicaError {
     /// nothing, and a blind write that it applied would not replace what it lacks.
     #[error("replica is being rebuilt")]
     Incomplete,
+    /// The request began in a cycle of garbage collection that is too far from the replica's, so
+    /// that one of the two may hold a value whose tombstone is gone.
+    #[error("request or replica is outdated: retry")]
+    Outdated,
 }
 
 impl ReplicaError {

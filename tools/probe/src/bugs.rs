@@ -79,6 +79,18 @@ crate::named_enum! {
         TransferCopiesNothing = "transfer-copies-nothing",
         /// A node does not delete the partitions that it gave up.
         LeftoversKept = "leftovers-kept",
+        /// Tombstones are collected although a node is away.
+        AbsentNodeIgnored = "absent-node-ignored",
+        /// Tombstones are collected before all replicas have them.
+        GarbageNotFetched = "garbage-not-fetched",
+        /// Tombstones are collected while fallback replicas still have copies.
+        FallbackCopiesKept = "fallback-copies-kept",
+        /// Tombstones are never collected.
+        GarbageKept = "garbage-kept",
+        /// A key is collected although it was written again.
+        RewrittenKeyCollected = "rewritten-key-collected",
+        /// A node on a restored disk keeps values whose tombstones were collected.
+        GhostsKept = "ghosts-kept",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.

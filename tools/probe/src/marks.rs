@@ -61,6 +61,8 @@ crate::named_enum! {
         PartitionRebuilt = "partition-rebuilt",
         /// A node deletes an object of a partition that it does not serve.
         LeftoverDeleted = "leftover-deleted",
+        /// A replica has forgotten a tombstone or retired actors.
+        GarbageCollected = "garbage-collected",
         /// The WAL ends with an incomplete batch.
         TornTail = "torn-tail",
         /// The WAL continues in a new segment.

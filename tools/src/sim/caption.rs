@@ -26,8 +26,12 @@ pub fn caption(mut bytes: &[u8]) -> (String, bool) {
             FrameKind::Batch => {
                 for message in Batch::new(frame.body) {
                     let message = PeerMessage::decode(message);
-                    let is_gossip =
-                        matches!(message, Ok(PeerMessage::Gossip(_) | PeerMessage::TopologyLog(_)));
+                    let is_gossip = matches!(
+                        message,
+                        Ok(PeerMessage::Gossip(_)
+                            | PeerMessage::TopologyLog(_)
+                            | PeerMessage::Progress(_))
+                    );
                     concerns_clients |= !is_gossip;
                     push(message.map_or_else(
                         |error| error.to_string(),
@@ -50,6 +54,7 @@ pub fn caption(mut bytes: &[u8]) -> (String, bool) {
 fn describe_message(message: &PeerMessage) -> String {
     match message {
         PeerMessage::Gossip(_) => "gossip".to_owned(),
+        PeerMessage::Progress(progress) => format!("in cycle {}", progress.horizon.cycle.0),
         PeerMessage::TopologyLog(_) => "topology log".to_owned(),
         PeerMessage::Request { rpc_id, key, request, .. } => {
             let verb = match request {
@@ -58,6 +63,8 @@ fn describe_message(message: &PeerMessage) -> String {
                 ReplicaRequest::Merge { .. } => "merge",
                 ReplicaRequest::Read { .. } => "read",
                 ReplicaRequest::Fetch => "fetch",
+                ReplicaRequest::TakeOver { .. } => "take over",
+                ReplicaRequest::ListGarbage { .. } => "list the garbage of a partition",
                 ReplicaRequest::List { .. } => "list a partition",
                 ReplicaRequest::SumLeaves { .. } => "compare a partition",
                 ReplicaRequest::RecountLeaves => "correct the sums of a partition",

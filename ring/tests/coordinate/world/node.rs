@@ -51,6 +51,8 @@ impl Node {
             }
             ReplicaRequest::SumLeaves { .. }
             | ReplicaRequest::Fetch
+            | ReplicaRequest::TakeOver { .. }
+            | ReplicaRequest::ListGarbage { .. }
             | ReplicaRequest::RecountLeaves
             | ReplicaRequest::ListLeaves { .. } => {
                 vec![ReplicaResponse::Refused(ReplicaError::Invalid)]

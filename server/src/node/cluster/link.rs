@@ -249,6 +249,7 @@ mod tests {
                 rpc_id: 1,
                 topology: 1,
                 timeout_us,
+                cycle: coronet_ring::Cycle(0),
                 keyspace: 0,
                 partition: PartitionId(0),
                 key: b"k".to_vec(),

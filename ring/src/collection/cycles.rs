@@ -1,0 +1,177 @@
+//! The cycles of garbage collection, as one node knows them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coronet_probe::{Bug, seeded};
+
+use crate::bytes::Reader;
+use crate::{Hlc, NodeId};
+
+/// Cycles after its writing in which garbage is fetched by the other replicas, and collected.
+const FETCH_DELAY: u64 = 2;
+const COLLECTION_DELAY: u64 = 6;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Cycle(pub u64);
+
+impl Cycle {
+    /// Whether `present` is further ahead than it can be of a node that takes part in the cycles.
+    pub fn is_outdated_in(self, present: Cycle) -> bool {
+        self.0.saturating_add(1) < present.0
+    }
+
+    fn minus(self, cycles: u64) -> Option<Cycle> {
+        self.0.checked_sub(cycles).map(Cycle)
+    }
+}
+
+/// A cycle with the stable point that holds in it. A node stores it before it uses it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Horizon {
+    pub cycle: Cycle,
+    /// All replicas were equal at this time; 0 if they never were.
+    pub stable_point: Hlc,
+}
+
+impl Horizon {
+    pub fn write(&self, into: &mut Vec<u8>) {
+        into.extend_from_slice(&self.cycle.0.to_le_bytes());
+        into.extend_from_slice(&self.stable_point.0.to_le_bytes());
+    }
+
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        Some(Horizon { cycle: Cycle(reader.u64()?), stable_point: Hlc(reader.u64()?) })
+    }
+}
+
+/// What a node reports to all others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Progress {
+    pub horizon: Horizon,
+    /// The latest cycle in which any node reported a disturbance.
+    pub disturbed_in: Cycle,
+    /// The latest cycle under which this node may have recorded garbage, as of its last finish.
+    pub last_garbage: Cycle,
+    /// The [placement](crate::Topology::placed_since) for which this node has finished the cycle;
+    /// 0 until then.
+    pub finished_for: u64,
+    /// When the replicas that this node compares were last equal; 0 if not since its start.
+    pub equal_at: Hlc,
+}
+
+impl Progress {
+    pub fn write(&self, into: &mut Vec<u8>) {
+        self.horizon.write(into);
+        for number in [self.disturbed_in.0, self.last_garbage.0, self.finished_for, self.equal_at.0]
+        {
+            into.extend_from_slice(&number.to_le_bytes());
+        }
+    }
+
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        Some(Progress {
+            horizon: Horizon::read(reader)?,
+            disturbed_in: Cycle(reader.u64()?),
+            last_garbage: Cycle(reader.u64()?),
+            finished_for: reader.u64()?,
+            equal_at: Hlc(reader.u64()?),
+        })
+    }
+}
+
+#[derive(Debug)]
+pub struct Cycles {
+    me: NodeId,
+    own: Progress,
+    peers: BTreeMap<NodeId, Progress>,
+}
+
+impl Cycles {
+    /// A start counts as a disturbance, because the previous process may not have reported one.
+    pub fn new(me: NodeId, horizon: Horizon) -> Self {
+        let cycle = horizon.cycle;
+        let own =
+            Progress { horizon, disturbed_in: cycle, last_garbage: cycle, ..Progress::default() };
+        Cycles { me, own, peers: BTreeMap::new() }
+    }
+
+    pub fn progress(&self) -> Progress {
+        self.own
+    }
+
+    pub fn cycle(&self) -> Cycle {
+        self.own.horizon.cycle
+    }
+
+    pub fn on_progress(&mut self, from: NodeId, progress: Progress) {
+        self.own.disturbed_in = self.own.disturbed_in.max(progress.disturbed_in);
+        self.peers.insert(from, progress);
+    }
+
+    pub fn record_disturbance(&mut self) {
+        self.own.disturbed_in = self.own.disturbed_in.max(self.cycle());
+    }
+
+    pub fn record_garbage(&mut self, cycle: Cycle) {
+        self.own.last_garbage = self.own.last_garbage.max(cycle);
+    }
+
+    /// The cycle whose garbage this node must fetch now; `None` if `peer` has recorded none in it.
+    pub fn garbage_to_fetch(&self, peer: NodeId) -> Option<Cycle> {
+        let due = self.cycle().minus(FETCH_DELAY)?;
+        // The garbage of a cycle is reported in full when the following one is finished.
+        let is_complete = |report: &&Progress| {
+            let cycle = report.horizon.cycle;
+            cycle >= self.cycle() || (cycle > due && report.finished_for != 0)
+        };
+        let report = self.peers.get(&peer).filter(is_complete);
+        report.is_none_or(|report| report.last_garbage >= due).then_some(due)
+    }
+
+    /// The newest cycle whose garbage may be collected now.
+    pub fn collectable(&self) -> Option<Cycle> {
+        self.cycle().minus(COLLECTION_DELAY).filter(|cycle| *cycle >= self.own.disturbed_in)
+    }
+
+    /// This node has done its work of the cycle for a placement.
+    pub fn finish_cycle(&mut self, placed_since: u64, equal_at: Hlc) {
+        self.own.finished_for = placed_since;
+        self.own.equal_at = equal_at;
+    }
+
+    /// The horizon of a node that is ahead of this one.
+    pub fn horizon_ahead(&self) -> Option<Horizon> {
+        let newest = self.peers.values().map(|peer| peer.horizon).max();
+        newest.filter(|horizon| horizon.cycle > self.cycle())
+    }
+
+    /// The horizon of the next cycle, if all `nodes` have finished this one for the placement.
+    pub fn next_horizon(&self, nodes: &BTreeSet<NodeId>, placed_since: u64) -> Option<Horizon> {
+        let mut equal_at = Vec::new();
+        for node in nodes {
+            let report = if *node == self.me { Some(&self.own) } else { self.peers.get(node) };
+            let has_finished = |report: &&Progress| {
+                report.horizon.cycle == self.cycle() && report.finished_for == placed_since
+            };
+            match report.filter(has_finished) {
+                Some(report) => equal_at.push(report.equal_at),
+                None if seeded(Bug::AbsentNodeIgnored) => {}
+                None => return None,
+            }
+        }
+        let earliest = *equal_at.iter().min()?;
+        let known = self.own.horizon.stable_point;
+        // A stable point from clocks that were all ahead would make new values look like ghosts.
+        let were_clocks_set_back = earliest > Hlc(0) && equal_at.iter().all(|at| *at < known);
+        let stable_point = if were_clocks_set_back { earliest } else { known.max(earliest) };
+        Some(Horizon { cycle: Cycle(self.cycle().0.saturating_add(1)), stable_point })
+    }
+
+    pub fn enter_cycle(&mut self, horizon: Horizon) {
+        self.own.horizon = horizon;
+        self.own.finished_for = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,139 @@
+//! What an object stores only to reject ghosts, and what is left without it.
+
+use crate::causality::context::CausalContext;
+use crate::causality::dot::Dot;
+use crate::causality::expiry::Expiry;
+use crate::causality::hlc::Hlc;
+use crate::causality::object::{self, ObjectError, ObjectRef};
+use crate::causality::superseded::Superseded;
+
+/// Context entries without a sibling that an object keeps. More than a key has replicas, so that
+/// only retired actors cause a rewrite.
+const MAX_IDLE_ENTRIES: usize = 8;
+
+/// Whether the object is deleted, has many retired actors, or would outlive its expiring values
+/// because they superseded one that never expires.
+pub fn has_garbage(object: &ObjectRef<'_>) -> bool {
+    let expires = object.siblings().all(|sibling| sibling.expiry != Expiry::NEVER);
+    let entries = || object.vector_entries().chain(object.dot_entries());
+    let has_retired_actors = entries().count() > MAX_IDLE_ENTRIES
+        && entries().filter(|entry| !has_sibling(object, entry)).count() > MAX_IDLE_ENTRIES;
+    object.is_deleted() || has_retired_actors || (expires && object.expiry() == Expiry::NEVER)
+}
+
+fn has_sibling(object: &ObjectRef<'_>, entry: &Dot) -> bool {
+    object.siblings().any(|sibling| sibling.dot.actor == entry.actor)
+}
+
+/// Encodes the object without its garbage; `None` if nothing is left. Readers see no difference.
+pub fn strip_garbage(object: &ObjectRef<'_>) -> Result<Option<Vec<u8>>, ObjectError> {
+    if object.is_deleted() {
+        return Ok(None);
+    }
+    let is_needed = |entry: &Dot| has_sibling(object, entry);
+    let mut context = CausalContext::new(object.vector_entries().filter(is_needed).collect());
+    object.dot_entries().filter(is_needed).for_each(|dot| context.observe(dot));
+    let siblings: Vec<_> = object.siblings().collect();
+    let mut stripped = Vec::new();
+    object::encode(&context, &siblings, &Superseded::default(), &mut stripped)?;
+    Ok(Some(stripped))
+}
+
+/// Whether the copy of a replica that has lost data differs from that of a complete one only by
+/// ghosts: values older than the stable point of which the complete replica has no trace.
+pub fn adds_only_ghosts(own: &ObjectRef<'_>, complete: &ObjectRef<'_>, stable_point: Hlc) -> bool {
+    let seen = complete.context();
+    let unseen = || own.siblings().filter(|sibling| !seen.contains(sibling.dot));
+    unseen().any(|sibling| !sibling.tombstone)
+        && unseen().all(|sibling| sibling.hlc <= stable_point)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::causality::update::{Change, apply};
+    use crate::{Actor, Conflicts, merge_all, visible};
+
+    const PUT: Change<'_> = Change {
+        value: Some(b"v"),
+        context: None,
+        replace: true,
+        token: None,
+        attempt: None,
+        ttl: None,
+        expiry: None,
+        if_unchanged: false,
+    };
+
+    /// Applies each change under an actor of its own; the nth one gets the timestamp n.
+    fn apply_all(changes: &[Change<'_>]) -> Vec<u8> {
+        let mut stored: Option<Vec<u8>> = None;
+        for (n, change) in (1..).zip(changes) {
+            let mut next = Vec::new();
+            apply(stored.as_deref(), change, Dot::new(Actor(n), 0), Hlc(n), &mut next).unwrap();
+            stored = Some(next);
+        }
+        stored.unwrap()
+    }
+
+    fn decode(bytes: &[u8]) -> ObjectRef<'_> {
+        ObjectRef::decode(bytes).unwrap()
+    }
+
+    #[test]
+    fn retired_actors_are_garbage_beyond_the_limit() {
+        assert!(!has_garbage(&decode(&apply_all(&[PUT; MAX_IDLE_ENTRIES + 1]))));
+        let stored = apply_all(&[PUT; MAX_IDLE_ENTRIES + 2]);
+        assert!(has_garbage(&decode(&stored)));
+        let stripped = strip_garbage(&decode(&stored)).unwrap().unwrap();
+        assert_eq!(decode(&stripped).vector().len(), 1);
+    }
+
+    #[test]
+    fn value_that_got_an_expiry_takes_its_object_along_once_stripped() {
+        let expiring = Change { expiry: Some(Expiry(5)), ..PUT };
+        assert!(!has_garbage(&decode(&apply_all(&[expiring]))));
+        let stored = apply_all(&[PUT, expiring]);
+        assert!(has_garbage(&decode(&stored)));
+        let stripped = strip_garbage(&decode(&stored)).unwrap().unwrap();
+        assert_eq!(decode(&stripped).expiry(), Expiry(5));
+    }
+
+    #[test]
+    fn value_newer_than_the_stable_point_is_no_ghost() {
+        let own = apply_all(&[PUT, Change { replace: false, ..PUT }]);
+        let own = decode(&own);
+        assert!(adds_only_ghosts(&own, &ObjectRef::default(), Hlc(2)));
+        assert!(!adds_only_ghosts(&own, &ObjectRef::default(), Hlc(1)));
+        assert!(!adds_only_ghosts(&own, &own, Hlc(2)));
+    }
+
+    fn change() -> impl Strategy<Value = Change<'static>> {
+        any::<[bool; 3]>().prop_map(|[is_put, replace, expires]| Change {
+            value: PUT.value.filter(|_| is_put),
+            replace,
+            expiry: expires.then_some(Expiry(5)),
+            ..PUT
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn stripped_object_reads_and_merges_like_the_original(
+            changes in prop::collection::vec(change(), 1..16),
+        ) {
+            let stored = apply_all(&changes);
+            let stripped = strip_garbage(&decode(&stored)).unwrap();
+            let left = stripped.as_deref().map(decode);
+            prop_assert!(left.is_none_or(|left| !has_garbage(&left)));
+            for conflicts in [Conflicts::Siblings, Conflicts::LastWriteWins] {
+                let before = visible(&decode(&stored), conflicts, 0);
+                prop_assert!(before.eq(visible(&left.unwrap_or_default(), conflicts, 0)));
+            }
+            let copies = stripped.as_deref().into_iter().chain([&stored[..]]);
+            prop_assert_eq!(merge_all(copies).unwrap(), Some(stored.clone()));
+        }
+    }
+}
