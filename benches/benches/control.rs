@@ -27,7 +27,7 @@ use coronet_ring::coordinate::put::PutOptions;
 use coronet_ring::coordinate::quorum::{QuorumMode, QuorumSize};
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::BootstrapConfig;
-use coronet_ring::{Actor, Dot, Hlc, Incarnation, KeyspaceId, NodeId, PartitionMap};
+use coronet_ring::{Actor, Cycle, Dot, Hlc, Incarnation, KeyspaceId, NodeId, PartitionMap};
 use coronet_server::node::{
     Cluster, ClusterConfig, ConnId, ConnKind, CoordinatedRequest, CoreId, CoreMessage, NodeEnv,
     Operation, ReplyTo, StoredCluster,
@@ -119,6 +119,7 @@ impl World {
                 data_dir: "/node".into(),
                 max_key_bytes: 64 << 10,
                 repair_rate: 0,
+                repair_interval: Duration::from_secs(60),
             };
             let map = PartitionMap::new(256, 1).unwrap();
             Node { cluster: Cluster::new(env.clone(), config, map).unwrap(), env }
@@ -268,6 +269,7 @@ fn build_request(kind: Kind, n: usize, object: &[u8], deadline: u64) -> Coordina
         },
     };
     CoordinatedRequest {
+        cycle: Cycle(0),
         reply_to: ReplyTo::MultiGet { core: CoreId(0), multi_get: 0, index: 0 },
         keyspace: KeyspaceId::DEFAULT,
         n: 3,

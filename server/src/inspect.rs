@@ -8,14 +8,14 @@ use std::path::Path;
 use coronet_ring::gossip::codec::FormatError;
 use coronet_ring::gossip::snapshot::{self, Snapshot};
 use coronet_ring::topology::log::owner_of_state;
-use coronet_ring::{NodeId, Topology};
+use coronet_ring::{Horizon, NodeId, Topology};
 
 use crate::data_dir::{
     CleanShutdown, FileError, FileErrorKind, Identity, clean_shutdown, identity,
 };
-use crate::node::state_file::{CLUSTER_VIEW, HEADER_BYTES, TOPOLOGY_LOG};
+use crate::node::state_file::{CLUSTER_VIEW, HEADER_BYTES, HORIZON, TOPOLOGY_LOG, decode_horizon};
 
-/// Newest supported content version of the files `cluster` and `topology`.
+/// Newest supported content version of the files `cluster`, `topology` and `horizon`.
 const STATE_VERSION: u32 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +28,8 @@ pub enum FileKind {
     ClusterView,
     /// `topology`: term, vote and entries of the topology log.
     TopologyLog,
+    /// `horizon`: cycle of garbage collection and stable point.
+    Horizon,
 }
 
 /// Decoded content of a file.
@@ -39,11 +41,17 @@ pub enum Content {
     ClusterView(Box<Snapshot>, Option<Box<Topology>>),
     /// Holds the id of the node that owns the log.
     TopologyLog(NodeId),
+    Horizon(Horizon),
 }
 
 impl FileKind {
-    pub const ALL: [FileKind; 4] =
-        [FileKind::Identity, FileKind::CleanShutdown, FileKind::ClusterView, FileKind::TopologyLog];
+    pub const ALL: [FileKind; 5] = [
+        FileKind::Identity,
+        FileKind::CleanShutdown,
+        FileKind::ClusterView,
+        FileKind::TopologyLog,
+        FileKind::Horizon,
+    ];
 
     /// File name in a data directory.
     pub fn name(self) -> &'static str {
@@ -52,6 +60,7 @@ impl FileKind {
             FileKind::CleanShutdown => "clean_shutdown",
             FileKind::ClusterView => CLUSTER_VIEW.name,
             FileKind::TopologyLog => TOPOLOGY_LOG.name,
+            FileKind::Horizon => HORIZON.name,
         }
     }
 
@@ -62,6 +71,7 @@ impl FileKind {
             FileKind::CleanShutdown => "clean shutdown record",
             FileKind::ClusterView => "cluster state",
             FileKind::TopologyLog => "topology log",
+            FileKind::Horizon => "horizon of garbage collection",
         }
     }
 
@@ -70,7 +80,7 @@ impl FileKind {
         match self {
             FileKind::Identity => identity::VERSION,
             FileKind::CleanShutdown => clean_shutdown::VERSION,
-            FileKind::ClusterView | FileKind::TopologyLog => STATE_VERSION,
+            FileKind::ClusterView | FileKind::TopologyLog | FileKind::Horizon => STATE_VERSION,
         }
     }
 
@@ -91,6 +101,7 @@ impl FileKind {
             FileKind::CleanShutdown => clean_shutdown::MAGIC,
             FileKind::ClusterView => CLUSTER_VIEW.magic,
             FileKind::TopologyLog => TOPOLOGY_LOG.magic,
+            FileKind::Horizon => HORIZON.magic,
         }
     }
 
@@ -103,6 +114,7 @@ impl FileKind {
             FileKind::Identity => Identity::parse(bytes).map(Content::Identity),
             FileKind::CleanShutdown => CleanShutdown::parse(bytes).map(Content::CleanShutdown),
             FileKind::ClusterView => decode_cluster_view(CLUSTER_VIEW.content(bytes)?),
+            FileKind::Horizon => decode_horizon(HORIZON.content(bytes)?).map(Content::Horizon),
             FileKind::TopologyLog => owner_of_state(TOPOLOGY_LOG.content(bytes)?)
                 .map(Content::TopologyLog)
                 .ok_or_else(|| to_file_error(FormatError::Damaged)),

@@ -209,7 +209,9 @@ impl Repair {
         for (listing, copy) in self.listings.iter().zip([ours, theirs]) {
             let is_own = listing.node == self.listings[0].node;
             let is_skipped = if is_own { seeded(Bug::RepairOneWay) } else { self.pull.is_some() };
-            if let Some(object) = merged.as_ref().filter(|_| *copy != merged && !is_skipped) {
+            // The own copy of a pull may hold a ghost that a rebuild drops meanwhile.
+            let sent = if self.pull.is_some() { theirs } else { &merged };
+            if let Some(object) = sent.as_ref().filter(|_| *copy != merged && !is_skipped) {
                 repair.pending_merges += 1;
                 let request = ReplicaRequest::Merge {
                     object: object.clone(),

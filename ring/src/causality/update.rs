@@ -39,6 +39,8 @@ pub struct Attempt {
     pub first: u64,
     /// Wall clock of the issuing replica.
     pub now: u64,
+    /// Writes until then may have been deleted and collected, together with their tokens.
+    pub stable_point: u64,
 }
 
 impl Attempt {
@@ -107,8 +109,6 @@ pub struct Applied {
     pub dot: Option<Dot>,
     /// Number of siblings of the object.
     pub siblings: usize,
-    /// The object has no value left.
-    pub is_deletion: bool,
 }
 
 impl Applied {
@@ -231,7 +231,6 @@ pub fn apply(
         is_retry: false,
         dot: Some(dot),
         siblings: siblings.len(),
-        is_deletion: siblings.iter().all(|sibling| sibling.tombstone),
     })
 }
 
@@ -248,14 +247,7 @@ fn find_earlier_attempt(
         // The client has not seen what superseded its write.
         let hlc = superseded.find(token)?;
         let context = writer_context(change, []);
-        return Some(Applied {
-            context,
-            hlc,
-            is_retry: true,
-            dot: None,
-            siblings,
-            is_deletion: stored.is_deleted(),
-        });
+        return Some(Applied { context, hlc, is_retry: true, dot: None, siblings });
     };
     let context = match stored.len() {
         1 => stored.context(),
@@ -268,7 +260,6 @@ fn find_earlier_attempt(
         is_retry: true,
         dot: Some(first.dot),
         siblings,
-        is_deletion: stored.is_deleted(),
     })
 }
 
@@ -293,7 +284,8 @@ fn check_age(
             && !(stored.is_deleted() && change.value.is_none())
             && stored.current().any(is_later)
     };
-    if has_expired || is_forgotten || undoes_later() {
+    let is_collected = (attempt.first..attempt.now).contains(&attempt.stable_point);
+    if has_expired || is_forgotten || is_collected || undoes_later() {
         return Err(ChangeError::TooOld);
     }
     Ok(())

@@ -116,16 +116,21 @@ impl Cycles {
         self.own.last_garbage = self.own.last_garbage.max(cycle);
     }
 
-    /// The cycle whose garbage this node must fetch now; `None` if `peer` has recorded none in it.
-    pub fn garbage_to_fetch(&self, peer: NodeId) -> Option<Cycle> {
-        let due = self.cycle().minus(FETCH_DELAY)?;
+    /// The cycle whose garbage the replicas fetch from each other now.
+    pub fn fetchable(&self) -> Option<Cycle> {
+        self.cycle().minus(FETCH_DELAY)
+    }
+
+    /// Whether `peer` may have recorded garbage in the [fetchable](Self::fetchable) cycle.
+    pub fn has_garbage_to_fetch(&self, peer: NodeId) -> bool {
+        let Some(due) = self.fetchable() else { return false };
         // The garbage of a cycle is reported in full when the following one is finished.
         let is_complete = |report: &&Progress| {
             let cycle = report.horizon.cycle;
             cycle >= self.cycle() || (cycle > due && report.finished_for != 0)
         };
         let report = self.peers.get(&peer).filter(is_complete);
-        report.is_none_or(|report| report.last_garbage >= due).then_some(due)
+        report.is_none_or(|report| report.last_garbage >= due)
     }
 
     /// The newest cycle whose garbage may be collected now.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use coronet_ring::coordinate::quorum::QuorumMode;
 use coronet_ring::gossip::state::BootstrapConfig;
@@ -39,6 +40,8 @@ pub struct ClusterSettings {
     pub quorum_mode: QuorumMode,
     /// `cluster.repair_rate`: bytes per second that anti-entropy may read and send; 0 turns it off.
     pub repair_rate: u64,
+    /// `cluster.repair_interval`: time in which anti-entropy compares all partitions once.
+    pub repair_interval: Duration,
     /// `cluster.context_secret`: secret that authenticates causal contexts, the same on all nodes.
     /// Defaults to the name, which prevents accidents but no attacks.
     pub context_secret: Option<String>,
@@ -56,6 +59,7 @@ impl Default for ClusterSettings {
             rack: "default".to_owned(),
             quorum_mode: QuorumMode::Sloppy,
             repair_rate: 16 << 20,
+            repair_interval: Duration::from_secs(60),
             context_secret: None,
         }
     }

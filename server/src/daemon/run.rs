@@ -205,6 +205,7 @@ fn cluster_config(
         data_dir: dir.to_owned(),
         max_key_bytes: usize::try_from(config.max_key_bytes).unwrap_or(usize::MAX),
         repair_rate: settings.repair_rate,
+        repair_interval: settings.repair_interval,
     })
 }
 

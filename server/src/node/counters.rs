@@ -64,6 +64,10 @@ counters! {
     siblings_left,
     /// Partitions whose sums did not match their data.
     sums_corrected,
+    /// Keys whose tombstones or retired actors were collected.
+    keys_collected,
+    /// Deleted values that damage or a restore had brought back, and that a rebuild dropped.
+    ghosts_dropped,
     /// Partitions that have lost data and are not rebuilt yet; current.
     incomplete_partitions,
     /// Objects deleted because this node does not serve their partition.

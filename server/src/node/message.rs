@@ -12,7 +12,7 @@ use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::coordinate::put::{PutOptions, PutRequest};
 use coronet_ring::coordinate::quorum::RequestOutcome;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::{Conflicts, CoreId, Epoch, KeyspaceId, NodeId, PartitionId};
+use coronet_ring::{Conflicts, CoreId, Cycle, Epoch, Horizon, KeyspaceId, NodeId, PartitionId};
 
 use super::counters::CoreStats;
 use super::live_settings::LiveSettings;
@@ -102,6 +102,10 @@ pub enum CoreMessage {
     RenewIncarnation,
     /// The partition has everything that its other replicas have.
     Rebuilt(Loss),
+    /// A cycle of garbage collection has begun.
+    Horizon(Horizon),
+    /// Answered with [`ControlMessage::Collected`].
+    CollectGarbage(CollectionTask),
     /// Delete the leftovers of the stage that began with this version of the topology; in the settling
     /// stage, wait until no hints are left. Answered with [`ControlMessage::CleanedUp`].
     CleanUp {
@@ -144,6 +148,7 @@ pub enum ControlMessage {
     DeliverHint(HintDelivery),
     /// All incomplete partitions of a data core.
     Rebuild(Vec<Loss>),
+    Collected(CollectionReport),
     CleanedUp {
         core: CoreId,
         stage: u64,
@@ -197,6 +202,8 @@ pub struct CoordinatedRequest {
     /// Empty for listings.
     pub key: Vec<u8>,
     pub operation: Operation,
+    /// The cycle in which the data core did its part.
+    pub cycle: Cycle,
 }
 
 #[derive(Debug)]
@@ -327,7 +334,28 @@ pub struct ShardRequest {
     pub key: Vec<u8>,
     /// When the coordinator gives up. The data core does not start the request after that.
     pub deadline: Option<Nanos>,
+    /// The cycle in which the operation began.
+    pub cycle: Cycle,
     pub request: ReplicaRequest,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum CollectionTask {
+    /// Skip the cycles that the cluster has run without this node.
+    CatchUp(Horizon),
+    /// Delete the fallback copies, collect the garbage up to a cycle, and sync the WAL.
+    FinishCycle { collectable: Option<Cycle> },
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct CollectionReport {
+    pub core: CoreId,
+    /// If false, the task must be repeated.
+    pub is_done: bool,
+    /// A ghost may have spread since the previous report.
+    pub is_disturbed: bool,
+    /// The cycle of the core's newest candidate for collection.
+    pub last_garbage: Cycle,
 }
 
 /// A partition of this node has lost data.
@@ -349,6 +377,8 @@ pub struct HintDelivery {
     pub key: Vec<u8>,
     /// The object as it was stored when the hint was read.
     pub object: Vec<u8>,
+    /// The cycle in which the object was read.
+    pub cycle: Cycle,
 }
 
 /// A data core serves a keyspace as defined, or could not apply the definition.

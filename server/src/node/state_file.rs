@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE};
+use coronet_ring::Horizon;
 use coronet_ring::bytes::Reader;
 
 use crate::data_dir::{FileError, FileErrorKind};
@@ -27,6 +28,31 @@ pub(crate) const CLUSTER_VIEW: StateFile =
 /// Term, vote and entries of the topology log. A voter must not forget them.
 pub(crate) const TOPOLOGY_LOG: StateFile =
     StateFile { name: "topology", magic: b"CORONETT", description: "a topology log" };
+
+/// The cycle of garbage collection and the stable point.
+pub(crate) const HORIZON: StateFile =
+    StateFile { name: "horizon", magic: b"CORONETH", description: "a horizon file" };
+
+const HORIZON_VERSION: u8 = 1;
+
+pub(crate) fn encode_horizon(horizon: Horizon) -> Vec<u8> {
+    let mut content = vec![HORIZON_VERSION];
+    horizon.write(&mut content);
+    content
+}
+
+pub(crate) fn decode_horizon(content: &[u8]) -> Result<Horizon, FileError> {
+    let horizon = match content.split_first() {
+        Some((&HORIZON_VERSION, rest)) => Horizon::read(&mut Reader::new(rest)),
+        Some((&found, _)) => {
+            let supported = HORIZON_VERSION.into();
+            let kind = FileErrorKind::Version { found: found.into(), supported };
+            return Err(FileError::new(HEADER_BYTES, kind));
+        }
+        None => None,
+    };
+    horizon.ok_or_else(|| FileError::new(HEADER_BYTES + content.len(), FileErrorKind::CutOff))
+}
 
 impl StateFile {
     pub fn encode(&self, content: &[u8]) -> AlignedBuf {

@@ -8,7 +8,7 @@ use coronet_ring::coordinate::message::{
     ClientWrite, Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::{Actor, Conflicts, Dot, KeyspaceId, NodeId, merge};
+use coronet_ring::{Actor, Conflicts, Cycle, Dot, KeyspaceId, NodeId, merge};
 use coronet_server::node::{CoreMessage, ShardRequest};
 
 /// Actor of the test nodes.
@@ -33,7 +33,15 @@ fn send_request_in(
     let core = node.map.core_of(partition).0;
     node.send_shard_request(
         core,
-        ShardRequest { rpc_id: 1, keyspace, partition, key, deadline: None, request },
+        ShardRequest {
+            rpc_id: 1,
+            keyspace,
+            partition,
+            key,
+            deadline: None,
+            cycle: Cycle(0),
+            request,
+        },
     )
 }
 

@@ -88,6 +88,7 @@ fn cluster_config(config: &ShardConfig, stored: StoredCluster) -> ClusterConfig 
         data_dir: PathBuf::from("/data"),
         max_key_bytes: config.limits.max_key_bytes,
         repair_rate: 1 << 20,
+        repair_interval: Duration::from_secs(60),
     }
 }
 

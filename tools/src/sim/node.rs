@@ -242,6 +242,7 @@ fn build_cluster_config(
         data_dir: dir.to_owned(),
         max_key_bytes: Limits::default().max_key_bytes,
         repair_rate: settings.repair_rate,
+        repair_interval: settings.repair_interval,
     }
 }
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use coronet_lsm::env::Env;
 use coronet_ring::anti_entropy::leaves::LeafSums;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
-use coronet_ring::{KeyspaceId, PartitionId, PartitionMap};
+use coronet_ring::{Cycle, KeyspaceId, PartitionId, PartitionMap};
 use coronet_server::node::{ConnId, ConnKind, CoreMessage, ShardRequest};
 
 use super::node_transport::{Connection, FIRST_PROBE_ID, NodeTransport, RemoteEnd};
@@ -100,6 +100,7 @@ impl NodeTransport {
         let (sender, response) = tokio::sync::oneshot::channel();
         self.probes.borrow_mut().insert(rpc_id, sender);
         node.core_message(CoreMessage::ShardRequest(ShardRequest {
+            cycle: Cycle(u64::MAX), // never outdated
             rpc_id,
             keyspace,
             partition,

@@ -59,10 +59,10 @@ fn stable_point_moves_back_only_with_all_clocks() {
 #[test]
 fn garbage_is_fetched_unless_the_peer_reports_none() {
     let mut cluster = start_in(10, 0);
-    assert_eq!(cluster[0].garbage_to_fetch(NodeId(2)), Some(Cycle(8)));
-    for expected in [Some(Cycle(9)), Some(Cycle(10)), None] {
+    assert!(cluster[0].has_garbage_to_fetch(NodeId(2)));
+    for expected in [true, true, false] {
         run_cycle(&mut cluster, [0, 0]);
-        assert_eq!(cluster[0].garbage_to_fetch(NodeId(2)), expected);
+        assert_eq!(cluster[0].has_garbage_to_fetch(NodeId(2)), expected);
     }
 }
 

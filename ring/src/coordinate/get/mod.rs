@@ -169,7 +169,10 @@ impl GetCoordinator {
             ReplicaResponse::Refused(error) => {
                 self.slots.has_incomplete |=
                     error == ReplicaError::Incomplete && !self.slots[at].is_fallback;
-                if matches!(error, ReplicaError::Busy | ReplicaError::Incomplete) {
+                if matches!(
+                    error,
+                    ReplicaError::Busy | ReplicaError::Incomplete | ReplicaError::Outdated
+                ) {
                     self.refusal = Some(error);
                 }
                 self.fail_slot(at, effects);

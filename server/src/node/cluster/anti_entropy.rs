@@ -1,6 +1,6 @@
 //! Runs anti-entropy: rounds over all partitions, and the sessions that compare and repair them.
 //!
-//! Of two replicas the one with the lower node id starts their sessions. A round takes a minute
+//! Of two replicas the one with the lower node id starts their sessions. A round takes an interval
 //! while all replicas are equal, longer if repairs reach the configured rate. The logic of rounds
 //! and sessions is in `coronet_ring::anti_entropy`.
 
@@ -10,12 +10,12 @@ use coronet_lsm::CompactionPolicy;
 use coronet_net::ErrorCode;
 use coronet_net::codec::StatsReply;
 use coronet_ring::anti_entropy::round::{Round, RoundScope, RoundStep};
-use coronet_ring::anti_entropy::session::{Session, SessionEffect, SessionReport};
+use coronet_ring::anti_entropy::session::{Pull, Session, SessionEffect, SessionReport};
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::coordinate::Micros;
-use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::{KeyspaceId, NodeId, PartitionId};
+use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::ClusterState;
 use super::copies::PartitionCopy;
@@ -25,8 +25,6 @@ use crate::node::keyspaces::EngineSettings;
 use crate::node::message::{RepairCommand, ReplyAddress};
 use crate::node::{NodeEnv, micros};
 
-/// Time of a round in which all replicas are equal.
-const ROUND_TIME: Micros = 60_000_000;
 /// Sessions that run at once, without those that pause. Each holds up to two pages of keys and 32
 /// keys in repair.
 const MAX_ACTIVE_SESSIONS: usize = 32;
@@ -43,8 +41,7 @@ const ROUNDS_PER_THOROUGH_ROUND: u64 = 8;
 pub(super) enum SessionPurpose {
     /// Part of the round with this number.
     Round(u64),
-    Transfer,
-    Rebuild,
+    Pull(Pull),
 }
 
 struct RunningSession {
@@ -52,6 +49,8 @@ struct RunningSession {
     keyspace: KeyspaceId,
     partition: PartitionId,
     purpose: SessionPurpose,
+    /// The cycle of the request whose response arrived last.
+    read_in: Cycle,
 }
 
 pub(super) struct AntiEntropy {
@@ -121,6 +120,12 @@ impl AntiEntropy {
         ]
     }
 
+    /// When all replicas that this node compares were last equal, in microseconds since the Unix
+    /// epoch; 0 if not known.
+    pub(super) fn equal_at(&self) -> u64 {
+        self.counters.equal_at * 1_000_000
+    }
+
     fn active_sessions(&self) -> usize {
         let sessions = self.sessions.values();
         sessions.filter(|running| running.session.paused_until().is_none()).count()
@@ -149,8 +154,10 @@ impl AntiEntropy {
     fn record_session(&mut self, session: &RunningSession, report: &SessionReport) {
         let counters = &mut self.counters;
         counters.sessions += 1;
-        counters.leaves += u64::from(report.leaves);
-        counters.keys_repaired += report.keys_repaired;
+        if !matches!(session.purpose, SessionPurpose::Pull(Pull::Garbage(_))) {
+            counters.leaves += u64::from(report.leaves);
+            counters.keys_repaired += report.keys_repaired;
+        }
         counters.keys_failed += report.keys_failed;
         counters.sessions_aborted += u64::from(report.is_aborted);
         counters.bytes += report.bytes;
@@ -185,7 +192,7 @@ impl AntiEntropy {
 
 /// Whether replicas of the keyspace are meant to be equal: with FIFO compaction each drops old data
 /// on its own.
-fn is_comparable(keyspace: &KeyspaceDefinition) -> bool {
+pub(super) fn is_comparable(keyspace: &KeyspaceDefinition) -> bool {
     let settings = EngineSettings::parse(&keyspace.options).unwrap_or_default();
     !matches!(settings.policy, Some(CompactionPolicy::Fifo(_)))
 }
@@ -219,7 +226,8 @@ impl<E: NodeEnv> ClusterState<E> {
         if let Some(is_equal) = result {
             let scope = self.repair_scope();
             self.anti_entropy.finish_round(is_equal, &scope);
-            self.anti_entropy.start_round(scope, now, self.env.wall_micros(), ROUND_TIME);
+            let duration = self.config.repair_interval.as_micros() as u64; // at most a day
+            self.anti_entropy.start_round(scope, now, self.env.wall_micros(), duration);
         }
         self.start_sessions();
     }
@@ -229,6 +237,7 @@ impl<E: NodeEnv> ClusterState<E> {
         if std::mem::take(&mut self.anti_entropy.has_ended_sessions) {
             self.continue_transfer();
             self.continue_rebuild();
+            self.continue_collection();
             self.start_sessions();
         }
     }
@@ -268,8 +277,13 @@ impl<E: NodeEnv> ClusterState<E> {
             false => Session::start(me, peer, is_thorough, &mut effects),
         };
         let purpose = SessionPurpose::Round(round.number);
-        let running =
-            RunningSession { session, keyspace: step.keyspace, partition: step.partition, purpose };
+        let running = RunningSession {
+            session,
+            keyspace: step.keyspace,
+            partition: step.partition,
+            purpose,
+            read_in: Cycle(0),
+        };
         self.run_session(running, effects);
     }
 
@@ -282,10 +296,16 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// Fetches everything that the source has of a partition of a keyspace.
-    pub(super) fn copy_partition(&mut self, copy: PartitionCopy, purpose: SessionPurpose) {
-        let session = Session::start_pull(self.config.me.id, copy.source);
-        let running =
-            RunningSession { session, keyspace: copy.keyspace, partition: copy.partition, purpose };
+    pub(super) fn copy_partition(&mut self, copy: PartitionCopy, pull: Pull) {
+        let session = Session::start_pull(self.config.me.id, copy.source, pull);
+        let purpose = SessionPurpose::Pull(pull);
+        let running = RunningSession {
+            session,
+            keyspace: copy.keyspace,
+            partition: copy.partition,
+            purpose,
+            read_in: Cycle(0),
+        };
         self.run_session(running, Vec::new());
     }
 
@@ -294,8 +314,9 @@ impl<E: NodeEnv> ClusterState<E> {
         self.anti_entropy.record_session(&ended, report);
         let copies = match ended.purpose {
             SessionPurpose::Round(_) => return,
-            SessionPurpose::Transfer => &mut self.transfer.copies,
-            SessionPurpose::Rebuild => &mut self.rebuild.copies,
+            SessionPurpose::Pull(Pull::Garbage(_)) => &mut self.collection.copies,
+            SessionPurpose::Pull(Pull::Transfer) => &mut self.transfer.copies,
+            SessionPurpose::Pull(Pull::Rebuild | Pull::TakeOver) => &mut self.rebuild.copies,
         };
         let source = ended.session.peer();
         let copy = PartitionCopy { partition: ended.partition, keyspace: ended.keyspace, source };
@@ -323,7 +344,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let Some(running) = sessions.get_mut(&id) else { return effects };
         let throttle = match running.purpose {
             SessionPurpose::Round(_) => throttle.as_mut(),
-            SessionPurpose::Transfer | SessionPurpose::Rebuild => Some(transfer_throttle),
+            SessionPurpose::Pull(_) => Some(transfer_throttle),
         };
         if let Some(throttle) = throttle {
             input(&mut running.session, now, throttle, &mut effects);
@@ -337,14 +358,21 @@ impl<E: NodeEnv> ClusterState<E> {
             let Some(running) = self.anti_entropy.sessions.get(&id) else { return };
             match effect {
                 SessionEffect::Send { to, key, request } => {
+                    // A merge carries copies as old as the requests that have read them.
+                    let has_copy = matches!(
+                        request,
+                        ReplicaRequest::Merge { .. } | ReplicaRequest::TakeOver { .. }
+                    );
+                    let cycle = if has_copy { running.read_in } else { self.collection.cycle() };
                     let request = OutgoingRequest {
+                        cycle,
                         keyspace: running.keyspace,
                         partition: running.partition,
                         key: key.clone(),
                         deadline: Some(self.env.now().after(BACKGROUND_RPC_TIMEOUT)),
                         request,
                     };
-                    let purpose = RpcPurpose::AntiEntropy { session: id, key: key.clone() };
+                    let purpose = RpcPurpose::AntiEntropy { session: id, key: key.clone(), cycle };
                     if let Err(error) = self.send_request(to, request, purpose) {
                         let refused = ReplicaResponse::Refused(error);
                         queue.extend(self.next_session_effects(
@@ -365,8 +393,12 @@ impl<E: NodeEnv> ClusterState<E> {
         id: u64,
         from: NodeId,
         key: &[u8],
+        cycle: Cycle,
         response: ReplicaResponse,
     ) {
+        if let Some(running) = self.anti_entropy.sessions.get_mut(&id) {
+            running.read_in = cycle;
+        }
         self.drive_session(id, |session, now, throttle, effects| {
             session.on_response(from, key, response, now, throttle, effects);
         });

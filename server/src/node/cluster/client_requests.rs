@@ -31,7 +31,8 @@ impl Operation {
 
 impl<E: NodeEnv> ClusterState<E> {
     pub(super) fn coordinate(&mut self, request: CoordinatedRequest) {
-        let CoordinatedRequest { reply_to, keyspace, n, partition, key, operation } = request;
+        let CoordinatedRequest { reply_to, keyspace, n, partition, key, operation, cycle } =
+            request;
         let bytes = key.len() + operation.bytes();
         let is_applied = matches!(operation, Operation::PutApplied { .. });
         if !is_applied && !self.requests.has_room_for(bytes) {
@@ -45,7 +46,8 @@ impl<E: NodeEnv> ClusterState<E> {
             Operation::List(list) => list.deadline,
         };
         let id = self.requests.next_request_id();
-        let info = RequestInfo { reply_to: Some(reply_to), keyspace, n, partition, key, deadline };
+        let info =
+            RequestInfo { reply_to: Some(reply_to), keyspace, n, partition, key, deadline, cycle };
         let now = micros(self.env.now());
         let mut effects = Vec::new();
         let replicas = self.members.replicas(partition, n);

@@ -40,6 +40,14 @@ impl Copies {
             .saturating_sub(self.remaining.values().filter(can_continue).count())
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.remaining.is_empty()
+    }
+
+    pub(super) fn is_remaining(&self, copy: &PartitionCopy) -> bool {
+        self.remaining.get(&copy.partition).is_some_and(|copies| copies.contains(copy))
+    }
+
     pub(super) fn contains(&self, partition: PartitionId) -> bool {
         self.remaining.contains_key(&partition)
     }

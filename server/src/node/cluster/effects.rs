@@ -47,6 +47,7 @@ impl<E: NodeEnv> ClusterState<E> {
                         keyspace: info.keyspace,
                         partition,
                         key: info.key.clone(),
+                        cycle: info.cycle,
                         deadline: Some(nanos(info.deadline)),
                         request,
                     };
@@ -65,6 +66,9 @@ impl<E: NodeEnv> ClusterState<E> {
                     let _ = self.send_request(to, request, RpcPurpose::FireAndForget);
                 }
                 Effect::Hint { target, .. } if self.members.is_replaced(target) => {}
+                // Garbage collection does not wait for a node that is not placed yet, so its hints
+                // could become ghosts. Anti-entropy makes up for them.
+                Effect::Hint { .. } if !self.is_placed() => {}
                 Effect::Hint { target, object } => {
                     let Some(info) = self.requests.get(id) else { continue };
                     // If this node itself has missed the object, it needs no hint to merge it.
@@ -78,6 +82,12 @@ impl<E: NodeEnv> ClusterState<E> {
                 }
             }
         }
+    }
+
+    fn is_placed(&self) -> bool {
+        let Some(topology) = self.members.gossip.topology() else { return false };
+        let mut tables = std::iter::once(topology.table()).chain(topology.other_table());
+        tables.any(|table| table.node(self.config.me.id).is_some())
     }
 
     fn reply(&mut self, id: u64, outcome: RequestOutcome) {

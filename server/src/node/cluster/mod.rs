@@ -16,7 +16,8 @@
 //! rely on. [`topology`] takes part in the log that changes the cluster, [`transfer`] fetches the
 //! data of partitions that this node gains, [`rebuild`] that of partitions that have lost data.
 //! [`links`] carries all messages between nodes. [`keyspaces`] and [`schema_agreement`] define
-//! keyspaces. [`cleanup`] deletes the partitions that this node gives up.
+//! keyspaces. [`cleanup`] deletes the partitions that this node gives up, [`collection`] the
+//! tombstones that no node needs any more.
 //!
 //! Invariants: a node counts as alive only while messages can travel both ways. The heartbeat of
 //! this node advances only while all its data cores make progress. A node whose stored view of the
@@ -25,6 +26,7 @@
 mod anti_entropy;
 mod cleanup;
 mod client_requests;
+mod collection;
 mod copies;
 mod dialing;
 mod effects;
@@ -61,18 +63,19 @@ use coronet_net::peer::{PeerHandshake, PeerMessage};
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::state::BootstrapConfig;
-use coronet_ring::{CoreId, Epoch, NodeId, PartitionMap, key_hash};
+use coronet_ring::{CoreId, Epoch, Horizon, NodeId, PartitionMap, key_hash};
 
 use super::keyspaces::{Rollout, SaveTracker};
 use super::message::{
-    ClusterCommand, CoordinatedRequest, DefinitionResult, KeyspaceCommand, Loss, RepairCommand,
-    ReplyAddress,
+    ClusterCommand, CollectionReport, CoordinatedRequest, DefinitionResult, KeyspaceCommand, Loss,
+    RepairCommand, ReplyAddress,
 };
 use super::shard::OutputState;
 use super::state_file::CLUSTER_VIEW;
 use super::{ConnId, ConnKind, CoreMessage, HintDelivery, NodeEnv, nanos};
 use anti_entropy::AntiEntropy;
 use cleanup::Cleanup;
+use collection::Collection;
 use inbound::{InboundRequest, InboundRequests};
 use links::{LinkEvent, PeerLinks};
 use members::Members;
@@ -106,6 +109,8 @@ pub struct ClusterConfig {
     pub max_key_bytes: usize,
     /// Bytes per second that anti-entropy may list, read and send; 0 turns it off.
     pub repair_rate: u64,
+    /// Time of a round of anti-entropy in which all replicas are equal.
+    pub repair_interval: Duration,
 }
 
 /// A handle; clones share its state.
@@ -145,6 +150,7 @@ struct ClusterState<E: NodeEnv> {
     transfer: Transfer,
     cleanup: Cleanup,
     rebuild: Rebuild,
+    collection: Collection<E>,
     /// Operators who wait for the beginning of a change.
     pending_changes: Vec<PendingChange>,
     /// This node takes no further part in the topology log.
@@ -178,6 +184,9 @@ impl<E: NodeEnv> Cluster<E> {
         }
         let handshake =
             PeerHandshake::new(key_hash(&bytes), me.id, me.incarnation, members.epoch());
+        // The horizon of a standalone node says nothing about the cluster that it enters.
+        let is_new_cluster = snapshot.is_none() && config.stored.view.is_some();
+        let horizon = if is_new_cluster { Horizon::default() } else { config.stored.horizon };
         let mut state = ClusterState {
             env: env.clone(),
             links: PeerLinks::new(handshake),
@@ -194,6 +203,7 @@ impl<E: NodeEnv> Cluster<E> {
             topology: TopologyDriver::new(config.me.id, config.stored.topology_log.as_deref())?,
             transfer: Transfer::default(),
             rebuild: Rebuild::default(),
+            collection: Collection::new(env.clone(), &config, partition_map.cores(), horizon),
             pending_changes: Vec::new(),
             has_failed_topology_log: false,
             rerouted_hints: 0,
@@ -251,6 +261,7 @@ impl<E: NodeEnv> Cluster<E> {
         .into_iter()
         .chain(state.requests.counters())
         .chain(state.anti_entropy.counters())
+        .chain(state.collection.counters())
         .map(|(name, value)| (format!("cluster.{name}"), value))
         .collect()
     }
@@ -279,6 +290,13 @@ impl<E: NodeEnv> Cluster<E> {
 
     pub(super) fn on_cleaned_up(&self, core: CoreId, stage: u64) {
         self.update(|state| state.cleanup.on_core_done(core, stage));
+    }
+
+    pub(super) fn on_collected(&self, report: CollectionReport) {
+        self.update(|state| {
+            state.collection.on_report(report);
+            state.continue_collection();
+        });
     }
 
     pub fn deliver_hint(&self, delivery: HintDelivery) {
@@ -391,6 +409,7 @@ impl<E: NodeEnv> ClusterState<E> {
                     self.members.record_contact(node, self.env.now());
                     let announcement = self.members.gossip.announce_self();
                     self.send_gossip(node, &announcement);
+                    self.send_progress(node);
                     self.refresh_placement();
                     self.env.log(&format!("connected to node {node}"));
                 }
@@ -433,6 +452,10 @@ impl<E: NodeEnv> ClusterState<E> {
                 }
                 self.handle_gossip_events(events);
             }
+            PeerMessage::Progress(progress) => {
+                self.collection.cycles.on_progress(from, progress);
+                self.continue_collection();
+            }
             PeerMessage::TopologyLog(message) => self.on_topology_message(from, &message),
         }
     }
@@ -469,6 +492,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.replay_hints(now);
         }
         self.continue_rebuild();
+        self.continue_collection();
         self.tick_anti_entropy();
     }
 

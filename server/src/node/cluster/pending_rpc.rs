@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId};
+use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::rpc::OutgoingRequest;
 use crate::node::HintDelivery;
@@ -32,6 +32,7 @@ pub(super) enum RpcPurpose {
         session: u64,
         /// Empty if the request concerns the partition.
         key: Vec<u8>,
+        cycle: Cycle,
     },
     /// Checks whether a data core of another node serves a new keyspace.
     KeyspaceCheck {

@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coronet_probe::{Bug, seeded};
+use coronet_ring::anti_entropy::session::Pull;
 use coronet_ring::{NodeId, PartitionId};
 
 use super::ClusterState;
-use super::anti_entropy::SessionPurpose;
+use super::anti_entropy::is_comparable;
 use super::copies::{Copies, PartitionCopy};
 use crate::node::message::Loss;
 use crate::node::{CoreMessage, NodeEnv};
@@ -57,8 +58,21 @@ impl<E: NodeEnv> ClusterState<E> {
             self.rebuild.copies.insert(partition, copies);
         }
         for copy in self.rebuild.copies.start(self.env.now(), is_reachable) {
-            self.copy_partition(copy, SessionPurpose::Rebuild);
+            self.copy_partition(copy, self.choose_pull(copy));
         }
+    }
+
+    /// Only the first source reveals ghosts: what it merely lacks, the later ones bring back.
+    fn choose_pull(&self, copy: PartitionCopy) -> Pull {
+        let is_remaining = |other: &PartitionCopy| {
+            other.keyspace != copy.keyspace || self.rebuild.copies.is_remaining(other)
+        };
+        let is_first = self.plan_rebuild(copy.partition).iter().all(is_remaining);
+        let set = self.members.replicas(copy.partition, self.replica_count(copy.keyspace));
+        let do_both_serve = self.members.includes_me(&set)
+            && set.replicas.iter().any(|peer| peer.node == copy.source);
+        let has_same_keys = self.members.gossip.keyspace(copy.keyspace).is_none_or(is_comparable);
+        if is_first && do_both_serve && has_same_keys { Pull::TakeOver } else { Pull::Rebuild }
     }
 
     fn report_rebuilt_partitions(&mut self) {

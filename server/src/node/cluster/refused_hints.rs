@@ -16,6 +16,10 @@ pub(super) struct RefusedHints {
 }
 
 impl RefusedHints {
+    pub(super) fn is_empty(&self) -> bool {
+        self.hints.is_empty()
+    }
+
     pub(super) fn push(&mut self, hint: OutgoingRequest) {
         let bytes = hint.size();
         if self.bytes.saturating_add(bytes) > MAX_BUFFERED_BYTES {
@@ -43,6 +47,7 @@ mod tests {
     #[test]
     fn hint_beyond_the_limit_is_dropped_and_counted() {
         let hint = |bytes| OutgoingRequest {
+            cycle: coronet_ring::Cycle(0),
             keyspace: KeyspaceId::DEFAULT,
             partition: PartitionId(0),
             key: b"k".to_vec(),

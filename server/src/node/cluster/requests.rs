@@ -10,7 +10,7 @@ use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::{CoordinationError, RequestOutcome};
 use coronet_ring::coordinate::{Effect, Micros};
-use coronet_ring::{KeyspaceId, NodeId, PartitionId};
+use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use crate::node::map::{Map, new_map};
@@ -40,6 +40,8 @@ pub(super) enum Coordinator {
 
 /// What a request is about, and where its outcome goes.
 pub(super) struct RequestInfo {
+    /// The cycle in which the request began.
+    pub cycle: Cycle,
     /// `None` once the outcome was sent.
     pub reply_to: Option<ReplyTo>,
     pub keyspace: KeyspaceId,

@@ -10,7 +10,7 @@ use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
 use coronet_ring::coordinate::quorum::ReplicaSet;
-use coronet_ring::{KeyspaceId, NodeId, PartitionId, Topology, key_hash};
+use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Topology, key_hash};
 
 use super::ClusterState;
 use super::inbound::InboundRequest;
@@ -25,6 +25,8 @@ pub(super) struct OutgoingRequest {
     pub partition: PartitionId,
     pub key: Vec<u8>,
     pub deadline: Option<Nanos>,
+    /// The cycle in which the operation began.
+    pub cycle: Cycle,
     pub request: ReplicaRequest,
 }
 
@@ -35,6 +37,7 @@ impl OutgoingRequest {
             keyspace: info.keyspace,
             partition: info.partition,
             key: info.key.clone(),
+            cycle: info.cycle,
             deadline: None,
             request: merge_request(object, hint_for),
         }
@@ -56,6 +59,7 @@ impl OutgoingRequest {
             partition: self.partition,
             key: self.key,
             deadline: self.deadline,
+            cycle: self.cycle,
             request: self.request,
         }
     }
@@ -86,6 +90,7 @@ impl<E: NodeEnv> ClusterState<E> {
             rpc_id,
             topology: self.members.topology_version(),
             timeout_us,
+            cycle: request.cycle,
             keyspace: request.keyspace.0,
             partition: request.partition,
             key: request.key,
@@ -121,6 +126,7 @@ impl<E: NodeEnv> ClusterState<E> {
             keyspace,
             partition,
             key,
+            cycle,
             mut request,
         } = message
         else {
@@ -142,6 +148,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let keyspace = KeyspaceId(keyspace);
         let refusal = match is_valid {
             false => Some(ReplicaError::Invalid),
+            true if self.collection.cycle().is_outdated_in(cycle) => Some(ReplicaError::Outdated),
             true => self.check_replica(topology, keyspace, partition, &request).err(),
         };
         if let Some(error) = refusal {
@@ -158,7 +165,15 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         let purpose = RpcPurpose::Inbound { rpc_id, bytes, deadline };
         let rpc_id = self.requests.add_rpc(PendingRpc { node: from, purpose, sent_at: now });
-        self.send_to_shard(ShardRequest { rpc_id, keyspace, partition, key, deadline, request });
+        self.send_to_shard(ShardRequest {
+            rpc_id,
+            keyspace,
+            partition,
+            key,
+            deadline,
+            cycle,
+            request,
+        });
     }
 
     /// Refuses requests of a coordinator that takes this node for a replica because its topology is
@@ -224,7 +239,7 @@ impl<E: NodeEnv> ClusterState<E> {
         for rpc in self.requests.take_expired_rpcs(now) {
             match &rpc.purpose {
                 RpcPurpose::Inbound { bytes, .. } => self.finish_inbound_request(rpc.node, *bytes),
-                RpcPurpose::AntiEntropy { session, key } => {
+                RpcPurpose::AntiEntropy { session, key, .. } => {
                     self.on_session_response_lost(*session, key);
                 }
                 _ => {}
@@ -255,8 +270,8 @@ impl<E: NodeEnv> ClusterState<E> {
                 let is_stored = response == ReplicaResponse::Stored;
                 self.env.send(delivery.core, CoreMessage::HintResponse { delivery, is_stored });
             }
-            RpcPurpose::AntiEntropy { session, key } => {
-                self.on_session_response(session, from, &key, response);
+            RpcPurpose::AntiEntropy { session, key, cycle } => {
+                self.on_session_response(session, from, &key, cycle, response);
             }
             RpcPurpose::KeyspaceCheck { keyspace, core } => {
                 self.on_keyspace_check(from, keyspace, core, &response);
@@ -287,7 +302,7 @@ impl<E: NodeEnv> ClusterState<E> {
         match &rpc.purpose {
             RpcPurpose::Inbound { bytes, .. } => self.finish_inbound_request(rpc.node, *bytes),
             RpcPurpose::Request { id, .. } => self.handle_input(*id, Input::NodeFailed(rpc.node)),
-            RpcPurpose::AntiEntropy { session, key } => {
+            RpcPurpose::AntiEntropy { session, key, .. } => {
                 self.on_session_response_lost(*session, key);
             }
             _ => {}
@@ -348,6 +363,7 @@ impl<E: NodeEnv> ClusterState<E> {
             keyspace: delivery.keyspace,
             partition: delivery.partition,
             key: delivery.key.clone(),
+            cycle: delivery.cycle,
             deadline: None,
             request: merge_request(delivery.object.clone(), hint_for),
         };

@@ -85,6 +85,7 @@ impl<E: NodeEnv> ClusterState<E> {
         };
         let Ok(map) = PartitionMap::new(self.partition_map.partitions(), cores) else { return };
         let request = OutgoingRequest {
+            cycle: self.collection.cycle(),
             keyspace,
             partition: PartitionId(map.range_of(core).start),
             key: Vec::new(),

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use coronet_lsm::env::Env;
+use coronet_ring::Horizon;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::snapshot::{self, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
@@ -11,7 +12,7 @@ use coronet_ring::topology::log::LogError;
 use thiserror::Error;
 
 use crate::node::keyspaces::with_replicas;
-use crate::node::state_file::{CLUSTER_VIEW, TOPOLOGY_LOG};
+use crate::node::state_file::{CLUSTER_VIEW, HORIZON, TOPOLOGY_LOG, decode_horizon};
 
 /// What a node has saved of its cluster; empty on its first start.
 #[derive(Debug, Clone, Default)]
@@ -20,6 +21,7 @@ pub struct StoredCluster {
     pub view: Option<Vec<u8>>,
     /// The state of the topology log.
     pub topology_log: Option<Vec<u8>>,
+    pub horizon: Horizon,
 }
 
 /// Reads the cluster view and the topology log from the data directory.
@@ -27,7 +29,12 @@ pub struct StoredCluster {
 /// # Errors
 /// When a file cannot be read or is damaged: the node must not start as if there were none.
 pub async fn read_stored_cluster<E: Env>(env: &E, dir: &Path) -> io::Result<StoredCluster> {
+    let horizon = HORIZON.read(env, dir).await?.as_deref().map(decode_horizon).transpose();
+    let path = dir.join(HORIZON.name);
+    let horizon =
+        horizon.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
     Ok(StoredCluster {
+        horizon: horizon.unwrap_or_default(),
         view: CLUSTER_VIEW.read(env, dir).await?,
         topology_log: TOPOLOGY_LOG.read(env, dir).await?,
     })

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_probe::{Bug, seeded};
+use coronet_ring::anti_entropy::session::Pull;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, KeyspaceId, NodeId, PartitionId, Topology};
 
 use super::ClusterState;
-use super::anti_entropy::SessionPurpose;
 use super::copies::{Copies, PartitionCopy};
 use crate::node::NodeEnv;
 
@@ -99,7 +99,7 @@ impl<E: NodeEnv> ClusterState<E> {
         self.transfer.filled.extend(self.transfer.copies.take_copied());
         let is_reachable = |node| self.members.can_be_source(node);
         for copy in self.transfer.copies.start(self.env.now(), is_reachable) {
-            self.copy_partition(copy, SessionPurpose::Transfer);
+            self.copy_partition(copy, Pull::Transfer);
         }
     }
 

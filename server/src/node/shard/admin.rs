@@ -13,7 +13,7 @@ use super::ShardInner;
 use super::reply::RequestError;
 use crate::data_dir::checkpoint;
 use crate::node::message::{AdminResult, AdminTask, CoreDone};
-use crate::node::state_file::CLUSTER_VIEW;
+use crate::node::state_file::{CLUSTER_VIEW, HORIZON};
 use crate::node::{ControlMessage, NodeEnv};
 
 type AdminError = (ErrorCode, String);
@@ -82,6 +82,15 @@ impl<E: NodeEnv> ShardInner<E> {
             Err(_) => target,
         };
         checkpoint::make_parents(&self.env, &target).await.map_err(internal_error)?;
+        // Copied first, because a horizon that is newer than the data would hide its ghosts.
+        if self.me.0 == 0 {
+            let (_, root) = self.checkpoint_dirs(name)?;
+            if HORIZON.read(&self.env, &root).await.map_err(internal_error)?.is_none()
+                && !checkpoint::is_sealed(&self.env, &root).await.map_err(internal_error)?
+            {
+                HORIZON.copy(&self.env, &data_dir, &root).await.map_err(internal_error)?;
+            }
+        }
         match self.engine.checkpoint(&target).await {
             Ok(checkpoint) => Ok(vec![
                 ("tables".into(), checkpoint.tables),

@@ -3,12 +3,15 @@
 use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
-use coronet_lsm::{ScanOptions, ScanRange, WriteBatch};
+use coronet_lsm::{Millis, ScanOptions, ScanRange, WriteBatch};
 use coronet_ring::anti_entropy::leaves::{
     LEAVES, LeafSet, LeafSums, contribution, digest, leaf_of,
 };
-use coronet_ring::coordinate::message::{KeyDigest, LeafKeysPage, ReplicaError, ReplicaResponse};
-use coronet_ring::{PartitionId, key_hash};
+use coronet_ring::collection::garbage::has_garbage;
+use coronet_ring::coordinate::message::{
+    self, KeyDigest, LeafKeysPage, ReplicaError, ReplicaResponse,
+};
+use coronet_ring::{Expiry, ObjectRef, PartitionId, key_hash};
 
 use super::keyspaces::OpenKeyspace;
 use super::list::{ENTRIES_PER_YIELD, scan_options};
@@ -23,18 +26,13 @@ const PAGE_BYTES: usize = 64 << 10;
 const PAGE_READ_BYTES: u64 = 1 << 20;
 
 /// What the stored object of a key adds to the sum of its leaf. The next write of the key replaces
-/// it, see [`OpenKeyspace::put`].
+/// it, see [`ShardInner::stage_object`].
 pub(super) fn stored_sum(engine_key: &[u8], stored: Option<&[u8]>) -> u64 {
     contribution(key_hash(user_key(engine_key)), stored)
 }
 
 /// Adds the difference that an object makes to the batch that stores it.
-pub(super) fn update_sum(
-    batch: &mut WriteBatch,
-    engine_key: &[u8],
-    object: &[u8],
-    stored_sum: u64,
-) {
+fn update_sum(batch: &mut WriteBatch, engine_key: &[u8], object: &[u8], stored_sum: u64) {
     let Some((partition, key)) = engine_key.split_first_chunk::<2>() else { return };
     let hash = key_hash(key);
     let difference = contribution(hash, Some(object)).wrapping_sub(stored_sum);
@@ -50,6 +48,41 @@ impl<E: NodeEnv> OpenKeyspace<E> {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
+    /// Adds an object to a batch, with its part of the sums and its candidate for collection. An
+    /// empty object deletes the key. `stored_sum`: see [`stored_sum`].
+    ///
+    /// Returns the expiry. It depends on the object, not on this node's clock or settings, so all
+    /// replicas drop the object at the same time, and none restores it on another one.
+    pub(super) fn stage_object(
+        &self,
+        batch: &mut WriteBatch,
+        keyspace: &OpenKeyspace<E>,
+        (key, bytes): (&[u8], &[u8]),
+        stored_sum: u64,
+    ) -> Option<Millis> {
+        batch.in_keyspace(keyspace.tree.id());
+        update_sum(batch, key, bytes, stored_sum);
+        let object = ObjectRef::decode(bytes).unwrap_or_default();
+        let expiry = object.expiry();
+        let expiry = (expiry != Expiry::NEVER).then_some(Millis(expiry.0));
+        match expiry {
+            Some(at) => batch.put_until(key, bytes, at),
+            None if bytes.is_empty() => batch.delete(key),
+            None => batch.put(key, bytes),
+        }
+        if expiry.is_some() && keyspace.settings.ttl.is_none() {
+            self.expiring.record(batch, keyspace.id, key);
+        }
+        if !bytes.is_empty() && has_garbage(&object) {
+            let digest = message::digest(bytes);
+            self.garbage.record(batch, (keyspace.id, key), digest, object.latest_hlc());
+        }
+        if object.is_deleted() {
+            batch.accept_when_full();
+        }
+        expiry
+    }
+
     pub(super) fn sum_leaves(
         keyspace: &OpenKeyspace<E>,
         partition: PartitionId,

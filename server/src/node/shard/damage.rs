@@ -10,11 +10,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
-use coronet_lsm::{Result, ScanRange};
+use coronet_lsm::{Keyspace, Result, ScanRange};
 use coronet_probe::{Mark, mark};
 use coronet_ring::PartitionId;
 
 use super::ShardInner;
+use super::garbage::CANDIDATES;
 use super::hints::HINTS;
 use super::keyspaces::OpenKeyspace;
 use crate::node::NodeEnv;
@@ -30,7 +31,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         let has_damage =
             |keyspace: &Rc<OpenKeyspace<E>>| !keyspace.tree.quarantined_ranges(1).is_empty();
-        if !self.keyspaces.all().iter().any(has_damage) && !self.has_damaged_hints() {
+        if !self.keyspaces.all().iter().any(has_damage) && self.damaged_indexes().is_empty() {
             return;
         }
         self.is_repairing_damage.set(true);
@@ -44,8 +45,10 @@ impl<E: NodeEnv> ShardInner<E> {
         });
     }
 
-    fn has_damaged_hints(&self) -> bool {
-        self.engine.keyspace(HINTS).is_ok_and(|hints| !hints.quarantined_ranges(1).is_empty())
+    /// Anti-entropy makes up for lost hints, and a lost candidate only leaves its tombstone.
+    fn damaged_indexes(&self) -> Vec<Keyspace<E>> {
+        let trees = [HINTS, CANDIDATES].into_iter().filter_map(|id| self.engine.keyspace(id).ok());
+        trees.filter(|tree| !tree.quarantined_ranges(1).is_empty()).collect()
     }
 
     /// A rebuild needs all other replicas. Without them the quarantine stays: it costs a few keys,
@@ -72,9 +75,8 @@ impl<E: NodeEnv> ShardInner<E> {
                 dropped?;
             }
         }
-        if self.has_damaged_hints() {
-            // Anti-entropy repairs the replicas whose hints are lost.
-            self.engine.keyspace(HINTS)?.accept_loss(ScanRange::default()).await?;
+        for tree in self.damaged_indexes() {
+            tree.accept_loss(ScanRange::default()).await?;
         }
         Ok(())
     }
@@ -82,6 +84,7 @@ impl<E: NodeEnv> ShardInner<E> {
     async fn drop_ranges(&self, keyspace: &OpenKeyspace<E>, ranges: Vec<ScanRange>) -> Result<()> {
         let partitions: BTreeSet<_> =
             ranges.iter().flat_map(|range| self.partitions_in(range)).collect();
+        self.garbage.record_disturbance();
         self.incomplete.insert(partitions.iter().copied()).await?;
         // Other nodes and clients may know dots of the lost writes.
         self.renew_incarnation();

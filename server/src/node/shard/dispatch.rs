@@ -218,6 +218,7 @@ impl<E: NodeEnv> ShardInner<E> {
             self.forwarded_in_flight.set(self.forwarded_in_flight.get() - 1);
         }
         self.send_to_control(ControlMessage::Coordinate(Box::new(CoordinatedRequest {
+            cycle: self.garbage.horizon().cycle,
             reply_to,
             keyspace: keyspace.id,
             n: keyspace.n,

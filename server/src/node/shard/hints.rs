@@ -2,9 +2,8 @@
 //!
 //! A fallback replica stores an object like any replica, under its own key, and a hint in the same
 //! batch. Once the target is reachable, the control core requests the hints, sends it the objects
-//! and reports each response; a delivered hint is deleted (`hint_replay`). The object stays: this
-//! node may have issued dots for the key, and if it forgot them, its next write would claim to have
-//! seen the earlier ones and replace them.
+//! and reports each response; a delivered hint is deleted (`hint_replay`). A fallback deletes the
+//! object in the next cycle of garbage collection (`leftovers`).
 //!
 //! Hints are a keyspace of the engine, so they follow their partition when the number of cores
 //! changes. Key: partition, target, keyspace, user key. Value: one byte, the format.
@@ -19,7 +18,7 @@ use coronet_lsm::{
     Engine, KeyspaceOptions, Millis, Result, ScanOptions, ScanRange, SyncMode, WriteBatch,
 };
 use coronet_probe::{Bug, Mark, mark, seeded};
-use coronet_ring::{KeyspaceId, NodeId, PartitionId};
+use coronet_ring::{Hlc, KeyspaceId, NodeId, ObjectRef, PartitionId};
 
 use super::ShardInner;
 use super::expiring::ExpiringKeyspaces;
@@ -334,6 +333,7 @@ impl<E: NodeEnv> ShardInner<E> {
             let Some(keyspace) = self.keyspaces.get(id) else { continue };
             let mut engine_key = Vec::new();
             Self::write_engine_key(partition, key, &mut engine_key);
+            let cycle = self.garbage.horizon().cycle;
             let object = match keyspace.tree.get(&engine_key).await {
                 Ok(Some(object)) => object,
                 Ok(None) => {
@@ -353,7 +353,8 @@ impl<E: NodeEnv> ShardInner<E> {
             };
             let core = self.me;
             let key = key.to_vec();
-            let delivery = HintDelivery { target, core, keyspace: id, partition, key, object };
+            let delivery =
+                HintDelivery { target, core, keyspace: id, partition, key, object, cycle };
             batch.bytes += delivery_bytes(&delivery);
             batch.deliveries.push(delivery);
         }
@@ -375,6 +376,23 @@ impl<E: NodeEnv> ShardInner<E> {
             self.hints.with_replay(target, |replay| replay.record_refused(hint_key, bytes, now));
         }
         self.send_hints(target);
+    }
+
+    /// Deletes the hints of objects that are older than the stable point. On a restored disk they
+    /// were delivered long ago, and may be ghosts.
+    pub(super) async fn delete_hints_before(&self, stable_point: Hlc) -> Result<()> {
+        let mut scan = self.engine.keyspace(HINTS)?.scan(ScanRange::default()).await?;
+        while let Some((hint_key, value)) = scan.next().await? {
+            let Some((id, key)) = decode_hint(&hint_key, &value) else { continue };
+            let Some(keyspace) = self.keyspaces.get(id) else { continue };
+            let stored = keyspace.tree.get(&[&hint_key[..2], key].concat()).await?;
+            let object = stored.as_deref().and_then(|stored| ObjectRef::decode(stored).ok());
+            if object.is_some_and(|object| object.latest_hlc() <= stable_point) {
+                self.hints.delete(&hint_key);
+            }
+            self.env.coop().await;
+        }
+        Ok(())
     }
 
     /// Deletes the hint, unless the object has changed since it was sent.

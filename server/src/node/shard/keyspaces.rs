@@ -9,15 +9,13 @@ use std::rc::Rc;
 
 use coronet_lsm as lsm;
 use coronet_lsm::env::TaskClass;
-use coronet_lsm::{CompactionPolicy, Engine, Keyspace, KeyspaceOptions, Millis, WriteBatch};
+use coronet_lsm::{CompactionPolicy, Engine, Keyspace, KeyspaceOptions, Millis};
 use coronet_net::ErrorCode;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Expiry, KeyspaceId};
 
-use super::anti_entropy::update_sum;
 use super::reply::RequestError;
 use super::{Map, ShardInner, new_map};
 use crate::node::keyspaces::EngineSettings;
@@ -37,29 +35,6 @@ pub(super) struct OpenKeyspace<E: NodeEnv> {
 }
 
 impl<E: NodeEnv> OpenKeyspace<E> {
-    /// Adds an object to a batch, which then writes to this keyspace. Returns its expiry.
-    /// `stored_sum`: see [`stored_sum`](super::anti_entropy::stored_sum).
-    ///
-    /// The expiry depends on the object, not on this node's clock or settings. So all replicas drop
-    /// the object at the same time, and none restores it on another one.
-    pub(super) fn put(
-        &self,
-        batch: &mut WriteBatch,
-        key: &[u8],
-        object: &[u8],
-        stored_sum: u64,
-    ) -> Option<Millis> {
-        batch.in_keyspace(engine_id(self.id));
-        update_sum(batch, key, object, stored_sum);
-        let expiry = ObjectRef::decode(object).map_or(Expiry::NEVER, |object| object.expiry());
-        let expiry = (expiry != Expiry::NEVER).then_some(Millis(expiry.0));
-        match expiry {
-            Some(at) => batch.put_until(key, object, at),
-            None => batch.put(key, object),
-        }
-        expiry
-    }
-
     /// Whether the engine may have dropped an object by its age, or by the size of the keyspace.
     /// `expiry`: that of a sibling of the object, if known.
     pub(super) fn may_have_dropped(&self, expiry: Option<Expiry>, now: Millis) -> bool {

@@ -73,7 +73,7 @@ pub(super) fn start_cleanup<E: NodeEnv>(shard: &Rc<ShardInner<E>>, stage: u64) {
         return;
     }
     shard.leftovers.is_running.set(true);
-    let sweep = Sweep { shard: Rc::clone(shard), stage };
+    let sweep = Sweep::new(shard, stage);
     shard.env.spawn(TaskClass::Background, async move {
         let shard = &sweep.shard;
         let is_done = match topology.is_settling() {
@@ -87,13 +87,34 @@ pub(super) fn start_cleanup<E: NodeEnv>(shard: &Rc<ShardInner<E>>, stage: u64) {
     });
 }
 
+/// Deletes the fallback copies whose hints are delivered. Returns whether none is left.
+pub(super) async fn delete_fallback_copies<E: NodeEnv>(shard: &Rc<ShardInner<E>>) -> bool {
+    let topology = shard.replica_sets.borrow().view().topology.clone();
+    let is_settled = |topology: &&Topology| topology.change().is_none();
+    let Some(topology) = topology.as_deref().filter(is_settled) else { return false };
+    if shard.leftovers.is_running.get() {
+        return false;
+    }
+    shard.leftovers.is_running.set(true);
+    let sweep = Sweep::new(shard, topology.placed_since());
+    let is_done = shard.wait_for_commits().await && sweep.delete_all(topology).await;
+    shard.leftovers.is_running.set(false);
+    is_done && !sweep.has_spared.get()
+}
+
 /// One pass over the partitions of a core.
 struct Sweep<E: NodeEnv> {
     shard: Rc<ShardInner<E>>,
     stage: u64,
+    /// An object has stayed because of its hint.
+    has_spared: Cell<bool>,
 }
 
 impl<E: NodeEnv> Sweep<E> {
+    fn new(shard: &Rc<ShardInner<E>>, stage: u64) -> Self {
+        Sweep { shard: Rc::clone(shard), stage, has_spared: Cell::new(false) }
+    }
+
     fn is_current(&self) -> bool {
         let replica_sets = self.shard.replica_sets.borrow();
         let stage = replica_sets.view().topology.as_deref().map(Topology::placed_since);
@@ -161,6 +182,7 @@ impl<E: NodeEnv> Sweep<E> {
         if !shard.wait_for_commits().await {
             return Ok(false);
         }
+        let listed = keys.len();
         let keys = shard.hints.without_hinted(keyspace.id, keys).await?;
         let key_count = keys.len();
         keys.into_iter().for_each(|key| self.start_deletion(keyspace, key));
@@ -168,8 +190,11 @@ impl<E: NodeEnv> Sweep<E> {
         while shard.leftovers.is_deleting(key_count) {
             shard.env.sleep(PAGE_INTERVAL).await;
         }
-        let results = shard.leftovers.page.take().map(|page| page.results).unwrap_or_default();
-        for result in results {
+        let Some(page) = shard.leftovers.page.take() else { return Ok(false) };
+        if key_count < listed || !page.spared.is_empty() {
+            self.has_spared.set(true);
+        }
+        for result in page.results {
             if let Some(commit) = result? {
                 commit.await?;
             }

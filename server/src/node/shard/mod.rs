@@ -35,6 +35,7 @@ mod dispatch;
 mod expiring;
 mod explain;
 mod front_end;
+mod garbage;
 mod hint_counts;
 mod hint_replay;
 mod hints;
@@ -80,6 +81,7 @@ use commits::CommitQueue;
 use connection::Connection;
 use connections::Connections;
 use expiring::ExpiringKeyspaces;
+use garbage::GarbageIndex;
 use hint_counts::HintCounts;
 use hints::{HINTS, HintStore};
 use incomplete::IncompletePartitions;
@@ -207,6 +209,7 @@ struct ShardInner<E: NodeEnv> {
     incomplete: IncompletePartitions<E>,
     is_repairing_damage: Cell<bool>,
     hints: HintStore<E>,
+    garbage: GarbageIndex<E>,
     expiring: ExpiringKeyspaces,
     is_draining: Cell<bool>,
     counters: Counters,
@@ -234,6 +237,7 @@ impl<E: NodeEnv> Shard<E> {
         let is_engine_lost = !config.is_new_node && engine.keyspace(HINTS).is_err();
         let own = partition_map.range_of(env.core());
         let incomplete = IncompletePartitions::open(engine.clone(), own, is_engine_lost).await?;
+        let garbage = GarbageIndex::open(&engine).await?;
         let expiring = ExpiringKeyspaces::default();
         let hints = HintStore::open(engine.clone(), &expiring).await?;
         let to_u32 = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -265,6 +269,7 @@ impl<E: NodeEnv> Shard<E> {
             incomplete,
             is_repairing_damage: Cell::new(false),
             hints,
+            garbage,
             expiring,
             is_draining: Cell::new(false),
             counters: Counters::default(),
@@ -358,6 +363,8 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::ReplayHints { target } => inner.replay_hints(target),
             CoreMessage::Rebuilt(loss) => inner.incomplete.remove(loss),
             CoreMessage::CleanUp { stage } => leftovers::start_cleanup(inner, stage),
+            CoreMessage::Horizon(horizon) => inner.garbage.set_horizon(horizon),
+            CoreMessage::CollectGarbage(task) => garbage::start_task(inner, task),
             CoreMessage::RenewIncarnation => inner.renew_incarnation(),
             CoreMessage::DefineKeyspace(definition) => inner.define_keyspace(*definition),
             CoreMessage::HintResponse { delivery, is_stored } => {

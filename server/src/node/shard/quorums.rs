@@ -129,6 +129,11 @@ impl<E: NodeEnv> ShardInner<E> {
         Ok(replicas)
     }
 
+    pub(super) fn is_replica(&self, partition: PartitionId, keyspace: &OpenKeyspace<E>) -> bool {
+        let sets = self.replica_sets.borrow();
+        sets.includes_me(&sets.get(partition, keyspace.n))
+    }
+
     pub(super) fn read_path(&self, request: &GetRequest, replicas: &ReplicaSet) -> ReadPath {
         let nodes = &replicas.replicas;
         if !self.replica_sets.borrow().includes_me(replicas) {

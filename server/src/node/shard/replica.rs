@@ -11,10 +11,11 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::causality::resolve::summarize;
 use coronet_ring::causality::update::Change;
+use coronet_ring::collection::garbage::adds_only_ghosts;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse, digest,
 };
-use coronet_ring::{CausalContext, Merged, NodeId, PartitionId, key_hash, merge};
+use coronet_ring::{CausalContext, Cycle, Merged, NodeId, PartitionId, key_hash, merge};
 
 use super::anti_entropy::stored_sum;
 use super::hints::HintLocation;
@@ -23,6 +24,7 @@ use super::list::{ENTRIES_PER_YIELD, scan_options};
 use super::reply::replica_error;
 use super::write::{CommitWaiter, sync_mode};
 use super::{ShardInner, user_key};
+use crate::node::counters::count;
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
 
 /// A `Keys` response ends once its keys and summaries reach this size.
@@ -39,6 +41,7 @@ pub(super) struct ReplicaWrite {
 /// How the object of a replica request is stored.
 struct WriteOptions<E: NodeEnv> {
     rpc_id: u64,
+    cycle: Cycle,
     keyspace: Rc<OpenKeyspace<E>>,
     durability: Durability,
     /// The replica that missed the write.
@@ -48,7 +51,7 @@ struct WriteOptions<E: NodeEnv> {
 impl<E: NodeEnv> ShardInner<E> {
     /// Executes a replica request; its responses go to the control core.
     pub(super) fn execute_replica_request(self: &Rc<Self>, request: ShardRequest) {
-        let ShardRequest { rpc_id, partition, .. } = request;
+        let ShardRequest { rpc_id, partition, cycle, .. } = request;
         if request.deadline.is_some_and(|deadline| deadline <= self.env.now()) {
             return self.send_to_control(ControlMessage::ResponseLost { rpc_id });
         }
@@ -66,19 +69,62 @@ impl<E: NodeEnv> ShardInner<E> {
         if request.request.is_refused_if_incomplete() && self.is_incomplete(partition, &keyspace) {
             return self.refuse(rpc_id, ReplicaError::Incomplete);
         }
+        if let Err(error) = self.check_cycle(cycle) {
+            return self.refuse(rpc_id, error);
+        }
+        let reveals_copy =
+            matches!(request.request, ReplicaRequest::Apply { .. } | ReplicaRequest::Read { .. });
+        if reveals_copy && !self.is_replica(partition, &keyspace) {
+            self.garbage.record_disturbance();
+        }
+        self.start_replica_request(request, keyspace);
+    }
+
+    /// A request of an outdated cycle may carry a value whose tombstone is gone.
+    fn check_cycle(&self, cycle: Cycle) -> Result<(), ReplicaError> {
+        match cycle.is_outdated_in(self.garbage.horizon().cycle) {
+            true => Err(ReplicaError::Outdated),
+            false => Ok(()),
+        }
+    }
+
+    fn start_replica_request(
+        self: &Rc<Self>,
+        request: ShardRequest,
+        keyspace: Rc<OpenKeyspace<E>>,
+    ) {
+        let ShardRequest { rpc_id, partition, cycle, .. } = request;
         let mut engine_key = Vec::with_capacity(request.key.len() + 2);
         Self::write_engine_key(partition, &request.key, &mut engine_key);
         match request.request {
             ReplicaRequest::Apply { write, durability, hint_for } => {
-                let options = WriteOptions { rpc_id, keyspace, durability, hint_for };
+                let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for };
                 self.update_replica(engine_key, options, move |shard, options, key, stored| {
                     shard.apply_write(options, key, stored, &write)
                 });
             }
             ReplicaRequest::Merge { object, durability, hint_for } => {
-                let options = WriteOptions { rpc_id, keyspace, durability, hint_for };
+                let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for };
                 self.update_replica(engine_key, options, move |shard, options, key, stored| {
                     shard.merge_object(options, key, stored, &object)
+                });
+            }
+            ReplicaRequest::TakeOver { copy } if self.is_incomplete(partition, &keyspace) => {
+                let durability = Durability::Durable;
+                let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for: None };
+                self.update_replica(engine_key, options, move |shard, options, key, stored| {
+                    shard.take_over(options, key, stored, copy)
+                });
+            }
+            ReplicaRequest::TakeOver { .. } => self.refuse(rpc_id, ReplicaError::Invalid),
+            ReplicaRequest::ListGarbage { cycle, after } => {
+                let shard = Rc::clone(self);
+                self.env.spawn(TaskClass::Background, async move {
+                    match shard.garbage.list_candidates(keyspace.id, partition, cycle, after).await
+                    {
+                        Ok(page) => shard.respond(rpc_id, ReplicaResponse::LeafKeys(page)),
+                        Err(error) => shard.refuse(rpc_id, replica_error(&error)),
+                    }
                 });
             }
             ReplicaRequest::Read { max_inline_bytes } => {
@@ -122,7 +168,8 @@ impl<E: NodeEnv> ShardInner<E> {
             &Rc::clone(&options.keyspace),
             engine_key,
             Box::new(move |shard, key, stored| {
-                let stored = stored.map_err(replica_error);
+                // Cycles may have passed while the object was read.
+                let stored = shard.check_cycle(options.cycle).and(stored.map_err(replica_error));
                 let written = stored.and_then(|stored| update(shard, &options, key, stored));
                 written.map_err(|error| shard.refuse(options.rpc_id, error)).ok()
             }),
@@ -212,6 +259,28 @@ impl<E: NodeEnv> ShardInner<E> {
         Ok(object)
     }
 
+    /// Merges the copy of a complete replica, or replaces the own one if that adds only ghosts.
+    fn take_over(
+        &self,
+        options: &WriteOptions<E>,
+        key: &[u8],
+        stored: Option<&[u8]>,
+        copy: Option<Vec<u8>>,
+    ) -> Result<Vec<u8>, ReplicaError> {
+        let decode = |bytes| Option::map_or(bytes, Ok(ObjectRef::default()), ObjectRef::decode);
+        let own = decode(stored).map_err(|_| ReplicaError::Corrupt)?;
+        let complete = decode(copy.as_deref()).map_err(|_| ReplicaError::Invalid)?;
+        let has_ghosts = adds_only_ghosts(&own, &complete, self.garbage.horizon().stable_point);
+        if has_ghosts && !seeded(Bug::GhostsKept) {
+            count(&self.counters.ghosts_dropped);
+        } else if let Some(incoming) = copy.as_deref().or(stored) {
+            return self.merge_object(options, key, stored, incoming);
+        }
+        let object = copy.unwrap_or_default();
+        self.put_object(options, key, &object, stored_sum(key, stored))?;
+        Ok(object)
+    }
+
     fn put_object(
         &self,
         options: &WriteOptions<E>,
@@ -222,13 +291,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let keyspace = &options.keyspace;
         let batch = &mut self.scratch.borrow_mut().batch;
         batch.clear();
-        let expiry = keyspace.put(batch, key, object, stored_sum);
-        if expiry.is_some() && keyspace.settings.ttl.is_none() {
-            self.expiring.record(batch, keyspace.id, key);
-        }
-        if ObjectRef::decode(object).is_ok_and(|object| object.is_deleted()) {
-            batch.accept_when_full();
-        }
+        let expiry = self.stage_object(batch, keyspace, (key, object), stored_sum);
         let hint = options
             .hint_for
             .and_then(|target| self.hints.put(batch, target, keyspace.id, key, expiry));

@@ -172,9 +172,10 @@ impl From<&CoordinationError> for RequestError {
 fn error_code(error: ReplicaError) -> ErrorCode {
     match error {
         ReplicaError::Busy => ErrorCode::Busy,
-        ReplicaError::NotReplica | ReplicaError::Fenced | ReplicaError::Incomplete => {
-            ErrorCode::NotEnoughReplicas
-        }
+        ReplicaError::NotReplica
+        | ReplicaError::Fenced
+        | ReplicaError::Incomplete
+        | ReplicaError::Outdated => ErrorCode::NotEnoughReplicas,
         ReplicaError::DiskFull => ErrorCode::DiskFull,
         ReplicaError::ShuttingDown => ErrorCode::ShuttingDown,
         ReplicaError::Corrupt => ErrorCode::Corruption,

@@ -188,7 +188,8 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// The age of a write, if its client has sent the time of its first attempt.
     pub(super) fn attempt(&self, first: Option<u64>) -> Option<Attempt> {
-        first.map(|first| Attempt { first, now: self.engine.wall_micros() })
+        let stable_point = self.garbage.horizon().stable_point.micros();
+        first.map(|first| Attempt { first, now: self.engine.wall_micros(), stable_point })
     }
 
     fn count_write(&self, write: &ParsedWrite, value: Option<&[u8]>) {
@@ -288,7 +289,7 @@ impl<E: NodeEnv> ShardInner<E> {
         };
         let context = self.encode_context(write.hash, &applied)?;
         let sync_mode = sync_mode(write.options.durability);
-        let Ok(commit) = self.write_object(scratch, keyspace, &applied, sync_mode) else {
+        let Ok(commit) = self.write_object(scratch, keyspace, sync_mode) else {
             return Ok(None);
         };
         let rpc_id = self.next_rpc_id.get();
@@ -317,7 +318,7 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> Result<(), RequestError> {
         let encoded_context = self.encode_context(write.hash, applied)?;
         let sync_mode = sync_mode(write.options.durability);
-        let commit = self.write_object(scratch, keyspace, applied, sync_mode)?;
+        let commit = self.write_object(scratch, keyspace, sync_mode)?;
         let ack = ClientAck { reply: reply.clone(), hlc: applied.hlc, encoded_context };
         let timeout = || reply.to.arrived.after(self.live.get().commit_timeout);
         let deadline = reply.deadline.unwrap_or_else(timeout);
@@ -329,18 +330,10 @@ impl<E: NodeEnv> ShardInner<E> {
         &self,
         Scratch { key, object, stored_sum, batch, .. }: &mut Scratch,
         keyspace: &OpenKeyspace<E>,
-        applied: &Applied,
         sync_mode: SyncMode,
     ) -> coronet_lsm::Result<Commit> {
         batch.clear();
-        if keyspace.put(batch, key, object, *stored_sum).is_some()
-            && keyspace.settings.ttl.is_none()
-        {
-            self.expiring.record(batch, keyspace.id, key);
-        }
-        if applied.is_deletion {
-            batch.accept_when_full();
-        }
+        self.stage_object(batch, keyspace, (key, object), *stored_sum);
         keyspace.tree.write(batch, sync_mode)
     }
 

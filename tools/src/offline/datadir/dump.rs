@@ -42,6 +42,13 @@ enum Item {
         format: u32,
         node: String,
     },
+    Horizon {
+        file: String,
+        kind: &'static str,
+        format: u32,
+        cycle: u64,
+        stable_point: String,
+    },
     View {
         file: String,
         kind: &'static str,
@@ -148,6 +155,13 @@ fn emit_content(file: &Path, content: &Content, emit: &mut impl FnMut(Item)) {
             incarnation: mark.incarnation.to_string(),
             at_micros: mark.at_micros,
             at: format_utc(mark.at_micros),
+        }),
+        Content::Horizon(horizon) => emit(Item::Horizon {
+            file,
+            kind: FileKind::Horizon.description(),
+            format: FileKind::Horizon.version(),
+            cycle: horizon.cycle.0,
+            stable_point: format_utc(horizon.stable_point.micros()),
         }),
         Content::TopologyLog(node) => emit(Item::TopologyLog {
             file,
@@ -272,6 +286,9 @@ impl Item {
             Item::TopologyLog { file, kind, format, node } => {
                 format!("{file}: {kind}, format {format}\n  stored by node {node}")
             }
+            Item::Horizon { file, kind, format, cycle, stable_point } => format!(
+                "{file}: {kind}, format {format}\n  cycle {cycle}\n  stable point {stable_point}"
+            ),
             Item::View { file, kind, format, cluster, bootstrap_settings, seen_by } => format!(
                 "{file}: {kind}, format {format}\n\x20 cluster {cluster}\n\x20 bootstrap settings \
                  {bootstrap_settings}\n\x20 seen by node {seen_by}"

@@ -33,6 +33,7 @@ fn start_get(requests: &mut Requests, bytes: usize) -> u64 {
     let get = Coordinator::Get(GetCoordinator::start(get, &replicas, &mut Vec::new()));
     let reply_to = ReplyTo::MultiGet { core: CoreId(0), multi_get: 0, index: 0 };
     let info = RequestInfo {
+        cycle: Cycle(0),
         reply_to: Some(reply_to),
         keyspace: KeyspaceId::DEFAULT,
         n: 3,

@@ -1,0 +1,288 @@
+//! Takes this node through the cycles of garbage collection (`coronet_ring::collection`).
+//!
+//! A cycle is stored, entered, and after a pause finished in two steps: sessions fetch the garbage
+//! of the other replicas, then the data cores do their part. No cycle ends while a node is
+//! unreachable or partitions move.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_net::peer::PeerMessage;
+use coronet_probe::{Bug, seeded};
+use coronet_ring::anti_entropy::session::Pull;
+use coronet_ring::collection::cycles::Cycles;
+use coronet_ring::{CoreId, Cycle, Hlc, Horizon, NodeId, PartitionId};
+
+use super::copies::{Copies, PartitionCopy};
+use super::{ClusterConfig, ClusterState};
+use crate::node::message::{CollectionReport, CollectionTask};
+use crate::node::state_file::{HORIZON, encode_horizon};
+use crate::node::{CoreMessage, NodeEnv};
+
+/// Garbage waits for six cycles and for up to two rounds of anti-entropy: both take equally long.
+const CYCLES_PER_ROUND: u32 = 3;
+/// A node that is behind serves no other node, so it retries sooner than after a cycle.
+const CATCH_UP_BACKOFF: Duration = Duration::from_millis(500);
+
+enum Phase {
+    /// The data cores prepare to skip cycles.
+    CatchingUp(Horizon),
+    /// The cell receives whether the horizon was stored.
+    Saving(Horizon, Rc<Cell<Option<bool>>>),
+    /// The range holds the partitions whose sessions are not planned yet.
+    Fetching(Range<u32>),
+    /// The data cores do their part.
+    Collecting,
+    Finished,
+}
+
+pub(super) struct Collection<E: NodeEnv> {
+    env: E,
+    data_dir: PathBuf,
+    cores: u16,
+    partitions: u32,
+    cycle_time: Duration,
+    pub(super) cycles: Cycles,
+    pub(super) copies: Copies,
+    phase: Phase,
+    /// The placement for which the work of the cycle is done.
+    placed_since: u64,
+    /// The phase starts no work before this time.
+    paused_until: Nanos,
+    next_save: Nanos,
+    /// Cores that have yet to succeed with the task of the phase, and how many are running it.
+    unfinished_cores: BTreeSet<CoreId>,
+    running_tasks: usize,
+}
+
+impl<E: NodeEnv> Collection<E> {
+    /// Sends the horizon to the data cores, which need it before their first write.
+    pub(super) fn new(env: E, config: &ClusterConfig, cores: u16, horizon: Horizon) -> Self {
+        let mut collection = Collection {
+            env,
+            data_dir: config.data_dir.clone(),
+            cores,
+            partitions: config.bootstrap.partitions,
+            cycle_time: config.repair_interval / CYCLES_PER_ROUND,
+            cycles: Cycles::new(config.me.id, horizon),
+            copies: Copies::default(),
+            phase: Phase::Finished,
+            placed_since: 0,
+            paused_until: Nanos(0),
+            next_save: Nanos(0),
+            unfinished_cores: BTreeSet::new(),
+            running_tasks: 0,
+        };
+        collection.enter_cycle(horizon);
+        if horizon != config.stored.horizon {
+            collection.save_horizon(horizon);
+        }
+        collection
+    }
+
+    pub(super) fn cycle(&self) -> Cycle {
+        self.cycles.cycle()
+    }
+
+    pub(super) fn counters(&self) -> [(&'static str, u64); 2] {
+        let Horizon { cycle, stable_point } = self.cycles.progress().horizon;
+        [("collection_cycle", cycle.0), ("stable_point", stable_point.micros() / 1_000_000)]
+    }
+
+    fn enter_cycle(&mut self, horizon: Horizon) {
+        let has_skipped = self.cycle().is_outdated_in(horizon.cycle);
+        self.cycles.enter_cycle(horizon);
+        if has_skipped {
+            self.cycles.record_disturbance();
+        }
+        for core in (0..self.cores).map(CoreId) {
+            self.env.send(core, CoreMessage::Horizon(horizon));
+        }
+        self.start_phase(Phase::Fetching(0..self.partitions), self.cycle_time);
+    }
+
+    fn start_phase(&mut self, phase: Phase, pause: Duration) {
+        self.phase = phase;
+        self.paused_until = self.env.now().after(pause);
+        self.unfinished_cores = (0..self.cores).map(CoreId).collect();
+        self.copies.cancel_all();
+    }
+
+    fn is_paused(&self) -> bool {
+        self.env.now() < self.paused_until
+    }
+
+    /// Returns whether all data cores have succeeded with the task; starts it on the others.
+    fn run_on_cores(&mut self, task: CollectionTask) -> bool {
+        if !self.is_paused() {
+            self.running_tasks = self.unfinished_cores.len();
+            for core in &self.unfinished_cores {
+                self.env.send(*core, CoreMessage::CollectGarbage(task));
+            }
+        }
+        self.unfinished_cores.is_empty()
+    }
+
+    pub(super) fn on_report(&mut self, report: CollectionReport) {
+        self.running_tasks = self.running_tasks.saturating_sub(1);
+        self.cycles.record_garbage(report.last_garbage);
+        if report.is_disturbed {
+            self.cycles.record_disturbance();
+        }
+        if report.is_done {
+            self.unfinished_cores.remove(&report.core);
+            return;
+        }
+        let is_behind = matches!(self.phase, Phase::CatchingUp(_));
+        let backoff = if is_behind { CATCH_UP_BACKOFF } else { self.cycle_time / 4 };
+        self.paused_until = self.env.now().after(backoff);
+    }
+
+    fn save_horizon(&mut self, horizon: Horizon) {
+        let is_stored = Rc::new(Cell::new(None));
+        self.phase = Phase::Saving(horizon, Rc::clone(&is_stored));
+        self.next_save = self.env.now().after(self.cycle_time);
+        let env = self.env.clone();
+        let dir = self.data_dir.clone();
+        self.env.spawn(TaskClass::Background, async move {
+            let written = HORIZON.write(&env, &dir, &encode_horizon(horizon)).await;
+            if let Err(error) = &written {
+                env.log(&format!(
+                    "cannot store the cycle of garbage collection: {error}; retrying, until then \
+                     all nodes keep their tombstones; check the disk"
+                ));
+            }
+            is_stored.set(Some(written.is_ok()));
+        });
+    }
+
+    /// Moves toward the cycle of a node that is ahead. Returns whether this node may do the work of
+    /// its own cycle instead.
+    fn follow_cluster(&mut self) -> bool {
+        if self.running_tasks > 0 {
+            return false;
+        }
+        match (&self.phase, self.cycles.horizon_ahead()) {
+            (&Phase::Saving(horizon, ref is_stored), _) => match is_stored.get() {
+                Some(true) => self.enter_cycle(horizon),
+                Some(false) if self.env.now() >= self.next_save => self.save_horizon(horizon),
+                Some(false) | None => {}
+            },
+            (&Phase::CatchingUp(horizon), _) => {
+                if self.run_on_cores(CollectionTask::CatchUp(horizon)) {
+                    self.save_horizon(horizon);
+                }
+            }
+            (_, Some(ahead)) if self.cycle().is_outdated_in(ahead.cycle) => {
+                self.start_phase(Phase::CatchingUp(ahead), Duration::ZERO);
+                self.run_on_cores(CollectionTask::CatchUp(ahead));
+            }
+            (_, Some(ahead)) => self.save_horizon(ahead),
+            (_, None) => return true,
+        }
+        false
+    }
+}
+
+impl<E: NodeEnv> ClusterState<E> {
+    /// Called about every 50 ms, and when a task or a session has ended.
+    pub(super) fn continue_collection(&mut self) {
+        let before = self.collection.cycles.progress();
+        if self.collection.follow_cluster() {
+            self.advance_cycle();
+        }
+        if self.collection.cycles.progress() != before {
+            let members: Vec<_> = self.members.gossip.members().map(|member| member.id).collect();
+            members.into_iter().for_each(|node| self.send_progress(node));
+        }
+    }
+
+    /// A report is lost only with its link, so each new link gets one.
+    pub(super) fn send_progress(&mut self, to: NodeId) {
+        self.links.send(to, &PeerMessage::Progress(self.collection.cycles.progress()));
+    }
+
+    fn advance_cycle(&mut self) {
+        let Some(topology) = self.members.gossip.topology() else { return };
+        let collection = &mut self.collection;
+        let placed_since = topology.placed_since();
+        if collection.placed_since != placed_since {
+            collection.placed_since = placed_since;
+            collection.cycles.record_disturbance();
+            collection
+                .start_phase(Phase::Fetching(0..collection.partitions), collection.cycle_time);
+        }
+        if collection.is_paused() || topology.change().is_some() {
+            return;
+        }
+        let nodes = topology.nodes();
+        let is_present = |node: &NodeId| self.members.is_reachable(*node);
+        if !nodes.iter().all(is_present) && !seeded(Bug::AbsentNodeIgnored) {
+            return;
+        }
+        match collection.phase {
+            Phase::Fetching(_) => self.fetch_garbage(),
+            // A hint that waits here for two cycles would be refused as outdated.
+            Phase::Collecting if self.refused_hints.is_empty() => {
+                let collectable = collection.cycles.collectable();
+                if collection.run_on_cores(CollectionTask::FinishCycle { collectable }) {
+                    // Clients may repeat a write for one interval, even after `coronet repair`.
+                    let interval = self.config.repair_interval.as_micros() as u64; // at most a day
+                    let latest = self.env.wall_micros().saturating_sub(interval);
+                    let equal_at = Hlc::from_micros(self.anti_entropy.equal_at().min(latest));
+                    collection.cycles.finish_cycle(placed_since, equal_at);
+                    collection.phase = Phase::Finished;
+                }
+            }
+            Phase::Finished => {
+                if let Some(next) = collection.cycles.next_horizon(&nodes, placed_since) {
+                    collection.save_horizon(next);
+                }
+            }
+            Phase::Collecting | Phase::CatchingUp(_) | Phase::Saving(..) => {}
+        }
+    }
+
+    fn fetch_garbage(&mut self) {
+        let keyspaces = self.keyspace_replicas();
+        let Collection { phase, copies, cycles, .. } = &mut self.collection;
+        let Phase::Fetching(unplanned) = phase else { return };
+        copies.take_copied();
+        let is_source = |node: &NodeId| {
+            let is_ignored = seeded(Bug::GarbageNotFetched)
+                || (seeded(Bug::AbsentNodeIgnored) && !self.members.is_reachable(*node));
+            cycles.has_garbage_to_fetch(*node) && !is_ignored
+        };
+        while copies.room(|_| true) > 0
+            && let Some(partition) = unplanned.next()
+        {
+            let partition = PartitionId(partition as u16); // at most 2^15
+            let mut planned = Vec::new();
+            for &(keyspace, n) in &keyspaces {
+                let set = self.members.replicas(partition, n);
+                if self.members.includes_me(&set) {
+                    let sources = set.replicas[1..].iter().map(|peer| peer.node).filter(is_source);
+                    planned.extend(sources.map(|source| PartitionCopy {
+                        partition,
+                        keyspace,
+                        source,
+                    }));
+                }
+            }
+            if !planned.is_empty() {
+                copies.insert(partition, planned);
+            }
+        }
+        let Some(cycle) = cycles.fetchable().filter(|_| !copies.is_empty()) else {
+            return self.collection.start_phase(Phase::Collecting, Duration::ZERO);
+        };
+        for copy in copies.start(self.env.now(), |_| true) {
+            self.copy_partition(copy, Pull::Garbage(cycle));
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The work of a data core in one cycle.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm as lsm;
+use coronet_lsm::{Result, ScanRange, SyncMode, WriteBatch};
+use coronet_probe::{Bug, Mark, mark, seeded};
+use coronet_ring::collection::garbage::strip_garbage;
+use coronet_ring::coordinate::message::digest;
+use coronet_ring::{Cycle, ObjectRef, PartitionId};
+
+use super::index::{CANDIDATES, Candidate, range_of};
+use crate::node::NodeEnv;
+use crate::node::counters::count;
+use crate::node::shard::anti_entropy::stored_sum;
+use crate::node::shard::keyspaces::OpenKeyspace;
+use crate::node::shard::{ShardInner, leftovers};
+
+/// Pause between two checks whether the objects of a page have been read from disk.
+const READ_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Returns false if the core may still hold ghosts: it has incomplete partitions, or fallback
+/// copies whose hints are not delivered. `collectable`: the newest cycle to collect.
+pub(super) async fn finish_cycle<E: NodeEnv>(
+    shard: &Rc<ShardInner<E>>,
+    collectable: Option<Cycle>,
+) -> Result<bool> {
+    let index = &shard.garbage;
+    if shard.incomplete.len() > 0 {
+        index.record_disturbance();
+        return Ok(false);
+    }
+    if !seeded(Bug::FallbackCopiesKept) && !leftovers::delete_fallback_copies(shard).await {
+        return Ok(false);
+    }
+    for partition in index.list_partitions().await? {
+        // A node that was standalone has candidates of cycles that its cluster has not reached.
+        let next_cycle = index.horizon().cycle.0.saturating_add(1);
+        index.renew_candidates(range_of(partition, next_cycle..u64::MAX)).await?;
+        if let Some(Cycle(newest)) = collectable.filter(|_| !seeded(Bug::GarbageKept)) {
+            match collect_range(shard, partition, range_of(partition, 0..newest + 1)).await {
+                // Client writes come first; the candidates stay for the next cycle.
+                Ok(()) | Err(lsm::Error::Busy { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        shard.env.coop().await;
+    }
+    // The other replicas rely on the tombstones that this one has, buffered ones included.
+    let first = PartitionId(shard.partition_map.range_of(shard.me).start);
+    match index.commit(first, SyncMode::Durable).await {
+        Err(lsm::Error::Busy { .. }) => Ok(false),
+        committed => committed.map(|()| true),
+    }
+}
+
+async fn collect_range<E: NodeEnv>(
+    shard: &Rc<ShardInner<E>>,
+    partition: PartitionId,
+    mut range: ScanRange,
+) -> Result<()> {
+    let stable_point = shard.garbage.horizon().stable_point;
+    while !shard.is_draining.get()
+        && let Some(mut page) = shard.garbage.read_page(&mut range).await?
+    {
+        shard.env.coop().await;
+        page.retain(|candidate| candidate.written <= stable_point);
+        if page.is_empty() {
+            continue;
+        }
+        let pending = Rc::new(());
+        for candidate in page {
+            start_candidate(shard, candidate, Rc::clone(&pending))?;
+            shard.env.coop().await;
+        }
+        while Rc::strong_count(&pending) > 1 {
+            shard.env.sleep(READ_POLL_INTERVAL).await;
+        }
+        shard.garbage.commit(partition, SyncMode::Buffered).await?;
+    }
+    Ok(())
+}
+
+/// Collects a candidate under the lock of its key, then drops `pending`.
+fn start_candidate<E: NodeEnv>(
+    shard: &Rc<ShardInner<E>>,
+    candidate: Candidate,
+    pending: Rc<()>,
+) -> Result<()> {
+    let keyspace = shard.keyspaces.get(candidate.keyspace);
+    let is_replica = |keyspace: &Rc<_>| shard.is_replica(candidate.partition, keyspace);
+    let Some(keyspace) = keyspace.filter(is_replica) else {
+        return shard.engine.write(&delete_candidate(&candidate), SyncMode::Buffered).map(drop);
+    };
+    let mut engine_key = Vec::new();
+    ShardInner::<E>::write_engine_key(candidate.partition, &candidate.key, &mut engine_key);
+    shard.update_key(
+        &Rc::clone(&keyspace),
+        engine_key,
+        Box::new(move |shard, key, stored| {
+            drop(pending);
+            collect_object(shard, &keyspace, &candidate, key, stored.ok()?)
+        }),
+    );
+    Ok(())
+}
+
+fn delete_candidate(candidate: &Candidate) -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    batch.in_keyspace(CANDIDATES);
+    batch.delete(&candidate.index_key());
+    batch
+}
+
+/// Returns the written object, as a key update does. After an error the candidate stays.
+fn collect_object<E: NodeEnv>(
+    shard: &ShardInner<E>,
+    keyspace: &OpenKeyspace<E>,
+    candidate: &Candidate,
+    key: &[u8],
+    stored: Option<&[u8]>,
+) -> Option<Vec<u8>> {
+    let mut batch = delete_candidate(candidate);
+    let is_unchanged = |stored: &&[u8]| digest(stored) == candidate.digest;
+    let is_bug = seeded(Bug::RewrittenKeyCollected);
+    let Some(stored) = stored.filter(|stored| is_unchanged(stored) || is_bug) else {
+        shard.engine.write(&batch, SyncMode::Buffered).ok()?;
+        return None;
+    };
+    let object = ObjectRef::decode(stored).ok()?;
+    let stripped = strip_garbage(&object).ok()?.filter(|_| !is_bug).unwrap_or_default();
+    shard.stage_object(&mut batch, keyspace, (key, &stripped), stored_sum(key, Some(stored)));
+    keyspace.tree.write(&batch, SyncMode::Buffered).ok()?;
+    shard.garbage.forget_dots(object.context().highest(shard.actor.get()));
+    mark(Mark::GarbageCollected);
+    count(&shard.counters.keys_collected);
+    Some(stripped)
+}

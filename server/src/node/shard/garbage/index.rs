@@ -1,0 +1,227 @@
+//! The candidates for collection, in a keyspace of the engine.
+//!
+//! | key (big endian) | value (little endian) |
+//! |---|---|
+//! | partition u16, cycle u64, keyspace u32, user key | digest u64, newest timestamp u64 |
+//! | partition u16 | highest counter u64 of an own dot that this core has forgotten |
+
+use std::cell::Cell;
+use std::ops::Range;
+
+use coronet_lsm as lsm;
+use coronet_lsm::{
+    Engine, Keyspace, KeyspaceOptions, Result, ScanOptions, ScanRange, SyncMode, WriteBatch,
+};
+use coronet_ring::bytes::Reader;
+use coronet_ring::coordinate::message::{KeyDigest, LeafKeysPage};
+use coronet_ring::{Cycle, Hlc, Horizon, KeyspaceId, PartitionId};
+
+use crate::node::NodeEnv;
+
+pub(in crate::node::shard) const CANDIDATES: lsm::KeyspaceId = lsm::KeyspaceId(3);
+/// A page of candidates ends once their keys and values reach this size: about 300 short keys.
+const PAGE_BYTES: usize = 16 << 10;
+
+/// An object that had garbage when it was written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Candidate {
+    pub partition: PartitionId,
+    pub cycle: Cycle,
+    pub keyspace: KeyspaceId,
+    pub key: Vec<u8>,
+    pub digest: u64,
+    pub written: Hlc,
+}
+
+impl Candidate {
+    pub(super) fn index_key(&self) -> Vec<u8> {
+        let prefix = cycle_prefix(self.partition, self.cycle);
+        [&prefix[..], &self.keyspace.0.to_be_bytes(), &self.key].concat()
+    }
+
+    fn decode(index_key: &[u8], value: &[u8]) -> Option<Self> {
+        let mut key = Reader::new(index_key);
+        let mut value = Reader::new(value);
+        Some(Candidate {
+            partition: PartitionId(u16::from_be_bytes(key.array()?)),
+            cycle: Cycle(u64::from_be_bytes(key.array()?)),
+            keyspace: KeyspaceId(u32::from_be_bytes(key.array()?)),
+            key: key.rest().to_vec(),
+            digest: value.u64()?,
+            written: Hlc(value.u64()?),
+        })
+    }
+}
+
+fn cycle_prefix(partition: PartitionId, cycle: Cycle) -> Vec<u8> {
+    [&partition.0.to_be_bytes()[..], &cycle.0.to_be_bytes()].concat()
+}
+
+/// The index keys of a partition's candidates of some cycles.
+pub(super) fn range_of(partition: PartitionId, cycles: Range<u64>) -> ScanRange {
+    let start = cycle_prefix(partition, Cycle(cycles.start));
+    ScanRange { start, end: Some(cycle_prefix(partition, Cycle(cycles.end))) }
+}
+
+pub(in crate::node::shard) struct GarbageIndex<E: NodeEnv> {
+    tree: Keyspace<E>,
+    horizon: Cell<Horizon>,
+    last_garbage: Cell<Cycle>,
+    is_disturbed: Cell<bool>,
+    forgotten_counter: Cell<u64>,
+}
+
+impl<E: NodeEnv> GarbageIndex<E> {
+    pub async fn open(engine: &Engine<E>) -> Result<Self> {
+        if engine.keyspace(CANDIDATES).is_err() {
+            let options =
+                KeyspaceOptions { memtable_percent: Some(10), ..KeyspaceOptions::default() };
+            engine.create_keyspace(CANDIDATES, options).await?;
+        }
+        let index = GarbageIndex {
+            tree: engine.keyspace(CANDIDATES)?,
+            horizon: Cell::default(),
+            last_garbage: Cell::default(),
+            is_disturbed: Cell::new(false),
+            forgotten_counter: Cell::new(0),
+        };
+        match index.load_forgotten_counter().await {
+            // Without the counter, an old context costs a needless new incarnation.
+            Ok(()) | Err(lsm::Error::Corruption { .. }) => Ok(index),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn load_forgotten_counter(&self) -> Result<()> {
+        for partition in self.list_partitions().await? {
+            let stored = self.tree.get(&partition.0.to_be_bytes()).await?;
+            self.forget_dots(stored.and_then(|value| Reader::new(&value).u64()).unwrap_or(0));
+        }
+        Ok(())
+    }
+
+    /// The partitions that have or have had candidates.
+    pub(super) async fn list_partitions(&self) -> Result<Vec<PartitionId>> {
+        let mut partitions = Vec::new();
+        let mut scan = self.tree.scan(ScanOptions::default()).await?;
+        while let Some(prefix) = scan.entry().and_then(|(key, _)| key.first_chunk()) {
+            let partition = u16::from_be_bytes(*prefix);
+            partitions.push(PartitionId(partition));
+            let Some(next) = partition.checked_add(1) else { break };
+            scan.seek(&next.to_be_bytes()).await?;
+        }
+        Ok(partitions)
+    }
+
+    pub fn horizon(&self) -> Horizon {
+        self.horizon.get()
+    }
+
+    pub fn set_horizon(&self, horizon: Horizon) {
+        self.horizon.set(horizon);
+    }
+
+    pub fn record_disturbance(&self) {
+        self.is_disturbed.set(true);
+    }
+
+    pub(super) fn take_disturbance(&self) -> bool {
+        self.is_disturbed.take()
+    }
+
+    pub(super) fn last_garbage(&self) -> Cycle {
+        self.last_garbage.get()
+    }
+
+    /// Whether an own dot may lack a trace because its object was collected.
+    pub fn may_have_forgotten(&self, counter: u64) -> bool {
+        counter <= self.forgotten_counter.get()
+    }
+
+    pub(super) fn forget_dots(&self, counter: u64) {
+        self.forgotten_counter.set(self.forgotten_counter.get().max(counter));
+    }
+
+    /// Stores the forgotten counter with a partition, which it follows when the number of cores
+    /// changes. Returns when all earlier writes of the core are committed in `sync_mode`.
+    pub(super) async fn commit(&self, partition: PartitionId, sync_mode: SyncMode) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(CANDIDATES);
+        batch.accept_when_full();
+        batch.put(&partition.0.to_be_bytes(), &self.forgotten_counter.get().to_le_bytes());
+        self.tree.write(&batch, sync_mode)?.await.map(drop)
+    }
+
+    /// Adds a candidate of the present cycle to the batch that stores its object.
+    pub fn record(
+        &self,
+        batch: &mut WriteBatch,
+        (keyspace, engine_key): (KeyspaceId, &[u8]),
+        digest: u64,
+        written: Hlc,
+    ) {
+        let Some((partition, key)) = engine_key.split_first_chunk() else { return };
+        let partition = PartitionId(u16::from_be_bytes(*partition));
+        let cycle = self.horizon().cycle;
+        let key = key.to_vec();
+        self.put_candidate(batch, &Candidate { partition, cycle, keyspace, key, digest, written });
+    }
+
+    fn put_candidate(&self, batch: &mut WriteBatch, candidate: &Candidate) {
+        self.last_garbage.set(candidate.cycle);
+        let value = [candidate.digest, candidate.written.0].map(u64::to_le_bytes);
+        batch.in_keyspace(CANDIDATES);
+        batch.put(&candidate.index_key(), value.as_flattened());
+    }
+
+    /// Reads the first candidates of a range and removes them from the range; `None` at its end.
+    pub(super) async fn read_page(&self, range: &mut ScanRange) -> Result<Option<Vec<Candidate>>> {
+        let mut scan = self.tree.scan(range.clone()).await?;
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        while bytes < PAGE_BYTES
+            && let Some((key, value)) = scan.next().await?
+        {
+            bytes += key.len() + value.len();
+            page.extend(Candidate::decode(&key, &value));
+            range.start = key;
+            range.start.push(0); // the smallest key after it
+        }
+        Ok((bytes > 0).then_some(page))
+    }
+
+    /// Moves candidates to the present cycle, because the other replicas will not fetch theirs.
+    pub(super) async fn renew_candidates(&self, mut range: ScanRange) -> Result<()> {
+        while let Some(page) = self.read_page(&mut range).await? {
+            let mut batch = WriteBatch::new();
+            batch.in_keyspace(CANDIDATES);
+            for candidate in page {
+                batch.delete(&candidate.index_key());
+                let cycle = self.horizon().cycle;
+                self.put_candidate(&mut batch, &Candidate { cycle, ..candidate });
+            }
+            self.tree.write(&batch, SyncMode::Buffered)?.await?;
+        }
+        Ok(())
+    }
+
+    /// Lists the candidates of a cycle for a replica that compares them with its own.
+    pub async fn list_candidates(
+        &self,
+        keyspace: KeyspaceId,
+        partition: PartitionId,
+        cycle: Cycle,
+        after: Option<Vec<u8>>,
+    ) -> Result<LeafKeysPage> {
+        let prefix = [cycle_prefix(partition, cycle), keyspace.0.to_be_bytes().to_vec()].concat();
+        let mut range = ScanRange::prefix(&prefix);
+        if let Some(after) = after {
+            range.start.extend(after.into_iter().chain([0])); // the smallest key after it
+        }
+        let page = self.read_page(&mut range).await?.unwrap_or_default();
+        let next = page.last().map(|last| last.key.clone());
+        let to_entry =
+            |found: Candidate| KeyDigest { key: found.key, digest: found.digest, bytes: 0 };
+        Ok(LeafKeysPage { entries: page.into_iter().map(to_entry).collect(), next, read_bytes: 0 })
+    }
+}
