@@ -70,6 +70,19 @@ fn clusters_pass_all_checkers_and_coverage_marks() {
     assert!(unreached.is_empty(), "marks that no seed reached: {unreached:?}");
 }
 
+#[test]
+fn deleted_items_of_a_queue_vanish_for_good() {
+    for_each_seed(0..12, |seed| {
+        // The default interval takes 20 times as long.
+        let repair_interval = (seed > 0).then_some(3);
+        let nodes = Some(3 + seed as usize % 2);
+        let options = Options { is_queue: true, nodes, repair_interval, ..Options::default() };
+        let report = run(seed, &options);
+        assert!(report.violations.is_empty(), "{options:?}\n{}", report.violations.join("\n"));
+        assert!(report.marks.contains_key(&Mark::GarbageCollected) || !AVAILABLE);
+    });
+}
+
 /// Runs seeds derived from the clock; a failure names its seed.
 #[test]
 fn random_seeds_pass() {

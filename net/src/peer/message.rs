@@ -529,6 +529,7 @@ mod tests {
             rpc_id: u64::MAX,
             topology: u64::MAX,
             timeout_us,
+            cycle: Cycle(u64::MAX),
             keyspace: u32::MAX,
             partition: PartitionId(1),
             key: b"k".to_vec(),

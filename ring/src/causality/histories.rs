@@ -172,7 +172,7 @@ impl World {
             context: write.context.as_ref(),
             replace: write.replace,
             token: Some(&token),
-            attempt: Some(Attempt { first: write.sent_at, now: self.now }),
+            attempt: Some(Attempt { first: write.sent_at, now: self.now, stable_point: 0 }),
             ttl: None,
             expiry: None,
             if_unchanged: false,

@@ -63,7 +63,7 @@ impl Replica {
 }
 
 fn sent(first: u64, now: u64) -> Option<Attempt> {
-    Some(Attempt { first: first * SECOND, now: now * SECOND })
+    Some(Attempt { first: first * SECOND, now: now * SECOND, stable_point: 0 })
 }
 
 /// The repeated write, first sent at second 10 and arriving at second `at`.
@@ -84,6 +84,18 @@ fn later_writes(seen: &CausalContext, at: u64) -> [Change<'_>; 4] {
         Change { context: Some(seen), value, ..delete },
         Change { value, replace: true, ..delete },
     ]
+}
+
+#[test]
+fn write_from_before_the_stable_point_is_refused() {
+    // The last stable point is in the future, so it comes from a wrong clock.
+    for (stable_point, is_refused) in [(9, false), (11, true), (99, false)] {
+        let stable_point = stable_point * SECOND;
+        let attempt = sent(10, 12).map(|attempt| Attempt { stable_point, ..attempt });
+        let change = Change { attempt, ..old(12) };
+        let applied = apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut Vec::new());
+        assert_eq!(applied == Err(ChangeError::TooOld), is_refused);
+    }
 }
 
 #[test]

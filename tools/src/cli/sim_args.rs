@@ -49,6 +49,13 @@ pub struct SimArgs {
     /// Turn off anti-entropy, which repairs what hints and reads have missed.
     #[arg(long)]
     pub without_anti_entropy: bool,
+    /// Use the cluster as a queue, with long outages and restored disks; check that deleted keys
+    /// vanish for good.
+    #[arg(long, conflicts_with = "without_anti_entropy")]
+    pub queue: bool,
+    /// Set `cluster.repair_interval` of the nodes.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(3..=3600))]
+    pub repair_interval: Option<u64>,
     /// Simulate this many nodes without data: only gossip, failure detection and placement.
     #[arg(long, value_name = "NODES", value_parser = clap::value_parser!(u16).range(1..=2000))]
     pub gossip_only: Option<u16>,
@@ -125,6 +132,8 @@ impl SimArgs {
             millis: self.seconds,
             operations: self.operations.clone(),
             without_anti_entropy: self.without_anti_entropy,
+            is_queue: self.queue,
+            repair_interval: self.repair_interval,
             record: false,
             bug: self.bug(),
         }
@@ -154,6 +163,8 @@ pub(super) fn format_command(seed: u64, options: &Options) -> String {
     add("fault-ids", options.fault_ids.as_ref().map(numbers));
     add("operations", options.operations.as_ref().map(StepSelection::to_string));
     add("without-anti-entropy", options.without_anti_entropy.then(String::new));
+    add("queue", options.is_queue.then(String::new));
+    add("repair-interval", options.repair_interval.map(|seconds| seconds.to_string()));
     add("bug", options.bug.map(|bug| bug.to_string()));
     text
 }

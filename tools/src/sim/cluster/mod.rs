@@ -24,6 +24,7 @@
 //!   quorums.
 //! * `rebalance`, `membership`, `leftovers`: changes of the topology, and what they must delete.
 //! * [`availability`]: requests succeed in time while a majority of the replicas is healthy.
+//! * `queue`: longer runs in which deleted keys must vanish for good.
 //! * [`seeded`]: finds every seeded bug, as a test of the checkers.
 //! * [`recovery_time`]: how soon a restarted node serves again.
 
@@ -46,6 +47,7 @@ mod mix;
 pub mod nemesis;
 mod network_faults;
 pub mod operations;
+mod queue;
 mod rebalance;
 pub mod recovery_time;
 mod reply_checks;
@@ -87,6 +89,10 @@ pub struct Options {
     pub record: bool,
     /// Turns anti-entropy off, which repairs what other parts have missed.
     pub without_anti_entropy: bool,
+    /// Uses the cluster as a queue, long enough for tombstones to be collected.
+    pub is_queue: bool,
+    /// The setting `cluster.repair_interval`, in seconds.
+    pub repair_interval: Option<u64>,
     /// Seeded bug of the nodes; without effect in builds without debug assertions.
     pub bug: Option<Bug>,
 }
@@ -125,7 +131,10 @@ pub struct Report {
 /// Runs a seed. A panic of a simulated node is a violation.
 pub fn run(seed: u64, options: &Options) -> Report {
     let mut world = World::new(seed, options);
-    let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));
+    let outcome = catch_unwind(AssertUnwindSafe(|| match options.is_queue {
+        true => queue::run(&mut world),
+        false => world.run(),
+    }));
     let mut report = world.report();
     if let Err(panic) = outcome {
         let text = panic.downcast_ref::<String>().cloned();

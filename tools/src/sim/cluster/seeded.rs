@@ -18,7 +18,8 @@ pub fn cluster_bugs() -> impl Iterator<Item = Bug> {
 }
 
 /// Names of checkers and a part of the violations they report; the first match counts.
-const CHECKERS: [(&str, &str); 26] = [
+const CHECKERS: [(&str, &str); 27] = [
+    ("garbage", "garbage: "),
     ("leftover", "leftover: "),
     ("reply quorum", "quorum: "),
     ("context binding", "context: "),
@@ -74,6 +75,17 @@ fn choose_options(bug: Bug) -> Options {
             clients: Some(2),
             millis: Some(6_000),
             ..with_faults(&[Fault::Join, Fault::Leave])
+        },
+        Bug::AbsentNodeIgnored
+        | Bug::GarbageNotFetched
+        | Bug::FallbackCopiesKept
+        | Bug::GarbageKept
+        | Bug::RewrittenKeyCollected
+        | Bug::GhostsKept => Options {
+            nodes: Some(if bug == Bug::FallbackCopiesKept { 4 } else { 3 }),
+            is_queue: true,
+            repair_interval: Some(3),
+            ..with_faults(&[Fault::Reset])
         },
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
@@ -139,6 +151,7 @@ fn format_arguments(options: &Options) -> String {
     let numbers = [
         ("nodes", options.nodes.map(|nodes| nodes as u64)),
         ("clients", options.clients),
+        ("repair-interval", options.repair_interval),
         ("seconds", options.millis.map(|millis| millis / 1_000)),
     ];
     let mut text = String::new();
@@ -150,6 +163,9 @@ fn format_arguments(options: &Options) -> String {
         if let Some(number) = number {
             let _ = write!(text, " --{name} {number}");
         }
+    }
+    if options.is_queue {
+        text.push_str(" --queue");
     }
     if options.without_anti_entropy {
         text.push_str(" --without-anti-entropy");

@@ -62,6 +62,10 @@ impl World {
             _ => BlindWrites::Replace,
         };
         let max_value_bytes = (rng.below(8) == 0).then_some(LOW_VALUE_LIMIT);
+        // In a fifth of the seeds garbage is collected while the clients work.
+        let repair_interval = options.repair_interval.or((seed % 5 == 4).then_some(3));
+        let repair_interval =
+            repair_interval.map_or(ClusterSettings::default().repair_interval, Duration::from_secs);
         let host = |at: usize| Host {
             role: if at < initial_nodes { HostRole::Member } else { HostRole::Spare },
             node: None,
@@ -84,6 +88,7 @@ impl World {
                     replicas,
                     rack: format!("rack-{at}"),
                     quorum_mode: mode,
+                    repair_interval,
                     repair_rate: match options.without_anti_entropy {
                         true => 0,
                         false => ClusterSettings::default().repair_rate,

@@ -14,7 +14,7 @@ use super::history::History;
 use super::hosts::Host;
 use super::keyspaces::Special;
 use super::membership::{self, Operator};
-use super::nemesis::Nemesis;
+use super::nemesis::{Nemesis, PlannedFault};
 use super::operations::StepSelection;
 use super::requests::connect;
 use super::{Report, check, leftovers};
@@ -96,9 +96,7 @@ impl World {
         let chaos_start = self.sim.elapsed();
         while let Some(planned) = self.nemesis.next_fault() {
             self.run_for((chaos_start + planned.at).saturating_sub(self.sim.elapsed()));
-            let mut nemesis = self.nemesis.clone();
-            nemesis.inject(self, &planned);
-            self.nemesis = nemesis;
+            self.inject_fault(&planned);
         }
         self.run_for((chaos_start + self.chaos_time).saturating_sub(self.sim.elapsed()));
         self.heal();
@@ -132,7 +130,13 @@ impl World {
         }
     }
 
-    fn heal(&mut self) {
+    pub(super) fn inject_fault(&mut self, planned: &PlannedFault) {
+        let mut nemesis = self.nemesis.clone();
+        nemesis.inject(self, planned);
+        self.nemesis = nemesis;
+    }
+
+    pub(super) fn heal(&mut self) {
         self.nemesis.clear_recoveries();
         self.operator.iter().for_each(|operator| operator.borrow_mut().is_idle = true);
         self.peer_network.heal(self.normal_conditions);

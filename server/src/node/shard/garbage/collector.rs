@@ -125,13 +125,13 @@ fn collect_object<E: NodeEnv>(
     let is_unchanged = |stored: &&[u8]| digest(stored) == candidate.digest;
     let is_bug = seeded(Bug::RewrittenKeyCollected);
     let Some(stored) = stored.filter(|stored| is_unchanged(stored) || is_bug) else {
-        shard.engine.write(&batch, SyncMode::Buffered).ok()?;
+        shard.engine.write(&batch, SyncMode::Buffered).map(drop).ok()?;
         return None;
     };
     let object = ObjectRef::decode(stored).ok()?;
     let stripped = strip_garbage(&object).ok()?.filter(|_| !is_bug).unwrap_or_default();
     shard.stage_object(&mut batch, keyspace, (key, &stripped), stored_sum(key, Some(stored)));
-    keyspace.tree.write(&batch, SyncMode::Buffered).ok()?;
+    keyspace.tree.write(&batch, SyncMode::Buffered).map(drop).ok()?;
     shard.garbage.forget_dots(object.context().highest(shard.actor.get()));
     mark(Mark::GarbageCollected);
     count(&shard.counters.keys_collected);

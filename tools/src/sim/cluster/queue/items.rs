@@ -1,0 +1,169 @@
+//! The clients of a queue, and what they know of its items.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::env::{Env, TaskClass};
+use coronet_net::codec::{DeleteBody, PutBody, PutReply, Request};
+use coronet_net::{Consistency, Op, Quorum, RequestHeader, Status};
+use coronet_ring::{Expiry, KeyspaceId, ObjectRef};
+use coronet_sim::{Rng, SimEnv};
+
+use crate::sim::Client;
+use crate::sim::cluster::clients::Directory;
+use crate::sim::cluster::history::History;
+use crate::sim::cluster::requests::{self, RESPONSE_TIMEOUT, connect, with_timeout};
+use crate::sim::cluster::world::{PARTITIONS, World};
+
+const ITEMS_PER_INTERVAL: u32 = 6;
+/// Large enough for the items of a run to fill several SSTables.
+const VALUE_BYTES: usize = 1500;
+/// Anti-entropy does not compare values that expire, however late.
+const DISTANT_EXPIRY: Expiry = Expiry(u64::MAX / 2);
+
+/// The last write of an item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ItemState {
+    Unacknowledged,
+    Written { expires: bool },
+    Deleted,
+}
+
+pub(super) struct Items {
+    env: SimEnv,
+    rng: RefCell<Rng>,
+    directory: Directory,
+    history: Rc<RefCell<History>>,
+    interval: Duration,
+    quorum: Quorum,
+    states: RefCell<Vec<ItemState>>,
+    is_stopped: Cell<bool>,
+}
+
+fn format_key(item: usize) -> String {
+    format!("queue/{item:04}")
+}
+
+impl Items {
+    /// Starts to add items; each has a task of its own.
+    pub(super) fn start(world: &mut World, interval: Duration, needs_majority: bool) -> Rc<Self> {
+        let items = Rc::new(Items {
+            env: world.sim.node_env("clients"),
+            rng: RefCell::new(world.rng.fork()),
+            directory: Rc::clone(&world.directory),
+            history: Rc::clone(&world.history),
+            interval,
+            quorum: if needs_majority { Quorum::MAJORITY } else { Quorum(1) },
+            states: RefCell::default(),
+            is_stopped: Cell::new(false),
+        });
+        let producer = Rc::clone(&items);
+        items.env.spawn(TaskClass::Foreground, async move {
+            while !producer.is_stopped.get() {
+                let items = Rc::clone(&producer);
+                producer.env.spawn(TaskClass::Foreground, async move {
+                    items.run_item().await;
+                });
+                producer.env.sleep(interval / ITEMS_PER_INTERVAL).await;
+            }
+        });
+        items
+    }
+
+    pub(super) fn stop(&self) {
+        self.is_stopped.set(true);
+    }
+
+    fn draw_below(&self, bound: u64) -> u64 {
+        self.rng.borrow_mut().below(bound)
+    }
+
+    /// Writes an item, mostly deletes it, and sometimes writes it again. Ends at a failed write.
+    async fn run_item(&self) -> Option<()> {
+        let item = self.states.borrow().len();
+        self.states.borrow_mut().push(ItemState::Unacknowledged);
+        let written = ItemState::Written { expires: self.draw_below(2) == 0 };
+        let writes = [1, 2, 2, 2, 2, 3][self.draw_below(6) as usize];
+        let mut context = Vec::new();
+        for state in [written, ItemState::Deleted, written].into_iter().take(writes) {
+            context = self.write_item(item, state, &context).await?;
+            self.env.sleep(self.interval / 10 * self.draw_below(35) as u32).await;
+            if self.draw_below(3) == 0 {
+                // Read repair moves copies, too.
+                let client = self.connect_to_any_node().await?;
+                let key = format_key(item);
+                let key = (KeyspaceId::DEFAULT, key.as_bytes());
+                let consistency = Consistency::default();
+                let _ = requests::get(&self.env, &client, key, Quorum::MAJORITY, consistency).await;
+            }
+        }
+        Some(())
+    }
+
+    async fn connect_to_any_node(&self) -> Option<Rc<Client>> {
+        let hosts = self.directory.borrow().len() as u64;
+        let network = self.directory.borrow()[self.draw_below(hosts) as usize].clone();
+        connect(&self.env, &network?).await.filter(|_| !self.is_stopped.get())
+    }
+
+    /// Returns the context of the acknowledged write.
+    async fn write_item(&self, item: usize, state: ItemState, context: &[u8]) -> Option<Vec<u8>> {
+        let client = self.connect_to_any_node().await?;
+        let key = format_key(item);
+        let key = key.as_bytes();
+        let (op, request) = match state {
+            ItemState::Deleted => (Op::Delete, Request::Delete(DeleteBody { key, context })),
+            _ => (Op::Put, Request::Put(PutBody { key, context, value: &[1; VALUE_BYTES] })),
+        };
+        let expiry = (state == ItemState::Written { expires: true }).then_some(DISTANT_EXPIRY);
+        let header = RequestHeader { w: self.quorum, expiry, ..RequestHeader::new(op, 0) };
+        self.states.borrow_mut()[item] = ItemState::Unacknowledged;
+        let reply = with_timeout(&self.env, RESPONSE_TIMEOUT, client.call(&request, &header, None));
+        let reply = reply.await?.filter(|reply| reply.header.status == Status::Ok)?;
+        self.states.borrow_mut()[item] = state;
+        self.history.borrow_mut().acknowledged += 1;
+        Some(PutReply::decode(&reply.body).ok()?.context.to_vec())
+    }
+
+    /// Returns the violations that the copies on all nodes show.
+    pub(super) async fn check_copies(&self) -> Vec<String> {
+        let replicas = usize::from(self.history.borrow().replicas);
+        let states = self.states.borrow().clone();
+        let mut violations = Vec::new();
+        for (item, state) in states.into_iter().enumerate() {
+            let key = format_key(item);
+            let violation = match (state, self.count_copies(&key).await) {
+                (_, None) => "liveness: a node cannot read it",
+                (ItemState::Deleted, Some((1.., _))) => "resurrected: it was deleted",
+                (ItemState::Written { .. }, Some((0, _))) => "lost: no node has its value",
+                (ItemState::Written { expires: false }, Some((values, _))) if values < replicas => {
+                    "copies: a replica lacks its value"
+                }
+                (_, Some((_, 1..))) => "garbage: its tombstone is not collected",
+                (_, Some((values, _))) if values > replicas => "garbage: a fallback has a copy",
+                _ => continue,
+            };
+            violations.push(format!("{key}: {violation}"));
+        }
+        violations
+    }
+
+    /// The numbers of nodes with a value and with a tombstone; `None` if a node does not respond.
+    async fn count_copies(&self, key: &str) -> Option<(usize, usize)> {
+        let networks: Vec<_> = self.directory.borrow().iter().flatten().cloned().collect();
+        let mut values = 0;
+        let mut tombstones = 0;
+        for network in networks {
+            let probe = network.probe(PARTITIONS, KeyspaceId::DEFAULT, key.as_bytes());
+            let Some(copy) = with_timeout(&self.env, RESPONSE_TIMEOUT, probe).await?? else {
+                continue;
+            };
+            match ObjectRef::decode(&copy).ok()?.is_deleted() {
+                true => tombstones += 1,
+                false => values += 1,
+            }
+        }
+        Some((values, tombstones))
+    }
+}

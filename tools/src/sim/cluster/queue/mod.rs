@@ -1,0 +1,142 @@
+//! A cluster that is used as a queue: each key is written once and most are deleted soon.
+//!
+//! Ordinary runs write their few keys too often, and are too short, for tombstones to be collected.
+//! Here bursts of the usual faults alternate with long outages, restored or damaged disks, and with
+//! quiet times in which the cycles of garbage collection run. In the end no node may have any trace
+//! of a deleted key, and all replicas must have the other keys.
+
+mod items;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_sim::DiskImage;
+
+use super::fault::Fault;
+use super::membership;
+use super::nemesis::MIN_REPLACEMENT_TIME;
+use super::world::World;
+use items::Items;
+
+const EPISODES: usize = 3;
+const FAULTS_PER_EPISODE: usize = 3;
+/// Repair intervals after which a healthy cluster has collected a tombstone.
+const COLLECTION_INTERVALS: u32 = 5;
+/// Longest wait for the collection of everything, beyond some intervals: hints back off this long.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
+
+struct QueueRun<'a> {
+    world: &'a mut World,
+    interval: Duration,
+    /// The only host that loses data. Without one, clients write with W = 1.
+    victim: Option<usize>,
+    backup: Option<DiskImage>,
+}
+
+pub(super) fn run(world: &mut World) {
+    world.bootstrap();
+    membership::start_operator(world);
+    let interval = world.hosts[0].membership.settings.repair_interval;
+    let has_victim = world.history.borrow().replicas > 1 && world.rng.below(3) > 0;
+    let victim = has_victim.then(|| world.rng.index(world.hosts.len()));
+    let items = Items::start(world, interval, has_victim);
+    let mut run = QueueRun { world, interval, victim, backup: None };
+    run.world.run_for(interval);
+    run.take_backup();
+    for _ in 0..EPISODES {
+        run.inject_faults();
+        run.run_episode();
+        let quiet = run.world.rng.range(1, COLLECTION_INTERVALS.into());
+        run.world.run_for(interval * quiet as u32); // at most 5
+    }
+    items.stop();
+    run.world.heal();
+    run.check_items(&items);
+}
+
+impl QueueRun<'_> {
+    fn inject_faults(&mut self) {
+        for _ in 0..FAULTS_PER_EPISODE {
+            let Some(planned) = self.world.nemesis.next_fault() else { return };
+            if !matches!(planned.fault, Fault::EmptyDisk | Fault::Rot | Fault::Remove) {
+                self.world.inject_fault(&planned);
+                self.world.run_for(planned.duration / 2);
+            }
+        }
+    }
+
+    fn run_episode(&mut self) {
+        match (self.world.rng.below(4), self.victim) {
+            (0, Some(victim)) => self.restore_backup(victim),
+            (1, Some(victim)) => self.damage_table(victim),
+            _ => self.isolate_host(),
+        }
+    }
+
+    /// Cuts a host off for longer than a collection takes. The victim then loses its hints.
+    fn isolate_host(&mut self) {
+        let world = &mut *self.world;
+        let host = world.rng.index(world.hosts.len());
+        let others = (0..world.hosts.len()).filter(|other| *other != host);
+        let links: Vec<_> = others.flat_map(|other| [(host, other), (other, host)]).collect();
+        links.iter().for_each(|(from, to)| world.peer_network.cut(*from, *to));
+        world.run_for(self.interval * COLLECTION_INTERVALS);
+        if let Some(victim) = self.victim.filter(|_| world.rng.below(2) == 0) {
+            world.stop_process(victim, true);
+            world.replace_disk(victim);
+            world.sim.run_for(MIN_REPLACEMENT_TIME);
+            world.start_process(victim);
+        }
+        world.peer_network.heal_links(&links);
+    }
+
+    fn take_backup(&mut self) {
+        // A voter on an old copy of its disk would break the promises of the topology log.
+        let has_changes =
+            self.world.nemesis.has_any(&[Fault::Rebalance, Fault::Join, Fault::Leave]);
+        let Some(victim) = self.victim.filter(|_| !has_changes) else { return };
+        self.world.stop_process(victim, true);
+        self.backup = Some(self.world.hosts[victim].env.disk().image());
+        self.world.start_process(victim);
+    }
+
+    fn restore_backup(&mut self, victim: usize) {
+        let Some(backup) = &self.backup else { return };
+        self.world.run_for(self.interval * COLLECTION_INTERVALS);
+        self.world.stop_process(victim, true);
+        self.world.sim.run_for(MIN_REPLACEMENT_TIME);
+        self.world.hosts[victim].env.disk().restore(backup);
+        self.world.start_process(victim);
+    }
+
+    /// Damages the first block of the newest SSTables, which may hide older versions of its keys.
+    fn damage_table(&mut self, victim: usize) {
+        self.world.run_for(self.interval * COLLECTION_INTERVALS);
+        self.world.stop_process(victim, true);
+        let disk = self.world.hosts[victim].env.disk();
+        let mut tables = disk.files();
+        tables.retain(|path| path.extension().is_some_and(|extension| extension == "sst"));
+        tables.sort_by(|a, b| b.file_name().cmp(&a.file_name()));
+        for table in tables.iter().take(2) {
+            // A file that was being written may be empty.
+            let _ = disk.flip(table, 20, 1);
+        }
+        self.world.start_process(victim);
+    }
+
+    fn check_items(&mut self, items: &Rc<Items>) {
+        let world = &mut *self.world;
+        // A tombstone from a clock that was ahead stays until that time.
+        let clock_error =
+            Duration::from_secs(1200) * u32::from(!world.history.borrow().has_exact_clocks);
+        let end = world.sim.elapsed() + self.interval * 20 + SETTLE_TIMEOUT + clock_error;
+        membership::wait_until_settled(world);
+        loop {
+            world.run_for(self.interval * 2);
+            let violations = world.sim.block_on(items.check_copies());
+            if violations.is_empty() || world.sim.elapsed() >= end {
+                return world.history.borrow_mut().violations.extend(violations);
+            }
+        }
+    }
+}
