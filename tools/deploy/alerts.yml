@@ -63,6 +63,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has not found its replicas equal for an hour; run coronet repair"
+      - alert: CoronetTombstonesStay
+        expr: coronet_stable_point_age_seconds > 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has collected no tombstones for a day; see coronet status, restore or remove the nodes that are down"
       - alert: CoronetGossipDiverges
         expr: coronet_gossip_convergence_seconds > 60 and delta(coronet_gossip_convergence_seconds[2m]) > 0
         for: 2m

@@ -15,6 +15,8 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct ReplicaStatus {
     /// Time since all replicas were last equal; `None` unless every node reports such a time.
     seconds_since_equal: Option<u64>,
+    /// Newer tombstones are not collected; `None` until the cluster has a stable point.
+    stable_point_age_seconds: Option<u64>,
     /// Partitions that are left to rebuild, by the address of their node.
     incomplete_partitions: BTreeMap<String, u64>,
 }
@@ -22,6 +24,7 @@ pub(super) struct ReplicaStatus {
 impl ReplicaStatus {
     pub(super) async fn fetch(topology: &Topology) -> Self {
         let mut status = ReplicaStatus::default();
+        let mut stable_point = 0;
         let mut equal_at = u64::MAX;
         for node in &topology.nodes {
             if !node.alive {
@@ -32,12 +35,15 @@ impl ReplicaStatus {
             let stats = tokio::time::timeout(STATS_TIMEOUT, stats).await.ok().flatten();
             let counter = |name| stats.as_ref().and_then(|stats| stats.get(name)).unwrap_or(0);
             equal_at = equal_at.min(counter("cluster.replicas_equal_at"));
+            stable_point = stable_point.max(counter("cluster.stable_point"));
             if let left @ 1.. = counter("node.incomplete_partitions") {
                 status.incomplete_partitions.insert(node.address.clone(), left);
             }
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         status.seconds_since_equal = (equal_at > 0).then(|| now.saturating_sub(equal_at));
+        status.stable_point_age_seconds =
+            (stable_point > 0).then(|| now.saturating_sub(stable_point));
         status
     }
 
@@ -54,6 +60,11 @@ impl ReplicaStatus {
                     .to_owned()
             }
         };
+        if let Some(seconds) = self.stable_point_age_seconds {
+            text.push_str(&format!(
+                "stable point: {seconds} s ago; older tombstones are collected while all nodes are up\n"
+            ));
+        }
         for (address, left) in &self.incomplete_partitions {
             text.push_str(&format!(
                 "REBUILDING {address}: {left} partitions left; keep their other replicas up\n"

@@ -89,6 +89,10 @@ impl<E: NodeEnv> Collection<E> {
         self.cycles.cycle()
     }
 
+    pub(super) fn is_saving(&self) -> bool {
+        matches!(self.phase, Phase::Saving(..))
+    }
+
     pub(super) fn counters(&self) -> [(&'static str, u64); 2] {
         let Horizon { cycle, stable_point } = self.cycles.progress().horizon;
         [("collection_cycle", cycle.0), ("stable_point", stable_point.micros() / 1_000_000)]

@@ -516,6 +516,10 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Saves the cluster view if it has changed.
     fn save_view(&mut self) {
+        // The view of a new cluster must not be stored beside the horizon of the previous one.
+        if self.collection.is_saving() {
+            return;
+        }
         let Some(save) = self.saves.start() else { return };
         let env = self.env.clone();
         let dir = self.config.data_dir.clone();

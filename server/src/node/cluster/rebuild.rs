@@ -64,13 +64,16 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Only the first source reveals ghosts: what it merely lacks, the later ones bring back.
     fn choose_pull(&self, copy: PartitionCopy) -> Pull {
-        let is_remaining = |other: &PartitionCopy| {
-            other.keyspace != copy.keyspace || self.rebuild.copies.is_remaining(other)
-        };
-        let is_first = self.plan_rebuild(copy.partition).iter().all(is_remaining);
         let set = self.members.replicas(copy.partition, self.replica_count(copy.keyspace));
-        let do_both_serve = self.members.includes_me(&set)
-            && set.replicas.iter().any(|peer| peer.node == copy.source);
+        let mut serving = set.replicas.iter().skip(1).map(|peer| peer.node);
+        let is_remaining =
+            |source| self.rebuild.copies.is_remaining(&PartitionCopy { source, ..copy });
+        let plan = self.plan_rebuild(copy.partition);
+        let is_planned =
+            |source: &NodeId| plan.contains(&PartitionCopy { source: *source, ..copy });
+        let is_first = serving.clone().filter(is_planned).all(is_remaining);
+        let do_both_serve =
+            self.members.includes_me(&set) && serving.any(|node| node == copy.source);
         let has_same_keys = self.members.gossip.keyspace(copy.keyspace).is_none_or(is_comparable);
         if is_first && do_both_serve && has_same_keys { Pull::TakeOver } else { Pull::Rebuild }
     }

@@ -52,6 +52,12 @@ pub enum ClusterError {
     View(#[from] SnapshotError),
     #[error(transparent)]
     Log(#[from] LogError),
+    #[error(
+        "this node was standalone, and in this cluster it would be no replica of some of its keys \
+         and delete them: start it as the only initial node and let the others join, or give it an \
+         empty data directory"
+    )]
+    StrandedData,
 }
 
 #[derive(Debug, Default)]
@@ -74,17 +80,17 @@ impl StoredView {
         stored: Option<Vec<u8>>,
         bootstrap: &BootstrapConfig,
         n: u8,
-    ) -> Result<Self, SnapshotError> {
+    ) -> Result<Self, ClusterError> {
         let Some(bytes) = stored else { return Ok(Self::default()) };
-        let cluster = snapshot::decode(&bytes)?.cluster;
+        let cluster = snapshot::decode(&bytes).map_err(SnapshotError::from)?.cluster;
         if cluster == bootstrap.fingerprint() {
             return Ok(StoredView { snapshot: Some(bytes), keyspaces: Vec::new() });
         }
         if !cluster.is_standalone() && !bootstrap.fingerprint().is_standalone() {
-            return Err(SnapshotError::OtherCluster);
+            return Err(SnapshotError::OtherCluster.into());
         }
         let was_standalone = cluster.is_standalone();
-        let keyspaces = snapshot::keyspaces(&bytes)?.into_iter().map(|keyspace| {
+        let keyspaces = snapshot::keyspaces(&bytes).map_err(SnapshotError::from)?.into_iter().map(|keyspace| {
             // A standalone node limits N to 1. The older version lets the cluster's own definition
             // win.
             let is_limited = was_standalone && keyspace.n == 1;
@@ -94,6 +100,14 @@ impl StoredView {
                 false => keyspace,
             }
         });
-        Ok(StoredView { snapshot: None, keyspaces: keyspaces.collect() })
+        let keyspaces: Vec<_> = keyspaces.collect();
+        let in_use = keyspaces.iter().filter(|keyspace| !keyspace.dropped);
+        let fewest_replicas = in_use.map(|keyspace| keyspace.n).fold(n, u8::min);
+        let serves_all =
+            bootstrap.joined.is_none() && bootstrap.addresses.len() <= fewest_replicas.into();
+        if !serves_all && !bootstrap.fingerprint().is_standalone() {
+            return Err(ClusterError::StrandedData);
+        }
+        Ok(StoredView { snapshot: None, keyspaces })
     }
 }

@@ -150,6 +150,11 @@ fn write_replication(out: &mut Exposition, cluster: &ClusterReport, status: &Nod
     if cluster.has_anti_entropy {
         out.set(status.repair.lag_seconds.unwrap_or(status.uptime_seconds));
     }
+    out.gauge("stable_point_age_seconds", "Age below which no tombstone is collected.");
+    out.set(match cluster.counter("stable_point") {
+        0 => status.uptime_seconds,
+        stable_point => cluster.wall_seconds.saturating_sub(stable_point),
+    });
     for (name, help) in CLUSTER_COUNTERS {
         out.counter(name, help).set(cluster.counter(name));
     }

@@ -15,7 +15,7 @@ use coronet_probe::{Mark, mark};
 use coronet_ring::PartitionId;
 
 use super::ShardInner;
-use super::garbage::CANDIDATES;
+use super::garbage::{CANDIDATES, reindex_partition};
 use super::hints::HINTS;
 use super::keyspaces::OpenKeyspace;
 use crate::node::NodeEnv;
@@ -26,7 +26,8 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 impl<E: NodeEnv> ShardInner<E> {
     /// Starts to repair the quarantined ranges that other replicas can restore now.
     pub(super) fn repair_damage(self: &Rc<Self>) {
-        if self.is_repairing_damage.get() || self.is_draining.get() {
+        if self.is_repairing_damage.get() || self.is_draining.get() || self.keyspaces.is_applying()
+        {
             return;
         }
         let has_damage =
@@ -45,7 +46,6 @@ impl<E: NodeEnv> ShardInner<E> {
         });
     }
 
-    /// Anti-entropy makes up for lost hints, and a lost candidate only leaves its tombstone.
     fn damaged_indexes(&self) -> Vec<Keyspace<E>> {
         let trees = [HINTS, CANDIDATES].into_iter().filter_map(|id| self.engine.keyspace(id).ok());
         trees.filter(|tree| !tree.quarantined_ranges(1).is_empty()).collect()
@@ -76,7 +76,13 @@ impl<E: NodeEnv> ShardInner<E> {
             }
         }
         for tree in self.damaged_indexes() {
-            tree.accept_loss(ScanRange::default()).await?;
+            for range in tree.quarantined_ranges(usize::MAX) {
+                // Anti-entropy makes up for lost hints, but not for lost candidates.
+                for partition in self.partitions_in(&range).filter(|_| tree.id() == CANDIDATES) {
+                    reindex_partition(self, partition).await?;
+                }
+                tree.accept_loss(range).await?;
+            }
         }
         Ok(())
     }

@@ -210,6 +210,7 @@ impl<E: NodeEnv> HintStore<E> {
     fn delete(&self, hint_key: &[u8]) {
         let mut batch = WriteBatch::new();
         batch.in_keyspace(HINTS);
+        batch.accept_when_full();
         batch.delete(hint_key);
         // After a failure the hint is delivered again, which is harmless: merging is idempotent.
         let _ = self.engine.write(&batch, SyncMode::Buffered);
@@ -331,6 +332,9 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             // A missing keyspace was dropped, or its definition has not arrived yet.
             let Some(keyspace) = self.keyspaces.get(id) else { continue };
+            if self.is_incomplete(partition, &keyspace) {
+                continue; // the object may hold a ghost
+            }
             let mut engine_key = Vec::new();
             Self::write_engine_key(partition, key, &mut engine_key);
             let cycle = self.garbage.horizon().cycle;
@@ -385,10 +389,15 @@ impl<E: NodeEnv> ShardInner<E> {
         while let Some((hint_key, value)) = scan.next().await? {
             let Some((id, key)) = decode_hint(&hint_key, &value) else { continue };
             let Some(keyspace) = self.keyspaces.get(id) else { continue };
-            let stored = keyspace.tree.get(&[&hint_key[..2], key].concat()).await?;
-            let object = stored.as_deref().and_then(|stored| ObjectRef::decode(stored).ok());
-            if object.is_some_and(|object| object.latest_hlc() <= stable_point) {
-                self.hints.delete(&hint_key);
+            let is_old = |bytes: Vec<u8>| {
+                ObjectRef::decode(&bytes).is_ok_and(|object| object.latest_hlc() <= stable_point)
+            };
+            let is_obsolete = match keyspace.tree.get(&[&hint_key[..2], key].concat()).await {
+                Err(lsm::Error::Corruption { .. }) => true,
+                stored => stored?.is_some_and(is_old),
+            };
+            if is_obsolete {
+                drop(self.engine.keyspace(HINTS)?.delete(&hint_key)?);
             }
             self.env.coop().await;
         }

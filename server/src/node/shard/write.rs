@@ -215,6 +215,8 @@ impl<E: NodeEnv> ShardInner<E> {
             self.detect_lost_writes(keyspace, stored, context, None);
         }
         let now = self.clock.borrow_mut().tick(self.engine.wall_micros());
+        // Under a slow clock, a rebuild would otherwise take the write for a ghost.
+        let now = now.max(Hlc(self.garbage.horizon().stable_point.0.saturating_add(1)));
         let applied = update::apply(stored, change, self.last_dot(), now, into)?;
         applied.check_size(change, into.len(), self.config.limits.max_value_bytes)?;
         if applied.is_retry {

@@ -12,7 +12,11 @@ use crate::node::shard::ShardInner;
 
 /// Afterwards the core serves no ghost, even if it restarts: its partitions wait for a rebuild.
 pub(super) async fn skip_to<E: NodeEnv>(shard: &ShardInner<E>, horizon: Horizon) -> Result<()> {
-    if !has_objects(shard).await? {
+    let has_objects = has_objects(shard).await?;
+    let topology = shard.replica_sets.borrow().view().topology.clone();
+    let is_serving =
+        topology.is_some_and(|known| known.table().node(shard.config.node_id).is_some());
+    if !has_objects && !is_serving {
         shard.garbage.set_horizon(horizon);
         return Ok(());
     }
@@ -25,10 +29,12 @@ pub(super) async fn skip_to<E: NodeEnv>(shard: &ShardInner<E>, horizon: Horizon)
         shard.garbage.renew_candidates(range_of(partition, 0..horizon.cycle.0)).await?;
     }
     shard.garbage.commit(PartitionId(partitions.start), SyncMode::Durable).await?;
-    shard.env.log(
-        "the data of this node is older than its last contact with the cluster, as after a \
+    if has_objects {
+        shard.env.log(
+            "the data of this node is older than its last contact with the cluster, as after a \
          restore; it is rebuilt from the other replicas, and keys deleted since stay deleted",
-    );
+        );
+    }
     shard.request_rebuild();
     Ok(())
 }

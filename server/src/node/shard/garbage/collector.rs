@@ -4,11 +4,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm as lsm;
-use coronet_lsm::{Result, ScanRange, SyncMode, WriteBatch};
+use coronet_lsm::{Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Bug, Mark, mark, seeded};
-use coronet_ring::collection::garbage::strip_garbage;
+use coronet_ring::collection::garbage::{has_garbage, strip_garbage};
 use coronet_ring::coordinate::message::digest;
-use coronet_ring::{Cycle, ObjectRef, PartitionId};
+use coronet_ring::{Cycle, Horizon, ObjectRef, PartitionId};
 
 use super::index::{CANDIDATES, Candidate, range_of};
 use crate::node::NodeEnv;
@@ -34,18 +34,12 @@ pub(super) async fn finish_cycle<E: NodeEnv>(
     if !seeded(Bug::FallbackCopiesKept) && !leftovers::delete_fallback_copies(shard).await {
         return Ok(false);
     }
-    for partition in index.list_partitions().await? {
-        // A node that was standalone has candidates of cycles that its cluster has not reached.
-        let next_cycle = index.horizon().cycle.0.saturating_add(1);
-        index.renew_candidates(range_of(partition, next_cycle..u64::MAX)).await?;
-        if let Some(Cycle(newest)) = collectable.filter(|_| !seeded(Bug::GarbageKept)) {
-            match collect_range(shard, partition, range_of(partition, 0..newest + 1)).await {
-                // Client writes come first; the candidates stay for the next cycle.
-                Ok(()) | Err(lsm::Error::Busy { .. }) => {}
-                Err(error) => return Err(error),
-            }
+    if let Some(newest) = collectable.filter(|_| !seeded(Bug::GarbageKept)) {
+        match collect_through(shard, newest).await {
+            // Client writes come first; the candidates stay for the next cycle.
+            Ok(()) | Err(lsm::Error::Busy { .. }) => {}
+            Err(error) => return Err(error),
         }
-        shard.env.coop().await;
     }
     // The other replicas rely on the tombstones that this one has, buffered ones included.
     let first = PartitionId(shard.partition_map.range_of(shard.me).start);
@@ -53,6 +47,45 @@ pub(super) async fn finish_cycle<E: NodeEnv>(
         Err(lsm::Error::Busy { .. }) => Ok(false),
         committed => committed.map(|()| true),
     }
+}
+
+async fn collect_through<E: NodeEnv>(shard: &Rc<ShardInner<E>>, newest: Cycle) -> Result<()> {
+    let index = &shard.garbage;
+    let Horizon { cycle, stable_point } = index.horizon();
+    let collected = index.collected.get();
+    let start = if collected.stable_point == stable_point { collected.cycle.0 } else { 0 };
+    let end = newest.0 + 1;
+    for partition in index.list_partitions().await? {
+        // A node that was standalone has candidates of cycles that its cluster has not reached.
+        index.renew_candidates(range_of(partition, cycle.0.saturating_add(1)..u64::MAX)).await?;
+        collect_range(shard, partition, range_of(partition, start..end)).await?;
+        shard.env.coop().await;
+    }
+    index.collected.set(Horizon { cycle: Cycle(end), stable_point });
+    Ok(())
+}
+
+/// Records the garbage of a partition again, because some of its candidates are damaged.
+pub(in crate::node::shard) async fn reindex_partition<E: NodeEnv>(
+    shard: &ShardInner<E>,
+    partition: PartitionId,
+) -> Result<()> {
+    for keyspace in shard.keyspaces.all() {
+        let range = ScanRange::prefix(&partition.0.to_be_bytes());
+        let options = ScanOptions { range, include_quarantined: true, ..ScanOptions::default() };
+        let mut scan = keyspace.tree.scan(options).await?;
+        while let Some((key, bytes)) = scan.entry() {
+            if let Some(object) = ObjectRef::decode(bytes).ok().filter(has_garbage) {
+                let mut batch = WriteBatch::new();
+                let written = object.latest_hlc();
+                shard.garbage.record(&mut batch, (keyspace.id, key), digest(bytes), written);
+                drop(shard.engine.write(&batch, SyncMode::Buffered)?);
+            }
+            shard.env.coop().await;
+            scan.advance().await?;
+        }
+    }
+    shard.garbage.commit(partition, SyncMode::Durable).await
 }
 
 async fn collect_range<E: NodeEnv>(
@@ -109,6 +142,7 @@ fn start_candidate<E: NodeEnv>(
 fn delete_candidate(candidate: &Candidate) -> WriteBatch {
     let mut batch = WriteBatch::new();
     batch.in_keyspace(CANDIDATES);
+    batch.accept_when_full();
     batch.delete(&candidate.index_key());
     batch
 }

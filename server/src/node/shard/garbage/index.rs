@@ -69,6 +69,8 @@ pub(in crate::node::shard) struct GarbageIndex<E: NodeEnv> {
     last_garbage: Cell<Cycle>,
     is_disturbed: Cell<bool>,
     forgotten_counter: Cell<u64>,
+    /// The candidates that are left before this cycle are newer than this stable point.
+    pub(super) collected: Cell<Horizon>,
 }
 
 impl<E: NodeEnv> GarbageIndex<E> {
@@ -84,6 +86,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
             last_garbage: Cell::default(),
             is_disturbed: Cell::new(false),
             forgotten_counter: Cell::new(0),
+            collected: Cell::default(),
         };
         match index.load_forgotten_counter().await {
             // Without the counter, an old context costs a needless new incarnation.
@@ -195,6 +198,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
         while let Some(page) = self.read_page(&mut range).await? {
             let mut batch = WriteBatch::new();
             batch.in_keyspace(CANDIDATES);
+            batch.accept_when_full();
             for candidate in page {
                 batch.delete(&candidate.index_key());
                 let cycle = self.horizon().cycle;

@@ -18,6 +18,7 @@ use coronet_lsm::env::TaskClass;
 use super::ShardInner;
 use crate::node::message::{CollectionReport, CollectionTask};
 use crate::node::{ControlMessage, NodeEnv};
+pub(super) use collector::reindex_partition;
 pub(super) use index::{CANDIDATES, GarbageIndex};
 
 /// Runs a task and reports its end. The control core sends one at a time and repeats a failed one.
