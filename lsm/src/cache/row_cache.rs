@@ -245,7 +245,9 @@ impl RowCache {
             let is_row = |entry: &&Cell<u64>| entry.get() & ADDRESS_MASK == ptr.0 + 1;
             let Some(entry) = self.sets[set].0.iter().find(is_row) else { continue };
             let is_used = entry.get() & USED_BIT != 0;
-            if is_used && self.arena.filled_bytes() < max_filled && self.arena.has_room(row.bytes())
+            if is_used
+                && self.arena.filled_bytes() + row.bytes() <= max_filled
+                && self.arena.has_room(row.bytes())
             {
                 let ptr = self.arena.push(&row);
                 entry.set(tag_of(row.hash) << TAG_SHIFT | (ptr.0 + 1));

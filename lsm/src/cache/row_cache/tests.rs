@@ -111,3 +111,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn used_rows_of_an_evicted_chunk_leave_room_for_the_new_row() {
+    let mut rows = RowCache::new(BUDGET_BYTES);
+    // Three such rows fill less than 3/4 of a chunk, and five do not fit.
+    let value = vec![1; rows.arena.chunk_bytes() * 22 / 100];
+    let mut inserted = 0;
+    for key in (0..2000_u32).map(u32::to_le_bytes) {
+        for _ in 0..2 {
+            offer_row(&mut rows, RowNamespace(1), &key, &value, 1, BUDGET_BYTES);
+        }
+        inserted += usize::from(get_row(&rows, RowNamespace(1), &key).is_some());
+    }
+    assert!(inserted * value.len() > BUDGET_BYTES, "no chunk was evicted");
+}

@@ -90,16 +90,17 @@ impl StoredView {
             return Err(SnapshotError::OtherCluster.into());
         }
         let was_standalone = cluster.is_standalone();
-        let keyspaces = snapshot::keyspaces(&bytes).map_err(SnapshotError::from)?.into_iter().map(|keyspace| {
-            // A standalone node limits N to 1. The older version lets the cluster's own definition
-            // win.
-            let is_limited = was_standalone && keyspace.n == 1;
-            let version = keyspace.version.saturating_sub(1);
-            match is_limited {
-                true => with_replicas(KeyspaceDefinition { version, ..keyspace }, n),
-                false => keyspace,
-            }
-        });
+        let keyspaces =
+            snapshot::keyspaces(&bytes).map_err(SnapshotError::from)?.into_iter().map(|keyspace| {
+                // A standalone node limits N to 1. The older version lets the cluster's own definition
+                // win.
+                let is_limited = was_standalone && keyspace.n == 1;
+                let version = keyspace.version.saturating_sub(1);
+                match is_limited {
+                    true => with_replicas(KeyspaceDefinition { version, ..keyspace }, n),
+                    false => keyspace,
+                }
+            });
         let keyspaces: Vec<_> = keyspaces.collect();
         let in_use = keyspaces.iter().filter(|keyspace| !keyspace.dropped);
         let fewest_replicas = in_use.map(|keyspace| keyspace.n).fold(n, u8::min);
