@@ -164,3 +164,37 @@ fn replaced_disk_takes_writes_and_gives_no_wrong_answer_until_it_is_rebuilt() {
     cluster.restart(2);
     assert_rebuilt(cluster, b"old");
 }
+
+#[test]
+fn collected_keys_stay_deleted_when_a_node_is_restored() {
+    // Few partitions, so that a round of anti-entropy fits the interval on a busy machine.
+    let settings = &[("CORONET_CLUSTER_REPAIR_INTERVAL", "3 s"), ("CORONET_PARTITIONS", "64")];
+    let mut cluster = Cluster::start_with::<3>(3, settings);
+    let client = cluster.client(1);
+    let all = strict().w(Quorum::ALL).r(Quorum::ALL);
+    for n in 0..KEYS + 50 {
+        cluster::wait("a write", || client.put_with(&key(n), b"value", &all).is_ok());
+    }
+    run_ok(&cluster.addresses()[0], &["checkpoint", "create", "before"]);
+    for n in KEYS..KEYS + 50 {
+        cluster::wait("a deletion", || client.delete_with(&key(n), &all).is_ok());
+    }
+    cluster::wait("the tombstones are collected", || {
+        (0..3).all(|index| read_counter(&cluster, index, "node.keys_collected") >= 50)
+    });
+
+    cluster.kill(0);
+    let data_dir = cluster.data_dir(0);
+    let lost = data_dir.with_extension("lost");
+    fs::rename(&data_dir, &lost).unwrap();
+    fs::rename(lost.join("checkpoints/before"), &data_dir).unwrap();
+    cluster.restart(0);
+    for n in KEYS..KEYS + 50 {
+        cluster::wait("a read of all replicas", || {
+            let found = client.get_with(&key(n), &all);
+            found.inspect(|found| assert_eq!(found.value(), None, "key {n}")).is_ok()
+        });
+    }
+    assert_eq!(read_counter(&cluster, 0, "node.ghosts_dropped"), 50);
+    assert_rebuilt(cluster, b"value");
+}

@@ -211,6 +211,14 @@ pub(super) fn read_node_id(value: &Value) -> Result<NodeId, String> {
     id.map(NodeId).ok_or_else(|| "use the 32 digits of a node id from coronet status".to_owned())
 }
 
+pub(super) fn read_repair_interval(value: &Value) -> Result<Duration, String> {
+    let interval = super::value::read_duration(value)?;
+    match interval.as_secs() {
+        3..=86_400 => Ok(interval),
+        _ => Err("must be between 3 s and a day".to_owned()),
+    }
+}
+
 pub(super) fn read_quorum_mode(value: &Value) -> Result<QuorumMode, String> {
     match value.as_str() {
         Some("sloppy") => Ok(QuorumMode::Sloppy),

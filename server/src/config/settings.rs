@@ -82,6 +82,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         |c, v| store(&mut c.cluster.repair_rate, read_size_within(v, 0, 1 << 40)))
         .default("16 MiB").live()
         .help("Bytes per second that anti-entropy may read and send; 0 at the start turns it off."),
+    Setting::new("cluster.repair_interval",
+        |c, v| store(&mut c.cluster.repair_interval, cluster::read_repair_interval(v)))
+        .default("60 s")
+        .help("Time in which anti-entropy compares all partitions. Tombstones stay for about three \
+               intervals; a write that is repeated after more than one is refused."),
     Setting::new("cluster.context_secret",
         |c, v| store(&mut c.cluster.context_secret, read_text(v).map(|secret| Some(secret.to_owned()))))
         .example("32 random characters").secret()

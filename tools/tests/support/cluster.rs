@@ -16,12 +16,16 @@ use super::support::{Server, free_addresses};
 /// Generous, because the machine may run other tests.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
+type Settings = &'static [(&'static str, &'static str)];
+
 pub struct Cluster {
     dir: TempDir,
     peer_addresses: Vec<String>,
     /// Unchanged by restarts.
     client_addresses: Vec<String>,
     replicas: u8,
+    /// Further environment variables of the nodes.
+    settings: Settings,
     /// The address to join and the node id of each node whose disk was replaced.
     replaced: BTreeMap<usize, (String, String)>,
     /// Present if the network can be partitioned.
@@ -33,14 +37,18 @@ pub struct Cluster {
 impl Cluster {
     /// Starts `N` nodes and waits until all replicas are reachable.
     pub fn start<const N: usize>(replicas: u8) -> Cluster {
-        Cluster::launch_all(replicas, free_addresses::<N>().to_vec(), None)
+        Cluster::start_with::<N>(replicas, &[])
+    }
+
+    pub fn start_with<const N: usize>(replicas: u8, settings: Settings) -> Cluster {
+        Cluster::launch_all(replicas, free_addresses::<N>().to_vec(), None, settings)
     }
 
     /// Like [`Cluster::start`], on a network that can be partitioned.
     pub fn start_partitionable<const N: usize>(replicas: u8) -> Cluster {
         let peers = free_addresses::<N>().to_vec();
         let proxies = Proxies::new(&peers);
-        let cluster = Cluster::launch_all(replicas, peers, Some(proxies));
+        let cluster = Cluster::launch_all(replicas, peers, Some(proxies), &[]);
         let node = |index| cluster.client(index).get(b"who").expect("a reply").info.node;
         if let Some(proxies) = &cluster.proxies {
             proxies.set_nodes((0..N).map(node));
@@ -48,7 +56,12 @@ impl Cluster {
         cluster
     }
 
-    fn launch_all(replicas: u8, peers: Vec<String>, proxies: Option<Proxies>) -> Cluster {
+    fn launch_all(
+        replicas: u8,
+        peers: Vec<String>,
+        proxies: Option<Proxies>,
+        settings: Settings,
+    ) -> Cluster {
         let dir = tempfile::tempdir().expect("temporary directory");
         let count = peers.len();
         let mut cluster = Cluster {
@@ -56,6 +69,7 @@ impl Cluster {
             peer_addresses: peers,
             client_addresses: Vec::new(),
             replicas,
+            settings,
             replaced: BTreeMap::new(),
             proxies,
             nodes: Vec::new(),
@@ -85,6 +99,7 @@ impl Cluster {
             ("CORONET_CLUSTER_REPLICAS", &replicas),
             ("CORONET_CLUSTER_RACK", &rack),
         ];
+        settings.extend(self.settings);
         match self.replaced.get(&index) {
             Some((contact, id)) => {
                 settings.push(("CORONET_CLUSTER_JOIN", contact));
