@@ -63,6 +63,10 @@ pub enum ErrorCode {
     TooOld,
     /// The write was conditional, and others have written the key since; nothing was done.
     Changed,
+    /// The node has users, and the client has not logged in as one; the connection closes.
+    Unauthenticated,
+    /// The user lacks the right for the request; nothing was done.
+    Denied,
     /// A code of a later protocol version: its number on the wire.
     Unknown(u16),
 }
@@ -92,6 +96,8 @@ const ERROR_CODES: &[(ErrorCode, u16, &str)] = &[
     (ErrorCode::UnknownKeyspace, ERROR | RETRYABLE | 21, "unknown keyspace, not applied"),
     (ErrorCode::TooOld, ERROR | POSSIBLY_APPLIED | 22, "too old, possibly applied before"),
     (ErrorCode::Changed, ERROR | 23, "changed since it was read, not applied"),
+    (ErrorCode::Unauthenticated, ERROR | 30, "not authenticated"),
+    (ErrorCode::Denied, ERROR | 31, "permission denied"),
 ];
 
 impl ErrorCode {

@@ -13,9 +13,10 @@ use crate::codec::{
 };
 use crate::frame::{Parsed, ReplyFrame, RequestFrame, RequestHeader};
 use crate::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
-use crate::limits::Limits;
+use crate::limits::{Limits, PRE_HELLO_MAX_FRAME_BYTES};
 use crate::op::Op;
 use crate::peer::{Batch, Credit, Frame, FrameKind, PeerHandshake, PeerMessage};
+use crate::report::ReportKind;
 
 pub type Entry = fn(&[u8]);
 
@@ -34,6 +35,8 @@ pub const ENTRIES: &[(&str, Entry)] = &[
     ("placement", placement),
     ("http_stream", http_stream),
     ("resp_stream", resp_stream),
+    ("http_login", http_login),
+    ("resp_login", resp_login),
 ];
 
 /// A client's byte stream, as parsed by a node.
@@ -159,6 +162,44 @@ pub fn http_stream(bytes: &[u8]) {
 /// A Redis client's byte stream; as [`http_stream`].
 pub fn resp_stream(bytes: &[u8]) {
     front_end_stream(FrontEndProtocol::Resp, bytes);
+}
+
+/// An HTTP client's bytes on a node with users. Until a login has succeeded, the node must get
+/// nothing but that login or a health check, and input and output must stay small.
+pub fn http_login(bytes: &[u8]) {
+    check_anonymous_stream(FrontEndProtocol::Http, bytes);
+}
+
+/// A Redis client's bytes on a node with users; as [`http_login`].
+pub fn resp_login(bytes: &[u8]) {
+    check_anonymous_stream(FrontEndProtocol::Resp, bytes);
+}
+
+fn check_anonymous_stream(protocol: FrontEndProtocol, bytes: &[u8]) {
+    let limits = Limits::default();
+    let context = ReadContext { now: 0, writes_are_ordered: true };
+    let mut front_end = FrontEnd::new(protocol, FrontEndConfig { limits, partitions: 16 }, [0; 2]);
+    front_end.require_login(false);
+    let mut input = Vec::new();
+    for piece in bytes.chunks(bytes.len() / 3 + 1) {
+        input.extend_from_slice(piece);
+        while let used @ 1.. = front_end.read_requests(&input, context) {
+            input.drain(..used);
+        }
+        assert!(front_end.is_blocked() || input.len() <= PRE_HELLO_MAX_FRAME_BYTES as usize);
+    }
+    assert!(front_end.output_len() <= 4096);
+    let frames = front_end.take_frames();
+    let Ok(Parsed::Frame { frame, consumed }) = RequestFrame::parse(&frames, limits.max_frame)
+    else {
+        return assert!(frames.is_empty());
+    };
+    assert_eq!(consumed, frames.len());
+    match Request::decode(&frame, &limits) {
+        Ok(Request::Hello(hello)) => assert!(hello.credentials.is_some()),
+        Ok(Request::Report(ReportKind::Liveness | ReportKind::Readiness)) => {}
+        other => panic!("reached the node without a login: {other:?}"),
+    }
 }
 
 fn front_end_stream(protocol: FrontEndProtocol, bytes: &[u8]) {

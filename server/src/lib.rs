@@ -12,3 +12,4 @@ pub mod data_dir;
 pub mod inspect;
 pub mod node;
 pub mod rt;
+pub mod security;

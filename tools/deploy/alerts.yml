@@ -81,3 +81,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} fails to flush or compact; check its log and disk"
+      - alert: CoronetCertificateExpires
+        expr: coronet_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 14 days; renew it with coronet certs create"

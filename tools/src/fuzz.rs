@@ -11,6 +11,8 @@ use coronet_ring::gossip::message::Message;
 use coronet_server::config::Config;
 use coronet_server::data_dir::Identity;
 use coronet_server::inspect::FileKind;
+use coronet_server::security::certificate::CertificateInfo;
+use coronet_server::security::users_file::{format_users, parse_users};
 
 use crate::bench::driver::{Driver, ParsedReply};
 use crate::bench::resp::RespDriver;
@@ -20,8 +22,10 @@ pub type Target = fn(&[u8]);
 
 /// Returns all targets with their names, which are also the names of the corpus directories.
 pub fn targets() -> Vec<(&'static str, Target)> {
-    let local: [(&str, Target); 8] = [
+    let local: [(&str, Target); 10] = [
         ("config_file", config_file),
+        ("users_file", users_file),
+        ("certificate", certificate),
         ("resp_reply", resp_reply),
         ("identity", identity),
         ("clean_shutdown", clean_shutdown),
@@ -38,6 +42,17 @@ fn config_file(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         let _ = Config::default().apply_file("fuzz.toml", text);
     }
+}
+
+fn users_file(bytes: &[u8]) {
+    if let Ok(users) = parse_users(&String::from_utf8_lossy(bytes)) {
+        let text = format_users(&users);
+        assert_eq!(parse_users(&text).map(|users| format_users(&users)), Ok(text));
+    }
+}
+
+fn certificate(bytes: &[u8]) {
+    let _ = CertificateInfo::parse(bytes);
 }
 
 fn resp_reply(mut bytes: &[u8]) {

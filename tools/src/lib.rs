@@ -7,6 +7,7 @@ pub mod fuzz;
 pub mod html;
 mod interrupt;
 pub mod lab;
+mod login;
 pub mod offline;
 pub mod sim;
 pub mod transfer;

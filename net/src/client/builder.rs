@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::ClientConfig;
+
 use super::address::Addresses;
 use super::call::Inner;
 use super::{Client, ClientError};
+use crate::codec::CredentialsBuf;
 
 /// Settings of a [`Client`], from [`Client::builder`].
 ///
@@ -34,6 +37,8 @@ pub struct ClientBuilder {
     pub(super) attempt_timeout: Duration,
     pub(super) topology_max_age: Duration,
     pub(super) is_pinned: bool,
+    pub(super) tls: Option<Arc<ClientConfig>>,
+    pub(super) credentials: Option<CredentialsBuf>,
 }
 
 impl ClientBuilder {
@@ -48,6 +53,8 @@ impl ClientBuilder {
             attempt_timeout: Duration::from_secs(2),
             topology_max_age: Duration::from_secs(5),
             is_pinned: false,
+            tls: None,
+            credentials: None,
         }
     }
 
@@ -120,6 +127,22 @@ impl ClientBuilder {
     #[must_use]
     pub fn pinned(mut self) -> Self {
         self.is_pinned = true;
+        self
+    }
+
+    /// Encrypts all connections; [`tls`](super::tls) loads the settings from files. The certificate
+    /// of a node must name the host in the address that it advertises.
+    #[must_use]
+    pub fn tls(mut self, config: Arc<ClientConfig>) -> Self {
+        self.tls = Some(config);
+        self
+    }
+
+    /// Logs in as this user. Without [`tls`](Self::tls), the client then connects only to loopback
+    /// addresses.
+    #[must_use]
+    pub fn password(mut self, user: impl Into<String>, password: impl Into<Vec<u8>>) -> Self {
+        self.credentials = Some(CredentialsBuf { user: user.into(), password: password.into() });
         self
     }
 

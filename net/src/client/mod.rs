@@ -69,6 +69,7 @@ mod node;
 mod options;
 mod report;
 mod salted;
+pub mod tls;
 mod token;
 mod topology;
 mod trace;

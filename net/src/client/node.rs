@@ -14,9 +14,10 @@ use super::builder::ClientBuilder;
 use super::call::Target;
 use super::layout::Layout;
 use super::link::Link;
+use super::tls::encrypt_stream;
 use super::topology::Topology;
 use super::{ClientError, lock};
-use crate::codec::{ErrorReply, Hello, Request, TopologyReply};
+use crate::codec::{CredentialsBuf, ErrorReply, Hello, Request, TopologyReply};
 use crate::error::Status;
 use crate::frame::RequestHeader;
 
@@ -226,8 +227,21 @@ async fn open_link(
     let opening = async {
         let stream = TcpStream::connect((address.host.as_str(), port)).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
-        let hello = Hello::new(core, &settings.name);
-        let (link, reply) = Link::open(stream, &hello, settings.max_in_flight).await?;
+        let credentials = settings.credentials.as_ref().map(CredentialsBuf::as_credentials);
+        let hello = Hello { credentials, ..Hello::new(core, &settings.name) };
+        let (link, reply) = match &settings.tls {
+            Some(config) => {
+                let stream = encrypt_stream(config, &address.host, stream).await.map_err(failed)?;
+                Link::open(stream, &hello, settings.max_in_flight).await?
+            }
+            None if credentials.is_some()
+                && !stream.peer_addr().map_err(failed)?.ip().is_loopback() =>
+            {
+                let text = "a password is sent to other machines only over TLS";
+                return Err(failed(std::io::Error::new(std::io::ErrorKind::InvalidData, text)));
+            }
+            None => Link::open(stream, &hello, settings.max_in_flight).await?,
+        };
         Ok((link, Layout::new(&reply)?, reply.core))
     };
     match timeout_at(deadline, opening).await {

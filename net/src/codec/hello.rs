@@ -6,12 +6,12 @@
 use coronet_ring::bytes::Reader;
 use coronet_ring::{CoreId, Epoch, Incarnation, NodeId};
 
-use super::{DecodeError, read_u16_bytes, write_u16_bytes};
+use super::{Credentials, DecodeError, read_u16_bytes, write_u16_bytes};
 use crate::limits::{Limits, MAX_CLIENT_NAME_BYTES};
 use crate::{MIN_VERSION, VERSION};
 
 /// The body of a HELLO request: min_version u8, max_version u8, wanted core u16, features u64, name
-/// (u16 length, UTF-8).
+/// (u16 length, UTF-8), then [`Credentials`] unless the body ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hello<'a> {
     pub min_version: u8,
@@ -22,11 +22,19 @@ pub struct Hello<'a> {
     pub features: u64,
     /// Name of the client, shown to operators.
     pub name: &'a str,
+    pub credentials: Option<Credentials<'a>>,
 }
 
 impl<'a> Hello<'a> {
     pub fn new(wanted_core: CoreId, name: &'a str) -> Self {
-        Self { min_version: MIN_VERSION, max_version: VERSION, wanted_core, features: 0, name }
+        Self {
+            min_version: MIN_VERSION,
+            max_version: VERSION,
+            wanted_core,
+            features: 0,
+            name,
+            credentials: None,
+        }
     }
 
     /// Truncates a name longer than [`MAX_CLIENT_NAME_BYTES`].
@@ -36,6 +44,9 @@ impl<'a> Hello<'a> {
         body.extend_from_slice(&self.features.to_le_bytes());
         let name = &self.name[..self.name.floor_char_boundary(MAX_CLIENT_NAME_BYTES)];
         write_u16_bytes(body, |body| body.extend_from_slice(name.as_bytes()));
+        if let Some(credentials) = &self.credentials {
+            credentials.write(body);
+        }
     }
 
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
@@ -50,7 +61,16 @@ impl<'a> Hello<'a> {
             return Err(DecodeError::OutOfBounds("length of the client name"));
         }
         let name = std::str::from_utf8(name).map_err(|_| DecodeError::Text("client name"))?;
-        Ok(Self { min_version, max_version, wanted_core: CoreId(core), features, name })
+        let credentials =
+            (!reader.is_empty()).then(|| Credentials::read(&mut reader)).transpose()?;
+        Ok(Self {
+            min_version,
+            max_version,
+            wanted_core: CoreId(core),
+            features,
+            name,
+            credentials,
+        })
     }
 }
 

@@ -11,6 +11,7 @@
 
 mod admin;
 mod cluster;
+mod credentials;
 mod cursor;
 mod error;
 mod hello;
@@ -25,6 +26,7 @@ mod trace;
 
 pub use admin::{AdminRequest, MAX_CHECKPOINT_NAME_BYTES, is_valid_checkpoint_name};
 pub use cluster::ClusterRequest;
+pub use credentials::{Credentials, CredentialsBuf, MAX_CREDENTIAL_BYTES};
 pub use cursor::{Cursor, CursorError};
 pub use error::{DecodeError, ErrorReply};
 pub use hello::{Hello, HelloReply, negotiate};

@@ -18,9 +18,10 @@ mod text;
 
 use std::fmt;
 
-use coronet_ring::Token;
+use coronet_ring::{CoreId, Token};
 
-use crate::frame::ReplyFrame;
+use crate::codec::{Credentials, Hello, Request};
+use crate::frame::{ReplyFrame, RequestHeader};
 use crate::limits::Limits;
 use http::HttpConnection;
 use resp::RespConnection;
@@ -103,6 +104,14 @@ impl TokenSource {
     }
 }
 
+/// Appends the HELLO that changes the user of the connection. No other request may be unanswered,
+/// because its further steps would run as the new user.
+fn write_login(credentials: Credentials<'_>, request_id: u64, frames: &mut Vec<u8>) {
+    let hello = Hello { credentials: Some(credentials), ..Hello::new(CoreId::ANY, "") };
+    let request = Request::Hello(hello);
+    request.encode(&RequestHeader::new(request.op(), request_id), None, frames);
+}
+
 #[derive(Debug)]
 enum Connection {
     Http(HttpConnection),
@@ -135,6 +144,14 @@ impl FrontEnd {
             output: Vec::new(),
             has_partial_request: false,
             is_blocked: false,
+        }
+    }
+
+    /// The node has users: the client must log in, unless its certificate has named one.
+    pub fn require_login(&mut self, has_certificate: bool) {
+        match &mut self.connection {
+            Connection::Http(http) => http.require_login(has_certificate),
+            Connection::Resp(resp) => resp.require_login(has_certificate),
         }
     }
 
@@ -257,7 +274,7 @@ impl FrontEnd {
     /// client connects elsewhere. The protocol of Redis has no way to say so.
     pub fn announce_stop(&mut self) {
         if let Connection::Http(http) = &mut self.connection {
-            http.is_stop_announced = true;
+            http.is_next_request_last = true;
         }
     }
 

@@ -28,8 +28,7 @@ impl<T> Default for ReplyQueue<T> {
 }
 
 impl<T> ReplyQueue<T> {
-    #[cfg(test)]
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 

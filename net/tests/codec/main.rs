@@ -120,6 +120,7 @@ fn requests(parts: &Parts) -> Vec<Request<'_>> {
             wanted_core: CoreId(*number as u16),
             features: u64::from(*number),
             name,
+            credentials: None,
         }),
         Request::Put(PutBody { key, context, value }),
         Request::Get { key },

@@ -31,13 +31,15 @@ pub enum ConfigError {
         found: String,
     },
     #[error(
-        "listen.{name} is {address}, which other machines can reach, but connections are neither \
-         encrypted nor authenticated yet; listen on 127.0.0.1, or set `insecure = true` (flag \
-         --insecure)"
+        "listen.{name} is {address}, which other machines can reach, but the node lacks TLS or \
+         users; set tls.cert, tls.key, tls.ca and auth.users (docs/SECURITY.md), listen on \
+         127.0.0.1, or set `insecure = true` (flag --insecure)"
     )]
     Exposed { name: &'static str, address: SocketAddr },
     #[error("{change} needs a restart: edit the settings file and restart the node")]
     NeedsRestart { change: String },
+    #[error("TLS needs tls.cert, tls.key and tls.ca: set all three, or none")]
+    IncompleteTls,
     #[error(
         "CPU {cpu} is in both cores.data and cores.control; give the control core another CPU, or \
          set cores.control = \"shared\""

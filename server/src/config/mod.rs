@@ -16,6 +16,7 @@ mod example;
 pub(crate) mod memory;
 mod names;
 mod resources;
+mod security;
 mod setting;
 mod settings;
 mod value;
@@ -25,6 +26,7 @@ pub use effective::Override;
 pub use error::ConfigError;
 pub use example::example_file;
 pub use resources::Resources;
+pub use security::SecuritySettings;
 pub use value::{ControlCore, DataCores, parse_size};
 
 use std::collections::BTreeMap;
@@ -40,7 +42,16 @@ pub const ENV_PREFIX: &str = "CORONET_";
 const HTTP_PORT_OFFSET: u16 = 2;
 
 /// Variables with the prefix that belong to the client tool.
-const CLIENT_VARIABLES: &[&str] = &["CORONET_ADDR", "CORONET_KEYSPACE"];
+const CLIENT_VARIABLES: &[&str] = &[
+    "CORONET_ADDR",
+    "CORONET_KEYSPACE",
+    "CORONET_CA",
+    "CORONET_CERT",
+    "CORONET_CERT_KEY",
+    "CORONET_USER",
+    "CORONET_PASSWORD",
+    "CORONET_PASSWORD_FILE",
+];
 
 /// All settings. Each field names its setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +59,7 @@ pub struct Config {
     /// `data_dir`: required, except for `coronetd dev`.
     pub data_dir: Option<PathBuf>,
     /// `insecure`: permits listening on addresses that other machines can reach, although
-    /// connections are neither encrypted nor authenticated yet.
+    /// the node lacks TLS or users.
     pub insecure: bool,
     /// `partitions`: a power of two, fixed when the data directory is created.
     pub partitions: u32,
@@ -71,6 +82,7 @@ pub struct Config {
     /// `memory.memtable`: memtable size of each data core that starts a flush, bytes.
     pub memtable_bytes: u64,
     pub cluster: ClusterSettings,
+    pub security: SecuritySettings,
     /// `write.durability`: default of requests, `durable` or `buffered`.
     pub buffered_by_default: bool,
     /// `write.sync_interval`: longest time until a buffered write is synced.
@@ -121,6 +133,7 @@ impl Default for Config {
             block_cache_bytes: None,
             memtable_bytes: 64 << 20,
             cluster: ClusterSettings::default(),
+            security: SecuritySettings::default(),
             buffered_by_default: false,
             sync_interval: Duration::from_millis(50),
             blind_writes: BlindWrites::Replace,
@@ -208,10 +221,11 @@ impl Config {
 
     /// Checks settings that depend on each other.
     fn validate(&self) -> Result<(), ConfigError> {
+        self.security.validate()?;
         let always =
             [("clients", self.clients), ("peers", self.peers), ("http", self.http_address())];
         for (name, address) in always.into_iter().chain(self.resp.map(|resp| ("resp", resp))) {
-            if !address.ip().is_loopback() && !self.insecure {
+            if !address.ip().is_loopback() && !self.insecure && !self.security.is_complete() {
                 return Err(ConfigError::Exposed { name, address });
             }
         }

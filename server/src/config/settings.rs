@@ -24,8 +24,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         .help("Everything that the node stores, on a file system with direct I/O. Required."),
     Setting::new("insecure", |c, v| store(&mut c.insecure, read_boolean(v)))
         .default("false")
-        .help("Listen on addresses that other machines can reach, although connections are \
-               neither encrypted nor authenticated."),
+        .help("Listen on addresses that other machines can reach, even without TLS or users."),
     Setting::new("partitions", |c, v| store(&mut c.partitions, read_partitions(v)))
         .default("1024")
         .help("A power of two from 16 to 32768, the same on all nodes. Fixed at the first start."),
@@ -41,6 +40,18 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("listen.resp", |c, v| store(&mut c.resp, read_address(v).map(Some)))
         .example("127.0.0.1:6379")
         .help("Address for Redis clients; not served by default."),
+    Setting::new("tls.cert", |c, v| store(&mut c.security.cert, read_path(v)))
+        .example("/etc/coronet/node.crt")
+        .help("Certificate of this node, from `coronet certs create`. All ports then use TLS."),
+    Setting::new("tls.key", |c, v| store(&mut c.security.key, read_path(v)))
+        .example("/etc/coronet/node.key")
+        .help("Private key of tls.cert."),
+    Setting::new("tls.ca", |c, v| store(&mut c.security.ca, read_path(v)))
+        .example("/etc/coronet/ca.crt")
+        .help("Authorities that certify nodes and users. All three files reload when they change."),
+    Setting::new("auth.users", |c, v| store(&mut c.security.users, read_path(v)))
+        .example("/etc/coronet/users.toml")
+        .help("Users and their rights, from `coronet user`. The file reloads when it changes."),
     Setting::new("cores.data", |c, v| store(&mut c.data_cores, read_data_cores(v)))
         .default("all")
         .help("Number of data cores, or their CPUs as in 0-3,6. A CPU quota lowers the default."),
@@ -145,6 +156,10 @@ pub(super) const SETTINGS: &[Setting] = &[
 fn store<T>(field: &mut T, value: Result<T, String>) -> Result<(), String> {
     *field = value?;
     Ok(())
+}
+
+fn read_path(value: &Value) -> Result<Option<PathBuf>, String> {
+    read_text(value).map(|path| Some(path.into()))
 }
 
 fn read_address(value: &Value) -> Result<SocketAddr, String> {

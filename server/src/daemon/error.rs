@@ -1,15 +1,22 @@
 //! Errors of `coronetd`, one line each, and their exit codes.
 
+use coronet_net::client::tls::TlsFileError;
+
 use crate::config::ConfigError;
 use crate::data_dir::DataDirError;
 use crate::node::OpenError;
 use crate::rt::RtError;
 use crate::rt::preflight::StartError;
+use crate::security::users_file::UsersFileError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
     #[error(transparent)]
     Config(#[from] ConfigError),
+    #[error(transparent)]
+    Tls(#[from] TlsFileError),
+    #[error(transparent)]
+    Users(#[from] UsersFileError),
     #[error(
         "no data directory is set; set data_dir in the settings file, pass --data-dir DIR, or run \
          `coronetd dev` for a temporary node"
@@ -75,7 +82,11 @@ pub enum DaemonError {
 impl DaemonError {
     pub fn exit_code(&self) -> u8 {
         match self {
-            DaemonError::Config(_) | DaemonError::NoDataDir | DaemonError::LogFile { .. } => 64,
+            DaemonError::LogFile { .. }
+            | DaemonError::Config(_)
+            | DaemonError::Tls(_)
+            | DaemonError::Users(_)
+            | DaemonError::NoDataDir => 64,
             DaemonError::DataDir(_)
             | DaemonError::ClusterView(_)
             | DaemonError::Cluster(_)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::drain::Drain;
 use super::service_manager::ServiceManager;
+use crate::node::access::ClientOrigin;
 use crate::node::{ConnId, ConnKind, CoreMessage, NodeCore, NodeEnv, OutputState};
 use crate::rt::{ConnectionHandler, RtEnv};
 
@@ -17,6 +18,12 @@ pub(super) struct CoreHandler {
 impl ConnectionHandler for CoreHandler {
     fn connect(&self, conn: ConnId, kind: ConnKind) {
         self.core.connect(conn, kind);
+    }
+
+    fn identify_client(&self, conn: ConnId, origin: &dyn Fn() -> ClientOrigin) {
+        if let Some(shard) = self.core.shard() {
+            shard.identify_client(conn, origin);
+        }
     }
 
     fn dial_failed(&self, dial_id: u64) {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use coronet_net::client::{Client, blocking};
+use coronet_net::client::{Client, blocking, tls};
 use coronet_ring::gossip::snapshot::{self, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::{NodeId, Topology};
@@ -32,8 +32,11 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
         return Ok(None);
     }
     let failed = |cause: String| DaemonError::Join { address: address.clone(), cause };
-    let settings =
+    let mut settings =
         Client::builder().pinned().connect_timeout(CONNECT_TIMEOUT).name("coronetd --join");
+    if let Some(files) = config.security.tls_files() {
+        settings = settings.tls(tls::load_mutual_config(&files.ca, &files.cert, &files.key)?);
+    }
     let client = blocking::Client::connect_with(settings, address.as_str());
     let client = client.map_err(|error| failed(error.to_string()))?;
     if let Some(node) = config.cluster.replace {

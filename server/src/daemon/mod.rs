@@ -14,9 +14,11 @@ mod drain;
 mod error;
 mod handler;
 mod join;
+mod logins;
 mod prefault;
 mod requirements;
 mod run;
+mod security;
 mod service_manager;
 
 pub use allocator::Allocator;
@@ -102,6 +104,7 @@ fn check_config(file: &Path) -> Result<(), DaemonError> {
     if config.data_dir.is_none() {
         return Err(DaemonError::NoDataDir);
     }
+    security::check_files(&config)?;
     print_line(&format!("{} is valid:", file.display()));
     config.list_settings().iter().for_each(|setting| print_line(&setting.to_string()));
     Ok(())

@@ -18,6 +18,7 @@ use signal_hook::iterator::Signals;
 use super::drain::Drain;
 use super::handler::CoreHandler;
 use super::join::{self, JoinedView};
+use super::security::Security;
 use super::service_manager::ServiceManager;
 use super::{DaemonError, prefault, requirements};
 use crate::config::{Config, ControlCore};
@@ -58,6 +59,7 @@ struct NodeSetup {
     front_end_listeners: Mutex<Vec<(FrontEndProtocol, TcpListener)>>,
     peer_listener: Mutex<Option<TcpListener>>,
     cluster: ClusterConfig,
+    security: Security,
     opened_cores: AtomicUsize,
     closed_shards: AtomicUsize,
     /// A core renewed its incarnation, so the one in the data directory is outdated.
@@ -78,6 +80,7 @@ pub(super) fn run_node(config: &Config, on_ready: impl FnOnce(&Ready)) -> Result
     }
     let Prepared { client_listener, front_end_listeners, peer_listener, lock } =
         prepare(&requirements(&config, dir.clone()))?;
+    let security = Security::start(&config, &cpus)?;
     let joined_view = join::fetch_view(&config, &dir)?;
     if let Some(view) = &joined_view {
         config.partitions = view.partitions;
@@ -107,6 +110,7 @@ pub(super) fn run_node(config: &Config, on_ready: impl FnOnce(&Ready)) -> Result
         client_listener: Mutex::new(client_listener),
         front_end_listeners: Mutex::new(front_end_listeners),
         peer_listener: Mutex::new(peer_listener),
+        security,
         opened_cores: AtomicUsize::new(0),
         closed_shards: AtomicUsize::new(0),
         incarnation_renewed: AtomicBool::new(false),
@@ -358,6 +362,7 @@ async fn open_core(
     } else {
         None
     };
+    setup.security.protect_core(env, shard.as_ref());
     let has_own_control = setup.cpus.len() > usize::from(setup.data_cores);
     let runs_control = if has_own_control { !is_data_core } else { core == CoreId(0) };
     let control = runs_control.then(|| build_control(setup, env)).transpose()?;

@@ -51,6 +51,11 @@ pub trait NodeEnv: Env {
         None
     }
 
+    /// Unix time in seconds at which the certificate of this node expires, if it uses TLS.
+    fn certificate_expiry(&self) -> Option<u64> {
+        None
+    }
+
     /// Writes one line for the operator: to standard error in production, to memory in the
     /// simulator.
     fn log(&self, line: &str);

@@ -14,6 +14,7 @@ use coronet_ring::coordinate::quorum::RequestOutcome;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Conflicts, CoreId, Epoch, KeyspaceId, NodeId, PartitionId};
 
+use super::access::PasswordVerdict;
 use super::counters::CoreStats;
 use super::live_settings::LiveSettings;
 use super::monitor::{CoreCondition, CoreReport, RequestTag};
@@ -63,6 +64,11 @@ pub struct PendingReply {
 
 #[derive(Debug)]
 pub enum CoreMessage {
+    /// From the shell: the result of a login on a connection of this core.
+    PasswordChecked {
+        conn: ConnId,
+        verdict: PasswordVerdict,
+    },
     /// A request that arrived at another core than the one that owns its key.
     Request {
         reply_to: ReplyAddress,

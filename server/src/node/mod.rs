@@ -12,6 +12,7 @@
 //!
 //! `message` and `counters` are plain data and import nothing from their siblings above.
 
+pub mod access;
 mod admin;
 mod cluster;
 mod control;

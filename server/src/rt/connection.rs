@@ -1,13 +1,16 @@
 //! A connection's socket and its operations in flight; [`super::socket`] decides what it does next.
 
+use std::net::TcpStream;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::Instant;
 
 use io_uring::{opcode, types};
 
 use super::buffers;
-use super::core::Core;
+use super::core::{Core, Envelope};
 use super::ring::{OpKind, tag};
+use super::tls::TlsSession;
+use crate::node::access::ClientOrigin;
 use crate::node::{ConnId, ConnKind, CoreId};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +37,14 @@ pub(super) enum Stage {
     Dead,
 }
 
+/// TLS can end or break a stream while its socket stays open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum InputState {
+    Open,
+    Ended,
+    Damaged,
+}
+
 pub(super) struct Connection {
     pub(super) id: ConnId,
     kind: ConnKind,
@@ -47,13 +58,19 @@ pub(super) struct Connection {
     pub(super) input_ended: bool,
     /// The handler has not seen `disconnect` yet.
     pub(super) is_attached: bool,
-    socket: OwnedFd,
+    pub(super) tls: Option<Box<TlsSession>>,
+    socket: TcpStream,
     sending: Option<SendBuffer>,
     sent: usize,
 }
 
 impl Connection {
-    pub(super) fn new(id: ConnId, kind: ConnKind, socket: OwnedFd) -> Self {
+    pub(super) fn new(
+        id: ConnId,
+        kind: ConnKind,
+        socket: OwnedFd,
+        tls: Option<Box<TlsSession>>,
+    ) -> Self {
         Self {
             id,
             kind,
@@ -63,9 +80,31 @@ impl Connection {
             output_pending: false,
             input_ended: false,
             is_attached: true,
-            socket,
+            tls,
+            socket: socket.into(),
             sending: None,
             sent: 0,
+        }
+    }
+
+    pub(super) fn origin(&self) -> ClientOrigin {
+        let principal = self.tls.as_ref().and_then(|tls| tls.principal.clone());
+        ClientOrigin { address: self.socket.peer_addr().ok(), principal }
+    }
+
+    /// Passes received bytes to `deliver`, decrypted if the connection has TLS.
+    #[inline]
+    pub(super) fn pass_input(&mut self, bytes: &[u8], deliver: impl Fn(&[u8])) -> InputState {
+        let Some(tls) = &mut self.tls else {
+            if !bytes.is_empty() {
+                deliver(bytes);
+            }
+            return InputState::Open;
+        };
+        match tls.decrypt(bytes, deliver) {
+            Ok(false) => InputState::Open,
+            Ok(true) => InputState::Ended,
+            Err(_) => InputState::Damaged,
         }
     }
 
@@ -161,9 +200,9 @@ impl Connection {
     }
 
     /// Requires [`Connection::is_idle`].
-    pub(super) fn into_socket(self) -> OwnedFd {
+    pub(super) fn into_envelope(self, unread: Vec<u8>) -> Envelope {
         debug_assert!(self.is_idle());
-        self.socket
+        Envelope::Socket { socket: self.socket.into(), kind: self.kind, unread, tls: self.tls }
     }
 }
 

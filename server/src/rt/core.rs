@@ -1,11 +1,12 @@
 //! State of one core, shared by its driver, environment and sockets.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender};
 use std::time::Instant;
 
 use coronet_lsm::env::{Nanos, TaskClass};
@@ -18,6 +19,7 @@ use super::ring::Ring;
 use super::serve::NetStats;
 use super::socket::Sockets;
 use super::timers::Timers;
+use super::tls::{TlsSession, TlsThread};
 use super::watchdog::WatchdogHandle;
 use crate::node::{ConnKind, CoreId, CoreMessage};
 
@@ -31,6 +33,7 @@ pub(super) enum Envelope {
         kind: ConnKind,
         /// Input that the previous core received and did not consume.
         unread: Vec<u8>,
+        tls: Option<Box<TlsSession>>,
     },
     DialFailed {
         dial_id: u64,
@@ -46,9 +49,18 @@ pub(super) struct ProcessState {
     pub(super) stop: AtomicBool,
     /// Wakes every core when the process stops.
     pub(super) doorbells: Vec<Arc<Doorbell>>,
+    /// By core. Holds at most one message per connection or dial.
+    pub(super) mailboxes: Vec<Sender<Envelope>>,
 }
 
 impl ProcessState {
+    /// Sends from a thread that is no core. Drops the message if the core has ended.
+    pub(super) fn post(&self, to: CoreId, envelope: Envelope) {
+        if self.mailboxes[to.index()].send(envelope).is_ok() {
+            self.doorbells[to.index()].wake();
+        }
+    }
+
     pub(super) fn is_stopping(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
@@ -83,6 +95,9 @@ pub(super) struct Core {
     pub(super) watchdog: Arc<WatchdogHandle>,
     pub(super) mesh: RefCell<MeshPort<Envelope>>,
     pub(super) sockets: RefCell<Sockets>,
+    /// Messages of helper threads; read when the doorbell has woken the core.
+    pub(super) mailbox: Receiver<Envelope>,
+    pub(super) tls: OnceCell<TlsThread>,
     pub(super) process: Arc<ProcessState>,
     pub(super) timers: Timers,
     /// The core's main future has finished: the driver drains the ring and ends.

@@ -18,7 +18,7 @@ use super::timers::Sleep;
 use crate::node::ConnKind;
 
 /// The connect timeout of Linux is about 2 minutes, too long for a peer link.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A socket address in the kernel's format.
 pub(super) struct RawSocketAddr {
@@ -70,7 +70,12 @@ pub(super) async fn dial(core: Rc<Core>, dial_id: u64, address: SocketAddr) {
     let envelope = match connect(&core, address).await {
         Ok(socket) => {
             core.process.connections.fetch_add(1, Ordering::Relaxed);
-            Envelope::Socket { socket, kind: ConnKind::Dialed(dial_id), unread: Vec::new() }
+            Envelope::Socket {
+                socket,
+                kind: ConnKind::Dialed(dial_id),
+                unread: Vec::new(),
+                tls: None,
+            }
         }
         Err(_) => Envelope::DialFailed { dial_id },
     };

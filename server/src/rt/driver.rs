@@ -91,7 +91,10 @@ impl Driver {
                 OpKind::Receive => sockets.on_receive(core, completion),
                 OpKind::Send => sockets.on_send(core, completion),
                 OpKind::Accept => sockets.on_accept(core, completion),
-                OpKind::Doorbell => reset_doorbell(core),
+                OpKind::Doorbell => {
+                    reset_doorbell(core);
+                    core.mailbox.try_iter().for_each(|envelope| core.send(core.id, envelope));
+                }
                 OpKind::Ignore => {}
             }
         }

@@ -224,7 +224,14 @@ impl NodeEnv for RtEnv {
     }
 
     fn dial(&self, dial_id: u64, address: SocketAddr) {
+        if let Some(tls) = self.core.tls.get() {
+            return tls.start_dial(&self.core, dial_id, address.to_string());
+        }
         self.spawn(TaskClass::Foreground, dial(Rc::clone(&self.core), dial_id, address));
+    }
+
+    fn certificate_expiry(&self) -> Option<u64> {
+        Some(self.core.tls.get()?.certificate_expiry())
     }
 
     fn cpu_micros(&self) -> Option<u64> {

@@ -1,11 +1,12 @@
 //! Starts, stops and joins the executors.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::future::Future;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
@@ -163,17 +164,25 @@ where
         return Err(RtError::Cores(count));
     }
     let ports = mesh::<Envelope>(count)?;
+    let (mailboxes, receivers): (_, Vec<_>) = (0..count).map(|_| channel()).unzip();
     let process = Arc::new(ProcessState {
         origin: Instant::now(),
         connections: AtomicUsize::new(0),
         stop: AtomicBool::new(false),
+        mailboxes,
         doorbells: ports.iter().map(|port| Arc::clone(port.doorbell())).collect(),
     });
     let (watchdog, handles) = Watchdog::start(count)?;
     let mut threads = Vec::with_capacity(count);
-    for ((id, port), watchdog) in ports.into_iter().enumerate().zip(handles) {
-        let slot =
-            CoreSlot { id: CoreId(id as u16), cpu: config.cpus[id], process: Arc::clone(&process) };
+    for ((id, (port, mailbox)), watchdog) in
+        ports.into_iter().zip(receivers).enumerate().zip(handles)
+    {
+        let slot = CoreSlot {
+            id: CoreId(id as u16),
+            cpu: config.cpus[id],
+            mailbox,
+            process: Arc::clone(&process),
+        };
         let cpu = slot.cpu;
         let main = main(slot.id);
         let thread = LocalExecutorBuilder::new(Placement::Fixed(cpu))
@@ -208,6 +217,7 @@ impl Drop for ExitGuard {
 }
 
 struct CoreSlot {
+    mailbox: Receiver<Envelope>,
     id: CoreId,
     cpu: usize,
     process: Arc<ProcessState>,
@@ -242,6 +252,8 @@ where
         watchdog: Arc::clone(&watchdog),
         mesh: RefCell::new(mesh),
         sockets: RefCell::new(sockets),
+        mailbox: slot.mailbox,
+        tls: OnceCell::new(),
         process: slot.process,
         timers: Timers::default(),
         main_done: Cell::new(false),

@@ -54,10 +54,8 @@ impl Listener {
         Self::new(socket, 1, usize::MAX, ConnKind::Peer)
     }
 
-    #[allow(unsafe_code)]
     fn new(socket: TcpListener, data_cores: usize, limit: usize, kind: ConnKind) -> Self {
-        // SAFETY: `listen` on a listening socket changes only its backlog.
-        unsafe { libc::listen(socket.as_raw_fd(), LISTEN_BACKLOG) };
+        raise_backlog(&socket);
         // On a non-blocking socket the ring's accept would fail instead of wait. If this call
         // fails, accepts fail and are counted.
         let _ = socket.set_nonblocking(false);
@@ -142,21 +140,34 @@ impl Listener {
         }
         core.process.connections.fetch_add(1, Ordering::Relaxed);
         stats.accepted += 1;
-        // The replies of a turn leave in one send, so Nagle's algorithm would only add delay.
-        let _ = set_nodelay(&socket);
-        let _ = set_keepalive(&socket);
+        configure_accepted(&socket, self.kind);
         if self.kind == ConnKind::Peer {
-            return Some(socket); // peer links have their own timeouts
+            return Some(socket);
         }
-        let _ = set_unread_timeout(&socket, UNREAD_TIMEOUT_MILLIS);
         let to = self.next_core;
         self.next_core = (to + 1) % self.data_cores;
         if to == core.id.index() {
             return Some(socket);
         }
-        let envelope = Envelope::Socket { socket, kind: self.kind, unread: Vec::new() };
+        let envelope = Envelope::Socket { socket, kind: self.kind, unread: Vec::new(), tls: None };
         core.mesh.borrow_mut().send(to, envelope);
         None
+    }
+}
+
+#[allow(unsafe_code)]
+pub(super) fn raise_backlog(socket: &TcpListener) {
+    // SAFETY: `listen` on a listening socket changes only its backlog.
+    unsafe { libc::listen(socket.as_raw_fd(), LISTEN_BACKLOG) };
+}
+
+pub(super) fn configure_accepted(socket: &impl AsRawFd, kind: ConnKind) {
+    // The replies of a turn leave in one send, so Nagle's algorithm would only add delay.
+    let _ = set_nodelay(socket);
+    let _ = set_keepalive(socket);
+    // Peer links have their own timeouts.
+    if kind.is_client() {
+        let _ = set_unread_timeout(socket, UNREAD_TIMEOUT_MILLIS);
     }
 }
 
@@ -171,11 +182,11 @@ fn is_shortage(result: i32) -> bool {
     matches!(-result, libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM | libc::EAGAIN)
 }
 
-pub(super) fn set_nodelay(socket: &OwnedFd) -> io::Result<()> {
+pub(super) fn set_nodelay(socket: &impl AsRawFd) -> io::Result<()> {
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_NODELAY, 1)
 }
 
-fn set_keepalive(socket: &OwnedFd) -> io::Result<()> {
+fn set_keepalive(socket: &impl AsRawFd) -> io::Result<()> {
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, KEEPALIVE_IDLE_SECONDS)?;
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, KEEPALIVE_INTERVAL_SECONDS)?;
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, KEEPALIVE_PROBES)?;
@@ -184,13 +195,13 @@ fn set_keepalive(socket: &OwnedFd) -> io::Result<()> {
 
 /// Bounds how long sent data stays unacknowledged or the peer's receive window closed. Then the
 /// kernel ends the connection, and a send in flight fails.
-fn set_unread_timeout(socket: &OwnedFd, millis: libc::c_int) -> io::Result<()> {
+fn set_unread_timeout(socket: &impl AsRawFd, millis: libc::c_int) -> io::Result<()> {
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, millis)
 }
 
 #[allow(unsafe_code)]
 fn set_option(
-    socket: &OwnedFd,
+    socket: &impl AsRawFd,
     level: libc::c_int,
     option: libc::c_int,
     value: libc::c_int,

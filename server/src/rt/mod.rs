@@ -24,6 +24,9 @@
 //! 16 KiB per core. A connection has one send in flight, and its input is not read while more
 //! output waits.
 //!
+//! **Helpers.** TLS handshakes and password hashes run on other threads, which post their results to
+//! a core's mailbox and ring its doorbell.
+//!
 //! **Log.** Lines for the operator go through a thread, so that a core never waits for the reader
 //! of standard error.
 //!
@@ -43,6 +46,7 @@ mod driver;
 mod driver_waker;
 mod env;
 mod file;
+mod helper;
 mod listener;
 mod log;
 mod log_file;
@@ -51,10 +55,13 @@ mod ring;
 mod serve;
 mod socket;
 mod timers;
+mod tls;
 mod watchdog;
 
 pub use env::RtEnv;
 pub use executor::{CoreContext, Cores, CoresConfig, RtError, Stopper};
 pub use file::RtFile;
+pub use helper::{Mailbox, spawn_helper};
 pub use log::{flush_log, install_log, log_line, log_to_file, log_to_standard_error, reopen_log};
 pub use serve::{ConnectionHandler, NetStats, ServeOptions};
+pub use tls::TlsThread;

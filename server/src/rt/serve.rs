@@ -9,6 +9,7 @@ use std::time::Duration;
 use coronet_net::front_end::FrontEndProtocol;
 
 use super::env::RtEnv;
+use crate::node::access::ClientOrigin;
 use crate::node::{ConnId, ConnKind, CoreId, CoreMessage, OutputState};
 
 /// Gives the bytes of connections their meaning: a node's core, or an echo in tests.
@@ -19,6 +20,9 @@ use crate::node::{ConnId, ConnKind, CoreId, CoreMessage, OutputState};
 /// send.
 pub trait ConnectionHandler: 'static {
     fn connect(&self, conn: ConnId, kind: ConnKind);
+
+    /// Follows `connect`. Calling `origin` costs a system call.
+    fn identify_client(&self, _conn: ConnId, _origin: &dyn Fn() -> ClientOrigin) {}
 
     /// The dial with this id failed.
     fn dial_failed(&self, dial_id: u64);
@@ -68,6 +72,18 @@ pub struct ServeOptions {
     pub connection_limit: usize,
     /// Longest wait for requests in flight when the node stops.
     pub drain_timeout: Duration,
+}
+
+impl ServeOptions {
+    pub(super) fn take_listeners(&mut self) -> Vec<(ConnKind, TcpListener)> {
+        let binary = self.client_listener.take().map(|socket| (ConnKind::Client, socket));
+        let others = self
+            .front_end_listeners
+            .drain(..)
+            .map(|(protocol, socket)| (ConnKind::FrontEnd(protocol), socket));
+        let peers = self.peer_listener.take().map(|socket| (ConnKind::Peer, socket));
+        binary.into_iter().chain(others).chain(peers).collect()
+    }
 }
 
 impl Default for ServeOptions {

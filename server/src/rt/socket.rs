@@ -10,12 +10,15 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use tokio::task::AbortHandle;
+
 use super::buffers::ReceiveBuffers;
-use super::connection::{Connection, ReceiveState, Stage};
+use super::connection::{Connection, InputState, ReceiveState, Stage};
 use super::core::{Core, Envelope};
 use super::listener::Listener;
 use super::ring::{Completion, Ring};
 use super::serve::{ConnectionHandler, NetStats, ServeOptions};
+use super::tls::TlsSession;
 use crate::node::{ConnId, ConnKind};
 
 /// Low bits of a connection id: its slot in the table. The bits above are a counter and never
@@ -52,6 +55,8 @@ pub(super) struct Sockets {
     /// Connections without operations in flight that move to another core at the end of this turn.
     moving: Vec<ConnId>,
     listeners: Vec<Listener>,
+    /// The tasks that accept on the TLS thread.
+    tls_listeners: Vec<AbortHandle>,
     stats: NetStats,
     drain_timeout: Duration,
     stop_waker: Option<Waker>,
@@ -70,6 +75,7 @@ impl Sockets {
             spare: Vec::new(),
             moving: Vec::new(),
             listeners: Vec::new(),
+            tls_listeners: Vec::new(),
             stats: NetStats::default(),
             drain_timeout: Duration::ZERO,
             stop_waker: None,
@@ -80,21 +86,21 @@ impl Sockets {
         &mut self,
         core: &Core,
         handler: Rc<dyn ConnectionHandler>,
-        options: ServeOptions,
+        mut options: ServeOptions,
     ) {
         self.handler = Some(handler);
         self.drain_timeout = options.drain_timeout;
         self.phase = Phase::Open;
-        let binary = options.client_listener.map(|socket| (ConnKind::Client, socket));
-        let others = options.front_end_listeners.into_iter();
-        let others = others.map(|(protocol, socket)| (ConnKind::FrontEnd(protocol), socket));
-        let data_cores = options.data_cores;
-        let limit = options.connection_limit;
-        let clients = binary
-            .into_iter()
-            .chain(others)
-            .map(|(kind, socket)| Listener::clients(socket, kind, data_cores, limit));
-        self.listeners = clients.chain(options.peer_listener.map(Listener::peers)).collect();
+        for (kind, socket) in options.take_listeners() {
+            if let Some(tls) = core.tls.get() {
+                self.tls_listeners.push(tls.start_accepting(core, kind, socket, &options));
+            } else if kind.is_client() {
+                let limit = options.connection_limit;
+                self.listeners.push(Listener::clients(socket, kind, options.data_cores, limit));
+            } else {
+                self.listeners.push(Listener::peers(socket));
+            }
+        }
         for (index, listener) in (0..).zip(&mut self.listeners) {
             listener.index = index;
             listener.arm(core);
@@ -133,7 +139,7 @@ impl Sockets {
         let matches_tag = |listener: &&mut Listener| listener.index == completion.id();
         let Some(listener) = self.listeners.iter_mut().find(matches_tag) else { return };
         if let Some((socket, kind)) = listener.on_accept(core, completion, &mut self.stats) {
-            self.add_connection(core, socket, kind, &[]);
+            self.add_connection(core, socket, kind, None, &[]);
         }
     }
 
@@ -141,8 +147,8 @@ impl Sockets {
     pub(super) fn deliver(&mut self, core: &Core, envelope: Envelope) {
         match (envelope, &self.handler) {
             (Envelope::Message(message), Some(handler)) => handler.core_message(message),
-            (Envelope::Socket { socket, kind, unread }, Some(_)) => {
-                self.add_connection(core, socket, kind, &unread);
+            (Envelope::Socket { socket, kind, unread, tls }, Some(_)) => {
+                self.add_connection(core, socket, kind, tls, &unread);
             }
             (Envelope::DialFailed { dial_id }, Some(handler)) => handler.dial_failed(dial_id),
             (Envelope::Message(_) | Envelope::DialFailed { .. }, None) => {}
@@ -152,7 +158,14 @@ impl Sockets {
         }
     }
 
-    fn add_connection(&mut self, core: &Core, socket: OwnedFd, kind: ConnKind, unread: &[u8]) {
+    fn add_connection(
+        &mut self,
+        core: &Core,
+        socket: OwnedFd,
+        kind: ConnKind,
+        tls: Option<Box<TlsSession>>,
+        unread: &[u8],
+    ) {
         let Some(handler) = self.handler.clone() else { return };
         let slot = self.free.pop().unwrap_or_else(|| {
             self.connections.push(None);
@@ -160,12 +173,17 @@ impl Sockets {
         });
         self.last_id += 1;
         let id = ConnId(self.last_id << SLOT_BITS | u64::from(slot));
-        self.connections[slot as usize] = Some(Connection::new(id, kind, socket));
+        let connection =
+            self.connections[slot as usize].insert(Connection::new(id, kind, socket, tls));
         self.open_count += 1;
         handler.connect(id, kind);
+        handler.identify_client(id, &|| connection.origin());
         if !unread.is_empty() {
             handler.receive(id, unread);
         }
+        // Requests may have arrived together with the end of the TLS handshake.
+        let input = connection.pass_input(&[], |plain| handler.receive(id, plain));
+        self.apply_input_state(core, id, input);
         if matches!(self.phase, Phase::Open | Phase::Draining(_)) {
             self.reconcile(core, id);
         } else {
@@ -185,16 +203,17 @@ impl Sockets {
             connection.receive = ReceiveState::Off;
         }
         let stage = connection.stage;
+        let mut input = InputState::Open;
         if let Some(buffer) = completion.buffer_id() {
             let len = usize::try_from(completion.result).unwrap_or(0);
             self.stats.received += len as u64;
-            if let (Stage::Open | Stage::Moving(_), Some(handler)) = (stage, &self.handler)
-                && len > 0
-            {
-                handler.receive(id, self.buffers.filled(buffer, len));
+            if let (Stage::Open | Stage::Moving(_), Some(handler)) = (stage, &self.handler) {
+                let bytes = self.buffers.filled(buffer, len);
+                input = connection.pass_input(bytes, |plain| handler.receive(id, plain));
             }
             self.buffers.recycle(buffer);
         }
+        self.apply_input_state(core, id, input);
         match -completion.result {
             0 => self.on_end_of_input(core, id),
             count if count < 0 => {}
@@ -204,6 +223,15 @@ impl Sockets {
         }
         if !more {
             self.reconcile(core, id);
+        }
+    }
+
+    #[inline]
+    fn apply_input_state(&mut self, core: &Core, id: ConnId, state: InputState) {
+        match state {
+            InputState::Open => {}
+            InputState::Ended => self.on_end_of_input(core, id),
+            InputState::Damaged => self.abort_connection(core, id),
         }
     }
 
@@ -229,7 +257,7 @@ impl Sockets {
                 self.stats.sent += count as u64;
                 let Some(output) = connection.complete_send(core, count) else { return };
                 let dirty = std::mem::take(&mut connection.output_pending);
-                self.recycle_output(output);
+                recycle_output(&mut self.spare, output);
                 if dirty {
                     self.take_output(core, id);
                 }
@@ -279,18 +307,17 @@ impl Sockets {
                 connection.stage = Stage::Moving(to);
             }
         }
+        if let Some(tls) = &mut connection.tls {
+            let mut records = self.spare.pop().unwrap_or_default();
+            if tls.encrypt(&output, state.close_after, &mut records).is_err() {
+                return self.abort_connection(core, id);
+            }
+            recycle_output(&mut self.spare, std::mem::replace(&mut output, records));
+        }
         if output.is_empty() || connection.stage == Stage::Dead {
-            self.recycle_output(output);
+            recycle_output(&mut self.spare, output);
         } else {
             connection.send(core, output);
-        }
-    }
-
-    /// Keeps an output buffer for reuse.
-    fn recycle_output(&mut self, mut output: Vec<u8>) {
-        if self.spare.len() < MAX_SPARE_BUFFERS && output.capacity() <= MAX_SPARE_BUFFER_BYTES {
-            output.clear();
-            self.spare.push(output);
         }
     }
 
@@ -381,10 +408,7 @@ impl Sockets {
         self.free.push(slot as u32);
         self.open_count -= 1;
         let unread = handler.release(id);
-        let socket = connection.into_socket();
-        core.mesh
-            .borrow_mut()
-            .send(to.index(), Envelope::Socket { socket, kind: ConnKind::Client, unread });
+        core.mesh.borrow_mut().send(to.index(), connection.into_envelope(unread));
     }
 
     /// Called every 50 ms, for timeouts.
@@ -410,6 +434,7 @@ impl Sockets {
                     handler.drain();
                 }
                 self.listeners.iter_mut().for_each(|listener| listener.close(core));
+                self.tls_listeners.iter().for_each(AbortHandle::abort);
             }
             Phase::Draining(until) => {
                 let busy = self.handler.as_ref().is_some_and(|handler| handler.in_flight() > 0)
@@ -441,6 +466,14 @@ impl Sockets {
 
     fn ids_where(&self, pick: impl Fn(&Connection) -> bool) -> Vec<ConnId> {
         self.connections.iter().flatten().filter(|c| pick(c)).map(|c| c.id).collect()
+    }
+}
+
+/// Keeps an output buffer for reuse.
+fn recycle_output(spare: &mut Vec<Vec<u8>>, mut output: Vec<u8>) {
+    if spare.len() < MAX_SPARE_BUFFERS && output.capacity() <= MAX_SPARE_BUFFER_BYTES {
+        output.clear();
+        spare.push(output);
     }
 }
 

@@ -7,6 +7,7 @@ use std::io::{ErrorKind, Read, Write};
 use mio::net::TcpStream;
 
 use super::driver::{BenchError, Driver, Op, Outcome, ParsedReply, WireRequest};
+use super::stream::Stream;
 
 /// Times are in nanoseconds since the generator started.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +25,7 @@ pub const READ_BYTES: usize = 256 * 1024;
 
 pub struct Connection {
     /// `None` from a failure until the replacement.
-    stream: Option<TcpStream>,
+    stream: Option<Stream<TcpStream>>,
     pub accepts_requests: bool,
     /// Index into [`Driver::nodes`].
     pub node: usize,
@@ -66,7 +67,7 @@ impl Connection {
     }
 
     /// Requires that no request is in flight.
-    pub fn attach(&mut self, stream: TcpStream, node: usize) {
+    pub fn attach(&mut self, stream: Stream<TcpStream>, node: usize) {
         self.stream = Some(stream);
         self.node = node;
         self.accepts_requests = true;
@@ -119,6 +120,11 @@ impl Connection {
                 Err(e) => return Err(BenchError::io("sending requests", e)),
             }
         }
+        if let Err(error) = stream.flush()
+            && error.kind() != ErrorKind::WouldBlock
+        {
+            return Err(BenchError::io("sending requests", error));
+        }
         self.sent_bytes += self.output.len() as u64;
         self.output.clear();
         self.written = 0;
@@ -135,6 +141,7 @@ impl Connection {
     ) -> Result<(), BenchError> {
         loop {
             let Some(stream) = &mut self.stream else { return Ok(()) };
+            let is_encrypted = stream.is_encrypted();
             let use_scratch = self.partial_len == 0;
             let target: &mut [u8] =
                 if use_scratch { &mut *scratch } else { &mut self.partial[self.partial_len..] };
@@ -163,8 +170,8 @@ impl Connection {
                 self.reserve_partial(need);
             }
             // A short read has emptied the socket. Readiness is edge-triggered: new bytes raise a
-            // new event.
-            if read < capacity {
+            // new event. TLS reads only a part of what the socket has.
+            if read < capacity && !is_encrypted {
                 return Ok(());
             }
         }

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
+use coronet_net::client::tls::TLS_ALERT;
 use coronet_net::codec::{
-    Cursor, DeleteBody, GetReply, Hello, HelloReply, ListBody, ListPage, PutBody, Request,
-    StatsReply, TopologyReply,
+    CredentialsBuf, Cursor, DeleteBody, GetReply, Hello, HelloReply, ListBody, ListPage, PutBody,
+    Request, StatsReply, TopologyReply,
 };
 use coronet_net::frame::TOKEN_BYTES;
 use coronet_net::{
@@ -20,7 +20,9 @@ use serde::{Deserialize, Serialize};
 
 use super::driver::{BenchError, Driver, Outcome, ParsedReply, Quorums, WireRequest, dial};
 use super::server_side::Counters;
+use super::stream::Stream;
 use crate::cli::options::DurabilityArg;
+use crate::login::Login;
 
 const CLIENT_NAME: &str = "coronet bench";
 /// Limit for the reply to HELLO, which announces the server's own limit.
@@ -136,7 +138,7 @@ impl CoronetDriver {
 
 /// Returns `None` for a standalone node.
 fn fetch_topology(
-    stream: &mut TcpStream,
+    stream: &mut Stream,
     max_reply: u32,
 ) -> Result<Option<TopologyReply>, BenchError> {
     send_request(stream, &Request::Topology, max_reply, |header, body| {
@@ -182,9 +184,10 @@ fn connect(
     addr: &str,
     core: CoreId,
     timeout: Duration,
-) -> Result<(TcpStream, HelloReply), BenchError> {
+) -> Result<(Stream, HelloReply), BenchError> {
     let mut stream = dial(addr, timeout)?;
-    let hello = Request::Hello(Hello::new(core, CLIENT_NAME));
+    let credentials = Login::current().credentials.as_ref().map(CredentialsBuf::as_credentials);
+    let hello = Request::Hello(Hello { credentials, ..Hello::new(core, CLIENT_NAME) });
     let reply = send_request(&mut stream, &hello, MAX_HELLO_REPLY_BYTES, |header, body| {
         check_status(header)?;
         HelloReply::decode(body).map_err(|e| BenchError::Protocol(e.to_string()))
@@ -204,7 +207,7 @@ pub fn fetch_counters(addr: &str, timeout: Duration) -> Result<Counters, BenchEr
 
 /// Sends one request on a blocking socket and waits for its reply.
 fn send_request<R>(
-    stream: &mut TcpStream,
+    stream: &mut Stream,
     request: &Request<'_>,
     max_reply: u32,
     read: impl FnOnce(&ReplyHeader, &[u8]) -> Result<R, BenchError>,
@@ -224,6 +227,9 @@ fn send_request<R>(
         let read = stream
             .read(&mut input[start..])
             .map_err(|e| BenchError::io("waiting for a reply", e))?;
+        if input.starts_with(&TLS_ALERT) {
+            return Err(BenchError::Refused("the server requires TLS: add --ca FILE".to_owned()));
+        }
         if read == 0 {
             let cause = std::io::Error::from(std::io::ErrorKind::UnexpectedEof);
             return Err(BenchError::io("the server closed the connection", cause));
@@ -255,12 +261,7 @@ impl Driver for CoronetDriver {
         self.targets.iter().rposition(|target| target.first_core <= core).unwrap_or(0)
     }
 
-    fn connect(
-        &self,
-        number: usize,
-        node: usize,
-        timeout: Duration,
-    ) -> Result<TcpStream, BenchError> {
+    fn connect(&self, number: usize, node: usize, timeout: Duration) -> Result<Stream, BenchError> {
         let core = number % self.cores() - self.targets[self.preferred_node(number)].first_core;
         // On another node with as many cores, the same core owns these keys.
         let target = &self.targets[node];

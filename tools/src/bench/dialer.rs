@@ -2,11 +2,11 @@
 //! measurement.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::TcpStream;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use super::driver::Driver;
+use super::stream::Stream;
 
 /// Pause between attempts to reach a node.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -16,7 +16,7 @@ pub struct DialedConnection {
     /// Number of the connection among those of all processes.
     pub number: usize,
     pub node: usize,
-    pub stream: TcpStream,
+    pub stream: Stream,
 }
 
 /// Connects to another node while the preferred node of a connection is down, and to the preferred

@@ -8,6 +8,8 @@ use std::time::Duration;
 use coronet_net::Quorum;
 use serde::{Deserialize, Serialize};
 
+use super::stream::Stream;
+
 /// The kinds of requests whose latencies are recorded separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -149,12 +151,7 @@ pub trait Driver: Clone + Send + 'static {
     }
 
     /// Opens a blocking socket to `node` and performs the protocol's handshake.
-    fn connect(
-        &self,
-        number: usize,
-        node: usize,
-        timeout: Duration,
-    ) -> Result<TcpStream, BenchError>;
+    fn connect(&self, number: usize, node: usize, timeout: Duration) -> Result<Stream, BenchError>;
 
     fn set_quorums(&mut self, _quorums: Quorums) {}
 
@@ -170,7 +167,7 @@ pub trait Driver: Clone + Send + 'static {
 }
 
 /// Opens a blocking socket whose reads wait no longer than `timeout`.
-pub fn dial(addr: &str, timeout: Duration) -> Result<TcpStream, BenchError> {
+pub fn dial(addr: &str, timeout: Duration) -> Result<Stream, BenchError> {
     let open = || {
         let mut connected = Err(std::io::Error::from(ErrorKind::AddrNotAvailable));
         for resolved in addr.to_socket_addrs()? {
@@ -179,7 +176,7 @@ pub fn dial(addr: &str, timeout: Duration) -> Result<TcpStream, BenchError> {
         let stream = connected?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(timeout))?;
-        Ok(stream)
+        Stream::open(stream, addr)
     };
     open().map_err(|source| BenchError::Connect { addr: addr.to_owned(), source })
 }

@@ -38,6 +38,7 @@ pub mod server_side;
 pub mod session;
 mod source;
 mod statistics;
+mod stream;
 pub mod worker;
 mod workers;
 pub mod workload;

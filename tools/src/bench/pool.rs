@@ -93,10 +93,12 @@ impl Pool {
     ) -> Result<(), BenchError> {
         let index = number - self.first_number;
         let failed = |e| BenchError::io("preparing a connection", e);
-        stream.set_nonblocking(true).map_err(failed)?;
-        let mut stream = mio::net::TcpStream::from_std(stream);
+        let mut stream = stream.into_nonblocking().map_err(failed)?;
         let interest = Interest::READABLE | Interest::WRITABLE;
-        self.poll.registry().register(&mut stream, Token(index), interest).map_err(failed)?;
+        self.poll
+            .registry()
+            .register(&mut stream.socket, Token(index), interest)
+            .map_err(failed)?;
         self.connections[index].attach(stream, node);
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! Fixed-size frames without content: the baseline for the cost of moving the same number of bytes.
 
-use std::net::TcpStream;
 use std::time::Duration;
 
 use super::driver::{BenchError, Driver, Outcome, ParsedReply, WireRequest, dial};
+use super::stream::Stream;
 
 /// Drives a responder that returns `reply_bytes` for each request.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ impl Driver for RawDriver {
         vec![self.addr.clone()]
     }
 
-    fn connect(&self, _: usize, _: usize, timeout: Duration) -> Result<TcpStream, BenchError> {
+    fn connect(&self, _: usize, _: usize, timeout: Duration) -> Result<Stream, BenchError> {
         dial(&self.addr, timeout)
     }
 

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 use std::io::Write;
-use std::net::TcpStream;
 use std::time::Duration;
 
 use super::driver::{BenchError, Driver, Outcome, ParsedReply, WireRequest, dial};
+use super::stream::Stream;
 
 #[derive(Clone)]
 pub struct RespDriver {
@@ -76,12 +76,12 @@ impl Driver for RespDriver {
         vec![self.addr.clone()]
     }
 
-    fn connect(&self, _: usize, _: usize, timeout: Duration) -> Result<TcpStream, BenchError> {
-        let stream = dial(&self.addr, timeout)?;
+    fn connect(&self, _: usize, _: usize, timeout: Duration) -> Result<Stream, BenchError> {
+        let mut stream = dial(&self.addr, timeout)?;
         // Detects a server that speaks another protocol before the run starts.
-        (&stream).write_all(b"PING\r\n").map_err(|e| BenchError::io("sending PING", e))?;
+        stream.write_all(b"PING\r\n").map_err(|e| BenchError::io("sending PING", e))?;
         let mut reply = [0u8; 7];
-        std::io::Read::read_exact(&mut (&stream), &mut reply)
+        std::io::Read::read_exact(&mut stream, &mut reply)
             .map_err(|e| BenchError::io("waiting for the reply to PING", e))?;
         if &reply != b"+PONG\r\n" {
             return Err(BenchError::Refused(format!(

@@ -11,6 +11,7 @@ use super::phase::{PhaseResult, Plan};
 use super::record::Interval;
 use super::worker::{Job, Update, WorkerCommand, write_line};
 use crate::interrupt;
+use crate::login::Login;
 
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_QUEUED_UPDATES: usize = 256;
@@ -22,7 +23,9 @@ struct Worker {
 
 impl Worker {
     fn spawn() -> std::io::Result<Worker> {
-        let mut child = Command::new(std::env::current_exe()?)
+        let mut command = Command::new(std::env::current_exe()?);
+        let mut child = Login::current()
+            .pass_to(&mut command)
             .args(["bench", "worker"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -7,9 +7,12 @@ use coronet_net::{ErrorCode, QuorumMode, ReplyFlags};
 
 use super::exit::{CliError, Exit};
 use super::options::{DurabilityArg, ReadArgs, RequestArgs, WriteArgs};
+use crate::login::Login;
 use crate::transfer::Store;
 
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CHECK_TLS_ADVICE: &str = "check that the node uses TLS, that --ca is its authority, and that its \
+                         certificate names this address";
 const CHECK_PORT_ADVICE: &str = "check that --addr is the client port of a Coronet node (4720 by default), \
                           not one for HTTP or Redis";
 
@@ -38,7 +41,7 @@ pub async fn connect_pinned(addr: &str) -> Result<Client, CliError> {
 }
 
 fn builder() -> ClientBuilder {
-    Client::builder().name(concat!("coronet/", env!("CARGO_PKG_VERSION")))
+    Login::current().client_builder().name(concat!("coronet/", env!("CARGO_PKG_VERSION")))
 }
 
 impl From<ClientError> for CliError {
@@ -60,6 +63,7 @@ fn suggest_fix(error: &ClientError) -> Option<&'static str> {
             std::io::ErrorKind::ConnectionRefused => {
                 "start a node with `coronetd dev`, or name one with --addr or CORONET_ADDR"
             }
+            std::io::ErrorKind::InvalidData => CHECK_TLS_ADVICE,
             _ => CHECK_PORT_ADVICE,
         },
         ClientError::ConnectionLost { .. } => "check --addr and the node's log, then try again",
@@ -74,6 +78,8 @@ fn suggest_fix_for_code(code: ErrorCode) -> Option<&'static str> {
             return None;
         }
         ErrorCode::BadContext | ErrorCode::Changed => "`get --json` prints the key's context",
+        ErrorCode::Denied => return None,
+        ErrorCode::Unauthenticated => "check --ca, and --cert or --user (docs/SECURITY.md)",
         ErrorCode::BadCursor => "copy all of what `ls --limit` prints, and keep the prefix",
         ErrorCode::DeadlineExceeded => "raise --deadline-ms, or see `coronet status`",
         ErrorCode::NotEnoughReplicas => "see `coronet status` for nodes that are down",
@@ -105,6 +111,7 @@ fn code_to_exit(code: ErrorCode) -> Exit {
         | ErrorCode::BadContext
         | ErrorCode::BadCursor => Exit::Usage,
         ErrorCode::DiskFull => Exit::Unavailable,
+        ErrorCode::Unauthenticated | ErrorCode::Denied => Exit::Denied,
         ErrorCode::Corruption => Exit::Data,
         code if code.is_retryable() => Exit::Unavailable,
         _ => Exit::Failed,

@@ -2,10 +2,11 @@
 
 use std::fmt::Write as _;
 use std::io::{self, Read, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use coronet_net::client::tls::TLS_ALERT;
 use coronet_net::codec::Request;
 use coronet_net::{Op, Parsed, ReplyFrame, RequestHeader};
 use coronet_server::config::{Config, DataCores};
@@ -17,6 +18,7 @@ use super::options::DoctorArgs;
 
 /// Longest wait for each step of a PING.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_REPLY_BYTES: u32 = 4096;
 
 /// Returns the exit code of the first failed check, as `coronetd` would (70 to 79).
 pub fn doctor(args: &DoctorArgs) -> Result<ExitCode, CliError> {
@@ -58,7 +60,7 @@ fn accept_running_node(findings: &mut [Finding], clients: SocketAddr) {
     }
 }
 
-/// Whether a Coronet node replies at `address`. A node accepts PING before HELLO.
+/// Whether a Coronet node replies at `address`. One with TLS or users answers with a refusal.
 fn is_coronet_node(address: SocketAddr) -> io::Result<bool> {
     let mut stream = TcpStream::connect_timeout(&address, PING_TIMEOUT)?;
     stream.set_read_timeout(Some(PING_TIMEOUT))?;
@@ -66,11 +68,11 @@ fn is_coronet_node(address: SocketAddr) -> io::Result<bool> {
     let mut request = Vec::new();
     Request::Ping(b"doctor").encode(&RequestHeader::new(Op::Ping, 1), None, &mut request);
     stream.write_all(&request)?;
-    // The reply repeats the body, and both headers have the same length.
-    let mut reply = vec![0; request.len()];
-    stream.read_exact(&mut reply)?;
-    let parsed = ReplyFrame::parse(&reply, reply.len() as u32);
-    Ok(matches!(parsed, Ok(Parsed::Frame { frame, .. }) if frame.body == b"doctor"))
+    stream.shutdown(Shutdown::Write)?;
+    let mut reply = Vec::new();
+    stream.take(MAX_REPLY_BYTES.into()).read_to_end(&mut reply)?;
+    let parsed = ReplyFrame::parse(&reply, MAX_REPLY_BYTES);
+    Ok(reply.starts_with(&TLS_ALERT) || matches!(parsed, Ok(Parsed::Frame { .. })))
 }
 
 fn format_findings(findings: &[Finding]) -> String {

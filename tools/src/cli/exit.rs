@@ -20,7 +20,7 @@ pub enum Exit {
     Unavailable = 5,
     /// No reply in time: a write may or may not have been applied.
     InDoubt = 6,
-    /// Permission denied; reserved.
+    /// The login failed, or the user lacks a right.
     Denied = 7,
     /// A local file or directory failed, or data is damaged or not as expected.
     Data = 8,
@@ -38,7 +38,7 @@ Exit codes:
   4  the key has several siblings (get --fail-on-siblings)
   5  server unreachable, temporarily refusing or without this keyspace; nothing was applied
   6  no reply in time: a write may or may not have been applied
-  7  permission denied (reserved)
+  7  the login failed, or the user lacks a right
   8  a local file or directory failed, or data is damaged or not as expected
   70 to 79  doctor: the exit code of coronetd
   130  interrupted";

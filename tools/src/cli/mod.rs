@@ -5,6 +5,7 @@
 
 pub mod admin;
 mod bench;
+mod certs;
 mod checkpoint;
 pub mod client;
 pub mod cluster;
@@ -21,6 +22,7 @@ mod manuals;
 pub mod options;
 pub mod render;
 pub mod repair;
+mod replace_file;
 mod replica_status;
 mod ring_plan;
 mod shell;
@@ -28,6 +30,7 @@ pub mod sim;
 pub mod sim_args;
 pub mod stats;
 mod top;
+mod user;
 pub mod verbs;
 
 use std::io::Write;
@@ -57,7 +60,13 @@ pub fn main() -> ExitCode {
 }
 
 fn run(options: &CliArgs) -> Result<ExitCode, CliError> {
+    // These create the files that the variables for logging in may name already.
+    if !matches!(options.command, Command::Certs(_) | Command::User(_)) {
+        options.login.install()?;
+    }
     match &options.command {
+        Command::Certs(command) => certs::run(command).map(ExitCode::from),
+        Command::User(args) => user::run(args).map(ExitCode::from),
         Command::Doctor(args) => doctor::doctor(args),
         Command::Shell => shell::run(&options.addr, &options.keyspace),
         Command::Completions { shell } => manuals::completions(*shell).map(ExitCode::from),
@@ -147,6 +156,8 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
             print_summary(&summary, "verified", args.tree.json)
         }
         Command::Bench(_)
+        | Command::Certs(_)
+        | Command::User(_)
         | Command::Doctor(_)
         | Command::Lab(_)
         | Command::Sim(_)

@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use coronet_net::Quorum;
 
 use super::admin::{AcceptLossArgs, ScrubArgs};
+use super::certs::CertsCommand;
 use super::checkpoint::CheckpointArgs;
 use super::cluster_change::ClusterCommand;
 use super::config::ConfigCommand;
@@ -19,9 +20,11 @@ use super::render::Token;
 use super::repair::RepairArgs;
 use super::sim_args::SimArgs;
 use super::top::TopArgs;
+use super::user::UserArgs;
 use crate::bench::args::BenchArgs;
 use crate::lab::LabArgs;
 use crate::lab::trace::TraceCommand;
+use crate::login::LoginArgs;
 use crate::offline::datadir::DatadirCommand;
 use crate::offline::{DumpCommand, SstCommand};
 use crate::transfer::load::LoadArgs;
@@ -50,6 +53,8 @@ pub struct CliArgs {
         global = true
     )]
     pub keyspace: String,
+    #[command(flatten)]
+    pub login: LoginArgs,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -86,6 +91,11 @@ pub enum Command {
     /// Collect what a bug report needs.
     #[command(subcommand)]
     Debug(DebugCommand),
+    /// Create and show the certificates of nodes and users.
+    #[command(subcommand)]
+    Certs(CertsCommand),
+    /// Edit the file of users and their rights.
+    User(UserArgs),
     /// Show statistics of a node: requests, latencies, I/O, levels and keyspaces.
     Stats(StatsArgs),
     /// Watch a node: load, latency, hot keys, slow requests, hints, repair and compaction debt.

@@ -14,6 +14,7 @@ use super::metric::{Figures, Metric};
 use super::sender::{KEY_PREFIX, Pace, Sender};
 use super::source::Source;
 use crate::interrupt;
+use crate::login::Login;
 
 /// A prime number, so that samples do not follow the rhythm of flushes.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(97);
@@ -22,6 +23,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(Clone, Copy)]
 pub struct Target<'a> {
     pub addr: &'a str,
+    pub login: &'a Login,
     pub keyspace: &'a str,
 }
 
@@ -60,7 +62,8 @@ async fn prepare_keyspace(
     target: Target<'_>,
     configuration: Option<&Configuration>,
 ) -> Result<Client, LabError> {
-    let client = Client::connect(target.addr).await?.keyspace(target.keyspace);
+    let client =
+        target.login.client_builder().connect(target.addr).await?.keyspace(target.keyspace);
     if client.layout().cores() > 1 || client.cached_topology().is_some() {
         return Err(LabError::SeveralCores);
     }

@@ -45,6 +45,7 @@ use results::{Results, ResultsDir, Run};
 use source::Source;
 
 use crate::interrupt;
+use crate::login::Login;
 
 const CONFIRMING_ROUNDS: usize = 3;
 
@@ -58,7 +59,9 @@ pub struct Verdict {
 /// Only `lab check` connects to `addr`; otherwise `keyspace` is the one in the printed command.
 pub fn run(addr: &str, keyspace: &str, args: &LabArgs) -> Result<Verdict, LabError> {
     match &args.command {
-        Some(LabCommand::Check(check)) => check::run(Target { addr, keyspace }, check),
+        Some(LabCommand::Check(check)) => {
+            check::run(Target { addr, login: Login::current(), keyspace }, check)
+        }
         None => {
             // Lets the lab stop its node and delete the node's data before it exits.
             interrupt::defer();
@@ -133,7 +136,7 @@ impl Runner<'_> {
 
             let was_quiet = machine::wait_until_quiet(&args.out);
             let node = Node::start(&dir.node_dir(), args.port, &results.experiment, configuration)?;
-            let target = Target { addr: &node.addr, keyspace: "default" };
+            let target = Target { addr: &node.addr, login: &Login::default(), keyspace: "default" };
             let figures = measure::run(target, Some(configuration), &results.experiment, source)?;
             drop(node);
             eprintln!("    {}", figures.describe(&Metric::HEADLINE));

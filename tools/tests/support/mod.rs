@@ -125,7 +125,9 @@ impl Server {
             if let Some(status) = self.child.try_wait().expect("wait") {
                 panic!("coronetd ended with {status} at start:\n{}", self.log());
             }
-            if TcpStream::connect(&self.addr).is_ok() && run(&self.addr, &["ping"]).status.success()
+            // A node with TLS or users answers with a refusal, exit code 7.
+            if TcpStream::connect(&self.addr).is_ok()
+                && matches!(run(&self.addr, &["ping"]).status.code(), Some(0 | 7))
             {
                 return;
             }

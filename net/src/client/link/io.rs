@@ -3,14 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{Reply, Shared};
 use crate::client::ClientError;
+use crate::client::tls::TLS_ALERT;
 use crate::codec::{ErrorReply, Hello, HelloReply, Request};
-use crate::error::Status;
+use crate::error::{ErrorCode, Status};
 use crate::frame::{Parsed, ReplyFrame, RequestHeader};
 use crate::op::Op;
 
@@ -25,15 +24,32 @@ const MAX_HELLO_REPLY_BYTES: u32 = 1 << 20;
 
 /// Sends HELLO and waits for the reply. Also returns the bytes read after it.
 pub(super) async fn exchange_hello(
-    stream: &mut TcpStream,
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     hello: &Hello<'_>,
 ) -> Result<(HelloReply, Vec<u8>), ClientError> {
-    let lost = |_: io::Error| ClientError::ConnectionLost { possibly_applied: false };
+    let lost = |error: io::Error| match error.kind() {
+        // In TLS 1.3, a node refuses a certificate after the client has finished its handshake.
+        io::ErrorKind::InvalidData => ClientError::Server {
+            code: ErrorCode::Unauthenticated,
+            text: format!("TLS: {error}"),
+            possibly_applied: false,
+        },
+        _ => ClientError::ConnectionLost { possibly_applied: false },
+    };
     let mut output = Vec::new();
     Request::Hello(*hello).encode(&RequestHeader::new(Op::Hello, 0), None, &mut output);
     stream.write_all(&output).await.map_err(lost)?;
+    stream.flush().await.map_err(lost)?;
     let mut input = Vec::with_capacity(4096);
     loop {
+        if input.starts_with(&TLS_ALERT) {
+            let text = "this port requires TLS".to_owned();
+            return Err(ClientError::Server {
+                code: ErrorCode::Unauthenticated,
+                text,
+                possibly_applied: false,
+            });
+        }
         let parsed = ReplyFrame::parse(&input, MAX_HELLO_REPLY_BYTES).map_err(|error| {
             ClientError::Protocol(detect_other_protocol(&input).unwrap_or(error.to_string()))
         })?;
@@ -80,9 +96,13 @@ impl Drop for CloseOnDrop {
 
 /// The connection's task: runs until the socket fails or either side closes the connection.
 /// `surplus` is input that arrived with the handshake.
-pub(super) async fn run_connection(mut stream: TcpStream, surplus: Vec<u8>, shared: Arc<Shared>) {
+pub(super) async fn run_connection(
+    stream: impl AsyncRead + AsyncWrite,
+    surplus: Vec<u8>,
+    shared: Arc<Shared>,
+) {
     let guard = CloseOnDrop(shared);
-    let (read, write) = stream.split();
+    let (read, write) = tokio::io::split(stream);
     // The cause makes no difference to pending requests.
     tokio::select! {
         _ = read_replies(read, surplus, &guard.0) => {}
@@ -90,7 +110,7 @@ pub(super) async fn run_connection(mut stream: TcpStream, surplus: Vec<u8>, shar
     }
 }
 
-async fn write_requests(mut socket: WriteHalf<'_>, shared: &Shared) -> io::Result<()> {
+async fn write_requests(mut socket: impl AsyncWrite + Unpin, shared: &Shared) -> io::Result<()> {
     let mut batch = Vec::new();
     loop {
         shared.output_ready.notified().await;
@@ -100,6 +120,7 @@ async fn write_requests(mut socket: WriteHalf<'_>, shared: &Shared) -> io::Resul
             return Ok(());
         }
         socket.write_all(&batch).await?;
+        socket.flush().await?;
         if batch.capacity() > MAX_IDLE_BUFFER_BYTES {
             batch = Vec::new();
         }
@@ -107,7 +128,7 @@ async fn write_requests(mut socket: WriteHalf<'_>, shared: &Shared) -> io::Resul
 }
 
 async fn read_replies(
-    mut socket: ReadHalf<'_>,
+    mut socket: impl AsyncRead + Unpin,
     mut input: Vec<u8>,
     shared: &Shared,
 ) -> io::Result<()> {

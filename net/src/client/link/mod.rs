@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use coronet_ring::NodeId;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -106,7 +106,7 @@ pub(super) struct Link {
 impl Link {
     /// Performs the HELLO handshake on a new socket and starts the connection's task.
     pub async fn open(
-        mut stream: TcpStream,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         hello: &Hello<'_>,
         max_in_flight: u32,
     ) -> Result<(Self, HelloReply), ClientError> {

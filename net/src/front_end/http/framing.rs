@@ -27,6 +27,7 @@ pub(super) struct MessageLimits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Field {
     Accept,
+    Authorization,
     Connection,
     ContentLength,
     ContentType,
@@ -46,6 +47,7 @@ pub(super) enum Field {
 
 const FIELDS: &[(&str, Field)] = &[
     ("accept", Field::Accept),
+    ("authorization", Field::Authorization),
     ("connection", Field::Connection),
     ("content-length", Field::ContentLength),
     ("content-type", Field::ContentType),
@@ -151,6 +153,22 @@ impl Framing {
         Ok(Framed::Message(Message { head, body, consumed: head_len + body_len }))
     }
 
+    /// Like [`Self::parse`], but does not wait for the body. One `Framing` serves only one of them.
+    pub(super) fn parse_head<'a>(
+        &mut self,
+        input: &'a [u8],
+        limits: MessageLimits,
+    ) -> Result<Option<Head<'a>>, Refusal> {
+        if (self.searched == 0 || self.find_head_end(input))
+            && let Some((head, len)) = Head::parse(input)?
+        {
+            self.searched = 0;
+            return check_head_length(len, limits).map(|()| Some(head));
+        }
+        self.searched = input.len();
+        check_head_length(self.searched, limits).map(|()| None)
+    }
+
     fn wait_for_body<'a>(&mut self, head: &Head<'a>) -> Result<Framed<'a>, Refusal> {
         let expects = head.get(Field::Expect).filter(|_| head.is_1_1);
         if expects.is_some_and(|value| !value.eq_ignore_ascii_case("100-continue")) {
@@ -213,6 +231,10 @@ impl<'a> Head<'a> {
             }
         }
         Ok(Some((head, len)))
+    }
+
+    pub(super) fn remove_field(&mut self, field: Field) {
+        self.fields[field as usize] = None;
     }
 
     pub(super) fn get(&self, field: Field) -> Option<&'a str> {

@@ -6,6 +6,7 @@
 
 mod framing;
 mod host;
+mod login;
 mod monitoring;
 mod refusal;
 mod request;
@@ -20,7 +21,8 @@ use super::{Consumed, ReadContext, TokenSource};
 use crate::codec::{ListBody, ListPage, Request};
 use crate::report::ReportKind;
 use crate::{Limits, Op, ReplyFlags, ReplyFrame, RequestHeader, Status};
-use framing::{Framed, Framing, MessageLimits};
+use framing::{Field, Framed, Framing, MessageLimits};
+use login::{Admission, HttpLogin};
 use monitoring::Resource;
 use refusal::Refusal;
 use request::{Action, Call};
@@ -45,13 +47,14 @@ pub(super) struct HttpConnection {
     limits: Limits,
     message_limits: MessageLimits,
     framing: Framing,
+    /// `None` if the node has no users.
+    login: Option<Box<HttpLogin>>,
     queue: ReplyQueue<Exchange>,
     keys: KeysInUse,
     tokens: TokenSource,
     /// No further requests are read: the client or an error ended the connection.
     is_closed: bool,
-    /// The next request is the last.
-    pub(super) is_stop_announced: bool,
+    pub(super) is_next_request_last: bool,
 }
 
 /// A request that the node executes.
@@ -94,12 +97,17 @@ impl HttpConnection {
                 body: BODY_OVERHEAD_BYTES + 2 * max_value,
             },
             framing: Framing::default(),
+            login: None,
             queue: ReplyQueue::default(),
             keys: KeysInUse::default(),
             tokens,
             is_closed: false,
-            is_stop_announced: false,
+            is_next_request_last: false,
         }
+    }
+
+    pub(super) fn require_login(&mut self, has_certificate: bool) {
+        self.login = Some(Box::new(HttpLogin::new(has_certificate)));
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -121,7 +129,12 @@ impl HttpConnection {
         if self.is_closed {
             return Consumed::Bytes(input.len());
         }
-        let message = match self.framing.parse(input, self.message_limits) {
+        if self.login.is_some()
+            && let Some(consumed) = self.check_login(input, frames, output)
+        {
+            return consumed;
+        }
+        let mut message = match self.framing.parse(input, self.message_limits) {
             Ok(Framed::Message(message)) => message,
             Ok(Framed::Incomplete { wants_continue }) => {
                 if wants_continue {
@@ -135,7 +148,11 @@ impl HttpConnection {
                 return Consumed::Bytes(input.len());
             }
         };
-        let is_last = self.is_stop_announced || !message.head.is_keep_alive();
+        if self.login.is_some() {
+            // A page that rebinds its host name to this node has no credentials for it.
+            message.head.remove_field(Field::Host);
+        }
+        let is_last = self.is_next_request_last || !message.head.is_keep_alive();
         let options = ResponseOptions {
             is_head: message.head.method == "HEAD",
             connection: if is_last { Some("close") } else { message.head.connection_header() },
@@ -204,6 +221,38 @@ impl HttpConnection {
         true
     }
 
+    /// `None` if the next request may be read.
+    fn check_login(
+        &mut self,
+        input: &[u8],
+        frames: &mut Vec<u8>,
+        output: &mut Vec<u8>,
+    ) -> Option<Consumed> {
+        let login = self.login.as_mut()?;
+        let started = match login.admit_request(input, self.message_limits) {
+            Ok(Admission::User) => return None,
+            Ok(Admission::Probe) => {
+                self.is_next_request_last = true;
+                return None;
+            }
+            Ok(Admission::Incomplete) => return Some(Consumed::Incomplete),
+            Ok(Admission::Login(_)) if !self.queue.is_empty() => return Some(Consumed::Blocked),
+            Ok(Admission::Login(value)) => login.start_login(value, self.queue.next_id(), frames),
+            Err(refusal) => Err(refusal),
+        };
+        let options = ResponseOptions {
+            is_head: input.starts_with(b"HEAD "),
+            connection: Some("close"),
+            ..ResponseOptions::default()
+        };
+        if let Err(refusal) = started {
+            self.refuse_request(&refusal, options, output);
+            return Some(Consumed::Bytes(input.len()));
+        }
+        self.queue.push(Exchange { options, ..Exchange::default() });
+        Some(Consumed::Blocked)
+    }
+
     fn refuse_request(
         &mut self,
         refusal: &Refusal,
@@ -224,6 +273,13 @@ impl HttpConnection {
         output: &mut Vec<u8>,
     ) {
         let id = reply.header.request_id;
+        if reply.header.op == Op::Hello.to_u8() {
+            if reply.header.status == Status::Ok {
+                // The request with these credentials is read next.
+                return self.queue.finish(id, output, |_, _| {});
+            }
+            self.is_closed = true;
+        }
         let Some(exchange) = self.queue.get_mut(id) else { return };
         if reply.header.flags.contains(ReplyFlags::EXPLANATION) {
             exchange.explanation = reply.body.to_vec();

@@ -45,6 +45,8 @@ pub(super) fn status_of(code: ErrorCode) -> u16 {
         ErrorCode::InDoubt | ErrorCode::TooOld => 504,
         ErrorCode::DiskFull => 507,
         ErrorCode::Changed => 409,
+        ErrorCode::Unauthenticated => 401,
+        ErrorCode::Denied => 403,
         ErrorCode::BadFrame
         | ErrorCode::UnsupportedVersion
         | ErrorCode::UnknownOp
@@ -63,6 +65,7 @@ pub(super) fn reason(status: u16) -> &'static str {
         200 => "OK",
         300 => "Multiple Choices",
         400 => "Bad Request",
+        403 => "Forbidden",
         404 => "Not Found",
         405 => "Method Not Allowed",
         408 => "Request Timeout",

@@ -13,6 +13,8 @@ use crate::{ErrorCode, Op, ReplyFlags, ReplyFrame, Status};
 /// Digits reserved for `Content-Length`, which is known only once the body is written.
 const LENGTH_DIGITS: usize = 10;
 pub(super) const JSON: &str = "application/json";
+const UNAUTHORIZED: &[u8] =
+    b"HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"coronet\"";
 const RAW_CONTENT_TYPE: &str = "application/octet-stream";
 
 /// What a response depends on besides the reply.
@@ -43,6 +45,7 @@ impl<'a> ResponseWriter<'a> {
     ) -> Self {
         match status {
             200 => out.extend_from_slice(b"HTTP/1.1 200 OK"),
+            401 => out.extend_from_slice(UNAUTHORIZED),
             // Writing to a `Vec` cannot fail, here and below.
             _ => drop(write!(out, "HTTP/1.1 {status} {}", reason(status))),
         }

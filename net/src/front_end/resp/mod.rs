@@ -7,6 +7,7 @@
 mod command;
 mod explain;
 mod glob;
+mod login;
 mod parse;
 mod reply;
 mod requests;
@@ -18,11 +19,12 @@ mod task;
 use coronet_ring::key_hash;
 
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
-use super::{Consumed, FrontEndConfig, ReadContext, TokenSource};
+use super::{Consumed, FrontEndConfig, ReadContext, TokenSource, write_login};
 use crate::codec::PutBody;
-use crate::{Limits, ReplyFlags, ReplyFrame};
+use crate::{Limits, ReplyFlags, ReplyFrame, Status};
 use command::{Arguments, Command, ManyKeys};
 use explain::Explanations;
+use login::{Admission, RespLogin};
 use parse::{CommandLimits, CommandParser};
 use reply::Encoder;
 use requests::{Requests, WriteOptions};
@@ -58,6 +60,17 @@ struct Pending {
     /// The command's entries in [`KeysInUse`], removed when it completes.
     key_hashes: KeyHashes,
     explanations: Option<Box<Explanations>>,
+}
+
+impl Pending {
+    fn login() -> Self {
+        Pending {
+            task: Task::Login,
+            is_resp3: false,
+            key_hashes: KeyHashes::default(),
+            explanations: None,
+        }
+    }
 }
 
 /// The key hashes of a command. Allocates only for commands with several keys.
@@ -103,6 +116,10 @@ impl RespConnection {
         }
     }
 
+    pub(super) fn require_login(&mut self, has_certificate: bool) {
+        self.session.login = Some(RespLogin::new(has_certificate));
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         self.is_closed
     }
@@ -121,7 +138,13 @@ impl RespConnection {
         if self.is_closed {
             return Consumed::Bytes(input.len());
         }
-        let length = match self.parser.parse(input, self.command_limits) {
+        let mut parsed = self.parser.parse(input, self.command_limits);
+        if let (Some(login), Ok(length)) = (&self.session.login, &parsed)
+            && login.is_over_limit(length.unwrap_or(input.len()))
+        {
+            parsed = Err("too much input before AUTH".to_owned());
+        }
+        let length = match parsed {
             Ok(Some(length)) => length,
             Ok(None) => return Consumed::Incomplete,
             Err(error) => {
@@ -154,6 +177,25 @@ impl RespConnection {
             self.refuse_command("ERR this is not an HTTP port", output);
             self.is_closed = true;
             return true;
+        }
+        if let Some(login) = &mut self.session.login {
+            match login.admit_command(args) {
+                Admission::Execute => {}
+                Admission::Refuse(text) => {
+                    self.refuse_command(text, output);
+                    return true;
+                }
+                Admission::Login(_) if !self.queue.is_empty() => return false,
+                Admission::Login(credentials) => {
+                    login.start_login();
+                    write_login(
+                        credentials,
+                        self.queue.push(Pending::login()) * MAX_COMMAND_REQUESTS,
+                        frames,
+                    );
+                    return false;
+                }
+            }
         }
         let (args, is_explained) = explain::strip_prefix(args);
         let command = match command::decode(args, context.now / 1000) {
@@ -298,6 +340,7 @@ impl RespConnection {
         if reply.header.flags.contains(ReplyFlags::EXPLANATION) {
             return pending.explanations.iter_mut().for_each(|all| all.add(reply.body));
         }
+        self.is_closed |= matches!(pending.task, Task::Login) && reply.header.status != Status::Ok;
         let is_explained = pending.explanations.is_some();
         let mut requests = Requests { frames, tokens: &mut self.tokens, now, is_explained };
         let before = pending.task.collected_bytes();

@@ -2,6 +2,7 @@
 
 use super::command::Arguments;
 use super::glob;
+use super::login::RespLogin;
 use super::reply::Encoder;
 use super::table::{COMMANDS, CommandSpec};
 
@@ -19,6 +20,8 @@ pub(super) struct Session {
     name: Vec<u8>,
     /// The client has sent QUIT.
     pub(super) has_quit: bool,
+    /// `None` if the node has no users. Credentials are checked before their command gets here.
+    pub(super) login: Option<RespLogin>,
 }
 
 impl Session {
@@ -44,7 +47,8 @@ impl Session {
             ("PING" | "ECHO", _) => encoder.write_bulk(args.get(1)),
             ("SELECT", "0") => encoder.write_simple("OK"),
             ("SELECT", _) => encoder.write_error("ERR DB index is out of range: there is only 0"),
-            ("AUTH", _) => encoder.write_error("ERR there are no passwords: connect without AUTH"),
+            ("AUTH", _) if self.login.is_some() => encoder.write_simple("OK"),
+            ("AUTH", _) => encoder.write_error("ERR this node has no users: connect without AUTH"),
             ("QUIT", _) => {
                 encoder.write_simple("OK");
                 self.has_quit = true;
@@ -92,8 +96,9 @@ impl Session {
         let mut at = 2;
         while at < args.len() {
             match args.word(at).as_str() {
+                "AUTH" if self.login.is_some() => at += 1,
                 "AUTH" => {
-                    return Err("ERR there are no passwords: use HELLO without AUTH".to_owned());
+                    return Err("ERR this node has no users: use HELLO without AUTH".to_owned());
                 }
                 "SETNAME" if at + 1 < args.len() => self.set_name(args.get(at + 1))?,
                 _ => return Err("ERR syntax error in HELLO".to_owned()),

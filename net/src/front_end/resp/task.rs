@@ -26,6 +26,8 @@ pub(super) enum Task {
     Many(Box<ManyTask>),
     Scan(Box<Scan>),
     CountKeys(KeyCount),
+    /// Precedes the command with the credentials, and has a reply of its own only if it fails.
+    Login,
 }
 
 /// Reads a key, then writes it under the condition that it has not changed.
@@ -222,7 +224,7 @@ impl Task {
             _ => None,
         };
         match (self, page) {
-            (Task::Read(_) | Task::Write | Task::Put, _) => true,
+            (Task::Read(_) | Task::Write | Task::Put | Task::Login, _) => true,
             (Task::Update(update), _) => update.on_reply(reply, requests),
             (Task::Many(many), _) => many.on_reply(part, reply, requests),
             (Task::Scan(scan), Some(page)) => scan.on_page(id, &page, requests),
@@ -249,6 +251,7 @@ impl Task {
                 Ok(found) => write_value(*reply, &found, now, encoder),
                 Err(error) => encoder.write_error(&format!("ERR reply of the node: {error}")),
             },
+            (Task::Login, _) => {}
             (Task::Write, _) => encoder.write_simple("OK"),
             (Task::Put, _) => {
                 let context = PutReply::decode(last.body).map(|reply| reply.context);
@@ -289,7 +292,12 @@ fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut E
 }
 
 fn error_text(code: ErrorCode, body: &[u8]) -> String {
-    let kind = if code == ErrorCode::NotEnoughReplicas { "NOREPLICAS" } else { "ERR" };
+    let kind = match code {
+        ErrorCode::NotEnoughReplicas => "NOREPLICAS",
+        ErrorCode::Unauthenticated => "WRONGPASS",
+        ErrorCode::Denied => "NOPERM",
+        _ => "ERR",
+    };
     let text = ErrorReply::decode(body).map(|error| error.text).unwrap_or_default();
     format!("{kind} {code}: {text}")
 }

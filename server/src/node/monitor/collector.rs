@@ -84,7 +84,8 @@ impl Collector {
         let mut metrics = None;
         for (reply_to, kind) in self.waiting.drain(..) {
             if kind == ReportKind::Metrics {
-                let render = || metrics::render(&cores, cluster, health, &status);
+                let render =
+                    || metrics::render(&cores, cluster, health, &status, env.certificate_expiry());
                 send_text(env, &reply_to, metrics.get_or_insert_with(render));
             } else {
                 send_text(env, &reply_to, &status.to_json());

@@ -39,9 +39,14 @@ pub(super) fn render(
     cluster: &ClusterReport,
     health: &Health,
     status: &NodeStatus,
+    certificate_expiry: Option<u64>,
 ) -> String {
     let mut out = Exposition::default();
     write_health(&mut out, health, status);
+    out.gauge("certificate_expiry_timestamp_seconds", "When the node's certificate expires.");
+    if let Some(unix_seconds) = certificate_expiry {
+        out.set(unix_seconds);
+    }
     write_requests(&mut out, cores, cluster);
     write_hot_keys(&mut out, status);
     write_ring(&mut out, health, status);

@@ -79,6 +79,8 @@ impl RequestResult {
             | ErrorCode::UnsupportedVersion
             | ErrorCode::UnknownOp
             | ErrorCode::HelloRequired
+            | ErrorCode::Unauthenticated
+            | ErrorCode::Denied
             | ErrorCode::InvalidArgument
             | ErrorCode::Unsupported
             | ErrorCode::BadContext

@@ -7,6 +7,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::Op;
 use coronet_net::front_end::FrontEnd;
 
+use super::access::{ClientSession, PendingLogin};
 use super::explain::PendingExplanation;
 use super::multi;
 use crate::node::CoreId;
@@ -74,6 +75,9 @@ pub(super) struct Connection {
     pub(super) front_end: Option<Box<FrontEnd>>,
     /// HELLO was accepted.
     pub(super) has_greeted: bool,
+    /// `None` if the node has no users.
+    pub(super) session: Option<Box<ClientSession>>,
+    pub(super) pending_login: Option<Box<PendingLogin>>,
     /// No more input is read; the connection closes once its output is sent.
     pub(super) is_closing: bool,
     /// The client has closed its sending side.
@@ -108,6 +112,8 @@ impl Connection {
             output: Vec::new(),
             front_end: None,
             has_greeted: false,
+            session: None,
+            pending_login: None,
             is_closing: false,
             has_ended: false,
             hand_over: None,
@@ -131,6 +137,17 @@ impl Connection {
         conn.front_end = Some(Box::new(front_end));
         conn.has_greeted = true;
         conn
+    }
+
+    /// `welcome`: the reply frame.
+    pub(super) fn accept_hello(&mut self, welcome: &[u8]) {
+        self.has_greeted = true;
+        self.output.extend_from_slice(welcome);
+    }
+
+    /// Whether the client still has to log in. Its first error then closes the connection.
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.session.as_deref().is_some_and(ClientSession::is_anonymous)
     }
 
     pub(super) fn is_full(&self, limits: &Limits) -> bool {
@@ -188,7 +205,10 @@ impl Connection {
     }
 
     pub(super) fn can_accept_requests(&self, limits: &Limits) -> bool {
-        !self.is_closing && self.hand_over.is_none() && !self.is_full(limits)
+        !self.is_closing
+            && self.hand_over.is_none()
+            && self.pending_login.is_none()
+            && !self.is_full(limits)
     }
 
     /// Deadlines count from here, or from the arrival of older input that still waits.
@@ -324,7 +344,9 @@ impl Connection {
         if self.is_closing || self.hand_over.is_some() {
             return None;
         }
-        if !self.has_greeted && now.since(self.opened) >= limits.hello_timeout {
+        if (!self.has_greeted || self.is_anonymous())
+            && now.since(self.opened) >= limits.hello_timeout
+        {
             return Some(Timeout::Hello);
         }
         let extra = Duration::from_secs((self.input.len() / MIN_BYTES_PER_SECOND) as u64);

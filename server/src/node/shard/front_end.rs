@@ -39,7 +39,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 };
                 let used = front_end.read_requests(&bytes[at..], context);
                 at += used;
-                if used == 0 {
+                if used == 0 && !front_end.has_frames() {
                     break;
                 }
             }

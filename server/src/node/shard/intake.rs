@@ -11,6 +11,7 @@ use coronet_net::{
 };
 use coronet_ring::{KeyspaceId, key_hash};
 
+use super::access::answer_failed_login;
 use super::connection::{Connection, Timeout};
 use super::dispatch::{DecodedRequest, ReplyState};
 use super::reply::{RequestError, write_error};
@@ -196,7 +197,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let header = ReplyHeader::new(op, request_id, error.code().into());
         let reply = RequestError::new(error.code(), error.to_string());
         write_error(&mut conn.output, &header, &reply);
-        conn.is_closing |= error.is_fatal();
+        conn.is_closing |= error.is_fatal() || conn.is_anonymous();
         consumed
     }
 
@@ -231,6 +232,7 @@ impl<E: NodeEnv> ShardInner<E> {
             count(&self.counters.protocol_errors);
             let error =
                 RequestError::new(ErrorCode::HelloRequired, "the first request must be HELLO");
+            conn.is_closing |= conn.is_anonymous();
             return reply.write_error(&error, &mut conn.output);
         }
         match Request::decode(frame, &self.wire_limits) {
@@ -238,10 +240,17 @@ impl<E: NodeEnv> ShardInner<E> {
                 count(&self.counters.protocol_errors);
                 let error = RequestError::new(error.code(), error.to_string());
                 reply.write_error(&error, &mut conn.output);
+                conn.is_closing |= conn.is_anonymous();
             }
             Ok(Request::Hello(hello)) => self.reply_to_hello(conn, &reply, &hello),
             Ok(body) => {
                 let header = &frame.header;
+                if let Some(access) = self.access.get()
+                    && let Err(error) = access.authorize_request(conn, header.keyspace, &body)
+                {
+                    conn.is_closing |= conn.is_anonymous();
+                    return reply.write_error(&error, &mut conn.output);
+                }
                 let token = frame.token;
                 let request = DecodedRequest { header, token, body, frame: frame_bytes, now };
                 reply.to.tag = self.observe_request(conn, &request);
@@ -270,7 +279,6 @@ impl<E: NodeEnv> ShardInner<E> {
             conn.is_closing = true;
             return;
         };
-        conn.has_greeted = true;
         let body = HelloReply {
             version,
             core: self.me,
@@ -284,9 +292,14 @@ impl<E: NodeEnv> ShardInner<E> {
             ports: vec![self.config.port; usize::from(self.config.cores)],
             wall_micros: self.engine.wall_micros(),
         };
-        let mut frame = FrameWriter::reply(&mut conn.output, &reply.header(Status::Ok));
+        let mut welcome = Vec::new();
+        let mut frame = FrameWriter::reply(&mut welcome, &reply.header(Status::Ok));
         body.write(frame.body());
         frame.finish();
+        match self.access.get() {
+            Some(access) => access.start_login(conn, reply, hello.credentials, welcome),
+            None => conn.accept_hello(&welcome),
+        }
     }
 
     /// Longest reply frame. Fits the largest stored object, which may exceed what `limits.value`
@@ -385,7 +398,13 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         self.multi_gets.expire(now);
         self.monitor.borrow_mut().tick(now);
+        if let Some(access) = self.access.get() {
+            access.tick(&self.connections);
+        }
         self.connections.for_each(|id, conn| {
+            if answer_failed_login(conn, now) {
+                return self.connections.mark_dirty(conn, id);
+            }
             let Some(timeout) = conn.timed_out(&self.config.limits, now) else { return };
             count(&self.counters.connections_timed_out);
             if conn.end_front_end(timeout) {

@@ -25,6 +25,7 @@
 //! answered "in doubt", never "failed". A partition that has lost data answers no read until it is
 //! rebuilt (`incomplete`, `damage`).
 
+mod access;
 mod admin;
 mod anti_entropy;
 mod commits;
@@ -58,7 +59,7 @@ mod write;
 
 pub use connection::Limits;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -71,11 +72,13 @@ use coronet_ring::{
     PartitionMapError,
 };
 
+use super::access::{ClientOrigin, UserDirectory};
 use super::counters::{Counters, count};
 use super::map::{Map, new_map};
 use super::message::Operation;
 use super::replica_sets::ReplicaSets;
 use super::{ConnId, ControlMessage, CoreMessage, CoreStats, LiveSettings, MonitorConfig, NodeEnv};
+use access::AccessControl;
 use commits::CommitQueue;
 use connection::Connection;
 use connections::Connections;
@@ -193,6 +196,8 @@ struct ShardInner<E: NodeEnv> {
     wire_limits: coronet_net::Limits,
     clock: RefCell<HybridClock>,
     connections: Connections,
+    /// Empty if the node has no users.
+    access: OnceCell<AccessControl<E>>,
     /// Requests in flight for connections of other cores.
     forwarded_in_flight: Cell<usize>,
     multi_gets: MultiGets,
@@ -252,6 +257,7 @@ impl<E: NodeEnv> Shard<E> {
             ),
             clock: RefCell::default(),
             connections: Connections::new(),
+            access: OnceCell::new(),
             forwarded_in_flight: Cell::new(0),
             multi_gets: MultiGets::default(),
             scratch: RefCell::default(),
@@ -283,6 +289,20 @@ impl<E: NodeEnv> Shard<E> {
             });
         }
         Ok(Self { inner })
+    }
+
+    /// Serves only the users of `directory`. Call it before the first client connects.
+    pub fn require_users(&self, directory: Box<dyn UserDirectory>) {
+        self.inner.access.get_or_init(|| AccessControl::new(self.inner.env.clone(), directory));
+    }
+
+    /// Says who has connected, before any input. Without this call, the client cannot log in.
+    pub fn identify_client(&self, conn: ConnId, origin: &dyn Fn() -> ClientOrigin) {
+        if let Some(access) = self.inner.access.get()
+            && let Some(mut conn) = self.inner.connections.get(conn)
+        {
+            access.open_session(&mut conn, origin());
+        }
     }
 
     /// A client has connected.
@@ -330,6 +350,11 @@ impl<E: NodeEnv> Shard<E> {
                 inner.early_messages.borrow_mut().push(message);
             }
             CoreMessage::Request { reply_to, frame } => inner.execute_forwarded(reply_to, &frame),
+            CoreMessage::PasswordChecked { conn, verdict } => {
+                if let Some(access) = inner.access.get() {
+                    access.on_verdict(&inner.connections, conn, verdict);
+                }
+            }
             CoreMessage::Reply { to, frame } => inner.on_reply(&to, &frame),
             CoreMessage::ReadKeys(reads) => inner.read_own_keys(reads),
             CoreMessage::Outcome { reply_to, outcome } => inner.on_outcome(reply_to, outcome),

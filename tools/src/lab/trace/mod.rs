@@ -20,6 +20,7 @@ use coronet_net::client::Client;
 use super::LabError;
 use super::objective::parse_positive;
 use super::sender::{Pace, Sender};
+use crate::login::Login;
 
 #[derive(Debug, Subcommand)]
 pub enum TraceCommand {
@@ -61,13 +62,15 @@ pub struct ReplayArgs {
 pub async fn run(addr: &str, keyspace: &str, command: &TraceCommand) -> Result<String, LabError> {
     match command {
         TraceCommand::Record(args) => {
-            let client = Client::builder().pinned().connect(addr).await?.keyspace(keyspace);
+            let client =
+                Login::current().client_builder().pinned().connect(addr).await?.keyspace(keyspace);
             record::record(&client, args).await?;
             Ok(summary::describe(&Trace::read(&args.file)?))
         }
         TraceCommand::Show { file } => Ok(summary::describe(&Trace::read(file)?)),
         TraceCommand::Replay(args) => {
-            replay(Client::connect(addr).await?.keyspace(keyspace), args).await
+            replay(Login::current().client_builder().connect(addr).await?.keyspace(keyspace), args)
+                .await
         }
     }
 }

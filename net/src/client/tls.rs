@@ -1,0 +1,98 @@
+//! TLS settings of a client, and the PEM files that they are read from.
+
+use std::fmt::Display;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::client::WantsClientCert;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use super::address::Address;
+
+/// Start of the record with which a TLS server refuses plain bytes.
+pub const TLS_ALERT: [u8; 5] = [21, 3, 3, 0, 2];
+
+/// A file with certificates or a key cannot be used.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("cannot use {}: {cause}; `coronet certs create` makes suitable files", path.display())]
+pub struct TlsFileError {
+    path: PathBuf,
+    cause: String,
+}
+
+impl TlsFileError {
+    /// `cause` says what is wrong with the file at `path`.
+    pub fn new(path: &Path, cause: impl Display) -> Self {
+        TlsFileError { path: path.to_owned(), cause: cause.to_string() }
+    }
+}
+
+/// Settings that accept nodes whose certificates an authority in the file `ca` has signed.
+pub fn load_config(ca: &Path) -> Result<Arc<ClientConfig>, TlsFileError> {
+    Ok(Arc::new(start_config(ca)?.with_no_client_auth()))
+}
+
+/// Like [`load_config`], for a client that logs in with a certificate.
+pub fn load_mutual_config(
+    ca: &Path,
+    cert: &Path,
+    key: &Path,
+) -> Result<Arc<ClientConfig>, TlsFileError> {
+    let config = start_config(ca)?.with_client_auth_cert(read_certificates(cert)?, read_key(key)?);
+    config.map(Arc::new).map_err(|error| TlsFileError::new(key, error))
+}
+
+fn start_config(ca: &Path) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TlsFileError> {
+    let builder = ClientConfig::builder_with_provider(default_provider().into())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| TlsFileError::new(ca, error))?;
+    Ok(builder.with_root_certificates(read_authorities(ca)?))
+}
+
+/// Returns at least one certificate.
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
+    let certificates: Vec<_> = CertificateDer::pem_file_iter(path)
+        .and_then(Iterator::collect)
+        .map_err(|error| TlsFileError::new(path, error))?;
+    if certificates.is_empty() {
+        return Err(TlsFileError::new(path, "it has no certificate in PEM format"));
+    }
+    Ok(certificates)
+}
+
+/// Returns the first private key of the file, which must not be encrypted.
+pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsFileError> {
+    PrivateKeyDer::from_pem_file(path).map_err(|error| TlsFileError::new(path, error))
+}
+
+/// Trusts every certificate of the file.
+pub fn read_authorities(path: &Path) -> Result<RootCertStore, TlsFileError> {
+    let mut authorities = RootCertStore::empty();
+    for certificate in read_certificates(path)? {
+        authorities.add(certificate).map_err(|error| TlsFileError::new(path, error))?;
+    }
+    Ok(authorities)
+}
+
+/// The name that the certificate of the node at `host:port` must have.
+pub fn parse_server_name(address: &str) -> io::Result<ServerName<'static>> {
+    let address = Address::parse(address).map_err(io::Error::other)?;
+    ServerName::try_from(address.host).map_err(io::Error::other)
+}
+
+/// Performs the handshake. The node's certificate must name `host`.
+pub(super) async fn encrypt_stream(
+    config: &Arc<ClientConfig>,
+    host: &str,
+    stream: TcpStream,
+) -> io::Result<TlsStream<TcpStream>> {
+    let name = parse_server_name(host)?;
+    TlsConnector::from(Arc::clone(config)).connect(name, stream).await
+}

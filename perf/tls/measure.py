@@ -1,0 +1,142 @@
+"""Compares a plain node with one that has TLS and users; run.sh describes the settings."""
+
+import contextlib
+import json
+import os
+import signal
+import socket
+import ssl
+import statistics
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+BIN = Path(os.environ.get("BIN", "target/dist")).resolve()
+ROUNDS = int(os.environ.get("ROUNDS", 3))
+SECONDS = os.environ.get("SECONDS_EACH", "2")
+CLIENTS = int(os.environ.get("CLIENTS", 10000))
+RATE = os.environ.get("RATE", "20000")
+PORT = int(os.environ.get("PORT", 24720))
+SERVER_CPU = os.environ.get("SERVER_CPU", "0")
+LOAD_CPU = os.environ.get("LOAD_CPU", "1")
+# Handshakes in flight. Python could not finish all of a storm within the node's timeout.
+WAVE = 250
+SECURE_SETTINGS = {
+    "CORONET_TLS_CERT": "node-127.0.0.1.crt",
+    "CORONET_TLS_KEY": "node-127.0.0.1.key",
+    "CORONET_TLS_CA": "ca.crt",
+    "CORONET_AUTH_USERS": "users.toml",
+    "CORONET_CA": "ca.crt",
+    "CORONET_USER": "bench",
+}
+
+
+def start_coronet(line, env=None):
+    command = [BIN / "coronet", "--addr", f"127.0.0.1:{PORT}", *line.split()]
+    return subprocess.Popen(command, env=env, stdout=subprocess.PIPE, text=True)
+
+
+def start_bench(options, env):
+    common = f"bench --json --quiet --keys 10000 --read-percent 100 --pin {LOAD_CPU}"
+    return start_coronet(f"{common} {options}", env)
+
+
+def read_report(bench):
+    report = json.loads(bench.communicate()[0])
+    assert not report["errors"], report["errors"]
+    return report
+
+
+@contextlib.contextmanager
+def run_node(env):
+    options = f"dev --port {PORT} --resp {PORT + 3} --cores {SERVER_CPU}-{SERVER_CPU}"
+    with subprocess.Popen([BIN / "coronetd", *options.split()], env=env, stdout=subprocess.PIPE) as node:
+        try:
+            assert node.stdout.readline(), "the node did not start"
+            yield node
+        finally:
+            node.terminate()
+
+
+def read_cpu_micros(pid, thread_prefix):
+    threads = Path(f"/proc/{pid}/task").iterdir()
+    named = (t for t in threads if (t / "comm").read_text().startswith(thread_prefix))
+    return sum(int((t / "schedstat").read_text().split()[0]) for t in named) / 1000
+
+
+def connect_wave(count, password):
+    """Connects and logs in over RESP; all clients take each step before any takes the next."""
+    clients = [socket.create_connection(("127.0.0.1", PORT + 3)) for _ in range(count)]
+    if password:
+        context = ssl.create_default_context(cafile="ca.crt")
+        options = {"server_hostname": "127.0.0.1", "do_handshake_on_connect": False}
+        clients = [context.wrap_socket(client, **options) for client in clients]
+        for client in clients:
+            client.setblocking(False)
+            with contextlib.suppress(ssl.SSLWantReadError):
+                client.do_handshake()
+    for client in clients:
+        client.settimeout(30)
+        client.sendall(f"AUTH bench {password}\r\n".encode() if password else b"PING\r\n")
+    for client in clients:
+        assert client.recv(100).startswith(b"+")
+    return clients
+
+
+def measure_storm(node, env, password):
+    open_loop = f"--rate {RATE} --depth 4"
+    quiet = read_report(start_bench(f"{open_loop} --seconds {SECONDS}", env))
+    bench = start_bench(f"{open_loop} --seconds 300", env)
+    try:
+        time.sleep(0.5)
+        cpu_before = read_cpu_micros(node.pid, "tls")
+        started = time.monotonic()
+        waves = [connect_wave(min(WAVE, CLIENTS - at), password) for at in range(0, CLIENTS, WAVE)]
+        seconds = time.monotonic() - started
+    finally:
+        bench.send_signal(signal.SIGINT)
+    figures = {
+        "p99 without a storm, us": quiet["get"]["response_us"]["p99"],
+        "p99 during the storm, us": read_report(bench)["get"]["response_us"]["p99"],
+        f"time to connect {CLIENTS} clients, s": seconds,
+        "CPU of the TLS thread per handshake, us": (read_cpu_micros(node.pid, "tls") - cpu_before) / CLIENTS,
+    }
+    for client in sum(waves, []):
+        client.close()
+    return figures
+
+
+def measure_node(password):
+    env = {**os.environ, **SECURE_SETTINGS, "CORONET_PASSWORD": password} if password else None
+    figures = {}
+    with run_node(env) as node:
+        for depth in (16, 1):
+            options = f"--load --depth {depth} --seconds {SECONDS} --server-pid {node.pid}"
+            cpu = read_report(start_bench(options, env))["server"]["micros_per_request"]
+            figures[f"CPU per GET of 1 KiB at depth {depth}, us"] = cpu
+        cpu_before = read_cpu_micros(node.pid, "core")
+        for client in connect_wave(WAVE, password):
+            client.close()
+        figures["CPU of the data core per connection, us"] = (read_cpu_micros(node.pid, "core") - cpu_before) / WAVE
+        all_cpus = os.sched_getaffinity(0)
+        os.sched_setaffinity(0, all_cpus - {int(SERVER_CPU), int(LOAD_CPU)} or {int(LOAD_CPU)})
+        figures.update(measure_storm(node, env, password))
+        os.sched_setaffinity(0, all_cpus)
+    return figures
+
+
+def main():
+    with tempfile.TemporaryDirectory() as scratch:
+        os.chdir(scratch)
+        start_coronet("certs create . --node 127.0.0.1").communicate()
+        password = start_coronet("user add bench --grant all").communicate()[0].strip()
+        assert password, "cannot create a user"
+        rounds = [(measure_node(None), measure_node(password)) for _ in range(ROUNDS)]
+    print(f"| median of {ROUNDS} rounds | plain | TLS and users |\n|---|---|---|")
+    for name in rounds[0][0]:
+        plain, secure = (statistics.median(figures[name] for figures in side) for side in zip(*rounds))
+        print(f"| {name} | {plain:.2f} | {secure:.2f} |")
+
+
+main()

@@ -1,0 +1,12 @@
+#!/usr/bin/env bash
+# Measures what TLS and users cost per request and per connection, and how a storm of new
+# connections delays the connected clients. Takes about 90 s. Needs python3. Prints its table.
+#
+# Environment variables: BIN (target/dist), ROUNDS (3), SECONDS_EACH (2), CLIENTS (10000),
+# RATE (20000 requests per second during the storm), PORT (24720, and the 3 above it),
+# SERVER_CPU (0), LOAD_CPU (1). With only two CPUs, the storm and the node's TLS thread share one
+# with the load generator, which inflates the p99.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+ulimit -n "$(ulimit -Hn)"
+exec python3 perf/tls/measure.py

@@ -1,0 +1,177 @@
+//! Loads certificates and users at the start, and again whenever their files change.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::DaemonError;
+use super::logins::LoginThread;
+use crate::config::Config;
+use crate::node::Shard;
+use crate::rt::{RtEnv, RtError, TlsThread, log_line, spawn_helper};
+use crate::security::certificate::describe_expiry;
+use crate::security::users_file::read_users;
+use crate::security::{NodeTls, Reloadable, SECONDS_PER_DAY, TlsFiles, unix_seconds};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// From this long before its expiry, the log has a daily warning about the certificate.
+const EXPIRY_WARNING_SECONDS: u64 = 30 * SECONDS_PER_DAY;
+
+/// The helper threads of a node with TLS or users.
+pub(super) struct Security {
+    tls: Option<TlsThread>,
+    logins: Option<LoginThread>,
+}
+
+impl Security {
+    /// Call it on the main thread. `core_cpus`: the CPUs that the helpers avoid.
+    pub(super) fn start(config: &Config, core_cpus: &[usize]) -> Result<Self, DaemonError> {
+        let cluster = config.cluster.name.clone();
+        let tls = config.security.tls_files().map(|files| start_tls(files, cluster, core_cpus));
+        let logins = config.security.users.clone().map(|path| start_logins(path, core_cpus));
+        Ok(Security { tls: tls.transpose()?, logins: logins.transpose()? })
+    }
+
+    /// Call it before the core dials or serves.
+    pub(super) fn protect_core(&self, env: &RtEnv, shard: Option<&Shard<RtEnv>>) {
+        if let Some(tls) = &self.tls {
+            tls.attach_core(env);
+        }
+        if let (Some(logins), Some(shard)) = (&self.logins, shard) {
+            shard.require_users(logins.open_directory(env));
+        }
+    }
+}
+
+/// Fails as a start with these files would.
+pub(super) fn check_files(config: &Config) -> Result<(), DaemonError> {
+    if let Some(files) = config.security.tls_files() {
+        NodeTls::load(&files, &config.cluster.name)?;
+    }
+    config.security.users.as_deref().map(read_users).transpose()?;
+    Ok(())
+}
+
+fn start_tls(files: TlsFiles, cluster: String, cpus: &[usize]) -> Result<TlsThread, DaemonError> {
+    let mut watch = FileWatch::new(&[&files.cert, &files.key, &files.ca]);
+    let settings = Reloadable::new(NodeTls::load(&files, &cluster)?);
+    let thread = TlsThread::start(Arc::clone(&settings), cpus).map_err(RtError::from)?;
+    log_certificate(&settings.current());
+    let mut next_warning = 0;
+    poll_forever("reload-tls", cpus, move || {
+        if let Some(loaded) = watch.load_changed(|| NodeTls::load(&files, &cluster)) {
+            settings.replace(loaded);
+            log_certificate(&settings.current());
+        }
+        let now = unix_seconds();
+        let expires_at = settings.current().expires_at;
+        if now >= next_warning && now + EXPIRY_WARNING_SECONDS >= expires_at {
+            next_warning = now + SECONDS_PER_DAY;
+            log_line(format!(
+                "coronetd: the certificate {}; without a valid one, clients and nodes cannot \
+                 connect; renew it with `coronet certs create`",
+                describe_expiry(expires_at)
+            ));
+        }
+    })?;
+    Ok(thread)
+}
+
+fn log_certificate(settings: &NodeTls) {
+    let expiry = describe_expiry(settings.expires_at);
+    log_line(format!("coronetd: all ports use TLS; loaded a certificate that {expiry}"));
+}
+
+fn start_logins(path: PathBuf, cpus: &[usize]) -> Result<LoginThread, DaemonError> {
+    let mut watch = FileWatch::new(&[&path]);
+    let users = Reloadable::new(read_users(&path)?);
+    let thread = LoginThread::start(Arc::clone(&users), cpus).map_err(RtError::from)?;
+    poll_forever("reload-users", cpus, move || {
+        let Some(mut loaded) = watch.load_changed(|| read_users(&path)) else { return };
+        let before = users.current();
+        for (name, user) in &mut loaded {
+            match before.get(name) {
+                // An unchanged user keeps the digest of its password.
+                Some(old)
+                    if old.password_hash == user.password_hash && old.grants == user.grants =>
+                {
+                    *user = Arc::clone(old);
+                }
+                _ => log_user_event("user-changed", name),
+            }
+        }
+        for name in before.keys().filter(|name| !loaded.contains_key(*name)) {
+            log_user_event("user-removed", name);
+        }
+        users.replace(loaded);
+    })?;
+    Ok(thread)
+}
+
+fn log_user_event(event: &str, name: &str) {
+    log_line(format!("audit: time={} event={event} user={name:?}", unix_seconds()));
+}
+
+fn poll_forever(
+    name: &str,
+    core_cpus: &[usize],
+    mut poll: impl FnMut() + Send + 'static,
+) -> Result<(), RtError> {
+    let work = move || {
+        loop {
+            std::thread::sleep(POLL_INTERVAL);
+            poll();
+        }
+    };
+    Ok(spawn_helper(name, core_cpus, work)?)
+}
+
+/// Hashes of the contents of files; `None` for one that cannot be read.
+type Fingerprints = Vec<Option<u64>>;
+
+/// Notices changed contents, also behind the symbolic links that container platforms swap.
+struct FileWatch {
+    paths: Vec<PathBuf>,
+    loaded: Fingerprints,
+    last_seen: Fingerprints,
+    is_failure_logged: bool,
+}
+
+impl FileWatch {
+    /// Call it before the files are first loaded, so that no change is missed.
+    fn new(paths: &[&Path]) -> Self {
+        let paths: Vec<PathBuf> = paths.iter().map(PathBuf::from).collect();
+        let loaded = read_fingerprints(&paths);
+        FileWatch { paths, last_seen: loaded.clone(), loaded, is_failure_logged: false }
+    }
+
+    /// Loads files that have changed and then stayed the same for one poll, which lets a copy
+    /// finish. Retries after a failure, because a certificate may not be valid yet.
+    fn load_changed<T, E: Display>(&mut self, load: impl FnOnce() -> Result<T, E>) -> Option<T> {
+        let seen = read_fingerprints(&self.paths);
+        if seen != self.last_seen {
+            self.last_seen = seen;
+            self.is_failure_logged = false;
+            return None;
+        }
+        if seen == self.loaded {
+            return None;
+        }
+        let result = load();
+        match &result {
+            Ok(_) => self.loaded = seen,
+            Err(_) if self.is_failure_logged => {}
+            Err(error) => {
+                self.is_failure_logged = true;
+                log_line(format!("coronetd: {error}; the previous contents stay in use"));
+            }
+        }
+        result.ok()
+    }
+}
+
+fn read_fingerprints(paths: &[PathBuf]) -> Fingerprints {
+    let hash_file = |path| Some(xxhash_rust::xxh3::xxh3_64(&std::fs::read(path).ok()?));
+    paths.iter().map(hash_file).collect()
+}

@@ -1,0 +1,88 @@
+//! Lines of the audit log. They never contain values or passwords, and text of clients is escaped.
+
+use std::net::SocketAddr;
+
+use coronet_net::codec::{AdminRequest, ClusterRequest, KeyspaceAction, Request, TraceAction};
+use coronet_ring::KeyspaceId;
+use coronet_ring::topology::Command;
+
+/// Refusals logged per second, so that a flood neither fills the disk nor displaces other lines.
+const MAX_REFUSALS_PER_SECOND: u64 = 20;
+const MAX_KEY_BYTES: usize = 64;
+const MAX_DETAIL_BYTES: usize = 1024;
+
+/// Limits the rate of lines about refusals.
+#[derive(Debug, Default)]
+pub struct RefusalLog {
+    /// Unix time at which `refusals` began to count.
+    second: u64,
+    refusals: u64,
+}
+
+impl RefusalLog {
+    /// Counts a refusal; false if it must not be logged.
+    pub fn admit_line(&mut self) -> bool {
+        self.refusals += 1;
+        self.refusals <= MAX_REFUSALS_PER_SECOND
+    }
+
+    /// Call it at least once per second. Returns a line if refusals were left out.
+    pub fn advance_time(&mut self, unix_seconds: u64) -> Option<String> {
+        if unix_seconds == self.second {
+            return None;
+        }
+        let omitted = self.refusals.saturating_sub(MAX_REFUSALS_PER_SECOND);
+        *self = RefusalLog { second: unix_seconds, refusals: 0 };
+        (omitted > 0).then(|| format!("audit: time={unix_seconds} event=omitted count={omitted}"))
+    }
+}
+
+pub fn format_audit_line(
+    unix_seconds: u64,
+    event: &str,
+    address: Option<SocketAddr>,
+    user: &str,
+    detail: &str,
+) -> String {
+    let from = address.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
+    let detail = &detail[..detail.floor_char_boundary(MAX_DETAIL_BYTES)];
+    format!("audit: time={unix_seconds} event={event} from={from} user={user:?} detail={detail:?}")
+}
+
+/// Whether a request is logged although it is permitted.
+pub fn is_audited(request: &Request<'_>) -> bool {
+    match request {
+        Request::Admin(_) => true,
+        Request::Cluster(request) => *request != ClusterRequest::View,
+        Request::Keyspace(request) => request.action != KeyspaceAction::List,
+        Request::Trace(request) => request.action == TraceAction::Start,
+        _ => false,
+    }
+}
+
+pub fn describe_request(keyspace: KeyspaceId, request: &Request<'_>) -> String {
+    let op = request.op();
+    let on_key = |key: &[u8]| {
+        let start = key[..key.len().min(MAX_KEY_BYTES)].escape_ascii();
+        format!("{op} {start} in keyspace {keyspace}")
+    };
+    match request {
+        // The value may be a secret.
+        Request::Admin(AdminRequest::Set { name, .. }) => format!("{op} Set {name}"),
+        Request::Admin(admin) => format!("{op} {admin:?}"),
+        Request::Cluster(ClusterRequest::Change(command)) => match Command::decode(command) {
+            Some(Command::Begin { target, lost, .. }) => {
+                let nodes = target.nodes();
+                format!("{op} Begin {:?}, lost {lost:?}, nodes {nodes:?}", target.epoch())
+            }
+            Some(command) => format!("{op} {command:?}"),
+            None => format!("{op} with a malformed change"),
+        },
+        Request::Keyspace(request) => {
+            let settings = request.settings.iter().map(|(name, value)| format!(" {name}={value}"));
+            format!("{op} {:?} {}{}", request.action, request.name, settings.collect::<String>())
+        }
+        Request::List(list) => on_key(list.prefix),
+        _ => request.key().map_or_else(|| op.to_string(), on_key),
+    }
+}

@@ -1,0 +1,104 @@
+//! Rights on a keyspace and key prefix, and their text form `RIGHT,..[:KEYSPACE[/PREFIX]]`.
+
+use std::fmt;
+use std::str::FromStr;
+
+use coronet_ring::KeyspaceId;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Right {
+    Read,
+    Write,
+    List,
+    /// Statistics, status and metrics.
+    Monitor,
+    Admin,
+}
+
+impl Right {
+    const ALL: [Right; 5] = [Right::Read, Right::Write, Right::List, Right::Monitor, Right::Admin];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Right::Read => "read",
+            Right::Write => "write",
+            Right::List => "list",
+            Right::Monitor => "monitor",
+            Right::Admin => "admin",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GrantError {
+    #[error(
+        "unknown right {0:?}: use read, write, list, monitor, admin or all, as in \
+         read,write:KEYSPACE/PREFIX"
+    )]
+    UnknownRight(String),
+    #[error("the keyspace after the colon is empty: name one, or use * for all")]
+    EmptyKeyspace,
+    #[error(
+        "monitor applies to the whole node and admin to whole keyspaces: grant them separately"
+    )]
+    ScopeTooNarrow,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Grant {
+    rights: Vec<Right>,
+    /// `None`: all keyspaces, and the node itself.
+    keyspace: Option<KeyspaceId>,
+    prefix: Vec<u8>,
+    text: String,
+}
+
+impl Grant {
+    /// `right` on everything.
+    pub(super) fn unlimited(right: Right) -> Self {
+        let text = right.name().to_owned();
+        Grant { rights: vec![right], keyspace: None, prefix: Vec::new(), text }
+    }
+
+    /// Whether it gives `right` on all keys that begin with `key`. Without a keyspace: on the node.
+    pub(super) fn has_right(&self, right: Right, keyspace: Option<KeyspaceId>, key: &[u8]) -> bool {
+        self.rights.contains(&right)
+            && (self.keyspace.is_none() || self.keyspace == keyspace)
+            && key.starts_with(&self.prefix)
+    }
+}
+
+impl FromStr for Grant {
+    type Err = GrantError;
+
+    fn from_str(text: &str) -> Result<Self, GrantError> {
+        let (names, scope) = text.split_once(':').unwrap_or((text, "*"));
+        let (keyspace, prefix) = scope.split_once('/').unwrap_or((scope, ""));
+        let keyspace = match keyspace {
+            "" => return Err(GrantError::EmptyKeyspace),
+            "*" => None,
+            name => Some(KeyspaceId::of(name)),
+        };
+        let fits_scope = |right: &Right| match right {
+            Right::Read | Right::Write | Right::List => true,
+            Right::Admin => prefix.is_empty(),
+            Right::Monitor => prefix.is_empty() && keyspace.is_none(),
+        };
+        let mut rights = Vec::new();
+        for name in names.split(',') {
+            match Right::ALL.into_iter().find(|right| right.name() == name) {
+                Some(right) if fits_scope(&right) => rights.push(right),
+                Some(_) => return Err(GrantError::ScopeTooNarrow),
+                None if name == "all" => rights.extend(Right::ALL.into_iter().filter(fits_scope)),
+                None => return Err(GrantError::UnknownRight(name.to_owned())),
+            }
+        }
+        Ok(Grant { rights, keyspace, prefix: prefix.into(), text: text.to_owned() })
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}

@@ -1,0 +1,63 @@
+//! Users and their rights; `docs/SECURITY.md` describes them for operators.
+//!
+//! A connection gets its [`User`] from a client certificate or from the password in a HELLO; front
+//! ends translate their logins to HELLO, too. The core of the connection checks each request against
+//! the user's [`Grant`]s before it executes or forwards it (`shard/access.rs`). Other cores and
+//! other nodes trust that check.
+//!
+//! This module is plain data and logic. Files, threads and password hashing are behind
+//! [`UserDirectory`], which the shell provides. A node without one permits everything.
+//!
+//! Invariant: [`User::check_request`] matches on every operation, so a new one does not compile
+//! until it has a rule.
+
+mod audit;
+mod grant;
+mod user;
+
+pub use audit::RefusalLog;
+pub(crate) use audit::{describe_request, format_audit_line, is_audited};
+pub use grant::{Grant, GrantError, Right};
+pub use user::{User, Users};
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use super::ConnId;
+
+/// The holder of a verified certificate of this cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Principal {
+    Node(String),
+    User(String),
+}
+
+/// What the shell knows of the other end of a connection.
+#[derive(Debug, Clone)]
+pub struct ClientOrigin {
+    /// `None` if the client has disconnected already.
+    pub address: Option<SocketAddr>,
+    pub principal: Option<Principal>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PasswordVerdict {
+    Correct,
+    Wrong,
+    /// Too many passwords wait to be hashed.
+    Busy,
+}
+
+/// One core's access to the users of its node. No method blocks.
+pub trait UserDirectory {
+    /// Returns the same allocation until the users change.
+    fn current_users(&self) -> Arc<Users>;
+
+    /// `None`: the verdict follows as [`CoreMessage::PasswordChecked`](super::CoreMessage).
+    fn check_password(
+        &self,
+        conn: ConnId,
+        user: &Arc<User>,
+        password: &[u8],
+    ) -> Option<PasswordVerdict>;
+}

@@ -1,0 +1,69 @@
+//! A user, and the right that each request needs.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use coronet_net::codec::{AdminRequest, ClusterRequest, KeyspaceAction, Request};
+use coronet_net::report::ReportKind;
+use coronet_ring::KeyspaceId;
+
+use super::{Grant, Right};
+
+/// By name.
+pub type Users = BTreeMap<String, Arc<User>>;
+
+#[derive(Debug, Clone, Default)]
+pub struct User {
+    pub name: String,
+    /// Argon2, in PHC format. `None`: the user logs in with a certificate.
+    pub password_hash: Option<String>,
+    pub grants: Vec<Grant>,
+    /// Fast digest of the password that has matched the hash. Later logins are compared with it.
+    pub password_digest: OnceLock<Vec<u8>>,
+}
+
+impl User {
+    /// Another node as a client, which it is while it joins. No listed user has a colon in its name.
+    pub fn for_node(name: &str) -> Self {
+        let grants = vec![Grant::unlimited(Right::Admin)];
+        User { name: format!("node:{name}"), grants, ..User::default() }
+    }
+
+    /// `keyspace`: that of the request's header. The error is the right that the user lacks.
+    pub fn check_request(&self, keyspace: KeyspaceId, request: &Request<'_>) -> Result<(), Right> {
+        let on_key = |right, key| self.require_right(right, Some(keyspace), key);
+        let on_keyspace = |name| self.require_right(Right::Admin, Some(KeyspaceId::of(name)), b"");
+        let on_node = |right| self.require_right(right, None, b"");
+        match request {
+            Request::Get { key } => on_key(Right::Read, key),
+            Request::Put(put) => on_key(Right::Write, put.key),
+            Request::Delete(delete) => on_key(Right::Write, delete.key),
+            Request::MultiGet(keys) => keys.iter().try_for_each(|key| on_key(Right::Read, key)),
+            Request::List(list) => on_key(Right::List, list.prefix),
+            // Every client needs these to route its requests.
+            Request::Hello(_) | Request::Ping(_) | Request::Route { .. } | Request::Topology => {
+                Ok(())
+            }
+            Request::Report(ReportKind::Liveness | ReportKind::Readiness) => Ok(()),
+            Request::Keyspace(request) if request.action == KeyspaceAction::List => Ok(()),
+            Request::Keyspace(request) => on_keyspace(request.name),
+            Request::Admin(AdminRequest::Repair { keyspace, .. }) if !keyspace.is_empty() => {
+                on_keyspace(keyspace)
+            }
+            Request::Stats | Request::Report(_) | Request::Cluster(ClusterRequest::View) => {
+                on_node(Right::Admin).or(on_node(Right::Monitor))
+            }
+            Request::Admin(_) | Request::Cluster(_) | Request::Trace(_) => on_node(Right::Admin),
+        }
+    }
+
+    fn require_right(
+        &self,
+        right: Right,
+        keyspace: Option<KeyspaceId>,
+        key: &[u8],
+    ) -> Result<(), Right> {
+        let is_granted = self.grants.iter().any(|grant| grant.has_right(right, keyspace, key));
+        if is_granted { Ok(()) } else { Err(right) }
+    }
+}

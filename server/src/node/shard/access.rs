@@ -1,0 +1,246 @@
+//! Logins and rights of this core's connections.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::ErrorCode;
+use coronet_net::codec::{Credentials, Request};
+use coronet_net::report::ReportKind;
+use coronet_ring::KeyspaceId;
+
+use super::connection::Connection;
+use super::connections::Connections;
+use super::reply::RequestError;
+use crate::node::access::{
+    ClientOrigin, PasswordVerdict, Principal, RefusalLog, User, UserDirectory, Users,
+    describe_request, format_audit_line, is_audited,
+};
+use crate::node::{ConnId, NodeEnv, PendingReply};
+
+/// A failed login is answered this long after it arrived. That exceeds the time to hash a password,
+/// so the time of the reply does not show whether the user exists.
+const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(250);
+
+/// Who uses a connection.
+#[derive(Debug)]
+pub(super) struct ClientSession {
+    origin: ClientOrigin,
+    user: Option<Arc<User>>,
+}
+
+impl ClientSession {
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.user.is_none()
+    }
+
+    fn has_certificate_user(&self) -> bool {
+        self.user.as_ref().is_some_and(|user| user.password_hash.is_none())
+    }
+}
+
+/// A HELLO that is not answered yet. Its connection executes nothing else.
+#[derive(Debug)]
+pub(super) struct PendingLogin {
+    reply: PendingReply,
+    /// The reply if the login succeeds.
+    welcome: Vec<u8>,
+    user_name: String,
+    /// The hash that the password is compared with.
+    password_hash: Option<String>,
+    /// `None` while the password is hashed.
+    failure: Option<RequestError>,
+    fails_at: Nanos,
+}
+
+pub(super) struct AccessControl<E> {
+    env: E,
+    directory: Box<dyn UserDirectory>,
+    users: RefCell<Arc<Users>>,
+    refusals: RefCell<RefusalLog>,
+}
+
+impl<E: NodeEnv> AccessControl<E> {
+    pub(super) fn new(env: E, directory: Box<dyn UserDirectory>) -> Self {
+        let users = RefCell::new(directory.current_users());
+        AccessControl { env, directory, users, refusals: RefCell::default() }
+    }
+
+    /// Logs a new connection in if its certificate names a user.
+    pub(super) fn open_session(&self, conn: &mut Connection, origin: ClientOrigin) {
+        let user = match &origin.principal {
+            Some(Principal::Node(name)) => Some(Arc::new(User::for_node(name))),
+            Some(Principal::User(name)) => self.find_user(name, None),
+            None => None,
+        };
+        if let Some(front_end) = &mut conn.front_end {
+            front_end.require_login(user.is_some());
+        }
+        let unknown = origin.principal.clone().filter(|_| user.is_none());
+        conn.session = Some(Box::new(ClientSession { origin, user }));
+        if let Some(Principal::User(name)) = unknown {
+            self.log_refusal(conn, "login-failed", &name, "the certificate names no such user");
+        }
+    }
+
+    /// The user, if it still logs in with this hash; with `None`, by certificate.
+    fn find_user(&self, name: &str, password_hash: Option<&str>) -> Option<Arc<User>> {
+        let users = self.users.borrow();
+        users.get(name).filter(|user| user.password_hash.as_deref() == password_hash).cloned()
+    }
+
+    /// Answers a HELLO now or later: with `welcome`, or with an error that closes the connection.
+    pub(super) fn start_login(
+        &self,
+        conn: &mut Connection,
+        reply: &PendingReply,
+        credentials: Option<Credentials<'_>>,
+        welcome: Vec<u8>,
+    ) {
+        let has_certificate = conn.session.as_ref().is_some_and(|s| s.has_certificate_user());
+        let credentials = match (credentials, has_certificate) {
+            (Some(credentials), false) => credentials,
+            (None, true) => return conn.accept_hello(&welcome),
+            (None, false) | (Some(_), true) => {
+                let text = "log in either with a password or with the certificate of a user";
+                self.log_refusal(conn, "login-failed", "", text);
+                conn.is_closing = true;
+                let error = RequestError::new(ErrorCode::Unauthenticated, text);
+                return reply.write_error(&error, &mut conn.output);
+            }
+        };
+        let user = self.users.borrow().get(credentials.user).cloned();
+        conn.pending_login = Some(Box::new(PendingLogin {
+            reply: reply.clone(),
+            welcome,
+            user_name: credentials.user.to_owned(),
+            password_hash: user.as_ref().and_then(|user| user.password_hash.clone()),
+            failure: None,
+            fails_at: self.env.now().after(FAILED_LOGIN_DELAY),
+        }));
+        let verdict = match &user {
+            Some(user) => self.directory.check_password(reply.to.conn, user, credentials.password),
+            None => Some(PasswordVerdict::Wrong),
+        };
+        if let Some(verdict) = verdict {
+            self.finish_login(conn, verdict);
+        }
+    }
+
+    /// The password of a pending login has been hashed.
+    pub(super) fn on_verdict(
+        &self,
+        connections: &Connections,
+        id: ConnId,
+        verdict: PasswordVerdict,
+    ) {
+        let Some(mut conn) = connections.get(id) else { return };
+        self.finish_login(&mut conn, verdict);
+        connections.mark_dirty(&mut conn, id);
+        self.env.output_ready();
+    }
+
+    /// Answers the pending login if it has succeeded; otherwise [`answer_failed_login`] does.
+    fn finish_login(&self, conn: &mut Connection, verdict: PasswordVerdict) {
+        let Some(mut login) = conn.pending_login.take() else { return };
+        // The users may have changed while the password was hashed.
+        let user = self.find_user(&login.user_name, login.password_hash.as_deref());
+        let error = match (verdict, user, &mut conn.session) {
+            (PasswordVerdict::Correct, Some(user), Some(session)) => {
+                session.user = Some(user);
+                return conn.accept_hello(&login.welcome);
+            }
+            (PasswordVerdict::Busy, ..) => {
+                RequestError::new(ErrorCode::Busy, "too many logins wait: connect again later")
+            }
+            _ => RequestError::new(ErrorCode::Unauthenticated, "wrong user or password"),
+        };
+        self.log_refusal(conn, "login-failed", &login.user_name, &error.text);
+        login.failure = Some(error);
+        conn.pending_login = Some(login);
+    }
+
+    /// Checks the rights for a request and writes it to the audit log if it belongs there.
+    pub(super) fn authorize_request(
+        &self,
+        conn: &Connection,
+        keyspace: KeyspaceId,
+        request: &Request<'_>,
+    ) -> Result<(), RequestError> {
+        let Some(user) = conn.session.as_ref().and_then(|session| session.user.as_ref()) else {
+            return match request {
+                Request::Report(ReportKind::Liveness | ReportKind::Readiness) => Ok(()),
+                _ => Err(RequestError::new(ErrorCode::Unauthenticated, "log in first")),
+            };
+        };
+        if let Err(right) = user.check_request(keyspace, request) {
+            self.log_refusal(conn, "denied", &user.name, &describe_request(keyspace, request));
+            let text = format!(
+                "user {} lacks the right `{}` for this {}: add it with `coronet user grant`",
+                user.name,
+                right.name(),
+                request.op()
+            );
+            return Err(RequestError::new(ErrorCode::Denied, text));
+        }
+        if is_audited(request) {
+            self.log_event(conn, "admin", &user.name, &describe_request(keyspace, request));
+        }
+        Ok(())
+    }
+
+    /// Applies changed users to the open connections.
+    pub(super) fn tick(&self, connections: &Connections) {
+        if let Some(line) = self.refusals.borrow_mut().advance_time(self.unix_seconds()) {
+            self.env.log(&line);
+        }
+        let current = self.directory.current_users();
+        if !Arc::ptr_eq(&current, &self.users.borrow()) {
+            self.users.replace(current);
+            connections.for_each(|id, conn| self.refresh_user(connections, id, conn));
+        }
+    }
+
+    /// Closes the connection if its user was removed or has another password.
+    fn refresh_user(&self, connections: &Connections, id: ConnId, conn: &mut Connection) {
+        let Some(session) = &mut conn.session else { return };
+        let Some(user) = &session.user else { return };
+        if matches!(session.origin.principal, Some(Principal::Node(_))) {
+            return;
+        }
+        session.user = self.find_user(&user.name, user.password_hash.as_deref());
+        if session.is_anonymous() {
+            conn.is_closing = true;
+            connections.mark_dirty(conn, id);
+        }
+    }
+
+    fn log_refusal(&self, conn: &Connection, event: &str, user: &str, detail: &str) {
+        if self.refusals.borrow_mut().admit_line() {
+            self.log_event(conn, event, user, detail);
+        }
+    }
+
+    fn log_event(&self, conn: &Connection, event: &str, user: &str, detail: &str) {
+        let address = conn.session.as_ref().and_then(|session| session.origin.address);
+        self.env.log(&format_audit_line(self.unix_seconds(), event, address, user, detail));
+    }
+
+    fn unix_seconds(&self) -> u64 {
+        self.env.wall_micros() / 1_000_000
+    }
+}
+
+/// Answers a failed login once its delay has passed, and closes the connection. Returns whether it
+/// did.
+pub(super) fn answer_failed_login(conn: &mut Connection, now: Nanos) -> bool {
+    let Some(login) = conn.pending_login.as_ref().filter(|login| now >= login.fails_at) else {
+        return false;
+    };
+    let Some(error) = &login.failure else { return false };
+    login.reply.write_error(error, &mut conn.output);
+    conn.pending_login = None;
+    conn.is_closing = true;
+    true
+}

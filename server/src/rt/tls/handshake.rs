@@ -1,0 +1,181 @@
+//! Accepts, dials and handshakes on the TLS thread.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use coronet_net::client::tls::parse_server_name;
+use rustls::Connection;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::TlsSession;
+use crate::node::access::{Principal, RefusalLog, format_audit_line};
+use crate::node::{ConnKind, CoreId};
+use crate::rt::core::{Envelope, ProcessState};
+use crate::rt::dial::DIAL_TIMEOUT;
+use crate::rt::listener::{configure_accepted, raise_backlog};
+use crate::rt::log_line;
+use crate::security::certificate::CertificateInfo;
+use crate::security::{NodeTls, Reloadable, unix_seconds};
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_PEER_HANDSHAKES: usize = 256;
+/// Pause after an accept has failed, usually for lack of descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// Where the connections of a listener go.
+pub(super) struct Port {
+    pub kind: ConnKind,
+    /// Take turns.
+    pub cores: Vec<CoreId>,
+    pub connection_limit: usize,
+    pub process: Arc<ProcessState>,
+}
+
+impl Port {
+    fn has_room(&self, handshakes: usize) -> bool {
+        match self.kind.is_client() {
+            true => self.process.connections.load(Ordering::Relaxed) < self.connection_limit,
+            false => handshakes < MAX_PEER_HANDSHAKES,
+        }
+    }
+}
+
+pub(super) struct Handshaker {
+    pub settings: Arc<Reloadable<NodeTls>>,
+    refusals: Mutex<RefusalLog>,
+}
+
+impl Handshaker {
+    pub(super) fn new(settings: Arc<Reloadable<NodeTls>>) -> Self {
+        Handshaker { settings, refusals: Mutex::default() }
+    }
+
+    pub(super) async fn serve_port(self: Arc<Self>, socket: std::net::TcpListener, port: Port) {
+        raise_backlog(&socket);
+        let listener = match socket.set_nonblocking(true).and_then(|()| socket.try_into()) {
+            Ok(listener) => listener,
+            Err(error) => {
+                log_line(format!("coronetd: cannot accept connections: {error}; stopping"));
+                return port.process.stop_all();
+            }
+        };
+        let mut handshakes = JoinSet::new();
+        for &core in port.cores.iter().cycle() {
+            let Ok((stream, address)) = TcpListener::accept(&listener).await else {
+                sleep(ACCEPT_BACKOFF).await;
+                continue;
+            };
+            while handshakes.try_join_next().is_some() {}
+            if !port.has_room(handshakes.len()) {
+                self.log_failure(address, &io::Error::other("too many connections"));
+                continue;
+            }
+            port.process.connections.fetch_add(1, Ordering::Relaxed);
+            let handshaker = Arc::clone(&self);
+            let process = Arc::clone(&port.process);
+            handshakes.spawn(async move {
+                match handshaker.accept_session(stream, port.kind).await {
+                    Ok(envelope) => process.post(core, envelope),
+                    Err(error) => {
+                        process.connections.fetch_sub(1, Ordering::Relaxed);
+                        handshaker.log_failure(address, &error);
+                    }
+                }
+            });
+            // Started handshakes and other ports come before the rest of a storm on this one.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn accept_session(&self, stream: TcpStream, kind: ConnKind) -> io::Result<Envelope> {
+        configure_accepted(&stream, kind);
+        let settings = self.settings.current();
+        let config = if kind.is_client() { &settings.for_clients } else { &settings.for_peers };
+        let accepting = TlsAcceptor::from(Arc::clone(config)).accept(stream);
+        let (stream, connection) = timeout(HANDSHAKE_TIMEOUT, accepting).await??.into_inner();
+        admit_connection(stream, connection.into(), kind, &settings.cluster)
+    }
+
+    pub(super) async fn dial(
+        self: Arc<Self>,
+        process: Arc<ProcessState>,
+        core: CoreId,
+        dial_id: u64,
+        address: String,
+    ) {
+        // The node itself reports addresses that stay unreachable.
+        if let Ok(Ok(stream)) = timeout(DIAL_TIMEOUT, TcpStream::connect(&address)).await
+            && let Ok(resolved) = stream.peer_addr()
+        {
+            match self.open_session(stream, &address, ConnKind::Dialed(dial_id)).await {
+                Ok(envelope) => {
+                    process.connections.fetch_add(1, Ordering::Relaxed);
+                    return process.post(core, envelope);
+                }
+                Err(error) => self.log_failure(resolved, &error),
+            }
+        }
+        process.post(core, Envelope::DialFailed { dial_id });
+    }
+
+    async fn open_session(
+        &self,
+        stream: TcpStream,
+        address: &str,
+        kind: ConnKind,
+    ) -> io::Result<Envelope> {
+        stream.set_nodelay(true)?;
+        let settings = self.settings.current();
+        let connector = TlsConnector::from(Arc::clone(&settings.for_dialing));
+        let connecting = connector.connect(parse_server_name(address)?, stream);
+        let (stream, connection) = timeout(HANDSHAKE_TIMEOUT, connecting).await??.into_inner();
+        admit_connection(stream, connection.into(), kind, &settings.cluster)
+    }
+
+    fn log_failure(&self, address: SocketAddr, error: &io::Error) {
+        // Load balancers connect and close to see whether a port is open.
+        let is_probe =
+            matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
+        if !is_probe && self.refusals.lock().is_ok_and(|mut log| log.admit_line()) {
+            let cause = error.to_string();
+            log_line(format_audit_line(unix_seconds(), "tls-failed", Some(address), "", &cause));
+        }
+    }
+
+    /// Never returns.
+    pub(super) async fn log_omitted_failures(&self) {
+        loop {
+            sleep(Duration::from_secs(1)).await;
+            if let Ok(mut log) = self.refusals.lock() {
+                log.advance_time(unix_seconds()).into_iter().for_each(log_line);
+            }
+        }
+    }
+}
+
+/// Checks whom the verified certificate names, and prepares the connection for a core.
+fn admit_connection(
+    stream: TcpStream,
+    connection: Connection,
+    kind: ConnKind,
+    cluster: &str,
+) -> io::Result<Envelope> {
+    let certificate = connection.peer_certificates().and_then(<[_]>::first);
+    let principal = certificate.and_then(|der| CertificateInfo::parse(der)?.principal_in(cluster));
+    if !kind.is_client() && !matches!(principal, Some(Principal::Node(_))) {
+        let text = format!("the certificate is not that of a node of the cluster {cluster}");
+        return Err(io::Error::other(text));
+    }
+    let stream = stream.into_std()?;
+    // On a non-blocking socket the ring's operations would fail instead of wait.
+    stream.set_nonblocking(false)?;
+    let tls = Some(Box::new(TlsSession::new(connection, principal)));
+    Ok(Envelope::Socket { socket: OwnedFd::from(stream), kind, unread: Vec::new(), tls })
+}

@@ -1,0 +1,67 @@
+//! Whom a certificate names. Its subject is `O=CLUSTER, OU=node or user, CN=NAME`.
+
+use std::path::Path;
+
+use coronet_net::client::tls::{TlsFileError, read_certificates};
+use x509_parser::x509::AttributeTypeAndValue;
+
+use super::{SECONDS_PER_DAY, unix_seconds};
+use crate::node::access::Principal;
+
+pub const NODE_UNIT: &str = "node";
+pub const USER_UNIT: &str = "user";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateInfo {
+    pub cluster: String,
+    pub unit: String,
+    pub name: String,
+    /// Unix time in seconds.
+    pub expires_at: u64,
+}
+
+impl CertificateInfo {
+    /// Does not verify the signature.
+    pub fn parse(der: &[u8]) -> Option<Self> {
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let subject = certificate.subject();
+        Some(CertificateInfo {
+            cluster: read_only_value(subject.iter_organization()),
+            unit: read_only_value(subject.iter_organizational_unit()),
+            name: read_only_value(subject.iter_common_name()),
+            expires_at: u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0),
+        })
+    }
+
+    /// Returns at least one certificate.
+    pub fn read_all(path: &Path) -> Result<Vec<Self>, TlsFileError> {
+        let all: Option<_> = read_certificates(path)?.iter().map(|der| Self::parse(der)).collect();
+        all.ok_or_else(|| TlsFileError::new(path, "a certificate in it is malformed"))
+    }
+
+    /// `None` if the certificate was issued for another cluster or another purpose.
+    pub fn principal_in(&self, cluster: &str) -> Option<Principal> {
+        match self.unit.as_str() {
+            _ if self.cluster != cluster => None,
+            NODE_UNIT => Some(Principal::Node(self.name.clone())),
+            USER_UNIT => Some(Principal::User(self.name.clone())),
+            _ => None,
+        }
+    }
+}
+
+/// Such as "expires in 30 days".
+pub fn describe_expiry(expires_at: u64) -> String {
+    match expires_at.saturating_sub(unix_seconds()) {
+        0 => "has expired".to_owned(),
+        seconds => format!("expires in {} days", seconds / SECONDS_PER_DAY),
+    }
+}
+
+/// Empty if the attribute is missing or repeated: an authority may have checked only one value.
+fn read_only_value<'a>(mut values: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> String {
+    match (values.next(), values.next()) {
+        (Some(value), None) => value.as_str().unwrap_or_default().to_owned(),
+        _ => String::new(),
+    }
+}

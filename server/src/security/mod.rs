@@ -1,0 +1,43 @@
+//! The files that secure a node: certificates and users. `docs/SECURITY.md` is the operator's guide.
+//!
+//! [`certificate`] says whom a certificate names, [`NodeTls`] turns a node's PEM files into settings
+//! of rustls, [`users_file`] reads and writes the users, and [`password`] hashes their passwords.
+//! `coronet certs` and `coronet user` use the same code as the node.
+//!
+//! Everything here may block or take milliseconds, so it runs at the start or on helper threads
+//! (`daemon/security.rs`), which publish their results as [`Reloadable`] values. The runtime
+//! encrypts (`rt/tls`); the node enforces rights (`node/access`).
+
+pub mod certificate;
+mod node_tls;
+pub mod password;
+pub mod users_file;
+
+pub use node_tls::{NodeTls, TlsFiles};
+
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub const SECONDS_PER_DAY: u64 = 86_400;
+
+/// A value that one thread replaces while others use it. The lock is held only to copy a pointer.
+#[derive(Debug)]
+pub struct Reloadable<T>(RwLock<Arc<T>>);
+
+impl<T> Reloadable<T> {
+    pub fn new(value: T) -> Arc<Self> {
+        Arc::new(Reloadable(RwLock::new(Arc::new(value))))
+    }
+
+    pub fn current(&self) -> Arc<T> {
+        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub fn replace(&self, value: T) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(value);
+    }
+}
+
+pub fn unix_seconds() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}

@@ -1,0 +1,82 @@
+//! The TLS settings of a node, from its certificate, key and authorities.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use coronet_net::client::tls::{
+    TlsFileError, load_mutual_config, read_authorities, read_certificates, read_key,
+};
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::UnixTime;
+use rustls::server::{ClientCertVerifierBuilder, NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::{ClientConfig, ServerConfig};
+
+use super::certificate::{CertificateInfo, NODE_UNIT};
+use crate::node::access::Principal;
+
+#[derive(Debug, Clone)]
+pub struct TlsFiles {
+    pub cert: PathBuf,
+    pub key: PathBuf,
+    pub ca: PathBuf,
+}
+
+#[derive(Debug)]
+pub struct NodeTls {
+    /// `cluster.name`, which the certificates of nodes and users must have.
+    pub cluster: String,
+    /// Verifies a certificate if the client has one.
+    pub for_clients: Arc<ServerConfig>,
+    /// Requires a certificate.
+    pub for_peers: Arc<ServerConfig>,
+    pub for_dialing: Arc<ClientConfig>,
+    /// Unix time at which the first certificate of the node's chain expires.
+    pub expires_at: u64,
+}
+
+impl NodeTls {
+    /// Refuses a certificate that other nodes with the same authorities would refuse.
+    pub fn load(files: &TlsFiles, cluster: &str) -> Result<Self, TlsFileError> {
+        let chain = CertificateInfo::read_all(&files.cert)?;
+        let own = &chain[0];
+        if !matches!(own.principal_in(cluster), Some(Principal::Node(_))) {
+            let cause = format!(
+                "its subject has O={}, OU={}, but this node needs O={cluster} (cluster.name), \
+                 OU={NODE_UNIT}",
+                own.cluster, own.unit
+            );
+            return Err(TlsFileError::new(&files.cert, cause));
+        }
+        let authorities = Arc::new(read_authorities(&files.ca)?);
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(authorities, default_provider().into());
+        Ok(NodeTls {
+            cluster: cluster.to_owned(),
+            for_clients: build_server_config(files, verifier.clone().allow_unauthenticated())?,
+            for_peers: build_server_config(files, verifier)?,
+            for_dialing: load_mutual_config(&files.ca, &files.cert, &files.key)?,
+            expires_at: chain.iter().map(|info| info.expires_at).min().unwrap_or(0),
+        })
+    }
+}
+
+fn build_server_config(
+    files: &TlsFiles,
+    verifier: ClientCertVerifierBuilder,
+) -> Result<Arc<ServerConfig>, TlsFileError> {
+    let verifier = verifier.build().map_err(|error| TlsFileError::new(&files.ca, error))?;
+    let chain = read_certificates(&files.cert)?;
+    verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(|error| {
+        TlsFileError::new(&files.cert, format!("nodes that trust tls.ca would report: {error}"))
+    })?;
+    let mut config = ServerConfig::builder_with_provider(default_provider().into())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| TlsFileError::new(&files.cert, error))?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(chain, read_key(&files.key)?)
+        .map_err(|error| TlsFileError::new(&files.key, error))?;
+    // A resumed session would skip the check of the client's certificate.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
+}

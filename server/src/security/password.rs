@@ -1,0 +1,53 @@
+//! Passwords: Argon2id in the file of users, SHA-256 in memory after the first login.
+
+use argon2::{Algorithm, Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier};
+use rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256;
+
+use crate::node::access::{PasswordVerdict, User};
+
+/// Bounds of a hash that another tool has made. Ours use 19 MiB and 2 passes.
+const MAX_MEMORY_KIB: u32 = 256 << 10;
+const MAX_PASSES: u32 = 16;
+
+/// Uses a random salt.
+pub fn hash_password(password: &[u8]) -> Result<String, argon2::password_hash::Error> {
+    Ok(Argon2::default().hash_password(password)?.to_string())
+}
+
+pub(super) fn is_valid_hash(text: &str) -> bool {
+    let Ok(hash) = PasswordHash::new(text) else { return false };
+    let is_bounded =
+        |params: Params| params.m_cost() <= MAX_MEMORY_KIB && params.t_cost() <= MAX_PASSES;
+    hash.algorithm == Algorithm::Argon2id.ident()
+        && hash.hash.is_some()
+        && Params::try_from(&hash).is_ok_and(is_bounded)
+}
+
+/// Takes about a microsecond. `None` before the user's first login.
+pub fn check_digest(user: &User, password: &[u8]) -> Option<PasswordVerdict> {
+    let Some(hash) = &user.password_hash else { return Some(PasswordVerdict::Wrong) };
+    // The time of this comparison reveals nothing, because the client does not know the salt.
+    let is_correct = *user.password_digest.get()? == compute_digest(hash, password)?;
+    Some(if is_correct { PasswordVerdict::Correct } else { PasswordVerdict::Wrong })
+}
+
+/// Takes tens of milliseconds. After a success, [`check_digest`] has the verdicts for this user.
+pub fn check_hash(user: &User, password: &[u8]) -> PasswordVerdict {
+    let Some(text) = &user.password_hash else { return PasswordVerdict::Wrong };
+    let is_match = |hash: PasswordHash| Argon2::default().verify_password(password, &hash).is_ok();
+    if !PasswordHash::new(text).is_ok_and(is_match) {
+        return PasswordVerdict::Wrong;
+    }
+    if let Some(digest) = compute_digest(text, password) {
+        user.password_digest.get_or_init(|| digest);
+    }
+    PasswordVerdict::Correct
+}
+
+/// Salted with the stored hash. rustls exposes SHA-256 only as part of a cipher suite.
+fn compute_digest(hash: &str, password: &[u8]) -> Option<Vec<u8>> {
+    let mut sha256 = TLS13_AES_128_GCM_SHA256.tls13()?.common.hash_provider.start();
+    sha256.update(hash.as_bytes());
+    sha256.update(password);
+    Some(sha256.finish().as_ref().to_vec())
+}

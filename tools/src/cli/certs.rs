@@ -1,0 +1,182 @@
+//! `coronet certs`: an authority for a cluster, and the certificates of its nodes and users.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use coronet_net::client::tls::TlsFileError;
+use coronet_server::config::ClusterSettings;
+use coronet_server::security::certificate::{
+    CertificateInfo, NODE_UNIT, USER_UNIT, describe_expiry,
+};
+use coronet_server::security::users_file::parse_name;
+use coronet_server::security::{SECONDS_PER_DAY, unix_seconds};
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SignatureAlgorithm,
+};
+use rustls::pki_types::ServerName;
+
+use super::exit::{CliError, Exit};
+use super::print;
+use super::replace_file::{PUBLIC_MODE, SECRET_MODE, replace_file};
+
+const AUTHORITY_DAYS: u64 = 3650;
+/// Every TLS library has it, and it signs faster than the larger curves.
+const KEY_ALGORITHM: &SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
+/// In every node certificate, so that commands on the node's machine work with the default address.
+const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+#[derive(Debug, Subcommand)]
+pub enum CertsCommand {
+    /// Create or renew certificates. Creates the authority first if the directory has none.
+    Create(CreateArgs),
+    /// Show whom certificates name and when they expire. Exits with code 8 if one has expired.
+    Show {
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct CreateArgs {
+    /// Directory of the authority and the new files.
+    dir: PathBuf,
+    /// The setting cluster.name. Defaults to that of the authority, or to the setting's default.
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// Certify a node for all IP addresses and host names that nodes and clients dial. Can be
+    /// repeated.
+    #[arg(long, value_name = "HOST,..", value_parser = parse_hosts)]
+    node: Vec<String>,
+    /// Certify a user who logs in without a password. Can be repeated.
+    #[arg(long, value_name = "USER", value_parser = parse_name)]
+    client: Vec<String>,
+    /// Let the certificates expire after this many days.
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u64).range(..=AUTHORITY_DAYS))]
+    days: u64,
+}
+
+fn parse_hosts(text: &str) -> Result<String, String> {
+    if let Some(host) = text.split(',').find(|host| ServerName::try_from(*host).is_err()) {
+        return Err(format!("{host:?} is no IP address or host name; leave out the port"));
+    }
+    Ok(text.to_owned())
+}
+
+pub fn run(command: &CertsCommand) -> Result<Exit, CliError> {
+    match command {
+        CertsCommand::Create(args) => create_certificates(args),
+        CertsCommand::Show { files } => {
+            let mut exit = Exit::Ok;
+            for path in files {
+                if print_certificates(path)?.iter().any(|info| info.expires_at <= unix_seconds()) {
+                    exit = Exit::Data;
+                }
+            }
+            Ok(exit)
+        }
+    }
+}
+
+fn print_certificates(path: &Path) -> Result<Vec<CertificateInfo>, CliError> {
+    let certificates = CertificateInfo::read_all(path)?;
+    for CertificateInfo { cluster, unit, name, expires_at } in &certificates {
+        let expiry = describe_expiry(*expires_at);
+        let line = format!("{}: {unit} {name} of cluster {cluster}, {expiry}\n", path.display());
+        print(line.as_bytes())?;
+    }
+    Ok(certificates)
+}
+
+fn create_certificates(args: &CreateArgs) -> Result<Exit, CliError> {
+    let ca_path = args.dir.join("ca.crt");
+    let ca_key_path = ca_path.with_extension("key");
+    if !ca_path.exists() && !ca_key_path.exists() {
+        create_authority(args, &ca_path)?;
+    }
+    let authority = CertificateInfo::read_all(&ca_path)?.swap_remove(0);
+    let ca_key = KeyPair::from_pem(&read_text(&ca_key_path)?)?;
+    let issuer = Issuer::from_ca_cert_pem(&read_text(&ca_path)?, ca_key)?;
+    let issue = |unit: &str, name: &str, hosts: Vec<String>| {
+        let info = CertificateInfo {
+            cluster: args.cluster.clone().unwrap_or_else(|| authority.cluster.clone()),
+            unit: unit.to_owned(),
+            name: name.to_owned(),
+            expires_at: (unix_seconds() + args.days * SECONDS_PER_DAY).min(authority.expires_at),
+        };
+        let mut params = build_params(&info, hosts)?;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if unit == NODE_UNIT {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        let key = KeyPair::generate_for(KEY_ALGORITHM)?;
+        let path = args.dir.join(format!("{unit}-{name}.crt"));
+        store_certificate(&path, &params.signed_by(&key, &issuer)?, &key)
+    };
+    for node in &args.node {
+        let hosts = node.split(',').chain(LOOPBACK_HOSTS).map(str::to_owned).collect();
+        issue(NODE_UNIT, node.split(',').next().unwrap_or_default(), hosts)?;
+    }
+    for user in &args.client {
+        issue(USER_UNIT, user, Vec::new())?;
+    }
+    Ok(Exit::Ok)
+}
+
+fn create_authority(args: &CreateArgs, path: &Path) -> Result<(), CliError> {
+    std::fs::create_dir_all(&args.dir)
+        .map_err(|e| CliError::local(format!("cannot create {}", args.dir.display()), &e))?;
+    let info = CertificateInfo {
+        cluster: args.cluster.clone().unwrap_or_else(|| ClusterSettings::default().name),
+        unit: "authority".to_owned(),
+        // Distinguishes it from the authority that it replaces.
+        name: format!("ca-{}", unix_seconds()),
+        expires_at: unix_seconds() + AUTHORITY_DAYS * SECONDS_PER_DAY,
+    };
+    let mut params = build_params(&info, Vec::new())?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    let key = KeyPair::generate_for(KEY_ALGORITHM)?;
+    store_certificate(path, &params.self_signed(&key)?, &key)
+}
+
+fn build_params(info: &CertificateInfo, hosts: Vec<String>) -> Result<CertificateParams, CliError> {
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::OrganizationName, &info.cluster);
+    params.distinguished_name.push(DnType::OrganizationalUnitName, &info.unit);
+    params.distinguished_name.push(DnType::CommonName, &info.name);
+    let epoch = rcgen::date_time_ymd(1970, 1, 1);
+    // Valid since yesterday, for machines whose clocks are behind.
+    params.not_before = epoch + Duration::from_secs(unix_seconds().saturating_sub(SECONDS_PER_DAY));
+    params.not_after = epoch + Duration::from_secs(info.expires_at);
+    Ok(params)
+}
+
+fn store_certificate(path: &Path, cert: &Certificate, key: &KeyPair) -> Result<(), CliError> {
+    replace_file(&path.with_extension("key"), &key.serialize_pem(), SECRET_MODE)?;
+    replace_file(path, &cert.pem(), PUBLIC_MODE)?;
+    print_certificates(path).map(drop)
+}
+
+fn read_text(path: &Path) -> Result<String, CliError> {
+    std::fs::read_to_string(path)
+        .map_err(|error| CliError::local(format!("cannot read {}", path.display()), &error))
+}
+
+impl From<rcgen::Error> for CliError {
+    fn from(error: rcgen::Error) -> CliError {
+        let text = format!("cannot create a certificate: {error}; check ca.crt and ca.key");
+        CliError::new(Exit::Data, text)
+    }
+}
+
+impl From<TlsFileError> for CliError {
+    fn from(error: TlsFileError) -> CliError {
+        CliError::new(Exit::Data, error.to_string())
+    }
+}

@@ -1,0 +1,123 @@
+//! How this process connects to nodes: with TLS or without, and as which user.
+
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::{Arc, OnceLock};
+
+use clap::Args;
+use coronet_net::client::tls::{load_config, load_mutual_config};
+use coronet_net::client::{Client, ClientBuilder};
+use coronet_net::codec::CredentialsBuf;
+use rustls::ClientConfig;
+
+use crate::cli::exit::CliError;
+
+/// There is no such flag, because other users of the machine can read a command line.
+const PASSWORD_VARIABLE: &str = "CORONET_PASSWORD";
+
+static LOGIN: OnceLock<Login> = OnceLock::new();
+
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = "TLS and login")]
+pub struct LoginArgs {
+    /// Use TLS, and trust the nodes that this authority has certified.
+    #[arg(long, value_name = "FILE", env = "CORONET_CA", global = true)]
+    ca: Option<PathBuf>,
+    /// Log in with this certificate.
+    #[arg(long, value_name = "FILE", env = "CORONET_CERT", global = true)]
+    cert: Option<PathBuf>,
+    /// Read the key of --cert from this file, not from the one with the extension .key beside it.
+    #[arg(long, value_name = "FILE", env = "CORONET_CERT_KEY", global = true)]
+    cert_key: Option<PathBuf>,
+    /// Log in as this user, with the password in CORONET_PASSWORD. Overrides --cert.
+    #[arg(long, value_name = "NAME", env = "CORONET_USER", global = true)]
+    user: Option<String>,
+    /// Read the password from this file.
+    #[arg(long, value_name = "FILE", env = "CORONET_PASSWORD_FILE", global = true)]
+    password_file: Option<PathBuf>,
+}
+
+impl LoginArgs {
+    /// Reads the files. All later connections of the process use them.
+    pub fn install(&self) -> Result<(), CliError> {
+        let tls = self.load_tls()?;
+        let credentials = self.load_credentials()?;
+        LOGIN.get_or_init(|| Login { args: self.clone(), tls, credentials });
+        Ok(())
+    }
+
+    fn load_tls(&self) -> Result<Option<Arc<ClientConfig>>, CliError> {
+        let cert = self.cert.as_ref().filter(|_| self.user.is_none());
+        Ok(match (&self.ca, cert) {
+            (None, None) => None,
+            (None, Some(_)) => return Err(CliError::usage("--cert needs TLS: add --ca FILE")),
+            (Some(ca), None) => Some(load_config(ca)?),
+            (Some(ca), Some(cert)) => {
+                let key = self.cert_key.clone().unwrap_or_else(|| cert.with_extension("key"));
+                Some(load_mutual_config(ca, cert, &key)?)
+            }
+        })
+    }
+
+    fn load_credentials(&self) -> Result<Option<CredentialsBuf>, CliError> {
+        let Some(user) = self.user.clone() else { return Ok(None) };
+        let password = match (&self.password_file, std::env::var_os(PASSWORD_VARIABLE)) {
+            (Some(path), _) => {
+                let text = std::fs::read_to_string(path)
+                    .map_err(|e| CliError::local(format!("cannot read {}", path.display()), &e))?;
+                text.lines().next().unwrap_or_default().into()
+            }
+            (None, Some(password)) => password.into_vec(),
+            (None, None) => {
+                return Err(CliError::usage(format!(
+                    "user {user} needs a password: set {PASSWORD_VARIABLE}, or add --password-file"
+                )));
+            }
+        };
+        Ok(Some(CredentialsBuf { user, password }))
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Login {
+    args: LoginArgs,
+    pub tls: Option<Arc<ClientConfig>>,
+    pub credentials: Option<CredentialsBuf>,
+}
+
+impl Login {
+    /// Without [`LoginArgs::install`]: no TLS and no user.
+    pub fn current() -> &'static Login {
+        LOGIN.get_or_init(Login::default)
+    }
+
+    pub fn client_builder(&self) -> ClientBuilder {
+        let mut builder = Client::builder();
+        if let Some(config) = &self.tls {
+            builder = builder.tls(Arc::clone(config));
+        }
+        if let Some(credentials) = &self.credentials {
+            builder = builder.password(&credentials.user, credentials.password.clone());
+        }
+        builder
+    }
+
+    /// Lets another `coronet` process connect as this one does.
+    pub fn pass_to<'a>(&self, child: &'a mut Command) -> &'a mut Command {
+        let variables = [
+            ("CORONET_CA", self.args.ca.clone().map(PathBuf::into_os_string)),
+            ("CORONET_CERT", self.args.cert.clone().map(PathBuf::into_os_string)),
+            ("CORONET_CERT_KEY", self.args.cert_key.clone().map(PathBuf::into_os_string)),
+            ("CORONET_USER", self.args.user.clone().map(Into::into)),
+            ("CORONET_PASSWORD_FILE", self.args.password_file.clone().map(PathBuf::into_os_string)),
+        ];
+        for (name, value) in variables {
+            match value {
+                Some(value) => child.env(name, value),
+                None => child.env_remove(name),
+            };
+        }
+        child
+    }
+}

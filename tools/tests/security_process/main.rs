@@ -1,0 +1,117 @@
+//! TLS, users and rights against real nodes, set up with `coronet certs` and `coronet user`.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // helpers of tests
+
+#[path = "../support/cluster.rs"]
+mod cluster;
+#[path = "../support/proxies.rs"]
+mod proxies;
+#[path = "../support/mod.rs"]
+mod support;
+
+mod certificates;
+mod front_ends;
+mod rights;
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Output;
+use std::time::Duration;
+
+use coronet_net::client::tls::{load_config, load_mutual_config};
+use coronet_net::client::{Client, blocking};
+use rustls::{ClientConnection, StreamOwned};
+use support::{Server, free_addresses};
+use tempfile::TempDir;
+
+const ADMIN: &str = "--ca ca.crt --cert user-admin.crt";
+const SHOP: &str = "--ca ca.crt --user shop --password-file password";
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A directory with certificates and users. `admin` has a certificate and all rights; `shop` has a
+/// password and the keys that begin with `shop/`.
+struct Site {
+    dir: TempDir,
+    password: String,
+    /// Where commands connect.
+    addr: String,
+}
+
+impl Site {
+    fn create() -> Site {
+        let [addr] = free_addresses();
+        let mut site = Site { dir: tempfile::tempdir().unwrap(), password: String::new(), addr };
+        site.run_ok("certs create . --node 127.0.0.1 --client admin");
+        site.run_ok("user add admin --certificate --grant all");
+        let line = site.run_ok("user add shop --grant read,write,list:default/shop/");
+        std::fs::write(site.path("password"), &line).unwrap();
+        site.password = line.trim().to_owned();
+        site
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn start_node(&self, addr: &str, settings: &[(&str, &str)]) -> Server {
+        let files = [
+            ("CORONET_TLS_CERT", self.path("node-127.0.0.1.crt")),
+            ("CORONET_TLS_KEY", self.path("node-127.0.0.1.key")),
+            ("CORONET_TLS_CA", self.path("ca.crt")),
+            ("CORONET_AUTH_USERS", self.path("users.toml")),
+        ];
+        let files = files.iter().map(|(name, path)| (*name, path.to_str().unwrap()));
+        let settings: Vec<_> = files.chain(settings.iter().copied()).collect();
+        Server::start_at(addr, &self.path(addr), &settings)
+    }
+
+    fn run(&self, line: &str) -> Output {
+        let words: Vec<_> = line.split(' ').collect();
+        support::coronet(&self.addr, &words).current_dir(&self.dir).output().unwrap()
+    }
+
+    fn run_ok(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn assert_fails(&self, line: &str, code: i32, message: &str) {
+        let output = self.run(line);
+        let has_message = String::from_utf8_lossy(&output.stderr).contains(message);
+        assert!(output.status.code() == Some(code) && has_message, "{line}: {output:?}");
+    }
+
+    fn connect_shop(&self) -> blocking::Client {
+        let builder = Client::builder()
+            .tls(load_config(&self.path("ca.crt")).unwrap())
+            .password("shop", self.password.as_str())
+            .connect_timeout(READ_TIMEOUT)
+            .request_timeout(READ_TIMEOUT);
+        blocking::Client::connect_with(builder, self.addr.as_str()).unwrap()
+    }
+
+    /// Sends bytes over TLS, and returns all that arrives until the node closes the connection.
+    fn exchange(&self, addr: &str, cert: Option<&str>, request: impl AsRef<[u8]>) -> String {
+        let ca = self.path("ca.crt");
+        let config = match cert.map(|cert| self.path(cert)) {
+            Some(cert) => load_mutual_config(&ca, &cert, &cert.with_extension("key")),
+            None => load_config(&ca),
+        };
+        let tls = ClientConnection::new(config.unwrap(), "localhost".try_into().unwrap()).unwrap();
+        let socket = TcpStream::connect(addr).unwrap();
+        socket.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+        let mut stream = StreamOwned::new(tls, socket);
+        // A node that refuses may close first.
+        let _ = stream.write_all(request.as_ref());
+        let mut reply = Vec::new();
+        let error = stream.read_to_end(&mut reply).err().map(|error| error.kind());
+        let reply = String::from_utf8_lossy(&reply).into_owned();
+        assert_ne!(error, Some(ErrorKind::WouldBlock), "the connection stays open: {reply}");
+        reply
+    }
+}
+
+fn wait_for_log(node: &Server, text: &str) {
+    cluster::wait(text, || node.log().contains(text));
+}
