@@ -27,6 +27,7 @@ pub mod histogram;
 #[allow(missing_docs)]
 pub mod inspect;
 mod keyspace;
+mod leaves;
 mod memtable;
 mod options;
 mod output;
@@ -53,6 +54,7 @@ pub use compaction::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
 pub use engine::{Checkpoint, CompactionFilter, Engine, FilterDecision, Keyspace};
 pub use error::{Error, Result};
 pub use keyspace::{KeyspaceId, KeyspaceOptions};
+pub use leaves::{LeafMask, leaf_of_key};
 pub use memtable::{Memtable, Pos};
 pub use options::{MAX_FILTER_PREFIX_BYTES, Options};
 pub use read::{CachedRead, Direction, PrefetchedGroup, Scan, ScanOptions, ScanRange};

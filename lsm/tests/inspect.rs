@@ -20,7 +20,7 @@ fn intact_files_have_no_findings() {
     let table = check_table(&read_golden_file(TABLE), |_, _| entries += 1);
     let info = table.info.unwrap();
     assert!(table.findings.is_empty(), "{:?}", table.findings);
-    assert_eq!((entries, table.version), (info.entries, 6));
+    assert_eq!((entries, table.version), (info.entries, 7));
     assert_eq!(table.blocks.iter().map(|block| block.entries).sum::<u64>(), entries);
     for name in SEGMENTS {
         let mut items = 0;

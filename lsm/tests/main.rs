@@ -25,6 +25,7 @@ mod index_blocks;
 mod inspect;
 mod keyspaces;
 mod late_writes;
+mod leaf_scans;
 mod memory;
 mod multi_get;
 mod policy_support;

@@ -133,7 +133,7 @@ fn write_seeds() {
     let filter = u32_at(footer + 40);
     let with = |head: &[u8], tail: Vec<u8>| [head, &tail].concat();
     let seeds: Vec<(&str, Vec<u8>)> = vec![
-        ("table_footer", table[footer..footer + 120].to_vec()),
+        ("table_footer", table[footer..footer + 124].to_vec()),
         ("table_block", with(&[table[5], table[16]], frame(0))),
         ("table_index", with(&[table[index + 12]], frame(index)[16..].to_vec())),
         ("table_filter", with(&[table[filter + 12]], frame(filter))),

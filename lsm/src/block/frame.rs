@@ -25,13 +25,14 @@ pub(crate) enum FrameKind {
     Index = 2,
     Filter = 3,
     TopIndex = 4,
+    LeafMap = 5,
 }
 
 /// The fields of a valid header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameHeader {
     pub payload_len: usize,
-    /// Entries of a data block, blocks of an index or lines of a filter.
+    /// Entries of a data block, blocks of an index or leaf map, or lines of a filter.
     pub count: u32,
     /// Restart points; only data blocks have them.
     pub restarts: u32,

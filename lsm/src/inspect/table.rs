@@ -27,6 +27,7 @@ pub struct TableReport {
     pub version: u32,
     pub index_bytes: u64,
     pub filter_bytes: u64,
+    pub leaf_map_bytes: u64,
     /// The intact blocks.
     pub blocks: Vec<BlockReport>,
     pub findings: Vec<Finding>,
@@ -56,6 +57,7 @@ pub fn check_table(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -> Ta
     report.version = meta.version;
     report.index_bytes = meta.index_bytes;
     report.filter_bytes = meta.filter_bytes;
+    report.leaf_map_bytes = meta.leaf_map_bytes;
     let mut totals = Totals::default();
     report.findings.extend(meta.damage.iter().map(|(offset, what)| Finding::new(*offset, what)));
     let blocks = meta.indexes.iter().flat_map(|index| (0..index.len()).map(move |i| (index, i)));
@@ -131,6 +133,9 @@ fn check_entry(
     }
     if !meta.may_contain(key_hash(entry.key)) {
         return Err(format!("the filter excludes key {key}"));
+    }
+    if meta.leaf_masks.get(&index.offset(i)).is_some_and(|mask| !mask.contains_key(entry.key)) {
+        return Err(format!("the leaf map excludes key {key}"));
     }
     let prefix = meta.prefix_of(entry.key);
     if !prefix.is_none_or(|prefix| meta.may_contain(prefix_hash(prefix))) {

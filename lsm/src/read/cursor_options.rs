@@ -1,6 +1,6 @@
 //! How a cursor uses cache and readahead.
 
-use crate::BlockCache;
+use crate::{BlockCache, LeafMask};
 use std::rc::Rc;
 
 const MAX_READAHEAD_BYTES: usize = 256 << 10;
@@ -17,6 +17,8 @@ pub struct CursorOptions {
     pub(super) max_readahead: usize,
     /// The cursor skips damaged blocks, whose keys are in quarantine.
     pub(super) skips_damaged: bool,
+    /// Skips blocks without a key of these leaves. Other keys may then lack their newest versions.
+    pub(super) leaves: Option<LeafMask>,
 }
 
 impl CursorOptions {
@@ -35,6 +37,7 @@ impl CursorOptions {
             warm_cache: None,
             max_readahead: MAX_READAHEAD_BYTES,
             skips_damaged: true,
+            leaves: None,
         }
     }
 

@@ -11,7 +11,7 @@ use crate::scrub::Scrubber;
 use crate::table::Table;
 use crate::version::quarantine::Quarantine;
 use crate::version::{Run, Version};
-use crate::{BlockCache, EntryKind, Millis, Result, Seq};
+use crate::{BlockCache, EntryKind, LeafMask, Millis, Result, Seq};
 use std::ops::{Bound, Range};
 use std::path::Path;
 use std::rc::Rc;
@@ -31,6 +31,9 @@ pub struct ScanOptions {
     /// Returns expired values that no compaction has removed yet. A caller that skips them itself
     /// can stop in the middle of millions.
     pub include_expired: bool,
+    /// Returns only the keys of these leaves ([`crate::leaf_of_key`]), and reads only the blocks and
+    /// blobs that hold them.
+    pub leaves: Option<LeafMask>,
 }
 
 impl ScanOptions {
@@ -83,6 +86,11 @@ impl<E: Env> Scan<E> {
     /// The current key and value; `None` at the end.
     pub fn entry(&self) -> Option<(&[u8], &[u8])> {
         if self.remaining > 0 { self.entry_in_range() } else { None }
+    }
+
+    /// Size of the entries that were read so far, but belong to none of [`ScanOptions::leaves`].
+    pub fn excluded_bytes(&self) -> u64 {
+        self.cursor.excluded_bytes()
     }
 
     /// The current entry, even if the limit is reached.
@@ -208,7 +216,8 @@ impl<E: Env> KeyspaceTree<E> {
         let now = if options.include_expired { Millis(0) } else { self.engine.now() };
         let sources = self.open_scan_sources(&version, &options).await;
         let cursor = VisibleCursor::new(self.env.clone(), MergeCursor::new(sources), at, now)
-            .with_end(options.range.end.clone());
+            .with_end(options.range.end.clone())
+            .with_leaves(options.leaves);
         let mut scan = Scan {
             cursor,
             blob: None,
@@ -236,6 +245,7 @@ impl<E: Env> KeyspaceTree<E> {
             .map(|memtable| Source::Memtable(MemtableCursor::new(memtable.clone())))
             .collect();
         let mut options = CursorOptions::scan(self.cache.clone());
+        options.leaves = scan.leaves;
         if scan.include_quarantined {
             options = options.skip_damaged();
         }

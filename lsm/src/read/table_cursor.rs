@@ -4,7 +4,7 @@ use super::{CursorOptions, Direction, Seek};
 use crate::block::{Block, BlockCursor, ReverseBlockCursor};
 use crate::env::{Env, PAGE};
 use crate::table::{BlockSpan, Index, Table, VirtualTable};
-use crate::{BlockCache, EntryRef, Error, Result};
+use crate::{BlockCache, EntryRef, Error, LeafMask, Result};
 use std::ops::{Bound, Range};
 use std::rc::Rc;
 
@@ -23,6 +23,8 @@ pub struct TableCursor<E: Env> {
     /// The current index block, to which `block`, `blocks_left` and `span` refer. The top-level
     /// index until one is entered.
     index: Rc<Index>,
+    /// The leaves of each block of `index`. Empty if the cursor reads all blocks.
+    leaf_map: Vec<LeafMask>,
     /// Index blocks within the bounds that the cursor has not entered yet.
     index_blocks_left: Range<usize>,
     /// Position of the current data block in `index`.
@@ -52,6 +54,7 @@ impl<E: Env> TableCursor<E> {
     pub fn new(table: VirtualTable<E>, options: CursorOptions) -> Self {
         TableCursor {
             index: table.table.top_index().clone(),
+            leaf_map: Vec::new(),
             index_blocks_left: 0..0,
             table,
             options,
@@ -168,6 +171,10 @@ impl<E: Env> TableCursor<E> {
                         Some(_) => table.load_index(n).await?,
                         None => table.read_index(n).await?,
                     };
+                    if self.options.leaves.is_some() {
+                        // An unreadable leaf map excludes nothing; the scrub rewrites its table.
+                        self.leaf_map = table.read_leaf_map(n).await.unwrap_or_default();
+                    }
                     self.enter_index(index);
                 }
                 Some(cache) if self.readahead == 0 => {
@@ -233,6 +240,9 @@ impl<E: Env> TableCursor<E> {
             self.direction.pop(&mut self.index_blocks_left);
             return true;
         }
+        if self.options.leaves.is_some() {
+            return false; // leaf maps are not cached
+        }
         let index = table.cached_index(n).as_deref().cloned();
         let Some(index) = index else { return false };
         self.enter_index(index);
@@ -251,7 +261,7 @@ impl<E: Env> TableCursor<E> {
                 return Ok(false);
             }
             let next = self.next_block();
-            if self.is_skipped(&self.index, next) {
+            if !self.is_selected(next) {
                 self.direction.pop(&mut self.blocks_left);
                 continue;
             }
@@ -272,6 +282,13 @@ impl<E: Env> TableCursor<E> {
     fn is_skipped(&self, index: &Index, i: usize) -> bool {
         let table = &self.table.table;
         (self.options.skips_damaged && table.is_damaged(index, i)) || table.is_skipped(index, i)
+    }
+
+    /// Whether the cursor reads data block `i` of the current index block.
+    fn is_selected(&self, i: usize) -> bool {
+        let masks = self.options.leaves.as_ref().zip(self.leaf_map.get(i));
+        let is_excluded = masks.is_some_and(|(selected, stored)| selected.is_disjoint(stored));
+        !is_excluded && !self.is_skipped(&self.index, i)
     }
 
     fn block_in_memory(&self, i: usize) -> Result<Option<Block>> {
@@ -339,15 +356,14 @@ impl<E: Env> TableCursor<E> {
             Direction::Forward => {
                 let start = index.offset(next);
                 let limit = start - start % PAGE as u64 + self.readahead as u64;
-                let fits =
-                    |i: &usize| index.handle(*i).end() <= limit && !self.is_skipped(index, *i);
+                let fits = |i: &usize| index.handle(*i).end() <= limit && self.is_selected(*i);
                 let last = (next + 1..self.blocks_left.end).take_while(fits).last();
                 next..last.map_or(next + 1, |i| i + 1)
             }
             Direction::Backward => {
                 let end = index.handle(next).end().next_multiple_of(PAGE as u64);
                 let limit = end.saturating_sub(self.readahead as u64);
-                let fits = |i: &usize| index.offset(*i) >= limit && !self.is_skipped(index, *i);
+                let fits = |i: &usize| index.offset(*i) >= limit && self.is_selected(*i);
                 let first = (self.blocks_left.start..next).rev().take_while(fits).last();
                 first.unwrap_or(next)..next + 1
             }

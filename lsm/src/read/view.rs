@@ -3,7 +3,7 @@
 use super::{Direction, MergeCursor, Seek};
 use crate::env::Env;
 use crate::table::Table;
-use crate::{EntryKind, EntryRef, Millis, Result, Seq};
+use crate::{EntryKind, EntryRef, LeafMask, Millis, Result, Seq};
 use std::rc::Rc;
 
 /// Entries skipped between two yields.
@@ -28,6 +28,25 @@ pub struct VisibleCursor<E: Env> {
     pending_table: Option<Rc<Table<E>>>,
     /// Whether the cursor is on a visible entry or at the end.
     is_settled: bool,
+    leaf_filter: LeafFilter,
+}
+
+/// Hides the keys of leaves that were not selected.
+#[derive(Default)]
+struct LeafFilter {
+    selected: Option<LeafMask>,
+    excluded_bytes: u64,
+}
+
+impl LeafFilter {
+    /// Counts the entry if it is excluded.
+    fn admit(&mut self, entry: &EntryRef<'_>) -> bool {
+        let is_selected = self.selected.as_ref().is_none_or(|mask| mask.contains_key(entry.key));
+        if !is_selected {
+            self.excluded_bytes += (entry.key.len() + entry.value.len()) as u64;
+        }
+        is_selected
+    }
 }
 
 /// A copy of an entry that the [`MergeCursor`] has left. A forward cursor sets only the key.
@@ -74,6 +93,7 @@ impl<E: Env> VisibleCursor<E> {
             end: None,
             pending_table: None,
             is_settled: true,
+            leaf_filter: LeafFilter::default(),
         }
     }
 
@@ -81,6 +101,15 @@ impl<E: Env> VisibleCursor<E> {
     /// the scan of a short range would walk all deleted keys behind it.
     pub fn with_end(self, end: Option<Vec<u8>>) -> Self {
         VisibleCursor { end, ..self }
+    }
+
+    pub(super) fn with_leaves(mut self, leaves: Option<LeafMask>) -> Self {
+        self.leaf_filter.selected = leaves;
+        self
+    }
+
+    pub(super) fn excluded_bytes(&self) -> u64 {
+        self.leaf_filter.excluded_bytes
     }
 
     /// Moves to the first visible entry at or after a position, in the direction of the seek.
@@ -176,7 +205,7 @@ impl<E: Env> VisibleCursor<E> {
         if entry.seq > self.at || is_older {
             return false;
         }
-        if entry.visible(self.now).is_some()
+        if (self.leaf_filter.admit(&entry) && entry.visible(self.now).is_some())
             || self.end.as_deref().is_some_and(|end| entry.key >= end)
         {
             return true;
@@ -198,7 +227,7 @@ impl<E: Env> VisibleCursor<E> {
             self.has_pending = false;
         }
         let Some(entry) = entry else { return true };
-        if entry.seq <= self.at {
+        if entry.seq <= self.at && self.leaf_filter.admit(&entry) {
             if !self.has_pending {
                 self.pending.set_key(entry.key);
                 self.has_pending = true;

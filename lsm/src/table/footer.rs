@@ -2,15 +2,15 @@
 
 use super::TableInfo;
 use super::filter::frame_bytes;
-use crate::block::{BlockKey, Damage, checksum, u32_at, u64_at};
+use crate::block::{BlockKey, Damage, FRAME_HEADER_BYTES, checksum, u32_at, u64_at};
 use crate::env::PAGE;
-use crate::{Seq, TableUid};
+use crate::{LeafMask, Seq, TableUid};
 use std::ops::Range;
 
-pub(super) const VERSION: u32 = 6;
+pub(super) const VERSION: u32 = 7;
 pub(super) const MAGIC: [u8; 8] = *b"CORTABLE";
 /// Bytes in use; the rest of the page is zero.
-const USED_BYTES: usize = 120;
+const USED_BYTES: usize = 124;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Footer {
@@ -25,6 +25,8 @@ pub(super) struct Footer {
     /// Bytes of the top-level index.
     pub top_len: u32,
     pub blocks: u32,
+    /// Data blocks in each index block but the last.
+    pub index_block_entries: u32,
     pub entries: u64,
     pub deletes: u64,
     pub min_seq: Seq,
@@ -61,8 +63,22 @@ impl Footer {
         self.filter_offset + u64::from(self.filter_len)
     }
 
-    pub fn top_frame(&self) -> Range<u64> {
+    pub fn index_blocks(&self) -> u32 {
+        self.blocks.div_ceil(self.index_block_entries.max(1))
+    }
+
+    pub fn leaf_map_bytes(&self) -> u64 {
+        u64::from(self.index_blocks()) * FRAME_HEADER_BYTES as u64
+            + u64::from(self.blocks) * LeafMask::BYTES as u64
+    }
+
+    pub fn leaf_map_frames(&self) -> Range<u64> {
         let start = self.filter_end() + u64::from(self.index_len);
+        start..start + self.leaf_map_bytes()
+    }
+
+    pub fn top_frame(&self) -> Range<u64> {
+        let start = self.leaf_map_frames().end;
         start..start + u64::from(self.top_len)
     }
 
@@ -84,6 +100,7 @@ impl Footer {
             self.raw_bytes,
             u64::from(self.prefix_bytes) | u64::from(self.top_len) << 32,
             self.prefixes,
+            u64::from(self.index_block_entries),
         ];
         for (i, word) in words.iter().enumerate() {
             page[16 + i * 8..24 + i * 8].copy_from_slice(&word.to_le_bytes());
@@ -149,6 +166,7 @@ impl Footer {
             raw_bytes: u64_at(96)?,
             prefix_bytes: u32_at(104)?,
             prefixes: u64_at(112)?,
+            index_block_entries: u32_at(120)?,
         };
         if footer.file_bytes != file_bytes {
             return Err("file length differs from the footer".into());
@@ -165,11 +183,12 @@ impl Footer {
     fn check_consistency(&self) -> Result<(), Damage> {
         let index_end = self.index_offset.checked_add(self.index_len.into());
         let rest = [self.filter_len, self.index_len, self.top_len].map(u64::from);
-        let end = self.filter_offset.checked_add(rest.iter().sum());
+        let end = self.filter_offset.checked_add(rest.iter().sum::<u64>() + self.leaf_map_bytes());
         let footer = end.and_then(|end| end.checked_next_multiple_of(PAGE as u64));
         if index_end == Some(self.filter_offset)
             && footer == Some(self.offset())
             && self.blocks > 0
+            && self.index_block_entries > 0
             && self.filter_lines > 0
             && frame_bytes(self.filter_lines as usize) == u64::from(self.filter_len)
             && self.entries >= u64::from(self.blocks)
@@ -200,6 +219,7 @@ mod tests {
             filter_lines: 64,
             top_len: 50,
             blocks: 2,
+            index_block_entries: 256,
             entries: 10,
             deletes: 3,
             min_seq: Seq(5),
@@ -251,6 +271,7 @@ mod tests {
             Footer { filter_lines: 65, ..footer() },
             Footer { top_len: 4096, ..footer() },
             Footer { blocks: 0, ..footer() },
+            Footer { index_block_entries: 0, ..footer() },
             Footer { deletes: 11, ..footer() },
             Footer { min_seq: Seq(15), ..footer() },
             Footer { prefixes: 11, ..footer() },

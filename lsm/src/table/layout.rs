@@ -1,10 +1,10 @@
-//! Where the index blocks and filter blocks of an SSTable lie, and how they are decoded.
+//! Where the index blocks, filter blocks and leaf maps of an SSTable lie, and how they are decoded.
 
 use super::filter::{Filter, LINES_PER_BLOCK, frame_bytes};
 use super::footer::Footer;
 use super::index::Index;
 use crate::block::{BlockKey, Damage, FRAME_HEADER_BYTES, FrameKind, u64_at, verify};
-use crate::{Error, Result};
+use crate::{Error, LeafMask, Result};
 use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
@@ -46,6 +46,9 @@ impl Layout {
         let corruption = |what| Error::corruption(&path, frame.start, what);
         let (payload, count) =
             file.open(&footer, &frame, FrameKind::TopIndex).map_err(corruption)?;
+        if count != footer.index_blocks() {
+            return Err(corruption("top-level index differs from the footer"));
+        }
         let top = Index::decode(payload, count, footer.index_offset..footer.filter_offset);
         let top = Rc::new(top.map_err(corruption)?);
         Ok(Layout { path, footer, top })
@@ -73,6 +76,22 @@ impl Layout {
             is_consistent.then_some(index).ok_or("index block differs from the top-level index")
         };
         decode().map_err(|what| Error::corruption(&self.path, frame.start, what))
+    }
+
+    /// The leaf map of index block `n`.
+    pub fn leaf_map_frame(&self, n: usize) -> Range<u64> {
+        let all = self.footer.leaf_map_frames();
+        let masks = u64::from(self.footer.index_block_entries) * LeafMask::BYTES as u64;
+        let full_frame = FRAME_HEADER_BYTES as u64 + masks;
+        let start = all.start + n as u64 * full_frame;
+        start..all.end.min(start + full_frame)
+    }
+
+    pub fn decode_leaf_map(&self, n: usize, file: FileBytes<'_>) -> Result<Vec<LeafMask>> {
+        let frame = self.leaf_map_frame(n);
+        file.open(&self.footer, &frame, FrameKind::LeafMap)
+            .map(|(payload, _)| payload.as_chunks().0.iter().copied().map(LeafMask).collect())
+            .map_err(|what| Error::corruption(&self.path, frame.start, what))
     }
 
     pub fn filter_blocks(&self) -> usize {

@@ -7,7 +7,7 @@ use super::reader::{Table, read_range};
 use crate::cache::{MetadataSlot, SlotOwner};
 use crate::env::Env;
 use crate::types::prefix_hash;
-use crate::{BlockCache, Error, Result};
+use crate::{BlockCache, Error, LeafMask, Result};
 use coronet_probe::{Bug, seeded};
 use std::cell::Ref;
 use std::ops::Range;
@@ -147,6 +147,12 @@ impl<E: Env> Table<E> {
         }
     }
 
+    /// The leaves of each data block of index block `n`.
+    pub(crate) async fn read_leaf_map(&self, n: usize) -> Result<Vec<LeafMask>> {
+        let frame = self.layout.leaf_map_frame(n);
+        self.read_with(&frame, |file| self.layout.decode_leaf_map(n, file)).await
+    }
+
     async fn read_with<T>(
         &self,
         frame: &Range<u64>,
@@ -199,15 +205,25 @@ impl<E: Env> Table<E> {
     pub(crate) async fn preload_metadata(&self, env: &E) {
         let footer = &self.layout.footer;
         if self.slots.can_preload(footer.index_len as usize + footer.filter_len as usize) {
-            let _ = self.verify_metadata(env).await;
+            let _ = self.load_metadata(env).await;
         }
     }
 
-    /// Verifies the filter and both copies of the index, and caches them as far as there is room.
+    /// Verifies all frames between the data and the top-level index.
     pub(crate) async fn verify_metadata(&self, env: &E) -> Result<()> {
+        self.load_metadata(env).await?;
+        let layout = &self.layout;
+        self.read_with(&layout.footer.leaf_map_frames(), |file| {
+            (0..layout.top.len()).try_for_each(|n| layout.decode_leaf_map(n, file).map(drop))
+        })
+        .await
+    }
+
+    /// Verifies the filter and both copies of the index, and caches them as far as there is room.
+    async fn load_metadata(&self, env: &E) -> Result<()> {
         let layout = &self.layout;
         let offset = layout.footer.index_offset;
-        let range = offset..layout.footer.top_frame().start;
+        let range = offset..layout.footer.leaf_map_frames().start;
         let (buf, at) = read_range(&self.file.get().await?, self.path(), range).await?;
         let file = FileBytes { offset, bytes: &buf[at..] };
         for n in 0..layout.filter_blocks() {

@@ -9,6 +9,9 @@
 //! A point read checks key range and filter, finds its block in the two levels of the index and
 //! searches that block. Only the versions of one key can extend over several blocks.
 //!
+//! Each index block has a *leaf map*: per data block, the leaves of its keys ([`crate::LeafMask`]).
+//! A scan for some leaves reads it to skip the other blocks. Leaf maps are never cached.
+//!
 //! An engine sees a file as a [`VirtualTable`]: keys outside its bounds do not exist. A resharding
 //! links one file into several engines, and a compaction step cuts the keys it has read off its
 //! inputs; neither copies data.

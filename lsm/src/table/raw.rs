@@ -10,7 +10,8 @@ use crate::block::{
     SearchResult, checksum, seal, u32_at, u64_at, verify,
 };
 use crate::env::{AlignedBuf, PAGE};
-use crate::{Error, Seq, TableUid};
+use crate::{Error, LeafMask, Seq, TableUid};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::Path;
 use std::rc::Rc;
@@ -25,6 +26,9 @@ pub(crate) struct Meta {
     pub version: u32,
     pub index_bytes: u64,
     pub filter_bytes: u64,
+    pub leaf_map_bytes: u64,
+    /// By the file offset of the data block; lacks the blocks of damaged leaf maps.
+    pub leaf_masks: BTreeMap<u64, LeafMask>,
     /// `None` for a damaged block.
     filters: Vec<Option<Filter>>,
     filter_lines: u32,
@@ -85,10 +89,14 @@ fn decode_blocks(layout: &Layout, file: FileBytes<'_>) -> Meta {
     let footer = &layout.footer;
     let mut damage = Vec::new();
     let mut report = |error| damage.push(describe_error(error));
+    let mut leaf_masks = BTreeMap::new();
     let indexes = (0..layout.top.len()).filter_map(|n| {
         let decode = |frame| layout.decode_index(n, &frame, file).map_err(&mut report).ok();
         let [first, second] = layout.index_frames(n).map(decode);
-        first.or(second)
+        let masks = layout.decode_leaf_map(n, file).map_err(&mut report).unwrap_or_default();
+        let index = first.or(second)?;
+        leaf_masks.extend((0..index.len()).map(|i| index.offset(i)).zip(masks));
+        Some(index)
     });
     let indexes = indexes.collect();
     let decode = |n| layout.decode_filter(n, file).map_err(&mut report).ok();
@@ -105,6 +113,8 @@ fn decode_blocks(layout: &Layout, file: FileBytes<'_>) -> Meta {
         version: VERSION,
         index_bytes: 2 * u64::from(footer.index_len) + u64::from(footer.top_len),
         filter_bytes: footer.filter_len.into(),
+        leaf_map_bytes: footer.leaf_map_bytes(),
+        leaf_masks,
         filters,
         filter_lines: footer.filter_lines,
         uid: footer.uid,

@@ -10,7 +10,7 @@ use crate::block::{
 };
 use crate::cache::BlockCache;
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
-use crate::{EntryKind, EntryRef, Error, Options, Result, Seq, TableUid};
+use crate::{EntryKind, EntryRef, Error, LeafMask, Options, Result, Seq, TableUid, leaf_of_key};
 use coronet_probe::{Bug, seeded};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -45,6 +45,9 @@ pub struct TableWriter<E: Env> {
     block: BlockBuilder,
     /// Bytes of the blobs that the current block refers to.
     block_blob_bytes: u64,
+    block_leaves: LeafMask,
+    /// One mask per finished block.
+    leaf_masks: Vec<LeafMask>,
     compressor: Compressor,
     /// Uncompressed size at which a block is expected to take `block_bytes` on disk.
     block_target: usize,
@@ -84,6 +87,8 @@ impl<E: Env> TableWriter<E> {
             bits_per_key: options.filter_bits_per_key,
             block: BlockBuilder::new(),
             block_blob_bytes: 0,
+            block_leaves: LeafMask::default(),
+            leaf_masks: Vec::new(),
             compressor: Compressor::new(options.compression[0]),
             block_target: initial_target(options.compression[0], options.block_bytes),
             raw_bytes: 0,
@@ -167,6 +172,7 @@ impl<E: Env> TableWriter<E> {
             self.finish_block(Some(entry.key))?;
         }
         self.block.add(entry);
+        self.block_leaves.insert(leaf_of_key(entry.key));
         self.block_blob_bytes += blob_bytes;
         if is_new_key {
             self.hashes.add(&self.last_key, entry.key);
@@ -196,7 +202,8 @@ impl<E: Env> TableWriter<E> {
     /// Size of the file if it were finished now, accurate to a few pages.
     pub fn bytes(&self) -> u64 {
         let filter = self.hashes.as_slice().len() as u64 * u64::from(self.bits_per_key) / 8;
-        let rest = self.block.bytes() + 2 * self.index.bytes + PAGE;
+        let leaf_maps = self.leaf_masks.len() * LeafMask::BYTES;
+        let rest = self.block.bytes() + 2 * self.index.bytes + leaf_maps + PAGE;
         self.offset() + rest as u64 + filter
     }
 
@@ -229,6 +236,7 @@ impl<E: Env> TableWriter<E> {
         }
         let handle = BlockHandle { offset: key.offset, len: frame.len() };
         self.index.add(separator, handle, self.index_block_entries);
+        self.leaf_masks.push(std::mem::take(&mut self.block_leaves));
         let warm_bytes = std::mem::take(&mut self.warm_bytes);
         let warm_cache = self.warm_cache.as_ref().filter(|_| warm_bytes * 2 > raw_bytes);
         if let Some(cache) = warm_cache.filter(|cache| cache.admits_warm()) {
@@ -280,6 +288,7 @@ impl<E: Env> TableWriter<E> {
         }
         let filter_end = self.offset();
         self.write_index(&index, &smallest).await?;
+        self.write_leaf_maps().await?;
         let top_len =
             self.append_frame(FrameKind::TopIndex, top.blocks(), |out| top.encode(&smallest, out));
         self.buffer.pad_to_page();
@@ -294,6 +303,7 @@ impl<E: Env> TableWriter<E> {
             filter_lines: filter.lines(),
             top_len: top_len as u32,
             blocks: index.blocks.iter().map(|(index, _)| index.blocks()).sum(),
+            index_block_entries: self.index_block_entries,
             entries: self.entries,
             deletes: self.deletes,
             min_seq: self.min_seq,
@@ -326,7 +336,18 @@ impl<E: Env> TableWriter<E> {
         Ok(top)
     }
 
-    /// Appends a frame of index or filter to the buffer; returns its length.
+    async fn write_leaf_maps(&mut self) -> Result<()> {
+        for masks in std::mem::take(&mut self.leaf_masks).chunks(self.index_block_entries as usize)
+        {
+            self.append_frame(FrameKind::LeafMap, masks.len() as u32, |out| {
+                masks.iter().for_each(|mask| out.extend_from_slice(&mask.0));
+            });
+            self.drain().await?;
+        }
+        Ok(())
+    }
+
+    /// Appends a frame of metadata to the buffer; returns its length.
     fn append_frame(
         &mut self,
         kind: FrameKind,

@@ -255,7 +255,7 @@ fn table_bytes_are_stable() {
     sim.block_on(async {
         write_table(&env, "/t", UID, &small_model()).await;
         let bytes = env.disk().read_raw(Path::new("/t")).unwrap();
-        assert_eq!((bytes.len() / PAGE, crc32c::crc32c(&bytes)), (6, 0x27c4507d));
+        assert_eq!((bytes.len() / PAGE, crc32c::crc32c(&bytes)), (6, 0xa6cb632c));
     });
 }
 

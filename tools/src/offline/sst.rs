@@ -120,6 +120,7 @@ struct Stats {
     raw_bytes: u64,
     index_bytes: u64,
     filter_bytes: u64,
+    leaf_map_bytes: u64,
     filter_prefix_bytes: u32,
     filter_prefixes: u64,
     blocks: usize,
@@ -147,6 +148,7 @@ impl Stats {
             raw_bytes: info.raw_bytes,
             index_bytes: report.index_bytes,
             filter_bytes: report.filter_bytes,
+            leaf_map_bytes: report.leaf_map_bytes,
             filter_prefix_bytes: info.filter_prefix_bytes,
             filter_prefixes: info.filter_prefixes,
             blocks: report.blocks.len(),
@@ -165,8 +167,9 @@ impl Stats {
     fn text(&self) -> String {
         let ratio = |bytes: u64, n: u64| bytes as f64 / n.max(1) as f64;
         format!(
-            "{}: format {}, table {}\n\x20 {} bytes: data {}, index {}, filter {}\n\x20 {} blocks: \
-             {} none, {} lz4, {} zstd; {} bytes uncompressed, ratio {:.2}\n\x20 {} entries, {} \
+            "{}: format {}, table {}\n\x20 {} bytes: data {}, index {}, filter {}, leaf maps {}\n\
+             \x20 {} blocks: {} none, {} lz4, {} zstd; {} bytes uncompressed, ratio {:.2}\n\
+             \x20 {} entries, {} \
              deletes, {:.1} bytes of file each, {:.1} filter bits each\n\x20 {} prefixes of {} \
              bytes in the filter\n\x20 sequence numbers {} to {}\n\x20 keys {} to {}",
             self.file,
@@ -176,6 +179,7 @@ impl Stats {
             self.data_bytes,
             self.index_bytes,
             self.filter_bytes,
+            self.leaf_map_bytes,
             self.blocks,
             self.blocks_none,
             self.blocks_lz4,

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
-use coronet_lsm::{ScanOptions, ScanRange, WriteBatch};
+use coronet_lsm::{LeafMask, ScanOptions, ScanRange, WriteBatch};
 use coronet_ring::anti_entropy::leaves::{
     LEAVES, LeafSet, LeafSums, contribution, digest, leaf_of,
 };
@@ -99,7 +99,8 @@ impl<E: NodeEnv> ShardInner<E> {
         // not move without its damaged keys before the operator has accepted their loss.
         let include_quarantined =
             self.replica_sets.borrow().get(partition, keyspace.n).replicas.len() != 1;
-        let options = ScanOptions { include_quarantined, ..scan_options(range) };
+        let leaves = to_leaf_mask(leaves);
+        let options = ScanOptions { include_quarantined, leaves, ..scan_options(range) };
         let scan = keyspace.tree.scan(options).await;
         let mut scan = scan.map_err(|error| replica_error(&error))?;
         let mut page = LeafKeysPage::default();
@@ -108,14 +109,15 @@ impl<E: NodeEnv> ShardInner<E> {
         while let Some((engine_key, object)) = scan.entry() {
             let key = user_key(engine_key);
             page.read_bytes += (key.len() + object.len()) as u64;
-            let hash = key_hash(key);
-            let digest = if leaves.contains(leaf_of(hash)) { digest(hash, object, now) } else { 0 };
+            let digest = digest(key_hash(key), object, now);
             if digest != 0 {
                 let bytes = u32::try_from(object.len()).unwrap_or(u32::MAX);
                 entry_bytes += key.len() + size_of::<KeyDigest>();
                 page.entries.push(KeyDigest { key: key.to_vec(), digest, bytes });
             }
-            if entry_bytes >= PAGE_BYTES || page.read_bytes >= PAGE_READ_BYTES {
+            if entry_bytes >= PAGE_BYTES
+                || page.read_bytes + scan.excluded_bytes() >= PAGE_READ_BYTES
+            {
                 page.next = Some(key.to_vec());
                 break;
             }
@@ -125,6 +127,25 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             scan.advance().await.map_err(|error| replica_error(&error))?;
         }
+        page.read_bytes += scan.excluded_bytes();
         Ok(page)
+    }
+}
+
+/// `None` for all leaves, so that the scan reads no leaf maps.
+fn to_leaf_mask(leaves: &LeafSet) -> Option<LeafMask> {
+    (*leaves != LeafSet::ALL).then(|| (0..=u8::MAX).filter(|leaf| leaves.contains(*leaf)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn engine_and_sums_agree_on_the_leaf_of_a_key() {
+        for engine_key in (0..1000_u32).map(|n| (n * 70_001).to_be_bytes()) {
+            let leaf = leaf_of(key_hash(user_key(&engine_key)));
+            assert_eq!(coronet_lsm::leaf_of_key(&engine_key), leaf);
+        }
     }
 }
