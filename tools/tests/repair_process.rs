@@ -11,10 +11,12 @@ mod support;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use cluster::{Cluster, strict};
 use coronet_net::Quorum;
 use coronet_net::client::RequestOptions;
+use coronet_net::report::{HintStatus, NodeStatus};
 use support::{run, run_ok};
 
 const KEYS: u32 = 300;
@@ -163,4 +165,39 @@ fn replaced_disk_takes_writes_and_gives_no_wrong_answer_until_it_is_rebuilt() {
     client.put_with(&key(0), b"old", &strict()).unwrap();
     cluster.restart(2);
     assert_rebuilt(cluster, b"old");
+}
+
+fn fetch_hints(cluster: &Cluster) -> HintStatus {
+    let status = run_ok(&cluster.addresses()[0], &["top", "--json"]);
+    let status: NodeStatus = serde_json::from_slice(&status).unwrap();
+    status.hints.into_iter().max_by_key(|hints| hints.bytes).unwrap_or_default()
+}
+
+/// The values expire, so they are in no sum and anti-entropy does not find them.
+#[test]
+fn writes_beyond_the_hint_limit_arrive_after_restarts_of_both_sides() {
+    let mut cluster = Cluster::start::<3>(3);
+    cluster.settings.push(("CORONET_CLUSTER_MAX_HINT_BYTES", "1 KiB"));
+    cluster.kill(2);
+    cluster.kill(0);
+    cluster.restart(0);
+    cluster.wait_until_connected(0);
+    let client = cluster.client(0);
+    let expiring = strict().ttl(Duration::from_secs(3600));
+    (0..KEYS).for_each(|n| drop(client.put_with(&key(n), b"value", &expiring).unwrap()));
+    cluster::wait("hints overflow", || read_counter(&cluster, 0, "node.hint_overflows") > 0);
+    cluster::wait("hints age", || fetch_hints(&cluster).age_seconds >= 2);
+    cluster.stop(0);
+    let stopped = Instant::now();
+    cluster.restart(0);
+    cluster::wait("hints are older than the process", || {
+        stopped.elapsed().as_secs() + 2 <= fetch_hints(&cluster).age_seconds
+    });
+
+    cluster.restart(2);
+    cluster::wait("hints are delivered", || fetch_hints(&cluster).hints == 0);
+    assert!(read_counter(&cluster, 0, "node.directed_repairs") > 0);
+    cluster.kill(0);
+    cluster.kill(1);
+    assert_all_keys(&cluster, 2, b"value");
 }

@@ -77,7 +77,9 @@ pub struct OpStatus {
 pub struct HintStatus {
     pub target: String,
     pub hints: u64,
-    /// Time since the node last had no hints for the target, or since the node started.
+    /// What counts toward `cluster.max_hint_bytes`.
+    pub bytes: u64,
+    /// Time since the node last had no hints for the target.
     pub age_seconds: u64,
 }
 

@@ -39,6 +39,8 @@ pub struct ClusterSettings {
     pub quorum_mode: QuorumMode,
     /// `cluster.repair_rate`: bytes per second that anti-entropy may read and send; 0 turns it off.
     pub repair_rate: u64,
+    /// `cluster.max_hint_bytes`: size of the hints that this node stores for one other node.
+    pub max_hint_bytes: u64,
     /// `cluster.context_secret`: secret that authenticates causal contexts, the same on all nodes.
     /// Defaults to the name, which prevents accidents but no attacks.
     pub context_secret: Option<String>,
@@ -56,6 +58,7 @@ impl Default for ClusterSettings {
             rack: "default".to_owned(),
             quorum_mode: QuorumMode::Sloppy,
             repair_rate: 16 << 20,
+            max_hint_bytes: 1 << 30,
             context_secret: None,
         }
     }

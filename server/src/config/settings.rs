@@ -93,6 +93,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         |c, v| store(&mut c.cluster.repair_rate, read_size_within(v, 0, 1 << 40)))
         .default("16 MiB").live()
         .help("Bytes per second that anti-entropy may read and send; 0 at the start turns it off."),
+    Setting::new("cluster.max_hint_bytes",
+        |c, v| store(&mut c.cluster.max_hint_bytes, read_size_within(v, 0, 1 << 40)))
+        .default("1 GiB")
+        .help("Size of the hints for one other node. Beyond it, this node refuses to be its \
+               fallback replica, and repairs whole partitions when it is back."),
     Setting::new("cluster.context_secret",
         |c, v| store(&mut c.cluster.context_secret, read_text(v).map(|secret| Some(secret.to_owned()))))
         .example("32 random characters").secret()

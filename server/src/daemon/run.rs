@@ -24,8 +24,8 @@ use super::{DaemonError, prefault, requirements};
 use crate::config::{Config, ControlCore};
 use crate::data_dir::{DataDir, DataDirOptions};
 use crate::node::{
-    Cluster, ClusterConfig, Control, CoreId, Limits, MonitorConfig, NodeCore, NodeEnv, Shard,
-    ShardConfig, StoredCluster, read_stored_cluster, store_cluster_view,
+    Cluster, ClusterConfig, Control, CoreId, Limits, NodeCore, NodeEnv, Shard, ShardConfig,
+    StoredCluster, read_stored_cluster, store_cluster_view,
 };
 use crate::rt::executor::available_cpus;
 use crate::rt::preflight::{Prepared, prepare};
@@ -248,7 +248,7 @@ fn shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
         port,
         live: config.live_settings(),
         limits,
-        monitor: MonitorConfig { counts_hints: true },
+        max_hint_bytes: config.cluster.max_hint_bytes,
         engine: engine_options(config, identity.cores),
         ..ShardConfig::new(identity.cores, identity.partitions, node_id, incarnation)
     }

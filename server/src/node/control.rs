@@ -106,6 +106,7 @@ impl<E: NodeEnv> Control<E> {
             }
             ControlMessage::ResponseLost { rpc_id } => self.cluster.on_response_lost(rpc_id),
             ControlMessage::DeliverHint(hint) => self.cluster.deliver_hint(hint),
+            ControlMessage::DeliverPartitionHint(hint) => self.cluster.deliver_partition_hint(hint),
             ControlMessage::Rebuild(losses) => self.cluster.rebuild(&losses),
             ControlMessage::CleanedUp { core, stage } => self.cluster.on_cleaned_up(core, stage),
             ControlMessage::Stats(reply_to) => self.state.borrow_mut().collect_stats(reply_to),

@@ -68,6 +68,12 @@ counters! {
     incomplete_partitions,
     /// Objects deleted because this node does not serve their partition.
     leftovers_deleted,
+    /// Writes of a partition hint in place of hints for single keys.
+    hint_overflows,
+    /// Writes refused as a fallback replica, because of `cluster.max_hint_bytes`.
+    fallback_writes_refused,
+    /// Deliveries of a partition hint.
+    directed_repairs,
     /// Retries recognized by their token.
     retries_deduplicated,
     /// Requests sent on to the core that owns the key.

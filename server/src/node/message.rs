@@ -94,6 +94,8 @@ pub enum CoreMessage {
     /// Placement or reachability has changed.
     Placement(PlacementView),
     ShardRequest(ShardRequest),
+    /// A merge that counts toward no quorum, so that a [`PartitionHint`] may replace it.
+    StoreHint(ShardRequest),
     /// `target` is reachable again: send its hints.
     ReplayHints {
         target: NodeId,
@@ -113,6 +115,7 @@ pub enum CoreMessage {
     CleanUp {
         stage: u64,
     },
+    PartitionHintDelivered(PartitionHint),
     /// Create the keyspace, or change it to this definition.
     DefineKeyspace(Box<KeyspaceDefinition>),
     /// What the coordinator of an explained request has done.
@@ -148,6 +151,7 @@ pub enum ControlMessage {
         rpc_id: u64,
     },
     DeliverHint(HintDelivery),
+    DeliverPartitionHint(PartitionHint),
     /// All incomplete partitions of a data core.
     Rebuild(Vec<Loss>),
     CleanedUp {
@@ -342,6 +346,14 @@ pub struct Loss {
     pub partition: PartitionId,
     /// Distinguishes a further loss during the rebuild.
     pub number: u64,
+}
+
+/// A replica has missed writes of a partition that have no hints of their own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PartitionHint {
+    pub target: NodeId,
+    pub keyspace: KeyspaceId,
+    pub partition: PartitionId,
 }
 
 /// A hint on its way to the replica that missed the object.

@@ -45,9 +45,9 @@ pub use live_settings::{BlindWrites, LiveSettings};
 pub use message::{
     AdminCommand, AdminResult, AdminTask, ClientReply, ConnId, ControlMessage, CoordinatedRequest,
     CoreDone, CoreMessage, DefinitionResult, HintDelivery, KeyReads, KeyspaceCommand, Loss,
-    Operation, PendingReply, RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
+    Operation, PartitionHint, PendingReply, RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
 };
-pub use monitor::{CoreCondition, CoreReport, MonitorConfig, RequestTag};
+pub use monitor::{CoreCondition, CoreReport, RequestTag};
 pub use replica_sets::{MemberView, PlacementView};
 pub use shard::{Limits, OpenError, OutputState, Shard, ShardConfig};
 

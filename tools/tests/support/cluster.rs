@@ -22,6 +22,8 @@ pub struct Cluster {
     /// Unchanged by restarts.
     client_addresses: Vec<String>,
     replicas: u8,
+    /// Further environment variables, for the nodes that start from now on.
+    pub settings: Vec<(&'static str, &'static str)>,
     /// The address to join and the node id of each node whose disk was replaced.
     replaced: BTreeMap<usize, (String, String)>,
     /// Present if the network can be partitioned.
@@ -56,6 +58,7 @@ impl Cluster {
             peer_addresses: peers,
             client_addresses: Vec::new(),
             replicas,
+            settings: Vec::new(),
             replaced: BTreeMap::new(),
             proxies,
             nodes: Vec::new(),
@@ -85,6 +88,7 @@ impl Cluster {
             ("CORONET_CLUSTER_REPLICAS", &replicas),
             ("CORONET_CLUSTER_RACK", &rack),
         ];
+        settings.extend(self.settings.iter().copied());
         match self.replaced.get(&index) {
             Some((contact, id)) => {
                 settings.push(("CORONET_CLUSTER_JOIN", contact));

@@ -23,7 +23,7 @@ use super::pending_rpc::{BACKGROUND_RPC_TIMEOUT, RpcPurpose};
 use super::rpc::OutgoingRequest;
 use crate::node::keyspaces::EngineSettings;
 use crate::node::message::{RepairCommand, ReplyAddress};
-use crate::node::{NodeEnv, micros};
+use crate::node::{NodeEnv, PartitionHint, micros};
 
 /// Time of a round in which all replicas are equal.
 const ROUND_TIME: Micros = 60_000_000;
@@ -45,6 +45,7 @@ pub(super) enum SessionPurpose {
     Round(u64),
     Transfer,
     Rebuild,
+    Directed(PartitionHint),
 }
 
 struct RunningSession {
@@ -52,6 +53,13 @@ struct RunningSession {
     keyspace: KeyspaceId,
     partition: PartitionId,
     purpose: SessionPurpose,
+}
+
+impl RunningSession {
+    fn needs(&self, node: NodeId) -> bool {
+        self.session.peer() == node
+            || matches!(self.purpose, SessionPurpose::Directed(hint) if hint.target == node)
+    }
 }
 
 pub(super) struct AntiEntropy {
@@ -229,6 +237,7 @@ impl<E: NodeEnv> ClusterState<E> {
         if std::mem::take(&mut self.anti_entropy.has_ended_sessions) {
             self.continue_transfer();
             self.continue_rebuild();
+            self.continue_directed_repairs();
             self.start_sessions();
         }
     }
@@ -289,6 +298,16 @@ impl<E: NodeEnv> ClusterState<E> {
         self.run_session(running, Vec::new());
     }
 
+    pub(super) fn start_directed_session(&mut self, hint: PartitionHint, source: NodeId) {
+        let running = RunningSession {
+            session: Session::start_pull(hint.target, source),
+            keyspace: hint.keyspace,
+            partition: hint.partition,
+            purpose: SessionPurpose::Directed(hint),
+        };
+        self.run_session(running, Vec::new());
+    }
+
     fn end_session(&mut self, id: u64, report: &SessionReport) {
         let Some(ended) = self.anti_entropy.sessions.remove(&id) else { return };
         self.anti_entropy.record_session(&ended, report);
@@ -296,6 +315,11 @@ impl<E: NodeEnv> ClusterState<E> {
             SessionPurpose::Round(_) => return,
             SessionPurpose::Transfer => &mut self.transfer.copies,
             SessionPurpose::Rebuild => &mut self.rebuild.copies,
+            SessionPurpose::Directed(hint) => {
+                let source = ended.session.peer();
+                let now = self.env.now();
+                return self.directed_repairs.finish_session(hint, source, report.is_equal(), now);
+            }
         };
         let source = ended.session.peer();
         let copy = PartitionCopy { partition: ended.partition, keyspace: ended.keyspace, source };
@@ -323,7 +347,9 @@ impl<E: NodeEnv> ClusterState<E> {
         let Some(running) = sessions.get_mut(&id) else { return effects };
         let throttle = match running.purpose {
             SessionPurpose::Round(_) => throttle.as_mut(),
-            SessionPurpose::Transfer | SessionPurpose::Rebuild => Some(transfer_throttle),
+            SessionPurpose::Transfer | SessionPurpose::Rebuild | SessionPurpose::Directed(_) => {
+                Some(transfer_throttle)
+            }
         };
         if let Some(throttle) = throttle {
             input(&mut running.session, now, throttle, &mut effects);
@@ -381,7 +407,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     pub(super) fn abort_sessions_with(&mut self, node: NodeId) {
         let sessions = self.anti_entropy.sessions.iter();
-        let with_node = sessions.filter(|(_, running)| running.session.peer() == node);
+        let with_node = sessions.filter(|(_, running)| running.needs(node));
         let ids: Vec<u64> = with_node.map(|(id, _)| *id).collect();
         for id in ids {
             self.drive_session(id, |session, _, _, effects| session.abort(effects));

@@ -29,8 +29,10 @@ impl<E: NodeEnv> ClusterState<E> {
         let placed = self.members.gossip.topology().map(Topology::nodes).unwrap_or_default();
         for target in self.members.gossip.members().map(|member| member.id) {
             let is_rerouted = self.members.is_replaced(target) || !placed.contains(&target);
-            if target != self.config.me.id
-                && (is_rerouted || self.members.is_alive(target, &self.links, now))
+            // This node has partition hints for itself if its data cores have refused many writes.
+            if (target == self.config.me.id
+                || is_rerouted
+                || self.members.is_alive(target, &self.links, now))
                 && !self.requests.is_delivering_hints_to(target)
             {
                 for core in 0..self.partition_map.cores() {

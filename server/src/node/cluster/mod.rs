@@ -27,6 +27,7 @@ mod cleanup;
 mod client_requests;
 mod copies;
 mod dialing;
+mod directed_repair;
 mod effects;
 mod explain;
 mod gossip;
@@ -70,9 +71,10 @@ use super::message::{
 };
 use super::shard::OutputState;
 use super::state_file::CLUSTER_VIEW;
-use super::{ConnId, ConnKind, CoreMessage, HintDelivery, NodeEnv, nanos};
+use super::{ConnId, ConnKind, CoreMessage, HintDelivery, NodeEnv, PartitionHint, nanos};
 use anti_entropy::AntiEntropy;
 use cleanup::Cleanup;
+use directed_repair::DirectedRepairs;
 use inbound::{InboundRequest, InboundRequests};
 use links::{LinkEvent, PeerLinks};
 use members::Members;
@@ -137,6 +139,7 @@ struct ClusterState<E: NodeEnv> {
     anti_entropy: AntiEntropy,
     next_hint_replay: Nanos,
     refused_hints: RefusedHints,
+    directed_repairs: DirectedRepairs,
     rollout: Rollout<E>,
     schema_agreements: Vec<SchemaAgreement>,
     /// Saves of the cluster view.
@@ -188,6 +191,7 @@ impl<E: NodeEnv> Cluster<E> {
             anti_entropy: AntiEntropy::new(config.repair_rate),
             next_hint_replay: Nanos(0),
             refused_hints: RefusedHints::default(),
+            directed_repairs: DirectedRepairs::default(),
             rollout: Rollout::new(env.clone(), partition_map.cores()),
             schema_agreements: Vec::new(),
             saves: SaveTracker::default(),
@@ -283,6 +287,10 @@ impl<E: NodeEnv> Cluster<E> {
 
     pub fn deliver_hint(&self, delivery: HintDelivery) {
         self.update(|state| state.deliver_hint(delivery));
+    }
+
+    pub fn deliver_partition_hint(&self, hint: PartitionHint) {
+        self.update(|state| state.directed_repairs.push(hint));
     }
 
     /// Whether the connection is a peer link.
@@ -468,6 +476,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.store_refused_hints();
             self.replay_hints(now);
         }
+        self.continue_directed_repairs();
         self.continue_rebuild();
         self.tick_anti_entropy();
     }

@@ -3,45 +3,62 @@
 //! The client has its reply and no other node has the hint, so the control core buffers the hint
 //! and retries.
 
-use super::rpc::OutgoingRequest;
+use std::collections::BTreeSet;
 
-/// Further hints are dropped: their replicas get the objects by anti-entropy.
-const MAX_BUFFERED_BYTES: usize = 32 << 20;
+use coronet_ring::NodeId;
+use coronet_ring::coordinate::message::ReplicaRequest;
+
+use super::rpc::OutgoingRequest;
+use crate::node::PartitionHint;
+
+/// Further hints are replaced by partition hints.
+const MAX_BYTES: usize = 32 << 20;
 
 #[derive(Default)]
 pub(super) struct RefusedHints {
     hints: Vec<OutgoingRequest>,
     bytes: usize,
-    dropped: usize,
+    partitions: BTreeSet<PartitionHint>,
+    replaced: usize,
 }
 
 impl RefusedHints {
-    pub(super) fn push(&mut self, hint: OutgoingRequest) {
-        let bytes = hint.size();
-        if self.bytes.saturating_add(bytes) > MAX_BUFFERED_BYTES {
-            self.dropped += 1;
-            return;
+    /// A request without a target is a write that this node, `me`, has missed itself.
+    pub(super) fn push(&mut self, hint: OutgoingRequest, me: NodeId) {
+        let has_key = !hint.key.is_empty();
+        if has_key && self.bytes + hint.size() <= MAX_BYTES {
+            self.bytes += hint.size();
+            return self.hints.push(hint);
         }
-        self.bytes += bytes;
-        self.hints.push(hint);
+        self.replaced += usize::from(has_key);
+        let target = match hint.request {
+            ReplicaRequest::Merge { hint_for: Some(target), .. } => target,
+            _ => me,
+        };
+        self.partitions.insert(PartitionHint {
+            target,
+            keyspace: hint.keyspace,
+            partition: hint.partition,
+        });
     }
 
-    /// Removes the hints. Also returns how many were dropped since the last call.
+    /// Removes the hints. Also returns the number of those replaced since the last call.
     pub(super) fn take(&mut self) -> (Vec<OutgoingRequest>, usize) {
-        let RefusedHints { hints, dropped, .. } = std::mem::take(self);
-        (hints, dropped)
+        let taken = std::mem::take(self);
+        let partitions = taken.partitions.into_iter().map(OutgoingRequest::for_partition);
+        (partitions.chain(taken.hints).collect(), taken.replaced)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use coronet_ring::coordinate::message::{Durability, ReplicaRequest};
-    use coronet_ring::{KeyspaceId, NodeId, PartitionId};
+    use coronet_ring::coordinate::message::Durability;
+    use coronet_ring::{KeyspaceId, PartitionId};
 
     use super::*;
 
     #[test]
-    fn hint_beyond_the_limit_is_dropped_and_counted() {
+    fn hints_beyond_the_limit_become_one_partition_hint() {
         let hint = |bytes| OutgoingRequest {
             keyspace: KeyspaceId::DEFAULT,
             partition: PartitionId(0),
@@ -54,13 +71,14 @@ mod tests {
             },
         };
         let mut refused = RefusedHints::default();
-        [MAX_BUFFERED_BYTES / 2, MAX_BUFFERED_BYTES, 10]
-            .into_iter()
-            .for_each(|bytes| refused.push(hint(bytes)));
-        let (hints, dropped) = refused.take();
-        assert_eq!((hints.len(), dropped), (2, 1));
-        refused.push(hint(MAX_BUFFERED_BYTES / 2));
-        let (hints, dropped) = refused.take();
-        assert_eq!((hints.len(), dropped), (1, 0));
+        let mut hints = Vec::from([MAX_BYTES / 2, MAX_BYTES, MAX_BYTES, 10].map(hint));
+        for expected in [2, 0] {
+            hints.into_iter().for_each(|hint| refused.push(hint, NodeId(1)));
+            let (taken, replaced) = refused.take();
+            assert_eq!(replaced, expected);
+            assert!(taken.iter().map(|hint| hint.key.len()).eq([0, 1, 1]));
+            assert_eq!(taken[0].request, hint(0).request);
+            hints = taken;
+        }
     }
 }

@@ -17,7 +17,7 @@ use super::inbound::InboundRequest;
 use super::link::remaining_micros;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Input, RequestInfo, object_bytes};
-use crate::node::{CoreMessage, HintDelivery, NodeEnv, ShardRequest};
+use crate::node::{CoreMessage, HintDelivery, NodeEnv, PartitionHint, ShardRequest};
 
 #[derive(Clone)]
 pub(super) struct OutgoingRequest {
@@ -37,6 +37,17 @@ impl OutgoingRequest {
             key: info.key.clone(),
             deadline: None,
             request: merge_request(object, hint_for),
+        }
+    }
+
+    /// Stores a partition hint on this node: a merge without key and object.
+    pub(super) fn for_partition(hint: PartitionHint) -> Self {
+        OutgoingRequest {
+            keyspace: hint.keyspace,
+            partition: hint.partition,
+            key: Vec::new(),
+            deadline: None,
+            request: merge_request(Vec::new(), Some(hint.target)),
         }
     }
 
@@ -265,7 +276,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 if let ReplicaResponse::Refused(ReplicaError::Busy | ReplicaError::DiskFull) =
                     response
                 {
-                    self.refused_hints.push(*hint);
+                    self.refused_hints.push(*hint, self.config.me.id);
                 }
             }
             RpcPurpose::FireAndForget => {}
@@ -306,17 +317,19 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Stores a hint on this node.
     pub(super) fn store_hint(&mut self, hint: OutgoingRequest) {
         let purpose = RpcPurpose::StoreHint(Box::new(hint.clone()));
-        // Cannot fail: this node needs no link to itself.
-        let _ = self.send_request(self.config.me.id, hint, purpose);
+        let rpc = PendingRpc { node: self.config.me.id, purpose, sent_at: self.env.now() };
+        let request = hint.into_shard_request(self.requests.add_rpc(rpc));
+        self.env
+            .send(self.partition_map.core_of(request.partition), CoreMessage::StoreHint(request));
     }
 
     pub(super) fn store_refused_hints(&mut self) {
         let (hints, dropped) = self.refused_hints.take();
         if dropped > 0 {
             self.env.log(&format!(
-                "dropped {dropped} hints, because the data cores are busy or their disk is full; \
-                 anti-entropy brings these writes to the replicas that missed them, except values \
-                 that expire: run coronet repair --full for those"
+                "replaced {dropped} hints by hints for their whole partitions, because the data \
+                 cores are busy or their disk is full; their delivery takes longer; check load and \
+                 disk of this node"
             ));
         }
         hints.into_iter().for_each(|hint| self.store_hint(hint));

@@ -149,6 +149,8 @@ fn write_ring(out: &mut Exposition, health: &Health, status: &NodeStatus) {
 fn write_replication(out: &mut Exposition, cluster: &ClusterReport, status: &NodeStatus) {
     out.gauge("hints", "Hints that wait for their target.");
     status.hints.iter().for_each(|hints| out.add(&[("target", &hints.target)], hints.hints));
+    out.gauge("hint_bytes", "Size of the hints, which cluster.max_hint_bytes limits.");
+    status.hints.iter().for_each(|hints| out.add(&[("target", &hints.target)], hints.bytes));
     out.gauge("hint_age_seconds", "Time since this node last had no hints for the target.");
     status.hints.iter().for_each(|hints| out.add(&[("target", &hints.target)], hints.age_seconds));
     out.gauge("repair_lag_seconds", "Time since replicas were last equal, or since the start.");

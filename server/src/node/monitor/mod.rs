@@ -35,10 +35,3 @@ pub(super) use requests::RequestStats;
 pub(super) use slow_log::SlowLog;
 pub use tag::RequestTag;
 pub(super) use tag::{AnsweredRequests, KeyStart, RequestResult};
-
-/// By default the node counts no hints.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct MonitorConfig {
-    /// Count the stored hints in the background.
-    pub counts_hints: bool,
-}

@@ -30,8 +30,9 @@ pub struct CoreReport {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HintBacklog {
     pub hints: u64,
-    /// Since when the core has had hints for the target without interruption.
-    pub since: Nanos,
+    pub bytes: u64,
+    /// How long the core has had hints for the target without interruption.
+    pub age_seconds: u64,
 }
 
 /// The part of the cluster view that the control core checks with every tick.

@@ -30,7 +30,7 @@ pub(super) fn summarize(
         ring: cluster.ring.clone(),
         members: cluster.members.clone(),
         requests: TimedOp::all().map(|op| sum_requests(cores, op)).collect(),
-        hints: sum_hints(cores, cluster),
+        hints: sum_hints(cores),
         repair: RepairStatus {
             lag_seconds: (equal_at > 0).then(|| cluster.wall_seconds.saturating_sub(equal_at)),
             progress_percent: cluster.counter("repair_progress_percent"),
@@ -62,13 +62,14 @@ fn sum_requests(cores: &[CoreReport], op: TimedOp) -> OpStatus {
     OpStatus { p50_micros: recent.quantile(500), p99_micros: recent.quantile(990), ..status }
 }
 
-fn sum_hints(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<HintStatus> {
+fn sum_hints(cores: &[CoreReport]) -> Vec<HintStatus> {
     let mut targets: BTreeMap<_, HintStatus> = BTreeMap::new();
     for (target, backlog) in cores.iter().flat_map(|core| &core.hints) {
         let sum = targets.entry(target).or_default();
         sum.target = target.to_string();
         sum.hints += backlog.hints;
-        sum.age_seconds = sum.age_seconds.max(cluster.now.since(backlog.since).as_secs());
+        sum.bytes += backlog.bytes;
+        sum.age_seconds = sum.age_seconds.max(backlog.age_seconds);
     }
     targets.into_values().collect()
 }

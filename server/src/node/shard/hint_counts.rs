@@ -6,66 +6,111 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_lsm::{Result, ScanRange};
+use coronet_lsm::{Result, ScanOptions};
 use coronet_ring::NodeId;
 
 use super::ShardInner;
-use super::hints::{HINTS, HintLocation};
+use super::hint_format::{HintLocation, HintValue};
+use super::hints::HINTS;
 use crate::node::NodeEnv;
 use crate::node::monitor::HintBacklog;
 
 /// A count is followed by a pause 50 times as long, so counting takes at most 2 % of a core.
 const PAUSE_FACTOR: u32 = 50;
 
+/// The hints for one target.
+#[derive(Clone, Copy)]
+struct HintCount {
+    hints: u64,
+    bytes: u64,
+    /// Time of the oldest hint, in seconds since the Unix epoch.
+    since: u32,
+}
+
 #[derive(Default)]
 pub(super) struct HintCounts {
-    backlogs: RefCell<BTreeMap<NodeId, HintBacklog>>,
+    counted: RefCell<BTreeMap<NodeId, HintCount>>,
+    /// Size of the hints that were written since the last finished count began.
+    added_bytes: RefCell<BTreeMap<NodeId, u64>>,
     next_count: Cell<Nanos>,
+    is_counting: Cell<bool>,
 }
 
 impl HintCounts {
-    pub(super) fn backlogs(&self) -> BTreeMap<NodeId, HintBacklog> {
-        self.backlogs.borrow().clone()
+    pub(super) fn backlogs(&self, wall_micros: u64) -> BTreeMap<NodeId, HintBacklog> {
+        let backlog = |count: &HintCount| HintBacklog {
+            hints: count.hints,
+            bytes: count.bytes,
+            age_seconds: (wall_micros / 1_000_000).saturating_sub(count.since.into()),
+        };
+        self.counted.borrow().iter().map(|(target, count)| (*target, backlog(count))).collect()
     }
 
-    fn update(&self, counts: BTreeMap<NodeId, u64>, now: Nanos) {
-        let mut backlogs = self.backlogs.borrow_mut();
-        backlogs.retain(|target, _| counts.contains_key(target));
-        for (target, hints) in counts {
-            backlogs.entry(target).or_insert(HintBacklog { hints, since: now }).hints = hints;
+    /// Includes the hints that were replaced or delivered since the last count.
+    pub(super) fn estimate_bytes(&self, target: NodeId) -> u64 {
+        let counted = self.counted.borrow().get(&target).map_or(0, |count| count.bytes);
+        counted + self.added_bytes.borrow().get(&target).unwrap_or(&0)
+    }
+
+    pub(super) fn record_write(&self, target: NodeId, value: HintValue) {
+        *self.added_bytes.borrow_mut().entry(target).or_default() += u64::from(value.bytes);
+    }
+
+    /// `included`: what `added_bytes` was when the count began.
+    fn update(&self, mut counts: BTreeMap<NodeId, HintCount>, included: &BTreeMap<NodeId, u64>) {
+        // A key that is written again must not make the backlog younger.
+        for (target, earlier) in self.counted.take() {
+            counts.entry(target).and_modify(|count| count.since = count.since.min(earlier.since));
         }
+        self.counted.replace(counts);
+        self.added_bytes.borrow_mut().retain(|target, bytes| {
+            *bytes = bytes.saturating_sub(*included.get(target).unwrap_or(&0));
+            *bytes > 0
+        });
     }
 }
 
 impl<E: NodeEnv> ShardInner<E> {
     /// Starts a count if one is due. Called once per second.
     pub(super) fn refresh_hint_counts(self: &Rc<Self>) {
-        let started = self.env.now();
-        if !self.config.monitor.counts_hints || started < self.hint_counts.next_count.get() {
+        let counts = &self.hint_counts;
+        if counts.is_counting.get() {
             return;
         }
-        if self.hints.is_empty() {
-            return self.hint_counts.update(BTreeMap::new(), started);
+        let started = self.env.now();
+        let included = counts.added_bytes.borrow().clone();
+        if self.hints.is_drained() {
+            counts.next_count.set(started);
+            return counts.update(BTreeMap::new(), &included);
         }
-        self.hint_counts.next_count.set(Nanos(u64::MAX));
+        if started < counts.next_count.get() {
+            return;
+        }
+        counts.is_counting.set(true);
         let shard = Rc::clone(self);
         self.env.spawn(TaskClass::Background, async move {
             // The replay of the hints reports errors.
             if let Ok(counts) = shard.count_hints().await {
-                shard.hint_counts.update(counts, started);
+                shard.hint_counts.update(counts, &included);
             }
             let now = shard.env.now();
             shard.hint_counts.next_count.set(now.after(now.since(started) * PAUSE_FACTOR));
+            shard.hint_counts.is_counting.set(false);
         });
     }
 
-    async fn count_hints(&self) -> Result<BTreeMap<NodeId, u64>> {
+    async fn count_hints(&self) -> Result<BTreeMap<NodeId, HintCount>> {
         let mut counts = BTreeMap::new();
-        let all = ScanRange { start: Vec::new(), end: None };
-        let mut scan = self.engine.keyspace(HINTS)?.scan(all).await?;
-        while let Some((key, _)) = scan.next().await? {
-            if let Some((location, _)) = HintLocation::parse(&key) {
-                *counts.entry(location.target).or_default() += 1;
+        let mut scan = self.engine.keyspace(HINTS)?.scan(ScanOptions::default()).await?;
+        while let Some((key, value)) = scan.next().await? {
+            if let Some((location, _)) = HintLocation::parse(&key)
+                && let Some(value) = HintValue::decode(&value)
+            {
+                let none = HintCount { hints: 0, bytes: 0, since: u32::MAX };
+                let count = counts.entry(location.target).or_insert(none);
+                count.hints += 1;
+                count.bytes += u64::from(value.bytes);
+                count.since = count.since.min(value.written_at);
             }
             self.env.coop().await;
         }

@@ -7,7 +7,7 @@
 //! seen the earlier ones and replace them.
 //!
 //! Hints are a keyspace of the engine, so they follow their partition when the number of cores
-//! changes. Key: partition, target, keyspace, user key. Value: one byte, the format.
+//! changes (`hint_format`). Their size is bounded (`hint_overflow`).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,50 +23,15 @@ use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
 use super::ShardInner;
 use super::expiring::ExpiringKeyspaces;
+use super::hint_format::{HintLocation, HintValue, decode_hint, hint_key};
 use super::hint_replay::{HintReplay, NextRead};
-use crate::node::{ControlMessage, HintDelivery, NodeEnv};
+use crate::node::{ControlMessage, HintDelivery, NodeEnv, PartitionHint};
 
 pub(super) const HINTS: lsm::KeyspaceId = lsm::KeyspaceId(1);
 /// Counted per hint, beyond its key and object.
 const HINT_OVERHEAD_BYTES: usize = 64;
 /// Hints read before other tasks of the core may run.
 const HINTS_PER_YIELD: usize = 64;
-/// The value of a hint: format 2.
-const HINT_FORMAT: &[u8] = &[2];
-
-/// Where the hints for one target in one partition are stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct HintLocation {
-    pub(super) target: NodeId,
-    partition: PartitionId,
-}
-
-impl HintLocation {
-    fn key_prefix(self) -> Vec<u8> {
-        [&self.partition.0.to_be_bytes()[..], &self.target.0.to_be_bytes()].concat()
-    }
-
-    /// Splits a hint key into its location and the remaining bytes.
-    pub(super) fn parse(hint_key: &[u8]) -> Option<(Self, &[u8])> {
-        let (partition, rest) = hint_key.split_first_chunk::<2>()?;
-        let (target, rest) = rest.split_first_chunk::<16>()?;
-        let target = NodeId(u128::from_be_bytes(*target));
-        let partition = PartitionId(u16::from_be_bytes(*partition));
-        Some((HintLocation { target, partition }, rest))
-    }
-}
-
-fn hint_key(target: NodeId, keyspace: KeyspaceId, engine_key: &[u8]) -> Vec<u8> {
-    let (partition, key) = engine_key.split_at(engine_key.len().min(2));
-    [partition, &target.0.to_be_bytes(), &keyspace.0.to_be_bytes(), key].concat()
-}
-
-/// Keyspace and user key of a hint.
-fn decode_hint<'a>(hint_key: &'a [u8], value: &[u8]) -> Option<(KeyspaceId, &'a [u8])> {
-    let (_, rest) = HintLocation::parse(hint_key).filter(|_| value == HINT_FORMAT)?;
-    let (keyspace, key) = rest.split_first_chunk::<4>()?;
-    Some((KeyspaceId(u32::from_be_bytes(*keyspace)), key))
-}
 
 pub(super) struct HintStore<E: NodeEnv> {
     engine: Engine<E>,
@@ -132,22 +97,20 @@ impl<E: NodeEnv> HintStore<E> {
     pub(super) fn put(
         &self,
         batch: &mut WriteBatch,
-        target: NodeId,
-        keyspace: KeyspaceId,
-        engine_key: &[u8],
+        key: &[u8],
+        value: HintValue,
         expiry: Option<Millis>,
     ) -> Option<HintLocation> {
         if seeded(Bug::HintNotStored) {
             return None;
         }
         mark(Mark::HintStored);
-        let key = hint_key(target, keyspace, engine_key);
         batch.in_keyspace(HINTS);
         match expiry {
-            Some(at) => batch.put_until(&key, HINT_FORMAT, at),
-            None => batch.put(&key, HINT_FORMAT),
+            Some(at) => batch.put_until(key, &value.encode(), at),
+            None => batch.put(key, &value.encode()),
         }
-        let (location, _) = HintLocation::parse(&key)?;
+        let (location, _) = HintLocation::parse(key)?;
         self.mark(location);
         Some(location)
     }
@@ -168,13 +131,10 @@ impl<E: NodeEnv> HintStore<E> {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.partitions.borrow().is_empty()
-    }
-
     /// Whether no hints are left. A read unmarks its location until it has ended.
     pub(super) fn is_drained(&self) -> bool {
-        self.is_empty() && !self.replays.borrow().values().any(HintReplay::is_reading)
+        self.partitions.borrow().is_empty()
+            && !self.replays.borrow().values().any(HintReplay::is_reading)
     }
 
     /// The engine keys that have no committed hint.
@@ -208,7 +168,7 @@ impl<E: NodeEnv> HintStore<E> {
         action(self.replays.borrow_mut().entry(target).or_default())
     }
 
-    fn delete(&self, hint_key: &[u8]) {
+    pub(super) fn delete(&self, hint_key: &[u8]) {
         let mut batch = WriteBatch::new();
         batch.in_keyspace(HINTS);
         batch.delete(hint_key);
@@ -256,7 +216,11 @@ impl<E: NodeEnv> ShardInner<E> {
             let HintBatch { deliveries, bytes, last_key } = batch;
             shard.hints.with_replay(target, |replay| replay.finish_read(last_key, bytes));
             for delivery in deliveries {
-                shard.send_to_control(ControlMessage::DeliverHint(delivery));
+                match delivery.object.is_empty() {
+                    // The object was dropped by age or size: only its hint is left to delete.
+                    true => shard.on_hint_response(delivery, true),
+                    false => shard.send_to_control(ControlMessage::DeliverHint(delivery)),
+                }
             }
         });
     }
@@ -332,14 +296,14 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             // A missing keyspace was dropped, or its definition has not arrived yet.
             let Some(keyspace) = self.keyspaces.get(id) else { continue };
+            if key.is_empty() {
+                self.send_partition_hint(PartitionHint { target, keyspace: id, partition });
+                continue;
+            }
             let mut engine_key = Vec::new();
             Self::write_engine_key(partition, key, &mut engine_key);
             let object = match keyspace.tree.get(&engine_key).await {
-                Ok(Some(object)) => object,
-                Ok(None) => {
-                    found -= 1; // dropped by age or size: there is nothing to deliver
-                    continue;
-                }
+                Ok(object) => object.unwrap_or_default(),
                 Err(lsm::Error::Closed) => return Err(lsm::Error::Closed),
                 Err(error) => {
                     self.env.log(&format!(
@@ -385,7 +349,7 @@ impl<E: NodeEnv> ShardInner<E> {
             &keyspace,
             engine_key,
             Box::new(move |shard, key, stored| {
-                if stored.is_ok_and(|stored| stored == Some(delivery.object.as_slice())) {
+                if stored.is_ok_and(|stored| stored.unwrap_or_default() == delivery.object) {
                     mark(Mark::HintDelivered);
                     shard.hints.delete(&hint_key(delivery.target, delivery.keyspace, key));
                 } else {
@@ -400,28 +364,6 @@ impl<E: NodeEnv> ShardInner<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn hint_key_round_trips() {
-        let key = hint_key(NodeId(7), KeyspaceId(99), b"\x01\x02key");
-        let location = HintLocation { target: NodeId(7), partition: PartitionId(0x0102) };
-        assert_eq!(HintLocation::parse(&key).unwrap().0, location);
-        assert_eq!(decode_hint(&key, HINT_FORMAT), Some((KeyspaceId(99), &b"key"[..])));
-        assert!(key.starts_with(b"\x01\x02"), "sorted by partition like its object");
-        assert!(key.starts_with(&location.key_prefix()));
-        assert_eq!(
-            (HintLocation::parse(&key[..17]), decode_hint(&key[..19], HINT_FORMAT)),
-            (None, None)
-        );
-        assert_eq!(decode_hint(&key, &[3]), None, "an unknown format");
-    }
-
-    #[test]
-    fn hint_of_the_longest_key_fits_the_engine() {
-        let engine_key = vec![0; 2 + coronet_net::Limits::default().max_key as usize];
-        let key = hint_key(NodeId(7), KeyspaceId(99), &engine_key);
-        assert!(key.len() <= lsm::Options::default().max_key_bytes);
-    }
 
     #[test]
     fn increment_carries_and_reports_the_end() {

@@ -37,6 +37,8 @@ mod expiring;
 mod explain;
 mod front_end;
 mod hint_counts;
+mod hint_format;
+mod hint_overflow;
 mod hint_replay;
 mod hints;
 mod incarnation;
@@ -77,13 +79,14 @@ use super::counters::{Counters, count};
 use super::map::{Map, new_map};
 use super::message::Operation;
 use super::replica_sets::ReplicaSets;
-use super::{ConnId, ControlMessage, CoreMessage, CoreStats, LiveSettings, MonitorConfig, NodeEnv};
+use super::{ConnId, ControlMessage, CoreMessage, CoreStats, LiveSettings, NodeEnv};
 use access::AccessControl;
 use commits::CommitQueue;
 use connection::Connection;
 use connections::Connections;
 use expiring::ExpiringKeyspaces;
 use hint_counts::HintCounts;
+use hint_overflow::PartitionHints;
 use hints::{HINTS, HintStore};
 use incomplete::IncompletePartitions;
 use key_locks::KeyLocks;
@@ -116,8 +119,9 @@ pub struct ShardConfig {
     /// The values of the live settings at the start.
     pub live: LiveSettings,
     pub limits: Limits,
-    pub monitor: MonitorConfig,
     pub engine: Options,
+    /// Size of the hints that all cores together store for one node.
+    pub max_hint_bytes: u64,
 }
 
 impl ShardConfig {
@@ -128,12 +132,12 @@ impl ShardConfig {
             node_id,
             incarnation,
             is_new_node: true,
+            max_hint_bytes: 1 << 30,
             context_secret: 0,
             port: coronet_net::DEFAULT_PORT,
             replicas: 1,
             live: LiveSettings::default(),
             limits: Limits::default(),
-            monitor: MonitorConfig::default(),
             engine: Options::default(),
         }
     }
@@ -217,6 +221,7 @@ struct ShardInner<E: NodeEnv> {
     counters: Counters,
     monitor: RefCell<CoreMonitor>,
     hint_counts: HintCounts,
+    partition_hints: PartitionHints,
 }
 
 impl<E: NodeEnv> Clone for Shard<E> {
@@ -276,6 +281,7 @@ impl<E: NodeEnv> Shard<E> {
             counters: Counters::default(),
             monitor: RefCell::new(CoreMonitor::new(env.now())),
             hint_counts: HintCounts::default(),
+            partition_hints: PartitionHints::default(),
             engine,
             engine_dir: dir.to_owned(),
             config,
@@ -379,8 +385,10 @@ impl<E: NodeEnv> Shard<E> {
                 let condition = inner.condition();
                 inner.send_to_control(ControlMessage::Pong { core: inner.me, condition });
             }
-            CoreMessage::ShardRequest(request) => inner.execute_replica_request(request),
+            CoreMessage::ShardRequest(request) => inner.admit_replica_request(request),
+            CoreMessage::StoreHint(request) => inner.store_own_hint(request),
             CoreMessage::ReplayHints { target } => inner.replay_hints(target),
+            CoreMessage::PartitionHintDelivered(hint) => inner.on_partition_hint_delivered(hint),
             CoreMessage::Rebuilt(loss) => inner.incomplete.remove(loss),
             CoreMessage::CleanUp { stage } => leftovers::start_cleanup(inner, stage),
             CoreMessage::RenewIncarnation => inner.renew_incarnation(),

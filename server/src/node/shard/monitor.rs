@@ -181,7 +181,7 @@ impl<E: NodeEnv> ShardInner<E> {
             most_written: monitor.writes.keys.candidates(),
             largest: monitor.largest.clone(),
             slow_log: monitor.slow_log.clone(),
-            hints: self.hint_counts.backlogs(),
+            hints: self.hint_counts.backlogs(self.env.wall_micros()),
         })));
     }
 

@@ -17,7 +17,7 @@ use coronet_ring::coordinate::message::{
 use coronet_ring::{CausalContext, Merged, NodeId, PartitionId, key_hash, merge};
 
 use super::anti_entropy::stored_sum;
-use super::hints::HintLocation;
+use super::hint_format::{HintLocation, hint_key};
 use super::keyspaces::OpenKeyspace;
 use super::list::{ENTRIES_PER_YIELD, scan_options};
 use super::reply::replica_error;
@@ -229,9 +229,10 @@ impl<E: NodeEnv> ShardInner<E> {
         if ObjectRef::decode(object).is_ok_and(|object| object.is_deleted()) {
             batch.accept_when_full();
         }
-        let hint = options
-            .hint_for
-            .and_then(|target| self.hints.put(batch, target, keyspace.id, key, expiry));
+        let hint = options.hint_for.and_then(|target| {
+            let value = self.charge_hint(target, keyspace, key, object);
+            self.hints.put(batch, &hint_key(target, keyspace.id, key), value, expiry)
+        });
         if hint.is_some() {
             self.leftovers.spare(keyspace.id, key);
         }

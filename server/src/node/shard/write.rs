@@ -16,7 +16,7 @@ use coronet_ring::coordinate::put::{PutOptions, PutRequest};
 use coronet_ring::{CausalContext, Conflicts, Expiry, Hlc, Token};
 
 use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
-use super::hints::HintLocation;
+use super::hint_format::HintLocation;
 use super::key_locks::KeyUpdate;
 use super::keyspaces::OpenKeyspace;
 use super::quorums::WritePath;

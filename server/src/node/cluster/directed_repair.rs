@@ -1,0 +1,108 @@
+//! Delivers partition hints: their target fetches what it lacks from every other replica.
+//!
+//! This node runs the sessions, although it may be no replica of the partition.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_ring::NodeId;
+
+use super::ClusterState;
+use crate::node::{CoreMessage, NodeEnv, PartitionHint};
+
+const MAX_RUNNING: usize = 8;
+/// Waiting repairs that are checked before other work of the control core gets a turn.
+const CHECKS_PER_TURN: usize = 64;
+/// Pause after a failed session. Doubles with each failure, because a session lists the partition.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
+
+#[derive(Default)]
+struct Progress {
+    copied_sources: Vec<NodeId>,
+    backoff: Duration,
+    next_attempt: Nanos,
+}
+
+/// Holds at most one repair per partition hint of the data cores.
+#[derive(Default)]
+pub(super) struct DirectedRepairs {
+    waiting: VecDeque<(PartitionHint, Progress)>,
+    running: BTreeMap<PartitionHint, Progress>,
+}
+
+impl DirectedRepairs {
+    pub(super) fn push(&mut self, hint: PartitionHint) {
+        self.waiting.push_back((hint, Progress::default()));
+    }
+
+    pub(super) fn finish_session(
+        &mut self,
+        hint: PartitionHint,
+        source: NodeId,
+        is_success: bool,
+        now: Nanos,
+    ) {
+        let Some(mut progress) = self.running.remove(&hint) else { return };
+        if is_success {
+            progress.copied_sources.push(source);
+        } else {
+            progress.backoff = (progress.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
+            progress.next_attempt = now.after(progress.backoff);
+        }
+        self.waiting.push_front((hint, progress));
+    }
+
+    /// `None` if enough sessions are running.
+    fn pop_waiting(&mut self) -> Option<(PartitionHint, Progress)> {
+        if self.running.len() < MAX_RUNNING { self.waiting.pop_front() } else { None }
+    }
+}
+
+impl<E: NodeEnv> ClusterState<E> {
+    /// Called about every 50 ms, and when a session has ended.
+    pub(super) fn continue_directed_repairs(&mut self) {
+        if self.members.gossip.table().is_none() {
+            return;
+        }
+        for _ in 0..self.directed_repairs.waiting.len().min(CHECKS_PER_TURN) {
+            let Some((hint, progress)) = self.directed_repairs.pop_waiting() else { break };
+            self.continue_directed_repair(hint, progress);
+        }
+    }
+
+    fn continue_directed_repair(&mut self, hint: PartitionHint, progress: Progress) {
+        let mut sources = self.find_repair_sources(hint);
+        sources.retain(|source| !progress.copied_sources.contains(source));
+        if sources.is_empty() {
+            let core = self.partition_map.core_of(hint.partition);
+            return self.env.send(core, CoreMessage::PartitionHintDelivered(hint));
+        }
+        let is_due =
+            progress.next_attempt <= self.env.now() && self.members.is_reachable(hint.target);
+        match sources.into_iter().find(|source| self.members.is_reachable(*source)) {
+            Some(source) if is_due => {
+                self.directed_repairs.running.insert(hint, progress);
+                self.start_directed_session(hint, source);
+            }
+            _ => self.directed_repairs.waiting.push_back((hint, progress)),
+        }
+    }
+
+    /// The other replicas. Empty if the keyspace was dropped, or if the target is no replica any
+    /// more: its successor has copied the partition from all of them.
+    fn find_repair_sources(&self, hint: PartitionHint) -> Vec<NodeId> {
+        let keyspace = self.keyspace_replicas().into_iter().find(|(id, _)| *id == hint.keyspace);
+        let Some(((_, n), topology)) = keyspace.zip(self.members.gossip.topology()) else {
+            return Vec::new();
+        };
+        let tables = std::iter::once(topology.table()).chain(topology.other_table());
+        let mut nodes: Vec<_> =
+            tables.flat_map(|table| table.preference_list(hint.partition, n)).collect();
+        nodes.retain(|node| !topology.is_lost(*node));
+        let is_replica = nodes.contains(&hint.target);
+        nodes.retain(|node| is_replica && *node != hint.target);
+        nodes
+    }
+}

@@ -1,0 +1,110 @@
+//! Key and value of a stored hint; see `docs/FORMATS.md`.
+
+use coronet_ring::{KeyspaceId, NodeId, PartitionId};
+
+const FORMAT: u8 = 3;
+const VALUE_BYTES: usize = 9;
+/// What the key of a hint has beyond the engine key of its object: target and keyspace.
+const KEY_OVERHEAD_BYTES: usize = 20;
+
+/// Where the hints for one target in one partition are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct HintLocation {
+    pub(super) target: NodeId,
+    pub(super) partition: PartitionId,
+}
+
+impl HintLocation {
+    pub(super) fn key_prefix(self) -> Vec<u8> {
+        [&self.partition.0.to_be_bytes()[..], &self.target.0.to_be_bytes()].concat()
+    }
+
+    /// Splits a hint key into its location and the remaining bytes.
+    pub(super) fn parse(hint_key: &[u8]) -> Option<(Self, &[u8])> {
+        let (partition, rest) = hint_key.split_first_chunk::<2>()?;
+        let (target, rest) = rest.split_first_chunk::<16>()?;
+        let target = NodeId(u128::from_be_bytes(*target));
+        let partition = PartitionId(u16::from_be_bytes(*partition));
+        Some((HintLocation { target, partition }, rest))
+    }
+}
+
+pub(super) fn hint_key(target: NodeId, keyspace: KeyspaceId, engine_key: &[u8]) -> Vec<u8> {
+    let (partition, key) = engine_key.split_at(engine_key.len().min(2));
+    [partition, &target.0.to_be_bytes(), &keyspace.0.to_be_bytes(), key].concat()
+}
+
+/// Keyspace and user key of a hint. The user key of a partition hint is empty.
+pub(super) fn decode_hint<'a>(hint_key: &'a [u8], value: &[u8]) -> Option<(KeyspaceId, &'a [u8])> {
+    HintValue::decode(value)?;
+    let (_, rest) = HintLocation::parse(hint_key)?;
+    let (keyspace, key) = rest.split_first_chunk::<4>()?;
+    Some((KeyspaceId(u32::from_be_bytes(*keyspace)), key))
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct HintValue {
+    /// Counts toward `cluster.max_hint_bytes`.
+    pub(super) bytes: u32,
+    /// Seconds since the Unix epoch.
+    pub(super) written_at: u32,
+}
+
+impl HintValue {
+    /// `copy_bytes`: what the node stores only for the sake of this hint.
+    pub(super) fn new(engine_key: &[u8], copy_bytes: usize, wall_micros: u64) -> Self {
+        let bytes = engine_key.len() + KEY_OVERHEAD_BYTES + VALUE_BYTES + copy_bytes;
+        HintValue {
+            bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
+            written_at: u32::try_from(wall_micros / 1_000_000).unwrap_or(u32::MAX),
+        }
+    }
+
+    pub(super) fn encode(self) -> [u8; VALUE_BYTES] {
+        let mut value = [FORMAT; VALUE_BYTES];
+        value[1..5].copy_from_slice(&self.bytes.to_le_bytes());
+        value[5..].copy_from_slice(&self.written_at.to_le_bytes());
+        value
+    }
+
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        let (bytes, written_at) = value.strip_prefix(&[FORMAT])?.split_first_chunk()?;
+        Some(HintValue {
+            bytes: u32::from_le_bytes(*bytes),
+            written_at: u32::from_le_bytes(written_at.try_into().ok()?),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VALUE: &[u8] = &[3, 134, 0, 0, 0, 7, 0, 0, 0];
+
+    #[test]
+    fn hint_value_round_trips() {
+        let value = HintValue::new(b"\x01\x02key", 100, 7_000_000);
+        assert_eq!(value.encode(), VALUE);
+        assert_eq!(HintValue::decode(VALUE), Some(value));
+    }
+
+    #[test]
+    fn hint_key_round_trips() {
+        let key = hint_key(NodeId(7), KeyspaceId(99), b"\x01\x02key");
+        let location = HintLocation { target: NodeId(7), partition: PartitionId(0x0102) };
+        assert_eq!(HintLocation::parse(&key).unwrap().0, location);
+        assert_eq!(decode_hint(&key, VALUE), Some((KeyspaceId(99), &b"key"[..])));
+        assert!(key.starts_with(b"\x01\x02"), "sorted by partition like its object");
+        assert!(key.starts_with(&location.key_prefix()));
+        assert_eq!((HintLocation::parse(&key[..17]), decode_hint(&key[..19], VALUE)), (None, None));
+        assert_eq!(decode_hint(&key, &[2]), None, "an unknown format");
+    }
+
+    #[test]
+    fn hint_of_the_longest_key_fits_the_engine() {
+        let engine_key = vec![0; 2 + coronet_net::Limits::default().max_key as usize];
+        let key = hint_key(NodeId(7), KeyspaceId(99), &engine_key);
+        assert!(key.len() <= coronet_lsm::Options::default().max_key_bytes);
+    }
+}
