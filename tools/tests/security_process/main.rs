@@ -62,7 +62,11 @@ impl Site {
         ];
         let files = files.iter().map(|(name, path)| (*name, path.to_str().unwrap()));
         let settings: Vec<_> = files.chain(settings.iter().copied()).collect();
-        Server::start_at(addr, &self.path(addr), &settings)
+        // With two cores, connections move between them together with their TLS sessions.
+        let cores = coronet_server::rt::executor::available_cpus().len().min(2);
+        let node = Server::start_on_cores(cores, addr, &self.path(addr), &settings);
+        wait_for_log(&node, " ready: ");
+        node
     }
 
     fn run(&self, line: &str) -> Output {

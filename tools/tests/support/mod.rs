@@ -87,6 +87,15 @@ impl Server {
 
     /// `clients` is the address on which the server listens for clients.
     pub fn start_at(clients: &str, dir: &Path, settings: &[(&str, &str)]) -> Server {
+        Server::start_on_cores(1, clients, dir, settings)
+    }
+
+    pub fn start_on_cores(
+        cores: usize,
+        clients: &str,
+        dir: &Path,
+        settings: &[(&str, &str)],
+    ) -> Server {
         let started = Instant::now();
         // The kernel releases the port of a killed process with a short delay.
         while TcpListener::bind(clients).is_err() && started.elapsed() < SERVER_TIMEOUT {
@@ -103,7 +112,7 @@ impl Server {
             }
         }
         let child = command
-            .args(["dev", "--data-dir"])
+            .args(["dev", "--cores", &cores.to_string(), "--data-dir"])
             .arg(dir)
             .args(["--port", clients.rsplit(':').next().unwrap_or_default()])
             .env("CORONET_LISTEN_PEERS", &peers)

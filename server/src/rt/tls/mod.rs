@@ -1,6 +1,6 @@
 //! TLS between sockets and their handler.
 //!
-//! A handshake costs as much as a hundred requests, so no core performs one. With TLS, a helper
+//! A handshake costs far more than a request, so no core performs one. With TLS, a helper
 //! thread owns the listeners and dials other nodes ([`handshake`]). It posts each established
 //! connection to a core, as a socket with a [`TlsSession`]. From then on that core encrypts and
 //! decrypts, and the handler sees plain bytes. A connection without TLS has no session and pays one
