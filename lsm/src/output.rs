@@ -86,7 +86,7 @@ impl<'a, E: Env> Output<'a, E> {
         if self.blob_files.len() >= MAX_BLOB_FILES && !self.blob_files.contains_key(&uid) {
             return false;
         }
-        let unused = BlobRef { uid, total_bytes: blob.total_bytes, bytes: 0 };
+        let unused = BlobRef { bytes: 0, ..*blob.sizes };
         let (used, _) = self.blob_files.entry(uid).or_insert_with(|| (unused, blob.file.clone()));
         used.bytes += blob.handle.disk_bytes();
         self.kept_blob_bytes += blob.handle.disk_bytes();
@@ -126,7 +126,12 @@ impl<'a, E: Env> Output<'a, E> {
         if let Some(writer) = self.new_blobs {
             let total_bytes = writer.bytes();
             let (file, file_bytes) = writer.finish().await?;
-            let all = BlobRef { uid: file.uid, total_bytes, bytes: total_bytes };
+            let all = BlobRef {
+                uid: file.uid,
+                total_bytes,
+                share_bytes: total_bytes,
+                bytes: total_bytes,
+            };
             self.blob_files.insert(file.uid, (all, file));
             tree.stats.update(|stats| stats.blob_write_bytes += file_bytes);
             bytes += file_bytes;

@@ -3,7 +3,7 @@
 //! No data is copied. An SSTable whose keys belong to several new engines is hard-linked into each
 //! of them, and each sees only its own key range ([`VirtualTable`]). The sources stay unchanged.
 
-use crate::blob::{blob_path, blob_uid, link_blob_file};
+use crate::blob::{BlobHandle, BlobRef, BlobShares, blob_path, blob_uid, link_blob_file};
 use crate::engine::{SEQ_GAP, create_dir};
 use crate::env::Env;
 use crate::read::{CursorOptions, Seek, TableCursor};
@@ -13,7 +13,7 @@ use crate::table::{Bounds, Table, VirtualTable};
 use crate::version::edit::{ManifestCounters, TableMeta, VersionEdit};
 use crate::version::manifest::{self, Manifest};
 use crate::version::manifest_state::ManifestState;
-use crate::version::quarantine::{Quarantine, file_name};
+use crate::version::quarantine::{AcceptedLoss, DamagedRange, NO_TABLE, file_name};
 use crate::version::{table_id, table_path};
 use crate::wal::replay;
 use crate::{
@@ -49,13 +49,15 @@ pub async fn link_into<E: Env>(
         last_seq: Seq(0),
         next_table: 1,
         linked_blobs: BTreeSet::new(),
+        blob_shares: BlobShares::default(),
     };
     for source in sources {
         let state = manifest::load(env, source).await?.state;
         let last_seq = check_flushed(env, source, options, &state).await?;
         target.last_seq = target.last_seq.max(last_seq).max(state.counters.last_seq);
         target.add_metadata(&state);
-        target.link_tables(source, &state).await?;
+        let new_ids = target.link_tables(source, &state).await?;
+        target.add_damage(&state, &new_ids);
     }
     target.write_manifest().await
 }
@@ -72,10 +74,11 @@ struct Target<'a, E: Env> {
     next_table: u64,
     /// An earlier resharding may have linked one blob file into several sources.
     linked_blobs: BTreeSet<TableUid>,
+    blob_shares: BlobShares,
 }
 
 impl<E: Env> Target<'_, E> {
-    /// Adds keyspaces, policies, quarantine and sums of a source.
+    /// Adds keyspaces, policies and sums of a source.
     fn add_metadata(&mut self, source: &ManifestState) {
         for (id, keyspace) in &source.keyspaces {
             if !self.keyspaces.contains_key(id) {
@@ -83,28 +86,41 @@ impl<E: Env> Target<'_, E> {
                 self.edit.policies.extend(keyspace.policy.clone().map(|text| (*id, text)));
             }
         }
-        let range = self.range;
-        let damaged = source.damaged.iter().filter(|damaged| damaged.overlaps(range));
-        self.edit.damaged.extend(damaged.cloned());
-        self.edit.accepted_losses.extend_from_slice(&source.accepted_losses);
         for (id, keyspace) in &source.keyspaces {
-            self.edit.sums.push((*id, Rc::new(clip_sums(&keyspace.sums, range))));
+            self.edit.sums.push((*id, Rc::new(clip_sums(&keyspace.sums, self.range))));
         }
     }
 
-    /// Links the tables that have keys in the range.
-    async fn link_tables(&mut self, source_dir: &Path, source: &ManifestState) -> Result<()> {
+    /// Adds the quarantine and the accepted losses of a source.
+    fn add_damage(&mut self, source: &ManifestState, new_ids: &BTreeMap<TableId, TableId>) {
+        for damaged in source.damaged.iter().filter(|damaged| damaged.overlaps(self.range)) {
+            self.edit.damaged.push(match new_ids.get(&damaged.table) {
+                Some(&table) => {
+                    let file = file_name(&table_path(self.dir, table));
+                    DamagedRange { table, file, ..damaged.clone() }
+                }
+                None => DamagedRange { table: NO_TABLE, ..damaged.clone() },
+            });
+        }
+        for loss in &source.accepted_losses {
+            if let Some(&table) = new_ids.get(&loss.table) {
+                self.edit.accepted_losses.push(AcceptedLoss { table, ..*loss });
+            }
+        }
+    }
+
+    /// Links the tables that have keys in the range. Returns their new ids by their old ones.
+    async fn link_tables(
+        &mut self,
+        source_dir: &Path,
+        source: &ManifestState,
+    ) -> Result<BTreeMap<TableId, TableId>> {
         let run_numbers = renumber_runs(source);
+        let mut new_ids = BTreeMap::new();
+        let mut linked = Vec::new();
         for meta in source.tables.iter() {
             let path = table_path(source_dir, meta.id);
-            let quarantine = Quarantine::new(&source.damaged, meta.keyspace);
-            let accepted = source.accepted_losses.iter().filter(|block| block.uid == meta.uid);
-            let damaged: Vec<u64> = quarantine
-                .block_offsets(meta.uid)
-                .chain(accepted.map(|block| block.offset))
-                .collect();
-            let Some(bounds) = clip_bounds(self.env, &path, meta, self.range, &damaged).await?
-            else {
+            let Some(part) = clip_table(self.env, &path, meta, self.range, source).await? else {
                 continue;
             };
             let id = TableId(self.next_table);
@@ -115,21 +131,18 @@ impl<E: Env> Target<'_, E> {
                 let from = blob_path(source_dir, blobs.uid);
                 link_blob_file(self.env, &from, &blob_path(self.dir, blobs.uid)).await?;
             }
-            let damaged = self.edit.damaged.iter_mut().filter(|range| range.uid == meta.uid);
-            damaged.for_each(|range| range.file = file_name(&link));
-            self.edit.added.push(TableMeta {
-                id,
-                run: run_numbers.get(&(meta.level, meta.run)).copied().unwrap_or(0),
-                first: bounds.first,
-                last: bounds.last,
-                ..meta.clone()
-            });
+            new_ids.insert(meta.id, id);
+            let run = run_numbers.get(&(meta.level, meta.run)).copied().unwrap_or(0);
+            linked.push(TableMeta { id, run, ..part });
         }
-        Ok(())
+        self.blob_shares.add_source(source.tables.iter(), &linked);
+        self.edit.added.append(&mut linked);
+        Ok(new_ids)
     }
 
     async fn write_manifest(self) -> Result<()> {
         let Target { env, dir, mut edit, keyspaces, .. } = self;
+        edit.added.iter_mut().for_each(|meta| self.blob_shares.assign_to(meta));
         // A flush numbers its run by its table, which must be higher than every linked run. There
         // can be more run numbers than tables, because runs without keys in the range are not
         // linked.
@@ -183,28 +196,31 @@ async fn check_flushed<E: Env>(
 }
 
 /// The part of a table inside `range`; `None` if it has no keys there.
-async fn clip_bounds<E: Env>(
+async fn clip_table<E: Env>(
     env: &E,
     path: &Path,
     meta: &TableMeta,
     range: &ScanRange,
-    damaged: &[u64],
-) -> Result<Option<Bounds>> {
+    source: &ManifestState,
+) -> Result<Option<TableMeta>> {
     let is_before_end = |key: &[u8]| range.end.as_ref().is_none_or(|end| key < &end[..]);
     if *meta.last < *range.start || !is_before_end(&meta.first) {
         return Ok(None);
     }
     if *meta.first >= *range.start && is_before_end(&meta.last) {
-        return Ok(Some(Bounds { first: meta.first.clone(), last: meta.last.clone() }));
+        return Ok(Some(meta.clone()));
     }
     // Bounds are inclusive, so the last key before the end of the range has to be read: no two
     // engines may claim the same key.
     let table = Rc::new(Table::open_lazily(env, path, meta.uid, None).await?);
-    table.mark_damaged(damaged.iter().copied());
+    let damaged = source.damaged.iter().filter(|damaged| damaged.table == meta.id);
+    table.mark_damaged(damaged.map(|damaged| damaged.offset));
+    let accepted = source.accepted_losses.iter().filter(|loss| loss.table == meta.id);
+    table.mark_damaged(accepted.map(|loss| loss.offset));
     let bounds = Bounds { first: meta.first.clone(), last: meta.last.clone() };
     // Each seek reads one block, and as little as possible beyond it.
     let options = CursorOptions::compaction().with_max_readahead(0);
-    let mut cursor = TableCursor::new(VirtualTable { table, bounds }, options);
+    let mut cursor = TableCursor::new(VirtualTable { table: table.clone(), bounds }, options);
     cursor.seek(&range.start).await?;
     let first = cursor.entry().filter(|entry| is_before_end(entry.key));
     let Some(first) = first.map(|entry| Rc::<[u8]>::from(entry.key)) else { return Ok(None) };
@@ -215,7 +231,32 @@ async fn clip_bounds<E: Env>(
         }
         _ => meta.last.clone(),
     };
-    Ok(Some(Bounds { first, last }))
+    let part = VirtualTable { table, bounds: Bounds { first: first.clone(), last: last.clone() } };
+    // Damage must not prevent the start; too high counts only cause a needless relocation.
+    let blobs = count_blob_bytes(part, &meta.blobs).await.unwrap_or_else(|_| meta.blobs.clone());
+    Ok(Some(TableMeta { first, last, blobs, ..meta.clone() }))
+}
+
+/// Reads a part of a table to find how many bytes it uses of each of the table's blob files.
+async fn count_blob_bytes<E: Env>(
+    part: VirtualTable<E>,
+    files: &[BlobRef],
+) -> Result<Rc<[BlobRef]>> {
+    if files.is_empty() {
+        return Ok(Rc::default());
+    }
+    let mut counted: Vec<_> = files.iter().map(|blobs| BlobRef { bytes: 0, ..*blobs }).collect();
+    let mut cursor = TableCursor::new(part, CursorOptions::compaction());
+    cursor.seek(&[]).await?;
+    while let Some(entry) = cursor.entry() {
+        if let Some(handle) = BlobHandle::of(&entry)
+            && let Ok(at) = files.binary_search_by_key(&handle.uid, |blobs| blobs.uid)
+        {
+            counted[at].bytes += handle.disk_bytes();
+        }
+        cursor.advance().await?;
+    }
+    Ok(counted.into())
 }
 
 /// The sums of the partitions that start in `range`.

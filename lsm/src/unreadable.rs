@@ -153,8 +153,8 @@ impl<E: Env> KeyspaceTree<E> {
             }
             return;
         };
-        if table.probe_disk().await.is_err() {
-            // The disk returns nothing of the file: the failure is not about single blocks.
+        if scrub.has_unreadable_file().await {
+            // Unlike a bad sector, the failure of a whole file or device is likely to pass.
             return self.scrubber.unreadable.restart_timeout(id, self.env.now());
         }
         let timeout = self.options().unreadable_timeout;
@@ -187,7 +187,7 @@ impl<E: Env> KeyspaceTree<E> {
                  resolved; follow docs/DAMAGE.md"
             )
         };
-        let added = self.quarantine_blocks(id, blocks, describe).await?;
+        let added = self.quarantine_blocks(id, &blocks, describe).await?;
         self.stats.update(|stats| stats.unreadable_blocks_quarantined += added);
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use crate::engine_support::{TestEngine, collect, files, key, open, value, write};
 use coronet_lsm::env::Env;
-use coronet_lsm::{Error, Options, ScanOptions, ScanRange, WriteBatch};
+use coronet_lsm::{CachedRead, Error, Options, ScanOptions, ScanRange, WriteBatch};
 use coronet_sim::{Sim, SimEnv};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -100,4 +100,37 @@ fn reads_skip_an_index_block_whose_loss_was_accepted() {
         assert_eq!(collect(&engine, ScanRange::default()).await.len(), left);
         assert_eq!(collect(&engine, ScanOptions::backward(ScanRange::default())).await.len(), left);
     });
+}
+
+#[test]
+fn bad_filter_block_is_not_read_again_until_a_scrub_finds_it_intact() {
+    for is_unreadable in [false, true] {
+        let sim = Sim::new(1);
+        let env = sim.node_env("a");
+        sim.block_on(async {
+            let (path, [_, filter, _]) = write_table(&env).await;
+            match is_unreadable {
+                true => env.disk().break_sector(&path, filter).unwrap(),
+                false => env.disk().flip(&path, filter, 1).unwrap(),
+            }
+            let engine = open(&env, Options { cache_bytes: 8 << 20, ..options() }).await;
+            let count_disk_reads = async || {
+                let mut reads = 0;
+                for absent in (0..200).map(|n| [key(n), vec![0]].concat()) {
+                    let cached = engine.get_cached(&absent, |_| ()).unwrap();
+                    reads += u32::from(matches!(cached, CachedRead::NeedsIo(_)));
+                    assert_eq!(engine.get(&absent).await.unwrap(), None);
+                }
+                reads
+            };
+            count_disk_reads().await;
+            assert_eq!(count_disk_reads().await, 0);
+            if is_unreadable {
+                env.disk().repair_sectors();
+                engine.scrub_now();
+                env.sleep(Duration::from_secs(10)).await;
+                assert_eq!(count_disk_reads().await, 1, "the filter block");
+            }
+        });
+    }
 }

@@ -95,7 +95,7 @@ fn manifest_dump_shows_accepted_losses() {
     let before = parse_lines(&run_coronet(&["manifest", "dump", "--json"], &path));
     let first = before.iter().find(|item| item["added"] == 1).unwrap();
     let number = |field: &str| before.last().unwrap()[field].as_u64().unwrap();
-    let table = u64::from_str_radix(first["uid"].as_str().unwrap(), 16).unwrap();
+    let table = first["added"].as_u64().unwrap();
     // The two empty keys of the first item select the whole keyspace.
     let mut edit = [&[5][..], &[0; 8], &[13]].concat();
     edit.extend([table, 8192].map(u64::to_le_bytes).concat());
@@ -110,7 +110,7 @@ fn manifest_dump_shows_accepted_losses() {
     let items = parse_lines(&output);
     assert!(items.iter().any(|item| item["loss_accepted_in"] == 0), "{items:?}");
     let accepted = items.iter().find(|item| !item["accepted_loss_of"].is_null()).unwrap();
-    assert_eq!(accepted["accepted_loss_of"], first["uid"]);
+    assert_eq!(accepted["accepted_loss_of"], table);
     assert_eq!(accepted["offset"], 8192);
     let text = String::from_utf8(run_coronet(&["manifest", "dump"], &path).stdout).unwrap();
     assert!(text.contains("block at 8192 of table"), "{text}");

@@ -2,7 +2,7 @@
 
 use super::{BlobHandle, BlobRef, HEADER_BYTES, PIECE_BYTES, blob_path};
 use crate::block::{Block, BlockKey};
-use crate::env::Env;
+use crate::env::{Env, PAGE};
 use crate::table::{OpenFiles, TableFile, read_range};
 use crate::trash::Trash;
 use crate::{BlockCache, Error, Result, Seq, TableUid};
@@ -55,6 +55,16 @@ impl<E: Env> BlobFile<E> {
     /// An obsolete file is deleted when its last user drops it.
     pub fn set_obsolete(&self, is_obsolete: bool) {
         self.is_obsolete.set(is_obsolete);
+    }
+
+    /// Whether the disk fails to return both the first and the last page. False for a file of one
+    /// page, where that is a single bad sector. `total_bytes` are those of all pieces.
+    pub async fn is_unreadable(&self, total_bytes: u64) -> bool {
+        let Ok(file) = self.file.get().await else { return true };
+        let last_byte = HEADER_BYTES as u64 + total_bytes - 1;
+        last_byte >= PAGE as u64
+            && read_range(&file, &self.path, 0..1).await.is_err()
+            && read_range(&file, &self.path, last_byte..last_byte + 1).await.is_err()
     }
 
     async fn fetch_piece(&self, range: Range<u64>, caching: Caching<'_>) -> Result<Block> {
@@ -148,19 +158,19 @@ impl<E: Env> TableBlobs<E> {
     /// files.
     pub fn find<'a>(&'a self, handle: BlobHandle<'a>, seq: Seq) -> Option<Blob<'a, E>> {
         let at = self.refs.binary_search_by_key(&handle.uid, |blobs| blobs.uid).ok()?;
-        let total_bytes = self.refs[at].total_bytes;
+        let sizes = &self.refs[at];
         let end = handle.pieces().last()?.end.checked_sub(HEADER_BYTES as u64)?;
         let is_valid =
-            end <= total_bytes && handle.value_bytes <= handle.frames.len() * PIECE_BYTES;
-        is_valid.then_some(Blob { file: self.files.get(at)?, total_bytes, handle, seq })
+            end <= sizes.total_bytes && handle.value_bytes <= handle.frames.len() * PIECE_BYTES;
+        is_valid.then_some(Blob { file: self.files.get(at)?, sizes, handle, seq })
     }
 }
 
 /// One value in its file.
 pub(crate) struct Blob<'a, E: Env> {
     pub file: &'a Rc<BlobFile<E>>,
-    /// Bytes of all pieces in the file.
-    pub total_bytes: u64,
+    /// The SSTable's reference to the file.
+    pub sizes: &'a BlobRef,
     pub handle: BlobHandle<'a>,
     seq: Seq,
 }

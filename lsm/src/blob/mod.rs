@@ -19,11 +19,13 @@
 mod file;
 mod handle;
 mod set;
+mod shares;
 mod writer;
 
 pub(crate) use file::{Blob, BlobFile, Caching, TableBlobs};
 pub use handle::BlobHandle;
 pub(crate) use set::BlobSet;
+pub(crate) use shares::BlobShares;
 pub(crate) use writer::BlobWriter;
 
 use crate::env::{Env, OpenMode};
@@ -45,7 +47,11 @@ pub struct BlobRef {
     pub uid: TableUid,
     /// Bytes of all pieces in the file.
     pub total_bytes: u64,
-    /// Bytes of the pieces that the SSTable refers to, regardless of its bounds.
+    /// The part of `total_bytes`, live or garbage, that counts for this engine. After a change of
+    /// cores, the rest counts for the other engines that link the file.
+    pub share_bytes: u64,
+    /// Bytes of the pieces that the SSTable refers to, including those of keys that a compaction
+    /// step has cut off.
     pub bytes: u64,
 }
 

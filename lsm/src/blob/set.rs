@@ -9,7 +9,7 @@ const RANKS: u64 = 64;
 
 #[derive(Debug)]
 struct FileUse {
-    total_bytes: u64,
+    share_bytes: u64,
     /// Too high while an SSTable is cut by its bounds.
     live_bytes: u64,
     tables: usize,
@@ -17,7 +17,7 @@ struct FileUse {
 
 impl FileUse {
     fn garbage_bytes(&self) -> u64 {
-        self.total_bytes.saturating_sub(self.live_bytes)
+        self.share_bytes.saturating_sub(self.live_bytes)
     }
 }
 
@@ -45,9 +45,9 @@ impl BlobSet {
     /// Counts a reference of an SSTable that enters the version.
     pub fn add(&mut self, blobs: &BlobRef) {
         let file = self.files.entry(blobs.uid).or_insert_with(|| {
-            self.total_bytes += blobs.total_bytes;
-            self.garbage_bytes += blobs.total_bytes;
-            FileUse { total_bytes: blobs.total_bytes, live_bytes: 0, tables: 0 }
+            self.total_bytes += blobs.share_bytes;
+            self.garbage_bytes += blobs.share_bytes;
+            FileUse { share_bytes: blobs.share_bytes, live_bytes: 0, tables: 0 }
         });
         self.garbage_bytes -= file.garbage_bytes();
         file.live_bytes += blobs.bytes;
@@ -65,7 +65,7 @@ impl BlobSet {
             self.garbage_bytes += file.garbage_bytes();
             return false;
         }
-        self.total_bytes -= file.total_bytes;
+        self.total_bytes -= file.share_bytes;
         self.files.remove(&blobs.uid);
         true
     }
@@ -75,7 +75,7 @@ impl BlobSet {
     pub fn select_victims(&self, max_live_bytes: u64) -> BTreeSet<TableUid> {
         let mut files: Vec<_> = (self.files.iter())
             .filter(|(_, file)| file.garbage_bytes() > 0)
-            .map(|(uid, file)| (file.live_bytes * RANKS / file.total_bytes, *uid, file))
+            .map(|(uid, file)| (file.live_bytes * RANKS / file.share_bytes, *uid, file))
             .collect();
         files.sort_by_key(|(rank, ..)| *rank);
         let mut victims = BTreeSet::new();

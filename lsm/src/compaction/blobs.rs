@@ -5,9 +5,12 @@
 //! there is time. The victims disappear with the last of those tables. A round has no durable
 //! state: after a restart, half-emptied victims are the first to be selected again.
 //!
+//! On a full disk either a relocation or a compaction may be the one that fits and frees space. So
+//! they take turns, and the compaction relocates nothing.
+//!
 //! Limits are shares of the whole keyspace, because a round may have to rewrite all its SSTables.
 
-use super::job::CompactionJob;
+use super::job::{CompactionJob, JobPurpose};
 use crate::blob::Blob;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
@@ -38,8 +41,11 @@ pub(crate) struct BlobCollector {
 
 impl<E: Env> KeyspaceTree<E> {
     /// Whether a compaction moves this blob to a new file.
-    pub(super) fn must_relocate(&self, blob: &Blob<'_, E>) -> bool {
-        blob.total_bytes < self.options().memtable_bytes as u64 / SMALL_FILE_DIVISOR
+    pub(super) fn must_relocate(&self, blob: &Blob<'_, E>, purpose: JobPurpose) -> bool {
+        if purpose != JobPurpose::Relocation && self.compactor.job_without_space.get().is_some() {
+            return false;
+        }
+        blob.sizes.total_bytes < self.options().memtable_bytes as u64 / SMALL_FILE_DIVISOR
             || self.compactor.blobs.borrow().victims.contains(&blob.handle.uid)
     }
 
@@ -48,8 +54,12 @@ impl<E: Env> KeyspaceTree<E> {
         garbage > 0 && garbage > self.versions.disk_bytes() / divisor
     }
 
-    pub(super) fn is_blob_garbage_urgent(&self) -> bool {
-        self.has_garbage_above(URGENT_DIVISOR)
+    /// Whether the round goes before compactions that are due or `suspended`.
+    pub(super) fn is_relocation_first(&self, suspended: &[CompactionJob<E>]) -> bool {
+        match self.compactor.job_without_space.get() {
+            Some(purpose) => purpose != JobPurpose::Relocation,
+            None => suspended.is_empty() && self.has_garbage_above(URGENT_DIVISOR),
+        }
     }
 
     fn is_round_due(&self) -> bool {
@@ -121,7 +131,8 @@ impl<E: Env> KeyspaceTree<E> {
     /// Rewrites the next table of the round in place.
     pub(super) fn next_blob_job(&self) -> Option<CompactionJob<E>> {
         let id = self.next_victim_table()?;
-        let mut job = CompactionJob::in_place(id, &self.versions, self.compactor.policy())?;
+        let policy = self.compactor.policy();
+        let mut job = CompactionJob::in_place(id, JobPurpose::Relocation, &self.versions, policy)?;
         // The policy's compactions of this level continue where they were.
         job.position = self.compactor.positions.borrow()[job.level].clone();
         Some(job)

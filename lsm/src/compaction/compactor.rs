@@ -2,6 +2,7 @@
 
 use super::CompactionPolicy;
 use super::blobs::BlobCollector;
+use super::job::JobPurpose;
 use crate::TableId;
 use crate::engine::{CompactionFilter, Health};
 use crate::env::Nanos;
@@ -28,6 +29,8 @@ pub(crate) struct Compactor {
     /// Tables whose index, filter or footer is damaged.
     pub tables_to_rewrite: RefCell<BTreeSet<TableId>>,
     pub blobs: RefCell<BlobCollector>,
+    /// The last job that found the disk full; `None` once any job has finished since.
+    pub(super) job_without_space: Cell<Option<JobPurpose>>,
     burst_until: Cell<Nanos>,
     manual_compactions: Cell<usize>,
 }
@@ -43,6 +46,7 @@ impl Compactor {
             positions: RefCell::new([const { Vec::new() }; LEVELS]),
             tables_to_rewrite: RefCell::default(),
             blobs: RefCell::default(),
+            job_without_space: Cell::new(None),
             burst_until: Cell::default(),
             manual_compactions: Cell::new(0),
         }

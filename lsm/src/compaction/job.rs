@@ -37,6 +37,16 @@ impl<E: Env> JobInput<E> {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum JobPurpose {
+    /// Brings the tree closer to its policy.
+    Policy,
+    /// Rewrites one SSTable in place because its metadata is damaged on disk.
+    Rewrite,
+    /// Rewrites one SSTable in place to collect the garbage of its blob files.
+    Relocation,
+}
+
 pub(super) struct CompactionJob<E: Env> {
     pub action: Action,
     /// Level of the upper inputs.
@@ -47,8 +57,7 @@ pub(super) struct CompactionJob<E: Env> {
     pub position: Vec<u8>,
     /// The policy under which the job was picked.
     pub policy: Rc<CompactionPolicy>,
-    /// Rewrites one SSTable in place because its metadata is damaged on disk.
-    pub is_rewrite: bool,
+    pub purpose: JobPurpose,
     output_level: usize,
     /// `None` until [`CompactionJob::output_run`] has chosen a new run.
     output_run: Option<u64>,
@@ -85,7 +94,7 @@ impl<E: Env> CompactionJob<E> {
             inputs,
             position,
             policy,
-            is_rewrite: false,
+            purpose: JobPurpose::Policy,
             output_level: pick.output_level,
             output_run: pick.output_run,
             output: None,
@@ -97,6 +106,7 @@ impl<E: Env> CompactionJob<E> {
     /// Rewrites one SSTable in place; `None` if it is not in the current version.
     pub fn in_place(
         id: TableId,
+        purpose: JobPurpose,
         versions: &VersionSet<E>,
         policy: Rc<CompactionPolicy>,
     ) -> Option<Self> {
@@ -110,7 +120,7 @@ impl<E: Env> CompactionJob<E> {
             output_level: run.level,
             output_run: Some(run.run),
         };
-        Self::new(pick, versions, policy)
+        Self::new(pick, versions, policy).map(|job| CompactionJob { purpose, ..job })
     }
 
     fn find_output(&self, version: &Version<E>) -> Option<Rc<Run<E>>> {

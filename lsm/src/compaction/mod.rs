@@ -38,7 +38,7 @@ use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::version::set::Change;
 use crate::{Error, Millis, Result, TableId};
-use job::{CompactionJob, JobInput};
+use job::{CompactionJob, JobInput, JobPurpose};
 use picker::{Action, CompactionPick, PickContext, pick};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -86,7 +86,13 @@ pub(crate) async fn compaction_task<E: Env>(tree: Rc<KeyspaceTree<E>>) {
             Err(Error::Closed) => break,
             Err(error) => {
                 let is_excluded = tree.exclude_unreadable(&error);
-                suspended.push(job);
+                if error.is_disk_full() {
+                    tree.compactor.job_without_space.set(Some(job.purpose));
+                }
+                // The round offers the table of a failed relocation again, after other jobs.
+                if job.purpose != JobPurpose::Relocation {
+                    suspended.push(job);
+                }
                 tree.record_failure(&tree.compactor.health, error);
                 if !is_excluded {
                     let pause = tree.options().full_probe_interval;
@@ -204,7 +210,7 @@ impl<E: Env> KeyspaceTree<E> {
         suspended.retain(|job| {
             let is_valid =
                 job.is_current(&version, &policy) && job.can_read(&self.versions, &unreadable);
-            if job.is_rewrite && !is_valid {
+            if job.purpose == JobPurpose::Rewrite && !is_valid {
                 // The rest of the table still needs its rewrite.
                 let mut tables = self.compactor.tables_to_rewrite.borrow_mut();
                 tables.extend(job.inputs.iter().flat_map(JobInput::tables).map(|live| live.id));
@@ -236,10 +242,9 @@ impl<E: Env> KeyspaceTree<E> {
                 || (drops_first && pick.action == Action::Drop)
         };
         let pick = self.pick_job(&unreadable).filter(can_start);
-        let can_wait =
-            |pick: &CompactionPick| pick.action == Action::Compact && self.is_blob_garbage_urgent();
-        if suspended.is_empty()
-            && pick.as_ref().is_none_or(can_wait)
+        let is_idle = suspended.is_empty() && pick.is_none();
+        let can_wait = pick.as_ref().is_none_or(|pick| pick.action == Action::Compact);
+        if (is_idle || (can_wait && self.is_relocation_first(suspended)))
             && let Some(job) = self.next_blob_job()
         {
             return Some(job);
@@ -262,9 +267,10 @@ impl<E: Env> KeyspaceTree<E> {
         }
         while let Some(id) = tables.difference(unreadable).next().copied() {
             tables.remove(&id);
-            if let Some(mut job) = CompactionJob::in_place(id, &self.versions, policy.clone()) {
-                job.is_rewrite = true;
-                return Some(job);
+            let job =
+                CompactionJob::in_place(id, JobPurpose::Rewrite, &self.versions, policy.clone());
+            if job.is_some() {
+                return job;
             }
         }
         None
@@ -280,11 +286,12 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     fn finish_job(&self, job: &CompactionJob<E>) {
+        self.compactor.job_without_space.set(None);
         self.compactor.positions.borrow_mut()[job.level] = job.position.clone();
         if job.action == Action::Compact {
             self.stats.update(|stats| stats.compactions += 1);
         }
-        if job.is_rewrite {
+        if job.purpose == JobPurpose::Rewrite {
             self.stats.update(|stats| stats.rewritten_tables += 1);
         }
     }

@@ -4,7 +4,7 @@
 //! step ends when the output is full. One manifest edit then adds the output and cuts the keys that
 //! were read off the inputs.
 
-use super::job::{CompactionJob, JobInput};
+use super::job::{CompactionJob, JobInput, JobPurpose};
 use crate::blob::{Blob, Caching};
 use crate::cache::BlockCache;
 use crate::engine::{FilterDecision, KeyspaceTree};
@@ -45,6 +45,7 @@ enum Pause {
 /// Decides which entries to keep.
 struct StepState<'a, E: Env> {
     tree: &'a KeyspaceTree<E>,
+    purpose: JobPurpose,
     now: Millis,
     cursor: MergeCursor<E>,
     older_runs: OlderRuns<E>,
@@ -135,6 +136,7 @@ impl<E: Env> KeyspaceTree<E> {
             input_runs.filter(|run| run.level == output_run.level).map(|run| run.run).collect();
         let mut step = StepState {
             tree: self,
+            purpose: job.purpose,
             now: self.engine.now(),
             cursor,
             older_runs: OlderRuns::new(&self.versions.current(), output_run, &input_runs),
@@ -223,7 +225,9 @@ impl<E: Env> StepState<'_, E> {
                     return Ok(Pause::OutputFull);
                 }
                 let needs_new_blob = match self.find_blob(&entry)? {
-                    Some(blob) => self.tree.must_relocate(&blob) || !output.try_keep_blob(&blob),
+                    Some(blob) => {
+                        self.tree.must_relocate(&blob, self.purpose) || !output.try_keep_blob(&blob)
+                    }
                     None => output.is_large(&entry),
                 };
                 if needs_new_blob {

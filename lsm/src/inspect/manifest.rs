@@ -58,7 +58,7 @@ pub enum ManifestItem<'a> {
     /// The loss of the quarantined keys of a range was accepted.
     QuarantineLifted { keyspace: KeyspaceId, range: &'a ScanRange },
     /// A damaged block of a live table that reads skip.
-    AcceptedLoss { keyspace: KeyspaceId, uid: TableUid, offset: u64 },
+    AcceptedLoss { keyspace: KeyspaceId, table: TableId, offset: u64 },
     /// Sums of a group changed, or are stored at the start of a manifest.
     Sums {
         keyspace: KeyspaceId,
@@ -197,7 +197,7 @@ fn visit_edit(offset: u64, edit: &VersionEdit, visit: &mut impl FnMut(ManifestIt
         });
     }
     for block in &edit.accepted_losses {
-        let AcceptedLoss { keyspace, uid, offset } = *block;
-        visit(ManifestItem::AcceptedLoss { keyspace, uid, offset });
+        let AcceptedLoss { keyspace, table, offset } = *block;
+        visit(ManifestItem::AcceptedLoss { keyspace, table, offset });
     }
 }

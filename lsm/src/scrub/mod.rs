@@ -1,7 +1,8 @@
 //! Scrubbing: finds damaged SSTables before reads do, and puts lost keys into quarantine.
 //!
 //! The scrub task of each keyspace reads every block of every live SSTable at a paced rate. It also
-//! reads a table from start to end as soon as a read or compaction reports damage in it.
+//! reads a table from start to end as soon as a read or compaction reports damage in it. A pass
+//! ends with the blobs that compactions have carried to newer tables meanwhile ([`blob_sweep`]).
 //!
 //! - A block that is damaged in two reads in a row goes into quarantine
 //!   ([`crate::version::quarantine`]): reads of its keys fail and compactions skip it; the other
@@ -15,6 +16,7 @@
 //!
 //! The operator gets one line per incident.
 
+mod blob_sweep;
 mod quarantine;
 mod table;
 
@@ -27,6 +29,7 @@ use crate::table::Table;
 use crate::unreadable::UnreadableTables;
 use crate::version::{TABLES_PER_YIELD, table_id};
 use crate::{Error, Result, TableId};
+use blob_sweep::BlobSweep;
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -56,8 +59,14 @@ impl Scrubber {
 
     /// Schedules a scrub of an SSTable if `error`, of the table or one of its blobs, is corruption.
     pub fn report_damage_in(&self, table: &Path, error: &Error) {
+        if matches!(error, Error::Corruption { .. }) {
+            self.schedule_file(table);
+        }
+    }
+
+    fn schedule_file(&self, table: &Path) {
         let mut files = self.damaged_files.borrow_mut();
-        if matches!(error, Error::Corruption { .. }) && files.iter().all(|path| path != table) {
+        if files.iter().all(|path| path != table) {
             files.push(table.to_owned());
             self.wake.notify();
         }
@@ -126,6 +135,28 @@ pub(crate) struct Pass<E: Env> {
     /// Size of the tables left, including any that were compacted away since the pass began.
     bytes_left: u64,
     current: Option<TableScrub<E>>,
+    sweep: BlobSweep<E>,
+    /// All of `tables` are done, and `current` comes from `sweep`.
+    is_sweeping: bool,
+}
+
+impl<E: Env> Pass<E> {
+    /// Advances by one table or key range, which may have nothing to read; false at the end.
+    fn select_next(&mut self, tree: &KeyspaceTree<E>) -> bool {
+        if let Some((id, bytes)) = self.tables.pop() {
+            // `None` if the table was compacted away since the pass began.
+            self.current = tree.versions.find(id).map(|(_, live)| TableScrub::new(live));
+            self.sweep.skip_table(id);
+            tree.stats.update(|stats| stats.scrub_remaining_bytes = self.bytes_left);
+            self.bytes_left -= bytes;
+            return true;
+        }
+        self.is_sweeping = true;
+        self.current = self.sweep.take_part().map(TableScrub::new);
+        let has_blobs = tree.versions.blobs().total_bytes() > 0;
+        self.current.is_some()
+            || (has_blobs && self.sweep.enter_next_range(&tree.versions.current()))
+    }
 }
 
 /// Scrubs a keyspace until the engine closes. `passes_seen` is
@@ -184,25 +215,24 @@ impl<E: Env> KeyspaceTree<E> {
             Some(progress) => progress,
             None => pass.insert(self.start_pass().await),
         };
-        if progress.current.is_none() {
-            let Some((id, bytes)) = progress.tables.pop() else {
-                *pass = None;
-                self.stats.update(|stats| {
-                    stats.scrub_passes += 1;
-                    stats.scrub_remaining_bytes = 0;
-                });
-                return self.options().scrub_pause;
-            };
-            // `None` if the table was compacted away since the pass began.
-            progress.current = self.versions.find(id).map(|(_, live)| TableScrub::new(live));
-            self.stats.update(|stats| stats.scrub_remaining_bytes = progress.bytes_left);
-            progress.bytes_left -= bytes;
+        if progress.current.is_none() && !progress.select_next(self) {
+            *pass = None;
+            self.stats.update(|stats| {
+                stats.scrub_passes += 1;
+                stats.scrub_remaining_bytes = 0;
+            });
+            return self.options().scrub_pause;
         }
-        let Some(scrub) = &mut progress.current else { return Duration::ZERO };
+        let Some(scrub) = &mut progress.current else {
+            self.env.coop().await;
+            return Duration::ZERO;
+        };
         let Some(read) = self.scrub_next_blocks(scrub).await else {
             if let Some(scrub) = progress.current.take() {
-                self.stats.update(|stats| stats.scrub_tables += 1);
-                self.check_metadata(&scrub).await;
+                if !progress.is_sweeping {
+                    self.stats.update(|stats| stats.scrub_tables += 1);
+                    self.check_metadata(&scrub).await;
+                }
                 self.report_unreadable(&scrub);
                 let _ = self.quarantine_damaged(scrub).await;
             }
@@ -230,7 +260,8 @@ impl<E: Env> KeyspaceTree<E> {
         }
         tables.sort_unstable_by_key(|(id, _)| std::cmp::Reverse(*id));
         let bytes_left = tables.iter().map(|(_, bytes)| bytes).sum();
-        Pass { tables, bytes_left, current: None }
+        let sweep = BlobSweep::new(self.wal.last_seq());
+        Pass { tables, bytes_left, current: None, sweep, is_sweeping: false }
     }
 
     /// Reads footer, index and filter from disk. If that fails twice in a row, requests a rewrite
@@ -243,8 +274,9 @@ impl<E: Env> KeyspaceTree<E> {
             let error = match Table::open(&self.env, table.path(), table.info().uid).await {
                 Err(error @ (Error::Corruption { .. } | Error::UnknownVersion { .. })) => error,
                 Err(error @ Error::Io { op: "read", .. }) if !is_file_unreadable => error,
-                // Intact, or an error not caused by the disk, such as too many open files.
-                _ => return,
+                // Not caused by this file: too many open files, for example.
+                Err(_) => return,
+                Ok(_) => return table.retry_bad_filters(),
             };
             if is_second_read && self.compactor.tables_to_rewrite.borrow_mut().insert(scrub.live.id)
             {

@@ -30,9 +30,29 @@ impl<E: Env> KeyspaceTree<E> {
                 Error::corruption(&path, offset, what)
             )
         };
-        let added = self.quarantine_blocks(scrub.live.id, scrub.damaged, describe).await?;
+        let added = self.quarantine_blocks(scrub.live.id, &scrub.damaged, describe).await?;
+        self.scrub_successors(&scrub);
         self.stats.update(|stats| stats.damaged_blocks += added);
         Ok(())
+    }
+
+    /// Schedules a scrub of the tables to which a compaction may have carried damaged blobs while
+    /// `scrub` was reading them.
+    fn scrub_successors(&self, scrub: &TableScrub<E>) {
+        let old = &scrub.live;
+        let rest = self.versions.find(old.id);
+        let is_unchanged =
+            rest.is_some_and(|(_, rest)| rest.table.smallest() <= old.table.smallest());
+        if is_unchanged || old.blobs().bytes() == 0 {
+            return;
+        }
+        let version = self.versions.current();
+        for block in &scrub.damaged {
+            version
+                .tables_overlapping(&self.damaged_range(old, block))
+                .filter(|live| live.id > old.id && live.blobs().bytes() > 0)
+                .for_each(|live| self.scrubber.schedule_file(live.file().path()));
+        }
     }
 
     /// Puts the keys of blocks into quarantine, durably. Ignores blocks that are in quarantine
@@ -41,7 +61,7 @@ impl<E: Env> KeyspaceTree<E> {
     pub async fn quarantine_blocks(
         &self,
         id: TableId,
-        blocks: Vec<BlockRef>,
+        blocks: &[BlockRef],
         describe: impl Fn(u64) -> String,
     ) -> Result<u64> {
         let Some((_, live)) = self.versions.find(id) else { return Ok(0) };
@@ -77,7 +97,7 @@ impl<E: Env> KeyspaceTree<E> {
             if is_first { index.smallest().into() } else { key_after(index.lower_bound(i)) };
         DamagedRange {
             keyspace: self.keyspace,
-            uid: table.info().uid,
+            table: live.id,
             offset: index.offset(i),
             through: table.info().max_seq,
             file: file_name(table.path()),

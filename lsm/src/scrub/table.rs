@@ -7,7 +7,9 @@ use crate::env::{Env, PAGE};
 use crate::table::{BlockSpan, Index};
 use crate::version::LiveTable;
 use crate::{Error, Result};
+use std::collections::BTreeSet;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::rc::Rc;
 
 /// Bounds one read of several blocks; a single block may be larger.
@@ -37,6 +39,8 @@ pub(crate) struct TableScrub<E: Env> {
     pub unreadable: Vec<BlockRef>,
     /// Error of the first unreadable block.
     pub error: Option<Error>,
+    /// The files in which reads failed: the SSTable, or blob files.
+    failed_files: BTreeSet<PathBuf>,
 }
 
 impl<E: Env> TableScrub<E> {
@@ -52,7 +56,20 @@ impl<E: Env> TableScrub<E> {
             has_read_data: false,
             unreadable: Vec::new(),
             error: None,
+            failed_files: BTreeSet::new(),
         }
+    }
+
+    /// Whether the disk returns nothing of the SSTable, or of a blob file in which a read failed.
+    pub async fn has_unreadable_file(&self) -> bool {
+        for (sizes, file) in self.live.blobs().iter() {
+            if self.failed_files.contains(file.path())
+                && file.is_unreadable(sizes.total_bytes).await
+            {
+                return true;
+            }
+        }
+        self.live.file().probe_disk().await.is_err()
     }
 
     async fn read_and_check(&self, BlockRef { index, i }: &BlockRef) -> Result<()> {
@@ -177,6 +194,9 @@ impl<E: Env> KeyspaceTree<E> {
 
     fn record_bad_block(&self, scrub: &mut TableScrub<E>, block: BlockRef, error: Error) {
         let Error::Corruption { path, .. } = &error else {
+            if let Error::Io { path, .. } = &error {
+                scrub.failed_files.insert(path.clone());
+            }
             scrub.unreadable.push(block);
             scrub.error.get_or_insert(error);
             return;

@@ -9,7 +9,8 @@ use crate::env::Env;
 use crate::types::prefix_hash;
 use crate::{BlockCache, Error, LeafMask, Result};
 use coronet_probe::{Bug, seeded};
-use std::cell::Ref;
+use std::cell::{Ref, RefCell};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -22,6 +23,8 @@ const FILTER_LIVES: u8 = 3;
 pub(super) struct Slots {
     indexes: Box<[MetadataSlot<Rc<Index>>]>,
     filters: Box<[MetadataSlot<Filter>]>,
+    /// Filter blocks that were damaged or unreadable twice in a row; they exclude no key.
+    bad_filters: RefCell<BTreeSet<usize>>,
     /// `None` for a table without an engine, whose blocks are never evicted.
     cache: Option<Rc<BlockCache>>,
     /// Memory of the table with empty slots.
@@ -38,7 +41,8 @@ impl Slots {
         if let Some(cache) = cache {
             cache.reserve(fixed_bytes);
         }
-        Rc::new(Slots { indexes, filters, cache: cache.cloned(), fixed_bytes })
+        let bad_filters = RefCell::default();
+        Rc::new(Slots { indexes, filters, bad_filters, cache: cache.cloned(), fixed_bytes })
     }
 
     fn insert_index(self: &Rc<Self>, n: usize, index: Rc<Index>) {
@@ -166,7 +170,10 @@ impl<E: Env> Table<E> {
     #[inline]
     pub fn may_contain_cached(&self, hash: u64) -> Option<bool> {
         let (n, line) = locate(hash, self.layout.footer.filter_lines);
-        Some(self.slots.filters[n].get(FILTER_LIVES)?.has_in_line(line, hash))
+        match self.slots.filters[n].get(FILTER_LIVES) {
+            Some(filter) => Some(filter.has_in_line(line, hash)),
+            None => self.slots.bad_filters.borrow().contains(&n).then_some(true),
+        }
     }
 
     /// Whether a key with this hash may be in the table. True if the filter block cannot be read,
@@ -176,13 +183,33 @@ impl<E: Env> Table<E> {
             return may_contain;
         }
         let (n, line) = locate(hash, self.layout.footer.filter_lines);
-        let frame = self.layout.filter_frame(n);
-        self.slots.record_miss(&frame);
-        let read = self.read_with(&frame, |file| self.layout.decode_filter(n, file)).await;
-        let Ok(filter) = read else { return true };
+        let Some(filter) = self.read_filter(n).await else { return true };
         let may_contain = filter.has_in_line(line, hash);
         self.slots.insert_filter(n, filter);
         may_contain
+    }
+
+    /// Reads filter block `n`, or records it as bad.
+    async fn read_filter(&self, n: usize) -> Option<Filter> {
+        let frame = self.layout.filter_frame(n);
+        self.slots.record_miss(&frame);
+        for _ in 0..2 {
+            if let Ok(filter) =
+                self.read_with(&frame, |file| self.layout.decode_filter(n, file)).await
+            {
+                return Some(filter);
+            }
+        }
+        // An outage of the whole file must not cost the filter until the next scrub.
+        if self.probe_disk().await.is_ok() {
+            self.slots.bad_filters.borrow_mut().insert(n);
+        }
+        None
+    }
+
+    /// Lets lookups read all filter blocks again, because a scrub has found them intact.
+    pub(crate) fn retry_bad_filters(&self) {
+        self.slots.bad_filters.borrow_mut().clear();
     }
 
     /// Prefetches the filter, the first step of a point read.

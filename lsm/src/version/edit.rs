@@ -143,7 +143,8 @@ impl EditEncoder {
         self.put_bytes(&table.first);
         self.put_bytes(&table.last);
         for blobs in table.blobs.iter() {
-            self.put_item(TAG_BLOBS, &[blobs.uid.0, blobs.total_bytes, blobs.bytes]);
+            let numbers = [blobs.uid.0, blobs.total_bytes, blobs.share_bytes, blobs.bytes];
+            self.put_item(TAG_BLOBS, &numbers);
         }
     }
 
@@ -167,7 +168,7 @@ impl EditEncoder {
             self.put_bytes(range.end.as_deref().unwrap_or_default());
         }
         for range in &edit.damaged {
-            let numbers = [range.uid.0, range.offset, range.through.0];
+            let numbers = [range.table.0, range.offset, range.through.0];
             self.select_keyspace(range.keyspace).put_item(TAG_DAMAGED, &numbers);
             self.put_bytes(range.file.as_bytes());
             self.put_bytes(&range.start);
@@ -175,7 +176,7 @@ impl EditEncoder {
         }
         for loss in &edit.accepted_losses {
             self.select_keyspace(loss.keyspace)
-                .put_item(TAG_ACCEPTED_LOSS, &[loss.uid.0, loss.offset]);
+                .put_item(TAG_ACCEPTED_LOSS, &[loss.table.0, loss.offset]);
         }
         for (id, seq) in &edit.flushed {
             self.select_keyspace(*id).put_item(TAG_FLUSHED, &[seq.0]);
@@ -238,7 +239,7 @@ impl Reader<'_> {
             TAG_DAMAGED => {
                 edit.damaged.push(DamagedRange {
                     keyspace,
-                    uid: TableUid(self.read_u64()?),
+                    table: TableId(self.read_u64()?),
                     offset: self.read_u64()?,
                     through: Seq(self.read_u64()?),
                     file: std::str::from_utf8(&self.read_bytes()?).ok()?.into(),
@@ -249,7 +250,7 @@ impl Reader<'_> {
             TAG_ACCEPTED_LOSS => {
                 edit.accepted_losses.push(AcceptedLoss {
                     keyspace,
-                    uid: TableUid(self.read_u64()?),
+                    table: TableId(self.read_u64()?),
                     offset: self.read_u64()?,
                 });
             }
@@ -298,8 +299,9 @@ impl Reader<'_> {
             self.at += 1;
             let uid = TableUid(self.read_u64()?);
             let total_bytes = self.read_u64().filter(|bytes| *bytes <= MAX_BLOB_FILE_BYTES)?;
+            let share_bytes = self.read_u64().filter(|bytes| *bytes <= total_bytes)?;
             let bytes = self.read_u64().filter(|bytes| *bytes <= total_bytes)?;
-            refs.push(BlobRef { uid, total_bytes, bytes });
+            refs.push(BlobRef { uid, total_bytes, share_bytes, bytes });
         }
         refs.is_sorted_by(|a, b| a.uid < b.uid).then(|| refs.into())
     }

@@ -86,7 +86,15 @@ impl<E: Env> LiveTable<E> {
 
     /// The same file without the keys up to and including `key`, which lies within its bounds.
     pub fn after(&self, key: &[u8]) -> Rc<Self> {
-        let bounds = Bounds { first: key_after(key), last: self.table.bounds.last.clone() };
+        self.within(&Bounds { first: key_after(key), last: self.table.bounds.last.clone() })
+    }
+
+    /// The same file without the keys outside `range`, which overlaps its bounds.
+    pub fn within(&self, range: &Bounds) -> Rc<Self> {
+        let bounds = Bounds {
+            first: self.table.bounds.first.clone().max(range.first.clone()),
+            last: self.table.bounds.last.clone().min(range.last.clone()),
+        };
         Rc::new(LiveTable {
             id: self.id,
             table: VirtualTable { table: self.table.table.clone(), bounds },
@@ -173,14 +181,21 @@ impl<E: Env> Version<E> {
         let is_accepted =
             |damaged: &&DamagedRange| accepted.iter().any(|range| damaged.overlaps(range));
         for damaged in self.quarantine.ranges().iter().filter(is_accepted) {
-            for run in self.runs() {
-                let tables = run.tables().range(run.position(&damaged.start)..run.tables().len());
-                tables
-                    .take_while(|live| live.table.smallest() < &*damaged.end)
-                    .filter(|live| live.info().uid == damaged.uid)
-                    .for_each(|live| live.file().skip_block_at(damaged.offset));
-            }
+            self.tables_overlapping(damaged)
+                .filter(|live| live.id == damaged.table)
+                .for_each(|live| live.file().skip_block_at(damaged.offset));
         }
+    }
+
+    /// The tables of all runs that may have keys of a damaged range.
+    pub fn tables_overlapping(
+        &self,
+        damaged: &DamagedRange,
+    ) -> impl Iterator<Item = &Rc<LiveTable<E>>> {
+        self.runs().flat_map(|run| {
+            let tables = run.tables().range(run.position(&damaged.start)..run.tables().len());
+            tables.take_while(|live| live.table.smallest() < &*damaged.end)
+        })
     }
 
     pub fn with_quarantine(&self, quarantine: Quarantine) -> Self {

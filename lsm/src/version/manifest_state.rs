@@ -238,8 +238,9 @@ impl ManifestState {
     /// Applies an edit that passed [`ManifestState::check`], except that the tables of dropped
     /// keyspaces are still to be forgotten.
     pub fn apply_checked(&mut self, edit: &VersionEdit) {
-        let removed = edit.removed.iter().filter_map(|id| self.tables.remove(*id));
-        let removed: BTreeSet<TableUid> = removed.map(|table| table.uid).collect();
+        for id in &edit.removed {
+            self.tables.remove(*id);
+        }
         for id in &edit.dropped {
             self.keyspaces.remove(id);
             self.damaged.retain(|range| range.keyspace != *id);
@@ -252,7 +253,7 @@ impl ManifestState {
             self.keyspaces.entry(*id).or_default().policy = Some(policy.clone());
         }
         edit.added.iter().for_each(|table| self.tables.insert(table.clone()));
-        self.apply_damage(edit, &removed);
+        self.apply_damage(edit);
         for (id, seq) in &edit.flushed {
             self.keyspaces.entry(*id).or_default().flushed = *seq;
         }
@@ -262,20 +263,11 @@ impl ManifestState {
         self.counters = edit.counters;
     }
 
-    /// `removed` are the tables that the edit removes; some of them may live on elsewhere.
-    fn apply_damage(&mut self, edit: &VersionEdit, removed: &BTreeSet<TableUid>) {
-        let losses_before = self.accepted_losses.len();
+    fn apply_damage(&mut self, edit: &VersionEdit) {
         edit.accepted.iter().for_each(|(id, range)| self.accept_loss(*id, range));
         self.accepted_losses.extend_from_slice(&edit.accepted_losses);
         // Once compaction has replaced an SSTable, its blocks are not read again.
-        let has_new = self.accepted_losses.len() > losses_before;
-        if has_new || self.accepted_losses.iter().any(|loss| removed.contains(&loss.uid)) {
-            let damaged: BTreeSet<TableUid> =
-                self.accepted_losses.iter().map(|loss| loss.uid).collect();
-            let live = self.tables.iter().map(|table| table.uid);
-            let live: BTreeSet<TableUid> = live.filter(|uid| damaged.contains(uid)).collect();
-            self.accepted_losses.retain(|loss| live.contains(&loss.uid));
-        }
+        self.accepted_losses.retain(|loss| self.tables.get(loss.table).is_some());
         self.damaged.extend_from_slice(&edit.damaged);
     }
 

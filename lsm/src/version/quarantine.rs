@@ -9,20 +9,23 @@
 //! accepting the loss: of everything, or of a key range that it has restored from another replica.
 
 use super::edit::TableMeta;
-use crate::{Error, KeyspaceId, Result, ScanRange, Seq, TableUid};
+use crate::{Error, KeyspaceId, Result, ScanRange, Seq, TableId};
 use std::ops::Bound;
 use std::path::Path;
 use std::rc::Rc;
 
 /// [`DamagedRange::offset`] of a whole table.
 pub const WHOLE_TABLE: u64 = u64::MAX;
+/// [`DamagedRange::table`] if a change of cores has not linked the table. Numbers start at 1.
+pub const NO_TABLE: TableId = TableId(0);
 
 /// The keys of a damaged block, or of a table that cannot be opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DamagedRange {
     pub keyspace: KeyspaceId,
-    /// The damaged table.
-    pub uid: TableUid,
+    /// A uid would be ambiguous: two changes of cores can bring several parts of one file into an
+    /// engine, and the quarantine covers the keys of only one part.
+    pub table: TableId,
     /// File offset of the damaged block, or [`WHOLE_TABLE`].
     pub offset: u64,
     /// Highest sequence number that the damaged data can have had.
@@ -40,7 +43,7 @@ pub struct DamagedRange {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcceptedLoss {
     pub keyspace: KeyspaceId,
-    pub uid: TableUid,
+    pub table: TableId,
     /// File offset of the block.
     pub offset: u64,
 }
@@ -49,7 +52,7 @@ impl AcceptedLoss {
     /// `None` for a whole table, which has no readable blocks.
     pub fn of(damaged: &DamagedRange) -> Option<Self> {
         let offset = damaged.block_offset()?;
-        Some(AcceptedLoss { keyspace: damaged.keyspace, uid: damaged.uid, offset })
+        Some(AcceptedLoss { keyspace: damaged.keyspace, table: damaged.table, offset })
     }
 }
 
@@ -58,7 +61,7 @@ impl DamagedRange {
     pub fn whole_table(meta: &TableMeta, path: &Path, flushed: Seq) -> Self {
         DamagedRange {
             keyspace: meta.keyspace,
-            uid: meta.uid,
+            table: meta.id,
             offset: WHOLE_TABLE,
             through: flushed,
             file: file_name(path),
@@ -145,8 +148,8 @@ impl Quarantine {
     }
 
     /// File offsets of the damaged blocks of a table.
-    pub fn block_offsets(&self, uid: TableUid) -> impl Iterator<Item = u64> {
-        self.0.iter().filter(move |range| range.uid == uid).map(|range| range.offset)
+    pub fn block_offsets(&self, table: TableId) -> impl Iterator<Item = u64> {
+        self.0.iter().filter(move |range| range.table == table).map(|range| range.offset)
     }
 
     /// Fails if the newest version of `key` may be lost. `found` is the newest one in the tables.
@@ -178,7 +181,7 @@ mod tests {
     fn quarantine() -> Quarantine {
         let range = DamagedRange {
             keyspace: KeyspaceId(3),
-            uid: TableUid(1),
+            table: TableId(7),
             offset: 4096,
             through: Seq(50),
             file: "000007.sst".into(),

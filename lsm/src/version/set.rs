@@ -336,10 +336,10 @@ pub async fn open_tables<E: Env>(
                 }
                 table => table?,
             };
-            let accepted = state.accepted_losses.iter().filter(|block| block.uid == meta.uid);
+            let accepted = state.accepted_losses.iter().filter(|block| block.table == meta.id);
             table.table.mark_damaged(accepted.map(|block| block.offset));
             table.table.skip_damaged_blocks();
-            table.table.mark_damaged(quarantines[&meta.keyspace].block_offsets(meta.uid));
+            table.table.mark_damaged(quarantines[&meta.keyspace].block_offsets(meta.id));
             let live = LiveTable::new(meta.id, table, meta.written, meta.expiry, trash.clone());
             let tables = opened.tables.entry(meta.keyspace).or_default();
             tables.push((RunId { level: usize::from(meta.level), run: meta.run }, live));

@@ -5,7 +5,7 @@ use crate::engine_support::delete;
 use coronet_lsm::Error;
 
 /// The file with the value of key `n`, and an offset in the middle of that value.
-fn locate_value(env: &SimEnv, n: u64) -> (PathBuf, u64) {
+pub fn locate_value(env: &SimEnv, n: u64) -> (PathBuf, u64) {
     let mut found = None;
     for path in files(env, "blob") {
         check_blob_file(&env.disk().read_raw(&path).unwrap(), |offset, piece| {
@@ -18,7 +18,7 @@ fn locate_value(env: &SimEnv, n: u64) -> (PathBuf, u64) {
 }
 
 /// The keys whose reads fail; the others must have their values.
-async fn find_lost_keys(engine: &TestEngine, keys: impl Iterator<Item = u64>) -> Vec<u64> {
+pub async fn find_lost_keys(engine: &TestEngine, keys: impl Iterator<Item = u64>) -> Vec<u64> {
     let mut lost = Vec::new();
     for n in keys {
         match engine.get(&key(n)).await {
@@ -86,4 +86,56 @@ fn garbage_collection_gets_past_damage() {
             assert!(lost.contains(&200) && lost.len() <= 5, "{fault}: {lost:?}");
         });
     }
+}
+
+#[test]
+fn scrub_pass_finds_damage_whose_table_is_compacted_meanwhile() {
+    // The pass is reading the table of key 50 during the compaction, and has not reached the other.
+    for damaged in [50, 390] {
+        simulate(async |env| {
+            let options = Options { scrub_bytes_per_second: 16 << 10, ..space::one_level() };
+            let engine = open(env, options).await;
+            fill_engine(env, &engine).await;
+            let rewrite_tables = async || {
+                for n in [0, KEYS - 1] {
+                    put(env, &engine, &key(n), b"small").await;
+                }
+                flush_and_compact(env, &engine).await;
+            };
+            rewrite_tables().await;
+            let (path, offset) = locate_value(env, damaged);
+            env.disk().flip(&path, offset, 1).unwrap();
+            engine.scrub_now();
+            env.sleep(Duration::from_secs(1)).await;
+            rewrite_tables().await;
+            while engine.stats().scrub_passes == 0 {
+                env.sleep(Duration::from_secs(1)).await;
+            }
+            assert_eq!(engine.stats().quarantined_ranges, 1, "key {damaged}");
+            assert!(engine.stats().scrub_bytes < 2 * LIVE_BYTES);
+        });
+    }
+}
+
+#[test]
+fn blob_file_that_is_unreadable_as_a_whole_loses_no_keys() {
+    simulate(async |env| {
+        let engine = open(env, Options { cache_bytes: 0, ..space::one_level() }).await;
+        fill_engine(env, &engine).await;
+        let (path, _) = locate_value(env, 200);
+        for offset in (0..env.disk().read_raw(&path).unwrap().len() as u64).step_by(512) {
+            env.disk().break_sector(&path, offset).unwrap();
+        }
+        for n in (0..KEYS).filter(|n| n % 20 > 0) {
+            delete(env, &engine, &key(n)).await;
+        }
+        engine.flush().await.unwrap();
+        env.sleep(Duration::from_secs(1000)).await;
+        let stats = engine.stats();
+        assert_eq!((stats.quarantined_ranges, stats.unreadable_tables), (0, 1));
+        env.disk().repair_sectors();
+        env.sleep(Duration::from_secs(100)).await;
+        assert!(!files(env, "blob").contains(&path));
+        check_keys(&engine, (0..KEYS).step_by(20)).await;
+    });
 }

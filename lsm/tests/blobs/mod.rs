@@ -1,5 +1,6 @@
 //! Large values in blob files: reads, compaction, checkpoints and changes of cores.
 
+mod change_of_cores;
 mod damage;
 mod space;
 
@@ -152,29 +153,6 @@ fn checkpoint_and_scan_keep_blobs_that_the_engine_deletes() {
         engine.close().await.unwrap();
         assert!(files(env, "blob").iter().all(|path| path.starts_with(dir)));
         check_keys(&Engine::open(env.clone(), dir, options()).await.unwrap(), 0..KEYS).await;
-    });
-}
-
-#[test]
-fn blobs_survive_a_split_and_a_merge_of_cores() {
-    simulate(async |env| {
-        let engine = open(env, options()).await;
-        fill_engine(env, &engine).await;
-        engine.close().await.unwrap();
-        let parts = ["/data/low", "/data/high"].map(PathBuf::from);
-        for (dir, keys) in parts.iter().zip([0..111, 111..KEYS]) {
-            let range = ScanRange { start: key(keys.start), end: Some(key(keys.end)) };
-            link_into(env, &[DIR.into()], dir, &range, &options()).await.unwrap();
-        }
-        let all = Path::new("/data/all");
-        link_into(env, &parts, all, &ScanRange::default(), &options()).await.unwrap();
-        for (dir, keys) in [(&*parts[0], 0..111), (&parts[1], 111..KEYS), (all, 0..KEYS)] {
-            let engine = Engine::open(env.clone(), dir, options()).await.unwrap();
-            flush_and_compact(env, &engine).await;
-            let stats = engine.stats();
-            assert!(stats.blob_garbage_bytes <= stats.table_bytes / 4);
-            check_keys(&engine, keys).await;
-        }
     });
 }
 

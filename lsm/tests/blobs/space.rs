@@ -116,3 +116,28 @@ fn start_deletes_blob_files_that_no_table_refers_to() {
         assert!(files(env, "blob").is_empty());
     });
 }
+
+#[test]
+fn relocation_that_lacks_space_lets_a_compaction_free_some() {
+    simulate(async |env| {
+        let compaction = "leveled(level0=1,level1=64MiB,table=64MiB)".parse().unwrap();
+        let options =
+            Options { compaction, memtable_bytes: 8 << 20, max_wal_bytes: 32 << 20, ..options() };
+        let engine = open(env, options).await;
+        fill_engine(env, &engine).await;
+        let capacity = Some(env.disk().used() + LIVE_BYTES / 8);
+        env.disk().set_faults(Faults { capacity, ..Faults::none() });
+        // The second half of the only blob file does not fit a second time.
+        for deleted in [1..KEYS / 2, KEYS / 2..KEYS] {
+            let mut batch = WriteBatch::new();
+            deleted.for_each(|n| batch.delete(&key(n)));
+            write(env, &engine, &batch).await;
+            // Fails if it coincides with a relocation, and is then retried.
+            let _ = engine.flush().await;
+            env.sleep(Duration::from_secs(5)).await;
+            assert!(engine.stats().background_errors > 0);
+        }
+        assert!(engine.stats().blob_bytes < 2 * VALUE_BYTES as u64);
+        check_keys(&engine, 0..1).await;
+    });
+}

@@ -53,7 +53,7 @@ enum Item {
         end: Option<Encoded>,
     },
     BlockLossAccepted {
-        accepted_loss_of: String,
+        accepted_loss_of: u64,
         keyspace: u32,
         offset: u64,
     },
@@ -111,11 +111,9 @@ impl Item {
                 start: Encoded::of(&range.start),
                 end: range.end.as_deref().map(Encoded::of),
             },
-            ManifestItem::AcceptedLoss { keyspace, uid, offset } => Item::BlockLossAccepted {
-                accepted_loss_of: format_uid(uid),
-                keyspace: keyspace.0,
-                offset,
-            },
+            ManifestItem::AcceptedLoss { keyspace, table, offset } => {
+                Item::BlockLossAccepted { accepted_loss_of: table.0, keyspace: keyspace.0, offset }
+            }
             ManifestItem::Sums { keyspace, group, deltas } => Item::Sums {
                 sums_of_partition: group,
                 keyspace: keyspace.0,
@@ -167,7 +165,7 @@ impl Item {
                 end.as_ref().map_or("the end".into(), |end| format!("before {}", end.shown()))
             ),
             Item::BlockLossAccepted { accepted_loss_of, keyspace, offset } => format!(
-                "  ! block at {offset} of table ({accepted_loss_of}) of keyspace {keyspace}: loss accepted"
+                "  ! block at {offset} of table {accepted_loss_of} of keyspace {keyspace}: loss accepted"
             ),
             Item::Manifest { file, records, tables, quarantined_ranges, end, torn_tail } => {
                 let tail = if *torn_tail { ", with an incomplete record" } else { "" };

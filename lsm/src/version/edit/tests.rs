@@ -22,15 +22,20 @@ fn table() -> impl Strategy<Value = TableMeta> {
             written: WriteTimes { oldest, newest },
             expiry: Expiry { all: Millis(all), half: Millis(half) },
             blobs: (0..id % 3)
-                .map(|n| BlobRef { uid: TableUid(n), total_bytes: uid >> 30, bytes: uid >> 31 })
+                .map(|n| BlobRef {
+                    uid: TableUid(n),
+                    total_bytes: uid >> 30,
+                    share_bytes: uid >> 32,
+                    bytes: uid >> 31,
+                })
                 .collect(),
         },
     )
 }
 
 fn accepted_loss() -> impl Strategy<Value = AcceptedLoss> {
-    (keyspace(), any::<u64>().prop_map(TableUid), any::<u64>())
-        .prop_map(|(keyspace, uid, offset)| AcceptedLoss { keyspace, uid, offset })
+    (keyspace(), any::<u64>().prop_map(TableId), any::<u64>())
+        .prop_map(|(keyspace, table, offset)| AcceptedLoss { keyspace, table, offset })
 }
 
 fn sums() -> impl Strategy<Value = Rc<Sums>> {
@@ -216,7 +221,7 @@ fn accepted_loss_is_kept_while_its_table_is_live() {
         ..VersionEdit::default()
     };
     state.apply(&accepted).unwrap();
-    let loss = AcceptedLoss { keyspace: KeyspaceId::DEFAULT, uid: meta().uid, offset: 4096 };
+    let loss = AcceptedLoss { keyspace: KeyspaceId::DEFAULT, table: meta().id, offset: 4096 };
     assert_eq!(state.accepted_losses, [loss]);
     assert_eq!(state.damaged, []);
     let mut copy = ManifestState::default();
@@ -265,7 +270,7 @@ fn encoding_matches_the_documented_bytes() {
         added: vec![TableMeta { keyspace: id, level: 2, id: TableId(4), ..meta() }],
         accepted: vec![(id, ScanRange { start: b"s".to_vec(), end: Some(b"t".to_vec()) })],
         damaged: vec![DamagedRange::whole_table(&damaged, "4.sst".as_ref(), Seq(6))],
-        accepted_losses: vec![AcceptedLoss { keyspace: id, uid: TableUid(9), offset: 4096 }],
+        accepted_losses: vec![AcceptedLoss { keyspace: id, table: TableId(9), offset: 4096 }],
         flushed: vec![(id, Seq(50))],
         sums: vec![(id, sums_of(&[(513, 9, 3), (513, 255, 4)]))],
         counters: ManifestCounters { next_table: 5, last_seq: Seq(100), wal_floor: 7 },
@@ -281,7 +286,7 @@ fn encoding_matches_the_documented_bytes() {
         \0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x80\
         \x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\
         \x05\x01\0\0\0s\x01\0\0\0t\
-        \x04\x09\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\x06\0\0\0\0\0\0\0\
+        \x04\x01\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\x06\0\0\0\0\0\0\0\
         \x05\0\0\x004.sst\x01\0\0\0a\x02\0\0\0b\0\
         \x0d\x09\0\0\0\0\0\0\0\0\x10\0\0\0\0\0\0\
         \x0b\x32\0\0\0\0\0\0\0\
