@@ -440,3 +440,36 @@ proptest! {
         fuzz::http_stream(&[start.as_bytes(), &bytes].concat());
     }
 }
+
+#[test]
+fn get_is_decoded_alike_after_another_with_the_same_headers() {
+    let forms = [
+        ("GET /kv/", " HTTP/1.1\r\n\r\n"),
+        ("GET /ks/a/kv/", " HTTP/1.1\r\nR: 2\r\nAccept: application/octet-stream\r\n\r\n"),
+        ("GET http://a/kv/", " HTTP/1.1\r\nContent-Length: 1\r\n\r\nx"),
+        ("\r\nGET /kv/", " HTTP/1.1\r\nR: 1\r\n\r\n"),
+        ("GET /kv/", " HTTP/1.0\r\nConnection: keep-alive\r\n\r\n"),
+        ("HEAD /kv/", " HTTP/1.1\r\n\r\n"),
+    ];
+    let exchange = |conn: &mut Connection, (start, end): (&str, &str), key: &[u8]| {
+        let sent = conn.send([start.as_bytes(), key, end.as_bytes()].concat());
+        let response = match frames(&sent).first() {
+            None => conn.output(),
+            Some(get) => conn.reply(&get.header, Status::NotFound, |body| {
+                GetReplyWriter::new(body).finish(|_| {});
+            }),
+        };
+        (sent, response)
+    };
+    let keys = (0..=u8::MAX).map(|byte| vec![b'a', byte, b'4', b'1']);
+    for key in keys.chain([0, 64, 65].map(|len| vec![b'k'; len])) {
+        for form in forms {
+            let [repeated, changed, parsed] = [form, forms[0], forms[5]].map(|previous| {
+                let mut conn = Connection::new();
+                exchange(&mut conn, previous, b"first");
+                exchange(&mut conn, form, &key)
+            });
+            assert_eq!([&repeated, &changed], [&parsed; 2], "{form:?}, {key:?}");
+        }
+    }
+}

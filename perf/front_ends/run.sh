@@ -80,6 +80,7 @@ for round in $(seq "$ROUNDS"); do
   bench "${timed[@]}" --server-pid "$node" >"$scratch/binary-$round.json"
   bench "${timed[@]}" --server-pid "$node" --resp "127.0.0.1:$((PORT + 3))" >"$scratch/resp-$round.json"
   bench "${timed[@]}" --server-pid "$redis" --resp "127.0.0.1:$((PORT + 20))" >"$scratch/redis-$round.json"
+  http application/json 1 >/dev/null # the same warm-up as for the others
   http application/json "$SECONDS_EACH" >"$scratch/json-$round.json"
   http application/octet-stream "$SECONDS_EACH" >"$scratch/raw-$round.json"
 done

@@ -169,6 +169,11 @@ impl Framing {
         check_head_length(self.searched, limits).map(|()| None)
     }
 
+    /// Whether no part of the next request has been examined.
+    pub(super) fn is_between_requests(&self) -> bool {
+        self.searched == 0 && self.needed == 0 && self.chunks.at == 0 && !self.has_continued
+    }
+
     fn wait_for_body<'a>(&mut self, head: &Head<'a>) -> Result<Framed<'a>, Refusal> {
         let expects = head.get(Field::Expect).filter(|_| head.is_1_1);
         if expects.is_some_and(|value| !value.eq_ignore_ascii_case("100-continue")) {

@@ -2,9 +2,11 @@
 //!
 //! [`framing`] cuts requests from the stream, [`request`] decodes them into the typed requests of
 //! the binary protocol, [`response`] encodes the replies, [`refusal`] has the errors.
-//! [`monitoring`] serves the resources for operators.
+//! [`monitoring`] serves the resources for operators. [`get_template`] spares most GETs the
+//! first two steps.
 
 mod framing;
+mod get_template;
 mod host;
 mod login;
 mod monitoring;
@@ -22,6 +24,7 @@ use crate::codec::{ListBody, ListPage, Request};
 use crate::report::ReportKind;
 use crate::{Limits, Op, ReplyFlags, ReplyFrame, RequestHeader, Status};
 use framing::{Field, Framed, Framing, MessageLimits};
+use get_template::GetTemplate;
 use login::{Admission, HttpLogin};
 use monitoring::Resource;
 use refusal::Refusal;
@@ -51,6 +54,7 @@ pub(super) struct HttpConnection {
     login: Option<Box<HttpLogin>>,
     queue: ReplyQueue<Exchange>,
     keys: KeysInUse,
+    last_get: GetTemplate,
     tokens: TokenSource,
     /// No further requests are read: the client or an error ended the connection.
     is_closed: bool,
@@ -100,6 +104,7 @@ impl HttpConnection {
             login: None,
             queue: ReplyQueue::default(),
             keys: KeysInUse::default(),
+            last_get: GetTemplate::default(),
             tokens,
             is_closed: false,
             is_next_request_last: false,
@@ -134,6 +139,23 @@ impl HttpConnection {
         {
             return consumed;
         }
+        if !self.is_next_request_last
+            && self.framing.is_between_requests()
+            && let Some((call, len)) = self.last_get.match_request(input, &self.limits)
+        {
+            let is_started = self.start_request(&call, ResponseOptions::default(), context, frames);
+            return if is_started { Consumed::Bytes(len) } else { Consumed::Blocked };
+        }
+        self.parse_request(input, context, frames, output)
+    }
+
+    fn parse_request(
+        &mut self,
+        input: &[u8],
+        context: ReadContext,
+        frames: &mut Vec<u8>,
+        output: &mut Vec<u8>,
+    ) -> Consumed {
         let mut message = match self.framing.parse(input, self.message_limits) {
             Ok(Framed::Message(message)) => message,
             Ok(Framed::Incomplete { wants_continue }) => {
@@ -161,6 +183,7 @@ impl HttpConnection {
         match monitoring::decode_resource(&message.head) {
             Ok(None) => match request::decode(&message, &self.limits, context.now) {
                 Ok(call) => {
+                    self.last_get.record_request(input, &message, &call);
                     if !self.start_request(&call, options, context, frames) {
                         return Consumed::Blocked;
                     }
