@@ -256,7 +256,7 @@ impl RespConnection {
         let first_id = self.queue.next_id() * MAX_COMMAND_REQUESTS;
         let task = match command {
             Command::Read { key, reply, r } => {
-                requests.read(first_id, key, r, reply == command::ReadReply::Siblings);
+                requests.read(first_id, key, r);
                 Task::Read(reply)
             }
             Command::Write { key, value, expiry } => {
@@ -270,12 +270,12 @@ impl RespConnection {
                 Task::Put
             }
             Command::Update { key, update } => {
-                requests.read(first_id, key, crate::Quorum::DEFAULT, false);
+                requests.read(first_id, key, crate::Quorum::DEFAULT);
                 Task::Update(Box::new(UpdateTask::new(key, update)))
             }
             Command::Many { keys, kind } => {
                 for (id, key) in (first_id..).zip(&keys) {
-                    requests.read(id, key, crate::Quorum::DEFAULT, false);
+                    requests.read(id, key, crate::Quorum::DEFAULT);
                 }
                 Task::Many(Box::new(ManyTask::read(kind, &keys)))
             }

@@ -26,11 +26,10 @@ impl Requests<'_> {
         request.encode(&self.header(request.op(), id), None, self.frames);
     }
 
-    /// Reads the newest value, or all siblings.
-    pub(super) fn read(&mut self, id: u64, key: &[u8], r: Quorum, all_siblings: bool) {
+    /// Reads the siblings that the keyspace's policy makes visible.
+    pub(super) fn read(&mut self, id: u64, key: &[u8], r: Quorum) {
         let request = Request::Get { key };
-        let mut header = RequestHeader { r, ..self.header(request.op(), id) };
-        header.consistency.lww = !all_siblings;
+        let header = RequestHeader { r, ..self.header(request.op(), id) };
         request.encode(&header, None, self.frames);
     }
 

@@ -72,7 +72,7 @@ impl UpdateTask {
         let id = reply.header.request_id;
         self.result = match (reply.header.status, GetReply::decode(reply.body)) {
             (Status::Error(ErrorCode::Changed), _) if self.attempts < MAX_UPDATE_ATTEMPTS => {
-                requests.read(id, &self.key, Quorum::DEFAULT, false);
+                requests.read(id, &self.key, Quorum::DEFAULT);
                 None
             }
             (Status::Error(code), _) => Some(Err(error_text(code, reply.body))),
@@ -94,7 +94,7 @@ impl UpdateTask {
         found: &GetReply<'_>,
         requests: &mut Requests<'_>,
     ) -> Result<(), bool> {
-        let sibling = found.iter().next();
+        let sibling = find_newest(found);
         self.old = sibling.map(|sibling| sibling.value.to_vec());
         let old_expiry = sibling.map_or(Expiry::NEVER, |sibling| sibling.expiry);
         let expiry = match self.update.expiry {
@@ -156,7 +156,7 @@ impl ManyTask {
             self.error.get_or_insert_with(|| error_text(code, reply.body));
         }
         let found = GetReply::decode(reply.body).ok();
-        let value = found.and_then(|found| found.iter().next()).map(|sibling| sibling.value);
+        let value = found.and_then(|found| find_newest(&found)).map(|sibling| sibling.value);
         match (&mut self.kind, value) {
             (ManyKind::Values(values), Some(value)) if self.error.is_none() => {
                 self.collected_bytes += value.len();
@@ -265,7 +265,7 @@ impl Task {
 }
 
 fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut Encoder<'_>) {
-    let newest: Option<ReplySibling<'_>> = found.iter().next();
+    let newest = find_newest(found);
     match (reply, newest) {
         (ReadReply::Value, newest) => encoder.write_optional(newest.map(|sibling| sibling.value)),
         (ReadReply::Length, newest) => {
@@ -300,4 +300,10 @@ fn error_text(code: ErrorCode, body: &[u8]) -> String {
     };
     let text = ErrorReply::decode(body).map(|error| error.text).unwrap_or_default();
     format!("{kind} {code}: {text}")
+}
+
+/// The sibling for commands that know only one value. Siblings ascend by dot, so ties end as under
+/// last write wins.
+fn find_newest<'a>(found: &GetReply<'a>) -> Option<ReplySibling<'a>> {
+    found.iter().max_by_key(|sibling| sibling.hlc)
 }

@@ -171,3 +171,18 @@ fn stopping_node_refuses_with_503() {
     conn.core().drain();
     assert_eq!(call(&conn, get("a")).0, 503);
 }
+
+#[test]
+fn redis_client_gets_the_newest_of_the_values_that_http_shows() {
+    let node = TestNode::new(1);
+    let conn = node.connect_as(0, HTTP);
+    let redis = node.connect_as(0, ConnKind::FrontEnd(FrontEndProtocol::Resp));
+    let (_, none) = call(&conn, get("k"));
+    let delete = format!("DELETE /kv/k HTTP/1.1\r\nContext: {}\r\n\r\n", context(&none));
+    for concurrent in [put("k", "old", context(&none)), put("k", "new", context(&none)), delete] {
+        assert_eq!(call(&conn, concurrent).0, 200);
+    }
+    assert_eq!(redis.exchange("GET k\r\nMGET k\r\n"), "$3\r\nnew\r\n*1\r\n$3\r\nnew\r\n");
+    assert_eq!(call(&conn, get("k")).0, 300);
+    assert_eq!(redis.exchange("EXPIRE k 100\r\nGET k\r\n"), ":1\r\n$3\r\nnew\r\n");
+}
