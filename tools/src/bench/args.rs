@@ -129,6 +129,9 @@ pub struct RunArgs {
     /// Fail the requests of a connection and reconnect if a reply takes longer, in seconds.
     #[arg(long, default_value_t = 15.0, value_parser = parse_positive)]
     pub timeout: f64,
+    /// Let the server fail requests that it cannot answer within this time, as in 200ms.
+    #[arg(long, value_name = "TIME", value_parser = parse_deadline, conflicts_with_all = ["resp", "raw"])]
+    pub deadline: Option<u32>,
     /// Store every key once before the measurement.
     #[arg(long)]
     pub load: bool,
@@ -195,6 +198,7 @@ impl RunArgs {
                 let settings = RequestSettings {
                     durability: self.durability,
                     is_strict: self.strict,
+                    deadline_us: self.deadline.unwrap_or(0),
                     keyspace,
                 };
                 (addr.to_owned(), Protocol::Coronet(settings))
@@ -297,6 +301,12 @@ fn parse_micros(text: &str) -> Result<f64, String> {
         .into_iter()
         .find_map(|(unit, micros)| Some(parse_positive(text.strip_suffix(unit)?).ok()? * micros))
         .ok_or_else(|| "use a time with us, ms or s, as in 2ms".to_owned())
+}
+
+fn parse_deadline(text: &str) -> Result<u32, String> {
+    let micros = parse_micros(text)?;
+    let is_valid = (1.0..=3600e6).contains(&micros);
+    is_valid.then_some(micros as u32).ok_or_else(|| "use a time from 1us to 3600s".to_owned())
 }
 
 fn parse_quorums(text: &str) -> Result<Quorums, String> {

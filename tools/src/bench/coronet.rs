@@ -61,6 +61,8 @@ pub struct CoronetDriver {
 pub struct RequestSettings {
     pub durability: DurabilityArg,
     pub is_strict: bool,
+    /// 0 leaves the deadline to the server.
+    pub deadline_us: u32,
     pub keyspace: String,
 }
 
@@ -106,9 +108,11 @@ impl CoronetDriver {
         let mode = settings.is_strict.then_some(QuorumMode::Strict);
         let mut get_header = RequestHeader::new(Op::Get, 0);
         get_header.keyspace = KeyspaceId::of(&settings.keyspace);
+        get_header.deadline_us = settings.deadline_us;
         get_header.consistency = Consistency { mode, ..Consistency::default() };
         let mut put_header = RequestHeader::new(Op::Put, 0);
         put_header.keyspace = get_header.keyspace;
+        put_header.deadline_us = settings.deadline_us;
         let durability = Some(settings.durability.into());
         put_header.consistency = Consistency { durability, mode, ..Consistency::default() };
         let mut token = [0; TOKEN_BYTES];
