@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn tree_larger_than_queue_and_budget_is_read() {
         let root = tempfile::tempdir().unwrap();
-        for number in 0..48 {
+        for number in 0..80 {
             std::fs::write(root.path().join(format!("{number:03}")), vec![1; 1 << 20]).unwrap();
         }
         block_on(async {
@@ -159,7 +159,7 @@ mod tests {
             while let Some(item) = reader.next().await {
                 bytes += item.unwrap().content.len();
             }
-            assert_eq!(bytes, 48 << 20);
+            assert_eq!(bytes, 80 << 20);
         });
     }
 }
