@@ -32,6 +32,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has damaged data in {{ $labels.keyspace }}; see docs/DAMAGE.md"
+      - alert: CoronetRebuilding
+        expr: sum by (instance) (coronet_node_incomplete_partitions) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rebuilds lost data and needs all other replicas; stop no node"
       - alert: CoronetRequestsFail
         expr: sum by (instance, op, quorum) (rate(coronet_requests_total{result!~"ok|invalid"}[5m]))
           / sum by (instance, op, quorum) (rate(coronet_requests_total[5m])) > 0.01

@@ -160,6 +160,10 @@ fn replaced_disk_takes_writes_and_gives_no_wrong_answer_until_it_is_rebuilt() {
     assert_all_keys(&cluster, 0, b"old");
     let status = run(&cluster.addresses()[1], &["status"]).stdout;
     assert!(String::from_utf8(status).unwrap().contains("REBUILDING"));
+    cluster::wait("top shows the rebuild", || {
+        let top = run(&cluster.addresses()[0], &["top", "--once"]).stdout;
+        String::from_utf8_lossy(&top).contains("REBUILDING")
+    });
     client.delete_with(&key(0), &strict()).unwrap();
     assert_eq!(client.get_with(&key(0), &strict().r(Quorum(1))).unwrap().value(), None);
     client.put_with(&key(0), b"old", &strict()).unwrap();

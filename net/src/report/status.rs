@@ -92,6 +92,8 @@ pub struct RepairStatus {
     pub progress_percent: u64,
     pub keys_repaired: u64,
     pub bytes: u64,
+    /// Partitions that have lost data on this node and are not rebuilt yet.
+    pub incomplete_partitions: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

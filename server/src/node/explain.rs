@@ -56,3 +56,8 @@ pub(super) fn describe_response(response: &ReplicaResponse) -> String {
         _ => "unexpected response".to_owned(),
     }
 }
+
+/// Marks a step as that of the key at this position of a MULTI_GET.
+pub(super) fn name_key(index: u16, detail: &str) -> String {
+    format!("key {index}: {detail}")
+}

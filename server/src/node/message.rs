@@ -246,6 +246,8 @@ pub enum ReplyTo {
         multi_get: u64,
         /// Position of the key in the request.
         index: u16,
+        /// The request, if its explanation lists the steps of this key.
+        explained: Option<Box<ReplyAddress>>,
     },
 }
 
@@ -287,6 +289,8 @@ pub struct KeyReads {
     pub request: GetRequest,
     /// Each key with its position in the request.
     pub keys: Vec<(u16, Vec<u8>)>,
+    /// The request, if it is explained.
+    pub explained: Option<Box<ReplyAddress>>,
 }
 
 /// A KEYSPACE request.

@@ -57,6 +57,9 @@ fn format_status(status: &NodeStatus, rows: usize) -> String {
 fn format_summary(status: &NodeStatus) -> String {
     let NodeStatus { ring, repair, .. } = status;
     let equal = match repair.lag_seconds {
+        _ if repair.incomplete_partitions > 0 => {
+            format!("REBUILDING, {} partitions left", repair.incomplete_partitions)
+        }
         Some(seconds) => format!("replicas equal as of {seconds} s ago"),
         None => "not known to be equal yet".to_owned(),
     };

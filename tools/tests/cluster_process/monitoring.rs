@@ -4,7 +4,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::num::NonZeroU8;
 
-use coronet_net::client::Client;
+use coronet_net::Quorum;
+use coronet_net::client::{Client, RequestOptions};
 use coronet_net::report::NodeStatus;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -28,6 +29,17 @@ fn explain_and_top_show_a_node_that_is_down_and_its_hints() {
     assert!(text.matches("  stored").count() >= 3, "{text}");
     let text = explain_request(addr, &["get", "key", "--r", "all"]);
     assert!(text.matches("values 1, clock").count() >= 3, "{text}");
+    for (r, events) in [(Quorum(1), &["local"][..]), (Quorum::ALL, &["request", "response"])] {
+        let (sender, explanations) = std::sync::mpsc::channel();
+        let options = RequestOptions::default().r(r).explain(move |found| drop(sender.send(found)));
+        cluster.client(0).multi_get_with(&["key"], &options);
+        let steps: Vec<_> = explanations.try_iter().flat_map(|found| found.steps).collect();
+        assert!(
+            events.iter().all(|event| steps.iter().any(|step| step.event == *event)),
+            "{steps:?}"
+        );
+        assert!(steps.iter().all(|step| step.detail.starts_with("key 0: ")), "{steps:?}");
+    }
 
     cluster.kill(2);
     let refused = || explain_request(addr, &["get", "key", "--r", "all", "--strict"]);

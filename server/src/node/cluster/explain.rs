@@ -8,12 +8,16 @@ use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::message::ReplicaRequest;
 
 use super::requests::{Input, RequestInfo};
-use crate::node::explain::{describe_object, describe_request, describe_response, new_step};
+use crate::node::explain::{
+    describe_object, describe_request, describe_response, name_key, new_step,
+};
 use crate::node::{CoreMessage, NodeEnv, Operation, ReplyAddress, ReplyTo};
 
 /// One input of a coordinator and its effects.
 pub(super) struct ExplainedTurn {
     to: ReplyAddress,
+    /// Position of the key in a MULTI_GET.
+    key_index: Option<u16>,
     elapsed: Duration,
     is_tick: bool,
     steps: Vec<Step>,
@@ -23,10 +27,13 @@ impl ExplainedTurn {
     /// `None` unless the request is explained and has no reply yet.
     #[inline]
     pub(super) fn new(env: &impl NodeEnv, info: &RequestInfo) -> Option<Self> {
-        let Some(ReplyTo::Client(client)) = &info.reply_to else { return None };
-        let to = &client.reply.to;
+        let (to, key_index) = match info.reply_to.as_ref()? {
+            ReplyTo::Client(client) => (&client.reply.to, None),
+            ReplyTo::MultiGet { index, explained, .. } => (explained.as_deref()?, Some(*index)),
+        };
         to.tag.is_explained.then(|| ExplainedTurn {
             to: *to,
+            key_index,
             elapsed: env.now().since(to.arrived),
             is_tick: false,
             steps: Vec::new(),
@@ -83,6 +90,7 @@ impl ExplainedTurn {
     }
 
     fn add_step(&mut self, event: &str, node: NodeId, detail: String) {
+        let detail = self.key_index.map(|index| name_key(index, &detail)).unwrap_or(detail);
         self.steps.push(new_step(self.elapsed, event, node, detail));
     }
 }

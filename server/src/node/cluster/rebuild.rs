@@ -23,6 +23,12 @@ pub(super) struct Rebuild {
     placed_since: u64,
 }
 
+impl Rebuild {
+    pub(super) fn is_running(&self) -> bool {
+        !self.losses.is_empty()
+    }
+}
+
 impl<E: NodeEnv> ClusterState<E> {
     pub(super) fn start_rebuild(&mut self, losses: &[Loss]) {
         self.env.log(&format!(

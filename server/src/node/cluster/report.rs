@@ -22,6 +22,7 @@ impl<E: NodeEnv> Cluster<E> {
         ClusterHealth {
             topology_version: topology.version(),
             has_converged: !behind.any(|member| members.is_reachable(member.id)),
+            is_rebuilding: state.rebuild.is_running(),
             is_removed: topology.is_removed(state.config.me.id),
             nodes: topology.table().nodes().len(),
             reachable_nodes: reachable

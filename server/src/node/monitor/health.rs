@@ -26,12 +26,22 @@ pub enum CoreCondition {
     Stuck,
 }
 
+/// How far the node has come since its start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Starting,
+    /// The node has started without some of its data, so a rolling restart must wait. Damage found
+    /// later leaves it ready: that could affect all nodes at once.
+    Rebuilding,
+    Started,
+}
+
 #[derive(Debug)]
 pub(crate) struct Health {
     pub(super) started: Nanos,
     pub(super) cores: Vec<CoreCondition>,
     cluster: ClusterHealth,
-    is_starting: bool,
+    phase: Phase,
     is_stop_announced: bool,
     last_probe: Option<Nanos>,
     /// When this node adopted a topology that others do not use yet.
@@ -47,7 +57,7 @@ impl Health {
             started: now,
             cores: vec![CoreCondition::Starting; usize::from(cores)],
             cluster: ClusterHealth::default(),
-            is_starting: true,
+            phase: Phase::Starting,
             is_stop_announced: false,
             last_probe: None,
             diverged: None,
@@ -75,9 +85,13 @@ impl Health {
         }
         let is_connected = cluster.nodes > 0 && cluster.reachable_nodes == cluster.nodes;
         let has_waited = now.since(self.started) >= CONNECT_TIMEOUT;
-        if (is_connected || has_waited) && !self.cores.contains(&CoreCondition::Starting) {
-            self.is_starting = false;
-        }
+        let has_started =
+            (is_connected || has_waited) && !self.cores.contains(&CoreCondition::Starting);
+        self.phase = match self.phase {
+            Phase::Starting if !has_started => Phase::Starting,
+            Phase::Starting | Phase::Rebuilding if cluster.is_rebuilding => Phase::Rebuilding,
+            _ => Phase::Started,
+        };
         self.cluster = cluster;
     }
 
@@ -111,10 +125,15 @@ impl Health {
             "the disk is full: free space or delete keys"
         } else if self.cluster.is_removed {
             "removed from the cluster: use another node"
-        } else if self.is_starting || self.cluster.topology_version == 0 {
+        } else if self.phase == Phase::Starting || self.cluster.topology_version == 0 {
             "starting: waiting for the data cores and the other nodes"
         } else if self.cluster.reachable_nodes <= self.cluster.replicas / 2 {
             "too few nodes are reachable for a quorum: see coronet status"
+        } else if self.phase == Phase::Rebuilding
+            && self.cluster.reachable_nodes == self.cluster.nodes
+        {
+            // With a node down the rebuild may not end, and clients need the nodes that are left.
+            "rebuilding lost data: stop no other node; coronet status shows the progress"
         } else {
             HEALTHY
         }
@@ -143,6 +162,22 @@ mod tests {
         health.set_condition(CoreId(0), CoreCondition::Serving);
         health.tick(cluster(2), Nanos(0).after(CONNECT_TIMEOUT));
         assert_eq!(health.readiness(), HEALTHY);
+    }
+
+    #[test]
+    fn rebuild_at_the_start_delays_readiness_while_all_nodes_are_up() {
+        let mut health = Health::new(1, Nanos(0));
+        health.set_condition(CoreId(0), CoreCondition::Serving);
+        for (reachable, is_rebuilding, expected) in [
+            (3, true, "rebuilding"),
+            (2, true, HEALTHY),
+            (3, true, "rebuilding"),
+            (3, false, HEALTHY),
+            (3, true, HEALTHY),
+        ] {
+            health.tick(ClusterHealth { is_rebuilding, ..cluster(reachable) }, Nanos(0));
+            assert!(health.readiness().starts_with(expected), "{}", health.readiness());
+        }
     }
 
     #[test]

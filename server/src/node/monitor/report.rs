@@ -43,6 +43,8 @@ pub(crate) struct ClusterHealth {
     /// All reachable members have announced that they use this version.
     pub has_converged: bool,
     pub is_removed: bool,
+    /// This node restores lost data from other replicas.
+    pub is_rebuilding: bool,
     /// Nodes in the placement table.
     pub nodes: usize,
     pub reachable_nodes: usize,

@@ -36,6 +36,10 @@ pub(super) fn summarize(
             progress_percent: cluster.counter("repair_progress_percent"),
             keys_repaired: cluster.counter("repair_keys_repaired"),
             bytes: cluster.counter("repair_bytes"),
+            incomplete_partitions: cores
+                .iter()
+                .map(|core| core.stats.node.incomplete_partitions)
+                .sum(),
         },
         keyspaces: sum_keyspaces(cores, cluster),
         most_read: merge_hot_keys(cores, cluster, |core| &core.most_read),

@@ -13,13 +13,13 @@ use super::ShardInner;
 use super::connection::Connection;
 use super::dispatch::{DecodedRequest, ReplyState};
 use super::keyspaces::OpenKeyspace;
-use crate::node::explain::{describe_clock, new_step};
-use crate::node::{NodeEnv, ReplyAddress, micros};
+use crate::node::explain::{describe_clock, describe_object, name_key, new_step};
+use crate::node::{CoreMessage, NodeEnv, ReplyAddress, ReplyTo, micros};
 
 /// A listing has two steps per replica and partition.
 const MAX_STEPS: usize = 64;
-/// Keys of a MULTI_GET whose replicas are listed.
-const MAX_EXPLAINED_KEYS: usize = 8;
+/// Keys of a MULTI_GET whose replicas and steps are listed.
+pub(super) const MAX_EXPLAINED_KEYS: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct PendingExplanation {
@@ -107,6 +107,18 @@ impl<E: NodeEnv> ShardInner<E> {
             .collect()
     }
 
+    /// Adds the step of a key of a MULTI_GET that this core has read without a coordinator.
+    pub(super) fn explain_own_copy(&self, reply_to: &ReplyTo, object: Option<&[u8]>) {
+        let ReplyTo::MultiGet { index, explained: Some(to), .. } = reply_to else { return };
+        let detail = name_key(*index, &describe_object(object));
+        let elapsed = self.env.now().since(to.arrived);
+        let steps = vec![new_step(elapsed, "local", self.config.node_id, detail)];
+        match to.core == self.me {
+            true => self.add_explained_steps(to, steps),
+            false => self.env.send(to.core, CoreMessage::ExplainedSteps { to: **to, steps }),
+        }
+    }
+
     pub(super) fn add_explained_steps(&self, to: &ReplyAddress, new_steps: Vec<Step>) {
         let Some(mut conn) = self.connections.get(to.conn) else { return };
         let mut all = conn.explanations.iter_mut();
@@ -142,6 +154,9 @@ impl<E: NodeEnv> ShardInner<E> {
                 explanation.steps.push(step);
             }
         }
+        // The keys of a MULTI_GET report from several cores.
+        let listed = explanation.steps.len().min(MAX_STEPS);
+        explanation.steps[..listed].sort_by_key(|step| step.micros);
         explanation.result = describe_result(&reply.header);
         explanation.micros = micros(now).saturating_sub(micros(to.arrived));
         let flags = ReplyFlags::MORE | ReplyFlags::EXPLANATION;

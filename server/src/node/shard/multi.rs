@@ -21,6 +21,7 @@ use coronet_ring::{Conflicts, CoreId, key_hash};
 
 use super::ShardInner;
 use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
+use super::explain::MAX_EXPLAINED_KEYS;
 use super::keyspaces::OpenKeyspace;
 use super::quorums::{DEFAULT_REQUEST_TIMEOUT, HEDGE_DELAY, READ_FAILOVER_DELAY, ReadPath};
 use super::reply::{RequestError, replica_error};
@@ -211,7 +212,10 @@ impl<E: NodeEnv> ShardInner<E> {
         for (core, keys) in by_core {
             let keyspace = multi_get.keyspace.id;
             let request = request.clone();
-            let reads = KeyReads { reply_to: self.me, multi_get: id, keyspace, request, keys };
+            let to = &multi_get.reply.to;
+            let explained = to.tag.is_explained.then(|| Box::new(*to));
+            let reads =
+                KeyReads { reply_to: self.me, multi_get: id, keyspace, request, keys, explained };
             match core == self.me {
                 true => self.read_own_keys(reads),
                 false => self.env.send(core, CoreMessage::ReadKeys(reads)),
@@ -231,18 +235,21 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// Reads keys that this core owns, for the core of the connection.
     pub(super) fn read_own_keys(self: &Rc<Self>, reads: KeyReads) {
-        let KeyReads { reply_to: core, multi_get, keyspace, request, keys } = reads;
+        let KeyReads { reply_to: core, multi_get, keyspace, request, keys, explained } = reads;
+        let address_key = |index| {
+            let explained = explained.clone().filter(|_| usize::from(index) < MAX_EXPLAINED_KEYS);
+            ReplyTo::MultiGet { core, multi_get, index, explained }
+        };
         let Some(keyspace) = self.keyspaces.get(keyspace) else {
             for (index, _) in keys {
-                let reply_to = ReplyTo::MultiGet { core, multi_get, index };
-                self.refuse_key(reply_to, ReplicaError::UnknownKeyspace);
+                self.refuse_key(address_key(index), ReplicaError::UnknownKeyspace);
             }
             return;
         };
         let mut bytes = 0;
         let mut disk_reads = Vec::new();
         for (index, key) in keys {
-            let reply_to = ReplyTo::MultiGet { core, multi_get, index };
+            let reply_to = address_key(index);
             if bytes >= BATCH_BYTES {
                 self.refuse_key(reply_to, ReplicaError::Busy);
                 continue;
@@ -311,6 +318,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     fn send_own_copy(&self, reply_to: ReplyTo, object: Option<Vec<u8>>) {
+        self.explain_own_copy(&reply_to, object.as_deref());
         let acks = AckSummary { acknowledgments: 1, racks: 1, ..AckSummary::default() };
         self.send_outcome(reply_to, RequestOutcome::Read { object, acks });
     }
@@ -322,7 +330,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     fn send_outcome(&self, reply_to: ReplyTo, outcome: RequestOutcome) {
         match reply_to {
-            ReplyTo::MultiGet { core, multi_get, index } if core == self.me => {
+            ReplyTo::MultiGet { core, multi_get, index, .. } if core == self.me => {
                 self.on_key_read(multi_get, index, outcome);
             }
             reply_to => {

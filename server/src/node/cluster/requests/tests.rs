@@ -31,7 +31,7 @@ fn start_get(requests: &mut Requests, bytes: usize) -> u64 {
     let partition = PartitionId(0);
     let replicas = ThreeReplicas.replicas(partition);
     let get = Coordinator::Get(GetCoordinator::start(get, &replicas, &mut Vec::new()));
-    let reply_to = ReplyTo::MultiGet { core: CoreId(0), multi_get: 0, index: 0 };
+    let reply_to = ReplyTo::MultiGet { core: CoreId(0), multi_get: 0, index: 0, explained: None };
     let info = RequestInfo {
         reply_to: Some(reply_to),
         keyspace: KeyspaceId::DEFAULT,
