@@ -119,6 +119,8 @@ impl World {
                 data_dir: "/node".into(),
                 max_key_bytes: 64 << 10,
                 repair_rate: 0,
+                transfer_rate: 1 << 20,
+                phi_threshold: 8,
             };
             let map = PartitionMap::new(256, 1).unwrap();
             Node { cluster: Cluster::new(env.clone(), config, map).unwrap(), env }

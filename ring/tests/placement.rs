@@ -254,3 +254,18 @@ fn format_1_is_stable() {
     assert_eq!(bytes[..expected.len()], expected);
     assert_eq!(bytes.len(), expected.len() + 8);
 }
+
+#[test]
+fn any_of_three_racks_may_fail_but_not_one_of_two() {
+    let copysets = |racks: u128| {
+        let node =
+            |id: u128| PlacedNode { id: NodeId(id), rack: (id % racks).to_string(), weight: 1 };
+        let table = PlacementTable::create(Epoch(1), 256, 6, (1..=6).map(node).collect()).unwrap();
+        table.limited_to(3).copysets()
+    };
+    let of_three = copysets(3);
+    assert!(of_three.critical_racks.is_empty(), "{of_three:?}");
+    assert_eq!((of_three.count, of_three.size, of_three.max_peers), (8, 3, 4));
+    assert!((of_three.loss_probability - 8.0 / 20.0).abs() < 1e-9);
+    assert_eq!(copysets(2).critical_racks.len(), 2);
+}

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use coronet_net::Quorum;
 use coronet_net::client::RequestOptions;
 use coronet_net::client::blocking::Client;
+use coronet_server::daemon::DevCommand;
 use process::{Node, TIMEOUT, children, command, create_dir, free_port, free_ports, run_to_end};
 
 fn key(n: u32) -> Vec<u8> {
@@ -122,6 +123,7 @@ fn dev_cluster_serves_and_ends_with_its_parent() {
     let nodes = children(cluster.child.id());
     assert_eq!(nodes.len(), 3, "one process per node");
     let all = RequestOptions::new().r(Quorum::ALL).w(Quorum::ALL);
+    assert!(Client::connect(at(0)).unwrap().topology().unwrap().unwrap().table.is_some());
     let started = Instant::now();
     while Client::connect(at(0)).unwrap().put_with(b"k", b"v", &all).is_err() {
         assert!(started.elapsed() < TIMEOUT, "the nodes form no cluster");
@@ -132,6 +134,13 @@ fn dev_cluster_serves_and_ends_with_its_parent() {
         assert_eq!((found.value(), found.info.racks), (Some(&b"v"[..]), 3));
         assert!(dir.path().join(format!("node-{}", node + 1)).join("node").exists());
     }
+    assert_eq!(DevCommand::Add.send(port).unwrap(), at(3));
+    assert_eq!(DevCommand::Kill { node: 2 }.send(port).unwrap(), at(1));
+    assert!(DevCommand::Kill { node: 2 }.send(port).unwrap_err().to_string().contains("is down"));
+    assert!(DevCommand::Start { node: 5 }.send(port).unwrap_err().to_string().contains("1 to 4"));
+    Client::connect(at(3)).unwrap();
+    let nodes = children(cluster.child.id());
+    assert_eq!(nodes.len(), 3);
     // Like Ctrl-C at a terminal.
     cluster.signal("-INT");
     assert_eq!(cluster.wait().code(), Some(0));

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use crate::ids::NodeId;
 
-/// A node is suspected from this phi on: one silence in 10^8 is that long by chance.
+/// By default a node is suspected from this phi on: one silence in 10^8 is that long by chance.
 pub const PHI_SUSPECT: f64 = 8.0;
 
 /// From this phi on the caller should probe the node directly, before it is suspected.
@@ -56,6 +56,7 @@ struct History {
 #[derive(Debug, Clone)]
 pub struct FailureDetector {
     expected_interval: u64,
+    threshold: f64,
     last_tick: Option<u64>,
     nodes: BTreeMap<NodeId, History>,
 }
@@ -65,9 +66,19 @@ impl FailureDetector {
     pub fn new(expected_interval: u64) -> Self {
         Self {
             expected_interval: expected_interval.max(1),
+            threshold: PHI_SUSPECT,
             last_tick: None,
             nodes: BTreeMap::new(),
         }
+    }
+
+    /// Suspects nodes from another phi on than [`PHI_SUSPECT`].
+    pub fn with_threshold(self, threshold: f64) -> Self {
+        Self { threshold, ..self }
+    }
+
+    pub fn threshold(&self) -> f64 {
+        self.threshold
     }
 
     /// Call this at least twice per [`MAX_TICK_GAP`], and before [`phi`](Self::phi). Returns the
@@ -115,7 +126,7 @@ impl FailureDetector {
 
     /// Whether to treat a node as unreachable. True for a node without any contact.
     pub fn is_suspect(&self, node: NodeId, now: u64) -> bool {
-        self.phi(node, now).is_none_or(|phi| phi >= PHI_SUSPECT)
+        self.phi(node, now).is_none_or(|phi| phi >= self.threshold)
     }
 }
 

@@ -22,6 +22,7 @@
 //! Limits: 2^15 partitions, 4096 nodes, 16 replicas.
 
 mod codec;
+pub mod copysets;
 mod order;
 pub mod partition;
 pub mod plan;

@@ -68,6 +68,14 @@ impl PlacementTable {
         PlacementTable { epoch, ..self.clone() }
     }
 
+    /// The placement of a keyspace with `n` replicas.
+    pub fn limited_to(&self, n: u8) -> PlacementTable {
+        let max_replicas = n.clamp(1, self.max_replicas);
+        let lists = self.slots.chunks(usize::from(self.max_replicas));
+        let slots = lists.flat_map(|list| &list[..usize::from(max_replicas)]).copied().collect();
+        PlacementTable { epoch: self.epoch, max_replicas, nodes: self.nodes.clone(), slots }
+    }
+
     /// Number of partitions.
     pub fn partitions(&self) -> u32 {
         (self.slots.len() / usize::from(self.max_replicas)) as u32 // at most 2^15

@@ -95,3 +95,11 @@ fn only_the_failed_node_of_250_is_suspected() {
     println!("the failed node is suspected by all after {within:?} rounds");
     assert!(within.is_some(), "a failed node is not suspected");
 }
+
+#[test]
+fn higher_threshold_tolerates_a_longer_silence() {
+    let mut detector = FailureDetector::new(GOSSIP_INTERVAL * 2);
+    detector.record_contact(NodeId(1), 0);
+    assert!(detector.is_suspect(NodeId(1), 2_000_000));
+    assert!(!detector.with_threshold(50.0).is_suspect(NodeId(1), 2_000_000));
+}

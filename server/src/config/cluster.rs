@@ -41,6 +41,10 @@ pub struct ClusterSettings {
     pub repair_rate: u64,
     /// `cluster.max_hint_bytes`: size of the hints that this node stores for one other node.
     pub max_hint_bytes: u64,
+    /// `cluster.transfer_rate`: bytes per second that this node's transfers and rebuilds may read and fetch.
+    pub transfer_rate: u64,
+    /// `cluster.phi_threshold`: the failure detector suspects a node from this phi on.
+    pub phi_threshold: u8,
     /// `cluster.context_secret`: secret that authenticates causal contexts, the same on all nodes.
     /// Defaults to the name, which prevents accidents but no attacks.
     pub context_secret: Option<String>,
@@ -59,6 +63,8 @@ impl Default for ClusterSettings {
             quorum_mode: QuorumMode::Sloppy,
             repair_rate: 16 << 20,
             max_hint_bytes: 1 << 30,
+            transfer_rate: 256 << 20,
+            phi_threshold: 8,
             context_secret: None,
         }
     }

@@ -98,6 +98,16 @@ pub(super) const SETTINGS: &[Setting] = &[
         .default("1 GiB")
         .help("Size of the hints for one other node. Beyond it, this node refuses to be its \
                fallback replica, and repairs whole partitions when it is back."),
+    Setting::new("cluster.transfer_rate",
+        |c, v| store(&mut c.cluster.transfer_rate, read_size_within(v, 1 << 10, 1 << 40)))
+        .default("256 MiB")
+        .help("Bytes per second that this node may compare and fetch for partitions that it gains \
+               or rebuilds. With N = 3, data arrives at a sixth of this rate."),
+    Setting::new("cluster.phi_threshold",
+        |c, v| store(&mut c.cluster.phi_threshold, read_count(v, 3, 250).map(|phi| phi as u8)))
+        .default("8")
+        .help("A silent node counts as down from this phi on: 3 to 250. A higher one tolerates \
+               longer pauses and detects failures later."),
     Setting::new("cluster.context_secret",
         |c, v| store(&mut c.cluster.context_secret, read_text(v).map(|secret| Some(secret.to_owned()))))
         .example("32 random characters").secret()

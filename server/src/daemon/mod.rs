@@ -23,6 +23,7 @@ mod service_manager;
 
 pub use allocator::Allocator;
 pub use cli::{Cli, Command, DevArgs, ServeArgs};
+pub use dev_cluster::{DevCommand, DevCommandError};
 pub use error::DaemonError;
 pub use requirements::{detect_resources, requirements};
 

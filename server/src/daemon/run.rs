@@ -207,6 +207,8 @@ fn cluster_config(
         stored,
         replicas: settings.default_replicas(),
         data_dir: dir.to_owned(),
+        transfer_rate: settings.transfer_rate,
+        phi_threshold: settings.phi_threshold,
         max_key_bytes: usize::try_from(config.max_key_bytes).unwrap_or(usize::MAX),
         repair_rate: settings.repair_rate,
     })

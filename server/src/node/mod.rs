@@ -35,7 +35,8 @@ mod stats;
 
 pub use self::core::NodeCore;
 pub use cluster::{
-    Cluster, ClusterConfig, ClusterError, StoredCluster, read_stored_cluster, store_cluster_view,
+    ALL_REACHED, Cluster, ClusterConfig, ClusterError, StoredCluster, read_stored_cluster,
+    store_cluster_view,
 };
 pub use control::Control;
 pub use coronet_ring::CoreId;

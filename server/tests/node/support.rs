@@ -88,6 +88,8 @@ fn cluster_config(config: &ShardConfig, stored: StoredCluster) -> ClusterConfig 
         data_dir: PathBuf::from("/data"),
         max_key_bytes: config.limits.max_key_bytes,
         repair_rate: 1 << 20,
+        transfer_rate: 1 << 20,
+        phi_threshold: 8,
     }
 }
 

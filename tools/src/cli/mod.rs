@@ -12,6 +12,7 @@ pub mod cluster;
 mod cluster_change;
 mod config;
 mod debug;
+mod dev;
 pub mod doctor;
 pub mod exit;
 mod health;
@@ -111,6 +112,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         Command::Cluster(command) => {
             cluster_change::run(&client::connect_pinned(addr).await?, command).await
         }
+        Command::Dev(command) => dev::run(addr, *command).await,
         Command::Ring(args) => cluster::ring(&client::connect(addr).await?, args).await,
         Command::Stats(args) => stats::stats(&client::connect(addr).await?, args).await,
         Command::Top(args) => top::top(&client::connect_pinned(addr).await?, args).await,

@@ -82,6 +82,9 @@ pub enum Command {
     /// Add and remove nodes while the cluster serves requests.
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Add, kill and restart nodes of `coronetd dev --nodes N`.
+    #[command(subcommand)]
+    Dev(coronet_server::daemon::DevCommand),
     /// Create, change, list and drop keyspaces.
     #[command(subcommand)]
     Keyspace(KeyspaceCommand),

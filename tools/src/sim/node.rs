@@ -240,6 +240,8 @@ fn build_cluster_config(
         stored,
         replicas: settings.default_replicas(),
         data_dir: dir.to_owned(),
+        transfer_rate: settings.transfer_rate,
+        phi_threshold: settings.phi_threshold,
         max_key_bytes: Limits::default().max_key_bytes,
         repair_rate: settings.repair_rate,
     }

@@ -31,8 +31,6 @@ const ROUND_TIME: Micros = 60_000_000;
 /// keys in repair.
 const MAX_ACTIVE_SESSIONS: usize = 32;
 const MAX_SESSIONS: usize = 1024;
-/// Bytes per second that transfers and rebuilds may list, read and send.
-const TRANSFER_RATE: u64 = 256 << 20;
 /// Partitions to check before other work of the control core gets a turn; most have no session to
 /// start on the node with the highest id.
 const STEPS_PER_TURN: usize = 1000;
@@ -93,10 +91,10 @@ struct Counters {
 
 impl AntiEntropy {
     /// `bytes_per_second`: what repairs may list, read and send; 0 turns anti-entropy off.
-    pub(super) fn new(bytes_per_second: u64) -> Self {
+    pub(super) fn new(bytes_per_second: u64, transfer_rate: u64) -> Self {
         AntiEntropy {
             throttle: (bytes_per_second > 0).then(|| Throttle::new(bytes_per_second)),
-            transfer_throttle: Throttle::new(TRANSFER_RATE),
+            transfer_throttle: Throttle::new(transfer_rate),
             round: None,
             round_started_at: 0,
             sessions: BTreeMap::new(),
@@ -393,6 +391,13 @@ impl<E: NodeEnv> ClusterState<E> {
         key: &[u8],
         response: ReplicaResponse,
     ) {
+        let purpose = self.anti_entropy.sessions.get(&id).map(|running| running.purpose);
+        if matches!(purpose, Some(SessionPurpose::Transfer | SessionPurpose::Rebuild))
+            && from != self.config.me.id
+            && let ReplicaResponse::Copy(Some(object)) = &response
+        {
+            self.transfer.fetched_bytes += object.len() as u64;
+        }
         self.drive_session(id, |session, now, throttle, effects| {
             session.on_response(from, key, response, now, throttle, effects);
         });

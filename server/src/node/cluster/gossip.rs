@@ -9,6 +9,9 @@ use coronet_ring::gossip::message::Message;
 use super::ClusterState;
 use crate::node::NodeEnv;
 
+/// What a node logs when it first has the placement and links to all its nodes.
+pub const ALL_REACHED: &str = "reached all nodes of the cluster";
+
 impl<E: NodeEnv> ClusterState<E> {
     pub(super) fn handle_gossip_events(&mut self, events: Vec<GossipEvent>) {
         for event in events {
@@ -71,6 +74,18 @@ impl<E: NodeEnv> ClusterState<E> {
         if epoch != self.reported_epoch {
             self.reported_epoch = epoch;
             self.env.log(&format!("using the placement of {epoch}"));
+        }
+    }
+
+    pub(super) fn report_all_reached(&mut self) {
+        let nodes = self.members.gossip.table().map_or(&[][..], |table| table.nodes());
+        if !self.has_reached_all
+            && !self.config.bootstrap.fingerprint().is_standalone()
+            && !nodes.is_empty()
+            && nodes.iter().all(|node| self.members.is_reachable(node.id))
+        {
+            self.has_reached_all = true;
+            self.env.log(ALL_REACHED);
         }
     }
 

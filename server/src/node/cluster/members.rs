@@ -9,14 +9,15 @@ use coronet_lsm::env::Nanos;
 use coronet_probe::{Mark, mark};
 use coronet_ring::coordinate::list::ReplicaLookup;
 use coronet_ring::coordinate::quorum::ReplicaSet;
-use coronet_ring::gossip::detector::{FailureDetector, PHI_PROBE, PHI_SUSPECT};
+use coronet_ring::gossip::detector::{FailureDetector, PHI_PROBE};
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget};
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::message::Message;
 use coronet_ring::gossip::snapshot::SnapshotError;
-use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
+use coronet_ring::gossip::state::Gossip;
 use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Topology};
 
+use super::ClusterConfig;
 use super::latency::Latencies;
 use super::links::PeerLinks;
 use crate::node::micros;
@@ -41,10 +42,11 @@ pub(super) struct Members {
 impl Members {
     /// `stored`: the snapshot that an earlier start has saved.
     pub(super) fn new(
-        me: Member,
-        bootstrap: BootstrapConfig,
+        config: &ClusterConfig,
         stored: Option<&[u8]>,
     ) -> Result<Self, SnapshotError> {
+        let me = config.me.clone();
+        let bootstrap = config.bootstrap.clone();
         let id = me.id;
         let gossip = match stored {
             Some(stored) => {
@@ -57,7 +59,8 @@ impl Members {
         Ok(Members {
             me: id,
             gossip,
-            detector: FailureDetector::new(interval * 2),
+            detector: FailureDetector::new(interval * 2)
+                .with_threshold(config.phi_threshold.into()),
             next_round: Nanos(0),
             latencies: Latencies::default(),
             conflicts: BTreeMap::new(),
@@ -78,7 +81,7 @@ impl Members {
     /// Gossip picks its targets at random and news of a node may come through others: if those are
     /// cut off, a healthy node can stay silent for seconds unless this node contacts it.
     pub(super) fn silent_nodes(&self, links: &PeerLinks, now: Nanos) -> Vec<NodeId> {
-        let is_silent = |phi: f64| (PHI_PROBE..PHI_SUSPECT).contains(&phi);
+        let is_silent = |phi: f64| (PHI_PROBE..self.detector.threshold()).contains(&phi);
         self.others()
             .filter(|id| links.can_send_to(*id))
             .filter(|id| self.detector.phi(*id, micros(now)).is_some_and(is_silent))

@@ -75,6 +75,7 @@ use super::{ConnId, ConnKind, CoreMessage, HintDelivery, NodeEnv, PartitionHint,
 use anti_entropy::AntiEntropy;
 use cleanup::Cleanup;
 use directed_repair::DirectedRepairs;
+pub use gossip::ALL_REACHED;
 use inbound::{InboundRequest, InboundRequests};
 use links::{LinkEvent, PeerLinks};
 use members::Members;
@@ -108,6 +109,10 @@ pub struct ClusterConfig {
     pub max_key_bytes: usize,
     /// Bytes per second that anti-entropy may list, read and send; 0 turns it off.
     pub repair_rate: u64,
+    /// Bytes per second that transfers and rebuilds may list, read and fetch.
+    pub transfer_rate: u64,
+    /// The phi from which a node is a suspect.
+    pub phi_threshold: u8,
 }
 
 /// A handle; clones share its state.
@@ -156,6 +161,8 @@ struct ClusterState<E: NodeEnv> {
     rerouted_hints: usize,
     /// The last epoch that was written to the log.
     reported_epoch: Epoch,
+    /// [`ALL_REACHED`] was written to the log.
+    has_reached_all: bool,
 }
 
 impl<E: NodeEnv> Cluster<E> {
@@ -175,7 +182,7 @@ impl<E: NodeEnv> Cluster<E> {
         let stored =
             StoredView::new(config.stored.view.clone(), &config.bootstrap, config.replicas)?;
         let snapshot = stored.snapshot.as_deref();
-        let mut members = Members::new(me.clone(), config.bootstrap.clone(), snapshot)?;
+        let mut members = Members::new(&config, snapshot)?;
         for keyspace in stored.keyspaces {
             members.gossip.adopt_keyspace(keyspace);
         }
@@ -188,7 +195,7 @@ impl<E: NodeEnv> Cluster<E> {
             members,
             requests: Requests::new(),
             inbound: InboundRequests::default(),
-            anti_entropy: AntiEntropy::new(config.repair_rate),
+            anti_entropy: AntiEntropy::new(config.repair_rate, config.transfer_rate),
             next_hint_replay: Nanos(0),
             refused_hints: RefusedHints::default(),
             directed_repairs: DirectedRepairs::default(),
@@ -202,6 +209,7 @@ impl<E: NodeEnv> Cluster<E> {
             has_failed_topology_log: false,
             rerouted_hints: 0,
             reported_epoch: Epoch(0),
+            has_reached_all: false,
             partition_map,
             config,
         };
@@ -251,10 +259,12 @@ impl<E: NodeEnv> Cluster<E> {
         [
             ("replicas", u64::from(state.effective_replicas())),
             ("replicas_configured", u64::from(config.replicas)),
+            ("transfer_rate", config.transfer_rate),
         ]
         .into_iter()
         .chain(state.requests.counters())
         .chain(state.anti_entropy.counters())
+        .chain(state.transfer.counters(state.env.now()))
         .map(|(name, value)| (format!("cluster.{name}"), value))
         .collect()
     }
@@ -466,6 +476,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         self.refresh_placement();
         self.gossip_with_strangers();
+        self.report_all_reached();
         for dial in self.links.tick(now, self.env.random()) {
             self.env.dial(dial.id, dial.address);
         }

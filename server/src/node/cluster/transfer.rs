@@ -32,6 +32,20 @@ pub(super) struct Transfer {
     pub(super) copies: Copies,
     /// Partitions that are completely copied, which the topology may not show yet.
     filled: BTreeSet<PartitionId>,
+    /// Number of partitions that are not in `filled` yet.
+    remaining: usize,
+    /// Size of the objects that transfers and rebuilds have fetched since the latest change began.
+    pub(super) fetched_bytes: u64,
+}
+
+impl Transfer {
+    /// The time left follows from the speed so far; it is 0 while that is unknown.
+    pub(super) fn counters(&self, now: Nanos) -> [(&'static str, u64); 2] {
+        let elapsed = self.starts_at.map_or(Duration::ZERO, |at| now.since(at));
+        let per_partition = elapsed.checked_div(self.filled.len() as u32).unwrap_or_default();
+        let left = per_partition.as_secs_f64() * self.remaining as f64;
+        [("transfer_bytes", self.fetched_bytes), ("transfer_seconds_left", left.ceil() as u64)]
+    }
 }
 
 impl<E: NodeEnv> ClusterState<E> {
@@ -40,15 +54,18 @@ impl<E: NodeEnv> ClusterState<E> {
         let now = self.env.now();
         let Some(topology) = self.members.gossip.topology() else { return };
         let Some(epoch) = topology.target().map(|target| target.epoch()) else {
+            self.transfer.remaining = 0;
             return self.transfer.copies.cancel_all();
         };
         if epoch != self.transfer.epoch {
             self.transfer.epoch = epoch;
             self.transfer.starts_at = None;
             self.transfer.filled.clear();
+            self.transfer.fetched_bytes = 0;
             self.transfer.copies.cancel_all();
         }
         let unfilled = topology.unfilled(self.config.me.id);
+        self.transfer.remaining = unfilled.difference(&self.transfer.filled).count();
         if unfilled.is_empty() || !self.cleanup.is_done(topology) {
             return;
         }

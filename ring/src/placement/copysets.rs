@@ -1,0 +1,52 @@
+//! What simultaneous failures of nodes or of a rack do to a placement.
+
+use std::collections::BTreeSet;
+
+use super::table::{EMPTY, PlacementTable};
+
+/// A copyset is the set of the replicas of some partition: its failure loses data.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Copysets {
+    pub count: usize,
+    /// Nodes per copyset.
+    pub size: usize,
+    /// Probability that `size` random nodes are a copyset.
+    pub loss_probability: f64,
+    /// The most other nodes with which one node shares partitions.
+    pub max_peers: usize,
+    /// Racks without which some partition lacks a majority of its replicas.
+    pub critical_racks: BTreeSet<String>,
+}
+
+impl PlacementTable {
+    pub fn copysets(&self) -> Copysets {
+        let to_set = |list: &[u16]| -> BTreeSet<usize> {
+            list.iter().filter(|slot| **slot != EMPTY).map(|slot| usize::from(*slot)).collect()
+        };
+        let sets: BTreeSet<_> =
+            self.slots.chunks(usize::from(self.max_replicas)).map(to_set).collect();
+        let mut peers = vec![BTreeSet::<usize>::new(); self.nodes.len()];
+        let mut critical_racks = BTreeSet::new();
+        for set in &sets {
+            for node in set {
+                peers[*node].extend(set.iter().filter(|other| *other != node));
+                let rack = &self.nodes[*node].rack;
+                if set.iter().filter(|other| self.nodes[**other].rack != *rack).count()
+                    <= set.len() / 2
+                {
+                    critical_racks.insert(rack.clone());
+                }
+            }
+        }
+        let size = sets.first().map_or(0, BTreeSet::len);
+        let choices: f64 =
+            (0..size).map(|k| (self.nodes.len() - k) as f64 / (k + 1) as f64).product();
+        Copysets {
+            count: sets.len(),
+            size,
+            loss_probability: sets.len() as f64 / choices,
+            max_peers: peers.iter().map(BTreeSet::len).max().unwrap_or(0),
+            critical_racks,
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! `coronet cluster`: adds and removes nodes while the cluster serves requests.
+//!
+//! Each command begins with one node's `view` of the cluster. `plan` computes the next placement
+//! table here, and `preview` describes it with the sizes that the nodes report. The cluster receives
+//! the finished table, and refuses it if the topology has changed since. `progress` follows the change.
+
+mod plan;
+mod preview;
+mod progress;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use coronet_net::client::Client;
+use coronet_ring::PlacementTable;
+use coronet_ring::topology::Command;
+
+use super::exit::{CliError, Exit};
+use super::{print, print_json};
+use plan::ChangePlan;
+use preview::Preview;
+use progress::Progress;
+use view::ClusterView;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Show what a change of nodes would move. Nodes that were started with `coronetd --join` and
+    /// have no data yet are included. Changes nothing.
+    Plan(ChangeArgs),
+    /// Change the nodes of the cluster as `plan` shows it, while the cluster serves requests.
+    Commit(CommitArgs),
+    /// Show the nodes with data, and the progress of a change.
+    Status(StatusArgs),
+    /// Cancel the change that is under way. Possible until the new nodes have all their data.
+    Cancel,
+    /// End a change whose data has moved, without waiting for the hints of leaving nodes.
+    Finish {
+        /// Accept that writes are lost which only those nodes have.
+        #[arg(long, required = true)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, Default, Args)]
+pub struct ChangeArgs {
+    /// Move all data off the node with this client address, so that it can be stopped. Can be
+    /// repeated.
+    #[arg(long, value_name = "ADDRESS")]
+    pub leave: Vec<String>,
+    /// Remove a node that is permanently lost: the other replicas restore its data on other nodes.
+    /// Can be repeated.
+    #[arg(long, value_name = "ADDRESS")]
+    pub remove: Vec<String>,
+    /// Give a node another share of the data; 1 is normal. Can be repeated.
+    #[arg(long, value_name = "ADDRESS=WEIGHT")]
+    pub weight: Vec<String>,
+    /// Assign a node to another rack. Can be repeated.
+    #[arg(long, value_name = "ADDRESS=RACK")]
+    pub rack: Vec<String>,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct CommitArgs {
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait until the data has moved.
+    #[arg(long)]
+    pub wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliError> {
+    let view = ClusterView::fetch(client).await?;
+    match command {
+        ClusterCommand::Plan(args) => drop(print_plan(&view, args, "would move").await?),
+        ClusterCommand::Commit(args) => {
+            if let Some(plan) = print_plan(&view, &args.change, "moves").await? {
+                client.change_topology(&plan.to_command()).await?;
+                if args.wait {
+                    wait_for_change(client, &plan.target).await?;
+                }
+            }
+        }
+        ClusterCommand::Status(args) => {
+            let progress = Progress::fetch(&view).await;
+            if args.json { print_json(&progress)? } else { print(progress.to_string().as_bytes())? }
+        }
+        ClusterCommand::Cancel => {
+            let text =
+                "no change can be canceled: none is under way, or its data has moved already";
+            let target = view.topology.target().ok_or_else(|| CliError::new(Exit::Usage, text))?;
+            client.change_topology(&Command::Cancel { epoch: target.epoch() }).await?;
+            print(b"canceled: the old replicas keep the data, the new ones delete what they have fetched\n")?;
+        }
+        ClusterCommand::Finish { .. } if view.topology.is_settling() => {
+            client
+                .change_topology(&Command::Finish { epoch: view.topology.table().epoch() })
+                .await?;
+        }
+        ClusterCommand::Finish { .. } => {
+            let text = "no change waits for its end: see `coronet cluster status`";
+            return Err(CliError::new(Exit::Usage, text));
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+async fn print_plan(
+    view: &ClusterView,
+    args: &ChangeArgs,
+    verb: &str,
+) -> Result<Option<ChangePlan>, CliError> {
+    let plan = ChangePlan::new(view, args)?;
+    let stats = view.fetch_stats(|_| plan.is_some()).await;
+    let preview = plan.as_ref().map(|plan| Preview::new(view, plan, &stats));
+    match preview {
+        _ if args.json => print_json(&preview)?,
+        Some(preview) => print(preview.format_text(verb).as_bytes())?,
+        None => print(
+            b"nothing to change: no node waits for data; start one with `coronetd --join HOST:PORT`, \
+              or see --help\n",
+        )?,
+    }
+    Ok(plan)
+}
+
+/// Polls the cluster until `target` is its only placement table.
+async fn wait_for_change(client: &Client, target: &PlacementTable) -> Result<(), CliError> {
+    let mut last_summary = String::new();
+    loop {
+        let view = ClusterView::fetch(client).await?;
+        let table = view.topology.table();
+        if table.epoch() > target.epoch() {
+            let text =
+                "the change was canceled, or another has followed it: see `coronet cluster status`";
+            return Err(CliError::new(Exit::Failed, text));
+        }
+        if table.epoch() == target.epoch() && !view.topology.is_settling() {
+            eprintln!("done");
+            return Ok(());
+        }
+        let summary = Progress::fetch(&view).await.summary();
+        if summary != last_summary {
+            eprintln!("{summary}");
+            last_summary = summary;
+        }
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+    }
+}
+
+fn format_seconds(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{} s", seconds.max(1)),
+        120..7200 => format!("{} min", seconds / 60),
+        _ => format!("{} h", seconds / 3600),
+    }
+}
+
+fn format_bytes(bytes: u64) -> String {
+    match bytes >> 30 {
+        0 => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
+        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
+    }
+}

@@ -1,0 +1,86 @@
+//! Turns the arguments of a change into the next placement table.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coronet_ring::topology::{Command, CommandError};
+use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable};
+
+use super::ChangeArgs;
+use super::view::ClusterView;
+use crate::cli::exit::{CliError, Exit};
+
+type Nodes = BTreeMap<NodeId, PlacedNode>;
+
+pub(super) struct ChangePlan {
+    pub target: PlacementTable,
+    pub lost: BTreeSet<NodeId>,
+}
+
+impl ChangePlan {
+    /// `None` if nothing would change.
+    pub fn new(view: &ClusterView, args: &ChangeArgs) -> Result<Option<Self>, CliError> {
+        if view.topology.change().is_some() {
+            return Err(usage_error(CommandError::ChangeUnderWay));
+        }
+        let table = view.topology.table();
+        let mut nodes = collect_nodes(view);
+        for assignment in &args.weight {
+            let (node, weight) = parse_assignment(view, &mut nodes, assignment)?;
+            let error =
+                |_| usage_error(format!("the weight {weight:?} is invalid: use a whole number"));
+            node.weight = weight.parse().map_err(error)?;
+        }
+        for assignment in &args.rack {
+            let (node, rack) = parse_assignment(view, &mut nodes, assignment)?;
+            node.rack = rack.to_owned();
+        }
+        let mut lost = BTreeSet::new();
+        for name in args.leave.iter().chain(&args.remove) {
+            let id = view.find_node(name)?;
+            nodes.remove(&id);
+            // A member without data has nothing to hand over.
+            if args.remove.contains(name) || table.node(id).is_none() {
+                lost.insert(id);
+            }
+        }
+        if nodes.values().eq(table.nodes()) && lost.is_empty() {
+            return Ok(None);
+        }
+        let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes.into_values().collect());
+        Ok(Some(ChangePlan { target: target.map_err(usage_error)?, lost }))
+    }
+
+    pub fn to_command(&self) -> Command {
+        Command::Begin { target: self.target.clone(), lost: self.lost.clone() }
+    }
+}
+
+/// The nodes of the placement, and the reachable members that wait for data.
+fn collect_nodes(view: &ClusterView) -> Nodes {
+    let placed = view.topology.table().nodes().iter();
+    let mut nodes: Nodes = placed.map(|node| (node.id, node.clone())).collect();
+    for member in &view.members {
+        let id = member.id;
+        if view.reachable.contains(&id) && !view.topology.is_removed(id) {
+            let weight = member.weight.max(1);
+            nodes.entry(id).or_insert_with(|| PlacedNode { id, rack: member.rack.clone(), weight });
+        }
+    }
+    nodes
+}
+
+/// Splits `ADDRESS=VALUE` and finds its node.
+fn parse_assignment<'a>(
+    view: &ClusterView,
+    nodes: &'a mut Nodes,
+    text: &'a str,
+) -> Result<(&'a mut PlacedNode, &'a str), CliError> {
+    let malformed = || usage_error(format!("{text:?} must have the form ADDRESS=VALUE"));
+    let (name, value) = text.split_once('=').ok_or_else(malformed)?;
+    let absent = || usage_error(format!("{name} is down and has no data: start it first"));
+    Ok((nodes.get_mut(&view.find_node(name)?).ok_or_else(absent)?, value))
+}
+
+fn usage_error(text: impl ToString) -> CliError {
+    CliError::new(Exit::Usage, text.to_string())
+}

@@ -1,0 +1,153 @@
+//! What a planned change moves, how long that takes, and which failures the result survives.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coronet_ring::{KeyspaceId, NodeId, PartitionId, PlacementTable};
+use serde::Serialize;
+
+use super::plan::ChangePlan;
+use super::view::{ClusterView, StatsByNode};
+use super::{format_bytes, format_seconds};
+use crate::cli::ring_plan::RingPlan;
+
+/// Replicas and copysets are those of the default keyspace; bytes and time cover all keyspaces.
+#[derive(Debug, Serialize)]
+pub(super) struct Preview {
+    #[serde(flatten)]
+    moves: RingPlan,
+    #[serde(flatten)]
+    volume: Option<Volume>,
+    copysets: usize,
+    copyset_size: usize,
+    loss_probability: f64,
+    max_peers: usize,
+    critical_racks: BTreeSet<String>,
+    warnings: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Volume {
+    /// By the size on disk: compressed, and with the versions that compaction has not dropped yet.
+    bytes: u64,
+    /// Time of the slowest receiver, if only its `cluster.transfer_rate` limits it.
+    seconds: u64,
+}
+
+impl Preview {
+    pub fn new(view: &ClusterView, plan: &ChangePlan, stats: &StatsByNode) -> Preview {
+        let (old, new) = keyspace_tables(view, plan, KeyspaceId::DEFAULT);
+        let copysets = new.copysets();
+        Preview {
+            moves: RingPlan::new(old.moves_to(&new), &new.balance(), |id| view.name(id)),
+            volume: estimate_volume(view, plan, stats),
+            copysets: copysets.count,
+            copyset_size: copysets.size,
+            loss_probability: copysets.loss_probability,
+            max_peers: copysets.max_peers,
+            critical_racks: copysets.critical_racks,
+            warnings: find_warnings(view, plan),
+        }
+    }
+
+    /// `verb`: "would move" or "moves".
+    pub fn format_text(&self, verb: &str) -> String {
+        let data = match &self.volume {
+            Some(volume) => format!(
+                "about {}, which takes {} at cluster.transfer_rate, or longer if disks or network are slower",
+                format_bytes(volume.bytes),
+                format_seconds(volume.seconds)
+            ),
+            None => {
+                "size unknown, because no node with data responds at its client address".to_owned()
+            }
+        };
+        let racks = match Vec::from_iter(self.critical_racks.iter().cloned()).join(" or ") {
+            none if none.is_empty() => {
+                "every key keeps its quorum if any one rack fails".to_owned()
+            }
+            racks => format!("some keys lose their quorum if {racks} fails"),
+        };
+        let mut text = format!(
+            "{}data: {data}\nracks: {racks}\ncopysets: {}; losing {} random nodes at once loses data with \
+             a probability of {:.1} %; a node shares data with up to {} others\n",
+            self.moves.text(verb),
+            self.copysets,
+            self.copyset_size,
+            self.loss_probability * 100.0,
+            self.max_peers
+        );
+        text.extend(self.warnings.iter().map(|warning| format!("warning: {warning}\n")));
+        text
+    }
+}
+
+/// The placement of a keyspace before and after the change.
+fn keyspace_tables(
+    view: &ClusterView,
+    plan: &ChangePlan,
+    keyspace: KeyspaceId,
+) -> (PlacementTable, PlacementTable) {
+    let n = view.replicas.get(&keyspace).copied().unwrap_or(1);
+    (view.topology.table().limited_to(n), plan.target.limited_to(n))
+}
+
+fn estimate_volume(view: &ClusterView, plan: &ChangePlan, stats: &StatsByNode) -> Option<Volume> {
+    let mut bytes = 0;
+    let mut throttled_bytes = BTreeMap::<NodeId, u64>::new();
+    for keyspace in view.replicas.keys() {
+        let (old, new) = keyspace_tables(view, plan, *keyspace);
+        let partition_bytes = estimate_partition_bytes(&old, *keyspace, stats)?;
+        // The rate covers what both sides read to compare a partition, once per old replica.
+        let passes = 2 * old.list(PartitionId(0)).count() as u64;
+        for (node, partitions) in old.moves_to(&new).receivers {
+            let received = partition_bytes * partitions as u64;
+            bytes += received;
+            *throttled_bytes.entry(node).or_default() += received * passes;
+        }
+    }
+    let rate = |node| stats.get(&node).or(stats.values().next())?.get("cluster.transfer_rate");
+    let times =
+        throttled_bytes.into_iter().filter_map(|(node, bytes)| bytes.checked_div(rate(node)?));
+    Some(Volume { bytes, seconds: times.max().unwrap_or(0) })
+}
+
+/// Mean size of one replica of a partition, on the nodes that have responded.
+fn estimate_partition_bytes(
+    table: &PlacementTable,
+    keyspace: KeyspaceId,
+    stats: &StatsByNode,
+) -> Option<u64> {
+    let mut bytes = 0;
+    let mut partitions = 0;
+    for share in table.balance().nodes {
+        let Some(stats) = stats.get(&share.id) else { continue };
+        let size = |part| stats.get(&format!("keyspace.{}.{part}_bytes", keyspace.0)).unwrap_or(0);
+        bytes += size("memtable") + size("table") + size("blob");
+        partitions += share.partitions as u64;
+    }
+    bytes.checked_div(partitions)
+}
+
+fn find_warnings(view: &ClusterView, plan: &ChangePlan) -> Vec<String> {
+    let table = view.topology.table();
+    let mut warnings = Vec::new();
+    for node in table.nodes() {
+        let advice = match (view.reachable.contains(&node.id), plan.lost.contains(&node.id)) {
+            (false, false) => {
+                "is down, and the change waits for its data: start it, or add --remove"
+            }
+            (true, true) => "is up, but its data is not copied: --leave would lose nothing",
+            _ => continue,
+        };
+        warnings.push(format!("{} {advice}", view.name(node.id)));
+    }
+    let n = view.replicas.values().copied().min().unwrap_or(1);
+    let is_lost = |partition: &PartitionId| {
+        table.preference_list(*partition, n).iter().all(|node| plan.lost.contains(node))
+    };
+    let lost = (0..).map(PartitionId).take(table.partitions() as usize).filter(is_lost).count();
+    if lost > 0 {
+        warnings.push(format!("keyspaces with N = {n} lose all data of {lost} partitions"));
+    }
+    warnings
+}

@@ -1,0 +1,141 @@
+//! The state of each node, and how far a change has come.
+
+use std::fmt;
+
+use coronet_net::codec::StatsReply;
+use coronet_ring::NodeId;
+use coronet_ring::topology::Stage;
+use serde::Serialize;
+
+use super::view::{ClusterView, StatsByNode};
+use super::{format_bytes, format_seconds};
+
+#[derive(Debug, Serialize)]
+pub(super) struct Progress {
+    version: u64,
+    epoch: u64,
+    /// `None` unless a change is under way.
+    stage: Option<&'static str>,
+    /// Estimate of the slowest node; `None` until a partition has moved.
+    seconds_left: Option<u64>,
+    nodes: Vec<NodeProgress>,
+}
+
+#[derive(Debug, Serialize)]
+struct NodeProgress {
+    node: String,
+    address: String,
+    state: &'static str,
+    reachable: bool,
+    /// The cleanup that the node has not finished yet.
+    cleanup: Option<&'static str>,
+    partitions_fetched: usize,
+    partitions_left: usize,
+    /// Counts from the start of the change or of the process, whichever was later.
+    bytes_fetched: Option<u64>,
+}
+
+impl Progress {
+    pub async fn fetch(view: &ClusterView) -> Progress {
+        let topology = &view.topology;
+        let is_receiver =
+            |node| topology.filled_count(node) > 0 || !topology.unfilled(node).is_empty();
+        Progress::new(view, &view.fetch_stats(is_receiver).await)
+    }
+
+    pub fn new(view: &ClusterView, stats: &StatsByNode) -> Progress {
+        let topology = &view.topology;
+        let describe = |id| NodeProgress::new(view, id, stats.get(&id));
+        let mut nodes: Vec<_> = view.nodes().into_iter().map(describe).collect();
+        nodes.sort_by(|a, b| a.address.cmp(&b.address));
+        let estimates =
+            stats.values().filter_map(|stats| stats.get("cluster.transfer_seconds_left"));
+        Progress {
+            version: topology.version(),
+            epoch: topology.table().epoch().0,
+            stage: topology.change().map(|change| match change.stage {
+                Stage::Filling { .. } => "filling",
+                Stage::Settling => "settling",
+            }),
+            seconds_left: estimates.max().filter(|seconds| *seconds > 0),
+            nodes,
+        }
+    }
+
+    pub fn summary(&self) -> String {
+        let fetched: usize = self.nodes.iter().map(|node| node.partitions_fetched).sum();
+        let left: usize = self.nodes.iter().map(|node| node.partitions_left).sum();
+        let Some(stage) = self.stage else {
+            return format!("no change is under way; placement of epoch {}", self.epoch);
+        };
+        let mut text = match self.nodes.iter().find(|node| node.cleanup.is_some()) {
+            _ if left > 0 => {
+                format!("{stage}: {fetched} of {} partitions are ready", fetched + left)
+            }
+            Some(node) => {
+                format!("{stage}: all data has moved; waiting for the hints of {}", node.address)
+            }
+            None => format!("{stage}: all data has moved; waiting until every node knows it"),
+        };
+        let is_missing =
+            |node: &&NodeProgress| !node.reachable && !matches!(node.state, "lost" | "waiting");
+        match (self.nodes.iter().find(is_missing), self.seconds_left) {
+            (Some(node), _) => text += &format!("; {} is down", node.address),
+            (None, Some(seconds)) => text += &format!(", about {} left", format_seconds(seconds)),
+            (None, None) => {}
+        }
+        text
+    }
+}
+
+impl NodeProgress {
+    fn new(view: &ClusterView, id: NodeId, stats: Option<&StatsReply>) -> NodeProgress {
+        let topology = &view.topology;
+        let (old, new) = topology.old_and_new().unwrap_or((topology.table(), topology.table()));
+        let state = match (old.node(id), new.node(id)) {
+            _ if topology.is_lost(id) => "lost",
+            _ if topology.is_removed(id) => "removed",
+            (Some(_), Some(_)) => "member",
+            (Some(_), None) => "leaving",
+            (None, Some(_)) => "joining",
+            (None, None) => "waiting",
+        };
+        let is_in_cleanup = view.member(id).is_some_and(|member| member.is_in_cleanup(topology));
+        let cleanup = if topology.is_settling() { "delivers hints" } else { "deletes leftovers" };
+        NodeProgress {
+            node: id.to_string(),
+            address: view.name(id),
+            state,
+            reachable: view.reachable.contains(&id),
+            cleanup: is_in_cleanup.then_some(cleanup),
+            partitions_fetched: topology.filled_count(id),
+            partitions_left: topology.unfilled(id).len(),
+            bytes_fetched: stats.and_then(|stats| stats.get("cluster.transfer_bytes")),
+        }
+    }
+}
+
+impl fmt::Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.summary())?;
+        let width = self.nodes.iter().map(|node| node.address.len()).max().unwrap_or(0);
+        for node in &self.nodes {
+            write!(f, "  {:<width$}  {}", node.address, node.state)?;
+            let total = node.partitions_fetched + node.partitions_left;
+            if !node.reachable {
+                write!(f, ": down")?;
+            } else if node.state == "waiting" {
+                write!(f, ": no data yet, run `coronet cluster commit`")?;
+            } else if let Some(cleanup) = node.cleanup {
+                write!(f, ": {cleanup}")?;
+            } else if total > 0 {
+                write!(f, ": {} of {total} partitions are ready", node.partitions_fetched)?;
+                if let Some(bytes) = node.bytes_fetched {
+                    write!(f, ", {} fetched", format_bytes(bytes))?;
+                }
+            }
+            writeln!(f)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! What one node knows of its cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use coronet_net::client::Client;
+use coronet_net::codec::StatsReply;
+use coronet_ring::gossip::member::Member;
+use coronet_ring::gossip::snapshot;
+use coronet_ring::{KeyspaceId, NodeId, Topology};
+use futures_util::stream::{self, StreamExt};
+
+use crate::cli::client::connect_pinned;
+use crate::cli::exit::{CliError, Exit};
+
+const STATS_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_STATS: usize = 32;
+
+pub(super) type StatsByNode = BTreeMap<NodeId, StatsReply>;
+
+pub(super) struct ClusterView {
+    pub topology: Topology,
+    pub members: Vec<Member>,
+    pub reachable: BTreeSet<NodeId>,
+    /// N of each keyspace, the default one included.
+    pub replicas: BTreeMap<KeyspaceId, u8>,
+}
+
+impl ClusterView {
+    pub async fn fetch(client: &Client) -> Result<ClusterView, CliError> {
+        let failed = |text: String| CliError::new(Exit::Failed, text);
+        let view = snapshot::decode(&client.cluster_view().await?)
+            .map_err(|error| failed(format!("what the node knows of its cluster {error}")))?;
+        if view.cluster.is_standalone() {
+            let text = "this node is standalone and no other can join it; to begin a cluster, start \
+                        coronetd with cluster.initial_nodes set to its own peer address";
+            return Err(CliError::new(Exit::Failed, text));
+        }
+        let (Some(topology), Some(seen)) = (view.delta.topology, client.topology().await?) else {
+            let text = "the cluster is not bootstrapped yet: start all of its initial nodes";
+            return Err(CliError::new(Exit::Unavailable, text));
+        };
+        let mut replicas = BTreeMap::from([(KeyspaceId::DEFAULT, seen.replicas)]);
+        let keyspaces = view.delta.keyspaces.iter().filter(|keyspace| !keyspace.dropped);
+        replicas.extend(keyspaces.map(|keyspace| (keyspace.id(), keyspace.n)));
+        Ok(ClusterView {
+            topology: Topology::decode(&topology).map_err(|error| failed(error.to_string()))?,
+            members: view.delta.members,
+            reachable: seen.nodes.iter().filter(|node| node.alive).map(|node| node.id).collect(),
+            replicas,
+        })
+    }
+
+    /// The counters of the selected nodes, as far as they respond.
+    pub async fn fetch_stats(&self, is_selected: impl Fn(NodeId) -> bool) -> StatsByNode {
+        let fetch = async |member: &Member| {
+            let stats =
+                async { connect_pinned(&member.client_address).await.ok()?.stats().await.ok() };
+            Some((member.id, tokio::time::timeout(STATS_TIMEOUT, stats).await.ok()??))
+        };
+        let members = self
+            .members
+            .iter()
+            .filter(|member| self.reachable.contains(&member.id) && is_selected(member.id));
+        let replies = stream::iter(members)
+            .map(|member| fetch(member))
+            .buffer_unordered(MAX_CONCURRENT_STATS);
+        replies.filter_map(std::future::ready).collect().await
+    }
+
+    pub fn member(&self, id: NodeId) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    pub fn name(&self, id: NodeId) -> String {
+        self.member(id).map_or_else(|| id.to_string(), |member| member.client_address.clone())
+    }
+
+    /// The nodes with data and the other members.
+    pub fn nodes(&self) -> BTreeSet<NodeId> {
+        let mut nodes = self.topology.nodes();
+        nodes.extend(self.members.iter().map(|member| member.id));
+        nodes
+    }
+
+    /// The node with this client address or id.
+    pub fn find_node(&self, name: &str) -> Result<NodeId, CliError> {
+        let mut found = self.nodes();
+        found.retain(|id| self.name(*id) == name || id.to_string() == name);
+        let text = match found.first() {
+            Some(id) if found.len() == 1 => return Ok(*id),
+            Some(_) => format!(
+                "several nodes have had the address {name}: use the id from `coronet status`"
+            ),
+            None => {
+                let known: Vec<_> = self.nodes().into_iter().map(|id| self.name(id)).collect();
+                format!("no node is called {name}: use one of {}", known.join(", "))
+            }
+        };
+        Err(CliError::new(Exit::Usage, text))
+    }
+}
