@@ -60,7 +60,7 @@ impl NodeEnv for BenchEnv {
 
     fn output_ready(&self) {}
 
-    fn dial(&self, dial_id: u64, address: SocketAddr) {
+    fn dial(&self, dial_id: u64, address: &str) {
         self.dialed.borrow_mut().push((dial_id, address));
     }
 

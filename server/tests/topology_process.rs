@@ -1,6 +1,7 @@
 //! Nodes join and leave a cluster of processes while clients write and read.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod identity;
 mod process;
 
 use std::collections::BTreeSet;

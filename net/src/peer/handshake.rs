@@ -1,13 +1,15 @@
 //! Handshake: the first frame in each direction identifies the node and its protocol versions.
 
 use coronet_ring::bytes::Reader;
+use coronet_ring::topology::are_different_origins;
 use coronet_ring::{Epoch, Incarnation, NodeId};
 use thiserror::Error;
 
 use super::{MIN_PEER_VERSION, PEER_VERSION};
 
 /// Identity of a node at one end of a link. Body: oldest and newest protocol version u8 each,
-/// cluster u64, node u128, incarnation u64, epoch u64. Later versions may append fields.
+/// cluster u64, node u128, incarnation u64, epoch u64, origin u64, address hash u64.
+/// Later versions may append fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerHandshake {
     pub min_version: u8,
@@ -19,6 +21,10 @@ pub struct PeerHandshake {
     pub incarnation: Incarnation,
     /// Epoch of the node's placement table.
     pub epoch: Epoch,
+    /// See [`coronet_ring::Topology::origin`].
+    pub origin: u64,
+    /// Hash of the node's peer address.
+    pub address_hash: u64,
 }
 
 /// Why a node refuses a link. Body: code u8.
@@ -45,6 +51,16 @@ pub enum HandshakeError {
          coronetd with an empty data directory and --join"
     )]
     Removed = 5,
+    #[error(
+        "refused, because a node with this id is connected from another address; unless this node has \
+         just moved, it runs on a copy of that node's data directory: stop it, and use an empty one"
+    )]
+    Duplicate = 6,
+    #[error(
+        "the nodes belong to two clusters that were bootstrapped with the same settings; a node that has \
+         lost its data directory must start with --join instead of cluster.initial_nodes"
+    )]
+    OtherOrigin = 7,
 }
 
 impl HandshakeError {
@@ -55,6 +71,8 @@ impl HandshakeError {
             Self::SameNode,
             Self::Malformed,
             Self::Removed,
+            Self::Duplicate,
+            Self::OtherOrigin,
         ];
         all.into_iter().find(|error| *error as u8 == code)
     }
@@ -69,6 +87,8 @@ impl PeerHandshake {
             node,
             incarnation,
             epoch,
+            origin: 0,
+            address_hash: 0,
         }
     }
 
@@ -78,6 +98,8 @@ impl PeerHandshake {
         into.extend_from_slice(&self.node.0.to_le_bytes());
         into.extend_from_slice(&self.incarnation.0.to_le_bytes());
         into.extend_from_slice(&self.epoch.0.to_le_bytes());
+        into.extend_from_slice(&self.origin.to_le_bytes());
+        into.extend_from_slice(&self.address_hash.to_le_bytes());
     }
 
     /// `None` if the body is too short.
@@ -90,6 +112,8 @@ impl PeerHandshake {
             node: NodeId(reader.u128()?),
             incarnation: Incarnation(reader.u64()?),
             epoch: Epoch(reader.u64()?),
+            origin: reader.u64()?,
+            address_hash: reader.u64()?,
         })
     }
 
@@ -99,6 +123,8 @@ impl PeerHandshake {
             Err(HandshakeError::VersionMismatch)
         } else if other.cluster != self.cluster {
             Err(HandshakeError::ClusterMismatch)
+        } else if are_different_origins(other.origin, self.origin) {
+            Err(HandshakeError::OtherOrigin)
         } else if other.node == self.node {
             Err(HandshakeError::SameNode)
         } else {
@@ -141,6 +167,8 @@ mod tests {
             HandshakeError::SameNode,
             HandshakeError::Malformed,
             HandshakeError::Removed,
+            HandshakeError::Duplicate,
+            HandshakeError::OtherOrigin,
         ] {
             assert_eq!(HandshakeError::from_u8(error as u8), Some(error));
         }

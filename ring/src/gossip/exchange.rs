@@ -8,7 +8,7 @@ use super::message::{Body, Delta, Digest, MAX_DIGEST_MEMBERS, Message};
 use super::state::Gossip;
 use crate::ids::NodeId;
 use crate::placement::table::MAX_NODES;
-use crate::topology::Topology;
+use crate::topology::{Topology, are_different_origins};
 
 /// A delta ends with the first member or keyspace that exceeds this size. The encoded
 /// topology is not included.
@@ -292,6 +292,9 @@ impl Gossip {
         let Ok(topology) = Topology::decode(bytes) else {
             return events.push(GossipEvent::InvalidUpdate(from));
         };
+        if are_different_origins(topology.origin(), self.topology().map_or(0, Topology::origin)) {
+            return events.push(GossipEvent::ForeignCluster(from));
+        }
         let version = topology.version();
         if self.adopt_topology(topology) {
             events.push(GossipEvent::TopologyAdopted(version));

@@ -263,7 +263,7 @@ impl Gossip {
         let nodes: Vec<PlacedNode> = addresses.map(placed).collect::<Option<_>>()?;
         let BootstrapConfig { partitions, max_replicas, .. } = self.bootstrap;
         let table = PlacementTable::create(Epoch(1), partitions, max_replicas, nodes).ok()?;
-        let first = Topology::first(table);
+        let first = Topology::bootstrap(table);
         let version = first.version();
         self.set_topology(first);
         Some(version)

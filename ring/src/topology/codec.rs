@@ -1,6 +1,7 @@
 //! Encodings of the topology document and of commands, little endian.
 //!
-//! Document, format 1: `CRTP`, version 1, stage 1 (0 no change, 1 filling, 2 settling), document
+//! Document, format 1: `CRTP`, version 1, stage 1 (0 no change, 1 filling, 2 settling), origin 8,
+//! document
 //! version 8, versions 8 that changed the replicas last and before, serving placement table,
 //! removed nodes; if there is a change, the other table and the lost nodes; if filling, a count 2
 //! and for each node its id 16 and filled partitions; XXH3-64 of all bytes before.
@@ -42,6 +43,7 @@ impl Topology {
             Some(Stage::Settling) => 2,
         };
         into.extend_from_slice(&[VERSION, stage]);
+        into.extend_from_slice(&self.origin.to_le_bytes());
         into.extend_from_slice(&self.version.to_le_bytes());
         into.extend_from_slice(&self.placed_since.to_le_bytes());
         into.extend_from_slice(&self.compatible_since.to_le_bytes());
@@ -76,6 +78,7 @@ fn read_topology(reader: &mut Reader<'_>) -> Option<Topology> {
         return None;
     }
     let stage = reader.u8()?;
+    let origin = reader.u64()?;
     let version = reader.u64()?;
     let placed_since = reader.u64()?;
     let compatible_since = reader.u64()?;
@@ -94,7 +97,8 @@ fn read_topology(reader: &mut Reader<'_>) -> Option<Topology> {
         }
         _ => return None,
     };
-    let topology = Topology { version, placed_since, compatible_since, table, change, removed };
+    let topology =
+        Topology { origin, version, placed_since, compatible_since, table, change, removed };
     let partitions = topology.table.partitions();
     let is_valid = topology.other_table().is_none_or(|other| other.partitions() == partitions);
     (reader.is_empty() && is_valid).then_some(topology)

@@ -23,4 +23,4 @@ pub mod codec;
 pub mod document;
 pub mod log;
 
-pub use document::{Change, Command, CommandError, Stage, Topology};
+pub use document::{Change, Command, CommandError, Stage, Topology, are_different_origins};

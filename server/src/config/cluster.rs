@@ -8,7 +8,7 @@ use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::{NodeId, key_hash};
 use toml::Value;
 
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, PeerAddress};
 
 /// Longest preference list of a partition.
 const MAX_REPLICAS: usize = 7;
@@ -19,7 +19,7 @@ pub struct ClusterSettings {
     pub name: String,
     /// `cluster.initial_nodes`: peer addresses of all initial nodes including this one, the same on
     /// each. Empty for a standalone node.
-    pub initial_nodes: Vec<SocketAddr>,
+    pub initial_nodes: Vec<PeerAddress>,
     /// `cluster.join`: client address of any node of the cluster that this node joins when it
     /// starts with an empty data directory. Later starts do not contact it, but need the setting to
     /// know that the node is no standalone one.
@@ -29,7 +29,7 @@ pub struct ClusterSettings {
     pub replace: Option<NodeId>,
     /// `cluster.advertise_address`: the address in `cluster.initial_nodes` at which other nodes
     /// reach this one, if it differs from `listen.peers` (all interfaces, forwarded ports).
-    pub advertise_address: Option<SocketAddr>,
+    pub advertise_address: Option<PeerAddress>,
     /// `cluster.replicas`: N, the number of replicas of a key.
     pub replicas: u8,
     /// `cluster.rack`: failure domain; replicas of a key are placed on distinct racks.
@@ -102,7 +102,7 @@ impl ClusterSettings {
     /// Warning for the operator if nodes on other machines advertise a client address that only
     /// this machine can reach.
     pub fn local_clients_only(&self, config: &Config) -> Option<String> {
-        let is_remote = !self.advertised_address(config).ip().is_loopback();
+        let is_remote = !self.advertised_address(config).is_loopback();
         if !self.is_clustered() || !is_remote || !config.clients.ip().is_loopback() {
             return None;
         }
@@ -120,7 +120,7 @@ impl ClusterSettings {
             return BootstrapConfig::standalone(partitions);
         }
         let addresses: BTreeSet<String> =
-            self.initial_nodes.iter().map(SocketAddr::to_string).collect();
+            self.initial_nodes.iter().map(PeerAddress::to_string).collect();
         // Room for the replicas that keys get once more nodes have joined.
         let most = addresses.len().max(usize::from(self.replicas));
         let max_replicas = most.clamp(1, MAX_REPLICAS) as u8; // at most 7
@@ -147,7 +147,7 @@ impl ClusterSettings {
 
     pub(super) fn validate(&self, config: &Config) -> Result<(), ConfigError> {
         let peers = self.advertised_address(config);
-        if self.is_clustered() && peers.ip().is_unspecified() {
+        if self.is_clustered() && peers.is_unspecified() {
             return Err(ConfigError::NotDialable { peers });
         }
         if self.join.is_some() && !self.initial_nodes.is_empty() {
@@ -171,26 +171,26 @@ impl ClusterSettings {
     }
 
     /// The address that other nodes dial.
-    pub fn advertised_address(&self, config: &Config) -> SocketAddr {
-        self.advertise_address.unwrap_or(config.peers)
+    pub fn advertised_address(&self, config: &Config) -> PeerAddress {
+        self.advertise_address.clone().unwrap_or(config.peers.into())
     }
 
     /// The address that clients dial. A node that listens for them on all interfaces is reached at
-    /// the IP address that other nodes dial.
-    pub fn advertised_client_address(&self, config: &Config, listening: SocketAddr) -> SocketAddr {
+    /// the host that other nodes dial.
+    pub fn advertised_client_address(&self, config: &Config, listening: SocketAddr) -> PeerAddress {
         if listening.ip().is_unspecified() {
-            SocketAddr::new(self.advertised_address(config).ip(), listening.port())
+            self.advertised_address(config).with_port(listening.port())
         } else {
-            listening
+            listening.into()
         }
     }
 }
 
 /// An array of addresses, or a string separated by commas.
-pub(super) fn read_nodes(value: &Value) -> Result<Vec<SocketAddr>, String> {
+pub(super) fn read_nodes(value: &Value) -> Result<Vec<PeerAddress>, String> {
     let expected = || {
         "must be the peer addresses of all initial nodes, such as [\"10.0.0.1:4721\", \
-         \"10.0.0.2:4721\"]"
+         \"db2.example:4721\"]"
             .to_owned()
     };
     let texts: Vec<&str> = match value {
@@ -203,7 +203,7 @@ pub(super) fn read_nodes(value: &Value) -> Result<Vec<SocketAddr>, String> {
         }
         _ => return Err(expected()),
     };
-    let nodes: Result<Vec<SocketAddr>, _> = texts.iter().map(|text| text.parse()).collect();
+    let nodes: Result<Vec<PeerAddress>, _> = texts.iter().map(|text| text.parse()).collect();
     let mut nodes = nodes.map_err(|_| expected())?;
     nodes.sort_unstable();
     nodes.dedup();
@@ -246,10 +246,10 @@ mod tests {
         let here = SocketAddr::from(([127, 0, 0, 1], 4721));
         let outside = SocketAddr::from(([10, 0, 0, 1], 7000));
         let mut config = Config { peers: here, ..Config::default() };
-        config.cluster.initial_nodes = vec![outside];
+        config.cluster.initial_nodes = vec![outside.into()];
         let refused = config.cluster.validate(&config).unwrap_err();
-        assert_eq!(refused, ConfigError::NotInCluster { peers: here });
-        config.cluster.advertise_address = Some(outside);
+        assert_eq!(refused, ConfigError::NotInCluster { peers: here.into() });
+        config.cluster.advertise_address = Some(outside.into());
         assert_eq!(config.cluster.validate(&config), Ok(()));
     }
 
@@ -257,16 +257,22 @@ mod tests {
     fn node_on_all_interfaces_advertises_a_dialable_address() {
         let any: SocketAddr = ([0, 0, 0, 0], 4721).into();
         let mut config = Config { peers: any, ..Config::default() };
-        config.cluster.initial_nodes = vec![([10, 0, 0, 1], 7000).into()];
+        config.cluster.initial_nodes = vec![SocketAddr::from(([10, 0, 0, 1], 7000)).into()];
         let refused = config.cluster.validate(&config).unwrap_err();
         assert!(refused.to_string().contains("set cluster.advertise_address"), "{refused}");
-        config.cluster.advertise_address = Some(([10, 0, 0, 1], 7000).into());
+        config.cluster.advertise_address = Some(SocketAddr::from(([10, 0, 0, 1], 7000)).into());
         assert_eq!(config.cluster.validate(&config), Ok(()));
         let advertised = |listening: ([u8; 4], u16)| {
             config.cluster.advertised_client_address(&config, listening.into())
         };
-        assert_eq!(advertised(([0, 0, 0, 0], 4720)), ([10, 0, 0, 1], 4720).into());
-        assert_eq!(advertised(([10, 5, 0, 1], 4720)), ([10, 5, 0, 1], 4720).into());
+        assert_eq!(
+            advertised(([0, 0, 0, 0], 4720)),
+            SocketAddr::from(([10, 0, 0, 1], 4720)).into()
+        );
+        assert_eq!(
+            advertised(([10, 5, 0, 1], 4720)),
+            SocketAddr::from(([10, 5, 0, 1], 4720)).into()
+        );
         let warning = config.cluster.local_clients_only(&config).unwrap();
         assert!(warning.contains("127.0.0.1:4720"), "{warning}");
         config.clients = any;
@@ -277,7 +283,10 @@ mod tests {
     fn bootstrap_config_depends_only_on_name_and_nodes() {
         let settings = |name: &str, nodes: &[u16]| ClusterSettings {
             name: name.to_owned(),
-            initial_nodes: nodes.iter().map(|port| ([127, 0, 0, 1], *port).into()).collect(),
+            initial_nodes: nodes
+                .iter()
+                .map(|port| SocketAddr::from(([127, 0, 0, 1], *port)).into())
+                .collect(),
             ..ClusterSettings::default()
         };
         let one = settings("a", &[1, 2, 3]);
@@ -296,7 +305,9 @@ mod tests {
 
     #[test]
     fn more_replicas_than_nodes_is_reported() {
-        let nodes = |count: u16| (1..=count).map(|port| ([127, 0, 0, 1], port).into()).collect();
+        let nodes = |count: u16| {
+            (1..=count).map(|port| SocketAddr::from(([127, 0, 0, 1], port)).into()).collect()
+        };
         let of = |replicas, count| {
             let nodes = nodes(count);
             ClusterSettings { replicas, initial_nodes: nodes, ..ClusterSettings::default() }

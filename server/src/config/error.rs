@@ -49,7 +49,7 @@ pub enum ConfigError {
         "cluster.initial_nodes lacks this node's address {peers}; add it to the list on all nodes, \
          or correct cluster.advertise_address (default: listen.peers)"
     )]
-    NotInCluster { peers: SocketAddr },
+    NotInCluster { peers: super::PeerAddress },
     #[error(
         "cluster.join and cluster.initial_nodes exclude each other: a node joins a running cluster, or \
          begins a new one"
@@ -61,5 +61,5 @@ pub enum ConfigError {
         "other nodes cannot dial this node's address {peers}; set cluster.advertise_address to its \
          entry in cluster.initial_nodes"
     )]
-    NotDialable { peers: SocketAddr },
+    NotDialable { peers: super::PeerAddress },
 }

@@ -75,13 +75,15 @@ pub(super) const SETTINGS: &[Setting] = &[
         .example("e2dd0fab7bf8198c77e7e1dd7f6efddb")
         .help("With cluster.join: id of a node with a lost disk, whose place this one takes."),
     Setting::new("cluster.advertise_address",
-        |c, v| store(&mut c.cluster.advertise_address, read_address(v).map(Some)))
+        |c, v| store(&mut c.cluster.advertise_address, read_text(v).and_then(str::parse).map(Some)))
         .example("10.0.0.1:4721")
-        .help("Where other nodes reach this one, if not at listen.peers."),
+        .help("Host name or IP address, and port, at which other nodes reach this one, \
+               if not at listen.peers."),
     Setting::new("cluster.replicas",
         |c, v| store(&mut c.cluster.replicas, read_count(v, 1, 7).map(|n| n as u8)))
         .default("3")
-        .help("N, the replicas of a key, for keyspaces that do not choose it: 1 to 7."),
+        .help("N, the replicas of a key, for keyspaces that do not choose it: 1 to 7. The \
+               default keyspace keeps the value with which the cluster began."),
     Setting::new("cluster.rack", |c, v| store(&mut c.cluster.rack, read_text(v).map(str::to_owned)))
         .default("default")
         .help("Failure domain. The replicas of a key are placed on distinct racks."),

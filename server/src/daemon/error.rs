@@ -37,10 +37,7 @@ pub enum DaemonError {
          them"
     )]
     ClusterView(std::io::Error),
-    #[error(
-        "{0}; correct cluster.name, cluster.initial_nodes or partitions, or remove the file \
-         `cluster` from the data directory"
-    )]
+    #[error("{0}; check data_dir and cluster.name, which a cluster has for good")]
     Cluster(crate::node::ClusterError),
     #[error("cannot join the cluster of {address}: {cause}")]
     Join { address: String, cause: String },

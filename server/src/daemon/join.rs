@@ -82,10 +82,7 @@ fn check_replaceable(client: &blocking::Client, node: NodeId) -> Result<(), Stri
 }
 
 /// Derives the configuration of the joined cluster from the stored view.
-pub(super) fn bootstrap_config(
-    stored: &StoredCluster,
-    me: NodeId,
-) -> Result<BootstrapConfig, DaemonError> {
+pub(super) fn bootstrap_config(stored: &StoredCluster) -> Result<BootstrapConfig, DaemonError> {
     let view = stored.view.as_deref().unwrap_or_default();
     let view = snapshot::decode(view)
         .map_err(|error| DaemonError::Cluster(ClusterError::View(error.into())))?;
@@ -95,8 +92,12 @@ pub(super) fn bootstrap_config(
     let topology = view.delta.topology.and_then(|bytes| Topology::decode(&bytes).ok());
     let topology = topology.ok_or(ClusterError::View(SnapshotError::OtherCluster));
     let topology = topology.map_err(DaemonError::Cluster)?;
-    if topology.is_removed(me) {
-        return Err(DaemonError::Removed);
-    }
     Ok(BootstrapConfig::joined(view.cluster, topology.table()))
+}
+
+/// Whether the stored view shows that the node has left its cluster.
+pub(super) fn is_removed(stored: &StoredCluster, node: NodeId) -> bool {
+    let view = stored.view.as_deref().and_then(|view| snapshot::decode(view).ok());
+    let topology = view.and_then(|view| Topology::decode(&view.delta.topology?).ok());
+    topology.is_some_and(|topology| topology.is_removed(node))
 }

@@ -184,6 +184,9 @@ fn cluster_config(
 ) -> Result<ClusterConfig, DaemonError> {
     let settings = &config.cluster;
     let identity = data.identity();
+    if settings.is_clustered() && join::is_removed(&stored, identity.node_id) {
+        return Err(DaemonError::Removed);
+    }
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let me = Member {
         id: identity.node_id,
@@ -200,7 +203,7 @@ fn cluster_config(
     };
     Ok(ClusterConfig {
         bootstrap: match settings.join {
-            Some(_) => join::bootstrap_config(&stored, identity.node_id)?,
+            Some(_) => join::bootstrap_config(&stored)?,
             None => settings.bootstrap_config(identity.partitions),
         },
         me,

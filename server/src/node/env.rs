@@ -1,7 +1,5 @@
 //! What a node needs from its shell beyond the engine's environment.
 
-use std::net::SocketAddr;
-
 use coronet_lsm::env::Env;
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_ring::CoreId;
@@ -44,7 +42,7 @@ pub trait NodeEnv: Env {
 
     /// Starts to connect to another node. After this call has returned, the shell reports the
     /// connection as [`ConnKind::Dialed`] or calls `dial_failed`, both with this id.
-    fn dial(&self, dial_id: u64, address: SocketAddr);
+    fn dial(&self, dial_id: u64, address: &str);
 
     /// CPU time of this core's thread so far, if the shell measures it.
     fn cpu_micros(&self) -> Option<u64> {

@@ -1,7 +1,7 @@
 //! Connects to other nodes without blocking the core.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::pin::pin;
 use std::rc::Rc;
@@ -19,6 +19,7 @@ use crate::node::ConnKind;
 
 /// The connect timeout of Linux is about 2 minutes, too long for a peer link.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+const RESOLVER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A socket address in the kernel's format.
 pub(super) struct RawSocketAddr {
@@ -66,8 +67,8 @@ impl RawSocketAddr {
 }
 
 /// Connects and sends the result to this core.
-pub(super) async fn dial(core: Rc<Core>, dial_id: u64, address: SocketAddr) {
-    let envelope = match connect(&core, address).await {
+pub(super) async fn dial(core: Rc<Core>, dial_id: u64, address: String) {
+    let envelope = match connect_to_host(&core, address).await {
         Ok(socket) => {
             core.process.connections.fetch_add(1, Ordering::Relaxed);
             Envelope::Socket {
@@ -80,6 +81,32 @@ pub(super) async fn dial(core: Rc<Core>, dial_id: u64, address: SocketAddr) {
         Err(_) => Envelope::DialFailed { dial_id },
     };
     core.send(core.id, envelope);
+}
+
+/// Tries the IP addresses of a host in turn.
+async fn connect_to_host(core: &Rc<Core>, address: String) -> io::Result<OwnedFd> {
+    let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
+    for resolved in resolve_address(core, address).await? {
+        result = connect(core, resolved).await;
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+/// The system's resolver blocks, so it gets a thread. A node dials each address only once at a time,
+/// which bounds the number of these threads.
+async fn resolve_address(core: &Rc<Core>, address: String) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = address.parse() {
+        return Ok(vec![address]);
+    }
+    let resolver = std::thread::Builder::new().spawn(move || address.to_socket_addrs())?;
+    while !resolver.is_finished() {
+        Sleep::new(core, RESOLVER_POLL_INTERVAL).await;
+    }
+    let resolved = resolver.join().map_err(|_| io::Error::other("the resolver has panicked"))?;
+    Ok(resolved?.collect())
 }
 
 #[allow(unsafe_code)]

@@ -4,7 +4,6 @@ use std::ffi::CString;
 use std::fs;
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
 use std::os::fd::{FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -223,11 +222,11 @@ impl NodeEnv for RtEnv {
         self.core.driver_waker.notify();
     }
 
-    fn dial(&self, dial_id: u64, address: SocketAddr) {
+    fn dial(&self, dial_id: u64, address: &str) {
         if let Some(tls) = self.core.tls.get() {
             return tls.start_dial(&self.core, dial_id, address.to_string());
         }
-        self.spawn(TaskClass::Foreground, dial(Rc::clone(&self.core), dial_id, address));
+        self.spawn(TaskClass::Foreground, dial(Rc::clone(&self.core), dial_id, address.to_owned()));
     }
 
     fn certificate_expiry(&self) -> Option<u64> {

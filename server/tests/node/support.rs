@@ -5,7 +5,6 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -48,7 +47,7 @@ impl NodeEnv for CoreEnv {
 
     fn output_ready(&self) {}
 
-    fn dial(&self, _: u64, address: SocketAddr) {
+    fn dial(&self, _: u64, address: &str) {
         unreachable!("a standalone node dialed {address}");
     }
 

@@ -1,6 +1,5 @@
 //! The environment of one simulated core.
 
-use std::net::SocketAddr;
 use std::rc::Rc;
 
 use coronet_server::node::{CoreId, CoreMessage, NodeEnv};
@@ -38,7 +37,8 @@ impl NodeEnv for SimNodeEnv {
         self.network.schedule_pump(self.core);
     }
 
-    fn dial(&self, dial_id: u64, address: SocketAddr) {
+    fn dial(&self, dial_id: u64, address: &str) {
+        let Ok(address) = address.parse() else { unreachable!("simulated hosts have no names") };
         self.network.dial(dial_id, address);
     }
 

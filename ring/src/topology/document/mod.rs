@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
 
+use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId, PartitionId};
 use crate::placement::table::{MAX_NODES, PlacementTable, PlacementTableError};
 
 /// What all nodes agree on. Immutable: a [`Command`] makes the next version of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
+    pub(super) origin: u64,
     pub(super) version: u64,
     /// The latest version that changed the replica sets.
     pub(super) placed_since: u64,
@@ -92,6 +94,7 @@ impl Topology {
         let change = None;
         let removed = BTreeSet::new();
         Topology {
+            origin: 0,
             version,
             placed_since: version,
             compatible_since: version,
@@ -99,6 +102,18 @@ impl Topology {
             change,
             removed,
         }
+    }
+
+    /// Like [`Self::first`], with an [`origin`](Self::origin).
+    pub fn bootstrap(table: PlacementTable) -> Topology {
+        let ids: Vec<u8> = table.nodes().iter().flat_map(|node| node.id.0.to_le_bytes()).collect();
+        Topology { origin: key_hash(&ids), ..Topology::first(table) }
+    }
+
+    /// Hash of the random ids of the initial nodes, or 0 if unknown. Distinguishes two clusters that were
+    /// bootstrapped with the same settings.
+    pub fn origin(&self) -> u64 {
+        self.origin
     }
 
     /// Rises with every change of the document.
@@ -312,6 +327,11 @@ impl Topology {
             _ => Err(CommandError::Outdated),
         }
     }
+}
+
+/// Whether two [origins](Topology::origin) are known to be those of different clusters.
+pub fn are_different_origins(one: u64, other: u64) -> bool {
+    one != other && one != 0 && other != 0
 }
 
 /// Whether a node enters a preference list or moves up in it, and so gains the data of keyspaces

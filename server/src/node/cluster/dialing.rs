@@ -1,6 +1,6 @@
 //! Which addresses to dial, and when.
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
@@ -33,10 +33,19 @@ pub(super) struct DialTarget {
 /// An address to dial now.
 pub(super) struct Dial {
     pub id: u64,
-    pub address: SocketAddr,
+    pub address: String,
 }
 
 impl PeerLinks {
+    /// Dials exactly these addresses from now on. Other links stay until they end, so that a node that
+    /// has left learns of it.
+    pub(super) fn set_targets(&mut self, addresses: &BTreeSet<&str>, now: Nanos) {
+        self.targets.retain(|address, target| {
+            target.is_dialing || target.conn.is_some() || addresses.contains(address.as_str())
+        });
+        addresses.iter().for_each(|address| self.add_target(address, now));
+    }
+
     /// Maintains a link to this address from now on.
     pub(super) fn add_target(&mut self, address: &str, now: Nanos) {
         if !self.targets.contains_key(address) {
@@ -64,18 +73,10 @@ impl PeerLinks {
 
     pub(super) fn dial_due_targets(&mut self, now: Nanos, jitter: u64) -> Vec<Dial> {
         let mut dials = Vec::new();
-        // A node that has left keeps its link until it ends, so that it learns that it has left.
-        let removed = &self.removed;
-        self.targets.retain(|_, target| {
-            target.is_dialing
-                || target.conn.is_some()
-                || !target.node.is_some_and(|node| removed.contains(&node))
-        });
         for (at, (address, target)) in self.targets.iter_mut().enumerate() {
             if target.is_dialing || target.conn.is_some() || now < target.next_attempt {
                 continue;
             }
-            let Ok(parsed) = address.parse() else { continue };
             let is_unreached =
                 target.node.is_none() && now.since(target.first_attempt) >= UNREACHED_NOTICE_AFTER;
             if is_unreached && !target.failure_reported {
@@ -89,7 +90,7 @@ impl PeerLinks {
             target.is_dialing = true;
             self.last_dial_id += 1;
             self.dials.insert(self.last_dial_id, address.clone());
-            dials.push(Dial { id: self.last_dial_id, address: parsed });
+            dials.push(Dial { id: self.last_dial_id, address: address.clone() });
             let max_extra_ms = target.backoff.as_millis() as u64 / 2 + 1;
             let extra_ms = (jitter >> (at % 32)) % max_extra_ms;
             target.next_attempt = now.after(target.backoff + Duration::from_millis(extra_ms));

@@ -1,5 +1,7 @@
 //! Sends gossip and handles the events that received gossip causes.
 
+use std::collections::BTreeSet;
+
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::NodeId;
@@ -17,11 +19,12 @@ impl<E: NodeEnv> ClusterState<E> {
         for event in events {
             match &event {
                 GossipEvent::TopologyAdopted(_) => {
+                    self.publish_default_keyspace();
                     self.saves.request();
                     self.refresh_placement();
                     self.report_placement();
                     if let Some(topology) = self.members.gossip.topology() {
-                        self.links.removed.clone_from(topology.removed());
+                        self.links.follow_topology(topology);
                     }
                 }
                 GossipEvent::Heartbeat(node) => {
@@ -106,6 +109,18 @@ impl<E: NodeEnv> ClusterState<E> {
                 self.send_gossip(node, &digest);
             }
         }
+    }
+
+    pub(super) fn update_dial_targets(&mut self, now: Nanos) {
+        let gossip = &self.members.gossip;
+        let mut addresses: BTreeSet<_> =
+            gossip.members().map(|member| member.peer_address.as_str()).collect();
+        // All members may have moved while this node was down.
+        if gossip.topology().is_none() || self.links.connected_nodes().next().is_none() {
+            addresses.extend(self.config.bootstrap.addresses.iter().map(String::as_str));
+        }
+        addresses.remove(self.config.me.peer_address.as_str());
+        self.links.set_targets(&addresses, now);
     }
 
     /// Dials a node that has dialed this one, without waiting for the backoff: responses to that

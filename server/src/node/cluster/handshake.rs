@@ -1,14 +1,33 @@
 //! The handshake of a peer link: both sides introduce themselves and check that they can talk.
 
 use coronet_net::peer::{FrameKind, HandshakeError, PeerHandshake};
-use coronet_ring::NodeId;
+use coronet_ring::{Epoch, NodeId, Topology, key_hash};
 
+use super::ClusterConfig;
 use super::dialing::{MAX_BACKOFF, MIN_BACKOFF};
 use super::link::LinkDirection;
 use super::links::{LinkEvent, PeerLinks};
 use crate::node::ConnId;
 
+/// The handshake that this node sends.
+pub(super) fn introduce_node(config: &ClusterConfig, epoch: Epoch) -> PeerHandshake {
+    let fingerprint = config.bootstrap.fingerprint();
+    let mut cluster = fingerprint.cluster_id.to_le_bytes().to_vec();
+    cluster.extend_from_slice(&fingerprint.bootstrap_hash.to_le_bytes());
+    let me = &config.me;
+    PeerHandshake {
+        address_hash: key_hash(me.peer_address.as_bytes()),
+        ..PeerHandshake::new(key_hash(&cluster), me.id, me.incarnation, epoch)
+    }
+}
+
 impl PeerLinks {
+    /// Refuses removed nodes and those of other clusters from now on.
+    pub(super) fn follow_topology(&mut self, topology: &Topology) {
+        self.handshake.origin = topology.origin();
+        self.removed.clone_from(topology.removed());
+    }
+
     /// The first frame of a node that has dialed this one.
     pub(super) fn on_inbound_handshake(&mut self, conn: ConnId, body: &[u8]) {
         let peer = self.check_handshake(body);
@@ -43,6 +62,7 @@ impl PeerLinks {
         };
         if let Some(link) = self.links.get_mut(&conn) {
             link.node = Some(peer.node);
+            link.address_hash = peer.address_hash;
         }
         if let Some(target) = self.targets.get_mut(address) {
             target.node = Some(peer.node);
@@ -64,6 +84,11 @@ impl PeerLinks {
         self.handshake.check_peer(&peer)?;
         if self.removed.contains(&peer.node) {
             return Err(HandshakeError::Removed);
+        }
+        // The link to a node that has moved ends as soon as the node is a suspect.
+        let linked = self.outbound.get(&peer.node).and_then(|conn| self.links.get(conn));
+        if linked.is_some_and(|link| link.address_hash != peer.address_hash) {
+            return Err(HandshakeError::Duplicate);
         }
         Ok(peer)
     }
@@ -107,7 +132,7 @@ mod tests {
     use std::time::Duration;
 
     use coronet_lsm::env::Nanos;
-    use coronet_ring::{Epoch, Incarnation};
+    use coronet_ring::Incarnation;
 
     use super::*;
     use crate::node::ConnKind;
@@ -126,7 +151,7 @@ mod tests {
         let now = Nanos(1);
         let conn = ConnId(conn);
         here.add_target(address, now);
-        let dial = here.tick(now, 0).into_iter().find(|dial| dial.address.to_string() == address);
+        let dial = here.tick(now, 0).into_iter().find(|dial| dial.address == address);
         here.connect(conn, ConnKind::Dialed(dial.expect("the address is dialed").id), now);
         there.connect(conn, ConnKind::Peer, now);
         let mut bytes = Vec::new();

@@ -68,6 +68,24 @@ impl<E: NodeEnv> ClusterState<E> {
         default_keyspace(self.config.replicas)
     }
 
+    /// Defines the default keyspace once the cluster is bootstrapped. Otherwise its N would be each node's
+    /// own `cluster.replicas`, and a node with another value would fetch and delete the wrong partitions.
+    pub(super) fn publish_default_keyspace(&mut self) {
+        let gossip = &self.members.gossip;
+        let is_placed = gossip.table().is_some_and(|table| table.node(self.config.me.id).is_some());
+        if !is_placed
+            || gossip.keyspace(KeyspaceId::DEFAULT).is_some()
+            || self.config.bootstrap.fingerprint().is_standalone()
+        {
+            return;
+        }
+        // The definition gets version 1, which loses against every definition by a client.
+        let definition = self.default_keyspace();
+        if let Ok(id) = self.members.gossip.define_keyspace(definition) {
+            self.deploy_keyspace(id);
+        }
+    }
+
     fn define_keyspace(
         &mut self,
         request: &KeyspaceCommand,

@@ -34,6 +34,8 @@ pub(super) struct PeerLink {
     pub direction: LinkDirection,
     /// The other node, known after the handshake.
     pub node: Option<NodeId>,
+    /// From the handshake of the node that this one has dialed.
+    pub address_hash: u64,
     pub opened: Nanos,
     /// An incomplete frame.
     pub input: Vec<u8>,
@@ -65,6 +67,7 @@ impl PeerLink {
         PeerLink {
             direction,
             node: None,
+            address_hash: 0,
             opened: now,
             input: Vec::new(),
             output: Vec::new(),

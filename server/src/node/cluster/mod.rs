@@ -58,11 +58,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_net::peer::{PeerHandshake, PeerMessage};
+use coronet_net::peer::PeerMessage;
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::state::BootstrapConfig;
-use coronet_ring::{CoreId, Epoch, NodeId, PartitionMap, key_hash};
+use coronet_ring::{CoreId, Epoch, KeyspaceId, NodeId, PartitionMap};
 
 use super::keyspaces::{Rollout, SaveTracker};
 use super::message::{
@@ -172,26 +172,21 @@ impl<E: NodeEnv> Cluster<E> {
     /// When the stored view is damaged or belongs to another cluster.
     pub fn new(
         env: E,
-        config: ClusterConfig,
+        mut config: ClusterConfig,
         partition_map: PartitionMap,
     ) -> Result<Self, ClusterError> {
-        let fingerprint = config.bootstrap.fingerprint();
-        let mut bytes = fingerprint.cluster_id.to_le_bytes().to_vec();
-        bytes.extend_from_slice(&fingerprint.bootstrap_hash.to_le_bytes());
-        let me = &config.me;
         let stored =
-            StoredView::new(config.stored.view.clone(), &config.bootstrap, config.replicas)?;
+            StoredView::new(config.stored.view.clone(), &mut config.bootstrap, config.replicas)?;
         let snapshot = stored.snapshot.as_deref();
         let mut members = Members::new(&config, snapshot)?;
         for keyspace in stored.keyspaces {
             members.gossip.adopt_keyspace(keyspace);
         }
-        let handshake =
-            PeerHandshake::new(key_hash(&bytes), me.id, me.incarnation, members.epoch());
+        let handshake = handshake::introduce_node(&config, members.epoch());
         let mut state = ClusterState {
             env: env.clone(),
             links: PeerLinks::new(handshake),
-            cleanup: Cleanup::new(me.id, partition_map.cores(), &members.gossip),
+            cleanup: Cleanup::new(config.me.id, partition_map.cores(), &members.gossip),
             members,
             requests: Requests::new(),
             inbound: InboundRequests::default(),
@@ -220,8 +215,9 @@ impl<E: NodeEnv> Cluster<E> {
             state.rollout.deploy(keyspace.clone());
         }
         if let Some(topology) = state.members.gossip.topology() {
-            state.links.removed.clone_from(topology.removed());
+            state.links.follow_topology(topology);
         }
+        state.publish_default_keyspace();
         state.refresh_placement();
         let inner = Inner {
             env,
@@ -465,10 +461,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         self.run_gossip_round(now);
         self.tick_topology();
-        let me = self.config.me.id;
-        for member in self.members.gossip.members().filter(|member| member.id != me) {
-            self.links.add_target(&member.peer_address, now);
-        }
+        self.update_dial_targets(now);
         // The link to a suspect may be cut: a new connection gets through sooner than the old one
         // recovers.
         for node in self.members.connected_suspects(&self.links, now) {
@@ -478,7 +471,7 @@ impl<E: NodeEnv> ClusterState<E> {
         self.gossip_with_strangers();
         self.report_all_reached();
         for dial in self.links.tick(now, self.env.random()) {
-            self.env.dial(dial.id, dial.address);
+            self.env.dial(dial.id, &dial.address);
         }
         if now >= self.next_hint_replay {
             self.next_hint_replay = now.after(HINT_REPLAY_INTERVAL);
@@ -495,7 +488,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// N, limited to the number of nodes with data.
     fn effective_replicas(&self) -> u8 {
         let nodes = self.members.gossip.table().map_or(1, |table| table.nodes().len());
-        self.config.replicas.min(u8::try_from(nodes).unwrap_or(u8::MAX))
+        self.replica_count(KeyspaceId::DEFAULT).min(u8::try_from(nodes).unwrap_or(u8::MAX))
     }
 
     /// Updates what coordinators know of placement and reachability, and sends it to the data

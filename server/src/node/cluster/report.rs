@@ -36,7 +36,8 @@ impl<E: NodeEnv> Cluster<E> {
         let state = self.inner.state.borrow();
         let gossip = &state.members.gossip;
         let topology = gossip.topology();
-        let counted = topology.map(|topology| count_partitions(topology, state.config.replicas));
+        let counted = topology
+            .map(|topology| count_partitions(topology, state.replica_count(KeyspaceId::DEFAULT)));
         let (partitions, moving_partitions) = counted.unwrap_or_default();
         let is_present = |node| topology.is_none_or(|topology| !topology.is_removed(node));
         let members = gossip.members().filter(|member| is_present(member.id));

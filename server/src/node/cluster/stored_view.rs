@@ -5,7 +5,7 @@ use std::path::Path;
 
 use coronet_lsm::env::Env;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::gossip::snapshot::{self, SnapshotError};
+use coronet_ring::gossip::snapshot::{self, Snapshot, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::topology::log::LogError;
 use thiserror::Error;
@@ -65,11 +65,18 @@ impl StoredView {
     /// When the view is damaged or belongs to another cluster.
     pub(super) fn new(
         stored: Option<Vec<u8>>,
-        bootstrap: &BootstrapConfig,
+        bootstrap: &mut BootstrapConfig,
         n: u8,
     ) -> Result<Self, SnapshotError> {
         let Some(bytes) = stored else { return Ok(Self::default()) };
-        let cluster = snapshot::decode(&bytes)?.cluster;
+        let Snapshot { cluster, delta, .. } = snapshot::decode(&bytes)?;
+        // Addresses identify a cluster only during its bootstrap, and may change afterwards.
+        if cluster != bootstrap.fingerprint() && cluster.cluster_id == bootstrap.cluster_id {
+            if delta.topology.is_none() {
+                return Ok(StoredView { snapshot: None, keyspaces: delta.keyspaces });
+            }
+            bootstrap.joined = Some(cluster);
+        }
         if cluster == bootstrap.fingerprint() {
             return Ok(StoredView { snapshot: Some(bytes), keyspaces: Vec::new() });
         }

@@ -80,7 +80,11 @@ impl World {
                 peer_network: Rc::clone(&peer_network),
                 host: at,
                 settings: ClusterSettings {
-                    initial_nodes: addresses[..initial_nodes].to_vec(),
+                    initial_nodes: addresses[..initial_nodes]
+                        .iter()
+                        .copied()
+                        .map(Into::into)
+                        .collect(),
                     replicas,
                     rack: format!("rack-{at}"),
                     quorum_mode: mode,
