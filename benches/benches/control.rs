@@ -61,7 +61,7 @@ impl NodeEnv for BenchEnv {
     fn output_ready(&self) {}
 
     fn dial(&self, dial_id: u64, address: &str) {
-        self.dialed.borrow_mut().push((dial_id, address));
+        self.dialed.borrow_mut().push((dial_id, address.parse().unwrap()));
     }
 
     fn log(&self, _: &str) {}

@@ -148,6 +148,9 @@ fn run_under_load(addresses: &[String], change: impl FnOnce()) -> Vec<u32> {
             let found = client.get(&key).unwrap_or_else(|error| panic!("get {count}: {error}"));
             assert_eq!(found.value(), Some(&value[..]), "client {number}, key {count}");
             count += 1;
+            // Every key is read back through every node, so their number decides how long the test
+            // takes.
+            std::thread::sleep(Duration::from_millis(30));
         }
         count
     };

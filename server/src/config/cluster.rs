@@ -41,7 +41,8 @@ pub struct ClusterSettings {
     pub repair_rate: u64,
     /// `cluster.max_hint_bytes`: size of the hints that this node stores for one other node.
     pub max_hint_bytes: u64,
-    /// `cluster.transfer_rate`: bytes per second that this node's transfers and rebuilds may read and fetch.
+    /// `cluster.transfer_rate`: bytes per second that this node's transfers and rebuilds may read
+    /// and fetch.
     pub transfer_rate: u64,
     /// `cluster.phi_threshold`: the failure detector suspects a node from this phi on.
     pub phi_threshold: u8,

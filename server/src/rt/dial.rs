@@ -95,8 +95,8 @@ async fn connect_to_host(core: &Rc<Core>, address: String) -> io::Result<OwnedFd
     result
 }
 
-/// The system's resolver blocks, so it gets a thread. A node dials each address only once at a time,
-/// which bounds the number of these threads.
+/// The system's resolver blocks, so it gets a thread. A node dials each address only once at a
+/// time, which bounds the number of these threads.
 async fn resolve_address(core: &Rc<Core>, address: String) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);

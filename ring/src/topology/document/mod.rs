@@ -110,8 +110,8 @@ impl Topology {
         Topology { origin: key_hash(&ids), ..Topology::first(table) }
     }
 
-    /// Hash of the random ids of the initial nodes, or 0 if unknown. Distinguishes two clusters that were
-    /// bootstrapped with the same settings.
+    /// Hash of the random ids of the initial nodes, or 0 if unknown. Distinguishes two clusters
+    /// that were bootstrapped with the same settings.
     pub fn origin(&self) -> u64 {
         self.origin
     }

@@ -1,7 +1,7 @@
 //! The socket through which `coronet dev` reaches the parent of a development cluster.
 //!
-//! A command is one line. The reply is `ok` or `error`, a space and a text. The socket is abstract and
-//! named after the first client port, so it leaves no file behind.
+//! A command is one line. The reply is `ok` or `error`, a space and a text. The socket is abstract
+//! and named after the first client port, so it leaves no file behind.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::linux::net::SocketAddrExt;

@@ -1,9 +1,9 @@
 //! `coronetd dev --nodes N`: a cluster on this machine, one process per node.
 //!
-//! The parent starts the nodes, prints their log with a prefix, forwards SIGTERM and SIGINT, runs the
-//! commands of `coronet dev` ([`control`]), and ends when no node runs. It announces the cluster once
-//! each node has reached all others; if a node ends before that, the parent stops the rest. The kernel
-//! stops the nodes if the parent is killed.
+//! The parent starts the nodes, prints their log with a prefix, forwards SIGTERM and SIGINT, runs
+//! the commands of `coronet dev` ([`control`]), and ends when no node runs. It announces the
+//! cluster once each node has reached all others; if a node ends before that, the parent stops the
+//! rest. The kernel stops the nodes if the parent is killed.
 //!
 //! Threads only turn logs, signals and commands into events. The main thread owns the processes.
 

@@ -37,8 +37,8 @@ pub(super) struct Dial {
 }
 
 impl PeerLinks {
-    /// Dials exactly these addresses from now on. Other links stay until they end, so that a node that
-    /// has left learns of it.
+    /// Dials exactly these addresses from now on. Other links stay until they end, so that a node
+    /// that has left learns of it.
     pub(super) fn set_targets(&mut self, addresses: &BTreeSet<&str>, now: Nanos) {
         self.targets.retain(|address, target| {
             target.is_dialing || target.conn.is_some() || addresses.contains(address.as_str())

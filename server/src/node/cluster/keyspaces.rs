@@ -68,8 +68,9 @@ impl<E: NodeEnv> ClusterState<E> {
         default_keyspace(self.config.replicas)
     }
 
-    /// Defines the default keyspace once the cluster is bootstrapped. Otherwise its N would be each node's
-    /// own `cluster.replicas`, and a node with another value would fetch and delete the wrong partitions.
+    /// Defines the default keyspace once the cluster is bootstrapped. Otherwise its N would be each
+    /// node's own `cluster.replicas`, and a node with another value would fetch and delete the
+    /// wrong partitions.
     pub(super) fn publish_default_keyspace(&mut self) {
         let gossip = &self.members.gossip;
         let is_placed = gossip.table().is_some_and(|table| table.node(self.config.me.id).is_some());

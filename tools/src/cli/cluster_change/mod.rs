@@ -1,8 +1,9 @@
 //! `coronet cluster`: adds and removes nodes while the cluster serves requests.
 //!
 //! Each command begins with one node's `view` of the cluster. `plan` computes the next placement
-//! table here, and `preview` describes it with the sizes that the nodes report. The cluster receives
-//! the finished table, and refuses it if the topology has changed since. `progress` follows the change.
+//! table here, and `preview` describes it with the sizes that the nodes report. The cluster
+//! receives the finished table, and refuses it if the topology has changed since. `progress`
+//! follows the change.
 
 mod plan;
 mod preview;

@@ -62,9 +62,7 @@ impl ClusterView {
             .members
             .iter()
             .filter(|member| self.reachable.contains(&member.id) && is_selected(member.id));
-        let replies = stream::iter(members)
-            .map(|member| fetch(member))
-            .buffer_unordered(MAX_CONCURRENT_STATS);
+        let replies = stream::iter(members).map(fetch).buffer_unordered(MAX_CONCURRENT_STATS);
         replies.filter_map(std::future::ready).collect().await
     }
 
