@@ -300,6 +300,21 @@ impl World {
         }
     }
 
+    fn run_faultless_round(&mut self) {
+        self.now += TICK_MICROS;
+        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
+            self.tick(id);
+            while !self.nodes[&id].outputs.is_empty() {
+                self.run_output(id);
+            }
+        }
+        for (from, to, bytes) in std::mem::take(&mut self.messages) {
+            let Some(node) = self.nodes.get_mut(&to) else { continue };
+            let output = node.log.as_mut().unwrap().receive(from, &bytes, self.now).unwrap();
+            node.outputs.push_back(output);
+        }
+    }
+
     /// Without faults, the cluster finishes what it began and can change again.
     fn heal_cluster(&mut self) {
         self.cut_off.clear();
@@ -307,18 +322,7 @@ impl World {
         ids.iter().for_each(|id| self.restart_node(*id));
         let goal = self.newest().version() + 6;
         for round in 0..4000 {
-            self.now += TICK_MICROS;
-            for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-                self.tick(id);
-                while !self.nodes[&id].outputs.is_empty() {
-                    self.run_output(id);
-                }
-            }
-            for (from, to, bytes) in std::mem::take(&mut self.messages) {
-                let Some(node) = self.nodes.get_mut(&to) else { continue };
-                let output = node.log.as_mut().unwrap().receive(from, &bytes, self.now).unwrap();
-                node.outputs.push_back(output);
-            }
+            self.run_faultless_round();
             let id = self.pick_node();
             let other = self.pick_node();
             self.gossip(id, other);
@@ -372,4 +376,21 @@ fn all_nodes_see_the_same_versions_and_none_is_lost() {
     }
     eprintln!("{versions} versions in {} runs", seeds().count());
     assert!(versions > seeds().count() as u64, "the runs hardly change anything");
+}
+
+#[test]
+fn voter_with_a_replaced_disk_completes_a_majority() {
+    let worlds = DEFAULT_SEEDS.map(World::new).filter(|world| world.nodes.len() == 3);
+    for (run, mut world) in worlds.enumerate() {
+        (0..400).for_each(|_| world.run_faultless_round());
+        let mut ids: Vec<NodeId> = world.nodes.keys().copied().collect();
+        ids.sort_by_key(|id| world.nodes[id].log.as_ref().unwrap().is_leader());
+        world.nodes.get_mut(&ids[0]).unwrap().log = Some(TopologyLog::forgotten(ids[0]));
+        (0..100).for_each(|_| world.run_faultless_round());
+        // The other follower or the leader.
+        let lost = ids[1 + run % 2];
+        world.nodes.remove(&lost);
+        world.lost.insert(lost);
+        world.heal_cluster();
+    }
 }

@@ -13,11 +13,13 @@
 //! * **Elections** begin only if the failure detector suspects the leader, or the leader is silent,
 //!   and a majority of the voters is reachable. So a node that was cut off deposes no leader.
 //! * **Ids**: a node's id in the log comes from its [`NodeId`], which is drawn with the data
-//!   directory. A node that lost its disk returns as another node, and a removed one not at all.
+//!   directory. A node that lost its disk returns as another node, or under its old id without a
+//!   vote until it has the log again (`lost_log`). A removed node does not return.
 //! * **Commands** may get lost or arrive twice. The proposing node repeats one until the topology
 //!   shows its effect; applied twice it changes nothing.
 
 mod codec;
+mod lost_log;
 mod output;
 mod voters;
 
@@ -280,7 +282,7 @@ impl TopologyLog {
         match message {
             WireMessage::Propose(command) => self.on_proposal(command),
             WireMessage::TakeOver => {
-                if self.leader == Some(log_id(from)) && !self.is_leader() {
+                if self.leader == Some(log_id(from)) && !self.is_leader() && !self.has_forgotten {
                     self.raft.handle_election_timeout();
                 }
             }
@@ -295,6 +297,8 @@ impl TopologyLog {
                 }
                 self.raft.handle_message(&message).map_err(|_| LogError::Contradiction)?;
                 self.store_commands(payloads);
+                self.resend_lost_entries(&message);
+                self.resume_voting_if_restored(&message);
             }
             WireMessage::Snapshot { call, position, config, topology } => {
                 // Raises the term first, as the snapshot's must not exceed it.
@@ -303,7 +307,6 @@ impl TopologyLog {
                 if is_newer && self.raft.handle_snapshot_installed(position, config) {
                     self.commands.retain(|index, _| *index > position.index.get());
                     self.set_documents(*topology, position.index.get());
-                    self.has_forgotten = false;
                     self.needs_save = true;
                 }
             }
@@ -345,6 +348,10 @@ impl TopologyLog {
         random: u64,
         is_reachable: impl Fn(NodeId) -> bool,
     ) -> Output {
+        if self.has_forgotten {
+            // A candidate would vote for itself.
+            return self.take_output();
+        }
         if self.is_leader() {
             if now >= self.next_heartbeat {
                 self.next_heartbeat = now.saturating_add(HEARTBEAT_INTERVAL);
