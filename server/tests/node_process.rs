@@ -130,7 +130,14 @@ fn dev_cluster_serves_and_ends_with_its_parent() {
         std::thread::sleep(Duration::from_millis(20));
     }
     for node in 0..3 {
-        let found = Client::connect(at(node)).unwrap().get_with(b"k", &all).unwrap();
+        // The write has shown only that its coordinator reaches all nodes.
+        let found = loop {
+            match Client::connect(at(node)).unwrap().get_with(b"k", &all) {
+                Ok(found) => break found,
+                Err(error) => assert!(started.elapsed() < TIMEOUT, "{error}"),
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        };
         assert_eq!((found.value(), found.info.racks), (Some(&b"v"[..]), 3));
         assert!(dir.path().join(format!("node-{}", node + 1)).join("node").exists());
     }
