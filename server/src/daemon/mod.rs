@@ -20,6 +20,7 @@ mod requirements;
 mod run;
 mod security;
 mod service_manager;
+mod signals;
 
 pub use allocator::Allocator;
 pub use cli::{Cli, Command, DevArgs, ServeArgs};

@@ -12,7 +12,6 @@ use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use coronet_ring::PartitionMap;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::drain::Drain;
@@ -20,6 +19,7 @@ use super::handler::CoreHandler;
 use super::join::{self, JoinedView};
 use super::security::Security;
 use super::service_manager::ServiceManager;
+use super::signals::{HANDLED_SIGNALS, handle_signals};
 use super::{DaemonError, prefault, requirements};
 use crate::config::{Config, ControlCore};
 use crate::data_dir::{DataDir, DataDirOptions};
@@ -29,10 +29,7 @@ use crate::node::{
 };
 use crate::rt::executor::available_cpus;
 use crate::rt::preflight::{Prepared, prepare};
-use crate::rt::{
-    self, CoreContext, CoresConfig, RtEnv, RtError, ServeOptions, Stopper, flush_log, log_line,
-    reopen_log,
-};
+use crate::rt::{self, CoreContext, CoresConfig, RtEnv, RtError, ServeOptions, log_line};
 
 /// Largest stored object. Client writes are limited by `limits.value`, but replicas that could not
 /// reach each other may each have accepted a value, and must be able to merge them. Fits the
@@ -264,7 +261,7 @@ fn run_cores(
     ready_rx: &mpsc::Receiver<()>,
     on_ready: impl FnOnce(),
 ) -> Result<(), DaemonError> {
-    let signals = Signals::new([SIGTERM, SIGINT, SIGHUP]).map_err(DaemonError::Signals)?;
+    let signals = Signals::new(HANDLED_SIGNALS).map_err(DaemonError::Signals)?;
     let handle = signals.handle();
     let on_core = Arc::clone(setup);
     let cores = CoresConfig { cpus: setup.cpus.clone() };
@@ -287,28 +284,6 @@ fn run_cores(
     handle.close();
     let _ = signal_thread.join();
     results.into_iter().try_for_each(|result| result?)
-}
-
-/// The first SIGTERM or SIGINT stops the cores, SIGTERM after the drain; the second ends the
-/// process. SIGHUP reopens the log file.
-fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Drain) {
-    let mut stopping = false;
-    for signal in &mut signals {
-        if signal == SIGHUP {
-            reopen_log();
-            log_line("coronetd: received SIGHUP and continues; to stop, send SIGTERM");
-            continue;
-        }
-        if stopping {
-            log_line("coronetd: second signal: exiting without finishing requests");
-            flush_log();
-            std::process::exit(128 + signal);
-        }
-        stopping = true;
-        ServiceManager::report_stopping();
-        log_line("coronetd: shutting down: finishing requests in flight");
-        if signal == SIGTERM { drain.start() } else { stopper.stop() }
-    }
 }
 
 async fn run_core(setup: Arc<NodeSetup>, context: CoreContext) -> Result<(), DaemonError> {

@@ -1,0 +1,32 @@
+//! What signals do to a running node.
+
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+use super::drain::Drain;
+use super::service_manager::ServiceManager;
+use crate::rt::{Stopper, flush_log, log_line, reopen_log};
+
+pub(super) const HANDLED_SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGHUP];
+
+/// The first SIGTERM or SIGINT stops the cores, SIGTERM after the drain; the second ends the
+/// process. SIGHUP reopens the log file.
+pub(super) fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Drain) {
+    let mut stopping = false;
+    for signal in &mut signals {
+        if signal == SIGHUP {
+            reopen_log();
+            log_line("coronetd: received SIGHUP and continues; to stop, send SIGTERM");
+            continue;
+        }
+        if stopping {
+            log_line("coronetd: second signal: exiting without finishing requests");
+            flush_log();
+            std::process::exit(128 + signal);
+        }
+        stopping = true;
+        ServiceManager::report_stopping();
+        log_line("coronetd: shutting down: finishing requests in flight");
+        if signal == SIGTERM { drain.start() } else { stopper.stop() }
+    }
+}
