@@ -30,6 +30,9 @@ pub struct ClusterSettings {
     /// `cluster.advertise_address`: the address in `cluster.initial_nodes` at which other nodes
     /// reach this one, if it differs from `listen.peers` (all interfaces, forwarded ports).
     pub advertise_address: Option<PeerAddress>,
+    /// `cluster.advertise_client_address`: the address of this node that clients learn from any
+    /// node, if it differs from `listen.clients`.
+    pub advertise_client_address: Option<PeerAddress>,
     /// `cluster.replicas`: N, the number of replicas of a key.
     pub replicas: u8,
     /// `cluster.rack`: failure domain; replicas of a key are placed on distinct racks.
@@ -59,6 +62,7 @@ impl Default for ClusterSettings {
             join: None,
             replace: None,
             advertise_address: None,
+            advertise_client_address: None,
             replicas: 3,
             rack: "default".to_owned(),
             quorum_mode: QuorumMode::Sloppy,
@@ -104,7 +108,8 @@ impl ClusterSettings {
     /// this machine can reach.
     pub fn local_clients_only(&self, config: &Config) -> Option<String> {
         let is_remote = !self.advertised_address(config).is_loopback();
-        if !self.is_clustered() || !is_remote || !config.clients.ip().is_loopback() {
+        let is_local = self.advertised_client_address(config, config.clients).is_loopback();
+        if !self.is_clustered() || !is_remote || !is_local {
             return None;
         }
         Some(format!(
@@ -179,7 +184,9 @@ impl ClusterSettings {
     /// The address that clients dial. A node that listens for them on all interfaces is reached at
     /// the host that other nodes dial.
     pub fn advertised_client_address(&self, config: &Config, listening: SocketAddr) -> PeerAddress {
-        if listening.ip().is_unspecified() {
+        if let Some(address) = &self.advertise_client_address {
+            address.clone()
+        } else if listening.ip().is_unspecified() {
             self.advertised_address(config).with_port(listening.port())
         } else {
             listening.into()

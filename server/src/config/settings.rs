@@ -79,6 +79,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         .example("10.0.0.1:4721")
         .help("Host name or IP address, and port, at which other nodes reach this one, \
                if not at listen.peers."),
+    Setting::new("cluster.advertise_client_address", |c, v| {
+        store(&mut c.cluster.advertise_client_address, read_text(v).and_then(str::parse).map(Some))
+    })
+        .example("db1.example:4720")
+        .help("Where clients reach this node, if not at listen.clients."),
     Setting::new("cluster.replicas",
         |c, v| store(&mut c.cluster.replicas, read_count(v, 1, 7).map(|n| n as u8)))
         .default("3")

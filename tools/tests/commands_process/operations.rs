@@ -1,8 +1,8 @@
-//! `coronet config` and `coronet debug bundle`.
+//! Settings, `coronet config` and `coronet debug bundle`.
 
 use std::fs;
 
-use crate::support::Server;
+use crate::support::{Server, free_addresses};
 use crate::{assert_fails, run_line, start_node};
 
 #[test]
@@ -66,4 +66,18 @@ fn bundle_without_a_running_node_describes_the_machine() {
     run_line("127.0.0.1:1", &format!("debug bundle --log /dev/null --out {}", archive.display()));
     let bundle = fs::read_to_string(archive).unwrap();
     assert!(bundle.contains("MemTotal") && bundle.contains("left out 127.0.0.1:1"));
+}
+
+#[test]
+fn clients_learn_the_advertised_address() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [clients, peers] = free_addresses();
+    let advertised = clients.replace("127.0.0.1", "localhost");
+    let settings = [
+        ("CORONET_LISTEN_PEERS", peers.as_str()),
+        ("CORONET_CLUSTER_INITIAL_NODES", &peers),
+        ("CORONET_CLUSTER_ADVERTISE_CLIENT_ADDRESS", &advertised),
+    ];
+    let server = Server::start_at(&clients, &scratch.path().join("data"), &settings);
+    assert!(run_line(&server.addr, "top --json").contains(&advertised));
 }
