@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Grows a cluster of local processes from 1 to 6 nodes, lets it fail in one way after another under load,
-# and shrinks it to 4. Takes about 10 minutes; `--down 5 --calm 2 --keys 5000` about 4.
+# and shrinks it to 4. Takes about 10 minutes; `--down 5 --calm 2 --keys 5000` about 3.
 #
 #   perf/failure/run.sh [--help]      writes perf/results/<date>-failure.md
 #

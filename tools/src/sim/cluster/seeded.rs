@@ -69,8 +69,9 @@ fn choose_options(bug: Bug) -> Options {
             millis: Some(6_000),
             ..with_faults(&[Fault::EmptyDisk])
         },
+        // With one replica no other hides what a transfer has missed.
         Bug::TransferCopiesNothing | Bug::LeftoversKept => Options {
-            nodes: Some(3),
+            nodes: Some(1),
             clients: Some(2),
             millis: Some(6_000),
             ..with_faults(&[Fault::Join, Fault::Leave])
