@@ -1,19 +1,19 @@
 #!/usr/bin/env bash
 # Offers one node and three nodes ten times their peak rate, then half of it. A CPU quota holds the
-# nodes down, so that one generator suffices. Takes about 80 s. Needs root, for the cgroups.
+# nodes down, so that one generator suffices. Takes about 2 min. Needs root, for the cgroups.
 #
 #   perf/overload/run.sh            writes perf/results/<date>-overload.md
 #
 # Environment variables: BIN (the directory of coronet and coronetd, target/dist), NODES ("1 3"),
-# QUOTA (10, percent of a CPU per node), DEADLINE (500ms), READ_PERCENT (90), SECONDS_EACH (10),
+# QUOTA (10, percent of a CPU per node), DEADLINE (2s), READ_PERCENT (90), SECONDS_EACH (15),
 # CONNECTIONS (24), SCRATCH (a directory for the data), PORT (16920, and the 22 above it), OUT.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 BIN=${BIN:-target/dist}
 QUOTA=${QUOTA:-10}
-DEADLINE=${DEADLINE:-500ms}
-SECONDS_EACH=${SECONDS_EACH:-10}
+DEADLINE=${DEADLINE:-2s}
+SECONDS_EACH=${SECONDS_EACH:-15}
 PORT=${PORT:-16920}
 OUT=${OUT:-perf/results/$(date +%F)-overload.md}
 PERIOD_US=20000
@@ -73,7 +73,7 @@ bench() {
 # measure NAME OPTIONS...: exit code 5, no request has succeeded, is a result too.
 measure() {
   local name=$1; shift
-  bench --seconds "$SECONDS_EACH" --deadline "$DEADLINE" "$@" >"$scratch/$name.json" || [ $? = 5 ]
+  bench --seconds "$SECONDS_EACH" "$@" >"$scratch/$name.json" || [ $? = 5 ]
   awk '/VmHWM/ { print $2 }' "/proc/${pids[0]}/status" >"$scratch/$name.kib"
 }
 
@@ -83,8 +83,8 @@ for nodes in ${NODES:-1 3}; do
   for pid in "${pids[@]}"; do limit_cpu "$pid"; done
   measure "$nodes-peak" --depth 32 --warmup 2
   peak=$(python3 -c 'import json, sys; print(int(json.load(sys.stdin)["throughput"]))' <"$scratch/$nodes-peak.json")
-  measure "$nodes-overload" --depth 1024 --rate $((10 * peak))
-  measure "$nodes-recovery" --depth 1024 --rate $((peak / 2))
+  measure "$nodes-overload" --depth 1024 --deadline "$DEADLINE" --rate $((10 * peak))
+  measure "$nodes-recovery" --depth 1024 --deadline "$DEADLINE" --rate $((peak / 2))
   stop_nodes
 done
 python3 perf/overload/table.py "$scratch" "$QUOTA % of a CPU per node, deadline $DEADLINE" | tee "$OUT"

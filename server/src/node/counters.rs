@@ -80,6 +80,8 @@ counters! {
     forwarded,
     /// Requests dropped because their deadline had passed.
     deadline_exceeded,
+    /// Requests refused as busy because too many others were waiting.
+    requests_shed,
     /// Writes answered "in doubt".
     in_doubt,
     /// New incarnations, because this node has lost writes.

@@ -23,6 +23,7 @@ mod expected_size;
 mod explain;
 mod keyspaces;
 mod live_settings;
+mod load_shedding;
 mod map;
 mod message;
 mod monitor;

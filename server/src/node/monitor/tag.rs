@@ -7,6 +7,8 @@ use coronet_lsm::env::Nanos;
 use coronet_net::{ErrorCode, Quorum, ReplyFlags, Status};
 use coronet_ring::KeyspaceId;
 
+use crate::node::load_shedding::QueuePosition;
+
 const KEY_START_BYTES: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -20,6 +22,7 @@ pub struct RequestTag {
     /// Identifies the key among the hot keys, if the request is in their sample.
     pub(crate) sample: Option<NonZeroU64>,
     pub(crate) key: KeyStart,
+    pub(crate) position: QueuePosition,
 }
 
 /// The first 32 bytes of a key.

@@ -63,10 +63,17 @@ impl<E: NodeEnv> ShardInner<E> {
         reply: &mut PendingReply,
         out: &mut Vec<u8>,
     ) -> ReplyState {
-        self.dispatch(request, reply, out).unwrap_or_else(|error| {
+        let state = self.dispatch(request, reply, out).unwrap_or_else(|error| {
             reply.write_error(&error, out);
             ReplyState::Answered
-        })
+        });
+        if state == ReplyState::Pending
+            && !reply.is_forwarded
+            && let Some(queue) = self.shedder.borrow_mut().queue_of(reply.to.op)
+        {
+            queue.record_start(request.now);
+        }
+        state
     }
 
     fn dispatch(
@@ -142,7 +149,7 @@ impl<E: NodeEnv> ShardInner<E> {
     fn admit_request(
         &self,
         request: &DecodedRequest<'_>,
-        reply: &PendingReply,
+        reply: &mut PendingReply,
     ) -> Result<(), RequestError> {
         if reply.is_expired(request.now) {
             count(&self.counters.deadline_exceeded);
@@ -150,6 +157,15 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         if self.is_draining.get() {
             return Err(RequestError::shutting_down());
+        }
+        if !reply.is_forwarded
+            && let Some(queue) = self.shedder.borrow_mut().queue_of(reply.to.op)
+        {
+            let Some(position) = queue.admit_request(reply.deadline, request.now) else {
+                count(&self.counters.requests_shed);
+                return Err(RequestError::overloaded());
+            };
+            reply.to.tag.position = position;
         }
         Ok(())
     }

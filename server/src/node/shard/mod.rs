@@ -76,6 +76,7 @@ use coronet_ring::{
 
 use super::access::{ClientOrigin, UserDirectory};
 use super::counters::{Counters, count};
+use super::load_shedding::LoadShedder;
 use super::map::{Map, new_map};
 use super::message::Operation;
 use super::replica_sets::ReplicaSets;
@@ -205,6 +206,7 @@ struct ShardInner<E: NodeEnv> {
     /// Requests in flight for connections of other cores.
     forwarded_in_flight: Cell<usize>,
     multi_gets: MultiGets,
+    shedder: RefCell<LoadShedder>,
     scratch: RefCell<Scratch>,
     durable_commits: CommitQueue<CommitWaiter>,
     buffered_commits: CommitQueue<CommitWaiter>,
@@ -265,6 +267,7 @@ impl<E: NodeEnv> Shard<E> {
             access: OnceCell::new(),
             forwarded_in_flight: Cell::new(0),
             multi_gets: MultiGets::default(),
+            shedder: RefCell::new(LoadShedder::new()),
             scratch: RefCell::default(),
             durable_commits: CommitQueue::default(),
             buffered_commits: CommitQueue::default(),

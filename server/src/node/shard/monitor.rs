@@ -101,7 +101,15 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         let quorum = if header.op.is_write() { header.w } else { header.r };
         let is_translated = conn.front_end.is_some();
-        RequestTag { keyspace, quorum, is_explained, is_translated, sample, key: KeyStart::of(key) }
+        RequestTag {
+            keyspace,
+            quorum,
+            is_explained,
+            is_translated,
+            sample,
+            key: KeyStart::of(key),
+            ..RequestTag::default()
+        }
     }
 
     /// Records the reply whose last frame begins at `start` of the output. `state` is the result of

@@ -42,6 +42,9 @@ impl<E: NodeEnv> ShardInner<E> {
     /// Writes a reply to a connection of this core. If earlier replies were larger than expected
     /// and the output has no room for a value, the client gets "busy" instead.
     pub(super) fn finish_request(&self, to: &ReplyAddress, write: impl FnOnce(&mut Vec<u8>)) {
+        if let Some(queue) = self.shedder.borrow_mut().queue_of(to.op) {
+            queue.record_answer(to.tag.position, to.arrived, self.env.now());
+        }
         let Some(mut conn) = self.connections.get(to.conn) else { return };
         let start = conn.output.len();
         write(&mut conn.output);
@@ -98,6 +101,11 @@ impl RequestError {
 
     pub(super) fn shutting_down() -> Self {
         Self::new(ErrorCode::ShuttingDown, "the node is shutting down, the request was not applied")
+    }
+
+    pub(super) fn overloaded() -> Self {
+        let text = "the node is overloaded: retry later, or send fewer requests".to_owned();
+        RequestError { code: ErrorCode::Busy, retry_after_ms: BUSY_RETRY_MS, text }
     }
 
     fn too_many_unread_bytes(bytes: usize) -> Self {

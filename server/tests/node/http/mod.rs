@@ -186,3 +186,21 @@ fn redis_client_gets_the_newest_of_the_values_that_http_shows() {
     assert_eq!(call(&conn, get("k")).0, 300);
     assert_eq!(redis.exchange("EXPIRE k 100\r\nGET k\r\n"), ":1\r\n$3\r\nnew\r\n");
 }
+
+#[test]
+fn writes_that_would_wait_too_long_for_their_deadline_are_refused() {
+    let node = TestNode::new(1);
+    let conn = node.connect_as(0, HTTP);
+    let count_refused = |headers: &str| {
+        let write = |n| put(&format!("k{n}"), "a", "").replacen("\r\n", headers, 1);
+        node.machine().hang_disk(Duration::from_secs(1));
+        conn.send_bytes((0..200).map(write).collect::<String>().as_bytes());
+        node.advance(Duration::from_millis(1100));
+        let responses = parse_responses(&conn.exchange(""));
+        assert_eq!(responses.len(), 200);
+        responses.iter().filter(|(status, _)| *status == 429).count()
+    };
+    assert_eq!(count_refused("\r\nDeadline: 2s\r\n"), 0, "no slow write has been seen");
+    assert_eq!(count_refused("\r\n"), 0);
+    assert!((50..150).contains(&count_refused("\r\nDeadline: 1200ms\r\n")));
+}

@@ -1,0 +1,176 @@
+//! Load shedding: refuses a request as "busy" if it would wait for too much of its deadline.
+//!
+//! Without it queues grow until every request expires half done. The core of the connection numbers
+//! the requests that it cannot answer at once. Its *queue* are those after the newest answered one,
+//! so requests that wait for a stuck replica stop counting once another overtakes them. A new
+//! request is expected to wait as long per request ahead as the recent ones did. See
+//! `docs/decisions/0038-load-shedding.md`.
+
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::Op;
+
+/// A write is admitted if it is expected to take at most 1/2 of the time to its deadline.
+const WRITE_WAIT_DIVISOR: u32 = 2;
+/// A read may take 1/4 of the time to its deadline: writes behind reads take about twice as long.
+const READ_WAIT_DIVISOR: u32 = 4;
+/// Bounds the expected wait without a deadline. Long, because Redis clients do not retry.
+const DEFAULT_MAX_WAIT: Duration = Duration::from_secs(5);
+/// A shorter queue admits every request: its latency is that of disks and network.
+const MIN_QUEUE_REQUESTS: u64 = 64;
+/// The expected wait is at most 4 times the measured one, because batching absorbs bursts.
+const MAX_EXTRAPOLATION: f64 = 4.0;
+/// Weight of one answered request in the moving averages.
+const SAMPLE_WEIGHT: f64 = 1.0 / 32.0;
+/// One request per interval is admitted anyway; it may overtake a queue that is stuck.
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Where a request has entered its queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct QueuePosition {
+    number: u64,
+    requests_ahead: u64,
+}
+
+/// Reads and writes have separate queues, because reads overtake writes that wait for the disk.
+#[derive(Debug)]
+pub(crate) struct LoadShedder {
+    reads: RequestQueue,
+    writes: RequestQueue,
+}
+
+impl LoadShedder {
+    pub fn new() -> Self {
+        let new_queue = |wait_divisor| RequestQueue { wait_divisor, ..RequestQueue::default() };
+        LoadShedder { reads: new_queue(READ_WAIT_DIVISOR), writes: new_queue(WRITE_WAIT_DIVISOR) }
+    }
+
+    /// `None` for operations whose latency depends on their size or their client.
+    #[inline]
+    pub fn queue_of(&mut self, op: u8) -> Option<&mut RequestQueue> {
+        match Op::from_u8(op)? {
+            Op::Get => Some(&mut self.reads),
+            Op::Put | Op::Delete => Some(&mut self.writes),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RequestQueue {
+    wait_divisor: u32,
+    newest_started: u64,
+    newest_answered: u64,
+    last_start: Nanos,
+    last_answer: Nanos,
+    mean_latency_seconds: f64,
+    mean_requests_ahead: f64,
+}
+
+impl RequestQueue {
+    /// The position of a request that starts now; `None` if it must be refused.
+    #[inline]
+    pub fn admit_request(&self, deadline: Option<Nanos>, now: Nanos) -> Option<QueuePosition> {
+        let requests_ahead = self.newest_started.saturating_sub(self.newest_answered);
+        let is_admitted = requests_ahead < MIN_QUEUE_REQUESTS
+            || now.since(self.last_start) >= PROBE_INTERVAL
+            || self.is_wait_acceptable(requests_ahead, deadline, now);
+        is_admitted.then_some(QueuePosition { number: self.newest_started + 1, requests_ahead })
+    }
+
+    fn is_wait_acceptable(&self, requests_ahead: u64, deadline: Option<Nanos>, now: Nanos) -> bool {
+        let max_wait = deadline.map_or(DEFAULT_MAX_WAIT, |at| at.since(now) / self.wait_divisor);
+        let growth = requests_ahead as f64 / self.mean_requests_ahead.max(1.0);
+        let expected_seconds = self.mean_latency_seconds * growth.min(MAX_EXTRAPOLATION);
+        expected_seconds <= max_wait.as_secs_f64() || self.is_estimate_stale(now)
+    }
+
+    fn is_estimate_stale(&self, now: Nanos) -> bool {
+        now.since(self.last_answer) > DEFAULT_MAX_WAIT
+    }
+
+    /// The request that was admitted last could not be answered at once.
+    pub fn record_start(&mut self, now: Nanos) {
+        self.newest_started += 1;
+        self.last_start = now;
+    }
+
+    /// Failed requests count too: under overload there may be no others.
+    pub fn record_answer(&mut self, position: QueuePosition, arrived: Nanos, now: Nanos) {
+        let weight = if self.is_estimate_stale(now) { 1.0 } else { SAMPLE_WEIGHT };
+        let latency_seconds = now.since(arrived).as_secs_f64();
+        let requests_ahead = position.requests_ahead.max(MIN_QUEUE_REQUESTS) as f64;
+        self.mean_latency_seconds += (latency_seconds - self.mean_latency_seconds) * weight;
+        self.mean_requests_ahead += (requests_ahead - self.mean_requests_ahead) * weight;
+        self.newest_answered = self.newest_answered.max(position.number);
+        self.last_answer = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    const DEADLINE: Duration = Duration::from_millis(500);
+    const SERVED_PER_MILLI: usize = 10;
+
+    /// A server that answers in order, at a fixed rate.
+    #[derive(Default)]
+    struct Server {
+        queue: RequestQueue,
+        waiting: VecDeque<(QueuePosition, Nanos)>,
+        now: Nanos,
+    }
+
+    #[derive(Debug, Default)]
+    struct Counts {
+        in_time: usize,
+        refused: usize,
+    }
+
+    impl Server {
+        fn offer_load(&mut self, per_milli: usize, millis: usize) -> Counts {
+            let mut counts = Counts::default();
+            for _ in 0..millis {
+                self.now = self.now.after(Duration::from_millis(1));
+                for _ in 0..per_milli {
+                    match self.queue.admit_request(Some(self.now.after(DEADLINE)), self.now) {
+                        Some(position) => {
+                            self.queue.record_start(self.now);
+                            self.waiting.push_back((position, self.now));
+                        }
+                        None => counts.refused += 1,
+                    }
+                }
+                let served = self.waiting.len().min(SERVED_PER_MILLI);
+                for (position, arrived) in self.waiting.drain(..served) {
+                    self.queue.record_answer(position, arrived, self.now);
+                    counts.in_time += usize::from(self.now.since(arrived) < DEADLINE);
+                }
+            }
+            counts
+        }
+    }
+
+    #[test]
+    fn tenfold_load_is_served_at_the_peak_rate_and_refusals_end_with_it() {
+        let mut server = Server { queue: LoadShedder::new().reads, ..Server::default() };
+        let overload = server.offer_load(10 * SERVED_PER_MILLI, 10_000);
+        assert!(overload.in_time > 9_500 * SERVED_PER_MILLI, "{overload:?}");
+        server.offer_load(SERVED_PER_MILLI / 2, 500);
+        assert_eq!(server.offer_load(SERVED_PER_MILLI / 2, 1000).refused, 0);
+        assert_eq!(server.offer_load(3000, 1).refused, 0, "a burst");
+    }
+
+    #[test]
+    fn stuck_requests_do_not_keep_others_out() {
+        let mut server = Server { queue: LoadShedder::new().reads, ..Server::default() };
+        server.offer_load(10 * SERVED_PER_MILLI, 200);
+        server.waiting.clear();
+        server.offer_load(1, PROBE_INTERVAL.as_millis() as usize);
+        assert_eq!(server.offer_load(SERVED_PER_MILLI, 100).refused, 0);
+    }
+}
