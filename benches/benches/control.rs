@@ -60,8 +60,8 @@ impl NodeEnv for BenchEnv {
 
     fn output_ready(&self) {}
 
-    fn dial(&self, dial_id: u64, address: SocketAddr) {
-        self.dialed.borrow_mut().push((dial_id, address));
+    fn dial(&self, dial_id: u64, address: &str) {
+        self.dialed.borrow_mut().push((dial_id, address.parse().unwrap()));
     }
 
     fn log(&self, _: &str) {}
@@ -120,6 +120,8 @@ impl World {
                 max_key_bytes: 64 << 10,
                 repair_rate: 0,
                 repair_interval: Duration::from_secs(60),
+                transfer_rate: 1 << 20,
+                phi_threshold: 8,
             };
             let map = PartitionMap::new(256, 1).unwrap();
             Node { cluster: Cluster::new(env.clone(), config, map).unwrap(), env }
@@ -270,7 +272,7 @@ fn build_request(kind: Kind, n: usize, object: &[u8], deadline: u64) -> Coordina
     };
     CoordinatedRequest {
         cycle: Cycle(0),
-        reply_to: ReplyTo::MultiGet { core: CoreId(0), multi_get: 0, index: 0 },
+        reply_to: ReplyTo::MultiGet { core: CoreId(0), multi_get: 0, index: 0, explained: None },
         keyspace: KeyspaceId::DEFAULT,
         n: 3,
         partition: PartitionMap::new(256, 1).unwrap().partition_of(&key),

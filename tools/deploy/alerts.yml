@@ -32,6 +32,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has damaged data in {{ $labels.keyspace }}; see docs/DAMAGE.md"
+      - alert: CoronetRebuilding
+        expr: sum by (instance) (coronet_node_incomplete_partitions) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rebuilds lost data and needs all other replicas; stop no node"
       - alert: CoronetRequestsFail
         expr: sum by (instance, op, quorum) (rate(coronet_requests_total{result!~"ok|invalid"}[5m]))
           / sum by (instance, op, quorum) (rate(coronet_requests_total[5m])) > 0.01
@@ -87,3 +93,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} fails to flush or compact; check its log and disk"
+      - alert: CoronetCertificateExpires
+        expr: coronet_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 14 days; renew it with coronet certs create"

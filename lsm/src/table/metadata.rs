@@ -7,9 +7,10 @@ use super::reader::{Table, read_range};
 use crate::cache::{MetadataSlot, SlotOwner};
 use crate::env::Env;
 use crate::types::prefix_hash;
-use crate::{BlockCache, Error, Result};
+use crate::{BlockCache, Error, LeafMask, Result};
 use coronet_probe::{Bug, seeded};
-use std::cell::Ref;
+use std::cell::{Ref, RefCell};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -22,6 +23,8 @@ const FILTER_LIVES: u8 = 3;
 pub(super) struct Slots {
     indexes: Box<[MetadataSlot<Rc<Index>>]>,
     filters: Box<[MetadataSlot<Filter>]>,
+    /// Filter blocks that were damaged or unreadable twice in a row; they exclude no key.
+    bad_filters: RefCell<BTreeSet<usize>>,
     /// `None` for a table without an engine, whose blocks are never evicted.
     cache: Option<Rc<BlockCache>>,
     /// Memory of the table with empty slots.
@@ -38,7 +41,8 @@ impl Slots {
         if let Some(cache) = cache {
             cache.reserve(fixed_bytes);
         }
-        Rc::new(Slots { indexes, filters, cache: cache.cloned(), fixed_bytes })
+        let bad_filters = RefCell::default();
+        Rc::new(Slots { indexes, filters, bad_filters, cache: cache.cloned(), fixed_bytes })
     }
 
     fn insert_index(self: &Rc<Self>, n: usize, index: Rc<Index>) {
@@ -147,6 +151,12 @@ impl<E: Env> Table<E> {
         }
     }
 
+    /// The leaves of each data block of index block `n`.
+    pub(crate) async fn read_leaf_map(&self, n: usize) -> Result<Vec<LeafMask>> {
+        let frame = self.layout.leaf_map_frame(n);
+        self.read_with(&frame, |file| self.layout.decode_leaf_map(n, file)).await
+    }
+
     async fn read_with<T>(
         &self,
         frame: &Range<u64>,
@@ -160,7 +170,10 @@ impl<E: Env> Table<E> {
     #[inline]
     pub fn may_contain_cached(&self, hash: u64) -> Option<bool> {
         let (n, line) = locate(hash, self.layout.footer.filter_lines);
-        Some(self.slots.filters[n].get(FILTER_LIVES)?.has_in_line(line, hash))
+        match self.slots.filters[n].get(FILTER_LIVES) {
+            Some(filter) => Some(filter.has_in_line(line, hash)),
+            None => self.slots.bad_filters.borrow().contains(&n).then_some(true),
+        }
     }
 
     /// Whether a key with this hash may be in the table. True if the filter block cannot be read,
@@ -170,13 +183,33 @@ impl<E: Env> Table<E> {
             return may_contain;
         }
         let (n, line) = locate(hash, self.layout.footer.filter_lines);
-        let frame = self.layout.filter_frame(n);
-        self.slots.record_miss(&frame);
-        let read = self.read_with(&frame, |file| self.layout.decode_filter(n, file)).await;
-        let Ok(filter) = read else { return true };
+        let Some(filter) = self.read_filter(n).await else { return true };
         let may_contain = filter.has_in_line(line, hash);
         self.slots.insert_filter(n, filter);
         may_contain
+    }
+
+    /// Reads filter block `n`, or records it as bad.
+    async fn read_filter(&self, n: usize) -> Option<Filter> {
+        let frame = self.layout.filter_frame(n);
+        self.slots.record_miss(&frame);
+        for _ in 0..2 {
+            if let Ok(filter) =
+                self.read_with(&frame, |file| self.layout.decode_filter(n, file)).await
+            {
+                return Some(filter);
+            }
+        }
+        // An outage of the whole file must not cost the filter until the next scrub.
+        if self.probe_disk().await.is_ok() {
+            self.slots.bad_filters.borrow_mut().insert(n);
+        }
+        None
+    }
+
+    /// Lets lookups read all filter blocks again, because a scrub has found them intact.
+    pub(crate) fn retry_bad_filters(&self) {
+        self.slots.bad_filters.borrow_mut().clear();
     }
 
     /// Prefetches the filter, the first step of a point read.
@@ -199,15 +232,25 @@ impl<E: Env> Table<E> {
     pub(crate) async fn preload_metadata(&self, env: &E) {
         let footer = &self.layout.footer;
         if self.slots.can_preload(footer.index_len as usize + footer.filter_len as usize) {
-            let _ = self.verify_metadata(env).await;
+            let _ = self.load_metadata(env).await;
         }
     }
 
-    /// Verifies the filter and both copies of the index, and caches them as far as there is room.
+    /// Verifies all frames between the data and the top-level index.
     pub(crate) async fn verify_metadata(&self, env: &E) -> Result<()> {
+        self.load_metadata(env).await?;
+        let layout = &self.layout;
+        self.read_with(&layout.footer.leaf_map_frames(), |file| {
+            (0..layout.top.len()).try_for_each(|n| layout.decode_leaf_map(n, file).map(drop))
+        })
+        .await
+    }
+
+    /// Verifies the filter and both copies of the index, and caches them as far as there is room.
+    async fn load_metadata(&self, env: &E) -> Result<()> {
         let layout = &self.layout;
         let offset = layout.footer.index_offset;
-        let range = offset..layout.footer.top_frame().start;
+        let range = offset..layout.footer.leaf_map_frames().start;
         let (buf, at) = read_range(&self.file.get().await?, self.path(), range).await?;
         let file = FileBytes { offset, bytes: &buf[at..] };
         for n in 0..layout.filter_blocks() {

@@ -77,7 +77,9 @@ pub struct OpStatus {
 pub struct HintStatus {
     pub target: String,
     pub hints: u64,
-    /// Time since the node last had no hints for the target, or since the node started.
+    /// What counts toward `cluster.max_hint_bytes`.
+    pub bytes: u64,
+    /// Time since the node last had no hints for the target.
     pub age_seconds: u64,
 }
 
@@ -90,6 +92,8 @@ pub struct RepairStatus {
     pub progress_percent: u64,
     pub keys_repaired: u64,
     pub bytes: u64,
+    /// Partitions that have lost data on this node and are not rebuilt yet.
+    pub incomplete_partitions: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

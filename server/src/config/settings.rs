@@ -24,8 +24,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         .help("Everything that the node stores, on a file system with direct I/O. Required."),
     Setting::new("insecure", |c, v| store(&mut c.insecure, read_boolean(v)))
         .default("false")
-        .help("Listen on addresses that other machines can reach, although connections are \
-               neither encrypted nor authenticated."),
+        .help("Listen on addresses that other machines can reach, even without TLS or users."),
     Setting::new("partitions", |c, v| store(&mut c.partitions, read_partitions(v)))
         .default("1024")
         .help("A power of two from 16 to 32768, the same on all nodes. Fixed at the first start."),
@@ -41,6 +40,18 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("listen.resp", |c, v| store(&mut c.resp, read_address(v).map(Some)))
         .example("127.0.0.1:6379")
         .help("Address for Redis clients; not served by default."),
+    Setting::new("tls.cert", |c, v| store(&mut c.security.cert, read_path(v)))
+        .example("/etc/coronet/node.crt")
+        .help("Certificate of this node, from `coronet certs create`. All ports then use TLS."),
+    Setting::new("tls.key", |c, v| store(&mut c.security.key, read_path(v)))
+        .example("/etc/coronet/node.key")
+        .help("Private key of tls.cert."),
+    Setting::new("tls.ca", |c, v| store(&mut c.security.ca, read_path(v)))
+        .example("/etc/coronet/ca.crt")
+        .help("Authorities that certify nodes and users. All three files reload when they change."),
+    Setting::new("auth.users", |c, v| store(&mut c.security.users, read_path(v)))
+        .example("/etc/coronet/users.toml")
+        .help("Users and their rights, from `coronet user`. The file reloads when it changes."),
     Setting::new("cores.data", |c, v| store(&mut c.data_cores, read_data_cores(v)))
         .default("all")
         .help("Number of data cores, or their CPUs as in 0-3,6. A CPU quota lowers the default."),
@@ -64,13 +75,20 @@ pub(super) const SETTINGS: &[Setting] = &[
         .example("e2dd0fab7bf8198c77e7e1dd7f6efddb")
         .help("With cluster.join: id of a node with a lost disk, whose place this one takes."),
     Setting::new("cluster.advertise_address",
-        |c, v| store(&mut c.cluster.advertise_address, read_address(v).map(Some)))
+        |c, v| store(&mut c.cluster.advertise_address, read_text(v).and_then(str::parse).map(Some)))
         .example("10.0.0.1:4721")
-        .help("Where other nodes reach this one, if not at listen.peers."),
+        .help("Host name or IP address, and port, at which other nodes reach this one, \
+               if not at listen.peers."),
+    Setting::new("cluster.advertise_client_address", |c, v| {
+        store(&mut c.cluster.advertise_client_address, read_text(v).and_then(str::parse).map(Some))
+    })
+        .example("db1.example:4720")
+        .help("Where clients reach this node, if not at listen.clients."),
     Setting::new("cluster.replicas",
         |c, v| store(&mut c.cluster.replicas, read_count(v, 1, 7).map(|n| n as u8)))
         .default("3")
-        .help("N, the replicas of a key, for keyspaces that do not choose it: 1 to 7."),
+        .help("N, the replicas of a key, for keyspaces that do not choose it: 1 to 7. The \
+               default keyspace keeps the value with which the cluster began."),
     Setting::new("cluster.rack", |c, v| store(&mut c.cluster.rack, read_text(v).map(str::to_owned)))
         .default("default")
         .help("Failure domain. The replicas of a key are placed on distinct racks."),
@@ -87,6 +105,21 @@ pub(super) const SETTINGS: &[Setting] = &[
         .default("60 s")
         .help("Time in which anti-entropy compares all partitions. Tombstones stay for about three \
                intervals; a write that is repeated after more than one is refused."),
+    Setting::new("cluster.max_hint_bytes",
+        |c, v| store(&mut c.cluster.max_hint_bytes, read_size_within(v, 0, 1 << 40)))
+        .default("1 GiB")
+        .help("Size of the hints for one other node. Beyond it, this node refuses to be its \
+               fallback replica, and repairs whole partitions when it is back."),
+    Setting::new("cluster.transfer_rate",
+        |c, v| store(&mut c.cluster.transfer_rate, read_size_within(v, 1 << 10, 1 << 40)))
+        .default("256 MiB")
+        .help("Bytes per second that this node may compare and fetch for partitions that it gains \
+               or rebuilds. With N = 3, data arrives at a sixth of this rate."),
+    Setting::new("cluster.phi_threshold",
+        |c, v| store(&mut c.cluster.phi_threshold, read_count(v, 3, 250).map(|phi| phi as u8)))
+        .default("8")
+        .help("A silent node counts as down from this phi on: 3 to 250. A higher one tolerates \
+               longer pauses and detects failures later."),
     Setting::new("cluster.context_secret",
         |c, v| store(&mut c.cluster.context_secret, read_text(v).map(|secret| Some(secret.to_owned()))))
         .example("32 random characters").secret()
@@ -150,6 +183,10 @@ pub(super) const SETTINGS: &[Setting] = &[
 fn store<T>(field: &mut T, value: Result<T, String>) -> Result<(), String> {
     *field = value?;
     Ok(())
+}
+
+fn read_path(value: &Value) -> Result<Option<PathBuf>, String> {
+    read_text(value).map(|path| Some(path.into()))
 }
 
 fn read_address(value: &Value) -> Result<SocketAddr, String> {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use coronet_net::client::{Client, blocking};
+use coronet_net::client::{Client, blocking, tls};
 use coronet_ring::gossip::snapshot::{self, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::{NodeId, Topology};
@@ -32,8 +32,11 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
         return Ok(None);
     }
     let failed = |cause: String| DaemonError::Join { address: address.clone(), cause };
-    let settings =
+    let mut settings =
         Client::builder().pinned().connect_timeout(CONNECT_TIMEOUT).name("coronetd --join");
+    if let Some(files) = config.security.tls_files() {
+        settings = settings.tls(tls::load_mutual_config(&files.ca, &files.cert, &files.key)?);
+    }
     let client = blocking::Client::connect_with(settings, address.as_str());
     let client = client.map_err(|error| failed(error.to_string()))?;
     if let Some(node) = config.cluster.replace {
@@ -79,10 +82,7 @@ fn check_replaceable(client: &blocking::Client, node: NodeId) -> Result<(), Stri
 }
 
 /// Derives the configuration of the joined cluster from the stored view.
-pub(super) fn bootstrap_config(
-    stored: &StoredCluster,
-    me: NodeId,
-) -> Result<BootstrapConfig, DaemonError> {
+pub(super) fn bootstrap_config(stored: &StoredCluster) -> Result<BootstrapConfig, DaemonError> {
     let view = stored.view.as_deref().unwrap_or_default();
     let view = snapshot::decode(view)
         .map_err(|error| DaemonError::Cluster(ClusterError::View(error.into())))?;
@@ -92,8 +92,12 @@ pub(super) fn bootstrap_config(
     let topology = view.delta.topology.and_then(|bytes| Topology::decode(&bytes).ok());
     let topology = topology.ok_or(ClusterError::View(SnapshotError::OtherCluster));
     let topology = topology.map_err(DaemonError::Cluster)?;
-    if topology.is_removed(me) {
-        return Err(DaemonError::Removed);
-    }
     Ok(BootstrapConfig::joined(view.cluster, topology.table()))
+}
+
+/// Whether the stored view shows that the node has left its cluster.
+pub(super) fn is_removed(stored: &StoredCluster, node: NodeId) -> bool {
+    let view = stored.view.as_deref().and_then(|view| snapshot::decode(view).ok());
+    let topology = view.and_then(|view| Topology::decode(&view.delta.topology?).ok());
+    topology.is_some_and(|topology| topology.is_removed(node))
 }

@@ -14,13 +14,17 @@ mod drain;
 mod error;
 mod handler;
 mod join;
+mod logins;
 mod prefault;
 mod requirements;
 mod run;
+mod security;
 mod service_manager;
+mod signals;
 
 pub use allocator::Allocator;
 pub use cli::{Cli, Command, DevArgs, ServeArgs};
+pub use dev_cluster::{DevCommand, DevCommandError};
 pub use error::DaemonError;
 pub use requirements::{detect_resources, requirements};
 
@@ -102,6 +106,7 @@ fn check_config(file: &Path) -> Result<(), DaemonError> {
     if config.data_dir.is_none() {
         return Err(DaemonError::NoDataDir);
     }
+    security::check_files(&config)?;
     print_line(&format!("{} is valid:", file.display()));
     config.list_settings().iter().for_each(|setting| print_line(&setting.to_string()));
     Ok(())

@@ -12,26 +12,24 @@ use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use coronet_ring::PartitionMap;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::drain::Drain;
 use super::handler::CoreHandler;
 use super::join::{self, JoinedView};
+use super::security::Security;
 use super::service_manager::ServiceManager;
+use super::signals::{HANDLED_SIGNALS, handle_signals};
 use super::{DaemonError, prefault, requirements};
 use crate::config::{Config, ControlCore};
 use crate::data_dir::{DataDir, DataDirOptions};
 use crate::node::{
-    Cluster, ClusterConfig, Control, CoreId, Limits, MonitorConfig, NodeCore, NodeEnv, Shard,
-    ShardConfig, StoredCluster, read_stored_cluster, store_cluster_view,
+    Cluster, ClusterConfig, Control, CoreId, Limits, NodeCore, NodeEnv, Shard, ShardConfig,
+    StoredCluster, read_stored_cluster, store_cluster_view,
 };
 use crate::rt::executor::available_cpus;
 use crate::rt::preflight::{Prepared, prepare};
-use crate::rt::{
-    self, CoreContext, CoresConfig, RtEnv, RtError, ServeOptions, Stopper, flush_log, log_line,
-    reopen_log,
-};
+use crate::rt::{self, CoreContext, CoresConfig, RtEnv, RtError, ServeOptions, log_line};
 
 /// Largest stored object. Client writes are limited by `limits.value`, but replicas that could not
 /// reach each other may each have accepted a value, and must be able to merge them. Fits the
@@ -58,6 +56,7 @@ struct NodeSetup {
     front_end_listeners: Mutex<Vec<(FrontEndProtocol, TcpListener)>>,
     peer_listener: Mutex<Option<TcpListener>>,
     cluster: ClusterConfig,
+    security: Security,
     opened_cores: AtomicUsize,
     closed_shards: AtomicUsize,
     /// A core renewed its incarnation, so the one in the data directory is outdated.
@@ -78,6 +77,7 @@ pub(super) fn run_node(config: &Config, on_ready: impl FnOnce(&Ready)) -> Result
     }
     let Prepared { client_listener, front_end_listeners, peer_listener, lock } =
         prepare(&requirements(&config, dir.clone()))?;
+    let security = Security::start(&config, &cpus)?;
     let joined_view = join::fetch_view(&config, &dir)?;
     if let Some(view) = &joined_view {
         config.partitions = view.partitions;
@@ -107,6 +107,7 @@ pub(super) fn run_node(config: &Config, on_ready: impl FnOnce(&Ready)) -> Result
         client_listener: Mutex::new(client_listener),
         front_end_listeners: Mutex::new(front_end_listeners),
         peer_listener: Mutex::new(peer_listener),
+        security,
         opened_cores: AtomicUsize::new(0),
         closed_shards: AtomicUsize::new(0),
         incarnation_renewed: AtomicBool::new(false),
@@ -180,6 +181,9 @@ fn cluster_config(
 ) -> Result<ClusterConfig, DaemonError> {
     let settings = &config.cluster;
     let identity = data.identity();
+    if settings.is_clustered() && join::is_removed(&stored, identity.node_id) {
+        return Err(DaemonError::Removed);
+    }
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let me = Member {
         id: identity.node_id,
@@ -196,13 +200,15 @@ fn cluster_config(
     };
     Ok(ClusterConfig {
         bootstrap: match settings.join {
-            Some(_) => join::bootstrap_config(&stored, identity.node_id)?,
+            Some(_) => join::bootstrap_config(&stored)?,
             None => settings.bootstrap_config(identity.partitions),
         },
         me,
         stored,
         replicas: settings.default_replicas(),
         data_dir: dir.to_owned(),
+        transfer_rate: settings.transfer_rate,
+        phi_threshold: settings.phi_threshold,
         max_key_bytes: usize::try_from(config.max_key_bytes).unwrap_or(usize::MAX),
         repair_rate: settings.repair_rate,
         repair_interval: settings.repair_interval,
@@ -245,7 +251,7 @@ fn shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
         port,
         live: config.live_settings(),
         limits,
-        monitor: MonitorConfig { counts_hints: true },
+        max_hint_bytes: config.cluster.max_hint_bytes,
         engine: engine_options(config, identity.cores),
         ..ShardConfig::new(identity.cores, identity.partitions, node_id, incarnation)
     }
@@ -256,7 +262,7 @@ fn run_cores(
     ready_rx: &mpsc::Receiver<()>,
     on_ready: impl FnOnce(),
 ) -> Result<(), DaemonError> {
-    let signals = Signals::new([SIGTERM, SIGINT, SIGHUP]).map_err(DaemonError::Signals)?;
+    let signals = Signals::new(HANDLED_SIGNALS).map_err(DaemonError::Signals)?;
     let handle = signals.handle();
     let on_core = Arc::clone(setup);
     let cores = CoresConfig { cpus: setup.cpus.clone() };
@@ -279,28 +285,6 @@ fn run_cores(
     handle.close();
     let _ = signal_thread.join();
     results.into_iter().try_for_each(|result| result?)
-}
-
-/// The first SIGTERM or SIGINT stops the cores, SIGTERM after the drain; the second ends the
-/// process. SIGHUP reopens the log file.
-fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Drain) {
-    let mut stopping = false;
-    for signal in &mut signals {
-        if signal == SIGHUP {
-            reopen_log();
-            log_line("coronetd: received SIGHUP and continues; to stop, send SIGTERM");
-            continue;
-        }
-        if stopping {
-            log_line("coronetd: second signal: exiting without finishing requests");
-            flush_log();
-            std::process::exit(128 + signal);
-        }
-        stopping = true;
-        ServiceManager::report_stopping();
-        log_line("coronetd: shutting down: finishing requests in flight");
-        if signal == SIGTERM { drain.start() } else { stopper.stop() }
-    }
 }
 
 async fn run_core(setup: Arc<NodeSetup>, context: CoreContext) -> Result<(), DaemonError> {
@@ -359,6 +343,7 @@ async fn open_core(
     } else {
         None
     };
+    setup.security.protect_core(env, shard.as_ref());
     let has_own_control = setup.cpus.len() > usize::from(setup.data_cores);
     let runs_control = if has_own_control { !is_data_core } else { core == CoreId(0) };
     let control = runs_control.then(|| build_control(setup, env)).transpose()?;

@@ -72,12 +72,20 @@ counters! {
     incomplete_partitions,
     /// Objects deleted because this node does not serve their partition.
     leftovers_deleted,
+    /// Writes of a partition hint in place of hints for single keys.
+    hint_overflows,
+    /// Writes refused as a fallback replica, because of `cluster.max_hint_bytes`.
+    fallback_writes_refused,
+    /// Deliveries of a partition hint.
+    directed_repairs,
     /// Retries recognized by their token.
     retries_deduplicated,
     /// Requests sent on to the core that owns the key.
     forwarded,
     /// Requests dropped because their deadline had passed.
     deadline_exceeded,
+    /// Requests refused as busy because too many others were waiting.
+    requests_shed,
     /// Writes answered "in doubt".
     in_doubt,
     /// New incarnations, because this node has lost writes.

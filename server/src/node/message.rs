@@ -14,6 +14,7 @@ use coronet_ring::coordinate::quorum::RequestOutcome;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Conflicts, CoreId, Cycle, Epoch, Horizon, KeyspaceId, NodeId, PartitionId};
 
+use super::access::PasswordVerdict;
 use super::counters::CoreStats;
 use super::live_settings::LiveSettings;
 use super::monitor::{CoreCondition, CoreReport, RequestTag};
@@ -63,6 +64,11 @@ pub struct PendingReply {
 
 #[derive(Debug)]
 pub enum CoreMessage {
+    /// From the shell: the result of a login on a connection of this core.
+    PasswordChecked {
+        conn: ConnId,
+        verdict: PasswordVerdict,
+    },
     /// A request that arrived at another core than the one that owns its key.
     Request {
         reply_to: ReplyAddress,
@@ -88,6 +94,8 @@ pub enum CoreMessage {
     /// Placement or reachability has changed.
     Placement(PlacementView),
     ShardRequest(ShardRequest),
+    /// A merge that counts toward no quorum, so that a [`PartitionHint`] may replace it.
+    StoreHint(ShardRequest),
     /// `target` is reachable again: send its hints.
     ReplayHints {
         target: NodeId,
@@ -111,6 +119,7 @@ pub enum CoreMessage {
     CleanUp {
         stage: u64,
     },
+    PartitionHintDelivered(PartitionHint),
     /// Create the keyspace, or change it to this definition.
     DefineKeyspace(Box<KeyspaceDefinition>),
     /// What the coordinator of an explained request has done.
@@ -146,6 +155,7 @@ pub enum ControlMessage {
         rpc_id: u64,
     },
     DeliverHint(HintDelivery),
+    DeliverPartitionHint(PartitionHint),
     /// All incomplete partitions of a data core.
     Rebuild(Vec<Loss>),
     Collected(CollectionReport),
@@ -243,6 +253,8 @@ pub enum ReplyTo {
         multi_get: u64,
         /// Position of the key in the request.
         index: u16,
+        /// The request, if its explanation lists the steps of this key.
+        explained: Option<Box<ReplyAddress>>,
     },
 }
 
@@ -284,6 +296,8 @@ pub struct KeyReads {
     pub request: GetRequest,
     /// Each key with its position in the request.
     pub keys: Vec<(u16, Vec<u8>)>,
+    /// The request, if it is explained.
+    pub explained: Option<Box<ReplyAddress>>,
 }
 
 /// A KEYSPACE request.
@@ -364,6 +378,14 @@ pub struct Loss {
     pub partition: PartitionId,
     /// Distinguishes a further loss during the rebuild.
     pub number: u64,
+}
+
+/// A replica has missed writes of a partition that have no hints of their own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PartitionHint {
+    pub target: NodeId,
+    pub keyspace: KeyspaceId,
+    pub partition: PartitionId,
 }
 
 /// A hint on its way to the replica that missed the object.

@@ -12,6 +12,7 @@
 //!
 //! `message` and `counters` are plain data and import nothing from their siblings above.
 
+pub mod access;
 mod admin;
 mod cluster;
 mod control;
@@ -22,6 +23,7 @@ mod expected_size;
 mod explain;
 mod keyspaces;
 mod live_settings;
+mod load_shedding;
 mod map;
 mod message;
 mod monitor;
@@ -34,7 +36,8 @@ mod stats;
 
 pub use self::core::NodeCore;
 pub use cluster::{
-    Cluster, ClusterConfig, ClusterError, StoredCluster, read_stored_cluster, store_cluster_view,
+    ALL_REACHED, Cluster, ClusterConfig, ClusterError, StoredCluster, read_stored_cluster,
+    store_cluster_view,
 };
 pub use control::Control;
 pub use coronet_ring::CoreId;
@@ -44,9 +47,9 @@ pub use live_settings::{BlindWrites, LiveSettings};
 pub use message::{
     AdminCommand, AdminResult, AdminTask, ClientReply, ConnId, ControlMessage, CoordinatedRequest,
     CoreDone, CoreMessage, DefinitionResult, HintDelivery, KeyReads, KeyspaceCommand, Loss,
-    Operation, PendingReply, RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
+    Operation, PartitionHint, PendingReply, RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
 };
-pub use monitor::{CoreCondition, CoreReport, MonitorConfig, RequestTag};
+pub use monitor::{CoreCondition, CoreReport, RequestTag};
 pub use replica_sets::{MemberView, PlacementView};
 pub use shard::{Limits, OpenError, OutputState, Shard, ShardConfig};
 

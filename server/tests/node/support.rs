@@ -5,7 +5,6 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -48,7 +47,7 @@ impl NodeEnv for CoreEnv {
 
     fn output_ready(&self) {}
 
-    fn dial(&self, _: u64, address: SocketAddr) {
+    fn dial(&self, _: u64, address: &str) {
         unreachable!("a standalone node dialed {address}");
     }
 
@@ -89,6 +88,8 @@ fn cluster_config(config: &ShardConfig, stored: StoredCluster) -> ClusterConfig 
         max_key_bytes: config.limits.max_key_bytes,
         repair_rate: 1 << 20,
         repair_interval: Duration::from_secs(60),
+        transfer_rate: 1 << 20,
+        phi_threshold: 8,
     }
 }
 

@@ -5,12 +5,14 @@
 
 pub mod admin;
 mod bench;
+mod certs;
 mod checkpoint;
 pub mod client;
 pub mod cluster;
 mod cluster_change;
 mod config;
 mod debug;
+mod dev;
 pub mod doctor;
 pub mod exit;
 mod health;
@@ -21,6 +23,7 @@ mod manuals;
 pub mod options;
 pub mod render;
 pub mod repair;
+mod replace_file;
 mod replica_status;
 mod ring_plan;
 mod shell;
@@ -28,6 +31,7 @@ pub mod sim;
 pub mod sim_args;
 pub mod stats;
 mod top;
+mod user;
 pub mod verbs;
 
 use std::io::Write;
@@ -57,7 +61,13 @@ pub fn main() -> ExitCode {
 }
 
 fn run(options: &CliArgs) -> Result<ExitCode, CliError> {
+    // These create the files that the variables for logging in may name already.
+    if !matches!(options.command, Command::Certs(_) | Command::User(_)) {
+        options.login.install()?;
+    }
     match &options.command {
+        Command::Certs(command) => certs::run(command).map(ExitCode::from),
+        Command::User(args) => user::run(args).map(ExitCode::from),
         Command::Doctor(args) => doctor::doctor(args),
         Command::Shell => shell::run(&options.addr, &options.keyspace),
         Command::Completions { shell } => manuals::completions(*shell).map(ExitCode::from),
@@ -102,6 +112,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         Command::Cluster(command) => {
             cluster_change::run(&client::connect_pinned(addr).await?, command).await
         }
+        Command::Dev(command) => dev::run(addr, *command).await,
         Command::Ring(args) => cluster::ring(&client::connect(addr).await?, args).await,
         Command::Stats(args) => stats::stats(&client::connect(addr).await?, args).await,
         Command::Top(args) => top::top(&client::connect_pinned(addr).await?, args).await,
@@ -147,6 +158,8 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
             print_summary(&summary, "verified", args.tree.json)
         }
         Command::Bench(_)
+        | Command::Certs(_)
+        | Command::User(_)
         | Command::Doctor(_)
         | Command::Lab(_)
         | Command::Sim(_)

@@ -26,6 +26,8 @@ pub(super) enum Task {
     Many(Box<ManyTask>),
     Scan(Box<Scan>),
     CountKeys(KeyCount),
+    /// Precedes the command with the credentials, and has a reply of its own only if it fails.
+    Login,
 }
 
 /// Reads a key, then writes it under the condition that it has not changed.
@@ -70,7 +72,7 @@ impl UpdateTask {
         let id = reply.header.request_id;
         self.result = match (reply.header.status, GetReply::decode(reply.body)) {
             (Status::Error(ErrorCode::Changed), _) if self.attempts < MAX_UPDATE_ATTEMPTS => {
-                requests.read(id, &self.key, Quorum::DEFAULT, false);
+                requests.read(id, &self.key, Quorum::DEFAULT);
                 None
             }
             (Status::Error(code), _) => Some(Err(error_text(code, reply.body))),
@@ -92,7 +94,7 @@ impl UpdateTask {
         found: &GetReply<'_>,
         requests: &mut Requests<'_>,
     ) -> Result<(), bool> {
-        let sibling = found.iter().next();
+        let sibling = find_newest(found);
         self.old = sibling.map(|sibling| sibling.value.to_vec());
         let old_expiry = sibling.map_or(Expiry::NEVER, |sibling| sibling.expiry);
         let expiry = match self.update.expiry {
@@ -154,7 +156,7 @@ impl ManyTask {
             self.error.get_or_insert_with(|| error_text(code, reply.body));
         }
         let found = GetReply::decode(reply.body).ok();
-        let value = found.and_then(|found| found.iter().next()).map(|sibling| sibling.value);
+        let value = found.and_then(|found| find_newest(&found)).map(|sibling| sibling.value);
         match (&mut self.kind, value) {
             (ManyKind::Values(values), Some(value)) if self.error.is_none() => {
                 self.collected_bytes += value.len();
@@ -222,7 +224,7 @@ impl Task {
             _ => None,
         };
         match (self, page) {
-            (Task::Read(_) | Task::Write | Task::Put, _) => true,
+            (Task::Read(_) | Task::Write | Task::Put | Task::Login, _) => true,
             (Task::Update(update), _) => update.on_reply(reply, requests),
             (Task::Many(many), _) => many.on_reply(part, reply, requests),
             (Task::Scan(scan), Some(page)) => scan.on_page(id, &page, requests),
@@ -249,6 +251,7 @@ impl Task {
                 Ok(found) => write_value(*reply, &found, now, encoder),
                 Err(error) => encoder.write_error(&format!("ERR reply of the node: {error}")),
             },
+            (Task::Login, _) => {}
             (Task::Write, _) => encoder.write_simple("OK"),
             (Task::Put, _) => {
                 let context = PutReply::decode(last.body).map(|reply| reply.context);
@@ -262,7 +265,7 @@ impl Task {
 }
 
 fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut Encoder<'_>) {
-    let newest: Option<ReplySibling<'_>> = found.iter().next();
+    let newest = find_newest(found);
     match (reply, newest) {
         (ReadReply::Value, newest) => encoder.write_optional(newest.map(|sibling| sibling.value)),
         (ReadReply::Length, newest) => {
@@ -289,7 +292,18 @@ fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut E
 }
 
 fn error_text(code: ErrorCode, body: &[u8]) -> String {
-    let kind = if code == ErrorCode::NotEnoughReplicas { "NOREPLICAS" } else { "ERR" };
+    let kind = match code {
+        ErrorCode::NotEnoughReplicas => "NOREPLICAS",
+        ErrorCode::Unauthenticated => "WRONGPASS",
+        ErrorCode::Denied => "NOPERM",
+        _ => "ERR",
+    };
     let text = ErrorReply::decode(body).map(|error| error.text).unwrap_or_default();
     format!("{kind} {code}: {text}")
+}
+
+/// The sibling for commands that know only one value. Siblings ascend by dot, so ties end as under
+/// last write wins.
+fn find_newest<'a>(found: &GetReply<'a>) -> Option<ReplySibling<'a>> {
+    found.iter().max_by_key(|sibling| sibling.hlc)
 }

@@ -23,14 +23,12 @@ use super::pending_rpc::{BACKGROUND_RPC_TIMEOUT, RpcPurpose};
 use super::rpc::OutgoingRequest;
 use crate::node::keyspaces::EngineSettings;
 use crate::node::message::{RepairCommand, ReplyAddress};
-use crate::node::{NodeEnv, micros};
+use crate::node::{NodeEnv, PartitionHint, micros};
 
 /// Sessions that run at once, without those that pause. Each holds up to two pages of keys and 32
 /// keys in repair.
 const MAX_ACTIVE_SESSIONS: usize = 32;
 const MAX_SESSIONS: usize = 1024;
-/// Bytes per second that transfers and rebuilds may list, read and send.
-const TRANSFER_RATE: u64 = 256 << 20;
 /// Partitions to check before other work of the control core gets a turn; most have no session to
 /// start on the node with the highest id.
 const STEPS_PER_TURN: usize = 1000;
@@ -42,6 +40,7 @@ pub(super) enum SessionPurpose {
     /// Part of the round with this number.
     Round(u64),
     Pull(Pull),
+    Directed(PartitionHint),
 }
 
 struct RunningSession {
@@ -51,6 +50,13 @@ struct RunningSession {
     purpose: SessionPurpose,
     /// The cycle of the request whose response arrived last.
     read_in: Cycle,
+}
+
+impl RunningSession {
+    fn needs(&self, node: NodeId) -> bool {
+        self.session.peer() == node
+            || matches!(self.purpose, SessionPurpose::Directed(hint) if hint.target == node)
+    }
 }
 
 pub(super) struct AntiEntropy {
@@ -84,10 +90,10 @@ struct Counters {
 
 impl AntiEntropy {
     /// `bytes_per_second`: what repairs may list, read and send; 0 turns anti-entropy off.
-    pub(super) fn new(bytes_per_second: u64) -> Self {
+    pub(super) fn new(bytes_per_second: u64, transfer_rate: u64) -> Self {
         AntiEntropy {
             throttle: (bytes_per_second > 0).then(|| Throttle::new(bytes_per_second)),
-            transfer_throttle: Throttle::new(TRANSFER_RATE),
+            transfer_throttle: Throttle::new(transfer_rate),
             round: None,
             round_started_at: 0,
             sessions: BTreeMap::new(),
@@ -238,6 +244,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.continue_transfer();
             self.continue_rebuild();
             self.continue_collection();
+            self.continue_directed_repairs();
             self.start_sessions();
         }
     }
@@ -309,6 +316,17 @@ impl<E: NodeEnv> ClusterState<E> {
         self.run_session(running, Vec::new());
     }
 
+    pub(super) fn start_directed_session(&mut self, hint: PartitionHint, source: NodeId) {
+        let running = RunningSession {
+            session: Session::start_pull(hint.target, source, Pull::Transfer),
+            read_in: Cycle(0),
+            keyspace: hint.keyspace,
+            partition: hint.partition,
+            purpose: SessionPurpose::Directed(hint),
+        };
+        self.run_session(running, Vec::new());
+    }
+
     fn end_session(&mut self, id: u64, report: &SessionReport) {
         let Some(ended) = self.anti_entropy.sessions.remove(&id) else { return };
         self.anti_entropy.record_session(&ended, report);
@@ -317,6 +335,11 @@ impl<E: NodeEnv> ClusterState<E> {
             SessionPurpose::Pull(Pull::Garbage(_)) => &mut self.collection.copies,
             SessionPurpose::Pull(Pull::Transfer) => &mut self.transfer.copies,
             SessionPurpose::Pull(Pull::Rebuild | Pull::TakeOver) => &mut self.rebuild.copies,
+            SessionPurpose::Directed(hint) => {
+                let source = ended.session.peer();
+                let now = self.env.now();
+                return self.directed_repairs.finish_session(hint, source, report.is_equal(), now);
+            }
         };
         let source = ended.session.peer();
         let copy = PartitionCopy { partition: ended.partition, keyspace: ended.keyspace, source };
@@ -344,7 +367,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let Some(running) = sessions.get_mut(&id) else { return effects };
         let throttle = match running.purpose {
             SessionPurpose::Round(_) => throttle.as_mut(),
-            SessionPurpose::Pull(_) => Some(transfer_throttle),
+            SessionPurpose::Pull(_) | SessionPurpose::Directed(_) => Some(transfer_throttle),
         };
         if let Some(throttle) = throttle {
             input(&mut running.session, now, throttle, &mut effects);
@@ -399,6 +422,15 @@ impl<E: NodeEnv> ClusterState<E> {
         if let Some(running) = self.anti_entropy.sessions.get_mut(&id) {
             running.read_in = cycle;
         }
+        let purpose = self.anti_entropy.sessions.get(&id).map(|running| running.purpose);
+        if matches!(
+            purpose,
+            Some(SessionPurpose::Pull(Pull::Transfer | Pull::Rebuild | Pull::TakeOver))
+        ) && from != self.config.me.id
+            && let ReplicaResponse::Copy(Some(object)) = &response
+        {
+            self.transfer.fetched_bytes += object.len() as u64;
+        }
         self.drive_session(id, |session, now, throttle, effects| {
             session.on_response(from, key, response, now, throttle, effects);
         });
@@ -413,7 +445,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     pub(super) fn abort_sessions_with(&mut self, node: NodeId) {
         let sessions = self.anti_entropy.sessions.iter();
-        let with_node = sessions.filter(|(_, running)| running.session.peer() == node);
+        let with_node = sessions.filter(|(_, running)| running.needs(node));
         let ids: Vec<u64> = with_node.map(|(id, _)| *id).collect();
         for id in ids {
             self.drive_session(id, |session, _, _, effects| session.abort(effects));

@@ -29,6 +29,7 @@ mod client_requests;
 mod collection;
 mod copies;
 mod dialing;
+mod directed_repair;
 mod effects;
 mod explain;
 mod gossip;
@@ -59,11 +60,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_net::peer::{PeerHandshake, PeerMessage};
+use coronet_net::peer::PeerMessage;
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::state::BootstrapConfig;
-use coronet_ring::{CoreId, Epoch, Horizon, NodeId, PartitionMap, key_hash};
+use coronet_ring::{CoreId, Epoch, Horizon, KeyspaceId, NodeId, PartitionMap};
 
 use super::keyspaces::{Rollout, SaveTracker};
 use super::message::{
@@ -72,10 +73,12 @@ use super::message::{
 };
 use super::shard::OutputState;
 use super::state_file::CLUSTER_VIEW;
-use super::{ConnId, ConnKind, CoreMessage, HintDelivery, NodeEnv, nanos};
+use super::{ConnId, ConnKind, CoreMessage, HintDelivery, NodeEnv, PartitionHint, nanos};
 use anti_entropy::AntiEntropy;
 use cleanup::Cleanup;
 use collection::Collection;
+use directed_repair::DirectedRepairs;
+pub use gossip::ALL_REACHED;
 use inbound::{InboundRequest, InboundRequests};
 use links::{LinkEvent, PeerLinks};
 use members::Members;
@@ -111,6 +114,10 @@ pub struct ClusterConfig {
     pub repair_rate: u64,
     /// Time of a round of anti-entropy in which all replicas are equal.
     pub repair_interval: Duration,
+    /// Bytes per second that transfers and rebuilds may list, read and fetch.
+    pub transfer_rate: u64,
+    /// The phi from which a node is a suspect.
+    pub phi_threshold: u8,
 }
 
 /// A handle; clones share its state.
@@ -142,6 +149,7 @@ struct ClusterState<E: NodeEnv> {
     anti_entropy: AntiEntropy,
     next_hint_replay: Nanos,
     refused_hints: RefusedHints,
+    directed_repairs: DirectedRepairs,
     rollout: Rollout<E>,
     schema_agreements: Vec<SchemaAgreement>,
     /// Saves of the cluster view.
@@ -159,6 +167,8 @@ struct ClusterState<E: NodeEnv> {
     rerouted_hints: usize,
     /// The last epoch that was written to the log.
     reported_epoch: Epoch,
+    /// [`ALL_REACHED`] was written to the log.
+    has_reached_all: bool,
 }
 
 impl<E: NodeEnv> Cluster<E> {
@@ -168,35 +178,31 @@ impl<E: NodeEnv> Cluster<E> {
     /// When the stored view is damaged or belongs to another cluster.
     pub fn new(
         env: E,
-        config: ClusterConfig,
+        mut config: ClusterConfig,
         partition_map: PartitionMap,
     ) -> Result<Self, ClusterError> {
-        let fingerprint = config.bootstrap.fingerprint();
-        let mut bytes = fingerprint.cluster_id.to_le_bytes().to_vec();
-        bytes.extend_from_slice(&fingerprint.bootstrap_hash.to_le_bytes());
-        let me = &config.me;
         let stored =
-            StoredView::new(config.stored.view.clone(), &config.bootstrap, config.replicas)?;
+            StoredView::new(config.stored.view.clone(), &mut config.bootstrap, config.replicas)?;
         let snapshot = stored.snapshot.as_deref();
-        let mut members = Members::new(me.clone(), config.bootstrap.clone(), snapshot)?;
+        let mut members = Members::new(&config, snapshot)?;
         for keyspace in stored.keyspaces {
             members.gossip.adopt_keyspace(keyspace);
         }
-        let handshake =
-            PeerHandshake::new(key_hash(&bytes), me.id, me.incarnation, members.epoch());
+        let handshake = handshake::introduce_node(&config, members.epoch());
         // The horizon of a standalone node says nothing about the cluster that it enters.
         let is_new_cluster = snapshot.is_none() && config.stored.view.is_some();
         let horizon = if is_new_cluster { Horizon::default() } else { config.stored.horizon };
         let mut state = ClusterState {
             env: env.clone(),
             links: PeerLinks::new(handshake),
-            cleanup: Cleanup::new(me.id, partition_map.cores(), &members.gossip),
+            cleanup: Cleanup::new(config.me.id, partition_map.cores(), &members.gossip),
             members,
             requests: Requests::new(),
             inbound: InboundRequests::default(),
-            anti_entropy: AntiEntropy::new(config.repair_rate),
+            anti_entropy: AntiEntropy::new(config.repair_rate, config.transfer_rate),
             next_hint_replay: Nanos(0),
             refused_hints: RefusedHints::default(),
+            directed_repairs: DirectedRepairs::default(),
             rollout: Rollout::new(env.clone(), partition_map.cores()),
             schema_agreements: Vec::new(),
             saves: SaveTracker::default(),
@@ -208,6 +214,7 @@ impl<E: NodeEnv> Cluster<E> {
             has_failed_topology_log: false,
             rerouted_hints: 0,
             reported_epoch: Epoch(0),
+            has_reached_all: false,
             partition_map,
             config,
         };
@@ -218,8 +225,9 @@ impl<E: NodeEnv> Cluster<E> {
             state.rollout.deploy(keyspace.clone());
         }
         if let Some(topology) = state.members.gossip.topology() {
-            state.links.removed.clone_from(topology.removed());
+            state.links.follow_topology(topology);
         }
+        state.publish_default_keyspace();
         state.refresh_placement();
         let inner = Inner {
             env,
@@ -257,11 +265,13 @@ impl<E: NodeEnv> Cluster<E> {
         [
             ("replicas", u64::from(state.effective_replicas())),
             ("replicas_configured", u64::from(config.replicas)),
+            ("transfer_rate", config.transfer_rate),
         ]
         .into_iter()
         .chain(state.requests.counters())
         .chain(state.anti_entropy.counters())
         .chain(state.collection.counters())
+        .chain(state.transfer.counters(state.env.now()))
         .map(|(name, value)| (format!("cluster.{name}"), value))
         .collect()
     }
@@ -301,6 +311,10 @@ impl<E: NodeEnv> Cluster<E> {
 
     pub fn deliver_hint(&self, delivery: HintDelivery) {
         self.update(|state| state.deliver_hint(delivery));
+    }
+
+    pub fn deliver_partition_hint(&self, hint: PartitionHint) {
+        self.update(|state| state.directed_repairs.push(hint));
     }
 
     /// Whether the connection is a peer link.
@@ -470,10 +484,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         self.run_gossip_round(now);
         self.tick_topology();
-        let me = self.config.me.id;
-        for member in self.members.gossip.members().filter(|member| member.id != me) {
-            self.links.add_target(&member.peer_address, now);
-        }
+        self.update_dial_targets(now);
         // The link to a suspect may be cut: a new connection gets through sooner than the old one
         // recovers.
         for node in self.members.connected_suspects(&self.links, now) {
@@ -481,8 +492,9 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         self.refresh_placement();
         self.gossip_with_strangers();
+        self.report_all_reached();
         for dial in self.links.tick(now, self.env.random()) {
-            self.env.dial(dial.id, dial.address);
+            self.env.dial(dial.id, &dial.address);
         }
         if now >= self.next_hint_replay {
             self.next_hint_replay = now.after(HINT_REPLAY_INTERVAL);
@@ -491,6 +503,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.store_refused_hints();
             self.replay_hints(now);
         }
+        self.continue_directed_repairs();
         self.continue_rebuild();
         self.continue_collection();
         self.tick_anti_entropy();
@@ -499,7 +512,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// N, limited to the number of nodes with data.
     fn effective_replicas(&self) -> u8 {
         let nodes = self.members.gossip.table().map_or(1, |table| table.nodes().len());
-        self.config.replicas.min(u8::try_from(nodes).unwrap_or(u8::MAX))
+        self.replica_count(KeyspaceId::DEFAULT).min(u8::try_from(nodes).unwrap_or(u8::MAX))
     }
 
     /// Updates what coordinators know of placement and reachability, and sends it to the data

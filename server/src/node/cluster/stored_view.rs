@@ -6,7 +6,7 @@ use std::path::Path;
 use coronet_lsm::env::Env;
 use coronet_ring::Horizon;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::gossip::snapshot::{self, SnapshotError};
+use coronet_ring::gossip::snapshot::{self, Snapshot, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::topology::log::LogError;
 use thiserror::Error;
@@ -78,11 +78,19 @@ impl StoredView {
     /// When the view is damaged or belongs to another cluster.
     pub(super) fn new(
         stored: Option<Vec<u8>>,
-        bootstrap: &BootstrapConfig,
+        bootstrap: &mut BootstrapConfig,
         n: u8,
     ) -> Result<Self, ClusterError> {
         let Some(bytes) = stored else { return Ok(Self::default()) };
-        let cluster = snapshot::decode(&bytes).map_err(SnapshotError::from)?.cluster;
+        let Snapshot { cluster, delta, .. } =
+            snapshot::decode(&bytes).map_err(SnapshotError::from)?;
+        // Addresses identify a cluster only during its bootstrap, and may change afterwards.
+        if cluster != bootstrap.fingerprint() && cluster.cluster_id == bootstrap.cluster_id {
+            if delta.topology.is_none() {
+                return Ok(StoredView { snapshot: None, keyspaces: delta.keyspaces });
+            }
+            bootstrap.joined = Some(cluster);
+        }
         if cluster == bootstrap.fingerprint() {
             return Ok(StoredView { snapshot: Some(bytes), keyspaces: Vec::new() });
         }

@@ -39,9 +39,14 @@ pub(super) fn render(
     cluster: &ClusterReport,
     health: &Health,
     status: &NodeStatus,
+    certificate_expiry: Option<u64>,
 ) -> String {
     let mut out = Exposition::default();
     write_health(&mut out, health, status);
+    out.gauge("certificate_expiry_timestamp_seconds", "When the node's certificate expires.");
+    if let Some(unix_seconds) = certificate_expiry {
+        out.set(unix_seconds);
+    }
     write_requests(&mut out, cores, cluster);
     write_hot_keys(&mut out, status);
     write_ring(&mut out, health, status);
@@ -144,6 +149,8 @@ fn write_ring(out: &mut Exposition, health: &Health, status: &NodeStatus) {
 fn write_replication(out: &mut Exposition, cluster: &ClusterReport, status: &NodeStatus) {
     out.gauge("hints", "Hints that wait for their target.");
     status.hints.iter().for_each(|hints| out.add(&[("target", &hints.target)], hints.hints));
+    out.gauge("hint_bytes", "Size of the hints, which cluster.max_hint_bytes limits.");
+    status.hints.iter().for_each(|hints| out.add(&[("target", &hints.target)], hints.bytes));
     out.gauge("hint_age_seconds", "Time since this node last had no hints for the target.");
     status.hints.iter().for_each(|hints| out.add(&[("target", &hints.target)], hints.age_seconds));
     out.gauge("repair_lag_seconds", "Time since replicas were last equal, or since the start.");

@@ -25,6 +25,7 @@
 //! answered "in doubt", never "failed". A partition that has lost data answers no read until it is
 //! rebuilt (`incomplete`, `damage`).
 
+mod access;
 mod admin;
 mod anti_entropy;
 mod commits;
@@ -37,6 +38,8 @@ mod explain;
 mod front_end;
 mod garbage;
 mod hint_counts;
+mod hint_format;
+mod hint_overflow;
 mod hint_replay;
 mod hints;
 mod incarnation;
@@ -59,7 +62,7 @@ mod write;
 
 pub use connection::Limits;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -72,17 +75,21 @@ use coronet_ring::{
     PartitionMapError,
 };
 
+use super::access::{ClientOrigin, UserDirectory};
 use super::counters::{Counters, count};
+use super::load_shedding::LoadShedder;
 use super::map::{Map, new_map};
 use super::message::Operation;
 use super::replica_sets::ReplicaSets;
-use super::{ConnId, ControlMessage, CoreMessage, CoreStats, LiveSettings, MonitorConfig, NodeEnv};
+use super::{ConnId, ControlMessage, CoreMessage, CoreStats, LiveSettings, NodeEnv};
+use access::AccessControl;
 use commits::CommitQueue;
 use connection::Connection;
 use connections::Connections;
 use expiring::ExpiringKeyspaces;
 use garbage::GarbageIndex;
 use hint_counts::HintCounts;
+use hint_overflow::PartitionHints;
 use hints::{HINTS, HintStore};
 use incomplete::IncompletePartitions;
 use key_locks::KeyLocks;
@@ -115,8 +122,9 @@ pub struct ShardConfig {
     /// The values of the live settings at the start.
     pub live: LiveSettings,
     pub limits: Limits,
-    pub monitor: MonitorConfig,
     pub engine: Options,
+    /// Size of the hints that all cores together store for one node.
+    pub max_hint_bytes: u64,
 }
 
 impl ShardConfig {
@@ -127,12 +135,12 @@ impl ShardConfig {
             node_id,
             incarnation,
             is_new_node: true,
+            max_hint_bytes: 1 << 30,
             context_secret: 0,
             port: coronet_net::DEFAULT_PORT,
             replicas: 1,
             live: LiveSettings::default(),
             limits: Limits::default(),
-            monitor: MonitorConfig::default(),
             engine: Options::default(),
         }
     }
@@ -195,9 +203,12 @@ struct ShardInner<E: NodeEnv> {
     wire_limits: coronet_net::Limits,
     clock: RefCell<HybridClock>,
     connections: Connections,
+    /// Empty if the node has no users.
+    access: OnceCell<AccessControl<E>>,
     /// Requests in flight for connections of other cores.
     forwarded_in_flight: Cell<usize>,
     multi_gets: MultiGets,
+    shedder: RefCell<LoadShedder>,
     scratch: RefCell<Scratch>,
     durable_commits: CommitQueue<CommitWaiter>,
     buffered_commits: CommitQueue<CommitWaiter>,
@@ -215,6 +226,7 @@ struct ShardInner<E: NodeEnv> {
     counters: Counters,
     monitor: RefCell<CoreMonitor>,
     hint_counts: HintCounts,
+    partition_hints: PartitionHints,
 }
 
 impl<E: NodeEnv> Clone for Shard<E> {
@@ -256,8 +268,10 @@ impl<E: NodeEnv> Shard<E> {
             ),
             clock: RefCell::default(),
             connections: Connections::new(),
+            access: OnceCell::new(),
             forwarded_in_flight: Cell::new(0),
             multi_gets: MultiGets::default(),
+            shedder: RefCell::new(LoadShedder::new()),
             scratch: RefCell::default(),
             durable_commits: CommitQueue::default(),
             buffered_commits: CommitQueue::default(),
@@ -275,6 +289,7 @@ impl<E: NodeEnv> Shard<E> {
             counters: Counters::default(),
             monitor: RefCell::new(CoreMonitor::new(env.now())),
             hint_counts: HintCounts::default(),
+            partition_hints: PartitionHints::default(),
             engine,
             engine_dir: dir.to_owned(),
             config,
@@ -288,6 +303,20 @@ impl<E: NodeEnv> Shard<E> {
             });
         }
         Ok(Self { inner })
+    }
+
+    /// Serves only the users of `directory`. Call it before the first client connects.
+    pub fn require_users(&self, directory: Box<dyn UserDirectory>) {
+        self.inner.access.get_or_init(|| AccessControl::new(self.inner.env.clone(), directory));
+    }
+
+    /// Says who has connected, before any input. Without this call, the client cannot log in.
+    pub fn identify_client(&self, conn: ConnId, origin: &dyn Fn() -> ClientOrigin) {
+        if let Some(access) = self.inner.access.get()
+            && let Some(mut conn) = self.inner.connections.get(conn)
+        {
+            access.open_session(&mut conn, origin());
+        }
     }
 
     /// A client has connected.
@@ -335,6 +364,11 @@ impl<E: NodeEnv> Shard<E> {
                 inner.early_messages.borrow_mut().push(message);
             }
             CoreMessage::Request { reply_to, frame } => inner.execute_forwarded(reply_to, &frame),
+            CoreMessage::PasswordChecked { conn, verdict } => {
+                if let Some(access) = inner.access.get() {
+                    access.on_verdict(&inner.connections, conn, verdict);
+                }
+            }
             CoreMessage::Reply { to, frame } => inner.on_reply(&to, &frame),
             CoreMessage::ReadKeys(reads) => inner.read_own_keys(reads),
             CoreMessage::Outcome { reply_to, outcome } => inner.on_outcome(reply_to, outcome),
@@ -359,8 +393,10 @@ impl<E: NodeEnv> Shard<E> {
                 let condition = inner.condition();
                 inner.send_to_control(ControlMessage::Pong { core: inner.me, condition });
             }
-            CoreMessage::ShardRequest(request) => inner.execute_replica_request(request),
+            CoreMessage::ShardRequest(request) => inner.admit_replica_request(request),
+            CoreMessage::StoreHint(request) => inner.store_own_hint(request),
             CoreMessage::ReplayHints { target } => inner.replay_hints(target),
+            CoreMessage::PartitionHintDelivered(hint) => inner.on_partition_hint_delivered(hint),
             CoreMessage::Rebuilt(loss) => inner.incomplete.remove(loss),
             CoreMessage::CleanUp { stage } => leftovers::start_cleanup(inner, stage),
             CoreMessage::Horizon(horizon) => inner.garbage.set_horizon(horizon),

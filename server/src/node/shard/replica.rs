@@ -18,7 +18,7 @@ use coronet_ring::coordinate::message::{
 use coronet_ring::{CausalContext, Cycle, Merged, NodeId, PartitionId, key_hash, merge};
 
 use super::anti_entropy::stored_sum;
-use super::hints::HintLocation;
+use super::hint_format::{HintLocation, hint_key};
 use super::keyspaces::OpenKeyspace;
 use super::list::{ENTRIES_PER_YIELD, scan_options};
 use super::reply::replica_error;
@@ -292,9 +292,10 @@ impl<E: NodeEnv> ShardInner<E> {
         let batch = &mut self.scratch.borrow_mut().batch;
         batch.clear();
         let expiry = self.stage_object(batch, keyspace, (key, object), stored_sum);
-        let hint = options
-            .hint_for
-            .and_then(|target| self.hints.put(batch, target, keyspace.id, key, expiry));
+        let hint = options.hint_for.and_then(|target| {
+            let value = self.charge_hint(target, keyspace, key, object);
+            self.hints.put(batch, &hint_key(target, keyspace.id, key), value, expiry)
+        });
         if hint.is_some() {
             self.leftovers.spare(keyspace.id, key);
         }
