@@ -6,7 +6,7 @@ use crate::support::{TestNode, config};
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
-use coronet_ring::{KeyspaceId, NodeId};
+use coronet_ring::{Cycle, KeyspaceId, NodeId};
 use coronet_server::node::{CoreMessage, ShardRequest};
 
 /// Returns whether the node has stored 1000 bytes in place of `target`.
@@ -14,6 +14,7 @@ fn write_as_fallback(node: &TestNode, n: u32, target: NodeId) -> bool {
     let key = n.to_le_bytes().to_vec();
     let write = ClientWrite { value: Some(vec![0; 1000]), ..ClientWrite::default() };
     let request = ShardRequest {
+        cycle: Cycle(0),
         rpc_id: 1,
         keyspace: KeyspaceId::DEFAULT,
         partition: node.map.partition_of(&key),
