@@ -114,6 +114,7 @@ impl World {
         let mut history = new_history(&nemesis, normal_conditions);
         history.recorder = Some(Rc::clone(&recorder));
         history.hosts = nodes;
+        history.cycles = (3 * chaos_time.as_secs() / repair_interval.as_secs()) as usize + 1;
         for spare in initial_nodes..nodes {
             history.disturbances.begin(Place::Host(spare), Nanos(0), None);
         }

@@ -308,8 +308,11 @@ impl History {
             self.violation(key, &format!("sibling explosion: {count} siblings"));
         }
         // A process takes a new actor when it starts, when its disk lost data, and when it deletes
-        // leftovers, which it does before and after a change of the topology.
-        let max_actors = self.hosts * (1 + 2 * self.topology_changes) + self.process_ends.len();
+        // leftovers: before and after a change of the topology, and as a fallback once per cycle.
+        let fallbacks = self.hosts.saturating_sub(self.replicas.into());
+        let max_actors = self.hosts * (1 + 2 * self.topology_changes)
+            + fallbacks * self.cycles
+            + self.process_ends.len();
         let actors = object.context().vector().entries().len();
         if actors > max_actors && self.keeps_disks {
             let what = format!("vector: {actors} actors, but only {max_actors} processes ran");

@@ -183,6 +183,8 @@ pub struct History {
     pub hosts: usize,
     /// Changes of the topology that were attempted.
     pub topology_changes: usize,
+    /// Upper bound of the cycles of garbage collection while clients write.
+    pub cycles: usize,
     pub disturbances: Disturbances,
     pub recorder: Option<Rc<Recorder>>,
     pub violations: Vec<String>,
