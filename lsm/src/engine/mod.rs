@@ -302,6 +302,13 @@ impl<E: Env> Engine<E> {
         self.inner.scrub_now()
     }
 
+    /// Scrubs the SSTable in which `error` reports corruption, and waits until its damaged blocks
+    /// are in quarantine. Returns whether it has found any, so that an operation that skips
+    /// quarantined blocks is worth repeating.
+    pub async fn quarantine_damage(&self, error: &Error) -> bool {
+        self.inner.quarantine_damage(error).await
+    }
+
     /// Statistics, summed over all keyspaces; see [`Keyspace::stats`].
     pub fn stats(&self) -> EngineStats {
         self.inner.stats()

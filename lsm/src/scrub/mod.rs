@@ -42,8 +42,9 @@ const MAX_INCIDENTS: usize = 64;
 /// State of a keyspace's scrub task, as the rest of the engine sees it.
 #[derive(Debug, Default)]
 pub(crate) struct Scrubber {
-    /// Files in which damage was reported.
+    /// Files in which damage was reported, until their scrub starts.
     damaged_files: RefCell<Vec<PathBuf>>,
+    is_scrubbing_damage: Cell<bool>,
     incidents: RefCell<Vec<String>>,
     pub wake: Signal,
     pub unreadable: UnreadableTables,
@@ -74,6 +75,10 @@ impl Scrubber {
 
     fn next_damaged_file(&self) -> Option<PathBuf> {
         self.damaged_files.borrow_mut().pop()
+    }
+
+    fn has_reported_damage(&self) -> bool {
+        self.is_scrubbing_damage.get() || !self.damaged_files.borrow().is_empty()
     }
 
     /// Adds a line for the operator.
@@ -114,6 +119,20 @@ impl<E: Env> EngineInner<E> {
     pub fn set_scrub_rate(&self, bytes_per_second: u64) {
         self.scrub.rate.set(bytes_per_second);
         self.all_trees().iter().for_each(|tree| tree.scrubber.wake.notify());
+    }
+
+    /// See [`crate::Engine::quarantine_damage`].
+    pub async fn quarantine_damage(&self, error: &Error) -> bool {
+        let trees = self.all_trees();
+        let count_damage = || trees.iter().map(|tree| tree.counters().damaged_blocks).sum::<u64>();
+        let known = count_damage();
+        for tree in &trees {
+            tree.scrubber.report_damage(error);
+            while tree.scrubber.has_reported_damage() && !tree.closing.get() {
+                tree.progress.changed(tree.progress.epoch()).await;
+            }
+        }
+        count_damage() > known
     }
 
     /// See [`crate::Engine::scrub_now`].
@@ -176,8 +195,11 @@ pub(crate) async fn scrub_task<E: Env>(tree: Rc<KeyspaceTree<E>>, mut passes_see
         let now = tree.env.now();
         let retry_at = tree.scrubber.unreadable.next_attempt();
         if let Some(path) = tree.scrubber.next_damaged_file() {
+            tree.scrubber.is_scrubbing_damage.set(true);
             // Fails only if the engine closes.
             let _ = tree.scrub_file(&path).await;
+            tree.scrubber.is_scrubbing_damage.set(false);
+            tree.progress.notify();
         } else if retry_at.is_some_and(|at| at <= now) {
             tree.retry_unreadable().await;
         } else if schedule.rate.get() > 0 && due <= now {

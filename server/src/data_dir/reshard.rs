@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use coronet_lsm::env::Env;
 use coronet_lsm::reshard::link_into;
-use coronet_lsm::{Engine, ScanRange};
+use coronet_lsm::{Engine, Error, ScanRange};
 use coronet_ring::{CoreId, PartitionMap};
 
 use super::{DataDirError, DataDirOptions, Identity, layout};
@@ -34,7 +34,9 @@ pub(super) async fn change_cores<E: Env>(
             end: Some(range.end.to_be_bytes().to_vec()),
         };
         let into = layout::core_dir(dir, identity.generation, core);
-        link_into(env, &sources, &into, &keys, &options.engine).await?;
+        while let Err(error) = link_into(env, &sources, &into, &keys, &options.engine).await {
+            quarantine_damage(env, &sources, error, options).await?;
+        }
     }
     for path in [&layout::generation_dir(dir, identity.generation), dir] {
         env.sync_dir(path).await.map_err(|error| DataDirError::io("sync", path, &error))?;
@@ -54,4 +56,20 @@ async fn flush_engine<E: Env>(
     let flushed = engine.flush().await;
     let closed = engine.close().await;
     flushed.and(closed).map_err(DataDirError::from)
+}
+
+/// Quarantines the damaged block that `error` reports, so that linking skips it. Returns any other
+/// error.
+async fn quarantine_damage<E: Env>(
+    env: &E,
+    sources: &[PathBuf],
+    error: Error,
+    options: &DataDirOptions,
+) -> Result<(), Error> {
+    let Error::Corruption { path, .. } = &error else { return Err(error) };
+    let Some(source) = sources.iter().find(|dir| path.starts_with(dir)) else { return Err(error) };
+    let engine = Engine::open(env.clone(), source, options.engine.clone()).await?;
+    let is_quarantined = engine.quarantine_damage(&error).await;
+    engine.close().await?;
+    if is_quarantined { Ok(()) } else { Err(error) }
 }

@@ -72,15 +72,24 @@ impl<E: NodeEnv> HintStore<E> {
         if seeded(Bug::HintsLostAtStart) {
             return Ok(hints);
         }
+        while let Err(error) = hints.load_locations(expiring).await {
+            if !hints.engine.quarantine_damage(&error).await {
+                return Err(error);
+            }
+        }
+        Ok(hints)
+    }
+
+    async fn load_locations(&self, expiring: &ExpiringKeyspaces) -> Result<()> {
         let all = ScanOptions { include_quarantined: true, ..ScanOptions::default() };
-        let mut scan = hints.engine.keyspace(HINTS)?.scan(all).await?;
+        let mut scan = self.engine.keyspace(HINTS)?.scan(all).await?;
         while let Some((key, _)) = scan.next().await? {
             let Some((location, _)) = HintLocation::parse(&key) else {
                 expiring.load(&key);
                 continue;
             };
             mark(Mark::HintsFound);
-            hints.mark(location);
+            self.mark(location);
             // One hint is enough: skip the others of this location.
             let mut next = location.key_prefix();
             if !increment(&mut next) {
@@ -88,7 +97,7 @@ impl<E: NodeEnv> HintStore<E> {
             }
             scan.seek(&next).await?;
         }
-        Ok(hints)
+        Ok(())
     }
 
     /// Adds a hint to the batch that stores the object; both expire together. The caller

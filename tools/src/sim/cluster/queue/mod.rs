@@ -121,6 +121,9 @@ impl QueueRun<'_> {
             // A file that was being written may be empty.
             let _ = disk.flip(table, 20, 1);
         }
+        // A change of cores reads blocks before any scrub has found the damage.
+        let cores = self.world.rng.range(1, 3) as u16;
+        self.world.hosts[victim].set_cores(cores);
         self.world.start_process(victim);
     }
 
