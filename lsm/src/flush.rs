@@ -9,6 +9,7 @@
 //! The version edit also has what the memtable adds to the sums ([`crate::sums`]). If only sums
 //! changed, there is no SSTable.
 
+use crate::compaction::TombstoneShare;
 use crate::engine::{FloorChange, Health, ImmutableMemtable, KeyspaceTree};
 use crate::env::Env;
 use crate::output::{Output, WrittenTable};
@@ -27,6 +28,9 @@ const SLICE_BYTES: usize = 32 << 10;
 /// The age of the active memtable is checked at least this often, because the wall clock may be set
 /// forward.
 const MAX_AGE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A memtable is flushed for its tombstones at most this often.
+const TOMBSTONE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// State of a keyspace's flush task, as the rest of the engine sees it.
 #[derive(Debug, Default)]
@@ -60,11 +64,15 @@ pub(crate) async fn flush_task<E: Env>(tree: Rc<KeyspaceTree<E>>) {
 
 impl<E: Env> KeyspaceTree<E> {
     /// Waits for an immutable memtable. Makes the active one immutable when its oldest entry
-    /// reaches the age that the policy allows in memory.
+    /// reaches the age that the policy allows in memory, or when it has many tombstones.
     async fn wait_for_immutable(&self, epoch: u64) {
         let wake = &self.flusher.wake;
         let Some(max_age) = self.compactor.policy().max_memtable_age() else {
-            return wake.changed(epoch).await;
+            wake.changed_within(&self.env, epoch, TOMBSTONE_CHECK_INTERVAL).await;
+            if wake.epoch() == epoch && self.has_tombstones_to_flush() {
+                self.freeze_if_room();
+            }
+            return;
         };
         // An empty memtable counts as new: entries that arrive during the wait are younger.
         let age = self.memtables.borrow().active_age(self.engine.now_micros()).unwrap_or_default();
@@ -74,6 +82,17 @@ impl<E: Env> KeyspaceTree<E> {
                 wake.changed_within(&self.env, epoch, wait.min(MAX_AGE_CHECK_INTERVAL)).await;
             }
         }
+    }
+
+    fn has_tombstones_to_flush(&self) -> bool {
+        if self.compactor.policy().tree().is_none() {
+            return false;
+        }
+        let mut share = self.versions.with(TombstoneShare::of);
+        for memtable in self.memtables.borrow().newest_first() {
+            share.add_memtable(&memtable.borrow());
+        }
+        share.is_worth_compacting()
     }
 
     fn oldest_immutable(&self) -> Option<ImmutableMemtable> {

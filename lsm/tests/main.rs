@@ -12,6 +12,7 @@ mod crash_flip;
 mod crash_lies;
 mod crash_support;
 mod cursors;
+mod deleted_space;
 mod engine;
 mod engine_files;
 mod engine_model;

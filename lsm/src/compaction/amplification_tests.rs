@@ -69,7 +69,7 @@ impl Tree {
             let context = PickContext {
                 positions,
                 has_filter: false,
-                level0_trigger,
+                level0_trigger: (level0_trigger > 0).then_some(level0_trigger),
                 wall_micros: 0,
                 unreadable: ALL_READABLE,
                 now: Millis(0),
@@ -197,7 +197,7 @@ fn hundreds_of_runs_are_compacted_in_bounded_steps() {
             let context = PickContext {
                 positions,
                 has_filter: false,
-                level0_trigger: 0,
+                level0_trigger: None,
                 wall_micros: 0,
                 unreadable: ALL_READABLE,
                 now: Millis(0),

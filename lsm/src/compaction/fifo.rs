@@ -242,7 +242,7 @@ mod tests {
             let context = PickContext {
                 positions: &[const { Vec::new() }; LEVELS],
                 has_filter: false,
-                level0_trigger: 0,
+                level0_trigger: None,
                 wall_micros: now,
                 now: Millis(0),
                 unreadable: &BTreeSet::new(),
@@ -320,7 +320,7 @@ mod tests {
             let context = PickContext {
                 positions: &[const { Vec::new() }; LEVELS],
                 has_filter: false,
-                level0_trigger: 0,
+                level0_trigger: None,
                 wall_micros,
                 now: Millis(0),
                 unreadable: &BTreeSet::new(),

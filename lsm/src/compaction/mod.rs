@@ -29,10 +29,12 @@ mod shape;
 #[cfg(test)]
 mod shape_tests;
 mod step;
+mod tombstones;
 
 pub(crate) use compactor::Compactor;
 pub use policy::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
 pub(crate) use shape::{RunShape, Shape, ShapeChunk, TableShape};
+pub(crate) use tombstones::TombstoneShare;
 
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
@@ -180,7 +182,9 @@ impl<E: Env> KeyspaceTree<E> {
     fn level0_trigger(&self, policy: &CompactionPolicy) -> u32 {
         let level0_runs = policy.tree().map_or(1, |tree| tree.level0_runs);
         if self.compactor.burst_left(self.env.now()).is_none() {
-            return level0_runs;
+            let has_many_tombstones =
+                level0_runs > 1 && self.versions.with(TombstoneShare::of).is_worth_compacting();
+            return if has_many_tombstones { 1 } else { level0_runs };
         }
         // Stays 1/5 below the number of runs that slows writers down.
         let slowdown = u32::try_from(self.options().l0_slowdown).unwrap_or(u32::MAX);
@@ -193,7 +197,7 @@ impl<E: Env> KeyspaceTree<E> {
         let policy = self.compactor.policy();
         let context = PickContext {
             positions: &positions,
-            level0_trigger: self.level0_trigger(&policy),
+            level0_trigger: Some(self.level0_trigger(&policy)),
             unreadable,
             has_filter: self.compactor.filter.borrow().is_some(),
             wall_micros: self.engine.now_micros(),

@@ -50,8 +50,8 @@ pub(crate) struct PickContext<'a> {
     pub positions: &'a [Vec<u8>; LEVELS],
     /// A compaction filter is set. It only sees entries that are rewritten.
     pub has_filter: bool,
-    /// Runs in level 0 that start a compaction, if more than the policy says.
-    pub level0_trigger: u32,
+    /// Runs in level 0 that start a compaction; `None` follows the policy.
+    pub level0_trigger: Option<u32>,
     /// Wall clock, microseconds since the Unix epoch.
     pub wall_micros: u64,
     /// Decides which entries have expired.
@@ -93,7 +93,7 @@ fn pick_tree(
 ) -> Option<CompactionPick> {
     let score = |level| match level {
         0 => {
-            let trigger = context.level0_trigger.max(policy.level0_runs);
+            let trigger = context.level0_trigger.unwrap_or(policy.level0_runs);
             shape.levels[0].len() as f64 / f64::from(trigger)
         }
         _ => shape.score(level, policy),

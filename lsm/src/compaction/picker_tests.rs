@@ -282,7 +282,7 @@ fn context(positions: &[Vec<u8>; LEVELS], has_filter: bool) -> PickContext<'_> {
     PickContext {
         positions,
         has_filter,
-        level0_trigger: 0,
+        level0_trigger: None,
         wall_micros: 0,
         now: Millis(0),
         unreadable: ALL_READABLE,
@@ -339,7 +339,7 @@ proptest! {
                     let ids = tree.runs.values().flatten().map(|table| table.id);
                     let unreadable = ids.filter(|id| Some(id.0 % 5) == unreadable).collect();
                     let context = PickContext {
-                        level0_trigger,
+                        level0_trigger: (level0_trigger > 0).then_some(level0_trigger),
                         now: Millis(tree.now),
                         unreadable: &unreadable,
                         ..context(&positions, false)
@@ -471,7 +471,7 @@ fn fifo_keeps_tables_that_hide_older_versions() {
     let at = |wall_micros| PickContext {
         positions: &positions,
         has_filter: false,
-        level0_trigger: 0,
+        level0_trigger: None,
         wall_micros,
         unreadable: ALL_READABLE,
         now: Millis(0),

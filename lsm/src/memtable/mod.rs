@@ -56,6 +56,7 @@ pub struct Memtable {
     /// Learns the infix for the next memtable.
     learner: InfixLearner,
     first_key: u32,
+    deletes: u64,
 }
 
 impl Default for Memtable {
@@ -69,6 +70,7 @@ impl Default for Memtable {
             abbreviator: KeyAbbreviator::default(),
             learner: InfixLearner::default(),
             first_key: NONE,
+            deletes: 0,
         }
     }
 }
@@ -96,6 +98,7 @@ impl Memtable {
     /// Takes constant time for an existing key if `seq` is its newest; otherwise it searches the
     /// versions of the key.
     pub fn insert(&mut self, seq: Seq, kind: EntryKind, key: &[u8], hash: u64, value: &[u8]) {
+        self.deletes += u64::from(kind == EntryKind::Delete);
         match self.find(key, hash) {
             Some(id) => {
                 let (_, value) = self.arena.push(b"", value);
@@ -198,6 +201,11 @@ impl Memtable {
     /// Number of versions.
     pub fn len(&self) -> usize {
         self.versions.len()
+    }
+
+    /// Number of versions that are tombstones.
+    pub(crate) fn deletes(&self) -> u64 {
+        self.deletes
     }
 
     /// Whether the memtable has no entries.

@@ -1,0 +1,36 @@
+//! The space of deleted entries is freed without further writes.
+
+use crate::engine_support::{delete, key, open, put, value};
+
+use coronet_lsm::env::Env;
+use coronet_lsm::{EngineStats, Options};
+use coronet_sim::Sim;
+use std::time::Duration;
+
+/// Deletes some keys of an SSTable; returns the statistics after an idle minute.
+fn delete_and_idle(keys: u64, deleted: u64) -> EngineStats {
+    let sim = Sim::new(1);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let engine = open(&env, Options::default()).await;
+        for n in 0..keys {
+            put(&env, &engine, &key(n), &value(n, 100)).await;
+        }
+        engine.flush().await.unwrap();
+        for n in 0..deleted {
+            delete(&env, &engine, &key(n)).await;
+        }
+        env.sleep(Duration::from_secs(60)).await;
+        engine.stats()
+    })
+}
+
+#[test]
+fn emptied_keyspace_ends_without_sstables() {
+    assert_eq!(delete_and_idle(1500, 1500).table_bytes, 0);
+}
+
+#[test]
+fn small_share_of_tombstones_stays_in_the_memtable() {
+    assert_eq!(delete_and_idle(4000, 1000).flushes, 1);
+}
