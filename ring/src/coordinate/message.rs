@@ -111,11 +111,12 @@ impl ReplicaRequest {
                 hint_for.is_none() && !write.is_last_resort
             }
             ReplicaRequest::Read { .. } | ReplicaRequest::List { .. } => true,
+            // A round would list and read what the rebuild is fetching anyway.
+            ReplicaRequest::SumLeaves { .. } => true,
             ReplicaRequest::Merge { .. }
             | ReplicaRequest::Fetch
             | ReplicaRequest::TakeOver { .. }
             | ReplicaRequest::ListGarbage { .. }
-            | ReplicaRequest::SumLeaves { .. }
             | ReplicaRequest::RecountLeaves
             | ReplicaRequest::ListLeaves { .. } => false,
         }
