@@ -189,6 +189,7 @@ fn build_shard_config(
     ShardConfig {
         context_secret: settings.context_key(),
         replicas: settings.default_replicas(),
+        max_hint_bytes: settings.max_hint_bytes,
         live: LiveSettings {
             quorum_mode: settings.quorum_mode,
             repair_rate: settings.repair_rate,

@@ -43,25 +43,17 @@ pub fn check(world: &mut World) {
     let delays = world.peer_network.delays();
     let is_anti_entropy_off = world.hosts[0].is_anti_entropy_off();
     world.sim.block_on(async {
-        let mut members: Vec<Member> = Vec::new();
-        if !wait_for_topology_changes(&env, &networks).await {
-            failed.push("liveness: a change of the topology does not end".to_owned());
-        }
-        for (at, network) in networks.iter().enumerate() {
-            match connect_member(&env, network).await {
-                Some(member) => members.push(member),
-                None => failed.push(format!("liveness: node {} does not know the cluster", at + 1)),
-            }
-        }
-        let Some(table) = find_agreed_placement(&members, &mut failed) else { return };
-        let keys = history.borrow().keys();
-        let cluster = HealedCluster { env: &env, members, table, history: &history, keys };
+        let Some(cluster) = HealedCluster::connect(&env, &networks, &history, &mut failed).await
+        else {
+            return;
+        };
         cluster.evaluate_staleness(&delays);
         cluster.wait_for_expiry().await;
         // Copies are counted before the first read, because reads repair replicas.
         cluster.check_copies().await;
         if !is_anti_entropy_off {
             failed.extend(cluster.check_anti_entropy().await);
+            failed.extend(cluster.check_corrections().await);
         }
         failed.extend(cluster.read_all_keys().await);
         let live = cluster.check_replicas().await;
@@ -82,7 +74,28 @@ pub(super) struct HealedCluster<'a> {
     pub keys: Vec<Vec<u8>>,
 }
 
-impl HealedCluster<'_> {
+impl<'a> HealedCluster<'a> {
+    /// Adds to `failed` what prevents the nodes from serving one placement.
+    pub(super) async fn connect(
+        env: &'a SimEnv,
+        networks: &[Rc<NodeTransport>],
+        history: &'a RefCell<History>,
+        failed: &mut Vec<String>,
+    ) -> Option<Self> {
+        let mut members: Vec<Member> = Vec::new();
+        if !wait_for_topology_changes(env, networks).await {
+            failed.push("liveness: a change of the topology does not end".to_owned());
+        }
+        for (at, network) in networks.iter().enumerate() {
+            match connect_member(env, network).await {
+                Some(member) => members.push(member),
+                None => failed.push(format!("liveness: node {} does not know the cluster", at + 1)),
+            }
+        }
+        let table = find_agreed_placement(&members, failed)?;
+        Some(HealedCluster { env, members, table, history, keys: history.borrow().keys() })
+    }
+
     fn preference_list(&self, key: &[u8]) -> Vec<NodeId> {
         let replicas = self.history.borrow().replicas;
         let map = PartitionMap::new(PARTITIONS, 1);

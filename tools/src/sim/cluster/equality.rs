@@ -33,15 +33,18 @@ impl HealedCluster<'_> {
         if !differences.is_empty() {
             return differences;
         }
-        if self.sum_counters("node.sums_corrected").await > 0 {
-            return vec!["equality: a node had to correct its sums".to_owned()];
-        }
         let before = self.sum_counters("cluster.repair_keys_repaired").await;
         let is_done = self.run_repair_round().await.is_some();
         if !is_done || self.sum_counters("cluster.repair_keys_repaired").await != before {
             return vec!["equality: another round repairs equal replicas".to_owned()];
         }
         Vec::new()
+    }
+
+    /// Sums need a correction only after damaged blocks were dropped.
+    pub(super) async fn check_corrections(&self) -> Option<String> {
+        let corrections = self.sum_counters("node.sums_corrected").await;
+        (corrections > 0).then(|| "equality: a node had to correct its sums".to_owned())
     }
 
     /// Runs a round on each node. Returns `None` after [`SERVE_TIMEOUT`].

@@ -31,6 +31,8 @@ use crate::sim::record::Recorder;
 
 /// The engine accepts objects 32 times as large, as it does with the default limits.
 const LOW_VALUE_LIMIT: usize = 64 << 10;
+/// Bytes of about three hints; every fourth queue overflows into directed repair.
+const LOW_HINT_LIMIT: u64 = 128;
 
 fn address(host: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, u8::try_from(host + 1).unwrap_or(u8::MAX)], 4721))
@@ -66,6 +68,10 @@ impl World {
         let repair_interval = options.repair_interval.or((seed % 5 == 4).then_some(3));
         let repair_interval =
             repair_interval.map_or(ClusterSettings::default().repair_interval, Duration::from_secs);
+        let max_hint_bytes = match options.is_queue && seed % 4 == 3 {
+            true => LOW_HINT_LIMIT,
+            false => ClusterSettings::default().max_hint_bytes,
+        };
         let host = |at: usize| Host {
             role: if at < initial_nodes { HostRole::Member } else { HostRole::Spare },
             node: None,
@@ -93,6 +99,7 @@ impl World {
                     rack: format!("rack-{at}"),
                     quorum_mode: mode,
                     repair_interval,
+                    max_hint_bytes,
                     repair_rate: match options.without_anti_entropy {
                         true => 0,
                         false => ClusterSettings::default().repair_rate,

@@ -11,6 +11,7 @@ use coronet_ring::{Expiry, KeyspaceId, ObjectRef};
 use coronet_sim::{Rng, SimEnv};
 
 use crate::sim::Client;
+use crate::sim::cluster::check::HealedCluster;
 use crate::sim::cluster::clients::Directory;
 use crate::sim::cluster::history::History;
 use crate::sim::cluster::requests::{self, RESPONSE_TIMEOUT, connect, with_timeout};
@@ -145,6 +146,19 @@ impl Items {
                 _ => continue,
             };
             violations.push(format!("{key}: {violation}"));
+        }
+        violations
+    }
+
+    /// Returns the violations that the sums of the replicas and further rounds of repair show.
+    pub(super) async fn check_sums(&self) -> Vec<String> {
+        let networks: Vec<_> = self.directory.borrow().iter().flatten().cloned().collect();
+        let mut violations = Vec::new();
+        let cluster = HealedCluster::connect(&self.env, &networks, &self.history, &mut violations);
+        if let Some(mut cluster) = cluster.await {
+            let items = 0..self.states.borrow().len();
+            cluster.keys = items.map(|item| format_key(item).into_bytes()).collect();
+            violations.extend(cluster.check_anti_entropy().await);
         }
         violations
     }

@@ -3,7 +3,7 @@
 //! Ordinary runs write their few keys too often, and are too short, for tombstones to be collected.
 //! Here bursts of the usual faults alternate with long outages, restored or damaged disks, and with
 //! quiet times in which the cycles of garbage collection run. In the end no node may have any trace
-//! of a deleted key, and all replicas must have the other keys.
+//! of a deleted key, and all replicas must have the other keys, with sums that equal a recount.
 
 mod items;
 
@@ -52,6 +52,8 @@ pub(super) fn run(world: &mut World) {
     items.stop();
     run.world.heal();
     run.check_items(&items);
+    let violations = world.sim.block_on(items.check_sums());
+    world.history.borrow_mut().violations.extend(violations);
 }
 
 impl QueueRun<'_> {
