@@ -17,7 +17,10 @@ fuzz_target!(|bytes: &[u8]| {
             Some((_, target)) => *target,
             None => {
                 let names: Vec<&str> = targets.iter().map(|(target, _)| *target).collect();
-                eprintln!("CORONET_FUZZ_TARGET must be one of {}", names.join(", "));
+                eprintln!(
+                    "unknown target {name:?}, exiting: set CORONET_FUZZ_TARGET to one of {}",
+                    names.join(", ")
+                );
                 std::process::exit(2);
             }
         }

@@ -38,7 +38,7 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 const NODES: usize = 3;
 const BATCH_REQUESTS: usize = 256;
 /// Batches measured for the table of steps.
-const TABLE_BATCHES: u32 = 2_000;
+const TIMED_BATCHES: u32 = 2_000;
 
 #[derive(Clone)]
 struct BenchEnv {
@@ -78,7 +78,7 @@ struct World {
     nodes: Vec<Node>,
 }
 
-fn conn(from: usize, to: usize) -> ConnId {
+fn to_conn_id(from: usize, to: usize) -> ConnId {
     ConnId((10 * from + to) as u64)
 }
 
@@ -141,8 +141,8 @@ impl World {
         for (from, node) in self.nodes.iter().enumerate() {
             for (dial_id, address) in node.env.dialed.borrow_mut().drain(..) {
                 let to = usize::from(address.port()) - 1000;
-                self.nodes[to].cluster.connect(conn(from, to), ConnKind::Peer);
-                node.cluster.connect(conn(from, to), ConnKind::Dialed(dial_id));
+                self.nodes[to].cluster.connect(to_conn_id(from, to), ConnKind::Peer);
+                node.cluster.connect(to_conn_id(from, to), ConnKind::Dialed(dial_id));
             }
         }
     }
@@ -206,7 +206,7 @@ impl World {
             (0..BATCH_REQUESTS).map(|n| build_request(kind, n, object, deadline)).collect();
         times.measure(0, Step::Coordinate, || {
             for request in requests {
-                node.cluster.coordinate(request);
+                node.cluster.coordinate_request(request);
             }
         });
         if kind == Kind::Put {
@@ -324,10 +324,10 @@ impl StepTimes {
 /// coordinator's control core.
 fn print_step_times(world: &World, name: &str, kind: Kind, object: &[u8], messages: u32) {
     let mut times = StepTimes { is_enabled: true, ..StepTimes::default() };
-    for _ in 0..TABLE_BATCHES {
+    for _ in 0..TIMED_BATCHES {
         world.run_batch(kind, object, &mut times);
     }
-    let requests = f64::from(TABLE_BATCHES) * BATCH_REQUESTS as f64;
+    let requests = f64::from(TIMED_BATCHES) * BATCH_REQUESTS as f64;
     let nanos = |time: Duration| time.as_nanos() as f64 / requests;
     println!("\n{name}: nanoseconds per request");
     println!("{:>12} {:>12}", "coordinator", "others, each");

@@ -1,7 +1,7 @@
 //! SSTables on the simulated disk: CPU time of writes, point reads and merging cursors.
 #![allow(clippy::expect_used)] // a bench may panic
 
-use coronet_benches::{key, scatter, value};
+use coronet_benches::{build_key, build_value, scatter_bits};
 use coronet_lsm::read::{CursorOptions, MergeCursor, Source, TableCursor};
 use coronet_lsm::table::{Lookup, Table, TableWriter, VirtualTable};
 use coronet_lsm::{BlockCache, EntryKind, EntryRef, Options, Seq, TableUid, key_hash};
@@ -11,10 +11,10 @@ use std::hint::black_box;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-const KEYS: u64 = 50_000;
+const KEY_COUNT: u64 = 50_000;
 
-fn sorted_keys() -> Vec<[u8; 18]> {
-    let mut keys: Vec<_> = (0..KEYS).map(key).collect();
+fn build_sorted_keys() -> Vec<[u8; 18]> {
+    let mut keys: Vec<_> = (0..KEY_COUNT).map(build_key).collect();
     keys.sort_unstable();
     keys
 }
@@ -43,13 +43,13 @@ async fn create_table(
 }
 
 fn bench_point_reads(c: &mut Criterion) {
-    let keys = sorted_keys();
+    let keys = build_sorted_keys();
     for (name, len) in [("100B", 100), ("1KB", 1000)] {
         let sim = Sim::new(1);
         let env = sim.node_env("bench");
         let cache = BlockCache::new(256 << 20);
         let table = sim.block_on(async {
-            let table = create_table(&env, 1, &keys, &value(1, len)).await;
+            let table = create_table(&env, 1, &keys, &build_value(1, len)).await;
             for key in &keys {
                 table.get(&cache, key, key_hash(key), Seq(9)).await.expect("get");
             }
@@ -61,7 +61,7 @@ fn bench_point_reads(c: &mut Criterion) {
         group.bench_function("get_cached", |b| {
             b.iter(|| {
                 i += 1;
-                let key = key(scatter(i) % KEYS);
+                let key = build_key(scatter_bits(i) % KEY_COUNT);
                 match table.get_cached(&cache, &key, key_hash(&key), Seq(9)) {
                     Ok(Lookup::Found(hit)) => black_box(hit.value().len()),
                     other => panic!("{other:?}"),
@@ -69,13 +69,13 @@ fn bench_point_reads(c: &mut Criterion) {
             });
         });
         group.bench_function("get_cached one hot key", |b| {
-            let key = key(7);
+            let key = build_key(7);
             b.iter(|| table.get_cached(&cache, &key, key_hash(&key), Seq(9)).is_ok());
         });
         group.bench_function("get_cached absent", |b| {
             b.iter(|| {
                 i += 1;
-                let key = key(KEYS + scatter(i) % KEYS);
+                let key = build_key(KEY_COUNT + scatter_bits(i) % KEY_COUNT);
                 table.get_cached(&cache, &key, key_hash(&key), Seq(9)).is_ok()
             });
         });
@@ -83,12 +83,12 @@ fn bench_point_reads(c: &mut Criterion) {
 }
 
 fn bench_streams(c: &mut Criterion) {
-    let keys = sorted_keys();
-    let value = value(1, 1000);
+    let keys = build_sorted_keys();
+    let value = build_value(1, 1000);
     let sim = Sim::new(1);
     let env = sim.node_env("bench");
     let mut group = c.benchmark_group("table/stream 1KB");
-    group.throughput(Throughput::Elements(KEYS));
+    group.throughput(Throughput::Elements(KEY_COUNT));
     group.sample_size(10);
     group.bench_function("write", |b| {
         b.iter(|| {
@@ -119,7 +119,7 @@ fn bench_streams(c: &mut Criterion) {
                     count += 1;
                     merge.advance().await.expect("advance");
                 }
-                assert_eq!(count, KEYS);
+                assert_eq!(count, KEY_COUNT);
             });
         });
     });

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 async fn measure_installs(tree: &LargeTree<SimEnv>, count: u64) -> [Duration; 2] {
     let mut times = [Duration::ZERO; 2];
     for n in 0..count {
-        let table = tree.flushed_table().await.expect("link");
+        let table = tree.create_flushed_table().await.expect("link");
         let start = Instant::now();
         tree.install_flush(&table).await.expect("install");
         times[0] += start.elapsed();
@@ -38,11 +38,11 @@ fn bench_tree_size(c: &mut Criterion) {
                 b.iter_custom(|count| sim.block_on(measure_installs(&tree, count))[n]);
             });
         }
-        group.bench_function("pick of nothing", |b| b.iter(|| assert!(!tree.pick())));
+        group.bench_function("pick of nothing", |b| b.iter(|| assert!(!tree.try_pick_job())));
         sim.block_on(tree.scrub_step());
         group.bench_function("scrub step", |b| b.iter(|| sim.block_on(tree.scrub_step())));
         tree.shrink_level1();
-        group.bench_function("pick", |b| b.iter(|| assert!(tree.pick())));
+        group.bench_function("pick", |b| b.iter(|| assert!(tree.try_pick_job())));
     }
 }
 

@@ -35,11 +35,11 @@ pub struct LargeTree<E: Env> {
 }
 
 impl<E: Env> LargeTree<E> {
-    /// Creates the engine in the new directory `dir`. Its policy is satisfied.
+    /// Creates the engine in the new directory `dir`. No compaction is due in it.
     pub async fn create(env: &E, dir: &Path, tables: u64) -> Result<Self> {
         create_dir(env, dir).await?;
-        let first = key(0);
-        let last = key(tables);
+        let first = encode_key(0);
+        let last = encode_key(tables);
         let path = table_path(dir, TableId(1));
         let mut writer =
             TableWriter::create(env.clone(), path.clone(), UID, &Options::default()).await?;
@@ -73,7 +73,7 @@ impl<E: Env> LargeTree<E> {
     }
 
     /// Creates an SSTable that spans all keys, as that of a flush does.
-    pub async fn flushed_table(&self) -> Result<FlushedTable<E>> {
+    pub async fn create_flushed_table(&self) -> Result<FlushedTable<E>> {
         let env = &self.tree.env;
         let dir = &self.tree.engine.dir;
         let id = self.tree.versions.new_table_id();
@@ -110,15 +110,16 @@ impl<E: Env> LargeTree<E> {
         Ok(())
     }
 
-    /// Puts level 1 over its capacity for [`LargeTree::pick`], without waking the compaction task.
+    /// Puts level 1 over its capacity for [`LargeTree::try_pick_job`], without waking the
+    /// compaction task.
     pub fn shrink_level1(&self) {
         let policy = (*self.tree.compactor.policy()).clone();
         self.tree.compactor.set_policy(policy.sized(1, self.table.info().file_bytes));
     }
 
     /// Picks a compaction; returns whether there is one.
-    pub fn pick(&self) -> bool {
-        self.tree.pick_job(&self.tree.scrubber.unreadable.ids()).is_some()
+    pub fn try_pick_job(&self) -> bool {
+        self.tree.pick_job(&self.tree.unreadable_ids()).is_some()
     }
 
     /// Runs the next read of a scrub pass.
@@ -139,7 +140,7 @@ pub struct Snapshot<E: Env>(Rc<Version<E>>);
 
 impl<E: Env> Snapshot<E> {
     /// Tables in chunks that `older` does not have.
-    pub fn copied_tables(&self, older: &Snapshot<E>) -> usize {
+    pub fn count_copied_tables(&self, older: &Snapshot<E>) -> usize {
         let chunks = |version: &Version<E>| -> Vec<_> {
             version.runs().flat_map(|run| run.tables().chunks()).cloned().collect()
         };
@@ -153,7 +154,7 @@ impl<E: Env> Snapshot<E> {
     }
 }
 
-fn key(n: u64) -> [u8; 10] {
+fn encode_key(n: u64) -> [u8; 10] {
     let mut key = [0; 10];
     key[2..].copy_from_slice(&n.to_be_bytes());
     key
@@ -176,8 +177,8 @@ fn place_tables(tables: u64) -> (Vec<TableMeta>, RunId) {
                 run: 1,
                 id: TableId(added.len() as u64 + 1),
                 uid: UID,
-                first: key(n * tables / count)[..].into(),
-                last: [&key((n + 1) * tables / count - 1)[..], &[0]].concat().into(),
+                first: encode_key(n * tables / count)[..].into(),
+                last: [&encode_key((n + 1) * tables / count - 1)[..], &[0]].concat().into(),
                 written: WriteTimes::default(),
                 expiry: Expiry::default(),
             });

@@ -117,7 +117,7 @@ pub trait Env: Clone + 'static {
     /// Long loops call it every 20 to 50 microseconds of CPU time.
     fn coop(&self) -> impl Future<Output = ()>;
 
-    /// Opens a file.
+    /// Opens a file for direct I/O; see [`File`] for alignment and locking.
     fn open(&self, path: &Path, mode: OpenMode) -> impl Future<Output = io::Result<Self::File>>;
 
     /// Deletes a file. Durable after [`Env::sync_dir`] of its directory.

@@ -47,7 +47,7 @@ pub enum Error {
         supported: u32,
     },
     /// A key, value or batch exceeds its limit. Not applied.
-    #[error("{what} has {size} bytes, the limit is {limit}")]
+    #[error("{what} has {size} bytes, the limit is {limit}: use a smaller {what}")]
     TooLarge {
         /// `key`, `value` or `batch`.
         what: &'static str,
@@ -84,7 +84,7 @@ pub enum Error {
     #[error("{0}")]
     BadOptions(String),
     /// The engine was closed.
-    #[error("engine is closed")]
+    #[error("engine is closed: reopen it")]
     Closed,
 }
 

@@ -2,8 +2,8 @@
 //!
 //! A flush waits until the last entry of its memtable is committed, so that SSTables never hold
 //! what readers may not see. The SSTable enters the manifest only when the WAL is synced up to that
-//! entry: otherwise a power failure could keep newer writes of one keyspace and lose older ones of
-//! another. Only the newest version of each key is written; readers of older versions hold the
+//! entry: otherwise a power failure could preserve newer writes of one keyspace and lose older ones
+//! of another. Only the newest version of each key is written; readers of older versions hold the
 //! memtable itself.
 //!
 //! The version edit also has what the memtable adds to the sums ([`crate::sums`]). If only sums
@@ -15,7 +15,7 @@ use crate::env::Env;
 use crate::output::{Output, WrittenTable};
 use crate::signal::Signal;
 use crate::version::set::{Change, Flushed};
-use crate::version::{PlacedTable, RunId, table_path};
+use crate::version::{PlacedTable, RunId};
 use crate::{BlockCache, EntryKind, EntryRef, Error, Memtable, Millis, Pos, Result, TableId};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use std::cell::RefCell;
@@ -23,25 +23,31 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// Bytes processed between two yields.
-const SLICE_BYTES: usize = 32 << 10;
+const YIELD_BYTES: usize = 32 << 10;
 
-/// The age of the active memtable is checked at least this often, because the wall clock may be set
-/// forward.
+/// The age of the active memtable is checked at least once a minute, because the wall clock may be
+/// set forward.
 const MAX_AGE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A memtable is flushed for its tombstones at most this often.
+/// A memtable is flushed for its tombstones at most twice a minute.
 const TOMBSTONE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// State of a keyspace's flush task, as the rest of the engine sees it.
 #[derive(Debug, Default)]
 pub(crate) struct Flusher {
-    /// A memtable became immutable, or the policy changed.
+    /// Notified when a memtable becomes immutable or the policy changes.
     pub wake: Signal,
     pub health: Health,
 }
 
+impl Flusher {
+    pub fn wake_task(&self) {
+        self.wake.notify();
+    }
+}
+
 /// Flushes immutable memtables until the engine closes.
-pub(crate) async fn flush_task<E: Env>(tree: Rc<KeyspaceTree<E>>) {
+pub(crate) async fn run_flushes<E: Env>(tree: Rc<KeyspaceTree<E>>) {
     let flusher = &tree.flusher;
     while !tree.closing.get() {
         let epoch = flusher.wake.epoch();
@@ -54,7 +60,7 @@ pub(crate) async fn flush_task<E: Env>(tree: Rc<KeyspaceTree<E>>) {
             Err(error) => {
                 tree.record_failure(&flusher.health, error);
                 let pause = tree.options().full_probe_interval;
-                flusher.wake.changed_within(&tree.env, epoch, pause).await;
+                flusher.wake.wait_changed_within(&tree.env, epoch, pause).await;
             }
         }
         tree.progress.notify();
@@ -68,7 +74,7 @@ impl<E: Env> KeyspaceTree<E> {
     async fn wait_for_immutable(&self, epoch: u64) {
         let wake = &self.flusher.wake;
         let Some(max_age) = self.compactor.policy().max_memtable_age() else {
-            wake.changed_within(&self.env, epoch, TOMBSTONE_CHECK_INTERVAL).await;
+            wake.wait_changed_within(&self.env, epoch, TOMBSTONE_CHECK_INTERVAL).await;
             if wake.epoch() == epoch && self.has_tombstones_to_flush() {
                 self.freeze_if_room();
             }
@@ -79,7 +85,7 @@ impl<E: Env> KeyspaceTree<E> {
         match max_age.saturating_sub(age) {
             Duration::ZERO => self.freeze_if_room(),
             wait => {
-                wake.changed_within(&self.env, epoch, wait.min(MAX_AGE_CHECK_INTERVAL)).await;
+                wake.wait_changed_within(&self.env, epoch, wait.min(MAX_AGE_CHECK_INTERVAL)).await;
             }
         }
     }
@@ -106,7 +112,7 @@ impl<E: Env> KeyspaceTree<E> {
         self.report_active_bytes();
         let Some(target) = self.memtables.borrow().immutable_through() else { return Ok(()) };
         self.update_pressure();
-        self.flusher.wake.notify();
+        self.flusher.wake_task();
         let failures = self.flusher.health.failures();
         loop {
             let epoch = self.progress.epoch();
@@ -117,7 +123,7 @@ impl<E: Env> KeyspaceTree<E> {
                 return Err(error);
             }
             self.check_readable()?;
-            self.progress.changed(epoch).await;
+            self.progress.wait_changed(epoch).await;
         }
     }
 
@@ -126,7 +132,8 @@ impl<E: Env> KeyspaceTree<E> {
     async fn flush_memtable(&self, memtable: &ImmutableMemtable) -> Result<()> {
         self.wal.wait_committed(memtable.last).await?;
         if seeded(Bug::WalTruncatedEarly) {
-            self.engine.release_wal(self.engine.wal_floor(FloorChange::Flushed(self.keyspace))?);
+            self.engine
+                .release_wal(self.engine.compute_wal_floor(FloorChange::Flushed(self.keyspace))?);
             // Widens the window in which a crash shows the bug.
             self.env.sleep(Duration::from_millis(250)).await;
         }
@@ -157,8 +164,7 @@ impl<E: Env> KeyspaceTree<E> {
             Ok(table) => self.wal.wait_synced(memtable.last).await.map(|()| table),
             failed => failed,
         };
-        let table =
-            written.inspect_err(|_| self.engine.trash.discard(table_path(&self.engine.dir, id)))?;
+        let table = written.inspect_err(|_| self.engine.discard_table(id))?;
         // Each flush is a run of its own. Table ids grow with time, which orders the runs.
         let run = if seeded(Bug::OldestTableFirst) { u64::MAX - id.0 } else { id.0 };
         Ok((RunId { level: 0, run }, table))
@@ -169,7 +175,7 @@ impl<E: Env> KeyspaceTree<E> {
         memtable: &ImmutableMemtable,
         table: Option<PlacedTable<E>>,
     ) -> Result<()> {
-        let floor = self.engine.wal_floor(FloorChange::Flushed(self.keyspace))?;
+        let floor = self.engine.compute_wal_floor(FloorChange::Flushed(self.keyspace))?;
         let deltas =
             if seeded(Bug::FlushLosesSums) { Rc::default() } else { memtable.deltas.clone() };
         let change = Change {
@@ -185,7 +191,7 @@ impl<E: Env> KeyspaceTree<E> {
         self.compactor.record_flush(self.env.now(), self.options().memtable_bytes);
         self.on_memtable_change();
         self.on_tree_change();
-        self.compactor.wake.notify();
+        self.compactor.wake_task();
         Ok(())
     }
 
@@ -206,7 +212,7 @@ impl<E: Env> KeyspaceTree<E> {
                 Pause::LargeValue(pos) => flush.add_blob(memtable, pos, &self.cache).await?,
             }
             self.env.coop().await;
-            self.keep_reserve_released(&self.flusher.health);
+            self.extend_reserve_release(&self.flusher.health);
             if self.closing.get() {
                 return Err(Error::Closed);
             }
@@ -233,7 +239,7 @@ struct TableFlush<'a, E: Env> {
 }
 
 impl<E: Env> TableFlush<'_, E> {
-    /// Writes the newest version of each key, up to [`SLICE_BYTES`].
+    /// Writes the newest version of each key, up to [`YIELD_BYTES`].
     fn push_slice(&mut self, memtable: &Memtable) -> Result<Pause> {
         let mut bytes = 0;
         while let Some(pos) = self.next {
@@ -255,7 +261,7 @@ impl<E: Env> TableFlush<'_, E> {
                     return Ok(Pause::Drain);
                 }
             }
-            if bytes >= SLICE_BYTES {
+            if bytes >= YIELD_BYTES {
                 break;
             }
         }

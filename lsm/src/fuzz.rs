@@ -16,47 +16,47 @@ pub type Entry = fn(&[u8]);
 
 /// All targets with their names.
 pub const ENTRIES: &[(&str, Entry)] = &[
-    ("table_file", table_file),
-    ("table_footer", table_footer),
+    ("table_file", fuzz_table_file),
+    ("table_footer", fuzz_table_footer),
     ("table_block", raw::fuzz_block),
     ("table_index", raw::fuzz_index),
     ("table_filter", raw::fuzz_filter),
-    ("blob_file", blob_file),
-    ("wal_segment", wal_segment),
-    ("wal_records", wal_records),
-    ("manifest_file", manifest_file),
-    ("manifest_edit", manifest_edit),
-    ("policy_text", policy_text),
+    ("blob_file", fuzz_blob_file),
+    ("wal_segment", fuzz_wal_segment),
+    ("wal_records", fuzz_wal_records),
+    ("manifest_file", fuzz_manifest_file),
+    ("manifest_edit", fuzz_manifest_edit),
+    ("policy_text", fuzz_policy_text),
 ];
 
 /// Checks that any bytes yield the properties of an SSTable or a finding.
-pub fn table_file(bytes: &[u8]) {
+pub fn fuzz_table_file(bytes: &[u8]) {
     let report = check_table(bytes, |_, _| {});
     assert!(report.info.is_some() || !report.findings.is_empty());
 }
 
 /// Seals the bytes as a footer, so that they pass the checksum.
-pub fn table_footer(bytes: &[u8]) {
+pub fn fuzz_table_footer(bytes: &[u8]) {
     let mut file = vec![0; 2 * PAGE];
     let footer = &mut file[PAGE..];
     let used = bytes.len().min(PAGE);
     footer[..used].copy_from_slice(&bytes[..used]);
     raw::seal_footer(&mut file);
-    table_file(&file);
+    fuzz_table_file(&file);
 }
 
-pub fn blob_file(bytes: &[u8]) {
+pub fn fuzz_blob_file(bytes: &[u8]) {
     let report = check_blob_file(bytes, |_, _| {});
     assert!(report.piece_bytes <= bytes.len() as u64);
 }
 
-pub fn wal_segment(bytes: &[u8]) {
+pub fn fuzz_wal_segment(bytes: &[u8]) {
     let mut records = 0;
     let report = check_segment(bytes, |_| records += 1);
     assert_eq!(report.batches + report.records, records);
 }
 
-pub fn wal_records(bytes: &[u8]) {
+pub fn fuzz_wal_records(bytes: &[u8]) {
     let mut batch = WriteBatch::new();
     let mut is_valid = true;
     for record in Records::new(bytes) {
@@ -92,18 +92,18 @@ fn push_entry(batch: &mut WriteBatch, kind: EntryKind, key: &[u8], value: &[u8])
     }
 }
 
-pub fn manifest_file(bytes: &[u8]) {
+pub fn fuzz_manifest_file(bytes: &[u8]) {
     let report = check_manifest(bytes, None, |_| {});
     assert!(report.uid.is_some() || !report.findings.is_empty());
 }
 
-pub fn manifest_edit(bytes: &[u8]) {
+pub fn fuzz_manifest_edit(bytes: &[u8]) {
     if let Ok(edit) = VersionEdit::decode(bytes) {
         assert_eq!(VersionEdit::decode(&edit.encode()), Ok(edit));
     }
 }
 
-pub fn policy_text(bytes: &[u8]) {
+pub fn fuzz_policy_text(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes)
         && let Ok(policy) = text.parse::<CompactionPolicy>()
     {

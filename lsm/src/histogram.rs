@@ -27,14 +27,14 @@ impl Histogram {
 
     /// Counts the same latency `count` times.
     pub fn record_many(&mut self, micros: u64, count: u64) {
-        self.counts[bucket_of(micros)] += count;
+        self.counts[find_bucket(micros)] += count;
     }
 
     /// Upper bound, in microseconds, and count of every bucket that is not empty. The difference of
     /// two snapshots, bucket by bucket, is the histogram of the time between them.
     pub fn buckets(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         let filled = self.counts.iter().enumerate().filter(|(_, count)| **count > 0);
-        filled.map(|(bucket, count)| (upper_bound(bucket), *count))
+        filled.map(|(bucket, count)| (compute_upper_bound(bucket), *count))
     }
 
     /// Adds the counts of another histogram.
@@ -57,14 +57,14 @@ impl Histogram {
             seen >= rank
         });
         match reached {
-            Some(bucket) if rank > 0 => upper_bound(bucket),
+            Some(bucket) if rank > 0 => compute_upper_bound(bucket),
             _ => 0,
         }
     }
 }
 
 /// Numbers below [`SUB_BUCKETS`] have a bucket each.
-fn bucket_of(micros: u64) -> usize {
+fn find_bucket(micros: u64) -> usize {
     if micros < SUB_BUCKETS {
         return micros as usize;
     }
@@ -74,7 +74,7 @@ fn bucket_of(micros: u64) -> usize {
 }
 
 /// The largest number in a bucket.
-fn upper_bound(bucket: usize) -> u64 {
+fn compute_upper_bound(bucket: usize) -> u64 {
     let bucket = bucket as u64;
     if bucket < SUB_BUCKETS {
         return bucket;
@@ -92,10 +92,11 @@ mod tests {
     proptest! {
         #[test]
         fn bucket_exceeds_its_numbers_by_at_most_a_quarter(micros in 0..1u64 << 32) {
-            let last = upper_bound(bucket_of(micros));
+            let last = compute_upper_bound(find_bucket(micros));
             prop_assert!(micros <= last && last <= micros + micros / SUB_BUCKETS);
-            prop_assert_eq!(bucket_of(last), bucket_of(micros));
-            prop_assert!(last == u64::from(u32::MAX) || bucket_of(last + 1) == bucket_of(last) + 1);
+            prop_assert_eq!(find_bucket(last), find_bucket(micros));
+            let is_last = last == u64::from(u32::MAX);
+            prop_assert!(is_last || find_bucket(last + 1) == find_bucket(last) + 1);
         }
     }
 

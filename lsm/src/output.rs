@@ -80,7 +80,7 @@ impl<'a, E: Env> Output<'a, E> {
         Ok(needs_drain)
     }
 
-    /// Lets the SSTable refer to a blob where it is; false if it refers to too many files already.
+    /// Lets the SSTable refer to a blob where it is; false if it refers to 128 files already.
     pub fn try_keep_blob(&mut self, blob: &Blob<'_, E>) -> bool {
         let uid = blob.handle.uid;
         if self.blob_files.len() >= MAX_BLOB_FILES && !self.blob_files.contains_key(&uid) {

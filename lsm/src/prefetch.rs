@@ -6,7 +6,7 @@
 
 /// Cache line size, bytes.
 const LINE_BYTES: usize = 64;
-/// After this many lines the hardware prefetcher has detected the pattern.
+/// After 20 cache lines the hardware prefetcher has detected the pattern.
 const MAX_LINES: usize = 20;
 
 /// Prefetches the first cache line of `target`.

@@ -62,7 +62,7 @@ impl InfixLearner {
             return;
         };
         if !rest.starts_with(shared) && !shared.starts_with(rest) {
-            let common = common_prefix(shared, rest);
+            let common = measure_common_prefix(shared, rest);
             shared.truncate(common);
         }
     }
@@ -77,7 +77,7 @@ impl InfixLearner {
 }
 
 /// Length of the common prefix.
-pub(crate) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+pub(crate) fn measure_common_prefix(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
@@ -86,13 +86,15 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn keys() -> impl Strategy<Value = Vec<Vec<u8>>> {
+    fn generate_keys() -> impl Strategy<Value = Vec<Vec<u8>>> {
         prop::collection::vec(prop::collection::vec(0u8..3, 0..24), 2..20)
     }
 
     proptest! {
         #[test]
-        fn abbreviated_keys_sort_like_keys_with_any_infix(seen in keys(), others in keys()) {
+        fn abbreviated_keys_sort_like_keys_with_any_infix(
+            seen in generate_keys(), others in generate_keys(),
+        ) {
             let mut learner = InfixLearner::default();
             seen.iter().for_each(|key| learner.add(key));
             let abbreviator = learner.abbreviator();

@@ -3,7 +3,7 @@
 //! No data is copied. An SSTable whose keys belong to several new engines is hard-linked into each
 //! of them, and each sees only its own key range ([`VirtualTable`]). The sources stay unchanged.
 
-use crate::blob::{BlobHandle, BlobRef, BlobShares, blob_path, blob_uid, link_blob_file};
+use crate::blob::{BlobHandle, BlobRef, BlobShares, blob_path, link_blob_file, parse_blob_uid};
 use crate::engine::{SEQ_GAP, create_dir};
 use crate::env::Env;
 use crate::read::{CursorOptions, Seek, TableCursor};
@@ -14,8 +14,8 @@ use crate::version::edit::{ManifestCounters, TableMeta, VersionEdit};
 use crate::version::manifest::{self, Manifest};
 use crate::version::manifest_state::ManifestState;
 use crate::version::quarantine::{AcceptedLoss, DamagedRange, NO_TABLE, file_name};
-use crate::version::{table_id, table_path};
-use crate::wal::replay;
+use crate::version::{parse_table_id, table_path};
+use crate::wal::{WalContext, replay};
 use crate::{
     Error, KeyspaceId, KeyspaceOptions, Options, Result, ScanRange, Seq, TableId, TableUid,
 };
@@ -161,11 +161,15 @@ impl<E: Env> Target<'_, E> {
 async fn clear_dir<E: Env>(env: &E, dir: &Path) -> Result<()> {
     create_dir(env, dir).await?;
     for path in env.list(dir).await.map_err(|e| Error::io("list", dir, &e))? {
-        let is_ours = table_id(&path).is_some()
-            || blob_uid(&path).is_some()
-            || manifest::manifest_number(&path).is_some();
+        let is_ours = parse_table_id(&path).is_some()
+            || parse_blob_uid(&path).is_some()
+            || manifest::parse_manifest_number(&path).is_some();
         if !is_ours {
-            return Err(Error::corruption(&path, 0, "unexpected file in the target directory"));
+            return Err(Error::corruption(
+                &path,
+                0,
+                "unexpected file in the target directory: remove it",
+            ));
         }
         env.remove(&path).await.map_err(|e| Error::io("remove", &path, &e))?;
     }
@@ -183,9 +187,11 @@ async fn check_flushed<E: Env>(
     let wal_floor = state.counters.wal_floor;
     let flushed = state.min_flushed();
     let mut pending = 0u64;
-    let stats = Counters::default();
-    let replayed = replay(env, source, options, wal_floor, flushed, &stats, |seq, record, _| {
-        pending += u64::from(state.must_replay(record.keyspace, seq));
+    let options = Rc::new(options.clone());
+    let stats = Rc::new(Counters::default());
+    let context = WalContext { env, dir: source, options: &options, stats: &stats };
+    let replayed = replay(&context, wal_floor, flushed, |seq, record, _| {
+        pending += u64::from(state.is_unflushed(record.keyspace, seq));
     })
     .await?;
     if pending > 0 {
@@ -203,11 +209,10 @@ async fn clip_table<E: Env>(
     range: &ScanRange,
     source: &ManifestState,
 ) -> Result<Option<TableMeta>> {
-    let is_before_end = |key: &[u8]| range.end.as_ref().is_none_or(|end| key < &end[..]);
-    if *meta.last < *range.start || !is_before_end(&meta.first) {
+    if *meta.last < *range.start || !range.is_before_end(&meta.first) {
         return Ok(None);
     }
-    if *meta.first >= *range.start && is_before_end(&meta.last) {
+    if *meta.first >= *range.start && range.is_before_end(&meta.last) {
         return Ok(Some(meta.clone()));
     }
     // Bounds are inclusive, so the last key before the end of the range has to be read: no two
@@ -222,10 +227,10 @@ async fn clip_table<E: Env>(
     let options = CursorOptions::compaction().with_max_readahead(0);
     let mut cursor = TableCursor::new(VirtualTable { table: table.clone(), bounds }, options);
     cursor.seek(&range.start).await?;
-    let first = cursor.entry().filter(|entry| is_before_end(entry.key));
+    let first = cursor.entry().filter(|entry| range.is_before_end(entry.key));
     let Some(first) = first.map(|entry| Rc::<[u8]>::from(entry.key)) else { return Ok(None) };
     let last = match &range.end {
-        Some(end) if !is_before_end(&meta.last) => {
+        Some(end) if !range.is_before_end(&meta.last) => {
             cursor.seek(Seek::Backward(Bound::Excluded(end))).await?;
             cursor.entry().map_or_else(|| first.clone(), |entry| entry.key.into())
         }
@@ -264,9 +269,7 @@ fn clip_sums(sums: &Sums, range: &ScanRange) -> Sums {
     let mut clipped = Sums::default();
     for (group, sums) in sums.iter() {
         let partition = &group.to_be_bytes()[..];
-        if partition >= &range.start[..]
-            && range.end.as_ref().is_none_or(|end| partition < &end[..])
-        {
+        if partition >= &range.start[..] && range.is_before_end(partition) {
             clipped.add_group(group, sums);
         }
     }

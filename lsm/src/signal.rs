@@ -11,8 +11,8 @@ use std::time::Duration;
 
 /// A counter whose changes tasks can wait for.
 ///
-/// Take [`Signal::epoch`], check the condition, then await [`Signal::changed`] with that epoch: no
-/// notification in between is lost.
+/// Take [`Signal::epoch`], check the condition, then await [`Signal::wait_changed`] with that
+/// epoch: no notification in between is lost.
 #[derive(Debug, Default)]
 pub(crate) struct Signal {
     epoch: Cell<u64>,
@@ -31,7 +31,7 @@ impl Signal {
     }
 
     /// Completes once the epoch differs from `since`.
-    pub fn changed(&self, since: u64) -> impl Future<Output = ()> + '_ {
+    pub fn wait_changed(&self, since: u64) -> impl Future<Output = ()> + '_ {
         std::future::poll_fn(move |cx| {
             if self.epoch.get() != since {
                 return Poll::Ready(());
@@ -44,9 +44,9 @@ impl Signal {
         })
     }
 
-    /// Like [`Signal::changed`], but also completes after `timeout`.
-    pub async fn changed_within<E: Env>(&self, env: &E, since: u64, timeout: Duration) {
-        let changed = pin!(self.changed(since));
+    /// Like [`Signal::wait_changed`], but also completes after `timeout`.
+    pub async fn wait_changed_within<E: Env>(&self, env: &E, since: u64, timeout: Duration) {
+        let changed = pin!(self.wait_changed(since));
         let timeout = pin!(env.sleep(timeout));
         futures_util::future::select(changed, timeout).await;
     }
@@ -121,8 +121,8 @@ mod tests {
         let signal = Signal::default();
         let epoch = signal.epoch();
         signal.notify();
-        assert!(signal.changed(epoch).now_or_never().is_some());
-        assert!(signal.changed(signal.epoch()).now_or_never().is_none());
+        assert!(signal.wait_changed(epoch).now_or_never().is_some());
+        assert!(signal.wait_changed(signal.epoch()).now_or_never().is_none());
     }
 
     #[test]

@@ -53,17 +53,13 @@ macro_rules! stats {
                 self.read_latency.add(&other.read_latency);
                 self.multi_get_latency.add(&other.multi_get_latency);
                 self.scan_latency.add(&other.scan_latency);
-                for (ours, theirs) in [
-                    (&mut self.level_tables, &other.level_tables),
-                    (&mut self.level_bytes, &other.level_bytes),
-                    (&mut self.level_runs, &other.level_runs),
-                    (&mut self.level_written_bytes, &other.level_written_bytes),
-                    (&mut self.level_read_bytes, &other.level_read_bytes),
-                    (&mut self.level_probes, &other.level_probes),
-                    (&mut self.level_filter_skips, &other.level_filter_skips),
-                ] {
-                    ours.iter_mut().zip(theirs).for_each(|(ours, theirs)| *ours += theirs);
-                }
+                add_levels(&mut self.level_tables, &other.level_tables);
+                add_levels(&mut self.level_bytes, &other.level_bytes);
+                add_levels(&mut self.level_runs, &other.level_runs);
+                add_levels(&mut self.level_written_bytes, &other.level_written_bytes);
+                add_levels(&mut self.level_read_bytes, &other.level_read_bytes);
+                add_levels(&mut self.level_probes, &other.level_probes);
+                add_levels(&mut self.level_filter_skips, &other.level_filter_skips);
             }
         }
     };
@@ -231,18 +227,18 @@ impl EngineStats {
 
     /// Bytes written to the device per byte of keys and values applied; 0 without writes.
     pub fn write_amplification(&self) -> f64 {
-        ratio(self.device_bytes(), self.user_bytes)
+        compute_ratio(self.device_bytes(), self.user_bytes)
     }
 
     /// SSTables probed per point read.
     pub fn read_amplification(&self) -> f64 {
-        ratio(self.table_probes, self.gets)
+        compute_ratio(self.table_probes, self.gets)
     }
 
     /// Bytes of all SSTables and blob files per byte of the last level: an estimate, because the
     /// levels above it may hold new keys or newer versions.
     pub fn space_amplification(&self) -> f64 {
-        ratio(self.table_bytes, self.last_level_bytes)
+        compute_ratio(self.table_bytes, self.last_level_bytes)
     }
 
     /// Bytes read from the device by point reads, scans, compactions and scrub.
@@ -255,23 +251,23 @@ impl EngineStats {
     /// [`EngineStats::write_amplification`] it is defined for a single keyspace, since WAL and
     /// manifest are shared.
     pub fn table_write_amplification(&self) -> f64 {
-        ratio(self.flush_bytes + self.compaction_write_bytes, self.user_bytes)
+        compute_ratio(self.flush_bytes + self.compaction_write_bytes, self.user_bytes)
     }
 
     /// Share of block lookups that hit the cache.
     pub fn cache_hit_rate(&self) -> f64 {
-        ratio(self.cache_hits, self.cache_hits + self.cache_misses)
+        compute_ratio(self.cache_hits, self.cache_hits + self.cache_misses)
     }
 
     /// Share of SSTables that the filter excluded from point reads, of those whose range includes
     /// the key.
     pub fn filter_skip_rate(&self) -> f64 {
-        ratio(self.filter_skips, self.filter_skips + self.table_probes)
+        compute_ratio(self.filter_skips, self.filter_skips + self.table_probes)
     }
 
     /// Share of SSTables that the filter excluded from scans, of those whose filter was checked.
     pub fn scan_filter_skip_rate(&self) -> f64 {
-        ratio(self.scan_filter_skips, self.scan_filter_skips + self.scan_filter_probes)
+        compute_ratio(self.scan_filter_skips, self.scan_filter_skips + self.scan_filter_probes)
     }
 
     /// Size of all data blocks before compression relative to their size on disk; 1 without any.
@@ -283,7 +279,11 @@ impl EngineStats {
     }
 }
 
-fn ratio(part: u64, total: u64) -> f64 {
+fn add_levels(ours: &mut [u64; LEVELS], theirs: &[u64; LEVELS]) {
+    ours.iter_mut().zip(theirs).for_each(|(ours, theirs)| *ours += theirs);
+}
+
+fn compute_ratio(part: u64, total: u64) -> f64 {
     if total == 0 { 0.0 } else { part as f64 / total as f64 }
 }
 

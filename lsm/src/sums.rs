@@ -99,15 +99,15 @@ impl fmt::Debug for Sums {
 mod tests {
     use super::*;
 
-    fn add(sums: &mut Sums, group: u16, slot: u8, delta: u64) {
+    fn add_delta(sums: &mut Sums, group: u16, slot: u8, delta: u64) {
         sums.add(Addition { group, slot, delta });
     }
 
     #[test]
     fn group_of_zero_sums_equals_an_absent_group() {
         let mut sums = Sums::default();
-        add(&mut sums, 9, 255, 5);
-        add(&mut sums, 9, 255, 0u64.wrapping_sub(5));
+        add_delta(&mut sums, 9, 255, 5);
+        add_delta(&mut sums, 9, 255, 0u64.wrapping_sub(5));
         assert_eq!(sums, Sums::default());
         assert_eq!(sums.get(9), None);
         assert_eq!(sums.get(u16::MAX), None);
@@ -117,9 +117,9 @@ mod tests {
     fn deltas_add_up_and_wrap() {
         let mut sums = Sums::default();
         let mut deltas = Sums::default();
-        add(&mut sums, 1, 7, u64::MAX);
-        add(&mut deltas, 1, 7, 3);
-        add(&mut deltas, u16::MAX, 0, 1);
+        add_delta(&mut sums, 1, 7, u64::MAX);
+        add_delta(&mut deltas, 1, 7, 3);
+        add_delta(&mut deltas, u16::MAX, 0, 1);
         sums.add_all(&deltas);
         assert_eq!(sums.get(1).map(|sums| sums[7]), Some(2));
         assert_eq!(sums.iter().map(|(group, _)| group).collect::<Vec<_>>(), [1, u16::MAX]);

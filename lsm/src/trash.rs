@@ -13,13 +13,20 @@ enum Disposal {
     SetAside,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Phase {
+    #[default]
+    Open,
+    /// The task ends once the queue is empty.
+    Closing,
+    Closed,
+}
+
 /// Queue of obsolete files. Errors are ignored: the next opening deletes what is left.
 #[derive(Debug, Default)]
 pub(crate) struct Trash {
     queue: RefCell<Vec<(PathBuf, Disposal)>>,
-    is_closed: Cell<bool>,
-    /// Set when the deletion task has processed the whole queue after a close.
-    has_ended: Cell<bool>,
+    phase: Cell<Phase>,
     changed: Signal,
 }
 
@@ -52,7 +59,9 @@ impl Trash {
 
     /// Ends the task once the queue is empty.
     pub fn close(&self) {
-        self.is_closed.set(true);
+        if self.phase.get() == Phase::Open {
+            self.phase.set(Phase::Closing);
+        }
         self.changed.notify();
     }
 
@@ -62,10 +71,10 @@ impl Trash {
         self.close();
         loop {
             let epoch = self.changed.epoch();
-            if self.has_ended.get() {
+            if self.phase.get() == Phase::Closed {
                 return;
             }
-            self.changed.changed(epoch).await;
+            self.changed.wait_changed(epoch).await;
         }
     }
 
@@ -78,11 +87,11 @@ impl Trash {
                 Some((path, Disposal::SetAside)) => {
                     drop(env.rename(&path, &path.with_extension("sst.damaged")).await);
                 }
-                None if self.is_closed.get() => break,
-                None => self.changed.changed(epoch).await,
+                None if self.phase.get() == Phase::Closing => break,
+                None => self.changed.wait_changed(epoch).await,
             }
         }
-        self.has_ended.set(true);
+        self.phase.set(Phase::Closed);
         self.changed.notify();
     }
 }

@@ -15,7 +15,7 @@ pub struct TableId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableUid(pub u64);
 
-/// Kind of a stored entry.
+/// The discriminants are part of the on-disk formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum EntryKind {
@@ -55,7 +55,7 @@ impl EntryKind {
     }
 
     /// Whether a stored value of `len` bytes is valid for this kind.
-    pub(crate) fn allows(self, len: usize) -> bool {
+    pub(crate) fn is_valid_len(self, len: usize) -> bool {
         match self {
             EntryKind::Put => true,
             EntryKind::Delete => len == 0,
@@ -137,7 +137,7 @@ pub fn key_hash(key: &[u8]) -> u64 {
 
 /// Hash of a key prefix in filters, part of the SSTable format. Its length is the seed, so that it
 /// differs from the hash of a whole key with the same bytes.
-pub(crate) fn prefix_hash(prefix: &[u8]) -> u64 {
+pub(crate) fn hash_prefix(prefix: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64_with_seed(prefix, prefix.len() as u64)
 }
 

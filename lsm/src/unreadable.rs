@@ -10,7 +10,7 @@
 use crate::engine::KeyspaceTree;
 use crate::env::{Env, Nanos};
 use crate::scrub::{BlockRef, TableScrub};
-use crate::version::table_id;
+use crate::version::parse_table_id;
 use crate::{Error, Result, TableId};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +19,8 @@ use std::time::Duration;
 
 /// Failed retries before a block can go into quarantine.
 const MIN_READ_ATTEMPTS: u32 = 4;
-/// Retries pause for at most 1/8 of the timeout.
-const MAX_PAUSE_DIVISOR: u32 = 8;
+/// The backoff between retries is at most 1/8 of the timeout.
+const MAX_BACKOFF_DIVISOR: u32 = 8;
 /// While writers are slowed down by level 0, only 1/5 of the timeout applies.
 const SLOWDOWN_TIMEOUT_DIVISOR: u32 = 5;
 
@@ -31,7 +31,7 @@ struct UnreadableTable {
     since: Nanos,
     /// Failed retries since the timeout started.
     attempts: u32,
-    pause: Duration,
+    backoff: Duration,
     next_attempt: Nanos,
     /// The blocks that failed; `None` until the first retry has read the whole table.
     blocks: Option<Vec<BlockRef>>,
@@ -55,18 +55,18 @@ impl UnreadableTables {
         self.0.borrow().values().map(|table| table.next_attempt).min()
     }
 
-    /// The error of one of the tables.
+    /// The read error of the table with the lowest id.
     pub fn error(&self) -> Option<Error> {
         self.0.borrow().values().next().map(|table| table.error.clone())
     }
 
-    fn insert(&self, id: TableId, error: Error, now: Nanos, pause: Duration) {
+    fn insert(&self, id: TableId, error: Error, now: Nanos, backoff: Duration) {
         let table = UnreadableTable {
             error,
             since: now,
             attempts: 0,
-            pause,
-            next_attempt: now.after(pause),
+            backoff,
+            next_attempt: now.after(backoff),
             blocks: None,
         };
         self.0.borrow_mut().insert(id, table);
@@ -90,14 +90,14 @@ impl UnreadableTables {
         id: TableId,
         blocks: &[BlockRef],
         now: Nanos,
-        max_pause: Duration,
+        max_backoff: Duration,
     ) -> (u32, Duration) {
         let mut tables = self.0.borrow_mut();
         let Some(table) = tables.get_mut(&id) else { return (0, Duration::ZERO) };
         table.blocks = Some(blocks.to_vec());
         table.attempts += 1;
-        table.pause = (table.pause * 2).min(max_pause);
-        table.next_attempt = now.after(table.pause);
+        table.backoff = (table.backoff * 2).min(max_backoff);
+        table.next_attempt = now.after(table.backoff);
         (table.attempts, now.since(table.since))
     }
 
@@ -105,29 +105,33 @@ impl UnreadableTables {
         if let Some(table) = self.0.borrow_mut().get_mut(&id) {
             table.since = now;
             table.attempts = 0;
-            table.next_attempt = now.after(table.pause);
+            table.next_attempt = now.after(table.backoff);
         }
     }
 }
 
 impl<E: Env> KeyspaceTree<E> {
+    pub fn unreadable_ids(&self) -> BTreeSet<TableId> {
+        self.scrubber.unreadable.ids()
+    }
+
     /// Excludes an input from compactions and returns true, if `error` says that the disk failed to
     /// read it.
-    pub fn exclude_unreadable(&self, error: &Error) -> bool {
+    pub fn try_exclude_unreadable(&self, error: &Error) -> bool {
         let Error::Io { op: "read", path, .. } = error else { return false };
-        self.exclude_table(path, error)
+        self.try_exclude_table(path, error)
     }
 
     /// Excludes the table at `path` from compactions, if it is live.
-    pub fn exclude_table(&self, path: &Path, error: &Error) -> bool {
-        let id = table_id(path).filter(|id| self.versions.find(*id).is_some());
+    pub fn try_exclude_table(&self, path: &Path, error: &Error) -> bool {
+        let id = parse_table_id(path).filter(|id| self.versions.find(*id).is_some());
         let Some(id) = id else { return false };
-        let pause = self.options().full_probe_interval;
-        self.scrubber.unreadable.insert(id, error.clone(), self.env.now(), pause);
+        let backoff = self.options().full_probe_interval;
+        self.scrubber.unreadable.insert(id, error.clone(), self.env.now(), backoff);
         self.scrubber.add_incident(format!(
             "{error}; compaction skips the table and retries; check the disk"
         ));
-        self.scrubber.wake.notify();
+        self.scrubber.wake_task();
         true
     }
 
@@ -158,11 +162,11 @@ impl<E: Env> KeyspaceTree<E> {
             return self.scrubber.unreadable.restart_timeout(id, self.env.now());
         }
         let timeout = self.options().unreadable_timeout;
-        let max_pause = (timeout / MAX_PAUSE_DIVISOR).max(self.options().full_probe_interval);
+        let max_backoff = (timeout / MAX_BACKOFF_DIVISOR).max(self.options().full_probe_interval);
         let (attempts, waited) =
-            self.scrubber.unreadable.record_failure(id, &unreadable, self.env.now(), max_pause);
+            self.scrubber.unreadable.record_failure(id, &unreadable, self.env.now(), max_backoff);
         let timeout =
-            if self.is_slowed_down() { timeout / SLOWDOWN_TIMEOUT_DIVISOR } else { timeout };
+            if self.has_write_delay() { timeout / SLOWDOWN_TIMEOUT_DIVISOR } else { timeout };
         let has_timed_out = attempts >= MIN_READ_ATTEMPTS && waited >= timeout;
         let quarantined = self.quarantine_damaged(scrub).await;
         if has_timed_out && quarantined.is_ok() {
@@ -194,11 +198,11 @@ impl<E: Env> KeyspaceTree<E> {
 
     fn include_in_compactions(&self, id: TableId) {
         self.scrubber.unreadable.remove(id);
-        self.compactor.wake.notify();
+        self.compactor.wake_task();
     }
 
     /// Whether level 0 is so full that writes are delayed.
-    fn is_slowed_down(&self) -> bool {
+    fn has_write_delay(&self) -> bool {
         self.versions.with(|version| version.levels[0].len()) >= self.options().l0_slowdown
     }
 }

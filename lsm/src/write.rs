@@ -76,7 +76,7 @@ impl WriteBatch {
     }
 
     /// Whether a full disk accepts the batch.
-    pub(crate) fn frees_space(&self) -> bool {
+    pub(crate) fn can_free_space(&self) -> bool {
         self.is_accepted_when_full || !self.has_puts
     }
 
@@ -100,7 +100,7 @@ impl WriteBatch {
         self.encoded.len()
     }
 
-    /// Removes all records, keeps the memory, and selects the default keyspace.
+    /// Removes all records without freeing the memory, and selects the default keyspace.
     pub fn clear(&mut self) {
         self.encoded.clear();
         self.keyspaces.clear();
@@ -274,7 +274,7 @@ fn get_entry<'a>(kind: EntryKind, bytes: &'a [u8], at: &mut usize) -> Option<Rec
     let key = bytes.get(*at..key_end)?;
     let value = bytes.get(key_end..value_end)?;
     *at = value_end;
-    kind.allows(value.len()).then_some(RecordChange::Entry { kind, key, value })
+    kind.is_valid_len(value.len()).then_some(RecordChange::Entry { kind, key, value })
 }
 
 fn get_addition(bytes: &[u8], at: &mut usize) -> Option<Addition> {

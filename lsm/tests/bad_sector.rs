@@ -8,7 +8,7 @@ use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_table;
 use coronet_lsm::{CompactionPolicy, Error, Options, ScanRange, WriteBatch};
 use coronet_sim::{Sim, SimEnv};
-use engine_support::{TestEngine, files, key, open, value};
+use engine_support::{TestEngine, list_files, make_key, make_value, open_engine};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use std::time::Duration;
 const KEYS: u64 = 2_000;
 const UNREADABLE_TIMEOUT: Duration = Duration::from_secs(4);
 
-fn options() -> Options {
+fn build_options() -> Options {
     Options {
         memtable_bytes: 32 << 10,
         compaction: CompactionPolicy::leveled().sized(128 << 10, 64 << 10),
@@ -40,16 +40,16 @@ async fn write_keys(
 ) {
     let mut batch = WriteBatch::new();
     for n in keys {
-        let bytes = value(seed ^ n, 200);
-        batch.put(&key(n), &bytes);
+        let bytes = make_value(seed ^ n, 200);
+        batch.put(&make_key(n), &bytes);
         model.insert(n, bytes);
     }
-    engine_support::write(env, engine, &batch).await;
+    engine_support::write_batch(env, engine, &batch).await;
 }
 
 /// Creates and closes an engine with one version of every key, on deep levels.
 async fn build_engine(env: &SimEnv) -> Model {
-    let engine = open(env, options()).await;
+    let engine = open_engine(env, build_options()).await;
     let mut model = Model::new();
     for first in (0..KEYS).step_by(20) {
         // Random order makes the SSTables overlap, so that they must be compacted.
@@ -64,17 +64,17 @@ async fn build_engine(env: &SimEnv) -> Model {
     model
 }
 
-/// The SSTable and the offset of the block with the first key from `n` on. Skips the first blocks
-/// of a table, and the last ones, which are read together with the index when the table is opened.
+/// The SSTable and the offset of the block with the first key from `n` on. Skips the first block of
+/// an SSTable, and the last 8 KiB, which are read together with the index at the opening.
 fn find_block_from(env: &SimEnv, n: u64) -> (PathBuf, u64) {
     let mut blocks = Vec::new();
-    for path in files(env, "sst") {
+    for path in list_files(env, "sst") {
         let mut found = Vec::new();
         let bytes = env.disk().read_raw(&path).unwrap();
         check_table(&bytes, |block, entry| found.push((entry.key.to_vec(), block)));
         let first = found[0].1;
         let last = found[found.len() - 1].1;
-        found.retain(|(key, block)| *key >= self::key(n) && *block > first && block + 8192 < last);
+        found.retain(|(key, block)| *key >= make_key(n) && *block > first && block + 8192 < last);
         blocks.extend(found.into_iter().map(|(key, block)| (key, path.clone(), block)));
     }
     let (_, path, block) = blocks.into_iter().min().unwrap();
@@ -85,7 +85,7 @@ fn find_block_from(env: &SimEnv, n: u64) -> (PathBuf, u64) {
 async fn find_unreadable_keys(engine: &TestEngine, model: &Model) -> Vec<u64> {
     let mut unreadable = Vec::new();
     for (n, value) in model {
-        match engine.get(&key(*n)).await {
+        match engine.get(&make_key(*n)).await {
             Ok(found) => assert_eq!(found.as_ref(), Some(value), "key {n}"),
             Err(Error::Corruption { .. } | Error::Io { op: "read", .. }) => unreadable.push(*n),
             Err(other) => panic!("{other}"),
@@ -118,7 +118,7 @@ async fn overwrite_until_unreadable(env: &SimEnv, engine: &TestEngine, model: &m
         }
         overwrite_keys(env, engine, model, 0..KEYS, Duration::from_millis(20)).await;
     }
-    panic!("no compaction needed the block");
+    panic!("no compaction read the bad block in 200 rounds of overwrites");
 }
 
 /// Breaks a sector in the block of the middle key; some tests write only to keys far from it.
@@ -134,11 +134,11 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
     let mut env = sim.node_env("node");
     let (model, lost) = sim.block_on(async {
         let mut model = build_engine(&env).await;
-        let mut engine = open(&env, options()).await;
+        let mut engine = open_engine(&env, build_options()).await;
         let (path, block) = break_middle_block(&env);
         // Reopen with an empty cache.
         engine.close().await.unwrap();
-        engine = open(&env, options()).await;
+        engine = open_engine(&env, build_options()).await;
         let unreadable = find_unreadable_keys(&engine, &model).await;
         assert!((5..50).contains(&unreadable.len()), "{unreadable:?}");
 
@@ -146,8 +146,8 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
         overwrite_keys(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT / 8).await;
         overwrite_keys(&env, &engine, &mut model, KEYS / 2 + 50..KEYS, UNREADABLE_TIMEOUT / 8)
             .await;
-        let met = engine.compact().await;
-        assert!(matches!(met, Err(Error::Io { op: "read", .. })), "{met:?}");
+        let compacted = engine.compact().await;
+        assert!(matches!(compacted, Err(Error::Io { op: "read", .. })), "{compacted:?}");
         let stats = engine.stats();
         assert_eq!(
             (
@@ -159,10 +159,10 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
         );
         let incidents = engine.take_incidents();
         assert!(incidents[0].contains(&*path.to_string_lossy()), "{incidents:?}");
-        // Nothing else is left to compact.
+        // Only the unreadable SSTable is left to compact, so a second attempt fails too.
         let again = engine.compact().await;
         assert!(matches!(again, Err(Error::Io { op: "read", .. })), "{again:?}");
-        // The engine retries only about ten times in this period.
+        // The engine retries the read only about ten times in one second.
         let reads = env.disk().stats();
         env.sleep(UNREADABLE_TIMEOUT / 4).await;
         let tries =
@@ -188,7 +188,10 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
         write_keys(&env, &engine, &mut model, unreadable[..1].iter().copied(), 1).await;
         env.sleep(Duration::from_secs(1)).await;
         let set_aside = path.with_extension("sst.damaged");
-        assert!(files(&env, "damaged").contains(&set_aside) && !files(&env, "sst").contains(&path));
+        assert!(
+            list_files(&env, "damaged").contains(&set_aside)
+                && !list_files(&env, "sst").contains(&path)
+        );
         env.disk().repair_sectors();
         assert_eq!(
             find_unreadable_keys(&engine, &model).await,
@@ -199,10 +202,10 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
     });
     env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         assert_eq!(find_unreadable_keys(&engine, &model).await, lost[1..]);
         engine.accept_loss().await.unwrap();
-        assert_eq!(engine.get(&key(lost[1])).await.unwrap(), None);
+        assert_eq!(engine.get(&make_key(lost[1])).await.unwrap(), None);
     });
 }
 
@@ -212,7 +215,7 @@ fn transient_read_error_loses_nothing() {
     let env = sim.node_env("node");
     sim.block_on(async {
         let mut model = build_engine(&env).await;
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         let (path, _) = break_middle_block(&env);
         overwrite_until_unreadable(&env, &engine, &mut model).await;
         overwrite_keys(&env, &engine, &mut model, 0..KEYS, UNREADABLE_TIMEOUT / 8).await;
@@ -231,8 +234,8 @@ fn transient_read_error_loses_nothing() {
             (0, 0, 0)
         );
         assert_eq!(find_unreadable_keys(&engine, &model).await, [0; 0]);
-        assert!(!files(&env, "sst").contains(&path), "the table was not compacted");
-        assert!(files(&env, "damaged").is_empty());
+        assert!(!list_files(&env, "sst").contains(&path), "the table was not compacted");
+        assert!(list_files(&env, "damaged").is_empty());
     });
 }
 
@@ -242,15 +245,16 @@ fn other_compactions_continue_while_a_block_is_unreadable() {
     let env = sim.node_env("node");
     sim.block_on(async {
         let mut model = build_engine(&env).await;
-        let long_timeout = Options { unreadable_timeout: Duration::from_secs(3600), ..options() };
-        let engine = open(&env, long_timeout).await;
-        // Empties level 1: an unreadable table there would rightly hold up level 0.
+        let long_timeout =
+            Options { unreadable_timeout: Duration::from_secs(3600), ..build_options() };
+        let engine = open_engine(&env, long_timeout).await;
+        // Empties level 1: an unreadable SSTable there would rightly block level 0.
         engine
             .set_policy("leveled(fanout=100,level1=8KiB,table=64KiB)".parse().unwrap())
             .await
             .unwrap();
         engine.compact().await.unwrap();
-        engine.set_policy(options().compaction).await.unwrap();
+        engine.set_policy(build_options().compaction).await.unwrap();
         env.sleep(Duration::from_secs(1)).await;
         let (path, block) = find_block_from(&env, 100);
         env.disk().break_sector(&path, block + 600).unwrap();
@@ -282,7 +286,7 @@ fn unreadable_file_is_retried_and_never_quarantined() {
     let env = sim.node_env("node");
     sim.block_on(async {
         let mut model = build_engine(&env).await;
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         let (path, _) = find_block_from(&env, KEYS / 2);
         let len = env.disk().read_raw(&path).unwrap().len() as u64;
         (0..len).step_by(512).for_each(|at| env.disk().break_sector(&path, at).unwrap());
@@ -304,7 +308,7 @@ fn crash_restarts_the_unreadable_timeout() {
     let mut model = sim.block_on(build_engine(&env));
     for run in 0..3 {
         sim.block_on(async {
-            let engine = open(&env, options()).await;
+            let engine = open_engine(&env, build_options()).await;
             if run == 0 {
                 break_middle_block(&env);
             }
@@ -316,7 +320,7 @@ fn crash_restarts_the_unreadable_timeout() {
         env = sim.crash(&env);
     }
     sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         overwrite_keys(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT * 2).await;
         let stats = engine.stats();
         assert_eq!(stats.unreadable_tables, 0);
@@ -337,25 +341,25 @@ fn scan_returns_every_key_before_a_bad_sector() {
         for n in (100..1_500).step_by(100) {
             let (path, block) = find_block_from(&env, n);
             env.disk().break_sector(&path, block + 600).unwrap();
-            let engine = open(&env, options()).await;
+            let engine = open_engine(&env, build_options()).await;
             let unreadable = find_unreadable_keys(&engine, &model).await;
             engine.close().await.unwrap();
-            let engine = open(&env, options()).await;
+            let engine = open_engine(&env, build_options()).await;
             let mut scan = engine.scan(ScanRange::default()).await.unwrap();
-            let mut given = 0;
+            let mut returned = 0;
             let stopped = loop {
                 match scan.next().await {
-                    Ok(Some((found, _))) => assert_eq!(found, key(given)),
+                    Ok(Some((found, _))) => assert_eq!(found, make_key(returned)),
                     Ok(None) => panic!("the scan skipped keys"),
                     Err(error) => break error,
                 }
-                given += 1;
+                returned += 1;
             };
             assert!(matches!(stopped, Error::Io { op: "read", .. }), "{stopped}");
-            // The read that fails may start a few keys before the block.
+            // The read that fails may start up to 5 keys before the block.
             assert!(
-                given <= unreadable[0] && given + 6 > unreadable[0],
-                "{given} of {}",
+                returned <= unreadable[0] && returned + 6 > unreadable[0],
+                "{returned} of {}",
                 unreadable[0]
             );
             env.disk().repair_sectors();

@@ -15,7 +15,9 @@ use coronet_sim::{Faults, Rng, Sim, SimEnv, for_each_seed};
 use crash_support::model::{End, Model};
 use crash_support::recreated::RECREATED;
 use crash_support::workload::Workload;
-use crash_support::{DIR, create_keyspaces, create_parent_dirs, options, scan_now, scan_one};
+use crash_support::{
+    DIR, create_keyspaces, create_parent_dirs, draw_options, scan_keyspace, scan_with_time,
+};
 
 struct World {
     sim: Sim,
@@ -34,12 +36,12 @@ impl World {
         let sim = Sim::new(seed);
         let env = sim.node_env("node");
         let mut rng = sim.rng();
-        let options = options(&mut rng);
+        let options = draw_options(&mut rng);
         sim.block_on(create_parent_dirs(&env));
         World { sim, env, rng, options, model: Rc::default(), is_faulty, is_wide }
     }
 
-    fn open(&self) -> Engine<SimEnv> {
+    fn open_engine(&self) -> Engine<SimEnv> {
         let open = Engine::open(self.env.clone(), Path::new(DIR), self.options.clone());
         let engine = self.sim.block_on(open).expect("open on a healthy disk");
         if self.is_wide {
@@ -74,7 +76,7 @@ impl World {
     /// Runs a workload, ends it with a crash or a close, reopens the engine and checks its
     /// contents.
     fn run_cycle(&mut self) {
-        let engine = self.open();
+        let engine = self.open_engine();
         let workload =
             Workload::with(&self.env, engine, &self.model, self.rng.fork(), self.is_wide);
         if self.is_faulty {
@@ -105,13 +107,14 @@ impl World {
 
     fn check_recreated_keyspace(&self, engine: &Engine<SimEnv>) {
         let found = engine.keyspace(RECREATED).ok();
-        let found = found.map(|keyspace| self.sim.block_on(scan_one(&keyspace)).expect("scan"));
+        let found =
+            found.map(|keyspace| self.sim.block_on(scan_keyspace(&keyspace)).expect("scan"));
         self.model.borrow_mut().recreated.check_recovered(found.as_ref());
     }
 
     fn check_recovery(&mut self, end: End) {
-        let engine = self.open();
-        let (now, contents) = self.sim.block_on(scan_now(&self.env, &engine));
+        let engine = self.open_engine();
+        let (now, contents) = self.sim.block_on(scan_with_time(&self.env, &engine));
         let contents = contents.expect("scan");
         if self.is_wide {
             self.check_recreated_keyspace(&engine);
@@ -126,7 +129,7 @@ impl World {
             });
             assert!(same, "scan and gets differ");
         }
-        self.sim.note(contents.len() as u64, engine.last_seq().0);
+        self.sim.record_event(contents.len() as u64, engine.last_seq().0);
         self.model.borrow_mut().check_recovered(&contents, end, now);
         if self.rng.below(2) == 0 {
             self.sim.block_on(engine.close()).expect("close");

@@ -14,19 +14,19 @@ use coronet_sim::{Faults, Sim, SimEnv, for_each_seed};
 
 use crash_support::model::{Contents, End, Model};
 use crash_support::workload::Workload;
-use crash_support::{DIR, create_parent_dirs, options, scan_all, scan_now};
+use crash_support::{DIR, create_parent_dirs, draw_options, scan_keyspaces, scan_with_time};
 
 async fn open_engine(env: &SimEnv, options: &coronet_lsm::Options) -> Engine<SimEnv> {
     Engine::open(env.clone(), Path::new(DIR), options.clone()).await.expect("open")
 }
 
-fn one_put(key: &[u8], value: &[u8]) -> WriteBatch {
+fn build_put(key: &[u8], value: &[u8]) -> WriteBatch {
     let mut batch = WriteBatch::new();
     batch.put(key, value);
     batch
 }
 
-/// After a failed sync the engine acknowledges nothing until it is reopened, and keeps everything
+/// After a failed sync the engine acknowledges nothing until it is reopened, and retains everything
 /// it acknowledged before.
 #[test]
 fn failed_wal_sync_ends_all_acknowledgments() {
@@ -34,7 +34,7 @@ fn failed_wal_sync_ends_all_acknowledgments() {
         let sim = Sim::new(seed);
         let env = sim.node_env("node");
         let mut rng = sim.rng();
-        let options = options(&mut rng);
+        let options = draw_options(&mut rng);
         let model: Rc<RefCell<Model>> = Rc::default();
         let engine = sim.block_on(async {
             create_parent_dirs(&env).await;
@@ -48,7 +48,7 @@ fn failed_wal_sync_ends_all_acknowledgments() {
         let broken = sim.block_on(async {
             // Writers may also be rejected as busy, because flushes fail too.
             loop {
-                match engine.write(&one_put(b"x", b"y"), SyncMode::Durable) {
+                match engine.write(&build_put(b"x", b"y"), SyncMode::Durable) {
                     Ok(commit) => {
                         break commit.await.expect_err("a write was acknowledged without a sync");
                     }
@@ -60,7 +60,7 @@ fn failed_wal_sync_ends_all_acknowledgments() {
         assert!(matches!(broken, Error::WalFailed(_)), "{broken}");
         env.disk().set_faults(Faults::none());
         sim.run_for(Duration::from_millis(300));
-        let rejected = engine.write(&one_put(b"x", b"z"), SyncMode::Buffered);
+        let rejected = engine.write(&build_put(b"x", b"z"), SyncMode::Buffered);
         assert!(matches!(rejected, Err(Error::WalFailed(_))), "the failed WAL accepted a write");
         assert_eq!(sim.block_on(engine.get(b"x")).expect("reads still work"), None);
         sim.block_on(workload.stop());
@@ -68,7 +68,7 @@ fn failed_wal_sync_ends_all_acknowledgments() {
         drop((engine, workload));
         let env = sim.crash(&env);
         let engine = sim.block_on(open_engine(&env, &options));
-        let (now, contents) = sim.block_on(scan_now(&env, &engine));
+        let (now, contents) = sim.block_on(scan_with_time(&env, &engine));
         let mut contents = contents.unwrap();
         // The model does not know this write, which may or may not have reached the device.
         contents.remove(&b"x"[..]);
@@ -88,11 +88,11 @@ struct Filler {
 }
 
 impl Filler {
-    async fn put(self: &Rc<Self>, number: u64) -> Result<(), Error> {
+    async fn put_key(self: &Rc<Self>, number: u64) -> Result<(), Error> {
         let key = format!("{number:06}").into_bytes();
         let value = vec![number as u8; 900];
         let commit = loop {
-            match self.engine.write(&one_put(&key, &value), SyncMode::Durable) {
+            match self.engine.write(&build_put(&key, &value), SyncMode::Durable) {
                 Err(Error::Busy { .. }) => self.env.sleep(Duration::from_millis(5)).await,
                 written => break written?,
             }
@@ -112,7 +112,7 @@ impl Filler {
 
     async fn fill_disk(self: &Rc<Self>) -> Error {
         for number in 0..5_000 {
-            if let Err(error) = self.put(number).await {
+            if let Err(error) = self.put_key(number).await {
                 return error;
             }
         }
@@ -122,7 +122,7 @@ impl Filler {
     /// Checks that a scan returns every acknowledged write; returns its entries.
     async fn check_acknowledged(&self, engine: &Engine<SimEnv>) -> Contents {
         let acked = self.acked.borrow().clone();
-        let contents = scan_all(engine).await.expect("scan");
+        let contents = scan_keyspaces(engine).await.expect("scan");
         for (key, value) in &acked {
             let name = String::from_utf8_lossy(key);
             assert!(contents.get(key) == Some(value), "acknowledged write of {name} lost");
@@ -137,7 +137,7 @@ fn full_disk_rejects_writes_until_space_is_freed() {
         let sim = Sim::new(seed);
         let env = sim.node_env("node");
         let mut rng = sim.rng();
-        let options = options(&mut rng);
+        let options = draw_options(&mut rng);
         let engine = sim.block_on(async {
             create_parent_dirs(&env).await;
             open_engine(&env, &options).await
@@ -159,7 +159,7 @@ fn full_disk_rejects_writes_until_space_is_freed() {
         sim.run_for(Duration::from_secs(2));
         sim.block_on(async {
             for number in 700_000..700_050 {
-                filler.put(number).await.expect("writes succeed again once there is space");
+                filler.put_key(number).await.expect("writes succeed again once there is space");
             }
         });
         sim.run_for(Duration::from_secs(2));
@@ -176,13 +176,13 @@ fn full_disk_rejects_writes_until_space_is_freed() {
 }
 
 /// Highest number of a WAL segment file.
-fn last_segment(env: &SimEnv) -> u32 {
+fn find_last_segment(env: &SimEnv) -> u32 {
     let files = env.disk().files().into_iter();
     let segments = files.filter(|path| path.extension().is_some_and(|ext| ext == "wal"));
     segments.filter_map(|path| path.file_stem()?.to_str()?.parse().ok()).max().unwrap_or(0)
 }
 
-/// Ten attempts in a row to prepare a segment fail. Writes are refused as busy when the prepared
+/// Ten attempts in a row to prepare a segment fail. Writes are rejected as busy when the prepared
 /// ones are full, and succeed again after the next attempt.
 #[test]
 fn failed_preparation_of_wal_segments_only_delays_writes() {
@@ -194,11 +194,11 @@ fn failed_preparation_of_wal_segments_only_delays_writes() {
         create_parent_dirs(&env).await;
         let engine = open_engine(&env, &options).await;
         let write = async |number: u64| {
-            let batch = one_put(format!("{number:06}").as_bytes(), &[number as u8; 900]);
+            let batch = build_put(format!("{number:06}").as_bytes(), &[number as u8; 900]);
             engine.write(&batch, SyncMode::Durable)?.await
         };
         let mut written = 0;
-        while last_segment(&env) < 9 {
+        while find_last_segment(&env) < 9 {
             write(written).await.expect("write");
             written += 1;
         }
@@ -207,7 +207,7 @@ fn failed_preparation_of_wal_segments_only_delays_writes() {
         let faults = Faults { write_error: 1_000_000, path_contains, ..Faults::none() };
         env.disk().set_faults(faults);
         let mut busy = 0;
-        while last_segment(&env) < 21 {
+        while find_last_segment(&env) < 21 {
             match write(written).await {
                 Ok(_) => written += 1,
                 Err(Error::Busy { .. }) => {
@@ -220,17 +220,17 @@ fn failed_preparation_of_wal_segments_only_delays_writes() {
         assert!(busy > 0, "no write had to wait");
         let incidents = engine.take_incidents();
         assert!(incidents[0].contains("cannot prepare a WAL segment"), "{incidents:?}");
-        assert_eq!(scan_all(&engine).await.expect("scan").len() as u64, written);
+        assert_eq!(scan_keyspaces(&engine).await.expect("scan").len() as u64, written);
     });
 }
 
-async fn put_buffered(
+async fn write_buffered_keys(
     env: &SimEnv,
     engine: &Engine<SimEnv>,
     numbers: std::ops::Range<u64>,
 ) -> Result<(), Error> {
     for number in numbers {
-        let batch = one_put(format!("{number:06}").as_bytes(), &[number as u8; 900]);
+        let batch = build_put(format!("{number:06}").as_bytes(), &[number as u8; 900]);
         let commit = loop {
             match engine.write(&batch, SyncMode::Buffered) {
                 Err(Error::Busy { .. }) => env.sleep(Duration::from_millis(5)).await,
@@ -257,17 +257,19 @@ fn flush_never_runs_ahead_of_the_wal() {
             let engine = sim.block_on(open_engine(&env, &options));
             let flushed = sim.block_on(async {
                 // Fill several WAL segments, then flush them all.
-                put_buffered(&env, &engine, run * 1000..run * 1000 + 200).await.expect("write");
+                write_buffered_keys(&env, &engine, run * 1000..run * 1000 + 200)
+                    .await
+                    .expect("write");
                 engine.flush().await.expect("flush");
-                let flushed = scan_all(&engine).await.expect("scan");
+                let flushed = scan_keyspaces(&engine).await.expect("scan");
                 let more = run * 1000 + 500..run * 1000 + 520;
-                put_buffered(&env, &engine, more).await.expect("write");
+                write_buffered_keys(&env, &engine, more).await.expect("write");
                 flushed
             });
             drop(engine);
             env = sim.crash(&env);
             let engine = sim.block_on(open_engine(&env, &options));
-            let found = sim.block_on(scan_all(&engine)).expect("scan");
+            let found = sim.block_on(scan_keyspaces(&engine)).expect("scan");
             assert!(flushed.iter().all(|(key, value)| found.get(key) == Some(value)));
             drop(engine);
             env = sim.kill(&env);
@@ -287,24 +289,24 @@ fn entries_recovered_after_a_failed_sync_survive_power_loss() {
         sim.block_on(create_parent_dirs(&env));
         let engine = sim.block_on(open_engine(&env, &options));
         sim.block_on(async {
-            put_buffered(&env, &engine, 0..5).await.expect("write");
+            write_buffered_keys(&env, &engine, 0..5).await.expect("write");
             engine.flush().await.expect("flush");
             env.disk().set_faults(Faults { sync_error: 1_000_000, ..Faults::none() });
-            // The puts stop when the WAL fails.
-            let _ = put_buffered(&env, &engine, 5..20).await;
+            // The error is expected: the puts stop when the WAL fails.
+            let _ = write_buffered_keys(&env, &engine, 5..20).await;
         });
-        // Waits longer than the sync interval.
+        // 300 ms exceed the sync interval, so the WAL attempts a sync.
         sim.run_for(Duration::from_millis(300));
         env.disk().set_faults(Faults::none());
         drop(engine);
         let env = sim.kill(&env);
         let engine = sim.block_on(open_engine(&env, &options));
-        let shown = sim.block_on(scan_all(&engine)).expect("scan");
+        let shown = sim.block_on(scan_keyspaces(&engine)).expect("scan");
         shown_unsynced.set(shown_unsynced.get() + shown.len().saturating_sub(5));
         drop(engine);
         let env = sim.crash(&env);
         let engine = sim.block_on(open_engine(&env, &options));
-        let found = sim.block_on(scan_all(&engine)).expect("scan");
+        let found = sim.block_on(scan_keyspaces(&engine)).expect("scan");
         assert!(found == shown, "{} entries were shown, {} are left", shown.len(), found.len());
     });
     assert!(shown_unsynced.get() > 0, "no write was recovered after its failed sync");

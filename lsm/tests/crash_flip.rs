@@ -14,15 +14,15 @@ use coronet_lsm::{
 use coronet_sim::{DiskImage, Rng, Sim, SimEnv};
 
 use crash_support::model::{Contents, Model, Stored};
-use crash_support::workload::value;
-use crash_support::{DIR, KEYSPACES, create_parent_dirs, model_key, scan_all};
+use crash_support::workload::make_value;
+use crash_support::{DIR, KEYSPACES, create_parent_dirs, scan_keyspaces, to_model_key};
 
 const KEYS: u64 = 24;
 
-/// Has its own compaction policy, and values with an expiry.
+/// Keyspace with its own compaction policy, and values with an expiry.
 const TIERED: KeyspaceId = KEYSPACES[1];
 
-fn options() -> Options {
+fn build_options() -> Options {
     let mut compression = Options::tiny().compression;
     compression[1] = Codec::Zstd;
     Options {
@@ -33,16 +33,16 @@ fn options() -> Options {
     }
 }
 
-/// Writes, overwrites and deletes in two keyspaces, with flushes, a compaction and a rest in the
-/// WAL.
+/// Writes, overwrites and deletes in two keyspaces, with three flushes and a compaction; the last
+/// 11 writes stay in the WAL.
 async fn fill_engine(env: &SimEnv, model: &mut Model, close: bool) {
     create_parent_dirs(env).await;
-    let engine = Engine::open(env.clone(), Path::new(DIR), options()).await.unwrap();
+    let engine = Engine::open(env.clone(), Path::new(DIR), build_options()).await.unwrap();
     let tiered = engine.create_keyspace(TIERED, KeyspaceOptions::default()).await.unwrap();
     tiered.set_policy(CompactionPolicy::tiered().level0(2)).await.unwrap();
     for number in 0..3 * KEYS {
         let key = format!("key/{:04}", number * 7 % KEYS).into_bytes();
-        let written = (!number.is_multiple_of(9)).then(|| value(number, 0, 40));
+        let written = (!number.is_multiple_of(9)).then(|| make_value(number, 0, 40));
         let keyspace = if number.is_multiple_of(3) { TIERED } else { KeyspaceId::DEFAULT };
         let expires_at = if keyspace == TIERED { Millis(u64::MAX >> 8) } else { Millis(u64::MAX) };
         let mut batch = WriteBatch::new();
@@ -53,7 +53,7 @@ async fn fill_engine(env: &SimEnv, model: &mut Model, close: bool) {
             None => batch.delete(&key),
         }
         let commit = engine.write(&batch, SyncMode::Durable).unwrap();
-        let op = (model_key(keyspace, &key), written.map(|value| Stored { value, expires_at }));
+        let op = (to_model_key(keyspace, &key), written.map(|value| Stored { value, expires_at }));
         let at = model.record_write(vec![op], SyncMode::Durable, commit.seq());
         model.record_result(at, commit.await);
         match number {
@@ -77,8 +77,8 @@ fn choose_offsets(bytes: &[u8], rng: &mut Rng) -> BTreeSet<u64> {
     chosen.map(|at| at as u64).collect()
 }
 
-/// Checks that every get returns the correct value or an error; returns whether there was an error.
-async fn check_gets(engine: &Engine<SimEnv>, expected: &Contents, flip: &str) -> bool {
+/// Checks that every get returns the correct value or an error; returns whether a get failed.
+async fn has_failing_get(engine: &Engine<SimEnv>, expected: &Contents, flip: &str) -> bool {
     let mut reported = false;
     for keyspace in [KeyspaceId::DEFAULT, TIERED] {
         let Ok(handle) = engine.keyspace(keyspace) else {
@@ -89,7 +89,7 @@ async fn check_gets(engine: &Engine<SimEnv>, expected: &Contents, flip: &str) ->
             match handle.get(&key).await {
                 Ok(found) => {
                     assert!(
-                        found.as_ref() == expected.get(&model_key(keyspace, &key)),
+                        found.as_ref() == expected.get(&to_model_key(keyspace, &key)),
                         "{flip}: get"
                     );
                 }
@@ -117,13 +117,19 @@ struct FlipCounts {
     unharmed: u64,
 }
 
+impl FlipCounts {
+    fn count_detected(&self) -> u64 {
+        self.not_opened + self.reported + self.torn
+    }
+}
+
 impl DamagedEngine<'_> {
     fn try_flip(&mut self, path: &Path, offset: u64, mask: u8, outcome: &mut FlipCounts) {
         self.env = self.sim.kill(&self.env);
         self.env.disk().restore(&self.image);
         self.env.disk().flip(path, offset, mask).unwrap();
         let flip = format!("{} at {offset} with mask {mask:#x}", path.display());
-        let opened = Engine::open(self.env.clone(), Path::new(DIR), options());
+        let opened = Engine::open(self.env.clone(), Path::new(DIR), build_options());
         let Ok(engine) = self.sim.block_on(opened) else {
             outcome.not_opened += 1;
             return;
@@ -132,23 +138,23 @@ impl DamagedEngine<'_> {
             // A damaged last batch resembles a torn write and is dropped. The rest must still be a
             // prefix of the history.
             outcome.torn += 1;
-            if let Ok(found) = self.sim.block_on(scan_all(&engine)) {
+            if let Ok(found) = self.sim.block_on(scan_keyspaces(&engine)) {
                 let prefix = self.model.find_prefix(&found, 0, self.model.len(), Millis(0));
                 assert!(prefix.is_some(), "{flip}: torn tail left no prefix of the history");
             }
             return;
         }
         let mut reported = false;
-        // Compaction must not copy wrong data. It takes too long to check that for every flip.
-        let compacts = self.sim.rng().below(16) == 0;
-        for round in 0..=u32::from(compacts) {
-            match self.sim.block_on(scan_all(&engine)) {
+        // Compaction must not copy wrong data. To save time, only 1 flip in 16 checks that.
+        let is_compacted = self.sim.rng().below(16) == 0;
+        for round in 0..=u32::from(is_compacted) {
+            match self.sim.block_on(scan_keyspaces(&engine)) {
                 Ok(found) => assert!(found == self.expected, "{flip}: scan {round} is wrong"),
                 Err(_) => reported = true,
             }
-            reported |= self.sim.block_on(check_gets(&engine, &self.expected, &flip));
-            if compacts {
-                self.sim.block_on(compact_everything(&engine));
+            reported |= self.sim.block_on(has_failing_get(&engine, &self.expected, &flip));
+            if is_compacted {
+                self.sim.block_on(compact_keyspaces(&engine));
             }
         }
         outcome.reported += u64::from(reported);
@@ -157,7 +163,7 @@ impl DamagedEngine<'_> {
 }
 
 /// Ignores errors: damage may stop a compaction.
-async fn compact_everything(engine: &Engine<SimEnv>) {
+async fn compact_keyspaces(engine: &Engine<SimEnv>) {
     let _ = engine.flush().await;
     for keyspace in [KeyspaceId::DEFAULT, TIERED] {
         let Ok(handle) = engine.keyspace(keyspace) else { continue };
@@ -166,7 +172,7 @@ async fn compact_everything(engine: &Engine<SimEnv>) {
     }
 }
 
-fn flip_everything(close: bool) -> Vec<(PathBuf, FlipCounts)> {
+fn flip_all_files(close: bool) -> Vec<(PathBuf, FlipCounts)> {
     let sim = Sim::new(77 + u64::from(close));
     let env = sim.node_env("node");
     let mut rng = sim.rng();
@@ -174,7 +180,7 @@ fn flip_everything(close: bool) -> Vec<(PathBuf, FlipCounts)> {
     sim.block_on(fill_engine(&env, &mut model, close));
     sim.run_for(Duration::from_millis(200));
     let env = sim.kill(&env);
-    let expected = model.contents(model.len(), Millis(0));
+    let expected = model.compute_contents(model.len(), Millis(0));
     let mut damaged =
         DamagedEngine { sim: &sim, image: env.disk().image(), env, model: &model, expected };
     let mut outcomes = Vec::new();
@@ -193,10 +199,10 @@ fn flip_everything(close: bool) -> Vec<(PathBuf, FlipCounts)> {
 #[test]
 fn flipped_byte_never_yields_a_wrong_value() {
     for close in [true, false] {
-        let outcomes = flip_everything(close);
+        let outcomes = flip_all_files(close);
         assert!(outcomes.len() >= 3, "only {} files", outcomes.len());
-        let detected: u64 = outcomes.iter().map(|(_, o)| o.not_opened + o.reported + o.torn).sum();
-        let unharmed: u64 = outcomes.iter().map(|(_, o)| o.unharmed).sum();
+        let detected: u64 = outcomes.iter().map(|(_, counts)| counts.count_detected()).sum();
+        let unharmed: u64 = outcomes.iter().map(|(_, counts)| counts.unharmed).sum();
         assert!(detected > 100 && unharmed > 0, "{outcomes:?}");
         let tables = outcomes.iter().filter(|(path, _)| path.to_string_lossy().ends_with(".sst"));
         for (path, outcome) in tables {
@@ -207,7 +213,7 @@ fn flipped_byte_never_yields_a_wrong_value() {
             let mut of_kind = outcomes
                 .iter()
                 .filter(|(path, _)| path.to_string_lossy().contains(kind))
-                .map(|(_, o)| o.not_opened + o.reported + o.torn);
+                .map(|(_, counts)| counts.count_detected());
             assert!(of_kind.any(|detected| detected > 50), "{kind}: {outcomes:?}");
         }
     }

@@ -2,8 +2,8 @@
 //! top: every read returns the correct value or an error, and no acknowledged durable write
 //! vanishes without an error.
 //!
-//! The faults hit SSTables only. In the WAL not all of them can be detected: a corrupted last batch
-//! resembles one that a power failure has torn.
+//! The faults hit only SSTables and blob files. In the WAL not all of them can be detected: a
+//! corrupted last batch resembles one that a power failure has torn.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::crash_support;
@@ -18,7 +18,7 @@ use coronet_sim::{Faults, Latency, Rng, Sim, SimEnv, for_each_seed};
 
 use crash_support::model::{End, Model};
 use crash_support::workload::Workload;
-use crash_support::{DIR, create_parent_dirs, now, options, scan_now};
+use crash_support::{DIR, create_parent_dirs, draw_options, read_clock, scan_with_time};
 
 /// Events over all seeds; proves that the test reaches the cases it is about.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ struct World<'a> {
 }
 
 impl World<'_> {
-    fn open(&self) -> Engine<SimEnv> {
+    fn open_engine(&self) -> Engine<SimEnv> {
         let open = || Engine::open(self.env.clone(), Path::new(DIR), self.options.clone());
         let mut opened = self.sim.block_on(open());
         if let Err(Error::Io { op: "read", .. }) = opened {
@@ -59,12 +59,12 @@ impl World<'_> {
     /// Checks that every get and scan fits a prefix of the history with all required writes, or
     /// fails.
     fn check_reads(&mut self, end: End) {
-        let engine = self.open();
-        let required = self.model.borrow().required(end);
-        let keys = self.model.borrow().keys();
+        let engine = self.open_engine();
+        let required = self.model.borrow().required_len(end);
+        let keys = self.model.borrow().collect_keys();
         for key in keys {
             let (now, found) =
-                self.sim.block_on(async { (now(&self.env), engine.get(&key).await) });
+                self.sim.block_on(async { (read_clock(&self.env), engine.get(&key).await) });
             match found {
                 Ok(value) => {
                     self.model.borrow_mut().check_get(&key, value.as_deref(), required, now);
@@ -76,7 +76,7 @@ impl World<'_> {
                 }
             }
         }
-        let (now, contents) = self.sim.block_on(scan_now(&self.env, &engine));
+        let (now, contents) = self.sim.block_on(scan_with_time(&self.env, &engine));
         match contents {
             Ok(contents) => {
                 let model = self.model.borrow();
@@ -98,7 +98,7 @@ fn is_damage_report(error: &Error) -> bool {
 }
 
 /// SSTable sectors that go bad permanently, and reads that fail once.
-fn bad_sectors(rng: &mut Rng) -> Faults {
+fn draw_bad_sectors(rng: &mut Rng) -> Faults {
     let mut draw = |max: u64| rng.below(max) as u32;
     let bad_sector = draw(20_000);
     let read_error = draw(20_000);
@@ -114,7 +114,7 @@ fn run_history(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> 
     let sim = Sim::new(seed);
     let env = sim.node_env("node");
     let mut rng = sim.rng();
-    let mut options = options(&mut rng);
+    let mut options = draw_options(&mut rng);
     options.scrub_bytes_per_second = [0, 1 << 20][rng.index(2)];
     options.scrub_pause = Duration::from_millis(20);
     options.unreadable_timeout = Duration::from_millis([0, 100, 10_000][seed as usize % 3]);
@@ -125,7 +125,7 @@ fn run_history(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> 
         let slow = Latency { slow: 100_000, slow_factor: 100, ..Latency::default() };
         world.env.disk().set_latency(slow);
     }
-    let engine = world.open();
+    let engine = world.open_engine();
     let workload = Workload::new(&world.env, engine.clone(), &world.model, rng.fork());
     workload.read_errors_allowed.set(true);
     workload.start();
@@ -139,7 +139,7 @@ fn run_history(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> 
     let end = [End::Process, End::Power][rng.index(2)];
     world.env = match end {
         End::Process => world.sim.kill(&world.env),
-        _ => world.sim.crash(&world.env),
+        End::Power | End::Closed => world.sim.crash(&world.env),
     };
     world.check_reads(end);
     if rng.below(2) == 0 {
@@ -170,7 +170,7 @@ fn silent_corruption_never_yields_a_wrong_value() {
 fn bad_sectors_never_yield_a_wrong_value() {
     let coverage = Coverage::default();
     for_each_seed(5000..5080, |seed| {
-        run_history(seed, bad_sectors, &coverage);
+        run_history(seed, draw_bad_sectors, &coverage);
     });
     let Coverage { faults, correct, reported, quarantined, quarantined_unreadable, .. } = &coverage;
     for reached in [faults, correct, reported, quarantined, quarantined_unreadable] {

@@ -21,7 +21,7 @@ use std::rc::Rc;
 
 type Model = BTreeMap<(Vec<u8>, Reverse<u64>), Option<Vec<u8>>>;
 
-fn entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a> {
+fn make_entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a> {
     let kind = if value.is_some() { EntryKind::Put } else { EntryKind::Delete };
     EntryRef { key, seq: Seq(seq), kind, value: value.as_deref().unwrap_or_default() }
 }
@@ -29,12 +29,12 @@ fn entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a
 async fn write_table(env: &SimEnv, model: &Model) -> VirtualTable<SimEnv> {
     let uid = TableUid(env.random());
     let path = std::path::PathBuf::from(format!("/{:016x}", uid.0));
-    // Small tables get several index blocks, too.
+    // With 2 entries per index block, even a small SSTable has several.
     let index_block_entries = if model.len() < 1000 { 2 } else { 256 };
     let options = Options { block_bytes: 4096, index_block_entries, ..Options::tiny() };
     let mut writer = TableWriter::create(env.clone(), path.clone(), uid, &options).await.unwrap();
     for ((key, Reverse(seq)), value) in model {
-        writer.add(entry(key, *seq, value)).await.unwrap();
+        writer.add(make_entry(key, *seq, value)).await.unwrap();
     }
     writer.finish().await.unwrap();
     VirtualTable::whole(Rc::new(Table::open(env, &path, uid).await.unwrap()))
@@ -43,7 +43,7 @@ async fn write_table(env: &SimEnv, model: &Model) -> VirtualTable<SimEnv> {
 fn build_memtable(model: &Model) -> Rc<RefCell<Memtable>> {
     let mut table = Memtable::new();
     for ((key, Reverse(seq)), value) in model {
-        let e = entry(key, *seq, value);
+        let e = make_entry(key, *seq, value);
         table.insert(e.seq, e.kind, key, key_hash(key), e.value);
     }
     Rc::new(RefCell::new(table))
@@ -85,7 +85,7 @@ async fn build_sources(
     sources
 }
 
-fn options(compaction: bool) -> CursorOptions {
+fn build_options(compaction: bool) -> CursorOptions {
     if compaction {
         CursorOptions::compaction()
     } else {
@@ -94,7 +94,7 @@ fn options(compaction: bool) -> CursorOptions {
 }
 
 /// Random versions with unique sequence numbers, spread over four parts.
-fn parts() -> impl Strategy<Value = [Model; 4]> {
+fn generate_parts() -> impl Strategy<Value = [Model; 4]> {
     let key = prop::collection::vec(0u8..4, 0..5);
     let value = prop_oneof![
         2 => Just(None),
@@ -109,7 +109,7 @@ fn parts() -> impl Strategy<Value = [Model; 4]> {
     })
 }
 
-fn visible_entries(model: &Model, from: &[u8], at: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn find_visible_entries(model: &Model, from: &[u8], at: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut newest: BTreeMap<&[u8], &Option<Vec<u8>>> = BTreeMap::new();
     for ((key, _), value) in model.iter().filter(|((k, s), _)| k.as_slice() >= from && s.0 <= at) {
         newest.entry(key).or_insert(value);
@@ -119,7 +119,7 @@ fn visible_entries(model: &Model, from: &[u8], at: u64) -> Vec<(Vec<u8>, Vec<u8>
 }
 
 /// Start bounds of a backward seek: the last entry, the last up to `key`, the last before `key`.
-fn bounds(key: &[u8]) -> [Bound<&[u8]>; 3] {
+fn list_start_bounds(key: &[u8]) -> [Bound<&[u8]>; 3] {
     [Bound::Unbounded, Bound::Included(key), Bound::Excluded(key)]
 }
 
@@ -135,20 +135,21 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn merge_yields_every_version_in_order(
-        parts in parts(), compaction in any::<bool>(),
+    fn merge_cursor_yields_every_version_in_order(
+        parts in generate_parts(), compaction in any::<bool>(),
         seeks in prop::collection::vec(prop::collection::vec(0u8..4, 0..5), 6),
     ) {
         let sim = Sim::new(1);
         let env = sim.node_env("a");
         sim.block_on(async {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
-            let mut merge = MergeCursor::new(build_sources(&env, &parts, &options(compaction)).await);
+            let sources = build_sources(&env, &parts, &build_options(compaction)).await;
+            let mut merge = MergeCursor::new(sources);
             assert!(merge.entry().is_none());
             for from in std::iter::once(&Vec::new()).chain(&seeks) {
                 merge.seek(from).await.unwrap();
                 for ((key, seq), value) in all.range((from.clone(), Reverse(u64::MAX))..) {
-                    assert_eq!(merge.entry(), Some(entry(key, seq.0, value)));
+                    assert_eq!(merge.entry(), Some(make_entry(key, seq.0, value)));
                     merge.advance().await.unwrap();
                 }
                 assert!(merge.entry().is_none());
@@ -160,14 +161,17 @@ proptest! {
 
     #[test]
     fn visible_cursor_shows_the_snapshot_of_its_sequence_number(
-        parts in parts(), ats in prop::collection::vec(0u64..210, 4), from in prop::collection::vec(0u8..4, 0..5),
+        parts in generate_parts(),
+        ats in prop::collection::vec(0u64..210, 4),
+        from in prop::collection::vec(0u8..4, 0..5),
     ) {
         let sim = Sim::new(2);
         let env = sim.node_env("a");
         sim.block_on(async {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
             for at in ats {
-                let merge = MergeCursor::new(build_sources(&env, &parts, &options(false)).await);
+                let sources = build_sources(&env, &parts, &build_options(false)).await;
+                let merge = MergeCursor::new(sources);
                 let mut view = VisibleCursor::new(env.clone(), merge, Seq(at), Millis(0));
                 assert!(view.entry().is_none());
                 for from in [b"".as_slice(), &from] {
@@ -178,28 +182,29 @@ proptest! {
                         shown.push((e.key.to_vec(), e.value.to_vec()));
                         view.advance().await.unwrap();
                     }
-                    assert_eq!(shown, visible_entries(&all, from, at));
+                    assert_eq!(shown, find_visible_entries(&all, from, at));
                 }
             }
         });
     }
 
     #[test]
-    fn backward_merge_yields_the_reverse_order(
-        parts in parts(), compaction in any::<bool>(),
+    fn backward_merge_cursor_yields_the_reverse_order(
+        parts in generate_parts(), compaction in any::<bool>(),
         seeks in prop::collection::vec(prop::collection::vec(0u8..4, 0..5), 6),
     ) {
         let sim = Sim::new(1);
         let env = sim.node_env("a");
         sim.block_on(async {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
-            let mut merge = MergeCursor::new(build_sources(&env, &parts, &options(compaction)).await);
+            let sources = build_sources(&env, &parts, &build_options(compaction)).await;
+            let mut merge = MergeCursor::new(sources);
             for key in &seeks {
-                for bound in bounds(key) {
+                for bound in list_start_bounds(key) {
                     merge.seek(Seek::Backward(bound)).await.unwrap();
                     let inside = all.iter().rev().filter(|((k, _), _)| is_within(k, bound));
                     for ((key, seq), value) in inside {
-                        assert_eq!(merge.entry(), Some(entry(key, seq.0, value)));
+                        assert_eq!(merge.entry(), Some(make_entry(key, seq.0, value)));
                         merge.advance().await.unwrap();
                     }
                     assert!(merge.entry().is_none());
@@ -209,7 +214,7 @@ proptest! {
                 // The same cursor can change its direction.
                 merge.seek(key).await.unwrap();
                 for ((key, seq), value) in all.range((key.clone(), Reverse(u64::MAX))..).take(20) {
-                    assert_eq!(merge.entry(), Some(entry(key, seq.0, value)));
+                    assert_eq!(merge.entry(), Some(make_entry(key, seq.0, value)));
                     merge.advance().await.unwrap();
                 }
             }
@@ -218,16 +223,19 @@ proptest! {
 
     #[test]
     fn backward_visible_cursor_shows_the_same_snapshot(
-        parts in parts(), ats in prop::collection::vec(0u64..210, 4), key in prop::collection::vec(0u8..4, 0..5),
+        parts in generate_parts(),
+        ats in prop::collection::vec(0u64..210, 4),
+        key in prop::collection::vec(0u8..4, 0..5),
     ) {
         let sim = Sim::new(2);
         let env = sim.node_env("a");
         sim.block_on(async {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
             for at in ats {
-                let merge = MergeCursor::new(build_sources(&env, &parts, &options(false)).await);
+                let sources = build_sources(&env, &parts, &build_options(false)).await;
+                let merge = MergeCursor::new(sources);
                 let mut view = VisibleCursor::new(env.clone(), merge, Seq(at), Millis(0));
-                for bound in bounds(&key) {
+                for bound in list_start_bounds(&key) {
                     let mut shown = Vec::new();
                     view.seek(Seek::Backward(bound)).await.unwrap();
                     while let Some(e) = view.entry() {
@@ -235,7 +243,7 @@ proptest! {
                         shown.push((e.key.to_vec(), e.value.to_vec()));
                         view.advance().await.unwrap();
                     }
-                    let mut expected = visible_entries(&all, b"", at);
+                    let mut expected = find_visible_entries(&all, b"", at);
                     expected.retain(|(k, _)| is_within(k, bound));
                     expected.reverse();
                     assert_eq!(shown, expected);
@@ -246,7 +254,7 @@ proptest! {
 
     #[test]
     fn run_cursor_respects_the_bounds_of_each_table(
-        parts in parts(), first in prop::collection::vec(0u8..4, 0..4),
+        parts in generate_parts(), first in prop::collection::vec(0u8..4, 0..4),
         last in prop::collection::vec(0u8..4, 0..4), from in prop::collection::vec(0u8..4, 0..5),
         compaction in any::<bool>(),
     ) {
@@ -256,25 +264,28 @@ proptest! {
             let mut run = Vec::new();
             for part in split_at_keys(&parts[3], 20) {
                 let mut table = write_table(&env, &part).await;
-                table.bounds = Bounds { first: first.as_slice().into(), last: last.as_slice().into() };
+                table.bounds =
+                    Bounds { first: first.as_slice().into(), last: last.as_slice().into() };
                 if table.smallest() <= table.largest() {
                     run.push(table);
                 }
             }
-            let mut cursor = RunCursor::new(Rc::new(run), options(compaction));
+            let mut cursor = RunCursor::new(Rc::new(run), build_options(compaction));
             cursor.seek(&from).await.unwrap();
-            let inside = parts[3].iter().filter(|((k, _), _)| *k >= first && *k <= last && *k >= from);
+            let inside =
+                parts[3].iter().filter(|((k, _), _)| *k >= first && *k <= last && *k >= from);
             for ((key, seq), value) in inside {
-                assert_eq!(cursor.entry(), Some(entry(key, seq.0, value)));
+                assert_eq!(cursor.entry(), Some(make_entry(key, seq.0, value)));
                 cursor.advance().await.unwrap();
             }
             assert!(cursor.entry().is_none());
-            for bound in bounds(&from) {
+            for bound in list_start_bounds(&from) {
                 cursor.seek(Seek::Backward(bound)).await.unwrap();
                 let inside = parts[3].iter().rev();
-                let inside = inside.filter(|((k, _), _)| *k >= first && *k <= last && is_within(k, bound));
+                let inside =
+                    inside.filter(|((k, _), _)| *k >= first && *k <= last && is_within(k, bound));
                 for ((key, seq), value) in inside {
-                    assert_eq!(cursor.entry(), Some(entry(key, seq.0, value)));
+                    assert_eq!(cursor.entry(), Some(make_entry(key, seq.0, value)));
                     cursor.advance().await.unwrap();
                 }
                 assert!(cursor.entry().is_none());
@@ -322,7 +333,8 @@ fn scans_read_ahead_and_bypass_the_cache_in_both_directions() {
         .collect();
     sim.block_on(async {
         let table = write_table(&env, &model).await;
-        let blocks = table.table.info().data_bytes / 4096;
+        let file = &table.table;
+        let blocks = file.info().data_bytes / 4096;
         let cache = Rc::new(BlockCache::new(64 << 20));
         for seek in [Seek::Forward(b""), Seek::Backward(Bound::Unbounded)] {
             let before = env.disk().stats().reads;
@@ -342,16 +354,17 @@ fn scans_read_ahead_and_bypass_the_cache_in_both_directions() {
 }
 
 #[test]
-fn damaged_block_ends_a_merge_with_an_error() {
+fn damaged_block_stops_a_merge_cursor_with_an_error() {
     let sim = Sim::new(5);
     let env = sim.node_env("a");
     let model: Model =
         (0..200u32).map(|i| ((i.to_be_bytes().to_vec(), Reverse(1)), Some(vec![7; 300]))).collect();
     sim.block_on(async {
         let table = write_table(&env, &model).await;
-        let bytes = env.disk().read_raw(table.table.path()).unwrap();
+        let file = &table.table;
+        let bytes = env.disk().read_raw(file.path()).unwrap();
         let block = check_table(&bytes, |_, _| {}).blocks[5].offset;
-        env.disk().flip(table.table.path(), block + 100, 1).unwrap();
+        env.disk().flip(file.path(), block + 100, 1).unwrap();
         let source = Source::Table(TableCursor::new(table, CursorOptions::compaction()));
         let mut merge = MergeCursor::new(vec![source]);
         for (seek, reads) in

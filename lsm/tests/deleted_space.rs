@@ -1,6 +1,6 @@
 //! The space of deleted entries is freed without further writes.
 
-use crate::engine_support::{delete, key, open, put, value};
+use crate::engine_support::{delete_key, make_key, make_value, open_engine, put_entry};
 
 use coronet_lsm::env::Env;
 use coronet_lsm::{EngineStats, Options};
@@ -12,13 +12,13 @@ fn delete_and_idle(keys: u64, deleted: u64) -> EngineStats {
     let sim = Sim::new(1);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::default()).await;
+        let engine = open_engine(&env, Options::default()).await;
         for n in 0..keys {
-            put(&env, &engine, &key(n), &value(n, 100)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n, 100)).await;
         }
         engine.flush().await.unwrap();
         for n in 0..deleted {
-            delete(&env, &engine, &key(n)).await;
+            delete_key(&env, &engine, &make_key(n)).await;
         }
         env.sleep(Duration::from_secs(60)).await;
         engine.stats()

@@ -6,7 +6,9 @@ use crate::engine_support;
 
 use coronet_lsm::{Options, ScanOptions, ScanRange, WriteBatch};
 use coronet_sim::{Rng, Sim, SimEnv, for_each_seed};
-use engine_support::{TestEngine, collect, key, open, policy, value, write};
+use engine_support::{
+    TestEngine, collect_entries, draw_policy, make_key, make_value, open_engine, write_batch,
+};
 use std::collections::BTreeMap;
 
 fn run_history(seed: u64) {
@@ -26,8 +28,8 @@ fn run_history(seed: u64) {
                 cache_bytes: [0, 8 << 10, 128 << 10][rng.index(3)],
                 ..Options::tiny()
             };
-            let engine = open(&env, options).await;
-            let found = collect(&engine, ScanRange::default()).await;
+            let engine = open_engine(&env, options).await;
+            let found = collect_entries(&engine, ScanRange::default()).await;
             assert_eq!(found, model.clone().into_iter().collect::<Vec<_>>(), "run {run}");
             for _ in 0..steps {
                 run_step(&env, &engine, &mut rng, &mut model).await;
@@ -50,30 +52,30 @@ async fn run_step(
         0..60 => {
             let mut batch = WriteBatch::new();
             for _ in 0..rng.range(1, 8) {
-                let k = key(rng.below(300));
+                let k = make_key(rng.below(300));
                 if rng.below(4) == 0 {
                     batch.delete(&k);
                     model.remove(&k);
                 } else {
-                    let v = value(rng.next_u64(), rng.below(900) as usize);
+                    let v = make_value(rng.next_u64(), rng.below(900) as usize);
                     batch.put(&k, &v);
                     model.insert(k, v);
                 }
             }
-            write(env, engine, &batch).await;
+            write_batch(env, engine, &batch).await;
         }
         60..80 => {
-            let k = key(rng.below(300));
+            let k = make_key(rng.below(300));
             assert_eq!(engine.get(&k).await.unwrap().as_ref(), model.get(&k));
         }
         80..90 => {
-            let keys: Vec<_> = (0..10).map(|_| key(rng.below(300))).collect();
+            let keys: Vec<_> = (0..10).map(|_| make_key(rng.below(300))).collect();
             let expected: Vec<_> = keys.iter().map(|k| model.get(k).cloned()).collect();
             assert_eq!(engine.multi_get(&keys).await.unwrap(), expected);
         }
         90..96 => {
-            let start = key(rng.below(300));
-            let mut end = Some(key(rng.below(300)));
+            let start = make_key(rng.below(300));
+            let mut end = Some(make_key(rng.below(300)));
             if rng.below(2) == 0 {
                 let prefix = &start[..rng.index(start.len() + 1)];
                 end = ScanRange::prefix(prefix).end;
@@ -84,23 +86,26 @@ async fn run_step(
                 .take_while(|(k, _)| end.as_ref().is_none_or(|end| *k < end))
                 .map(|(k, v)| (k.clone(), v.clone()))
                 .collect();
-            assert_eq!(collect(engine, range.clone()).await, expected);
+            assert_eq!(collect_entries(engine, range.clone()).await, expected);
             let backward = ScanOptions::backward(range);
-            let few = rng.below(20);
-            let limited = collect(engine, backward.clone().limit(few)).await;
+            let limit = rng.below(20);
+            let limited = collect_entries(engine, backward.clone().limit(limit)).await;
             let reversed = expected.iter().rev().cloned();
-            assert_eq!(limited, reversed.clone().take(few as usize).collect::<Vec<_>>());
-            assert_eq!(collect(engine, backward.clone()).await, reversed.collect::<Vec<_>>());
-            move_randomly(engine, rng, &expected, backward).await;
+            assert_eq!(limited, reversed.clone().take(limit as usize).collect::<Vec<_>>());
+            assert_eq!(
+                collect_entries(engine, backward.clone()).await,
+                reversed.collect::<Vec<_>>()
+            );
+            move_scan_randomly(engine, rng, &expected, backward).await;
         }
         96..98 => engine.flush().await.unwrap(),
-        98 => engine.set_policy(policy(rng)).await.unwrap(),
+        98 => engine.set_policy(draw_policy(rng)).await.unwrap(),
         _ => engine.compact().await.unwrap(),
     }
 }
 
-/// Steps, seeks and turns a scan at random. `all` holds the entries of its range in order.
-async fn move_randomly(
+/// Steps, seeks and reverses a scan at random. `all` holds the entries of its range in order.
+async fn move_scan_randomly(
     engine: &TestEngine,
     rng: &mut Rng,
     all: &[(Vec<u8>, Vec<u8>)],
@@ -109,28 +114,28 @@ async fn move_randomly(
     let mut scan = engine.scan(options).await.unwrap();
     // Position in `all`, from 1; 0 and `len + 1` are outside.
     let mut at = all.len() as i64;
-    let mut forward = false;
+    let mut is_forward = false;
     for _ in 0..40 {
         let shown = usize::try_from(at - 1).ok().and_then(|at| all.get(at));
         assert_eq!(scan.entry(), shown.map(|(key, value)| (&key[..], &value[..])));
-        let step = if forward { 1 } else { -1 };
+        let step = if is_forward { 1 } else { -1 };
         match rng.below(10) {
             0 | 1 => {
                 scan.reverse().await.unwrap();
-                forward = !forward;
+                is_forward = !is_forward;
                 at -= step;
             }
             2 => {
-                let from = key(rng.below(320));
+                let from = make_key(rng.below(320));
                 scan.seek(&from).await.unwrap();
                 at = all.partition_point(|(k, _)| *k < from) as i64 + 1;
-                forward = true;
+                is_forward = true;
             }
             3 => {
-                let from = key(rng.below(320));
+                let from = make_key(rng.below(320));
                 scan.seek_for_prev(&from).await.unwrap();
                 at = all.partition_point(|(k, _)| *k <= from) as i64;
-                forward = false;
+                is_forward = false;
             }
             _ if shown.is_some() => {
                 scan.advance().await.unwrap();

@@ -7,14 +7,15 @@ use coronet_lsm::env::{Env, PAGE};
 use coronet_lsm::{Engine, Millis, Options, ScanRange, WriteBatch};
 use coronet_sim::{Faults, Rng, Sim, SimEnv, for_each_seed};
 use engine_support::{
-    TestEngine, collect, key, millis_from_now, open, policy, put, sleep_until, value, write,
+    TestEngine, collect_entries, compute_expiry, draw_policy, make_key, make_value, open_engine,
+    put_entry, read_clock, sleep_until, write_batch,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-/// Only four runs trigger a regular compaction.
-fn options() -> Options {
+/// A regular compaction starts only at four sorted runs.
+fn build_options() -> Options {
     let policy = Options::tiny_policy("tiered(fanout=4)").level0(4).sized(4 << 20, 32 << 10);
     Options { compaction: policy, memtable_bytes: 1 << 20, ..Options::tiny() }
 }
@@ -28,15 +29,15 @@ async fn flush_puts(
     for n in keys {
         let mut batch = WriteBatch::new();
         match until {
-            Some(until) => batch.put_until(&key(n), &value(n, 500), until),
-            None => batch.put(&key(n), &value(n, 500)),
+            Some(until) => batch.put_until(&make_key(n), &make_value(n, 500), until),
+            None => batch.put(&make_key(n), &make_value(n, 500)),
         }
-        write(env, engine, &batch).await;
+        write_batch(env, engine, &batch).await;
     }
     engine.flush().await.unwrap();
 }
 
-fn table_bytes(engine: &TestEngine) -> u64 {
+fn sum_table_bytes(engine: &TestEngine) -> u64 {
     engine.stats().level_bytes.iter().sum()
 }
 
@@ -44,9 +45,9 @@ fn table_bytes(engine: &TestEngine) -> u64 {
 fn expired_tables_are_dropped_without_any_write() {
     let sim = Sim::new(1);
     let mut env = sim.node_env("a");
-    let until = millis_from_now(&env, 30_000);
+    let until = compute_expiry(&env, 30_000);
     let engine = sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         flush_puts(&env, &engine, 0..100, Some(until)).await;
         flush_puts(&env, &engine, 50..150, Some(until)).await;
         env.sleep(Duration::from_secs(10)).await;
@@ -55,14 +56,14 @@ fn expired_tables_are_dropped_without_any_write() {
     drop(engine);
     env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, options()).await;
-        assert!(table_bytes(&engine) > 90_000, "an SSTable was dropped before it expired");
+        let engine = open_engine(&env, build_options()).await;
+        assert!(sum_table_bytes(&engine) > 90_000, "an SSTable was dropped before it expired");
         let mut scan = engine.scan(ScanRange::default()).await.unwrap();
         sleep_until(&env, until).await;
         env.sleep(Duration::from_secs(2)).await;
         let stats = engine.stats();
         assert_eq!((stats.table_bytes, stats.compaction_write_bytes), (0, 0), "{stats:?}");
-        assert_eq!(collect(&engine, ScanRange::default()).await, []);
+        assert_eq!(collect_entries(&engine, ScanRange::default()).await, []);
         // A scan that started before the expiry still returns all entries.
         let mut seen = 0;
         while scan.next().await.unwrap().is_some() {
@@ -77,32 +78,32 @@ fn expired_values_are_freed_while_older_versions_stay_hidden() {
     let sim = Sim::new(2);
     let mut env = sim.node_env("a");
     let engine = sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         flush_puts(&env, &engine, 0..50, None).await;
-        let until = millis_from_now(&env, 5_000);
+        let until = compute_expiry(&env, 5_000);
         flush_puts(&env, &engine, 0..100, Some(until)).await;
-        let full = table_bytes(&engine);
+        let full = sum_table_bytes(&engine);
         sleep_until(&env, until).await;
         env.sleep(Duration::from_secs(2)).await;
         assert_eq!(engine.stats().level_runs[0], 2, "the runs were compacted");
-        let left = table_bytes(&engine);
+        let left = sum_table_bytes(&engine);
         assert!(left * 3 < full * 2, "{left} of {full} bytes are left");
-        assert_eq!(collect(&engine, ScanRange::default()).await, []);
+        assert_eq!(collect_entries(&engine, ScanRange::default()).await, []);
         engine
     });
     drop(engine);
     env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, options()).await;
-        assert_eq!(collect(&engine, ScanRange::default()).await, []);
-        put(&env, &engine, &key(200), b"stays").await;
+        let engine = open_engine(&env, build_options()).await;
+        assert_eq!(collect_entries(&engine, ScanRange::default()).await, []);
+        put_entry(&env, &engine, &make_key(200), b"stays").await;
         let one_run = Options::tiny_policy("leveled(fanout=4)").level0(1).sized(4 << 20, 32 << 10);
         engine.flush().await.unwrap();
         engine.set_policy(one_run).await.unwrap();
         engine.compact().await.unwrap();
-        let found = collect(&engine, ScanRange::default()).await;
-        assert_eq!(found, [(key(200), b"stays".to_vec())]);
-        assert!(table_bytes(&engine) <= 5 * 4096, "expired entries are left");
+        let found = collect_entries(&engine, ScanRange::default()).await;
+        assert_eq!(found, [(make_key(200), b"stays".to_vec())]);
+        assert!(sum_table_bytes(&engine) <= 5 * 4096, "expired entries are left");
     });
 }
 
@@ -111,43 +112,48 @@ fn half_expired_table_is_rewritten_once() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         flush_puts(&env, &engine, 200..300, None).await;
-        let until = millis_from_now(&env, 5_000);
+        let until = compute_expiry(&env, 5_000);
         let mut batch = WriteBatch::new();
         for n in 0..90 {
-            batch.put_until(&key(n), &value(n, 500), if n < 60 { until } else { Millis(1 << 50) });
+            batch.put_until(
+                &make_key(n),
+                &make_value(n, 500),
+                if n < 60 { until } else { Millis(1 << 50) },
+            );
         }
-        write(&env, &engine, &batch).await;
+        write_batch(&env, &engine, &batch).await;
         engine.flush().await.unwrap();
-        let full = table_bytes(&engine);
+        let full = sum_table_bytes(&engine);
         let written = engine.stats().compaction_write_bytes;
         sleep_until(&env, until).await;
         env.sleep(Duration::from_secs(2)).await;
-        let left = table_bytes(&engine);
+        let left = sum_table_bytes(&engine);
         assert!(left + 25_000 < full, "{left} of {full} bytes are left");
         let steps = engine.stats().compaction_steps;
         assert!(steps >= 1 && engine.stats().compaction_write_bytes - written < 50_000);
         env.sleep(Duration::from_secs(300)).await;
         assert_eq!(engine.stats().compaction_steps, steps, "the table was rewritten again");
-        assert_eq!(collect(&engine, ScanRange::default()).await.len(), 130);
+        assert_eq!(collect_entries(&engine, ScanRange::default()).await.len(), 130);
     });
 }
 
 #[test]
-fn checkpoint_keeps_the_expiry_of_its_tables() {
+fn checkpoint_preserves_the_expiry_of_its_tables() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, options()).await;
-        let until = millis_from_now(&env, 30_000);
+        let engine = open_engine(&env, build_options()).await;
+        let until = compute_expiry(&env, 30_000);
         flush_puts(&env, &engine, 0..100, Some(until)).await;
         engine.checkpoint(Path::new("/data/copy")).await.unwrap();
-        let copy = Engine::open(env.clone(), Path::new("/data/copy"), options()).await.unwrap();
-        assert!(table_bytes(&copy) > 50_000);
+        let copy =
+            Engine::open(env.clone(), Path::new("/data/copy"), build_options()).await.unwrap();
+        assert!(sum_table_bytes(&copy) > 50_000);
         sleep_until(&env, until).await;
         env.sleep(Duration::from_secs(2)).await;
-        assert_eq!((table_bytes(&copy), copy.stats().compaction_write_bytes), (0, 0));
+        assert_eq!((sum_table_bytes(&copy), copy.stats().compaction_write_bytes), (0, 0));
     });
 }
 
@@ -156,40 +162,40 @@ fn checkpoint_keeps_the_expiry_of_its_tables() {
 fn expired_table_is_dropped_although_a_rewrite_waits_for_space() {
     let sim = Sim::new(5);
     let env = sim.node_env("a");
-    let options = Options { full_probe_interval: Duration::from_millis(100), ..options() };
+    let options = Options { full_probe_interval: Duration::from_millis(100), ..build_options() };
     sim.block_on(async {
-        let engine = open(&env, options).await;
-        let first = millis_from_now(&env, 10_000);
-        let second = millis_from_now(&env, 20_000);
+        let engine = open_engine(&env, options).await;
+        let first = compute_expiry(&env, 10_000);
+        let second = compute_expiry(&env, 20_000);
         let mut batch = WriteBatch::new();
         for n in 0..90 {
             let until = if n < 60 { first } else { Millis(1 << 50) };
-            batch.put_until(&key(n), &value(n, 500), until);
+            batch.put_until(&make_key(n), &make_value(n, 500), until);
         }
-        write(&env, &engine, &batch).await;
+        write_batch(&env, &engine, &batch).await;
         engine.flush().await.unwrap();
         flush_puts(&env, &engine, 100..200, Some(second)).await;
         env.sleep(Duration::from_secs(1)).await;
         // Enough space for version edits, but not for an SSTable.
         let capacity = Some(env.disk().used() + 3 * PAGE as u64);
         env.disk().set_faults(Faults { capacity, ..Faults::none() });
-        let full = table_bytes(&engine);
+        let full = sum_table_bytes(&engine);
         sleep_until(&env, first).await;
         env.sleep(Duration::from_secs(5)).await;
         assert!(engine.stats().background_errors > 0, "the rewrite did not fail");
-        assert_eq!(table_bytes(&engine), full);
+        assert_eq!(sum_table_bytes(&engine), full);
         sleep_until(&env, second).await;
         env.sleep(Duration::from_secs(5)).await;
-        let left = table_bytes(&engine);
+        let left = sum_table_bytes(&engine);
         assert!(left < full / 4, "{left} of {full} bytes are left");
-        assert_eq!(collect(&engine, ScanRange::default()).await.len(), 30);
+        assert_eq!(collect_entries(&engine, ScanRange::default()).await.len(), 30);
     });
 }
 
 /// Every key with its value and expiry.
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, Millis)>;
 
-/// Checks happen at multiples of this, and expiries halfway between two of them.
+/// Checks happen every 100 ms, and entries expire halfway between two checks.
 const STEP_MILLIS: u64 = 100;
 
 async fn check_contents(env: &SimEnv, engine: &TestEngine, model: &Model) {
@@ -197,7 +203,7 @@ async fn check_contents(env: &SimEnv, engine: &TestEngine, model: &Model) {
     sleep_until(env, now).await;
     let shown = model.iter().filter(|(_, (_, until))| *until > now);
     let expected: Vec<_> = shown.map(|(key, (value, _))| (key.clone(), value.clone())).collect();
-    assert_eq!(collect(engine, ScanRange::default()).await, expected);
+    assert_eq!(collect_entries(engine, ScanRange::default()).await, expected);
 }
 
 async fn run_step(
@@ -209,11 +215,11 @@ async fn run_step(
 ) {
     match rng.below(20) {
         0..10 => {
-            let now = millis_from_now(env, 0).0 / STEP_MILLIS * STEP_MILLIS;
+            let now = read_clock(env).0 / STEP_MILLIS * STEP_MILLIS;
             let mut batch = WriteBatch::new();
             for _ in 0..rng.range(1, 30) {
-                let k = key(rng.below(120));
-                let v = value(rng.next_u64(), 200);
+                let k = make_key(rng.below(120));
+                let v = make_value(rng.next_u64(), 200);
                 let until = Millis(now + (2 + rng.below(100)) * STEP_MILLIS + STEP_MILLIS / 2);
                 match rng.below(8) {
                     0 => {
@@ -230,10 +236,10 @@ async fn run_step(
                     }
                 }
             }
-            write(env, engine, &batch).await;
+            write_batch(env, engine, &batch).await;
         }
         10..14 => engine.flush().await.unwrap(),
-        14 => engine.set_policy(policy(rng)).await.unwrap(),
+        14 => engine.set_policy(draw_policy(rng)).await.unwrap(),
         15 => engine.compact().await.unwrap(),
         16..18 => env.sleep(Duration::from_millis(rng.below(4_000))).await,
         _ => check_contents(env, engine, model).await,
@@ -249,7 +255,7 @@ fn run_history(seed: u64) {
     let has_permanent = seed.is_multiple_of(2);
     for run in 0..3 {
         sim.block_on(async {
-            let engine = open(&env, Options::tiny()).await;
+            let engine = open_engine(&env, Options::tiny()).await;
             check_contents(&env, &engine, &model).await;
             for _ in 0..rng.range(20, 120) {
                 run_step(&env, &engine, &mut rng, &mut model, has_permanent).await;

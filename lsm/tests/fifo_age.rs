@@ -7,7 +7,7 @@ use crate::engine_support;
 use coronet_lsm::env::{Env, Nanos};
 use coronet_lsm::{CompactionPolicy, Options};
 use coronet_sim::{Sim, SimEnv};
-use engine_support::{TestEngine, key, open, put, value};
+use engine_support::{TestEngine, make_key, make_value, open_engine, put_entry};
 use std::time::Duration;
 
 const TTL: Duration = Duration::from_secs(100);
@@ -15,16 +15,16 @@ const TTL: Duration = Duration::from_secs(100);
 /// check the SSTables.
 const MAX_AGE: Duration = Duration::from_secs(110 + 3);
 
-fn fifo() -> Options {
+fn build_fifo_options() -> Options {
     let compaction = CompactionPolicy::fifo(Some(TTL), None);
     Options { compaction, memtable_bytes: 1 << 20, ..Options::tiny() }
 }
 
 async fn has_entry(engine: &TestEngine, n: u64) -> bool {
-    engine.get(&key(n)).await.unwrap().is_some()
+    engine.get(&make_key(n)).await.unwrap().is_some()
 }
 
-async fn sleep_to(env: &SimEnv, start: Nanos, after: Duration) {
+async fn sleep_until_elapsed(env: &SimEnv, start: Nanos, after: Duration) {
     env.sleep(start.after(after).since(env.now())).await;
 }
 
@@ -33,13 +33,13 @@ fn entry_expires_in_time_although_writes_are_rare() {
     let sim = Sim::new(1);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, fifo()).await;
+        let engine = open_engine(&env, build_fifo_options()).await;
         // Start at an arbitrary time after the opening.
         env.sleep(Duration::from_millis(123_456)).await;
         let start = env.now();
         for n in 0..60 {
-            sleep_to(&env, start, Duration::from_secs(7 * n)).await;
-            put(&env, &engine, &key(n), &value(n, 100)).await;
+            sleep_until_elapsed(&env, start, Duration::from_secs(7 * n)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n, 100)).await;
             for older in 0..=n {
                 let age = Duration::from_secs(7 * (n - older));
                 let found = has_entry(&engine, older).await;
@@ -63,7 +63,7 @@ fn restart_engine(
 ) -> TestEngine {
     drop(engine);
     *env = if power_fails { sim.crash(env) } else { sim.kill(env) };
-    sim.block_on(open(env, fifo()))
+    sim.block_on(open_engine(env, build_fifo_options()))
 }
 
 /// No run of the engine lasts long enough to flush a memtable by its age since the opening.
@@ -72,16 +72,16 @@ fn entry_expires_in_time_despite_frequent_restarts() {
     for power_fails in [false, true] {
         let sim = Sim::new(2);
         let mut env = sim.node_env("a");
-        let mut engine = sim.block_on(open(&env, fifo()));
+        let mut engine = sim.block_on(open_engine(&env, build_fifo_options()));
         let mut written = Vec::new();
         for run in 0..40 {
             written.push(env.now());
             sim.block_on(async {
-                put(&env, &engine, &key(run), b"v").await;
+                put_entry(&env, &engine, &make_key(run), b"v").await;
                 env.sleep(Duration::from_secs(3)).await;
             });
             engine = restart_engine(&sim, &mut env, engine, power_fails);
-            // Time for the flush that follows the opening.
+            // 2 s are enough for the flush that follows the opening.
             sim.run_for(Duration::from_secs(2));
             for n in [0, run / 2, run] {
                 let age = env.now().since(written[n as usize]);
@@ -100,8 +100,8 @@ fn entry_that_expired_while_closed_is_dropped_after_opening() {
     let sim = Sim::new(3);
     let mut env = sim.node_env("a");
     let engine = sim.block_on(async {
-        let engine = open(&env, fifo()).await;
-        put(&env, &engine, &key(0), b"old").await;
+        let engine = open_engine(&env, build_fifo_options()).await;
+        put_entry(&env, &engine, &make_key(0), b"old").await;
         engine.close().await.unwrap();
         engine
     });
@@ -109,7 +109,7 @@ fn entry_that_expired_while_closed_is_dropped_after_opening() {
     let engine = restart_engine(&sim, &mut env, engine, true);
     sim.block_on(async {
         assert!(has_entry(&engine, 0).await, "the entry has not been flushed yet");
-        put(&env, &engine, &key(1), b"young").await;
+        put_entry(&env, &engine, &make_key(1), b"young").await;
         env.sleep(Duration::from_secs(3)).await;
         assert_eq!((has_entry(&engine, 0).await, has_entry(&engine, 1).await), (false, true));
     });
@@ -120,12 +120,12 @@ fn switch_to_fifo_flushes_old_memtable_entries() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let options = Options { compaction: CompactionPolicy::leveled(), ..fifo() };
-        let engine = open(&env, options).await;
-        put(&env, &engine, &key(0), b"v").await;
+        let options = Options { compaction: CompactionPolicy::leveled(), ..build_fifo_options() };
+        let engine = open_engine(&env, options).await;
+        put_entry(&env, &engine, &make_key(0), b"v").await;
         env.sleep(10 * TTL).await;
         assert_eq!(engine.stats().flushes, 0, "other policies ignore the age of a memtable");
-        engine.set_policy(fifo().compaction).await.unwrap();
+        engine.set_policy(build_fifo_options().compaction).await.unwrap();
         env.sleep(Duration::from_secs(1)).await;
         assert_eq!(engine.stats().flushes, 1);
         // FIFO drops an SSTable by the age of its youngest entry.
@@ -140,16 +140,17 @@ fn sorted_runs_stay_few_and_entries_are_written_twice() {
     let sim = Sim::new(5);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, fifo()).await;
+        let engine = open_engine(&env, build_fifo_options()).await;
         let start = env.now();
         for n in 0..600 {
-            sleep_to(&env, start, Duration::from_secs(n)).await;
+            sleep_until_elapsed(&env, start, Duration::from_secs(n)).await;
             // Each flush covers the whole key space.
             for part in [0, 1, 2] {
-                put(&env, &engine, &key(part * 100_000 + n), &value(n, 10_000)).await;
+                put_entry(&env, &engine, &make_key(part * 100_000 + n), &make_value(n, 10_000))
+                    .await;
             }
             engine.flush().await.unwrap();
-            // Eleven windows, and ten flushes in the newest.
+            // The bound allows for eleven windows, and ten flushes in the newest one.
             let runs = engine.stats().level_runs[0];
             assert!(runs <= 22, "{runs} sorted runs after {n} flushes");
             let oldest = n.saturating_sub(99);
@@ -160,7 +161,7 @@ fn sorted_runs_stay_few_and_entries_are_written_twice() {
             }
         }
         let stats = engine.stats();
-        // Compacted SSTables have less metadata.
+        // The ratio is below 1, because compacted SSTables have less metadata.
         let compacted = stats.compaction_write_bytes as f64 / stats.flush_bytes as f64;
         assert!((0.75..=1.0).contains(&compacted), "compacted {compacted:.2} times");
     });
@@ -172,9 +173,9 @@ fn blocks_of_dropped_tables_leave_the_cache() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, fifo()).await;
+        let engine = open_engine(&env, build_fifo_options()).await;
         for n in 0..100 {
-            put(&env, &engine, &key(n), &value(n, 500)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n, 500)).await;
         }
         engine.flush().await.unwrap();
         for n in 0..100 {

@@ -6,10 +6,10 @@ use crate::engine_support;
 use coronet_lsm::env::Env;
 use coronet_lsm::{Error, Options, SyncMode, WriteBatch};
 use coronet_sim::{Faults, Sim, SimEnv, for_each_seed};
-use engine_support::{TestEngine, delete, key, open, value};
+use engine_support::{TestEngine, delete_key, make_key, make_value, open_engine};
 use std::time::Duration;
 
-fn options() -> Options {
+fn build_options() -> Options {
     Options {
         reserve_segments: 3,
         full_probe_interval: Duration::from_millis(100),
@@ -22,7 +22,7 @@ fn options() -> Options {
 /// Puts one key; retries while the engine is busy.
 async fn put_key(env: &SimEnv, engine: &TestEngine, n: u64) -> Result<(), Error> {
     let mut batch = WriteBatch::new();
-    batch.put(&key(n), &value(n, 900));
+    batch.put(&make_key(n), &make_value(n, 900));
     loop {
         match engine.write(&batch, SyncMode::Durable) {
             Err(Error::Busy { .. }) => env.sleep(Duration::from_millis(5)).await,
@@ -32,8 +32,8 @@ async fn put_key(env: &SimEnv, engine: &TestEngine, n: u64) -> Result<(), Error>
 }
 
 /// Writes keys from 0 on until the disk is full; returns their number.
-async fn fill_disk(env: &SimEnv, engine: &TestEngine, room: u64) -> u64 {
-    let capacity = Some(env.disk().used() + room);
+async fn fill_disk(env: &SimEnv, engine: &TestEngine, free_bytes: u64) -> u64 {
+    let capacity = Some(env.disk().used() + free_bytes);
     env.disk().set_faults(Faults { capacity, ..Faults::none() });
     for n in 0..5_000 {
         match put_key(env, engine, n).await {
@@ -50,18 +50,18 @@ fn engine_opens_without_free_space() {
         let sim = Sim::new(seed);
         let env = sim.node_env("a");
         let written = sim.block_on(async {
-            let engine = open(&env, options()).await;
+            let engine = open_engine(&env, build_options()).await;
             env.sleep(Duration::from_secs(1)).await;
             fill_disk(&env, &engine, sim.rng().range(0, 1_000_000)).await
         });
         let env = sim.crash(&env);
         freeze_disk_usage(&env);
         sim.block_on(async {
-            let engine = open(&env, options()).await;
+            let engine = open_engine(&env, build_options()).await;
             for n in 0..written {
-                assert_eq!(engine.get(&key(n)).await.unwrap(), Some(value(n, 900)));
+                assert_eq!(engine.get(&make_key(n)).await.unwrap(), Some(make_value(n, 900)));
             }
-            delete(&env, &engine, &key(0)).await;
+            delete_key(&env, &engine, &make_key(0)).await;
         });
     });
 }
@@ -85,7 +85,7 @@ fn puts_resume_after_a_manifest_change_found_no_space() {
         let sim = Sim::new(seed);
         let env = sim.node_env("a");
         sim.block_on(async {
-            let engine = open(&env, options()).await;
+            let engine = open_engine(&env, build_options()).await;
             env.sleep(Duration::from_secs(1)).await;
             freeze_disk_usage(&env);
             while engine.stats().background_errors == 0 {
@@ -102,14 +102,14 @@ fn batch_larger_than_a_segment_gets_the_space_of_the_reserve() {
         let sim = Sim::new(seed);
         let env = sim.node_env("a");
         sim.block_on(async {
-            let engine = open(&env, options()).await;
+            let engine = open_engine(&env, build_options()).await;
             env.sleep(Duration::from_secs(1)).await;
             freeze_disk_usage(&env);
             let mut batch = WriteBatch::new();
-            (0..4).for_each(|n| batch.put(&key(n), &value(n, 16 << 10)));
+            (0..4).for_each(|n| batch.put(&make_key(n), &make_value(n, 16 << 10)));
             engine.write(&batch, SyncMode::Durable).unwrap().await.unwrap();
-            let refused = engine.write(&batch, SyncMode::Durable).unwrap_err();
-            assert!(refused.is_disk_full(), "{refused}");
+            let rejected = engine.write(&batch, SyncMode::Durable).unwrap_err();
+            assert!(rejected.is_disk_full(), "{rejected}");
             check_recovery(&env, &engine).await;
         });
     });

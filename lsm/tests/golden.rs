@@ -2,7 +2,7 @@
 //!
 //! An engine must open these files and read what was written to them, and must still write the
 //! same bytes. After an intended change of a format, run with `CORONET_GOLDEN_OUT=DIR` to write
-//! the files to `DIR`, and replace `golden/current` by them.
+//! the files to `DIR`, and replace `golden/current` with them.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
 use crate::golden_support;
@@ -23,7 +23,7 @@ const FLUSHED_WRITES: u32 = 120;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-fn options() -> Options {
+fn build_options() -> Options {
     let mut options = Options {
         wal_segment_bytes: 16 << 10,
         memtable_bytes: 1 << 20,
@@ -37,15 +37,15 @@ fn options() -> Options {
 }
 
 /// Write `n` to the default keyspace; `None` is a delete.
-fn nth_write(n: u32) -> (Vec<u8>, Option<Vec<u8>>) {
+fn make_write(n: u32) -> (Vec<u8>, Option<Vec<u8>>) {
     let key = format!("user/{:03}/name", n * 7 % 90).into_bytes();
     let value = format!("value {n} of a golden file, {}", "abc".repeat(n as usize % 40));
     (key, (!n.is_multiple_of(11)).then(|| value.into_bytes()))
 }
 
-fn expected_contents() -> Contents {
+fn build_expected_contents() -> Contents {
     let mut all = Contents::new();
-    for (key, value) in (0..WRITES).map(nth_write) {
+    for (key, value) in (0..WRITES).map(make_write) {
         match value {
             Some(value) => drop(all.insert(key, value)),
             None => drop(all.remove(&key)),
@@ -56,10 +56,10 @@ fn expected_contents() -> Contents {
 
 async fn write_engine(env: &SimEnv) {
     // Reads must reach the disk to find the damaged block.
-    let options = Options { cache_bytes: 0, ..options() };
+    let options = Options { cache_bytes: 0, ..build_options() };
     let engine = Engine::open(env.clone(), Path::new(DIR), options).await.unwrap();
     for n in 0..WRITES {
-        let (key, value) = nth_write(n);
+        let (key, value) = make_write(n);
         let mut batch = WriteBatch::new();
         match value {
             Some(value) => batch.put(&key, &value),
@@ -96,7 +96,7 @@ fn read_golden_files() -> Files {
     files.collect()
 }
 
-async fn copy_to_disk(env: &SimEnv, files: &Files) {
+async fn copy_files_to_disk(env: &SimEnv, files: &Files) {
     env.create_dir_all(Path::new(DIR)).await.unwrap();
     for (name, bytes) in files {
         let file = env.open(&Path::new(DIR).join(name), OpenMode::CreateNew).await.unwrap();
@@ -114,15 +114,15 @@ fn golden_files_open_with_their_recorded_contents() {
     let sim = Sim::new(5);
     let env = sim.node_env("node");
     sim.block_on(async {
-        copy_to_disk(&env, &files).await;
-        let engine = Engine::open(env.clone(), Path::new(DIR), options()).await.unwrap();
+        copy_files_to_disk(&env, &files).await;
+        let engine = Engine::open(env.clone(), Path::new(DIR), build_options()).await.unwrap();
         let mut found = Contents::new();
         let mut scan = engine.scan(ScanRange::default()).await.unwrap();
         while let Some((key, value)) = scan.next().await.unwrap() {
             assert_eq!(engine.get(&key).await.unwrap().as_ref(), Some(&value));
             found.insert(key, value);
         }
-        assert_eq!(found, expected_contents());
+        assert_eq!(found, build_expected_contents());
         let tables = files.keys().filter(|name| name.ends_with(".sst")).count() as u64;
         assert_eq!(engine.stats().level_tables.iter().sum::<u64>(), tables);
         golden_support::check_keyspaces(&engine).await;

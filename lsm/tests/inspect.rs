@@ -5,7 +5,7 @@ use coronet_lsm::inspect::{check_manifest, check_segment, check_table};
 use std::path::Path;
 
 const TABLE: &str = "000001.sst";
-/// Two segments; the first is full.
+/// The first of these WAL segments is full.
 const SEGMENTS: [&str; 2] = ["000134.wal", "000136.wal"];
 const MANIFEST: &str = "MANIFEST-000001";
 
@@ -34,7 +34,7 @@ fn intact_files_have_no_findings() {
 }
 
 #[test]
-fn manifest_with_another_number_than_its_name_is_reported() {
+fn manifest_whose_number_differs_from_its_name_is_reported() {
     assert_eq!(check_manifest(&read_golden_file(MANIFEST), Some(2), |_| {}).findings.len(), 1);
 }
 

@@ -8,19 +8,17 @@ use coronet_lsm::{
     Engine, Error, Keyspace, KeyspaceId, KeyspaceOptions, Options, ScanRange, SyncMode, WriteBatch,
 };
 use coronet_sim::{Sim, SimEnv};
-use engine_support::{DIR, TestEngine, files, key, open, put, value, write};
+use engine_support::{
+    DIR, TestEngine, list_files, make_key, make_value, open_engine, put_entry, write_batch,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 const A: KeyspaceId = KeyspaceId(7);
 const B: KeyspaceId = KeyspaceId(9);
 
-fn defaults() -> KeyspaceOptions {
-    KeyspaceOptions::default()
-}
-
 /// Commits a put durably; retries while the engine is busy.
-async fn put_in(env: &SimEnv, keyspace: &Keyspace<SimEnv>, key: &[u8], value: &[u8]) {
+async fn commit_put(env: &SimEnv, keyspace: &Keyspace<SimEnv>, key: &[u8], value: &[u8]) {
     loop {
         match keyspace.put(key, value) {
             Ok(commit) => {
@@ -59,15 +57,16 @@ fn same_key_has_its_own_value_in_every_keyspace() {
     };
     sim.block_on(async {
         // With room for three memtables, only the test starts a flush.
-        let engine = open(&env, Options { memtable_bytes: 1 << 20, ..Options::tiny() }).await;
+        let engine =
+            open_engine(&env, Options { memtable_bytes: 1 << 20, ..Options::tiny() }).await;
         assert!(matches!(engine.keyspace(A), Err(Error::Keyspace { id: A, .. })));
-        let a = engine.create_keyspace(A, defaults()).await.unwrap();
-        let b = engine.create_keyspace(B, defaults()).await.unwrap();
-        let again = engine.create_keyspace(A, defaults()).await;
+        let a = engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
+        let b = engine.create_keyspace(B, KeyspaceOptions::default()).await.unwrap();
+        let again = engine.create_keyspace(A, KeyspaceOptions::default()).await;
         assert!(matches!(again, Err(Error::Keyspace { id: A, .. })));
-        put(&env, &engine, b"k", b"default").await;
-        put_in(&env, &a, b"k", b"in a").await;
-        put_in(&env, &b, b"only b", b"b").await;
+        put_entry(&env, &engine, b"k", b"default").await;
+        commit_put(&env, &a, b"k", b"in a").await;
+        commit_put(&env, &b, b"only b", b"b").await;
         check(&engine).await;
         a.flush().await.unwrap();
         assert_eq!((a.stats().flushes, b.stats().flushes, engine.stats().flushes), (1, 0, 1));
@@ -75,7 +74,7 @@ fn same_key_has_its_own_value_in_every_keyspace() {
     });
     let env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         check(&engine).await;
         engine.flush().await.unwrap();
         check(&engine).await;
@@ -89,9 +88,9 @@ fn batch_over_several_keyspaces_is_atomic() {
     let sim = Sim::new(2);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
-        let a = engine.create_keyspace(A, defaults()).await.unwrap();
-        put_in(&env, &a, b"gone", b"x").await;
+        let engine = open_engine(&env, Options::tiny()).await;
+        let a = engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
+        commit_put(&env, &a, b"gone", b"x").await;
         let mut batch = WriteBatch::new();
         batch.put(b"k", b"default");
         batch.in_keyspace(A).put(b"k", b"in a");
@@ -121,23 +120,23 @@ fn idle_keyspace_does_not_retain_the_wal() {
     let env = sim.node_env("a");
     let options = Options::tiny();
     sim.block_on(async {
-        let engine = open(&env, options.clone()).await;
-        let a = engine.create_keyspace(A, defaults()).await.unwrap();
-        put_in(&env, &a, b"quiet", b"waits").await;
-        let mut most = 0;
+        let engine = open_engine(&env, options.clone()).await;
+        let a = engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
+        commit_put(&env, &a, b"quiet", b"waits").await;
+        let mut max_segments = 0;
         for n in 0..4_000 {
-            put(&env, &engine, &key(n % 300), &value(n, 700)).await;
-            most = most.max(engine.stats().wal_segments);
+            put_entry(&env, &engine, &make_key(n % 300), &make_value(n, 700)).await;
+            max_segments = max_segments.max(engine.stats().wal_segments);
         }
-        // The budget, segments filled during the flush, and the active segment.
+        // The limit covers the budget, segments filled during the flush, and the active segment.
         let limit = options.max_wal_bytes / options.wal_segment_bytes + 4;
-        assert!(most <= limit, "{most} WAL segments, {limit} are allowed");
+        assert!(max_segments <= limit, "{max_segments} WAL segments, {limit} are allowed");
         assert_eq!(a.stats().flushes, 1);
         assert_eq!(a.get(b"quiet").await.unwrap(), Some(b"waits".to_vec()));
     });
     let env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, options.clone()).await;
+        let engine = open_engine(&env, options.clone()).await;
         let a = engine.keyspace(A).unwrap();
         assert_eq!(a.get(b"quiet").await.unwrap(), Some(b"waits".to_vec()));
     });
@@ -149,16 +148,19 @@ fn keyspaces_share_the_memtable_budget() {
     let env = sim.node_env("a");
     let options = Options { memtable_bytes: 256 << 10, ..Options::tiny() };
     sim.block_on(async {
-        let engine = open(&env, options.clone()).await;
+        let engine = open_engine(&env, options.clone()).await;
         let mut keyspaces = Vec::new();
         for id in 1..=6 {
-            keyspaces.push(engine.create_keyspace(KeyspaceId(id), defaults()).await.unwrap());
+            keyspaces.push(
+                engine.create_keyspace(KeyspaceId(id), KeyspaceOptions::default()).await.unwrap(),
+            );
         }
         for n in 0..3_000 {
             let keyspace = &keyspaces[n as usize % keyspaces.len()];
-            put_in(&env, keyspace, &key(n), &value(n, 300)).await;
+            commit_put(&env, keyspace, &make_key(n), &make_value(n, 300)).await;
             let held = engine.stats().memtable_bytes;
-            // Active memtables within the budget, plus immutable ones that are being flushed.
+            // The limit covers active memtables within the budget, plus immutable ones that are
+            // being flushed.
             assert!(held < 3 * options.memtable_bytes as u64, "{held} bytes of memtables");
         }
         assert!(engine.stats().flushes >= 3);
@@ -170,14 +172,14 @@ fn dropped_keyspace_frees_its_files_and_its_id() {
     let sim = Sim::new(5);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
-        let a = engine.create_keyspace(A, defaults()).await.unwrap();
+        let engine = open_engine(&env, Options::tiny()).await;
+        let a = engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
         for n in 0..500 {
-            put_in(&env, &a, &key(n), &value(n, 500)).await;
+            commit_put(&env, &a, &make_key(n), &make_value(n, 500)).await;
         }
         a.flush().await.unwrap();
-        put_in(&env, &a, b"in the log only", b"x").await;
-        assert!(!files(&env, "sst").is_empty());
+        commit_put(&env, &a, b"in the WAL only", b"x").await;
+        assert!(!list_files(&env, "sst").is_empty());
         let mut scan = a.scan(ScanRange::default()).await.unwrap();
         engine.drop_keyspace(A).await.unwrap();
         assert!(matches!(a.get(b"k").await, Err(Error::Keyspace { id: A, .. })));
@@ -190,16 +192,16 @@ fn dropped_keyspace_frees_its_files_and_its_id() {
         assert_eq!(seen, 501, "the open scan lost entries");
         drop((scan, a));
         env.sleep(Duration::from_secs(1)).await;
-        assert!(files(&env, "sst").is_empty(), "tables of the dropped keyspace are left");
+        assert!(list_files(&env, "sst").is_empty(), "tables of the dropped keyspace are left");
         let dropped = engine.drop_keyspace(KeyspaceId::DEFAULT).await;
         assert!(matches!(dropped, Err(Error::Keyspace { .. })));
-        let again = engine.create_keyspace(A, defaults()).await.unwrap();
+        let again = engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
         assert_eq!(count_entries(&again).await, 0);
-        put_in(&env, &again, b"new", b"life").await;
+        commit_put(&env, &again, b"new", b"life").await;
     });
     let env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         let a = engine.keyspace(A).unwrap();
         assert_eq!(count_entries(&a).await, 1, "replay restored entries of the dropped keyspace");
         assert_eq!(a.get(b"new").await.unwrap(), Some(b"life".to_vec()));
@@ -207,7 +209,7 @@ fn dropped_keyspace_frees_its_files_and_its_id() {
     });
     let env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         assert!(matches!(engine.keyspace(A), Err(Error::Keyspace { id: A, .. })));
     });
 }
@@ -217,10 +219,10 @@ fn keyspace_with_many_tables_is_dropped_in_steps() {
     let sim = Sim::new(15);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
-        let a = engine.create_keyspace(A, defaults()).await.unwrap();
+        let engine = open_engine(&env, Options::tiny()).await;
+        let a = engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
         for n in 0..1_000 {
-            put_in(&env, &a, &key(n), &value(n, 10_000)).await;
+            commit_put(&env, &a, &make_key(n), &make_value(n, 10_000)).await;
         }
         a.flush().await.unwrap();
         let tables = || a.stats().level_tables.iter().sum::<u64>();
@@ -242,17 +244,18 @@ fn keyspace_with_many_tables_is_dropped_in_steps() {
 fn options_are_validated_applied_live_and_stored() {
     let sim = Sim::new(6);
     let env = sim.node_env("a");
-    let small = KeyspaceOptions { memtable_percent: Some(25), ..defaults() };
+    let small = KeyspaceOptions { memtable_percent: Some(25), ..KeyspaceOptions::default() };
     sim.block_on(async {
-        let engine = open(&env, Options { memtable_bytes: 400 << 10, ..Options::tiny() }).await;
-        let bad = KeyspaceOptions { block_bytes: Some(1), ..defaults() };
+        let engine =
+            open_engine(&env, Options { memtable_bytes: 400 << 10, ..Options::tiny() }).await;
+        let bad = KeyspaceOptions { block_bytes: Some(1), ..KeyspaceOptions::default() };
         let rejected = engine.create_keyspace(A, bad.clone()).await;
         assert!(matches!(rejected, Err(Error::BadOptions(what)) if what.contains("block_bytes")));
-        let a = engine.create_keyspace(A, defaults()).await.unwrap();
+        let a = engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
         let rejected = engine.alter_keyspace(A, bad).await;
         assert!(matches!(rejected, Err(Error::BadOptions(_))));
         for n in 0..100 {
-            put_in(&env, &a, &key(n), &value(n, 1500)).await;
+            commit_put(&env, &a, &make_key(n), &make_value(n, 1500)).await;
         }
         assert_eq!(a.stats().flushes, 0);
         engine.alter_keyspace(A, small.clone()).await.unwrap();
@@ -262,7 +265,7 @@ fn options_are_validated_applied_live_and_stored() {
     });
     let env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         assert_eq!(engine.keyspaces().await[1], (A, small));
     });
 }
@@ -272,10 +275,11 @@ fn keyspace_durability_applies_to_its_writes() {
     let sim = Sim::new(7);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
-        let options = KeyspaceOptions { durability: Some(SyncMode::Buffered), ..defaults() };
+        let engine = open_engine(&env, Options::tiny()).await;
+        let options =
+            KeyspaceOptions { durability: Some(SyncMode::Buffered), ..KeyspaceOptions::default() };
         let a = engine.create_keyspace(A, options).await.unwrap();
-        let b = engine.create_keyspace(B, defaults()).await.unwrap();
+        let b = engine.create_keyspace(B, KeyspaceOptions::default()).await.unwrap();
         a.put(b"k", b"v").unwrap().await.unwrap();
         assert_eq!(engine.stats().wal_syncs, 0);
         b.delete(b"k").unwrap().await.unwrap();
@@ -284,18 +288,18 @@ fn keyspace_durability_applies_to_its_writes() {
 }
 
 #[test]
-fn change_of_cores_keeps_keyspaces() {
+fn change_of_cores_preserves_keyspaces() {
     let sim = Sim::new(8);
     let env = sim.node_env("a");
-    let options = KeyspaceOptions { block_bytes: Some(2048), ..defaults() };
+    let options = KeyspaceOptions { block_bytes: Some(2048), ..KeyspaceOptions::default() };
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         let a = engine.create_keyspace(A, options.clone()).await.unwrap();
-        put(&env, &engine, b"k", b"default").await;
-        put_in(&env, &a, b"k", b"in a").await;
+        put_entry(&env, &engine, b"k", b"default").await;
+        commit_put(&env, &a, b"k", b"in a").await;
         let mut batch = WriteBatch::new();
         batch.in_keyspace(A).put(b"z", b"other half");
-        write(&env, &engine, &batch).await;
+        write_batch(&env, &engine, &batch).await;
         engine.flush().await.unwrap();
         engine.close().await.unwrap();
         let dest = std::path::Path::new("/data/new");
@@ -314,14 +318,14 @@ fn change_of_cores_keeps_keyspaces() {
 }
 
 #[test]
-fn flush_of_one_keyspace_keeps_batches_atomic() {
+fn flush_of_one_keyspace_leaves_batches_atomic() {
     for seed in 20..30 {
         let sim = Sim::new(seed);
         let env = sim.node_env("a");
         let options = Options { sync_interval: Duration::from_secs(60), ..Options::tiny() };
         sim.block_on(async {
-            let engine = open(&env, options.clone()).await;
-            let a = engine.create_keyspace(A, defaults()).await.unwrap();
+            let engine = open_engine(&env, options.clone()).await;
+            let a = engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
             let mut batch = WriteBatch::new();
             batch.put(b"k", b"default");
             batch.in_keyspace(A).put(b"k", b"in a");
@@ -331,7 +335,7 @@ fn flush_of_one_keyspace_keeps_batches_atomic() {
         // Only the flush has synced the WAL.
         let env = sim.crash(&env);
         sim.block_on(async {
-            let engine = open(&env, options.clone()).await;
+            let engine = open_engine(&env, options.clone()).await;
             let a = engine.keyspace(A).unwrap();
             assert_eq!(a.get(b"k").await.unwrap(), Some(b"in a".to_vec()));
             assert_eq!(engine.get(b"k").await.unwrap(), Some(b"default".to_vec()));

@@ -7,7 +7,7 @@ use crate::engine_support;
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_lsm::{Engine, Options, Result};
 use coronet_sim::{Faults, Latency, Sim, SimEnv, for_each_seed};
-use engine_support::{DIR, key, put};
+use engine_support::{DIR, make_key, put_entry};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,16 +19,16 @@ const KEYS: u64 = 8;
 /// The newest acknowledged value of each key. Values only grow.
 type Acknowledged = Rc<RefCell<BTreeMap<u64, u64>>>;
 
-/// Writes each key over and over, one task per key.
-fn start_writers(env: &SimEnv, engine: &Rc<Engine<SimEnv>>, round: u64, known: &Acknowledged) {
+/// Writes each key in an endless loop, one task per key.
+fn start_writers(env: &SimEnv, engine: &Rc<Engine<SimEnv>>, round: u64, acked: &Acknowledged) {
     for n in 0..KEYS {
         let env = env.clone();
         let engine = engine.clone();
-        let known = known.clone();
+        let acked = acked.clone();
         env.clone().spawn(TaskClass::Foreground, async move {
             for value in round << 32.. {
-                put(&env, &engine, &key(n), &value.to_be_bytes().repeat(100)).await;
-                known.borrow_mut().insert(n, value);
+                put_entry(&env, &engine, &make_key(n), &value.to_be_bytes().repeat(100)).await;
+                acked.borrow_mut().insert(n, value);
             }
         });
     }
@@ -41,16 +41,16 @@ fn find_lost_keys(seed: u64, ignores_locks: bool) -> Result<Vec<u64>> {
     let mut env = sim.node_env("a");
     let mut rng = sim.rng();
     env.disk().set_faults(Faults { ignores_locks, ..Faults::none() });
-    // Most kills interrupt a write.
+    // With 1 ms per write, most kills interrupt one.
     env.disk().set_latency(Latency { write: Duration::from_millis(1), ..Latency::default() });
     let options =
         Options { memtable_bytes: 8 << 10, wal_segment_bytes: 32 << 10, ..Options::tiny() };
-    let known = Acknowledged::default();
+    let acked = Acknowledged::default();
     for round in 0..12 {
         let engine = sim.block_on(Engine::open(env.clone(), Path::new(DIR), options.clone()))?;
         let mut lost = Vec::new();
-        for (n, value) in &*known.borrow() {
-            let found = sim.block_on(engine.get(&key(*n)))?.unwrap_or_default();
+        for (n, value) in &*acked.borrow() {
+            let found = sim.block_on(engine.get(&make_key(*n)))?.unwrap_or_default();
             // An unacknowledged write may also have survived.
             if found.first_chunk().is_none_or(|found| u64::from_be_bytes(*found) < *value) {
                 lost.push(*n);
@@ -59,7 +59,7 @@ fn find_lost_keys(seed: u64, ignores_locks: bool) -> Result<Vec<u64>> {
         if !lost.is_empty() {
             return Ok(lost);
         }
-        start_writers(&env, &Rc::new(engine), round, &known);
+        start_writers(&env, &Rc::new(engine), round, &acked);
         sim.run_events(rng.below(600));
         env = sim.kill(&env);
     }

@@ -1,5 +1,6 @@
-//! All tests of the engine, as one program: each further one would compile the generic engine
-//! again, for 25 s. A filter selects a file: `cargo test -p coronet-lsm --test engine crash::`.
+//! All tests of the engine, as one program: each additional program would compile the generic
+//! engine again, for 25 s. A filter selects a file: `cargo test -p coronet-lsm --test engine
+//! crash::`.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // a failed step fails the test
 
 mod bad_sector;

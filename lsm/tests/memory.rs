@@ -5,12 +5,12 @@ use crate::engine_support;
 
 use coronet_lsm::{EngineStats, KeyspaceId, KeyspaceOptions, Options, SyncMode, WriteBatch};
 use coronet_sim::{Sim, SimEnv};
-use engine_support::{TestEngine, key, open, value, write};
+use engine_support::{TestEngine, make_key, make_value, open_engine, write_batch};
 
 const KEYS: u64 = 12_000;
 
-/// Large filters, small cache.
-fn options(cache_bytes: usize) -> Options {
+/// At 60 bits per key, the filters alone exceed their part of a small cache.
+fn build_options(cache_bytes: usize) -> Options {
     Options {
         filter_bits_per_key: 60,
         cache_bytes,
@@ -24,8 +24,9 @@ async fn fill_engine(env: &SimEnv, engine: &TestEngine) {
     for first in (0..KEYS).step_by(50) {
         let mut batch = WriteBatch::new();
         // Only even numbers, so that reads of odd ones miss.
-        (first..first + 50).for_each(|n| batch.put(&key(n * 7919 % KEYS * 2), &value(n, 20)));
-        write(env, engine, &batch).await;
+        (first..first + 50)
+            .for_each(|n| batch.put(&make_key(n * 7919 % KEYS * 2), &make_value(n, 20)));
+        write_batch(env, engine, &batch).await;
     }
     engine.flush().await.unwrap();
     engine.compact().await.unwrap();
@@ -34,8 +35,11 @@ async fn fill_engine(env: &SimEnv, engine: &TestEngine) {
 /// Reads existing and missing keys of the whole range; returns the engine's statistics.
 async fn read_keys(engine: &TestEngine) -> EngineStats {
     for n in (0..KEYS).step_by(13) {
-        assert_eq!(engine.get(&key(n * 7919 % KEYS * 2)).await.unwrap(), Some(value(n, 20)));
-        assert_eq!(engine.get(&key(n * 2 + 1)).await.unwrap(), None);
+        assert_eq!(
+            engine.get(&make_key(n * 7919 % KEYS * 2)).await.unwrap(),
+            Some(make_value(n, 20))
+        );
+        assert_eq!(engine.get(&make_key(n * 2 + 1)).await.unwrap(), None);
     }
     engine.stats()
 }
@@ -60,19 +64,19 @@ fn indexes_and_filters_count_toward_the_cache_budget() {
     let env = sim.node_env("a");
     sim.block_on(async {
         let total = 96 << 10;
-        let engine = open(&env, options(total)).await;
+        let engine = open_engine(&env, build_options(total)).await;
         fill_engine(&env, &engine).await;
         check_budget_with_missing_filters(&read_keys(&engine).await, total as u64);
         engine.close().await.unwrap();
-        let engine = open(&env, options(total)).await;
+        let engine = open_engine(&env, build_options(total)).await;
         let stats = read_keys(&engine).await;
         check_budget_with_missing_filters(&stats, total as u64);
         assert!(stats.table_probes < stats.gets * 51 / 100, "absent keys pass a filter");
         engine.close().await.unwrap();
 
-        // With more memory all filters are loaded, and blocks get the rest.
+        // With 1 MiB all filters are loaded, and blocks get the rest.
         let total = 1 << 20;
-        let engine = open(&env, options(total)).await;
+        let engine = open_engine(&env, build_options(total)).await;
         let stats = read_keys(&engine).await;
         assert_eq!(stats.metadata_misses, 0);
         assert!(stats.table_memory_bytes > KEYS * 60 / 8, "a filter is missing");
@@ -85,7 +89,7 @@ fn table_of_default_size_needs_three_kilobytes() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
     sim.block_on(async {
-        // As many blocks and keys as 64 MiB with values of 1 KiB.
+        // The SSTable gets as many blocks and keys as one of 64 MiB with values of 1 KiB.
         let options = Options {
             block_bytes: 512,
             cache_bytes: 0,
@@ -93,16 +97,16 @@ fn table_of_default_size_needs_three_kilobytes() {
             max_wal_bytes: 64 << 20,
             ..Options::tiny()
         };
-        let engine = open(&env, options).await;
+        let engine = open_engine(&env, options).await;
         for first in (0..65_536).step_by(512) {
             let mut batch = WriteBatch::new();
-            (first..first + 512).for_each(|n| batch.put(&key(n), &value(n, 44)));
-            write(&env, &engine, &batch).await;
+            (first..first + 512).for_each(|n| batch.put(&make_key(n), &make_value(n, 44)));
+            write_batch(&env, &engine, &batch).await;
         }
         engine.flush().await.unwrap();
         let bytes = engine.stats().table_memory_bytes;
         assert!((2000..3500).contains(&bytes), "{bytes}");
-        assert_eq!(engine.get(&key(777)).await.unwrap(), Some(value(777, 44)));
+        assert_eq!(engine.get(&make_key(777)).await.unwrap(), Some(make_value(777, 44)));
         let stats = engine.stats();
         assert_eq!((stats.metadata_misses, stats.table_memory_bytes), (2, bytes));
         assert!(stats.block_read_bytes < 24 << 10);
@@ -121,7 +125,7 @@ fn keyspaces_share_the_memory_of_flushed_memtables() {
             max_wal_bytes: 64 << 20,
             ..Options::tiny()
         };
-        let engine = open(&env, options).await;
+        let engine = open_engine(&env, options).await;
         let mut keyspaces = Vec::new();
         for id in 1..=6 {
             let options = KeyspaceOptions::default();
@@ -131,7 +135,7 @@ fn keyspaces_share_the_memory_of_flushed_memtables() {
             for first in (0..2400).step_by(50) {
                 let mut batch = WriteBatch::new();
                 for n in first..first + 50 {
-                    batch.in_keyspace(keyspace.id()).put(&key(n), &value(n, 1000));
+                    batch.in_keyspace(keyspace.id()).put(&make_key(n), &make_value(n, 1000));
                 }
                 let written = keyspace.write(&batch, SyncMode::Durable);
                 written.unwrap().await.unwrap();

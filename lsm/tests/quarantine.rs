@@ -7,13 +7,16 @@ use crate::engine_support;
 use coronet_lsm::env::Env;
 use coronet_lsm::{CompactionPolicy, Error, Options, ScanRange};
 use coronet_sim::{Faults, Sim, SimEnv};
-use engine_support::{TestEngine, block_offsets, collect, files, key, open, put, value};
-use std::path::{Path, PathBuf};
+use engine_support::{
+    TestEngine, collect_entries, list_files, make_key, make_value, open_engine, put_entry,
+    read_block_offsets,
+};
+use std::path::Path;
 use std::time::Duration;
 
 const KEYS: u64 = 400;
 
-fn options(scrub: u64) -> Options {
+fn build_options(scrub: u64) -> Options {
     Options {
         memtable_bytes: 1 << 20,
         compaction: CompactionPolicy::leveled().sized(128 << 10, 64 << 10),
@@ -26,10 +29,10 @@ fn options(scrub: u64) -> Options {
 
 /// Creates and closes an engine with one version of every key, on a deep level.
 async fn build_engine(env: &SimEnv) {
-    let engine = open(env, options(0)).await;
+    let engine = open_engine(env, build_options(0)).await;
     for round in 0..4 {
         for n in (0..KEYS).filter(|n| n % 4 == round) {
-            put(env, &engine, &key(n), &value(n, 200)).await;
+            put_entry(env, &engine, &make_key(n), &make_value(n, 200)).await;
         }
         engine.flush().await.unwrap();
     }
@@ -42,33 +45,33 @@ async fn build_engine(env: &SimEnv) {
 /// Reads all keys: returns those that fail because of the damage, and checks the values of the
 /// others.
 async fn find_unreadable_keys(engine: &TestEngine, path: &Path, offset: Option<u64>) -> Vec<u64> {
-    let mut lost = Vec::new();
+    let mut quarantined = Vec::new();
     for n in 0..KEYS {
-        match engine.get(&key(n)).await {
-            Ok(found) => assert_eq!(found, Some(value(n, 200)), "key {n}"),
+        match engine.get(&make_key(n)).await {
+            Ok(found) => assert_eq!(found, Some(make_value(n, 200)), "key {n}"),
             Err(Error::Corruption { path: named, offset: at, .. }) => {
                 assert_eq!(named, path);
                 assert!(offset.is_none_or(|offset| offset == at), "{at}");
-                lost.push(n);
+                quarantined.push(n);
             }
             Err(other) => panic!("{other}"),
         }
     }
-    lost
+    quarantined
 }
 
 #[test]
 fn damaged_block_is_quarantined_and_all_other_keys_are_served() {
     let sim = Sim::new(1);
     let mut env = sim.node_env("node");
-    let lost = sim.block_on(async {
+    let quarantined = sim.block_on(async {
         build_engine(&env).await;
-        let path = files(&env, "sst")[0].clone();
-        let block = block_offsets(&env, &path)[2];
+        let path = list_files(&env, "sst")[0].clone();
+        let block = read_block_offsets(&env, &path)[2];
         env.disk().flip(&path, block + 700, 4).unwrap();
-        let engine = open(&env, options(0)).await;
-        let lost = find_unreadable_keys(&engine, &path, Some(block)).await;
-        assert!((5..50).contains(&lost.len()), "{lost:?}");
+        let engine = open_engine(&env, build_options(0)).await;
+        let quarantined = find_unreadable_keys(&engine, &path, Some(block)).await;
+        assert!((5..50).contains(&quarantined.len()), "{quarantined:?}");
         env.sleep(Duration::from_secs(1)).await;
         assert_eq!((engine.stats().quarantined_ranges, engine.stats().damaged_blocks), (1, 1));
         let incidents = engine.take_incidents();
@@ -78,23 +81,26 @@ fn damaged_block_is_quarantined_and_all_other_keys_are_served() {
         );
         assert!(engine.take_incidents().is_empty());
 
-        // Compaction succeeds and keeps everything that is readable.
+        // Compaction succeeds and retains everything that is readable.
         for n in (0..KEYS).filter(|n| n % 3 == 0) {
-            put(&env, &engine, &key(n), &value(n, 200)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n, 200)).await;
         }
         engine.flush().await.unwrap();
         for _ in 0..4 {
-            put(&env, &engine, &key(KEYS), b"x").await;
-            put(&env, &engine, b"a", b"x").await;
+            put_entry(&env, &engine, &make_key(KEYS), b"x").await;
+            put_entry(&env, &engine, b"a", b"x").await;
             engine.flush().await.unwrap();
         }
         engine.compact().await.unwrap();
         env.sleep(Duration::from_secs(1)).await;
-        assert!(!files(&env, "sst").contains(&path), "the damaged table is left");
-        let still = find_unreadable_keys(&engine, &path, Some(block)).await;
+        assert!(!list_files(&env, "sst").contains(&path), "the damaged table is left");
+        let still_quarantined = find_unreadable_keys(&engine, &path, Some(block)).await;
         // Overwritten keys are newer than the damage and therefore readable.
-        assert!(still.iter().all(|n| lost.contains(n) && n % 3 != 0), "{still:?}");
-        assert_eq!(still.len(), lost.iter().filter(|n| *n % 3 != 0).count());
+        assert!(
+            still_quarantined.iter().all(|n| quarantined.contains(n) && n % 3 != 0),
+            "{still_quarantined:?}"
+        );
+        assert_eq!(still_quarantined.len(), quarantined.iter().filter(|n| *n % 3 != 0).count());
 
         // A scan fails at the quarantined range and can continue after it.
         let mut scan = engine.scan(ScanRange::default()).await.unwrap();
@@ -106,7 +112,7 @@ fn damaged_block_is_quarantined_and_all_other_keys_are_served() {
             }
         };
         assert!(matches!(stopped, Error::Corruption { .. }), "{stopped}");
-        scan.seek(&key(lost[lost.len() - 1] + 2)).await.unwrap();
+        scan.seek(&make_key(quarantined[quarantined.len() - 1] + 2)).await.unwrap();
         while scan.next().await.unwrap().is_some() {}
         // A backward scan also fails at the range and can continue before it.
         scan.reverse().await.unwrap();
@@ -118,30 +124,38 @@ fn damaged_block_is_quarantined_and_all_other_keys_are_served() {
             }
         };
         assert!(matches!(stopped, Error::Corruption { .. }), "{stopped}");
-        assert!(last > key(lost[lost.len() - 1]), "the scan stopped too early");
-        scan.seek_for_prev(&key(lost[0] - 1)).await.unwrap();
+        assert!(last > make_key(quarantined[quarantined.len() - 1]), "the scan stopped too early");
+        scan.seek_for_prev(&make_key(quarantined[0] - 1)).await.unwrap();
         let mut below = 0;
         while scan.next().await.unwrap().is_some() {
             below += 1;
         }
-        assert!(below > 0 && below <= lost[0] + 1, "{below} keys before the quarantined range");
+        assert!(
+            below > 0 && below <= quarantined[0] + 1,
+            "{below} keys before the quarantined range"
+        );
         engine.close().await.unwrap();
-        lost
+        quarantined
     });
     env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, options(0)).await;
+        let engine = open_engine(&env, build_options(0)).await;
         assert_eq!(engine.stats().quarantined_ranges, 1, "the quarantine is lost");
-        assert!(engine.get(&key(lost[1])).await.is_err() || lost[1].is_multiple_of(3));
+        assert!(
+            engine.get(&make_key(quarantined[1])).await.is_err()
+                || quarantined[1].is_multiple_of(3)
+        );
         let files = env.disk().files();
-        let is_set_aside = |path: &PathBuf| path.extension().is_some_and(|ext| ext == "damaged");
-        assert!(files.iter().any(is_set_aside), "the damaged file is gone: {files:?}");
+        assert!(
+            files.iter().any(|path| is_marked_damaged(path)),
+            "the damaged file is gone: {files:?}"
+        );
         engine.accept_loss().await.unwrap();
         assert_eq!(engine.stats().quarantined_ranges, 0);
-        let left = collect(&engine, ScanRange::prefix(b"key")).await.len() as u64;
-        assert_eq!(left, KEYS + 1 - lost.iter().filter(|n| *n % 3 != 0).count() as u64);
+        let left = collect_entries(&engine, ScanRange::prefix(b"key")).await.len() as u64;
+        assert_eq!(left, KEYS + 1 - quarantined.iter().filter(|n| *n % 3 != 0).count() as u64);
         engine.close().await.unwrap();
-        let engine = open(&env, options(0)).await;
+        let engine = open_engine(&env, build_options(0)).await;
         assert_eq!(engine.stats().quarantined_ranges, 0);
     });
 }
@@ -150,32 +164,32 @@ fn damaged_block_is_quarantined_and_all_other_keys_are_served() {
 fn accepted_loss_reads_as_absent_and_can_be_overwritten() {
     let sim = Sim::new(6);
     let mut env = sim.node_env("node");
-    let lost = sim.block_on(async {
+    let quarantined = sim.block_on(async {
         build_engine(&env).await;
-        let path = files(&env, "sst")[0].clone();
-        let block = block_offsets(&env, &path)[2];
+        let path = list_files(&env, "sst")[0].clone();
+        let block = read_block_offsets(&env, &path)[2];
         env.disk().flip(&path, block + 700, 4).unwrap();
-        let engine = open(&env, options(0)).await;
-        let lost = find_unreadable_keys(&engine, &path, Some(block)).await;
+        let engine = open_engine(&env, build_options(0)).await;
+        let quarantined = find_unreadable_keys(&engine, &path, Some(block)).await;
         env.sleep(Duration::from_secs(1)).await;
         assert_eq!(engine.stats().quarantined_ranges, 1);
         // No compaction has removed the damaged block yet.
         engine.accept_loss().await.unwrap();
         for n in 0..KEYS {
-            let left = (!lost.contains(&n)).then(|| value(n, 200));
-            assert_eq!(engine.get(&key(n)).await.unwrap(), left, "key {n}");
+            let left = (!quarantined.contains(&n)).then(|| make_value(n, 200));
+            assert_eq!(engine.get(&make_key(n)).await.unwrap(), left, "key {n}");
         }
-        let left = collect(&engine, ScanRange::prefix(b"key")).await.len();
-        assert_eq!(left, KEYS as usize - lost.len());
-        put(&env, &engine, &key(lost[0]), b"again").await;
-        assert_eq!(engine.get(&key(lost[0])).await.unwrap(), Some(b"again".to_vec()));
+        let left = collect_entries(&engine, ScanRange::prefix(b"key")).await.len();
+        assert_eq!(left, KEYS as usize - quarantined.len());
+        put_entry(&env, &engine, &make_key(quarantined[0]), b"again").await;
+        assert_eq!(engine.get(&make_key(quarantined[0])).await.unwrap(), Some(b"again".to_vec()));
         assert_eq!(engine.stats().quarantined_ranges, 0);
-        lost
+        quarantined
     });
     // The second restart reads the manifest that the first one has written.
     for _ in 0..2 {
         env = sim.crash(&env);
-        sim.block_on(check_accepted(&env, &lost));
+        sim.block_on(check_accepted_loss(&env, &quarantined));
     }
 }
 
@@ -185,9 +199,10 @@ fn accepted_loss_is_not_served_from_the_cache() {
     let env = sim.node_env("node");
     sim.block_on(async {
         build_engine(&env).await;
-        let path = files(&env, "sst")[0].clone();
-        let block = block_offsets(&env, &path)[2];
-        let engine = open(&env, Options { cache_bytes: 4 << 20, ..options(1 << 30) }).await;
+        let path = list_files(&env, "sst")[0].clone();
+        let block = read_block_offsets(&env, &path)[2];
+        let engine =
+            open_engine(&env, Options { cache_bytes: 4 << 20, ..build_options(1 << 30) }).await;
         // Fill the cache while the file is intact.
         assert_eq!(find_unreadable_keys(&engine, &path, None).await, []);
         env.disk().flip(&path, block + 700, 4).unwrap();
@@ -202,12 +217,12 @@ fn accepted_loss_is_not_served_from_the_cache() {
         );
 
         engine.accept_loss().await.unwrap();
-        let scanned = collect(&engine, ScanRange::prefix(b"key")).await;
+        let scanned = collect_entries(&engine, ScanRange::prefix(b"key")).await;
         assert!(scanned.len() < KEYS as usize);
         for n in 0..KEYS {
-            let left = scanned.iter().any(|(found, _)| *found == key(n));
-            let got = engine.get(&key(n)).await.unwrap();
-            assert_eq!(got, left.then(|| value(n, 200)), "key {n}");
+            let left = scanned.iter().any(|(found, _)| *found == make_key(n));
+            let got = engine.get(&make_key(n)).await.unwrap();
+            assert_eq!(got, left.then(|| make_value(n, 200)), "key {n}");
         }
         engine.close().await.unwrap();
     });
@@ -221,12 +236,12 @@ fn loss_can_be_accepted_during_quarantine_and_compaction() {
         let env = sim.node_env("node");
         sim.block_on(async {
             build_engine(&env).await;
-            let path = files(&env, "sst")[0].clone();
-            let block = block_offsets(&env, &path)[2];
+            let path = list_files(&env, "sst")[0].clone();
+            let block = read_block_offsets(&env, &path)[2];
             env.disk().flip(&path, block + 700, 4).unwrap();
-            let engine = open(&env, options(1 << 30)).await;
+            let engine = open_engine(&env, build_options(1 << 30)).await;
             for n in (0..KEYS).filter(|n| n % 3 == 0) {
-                put(&env, &engine, &key(n), &value(n, 200)).await;
+                put_entry(&env, &engine, &make_key(n), &make_value(n, 200)).await;
             }
             engine.flush().await.unwrap();
             engine.scrub_now();
@@ -239,27 +254,31 @@ fn loss_can_be_accepted_during_quarantine_and_compaction() {
             env.sleep(Duration::from_secs(1)).await;
             let stats = engine.stats();
             if stats.quarantined_ranges > 0 {
-                return; // found later
+                return; // the engine found the damage after `accept_loss`
             }
             accepted += stats.damaged_blocks;
             for n in 0..KEYS {
-                let found = engine.get(&key(n)).await;
+                let found = engine.get(&make_key(n)).await;
                 assert!(found.is_ok(), "accepted after {delay:?}: {found:?}");
             }
         });
     }
-    assert!(accepted > 0, "the damage was always found later");
+    assert!(accepted > 0, "the damage was always found after the loss was accepted");
 }
 
-async fn check_accepted(env: &SimEnv, lost: &[u64]) {
-    let engine = open(env, options(0)).await;
-    assert_eq!(engine.get(&key(lost[0])).await.unwrap(), Some(b"again".to_vec()));
+fn is_marked_damaged(path: &Path) -> bool {
+    path.extension().is_some_and(|ext| ext == "damaged")
+}
+
+async fn check_accepted_loss(env: &SimEnv, quarantined: &[u64]) {
+    let engine = open_engine(env, build_options(0)).await;
+    assert_eq!(engine.get(&make_key(quarantined[0])).await.unwrap(), Some(b"again".to_vec()));
     // No compaction has removed the damaged block.
-    for n in lost.iter().skip(1) {
-        assert_eq!(engine.get(&key(*n)).await.unwrap(), None, "key {n}");
+    for n in quarantined.iter().skip(1) {
+        assert_eq!(engine.get(&make_key(*n)).await.unwrap(), None, "key {n}");
     }
-    let left = collect(&engine, ScanRange::prefix(b"key")).await.len();
-    assert_eq!(left, KEYS as usize - lost.len() + 1);
+    let left = collect_entries(&engine, ScanRange::prefix(b"key")).await.len();
+    assert_eq!(left, KEYS as usize - quarantined.len() + 1);
     assert_eq!(engine.stats().quarantined_ranges, 0);
 }
 
@@ -269,7 +288,7 @@ fn scrub_can_be_started_and_paced_at_runtime() {
     let env = sim.node_env("node");
     sim.block_on(async {
         build_engine(&env).await;
-        let engine = open(&env, options(0)).await;
+        let engine = open_engine(&env, build_options(0)).await;
         assert_eq!(engine.scrub_now(), 0, "the scrub is disabled");
         env.sleep(Duration::from_secs(1000)).await;
         assert_eq!(engine.stats().scrub_bytes, 0);
@@ -296,9 +315,9 @@ fn scrub_finds_unread_damage_at_the_configured_rate() {
     let env = sim.node_env("node");
     sim.block_on(async {
         build_engine(&env).await;
-        let path = files(&env, "sst")[0].clone();
+        let path = list_files(&env, "sst")[0].clone();
         env.disk().flip(&path, 4096 + 9, 1).unwrap();
-        let engine = open(&env, options(16 << 10)).await;
+        let engine = open_engine(&env, build_options(16 << 10)).await;
         let total = engine.stats().block_disk_bytes;
         env.sleep(Duration::from_secs(59)).await;
         assert_eq!(engine.stats().scrub_bytes, 0, "the scrub started before its pause was over");
@@ -322,7 +341,8 @@ fn scrub_finds_unread_damage_at_the_configured_rate() {
 /// completely when the scrub finds them damaged on disk.
 #[test]
 fn table_with_damaged_metadata_is_rewritten_without_loss() {
-    // Damage the footer, or the filter or index frame, whose offset the footer has in this field.
+    // Damage the footer, or the filter or index frame, whose offsets are at bytes 40 and 32 of the
+    // footer.
     let frames = [None, Some(40), Some(32)];
     let cases =
         frames.into_iter().flat_map(|frame_field| [(frame_field, false), (frame_field, true)]);
@@ -331,14 +351,14 @@ fn table_with_damaged_metadata_is_rewritten_without_loss() {
         let mut env = sim.node_env("node");
         sim.block_on(async {
             build_engine(&env).await;
-            let engine = open(&env, options(1 << 20)).await;
-            let path = files(&env, "sst")[0].clone();
+            let engine = open_engine(&env, build_options(1 << 20)).await;
+            let path = list_files(&env, "sst")[0].clone();
             let bytes = env.disk().read_raw(&path).unwrap();
             let footer = bytes.len() - 4096;
             let frame = |at| u64::from_le_bytes(bytes[footer + at..][..8].try_into().unwrap());
             let damaged = frame_field.map_or(footer as u64, frame) + 30;
             if is_unreadable {
-                // A sector without any part of a data block.
+                // Rounding up selects a sector that holds no part of a data block.
                 env.disk().break_sector(&path, damaged.next_multiple_of(512)).unwrap();
             } else {
                 env.disk().flip(&path, damaged, 1).unwrap();
@@ -349,11 +369,11 @@ fn table_with_damaged_metadata_is_rewritten_without_loss() {
             assert!(incidents.len() == 1 && incidents[0].contains("rewritten"), "{incidents:?}");
             let stats = engine.stats();
             assert_eq!((stats.rewritten_tables, stats.quarantined_ranges), (1, 0));
-            assert!(!files(&env, "sst").contains(&path), "the damaged table is left");
+            assert!(!list_files(&env, "sst").contains(&path), "the damaged table is left");
         });
         env = sim.crash(&env);
         sim.block_on(async {
-            let engine = open(&env, options(0)).await;
+            let engine = open_engine(&env, build_options(0)).await;
             assert_eq!(engine.stats().damaged_tables, 0);
             assert_eq!(find_unreadable_keys(&engine, Path::new(""), None).await, [0; 0]);
         });
@@ -367,8 +387,10 @@ fn rewrite_of_a_damaged_table_survives_a_policy_change() {
     sim.block_on(async {
         build_engine(&env).await;
         let sized = |table| CompactionPolicy::leveled().sized(1 << 20, table);
-        let engine = open(&env, Options { compaction: sized(8 << 10), ..options(1 << 30) }).await;
-        let path = files(&env, "sst")[0].clone();
+        let engine =
+            open_engine(&env, Options { compaction: sized(8 << 10), ..build_options(1 << 30) })
+                .await;
+        let path = list_files(&env, "sst")[0].clone();
         let footer = env.disk().read_raw(&path).unwrap().len() as u64 - 4096;
         env.disk().flip(&path, footer + 30, 1).unwrap();
         engine.scrub_now();
@@ -379,7 +401,7 @@ fn rewrite_of_a_damaged_table_survives_a_policy_change() {
         engine.set_policy(sized(16 << 10)).await.unwrap();
         env.sleep(Duration::from_secs(3)).await;
         assert_eq!(engine.stats().rewritten_tables, 1);
-        assert!(!files(&env, "sst").contains(&path), "the damaged table is left");
+        assert!(!list_files(&env, "sst").contains(&path), "the damaged table is left");
         assert_eq!(find_unreadable_keys(&engine, Path::new(""), None).await, [0; 0]);
         engine.close().await.unwrap();
     });
@@ -392,8 +414,8 @@ fn scrub_reports_unreadable_blocks_once_and_retries_them_in_the_next_pass() {
     let env = sim.node_env("node");
     sim.block_on(async {
         build_engine(&env).await;
-        let engine = open(&env, options(1 << 20)).await;
-        let path = files(&env, "sst")[0].clone();
+        let engine = open_engine(&env, build_options(1 << 20)).await;
+        let path = list_files(&env, "sst")[0].clone();
         env.disk().flip(&path, 4096 + 9, 1).unwrap();
         let only = Some(path.display().to_string());
         env.disk().set_faults(Faults {
@@ -423,13 +445,17 @@ fn table_that_cannot_be_opened_is_quarantined() {
     let env = sim.node_env("node");
     sim.block_on(async {
         build_engine(&env).await;
-        let path = files(&env, "sst")[0].clone();
+        let path = list_files(&env, "sst")[0].clone();
         let len = env.disk().read_raw(&path).unwrap().len() as u64;
         env.disk().flip(&path, len - 4096 + 30, 1).unwrap();
         for _ in 0..2 {
-            let engine = open(&env, options(0)).await;
-            let lost = find_unreadable_keys(&engine, &path, Some(0)).await;
-            assert!(!lost.is_empty() && lost.len() < KEYS as usize, "{}", lost.len());
+            let engine = open_engine(&env, build_options(0)).await;
+            let quarantined = find_unreadable_keys(&engine, &path, Some(0)).await;
+            assert!(
+                !quarantined.is_empty() && quarantined.len() < KEYS as usize,
+                "{}",
+                quarantined.len()
+            );
             engine.close().await.unwrap();
         }
         env.sleep(Duration::from_secs(1)).await;

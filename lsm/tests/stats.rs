@@ -8,22 +8,22 @@ use coronet_lsm::env::{Env, File, OpenMode};
 use coronet_lsm::{CompactionPolicy, ScanOptions, WriteBatch};
 use coronet_lsm::{EngineStats, KeyspaceId, KeyspaceOptions, Options, ScanRange, SyncMode};
 use coronet_sim::{Sim, SimEnv};
-use engine_support::{DIR, collect, key, open, put, value};
+use engine_support::{DIR, collect_entries, make_key, make_value, open_engine, put_entry};
 use std::path::Path;
 
 const OTHER: KeyspaceId = KeyspaceId(5);
 const KEYS: u64 = 100;
 const VALUE_BYTES: usize = 100;
-/// Length of a [`key`] and its [`value`].
+/// Every key has 10 bytes.
 const ENTRY_BYTES: u64 = 10 + VALUE_BYTES as u64;
 
-/// Nothing is flushed or compacted before the test demands it.
-fn options() -> Options {
+/// The memtable holds all test data, so only the test starts flushes and compactions.
+fn build_options() -> Options {
     let compaction: CompactionPolicy = "leveled".parse().unwrap();
     Options { memtable_bytes: 1 << 20, compaction, ..Options::tiny() }
 }
 
-async fn table_file_bytes(env: &SimEnv) -> u64 {
+async fn sum_sstable_bytes(env: &SimEnv) -> u64 {
     let mut bytes = 0;
     for path in env.list(Path::new(DIR)).await.unwrap() {
         if path.extension().is_some_and(|extension| extension == "sst") {
@@ -34,7 +34,7 @@ async fn table_file_bytes(env: &SimEnv) -> u64 {
 }
 
 /// Totals must equal the sum over the levels.
-fn check_sums(stats: &EngineStats) {
+fn check_totals(stats: &EngineStats) {
     assert_eq!(stats.level_written_bytes.iter().sum::<u64>(), {
         stats.flush_bytes + stats.compaction_write_bytes
     });
@@ -49,9 +49,9 @@ fn byte_counters_match_the_file_sizes() {
     let sim = Sim::new(1);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         for n in 0..KEYS {
-            put(&env, &engine, &key(n), &value(n, VALUE_BYTES)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n, VALUE_BYTES)).await;
         }
         let stats = engine.stats();
         assert_eq!((stats.writes, stats.entries_written), (KEYS, KEYS));
@@ -60,7 +60,7 @@ fn byte_counters_match_the_file_sizes() {
         assert_eq!((stats.flush_bytes, stats.table_bytes, stats.last_level_bytes), (0, 0, 0));
 
         engine.flush().await.unwrap();
-        let first = table_file_bytes(&env).await;
+        let first = sum_sstable_bytes(&env).await;
         let stats = engine.stats();
         assert_eq!(stats.flush_bytes, first);
         assert_eq!((stats.table_bytes, stats.last_level_bytes), (first, first));
@@ -72,10 +72,10 @@ fn byte_counters_match_the_file_sizes() {
 
         // Overwrite all keys: the compaction reads both SSTables and drops half of the entries.
         for n in 0..KEYS {
-            put(&env, &engine, &key(n), &value(n + 1, VALUE_BYTES)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n + 1, VALUE_BYTES)).await;
         }
         engine.flush().await.unwrap();
-        let both = table_file_bytes(&env).await;
+        let both = sum_sstable_bytes(&env).await;
         assert_eq!(engine.stats().flush_bytes, both);
         engine.set_policy(Options::tiny_policy("leveled(fanout=4)").level0(1)).await.unwrap();
         engine.compact().await.unwrap();
@@ -86,7 +86,7 @@ fn byte_counters_match_the_file_sizes() {
         assert_eq!(stats.table_bytes, stats.compaction_write_bytes);
         assert_eq!(stats.last_level_bytes, stats.table_bytes);
         assert_eq!(stats.device_read_bytes(), both);
-        check_sums(&stats);
+        check_totals(&stats);
     });
 }
 
@@ -95,18 +95,18 @@ fn scan_reads_only_tables_with_keys_in_its_range() {
     let sim = Sim::new(6);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         for prefix in ["a/", "c/", "e/"] {
             for n in 0..KEYS {
-                let key = [prefix.as_bytes(), &key(n)].concat();
-                put(&env, &engine, &key, &value(n, VALUE_BYTES)).await;
+                let key = [prefix.as_bytes(), &make_key(n)].concat();
+                put_entry(&env, &engine, &key, &make_value(n, VALUE_BYTES)).await;
             }
             engine.flush().await.unwrap();
         }
         engine.close().await.unwrap();
         // First a run per prefix in level 0, then one run with an SSTable per prefix in level 1.
         for is_compacted in [false, true] {
-            let engine = open(&env, options()).await;
+            let engine = open_engine(&env, build_options()).await;
             if is_compacted {
                 let policy = Options::tiny_policy("leveled(fanout=4)").level0(1);
                 engine.set_policy(policy).await.unwrap();
@@ -119,16 +119,16 @@ fn scan_reads_only_tables_with_keys_in_its_range() {
                 );
             }
             engine.close().await.unwrap();
-            let engine = open(&env, options()).await;
+            let engine = open_engine(&env, build_options()).await;
             let before = engine.stats().block_read_bytes;
             for prefix in ["0", "b", "d", "f"] {
                 let range = ScanRange::prefix(prefix.as_bytes());
                 let backward = ScanOptions::backward(range.clone());
-                assert!(collect(&engine, range).await.is_empty());
-                assert!(collect(&engine, backward).await.is_empty());
+                assert!(collect_entries(&engine, range).await.is_empty());
+                assert!(collect_entries(&engine, backward).await.is_empty());
             }
             assert_eq!(engine.stats().block_read_bytes, before, "is_compacted: {is_compacted}");
-            let found = collect(&engine, ScanRange::prefix(b"c/")).await;
+            let found = collect_entries(&engine, ScanRange::prefix(b"c/")).await;
             assert_eq!(found.len() as u64, KEYS);
             let read = engine.stats().block_read_bytes - before;
             assert!(read > 0 && read * 2 < engine.stats().block_disk_bytes, "{read}");
@@ -142,19 +142,19 @@ fn reads_are_counted_by_what_they_touch() {
     let sim = Sim::new(2);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         for n in 0..KEYS {
-            put(&env, &engine, &key(n), &value(n, VALUE_BYTES)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n, VALUE_BYTES)).await;
         }
-        engine.get(&key(0)).await.unwrap();
+        engine.get(&make_key(0)).await.unwrap();
         assert_eq!((engine.stats().gets, engine.stats().gets_cached), (1, 1));
         assert_eq!(engine.stats().table_probes, 0);
         engine.flush().await.unwrap();
         // The flush filled the cache: reopen to empty it.
         engine.close().await.unwrap();
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
 
-        engine.get(&key(7)).await.unwrap();
+        engine.get(&make_key(7)).await.unwrap();
         let stats = engine.stats();
         assert_eq!((stats.gets, stats.gets_cached), (1, 0));
         assert_eq!((stats.cache_hits, stats.cache_misses, stats.level_probes[0]), (0, 1, 1));
@@ -162,35 +162,35 @@ fn reads_are_counted_by_what_they_touch() {
         let block = stats.block_read_bytes;
         assert!(block > 0 && block.is_multiple_of(512) && block <= stats.block_disk_bytes);
 
-        // The block is cached now.
-        engine.get(&key(7)).await.unwrap();
+        // The first get has cached the block, so the second one reads nothing.
+        engine.get(&make_key(7)).await.unwrap();
         let stats = engine.stats();
         assert_eq!((stats.cache_hits, stats.cache_misses), (1, 1));
         assert_eq!(stats.block_read_bytes, block);
         assert_eq!(stats.read_latency.count(), 1);
 
-        // Missing keys within the key range of the SSTable.
+        // Absent keys within the key range of the SSTable reach its filter.
         let mut skipped = 0;
         for n in 0..KEYS {
-            let absent = [&key(n)[..], b"x"].concat();
+            let absent = [&make_key(n)[..], b"x"].concat();
             assert_eq!(engine.get(&absent).await.unwrap(), None);
             skipped = engine.stats().level_filter_skips[0];
         }
         let stats = engine.stats();
-        // The last absent key is beyond the range. The filter rejects most of the others.
+        // The last absent key is beyond the range. The filter rejects over half of the others.
         assert_eq!(skipped + stats.level_probes[0], KEYS - 1 + 2);
         assert!(skipped > KEYS / 2, "{skipped}");
 
-        let absent = [b"key-000003x".to_vec(), key(KEYS / 2), key(KEYS - 1)];
+        let absent = [b"key-000003x".to_vec(), make_key(KEYS / 2), make_key(KEYS - 1)];
         engine.multi_get(&absent).await.unwrap();
         assert_eq!(engine.stats().multi_get_latency.count(), 1);
         assert_eq!(engine.stats().scans, 0);
-        assert_eq!(collect(&engine, ScanRange::default()).await.len() as u64, KEYS);
+        assert_eq!(collect_entries(&engine, ScanRange::default()).await.len() as u64, KEYS);
         let stats = engine.stats();
         assert_eq!((stats.scans, stats.scan_latency.count()), (1, 1));
         let data = stats.block_disk_bytes;
         assert!(stats.block_read_bytes + stats.scan_read_bytes >= data, "{stats:?}");
-        check_sums(&stats);
+        check_totals(&stats);
     });
 }
 
@@ -200,21 +200,21 @@ fn get_counts_every_probed_table() {
     let env = sim.node_env("a");
     sim.block_on(async {
         // Filters that have to be read from disk count like cached ones.
-        let options = Options { cache_bytes: 1, ..options() };
-        let engine = open(&env, options.clone()).await;
+        let options = Options { cache_bytes: 1, ..build_options() };
+        let engine = open_engine(&env, options.clone()).await;
         for part in 0..2 {
             for n in (part..KEYS).step_by(2) {
-                put(&env, &engine, &key(n), &value(n, VALUE_BYTES)).await;
+                put_entry(&env, &engine, &make_key(n), &make_value(n, VALUE_BYTES)).await;
             }
             engine.flush().await.unwrap();
         }
         let tables = engine.stats().level_runs[0];
         assert_eq!(tables, 2, "two overlapping runs");
-        assert_eq!(engine.get(&key(4)).await.unwrap(), Some(value(4, VALUE_BYTES)));
+        assert_eq!(engine.get(&make_key(4)).await.unwrap(), Some(make_value(4, VALUE_BYTES)));
         let stats = engine.stats();
         assert_eq!((stats.gets_cached, stats.level_probes[0]), (0, 1));
         assert_eq!(stats.level_filter_skips[0], 1);
-        check_sums(&stats);
+        check_totals(&stats);
     });
 }
 
@@ -223,9 +223,9 @@ fn keyspace_counters_add_up_even_after_a_drop() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         let other = engine.create_keyspace(OTHER, KeyspaceOptions::default()).await.unwrap();
-        put(&env, &engine, b"one", b"1").await;
+        put_entry(&env, &engine, b"one", b"1").await;
         other.put(b"three", b"333").unwrap().await.unwrap();
         let mut both = WriteBatch::new();
         both.put(b"k", b"v");
@@ -235,9 +235,9 @@ fn keyspace_counters_add_up_even_after_a_drop() {
         engine.flush().await.unwrap();
         other.get(b"three").await.unwrap();
 
-        let per: Vec<_> = engine.keyspace_stats();
-        let [(KeyspaceId::DEFAULT, default), (OTHER, other)] = &per[..] else {
-            panic!("{:?}", per.iter().map(|(id, _)| id).collect::<Vec<_>>())
+        let per_keyspace: Vec<_> = engine.keyspace_stats();
+        let [(KeyspaceId::DEFAULT, default), (OTHER, other)] = &per_keyspace[..] else {
+            panic!("{:?}", per_keyspace.iter().map(|(id, _)| id).collect::<Vec<_>>())
         };
         assert_eq!((default.entries_written, default.user_bytes), (2, 4 + 2));
         assert_eq!((other.entries_written, other.user_bytes), (3, 8 + 3 + 4));
@@ -247,7 +247,7 @@ fn keyspace_counters_add_up_even_after_a_drop() {
         assert_eq!(all.writes, 3);
         assert_eq!(all.user_bytes, default.user_bytes + other.user_bytes);
         assert_eq!(all.flush_bytes, default.flush_bytes + other.flush_bytes);
-        assert_eq!(all.table_bytes, table_file_bytes(&env).await);
+        assert_eq!(all.table_bytes, sum_sstable_bytes(&env).await);
         assert_eq!(all.space_amplification(), 1.0);
 
         engine.drop_keyspace(OTHER).await.unwrap();
@@ -257,6 +257,6 @@ fn keyspace_counters_add_up_even_after_a_drop() {
             (after.user_bytes, after.flush_bytes, after.gets),
             (all.user_bytes, all.flush_bytes, all.gets)
         );
-        check_sums(&engine.keyspace_stats()[0].1);
+        check_totals(&engine.keyspace_stats()[0].1);
     });
 }

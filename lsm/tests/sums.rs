@@ -9,7 +9,7 @@ use coronet_lsm::{
     Engine, Keyspace, KeyspaceId, KeyspaceOptions, Options, ScanRange, SyncMode, WriteBatch,
 };
 use coronet_sim::{Sim, SimEnv};
-use engine_support::{TestEngine, files, millis_from_now, open, sleep_until};
+use engine_support::{TestEngine, compute_expiry, list_files, open_engine, sleep_until};
 use std::path::Path;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ fn addition_is_visible_before_its_commit() {
     let sim = Sim::new(1);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         let keyspace = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
         assert_eq!((keyspace.sums(700), keyspace.total(700)), (None, 0));
         let mut batch = build_addition(KeyspaceId::DEFAULT, 700, 3, u64::MAX);
@@ -44,7 +44,7 @@ fn addition_is_visible_before_its_commit() {
         assert_eq!((read_sum(&keyspace, 700, 3), read_sum(&keyspace, 700, 9)), (u64::MAX, 5));
         assert_eq!(keyspace.total(700), 4);
         commit.await.unwrap();
-        assert_eq!(engine.stats().entries_written, 0, "additions are no entries");
+        assert_eq!(engine.stats().entries_written, 0, "additions do not count as entries");
         commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 700, 3, 1)).await;
         commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 700, 9, 0u64.wrapping_sub(5)))
             .await;
@@ -58,15 +58,15 @@ fn memtable_with_additions_alone_is_flushed_without_a_table() {
     let sim = Sim::new(2);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 1, 2, 3)).await;
         engine.flush().await.unwrap();
         assert_eq!(engine.stats().flushes, 1);
-        assert!(files(&env, "sst").is_empty());
+        assert!(list_files(&env, "sst").is_empty());
         commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 1, 2, 4)).await;
         engine.close().await.unwrap();
-        let engine = open(&env, Options::tiny()).await;
-        assert_eq!(engine.stats().replayed_entries, 1, "the other one was flushed");
+        let engine = open_engine(&env, Options::tiny()).await;
+        assert_eq!(engine.stats().replayed_entries, 1, "the first addition was flushed");
         assert_eq!(read_sum(&engine.keyspace(KeyspaceId::DEFAULT).unwrap(), 1, 2), 7);
         engine.close().await.unwrap();
     });
@@ -77,7 +77,7 @@ fn recreated_keyspace_starts_without_sums() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         let keyspace = engine.create_keyspace(OTHER, KeyspaceOptions::default()).await.unwrap();
         commit_batch(&engine, &build_addition(OTHER, 1, 1, 1)).await;
         engine.flush().await.unwrap();
@@ -88,7 +88,7 @@ fn recreated_keyspace_starts_without_sums() {
         engine.create_keyspace(OTHER, KeyspaceOptions::default()).await.unwrap();
         commit_batch(&engine, &build_addition(OTHER, 1, 1, 5)).await;
         engine.close().await.unwrap();
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         assert_eq!(engine.keyspace(OTHER).unwrap().total(1), 5);
         assert_eq!(engine.keyspace(KeyspaceId::DEFAULT).unwrap().total(1), 9);
         engine.close().await.unwrap();
@@ -100,8 +100,8 @@ fn sums_stay_when_entries_expire() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
-        let expiry = millis_from_now(&env, 100);
+        let engine = open_engine(&env, Options::tiny()).await;
+        let expiry = compute_expiry(&env, 100);
         let mut batch = build_addition(KeyspaceId::DEFAULT, 0, 0, 1);
         batch.put_until(b"\0\0key", b"value", expiry);
         commit_batch(&engine, &batch).await;
@@ -115,11 +115,11 @@ fn sums_stay_when_entries_expire() {
 }
 
 #[test]
-fn checkpoint_has_flushed_and_logged_sums() {
+fn checkpoint_has_flushed_and_unflushed_sums() {
     let sim = Sim::new(5);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 8, 0, 1)).await;
         engine.flush().await.unwrap();
         commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 8, 0, 10)).await;
@@ -134,8 +134,8 @@ fn checkpoint_has_flushed_and_logged_sums() {
     });
 }
 
-/// Keys of the partitions from `from` to before `to`.
-fn partitions(from: u16, to: u16) -> ScanRange {
+/// Keys of the partitions `from..to`.
+fn make_partition_range(from: u16, to: u16) -> ScanRange {
     ScanRange { start: from.to_be_bytes().to_vec(), end: Some(to.to_be_bytes().to_vec()) }
 }
 
@@ -156,7 +156,7 @@ fn sums_follow_their_partition_when_the_number_of_cores_changes() {
         }
         for (n, (from, to)) in [(0, 200), (200, 400), (400, 600)].into_iter().enumerate() {
             let dir = format!("/data/new/{n}");
-            let range = partitions(from, to);
+            let range = make_partition_range(from, to);
             link_into(&env, &sources, Path::new(&dir), &range, &Options::tiny()).await.unwrap();
             let engine = Engine::open(env.clone(), Path::new(&dir), Options::tiny()).await.unwrap();
             let keyspace = engine.keyspace(OTHER).unwrap();
@@ -169,8 +169,8 @@ fn sums_follow_their_partition_when_the_number_of_cores_changes() {
     });
 }
 
-/// Manifest bytes per user byte, percent, for random writes that change one sum each. Size of the
-/// memtable and number of sums have the same ratio as 64 MiB and 1024 partitions.
+/// Manifest bytes as a percentage of user bytes, for random writes that change one sum each. The
+/// memtable size and the number of sums have the same ratio as 64 MiB and 1024 partitions.
 fn measure_manifest_percent(value_len: usize) -> f64 {
     let sim = Sim::new(7);
     let env = sim.node_env("a");
@@ -178,7 +178,7 @@ fn measure_manifest_percent(value_len: usize) -> f64 {
         Options { memtable_bytes: 4 << 20, wal_segment_bytes: 4 << 20, ..Options::default() };
     let mut rng = sim.rng();
     sim.block_on(async {
-        let engine = open(&env, options).await;
+        let engine = open_engine(&env, options).await;
         let mut batch = WriteBatch::new();
         while engine.stats().flushes < 4 {
             let group = rng.below(64) as u16;

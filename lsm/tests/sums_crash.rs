@@ -13,7 +13,7 @@ use coronet_lsm::env::{Env, TaskClass};
 use coronet_lsm::{Engine, Error, Options, SyncMode, WriteBatch};
 use coronet_sim::{Faults, Rng, Sim, SimEnv, for_each_seed};
 
-use crash_support::{DIR, KEYSPACES, create_keyspaces, create_parent_dirs, options};
+use crash_support::{DIR, KEYSPACES, create_keyspaces, create_parent_dirs, draw_options};
 
 const GROUPS: u16 = 5;
 /// Group and slot of the sum in which the default keyspace counts all batches.
@@ -55,13 +55,14 @@ struct Load {
     engine: Engine<SimEnv>,
     /// Number of batches written so far.
     written: Cell<u64>,
-    /// Number of batches that must survive a power failure; `committed` must survive a kill.
+    /// Number of batches that must survive a power failure.
     durable: Cell<u64>,
+    /// Number of batches that must survive a kill.
     committed: Cell<u64>,
 }
 
 impl Load {
-    async fn write(self: Rc<Self>, mut rng: Rng) {
+    async fn write_batches(self: Rc<Self>, mut rng: Rng) {
         loop {
             let n = self.written.get();
             let sync_mode = [SyncMode::Durable, SyncMode::Buffered][rng.index(2)];
@@ -80,7 +81,7 @@ impl Load {
                     self.env.sleep(Duration::from_micros(rng.below(300))).await;
                 }
                 Err(Error::Busy { .. }) => self.env.sleep(Duration::from_millis(5)).await,
-                // The test injects faults.
+                // An injected fault ends the writer.
                 Err(_) => return,
             }
         }
@@ -91,7 +92,7 @@ impl Load {
             self.env.sleep(Duration::from_micros(rng.below(40_000))).await;
             let keyspace = self.engine.keyspace(KEYSPACES[rng.index(KEYSPACES.len())]);
             let Ok(keyspace) = keyspace else { return };
-            // May fail if the test injects faults.
+            // A flush or compaction may fail if the test injects faults.
             let _ =
                 if rng.below(4) == 0 { keyspace.compact().await } else { keyspace.flush().await };
         }
@@ -104,8 +105,8 @@ async fn open_engine(env: &SimEnv, options: &Options) -> Engine<SimEnv> {
     engine
 }
 
-/// Compares the sums of an engine with those of the first writes, as many as it counts. Returns
-/// their number.
+/// Compares the sums of an engine with those of the first `n` batches, where `n` is the value of
+/// `BATCH_COUNT_SUM`. Returns `n`.
 async fn check_sums(engine: &Engine<SimEnv>) -> Result<u64, String> {
     let sum_of = |keyspace: usize, group: u16, slot: u8| {
         let sums = engine.keyspace(KEYSPACES[keyspace]).unwrap().sums(group);
@@ -146,12 +147,12 @@ async fn check_sums(engine: &Engine<SimEnv>) -> Result<u64, String> {
     Ok(survived)
 }
 
-/// Runs and crashes an engine several times.
+/// Runs and crashes an engine 2 to 5 times.
 fn run_history(seed: u64, is_faulty: bool) -> Result<(), String> {
     let sim = Sim::new(seed);
     let mut env = sim.node_env("node");
     let mut rng = sim.rng();
-    let options = options(&mut rng);
+    let options = draw_options(&mut rng);
     sim.block_on(create_parent_dirs(&env));
     let mut survived = 0;
     for _ in 0..rng.range(2, 5) {
@@ -166,7 +167,7 @@ fn run_history(seed: u64, is_faulty: bool) -> Result<(), String> {
             durable: Cell::new(survived),
             committed: Cell::new(survived),
         });
-        env.spawn(TaskClass::Foreground, load.clone().write(rng.fork()));
+        env.spawn(TaskClass::Foreground, load.clone().write_batches(rng.fork()));
         env.spawn(TaskClass::Foreground, load.clone().flush_and_compact(rng.fork()));
         let max_events = [500, 3_000, 12_000][rng.index(3)];
         let events = rng.below(max_events);
@@ -177,7 +178,12 @@ fn run_history(seed: u64, is_faulty: bool) -> Result<(), String> {
         let required = if is_power_failure { &load.durable } else { &load.committed };
         let engine = sim.block_on(open_engine(&env, &options));
         survived = sim.block_on(check_sums(&engine))?;
-        assert!((required.get()..=load.written.get()).contains(&survived), "lost batches");
+        assert!(
+            (required.get()..=load.written.get()).contains(&survived),
+            "{survived} batches survived, expected {} to {}",
+            required.get(),
+            load.written.get()
+        );
         // What an open engine has returned survives the next crash.
         drop(engine);
         env = sim.crash(&env);

@@ -5,7 +5,7 @@ use coronet_lsm::bench::LargeTree;
 use coronet_sim::Sim;
 use std::path::Path;
 
-/// Tables in the chunks that a change of one table copies.
+/// Upper bound of the SSTable references in the chunks that one compaction step copies.
 const MAX_COPIED_TABLES: usize = 260;
 
 #[test]
@@ -17,12 +17,12 @@ fn versions_share_what_a_flush_or_compaction_step_leaves_unchanged() {
             let tree = LargeTree::create(&env, Path::new("/tree"), tables).await.unwrap();
             for n in 0..20 {
                 let before = tree.snapshot();
-                let table = tree.flushed_table().await.unwrap();
+                let table = tree.create_flushed_table().await.unwrap();
                 tree.install_flush(&table).await.unwrap();
                 let flushed = tree.snapshot();
-                assert_eq!(flushed.copied_tables(&before), 1, "only the new table");
+                assert_eq!(flushed.count_copied_tables(&before), 1, "only the new table");
                 tree.install_step(table, n * 97).await.unwrap();
-                let copied = tree.snapshot().copied_tables(&flushed);
+                let copied = tree.snapshot().count_copied_tables(&flushed);
                 assert!((1..=MAX_COPIED_TABLES).contains(&copied), "{copied} of {tables} tables");
             }
             tree.engine().close().await.unwrap();
@@ -39,7 +39,7 @@ fn run_of_many_tables_moves_in_several_steps() {
         let engine = tree.engine();
         let before = engine.stats();
         assert_eq!(before.level_tables[3], 450);
-        // No level but the last one may hold anything.
+        // With sizes of 1 byte, only the last level may hold SSTables.
         engine.set_policy(CompactionPolicy::tiered().sized(1, 1)).await.unwrap();
         engine.compact().await.unwrap();
         let stats = engine.stats();

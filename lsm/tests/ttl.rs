@@ -9,16 +9,23 @@ use coronet_lsm::{
 };
 use coronet_sim::{Sim, SimEnv};
 use engine_support::{
-    TestEngine, collect, delete, key, millis_from_now, open, put, sleep_until, value, write,
+    TestEngine, collect_entries, compute_expiry, delete_key, make_key, make_value, open_engine,
+    put_entry, read_clock, sleep_until, write_batch,
 };
 use std::time::Duration;
 
 const A: KeyspaceId = KeyspaceId(7);
 
-async fn put_until(env: &SimEnv, engine: &TestEngine, key: &[u8], value: &[u8], until: Millis) {
+async fn put_expiring_entry(
+    env: &SimEnv,
+    engine: &TestEngine,
+    key: &[u8],
+    value: &[u8],
+    until: Millis,
+) {
     let mut batch = WriteBatch::new();
     batch.put_until(key, value, until);
-    write(env, engine, &batch).await;
+    write_batch(env, engine, &batch).await;
 }
 
 /// Reads a key with every kind of read; all results must agree.
@@ -28,20 +35,20 @@ async fn read_key(engine: &TestEngine, key: &[u8]) -> Option<Vec<u8>> {
     assert_eq!(engine.multi_get(&[key.to_vec()]).await.unwrap(), std::slice::from_ref(&found));
     let cached = engine.get_cached(key, |value| value.map(<[u8]>::to_vec)).unwrap();
     assert!(matches!(cached, CachedRead::Done(value) if value == found), "the key was just read");
-    let all = collect(engine, ScanRange::default()).await;
-    let mut backward = collect(engine, ScanOptions::backward(ScanRange::default())).await;
+    let all = collect_entries(engine, ScanRange::default()).await;
+    let mut backward = collect_entries(engine, ScanOptions::backward(ScanRange::default())).await;
     backward.reverse();
     assert_eq!(backward, all);
     assert_eq!(all.into_iter().find(|(k, _)| k == key).map(|(_, value)| value), found);
     found
 }
 
-fn table_bytes(engine: &TestEngine) -> u64 {
+fn sum_table_bytes(engine: &TestEngine) -> u64 {
     engine.stats().level_bytes.iter().sum()
 }
 
 /// Two SSTables in level 0 trigger a compaction, and level 1 is the last level.
-fn options() -> Options {
+fn build_options() -> Options {
     let policy = Options::tiny_policy("leveled(fanout=4)").level0(2).sized(1 << 20, 32 << 10);
     Options { compaction: policy, ..Options::tiny() }
 }
@@ -65,13 +72,13 @@ fn entry_is_visible_until_its_expiry_wherever_it_is_stored() {
     {
         let sim = Sim::new(seed as u64);
         let mut env = sim.node_env("a");
-        let until = millis_from_now(&env, 2_000);
+        let until = compute_expiry(&env, 2_000);
         let mut engine = sim.block_on(async {
-            let engine = open(&env, options()).await;
-            put(&env, &engine, b"k", b"older, without expiry").await;
+            let engine = open_engine(&env, build_options()).await;
+            put_entry(&env, &engine, b"k", b"older, without expiry").await;
             engine.flush().await.unwrap();
-            put_until(&env, &engine, b"k", b"v", until).await;
-            put_until(&env, &engine, b"empty", b"", until).await;
+            put_expiring_entry(&env, &engine, b"k", b"v", until).await;
+            put_expiring_entry(&env, &engine, b"empty", b"", until).await;
             if matches!(location, Table | Compacted | Reopened) {
                 engine.flush().await.unwrap();
             }
@@ -84,7 +91,7 @@ fn entry_is_visible_until_its_expiry_wherever_it_is_stored() {
         if matches!(location, Replayed | Reopened) {
             drop(engine);
             env = sim.crash(&env);
-            engine = sim.block_on(open(&env, options()));
+            engine = sim.block_on(open_engine(&env, build_options()));
         }
         sim.block_on(async {
             assert_eq!(read_key(&engine, b"k").await, Some(b"v".to_vec()), "{location:?}");
@@ -98,22 +105,22 @@ fn entry_is_visible_until_its_expiry_wherever_it_is_stored() {
                 "{location:?}: an older version is visible"
             );
             assert_eq!(read_key(&engine, b"empty").await, None, "{location:?}");
-            put(&env, &engine, b"k", b"again").await;
+            put_entry(&env, &engine, b"k", b"again").await;
             assert_eq!(read_key(&engine, b"k").await, Some(b"again".to_vec()), "{location:?}");
         });
     }
 }
 
 #[test]
-fn entry_expired_in_a_memtable_is_flushed_as_a_delete() {
+fn entry_expired_in_a_memtable_is_flushed_as_a_tombstone() {
     let sim = Sim::new(11);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, options()).await;
-        put(&env, &engine, b"k", b"old").await;
+        let engine = open_engine(&env, build_options()).await;
+        put_entry(&env, &engine, b"k", b"old").await;
         engine.flush().await.unwrap();
-        let until = millis_from_now(&env, 50);
-        put_until(&env, &engine, b"k", &value(1, 5_000), until).await;
+        let until = compute_expiry(&env, 50);
+        put_expiring_entry(&env, &engine, b"k", &make_value(1, 5_000), until).await;
         sleep_until(&env, until).await;
         let before = engine.stats().flush_bytes;
         engine.flush().await.unwrap();
@@ -121,7 +128,7 @@ fn entry_expired_in_a_memtable_is_flushed_as_a_delete() {
         assert_eq!(read_key(&engine, b"k").await, None);
         engine.compact().await.unwrap();
         assert_eq!(read_key(&engine, b"k").await, None);
-        assert_eq!(table_bytes(&engine), 0, "the value or its delete is left");
+        assert_eq!(sum_table_bytes(&engine), 0, "the value or its tombstone is left");
     });
 }
 
@@ -130,48 +137,48 @@ fn compaction_frees_the_space_of_expired_entries() {
     let sim = Sim::new(12);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, options()).await;
-        let until = millis_from_now(&env, 5_000);
+        let engine = open_engine(&env, build_options()).await;
+        let until = compute_expiry(&env, 5_000);
         for n in 0..300 {
-            put_until(&env, &engine, &key(n), &value(n, 600), until).await;
+            put_expiring_entry(&env, &engine, &make_key(n), &make_value(n, 600), until).await;
             if n % 100 == 99 {
                 engine.flush().await.unwrap();
             }
         }
-        put(&env, &engine, &key(150), b"stays").await;
+        put_entry(&env, &engine, &make_key(150), b"stays").await;
         engine.flush().await.unwrap();
         engine.compact().await.unwrap();
-        let full = table_bytes(&engine);
+        let full = sum_table_bytes(&engine);
         assert!(full > 150_000, "{full} bytes before the expiry");
         sleep_until(&env, until).await;
-        assert_eq!(collect(&engine, ScanRange::default()).await.len(), 1);
+        assert_eq!(collect_entries(&engine, ScanRange::default()).await.len(), 1);
         // Overwrite the first and the last key, so that compactions cover the whole key range.
         for round in 0..12 {
             for n in [0, 299] {
-                put(&env, &engine, &key(n), &value(round, 300)).await;
+                put_entry(&env, &engine, &make_key(n), &make_value(round, 300)).await;
             }
             engine.flush().await.unwrap();
             engine.compact().await.unwrap();
         }
-        let left = table_bytes(&engine);
+        let left = sum_table_bytes(&engine);
         assert!(left < full / 4, "{left} of {full} bytes are left");
-        assert_eq!(collect(&engine, ScanRange::default()).await.len(), 3);
+        assert_eq!(collect_entries(&engine, ScanRange::default()).await.len(), 3);
     });
 }
 
 #[test]
-fn open_scan_keeps_entries_that_expire_later() {
+fn open_scan_returns_entries_that_expire_later() {
     let sim = Sim::new(13);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, options()).await;
-        let until = millis_from_now(&env, 1_000);
+        let engine = open_engine(&env, build_options()).await;
+        let until = compute_expiry(&env, 1_000);
         for n in 0..100 {
-            put_until(&env, &engine, &key(n), &value(n, 200), until).await;
+            put_expiring_entry(&env, &engine, &make_key(n), &make_value(n, 200), until).await;
         }
         let mut scan = engine.scan(ScanRange::default()).await.unwrap();
         sleep_until(&env, until).await;
-        assert_eq!(collect(&engine, ScanRange::default()).await.len(), 0);
+        assert_eq!(collect_entries(&engine, ScanRange::default()).await.len(), 0);
         // The flush drops the values, but the scan holds the memtable.
         engine.flush().await.unwrap();
         let mut seen = 0;
@@ -187,9 +194,9 @@ fn entry_stays_expired_when_the_clock_goes_back() {
     let sim = Sim::new(14);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, options()).await;
-        let until = millis_from_now(&env, 100);
-        put_until(&env, &engine, b"k", b"v", until).await;
+        let engine = open_engine(&env, build_options()).await;
+        let until = compute_expiry(&env, 100);
+        put_expiring_entry(&env, &engine, b"k", b"v", until).await;
         sleep_until(&env, until).await;
         assert_eq!(engine.get(b"k").await.unwrap(), None);
         env.set_wall_offset(-3_600_000_000);
@@ -208,15 +215,15 @@ fn default_ttl_applies_at_the_time_of_the_write() {
         ..KeyspaceOptions::default()
     };
     sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         let a = engine.create_keyspace(A, ttl(500)).await.unwrap();
-        let written = millis_from_now(&env, 0);
+        let written = read_clock(&env);
         a.put(b"short", b"v").unwrap().await.unwrap();
         a.put_until(b"own", b"v", Millis(written.0 + 5_000)).unwrap().await.unwrap();
         engine.alter_keyspace(A, ttl(2_000)).await.unwrap();
-        let altered = millis_from_now(&env, 0);
+        let altered = read_clock(&env);
         a.put(b"long", b"v").unwrap().await.unwrap();
-        put(&env, &engine, b"default keyspace", b"v").await;
+        put_entry(&env, &engine, b"default keyspace", b"v").await;
         a.flush().await.unwrap();
         engine.alter_keyspace(A, KeyspaceOptions::default()).await.unwrap();
         a.put(b"no expiry", b"v").unwrap().await.unwrap();
@@ -242,9 +249,9 @@ fn default_ttl_applies_at_the_time_of_the_write() {
 fn replay_restores_the_expiry_of_every_entry() {
     let sim = Sim::new(16);
     let env = sim.node_env("a");
-    let until = millis_from_now(&env, 10_000);
+    let until = compute_expiry(&env, 10_000);
     sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
         let mut batch = WriteBatch::new();
         batch.put(b"plain", b"1");
@@ -252,11 +259,11 @@ fn replay_restores_the_expiry_of_every_entry() {
         batch.in_keyspace(A).put_until(b"timed", b"3", Millis(until.0 + 1_000));
         batch.put_until(b"dead on arrival", b"4", Millis(1));
         engine.write(&batch, SyncMode::Durable).unwrap().await.unwrap();
-        delete(&env, &engine, b"nothing").await;
+        delete_key(&env, &engine, b"nothing").await;
     });
     let env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, options()).await;
+        let engine = open_engine(&env, build_options()).await;
         let a = engine.keyspace(A).unwrap();
         assert_eq!(read_key(&engine, b"plain").await, Some(b"1".to_vec()));
         assert_eq!(read_key(&engine, b"timed").await, Some(b"2".to_vec()));
@@ -271,26 +278,26 @@ fn replay_restores_the_expiry_of_every_entry() {
 }
 
 #[test]
-fn scan_does_not_read_the_expired_keys_behind_its_range() {
+fn scan_does_not_read_the_expired_keys_beyond_its_range() {
     let sim = Sim::new(1);
     let env = sim.node_env("node");
     sim.block_on(async {
-        let engine = open(&env, Options::default()).await;
-        let until = millis_from_now(&env, 10_000);
+        let engine = open_engine(&env, Options::default()).await;
+        let until = compute_expiry(&env, 10_000);
         for n in 0..1000 {
-            put_until(&env, &engine, &key(n), &value(n, 1000), until).await;
+            put_expiring_entry(&env, &engine, &make_key(n), &make_value(n, 1000), until).await;
         }
-        // With this much live data, the expired entries trigger no compaction.
+        // With ten times as much live data, the expired entries trigger no compaction.
         for n in 1000..11_000 {
-            put(&env, &engine, &key(n), &value(n, 1000)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n, 1000)).await;
         }
         engine.flush().await.unwrap();
         sleep_until(&env, until).await;
-        let range = ScanRange { start: key(0), end: Some(key(2)) };
-        assert!(collect(&engine, range.clone()).await.is_empty());
+        let range = ScanRange { start: make_key(0), end: Some(make_key(2)) };
+        assert!(collect_entries(&engine, range.clone()).await.is_empty());
         let stats = engine.stats();
         assert!(stats.block_read_bytes + stats.scan_read_bytes < 300_000, "{stats:?}");
         let expired = ScanOptions { range, include_expired: true, ..ScanOptions::default() };
-        assert_eq!(collect(&engine, expired).await.len(), 2);
+        assert_eq!(collect_entries(&engine, expired).await.len(), 2);
     });
 }

@@ -3,11 +3,11 @@
 use std::fmt;
 
 /// Set in the number of errors after which the same request may succeed later.
-const RETRYABLE: u16 = 0x4000;
+const RETRYABLE_BIT: u16 = 0x4000;
 /// Set in the number of errors after which a write may have been, or may still be, applied.
-const POSSIBLY_APPLIED: u16 = 0x8000;
+const IN_DOUBT_BIT: u16 = 0x8000;
 /// Set in the number of every error.
-const ERROR: u16 = 0x2000;
+const ERROR_BIT: u16 = 0x2000;
 
 /// Why a node did not execute a request.
 ///
@@ -58,10 +58,10 @@ pub enum ErrorCode {
     NotEnoughReplicas,
     /// The keyspace does not exist, or this node has not learned of it yet; nothing was done.
     UnknownKeyspace,
-    /// The write arrived too long after its first attempt to be sure that it has not been applied
-    /// and superseded; it was not applied now. Read the key to learn its state.
+    /// The write arrived after the retry horizon, so the node refused it; an earlier attempt may
+    /// have been applied and superseded. Read the key to learn its state.
     TooOld,
-    /// The write was conditional, and others have written the key since; nothing was done.
+    /// The write was conditional, and the key has changed since it was read; nothing was done.
     Changed,
     /// The node has users, and the client has not logged in as one; the connection closes.
     Unauthenticated,
@@ -73,31 +73,35 @@ pub enum ErrorCode {
 
 /// Code, number on the wire and text.
 const ERROR_CODES: &[(ErrorCode, u16, &str)] = &[
-    (ErrorCode::BadFrame, ERROR | 1, "malformed frame"),
-    (ErrorCode::UnsupportedVersion, ERROR | 2, "unsupported protocol version"),
-    (ErrorCode::UnknownOp, ERROR | 3, "unknown operation"),
-    (ErrorCode::HelloRequired, ERROR | 4, "HELLO required first"),
-    (ErrorCode::FrameTooLarge, ERROR | 5, "frame too large"),
-    (ErrorCode::KeyTooLarge, ERROR | 6, "key too large"),
-    (ErrorCode::ValueTooLarge, ERROR | 7, "value too large"),
-    (ErrorCode::InvalidArgument, ERROR | 8, "invalid argument"),
-    (ErrorCode::Unsupported, ERROR | 9, "not supported by this node"),
-    (ErrorCode::BadContext, ERROR | 10, "invalid context"),
-    (ErrorCode::BadCursor, ERROR | 11, "invalid cursor"),
-    (ErrorCode::Busy, ERROR | RETRYABLE | 12, "busy, not applied"),
-    (ErrorCode::TooManyInFlight, ERROR | RETRYABLE | 13, "too many requests in flight"),
-    (ErrorCode::DeadlineExceeded, ERROR | RETRYABLE | 14, "deadline exceeded, not applied"),
-    (ErrorCode::ShuttingDown, ERROR | RETRYABLE | 15, "shutting down, not applied"),
-    (ErrorCode::DiskFull, ERROR | 16, "disk full, not applied"),
-    (ErrorCode::InDoubt, ERROR | POSSIBLY_APPLIED | 17, "in doubt, possibly applied"),
-    (ErrorCode::Corruption, ERROR | 18, "stored data is corrupt"),
-    (ErrorCode::Internal, ERROR | POSSIBLY_APPLIED | 19, "internal error, possibly applied"),
-    (ErrorCode::NotEnoughReplicas, ERROR | RETRYABLE | 20, "not enough replicas, not applied"),
-    (ErrorCode::UnknownKeyspace, ERROR | RETRYABLE | 21, "unknown keyspace, not applied"),
-    (ErrorCode::TooOld, ERROR | POSSIBLY_APPLIED | 22, "too old, possibly applied before"),
-    (ErrorCode::Changed, ERROR | 23, "changed since it was read, not applied"),
-    (ErrorCode::Unauthenticated, ERROR | 30, "not authenticated"),
-    (ErrorCode::Denied, ERROR | 31, "permission denied"),
+    (ErrorCode::BadFrame, ERROR_BIT | 1, "malformed frame"),
+    (ErrorCode::UnsupportedVersion, ERROR_BIT | 2, "unsupported protocol version"),
+    (ErrorCode::UnknownOp, ERROR_BIT | 3, "unknown operation"),
+    (ErrorCode::HelloRequired, ERROR_BIT | 4, "HELLO required first"),
+    (ErrorCode::FrameTooLarge, ERROR_BIT | 5, "frame too large"),
+    (ErrorCode::KeyTooLarge, ERROR_BIT | 6, "key too large"),
+    (ErrorCode::ValueTooLarge, ERROR_BIT | 7, "value too large"),
+    (ErrorCode::InvalidArgument, ERROR_BIT | 8, "invalid argument"),
+    (ErrorCode::Unsupported, ERROR_BIT | 9, "not supported by this node"),
+    (ErrorCode::BadContext, ERROR_BIT | 10, "invalid context"),
+    (ErrorCode::BadCursor, ERROR_BIT | 11, "invalid cursor"),
+    (ErrorCode::Busy, ERROR_BIT | RETRYABLE_BIT | 12, "busy, not applied"),
+    (ErrorCode::TooManyInFlight, ERROR_BIT | RETRYABLE_BIT | 13, "too many requests in flight"),
+    (ErrorCode::DeadlineExceeded, ERROR_BIT | RETRYABLE_BIT | 14, "deadline exceeded, not applied"),
+    (ErrorCode::ShuttingDown, ERROR_BIT | RETRYABLE_BIT | 15, "shutting down, not applied"),
+    (ErrorCode::DiskFull, ERROR_BIT | 16, "disk full, not applied"),
+    (ErrorCode::InDoubt, ERROR_BIT | IN_DOUBT_BIT | 17, "in doubt, possibly applied"),
+    (ErrorCode::Corruption, ERROR_BIT | 18, "stored data is corrupt"),
+    (ErrorCode::Internal, ERROR_BIT | IN_DOUBT_BIT | 19, "internal error, possibly applied"),
+    (
+        ErrorCode::NotEnoughReplicas,
+        ERROR_BIT | RETRYABLE_BIT | 20,
+        "not enough replicas, not applied",
+    ),
+    (ErrorCode::UnknownKeyspace, ERROR_BIT | RETRYABLE_BIT | 21, "unknown keyspace, not applied"),
+    (ErrorCode::TooOld, ERROR_BIT | IN_DOUBT_BIT | 22, "too old, possibly applied before"),
+    (ErrorCode::Changed, ERROR_BIT | 23, "changed since it was read, not applied"),
+    (ErrorCode::Unauthenticated, ERROR_BIT | 30, "not authenticated"),
+    (ErrorCode::Denied, ERROR_BIT | 31, "permission denied"),
 ];
 
 impl ErrorCode {
@@ -105,7 +109,10 @@ impl ErrorCode {
         if let ErrorCode::Unknown(number) = self {
             return number;
         }
-        ERROR_CODES.iter().find(|(code, ..)| *code == self).map_or(ERROR, |(_, number, _)| *number)
+        ERROR_CODES
+            .iter()
+            .find(|(code, ..)| *code == self)
+            .map_or(ERROR_BIT, |(_, number, _)| *number)
     }
 
     /// Maps a number this version does not know to [`ErrorCode::Unknown`].
@@ -116,12 +123,12 @@ impl ErrorCode {
 
     /// Whether the same request may succeed later. It was not applied.
     pub fn is_retryable(self) -> bool {
-        self.to_u16() & RETRYABLE != 0
+        self.to_u16() & RETRYABLE_BIT != 0
     }
 
     /// Whether a write may have been applied despite this error, or may still be.
     pub fn possibly_applied(self) -> bool {
-        self.to_u16() & POSSIBLY_APPLIED != 0
+        self.to_u16() & IN_DOUBT_BIT != 0
     }
 
     /// Short description for operators, as in the protocol specification.
@@ -200,8 +207,8 @@ mod tests {
     }
 
     #[test]
-    fn unknown_code_keeps_its_class_bits() {
-        let unknown = ErrorCode::from_u16(ERROR | RETRYABLE | 0x1ff);
+    fn unknown_code_retains_its_class_bits() {
+        let unknown = ErrorCode::from_u16(ERROR_BIT | RETRYABLE_BIT | 0x1ff);
         assert_eq!(unknown, ErrorCode::Unknown(0x61ff));
         assert!(unknown.is_retryable());
         assert!(!unknown.possibly_applied());

@@ -22,25 +22,25 @@ pub type Entry = fn(&[u8]);
 
 /// All targets by name; the name is also the corpus directory.
 pub const ENTRIES: &[(&str, Entry)] = &[
-    ("request_stream", request_stream),
-    ("reply_stream", reply_stream),
-    ("request_bodies", request_bodies),
-    ("reply_bodies", reply_bodies),
-    ("context", context),
-    ("object", object),
-    ("cursor", cursor),
-    ("peer_stream", peer_stream),
-    ("peer_message", peer_message),
-    ("gossip", gossip),
-    ("placement", placement),
-    ("http_stream", http_stream),
-    ("resp_stream", resp_stream),
-    ("http_login", http_login),
-    ("resp_login", resp_login),
+    ("request_stream", check_request_stream),
+    ("reply_stream", check_reply_stream),
+    ("request_bodies", check_request_bodies),
+    ("reply_bodies", check_reply_bodies),
+    ("context", check_context),
+    ("object", check_object),
+    ("cursor", check_cursor),
+    ("peer_stream", check_peer_stream),
+    ("peer_message", check_peer_message),
+    ("gossip", check_gossip),
+    ("placement", check_placement),
+    ("http_stream", check_http_stream),
+    ("resp_stream", check_resp_stream),
+    ("http_login", check_http_login),
+    ("resp_login", check_resp_login),
 ];
 
 /// A client's byte stream, as parsed by a node.
-pub fn request_stream(mut bytes: &[u8]) {
+pub fn check_request_stream(mut bytes: &[u8]) {
     let limits = Limits::new(1 << 10, 1 << 16);
     while let Ok(Parsed::Frame { frame, consumed }) = RequestFrame::parse(bytes, limits.max_frame) {
         if let Ok(request) = Request::decode(&frame, &limits) {
@@ -54,15 +54,15 @@ pub fn request_stream(mut bytes: &[u8]) {
 }
 
 /// A node's byte stream, as parsed by a client.
-pub fn reply_stream(mut bytes: &[u8]) {
+pub fn check_reply_stream(mut bytes: &[u8]) {
     while let Ok(Parsed::Frame { frame, consumed }) = ReplyFrame::parse(bytes, 1 << 20) {
-        reply_bodies(frame.body);
+        check_reply_bodies(frame.body);
         bytes = &bytes[consumed..];
     }
 }
 
 /// Decodes the input as the request body of every operation.
-pub fn request_bodies(body: &[u8]) {
+pub fn check_request_bodies(body: &[u8]) {
     let limits = Limits::new(1 << 10, 1 << 16);
     for op in Op::ALL {
         let frame = RequestFrame { header: RequestHeader::new(op, 0), token: None, body };
@@ -76,7 +76,7 @@ pub fn request_bodies(body: &[u8]) {
 }
 
 /// Decodes the input as every kind of reply body.
-pub fn reply_bodies(body: &[u8]) {
+pub fn check_reply_bodies(body: &[u8]) {
     let _ = ErrorReply::decode(body);
     let _ = HelloReply::decode(body);
     let _ = PutReply::decode(body);
@@ -94,21 +94,21 @@ pub fn reply_bodies(body: &[u8]) {
     }
 }
 
-pub fn context(bytes: &[u8]) {
+pub fn check_context(bytes: &[u8]) {
     if let Ok(context) = CausalContext::decode(bytes, 0, 0) {
         let mut reencoded = Vec::new();
         assert_eq!(context.encode(0, 0, &mut reencoded), Ok(bytes.len()));
     }
 }
 
-pub fn object(bytes: &[u8]) {
+pub fn check_object(bytes: &[u8]) {
     if let Ok(object) = ObjectRef::decode(bytes) {
         assert_eq!(object.siblings().count(), object.len());
         let _ = (object.vector(), object.latest_hlc());
     }
 }
 
-pub fn cursor(bytes: &[u8]) {
+pub fn check_cursor(bytes: &[u8]) {
     if let Ok(cursor) = Cursor::decode(bytes, KeyspaceId::DEFAULT, b"", 1024) {
         let mut reencoded = Vec::new();
         cursor.encode(KeyspaceId::DEFAULT, b"", 1024, &mut reencoded);
@@ -117,10 +117,10 @@ pub fn cursor(bytes: &[u8]) {
 }
 
 /// A peer's byte stream, as parsed by the accepting node.
-pub fn peer_stream(mut bytes: &[u8]) {
+pub fn check_peer_stream(mut bytes: &[u8]) {
     while let Ok(Parsed::Frame { frame, consumed }) = Frame::parse(bytes, 1 << 20) {
         match frame.kind {
-            FrameKind::Batch => Batch::new(frame.body).for_each(peer_message),
+            FrameKind::Batch => Batch::new(frame.body).for_each(check_peer_message),
             FrameKind::Handshake => drop(PeerHandshake::decode(frame.body)),
             FrameKind::Credit => drop(Credit::decode(frame.body)),
             FrameKind::Refused => {}
@@ -129,7 +129,7 @@ pub fn peer_stream(mut bytes: &[u8]) {
     }
 }
 
-pub fn peer_message(bytes: &[u8]) {
+pub fn check_peer_message(bytes: &[u8]) {
     if let Ok(message) = PeerMessage::decode(bytes) {
         let mut reencoded = Vec::new();
         message.write(&mut reencoded);
@@ -137,7 +137,7 @@ pub fn peer_message(bytes: &[u8]) {
     }
 }
 
-pub fn gossip(bytes: &[u8]) {
+pub fn check_gossip(bytes: &[u8]) {
     if let Some(message) = Message::decode(bytes) {
         let mut reencoded = Vec::new();
         message.encode(&mut reencoded);
@@ -145,7 +145,7 @@ pub fn gossip(bytes: &[u8]) {
     }
 }
 
-pub fn placement(bytes: &[u8]) {
+pub fn check_placement(bytes: &[u8]) {
     if let Ok(table) = PlacementTable::decode(bytes) {
         let mut reencoded = Vec::new();
         table.encode(&mut reencoded);
@@ -155,23 +155,23 @@ pub fn placement(bytes: &[u8]) {
 
 /// An HTTP client's byte stream. The front end must give the node only valid requests, however the
 /// bytes arrive, and must not buffer more than it was sent.
-pub fn http_stream(bytes: &[u8]) {
-    front_end_stream(FrontEndProtocol::Http, bytes);
+pub fn check_http_stream(bytes: &[u8]) {
+    check_front_end_stream(FrontEndProtocol::Http, bytes);
 }
 
-/// A Redis client's byte stream; as [`http_stream`].
-pub fn resp_stream(bytes: &[u8]) {
-    front_end_stream(FrontEndProtocol::Resp, bytes);
+/// A Redis client's byte stream; as [`check_http_stream`].
+pub fn check_resp_stream(bytes: &[u8]) {
+    check_front_end_stream(FrontEndProtocol::Resp, bytes);
 }
 
 /// An HTTP client's bytes on a node with users. Until a login has succeeded, the node must get
-/// nothing but that login or a health check, and input and output must stay small.
-pub fn http_login(bytes: &[u8]) {
+/// nothing but that login or a health check, with at most 16 KiB of input and 4 KiB of output.
+pub fn check_http_login(bytes: &[u8]) {
     check_anonymous_stream(FrontEndProtocol::Http, bytes);
 }
 
-/// A Redis client's bytes on a node with users; as [`http_login`].
-pub fn resp_login(bytes: &[u8]) {
+/// A Redis client's bytes on a node with users; as [`check_http_login`].
+pub fn check_resp_login(bytes: &[u8]) {
     check_anonymous_stream(FrontEndProtocol::Resp, bytes);
 }
 
@@ -202,7 +202,7 @@ fn check_anonymous_stream(protocol: FrontEndProtocol, bytes: &[u8]) {
     }
 }
 
-fn front_end_stream(protocol: FrontEndProtocol, bytes: &[u8]) {
+fn check_front_end_stream(protocol: FrontEndProtocol, bytes: &[u8]) {
     let limits = Limits::new(1 << 10, 1 << 16);
     let config = FrontEndConfig { limits, partitions: 1024 };
     let context = ReadContext { now: 0, writes_are_ordered: true };

@@ -9,7 +9,7 @@
 //! * [`frame`]: headers, checksums and framing of the client protocol.
 //! * [`codec`]: request and reply bodies.
 //! * [`op`], [`error`], [`limits`]: operations, status codes and size limits.
-//! * [`front_end`]: HTTP, translated to and from the client protocol.
+//! * [`front_end`]: HTTP and the Redis protocol, translated to and from the client protocol.
 //! * [`report`]: status of a node, explanations of requests.
 //! * [`peer`]: the protocol between nodes.
 //! * [`fuzz`]: one fuzz target per decoder of untrusted bytes.

@@ -7,22 +7,22 @@ use crate::frame::{HEADER_BYTES, TOKEN_BYTES};
 /// Longest frame a node accepts before HELLO.
 pub const PRE_HELLO_MAX_FRAME_BYTES: u32 = 16 << 10;
 
-/// Longest client name in HELLO.
+/// The encoder of HELLO truncates a longer name, and the decoder refuses it.
 pub const MAX_CLIENT_NAME_BYTES: usize = 255;
 
 /// Highest [`Limits::max_value`] that a node may be configured with.
 pub const MAX_VALUE_LIMIT_BYTES: u32 = 64 << 20;
 
-/// Most keys in one MULTI_GET.
+/// The client library splits longer lists of keys into several requests.
 pub const MAX_MULTI_GET_KEYS: u16 = 4096;
 
-/// Most keys on one page of LIST.
+/// A node refuses a LIST with a higher page limit.
 pub const MAX_LIST_PAGE_ENTRIES: u32 = 10_000;
 
 /// Most pages in the reply to one LIST request.
 pub const MAX_LIST_PAGES: u16 = 64;
 
-/// Longest text in an error reply.
+/// The encoder truncates a longer text at a character boundary.
 pub const MAX_ERROR_TEXT_BYTES: usize = 1024;
 
 /// Size limits of a node, in bytes. The node configures them and sends them in its HELLO reply.

@@ -10,13 +10,9 @@ pub enum Op {
     Ping = 1,
     /// Opens a connection: negotiates the version, returns the node's layout and limits.
     Hello = 2,
-    /// Stores a value under a key.
     Put = 3,
-    /// Reads one key.
     Get = 4,
-    /// Deletes a key.
     Delete = 5,
-    /// Reads several keys.
     MultiGet = 6,
     /// Lists the keys that begin with a prefix, in pages.
     List = 7,
@@ -26,7 +22,7 @@ pub enum Op {
     Route = 9,
     /// Returns the cluster's nodes and its placement table.
     Topology = 10,
-    /// Creates, alters or lists keyspaces.
+    /// Creates, alters, drops or lists keyspaces.
     Keyspace = 11,
     /// Runs an administrative command on the node: scrub, checkpoint, accept data loss.
     Admin = 12,
@@ -128,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_round_trip() {
+    fn known_numbers_round_trip_and_others_are_refused() {
         for op in Op::ALL {
             assert_eq!(Op::from_u8(op.to_u8()), Some(op));
         }

@@ -64,7 +64,7 @@ fn encode_reply(
     out
 }
 
-fn requests() -> Vec<(&'static str, Vec<u8>)> {
+fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
     let mut keys = KeyListBuf::new();
     assert!(keys.push(b"k1"));
     assert!(keys.push(b"k22"));
@@ -132,7 +132,7 @@ fn requests() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-fn hello_reply() -> HelloReply {
+fn build_hello_reply() -> HelloReply {
     HelloReply {
         version: 1,
         core: CoreId(1),
@@ -149,7 +149,7 @@ fn hello_reply() -> HelloReply {
 }
 
 /// Two nodes with two partitions; the second node is down.
-fn topology_reply() -> TopologyReply {
+fn build_topology_reply() -> TopologyReply {
     let [one, two] = [(1, "a", true), (2, "b", false)].map(|(id, rack, alive)| TopologyNode {
         id: NodeId(id),
         alive,
@@ -165,7 +165,7 @@ fn topology_reply() -> TopologyReply {
     TopologyReply { replicas: 2, is_standalone: false, nodes, table, missing: Vec::new() }
 }
 
-fn replies() -> Vec<(&'static str, Vec<u8>)> {
+fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
     let set_route = |header: &mut ReplyHeader| {
         header.server_us = 18;
         header.partition = PartitionId(515);
@@ -176,7 +176,10 @@ fn replies() -> Vec<(&'static str, Vec<u8>)> {
     };
     let ok = Status::Ok;
     vec![
-        ("hello reply", encode_reply(Op::Hello, ok, |_| {}, |body| hello_reply().write(body))),
+        (
+            "hello reply",
+            encode_reply(Op::Hello, ok, |_| {}, |body| build_hello_reply().write(body)),
+        ),
         (
             "put reply",
             encode_reply(Op::Put, ok, set_route, |body| {
@@ -264,7 +267,7 @@ fn replies() -> Vec<(&'static str, Vec<u8>)> {
                         partition: PartitionId(515),
                         core: CoreId(1),
                         epoch: Epoch(1),
-                        node_id: hello_reply().node_id,
+                        node_id: build_hello_reply().node_id,
                     }
                     .write(body);
                 },
@@ -293,7 +296,7 @@ fn replies() -> Vec<(&'static str, Vec<u8>)> {
                 Op::Topology,
                 ok,
                 |header| header.epoch = Epoch(1),
-                |body| topology_reply().write(body),
+                |body| build_topology_reply().write(body),
             ),
         ),
         (
@@ -356,7 +359,8 @@ fn encoded_frames_match_the_specification() {
     let examples = parse_examples();
     let mut differences = String::new();
     let mut count = 0;
-    for (frames, fields) in [(requests(), REQUEST_FIELDS), (replies(), REPLY_FIELDS)] {
+    for (frames, fields) in [(encode_requests(), REQUEST_FIELDS), (encode_replies(), REPLY_FIELDS)]
+    {
         for (name, bytes) in frames {
             count += 1;
             if examples.get(name) != Some(&bytes) {
@@ -372,7 +376,7 @@ fn encoded_frames_match_the_specification() {
 #[test]
 fn frames_of_the_specification_decode() {
     let examples = parse_examples();
-    for (name, _) in requests() {
+    for (name, _) in encode_requests() {
         let Ok(Parsed::Frame { frame, consumed }) =
             RequestFrame::parse(&examples[name], Limits::default().max_frame)
         else {
@@ -381,16 +385,16 @@ fn frames_of_the_specification_decode() {
         assert_eq!(consumed, examples[name].len());
         Request::decode(&frame, &Limits::default()).unwrap();
     }
-    for (name, _) in replies() {
+    for (name, _) in encode_replies() {
         let parsed = ReplyFrame::parse(&examples[name], Limits::default().max_reply);
         assert!(matches!(parsed, Ok(Parsed::Frame { .. })), "{name}");
     }
     let hello = ReplyFrame::parse(&examples["hello reply"], 1000).unwrap();
     let Parsed::Frame { frame, .. } = hello else { panic!() };
-    assert_eq!(HelloReply::decode(frame.body), Ok(hello_reply()));
+    assert_eq!(HelloReply::decode(frame.body), Ok(build_hello_reply()));
     let topology = ReplyFrame::parse(&examples["topology reply"], 1000).unwrap();
     let Parsed::Frame { frame, .. } = topology else { panic!() };
-    assert_eq!(TopologyReply::decode(frame.body), Ok(topology_reply()));
+    assert_eq!(TopologyReply::decode(frame.body), Ok(build_topology_reply()));
 }
 
 #[test]
@@ -399,10 +403,10 @@ fn every_error_code_is_in_the_specification() {
         let row = SPECIFICATION
             .lines()
             .find(|line| line.starts_with(&format!("| {:#06x} |", code.to_u16())))
-            .unwrap_or_else(|| panic!("{code:?} is not in the table"));
-        let yes = |column: usize| row.split('|').nth(column).unwrap().trim() == "yes";
-        assert_eq!(yes(3), code.is_retryable(), "{row}");
-        assert_eq!(yes(4), code.possibly_applied(), "{row}");
+            .unwrap_or_else(|| panic!("{code:?} is undocumented: add it to docs/PROTOCOL.md"));
+        let cells: Vec<_> = row.split('|').map(str::trim).collect();
+        assert_eq!(cells[3] == "yes", code.is_retryable(), "{row}");
+        assert_eq!(cells[4] == "yes", code.possibly_applied(), "{row}");
         assert!(row.contains(code.text()), "{row}");
     }
 }

@@ -44,7 +44,7 @@ impl Connection {
     }
 
     /// Passes a reply of the node and returns what the client gets.
-    fn reply(
+    fn deliver_reply(
         &mut self,
         request: &RequestHeader,
         status: Status,
@@ -56,17 +56,17 @@ impl Connection {
         body(frame.body());
         frame.finish();
         self.front_end.read_replies(&mut reply, NOW.now);
-        self.output()
+        self.take_output()
     }
 
-    fn output(&mut self) -> String {
+    fn take_output(&mut self) -> String {
         let mut output = Vec::new();
         self.front_end.drain_output(&mut output);
         String::from_utf8(output).unwrap()
     }
 }
 
-fn frames(mut bytes: &[u8]) -> Vec<RequestFrame<'_>> {
+fn parse_frames(mut bytes: &[u8]) -> Vec<RequestFrame<'_>> {
     let mut frames = Vec::new();
     while let Ok(Parsed::Frame { frame, consumed }) = RequestFrame::parse(bytes, LIMITS.max_frame) {
         frames.push(frame);
@@ -77,7 +77,7 @@ fn frames(mut bytes: &[u8]) -> Vec<RequestFrame<'_>> {
 }
 
 /// Status and JSON body of a single response.
-fn parse(response: &str) -> (u16, Value) {
+fn parse_response(response: &str) -> (u16, Value) {
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     let length = head.lines().find_map(|line| line.strip_prefix("Content-Length:")).unwrap();
     assert_eq!(length.trim().parse(), Ok(body.len()), "{response}");
@@ -93,20 +93,20 @@ fn write_siblings(body: &mut Vec<u8>, values: &[&[u8]]) {
     reply.finish(|context| context.extend_from_slice(b"ctx"));
 }
 
-fn context() -> String {
+fn encode_context() -> String {
     URL_SAFE_NO_PAD.encode("ctx")
 }
 
 #[test]
 fn put_becomes_the_typed_request() {
-    let body = format!(r#"{{"value":"caf\u00e9","context":"{}"}}"#, context());
+    let body = format!(r#"{{"value":"caf\u00e9","context":"{}"}}"#, encode_context());
     let request = format!(
         "PUT /ks/carts/kv/a%2Fb/c HTTP/1.1\r\nHost: x\r\nw: all\r\nQuorum-Mode: strict\r\n\
          Durability: buffered\r\nDeadline: 20ms\r\nTTL: 5s\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     let bytes = Connection::new().send(request);
-    let frame = frames(&bytes)[0];
+    let frame = parse_frames(&bytes)[0];
     let header = frame.header;
     assert_eq!((header.op, header.w, header.r), (Op::Put, Quorum::ALL, Quorum::DEFAULT));
     assert_eq!((header.keyspace, header.deadline_us), (KeyspaceId::of("carts"), 20_000));
@@ -123,14 +123,14 @@ fn values_travel_as_text_base64_or_raw_bodies() {
     let put = |headers: &str, body: &[u8]| {
         let head = format!("PUT /kv/k HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n", body.len());
         let bytes = Connection::new().send([head.as_bytes(), body].concat());
-        let frames = frames(&bytes);
+        let frames = parse_frames(&bytes);
         match Request::decode(&frames[0], &LIMITS) {
             Ok(Request::Put(put)) => (put.value.to_vec(), put.context.to_vec()),
             other => panic!("{other:?}"),
         }
     };
     let value = vec![0xff, 0];
-    let context = context();
+    let context = encode_context();
     let base64 = br#"{"value":"/wA=","encoding":"base64"}"#;
     assert_eq!(put("", base64), (value.clone(), vec![]));
     let form = "Content-Type: application/x-www-form-urlencoded\r\n";
@@ -145,16 +145,18 @@ fn reads_return_one_value_all_siblings_or_none() {
     let mut get = |headers: &str, values: &[&[u8]]| {
         let bytes = conn.send(format!("GET /kv/k HTTP/1.1\r\n{headers}\r\n"));
         let status = if values.is_empty() { Status::NotFound } else { Status::Ok };
-        conn.reply(&frames(&bytes)[0].header, status, |body| write_siblings(body, values))
+        conn.deliver_reply(&parse_frames(&bytes)[0].header, status, |body| {
+            write_siblings(body, values)
+        })
     };
-    let context = context();
+    let context = encode_context();
     let one = json!({"value": "a\"b", "context": context});
-    assert_eq!(parse(&get("", &[b"a\"b"])), (200, one));
+    assert_eq!(parse_response(&get("", &[b"a\"b"])), (200, one));
     let versions = json!([{"value": "a"}, {"value": "/w==", "encoding": "base64"}]);
     let both = json!({"versions": versions, "context": context});
-    assert_eq!(parse(&get("", &[b"a", b"\xff"])), (300, both));
+    assert_eq!(parse_response(&get("", &[b"a", b"\xff"])), (300, both));
     let none = json!({"error": "the key has no value", "context": context});
-    assert_eq!(parse(&get("", &[])), (404, none));
+    assert_eq!(parse_response(&get("", &[])), (404, none));
     let raw = get("Accept: application/octet-stream\r\n", &[b"a"]);
     assert!(raw.contains(&format!("\r\nContext: {context}\r\n")) && raw.ends_with("\r\n\r\na"));
 }
@@ -163,8 +165,8 @@ fn reads_return_one_value_all_siblings_or_none() {
 fn head_has_the_length_but_not_the_body() {
     let mut conn = Connection::new();
     let bytes = conn.send("HEAD /kv/k HTTP/1.0\r\n\r\n");
-    let header = frames(&bytes)[0].header;
-    let head = conn.reply(&header, Status::Ok, |body| write_siblings(body, &[b"abc"]));
+    let header = parse_frames(&bytes)[0].header;
+    let head = conn.deliver_reply(&header, Status::Ok, |body| write_siblings(body, &[b"abc"]));
     assert!(head.ends_with("\r\n\r\n") && head.contains("Connection: close"), "{head}");
     assert!(head.contains(&format!("{}\r\n", r#"{"value":"abc","context":"Y3R4"}"#.len())));
     assert!(conn.front_end.is_closed());
@@ -183,9 +185,9 @@ fn errors_of_the_node_have_a_status_and_a_text() {
         let mut conn = Connection::new();
         let bytes = conn.send("DELETE /kv/k HTTP/1.1\r\n\r\n");
         let error = ErrorReply { retry_after_ms: 1500, text: "details" };
-        let header = frames(&bytes)[0].header;
-        let response = conn.reply(&header, code.into(), |body| error.write(body));
-        let (found, body) = parse(&response);
+        let header = parse_frames(&bytes)[0].header;
+        let response = conn.deliver_reply(&header, code.into(), |body| error.write(body));
+        let (found, body) = parse_response(&response);
         assert_eq!(found, status);
         let text = body["error"].as_str().unwrap();
         assert!(text.contains(code.text()) && text.contains("details"), "{text}");
@@ -236,7 +238,7 @@ fn invalid_requests_are_refused_with_the_reason() {
     ] {
         let mut conn = Connection::new();
         assert!(conn.send(request).is_empty(), "{request}");
-        let (found, body) = parse(&conn.output());
+        let (found, body) = parse_response(&conn.take_output());
         assert_eq!(found, status, "{request}: {body}");
         assert!(body["error"].as_str().unwrap().contains(reason), "{request}: {body}");
         assert_eq!(conn.front_end.is_closed(), is_fatal, "{request}");
@@ -244,7 +246,7 @@ fn invalid_requests_are_refused_with_the_reason() {
     }
     let mut conn = Connection::new();
     conn.send(format!("GET /kv/a HTTP/1.1\r\nX: {}", "x".repeat(30 << 10)));
-    assert_eq!(parse(&conn.output()).0, 431);
+    assert_eq!(parse_response(&conn.take_output()).0, 431);
 }
 
 #[test]
@@ -255,14 +257,14 @@ fn chunked_body_is_joined() {
     let body = "3\r\nabc\r\n2;ext=1\r\nde\r\n0\r\nTrailer: x\r\n\r\n";
     let bytes: Vec<u8> =
         format!("{head}{body}").bytes().flat_map(|byte| conn.send([byte])).collect();
-    let frame = frames(&bytes)[0];
+    let frame = parse_frames(&bytes)[0];
     assert!(
         matches!(Request::decode(&frame, &LIMITS), Ok(Request::Put(put)) if put.value == b"abcde")
     );
-    conn.reply(&frame.header, Status::Ok, |body| PutReply::write(body, Hlc(1), |_| {}));
+    conn.deliver_reply(&frame.header, Status::Ok, |body| PutReply::write(body, Hlc(1), |_| {}));
     // The framing of one-byte chunks exceeds the limit on wire bytes.
     conn.send(format!("{head}{}", "1\r\nx\r\n".repeat(20_000)));
-    assert_eq!(parse(&conn.output()).0, 413);
+    assert_eq!(parse_response(&conn.take_output()).0, 413);
 }
 
 #[test]
@@ -284,7 +286,7 @@ fn ambiguous_length_of_a_chunk_is_refused() {
     ] {
         let mut conn = Connection::new();
         assert!(conn.send(format!("{head}{line}\r\n{smuggled}")).is_empty(), "{line:?}");
-        assert_eq!(parse(&conn.output()).0, 400, "{line:?}");
+        assert_eq!(parse_response(&conn.take_output()).0, 400, "{line:?}");
         assert!(conn.front_end.is_closed(), "{line:?}");
     }
 }
@@ -294,16 +296,16 @@ fn continue_is_sent_once_and_in_order() {
     let mut conn = Connection::new();
     let first = conn.send("GET /kv/a HTTP/1.1\r\n\r\n");
     let put = "PUT /kv/b HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 12\r\n\r\n";
-    assert!(conn.send(put).is_empty() && conn.output().is_empty());
-    let header = frames(&first)[0].header;
-    let output = conn.reply(&header, Status::Ok, |body| write_siblings(body, &[b"a"]));
+    assert!(conn.send(put).is_empty() && conn.take_output().is_empty());
+    let header = parse_frames(&first)[0].header;
+    let output = conn.deliver_reply(&header, Status::Ok, |body| write_siblings(body, &[b"a"]));
     assert!(output.ends_with("HTTP/1.1 100 Continue\r\n\r\n"), "{output}");
-    assert!(conn.send(r#"{"value":"#).is_empty() && conn.output().is_empty());
-    assert_eq!(frames(&conn.send(r#"""}"#)).len(), 1);
+    assert!(conn.send(r#"{"value":"#).is_empty() && conn.take_output().is_empty());
+    assert_eq!(parse_frames(&conn.send(r#"""}"#)).len(), 1);
     let large = put.replace("12", "999999");
     let mut conn = Connection::new();
     conn.send(large);
-    assert_eq!(parse(&conn.output()).0, 413);
+    assert_eq!(parse_response(&conn.take_output()).0, 413);
 }
 
 #[test]
@@ -312,18 +314,22 @@ fn pipelined_requests_for_one_key_run_one_after_the_other() {
     let put = "PUT /kv/a HTTP/1.1\r\nContent-Length: 13\r\n\r\n{\"value\":\"1\"}";
     let get = |key: &str| format!("GET /kv/{key} HTTP/1.1\r\n\r\n");
     let bytes = conn.send([&get("b"), put, &get("c"), &get("a")].concat());
-    let started = frames(&bytes);
+    let started = parse_frames(&bytes);
     assert_eq!(
         started.iter().map(|f| f.header.op).collect::<Vec<_>>(),
         [Op::Get, Op::Put, Op::Get]
     );
     assert!(conn.front_end.is_blocked(), "GET a waits");
-    let get_c = conn.reply(&started[2].header, Status::Ok, |body| write_siblings(body, &[b"c"]));
+    let get_c =
+        conn.deliver_reply(&started[2].header, Status::Ok, |body| write_siblings(body, &[b"c"]));
     assert_eq!(get_c, "", "the replies before it are missing");
-    conn.reply(&started[1].header, Status::Ok, |body| PutReply::write(body, Hlc(1), |_| {}));
-    assert_eq!(frames(&conn.send("")).len(), 1, "GET a follows its PUT");
+    conn.deliver_reply(&started[1].header, Status::Ok, |body| {
+        PutReply::write(body, Hlc(1), |_| {})
+    });
+    assert_eq!(parse_frames(&conn.send("")).len(), 1, "GET a follows its PUT");
     assert!(!conn.front_end.is_blocked());
-    let all = conn.reply(&started[0].header, Status::Ok, |body| write_siblings(body, &[b"b"]));
+    let all =
+        conn.deliver_reply(&started[0].header, Status::Ok, |body| write_siblings(body, &[b"b"]));
     assert_eq!(all.matches("HTTP/1.1 200 OK").count(), 3);
     assert!(all.find(r#""b""#) < all.find(r#""c""#), "{all}");
 }
@@ -339,29 +345,33 @@ fn listing_continues_until_the_limit() {
         }
         page.finish(|into| into.extend_from_slice(cursor));
     };
-    let first = frames(&bytes)[0];
+    let first = parse_frames(&bytes)[0];
     let list = |page_limit, cursor| {
         Ok(Request::List(ListBody { page_limit, credit: 1, prefix: b"a b/", cursor }))
     };
     assert_eq!(Request::decode(&first, &LIMITS), list(3, b""));
-    assert_eq!(conn.reply(&first.header, Status::Ok, |body| page(body, &[b"a b/1"], b"next")), "");
+    assert_eq!(
+        conn.deliver_reply(&first.header, Status::Ok, |body| page(body, &[b"a b/1"], b"next")),
+        ""
+    );
     let bytes = conn.front_end.take_frames();
-    let second = frames(&bytes)[0];
+    let second = parse_frames(&bytes)[0];
     assert_eq!(Request::decode(&second, &LIMITS), list(2, b"next"));
-    let response =
-        conn.reply(&second.header, Status::Ok, |body| page(body, &[b"a b/2", b"\xff"], b"last"));
+    let response = conn.deliver_reply(&second.header, Status::Ok, |body| {
+        page(body, &[b"a b/2", b"\xff"], b"last")
+    });
     let keys = json!([
         {"key": "a b/1", "siblings": 1, "bytes": 5},
         {"key": "a b/2", "siblings": 1, "bytes": 5},
         {"key": "/w==", "encoding": "base64", "siblings": 1, "bytes": 5},
     ]);
     let cursor = URL_SAFE_NO_PAD.encode("last");
-    assert_eq!(parse(&response), (200, json!({"keys": keys, "cursor": cursor})));
+    assert_eq!(parse_response(&response), (200, json!({"keys": keys, "cursor": cursor})));
     let next = conn.send(format!("GET /kv?prefix=a%20b/&limit=2&cursor={cursor} HTTP/1.1\r\n\r\n"));
-    assert_eq!(Request::decode(&frames(&next)[0], &LIMITS), list(2, b"last"));
+    assert_eq!(Request::decode(&parse_frames(&next)[0], &LIMITS), list(2, b"last"));
 }
 
-fn request_text() -> impl Strategy<Value = Vec<u8>> {
+fn generate_request() -> impl Strategy<Value = Vec<u8>> {
     let get = "[a-c]{1,2}".prop_map(|key| format!("GET /kv/{key} HTTP/1.1\r\n\r\n"));
     let put = ("[a-c]{1,2}", "[ -!#-Z]{0,40}").prop_map(|(key, value)| {
         let body = format!(r#"{{"value":"{value}"}}"#);
@@ -387,17 +397,17 @@ fn serve_input(pieces: &[&[u8]]) -> (Vec<u8>, String) {
     for piece in pieces {
         let mut bytes = conn.send(piece);
         while !bytes.is_empty() {
-            for frame in frames(&bytes) {
+            for frame in parse_frames(&bytes) {
                 let body = |body: &mut Vec<u8>| match frame.header.op {
                     Op::Get => write_siblings(body, &[b"v"]),
                     _ => PutReply::write(body, Hlc(1), |_| {}),
                 };
-                output += &conn.reply(&frame.header, Status::Ok, body);
+                output += &conn.deliver_reply(&frame.header, Status::Ok, body);
             }
             all.append(&mut bytes);
             bytes = conn.send("");
         }
-        output += &conn.output();
+        output += &conn.take_output();
     }
     assert!(conn.input.is_empty());
     (all, output)
@@ -406,7 +416,7 @@ fn serve_input(pieces: &[&[u8]]) -> (Vec<u8>, String) {
 proptest! {
     #[test]
     fn split_input_gives_the_same_responses(
-        requests in prop::collection::vec(request_text(), 1..8),
+        requests in prop::collection::vec(generate_request(), 1..8),
         cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..6),
     ) {
         let bytes = requests.concat();
@@ -419,7 +429,7 @@ proptest! {
 
     #[test]
     fn damaged_requests_cause_no_panic(
-        requests in prop::collection::vec(request_text(), 1..4),
+        requests in prop::collection::vec(generate_request(), 1..4),
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
         let mut bytes = requests.concat();
@@ -427,7 +437,7 @@ proptest! {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
-        fuzz::http_stream(&bytes);
+        fuzz::check_http_stream(&bytes);
     }
 
     #[test]
@@ -437,7 +447,7 @@ proptest! {
         ]),
         bytes in prop::collection::vec(any::<u8>(), 0..200),
     ) {
-        fuzz::http_stream(&[start.as_bytes(), &bytes].concat());
+        fuzz::check_http_stream(&[start.as_bytes(), &bytes].concat());
     }
 }
 
@@ -453,9 +463,9 @@ fn get_is_decoded_alike_after_another_with_the_same_headers() {
     ];
     let exchange = |conn: &mut Connection, (start, end): (&str, &str), key: &[u8]| {
         let sent = conn.send([start.as_bytes(), key, end.as_bytes()].concat());
-        let response = match frames(&sent).first() {
-            None => conn.output(),
-            Some(get) => conn.reply(&get.header, Status::NotFound, |body| {
+        let response = match parse_frames(&sent).first() {
+            None => conn.take_output(),
+            Some(get) => conn.deliver_reply(&get.header, Status::NotFound, |body| {
                 GetReplyWriter::new(body).finish(|_| {});
             }),
         };

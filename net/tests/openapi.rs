@@ -120,7 +120,7 @@ fn write_reply(body: &mut Vec<u8>, op: Op, node_reply: NodeReply) {
 }
 
 /// All operations: URL with example parameters, method, operation, parameters.
-fn operations(document: &Value) -> Vec<(String, String, &Value, Vec<&Value>)> {
+fn list_operations(document: &Value) -> Vec<(String, String, &Value, Vec<&Value>)> {
     let mut found = Vec::new();
     for (path, item) in document["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
@@ -141,7 +141,14 @@ fn operations(document: &Value) -> Vec<(String, String, &Value, Vec<&Value>)> {
     found
 }
 
-fn request(method: &str, url: &str, headers: &str) -> String {
+fn can_occur(code: ErrorCode, is_write: bool) -> bool {
+    let is_write_only =
+        matches!(code, ErrorCode::InDoubt | ErrorCode::TooOld | ErrorCode::DiskFull);
+    // Only the RESP front end makes the conditional writes that fail with `Changed`.
+    code != ErrorCode::Changed && (is_write || !is_write_only)
+}
+
+fn format_request(method: &str, url: &str, headers: &str) -> String {
     let body = if method == "PUT" { r#"{"value":"a"}"# } else { "" };
     let len = body.len();
     format!("{method} {url} HTTP/1.1\r\n{headers}Content-Length: {len}\r\n\r\n{body}")
@@ -150,7 +157,7 @@ fn request(method: &str, url: &str, headers: &str) -> String {
 #[test]
 fn documented_responses_are_those_of_the_server() {
     let document = load_document();
-    let operations = operations(&document);
+    let operations = list_operations(&document);
     assert_eq!(operations.len(), 8);
     for (url, method, operation, _) in operations {
         let documented = operation["responses"].as_object().unwrap();
@@ -160,16 +167,11 @@ fn documented_responses_are_those_of_the_server() {
         };
         let node_replies = values.iter().map(|values| NodeReply::Values(values));
         let is_write = method != "GET";
-        // Only the RESP front end makes conditional writes.
-        let may_happen = |code: &ErrorCode| match code {
-            ErrorCode::Changed => false,
-            ErrorCode::InDoubt | ErrorCode::TooOld | ErrorCode::DiskFull => is_write,
-            _ => true,
-        };
-        let errors = ErrorCode::all().filter(may_happen).map(NodeReply::Error);
+        let errors =
+            ErrorCode::all().filter(|code| can_occur(*code, is_write)).map(NodeReply::Error);
         let mut seen = BTreeSet::new();
         for node_reply in node_replies.chain(errors) {
-            let (status, body, _) = send_request(&request(&method, &url, ""), node_reply);
+            let (status, body, _) = send_request(&format_request(&method, &url, ""), node_reply);
             let response = documented.get(&status);
             let response = response.unwrap_or_else(|| panic!("{method} {url}: {status}"));
             let content = &resolve_ref(&document, response)["content"]["application/json"];
@@ -183,15 +185,16 @@ fn documented_responses_are_those_of_the_server() {
 #[test]
 fn documented_parameters_are_understood() {
     let document = load_document();
-    for (url, method, _, parameters) in operations(&document) {
-        let (ok, _, op) = send_request(&request(&method, &url, ""), NodeReply::Values(&[b"a"]));
+    for (url, method, _, parameters) in list_operations(&document) {
+        let (ok, _, op) =
+            send_request(&format_request(&method, &url, ""), NodeReply::Values(&[b"a"]));
         assert_eq!(ok, "200");
         for parameter in parameters.iter().filter(|p| p["in"] != "path") {
             let name = parameter["name"].as_str().unwrap();
             let example = parameter["example"].to_string().replace('"', "");
             let send = |value: &str| match parameter["in"].as_str() {
-                Some("query") => request(&method, &format!("{url}?{name}={value}"), ""),
-                _ => request(&method, &url, &format!("{name}: {value}\r\n")),
+                Some("query") => format_request(&method, &format!("{url}?{name}={value}"), ""),
+                _ => format_request(&method, &url, &format!("{name}: {value}\r\n")),
             };
             let (status, body, found) = send_request(&send(&example), NodeReply::Values(&[b"a"]));
             assert_eq!((status.as_str(), found), ("200", op), "{name}: {example}: {body}");
@@ -203,12 +206,13 @@ fn documented_parameters_are_understood() {
 }
 
 #[test]
-fn other_methods_are_refused() {
+fn undocumented_methods_are_refused() {
     let document = load_document();
     for (path, item) in document["paths"].as_object().unwrap() {
         for method in ["PUT", "DELETE", "POST", "PATCH", "OPTIONS"] {
             if item[method.to_lowercase()].is_null() {
-                let (status, ..) = send_request(&request(method, path, ""), NodeReply::Values(&[]));
+                let (status, ..) =
+                    send_request(&format_request(method, path, ""), NodeReply::Values(&[]));
                 assert_eq!(status, "405", "{method} {path}");
             }
         }

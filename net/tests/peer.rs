@@ -13,23 +13,23 @@ use coronet_ring::{Cycle, Expiry, Hlc, Horizon, NodeId, PartitionId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-fn bytes() -> impl Strategy<Value = Vec<u8>> {
+fn generate_bytes() -> impl Strategy<Value = Vec<u8>> {
     vec(any::<u8>(), 0..40)
 }
 
-fn durability() -> impl Strategy<Value = Durability> {
+fn generate_durability() -> impl Strategy<Value = Durability> {
     prop_oneof![Just(Durability::Durable), Just(Durability::Buffered)]
 }
 
-fn hint() -> impl Strategy<Value = Option<NodeId>> {
+fn generate_hint() -> impl Strategy<Value = Option<NodeId>> {
     proptest::option::of(any::<u128>().prop_map(NodeId))
 }
 
-fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
+fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
     let token = proptest::option::of(any::<[u8; 16]>());
-    let value = proptest::option::of(bytes());
+    let value = proptest::option::of(generate_bytes());
     let options = (any::<bool>(), any::<Option<u64>>(), any::<Option<u64>>(), any::<[bool; 2]>());
-    let write = (value, bytes(), token, options).prop_map(
+    let write = (value, generate_bytes(), token, options).prop_map(
         |(
             value,
             context,
@@ -46,48 +46,51 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
             is_last_resort,
         },
     );
-    let after = proptest::option::of(bytes());
+    let after = proptest::option::of(generate_bytes());
     prop_oneof![
-        (write, durability(), hint()).prop_map(|(write, durability, hint_for)| {
-            ReplicaRequest::Apply { write, durability, hint_for }
-        }),
-        (bytes(), durability(), hint()).prop_map(|(object, durability, hint_for)| {
-            ReplicaRequest::Merge { object, durability, hint_for }
-        }),
+        (write, generate_durability(), generate_hint()).prop_map(
+            |(write, durability, hint_for)| {
+                ReplicaRequest::Apply { write, durability, hint_for }
+            }
+        ),
+        (generate_bytes(), generate_durability(), generate_hint()).prop_map(
+            |(object, durability, hint_for)| {
+                ReplicaRequest::Merge { object, durability, hint_for }
+            }
+        ),
         any::<u32>().prop_map(|max_inline_bytes| ReplicaRequest::Read { max_inline_bytes }),
-        (bytes(), after, any::<u32>()).prop_map(|(prefix, after, limit)| ReplicaRequest::List {
-            prefix,
-            after,
-            limit
-        }),
+        (generate_bytes(), after, any::<u32>())
+            .prop_map(|(prefix, after, limit)| ReplicaRequest::List { prefix, after, limit }),
         any::<Option<u64>>().prop_map(|known_total| ReplicaRequest::SumLeaves { known_total }),
         Just(ReplicaRequest::RecountLeaves),
         Just(ReplicaRequest::Fetch),
-        proptest::option::of(bytes()).prop_map(|copy| ReplicaRequest::TakeOver { copy }),
-        (any::<u64>(), proptest::option::of(bytes()))
+        proptest::option::of(generate_bytes()).prop_map(|copy| ReplicaRequest::TakeOver { copy }),
+        (any::<u64>(), proptest::option::of(generate_bytes()))
             .prop_map(|(cycle, after)| ReplicaRequest::ListGarbage { cycle: Cycle(cycle), after }),
-        (sums(), proptest::option::of(bytes())).prop_map(|(sums, after)| {
+        (generate_sums(), proptest::option::of(generate_bytes())).prop_map(|(sums, after)| {
             let leaves = LeafSet::unchanged(&sums, &sums);
             ReplicaRequest::ListLeaves { leaves, after }
         }),
     ]
 }
 
-fn sums() -> impl Strategy<Value = Box<[u64; LEAVES]>> {
+fn generate_sums() -> impl Strategy<Value = Box<[u64; LEAVES]>> {
     vec(0..3_u64, LEAVES).prop_map(|sums| sums.into_boxed_slice().try_into().unwrap())
 }
 
-fn leaf_keys() -> impl Strategy<Value = LeafKeysPage> {
-    let entry = (bytes(), any::<u64>(), any::<u32>());
+fn generate_leaf_keys() -> impl Strategy<Value = LeafKeysPage> {
+    let entry = (generate_bytes(), any::<u64>(), any::<u32>());
     let entry = entry.prop_map(|(key, digest, bytes)| KeyDigest { key, digest, bytes });
-    (vec(entry, 0..5), proptest::option::of(bytes()), any::<u64>())
+    (vec(entry, 0..5), proptest::option::of(generate_bytes()), any::<u64>())
         .prop_map(|(entries, next, read_bytes)| LeafKeysPage { entries, next, read_bytes })
 }
 
-fn replica_response() -> impl Strategy<Value = ReplicaResponse> {
-    let applied = (bytes(), bytes(), any::<u64>(), any::<u16>(), any::<bool>());
-    let entries =
-        vec((bytes(), bytes()).prop_map(|(key, object)| KeySummary { key, object }), 0..5);
+fn generate_response() -> impl Strategy<Value = ReplicaResponse> {
+    let applied = (generate_bytes(), generate_bytes(), any::<u64>(), any::<u16>(), any::<bool>());
+    let entries = vec(
+        (generate_bytes(), generate_bytes()).prop_map(|(key, object)| KeySummary { key, object }),
+        0..5,
+    );
     let errors = [
         ReplicaError::Busy,
         ReplicaError::NotReplica,
@@ -115,35 +118,36 @@ fn replica_response() -> impl Strategy<Value = ReplicaResponse> {
             stored
         }),
         Just(ReplicaResponse::Stored),
-        proptest::option::of(bytes()).prop_map(ReplicaResponse::Copy),
+        proptest::option::of(generate_bytes()).prop_map(ReplicaResponse::Copy),
         any::<u64>().prop_map(ReplicaResponse::Digest),
         (entries, any::<bool>())
             .prop_map(|(entries, complete)| ReplicaResponse::Keys { entries, complete }),
-        proptest::option::of(sums()).prop_map(ReplicaResponse::LeafSums),
-        leaf_keys().prop_map(ReplicaResponse::LeafKeys),
+        proptest::option::of(generate_sums()).prop_map(ReplicaResponse::LeafSums),
+        generate_leaf_keys().prop_map(ReplicaResponse::LeafKeys),
         proptest::sample::select(errors.to_vec()).prop_map(ReplicaResponse::Refused),
     ]
 }
 
-fn message() -> impl Strategy<Value = PeerMessage> {
+fn generate_message() -> impl Strategy<Value = PeerMessage> {
     prop_oneof![
-        (any::<[u64; 3]>(), any::<[u32; 2]>(), any::<u16>(), bytes(), replica_request()).prop_map(
-            |([rpc_id, topology, cycle], [timeout_us, keyspace], partition, key, request)| {
-                PeerMessage::Request {
-                    rpc_id,
-                    topology,
-                    timeout_us,
-                    cycle: Cycle(cycle),
-                    keyspace,
-                    partition: PartitionId(partition),
-                    key,
-                    request,
+        (any::<[u64; 3]>(), any::<[u32; 2]>(), any::<u16>(), generate_bytes(), generate_request())
+            .prop_map(
+                |([rpc_id, topology, cycle], [timeout_us, keyspace], partition, key, request)| {
+                    PeerMessage::Request {
+                        rpc_id,
+                        topology,
+                        timeout_us,
+                        cycle: Cycle(cycle),
+                        keyspace,
+                        partition: PartitionId(partition),
+                        key,
+                        request,
+                    }
                 }
-            }
-        ),
-        (any::<u64>(), replica_response())
+            ),
+        (any::<u64>(), generate_response())
             .prop_map(|(rpc_id, response)| PeerMessage::Response { rpc_id, response }),
-        bytes().prop_map(PeerMessage::Gossip),
+        generate_bytes().prop_map(PeerMessage::Gossip),
         any::<[u64; 6]>().prop_map(|numbers| PeerMessage::Progress(Progress {
             horizon: Horizon { cycle: Cycle(numbers[0]), stable_point: Hlc(numbers[1]) },
             disturbed_in: Cycle(numbers[2]),
@@ -156,7 +160,7 @@ fn message() -> impl Strategy<Value = PeerMessage> {
 
 proptest! {
     #[test]
-    fn messages_round_trip_and_truncation_is_detected(message in message()) {
+    fn messages_round_trip_and_truncation_is_detected(message in generate_message()) {
         let mut encoded = Vec::new();
         message.write(&mut encoded);
         prop_assert_eq!(PeerMessage::decode(&encoded), Ok(message));
@@ -169,8 +173,8 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_do_not_panic(bytes in vec(any::<u8>(), 0..200)) {
-        fuzz::peer_stream(&bytes);
-        fuzz::peer_message(&bytes);
+        fuzz::check_peer_stream(&bytes);
+        fuzz::check_peer_message(&bytes);
     }
 }
 
@@ -217,7 +221,8 @@ fn apply_request_encodes_to_known_bytes() {
 #[test]
 fn leaf_messages_encode_to_known_bytes() {
     let mut sums = [0; LEAVES];
-    [0, 9].into_iter().for_each(|leaf| sums[leaf] = 1);
+    sums[0] = 1;
+    sums[9] = 1;
     let leaves = LeafSet::unchanged(&sums, &sums);
     let request = PeerMessage::Request {
         rpc_id: 1,

@@ -39,7 +39,7 @@ impl Node {
     }
 
     /// Returns the frames of new requests.
-    fn read(&mut self, bytes: &[u8]) -> Vec<u8> {
+    fn translate_input(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.input.extend_from_slice(bytes);
         let context = ReadContext { now: NOW * 1000, writes_are_ordered: self.writes_are_ordered };
         while let used @ 1.. = self.front_end.read_requests(&self.input, context) {
@@ -49,8 +49,8 @@ impl Node {
     }
 
     /// Sends bytes, serves all resulting requests and returns the client's output.
-    fn send(&mut self, bytes: impl AsRef<[u8]>) -> String {
-        let mut frames = self.read(bytes.as_ref());
+    fn send_bytes(&mut self, bytes: impl AsRef<[u8]>) -> String {
+        let mut frames = self.translate_input(bytes.as_ref());
         while !frames.is_empty() {
             let mut replies = Vec::new();
             let mut rest = frames.as_slice();
@@ -62,7 +62,7 @@ impl Node {
             }
             assert!(rest.is_empty());
             self.front_end.read_replies(&mut replies, NOW * 1000);
-            frames = self.read(b"");
+            frames = self.translate_input(b"");
         }
         let mut output = Vec::new();
         self.front_end.drain_output(&mut output);
@@ -70,8 +70,8 @@ impl Node {
     }
 
     /// Sends a command as an array of words, separated by spaces.
-    fn call(&mut self, command: &str) -> String {
-        self.send(encode(command))
+    fn run_command(&mut self, command: &str) -> String {
+        self.send_bytes(encode_command(command))
     }
 
     fn serve_request(&mut self, frame: &RequestFrame<'_>, replies: &mut Vec<u8>) {
@@ -151,7 +151,7 @@ impl Node {
     }
 }
 
-fn encode(command: &str) -> String {
+fn encode_command(command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
     let bulk = |word: &&str| format!("${}\r\n{word}\r\n", word.len());
     format!("*{}\r\n{}", words.len(), words.iter().map(bulk).collect::<String>())
@@ -183,7 +183,7 @@ fn commands_reply_as_in_redis() {
         ("CORONET.GET b", "*2\r\n$4\r\nY3R4\r\n$1\r\n3\r\n"),
         ("CORONET.PUT b 4 CONTEXT Y3R4 W all", "$4\r\nbmV3\r\n"),
     ] {
-        assert_eq!(node.call(command), reply, "{command}");
+        assert_eq!(node.run_command(command), reply, "{command}");
     }
 }
 
@@ -216,10 +216,10 @@ fn times_to_live_are_kept_replaced_and_removed() {
         ("EXPIREAT t 1007", ":1\r\n"),
         ("TTL t", ":7\r\n"),
     ] {
-        assert_eq!(node.call(command), reply, "{command}");
+        assert_eq!(node.run_command(command), reply, "{command}");
     }
     for command in ["SET a 1 EX 0", "SET a 1 PX 9223372036854775807", "SETEX a -1 v"] {
-        let reply = node.call(command);
+        let reply = node.run_command(command);
         assert!(reply.contains("invalid expire time in 'set"), "{command}: {reply}");
     }
 }
@@ -244,39 +244,39 @@ fn unsupported_commands_are_refused_with_the_reason() {
         ("SET a busy", "busy, not applied"),
         ("HELLO 4", "NOPROTO"),
     ] {
-        let reply = node.call(command);
+        let reply = node.run_command(command);
         assert!(reply.starts_with('-') && reply.ends_with("\r\n"), "{command}: {reply}");
         assert!(reply.contains(reason), "{command}: {reply}");
     }
     let long = format!("SET {} 1", "k".repeat(65));
-    assert!(node.call(&long).contains("the limit is 64"));
-    assert!(node.call(&format!("SET k {}", "v".repeat(4097))).contains("4096"));
+    assert!(node.run_command(&long).contains("the limit is 64"));
+    assert!(node.run_command(&format!("SET k {}", "v".repeat(4097))).contains("4096"));
     assert!(node.front_end.is_closed(), "the rest of a value that is too large is not read");
 }
 
 #[test]
 fn resp3_has_maps_and_null() {
     let mut node = Node::new();
-    let hello = node.call("HELLO 3");
+    let hello = node.run_command("HELLO 3");
     assert!(hello.starts_with("%7\r\n$6\r\nserver\r\n") && hello.contains("$5\r\nproto\r\n:3\r\n"));
-    assert_eq!(node.call("GET a"), "_\r\n");
-    assert!(node.call("HELLO 2").starts_with("*14\r\n"));
-    assert!(node.call("COMMAND").starts_with('*'));
-    assert!(node.call("COMMAND INFO get").starts_with("*1\r\n*7\r\n"));
-    assert!(node.call("INFO").contains("loading:0\r\n"));
+    assert_eq!(node.run_command("GET a"), "_\r\n");
+    assert!(node.run_command("HELLO 2").starts_with("*14\r\n"));
+    assert!(node.run_command("COMMAND").starts_with('*'));
+    assert!(node.run_command("COMMAND INFO get").starts_with("*1\r\n*7\r\n"));
+    assert!(node.run_command("INFO").contains("loading:0\r\n"));
 }
 
 #[test]
 fn conflicting_expire_is_retried_up_to_a_limit() {
     let mut node = Node::new();
-    node.call("SET a 1");
+    node.run_command("SET a 1");
     node.conflicts = 3;
-    assert_eq!(node.call("EXPIRE a 100"), ":1\r\n");
+    assert_eq!(node.run_command("EXPIRE a 100"), ":1\r\n");
     assert_eq!(node.conflicts, 0);
     node.conflicts = 100;
-    let reply = node.call("EXPIRE a 50");
+    let reply = node.run_command("EXPIRE a 50");
     assert!(reply.contains("changed since it was read"), "{reply}");
-    assert_eq!(node.call("TTL a"), ":100\r\n");
+    assert_eq!(node.run_command("TTL a"), ":100\r\n");
 }
 
 /// Returns all keys and the number of calls.
@@ -285,7 +285,7 @@ fn scan_all_keys(node: &mut Node, options: &str) -> (Vec<String>, u32) {
     let mut keys = Vec::new();
     let mut calls = 0;
     loop {
-        let reply = node.call(&format!("SCAN {cursor}{options}"));
+        let reply = node.run_command(&format!("SCAN {cursor}{options}"));
         let mut lines = reply.lines().skip(2);
         cursor = lines.next().unwrap().to_owned();
         keys.extend(lines.skip(1).filter(|line| !line.starts_with('$')).map(str::to_owned));
@@ -300,8 +300,8 @@ fn scan_all_keys(node: &mut Node, options: &str) -> (Vec<String>, u32) {
 fn scan_returns_each_key_once() {
     let mut node = Node::new();
     for n in 0..300 {
-        node.call(&format!("SET user:{n} 1"));
-        node.call(&format!("SET other:{n} 1"));
+        node.run_command(&format!("SET user:{n} 1"));
+        node.run_command(&format!("SET other:{n} 1"));
     }
     for (options, count) in
         [("", 600), (" MATCH user:* COUNT 50", 300), (" MATCH *:1? COUNT 7", 20)]
@@ -319,8 +319,10 @@ fn scan_returns_each_key_once() {
 fn scan_splits_a_partition_with_too_many_keys_for_one_reply() {
     let mut node = Node::new();
     let map = PartitionMap::new(PARTITIONS, 1).unwrap();
-    let is_in_partition = |key: &String| map.partition_of(key.as_bytes()).0 == 3;
-    let keys = (0..).map(|n| format!("k{n}")).filter(is_in_partition).take(10_500);
+    let keys = (0..)
+        .map(|n| format!("k{n}"))
+        .filter(|key| map.partition_of(key.as_bytes()).0 == 3)
+        .take(10_500);
     node.stored = keys.map(|key| (key.into_bytes(), (Vec::new(), Expiry::NEVER))).collect();
     // After two pages the partition has further keys.
     let (mut keys, calls) = scan_all_keys(&mut node, " COUNT 5000");
@@ -333,68 +335,68 @@ fn scan_splits_a_partition_with_too_many_keys_for_one_reply() {
 fn pipelined_commands_reply_in_order() {
     let mut node = Node::new();
     let commands = ["SET a 1", "GET a", "PING", "MGET a b", "SET a 2", "GET a", "QUIT", "GET a"];
-    let bytes: String = commands.into_iter().map(encode).collect();
+    let bytes: String = commands.into_iter().map(encode_command).collect();
     // Reads of a key wait for its write.
-    assert_eq!(node.read(bytes.as_bytes()).len(), {
+    assert_eq!(node.translate_input(bytes.as_bytes()).len(), {
         let mut other = Node::new();
-        other.read(encode("SET a 1").as_bytes()).len()
+        other.translate_input(encode_command("SET a 1").as_bytes()).len()
     });
     let mut node = Node::new();
     let expected = "+OK\r\n$1\r\n1\r\n+PONG\r\n*2\r\n$1\r\n1\r\n$-1\r\n+OK\r\n$1\r\n2\r\n+OK\r\n";
-    assert_eq!(node.send(bytes), expected);
+    assert_eq!(node.send_bytes(bytes), expected);
     assert!(node.front_end.is_closed());
     let mut node = Node::new();
     node.writes_are_ordered = true;
-    let frames = node.read(encode("SET a 1").repeat(3).as_bytes());
+    let frames = node.translate_input(encode_command("SET a 1").repeat(3).as_bytes());
     let one = RequestFrame::parse(&frames, LIMITS.max_frame);
     assert!(matches!(one, Ok(Parsed::Frame { frame, consumed }) if
         frame.header.op == Op::Put && frames.len() == 3 * consumed));
 }
 
-/// Commands that read first and write later take part in the order, too.
+/// An update is a read followed by a write; a pipelined write must not run between the two.
 #[test]
 fn later_write_waits_for_an_update_of_its_key() {
     let updates = ["DEL a", "EXPIRE a 10", "PERSIST a", "GETEX a EX 10", "SET a 3 GET"];
     for update in updates.into_iter().chain(["SET a 3 KEEPTTL"]) {
         let mut node = Node::new();
         node.writes_are_ordered = true;
-        node.call("SET a 1 EX 100");
-        node.send([update, "SET a 2"].map(encode).concat());
-        assert_eq!(node.call("GET a"), "$1\r\n2\r\n", "{update}");
-        node.send(["SET a 4", update, "SET b 1"].map(encode).concat());
+        node.run_command("SET a 1 EX 100");
+        node.send_bytes([update, "SET a 2"].map(encode_command).concat());
+        assert_eq!(node.run_command("GET a"), "$1\r\n2\r\n", "{update}");
+        node.send_bytes(["SET a 4", update, "SET b 1"].map(encode_command).concat());
         let expected = match update {
             "DEL a" => "$-1\r\n",
             _ if update.starts_with("SET") => "$1\r\n3\r\n",
             _ => "$1\r\n4\r\n",
         };
-        assert_eq!(node.call("GET a"), expected, "{update}");
+        assert_eq!(node.run_command("GET a"), expected, "{update}");
     }
 }
 
 #[test]
 fn http_request_of_a_browser_closes_the_connection() {
     let mut node = Node::new();
-    let reply = node.send("POST / HTTP/1.1\r\nHost: localhost:6379\r\n\r\nSET a 1\r\n");
+    let reply = node.send_bytes("POST / HTTP/1.1\r\nHost: localhost:6379\r\n\r\nSET a 1\r\n");
     assert!(reply.contains("not an HTTP port") && node.stored.is_empty(), "{reply}");
 }
 
-fn command() -> impl Strategy<Value = String> {
+fn generate_command() -> impl Strategy<Value = String> {
     let key = "[a-c]";
     prop_oneof![
-        key.prop_map(|key| encode(&format!("GET {key}"))),
-        (key, "[a-z]{0,30}").prop_map(|(key, value)| encode(&format!("SET {key} {value}"))),
-        (key, key).prop_map(|(a, b)| encode(&format!("MSET {a} 1 {b} 2"))),
-        (key, key).prop_map(|(a, b)| encode(&format!("DEL {a} {b}"))),
-        key.prop_map(|key| encode(&format!("EXPIRE {key} 10"))),
+        key.prop_map(|key| encode_command(&format!("GET {key}"))),
+        (key, "[a-z]{0,30}").prop_map(|(key, value)| encode_command(&format!("SET {key} {value}"))),
+        (key, key).prop_map(|(a, b)| encode_command(&format!("MSET {a} 1 {b} 2"))),
+        (key, key).prop_map(|(a, b)| encode_command(&format!("DEL {a} {b}"))),
+        key.prop_map(|key| encode_command(&format!("EXPIRE {key} 10"))),
         Just("PING\r\n".to_owned()),
-        Just(encode("NOTHING")),
+        Just(encode_command("NOTHING")),
     ]
 }
 
 proptest! {
     #[test]
     fn split_input_gives_the_same_replies(
-        commands in prop::collection::vec(command(), 1..12),
+        commands in prop::collection::vec(generate_command(), 1..12),
         cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..6),
     ) {
         let bytes = commands.concat();
@@ -403,15 +405,15 @@ proptest! {
         cuts.sort_unstable();
         let mut whole = Node::new();
         let mut split = Node::new();
-        let pieces = cuts.windows(2).map(|cut| split.send(&bytes[cut[0]..cut[1]]));
+        let pieces = cuts.windows(2).map(|cut| split.send_bytes(&bytes[cut[0]..cut[1]]));
         let replies: String = pieces.collect();
-        prop_assert_eq!(whole.send(&bytes), replies);
+        prop_assert_eq!(whole.send_bytes(&bytes), replies);
         prop_assert_eq!(whole.stored, split.stored);
     }
 
     #[test]
     fn damaged_commands_cause_no_panic(
-        commands in prop::collection::vec(command(), 1..4),
+        commands in prop::collection::vec(generate_command(), 1..4),
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
     ) {
         let mut bytes = commands.concat().into_bytes();
@@ -419,6 +421,6 @@ proptest! {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
-        fuzz::resp_stream(&bytes);
+        fuzz::check_resp_stream(&bytes);
     }
 }

@@ -4,9 +4,10 @@ use coronet_ring::placement::table::{PlacedNode, PlacementTable};
 use coronet_ring::{Epoch, NodeId, PartitionMap, key_hash};
 
 const PARTITIONS: u32 = 4096;
+/// Sample size for the share of moved keys.
 const KEYS: u64 = 100_000;
 
-fn nodes(count: usize) -> Vec<PlacedNode> {
+fn build_nodes(count: usize) -> Vec<PlacedNode> {
     let id = |n: usize| NodeId(u128::from(key_hash(&n.to_le_bytes())));
     (0..count)
         .map(|n| PlacedNode { id: id(n), rack: format!("rack {}", n % 3), weight: 1 })
@@ -20,8 +21,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     );
     println!("|---|---|---|---|---|---|");
     for count in [3, 6, 9, 12, 30, 60, 99, 150, 300] {
-        let before = PlacementTable::create(Epoch(1), PARTITIONS, 3, nodes(count))?;
-        let after = before.rebalance(Epoch(2), nodes(count + 1))?;
+        let before = PlacementTable::create(Epoch(1), PARTITIONS, 3, build_nodes(count))?;
+        let after = before.rebalance(Epoch(2), build_nodes(count + 1))?;
         let mut moved = 0;
         let mut modulo = 0;
         for key in 0..KEYS {
@@ -33,7 +34,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 after.preference_list(partition, 3).iter().filter(|id| !old.contains(id)).count();
             modulo += u64::from(hash % count as u64 != hash % (count as u64 + 1));
         }
-        let balance = before.balance();
+        let balance = before.measure_balance();
         let range = |count: &dyn Fn(usize) -> usize| {
             let all: Vec<usize> = (0..balance.nodes.len()).map(count).collect();
             let min = all.iter().min().copied();

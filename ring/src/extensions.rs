@@ -15,12 +15,12 @@ pub const REQUIRED: u8 = 128;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ExtensionError {
-    #[error("extension is truncated")]
+    #[error("extension is truncated: check the disk or node that it came from")]
     Truncated,
     /// The types do not ascend, or a known extension has an invalid content.
-    #[error("extension of type {0} is malformed")]
+    #[error("extension of type {0} is malformed: check the disk or node that it came from")]
     Malformed(u8),
-    #[error("extension of type {0} needs a later release")]
+    #[error("extension of type {0} needs a later release: upgrade coronetd")]
     Unknown(u8),
 }
 
@@ -75,7 +75,7 @@ impl<'a> ExtensionWriter<'a> {
 mod tests {
     use super::*;
 
-    fn encoded(kinds: &[u8]) -> Vec<u8> {
+    fn encode_extensions(kinds: &[u8]) -> Vec<u8> {
         let mut bytes = vec![0];
         let mut writer = ExtensionWriter::new(&mut bytes, 0);
         for kind in kinds {
@@ -98,18 +98,18 @@ mod tests {
 
     #[test]
     fn unknown_types_are_skipped_unless_required() {
-        assert_eq!(read_known(&encoded(&[])), Ok(Vec::new()));
-        assert_eq!(read_known(&encoded(&[1, 2, 127])), Ok(vec![2; 3]));
-        assert_eq!(read_known(&encoded(&[2, 128])), Err(ExtensionError::Unknown(128)));
+        assert_eq!(read_known(&encode_extensions(&[])), Ok(Vec::new()));
+        assert_eq!(read_known(&encode_extensions(&[1, 2, 127])), Ok(vec![2; 3]));
+        assert_eq!(read_known(&encode_extensions(&[2, 128])), Err(ExtensionError::Unknown(128)));
     }
 
     #[test]
     fn truncated_repeated_and_unordered_extensions_are_refused() {
-        let bytes = encoded(&[2, 3]);
+        let bytes = encode_extensions(&[2, 3]);
         for len in 1..bytes.len() {
             assert_eq!(read_known(&bytes[..len]), Err(ExtensionError::Truncated));
         }
-        assert_eq!(read_known(&encoded(&[2, 2])), Err(ExtensionError::Malformed(2)));
-        assert_eq!(read_known(&encoded(&[3, 2])), Err(ExtensionError::Malformed(2)));
+        assert_eq!(read_known(&encode_extensions(&[2, 2])), Err(ExtensionError::Malformed(2)));
+        assert_eq!(read_known(&encode_extensions(&[3, 2])), Err(ExtensionError::Malformed(2)));
     }
 }

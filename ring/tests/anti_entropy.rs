@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSums, contribution, digest, leaf_of, total};
+use coronet_ring::anti_entropy::leaves::{
+    LEAVES, LeafSums, compute_contribution, compute_digest, leaf_of, sum_leaves,
+};
 use coronet_ring::anti_entropy::session::{Pull, Session, SessionEffect, SessionReport};
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::causality::update::{Change, apply};
@@ -16,7 +18,7 @@ use proptest::prelude::*;
 
 const ME: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);
-/// Keys that a page covers.
+/// Small, so that a listing of 20 keys spans several pages.
 const KEYS_PER_PAGE: usize = 5;
 const SECOND: u64 = 1_000_000;
 
@@ -36,7 +38,7 @@ struct Replica {
 }
 
 impl Replica {
-    fn write(&mut self, actor: NodeId, key: &[u8], value: Option<&[u8]>) {
+    fn write_key(&mut self, actor: NodeId, key: &[u8], value: Option<&[u8]>) {
         let stored = self.objects.get(key).map(Vec::as_slice);
         let last = Dot { actor: Actor(actor.0 as u64), counter: self.last_counter };
         self.last_counter += 1;
@@ -46,7 +48,7 @@ impl Replica {
         self.objects.insert(key.to_vec(), object);
     }
 
-    fn merge(&mut self, key: &[u8], object: &[u8]) {
+    fn merge_object(&mut self, key: &[u8], object: &[u8]) {
         let mut merged = Vec::new();
         merge(self.objects.get(key).map(Vec::as_slice), object, &mut merged).unwrap();
         if !merged.is_empty() {
@@ -54,22 +56,22 @@ impl Replica {
         }
     }
 
-    fn sums(&self) -> LeafSums {
+    fn compute_sums(&self) -> LeafSums {
         let mut sums = [0_u64; LEAVES];
         sums[0] = self.sum_error;
         for (key, object) in &self.objects {
             let hash = key_hash(key);
             let sum = &mut sums[usize::from(leaf_of(hash))];
-            *sum = sum.wrapping_add(contribution(hash, Some(object)));
+            *sum = sum.wrapping_add(compute_contribution(hash, Some(object)));
         }
         sums
     }
 
-    fn respond(&mut self, key: &[u8], request: ReplicaRequest) -> ReplicaResponse {
+    fn handle_request(&mut self, key: &[u8], request: ReplicaRequest) -> ReplicaResponse {
         match request {
             ReplicaRequest::SumLeaves { known_total } => {
-                let sums = self.sums();
-                let is_known = known_total == Some(total(&sums));
+                let sums = self.compute_sums();
+                let is_known = known_total == Some(sum_leaves(&sums));
                 ReplicaResponse::LeafSums((!is_known).then(|| Box::new(sums)))
             }
             ReplicaRequest::RecountLeaves => {
@@ -79,16 +81,15 @@ impl Replica {
             ReplicaRequest::ListLeaves { leaves, after } => {
                 self.listings += 1;
                 if let Some(key) = self.written_on_listing.take() {
-                    self.write(ME, &key, Some(b"v"));
+                    self.write_key(ME, &key, Some(b"v"));
                 }
-                let behind = |key: &&Vec<u8>| after.as_ref().is_none_or(|after| *key > after);
-                let covered: Vec<_> =
-                    self.objects.keys().filter(behind).take(KEYS_PER_PAGE).collect();
+                let remaining = self.objects.keys().filter(|key| Some(*key) > after.as_ref());
+                let covered: Vec<_> = remaining.take(KEYS_PER_PAGE).collect();
                 let entries = covered.iter().filter(|key| leaves.contains(leaf_of(key_hash(key))));
                 let entries = entries.filter(|key| !self.damaged.contains(key));
                 let entries = entries.map(|key| KeyDigest {
                     key: key.to_vec(),
-                    digest: digest(key_hash(key), &self.objects[*key], 0),
+                    digest: compute_digest(key_hash(key), &self.objects[*key], 0),
                     bytes: 1,
                 });
                 let entries = entries.filter(|entry| entry.digest != 0).collect();
@@ -107,7 +108,7 @@ impl Replica {
                 ReplicaResponse::Copy(self.objects.get(key).cloned())
             }
             ReplicaRequest::Merge { object, .. } => {
-                self.merge(key, &object);
+                self.merge_object(key, &object);
                 ReplicaResponse::Stored
             }
             request => panic!("unexpected {request:?}"),
@@ -115,7 +116,6 @@ impl Replica {
     }
 }
 
-/// Finds a key that hashes to `leaf`.
 fn find_key_in_leaf(leaf: u8) -> Vec<u8> {
     let keys = (0..u32::MAX).map(|n| n.to_le_bytes().to_vec());
     keys.into_iter().find(|key| leaf_of(key_hash(key)) == leaf).unwrap()
@@ -150,7 +150,7 @@ fn run_session(
         match queue.pop_front() {
             Some(SessionEffect::Done(report)) => return report,
             Some(SessionEffect::Send { to, key, request }) => {
-                let response = replicas[usize::from(to == PEER)].respond(&key, request);
+                let response = replicas[usize::from(to == PEER)].handle_request(&key, request);
                 session.on_response(to, &key, response, now, &mut throttle, &mut effects);
             }
             None => {
@@ -176,15 +176,15 @@ proptest! {
         for (key, is_delete, only) in writes {
             let value = (!is_delete).then_some(&b"v"[..]);
             let at = usize::from(only.unwrap_or(false));
-            replicas[at].write([ME, PEER][at], &[key], value);
+            replicas[at].write_key([ME, PEER][at], &[key], value);
             if only.is_none() {
                 let object = replicas[at].objects[&vec![key]].clone();
-                replicas[1 - at].merge(&[key], &object);
+                replicas[1 - at].merge_object(&[key], &object);
             }
         }
         let report = sync_replicas(&mut replicas, is_full, |_| {});
         prop_assert!(report.is_equal());
-        prop_assert_eq!(replicas[0].sums(), replicas[1].sums());
+        prop_assert_eq!(replicas[0].compute_sums(), replicas[1].compute_sums());
         let again = sync_replicas(&mut replicas, false, |_| {});
         prop_assert_eq!(again, SessionReport::default(), "a second session finds nothing");
     }
@@ -193,8 +193,8 @@ proptest! {
 #[test]
 fn new_replica_gets_tombstones() {
     let mut replicas = <[Replica; 2]>::default();
-    replicas[1].write(PEER, b"k", Some(b"v"));
-    replicas[1].write(PEER, b"k", None);
+    replicas[1].write_key(PEER, b"k", Some(b"v"));
+    replicas[1].write_key(PEER, b"k", None);
     assert!(sync_replicas(&mut replicas, true, |_| {}).is_equal());
     assert_eq!(replicas[0].objects, replicas[1].objects);
 }
@@ -202,10 +202,10 @@ fn new_replica_gets_tombstones() {
 #[test]
 fn pull_writes_nothing_to_its_source() {
     let mut replicas = <[Replica; 2]>::default();
-    replicas[0].write(ME, b"ours", Some(b"v"));
-    replicas[0].write(ME, b"both", Some(b"v"));
-    replicas[1].write(PEER, b"both", Some(b"w"));
-    replicas[1].write(PEER, b"theirs", Some(b"w"));
+    replicas[0].write_key(ME, b"ours", Some(b"v"));
+    replicas[0].write_key(ME, b"both", Some(b"v"));
+    replicas[1].write_key(PEER, b"both", Some(b"w"));
+    replicas[1].write_key(PEER, b"theirs", Some(b"w"));
     let source = replicas[1].objects.clone();
     let report = run_session(
         Session::start_pull(ME, PEER, Pull::Transfer),
@@ -220,11 +220,11 @@ fn pull_writes_nothing_to_its_source() {
 #[test]
 fn write_in_flight_is_not_repaired() {
     let mut replicas = <[Replica; 2]>::default();
-    replicas[0].write(ME, b"k", Some(b"v"));
+    replicas[0].write_key(ME, b"k", Some(b"v"));
     let arrive = |replicas: &mut [Replica; 2]| {
         let object = replicas[0].objects[&b"k"[..]].clone();
-        replicas[1].merge(b"k", &object);
-        replicas[1].write(PEER, b"another leaf", Some(b"v"));
+        replicas[1].merge_object(b"k", &object);
+        replicas[1].write_key(PEER, b"another leaf", Some(b"v"));
     };
     let report = sync_replicas(&mut replicas, false, arrive);
     assert_eq!(report, SessionReport::default());
@@ -234,7 +234,7 @@ fn write_in_flight_is_not_repaired() {
 #[test]
 fn wrong_sums_are_corrected() {
     let mut replicas = <[Replica; 2]>::default();
-    replicas.iter_mut().for_each(|replica| replica.write(ME, b"k", Some(b"v")));
+    replicas.iter_mut().for_each(|replica| replica.write_key(ME, b"k", Some(b"v")));
     replicas[1].sum_error = 5;
     let report = sync_replicas(&mut replicas, false, |_| {});
     assert_eq!((report.leaves, report.keys_repaired, report.is_equal()), (1, 0, true));
@@ -255,10 +255,11 @@ fn wrong_sums_are_corrected_while_the_leaf_is_written() {
 fn written_leaves_are_listed_only_on_demand() {
     for is_listed in [false, true] {
         let mut replicas = <[Replica; 2]>::default();
-        replicas[0].write(ME, b"hot", Some(b"1"));
+        replicas[0].write_key(ME, b"hot", Some(b"1"));
         let mut effects = Vec::new();
         let session = Session::start(ME, PEER, is_listed, &mut effects);
-        let write_again = |replicas: &mut [Replica; 2]| replicas[0].write(ME, b"hot", Some(b"2"));
+        let write_again =
+            |replicas: &mut [Replica; 2]| replicas[0].write_key(ME, b"hot", Some(b"2"));
         let report = run_session(session, effects, &mut replicas, write_again);
         assert_eq!((report.leaves, report.keys_repaired), (is_listed.into(), is_listed.into()));
         assert_eq!(report.is_equal(), is_listed, "not known to be equal");
@@ -269,17 +270,17 @@ fn written_leaves_are_listed_only_on_demand() {
 fn wrong_size_of_a_page_does_not_close_the_throttle_for_long() {
     let mut replicas = <[Replica; 2]>::default();
     replicas[1].read_bytes = u64::MAX;
-    (0..20).for_each(|key| replicas[0].write(ME, &[key], Some(b"v")));
+    (0..20).for_each(|key| replicas[0].write_key(ME, &[key], Some(b"v")));
     let report = sync_replicas(&mut replicas, false, |_| {});
     assert_eq!(report.keys_repaired, 20);
     assert!(report.bytes < 1 << 30, "{report:?}");
 }
 
 #[test]
-fn damaged_key_does_not_keep_others_from_repair() {
+fn damaged_key_does_not_block_the_repair_of_others() {
     let mut replicas = <[Replica; 2]>::default();
-    (0..20).for_each(|key| replicas[0].write(ME, &[key], Some(b"v")));
-    replicas[1].write(PEER, &[7], Some(b"v"));
+    (0..20).for_each(|key| replicas[0].write_key(ME, &[key], Some(b"v")));
+    replicas[1].write_key(PEER, &[7], Some(b"v"));
     replicas[0].damaged.push(vec![7]);
     let report = sync_replicas(&mut replicas, false, |_| {});
     assert_eq!((report.keys_repaired, report.keys_failed), (19, 1));

@@ -8,7 +8,7 @@ use coronet_ring::placement::table::{PlacedNode, PlacementTable, PlacementTableE
 use coronet_ring::{Epoch, NodeId, PartitionId, PartitionMap, key_hash};
 use proptest::prelude::*;
 
-fn nodes(count: usize, racks: usize) -> Vec<PlacedNode> {
+fn build_nodes(count: usize, racks: usize) -> Vec<PlacedNode> {
     let node = |n: usize| PlacedNode {
         id: NodeId(0x9e37_79b9_7f4a_7c15_u128.wrapping_mul(n as u128 + 1)),
         rack: format!("r{}", n % racks),
@@ -17,7 +17,7 @@ fn nodes(count: usize, racks: usize) -> Vec<PlacedNode> {
     (0..count).map(node).collect()
 }
 
-fn table(partitions: u32, max_replicas: u8, nodes: Vec<PlacedNode>) -> PlacementTable {
+fn build_placement(partitions: u32, max_replicas: u8, nodes: Vec<PlacedNode>) -> PlacementTable {
     PlacementTable::create(Epoch(1), partitions, max_replicas, nodes).unwrap()
 }
 
@@ -40,18 +40,18 @@ fn check_preference_lists(table: &PlacementTable) {
 }
 
 /// Difference between the largest and the smallest count.
-fn spread(counts: impl Iterator<Item = usize> + Clone) -> usize {
+fn measure_spread(counts: impl Iterator<Item = usize> + Clone) -> usize {
     counts.clone().max().unwrap_or(0) - counts.min().unwrap_or(0)
 }
 
 #[test]
 fn equal_nodes_differ_by_at_most_one_partition() {
     for count in [3, 4, 5, 6, 7, 9, 10, 30, 100, 300] {
-        let table = table(1024, 3, nodes(count, 3));
-        let balance = table.balance();
+        let table = build_placement(1024, 3, build_nodes(count, 3));
+        let balance = table.measure_balance();
         // With racks of different sizes the bound per rack can prevent an even distribution.
         assert!(
-            spread(balance.nodes.iter().map(|n| n.partitions)) <= 1 || count % 3 != 0,
+            measure_spread(balance.nodes.iter().map(|n| n.partitions)) <= 1 || count % 3 != 0,
             "{count}"
         );
         let is_first_balanced =
@@ -60,13 +60,13 @@ fn equal_nodes_differ_by_at_most_one_partition() {
         assert_eq!(balance.max_quota_gap, 0);
         assert_eq!(balance.under_replicated, 0);
         assert_eq!(balance.racks_violated, 0);
-        let one_per_rack = self::table(1024, 3, nodes(count, count)).balance();
+        let one_per_rack = build_placement(1024, 3, build_nodes(count, count)).measure_balance();
         assert!(
-            spread(one_per_rack.nodes.iter().map(|n| n.partitions)) <= 1,
+            measure_spread(one_per_rack.nodes.iter().map(|n| n.partitions)) <= 1,
             "{count} nodes, one per rack"
         );
         assert!(
-            spread(one_per_rack.nodes.iter().map(|n| n.first)) <= 1,
+            measure_spread(one_per_rack.nodes.iter().map(|n| n.first)) <= 1,
             "{count} nodes, one per rack, first replicas"
         );
     }
@@ -75,18 +75,19 @@ fn equal_nodes_differ_by_at_most_one_partition() {
 #[test]
 fn join_moves_only_the_new_nodes_share() {
     for count in [3, 5, 6, 10, 30, 100] {
-        let all = nodes(count + 1, count + 1);
-        let before = table(1024, 3, all[..count].to_vec());
+        let all = build_nodes(count + 1, count + 1);
+        let before = build_placement(1024, 3, all[..count].to_vec());
         let after = before.rebalance(Epoch(2), all).unwrap();
-        let moves = before.moves_to(&after);
-        let new_share = after.balance().nodes.iter().map(|node| node.partitions).min().unwrap();
-        assert_eq!(after.balance().max_quota_gap, 0);
+        let moves = before.count_moves_to(&after);
+        let new_share =
+            after.measure_balance().nodes.iter().map(|node| node.partitions).min().unwrap();
+        assert_eq!(after.measure_balance().max_quota_gap, 0);
         assert_eq!(moves.receivers.len(), 1, "only the new node receives partitions");
         assert!(moves.moved <= 3 * 1024 / (count + 1) + 1, "{count}");
         assert!(moves.moved >= new_share, "{count}");
         let back = after.rebalance(Epoch(3), before.nodes().to_vec()).unwrap();
         assert_eq!(
-            after.moves_to(&back).moved,
+            after.count_moves_to(&back).moved,
             moves.moved,
             "a leave moves as much as the join did"
         );
@@ -100,8 +101,8 @@ fn join_moves_few_keys_compared_to_hash_modulo_nodes() {
     const KEYS: usize = 20_000;
     let map = PartitionMap::new(4096, 1).unwrap();
     for count in [3, 6, 12, 30, 99, 300] {
-        let before = table(4096, 3, nodes(count, 3));
-        let after = before.rebalance(Epoch(2), nodes(count + 1, 3)).unwrap();
+        let before = build_placement(4096, 3, build_nodes(count, 3));
+        let after = before.rebalance(Epoch(2), build_nodes(count + 1, 3)).unwrap();
         let mut moved = 0;
         let mut modulo = 0;
         for key in 0..KEYS {
@@ -120,15 +121,15 @@ fn join_moves_few_keys_compared_to_hash_modulo_nodes() {
         assert!(moved <= share + share / 10 + partition, "{count}: {moved} of {share}");
         let expected = KEYS * count / (count + 1);
         assert!(modulo.abs_diff(expected) < KEYS / 50, "{count}: {modulo}, expected {expected}");
-        assert!(before.balance().max_quota_gap <= 1, "{count}");
+        assert!(before.measure_balance().max_quota_gap <= 1, "{count}");
     }
 }
 
 /// The minimum is what the nodes whose share grew must receive.
 #[test]
 fn changes_move_at_most_one_percent_above_the_minimum() {
-    let all = nodes(12, 12);
-    let before = table(1024, 3, all[..9].to_vec());
+    let all = build_nodes(12, 12);
+    let before = build_placement(1024, 3, all[..9].to_vec());
     let mut heavier = all[..9].to_vec();
     heavier[4].weight = 2;
     let mut drained = all[..9].to_vec();
@@ -137,32 +138,32 @@ fn changes_move_at_most_one_percent_above_the_minimum() {
     for change in [all.clone(), heavier, drained, replaced] {
         let after = before.rebalance(Epoch(2), change).unwrap();
         let held = |table: &PlacementTable, id: NodeId| {
-            let share = table.balance().nodes.into_iter().find(|node| node.id == id);
+            let share = table.measure_balance().nodes.into_iter().find(|node| node.id == id);
             share.map_or(0, |node| node.partitions)
         };
         let grown = |id: NodeId| held(&after, id).saturating_sub(held(&before, id));
         let min: usize = after.nodes().iter().map(|node| grown(node.id)).sum();
         // Racks can rule out a direct move of a removed node's last replicas; then another replica
         // moves as well.
-        let moved = before.moves_to(&after).moved;
+        let moved = before.count_moves_to(&after).moved;
         assert!((min..=min + min / 100).contains(&moved), "{moved}, at least {min}");
-        assert_eq!(after.balance().max_quota_gap, 0);
+        assert_eq!(after.measure_balance().max_quota_gap, 0);
     }
 }
 
 #[test]
 fn too_few_nodes_or_racks_are_reported() {
-    let two = table(64, 3, nodes(2, 2)).balance();
+    let two = build_placement(64, 3, build_nodes(2, 2)).measure_balance();
     assert_eq!(two.under_replicated, 64);
     assert_eq!(two.racks_shared, 0);
     assert_eq!(two.racks_violated, 0);
-    let one_rack = table(64, 3, nodes(5, 1)).balance();
+    let one_rack = build_placement(64, 3, build_nodes(5, 1)).measure_balance();
     assert_eq!(one_rack.racks_shared, 64);
     assert_eq!(one_rack.racks_violated, 0);
-    let mut uneven = nodes(6, 1);
+    let mut uneven = build_nodes(6, 1);
     uneven[0].rack = "b".to_owned();
     uneven[1].rack = "c".to_owned();
-    let uneven = table(64, 3, uneven).balance();
+    let uneven = build_placement(64, 3, uneven).measure_balance();
     assert_eq!(uneven.racks_violated, 0);
     assert_eq!(uneven.max_quota_gap, 0);
     assert_eq!(
@@ -177,18 +178,18 @@ fn invalid_parameters_are_refused() {
     let create = |partitions, max_replicas, nodes| {
         PlacementTable::create(Epoch(1), partitions, max_replicas, nodes)
     };
-    assert_eq!(create(12, 3, nodes(3, 1)), Err(PlacementTableError::Partitions(12)));
-    assert_eq!(create(16, 0, nodes(3, 1)), Err(PlacementTableError::Replicas(0)));
+    assert_eq!(create(12, 3, build_nodes(3, 1)), Err(PlacementTableError::Partitions(12)));
+    assert_eq!(create(16, 0, build_nodes(3, 1)), Err(PlacementTableError::Replicas(0)));
     assert_eq!(create(16, 3, vec![]), Err(PlacementTableError::Nodes(0)));
-    let mut twice = nodes(2, 1);
+    let mut twice = build_nodes(2, 1);
     twice[1].id = twice[0].id;
     assert_eq!(create(16, 3, twice), Err(PlacementTableError::Nodes(2)));
-    let mut long = nodes(1, 1);
+    let mut long = build_nodes(1, 1);
     long[0].rack = "x".repeat(65);
     assert_eq!(create(16, 3, long), Err(PlacementTableError::Rack(65)));
 }
 
-fn some_nodes() -> impl Strategy<Value = Vec<PlacedNode>> {
+fn generate_nodes() -> impl Strategy<Value = Vec<PlacedNode>> {
     prop::collection::btree_map(0_u128..40, (0_u8..5, 0_u32..4), 1..16).prop_map(|nodes| {
         let node =
             |(id, (rack, weight))| PlacedNode { id: NodeId(id), rack: format!("{rack}"), weight };
@@ -200,14 +201,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn tables_stay_valid_and_balanced_through_random_changes(
-        versions in prop::collection::vec(some_nodes(), 1..4),
+    fn placement_tables_stay_valid_and_balanced_through_random_changes(
+        versions in prop::collection::vec(generate_nodes(), 1..4),
         max_replicas in 1_u8..6,
     ) {
         let usable = |nodes: &Vec<PlacedNode>| nodes.iter().filter(|node| node.weight > 0).count();
         let mut versions = versions.into_iter().filter(|nodes| usable(nodes) > 0);
         let Some(first) = versions.next() else { return Ok(()) };
-        let mut table = table(64, max_replicas, first);
+        let mut table = build_placement(64, max_replicas, first);
         for nodes in std::iter::once(None).chain(versions.map(Some)) {
             if let Some(nodes) = nodes {
                 let again = table.rebalance(Epoch(2), nodes.clone()).unwrap();
@@ -215,7 +216,7 @@ proptest! {
                 prop_assert_eq!(&table, &again);
             }
             check_preference_lists(&table);
-            let balance = table.balance();
+            let balance = table.measure_balance();
             prop_assert_eq!(balance.racks_violated, 0);
             prop_assert!(balance.max_quota_gap <= 1, "{:?}", balance);
             let has_enough = usable(&table.nodes().to_vec()) >= usize::from(max_replicas);
@@ -230,7 +231,7 @@ proptest! {
     #[test]
     fn corrupt_placement_table_is_refused(at: prop::sample::Index, bit in 0_u32..8) {
         let mut bytes = Vec::new();
-        table(16, 3, nodes(4, 2)).encode(&mut bytes);
+        build_placement(16, 3, build_nodes(4, 2)).encode(&mut bytes);
         let at = at.index(bytes.len());
         prop_assert_eq!(PlacementTable::decode(&bytes[..at]), Err(PlacementTableError::Damaged));
         bytes[at] ^= 1 << bit;
@@ -261,7 +262,7 @@ fn any_of_three_racks_may_fail_but_not_one_of_two() {
         let node =
             |id: u128| PlacedNode { id: NodeId(id), rack: (id % racks).to_string(), weight: 1 };
         let table = PlacementTable::create(Epoch(1), 256, 6, (1..=6).map(node).collect()).unwrap();
-        table.limited_to(3).copysets()
+        table.limited_to(3).analyze_copysets()
     };
     let of_three = copysets(3);
     assert!(of_three.critical_racks.is_empty(), "{of_three:?}");

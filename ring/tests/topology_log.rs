@@ -28,16 +28,16 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    fn below(&mut self, end: usize) -> usize {
+    fn draw_below(&mut self, end: usize) -> usize {
         (self.next() % end as u64) as usize
     }
 
-    fn percent(&mut self, chance: u64) -> bool {
+    fn is_hit(&mut self, chance: u64) -> bool {
         self.next() % 100 < chance
     }
 }
 
-fn placed(node: NodeId) -> PlacedNode {
+fn to_placed_node(node: NodeId) -> PlacedNode {
     PlacedNode { id: node, rack: format!("r{}", node.0 % 3), weight: 1 }
 }
 
@@ -70,8 +70,8 @@ struct World {
 impl World {
     fn new(seed: u64) -> World {
         let mut rng = Rng(seed);
-        let initial_nodes = [1, 1, 2, 3, 3, 5, 6][rng.below(7)];
-        let nodes: Vec<_> = (1..=initial_nodes).map(|id| placed(NodeId(id))).collect();
+        let initial_nodes = [1, 1, 2, 3, 3, 5, 6][rng.draw_below(7)];
+        let nodes: Vec<_> = (1..=initial_nodes).map(|id| to_placed_node(NodeId(id))).collect();
         let first = Topology::first(PlacementTable::create(Epoch(1), 4, 3, nodes).unwrap());
         let mut world = World {
             rng,
@@ -90,7 +90,7 @@ impl World {
 
     fn add_node(&mut self, id: NodeId, is_initial_node: bool) {
         let log = match is_initial_node {
-            true => TopologyLog::found(id, self.first.clone()),
+            true => TopologyLog::bootstrap(id, self.first.clone()),
             false => TopologyLog::new(id),
         };
         let known = self.first.clone();
@@ -105,7 +105,7 @@ impl World {
     }
 
     fn pick_node(&mut self) -> NodeId {
-        let at = self.rng.below(self.nodes.len());
+        let at = self.rng.draw_below(self.nodes.len());
         *self.nodes.keys().nth(at).unwrap()
     }
 
@@ -113,7 +113,7 @@ impl World {
         self.cut_off.contains(&a) == self.cut_off.contains(&b)
     }
 
-    fn tick(&mut self, id: NodeId) {
+    fn tick_node(&mut self, id: NodeId) {
         let random = self.rng.next();
         let up: BTreeSet<NodeId> =
             self.nodes.iter().filter(|(_, node)| node.log.is_some()).map(|(id, _)| *id).collect();
@@ -150,8 +150,8 @@ impl World {
         if self.messages.is_empty() {
             return;
         }
-        let at = self.rng.below(self.messages.len());
-        let (from, to, bytes) = match self.rng.percent(10) {
+        let at = self.rng.draw_below(self.messages.len());
+        let (from, to, bytes) = match self.rng.is_hit(10) {
             true => self.messages[at].clone(), // arrives again later
             false => self.messages.swap_remove(at),
         };
@@ -163,7 +163,7 @@ impl World {
         }
     }
 
-    fn gossip(&mut self, a: NodeId, b: NodeId) {
+    fn exchange_topologies(&mut self, a: NodeId, b: NodeId) {
         if self.is_linked(a, b) {
             let newest = [a, b].map(|id| self.nodes[&id].known.clone());
             let newest = newest.into_iter().max_by_key(Topology::version).unwrap();
@@ -192,7 +192,7 @@ impl World {
         if node.log.is_none() {
             node.log = Some(match &node.disk {
                 Some(stored) => TopologyLog::restore(id, stored).unwrap(),
-                None if node.is_initial_node => TopologyLog::found(id, first),
+                None if node.is_initial_node => TopologyLog::bootstrap(id, first),
                 None => TopologyLog::new(id),
             });
         }
@@ -202,7 +202,7 @@ impl World {
     fn lose_disk(&mut self, id: NodeId) {
         let logs = || self.nodes.values().filter_map(|node| node.log.as_ref());
         let trusted: BTreeSet<NodeId> = logs().flat_map(TopologyLog::voters).collect();
-        let newest = self.newest();
+        let newest = self.find_newest_topology();
         self.lost.retain(|lost| trusted.contains(lost) || newest.nodes().contains(lost));
         // A leader must know that there are enough voters.
         let are_enough = trusted.len() >= 3
@@ -216,16 +216,16 @@ impl World {
         }
     }
 
-    fn newest(&self) -> Topology {
+    fn find_newest_topology(&self) -> Topology {
         let known = self.nodes.values().map(|node| &node.known);
         known.max_by_key(|topology| topology.version()).unwrap().clone()
     }
 
-    fn propose(&mut self, id: NodeId) {
+    fn propose_command(&mut self, id: NodeId) {
         let known = self.nodes[&id].known.clone();
         let command = match (known.change(), known.target()) {
             (None, _) => self.plan_change(&known),
-            (_, Some(target)) if self.rng.percent(10) => Command::Cancel { epoch: target.epoch() },
+            (_, Some(target)) if self.rng.is_hit(10) => Command::Cancel { epoch: target.epoch() },
             (_, Some(target)) => {
                 let unfilled = target.nodes().iter().map(|node| (node.id, known.unfilled(node.id)));
                 let (node, partitions) =
@@ -246,20 +246,20 @@ impl World {
     fn plan_change(&mut self, known: &Topology) -> Command {
         let mut members: Vec<NodeId> = known.table().nodes().iter().map(|node| node.id).collect();
         let lost = members.iter().position(|id| self.lost.contains(id));
-        if let Some(at) = lost.or((members.len() > 1 && self.rng.percent(40)).then_some(0)) {
+        if let Some(at) = lost.or((members.len() > 1 && self.rng.is_hit(40)).then_some(0)) {
             members.remove(at);
         }
-        if members.is_empty() || members.len() < 7 && self.rng.percent(60) {
-            members.push(self.spare_node(known));
+        if members.is_empty() || members.len() < 7 && self.rng.is_hit(60) {
+            members.push(self.provide_spare_node(known));
         }
         let epoch = Epoch(known.table().epoch().0 + 1);
-        let nodes = members.into_iter().map(placed).collect();
+        let nodes = members.into_iter().map(to_placed_node).collect();
         let target = known.table().rebalance(epoch, nodes).unwrap();
         Command::Begin { target, lost: self.lost.clone() }
     }
 
     /// Returns a running node that is not a member yet. Shuts down all but two removed nodes.
-    fn spare_node(&mut self, known: &Topology) -> NodeId {
+    fn provide_spare_node(&mut self, known: &Topology) -> NodeId {
         let others = self.nodes.keys().copied().filter(|id| !known.nodes().contains(id));
         let (removed, spare): (Vec<_>, Vec<_>) = others.partition(|id| known.is_removed(*id));
         removed.iter().skip(2).for_each(|id| drop(self.nodes.remove(id)));
@@ -271,29 +271,29 @@ impl World {
         })
     }
 
-    fn step(&mut self) {
+    fn run_step(&mut self) {
         self.now += self.rng.next() % TICK_MICROS;
         let id = self.pick_node();
-        match self.rng.below(1000) {
+        match self.rng.draw_below(1000) {
             0..380 => self.deliver_message(),
             380..740 => self.run_output(id),
-            740..840 => self.tick(id),
-            840..900 => self.propose(id),
+            740..840 => self.tick_node(id),
+            840..900 => self.propose_command(id),
             900..954 => {
                 let other = self.pick_node();
-                self.gossip(id, other);
+                self.exchange_topologies(id, other);
             }
             954..960 => self.crash_node(id),
             960..985 => self.restart_node(id),
             985..988 => self.lose_disk(id),
             988..991 => {
-                self.cut_off = (0..self.rng.below(4)).map(|_| self.pick_node()).collect();
+                self.cut_off = (0..self.rng.draw_below(4)).map(|_| self.pick_node()).collect();
             }
             991..995 => self.cut_off.clear(),
             _ => {
                 let lost = self.messages.len() / 4;
                 (0..lost).for_each(|_| {
-                    let at = self.rng.below(self.messages.len());
+                    let at = self.rng.draw_below(self.messages.len());
                     self.messages.swap_remove(at);
                 });
             }
@@ -303,7 +303,7 @@ impl World {
     fn run_faultless_round(&mut self) {
         self.now += TICK_MICROS;
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-            self.tick(id);
+            self.tick_node(id);
             while !self.nodes[&id].outputs.is_empty() {
                 self.run_output(id);
             }
@@ -320,23 +320,23 @@ impl World {
         self.cut_off.clear();
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         ids.iter().for_each(|id| self.restart_node(*id));
-        let goal = self.newest().version() + 6;
+        let goal = self.find_newest_topology().version() + 6;
         for round in 0..4000 {
             self.run_faultless_round();
             let id = self.pick_node();
             let other = self.pick_node();
-            self.gossip(id, other);
+            self.exchange_topologies(id, other);
             if round % 5 == 0 {
-                self.propose(id);
+                self.propose_command(id);
             }
-            if self.newest().version() >= goal {
+            if self.find_newest_topology().version() >= goal {
                 return;
             }
         }
-        panic!("the cluster cannot change any more: {:?}", self.describe());
+        panic!("the cluster cannot change any more: {:?}", self.describe_nodes());
     }
 
-    fn describe(&self) -> Vec<(NodeId, bool, Vec<NodeId>, u64)> {
+    fn describe_nodes(&self) -> Vec<(NodeId, bool, Vec<NodeId>, u64)> {
         let describe = |(id, node): (&NodeId, &SimNode)| {
             let log = node.log.as_ref().unwrap();
             (*id, log.is_leader(), log.voters(), node.known.version())
@@ -345,7 +345,7 @@ impl World {
     }
 }
 
-fn seeds() -> Range<u64> {
+fn select_seeds() -> Range<u64> {
     let Ok(text) = std::env::var("CORONET_SIM_SEED") else { return DEFAULT_SEEDS };
     match text.split_once("..") {
         Some((from, to)) => from.parse().unwrap()..to.parse().unwrap(),
@@ -356,14 +356,14 @@ fn seeds() -> Range<u64> {
 #[test]
 fn all_nodes_see_the_same_versions_and_none_is_lost() {
     let mut versions = 0;
-    for seed in seeds() {
+    for seed in select_seeds() {
         let run = std::panic::catch_unwind(|| {
             let mut world = World::new(seed);
-            (0..STEPS_PER_SEED).for_each(|_| world.step());
+            (0..STEPS_PER_SEED).for_each(|_| world.run_step());
             let published = world.versions.keys().max().copied().unwrap_or(0);
             world.heal_cluster();
             // Every version up to the newest was published once, with one content.
-            assert!(world.newest().version() > published);
+            assert!(world.find_newest_topology().version() > published);
             published
         });
         match run {
@@ -374,8 +374,8 @@ fn all_nodes_see_the_same_versions_and_none_is_lost() {
             }
         }
     }
-    eprintln!("{versions} versions in {} runs", seeds().count());
-    assert!(versions > seeds().count() as u64, "the runs hardly change anything");
+    eprintln!("{versions} versions in {} runs", select_seeds().count());
+    assert!(versions > select_seeds().count() as u64, "the runs hardly change anything");
 }
 
 #[test]
@@ -387,7 +387,7 @@ fn voter_with_a_replaced_disk_completes_a_majority() {
         ids.sort_by_key(|id| world.nodes[id].log.as_ref().unwrap().is_leader());
         world.nodes.get_mut(&ids[0]).unwrap().log = Some(TopologyLog::forgotten(ids[0]));
         (0..100).for_each(|_| world.run_faultless_round());
-        // The other follower or the leader.
+        // Even runs lose the other follower, odd runs the leader.
         let lost = ids[1 + run % 2];
         world.nodes.remove(&lost);
         world.lost.insert(lost);

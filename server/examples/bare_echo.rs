@@ -7,10 +7,10 @@ mod bare_ring;
 mod responder;
 
 use bare_ring::BareRing;
-use responder::{Responder, argument};
+use responder::{Responder, parse_argument};
 
 fn main() -> std::io::Result<()> {
-    let port = u16::try_from(argument(1, 4790)).unwrap_or(4790);
+    let port = u16::try_from(parse_argument(1, 4790)).unwrap_or(4790);
     let listener = std::net::TcpListener::bind(("127.0.0.1", port))?;
     let mut ring = BareRing::new(Some(listener))?;
     let echo = Responder::new(0, 0);

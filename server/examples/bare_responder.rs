@@ -10,11 +10,11 @@ mod bare_ring;
 mod responder;
 
 use bare_ring::BareRing;
-use responder::{Responder, argument};
+use responder::{Responder, parse_argument};
 
 fn main() -> std::io::Result<()> {
-    let port = u16::try_from(argument(1, 4791)).unwrap_or(4791);
-    let responder = Responder::new(argument(2, 80), argument(3, 1126));
+    let port = u16::try_from(parse_argument(1, 4791)).unwrap_or(4791);
+    let responder = Responder::new(parse_argument(2, 80), parse_argument(3, 1126));
     let listener = std::net::TcpListener::bind(("127.0.0.1", port))?;
     let mut ring = BareRing::new(Some(listener))?;
     let mut partial = Vec::new();

@@ -1,7 +1,7 @@
 //! Closed-loop load generator: `echo_load PORT CONNECTIONS DEPTH REQUEST REPLY SECONDS`. See
 //! `perf/seam`.
 //!
-//! Keeps DEPTH requests of REQUEST bytes in flight on each connection, expects REPLY bytes for
+//! Maintains DEPTH requests of REQUEST bytes in flight on each connection, expects REPLY bytes for
 //! each, and prints requests per second and the number of requests.
 #![allow(unsafe_code)]
 
@@ -15,22 +15,22 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use bare_ring::BareRing;
-use responder::{Responder, argument};
+use responder::{Responder, parse_argument};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let port = u16::try_from(argument(1, 4790))?;
-    let connections = argument(2, 50);
-    let depth = argument(3, 16);
-    let request = argument(4, 64);
-    let reply = argument(5, 64);
-    let seconds = argument(6, 3);
+    let port = u16::try_from(parse_argument(1, 4790))?;
+    let connections = parse_argument(2, 50);
+    let depth = parse_argument(3, 16);
+    let request = parse_argument(4, 64);
+    let reply = parse_argument(5, 64);
+    let seconds = parse_argument(6, 3);
     let mut ring = BareRing::new(None)?;
     for _ in 0..connections {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
-        ring.add(OwnedFd::from(stream), vec![7; request * depth]);
+        ring.add_connection(OwnedFd::from(stream), vec![7; request * depth]);
     }
-    // The client answers each reply with the next request.
+    // Each reply triggers the next request.
     let responder = Responder::new(reply, request);
     let mut partial = vec![0; connections];
     let mut bytes = 0u64;

@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_server::rt::{CoresConfig, ServeOptions, executor};
 use echo_handler::EchoHandler;
-use responder::{Responder, argument};
+use responder::{Responder, parse_argument};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let port = u16::try_from(argument(1, 4792))?;
-    let responder = Responder::new(argument(2, 0), argument(3, 1126));
-    let busy = Duration::from_micros(argument(4, 0) as u64);
+    let port = u16::try_from(parse_argument(1, 4792))?;
+    let responder = Responder::new(parse_argument(2, 0), parse_argument(3, 1126));
+    let busy = Duration::from_micros(parse_argument(4, 0) as u64);
     let mut listener = Some(TcpListener::bind(("127.0.0.1", port))?);
     let cores = executor::start_each(&CoresConfig::first(1), move |_| {
         let options = ServeOptions { client_listener: listener.take(), ..ServeOptions::default() };

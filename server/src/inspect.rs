@@ -7,7 +7,7 @@ use std::path::Path;
 
 use coronet_ring::gossip::codec::FormatError;
 use coronet_ring::gossip::snapshot::{self, Snapshot};
-use coronet_ring::topology::log::owner_of_state;
+use coronet_ring::topology::log::decode_state_owner;
 use coronet_ring::{Horizon, NodeId, Topology};
 
 use crate::data_dir::{
@@ -32,7 +32,6 @@ pub enum FileKind {
     Horizon,
 }
 
-/// Decoded content of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
     Identity(Identity),
@@ -113,9 +112,11 @@ impl FileKind {
         match self {
             FileKind::Identity => Identity::parse(bytes).map(Content::Identity),
             FileKind::CleanShutdown => CleanShutdown::parse(bytes).map(Content::CleanShutdown),
-            FileKind::ClusterView => decode_cluster_view(CLUSTER_VIEW.content(bytes)?),
-            FileKind::Horizon => decode_horizon(HORIZON.content(bytes)?).map(Content::Horizon),
-            FileKind::TopologyLog => owner_of_state(TOPOLOGY_LOG.content(bytes)?)
+            FileKind::ClusterView => decode_cluster_view(CLUSTER_VIEW.decode_content(bytes)?),
+            FileKind::Horizon => {
+                decode_horizon(HORIZON.decode_content(bytes)?).map(Content::Horizon)
+            }
+            FileKind::TopologyLog => decode_state_owner(TOPOLOGY_LOG.decode_content(bytes)?)
                 .map(Content::TopologyLog)
                 .ok_or_else(|| to_file_error(FormatError::Damaged)),
         }
@@ -157,7 +158,7 @@ mod tests {
 
     use super::*;
 
-    fn keyspace(name: &str) -> KeyspaceDefinition {
+    fn build_keyspace(name: &str) -> KeyspaceDefinition {
         KeyspaceDefinition {
             name: name.to_owned(),
             version: 3,
@@ -172,7 +173,7 @@ mod tests {
     }
 
     /// A valid file of each kind.
-    fn files() -> [(FileKind, Vec<u8>); 3] {
+    fn encode_files() -> [(FileKind, Vec<u8>); 3] {
         let identity = Identity {
             node_id: NodeId(7),
             incarnation: Incarnation(9),
@@ -180,15 +181,15 @@ mod tests {
             cores: 2,
             generation: 1,
         };
-        let mark = CleanShutdown { incarnation: Incarnation(9), at_micros: 1_000 };
+        let record = CleanShutdown { incarnation: Incarnation(9), at_micros: 1_000 };
         [
             (FileKind::Identity, identity.encode().to_vec()),
-            (FileKind::CleanShutdown, mark.encode().to_vec()),
-            (FileKind::ClusterView, CLUSTER_VIEW.encode(&stored_view()).to_vec()),
+            (FileKind::CleanShutdown, record.encode().to_vec()),
+            (FileKind::ClusterView, CLUSTER_VIEW.encode(&encode_view()).to_vec()),
         ]
     }
 
-    fn stored_view() -> Vec<u8> {
+    fn encode_view() -> Vec<u8> {
         let me = Member {
             id: NodeId(7),
             version: MemberVersion { generation: 100, revision: 1, heartbeat: 0 },
@@ -211,15 +212,15 @@ mod tests {
             joined: None,
         };
         let mut gossip = Gossip::new(me, bootstrap);
-        gossip.define_keyspace(keyspace("docs")).unwrap();
+        gossip.define_keyspace(build_keyspace("docs")).unwrap();
         let mut view = Vec::new();
-        gossip.snapshot(&mut view);
+        gossip.encode_snapshot(&mut view);
         view
     }
 
     #[test]
     fn kind_is_recognized_by_magic_and_name() {
-        for (kind, bytes) in files() {
+        for (kind, bytes) in encode_files() {
             assert_eq!(FileKind::from_magic(&bytes), Some(kind));
             assert_eq!(
                 FileKind::from_path(Path::new("/d").join(kind.name()).as_path()),
@@ -234,7 +235,7 @@ mod tests {
 
     #[test]
     fn flipped_byte_is_detected_in_every_kind() {
-        for (kind, bytes) in files() {
+        for (kind, bytes) in encode_files() {
             let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
             for at in 0..used {
                 let mut changed = bytes.clone();
@@ -251,17 +252,17 @@ mod tests {
 
     #[test]
     fn newer_version_is_reported_for_every_kind() {
-        let mut view = stored_view();
+        let mut view = encode_view();
         view[0] = 9;
         let end = view.len() - 8;
         let check = xxhash_rust::xxh3::xxh3_64(&view[..end]);
         view[end..].copy_from_slice(&check.to_le_bytes());
-        let [(_, mut identity), (_, mut mark), ..] = files();
+        let [(_, mut identity), (_, mut record), ..] = encode_files();
         identity[8] = 9;
-        mark[8] = 9;
+        record[8] = 9;
         for (kind, bytes, offset) in [
             (FileKind::Identity, identity, 8),
-            (FileKind::CleanShutdown, mark, 8),
+            (FileKind::CleanShutdown, record, 8),
             (FileKind::ClusterView, CLUSTER_VIEW.encode(&view).to_vec(), 16),
         ] {
             let what = FileErrorKind::Version { found: 9, supported: kind.version() };
@@ -271,7 +272,7 @@ mod tests {
 
     #[test]
     fn invalid_content_with_a_valid_checksum_is_reported() {
-        let mut view = stored_view();
+        let mut view = encode_view();
         let end = view.len() - 8;
         view.truncate(end - 3);
         let check = xxhash_rust::xxh3::xxh3_64(&view);

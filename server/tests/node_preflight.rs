@@ -29,7 +29,7 @@ fn assert_refusal(output: &Output, code: i32, words: &[&str]) {
     }
 }
 
-fn dev_args(dir: &Path) -> [&str; 5] {
+fn build_dev_args(dir: &Path) -> [&str; 5] {
     ["dev", "--port", "4999", "--data-dir", dir.to_str().unwrap()]
 }
 
@@ -44,7 +44,7 @@ fn old_kernel_is_refused() {
     let within = |script: &str| {
         let mut unshare = Command::new("unshare");
         unshare.args(["-r", "-m", "sh", "-c", script, "sh", env!("CARGO_BIN_EXE_coronetd")]);
-        unshare.args(dev_args(dir.path())).output()
+        unshare.args(build_dev_args(dir.path())).output()
     };
     if !within(&over).is_ok_and(|made| made.status.success()) {
         eprintln!("SKIPPED: this machine permits no namespaces to its users");
@@ -81,7 +81,7 @@ fn forbid_io_uring() -> io::Result<()> {
 #[allow(unsafe_code)]
 fn forbidden_io_uring_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let mut command = wrap_in_shell("exec \"$@\"", &dev_args(dir.path()));
+    let mut command = wrap_in_shell("exec \"$@\"", &build_dev_args(dir.path()));
     // SAFETY: `forbid_io_uring` makes two system calls and neither allocates nor locks.
     unsafe { command.pre_exec(forbid_io_uring) };
     let output = command.output().unwrap();
@@ -92,7 +92,7 @@ fn forbidden_io_uring_is_refused() {
 #[test]
 fn dev_cluster_that_cannot_start_reports_the_cause() {
     let dir = tempfile::tempdir().unwrap();
-    let nodes = [&dev_args(dir.path())[..], &["--nodes", "9"]].concat();
+    let nodes = [&build_dev_args(dir.path())[..], &["--nodes", "9"]].concat();
     let output = wrap_in_shell("ulimit -n 8; exec \"$@\"", &nodes).output().unwrap();
     assert_refusal(&output, 69, &["cannot start node 1", "open files"]);
 }

@@ -14,46 +14,49 @@ use coronet_net::Quorum;
 use coronet_net::client::RequestOptions;
 use coronet_net::client::blocking::Client;
 use coronet_server::daemon::DevCommand;
-use process::{Node, TIMEOUT, children, command, create_dir, free_port, free_ports, run_to_end};
+use process::{
+    Node, PROCESS_TIMEOUT, build_command, create_dir, list_children, reserve_cluster_ports,
+    reserve_port, run_to_end,
+};
 
-fn key(n: u32) -> Vec<u8> {
+fn make_key(n: u32) -> Vec<u8> {
     format!("key/{n}").into_bytes()
 }
 
-fn value(n: u32) -> Vec<u8> {
+fn make_value(n: u32) -> Vec<u8> {
     n.to_le_bytes().repeat(1 + n as usize % 300)
 }
 
-fn put(client: &Client, keys: std::ops::Range<u32>) {
+fn put_keys(client: &Client, keys: std::ops::Range<u32>) {
     for n in keys {
-        client.put(&key(n), &value(n)).unwrap();
+        client.put(&make_key(n), &make_value(n)).unwrap();
     }
 }
 
 fn check_keys(client: &Client, keys: std::ops::Range<u32>) {
     for n in keys {
-        let found = client.get(&key(n)).unwrap();
-        assert_eq!(found.value(), Some(&value(n)[..]), "key {n}");
+        let found = client.get(&make_key(n)).unwrap();
+        assert_eq!(found.value(), Some(&make_value(n)[..]), "key {n}");
     }
 }
 
 /// CPUs that this process may use, which limits a node's cores.
-fn cpus() -> usize {
+fn count_cpus() -> usize {
     std::thread::available_parallelism().unwrap().get()
 }
 
 #[test]
-fn change_of_cores_keeps_all_data() {
+fn change_of_cores_preserves_all_data() {
     let dir = create_dir();
     let mut total = 0;
-    for cores in [1, 2, 1, cpus().min(4)] {
-        if cores > cpus() {
+    for cores in [1, 2, 1, count_cpus().min(4)] {
+        if cores > count_cpus() {
             continue; // one CPU: nothing to change to
         }
         let node = Node::start(dir.path(), &cores.to_string());
-        let client = node.client();
+        let client = node.connect_client();
         check_keys(&client, 0..total);
-        put(&client, total..total + 150);
+        put_keys(&client, total..total + 150);
         total += 150;
         check_keys(&client, 0..total);
         node.stop();
@@ -64,18 +67,18 @@ fn change_of_cores_keeps_all_data() {
 fn acknowledged_writes_survive_kill_9() {
     let dir = create_dir();
     // The kernel may still hold the port of the killed node; the restart must wait for it.
-    let port = free_port();
+    let port = reserve_port();
     let args = ["--data-dir", dir.path().to_str().unwrap(), "--cores", "1"];
     for round in 0..5_u32 {
         let mut node = Node::start_on(port, &args);
-        let client = node.client();
+        let client = node.connect_client();
         check_keys(&client, 0..round * 100);
-        put(&client, round * 100..(round + 1) * 100);
-        node.signal("-KILL");
+        put_keys(&client, round * 100..(round + 1) * 100);
+        node.send_signal("-KILL");
         assert_eq!(node.wait().code(), None);
     }
     let node = Node::start(dir.path(), "1");
-    check_keys(&node.client(), 0..500);
+    check_keys(&node.connect_client(), 0..500);
     node.stop();
 }
 
@@ -84,14 +87,14 @@ fn larger_values_stay_readable_after_the_limit_is_lowered() {
     let dir = create_dir();
     let value = vec![7; 1 << 20];
     let node = Node::start(dir.path(), "1");
-    node.client().put(b"k", &value).unwrap();
+    node.connect_client().put(b"k", &value).unwrap();
     node.stop();
-    let mut lowered = command();
+    let mut lowered = build_command();
     lowered.env("CORONET_LIMITS_VALUE", "1 KiB");
     let args = ["--data-dir", dir.path().to_str().unwrap(), "--cores", "1"];
-    let node = Node::start_with(&mut lowered, free_port(), &args);
-    assert_eq!(node.client().get(b"k").unwrap().value(), Some(&value[..]));
-    assert!(node.client().put(b"k", &value).is_err());
+    let node = Node::start_with(&mut lowered, reserve_port(), &args);
+    assert_eq!(node.connect_client().get(b"k").unwrap().value(), Some(&value[..]));
+    assert!(node.connect_client().put(b"k", &value).is_err());
     node.stop();
 }
 
@@ -102,8 +105,8 @@ fn temporary_data_directory_is_removed_at_exit() {
     let dir = line.strip_prefix("data directory ").unwrap().split(" (").next().unwrap().to_owned();
     assert!(Path::new(&dir).join("node").exists(), "{line}");
     assert!(node.usage_hint[2].contains(&node.addr.to_string()), "{:?}", node.usage_hint);
-    put(&node.client(), 0..10);
-    node.signal("-INT");
+    put_keys(&node.connect_client(), 0..10);
+    node.send_signal("-INT");
     assert_eq!(node.wait().code(), Some(0));
     assert!(!Path::new(&dir).exists());
 }
@@ -111,22 +114,23 @@ fn temporary_data_directory_is_removed_at_exit() {
 #[test]
 fn dev_cluster_serves_and_ends_with_its_parent() {
     let dir = create_dir();
-    let port = free_ports();
+    let port = reserve_cluster_ports();
     let at = |node: u16| format!("127.0.0.1:{}", port + 10 * node);
     let args = ["--nodes", "3", "--data-dir", dir.path().to_str().unwrap()];
     let mut cluster = Node::start_on(port, &args);
     let output = cluster.usage_hint.join("\n");
-    for wanted in ["3 nodes serve", &at(0), &at(2), dir.path().to_str().unwrap(), "coronet --addr"]
+    for expected in
+        ["3 nodes serve", &at(0), &at(2), dir.path().to_str().unwrap(), "coronet --addr"]
     {
-        assert!(output.contains(wanted), "no {wanted:?} in: {output}");
+        assert!(output.contains(expected), "no {expected:?} in: {output}");
     }
-    let nodes = children(cluster.child.id());
+    let nodes = list_children(cluster.child.id());
     assert_eq!(nodes.len(), 3, "one process per node");
     let all = RequestOptions::new().r(Quorum::ALL).w(Quorum::ALL);
     assert!(Client::connect(at(0)).unwrap().topology().unwrap().unwrap().table.is_some());
     let started = Instant::now();
     while Client::connect(at(0)).unwrap().put_with(b"k", b"v", &all).is_err() {
-        assert!(started.elapsed() < TIMEOUT, "the nodes form no cluster");
+        assert!(started.elapsed() < PROCESS_TIMEOUT, "the nodes form no cluster");
         std::thread::sleep(Duration::from_millis(20));
     }
     for node in 0..3 {
@@ -134,7 +138,7 @@ fn dev_cluster_serves_and_ends_with_its_parent() {
         let found = loop {
             match Client::connect(at(node)).unwrap().get_with(b"k", &all) {
                 Ok(found) => break found,
-                Err(error) => assert!(started.elapsed() < TIMEOUT, "{error}"),
+                Err(error) => assert!(started.elapsed() < PROCESS_TIMEOUT, "{error}"),
             }
             std::thread::sleep(Duration::from_millis(20));
         };
@@ -146,15 +150,21 @@ fn dev_cluster_serves_and_ends_with_its_parent() {
     assert!(DevCommand::Kill { node: 2 }.send(port).unwrap_err().to_string().contains("is down"));
     assert!(DevCommand::Start { node: 5 }.send(port).unwrap_err().to_string().contains("1 to 4"));
     Client::connect(at(3)).unwrap();
-    let nodes = children(cluster.child.id());
+    let nodes = list_children(cluster.child.id());
     assert_eq!(nodes.len(), 3);
     // Like Ctrl-C at a terminal.
-    cluster.signal("-INT");
+    cluster.send_signal("-INT");
     assert_eq!(cluster.wait().code(), Some(0));
     for node in nodes {
         let running = std::fs::read_to_string(format!("/proc/{node}/comm"));
         assert!(!running.is_ok_and(|name| name.starts_with("coronetd")), "node {node} still runs");
     }
+}
+
+fn has_vm_flag(smaps_path: &str, flag: &str) -> bool {
+    let text = std::fs::read_to_string(smaps_path).unwrap();
+    let mut lines = text.lines().filter(|line| line.starts_with("VmFlags:"));
+    lines.any(|line| line.split_ascii_whitespace().any(|word| word == flag))
 }
 
 /// The VmFlags `nh` and `hg` show memory without huge pages and with them.
@@ -166,31 +176,29 @@ fn huge_pages_are_populated_once_a_node_has_data() {
     let dir = create_dir();
     let node = Node::start(dir.path(), "1");
     let maps = format!("/proc/{}/smaps", node.child.id());
-    let has = |flag: &str| {
-        let text = std::fs::read_to_string(&maps).unwrap();
-        let mut lines = text.lines().filter(|line| line.starts_with("VmFlags:"));
-        lines.any(|line| line.split_ascii_whitespace().any(|word| word == flag))
-    };
-    assert!(has("nh"), "a core that touches memory first waits for a huge page to be cleared");
-    assert!(!has("hg"), "memory was made ready for a node without data");
-    let client = node.client();
+    assert!(
+        has_vm_flag(&maps, "nh"),
+        "a core that touches memory first waits for a huge page to be cleared"
+    );
+    assert!(!has_vm_flag(&maps, "hg"), "memory was prefaulted for a node without data");
+    let client = node.connect_client();
     for n in 0..48 {
-        client.put(&key(n), &vec![7; 1 << 20]).unwrap();
+        client.put(&make_key(n), &vec![7; 1 << 20]).unwrap();
     }
     let started = Instant::now();
-    while !has("hg") {
-        assert!(started.elapsed() < TIMEOUT, "no memory was made ready");
+    while !has_vm_flag(&maps, "hg") {
+        assert!(started.elapsed() < PROCESS_TIMEOUT, "no memory was prefaulted");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-fn run_with(args: &[&str]) -> Output {
-    run_to_end(command().args(args))
+fn run_daemon(args: &[&str]) -> Output {
+    run_to_end(build_command().args(args))
 }
 
 /// Checks the exit code and that standard error is one line with these words.
 fn assert_refused(args: &[&str], code: i32, words: &[&str]) {
-    assert_refusal(&run_with(args), code, words);
+    assert_refusal(&run_daemon(args), code, words);
 }
 
 fn assert_refusal(output: &Output, code: i32, words: &[&str]) {
@@ -207,13 +215,13 @@ fn port_and_data_directory_in_use_have_own_exit_codes() {
     let dir = create_dir();
     let node = Node::start(dir.path(), "1");
     let in_use = dir.path().to_str().unwrap();
-    let port = free_port().to_string();
+    let port = reserve_port().to_string();
     assert_refused(&["dev", "--data-dir", in_use, "--port", &port], 77, &[in_use, "stop"]);
     let other = create_dir();
     let other = other.path().to_str().unwrap();
     let port = node.addr.port().to_string();
     assert_refused(&["dev", "--data-dir", other, "--port", &port], 78, &[&port]);
-    put(&node.client(), 0..3);
+    put_keys(&node.connect_client(), 0..3);
     node.stop();
 }
 
@@ -223,9 +231,9 @@ fn failed_checks_of_the_machine_have_own_exit_codes() {
     let dir = create_dir();
     let data = dir.path().join("data");
     let data = data.to_str().unwrap();
-    let port = free_port().to_string();
+    let port = reserve_port().to_string();
     let start = ["dev", "--data-dir", data, "--port", &port];
-    let many = (cpus() + 1).to_string();
+    let many = (count_cpus() + 1).to_string();
     assert_refused(&[&start[..], &["--cores", &many]].concat(), 79, &["; fix: ", &many]);
     let limits = [("-n 500", 73, "ulimit -n "), ("-l 64", 72, "ulimit -l unlimited")];
     for (limit, code, fix) in limits {
@@ -238,17 +246,17 @@ fn failed_checks_of_the_machine_have_own_exit_codes() {
     std::fs::write(&file, "").unwrap();
     let file = file.to_str().unwrap();
     assert_refused(&["dev", "--data-dir", file, "--port", &port], 74, &["; fix: ", file]);
-    let mut lost = command();
+    let mut lost = build_command();
     let output = run_to_end(lost.args(["dev", "--port", &port]).env("TMPDIR", file));
     assert_refusal(&output, 68, &["--data-dir DIR"]);
-    assert_eq!(run_with(&["--no-such-flag"]).status.code(), Some(2));
+    assert_eq!(run_daemon(&["--no-such-flag"]).status.code(), Some(2));
 }
 
 #[test]
 fn damaged_data_directory_has_own_exit_codes() {
     let dir = create_dir();
     let data = dir.path().to_str().unwrap();
-    let port = free_port().to_string();
+    let port = reserve_port().to_string();
     let start = ["dev", "--data-dir", data, "--port", &port];
     Node::start(dir.path(), "1").stop();
     let manifest = dir.path().join("gen-000001/core-000/MANIFEST-000001");
@@ -278,10 +286,10 @@ fn invalid_settings_prevent_the_start() {
     write("data_dir = '/x'\n[listen]\nclients = '0.0.0.0:4720'\n");
     assert_refused(&["check-config", path], 64, &["insecure"]);
     write("data_dir = '/x'\n[memory]\nblock_cache = '1 GiB'\n");
-    let fine = run_with(&["check-config", path]);
+    let fine = run_daemon(&["check-config", path]);
     assert!(fine.status.success());
     assert!(String::from_utf8_lossy(&fine.stdout).contains("1 GiB"));
-    let version = run_with(&["--version"]);
+    let version = run_daemon(&["--version"]);
     assert!(String::from_utf8_lossy(&version.stdout).contains(env!("CARGO_PKG_VERSION")));
 }
 
@@ -290,7 +298,7 @@ fn node_serves_on_its_configured_address() {
     let dir = create_dir();
     let file = dir.path().join("coronet.toml");
     let data = dir.path().join("data");
-    let port = free_port();
+    let port = reserve_port();
     std::fs::write(
         &file,
         format!(
@@ -300,7 +308,7 @@ fn node_serves_on_its_configured_address() {
     )
     .unwrap();
     let log = dir.path().join("log");
-    let child = command()
+    let child = build_command()
         .args(["--config", file.to_str().unwrap()])
         .stderr(File::create(&log).unwrap())
         .spawn()
@@ -309,10 +317,10 @@ fn node_serves_on_its_configured_address() {
     let node = Node { child, addr, usage_hint: Vec::new() };
     let started = Instant::now();
     while !std::fs::read_to_string(&log).unwrap().contains("ready") {
-        assert!(started.elapsed() < TIMEOUT, "not ready");
+        assert!(started.elapsed() < PROCESS_TIMEOUT, "not ready");
         std::thread::sleep(Duration::from_millis(5));
     }
-    put(&node.client(), 0..20);
+    put_keys(&node.connect_client(), 0..20);
     node.stop();
     let log = std::fs::read_to_string(&log).unwrap();
     assert!(log.contains(&addr.to_string()) && log.contains("1 data cores"), "{log}");
@@ -322,7 +330,7 @@ fn node_serves_on_its_configured_address() {
 /// connection.
 fn exchange_http(node: &Node, request: &str) -> String {
     let mut socket = TcpStream::connect((node.addr.ip(), node.addr.port() + 2)).unwrap();
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.set_read_timeout(Some(PROCESS_TIMEOUT)).unwrap();
     let request = request.replace("\r\n\r\n", "\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     socket.write_all(request.as_bytes()).unwrap();
     let mut response = String::new();
@@ -333,8 +341,8 @@ fn exchange_http(node: &Node, request: &str) -> String {
 #[test]
 fn http_and_binary_clients_see_the_same_data() {
     let dir = create_dir();
-    let node = Node::start(dir.path(), &cpus().min(2).to_string());
-    let client = node.client();
+    let node = Node::start(dir.path(), &count_cpus().min(2).to_string());
+    let client = node.connect_client();
     client.put(b"greeting", b"hello").unwrap();
     let found = exchange_http(&node, "GET /kv/greeting HTTP/1.1\r\n\r\n");
     assert!(found.starts_with("HTTP/1.1 200 OK\r\n") && found.contains(r#""value":"hello""#));
@@ -354,16 +362,16 @@ fn http_and_binary_clients_see_the_same_data() {
 
 #[test]
 fn redis_clients_are_served_if_enabled() {
-    let port = free_port();
+    let port = reserve_port();
     let node = Node::start_dev(&["--resp", &port.to_string()]);
     let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.set_read_timeout(Some(PROCESS_TIMEOUT)).unwrap();
     socket
         .write_all(b"SET greeting hello EX 100\r\nGET greeting\r\nPERSIST greeting\r\nQUIT\r\n")
         .unwrap();
     let mut replies = String::new();
     socket.read_to_string(&mut replies).unwrap();
     assert_eq!(replies, "+OK\r\n$5\r\nhello\r\n:1\r\n+OK\r\n");
-    assert_eq!(node.client().get(b"greeting").unwrap().value(), Some(&b"hello"[..]));
+    assert_eq!(node.connect_client().get(b"greeting").unwrap().value(), Some(&b"hello"[..]));
     node.stop();
 }

@@ -12,7 +12,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use coronet_net::client::blocking::Client;
-use process::{Node, TIMEOUT, children, command, create_dir, free_port, free_ports, run_to_end};
+use process::{
+    Node, PROCESS_TIMEOUT, build_command, create_dir, list_children, reserve_cluster_ports,
+    reserve_port, run_to_end,
+};
 
 /// Starts a node that logs to a pipe. Returns the pipe's reader.
 fn start_with_log_pipe(dir: &Path, is_full: bool) -> (Node, PipeReader) {
@@ -21,7 +24,7 @@ fn start_with_log_pipe(dir: &Path, is_full: bool) -> (Node, PipeReader) {
         writer.write_all(&[b'x'; 64 << 10]).unwrap(); // the capacity of a pipe
     }
     let args = ["--data-dir", dir.to_str().unwrap(), "--cores", "1"];
-    let node = Node::start_with(command().stderr(writer), free_port(), &args);
+    let node = Node::start_with(build_command().stderr(writer), reserve_port(), &args);
     (node, reader)
 }
 
@@ -30,7 +33,7 @@ fn node_stops_cleanly_after_the_reader_of_its_log_has_ended() {
     let dir = create_dir();
     let (node, reader) = start_with_log_pipe(dir.path(), false);
     drop(reader);
-    node.client().put(b"k", b"v").unwrap();
+    node.connect_client().put(b"k", b"v").unwrap();
     node.stop();
 }
 
@@ -38,7 +41,7 @@ fn node_stops_cleanly_after_the_reader_of_its_log_has_ended() {
 fn node_serves_and_stops_while_nothing_reads_its_log() {
     let dir = create_dir();
     let (node, _reader) = start_with_log_pipe(dir.path(), true);
-    node.client().put(b"k", b"v").unwrap();
+    node.connect_client().put(b"k", b"v").unwrap();
     node.stop();
 }
 
@@ -46,9 +49,9 @@ fn node_serves_and_stops_while_nothing_reads_its_log() {
 fn sighup_without_a_log_file_is_only_logged() {
     let dir = create_dir();
     let (node, mut reader) = start_with_log_pipe(dir.path(), false);
-    node.signal("-HUP");
+    node.send_signal("-HUP");
     std::thread::sleep(Duration::from_millis(200));
-    node.client().put(b"k", b"v").unwrap();
+    node.connect_client().put(b"k", b"v").unwrap();
     node.stop();
     let mut log = String::new();
     reader.read_to_string(&mut log).unwrap();
@@ -58,7 +61,7 @@ fn sighup_without_a_log_file_is_only_logged() {
 fn wait_for_line(log: &Path, text: &str) {
     let started = Instant::now();
     while !std::fs::read_to_string(log).is_ok_and(|log| log.contains(text)) {
-        assert!(started.elapsed() < TIMEOUT, "{} lacks {text}", log.display());
+        assert!(started.elapsed() < PROCESS_TIMEOUT, "{} lacks {text}", log.display());
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -69,10 +72,11 @@ fn sighup_continues_a_renamed_log_in_a_new_file() {
     let logs = create_dir();
     let log = logs.path().join("log");
     let args = ["--data-dir", dir.path().to_str().unwrap()];
-    let node = Node::start_with(command().env("CORONET_LOG_FILE", &log), free_port(), &args);
+    let node =
+        Node::start_with(build_command().env("CORONET_LOG_FILE", &log), reserve_port(), &args);
     wait_for_line(&log, "ready: clients");
     std::fs::rename(&log, logs.path().join("log.1")).unwrap();
-    node.signal("-HUP");
+    node.send_signal("-HUP");
     wait_for_line(&log, "Z coronetd: received SIGHUP");
     node.stop();
 }
@@ -84,15 +88,15 @@ fn systemd_is_notified_of_start_progress_and_stop() {
     let sockets = tempfile::tempdir_in("/tmp").unwrap();
     let path = sockets.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let mut command = command();
+    socket.set_read_timeout(Some(PROCESS_TIMEOUT)).unwrap();
+    let mut command = build_command();
     command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "800000").env_remove("WATCHDOG_PID");
     let args = ["--data-dir", dir.path().to_str().unwrap()];
-    let mut node = Node::start_with(&mut command, free_port(), &args);
+    let mut node = Node::start_with(&mut command, reserve_port(), &args);
     let mut states = std::iter::repeat_with(|| receive_state(&socket));
     let first: Vec<String> = states.by_ref().take(3).collect();
     assert_eq!(first, ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]);
-    node.signal("-TERM");
+    node.send_signal("-TERM");
     assert_eq!(states.find(|state| state != "WATCHDOG=1").unwrap(), "STOPPING=1");
     assert!(node.wait().success());
 }
@@ -121,29 +125,31 @@ fn example_file_is_valid_and_connections_fit_the_limit_of_open_files() {
 #[test]
 fn foreign_variables_do_not_prevent_the_start() {
     let dir = create_dir();
-    let mut command = command();
+    let mut command = build_command();
     command.env("CORONET_PORT", "tcp://10.0.0.9:4720").env("CORONET_KEYSPACE", "carts");
     let args = ["--data-dir", dir.path().to_str().unwrap()];
-    Node::start_with(&mut command, free_port(), &args).stop();
+    Node::start_with(&mut command, reserve_port(), &args).stop();
+}
+
+/// A zombie counts as ended.
+fn is_running(pid: &str) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/stat"));
+    status.is_ok_and(|status| !status.contains(") Z "))
 }
 
 #[test]
 fn nodes_of_a_killed_dev_cluster_end_and_free_their_ports() {
     let dir = create_dir();
-    let port = free_ports();
+    let port = reserve_cluster_ports();
     let args = ["--nodes", "3", "--data-dir", dir.path().to_str().unwrap()];
     let mut cluster = Node::start_on(port, &args);
-    let nodes = children(cluster.child.id());
+    let nodes = list_children(cluster.child.id());
     assert_eq!(nodes.len(), 3);
-    cluster.signal("-KILL");
+    cluster.send_signal("-KILL");
     cluster.wait();
     let started = Instant::now();
-    let is_running = |node: &String| {
-        let status = std::fs::read_to_string(format!("/proc/{node}/stat"));
-        status.is_ok_and(|status| !status.contains(") Z "))
-    };
-    while nodes.iter().any(is_running) {
-        assert!(started.elapsed() < TIMEOUT, "the nodes outlive their parent");
+    while nodes.iter().any(|pid| is_running(pid)) {
+        assert!(started.elapsed() < PROCESS_TIMEOUT, "the nodes outlive their parent");
         std::thread::sleep(Duration::from_millis(20));
     }
     let cluster = Node::start_on(port, &args);
@@ -155,12 +161,19 @@ fn nodes_of_a_killed_dev_cluster_end_and_free_their_ports() {
 #[test]
 fn dev_cluster_that_is_not_complete_ends_with_the_code_of_the_failed_node() {
     let dir = create_dir();
-    let port = free_ports();
+    let port = reserve_cluster_ports();
     let _taken = TcpListener::bind(("127.0.0.1", port + 10)).unwrap();
     let dir = dir.path().to_str().unwrap();
     let port = port.to_string();
-    let output =
-        run_to_end(command().args(["dev", "--nodes", "3", "--data-dir", dir, "--port", &port]));
+    let output = run_to_end(build_command().args([
+        "dev",
+        "--nodes",
+        "3",
+        "--data-dir",
+        dir,
+        "--port",
+        &port,
+    ]));
     let log = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(78), "{log}");
     assert!(log.contains("node 2 failed"), "{log}");

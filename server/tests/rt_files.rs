@@ -26,7 +26,7 @@ where
     cores.join().pop().unwrap().unwrap()
 }
 
-fn pattern(pages: usize, salt: u8) -> AlignedBuf {
+fn fill_pattern(pages: usize, salt: u8) -> AlignedBuf {
     let mut buf = AlignedBuf::zeroed(pages * PAGE);
     for (at, byte) in buf.iter_mut().enumerate() {
         *byte = (at / 7) as u8 ^ salt;
@@ -56,7 +56,7 @@ fn written_data_is_read_back() {
         assert_eq!(taken.kind(), io::ErrorKind::AlreadyExists);
         assert!(file.read_at(0, PAGE).await.unwrap().is_empty());
 
-        let written = pattern(9, 3);
+        let written = fill_pattern(9, 3);
         let (result, back) = file.write_at(PAGE as u64, written.clone()).await;
         result.unwrap();
         assert_eq!(&back[..], &written[..]);
@@ -105,25 +105,27 @@ fn files_are_linked_renamed_and_removed() {
 }
 
 #[test]
-fn dropped_operations_keep_their_memory_until_completion() {
+fn dropped_operations_own_their_memory_until_completion() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("dropped-in-flight");
     run_on_core(|env| async move {
         let file = env.open(&path, OpenMode::CreateNew).await.unwrap();
-        file.write_at(0, pattern(256, 1)).await.0.unwrap();
+        file.write_at(0, fill_pattern(256, 1)).await.0.unwrap();
         for round in 0..200u8 {
             assert!(poll_once(file.read_at(0, 256 * PAGE)).await.is_none());
             assert!(
-                poll_once(file.write_at(512 * PAGE as u64, pattern(16, round))).await.is_none()
+                poll_once(file.write_at(512 * PAGE as u64, fill_pattern(16, round)))
+                    .await
+                    .is_none()
             );
             assert!(poll_once(env.open(&path, OpenMode::Read)).await.is_none());
             // The allocator reuses freed buffers of this size at once; the kernel must not write to
             // them.
-            let canary = pattern(256, round);
+            let canary = fill_pattern(256, round);
             env.sleep(Duration::from_micros(50)).await;
-            assert_eq!(&canary[..], &pattern(256, round)[..]);
+            assert_eq!(&canary[..], &fill_pattern(256, round)[..]);
         }
-        assert_eq!(&file.read_at(0, 256 * PAGE).await.unwrap()[..], &pattern(256, 1)[..]);
+        assert_eq!(&file.read_at(0, 256 * PAGE).await.unwrap()[..], &fill_pattern(256, 1)[..]);
     });
     let open = std::fs::read_dir("/proc/self/fd").unwrap().flatten().filter(|fd| {
         std::fs::read_link(fd.path()).is_ok_and(|to| to.ends_with("dropped-in-flight"))
@@ -131,7 +133,8 @@ fn dropped_operations_keep_their_memory_until_completion() {
     assert_eq!(open.count(), 0, "descriptors leaked");
 }
 
-/// A killed process leaves writes in the same state: in flight, with no task waiting for them.
+/// A killed process leaves writes in flight with no task waiting for them, as a dropped future
+/// does.
 #[test]
 fn opening_for_writing_waits_for_the_last_write() {
     let dir = tempfile::tempdir().unwrap();
@@ -139,12 +142,12 @@ fn opening_for_writing_waits_for_the_last_write() {
     run_on_core(|env| async move {
         let pages = 4096;
         let file = env.open(&path, OpenMode::CreateNew).await.unwrap();
-        file.write_at(0, pattern(pages, 1)).await.0.unwrap();
-        assert!(poll_once(file.write_at(0, pattern(pages, 2))).await.is_none());
+        file.write_at(0, fill_pattern(pages, 1)).await.0.unwrap();
+        assert!(poll_once(file.write_at(0, fill_pattern(pages, 2))).await.is_none());
         drop(file);
         let file = env.open(&path, OpenMode::ReadWrite).await.unwrap();
         let found = file.read_at(0, pages * PAGE).await.unwrap();
-        assert!(found[..] == pattern(pages, 2)[..], "the write was still in flight");
+        assert!(found[..] == fill_pattern(pages, 2)[..], "the write was still in flight");
         // Readers need no lock.
         env.open(&path, OpenMode::Read).await.unwrap();
     });
@@ -159,7 +162,7 @@ fn operations_beyond_the_ring_size_complete() {
         let pages = 2000; // several times the ring's depth
         let writes = (0..pages).map(|page| {
             let file = file.clone();
-            async move { file.write_at((page * PAGE) as u64, pattern(1, page as u8)).await.0 }
+            async move { file.write_at((page * PAGE) as u64, fill_pattern(1, page as u8)).await.0 }
         });
         for result in futures_util::future::join_all(writes).await {
             result.unwrap();
@@ -174,7 +177,7 @@ fn operations_beyond_the_ring_size_complete() {
             env.clone().spawn(class, async move {
                 let got = file.read_at((page * PAGE) as u64, PAGE).await.unwrap();
                 env.coop().await;
-                send.send(got[..] == pattern(1, page as u8)[..]).unwrap();
+                send.send(got[..] == fill_pattern(1, page as u8)[..]).unwrap();
             });
         }
         drop(send);

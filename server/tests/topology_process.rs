@@ -14,11 +14,11 @@ use coronet_net::{Quorum, QuorumMode};
 use coronet_ring::gossip::snapshot;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, NodeId, PartitionMap, PlacedNode, Topology};
-use process::{Node, command, create_dir, free_port};
+use process::{Node, build_command, create_dir, reserve_port};
 use tempfile::TempDir;
 
 /// Generous, because the machine may run other tests.
-const TIMEOUT: Duration = Duration::from_secs(180);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 const CLIENTS: u32 = 3;
 
 struct Nodes {
@@ -30,7 +30,7 @@ impl Nodes {
     /// A cluster of one node, which others can join.
     fn bootstrap() -> Nodes {
         let mut nodes = Nodes { dir: create_dir(), running: Vec::new() };
-        let peer = format!("127.0.0.1:{}", free_port());
+        let peer = format!("127.0.0.1:{}", reserve_port());
         nodes.start(&[("LISTEN_PEERS", &peer), ("CLUSTER_INITIAL_NODES", &peer)]);
         nodes
     }
@@ -38,35 +38,35 @@ impl Nodes {
     /// Starts a node that knows one address of the cluster.
     fn join(&mut self) {
         let address = self.running[0].addr.to_string();
-        let peer = format!("127.0.0.1:{}", free_port());
+        let peer = format!("127.0.0.1:{}", reserve_port());
         self.start(&[("LISTEN_PEERS", &peer), ("CLUSTER_JOIN", &address)]);
     }
 
     fn start(&mut self, settings: &[(&str, &str)]) {
         let index = self.running.len();
-        let mut command = command();
+        let mut command = build_command();
         settings.iter().for_each(|(name, value)| {
             command.env(format!("CORONET_{name}"), value);
         });
         command
             .env("CORONET_CLUSTER_RACK", format!("rack-{index}"))
             .env("CORONET_PARTITIONS", "64")
-            .env("CORONET_LISTEN_HTTP", format!("127.0.0.1:{}", free_port()));
+            .env("CORONET_LISTEN_HTTP", format!("127.0.0.1:{}", reserve_port()));
         let dir = self.dir.path().join(format!("node-{index}"));
         let args = ["--data-dir", dir.to_str().unwrap()];
-        self.running.push(Node::start_with(&mut command, free_port(), &args));
+        self.running.push(Node::start_with(&mut command, reserve_port(), &args));
     }
 
     fn addresses(&self) -> Vec<String> {
         self.running.iter().map(|node| node.addr.to_string()).collect()
     }
 
-    /// What the last node, which need not have any data, knows of the cluster.
-    fn view(&self) -> (Topology, Vec<PlacedNode>) {
-        Self::view_of(self.running.last().unwrap())
+    /// Queries the newest node, which may not have any data yet.
+    fn fetch_view(&self) -> (Topology, Vec<PlacedNode>) {
+        Self::fetch_view_of(self.running.last().unwrap())
     }
 
-    fn view_of(node: &Node) -> (Topology, Vec<PlacedNode>) {
+    fn fetch_view_of(node: &Node) -> (Topology, Vec<PlacedNode>) {
         let view = snapshot::decode(&connect_pinned(node).cluster_view().unwrap());
         let delta = view.unwrap().delta;
         let members = delta.members.into_iter();
@@ -78,17 +78,17 @@ impl Nodes {
     /// Moves the data to `count` nodes, without `leaving`, and waits until it has moved.
     fn rebalance(&self, count: usize, leaving: Option<NodeId>) {
         wait_until("the members know each other", || {
-            let others = self.view().1.into_iter().filter(|node| Some(node.id) != leaving);
+            let others = self.fetch_view().1.into_iter().filter(|node| Some(node.id) != leaving);
             others.count() == count
         });
-        let (topology, mut nodes) = self.view();
+        let (topology, mut nodes) = self.fetch_view();
         nodes.retain(|node| Some(node.id) != leaving);
         let epoch = Epoch(topology.table().epoch().0 + 1);
         let target = topology.table().rebalance(epoch, nodes).unwrap();
         let begin = Command::Begin { target, lost: BTreeSet::new() };
         connect_pinned(self.running.last().unwrap()).change_topology(&begin).unwrap();
         wait_until("the data moves", || {
-            let mut known = self.running.iter().map(|node| Self::view_of(node).0);
+            let mut known = self.running.iter().map(|node| Self::fetch_view_of(node).0);
             known.all(|known| known.table().epoch() == epoch && known.change().is_none())
         });
     }
@@ -100,7 +100,7 @@ impl Nodes {
             let client = connect_pinned(node);
             for (number, count) in (0..).zip(written) {
                 for n in 0..*count {
-                    let found = client.get_with(&key(number, n), &strict).unwrap();
+                    let found = client.get_with(&make_key(number, n), &strict).unwrap();
                     assert_eq!(
                         found.value(),
                         Some(&n.to_le_bytes()[..]),
@@ -115,7 +115,7 @@ impl Nodes {
 /// A client that sends all requests to one node.
 fn connect_pinned(node: &Node) -> Client {
     Client::connect_with(
-        client::Client::builder().pinned().request_timeout(TIMEOUT),
+        client::Client::builder().pinned().request_timeout(WAIT_TIMEOUT),
         node.addr.to_string(),
     )
     .unwrap()
@@ -124,12 +124,12 @@ fn connect_pinned(node: &Node) -> Client {
 fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !done() {
-        assert!(started.elapsed() < TIMEOUT, "timed out: {what}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out: {what}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-fn key(client: u32, n: u32) -> Vec<u8> {
+fn make_key(client: u32, n: u32) -> Vec<u8> {
     format!("{client}/{n}").into_bytes()
 }
 
@@ -138,11 +138,11 @@ fn key(client: u32, n: u32) -> Vec<u8> {
 fn run_under_load(addresses: &[String], change: impl FnOnce()) -> Vec<u32> {
     let stop = AtomicBool::new(false);
     let run_client = |number: u32| {
-        let settings = client::Client::builder().request_timeout(TIMEOUT);
+        let settings = client::Client::builder().request_timeout(WAIT_TIMEOUT);
         let client = Client::connect_with(settings, addresses.to_vec()).unwrap();
         let mut count = 0;
         while !stop.load(Ordering::Relaxed) {
-            let key = key(number, count);
+            let key = make_key(number, count);
             let value = count.to_le_bytes();
             client.put(&key, &value).unwrap_or_else(|error| panic!("put {count}: {error}"));
             let found = client.get(&key).unwrap_or_else(|error| panic!("get {count}: {error}"));
@@ -194,13 +194,13 @@ fn node_leaves_a_cluster_of_four_under_load() {
     let mut nodes = Nodes::bootstrap();
     (0..3).for_each(|_| nodes.join());
     nodes.rebalance(4, None);
-    let leaving = nodes.running[0].client().layout().node_id();
+    let leaving = nodes.running[0].connect_client().layout().node_id();
     let written = run_under_load(&nodes.addresses(), || nodes.rebalance(3, Some(leaving)));
     assert!(written.iter().all(|count| *count > 0), "{written:?}");
     let left = nodes.running.remove(0);
-    left.signal("-TERM");
+    left.send_signal("-TERM");
     nodes.check_keys(&written);
-    assert!(nodes.view().0.is_removed(leaving));
+    assert!(nodes.fetch_view().0.is_removed(leaving));
 }
 
 #[test]
@@ -212,16 +212,18 @@ fn old_replicas_delete_exactly_the_copies_that_a_fourth_node_takes() {
     let all = RequestOptions::new().quorum_mode(QuorumMode::Strict).w(Quorum::ALL);
     for n in 0..40_u32 {
         wait_until("all replicas store a key", || {
-            client.put_with(&key(0, n), &n.to_le_bytes(), &all).is_ok()
+            client.put_with(&make_key(0, n), &n.to_le_bytes(), &all).is_ok()
         });
     }
     nodes.join();
     nodes.rebalance(4, None);
     let fourth = connect_pinned(&nodes.running[3]).layout().node_id();
-    let topology = nodes.view().0;
+    let topology = nodes.fetch_view().0;
     let map = PartitionMap::new(64, 1).unwrap();
-    let has_moved = |n: &u32| topology.needs_copy(fourth, map.partition_of(&key(0, *n)), 3);
-    let moved = (0..40).filter(has_moved).count() as u64;
+    let partitions = (0..40).map(|n| map.partition_of(&make_key(0, n)));
+    let moved = partitions
+        .filter(|partition| topology.is_copy_needed(fourth, *partition, 3))
+        .count() as u64;
     wait_until("the leftovers are deleted", || {
         let deleted =
             |node| connect_pinned(node).stats().unwrap().get("node.leftovers_deleted").unwrap();

@@ -23,39 +23,39 @@ pub type Target = fn(&[u8]);
 /// Returns all targets with their names, which are also the names of the corpus directories.
 pub fn targets() -> Vec<(&'static str, Target)> {
     let local: [(&str, Target); 10] = [
-        ("config_file", config_file),
-        ("users_file", users_file),
-        ("certificate", certificate),
-        ("resp_reply", resp_reply),
-        ("identity", identity),
-        ("clean_shutdown", clean_shutdown),
-        ("cluster_view", cluster_view),
-        ("load_journal", load_journal),
-        ("placement_table", placement_table),
-        ("gossip_message", gossip_message),
+        ("config_file", fuzz_config_file),
+        ("users_file", fuzz_users_file),
+        ("certificate", fuzz_certificate),
+        ("resp_reply", fuzz_resp_reply),
+        ("identity", fuzz_identity),
+        ("clean_shutdown", fuzz_clean_shutdown),
+        ("cluster_view", fuzz_cluster_view),
+        ("load_journal", fuzz_load_journal),
+        ("placement_table", fuzz_placement_table),
+        ("gossip_message", fuzz_gossip_message),
     ];
     let libraries = coronet_net::fuzz::ENTRIES.iter().chain(coronet_lsm::fuzz::ENTRIES);
     libraries.copied().chain(local).collect()
 }
 
-fn config_file(bytes: &[u8]) {
+fn fuzz_config_file(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         let _ = Config::default().apply_file("fuzz.toml", text);
     }
 }
 
-fn users_file(bytes: &[u8]) {
+fn fuzz_users_file(bytes: &[u8]) {
     if let Ok(users) = parse_users(&String::from_utf8_lossy(bytes)) {
         let text = format_users(&users);
         assert_eq!(parse_users(&text).map(|users| format_users(&users)), Ok(text));
     }
 }
 
-fn certificate(bytes: &[u8]) {
+fn fuzz_certificate(bytes: &[u8]) {
     let _ = CertificateInfo::parse(bytes);
 }
 
-fn resp_reply(mut bytes: &[u8]) {
+fn fuzz_resp_reply(mut bytes: &[u8]) {
     let mut driver = RespDriver::new("unused");
     while let Ok(ParsedReply::Reply { consumed, .. }) = driver.parse(bytes) {
         assert!(consumed > 0);
@@ -63,18 +63,18 @@ fn resp_reply(mut bytes: &[u8]) {
     }
 }
 
-fn identity(bytes: &[u8]) {
+fn fuzz_identity(bytes: &[u8]) {
     let _ = Identity::decode(Path::new("node"), bytes);
-    let _ = FileKind::Identity.read(&page_with_checksum(bytes, 64));
+    let _ = FileKind::Identity.read(&build_checksummed_page(bytes, 64));
 }
 
-fn clean_shutdown(bytes: &[u8]) {
+fn fuzz_clean_shutdown(bytes: &[u8]) {
     let _ = FileKind::CleanShutdown.read(bytes);
-    let _ = FileKind::CleanShutdown.read(&page_with_checksum(bytes, 32));
+    let _ = FileKind::CleanShutdown.read(&build_checksummed_page(bytes, 32));
 }
 
 /// Builds a page from the first `body_len` bytes, zero-padded, followed by a valid checksum.
-fn page_with_checksum(bytes: &[u8], body_len: usize) -> Vec<u8> {
+fn build_checksummed_page(bytes: &[u8], body_len: usize) -> Vec<u8> {
     let mut page = vec![0; PAGE];
     let used = bytes.len().min(body_len);
     page[..used].copy_from_slice(&bytes[..used]);
@@ -84,14 +84,15 @@ fn page_with_checksum(bytes: &[u8], body_len: usize) -> Vec<u8> {
 }
 
 /// Tries the input as the whole file and as its content.
-fn cluster_view(bytes: &[u8]) {
+fn fuzz_cluster_view(bytes: &[u8]) {
     let _ = FileKind::ClusterView.read(bytes);
     let check = xxhash_rust::xxh3::xxh3_64(bytes).to_le_bytes();
-    let _ = FileKind::ClusterView.read(&file_with_checksum(b"CORONETC", &[bytes, &check].concat()));
+    let _ =
+        FileKind::ClusterView.read(&build_checksummed_file(b"CORONETC", &[bytes, &check].concat()));
 }
 
 /// The format is described under "View of the cluster" in `docs/FORMATS.md`.
-fn file_with_checksum(magic: &[u8; 8], content: &[u8]) -> Vec<u8> {
+fn build_checksummed_file(magic: &[u8; 8], content: &[u8]) -> Vec<u8> {
     let len = u32::try_from(content.len()).unwrap_or(u32::MAX).to_le_bytes();
     let sum = crc32c::crc32c(content).to_le_bytes();
     let mut file = [magic, &len[..], &sum, content].concat();
@@ -99,7 +100,7 @@ fn file_with_checksum(magic: &[u8; 8], content: &[u8]) -> Vec<u8> {
     file
 }
 
-fn load_journal(bytes: &[u8]) {
+fn fuzz_load_journal(bytes: &[u8]) {
     if let Ok(keys) = journal::parse(bytes) {
         let encoded: Vec<u8> =
             keys.iter().flat_map(|key| [journal::encode(key), b"\n".to_vec()].concat()).collect();
@@ -108,7 +109,7 @@ fn load_journal(bytes: &[u8]) {
 }
 
 /// Appends a valid checksum to the input.
-fn placement_table(bytes: &[u8]) {
+fn fuzz_placement_table(bytes: &[u8]) {
     let check = xxhash_rust::xxh3::xxh3_64(bytes).to_le_bytes();
     let with_checksum = [bytes, &check].concat();
     if let Ok(table) = PlacementTable::decode(&with_checksum) {
@@ -118,7 +119,7 @@ fn placement_table(bytes: &[u8]) {
     }
 }
 
-fn gossip_message(bytes: &[u8]) {
+fn fuzz_gossip_message(bytes: &[u8]) {
     if let Some(message) = Message::decode(bytes) {
         let mut encoded = Vec::new();
         message.encode(&mut encoded);

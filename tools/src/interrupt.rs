@@ -10,7 +10,7 @@ static REQUESTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// From now on the first SIGINT or SIGTERM only sets [`is_requested`]; a second one ends the
 /// process. Call it once.
-pub fn defer() {
+pub fn defer_signals() {
     for signal in [SIGINT, SIGTERM] {
         // Fails only for signals that cannot be caught.
         let _ = flag::register_conditional_default(signal, Arc::clone(&REQUESTED));

@@ -13,7 +13,7 @@ use rustls::ClientConfig;
 
 use crate::cli::exit::CliError;
 
-/// There is no such flag, because other users of the machine can read a command line.
+/// The password has no flag, because other users of the machine can read a command line.
 const PASSWORD_VARIABLE: &str = "CORONET_PASSWORD";
 
 static LOGIN: OnceLock<Login> = OnceLock::new();
@@ -39,7 +39,7 @@ pub struct LoginArgs {
 }
 
 impl LoginArgs {
-    /// Reads the files. All later connections of the process use them.
+    /// Reads the certificates and the password. All later connections of the process use them.
     pub fn install(&self) -> Result<(), CliError> {
         let tls = self.load_tls()?;
         let credentials = self.load_credentials()?;
@@ -87,7 +87,7 @@ pub struct Login {
 }
 
 impl Login {
-    /// Without [`LoginArgs::install`]: no TLS and no user.
+    /// Has neither TLS nor a user unless [`LoginArgs::install`] ran first.
     pub fn current() -> &'static Login {
         LOGIN.get_or_init(Login::default)
     }

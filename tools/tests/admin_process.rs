@@ -7,14 +7,14 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use support::{Server, coronet, run, run_ok};
+use support::{Server, build_command, expect_success, run_coronet};
 
-/// Small memtables, so that a few MiB of data create SSTables.
+/// With memtables of 1 MiB, the 19 MiB of a test create SSTables.
 const SETTINGS: [(&str, &str); 1] = [("CORONET_MEMORY_MEMTABLE", "1 MiB")];
 
 fn read_counter(addr: &str, name: &str) -> u64 {
     let stats: serde_json::Value =
-        serde_json::from_slice(&run_ok(addr, &["stats", "--json"])).unwrap();
+        serde_json::from_slice(&expect_success(addr, &["stats", "--json"])).unwrap();
     stats[name].as_u64().unwrap_or_else(|| panic!("no counter {name}"))
 }
 
@@ -25,25 +25,26 @@ fn load_files(addr: &str, scratch: &Path, count: usize, bytes: usize) {
         let value: Vec<u8> = (0..bytes).map(|at| (at * 31 + n * 7) as u8).collect();
         fs::write(tree.join(format!("{n:04}")), value).unwrap();
     }
-    run_ok(addr, &["load", "--quiet", tree.to_str().unwrap()]);
+    expect_success(addr, &["load", "--quiet", tree.to_str().unwrap()]);
 }
 
 fn has_all_files(addr: &str, scratch: &Path) -> bool {
     let tree = scratch.join("tree");
-    run(addr, &["verify", "--quiet", tree.to_str().unwrap()]).status.success()
+    run_coronet(addr, &["verify", "--quiet", tree.to_str().unwrap()]).status.success()
+}
+
+fn is_busy(addr: &str) -> bool {
+    let names =
+        ["engine.immutable_memtables", "engine.compaction_debt_bytes", "engine.obsolete_files"];
+    names.iter().any(|name| read_counter(addr, name) > 0)
 }
 
 /// Waits until flushes and compactions are finished.
 fn wait_until_idle(addr: &str) {
-    let is_busy = || {
-        let names =
-            ["engine.immutable_memtables", "engine.compaction_debt_bytes", "engine.obsolete_files"];
-        names.iter().any(|name| read_counter(addr, name) > 0)
-    };
-    // Idle three times in a row, because a compaction may start shortly after a flush.
+    // Require three idle polls in a row, because a compaction may start shortly after a flush.
     let mut idle_polls = 0;
     while idle_polls < 3 {
-        idle_polls = if is_busy() { 0 } else { idle_polls + 1 };
+        idle_polls = if is_busy(addr) { 0 } else { idle_polls + 1 };
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
 }
@@ -68,26 +69,27 @@ fn checkpoint_is_consistent_and_can_be_restored() {
     let dir = scratch.path().join("data");
     let server = Server::start_with(&dir, &SETTINGS);
     let addr = &server.addr;
-    // 19 MiB, many times the size of a memtable.
+    // 19 MiB fill about 19 memtables.
     load_files(addr, scratch.path(), 300, 64 << 10);
-    run_ok(addr, &["keyspace", "create", "carts"]);
-    run_ok(addr, &["put", "--keyspace", "carts", "mine", "full"]);
-    run_ok(addr, &["checkpoint", "before"]);
-    run_ok(addr, &["put", "later", "not in it"]);
-    let again = run(addr, &["checkpoint", "before"]);
-    let stderr = String::from_utf8_lossy(&again.stderr).into_owned();
-    assert_eq!(again.status.code(), Some(2), "{stderr}");
+    expect_success(addr, &["keyspace", "create", "carts"]);
+    expect_success(addr, &["put", "--keyspace", "carts", "mine", "full"]);
+    expect_success(addr, &["checkpoint", "before"]);
+    expect_success(addr, &["put", "later", "not in it"]);
+    let repeated = run_coronet(addr, &["checkpoint", "before"]);
+    let stderr = String::from_utf8_lossy(&repeated.stderr).into_owned();
+    assert_eq!(repeated.status.code(), Some(2), "{stderr}");
     assert!(
         stderr.contains("it is complete"),
         "the reply to the first request may have been lost: {stderr}"
     );
-    assert_eq!(run(addr, &["checkpoint", "../x"]).status.code(), Some(2));
+    assert_eq!(run_coronet(addr, &["checkpoint", "../x"]).status.code(), Some(2));
 
     let copy = dir.join("checkpoints/before");
     let tables = find_files(&copy, ".sst");
     assert!(!tables.is_empty(), "no tables in the checkpoint");
     for table in &tables {
-        let verified = coronet(addr, &["sst", "verify", table.to_str().unwrap()]).output().unwrap();
+        let verified =
+            build_command(addr, &["sst", "verify", table.to_str().unwrap()]).output().unwrap();
         assert!(verified.status.success(), "{}: {verified:?}", table.display());
     }
     assert!(server.stop().success());
@@ -97,15 +99,15 @@ fn checkpoint_is_consistent_and_can_be_restored() {
     fs::rename(&copy, &restored).unwrap();
     let server = Server::start_with(&restored, &SETTINGS);
     assert!(has_all_files(&server.addr, scratch.path()));
-    assert_eq!(run(&server.addr, &["get", "later"]).status.code(), Some(3));
-    let value = run_ok(&server.addr, &["get", "--keyspace", "carts", "mine"]);
+    assert_eq!(run_coronet(&server.addr, &["get", "later"]).status.code(), Some(3));
+    let value = expect_success(&server.addr, &["get", "--keyspace", "carts", "mine"]);
     assert_eq!(value, b"full", "the checkpoint lacks the keyspace");
-    run_ok(&server.addr, &["put", "later", "again"]);
+    expect_success(&server.addr, &["put", "later", "again"]);
     assert!(server.stop().success());
 
     // The original data directory is unchanged.
     let server = Server::start_with(&dir, &SETTINGS);
-    assert_eq!(run_ok(&server.addr, &["get", "later"]), b"not in it");
+    assert_eq!(expect_success(&server.addr, &["get", "later"]), b"not in it");
     assert!(has_all_files(&server.addr, scratch.path()));
 }
 
@@ -114,16 +116,16 @@ fn server_refuses_incomplete_checkpoint() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("data");
     let server = Server::start_with(&dir, &SETTINGS);
-    run_ok(&server.addr, &["put", "a", "1"]);
-    run_ok(&server.addr, &["checkpoint", "half"]);
+    expect_success(&server.addr, &["put", "a", "1"]);
+    expect_success(&server.addr, &["checkpoint", "half"]);
     let copy = dir.join("checkpoints/half");
     fs::remove_file(copy.join("node")).unwrap();
-    let again = run(&server.addr, &["checkpoint", "half"]);
-    let stderr = String::from_utf8_lossy(&again.stderr).into_owned();
-    assert!(!again.status.success(), "{stderr}");
+    let repeated = run_coronet(&server.addr, &["checkpoint", "half"]);
+    let stderr = String::from_utf8_lossy(&repeated.stderr).into_owned();
+    assert!(!repeated.status.success(), "{stderr}");
     assert!(stderr.contains("it is incomplete"), "{stderr}");
     assert!(server.stop().success());
-    let refused = std::process::Command::new(support::coronetd())
+    let refused = std::process::Command::new(support::locate_coronetd())
         .args(["dev", "--data-dir"])
         .arg(&copy)
         .output()
@@ -140,13 +142,13 @@ fn scrub_finds_damage_and_loss_can_be_accepted() {
     let server = Server::start_with(&dir, &SETTINGS);
     let addr = &server.addr;
     load_files(addr, scratch.path(), 300, 64 << 10);
-    assert_eq!(run(addr, &["scrub"]).status.code(), Some(2), "needs an option");
-    run_ok(addr, &["scrub", "--rate", "0"]);
-    let off = run(addr, &["scrub", "--now"]);
+    assert_eq!(run_coronet(addr, &["scrub"]).status.code(), Some(2), "scrub needs an option");
+    expect_success(addr, &["scrub", "--rate", "0"]);
+    let off = run_coronet(addr, &["scrub", "--now"]);
     assert!(String::from_utf8_lossy(&off.stderr).contains("the scrub is off"), "{off:?}");
     assert_eq!(read_counter(addr, "engine.scrub_passes"), 0);
 
-    run_ok(addr, &["scrub", "--rate", "1GiB/s", "--now", "--wait"]);
+    expect_success(addr, &["scrub", "--rate", "1GiB/s", "--now", "--wait"]);
     assert!(read_counter(addr, "engine.scrub_passes") >= 1);
     assert!(read_counter(addr, "engine.scrub_bytes") > 0);
     assert_eq!(read_counter(addr, "engine.quarantined_ranges"), 0);
@@ -160,13 +162,17 @@ fn scrub_finds_damage_and_loss_can_be_accepted() {
     file.read_exact_at(&mut byte, at).unwrap();
     file.write_all_at(&[byte[0] ^ 0x40], at).unwrap();
     file.sync_all().unwrap();
-    let found = run(addr, &["scrub", "--now", "--wait"]);
+    let found = run_coronet(addr, &["scrub", "--now", "--wait"]);
     assert_eq!(found.status.code(), Some(8), "{found:?}");
     assert!(read_counter(addr, "engine.quarantined_ranges") > 0);
     assert!(!has_all_files(addr, scratch.path()), "a quarantined key was read without an error");
 
-    assert_eq!(run(addr, &["accept-loss"]).status.code(), Some(2), "it needs --yes");
-    run_ok(addr, &["accept-loss", "--yes"]);
+    assert_eq!(
+        run_coronet(addr, &["accept-loss"]).status.code(),
+        Some(2),
+        "accept-loss needs --yes"
+    );
+    expect_success(addr, &["accept-loss", "--yes"]);
     assert_eq!(read_counter(addr, "engine.quarantined_ranges"), 0);
     // Writing the keys again restores them.
     load_files(addr, scratch.path(), 300, 64 << 10);

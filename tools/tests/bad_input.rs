@@ -1,6 +1,6 @@
 //! Input of hostile or broken clients: truncated, oversized and random frames, unknown versions,
 //! thousands of half-open connections. The server must return an error or close the connection, and
-//! keep serving.
+//! continue to serve.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -14,7 +14,7 @@ use coronet_net::codec::{ErrorReply, Hello, HelloReply, PutBody, Request};
 use coronet_net::frame::HEADER_BYTES;
 use coronet_net::{ErrorCode, FrameWriter, Limits, Op, Parsed, ReplyFrame, RequestHeader, Status};
 use coronet_ring::CoreId;
-use support::{Random, Server, run_ok};
+use support::{Random, Server, expect_success};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_REPLY_BYTES: u32 = 64 << 20;
@@ -39,10 +39,12 @@ impl RawClient {
         RawClient { stream, input: Vec::new() }
     }
 
-    /// Connects and sends HELLO.
     fn connect_with_hello(server: &Server) -> (RawClient, HelloReply) {
         let mut client = RawClient::connect(server);
-        client.send(&encode_frame(&Request::Hello(Hello::new(CoreId::ANY, "bad input test")), 1));
+        client.send_bytes(&encode_frame(
+            &Request::Hello(Hello::new(CoreId::ANY, "bad input test")),
+            1,
+        ));
         let reply = client.read_reply(|reply| {
             assert_eq!(reply.header.status, Status::Ok);
             HelloReply::decode(reply.body).unwrap()
@@ -51,14 +53,14 @@ impl RawClient {
     }
 
     /// Ignores errors: the server may have closed the connection.
-    fn send(&mut self, bytes: &[u8]) {
+    fn send_bytes(&mut self, bytes: &[u8]) {
         let _ = self.stream.write_all(bytes);
     }
 
     fn read_reply<R>(&mut self, read: impl FnOnce(&ReplyFrame<'_>) -> R) -> Option<R> {
         loop {
             if let Parsed::Frame { frame, consumed } =
-                ReplyFrame::parse(&self.input, MAX_REPLY_BYTES).expect("a sound reply")
+                ReplyFrame::parse(&self.input, MAX_REPLY_BYTES).expect("a valid reply")
             {
                 let result = read(&frame);
                 self.input.drain(..consumed);
@@ -86,17 +88,17 @@ impl RawClient {
     }
 
     /// Reads until the server closes the connection.
-    fn drain(&mut self) {
+    fn drain_replies(&mut self) {
         while self.read_reply(|_| ()).is_some() {}
     }
 
     fn expect_error(&mut self, bytes: &[u8], code: ErrorCode) {
-        self.send(bytes);
+        self.send_bytes(bytes);
         assert_eq!(self.read_outcome(), Outcome::Reply(9, Status::Error(code)));
     }
 
     fn ping(&mut self) {
-        self.send(&encode_frame(&Request::Ping(b"still there?"), 77));
+        self.send_bytes(&encode_frame(&Request::Ping(b"still there?"), 77));
         assert_eq!(self.read_outcome(), Outcome::Reply(77, Status::Ok));
     }
 }
@@ -108,7 +110,7 @@ fn encode_frame(request: &Request<'_>, id: u64) -> Vec<u8> {
 }
 
 /// Builds a valid frame around an arbitrary body.
-fn frame_with_body(op: Op, body: &[u8]) -> Vec<u8> {
+fn encode_raw_frame(op: Op, body: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     let mut frame = FrameWriter::request(&mut out, &RequestHeader::new(op, 9), None);
     frame.body().extend_from_slice(body);
@@ -132,19 +134,19 @@ fn encode_get(key: &[u8]) -> Vec<u8> {
     encode_frame(&Request::Get { key }, 9)
 }
 
-/// Starts a server and stores the value that [`assert_serves`] checks.
+/// Starts a server and stores the value that [`assert_server_works`] checks.
 fn start_server(scratch: &tempfile::TempDir) -> Server {
     let server = Server::start(&scratch.path().join("data"));
-    run_ok(&server.addr, &["put", "canary", "alive"]);
+    expect_success(&server.addr, &["put", "canary", "alive"]);
     server
 }
 
-fn assert_serves(server: &mut Server) {
-    assert!(server.is_running(), "the server ended:\n{}", server.log());
-    assert_eq!(run_ok(&server.addr, &["get", "canary"]), b"alive");
-    run_ok(&server.addr, &["put", "after", "still writable"]);
-    assert_eq!(run_ok(&server.addr, &["get", "after"]), b"still writable");
-    let log = server.log();
+fn assert_server_works(server: &mut Server) {
+    assert!(server.is_running(), "the server ended:\n{}", server.read_log());
+    assert_eq!(expect_success(&server.addr, &["get", "canary"]), b"alive");
+    expect_success(&server.addr, &["put", "after", "still writable"]);
+    assert_eq!(expect_success(&server.addr, &["get", "after"]), b"still writable");
+    let log = server.read_log();
     assert!(!log.contains("panicked"), "{log}");
 }
 
@@ -165,9 +167,9 @@ fn connection_is_usable_after_rejected_requests() {
         ErrorCode::InvalidArgument,
     );
     client.ping();
-    client.expect_error(&frame_with_body(Op::Get, &100u32.to_le_bytes()), ErrorCode::BadFrame);
-    client.expect_error(&frame_with_body(Op::Put, b"\x05"), ErrorCode::BadFrame);
-    client.expect_error(&frame_with_body(Op::Stats, b"unexpected"), ErrorCode::BadFrame);
+    client.expect_error(&encode_raw_frame(Op::Get, &100u32.to_le_bytes()), ErrorCode::BadFrame);
+    client.expect_error(&encode_raw_frame(Op::Put, b"\x05"), ErrorCode::BadFrame);
+    client.expect_error(&encode_raw_frame(Op::Stats, b"unexpected"), ErrorCode::BadFrame);
     client.expect_error(&encode_get(b""), ErrorCode::InvalidArgument);
     client.ping();
     let Limits { max_key, max_value, .. } = hello.limits;
@@ -183,7 +185,7 @@ fn connection_is_usable_after_rejected_requests() {
     let forged_context = PutBody { key: b"canary", context: &[9; 40], value: b"gone?" };
     client.expect_error(&encode_frame(&Request::Put(forged_context), 9), ErrorCode::BadContext);
     client.ping();
-    assert_serves(&mut server);
+    assert_server_works(&mut server);
     assert!(server.stop().success());
 }
 
@@ -194,16 +196,16 @@ fn largest_key_and_value_are_stored() {
     let (mut client, hello) = RawClient::connect_with_hello(&server);
     let Limits { max_key, max_value, .. } = hello.limits;
     let key = vec![b'k'; max_key as usize];
-    let value = Random(5).bytes(max_value as usize);
-    client.send(&encode_put(&key, &value));
+    let value = Random(5).draw_bytes(max_value as usize);
+    client.send_bytes(&encode_put(&key, &value));
     assert_eq!(client.read_outcome(), Outcome::Reply(9, Status::Ok));
-    client.send(&encode_get(&key));
+    client.send_bytes(&encode_get(&key));
     let equal = client.read_reply(|reply| {
         let versions = coronet_net::codec::GetReply::decode(reply.body).unwrap();
         versions.iter().next().is_some_and(|version| version.value == value)
     });
     assert_eq!(equal, Some(true));
-    assert_serves(&mut server);
+    assert_server_works(&mut server);
     assert!(server.stop().success());
 }
 
@@ -211,13 +213,13 @@ fn largest_key_and_value_are_stored() {
 fn connection_is_closed_after_invalid_frame() {
     let scratch = tempfile::tempdir().unwrap();
     let mut server = start_server(&scratch);
-    let closed = |mut client: RawClient, bytes: &[u8], code| {
-        client.send(bytes);
+    let expect_close = |mut client: RawClient, bytes: &[u8], code| {
+        client.send_bytes(bytes);
         // Neither the request id nor the position of the next frame is known.
         assert_eq!(client.read_outcome(), Outcome::Reply(0, Status::Error(code)));
         assert_eq!(client.read_outcome(), Outcome::Closed);
     };
-    // Lengths below that of a header and above the limit.
+    // Two lengths are shorter than a header, two exceed the frame limit.
     let lengths = [
         (0, ErrorCode::BadFrame),
         (HEADER_BYTES as u32 - 5, ErrorCode::BadFrame),
@@ -233,23 +235,23 @@ fn connection_is_closed_after_invalid_frame() {
             };
             let mut bytes = encode_get(b"k");
             bytes[..4].copy_from_slice(&length.to_le_bytes());
-            closed(client, &bytes, code);
+            expect_close(client, &bytes, code);
         }
     }
-    // A checksum mismatch.
+    // One flipped bit makes the checksum fail.
     let mut bytes = encode_put(b"canary", b"damaged");
     *bytes.last_mut().unwrap() ^= 1;
-    closed(RawClient::connect_with_hello(&server).0, &bytes, ErrorCode::BadFrame);
+    expect_close(RawClient::connect_with_hello(&server).0, &bytes, ErrorCode::BadFrame);
     // Before HELLO a large frame is rejected as soon as its header has arrived.
     let large = encode_put(b"canary", &vec![0; 100 << 10]);
-    closed(RawClient::connect(&server), &large[..HEADER_BYTES], ErrorCode::FrameTooLarge);
+    expect_close(RawClient::connect(&server), &large[..HEADER_BYTES], ErrorCode::FrameTooLarge);
     let mut client = RawClient::connect(&server);
-    client.send(&large);
-    client.drain();
+    client.send_bytes(&large);
+    client.drain_replies();
     // Before HELLO no other request is accepted.
     let mut client = RawClient::connect(&server);
     client.expect_error(&encode_put(b"canary", b"without HELLO"), ErrorCode::HelloRequired);
-    assert_serves(&mut server);
+    assert_server_works(&mut server);
     assert!(server.stop().success());
 }
 
@@ -260,7 +262,7 @@ fn truncated_frames_are_ignored() {
     let whole = encode_put(b"canary", b"half");
     for cut in 0..whole.len() {
         let (mut client, _) = RawClient::connect_with_hello(&server);
-        client.send(&whole[..cut]);
+        client.send_bytes(&whole[..cut]);
     }
     // A frame that arrives byte by byte is valid.
     let (mut client, _) = RawClient::connect_with_hello(&server);
@@ -268,8 +270,8 @@ fn truncated_frames_are_ignored() {
         client.stream.write_all(&[byte]).unwrap();
     }
     assert_eq!(client.read_outcome(), Outcome::Reply(9, Status::Ok));
-    assert_eq!(run_ok(&server.addr, &["get", "slow"]), b"but whole");
-    assert_serves(&mut server);
+    assert_eq!(expect_success(&server.addr, &["get", "slow"]), b"but whole");
+    assert_server_works(&mut server);
     assert!(server.stop().success());
 }
 
@@ -284,21 +286,23 @@ fn random_input_does_not_stop_the_server() {
         } else {
             RawClient::connect_with_hello(&server).0
         };
-        for _ in 0..1 + random.below(8) {
-            let length = random.below(600) as usize;
-            let noise = random.bytes(length);
-            match random.below(3) {
-                0 => client.send(&noise),
+        for _ in 0..1 + random.draw_below(8) {
+            let length = random.draw_below(600) as usize;
+            let noise = random.draw_bytes(length);
+            match random.draw_below(3) {
+                0 => client.send_bytes(&noise),
                 // Random bytes in a valid frame reach the decoder of the body.
                 1 => {
-                    let op = Op::ALL[random.below(Op::ALL.len() as u64) as usize];
-                    client.send(&frame_with_body(op, &noise));
+                    let op = Op::ALL[random.draw_below(Op::ALL.len() as u64) as usize];
+                    client.send_bytes(&encode_raw_frame(op, &noise));
                 }
-                // A valid checksum with one random header byte.
+                // With a valid checksum, a random header byte reaches the decoder of the header.
                 _ => {
-                    let at = 8 + random.below(32) as usize;
+                    let at = 8 + random.draw_below(32) as usize;
                     let byte = random.next() as u8;
-                    client.send(&modify_frame(frame_with_body(Op::Put, &noise), |f| f[at] = byte));
+                    client.send_bytes(&modify_frame(encode_raw_frame(Op::Put, &noise), |f| {
+                        f[at] = byte
+                    }));
                 }
             }
         }
@@ -307,9 +311,9 @@ fn random_input_does_not_stop_the_server() {
             continue;
         }
         let _ = client.stream.shutdown(std::net::Shutdown::Write);
-        client.drain();
+        client.drain_replies();
     }
-    assert_serves(&mut server);
+    assert_server_works(&mut server);
     assert!(server.stop().success());
 }
 
@@ -343,8 +347,8 @@ fn server_works_with_ten_thousand_half_open_connections() {
         sent.unwrap_or_else(|e| panic!("connection {number}: {e}"));
         connections.push(stream);
     }
-    assert_serves(&mut server);
+    assert_server_works(&mut server);
     drop(connections);
-    assert_serves(&mut server);
+    assert_server_works(&mut server);
     assert!(server.stop().success());
 }

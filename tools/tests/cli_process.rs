@@ -7,14 +7,14 @@ mod support;
 use std::io::Write;
 use std::process::Stdio;
 
-use support::{Random, Server, coronet, free_addresses, run, run_ok};
+use support::{Random, Server, build_command, expect_success, find_free_addresses, run_coronet};
 
 fn parse_json(bytes: &[u8]) -> serde_json::Value {
     serde_json::from_slice(bytes).expect("JSON")
 }
 
-fn put_stdin(addr: &str, key: &str, value: &[u8]) {
-    let mut child = coronet(addr, &["put", key, "-"]).stdin(Stdio::piped()).spawn().unwrap();
+fn put_value_from_stdin(addr: &str, key: &str, value: &[u8]) {
+    let mut child = build_command(addr, &["put", key, "-"]).stdin(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(value).unwrap();
     assert!(child.wait().unwrap().success());
 }
@@ -25,41 +25,42 @@ fn get_reflects_puts_and_deletes_and_foreign_context_is_refused() {
     let server = Server::start(&scratch.path().join("data"));
     let addr = &server.addr;
 
-    run_ok(addr, &["put", "greeting", "hello world"]);
-    assert_eq!(run_ok(addr, &["get", "greeting"]), b"hello world");
+    expect_success(addr, &["put", "greeting", "hello world"]);
+    assert_eq!(expect_success(addr, &["get", "greeting"]), b"hello world");
 
     // Values from standard input may be binary or empty.
-    let binary = Random(3).bytes(100_000);
-    put_stdin(addr, "binary", &binary);
-    assert_eq!(run_ok(addr, &["get", "binary"]), binary);
-    put_stdin(addr, "empty", b"");
-    assert_eq!(run_ok(addr, &["get", "empty"]), b"");
+    let binary = Random(3).draw_bytes(100_000);
+    put_value_from_stdin(addr, "binary", &binary);
+    assert_eq!(expect_success(addr, &["get", "binary"]), binary);
+    put_value_from_stdin(addr, "empty", b"");
+    assert_eq!(expect_success(addr, &["get", "empty"]), b"");
 
-    let reply = parse_json(&run_ok(addr, &["get", "--json", "greeting"]));
+    let reply = parse_json(&expect_success(addr, &["get", "--json", "greeting"]));
     assert_eq!(reply["siblings"].as_array().unwrap().len(), 1);
     assert_eq!(reply["siblings"][0]["value"], "hello world");
     assert_eq!(reply["siblings"][0]["encoding"], "utf-8");
 
     // A context is valid for the next write of its key only.
     let context = reply["context"].as_str().unwrap();
-    run_ok(addr, &["put", "greeting", "second", "--context", context]);
-    assert_eq!(run_ok(addr, &["get", "greeting"]), b"second");
-    let forged = run(addr, &["put", "greeting", "third", "--context", "AAAAAAAAAAAAAAAAAAAA"]);
+    expect_success(addr, &["put", "greeting", "second", "--context", context]);
+    assert_eq!(expect_success(addr, &["get", "greeting"]), b"second");
+    let forged =
+        run_coronet(addr, &["put", "greeting", "third", "--context", "AAAAAAAAAAAAAAAAAAAA"]);
     assert!(!forged.status.success());
-    let foreign = run(addr, &["put", "other", "x", "--context", context]);
+    let foreign = run_coronet(addr, &["put", "other", "x", "--context", context]);
     assert!(!foreign.status.success(), "a context is bound to its key");
-    assert_eq!(run_ok(addr, &["get", "greeting"]), b"second");
+    assert_eq!(expect_success(addr, &["get", "greeting"]), b"second");
 
-    run_ok(addr, &["delete", "greeting"]);
-    let gone = run(addr, &["get", "greeting"]);
+    expect_success(addr, &["delete", "greeting"]);
+    let gone = run_coronet(addr, &["get", "greeting"]);
     assert_eq!(gone.status.code(), Some(3));
     assert_eq!(gone.stdout.len(), 0);
-    let gone = run(addr, &["get", "--json", "greeting"]);
+    let gone = run_coronet(addr, &["get", "--json", "greeting"]);
     assert_eq!(gone.status.code(), Some(3));
     assert_eq!(parse_json(&gone.stdout)["siblings"].as_array().unwrap().len(), 0);
 
-    run_ok(addr, &["put", "buffered", "x", "--durability", "buffered"]);
-    assert_eq!(run_ok(addr, &["get", "buffered"]), b"x");
+    expect_success(addr, &["put", "buffered", "x", "--durability", "buffered"]);
+    assert_eq!(expect_success(addr, &["get", "buffered"]), b"x");
     assert!(server.stop().success());
 }
 
@@ -74,18 +75,20 @@ fn listing_is_complete_and_resumes_at_cursor() {
     for number in 0..500 {
         std::fs::write(tree.join(format!("{number:04}")), format!("value {number}")).unwrap();
     }
-    run_ok(addr, &["put", "lisp", "not listed"]);
-    run_ok(addr, &["load", "--quiet", "--prefix", "list/", tree.to_str().unwrap()]);
-    let verified =
-        run_ok(addr, &["verify", "--quiet", "--json", "--prefix", "list/", tree.to_str().unwrap()]);
+    expect_success(addr, &["put", "lisp", "not listed"]);
+    expect_success(addr, &["load", "--quiet", "--prefix", "list/", tree.to_str().unwrap()]);
+    let verified = expect_success(
+        addr,
+        &["verify", "--quiet", "--json", "--prefix", "list/", tree.to_str().unwrap()],
+    );
     assert_eq!(parse_json(&verified)["files"], 500);
 
-    let listed = String::from_utf8(run_ok(addr, &["ls", "list/"])).unwrap();
+    let listed = String::from_utf8(expect_success(addr, &["ls", "list/"])).unwrap();
     let mut listed: Vec<&str> = listed.lines().collect();
     listed.sort_unstable();
     expected.sort_unstable();
     assert_eq!(listed, expected);
-    assert_eq!(run_ok(addr, &["ls", "nothing/"]), b"");
+    assert_eq!(expect_success(addr, &["ls", "nothing/"]), b"");
 
     // Pages that continue at the cursor of the previous one contain each key once.
     let mut paged = Vec::new();
@@ -95,7 +98,7 @@ fn listing_is_complete_and_resumes_at_cursor() {
         if let Some(cursor) = &cursor {
             arguments.extend(["--cursor", cursor]);
         }
-        let page = String::from_utf8(run_ok(addr, &arguments)).unwrap();
+        let page = String::from_utf8(expect_success(addr, &arguments)).unwrap();
         let mut next = None;
         for line in page.lines() {
             let line = parse_json(line.as_bytes());
@@ -113,10 +116,12 @@ fn listing_is_complete_and_resumes_at_cursor() {
     assert_eq!(paged, expected);
 
     // `verify` reports missing and different values.
-    run_ok(addr, &["put", "list/0007", "value 8"]);
-    run_ok(addr, &["delete", "list/0008"]);
-    let found =
-        run(addr, &["verify", "--quiet", "--json", "--prefix", "list/", tree.to_str().unwrap()]);
+    expect_success(addr, &["put", "list/0007", "value 8"]);
+    expect_success(addr, &["delete", "list/0008"]);
+    let found = run_coronet(
+        addr,
+        &["verify", "--quiet", "--json", "--prefix", "list/", tree.to_str().unwrap()],
+    );
     assert_eq!(found.status.code(), Some(8));
     let found = parse_json(&found.stdout);
     assert_eq!(found["missing"], 1);
@@ -129,14 +134,14 @@ fn stats_route_and_bench_print_valid_json() {
     let scratch = tempfile::tempdir().unwrap();
     let server = Server::start(&scratch.path().join("data"));
     let addr = &server.addr;
-    assert!(parse_json(&run_ok(addr, &["stats", "--json"])).is_object());
-    assert!(!run_ok(addr, &["stats"]).is_empty());
-    let route = parse_json(&run_ok(addr, &["route", "--json", "some key"]));
+    assert!(parse_json(&expect_success(addr, &["stats", "--json"])).is_object());
+    assert!(!expect_success(addr, &["stats"]).is_empty());
+    let route = parse_json(&expect_success(addr, &["route", "--json", "some key"]));
     assert!(route["partition"].is_u64(), "{route}");
     assert!(route["core"].is_u64(), "{route}");
-    let again = parse_json(&run_ok(addr, &["route", "--json", "some key"]));
-    assert_eq!(route["partition"], again["partition"]);
-    let bench = run_ok(
+    let repeated = parse_json(&expect_success(addr, &["route", "--json", "some key"]));
+    assert_eq!(route["partition"], repeated["partition"]);
+    let bench = expect_success(
         addr,
         &[
             "bench",
@@ -167,13 +172,13 @@ fn stats_route_and_bench_print_valid_json() {
 
 #[test]
 fn unreachable_server_exits_with_5_and_bad_usage_with_2() {
-    let [unused] = free_addresses();
-    assert_eq!(run(&unused, &["get", "x"]).status.code(), Some(5));
-    assert_eq!(run(&unused, &["ping"]).status.code(), Some(5));
-    assert_eq!(run(&unused, &["no-such-verb"]).status.code(), Some(2));
-    assert_eq!(run(&unused, &["put", "k", "v", "--context", "***"]).status.code(), Some(2));
-    assert_eq!(run(&unused, &["load", "/nonexistent/tree"]).status.code(), Some(8));
-    let help = String::from_utf8(run_ok(&unused, &["--help"])).unwrap();
+    let [unused] = find_free_addresses();
+    assert_eq!(run_coronet(&unused, &["get", "x"]).status.code(), Some(5));
+    assert_eq!(run_coronet(&unused, &["ping"]).status.code(), Some(5));
+    assert_eq!(run_coronet(&unused, &["no-such-verb"]).status.code(), Some(2));
+    assert_eq!(run_coronet(&unused, &["put", "k", "v", "--context", "***"]).status.code(), Some(2));
+    assert_eq!(run_coronet(&unused, &["load", "/nonexistent/tree"]).status.code(), Some(8));
+    let help = String::from_utf8(expect_success(&unused, &["--help"])).unwrap();
     assert!(help.contains("3  the key has no value"), "{help}");
 }
 
@@ -181,23 +186,23 @@ fn unreachable_server_exits_with_5_and_bad_usage_with_2() {
 fn doctor_recognizes_a_running_node() {
     let scratch = tempfile::tempdir().unwrap();
     let server = Server::start(&scratch.path().join("data"));
-    let doctor = |address: &str| {
-        let found = run("127.0.0.1:1", &["doctor", "--listen", address]);
+    let run_doctor = |address: &str| {
+        let found = run_coronet("127.0.0.1:1", &["doctor", "--listen", address]);
         (found.status.code(), String::from_utf8(found.stdout).unwrap())
     };
-    let (code, report) = doctor(&server.addr);
+    let (code, report) = run_doctor(&server.addr);
     assert_eq!(code, Some(0), "{report}");
     assert!(report.contains("a Coronet node already serves"), "{report}");
 
     let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (code, report) = doctor(&other.local_addr().unwrap().to_string());
+    let (code, report) = run_doctor(&other.local_addr().unwrap().to_string());
     assert_eq!(code, Some(78), "{report}");
 }
 
 #[test]
 fn doctor_checks_the_resources_of_the_settings() {
     let scratch = tempfile::tempdir().unwrap();
-    let [clients, peers] = free_addresses();
+    let [clients, peers] = find_free_addresses();
     let listener = std::net::TcpListener::bind(&peers).unwrap();
     let file = scratch.path().join("node.toml");
     let data = scratch.path().join("data");
@@ -206,10 +211,10 @@ fn doctor_checks_the_resources_of_the_settings() {
          [limits]\nconnections = 50\n[cluster]\ninitial_nodes = ['{peers}']\nadvertise_address = '{peers}'\n"
     );
     std::fs::write(&file, settings).unwrap();
-    let doctor = |file: &std::path::Path| {
-        run("127.0.0.1:1", &["doctor", "--config", file.to_str().unwrap()])
+    let run_doctor = |file: &std::path::Path| {
+        run_coronet("127.0.0.1:1", &["doctor", "--config", file.to_str().unwrap()])
     };
-    let found = doctor(&file);
+    let found = run_doctor(&file);
     let stdout = String::from_utf8(found.stdout).unwrap();
     assert_eq!(found.status.code(), Some(78), "{stdout}{:?}", String::from_utf8(found.stderr));
     let line = |of: &str| stdout.lines().find(|line| line.contains(of)).expect(of).to_owned();
@@ -218,11 +223,11 @@ fn doctor_checks_the_resources_of_the_settings() {
     assert!(line(data.to_str().unwrap()).contains("is not in use"), "{stdout}");
     assert!(!data.exists(), "{stdout}");
     drop(listener);
-    let freed = doctor(&file);
+    let freed = run_doctor(&file);
     assert_eq!(freed.status.code(), Some(0), "{}", String::from_utf8_lossy(&freed.stdout));
 
     std::fs::write(&file, "no_such_setting = 1\n").unwrap();
-    let unknown = doctor(&file);
+    let unknown = run_doctor(&file);
     assert_eq!(unknown.status.code(), Some(2));
     assert!(String::from_utf8(unknown.stderr).unwrap().contains("no_such_setting"));
 }

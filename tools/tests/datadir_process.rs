@@ -10,34 +10,34 @@ use std::process::Output;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use support::{Server, free_addresses, run, run_ok};
+use support::{Server, expect_success, find_free_addresses, run_coronet};
 
 const METADATA_FILES: [&str; 3] = ["node", "clean_shutdown", "cluster"];
 const UNUSED_ADDR: &str = "127.0.0.1:1";
-/// Generous, because the machine may be busy.
+/// Longest wait for the bootstrap; 60 s allow for a busy host.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn run_datadir(verb: &str, paths: &[&Path]) -> Output {
     let paths = paths.iter().map(|path| path.to_str().unwrap());
-    run(UNUSED_ADDR, &["datadir", verb].into_iter().chain(paths).collect::<Vec<_>>())
+    run_coronet(UNUSED_ADDR, &["datadir", verb].into_iter().chain(paths).collect::<Vec<_>>())
 }
 
-fn run_json(verb: &str, path: &Path) -> Vec<Value> {
-    let output = run(UNUSED_ADDR, &["datadir", verb, "--json", path.to_str().unwrap()]);
+fn run_datadir_json(verb: &str, path: &Path) -> Vec<Value> {
+    let output = run_coronet(UNUSED_ADDR, &["datadir", verb, "--json", path.to_str().unwrap()]);
     assert!(output.stderr.is_empty(), "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-fn output_text(output: &Output) -> (String, String) {
+fn decode_output(output: &Output) -> (String, String) {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     (text(&output.stdout), text(&output.stderr))
 }
 
-/// Writes 5 MiB, several times the size of a memtable, to create SSTables.
+/// Writes 5 MiB, five times the size of a memtable, to create SSTables.
 fn fill_node(server: &Server) {
     let bench = ["bench", "--keys", "80", "--value-size", "65536", "--load-only", "--quiet"];
-    run_ok(&server.addr, &bench);
+    expect_success(&server.addr, &bench);
 }
 
 /// Creates a data directory with all kinds of files: the node is first standalone, then a cluster
@@ -45,10 +45,10 @@ fn fill_node(server: &Server) {
 fn create_data_dir(dir: &Path) {
     let small = ("CORONET_MEMORY_MEMTABLE", "1 MiB");
     let server = Server::start_with(dir, &[small]);
-    run_ok(&server.addr, &["keyspace", "create", "docs", "--ttl", "300d"]);
+    expect_success(&server.addr, &["keyspace", "create", "docs", "--ttl", "300d"]);
     fill_node(&server);
     assert!(server.stop().success());
-    let [peers] = free_addresses::<1>();
+    let [peers] = find_free_addresses::<1>();
     let member = [
         small,
         ("CORONET_LISTEN_PEERS", peers.as_str()),
@@ -58,21 +58,20 @@ fn create_data_dir(dir: &Path) {
     ];
     let server = Server::start_with(dir, &member);
     // Wait until the node has bootstrapped its cluster and stored its view.
-    let put = || run(&server.addr, &["put", "from", "the cluster"]).status.success();
     let started = Instant::now();
-    while !(put() && dir.join("cluster").exists()) {
+    while !(can_write(&server) && dir.join("cluster").exists()) {
         assert!(
             started.elapsed() < BOOTSTRAP_TIMEOUT,
             "the cluster is not bootstrapped: {}",
-            server.log()
+            server.read_log()
         );
         std::thread::sleep(Duration::from_millis(20));
     }
-    run_ok(&server.addr, &["checkpoint", "copy"]);
+    expect_success(&server.addr, &["checkpoint", "copy"]);
 
-    // Files that a running node changes would look damaged.
+    // Files that a running node changes would appear damaged.
     let running = run_datadir("verify", &[dir]);
-    let (out, err) = output_text(&running);
+    let (out, err) = decode_output(&running);
     assert_eq!(running.status.code(), Some(1), "{err}");
     assert_eq!(out, "", "{err}");
     assert!(err.contains("in use by a node"), "{err}");
@@ -82,17 +81,21 @@ fn create_data_dir(dir: &Path) {
     assert!(server.stop().success());
 }
 
+fn can_write(server: &Server) -> bool {
+    run_coronet(&server.addr, &["put", "from", "the cluster"]).status.success()
+}
+
 fn find_manifest(core: &Path) -> PathBuf {
     let paths = fs::read_dir(core).unwrap().map(|entry| entry.unwrap().path());
-    let is_manifest = |path: &PathBuf| path.to_string_lossy().contains("/MANIFEST-");
-    let found: Vec<_> = paths.filter(is_manifest).collect();
+    let found: Vec<_> =
+        paths.filter(|path| path.to_string_lossy().contains("/MANIFEST-")).collect();
     assert_eq!(found.len(), 1, "{found:?}");
     found[0].clone()
 }
 
-/// Returns the SSTables that the manifests name. An interrupted compaction may have left others.
+/// Returns the SSTables that the manifests list. An interrupted compaction may have left others.
 fn find_live_tables(dir: &Path) -> Vec<PathBuf> {
-    let lines = run_json("verify", dir);
+    let lines = run_datadir_json("verify", dir);
     let live = lines.iter().filter(|line| line["state"] == "ok");
     let paths = live.filter_map(|line| line["file"].as_str()).map(PathBuf::from);
     paths.filter(|path| path.extension().is_some_and(|end| end == "sst")).collect()
@@ -105,7 +108,7 @@ fn dump_and_verify_accept_an_intact_data_directory() {
     create_data_dir(&dir);
     let small = METADATA_FILES.map(|name| dir.join(name));
     let output = run_datadir("dump", &small.each_ref().map(PathBuf::as_path));
-    let (text, err) = output_text(&output);
+    let (text, err) = decode_output(&output);
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(err, "");
     for words in [
@@ -122,9 +125,9 @@ fn dump_and_verify_accept_an_intact_data_directory() {
     ] {
         assert!(text.contains(words), "{words:?} is not in:\n{text}");
     }
-    let [identity, mark, view] = small.each_ref().map(|path| run_json("dump", path));
+    let [identity, shutdown, view] = small.each_ref().map(|path| run_datadir_json("dump", path));
     assert_eq!(
-        identity[0]["incarnation"], mark[0]["incarnation"],
+        identity[0]["incarnation"], shutdown[0]["incarnation"],
         "the clean shutdown record has the node's incarnation"
     );
     assert_eq!(identity[0]["node"], view[0]["seen_by"]);
@@ -136,21 +139,21 @@ fn dump_and_verify_accept_an_intact_data_directory() {
     assert!(view.iter().any(|item| item["keyspace"] == "docs"), "{view:?}");
 
     let output = run_datadir("verify", &[&dir]);
-    let (text, err) = output_text(&output);
+    let (text, err) = decode_output(&output);
     assert_eq!(output.status.code(), Some(0), "{text}");
     assert_eq!(err, "", "{text}");
     let tables = find_live_tables(&dir).len();
-    assert!(tables > 1, "tables, and those of the checkpoint");
+    assert!(tables > 1, "node and checkpoint have {tables} SSTables, expected at least 2");
     assert_eq!(text.matches("ok, SSTable of ").count(), tables, "{text}");
     let last = text.lines().last().unwrap();
     assert!(last.starts_with(&format!("{}: ok: ", dir.display())), "{last}");
     assert!(last.ends_with("0 damaged, 0 missing, 0 unknown"), "{last}");
-    let lines = run_json("verify", &dir);
+    let lines = run_datadir_json("verify", &dir);
     let totals = &lines.last().unwrap()["totals"];
     assert_eq!(totals["files"], lines.len() - 1);
     assert_eq!(totals["damaged"], 0);
     assert_eq!(lines.last().unwrap()["ok"], true);
-    // The directory of a single engine, together with the data directory.
+    // `verify` accepts the directory of a single engine together with the data directory.
     let engine = dir.join("gen-000001/core-000");
     let output = run_datadir("verify", &[&engine, &dir]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -178,21 +181,21 @@ fn every_kind_of_damage_is_reported_with_file_and_offset() {
         let intact = fs::read(&path).unwrap();
         let newer = |bytes: &mut Vec<u8>| bytes[8] = 9;
         let newer: Change = ("newer", newer, "has format version 9");
-        let versioned = matches!(name, "node" | "clean_shutdown");
-        for (what, change, words) in changes.into_iter().chain(versioned.then_some(newer)) {
+        let is_versioned = matches!(name, "node" | "clean_shutdown");
+        for (what, change, words) in changes.into_iter().chain(is_versioned.then_some(newer)) {
             let mut bytes = intact.clone();
             change(&mut bytes);
             fs::write(&path, bytes).unwrap();
-            let place = format!("coronet: {} at offset ", path.display());
+            let location = format!("coronet: {} at offset ", path.display());
             for (verb, given) in [("dump", &path), ("verify", &dir)] {
                 let output = run_datadir(verb, &[given]);
-                let (_, err) = output_text(&output);
+                let (_, err) = decode_output(&output);
                 assert_eq!(output.status.code(), Some(8), "{verb} {name} {what}: {err}");
-                let is_reported = err.starts_with(&place) && err.contains(words);
+                let is_reported = err.starts_with(&location) && err.contains(words);
                 assert!(is_reported, "{verb} {name} {what}: {err}");
                 assert_eq!(err.lines().count(), 1, "{verb} {name} {what}: {err}");
             }
-            let found = run_json("dump", &path);
+            let found = run_datadir_json("dump", &path);
             let text = found[0]["damage"].as_str().unwrap();
             assert!(text.contains(words), "{found:?}");
             assert!(found[0]["offset"].is_u64(), "{found:?}");
@@ -209,7 +212,7 @@ fn every_kind_of_damage_is_reported_with_file_and_offset() {
         bytes[at] ^= 1;
         fs::write(&path, bytes).unwrap();
         let output = run_datadir("verify", &[&dir]);
-        let (out, err) = output_text(&output);
+        let (out, err) = decode_output(&output);
         assert_eq!(output.status.code(), Some(8), "{err}");
         assert!(err.contains(&format!("{} at offset ", path.display())), "{err}");
         assert!(out.lines().last().unwrap().contains("NOT ok"), "{out}");
@@ -224,47 +227,48 @@ fn missing_unknown_and_unused_files_are_reported() {
     create_data_dir(&dir);
     let core = dir.join("gen-000001/core-000");
     let table = find_live_tables(&core).remove(0);
-    let wrong = |path: &Path, words: &str| {
+    let expect_finding = |path: &Path, words: &str| {
         let output = run_datadir("verify", &[&dir]);
-        let (_, err) = output_text(&output);
+        let (_, err) = decode_output(&output);
         assert_eq!(output.status.code(), Some(8), "{err}");
         let line = format!("coronet: {}: {words}", path.display());
         assert!(err.lines().any(|found| found.starts_with(&line)), "{line} is not in: {err}");
     };
     let moved = scratch.path().join("aside");
-    let without = |path: &Path, words: &str| {
+    let expect_missing = |path: &Path, words: &str| {
         fs::rename(path, &moved).unwrap();
-        wrong(path, words);
+        expect_finding(path, words);
         fs::rename(&moved, path).unwrap();
     };
-    without(&table, "is missing, but listed in the manifest");
-    without(&core, "is missing: the engine of a data core");
-    without(&dir.join("gen-000001"), "is missing: the engines");
-    without(&dir.join("node"), "is missing");
-    without(&dir.join("checkpoints/copy/node"), "is missing");
+    expect_missing(&table, "is missing, but listed in the manifest");
+    expect_missing(&core, "is missing: the engine of a data core");
+    expect_missing(&dir.join("gen-000001"), "is missing: the engines");
+    expect_missing(&dir.join("node"), "is missing");
+    expect_missing(&dir.join("checkpoints/copy/node"), "is missing");
     let manifest = find_manifest(&core);
     fs::rename(&manifest, &moved).unwrap();
-    wrong(&core, "has no manifest");
+    expect_finding(&core, "has no manifest");
     fs::rename(&moved, &manifest).unwrap();
     for path in [dir.join("notes.txt"), core.join("000001.sst.bak"), dir.join("gen-000001/x")] {
         fs::write(&path, "?").unwrap();
-        wrong(&path, "is not a file of Coronet");
+        expect_finding(&path, "is not a file of Coronet");
         fs::remove_file(&path).unwrap();
     }
-    // An SSTable under the name of another one.
+    // `verify` detects an SSTable that is stored under the name of another one.
     let tables = find_live_tables(&core);
     if let [first, second, ..] = &tables[..] {
         let intact = fs::read(first).unwrap();
         fs::copy(second, first).unwrap();
         let output = run_datadir("verify", &[&dir]);
         assert_eq!(output.status.code(), Some(8), "{output:?}");
-        assert!(output_text(&output).1.contains("the manifest lists"), "{output:?}");
+        assert!(decode_output(&output).1.contains("the manifest lists"), "{output:?}");
         fs::write(first, intact).unwrap();
     }
 
     // Leftovers of a crash, which the next start removes, are not damage.
-    let unused = || run_json("verify", &dir).last().unwrap()["totals"]["unused"].as_u64().unwrap();
-    let before = unused();
+    let count_unused =
+        || run_datadir_json("verify", &dir).last().unwrap()["totals"]["unused"].as_u64().unwrap();
+    let before = count_unused();
     fs::write(core.join("999999.sst"), "begun").unwrap();
     fs::write(core.join("MANIFEST-999999"), "").unwrap();
     fs::write(core.join("999999.wal"), [0; 4096]).unwrap();
@@ -272,10 +276,10 @@ fn missing_unknown_and_unused_files_are_reported() {
     fs::write(dir.join("node.new"), "").unwrap();
     fs::create_dir_all(dir.join("gen-000007/core-000")).unwrap();
     let output = run_datadir("verify", &[&dir]);
-    let (text, err) = output_text(&output);
+    let (text, err) = decode_output(&output);
     assert_eq!(output.status.code(), Some(0), "{text}");
     assert_eq!(err, "", "{text}");
-    assert_eq!(unused(), before + 5, "{text}");
+    assert_eq!(count_unused(), before + 5, "{text}");
     let server = Server::start_with(&dir, &[]);
     assert!(server.stop().success(), "a node starts with these files");
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use support::{Random, Server, coronet, run, run_ok};
+use support::{Random, Server, build_command, expect_success, run_coronet};
 
 const DISK_BYTES: u64 = 768 << 20;
 /// Size of a file that is deleted to free space.
@@ -26,7 +26,7 @@ impl Disk {
     /// The error is the reason for skipping the test.
     fn mount() -> Result<Disk, String> {
         if !rustix::process::geteuid().is_root() {
-            return Err("mounting needs root".into());
+            return Err("mounting a loop device needs root: run the test as root".into());
         }
         let dir = tempfile::tempdir().map_err(|e| e.to_string())?;
         let image = dir.path().join("image");
@@ -46,14 +46,17 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // The kernel may keep files of the killed server open for a moment.
+        // The kernel closes the files of a killed server late, so retry for up to 5 s.
         for _ in 0..100 {
             if run_command(Command::new("umount").arg(self.path())).is_ok() {
                 return;
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        eprintln!("{} could not be unmounted", self.path().display());
+        eprintln!(
+            "cannot unmount {} after 5 s; its loop device stays in use; run umount on it",
+            self.path().display()
+        );
     }
 }
 
@@ -66,15 +69,18 @@ fn run_command(command: &mut Command) -> Result<(), String> {
 }
 
 fn load_tree(server: &Server, tree: &Path, prefix: &str, journal: &Path) -> Output {
-    coronet(&server.addr, &["load", "--quiet", "--in-flight", "8", "--prefix", prefix, "--acked"])
-        .arg(journal)
-        .arg(tree)
-        .output()
-        .unwrap()
+    build_command(
+        &server.addr,
+        &["load", "--quiet", "--in-flight", "8", "--prefix", prefix, "--acked"],
+    )
+    .arg(journal)
+    .arg(tree)
+    .output()
+    .unwrap()
 }
 
 fn verify_journal(server: &Server, tree: &Path, prefix: &str, journal: &Path) {
-    let output = coronet(&server.addr, &["verify", "--quiet", "--prefix", prefix, "--acked"])
+    let output = build_command(&server.addr, &["verify", "--quiet", "--prefix", prefix, "--acked"])
         .arg(journal)
         .arg(tree)
         .output()
@@ -95,7 +101,7 @@ fn fill_disk(server: &Server, tree: &Path, scratch: &Path) -> (Vec<(String, Path
             return (journals, output);
         }
     }
-    panic!("200 rounds did not fill the disk");
+    panic!("200 rounds did not fill the disk of {DISK_BYTES} bytes: lower DISK_BYTES");
 }
 
 #[test]
@@ -112,7 +118,7 @@ fn full_disk_refuses_writes_and_recovers() {
     fs::create_dir(&tree).unwrap();
     let mut random = Random(11);
     for number in 0..64 {
-        fs::write(tree.join(format!("{number}")), random.bytes(256 << 10)).unwrap();
+        fs::write(tree.join(format!("{number}")), random.draw_bytes(256 << 10)).unwrap();
     }
     let ballast = disk.path().join("ballast");
     run_command(Command::new("fallocate").args(["-l", &BALLAST_BYTES.to_string()]).arg(&ballast))
@@ -124,7 +130,7 @@ fn full_disk_refuses_writes_and_recovers() {
     let message = String::from_utf8_lossy(&refused.stderr).to_lowercase();
     assert!(message.contains("full") || message.contains("space"), "unclear error: {message}");
     assert_eq!(refused.status.code(), Some(5), "{message}");
-    assert!(server.is_running(), "the server ended:\n{}", server.log());
+    assert!(server.is_running(), "the server ended:\n{}", server.read_log());
 
     // Reads continue and return all acknowledged writes.
     for (prefix, journal) in &journals {
@@ -134,8 +140,8 @@ fn full_disk_refuses_writes_and_recovers() {
     // Writes resume without a restart when space is freed.
     fs::remove_file(&ballast).unwrap();
     let started = Instant::now();
-    while !run(&server.addr, &["put", "after", "space again"]).status.success() {
-        assert!(started.elapsed() < Duration::from_secs(60), "writes do not resume");
+    while !run_coronet(&server.addr, &["put", "after", "space again"]).status.success() {
+        assert!(started.elapsed() < Duration::from_secs(60), "writes did not resume within 60 s");
         std::thread::sleep(Duration::from_millis(200));
     }
     let journal = scratch.path().join("acked-after");
@@ -149,6 +155,6 @@ fn full_disk_refuses_writes_and_recovers() {
         verify_journal(&server, &tree, prefix, journal);
     }
     verify_journal(&server, &tree, "after/", &journal);
-    assert_eq!(run_ok(&server.addr, &["get", "after"]), b"space again");
+    assert_eq!(expect_success(&server.addr, &["get", "after"]), b"space again");
     assert!(server.stop().success());
 }

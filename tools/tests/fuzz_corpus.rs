@@ -18,13 +18,14 @@ const MAX_INPUT_BYTES_PER_TARGET: usize = 32 << 20;
 fn read_corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
     let entries = std::fs::read_dir(&dir);
-    let entries = entries.unwrap_or_else(|_| panic!("no corpus for {target}, see write_seeds"));
+    let entries =
+        entries.unwrap_or_else(|_| panic!("no corpus for {target}: run the test write_seeds"));
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths.into_iter().map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
 }
 
-/// Applies 1 to 5 changes: truncates, inserts, repeats, splices `other`, or changes a byte.
+/// Applies 1 to 6 changes: truncates, inserts, repeats, splices `other`, or changes a byte.
 fn mutate_input(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
     for _ in 0..rng.range(1, 6) {
         let at = rng.index(bytes.len() + 1);
@@ -57,9 +58,14 @@ fn mutate_input(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
 fn targets_accept_corpus_and_mutations() {
     for (name, target) in targets() {
         let corpus = read_corpus(name);
-        assert!(!corpus.is_empty(), "no corpus for {name}");
+        assert!(!corpus.is_empty(), "the corpus of {name} is empty: add an input");
         for (path, bytes) in &corpus {
-            assert!(bytes.len() <= 64 << 10, "{} is too large to keep", path.display());
+            assert!(
+                bytes.len() <= 64 << 10,
+                "{} has {} bytes, the limit is 64 KiB: minimize or delete it",
+                path.display(),
+                bytes.len()
+            );
             target(bytes);
         }
         let mut rng = Rng::new(name.len() as u64);
@@ -75,7 +81,7 @@ fn targets_accept_corpus_and_mutations() {
     }
 }
 
-fn keyspace_definition(name: &str) -> KeyspaceDefinition {
+fn build_keyspace_definition(name: &str) -> KeyspaceDefinition {
     KeyspaceDefinition {
         name: name.to_owned(),
         version: 1,
@@ -90,8 +96,8 @@ fn keyspace_definition(name: &str) -> KeyspaceDefinition {
 }
 
 /// The snapshot of a cluster of one node, without its hash.
-fn cluster_view() -> Vec<u8> {
-    let me = Member {
+fn encode_cluster_view() -> Vec<u8> {
+    let member = Member {
         id: NodeId(1),
         version: MemberVersion { generation: 1, revision: 1, heartbeat: 1 },
         incarnation: Incarnation(2),
@@ -104,14 +110,14 @@ fn cluster_view() -> Vec<u8> {
         topology: 0,
         cleaned: 0,
     };
-    let addresses = [me.peer_address.clone()].into();
+    let addresses = [member.peer_address.clone()].into();
     let mut gossip = Gossip::new(
-        me,
+        member,
         BootstrapConfig { cluster_id: 1, partitions: 4, max_replicas: 3, addresses, joined: None },
     );
-    gossip.define_keyspace(keyspace_definition("docs")).unwrap();
+    gossip.define_keyspace(build_keyspace_definition("docs")).unwrap();
     let mut bytes = Vec::new();
-    gossip.snapshot(&mut bytes);
+    gossip.encode_snapshot(&mut bytes);
     bytes.truncate(bytes.len() - 8);
     bytes
 }
@@ -121,29 +127,29 @@ fn cluster_view() -> Vec<u8> {
 #[ignore = "writes files"]
 fn write_seeds() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let golden =
+    let read_golden =
         |name: &str| std::fs::read(root.join("lsm/tests/golden/current").join(name)).unwrap();
-    let table = golden("000001.sst");
-    let wal = golden("000134.wal");
-    let manifest = golden("MANIFEST-000001");
+    let table = read_golden("000001.sst");
+    let wal = read_golden("000134.wal");
+    let manifest = read_golden("MANIFEST-000001");
     let footer = table.len() - 4096;
     let u32_at = |at: usize| u32::from_le_bytes(table[at..at + 4].try_into().unwrap()) as usize;
     let frame = |at: usize| table[at + 20..at + 20 + u32_at(at + 8)].to_vec();
     let index = u32_at(footer + 32);
     let filter = u32_at(footer + 40);
-    let with = |head: &[u8], tail: Vec<u8>| [head, &tail].concat();
+    let concat = |head: &[u8], tail: Vec<u8>| [head, &tail].concat();
     let seeds: Vec<(&str, Vec<u8>)> = vec![
         ("table_footer", table[footer..footer + 124].to_vec()),
-        ("table_block", with(&[table[5], table[16]], frame(0))),
-        ("table_index", with(&[table[index + 12]], frame(index)[16..].to_vec())),
-        ("table_filter", with(&[table[filter + 12]], frame(filter))),
+        ("table_block", concat(&[table[5], table[16]], frame(0))),
+        ("table_index", concat(&[table[index + 12]], frame(index)[16..].to_vec())),
+        ("table_filter", concat(&[table[filter + 12]], frame(filter))),
         ("wal_records", wal[4096 + 64..4096 + 64 + 80].to_vec()),
         ("manifest_edit", manifest[4096 + 32..4096 + 32 + 39].to_vec()),
         ("config_file", b"addr = \"127.0.0.1:4720\"\n[engine]\nblock_bytes = 8192\n".to_vec()),
         ("resp_reply", b"+OK\r\n$5\r\nhello\r\n$-1\r\n-ERR no\r\n_\r\n".to_vec()),
-        ("identity", with(b"CORONETN\x02\0\0\0\0\x04\0\0", vec![1; 52])),
-        ("clean_shutdown", with(b"CORONETE\x01\0\0\0\0\0\0\0", vec![1; 16])),
-        ("cluster_view", cluster_view()),
+        ("identity", concat(b"CORONETN\x02\0\0\0\0\x04\0\0", vec![1; 52])),
+        ("clean_shutdown", concat(b"CORONETE\x01\0\0\0\0\0\0\0", vec![1; 16])),
+        ("cluster_view", encode_cluster_view()),
         ("load_journal", b"plain\nnew%0aline\n100%25\n%ff%00\ntor".to_vec()),
         ("table_file", table),
         ("wal_segment", wal),

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use support::{Random, Server, coronet, run};
+use support::{Random, Server, build_command, run_coronet};
 
 const KILL_ROUNDS: usize = 20;
 const TREE_FILES: u64 = 250;
@@ -25,11 +25,11 @@ fn create_tree(root: &Path, random: &mut Random) {
         fs::create_dir_all(&dir).unwrap();
         let size = match number % 10 {
             0 => 0,
-            1..=6 => random.below(4 << 10),
-            7 | 8 => random.below(40 << 10),
-            _ => random.below(300 << 10),
+            1..=6 => random.draw_below(4 << 10),
+            7 | 8 => random.draw_below(40 << 10),
+            _ => random.draw_below(300 << 10),
         };
-        fs::write(dir.join(format!("f{number}")), random.bytes(size as usize)).unwrap();
+        fs::write(dir.join(format!("f{number}")), random.draw_bytes(size as usize)).unwrap();
     }
 }
 
@@ -40,7 +40,7 @@ fn count_lines(journal: &Path) -> u64 {
 
 fn start_load(server: &Server, tree: &Path, prefix: &str, journal: &Path) -> Child {
     let arguments = ["load", "--quiet", "--in-flight", "16", "--prefix", prefix, "--acked"];
-    coronet(&server.addr, &arguments)
+    build_command(&server.addr, &arguments)
         .arg(journal)
         .arg(tree)
         .stdout(Stdio::null())
@@ -53,13 +53,16 @@ fn start_load(server: &Server, tree: &Path, prefix: &str, journal: &Path) -> Chi
 fn wait_for_keys(journal: &Path, keys: u64, load: &mut Child) {
     let started = Instant::now();
     while count_lines(journal) < keys && load.try_wait().unwrap().is_none() {
-        assert!(started.elapsed() < Duration::from_secs(120), "the load makes no progress");
+        assert!(
+            started.elapsed() < Duration::from_secs(120),
+            "the load did not reach {keys} keys within 120 s"
+        );
         std::thread::sleep(Duration::from_micros(300));
     }
 }
 
 fn verify_journal(server: &Server, tree: &Path, prefix: &str, journal: &Path) {
-    let output = coronet(&server.addr, &["verify", "--quiet", "--prefix", prefix, "--acked"])
+    let output = build_command(&server.addr, &["verify", "--quiet", "--prefix", prefix, "--acked"])
         .arg(journal)
         .arg(tree)
         .output()
@@ -84,7 +87,7 @@ fn run_rounds(tree: &Path, files: u64, rounds: usize, random: &mut Random) -> us
     let mut server = Server::start(&data);
     for round in 0..rounds {
         let prefix = format!("round{round}/");
-        let kill_after = 1 + random.below(files * 9 / 10);
+        let kill_after = 1 + random.draw_below(files * 9 / 10);
         let mut load = start_load(&server, tree, &prefix, &journal(round));
         wait_for_keys(&journal(round), kill_after, &mut load);
         server.kill9();
@@ -116,12 +119,12 @@ fn acknowledged_files_survive_twenty_kills() {
     assert!(interrupted >= KILL_ROUNDS / 2, "only {interrupted} kills interrupted a load");
 }
 
-/// Uses the tree at `CORONET_LOAD_DIR`, for example `/usr/share`, for `CORONET_LOAD_ROUNDS` rounds
-/// (3).
+/// Uses the tree at `CORONET_LOAD_DIR`, for example `/usr/share`, for `CORONET_LOAD_ROUNDS` rounds,
+/// 3 by default.
 #[test]
 fn acknowledged_files_of_given_tree_survive_kills() {
     let Some(tree) = std::env::var_os("CORONET_LOAD_DIR").map(PathBuf::from) else {
-        eprintln!("skipped: CORONET_LOAD_DIR is not set");
+        eprintln!("skipped: CORONET_LOAD_DIR is not set; set it to a directory to load");
         return;
     };
     let rounds = std::env::var("CORONET_LOAD_ROUNDS").ok().and_then(|text| text.parse().ok());
@@ -129,9 +132,9 @@ fn acknowledged_files_of_given_tree_survive_kills() {
     let server = Server::start(&scratch.path().join("count"));
     let journal = scratch.path().join("all");
     assert!(start_load(&server, &tree, "", &journal).wait().unwrap().success());
-    let output = coronet(&server.addr, &["verify", "--quiet"]).arg(&tree).output().unwrap();
+    let output = build_command(&server.addr, &["verify", "--quiet"]).arg(&tree).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert!(run(&server.addr, &["ping"]).status.success());
+    assert!(run_coronet(&server.addr, &["ping"]).status.success());
     let files = count_lines(&journal);
     assert!(server.stop().success());
     eprintln!("{files} files loaded and verified without a kill");

@@ -8,34 +8,35 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 
 use coronet_net::client::blocking::Client;
-use support::{Random, Server, coronet, run, run_ok};
+use support::{Random, Server, build_command, expect_success, run_coronet};
 
-fn text(bytes: &[u8]) -> String {
+fn decode_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 fn run_line(addr: &str, dir: &Path, line: &str) -> Output {
     let words: Vec<_> = line.split(' ').map(|word| word.trim_matches('\'')).collect();
-    coronet(addr, &words).current_dir(dir).output().unwrap()
+    build_command(addr, &words).current_dir(dir).output().unwrap()
 }
 
-/// Returns both outputs. On a busy machine the lab may miss its rate, and exits with code 8.
+/// Returns standard error and standard output. On a busy host the lab may miss its rate, and exits
+/// with code 8.
 fn run_lab(addr: &str, dir: &Path, line: &str) -> String {
     let output = run_line(addr, dir, line);
-    let all = text(&output.stderr) + &text(&output.stdout);
+    let all = decode_text(&output.stderr) + &decode_text(&output.stdout);
     assert!(matches!(output.status.code(), Some(0 | 8)) && !output.stdout.is_empty(), "{all}");
     all
 }
 
 /// Records exactly `requests` of `load`, and returns their distributions.
-fn record(addr: &str, file: &Path, requests: &str, load: impl FnOnce()) -> String {
-    let mut command = coronet(addr, &["trace", "record", "--requests", requests]);
+fn record_trace(addr: &str, file: &Path, requests: &str, load: impl FnOnce()) -> String {
+    let mut command = build_command(addr, &["trace", "record", "--requests", requests]);
     let mut child =
         command.arg(file).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let first = BufReader::new(child.stderr.as_mut().unwrap()).lines().next().unwrap().unwrap();
     assert!(first.starts_with("recording"), "{first}");
     load();
-    let summary = text(&child.wait_with_output().unwrap().stdout);
+    let summary = decode_text(&child.wait_with_output().unwrap().stdout);
     summary.split_once(", 0 dropped\n").expect("a complete trace").1.to_owned()
 }
 
@@ -44,11 +45,12 @@ fn replay_has_the_recorded_distributions_and_the_lab_runs_it() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let server = Server::start_with(&dir.join("data"), &[("CORONET_WRITE_DURABILITY", "buffered")]);
-    let recorded = record(&server.addr, &dir.join("first"), "303", || {
+    let recorded = record_trace(&server.addr, &dir.join("first"), "303", || {
         let client = Client::connect(server.addr.as_str()).unwrap();
         let mut random = Random(1);
         for n in 0..300 {
-            let key = format!("secret-{}", random.below(8) * random.below(8)).into_bytes();
+            let key =
+                format!("secret-{}", random.draw_below(8) * random.draw_below(8)).into_bytes();
             match n % 10 {
                 0 => drop(client.delete(&key).unwrap()),
                 1..=3 => drop(client.put(&key, &b"secret".repeat(n)).unwrap()),
@@ -56,13 +58,13 @@ fn replay_has_the_recorded_distributions_and_the_lab_runs_it() {
             }
         }
         client.multi_get(&[b"a", b"b"]);
-        run_ok(&server.addr, &["ls"]);
+        expect_success(&server.addr, &["ls"]);
     });
     let counts = recorded.lines().skip(1).filter_map(|line| line.split_whitespace().nth(1));
     assert_eq!(counts.collect::<Vec<_>>(), ["182", "90", "30", "1"], "{recorded}");
-    assert!(!text(&std::fs::read(dir.join("first")).unwrap()).contains("secret"));
+    assert!(!decode_text(&std::fs::read(dir.join("first")).unwrap()).contains("secret"));
 
-    let replayed = record(&server.addr, &dir.join("second"), "303", || {
+    let replayed = record_trace(&server.addr, &dir.join("second"), "303", || {
         assert!(run_line(&server.addr, dir, "trace replay first --speed 10").status.success());
     });
     assert_eq!(replayed, recorded);
@@ -71,7 +73,7 @@ fn replay_has_the_recorded_distributions_and_the_lab_runs_it() {
         run_lab("", dir, "lab --trace first --strategy tiered --blob-threshold 512 --rate 500");
     assert!(lab.contains("--compaction 'tiered(fanout=4"), "{lab}");
     let refused = run_line(&server.addr, dir, "lab check");
-    assert!(text(&refused.stderr).contains("keys that the lab did not write"));
+    assert!(decode_text(&refused.stderr).contains("keys that the lab did not write"));
 }
 
 #[test]
@@ -84,7 +86,7 @@ fn lab_resumes_and_its_command_configures_a_live_node() {
     let lab = run_lab("", dir, &format!("{LAB} --filter-bits 1,2"));
     assert!(lab.contains("1 of 2 runs are stored") && !lab.contains("[1/2"), "{lab}");
     let other = run_line("", dir, &format!("{LAB} --seed 2"));
-    assert!(text(&other.stderr).contains("results of another workload"));
+    assert!(decode_text(&other.stderr).contains("results of another workload"));
 
     let read = |name| std::fs::read_to_string(dir.join("lab-results").join(name)).unwrap();
     let results: serde_json::Value = serde_json::from_str(&read("results.json")).unwrap();
@@ -94,7 +96,7 @@ fn lab_resumes_and_its_command_configures_a_live_node() {
 
     let command = lab.lines().find_map(|line| line.strip_prefix("  coronet ")).unwrap();
     assert!(read("lab.html").contains(command));
-    assert!(run(&server.addr, &["keyspace", "create", "live"]).status.success());
+    assert!(run_coronet(&server.addr, &["keyspace", "create", "live"]).status.success());
     let measure_space = || -> f64 {
         let check = run_lab(&server.addr, dir, "lab check --keyspace live");
         let line = check.lines().find_map(|line| line.strip_prefix("space amp.")).unwrap();
@@ -105,8 +107,8 @@ fn lab_resumes_and_its_command_configures_a_live_node() {
     assert!(measure_space() > 0.3);
 
     let client = Client::connect(server.addr.as_str()).unwrap().keyspace("live");
-    let probes = || client.stats().unwrap().get("engine.table_probes").unwrap();
-    let before = probes();
+    let count_probes = || client.stats().unwrap().get("engine.table_probes").unwrap();
+    let before = count_probes();
     client.multi_get(&(0..1000).map(|n| format!("absent-{n}")).collect::<Vec<_>>());
-    assert!(probes() - before > 100, "filters of 1 or 2 bits let many absent keys pass");
+    assert!(count_probes() - before > 100, "filters of 1 or 2 bits let many absent keys pass");
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const TOP_DIRS: [&str; 10] =
     ["ring/", "lsm/", "net/", "server/", "tools/", "benches/", "perf/", "docs/", "fuzz/", ".ci/"];
 
-fn root() -> PathBuf {
+fn find_workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("workspace root")
 }
 
@@ -29,8 +29,8 @@ fn find_files(dir: &Path, suffix: &str) -> Vec<PathBuf> {
 }
 
 /// Path relative to the workspace.
-fn relative(path: &Path) -> String {
-    path.strip_prefix(root()).expect("under root").to_string_lossy().into_owned()
+fn to_relative_path(path: &Path) -> String {
+    path.strip_prefix(find_workspace_root()).expect("under root").to_string_lossy().into_owned()
 }
 
 /// Fails if the code of a file, without its comments, contains one of `words`.
@@ -39,14 +39,14 @@ fn assert_code_lacks(file: &Path, words: &[&str], reason: &str) {
     for (number, line) in text.lines().enumerate() {
         let code = line.split("//").next().unwrap_or_default();
         if let Some(word) = words.iter().find(|word| code.contains(**word)) {
-            panic!("{}:{}: `{word}` {reason}", relative(file), number + 1);
+            panic!("{}:{}: `{word}` {reason}", to_relative_path(file), number + 1);
         }
     }
 }
 
 /// Returns the `coronet-*` packages that a manifest depends on, including platform-specific and
 /// build dependencies, but not those of tests.
-fn coronet_dependencies(manifest: &str) -> Vec<String> {
+fn parse_dependencies(manifest: &str) -> Vec<String> {
     let mut in_table = false;
     let mut found = Vec::new();
     let package = |text: &str| {
@@ -65,7 +65,7 @@ fn coronet_dependencies(manifest: &str) -> Vec<String> {
             }
         } else if in_table {
             found.extend(package(line));
-            // `package = "coronet-x"` in an entry with another name.
+            // A renamed dependency has `package = "coronet-x"` in its entry.
             let renamed = line.split_once("package").and_then(|(_, value)| value.split_once('"'));
             found.extend(renamed.and_then(|(_, name)| package(name)));
         }
@@ -86,9 +86,13 @@ fn crates_depend_only_on_the_layers_below() {
         ("benches", ("benches", &["ring", "lsm", "net", "server", "sim"])),
     ]);
     for (name, (dir, may_use)) in allowed {
-        let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect(dir);
-        for used in coronet_dependencies(&manifest) {
-            assert!(may_use.contains(&used.as_str()), "{name} must not depend on coronet-{used}");
+        let manifest =
+            fs::read_to_string(find_workspace_root().join(dir).join("Cargo.toml")).expect(dir);
+        for used in parse_dependencies(&manifest) {
+            assert!(
+                may_use.contains(&used.as_str()),
+                "{name} must not depend on coronet-{used}: use only {may_use:?}"
+            );
         }
     }
 }
@@ -103,21 +107,21 @@ fn all_forms_of_dependencies_are_recognized() {
         "[dependencies]\nother = { package = \"coronet-server\", path = \"../server\" }\n",
     ];
     for manifest in lines {
-        assert_eq!(coronet_dependencies(manifest), vec!["server"], "{manifest}");
+        assert_eq!(parse_dependencies(manifest), vec!["server"], "{manifest}");
     }
     let test_dependency = "[dev-dependencies]\ncoronet-sim.workspace = true\n";
-    assert_eq!(coronet_dependencies(test_dependency), Vec::<String>::new());
+    assert_eq!(parse_dependencies(test_dependency), Vec::<String>::new());
 }
 
 #[test]
 fn only_rt_names_the_runtime() {
     let allowed = ["server/src/rt", "server/examples", "tools/tests/layering.rs"];
-    let files = find_files(&root(), ".rs");
-    assert!(files.len() > 20, "found only {} files", files.len());
+    let files = find_files(&find_workspace_root(), ".rs");
+    assert!(files.len() > 20, "found {} files, expected more than 20", files.len());
     for file in files {
-        if !allowed.iter().any(|path| relative(&file).starts_with(path)) {
+        if !allowed.iter().any(|path| to_relative_path(&file).starts_with(path)) {
             let words = ["glommio::", "io_uring::", "use glommio", "use io_uring"];
-            assert_code_lacks(&file, &words, "outside server/src/rt");
+            assert_code_lacks(&file, &words, "is outside server/src/rt: move the code there");
         }
     }
 }
@@ -125,30 +129,36 @@ fn only_rt_names_the_runtime() {
 #[test]
 fn only_clients_name_async_sockets() {
     for dir in ["ring/src", "lsm/src", "tools/sim/src", "server/src/node", "net/src"] {
-        for file in find_files(&root().join(dir), ".rs") {
-            if !relative(&file).starts_with("net/src/client") {
+        for file in find_files(&find_workspace_root().join(dir), ".rs") {
+            if !to_relative_path(&file).starts_with("net/src/client") {
                 let words = ["tokio::", "std::net::Tcp", "std::os::fd"];
-                assert_code_lacks(&file, &words, "in code without I/O");
+                assert_code_lacks(
+                    &file,
+                    &words,
+                    "is in code without I/O: leave sockets to the caller",
+                );
             }
         }
     }
 }
 
-/// Clippy forbids these in the crates without I/O. The node shares its crate with the runtime, so
-/// it is checked here.
+/// Clippy forbids clocks, threads and files in the crates without I/O. The node shares its crate
+/// with the runtime, so this test checks it.
 #[test]
 fn node_names_no_clock_thread_or_file() {
     let words = ["Instant::now", "SystemTime", "std::thread", "thread_rng", "std::fs", "libc::"];
     for dir in ["server/src/node", "server/src/data_dir"] {
-        let files = find_files(&root().join(dir), ".rs");
+        let files = find_files(&find_workspace_root().join(dir), ".rs");
         assert!(!files.is_empty(), "no files in {dir}");
-        files.iter().for_each(|file| assert_code_lacks(file, &words, "in a node"));
+        files.iter().for_each(|file| {
+            assert_code_lacks(file, &words, "is in node code: use the node's environment")
+        });
     }
 }
 
 /// Returns the repository paths in the inline code of a document, and the targets of its relative
 /// links.
-fn documented_paths(document: &Path) -> Vec<PathBuf> {
+fn find_documented_paths(document: &Path) -> Vec<PathBuf> {
     let text = fs::read_to_string(document).expect("read document");
     let mut paths = Vec::new();
     for line in text.lines() {
@@ -157,7 +167,9 @@ fn documented_paths(document: &Path) -> Vec<PathBuf> {
                 // `file.rs:12` and `file.rs::function` refer to the file.
                 let path = word.split(':').next().unwrap_or_default();
                 let path = path.trim_end_matches([',', ';', '.', ')']);
-                paths.extend(expand_braces(path).iter().map(|path| root().join(path)));
+                paths.extend(
+                    expand_braces(path).iter().map(|path| find_workspace_root().join(path)),
+                );
             }
         }
         for link in line.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
@@ -177,9 +189,12 @@ fn expand_braces(path: &str) -> Vec<String> {
     choices.split(',').flat_map(|choice| expand_braces(&format!("{start}{choice}{end}"))).collect()
 }
 
+fn is_pattern(component: &str) -> bool {
+    component.contains(['*', '<']) || component.contains("...")
+}
+
 /// Whether a path exists. Only the directory above a component with `*`, `...` or `<` is checked.
-fn path_exists(path: &Path) -> bool {
-    let is_pattern = |part: &str| part.contains(['*', '<']) || part.contains("...");
+fn is_existing_path(path: &Path) -> bool {
     let parts = path.components();
     parts
         .take_while(|part| !is_pattern(&part.as_os_str().to_string_lossy()))
@@ -189,19 +204,24 @@ fn path_exists(path: &Path) -> bool {
 
 #[test]
 fn paths_in_the_documentation_exist() {
-    let mut documents = find_files(&root().join("docs"), ".md");
-    documents.extend(["README.md", "CONTRIBUTING.md"].map(|name| root().join(name)));
+    let mut documents = find_files(&find_workspace_root().join("docs"), ".md");
+    documents.extend(["README.md", "CONTRIBUTING.md"].map(|name| find_workspace_root().join(name)));
     let mut checked = 0;
     let mut missing = BTreeSet::new();
     for document in documents {
-        for path in documented_paths(&document) {
+        for path in find_documented_paths(&document) {
             checked += 1;
-            if !path_exists(&path) {
-                missing.insert(format!("{}: {}", relative(&document), path.display()));
+            if !is_existing_path(&path) {
+                missing.insert(format!("{}: {}", to_relative_path(&document), path.display()));
             }
         }
     }
-    assert!(checked > 100, "found only {checked} paths");
+    assert!(checked > 100, "found {checked} paths, expected more than 100");
     let missing: Vec<String> = missing.into_iter().collect();
-    assert!(missing.is_empty(), "{} missing paths:\n{}", missing.len(), missing.join("\n"));
+    assert!(
+        missing.is_empty(),
+        "{} paths are missing, update the documents:\n{}",
+        missing.len(),
+        missing.join("\n")
+    );
 }

@@ -1,5 +1,5 @@
 //! Compares the linearizability checker with that of the model checker `stateright` on small random
-//! histories. The latter has no memoization and keeps precedence per client instead of timestamps.
+//! histories. The latter has no memoization and tracks precedence per client instead of timestamps.
 #![allow(clippy::unwrap_used)]
 
 use coronet_sim::Rng;
@@ -27,9 +27,9 @@ impl History {
         History { ops: Vec::new(), peer, pending: vec![None; clients], value: 0 }
     }
 
-    fn begin(&mut self, client: usize, now: u64, rng: &mut Rng) {
+    fn begin_operation(&mut self, client: usize, now: u64, rng: &mut Rng) {
         let (kind, operation) = if rng.below(2) == 0 {
-            // Few values, so that more than one write may explain a read.
+            // Only three values, so that more than one write may explain a read.
             let value = rng.range(1, 3);
             if rng.below(2) == 0 {
                 self.value = value;
@@ -43,7 +43,7 @@ impl History {
         self.ops.push(Op { call: now, ret: None, kind });
     }
 
-    fn end(&mut self, client: usize, now: u64, rng: &mut Rng) {
+    fn end_operation(&mut self, client: usize, now: u64, rng: &mut Rng) {
         let Some(at) = self.pending[client].take() else { return };
         let op = &mut self.ops[at];
         op.ret = Some(now);
@@ -69,29 +69,29 @@ impl History {
 
 /// Two to four clients and up to eight operations. Each tick starts or ends one; operations in
 /// progress at the end stay without a response.
-fn random_history(rng: &mut Rng) -> History {
+fn draw_history(rng: &mut Rng) -> History {
     let clients = 2 + rng.index(3);
-    let most = 1 + rng.index(8);
+    let max_ops = 1 + rng.index(8);
     let mut history = History::new(clients);
     for now in 0..rng.range(2, 20) {
         let client = rng.index(clients);
         if history.pending[client].is_some() {
-            history.end(client, now, rng);
-        } else if history.ops.len() < most {
-            history.begin(client, now, rng);
+            history.end_operation(client, now, rng);
+        } else if history.ops.len() < max_ops {
+            history.begin_operation(client, now, rng);
         }
     }
     history
 }
 
 #[test]
-fn verdicts_match_stateright() {
+fn verdicts_on_random_histories_match_stateright() {
     let mut rng = Rng::new(5);
     let mut accepted = 0;
     let mut rejected = 0;
-    let mut unanswered = 0;
+    let mut incomplete = 0;
     for number in 0..HISTORIES {
-        let history = random_history(&mut rng);
+        let history = draw_history(&mut rng);
         let ours = check(&history.ops, MAX_STATES);
         assert_ne!(ours, Verdict::Undecided, "history {number}: {:?}", history.ops);
         let ours = ours == Verdict::Linearizable;
@@ -101,11 +101,11 @@ fn verdicts_match_stateright() {
         } else {
             rejected += 1
         }
-        unanswered += u64::from(history.pending.iter().any(Option::is_some));
+        incomplete += u64::from(history.pending.iter().any(Option::is_some));
     }
-    println!("{accepted} linearizable, {rejected} not, {unanswered} with unanswered operations");
-    let often = HISTORIES / 10;
-    assert!(accepted > often, "{accepted} linearizable, {rejected} not");
-    assert!(rejected > often, "{accepted} linearizable, {rejected} not");
-    assert!(unanswered > often, "{unanswered} with unanswered operations");
+    println!("{accepted} linearizable, {rejected} not, {incomplete} with pending operations");
+    let min_count = HISTORIES / 10;
+    assert!(accepted > min_count, "{accepted} linearizable, {rejected} not");
+    assert!(rejected > min_count, "{accepted} linearizable, {rejected} not");
+    assert!(incomplete > min_count, "{incomplete} with pending operations");
 }

@@ -1,5 +1,5 @@
-//! Network partitions between processes: both sides keep serving, and after healing each key has
-//! exactly the values that were written.
+//! Network partitions between processes: both sides continue to serve, and after healing each key
+//! has exactly the values that were written.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -12,7 +12,7 @@ mod support;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use cluster::{Cluster, strict, wait};
+use cluster::{Cluster, wait_until, with_strict_quorum};
 use coronet_net::client::blocking::Client;
 use coronet_net::client::{ClientError, RequestOptions};
 use coronet_net::{ErrorCode, Quorum, QuorumMode, ReplyFlags};
@@ -22,12 +22,12 @@ const READ_KEYS: u32 = 24;
 /// Keys that are not read before hinted handoff has delivered them.
 const HINTED_KEYS: u32 = 24;
 
-fn sloppy(r_and_w: u8) -> RequestOptions {
+fn with_sloppy_quorum(r_and_w: u8) -> RequestOptions {
     let options = RequestOptions::new().quorum_mode(QuorumMode::Sloppy);
     options.r(Quorum(r_and_w)).w(Quorum(r_and_w))
 }
 
-fn key(n: u32) -> Vec<u8> {
+fn make_key(n: u32) -> Vec<u8> {
     format!("cart/{n:03}").into_bytes()
 }
 
@@ -56,14 +56,16 @@ fn write_side(
     for step in 0..=n % 3 {
         latest = format!("{side} {n} {step}").into_bytes();
         let write_options = options.clone().context(context);
-        context =
-            client.put_with(&key(n), &latest, &write_options).expect("both sides serve").context;
+        context = client
+            .put_with(&make_key(n), &latest, &write_options)
+            .expect("both sides serve")
+            .context;
     }
     let mut siblings = Values::from([latest]);
     if n % 3 == 1 {
         let stale = format!("{side} {n} stale").into_bytes();
         let write_options = options.clone().context(base);
-        client.put_with(&key(n), &stale, &write_options).expect("both sides serve");
+        client.put_with(&make_key(n), &stale, &write_options).expect("both sides serve");
         siblings.insert(stale);
     }
     siblings
@@ -73,9 +75,9 @@ fn is_refused(error: &ClientError) -> bool {
     error.code() == Some(ErrorCode::NotEnoughReplicas) && !error.possibly_applied()
 }
 
-/// Waits until a node considers this many of its peers unreachable.
-fn wait_for_unreachable(client: &Client, unreachable: usize) {
-    wait("the partition is detected", || {
+/// Waits until a node suspects exactly `unreachable` of its peers.
+fn wait_for_suspects(client: &Client, unreachable: usize) {
+    wait_until("the partition is detected", || {
         let topology = client.topology().unwrap().expect("a cluster");
         topology.nodes.iter().filter(|node| !node.alive).count() == unreachable
     });
@@ -86,30 +88,30 @@ fn wait_for_unreachable(client: &Client, unreachable: usize) {
 fn check_partition<const N: usize>(island: &[usize], island_quorum: u8, mainland_quorum: u8) {
     let cluster = Cluster::start_partitionable::<N>(3);
     let proxies = cluster.proxies.as_ref().unwrap();
-    let minority = cluster.client(island[0]);
-    let majority = cluster.client(0);
+    let minority = cluster.connect_client(island[0]);
+    let majority = cluster.connect_client(0);
     let before = |n| {
-        let stored = majority.put_with(&key(n), b"before", &strict().w(Quorum(3)));
+        let stored = majority.put_with(&make_key(n), b"before", &with_strict_quorum().w(Quorum(3)));
         stored.expect("all replicas are up").context
     };
     let bases: Vec<_> = (0..READ_KEYS + HINTED_KEYS).map(before).collect();
 
-    proxies.isolate(island);
-    wait_for_unreachable(&minority, N - island.len());
-    wait_for_unreachable(&majority, island.len());
-    let island_options = sloppy(island_quorum);
-    let mainland_options = sloppy(mainland_quorum);
+    proxies.isolate_nodes(island);
+    wait_for_suspects(&minority, N - island.len());
+    wait_for_suspects(&majority, island.len());
+    let island_options = with_sloppy_quorum(island_quorum);
+    let mainland_options = with_sloppy_quorum(mainland_quorum);
     let mut expected = Vec::new();
     for (n, base) in (0..).zip(&bases) {
         let mut siblings = write_side(&minority, "island", n, base, &island_options);
         assert_eq!(
-            read_values(&minority, &key(n), &island_options).as_ref(),
+            read_values(&minority, &make_key(n), &island_options).as_ref(),
             Some(&siblings),
             "key {n}"
         );
         let others = write_side(&majority, "mainland", n, base, &mainland_options);
         assert_eq!(
-            read_values(&majority, &key(n), &mainland_options).as_ref(),
+            read_values(&majority, &make_key(n), &mainland_options).as_ref(),
             Some(&others),
             "key {n}"
         );
@@ -117,29 +119,33 @@ fn check_partition<const N: usize>(island: &[usize], island_quorum: u8, mainland
         expected.push(siblings);
     }
 
-    proxies.heal();
+    proxies.heal_partition();
     (0..N).for_each(|index| cluster.wait_until_connected(index));
     // Without any read, hinted handoff brings the writes of both sides to each replica.
     for index in 0..N {
-        let client = cluster.client(index);
-        let options = strict().r(Quorum(1));
-        wait("hints drain", || {
+        let client = cluster.connect_client(index);
+        let options = with_strict_quorum().r(Quorum(1));
+        wait_until("hints drain", || {
             let hinted = READ_KEYS..READ_KEYS + HINTED_KEYS;
             hinted.into_iter().all(|n| {
-                read_values(&client, &key(n), &options).as_ref() == Some(&expected[n as usize])
+                read_values(&client, &make_key(n), &options).as_ref() == Some(&expected[n as usize])
             })
         });
     }
     for (n, expected) in (0..READ_KEYS).zip(&expected) {
         for index in [0, island[0]] {
-            let read = read_values(&cluster.client(index), &key(n), &strict().r(Quorum(3)));
+            let read = read_values(
+                &cluster.connect_client(index),
+                &make_key(n),
+                &with_strict_quorum().r(Quorum(3)),
+            );
             assert_eq!(read.as_ref(), Some(expected), "key {n} through node {index}");
         }
     }
 }
 
 #[test]
-fn three_nodes_keep_writes_of_both_sides_as_siblings() {
+fn writes_on_both_sides_of_a_partition_become_siblings() {
     check_partition::<3>(&[2], 1, 2);
 }
 
@@ -152,12 +158,12 @@ fn fallback_replicas_serve_both_sides_and_deliver_hints() {
 fn isolated_node_refuses_strict_requests_immediately() {
     let cluster = Cluster::start_partitionable::<3>(3);
     let proxies = cluster.proxies.as_ref().unwrap();
-    let minority = cluster.client(2);
-    let majority = cluster.client(0);
-    majority.put_with(b"k", b"before", &strict().w(Quorum(3))).unwrap();
-    proxies.isolate(&[2]);
-    wait_for_unreachable(&minority, 2);
-    let two = strict().r(Quorum(2)).w(Quorum(2));
+    let minority = cluster.connect_client(2);
+    let majority = cluster.connect_client(0);
+    majority.put_with(b"k", b"before", &with_strict_quorum().w(Quorum(3))).unwrap();
+    proxies.isolate_nodes(&[2]);
+    wait_for_suspects(&minority, 2);
+    let two = with_strict_quorum().r(Quorum(2)).w(Quorum(2));
     let started = Instant::now();
     let put = minority.put_with(b"k", b"refused", &two).unwrap_err();
     let delete = minority.delete_with(b"k", &two).unwrap_err();
@@ -167,15 +173,15 @@ fn isolated_node_refuses_strict_requests_immediately() {
     for error in [put, delete, get] {
         assert!(is_refused(&error), "{error}");
     }
-    let one = minority.get_with(b"k", &strict().r(Quorum(1))).unwrap();
+    let one = minority.get_with(b"k", &with_strict_quorum().r(Quorum(1))).unwrap();
     assert_eq!(one.value(), Some(&b"before"[..]));
     assert_eq!(one.info.acks, 1);
     assert!(!one.info.flags.contains(ReplyFlags::SLOPPY));
 
-    wait_for_unreachable(&majority, 1);
-    // On a busy machine one of the two may be unreachable for a moment.
+    wait_for_suspects(&majority, 1);
+    // On a busy host the two nodes of the majority may briefly suspect each other.
     let mut found = None;
-    wait("the majority serves", || {
+    wait_until("the majority serves", || {
         found = majority.get_with(b"k", &two).ok();
         found.is_some()
     });
@@ -183,9 +189,9 @@ fn isolated_node_refuses_strict_requests_immediately() {
     let stored = majority.put_with(b"k", b"after", &two.clone().context(context)).unwrap();
     assert_eq!(stored.info.acks, 2);
     assert_eq!(stored.info.racks, 2);
-    proxies.heal();
+    proxies.heal_partition();
     cluster.wait_until_connected(2);
-    let healed = read_values(&minority, b"k", &strict().r(Quorum(3)));
+    let healed = read_values(&minority, b"k", &with_strict_quorum().r(Quorum(3)));
     assert_eq!(healed, Some(Values::from([b"after".to_vec()])), "a refused write was applied");
 }
 
@@ -193,23 +199,26 @@ fn isolated_node_refuses_strict_requests_immediately() {
 fn monotonic_read_fails_until_other_replicas_have_the_value() {
     let cluster = Cluster::start_partitionable::<3>(3);
     let proxies = cluster.proxies.as_ref().unwrap();
-    let writer = cluster.client(2);
-    writer.put_with(b"k", b"old", &strict().w(Quorum(3))).unwrap();
-    proxies.isolate(&[2]);
-    let one = strict().r(Quorum(1)).w(Quorum(1));
+    let writer = cluster.connect_client(2);
+    writer.put_with(b"k", b"old", &with_strict_quorum().w(Quorum(3))).unwrap();
+    proxies.isolate_nodes(&[2]);
+    let one = with_strict_quorum().r(Quorum(1)).w(Quorum(1));
     writer.put_with(b"k", b"new", &one).unwrap();
     // Only one replica has "new": a read here and then elsewhere goes back in time.
     assert_eq!(writer.get_with(b"k", &one).unwrap().value(), Some(&b"new"[..]));
-    let elsewhere = cluster.client(0).get_with(b"k", &one).unwrap();
+    let elsewhere = cluster.connect_client(0).get_with(b"k", &one).unwrap();
     assert_eq!(elsewhere.value(), Some(&b"old"[..]));
     let monotonic = one.monotonic(true).timeout(Duration::from_secs(2));
     writer.get_with(b"k", &monotonic).expect_err("the value cannot reach another replica");
 
-    proxies.heal();
+    proxies.heal_partition();
     let long_timeout = monotonic.clone().timeout(Duration::from_secs(10));
-    wait("the monotonic read succeeds", || writer.get_with(b"k", &long_timeout).is_ok());
+    wait_until("the monotonic read succeeds", || writer.get_with(b"k", &long_timeout).is_ok());
     for index in 0..3 {
-        let response = cluster.client(index).get_with(b"k", &strict().r(Quorum(1))).unwrap();
+        let response = cluster
+            .connect_client(index)
+            .get_with(b"k", &with_strict_quorum().r(Quorum(1)))
+            .unwrap();
         assert_eq!(response.value(), Some(&b"new"[..]), "node {index} after the monotonic read");
     }
 }

@@ -9,24 +9,24 @@ mod proxies;
 mod support;
 
 use std::fs;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cluster::{Cluster, strict};
+use cluster::{Cluster, with_strict_quorum};
 use coronet_net::Quorum;
 use coronet_net::client::RequestOptions;
 use coronet_net::report::{HintStatus, NodeStatus};
-use support::{run, run_ok};
+use support::{expect_success, run_coronet};
 
 const KEYS: u32 = 300;
 
-fn key(n: u32) -> Vec<u8> {
+fn make_key(n: u32) -> Vec<u8> {
     format!("key/{n:05}").into_bytes()
 }
 
-/// Removes all data, as if the disk had been replaced; the node keeps its identity.
-fn empty_disk(data_dir: &Path) {
+/// Removes all data, as if the disk had been replaced; the node retains its identity.
+fn wipe_disk(data_dir: &Path) {
     for entry in fs::read_dir(data_dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
@@ -50,74 +50,79 @@ fn find_sstables(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn run_repair(addr: &str) -> serde_json::Value {
-    serde_json::from_slice(&run_ok(addr, &["repair", "--json"])).unwrap()
+    serde_json::from_slice(&expect_success(addr, &["repair", "--json"])).unwrap()
 }
 
 #[test]
 fn replicas_without_data_or_hints_are_repaired() {
     let mut cluster = Cluster::start::<3>(3);
-    cluster.kill(2);
-    let client = cluster.client(0);
+    cluster.kill_node(2);
+    let client = cluster.connect_client(0);
     let two = RequestOptions::new().w(Quorum(2));
     for n in 0..KEYS {
-        client.put_with(&key(n), &n.to_le_bytes(), &two).expect("two of three replicas are up");
+        client
+            .put_with(&make_key(n), &n.to_le_bytes(), &two)
+            .expect("two of three replicas are up");
     }
     drop(client);
     // Node 0 loses its data and its hints for node 2. One full replica is left.
-    cluster.kill(0);
-    empty_disk(&cluster.data_dir(0));
-    cluster.restart(0);
-    cluster.restart(2);
+    cluster.kill_node(0);
+    wipe_disk(&cluster.data_dir(0));
+    cluster.restart_node(0);
+    cluster.restart_node(2);
     (0..3).for_each(|index| cluster.wait_until_connected(index));
 
-    cluster::wait("the rebuild ends", || {
+    cluster::wait_until("the rebuild ends", || {
         read_counter(&cluster, 0, "node.incomplete_partitions") == 0
     });
     let addr = cluster.addresses().join(",");
     run_repair(&addr);
-    let own_copy = strict().r(Quorum(1));
+    let own_copy = with_strict_quorum().r(Quorum(1));
     for index in 0..3 {
-        let client = cluster.client(index);
+        let client = cluster.connect_client(index);
         for n in 0..KEYS {
-            let found = client.get_with(&key(n), &own_copy).unwrap();
+            let found = client.get_with(&make_key(n), &own_copy).unwrap();
             assert_eq!(found.value(), Some(&n.to_le_bytes()[..]), "key {n} of node {index}");
         }
     }
-    let again = run_repair(&addr);
-    assert_eq!((again["nodes"].as_u64(), again["keys_repaired"].as_u64()), (Some(3), Some(0)));
-    let status = run_ok(&cluster.addresses()[1], &["status"]);
+    let second_repair = run_repair(&addr);
+    assert_eq!(
+        (second_repair["nodes"].as_u64(), second_repair["keys_repaired"].as_u64()),
+        (Some(3), Some(0))
+    );
+    let status = expect_success(&cluster.addresses()[1], &["status"]);
     let status = String::from_utf8(status).unwrap();
     assert!(status.contains("replicas: all equal as of"), "{status}");
 }
 
 fn read_counter(cluster: &Cluster, index: usize, name: &str) -> u64 {
-    cluster.client(index).stats().unwrap().get(name).unwrap()
+    cluster.connect_client(index).stats().unwrap().get(name).unwrap()
 }
 
 fn assert_all_keys(cluster: &Cluster, index: usize, value: &[u8]) {
-    let client = cluster.client(index);
+    let client = cluster.connect_client(index);
     for n in 0..KEYS {
-        let found = client.get_with(&key(n), &strict().r(Quorum(1))).unwrap();
+        let found = client.get_with(&make_key(n), &with_strict_quorum().r(Quorum(1))).unwrap();
         assert!(found.value() == Some(value), "key {n} of node {index}");
     }
 }
 
 /// Waits for the rebuild of node 0, then reads its copies while no other node can help.
 fn assert_rebuilt(mut cluster: Cluster, value: &[u8]) {
-    cluster::wait("the rebuild ends", || {
+    cluster::wait_until("the rebuild ends", || {
         read_counter(&cluster, 0, "engine.quarantined_ranges") == 0
             && read_counter(&cluster, 0, "node.incomplete_partitions") == 0
     });
-    cluster.kill(1);
-    cluster.kill(2);
+    cluster.kill_node(1);
+    cluster.kill_node(2);
     assert_all_keys(&cluster, 0, value);
 }
 
 fn start_filled_cluster(value: &[u8]) -> Cluster {
     let cluster = Cluster::start::<3>(3);
-    let client = cluster.client(0);
-    let all = strict().w(Quorum(3));
-    (0..KEYS).for_each(|n| drop(client.put_with(&key(n), value, &all).unwrap()));
+    let client = cluster.connect_client(0);
+    let all = with_strict_quorum().w(Quorum(3));
+    (0..KEYS).for_each(|n| drop(client.put_with(&make_key(n), value, &all).unwrap()));
     cluster
 }
 
@@ -127,12 +132,14 @@ const LONG_VALUE: &[u8] = &[7; 8 << 10];
 #[test]
 fn damaged_block_heals_without_an_operator() {
     let cluster = start_filled_cluster(LONG_VALUE);
-    cluster::wait("a flush ends", || read_counter(&cluster, 0, "engine.flushes") > 0);
+    cluster::wait_until("a flush ends", || read_counter(&cluster, 0, "engine.flushes") > 0);
     let table = find_sstables(&cluster.data_dir(0)).into_iter().min().unwrap();
     let file = fs::OpenOptions::new().write(true).open(table).unwrap();
     file.write_all_at(b"damage", file.metadata().unwrap().len() / 2).unwrap();
-    run(&cluster.addresses()[0], &["scrub", "--now"]);
-    cluster::wait("the scrub finds it", || read_counter(&cluster, 0, "engine.damaged_blocks") > 0);
+    run_coronet(&cluster.addresses()[0], &["scrub", "--now"]);
+    cluster::wait_until("the scrub finds the damage", || {
+        read_counter(&cluster, 0, "engine.damaged_blocks") > 0
+    });
     assert_all_keys(&cluster, 0, LONG_VALUE);
     assert_rebuilt(cluster, LONG_VALUE);
 }
@@ -140,64 +147,69 @@ fn damaged_block_heals_without_an_operator() {
 #[test]
 fn deleted_table_heals_without_an_operator() {
     let mut cluster = start_filled_cluster(LONG_VALUE);
-    cluster::wait("a flush ends", || read_counter(&cluster, 0, "engine.flushes") > 0);
-    cluster.stop(0);
+    cluster::wait_until("a flush ends", || read_counter(&cluster, 0, "engine.flushes") > 0);
+    cluster.stop_node(0);
     fs::remove_file(find_sstables(&cluster.data_dir(0)).into_iter().min().unwrap()).unwrap();
-    cluster.restart(0);
+    cluster.restart_node(0);
     assert_rebuilt(cluster, LONG_VALUE);
 }
 
 #[test]
-fn replaced_disk_takes_writes_and_gives_no_wrong_answer_until_it_is_rebuilt() {
+fn replaced_disk_accepts_writes_and_returns_no_wrong_value_during_its_rebuild() {
     let mut cluster = start_filled_cluster(b"old");
-    // The rebuild cannot end while this replica is down.
-    cluster.kill(2);
-    cluster.replace(0, 1);
-    cluster.kill(0);
-    cluster.restart(0);
-    let client = cluster.client(0);
-    cluster::wait("the nodes connect", || client.put_with(b"probe", b"", &strict()).is_ok());
+    // The rebuild cannot end while node 2 is down.
+    cluster.kill_node(2);
+    cluster.replace_node(0, 1);
+    cluster.kill_node(0);
+    cluster.restart_node(0);
+    let client = cluster.connect_client(0);
+    cluster::wait_until("the nodes connect", || {
+        client.put_with(b"probe", b"", &with_strict_quorum()).is_ok()
+    });
     assert_all_keys(&cluster, 0, b"old");
-    let status = run(&cluster.addresses()[1], &["status"]).stdout;
+    let status = run_coronet(&cluster.addresses()[1], &["status"]).stdout;
     assert!(String::from_utf8(status).unwrap().contains("REBUILDING"));
-    cluster::wait("top shows the rebuild", || {
-        let top = run(&cluster.addresses()[0], &["top", "--once"]).stdout;
+    cluster::wait_until("top shows the rebuild", || {
+        let top = run_coronet(&cluster.addresses()[0], &["top", "--once"]).stdout;
         String::from_utf8_lossy(&top).contains("REBUILDING")
     });
-    client.delete_with(&key(0), &strict()).unwrap();
-    assert_eq!(client.get_with(&key(0), &strict().r(Quorum(1))).unwrap().value(), None);
-    client.put_with(&key(0), b"old", &strict()).unwrap();
-    cluster.restart(2);
+    client.delete_with(&make_key(0), &with_strict_quorum()).unwrap();
+    assert_eq!(
+        client.get_with(&make_key(0), &with_strict_quorum().r(Quorum(1))).unwrap().value(),
+        None
+    );
+    client.put_with(&make_key(0), b"old", &with_strict_quorum()).unwrap();
+    cluster.restart_node(2);
     assert_rebuilt(cluster, b"old");
 }
 
 #[test]
 fn collected_keys_stay_deleted_when_a_node_is_restored() {
-    // Few partitions, so that a round of anti-entropy fits the interval on a busy machine.
+    // Only 64 partitions, so that a round of anti-entropy fits the interval on a busy host.
     let settings = &[("CORONET_CLUSTER_REPAIR_INTERVAL", "3 s"), ("CORONET_PARTITIONS", "64")];
     let mut cluster = Cluster::start_with::<3>(3, settings);
-    let client = cluster.client(1);
-    let all = strict().w(Quorum::ALL).r(Quorum::ALL);
+    let client = cluster.connect_client(1);
+    let all = with_strict_quorum().w(Quorum::ALL).r(Quorum::ALL);
     for n in 0..KEYS + 50 {
-        cluster::wait("a write", || client.put_with(&key(n), b"value", &all).is_ok());
+        cluster::wait_until("a write", || client.put_with(&make_key(n), b"value", &all).is_ok());
     }
-    run_ok(&cluster.addresses()[0], &["checkpoint", "create", "before"]);
+    expect_success(&cluster.addresses()[0], &["checkpoint", "create", "before"]);
     for n in KEYS..KEYS + 50 {
-        cluster::wait("a deletion", || client.delete_with(&key(n), &all).is_ok());
+        cluster::wait_until("a deletion", || client.delete_with(&make_key(n), &all).is_ok());
     }
-    cluster::wait("the tombstones are collected", || {
+    cluster::wait_until("the tombstones are collected", || {
         (0..3).all(|index| read_counter(&cluster, index, "node.keys_collected") >= 50)
     });
 
-    cluster.kill(0);
+    cluster.kill_node(0);
     let data_dir = cluster.data_dir(0);
     let lost = data_dir.with_extension("lost");
     fs::rename(&data_dir, &lost).unwrap();
     fs::rename(lost.join("checkpoints/before"), &data_dir).unwrap();
-    cluster.restart(0);
+    cluster.restart_node(0);
     for n in KEYS..KEYS + 50 {
-        cluster::wait("a read of all replicas", || {
-            let found = client.get_with(&key(n), &all);
+        cluster::wait_until("a read of all replicas", || {
+            let found = client.get_with(&make_key(n), &all);
             found.inspect(|found| assert_eq!(found.value(), None, "key {n}")).is_ok()
         });
     }
@@ -206,7 +218,7 @@ fn collected_keys_stay_deleted_when_a_node_is_restored() {
 }
 
 fn fetch_hints(cluster: &Cluster) -> HintStatus {
-    let status = run_ok(&cluster.addresses()[0], &["top", "--json"]);
+    let status = expect_success(&cluster.addresses()[0], &["top", "--json"]);
     let status: NodeStatus = serde_json::from_slice(&status).unwrap();
     status.hints.into_iter().max_by_key(|hints| hints.bytes).unwrap_or_default()
 }
@@ -216,26 +228,26 @@ fn fetch_hints(cluster: &Cluster) -> HintStatus {
 fn writes_beyond_the_hint_limit_arrive_after_restarts_of_both_sides() {
     let mut cluster = Cluster::start::<3>(3);
     cluster.settings.push(("CORONET_CLUSTER_MAX_HINT_BYTES", "1 KiB"));
-    cluster.kill(2);
-    cluster.kill(0);
-    cluster.restart(0);
+    cluster.kill_node(2);
+    cluster.kill_node(0);
+    cluster.restart_node(0);
     cluster.wait_until_connected(0);
-    let client = cluster.client(0);
-    let expiring = strict().ttl(Duration::from_secs(3600));
-    (0..KEYS).for_each(|n| drop(client.put_with(&key(n), b"value", &expiring).unwrap()));
-    cluster::wait("hints overflow", || read_counter(&cluster, 0, "node.hint_overflows") > 0);
-    cluster::wait("hints age", || fetch_hints(&cluster).age_seconds >= 2);
-    cluster.stop(0);
+    let client = cluster.connect_client(0);
+    let expiring = with_strict_quorum().ttl(Duration::from_secs(3600));
+    (0..KEYS).for_each(|n| drop(client.put_with(&make_key(n), b"value", &expiring).unwrap()));
+    cluster::wait_until("hints overflow", || read_counter(&cluster, 0, "node.hint_overflows") > 0);
+    cluster::wait_until("hints age", || fetch_hints(&cluster).age_seconds >= 2);
+    cluster.stop_node(0);
     let stopped = Instant::now();
-    cluster.restart(0);
-    cluster::wait("hints are older than the process", || {
+    cluster.restart_node(0);
+    cluster::wait_until("hints are older than the process", || {
         stopped.elapsed().as_secs() + 2 <= fetch_hints(&cluster).age_seconds
     });
 
-    cluster.restart(2);
-    cluster::wait("hints are delivered", || fetch_hints(&cluster).hints == 0);
+    cluster.restart_node(2);
+    cluster::wait_until("hints are delivered", || fetch_hints(&cluster).hints == 0);
     assert!(read_counter(&cluster, 0, "node.directed_repairs") > 0);
-    cluster.kill(0);
-    cluster.kill(1);
+    cluster.kill_node(0);
+    cluster.kill_node(1);
     assert_all_keys(&cluster, 2, b"value");
 }

@@ -5,7 +5,7 @@
 #[path = "support/cluster.rs"]
 mod cluster;
 #[path = "../../net/examples/shopping_cart.rs"]
-#[allow(dead_code)] // its main
+#[allow(dead_code)] // the test never calls the example's `main`
 mod example;
 #[path = "support/proxies.rs"]
 mod proxies;
@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 
 use coronet_net::client::{Client, GetResponse};
 
-fn cart_values(response: &GetResponse) -> BTreeSet<&str> {
-    response.siblings.iter().map(|version| std::str::from_utf8(&version.value).unwrap()).collect()
+fn collect_cart_values(response: &GetResponse) -> BTreeSet<&str> {
+    response.siblings.iter().map(|sibling| std::str::from_utf8(&sibling.value).unwrap()).collect()
 }
 
 #[test]
@@ -26,13 +26,13 @@ fn concurrent_writes_are_siblings_until_merged() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let (siblings, merged) = example::shop(&addresses).await.unwrap();
-        assert_eq!(cart_values(&siblings), ["eggs", "bread"].into());
-        assert_eq!(cart_values(&merged), ["bread\nbutter\neggs"].into());
-        concurrent_updates_create_a_key_without_loss(&addresses).await;
+        assert_eq!(collect_cart_values(&siblings), ["eggs", "bread"].into());
+        assert_eq!(collect_cart_values(&merged), ["bread\nbutter\neggs"].into());
+        check_concurrent_creation(&addresses).await;
     });
 }
 
-async fn concurrent_updates_create_a_key_without_loss(addresses: &str) {
+async fn check_concurrent_creation(addresses: &str) {
     let phone = Client::connect(addresses).await.unwrap();
     let laptop = Client::connect(addresses).await.unwrap();
     for n in 0..50 {
@@ -41,6 +41,6 @@ async fn concurrent_updates_create_a_key_without_loss(addresses: &str) {
         let (milk, eggs) = tokio::join!(milk, example::add_item(&laptop, &key, "eggs"));
         milk.and(eggs).unwrap();
         let cart = example::add_item(&phone, &key, "tea").await.unwrap();
-        assert_eq!(cart_values(&cart), ["eggs\nmilk\ntea"].into(), "cart {n}");
+        assert_eq!(collect_cart_values(&cart), ["eggs\nmilk\ntea"].into(), "cart {n}");
     }
 }

@@ -1,4 +1,4 @@
-//! Simulated clusters keep their guarantees under faults of nodes, network, disks and clocks.
+//! Simulated clusters uphold their guarantees under faults of nodes, network, disks and clocks.
 //!
 //! `CORONET_SIM_SEED=7` repeats one seed, `1000..2000` runs other ones.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
@@ -23,10 +23,11 @@ const RARE_MARKS: [Mark; 7] = [
     Mark::KeyLocked,
     // Needs a replica that applies a write after the coordinator has retried on another one.
     Mark::WriteHasTwoDots,
-    // Needs a node that lost data and kept its incarnation. Nodes of this simulation never stop
+    // Needs a node that lost data and retained its incarnation. Nodes of this simulation never stop
     // cleanly, so each start has a new incarnation.
     Mark::IncarnationRenewed,
-    // Both need a damaged block that is read before its disk is replaced.
+    // `DamageDropped` and `SumsRecounted` need a damaged block that is read before its disk is
+    // replaced.
     Mark::DamageDropped,
     Mark::SumsRecounted,
     // Needs a power failure in the middle of a WAL write.
@@ -36,7 +37,7 @@ const RARE_MARKS: [Mark; 7] = [
 /// The seeded bug that `CORONET_SIM_BUG` names; used by the test of failure messages.
 fn read_seeded_bug() -> Option<Bug> {
     let name = std::env::var("CORONET_SIM_BUG").ok()?;
-    Some(Bug::by_name(&name).expect("a bug of docs/SEEDED_BUGS.md"))
+    Some(Bug::from_name(&name).expect("a bug of docs/SEEDED_BUGS.md"))
 }
 
 fn check_seed(seed: u64) -> Report {
@@ -64,14 +65,18 @@ fn clusters_pass_all_checkers_and_coverage_marks() {
     if std::env::var("CORONET_SIM_SEED").is_ok() {
         return;
     }
-    assert!(acknowledged.get() > 500, "only {} writes", acknowledged.get());
+    assert!(
+        acknowledged.get() > 500,
+        "{} writes were acknowledged, expected over 500",
+        acknowledged.get()
+    );
     let expected = Mark::ALL.iter().filter(|mark| AVAILABLE && !RARE_MARKS.contains(mark));
     let unreached: Vec<_> = expected.filter(|mark| !marks.borrow().contains(mark)).collect();
     assert!(unreached.is_empty(), "marks that no seed reached: {unreached:?}");
 }
 
 #[test]
-fn deleted_items_of_a_queue_vanish_for_good() {
+fn deleted_queue_items_are_collected_and_never_return() {
     for_each_seed(0..12, |seed| {
         // The default interval takes 20 times as long.
         let repair_interval = (seed > 0).then_some(3);
@@ -179,31 +184,31 @@ fn node_known_through_others_is_not_suspected() {
 #[test]
 fn restarted_node_is_used_within_one_second() {
     for_each_seed(0..40, |seed| {
-        let away = Duration::from_millis(500 + seed % 8 * 1_500);
-        let found = recovery_time::measure(seed, away);
+        let downtime = Duration::from_millis(500 + seed % 8 * 1_500);
+        let found = recovery_time::measure(seed, downtime);
         let slowest = found.restarted.max(found.other);
-        assert!(slowest < Duration::from_secs(1), "seed {seed}, away {away:?}: {found:?}");
+        assert!(slowest < Duration::from_secs(1), "seed {seed}, away {downtime:?}: {found:?}");
     });
 }
 
 #[test]
-fn skipped_fault_keeps_others_and_recording_changes_nothing() {
+fn skipped_fault_preserves_others_and_recording_changes_nothing() {
     let faults = Some(vec![Fault::Kill, Fault::Partition]);
     let options = Options { nodes: Some(3), faults, millis: Some(8_000), ..Options::default() };
     let seed = (0..).find(|seed| run(*seed, &options).fault_ids.len() > 2).unwrap();
     let whole = run(seed, &options);
     assert_eq!(run(seed, &Options { record: true, ..options.clone() }).hash, whole.hash);
-    let kept = whole.fault_ids[1];
-    let fault_ids = Some([kept].into());
+    let selected = whole.fault_ids[1];
+    let fault_ids = Some([selected].into());
     let smaller = run(seed, &Options { fault_ids, record: true, ..options });
-    assert_eq!(smaller.fault_ids, vec![kept]);
+    assert_eq!(smaller.fault_ids, vec![selected]);
     assert_eq!(smaller.faults, 1);
-    assert!(smaller.events.iter().any(|event| event.text.ends_with(&format!("#{kept}"))));
+    assert!(smaller.events.iter().any(|event| event.text.ends_with(&format!("#{selected}"))));
 }
 
-/// A minimized run keeps the content and the start times of the operations that are left.
+/// A minimized run preserves the content and the start times of the operations that are left.
 #[test]
-fn skipped_operations_keep_start_times_of_others() {
+fn skipped_operations_preserve_start_times_of_others() {
     let options = Options { nodes: Some(3), millis: Some(6_000), ..Options::default() };
     let mut all_planned = 0;
     let mut all = 0;
@@ -217,27 +222,27 @@ fn skipped_operations_keep_start_times_of_others() {
         let again = run(seed, &chosen(&whole.operations));
         assert_eq!(again.operations, whole.operations, "seed {seed}");
         assert_eq!(again.hash, whole.hash, "seed {seed}: selecting all operations changes the run");
-        let mut kept = whole.operations.clone();
+        let mut selected = whole.operations.clone();
         let mut number = 0;
-        kept.retain(|_| {
+        selected.retain(|_| {
             number += 1;
             number % 3 != 0
         });
-        assert!(kept.len() > 10);
-        assert!(kept.len() < whole.operations.len());
-        let left = run(seed, &chosen(&kept)).operations;
+        assert!(selected.len() > 10);
+        assert!(selected.len() < whole.operations.len());
+        let left = run(seed, &chosen(&selected)).operations;
         // A client that waits on a clogged connection may miss the end of the chaos phase.
-        let planned = kept.len();
-        kept.retain(|then| left.iter().any(|now| now.step == then.step));
-        assert_eq!(left.len(), kept.len(), "seed {seed}");
-        assert!(kept.len() * 4 >= planned * 3, "seed {seed}: {} of {planned}", kept.len());
+        let planned = selected.len();
+        selected.retain(|then| left.iter().any(|now| now.step == then.step));
+        assert_eq!(left.len(), selected.len(), "seed {seed}");
+        assert!(selected.len() * 4 >= planned * 3, "seed {seed}: {} of {planned}", selected.len());
         all_planned += planned;
         // A client that waits milliseconds longer for a response starts its next steps late.
-        let pairs = || left.iter().zip(&kept);
+        let pairs = || left.iter().zip(&selected);
         assert!(pairs().all(|(now, then)| now.step == then.step && now.at >= then.at));
         let in_time = pairs().filter(|(now, then)| now.at == then.at).count();
-        assert!(in_time * 4 >= kept.len() * 3, "seed {seed}: {in_time} of {}", kept.len());
-        all += kept.len();
+        assert!(in_time * 4 >= selected.len() * 3, "seed {seed}: {in_time} of {}", selected.len());
+        all += selected.len();
         all_in_time += in_time;
     }
     assert!(all * 10 >= all_planned * 9, "{all} of {all_planned}");
@@ -255,8 +260,8 @@ fn reads_are_as_stale_as_predicted() {
             Options { nodes: Some(3), fault_ids, millis: Some(6_000), ..Options::default() };
         seen.merge(&run(seed, &options).staleness);
     }
-    println!("{:?}\n{}", seen.sum(), seen.table(1).join("\n"));
-    assert_eq!(seen.divergence(), None);
+    println!("{:?}\n{}", seen.sum(), seen.format_table(1).join("\n"));
+    assert_eq!(seen.find_divergence(), None);
     seen.0.values_mut().for_each(|count| count.expected = 0);
-    assert!(seen.divergence().is_some(), "{:?}", seen.sum());
+    assert!(seen.find_divergence().is_some(), "{:?}", seen.sum());
 }

@@ -14,13 +14,13 @@ fn hundred_nodes_agree_after_faults() {
         assert!(report.violations.is_empty(), "seed {seed}:\n{}", report.violations.join("\n"));
         disturbances.set(disturbances.get() + report.disturbances);
     });
-    assert!(disturbances.get() > 3, "too few disturbances");
+    assert!(disturbances.get() > 3, "{} disturbances, expected over 3", disturbances.get());
 }
 
 /// A cluster of more than 100 nodes has only 16 initial nodes. In the end all nodes suspect the
 /// killed node and no other.
 #[test]
-fn many_nodes_join_initial_nodes() {
+fn two_hundred_nodes_join_through_sixteen_initial_nodes() {
     let report = run(1, &Options { nodes: 200, seconds: 5 });
     assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
     assert!(report.fault_free.node_hours > 1.0, "{report:?}");
@@ -28,7 +28,7 @@ fn many_nodes_join_initial_nodes() {
 }
 
 #[test]
-fn few_nodes_agree_after_faults() {
+fn up_to_ten_nodes_agree_after_faults() {
     for_each_seed(0..20, |seed| {
         let nodes = 1 + usize::try_from(seed % 10).unwrap_or(0);
         let report = run(seed, &Options { nodes, seconds: 20 });

@@ -1,4 +1,4 @@
-//! A simulated node keeps every acknowledged write. Clients read and write over real frames; the
+//! A simulated node retains every acknowledged write. Clients read and write over real frames; the
 //! node is killed or loses power at random points and restarts, sometimes with another number of
 //! cores.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
@@ -41,7 +41,7 @@ impl World {
         let engine = Options {
             memtable_bytes: 8 << (10 + rng.below(3)),
             max_key_bytes: (64 << 10) + 16,
-            // All versions of a key are stored as one value.
+            // All siblings of a key are stored as one value.
             max_value_bytes: 1 << 20,
             ..Options::tiny()
         };
@@ -57,12 +57,12 @@ impl World {
         self.model.borrow_mut().on_stop(end);
     }
 
-    fn draw_end(&mut self) -> StopKind {
+    fn draw_stop_kind(&mut self) -> StopKind {
         if self.rng.below(3) == 0 { StopKind::ProcessExit } else { StopKind::PowerFailure }
     }
 
     /// Starts the node; in a quarter of the cases it crashes first while starting.
-    fn start(&mut self) -> SimNode {
+    fn start_node(&mut self) -> SimNode {
         if self.rng.below(2) == 0 {
             self.options.cores = u16::try_from(self.rng.range(1, 3)).unwrap();
         }
@@ -76,7 +76,7 @@ impl World {
             });
             let events = self.rng.below(1_500);
             self.sim.run_events(events);
-            let end = self.draw_end();
+            let end = self.draw_stop_kind();
             self.stop_process(end);
         }
         let start = SimNode::start(
@@ -88,8 +88,8 @@ impl World {
         self.sim.block_on(start).expect("start")
     }
 
-    fn run_once(&mut self) {
-        let node = self.start();
+    fn run_cycle(&mut self) {
+        let node = self.start_node();
         let workload = Workload::new(node.network(), &self.model, self.rng.fork());
         self.sim.block_on(workload.verify_all_keys());
         workload.start();
@@ -105,14 +105,14 @@ impl World {
             self.model.borrow_mut().on_stop(StopKind::ProcessExit);
         }
         self.acknowledged += workload.acknowledged.get();
-        self.sim.note(workload.acknowledged.get(), node.network().log_lines().len() as u64);
-        let end = self.draw_end();
+        self.sim.record_event(workload.acknowledged.get(), node.network().log_lines().len() as u64);
+        let end = self.draw_stop_kind();
         drop((workload, node));
         self.stop_process(end);
     }
 
-    fn check(&mut self) {
-        let node = self.start();
+    fn verify_keys(&mut self) {
+        let node = self.start_node();
         let workload = Workload::new(node.network(), &self.model, self.rng.fork());
         self.sim.block_on(workload.verify_all_keys());
         drop((workload, node));
@@ -120,22 +120,22 @@ impl World {
     }
 }
 
-fn run(seed: u64) -> (u64, u64) {
+fn run_history(seed: u64) -> (u64, u64) {
     let mut world = World::new(seed);
     for _ in 0..world.rng.range(1, 3) {
-        world.run_once();
+        world.run_cycle();
     }
-    world.check();
+    world.verify_keys();
     (world.sim.trace_hash(), world.acknowledged)
 }
 
 #[test]
 fn acknowledged_writes_survive_crashes() {
     let acknowledged = std::cell::Cell::new(0);
-    for_each_seed(0..200, |seed| acknowledged.set(acknowledged.get() + run(seed).1));
-    let one = std::env::var("CORONET_SIM_SEED").is_ok();
+    for_each_seed(0..200, |seed| acknowledged.set(acknowledged.get() + run_history(seed).1));
+    let is_single_seed = std::env::var("CORONET_SIM_SEED").is_ok();
     assert!(
-        one || acknowledged.get() > 10_000,
+        is_single_seed || acknowledged.get() > 10_000,
         "only {} writes were acknowledged",
         acknowledged.get()
     );
@@ -150,7 +150,7 @@ fn context_of_lost_write_does_not_cover_later_writes() {
         let mut world = World::new(seed);
         let put = async |world: &World, node: &SimNode, value: &[u8], context: &[u8], durable| {
             let client = Client::connect(node.network());
-            client.hello(CoreId::ANY).await.unwrap();
+            client.send_hello(CoreId::ANY).await.unwrap();
             let durability = if durable { Durability::Durable } else { Durability::Buffered };
             let consistency =
                 Consistency { durability: Some(durability), ..Consistency::default() };
@@ -160,26 +160,26 @@ fn context_of_lost_write_does_not_cover_later_writes() {
             assert_eq!(reply.header.status, Status::Ok, "at {:?}", world.env.now());
             PutReply::decode(&reply.body).unwrap().context.to_vec()
         };
-        let values = async |node: &SimNode| {
+        let read_values = async |node: &SimNode| {
             let client = Client::connect(node.network());
-            client.hello(CoreId::ANY).await.unwrap();
+            client.send_hello(CoreId::ANY).await.unwrap();
             let get = Request::Get { key: b"k" };
             let reply = client.call(&get, &RequestHeader::new(Op::Get, 0), None).await.unwrap();
-            let versions = GetReply::decode(&reply.body).unwrap();
-            versions.iter().map(|version| version.value.to_vec()).collect::<Vec<_>>()
+            let siblings = GetReply::decode(&reply.body).unwrap();
+            siblings.iter().map(|sibling| sibling.value.to_vec()).collect::<Vec<_>>()
         };
-        let node = world.start();
+        let node = world.start_node();
         let old = world.sim.block_on(put(&world, &node, b"lost", b"", false));
         drop(node);
         world.stop_process(StopKind::PowerFailure);
-        let node = world.start();
-        if !world.sim.block_on(values(&node)).is_empty() {
+        let node = world.start_node();
+        if !world.sim.block_on(read_values(&node)).is_empty() {
             return; // the write survived this power failure
         }
         lost.set(lost.get() + 1);
         world.sim.block_on(put(&world, &node, b"new", b"", true));
         world.sim.block_on(put(&world, &node, b"old", &old, true));
-        let found = world.sim.block_on(values(&node));
+        let found = world.sim.block_on(read_values(&node));
         assert!(
             found.contains(&b"new".to_vec()),
             "the context covers a write that its client has not seen"
@@ -192,8 +192,8 @@ fn context_of_lost_write_does_not_cover_later_writes() {
 fn same_seed_replays_same_history() {
     let mut hashes = std::collections::BTreeSet::new();
     for seed in [7, 8, 9] {
-        let first = run(seed);
-        assert_eq!(first, run(seed), "seed={seed}");
+        let first = run_history(seed);
+        assert_eq!(first, run_history(seed), "seed={seed}");
         hashes.insert(first.0);
     }
     assert_eq!(hashes.len(), 3);

@@ -4,20 +4,20 @@
 #![allow(clippy::expect_used)]
 
 use coronet_probe::Bug;
-use coronet_tools::sim::cluster::seeded::{checker_of, cluster_bugs, find_bug};
+use coronet_tools::sim::cluster::seeded::{find_bug, find_checker, list_cluster_bugs};
 use coronet_tools::sim::cluster::{Options, run};
 
-/// Several times as many seeds as any bug needs.
+/// A bug that 300 seeds do not expose counts as missed.
 const MAX_SEEDS_PER_BUG: u64 = 300;
 
 #[test]
 fn every_seeded_bug_is_found() {
     let mut missed = Vec::new();
-    for bug in cluster_bugs() {
+    for bug in list_cluster_bugs() {
         match find_bug(bug, 0..MAX_SEEDS_PER_BUG) {
             Some(report) => {
                 let line = &report.violations[0];
-                println!("{bug}: seed {}, {}: {line}", report.seed, checker_of(line));
+                println!("{bug}: seed {}, {}: {line}", report.seed, find_checker(line));
             }
             None => missed.push(bug.name()),
         }
@@ -29,8 +29,8 @@ fn every_seeded_bug_is_found() {
 fn seeded_bug_replays_and_affects_only_its_run() {
     let broken = Options { bug: Some(Bug::AckOneShort), ..Options::default() };
     let first = run(0, &broken);
-    let right = run(0, &Options::default());
+    let correct = run(0, &Options::default());
     assert_eq!(first, run(0, &broken));
-    assert_ne!(first.hash, right.hash);
-    assert!(right.violations.is_empty(), "{:?}", right.violations);
+    assert_ne!(first.hash, correct.hash);
+    assert!(correct.violations.is_empty(), "{:?}", correct.violations);
 }

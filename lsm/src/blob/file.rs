@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 /// Pieces of one value that are read at the same time.
 const MAX_CONCURRENT_PIECES: usize = 4;
-/// Pieces that a read from the cache joins without a yield: 1 MiB, some 0.1 to 0.3 ms.
+/// Pieces that a read from the cache concatenates without a yield: 1 MiB, some 0.1 to 0.3 ms.
 const MAX_PIECES_PER_STEP: usize = 16;
 
 /// Shared by all SSTables that refer to the file, in all versions.
@@ -182,11 +182,11 @@ impl<E: Env> Blob<'_, E> {
     }
 
     /// All pieces, if the cache holds them and the value is not huge.
-    pub fn cached_pieces(&self, cache: &BlockCache) -> Option<Vec<Block>> {
+    pub fn get_cached_pieces(&self, cache: &BlockCache) -> Option<Vec<Block>> {
         let keys =
             || self.handle.pieces().map(|at| BlockKey { uid: self.handle.uid, offset: at.start });
         let hint = Cell::new(u32::MAX);
-        // Otherwise the read that follows counts hits and misses.
+        // Peeks first, so that a partly cached blob is counted only by the read that follows.
         let is_cached = !self.is_huge() && keys().all(|key| cache.contains(key, &hint));
         is_cached.then(|| keys().map(|key| cache.get(key, &hint)).collect())?
     }
@@ -194,15 +194,15 @@ impl<E: Env> Blob<'_, E> {
     /// Concatenates the pieces to the value; a single piece is not copied.
     pub fn join<'b>(&self, pieces: &'b [Block]) -> Result<Cow<'b, [u8]>> {
         if let [piece] = pieces {
-            return self.value_in(piece).map(Cow::Borrowed);
+            return self.extract_value(piece).map(Cow::Borrowed);
         }
-        let parts: Result<Vec<_>> = pieces.iter().map(|piece| self.value_in(piece)).collect();
+        let parts: Result<Vec<_>> = pieces.iter().map(|piece| self.extract_value(piece)).collect();
         Ok(parts?.concat().into())
     }
 
     /// The part of the value that a piece holds.
-    fn value_in<'b>(&self, piece: &'b Block) -> Result<&'b [u8]> {
-        match piece.first_value() {
+    fn extract_value<'b>(&self, piece: &'b Block) -> Result<&'b [u8]> {
+        match piece.decode_first_value() {
             Ok((seq, value)) if seq == self.seq => Ok(value),
             Ok(_) => Err(self.corruption("the blob belongs to another entry")),
             Err(what) => Err(self.corruption(what)),
@@ -215,7 +215,7 @@ impl<E: Env> Blob<'_, E> {
         let mut pieces = stream::iter(reads).buffered(MAX_CONCURRENT_PIECES);
         let mut value = Vec::with_capacity(self.handle.value_bytes);
         while let Some(piece) = pieces.try_next().await? {
-            value.extend_from_slice(self.value_in(&piece)?);
+            value.extend_from_slice(self.extract_value(&piece)?);
             self.file.env.coop().await;
         }
         if value.len() != self.handle.value_bytes {

@@ -1,6 +1,6 @@
 //! The value of an [`EntryKind::Blob`] entry: expiry and position of the real value.
 
-use crate::block::{u32_at, u64_at};
+use crate::block::{read_u32, read_u64};
 use crate::{EntryKind, EntryRef, Millis, TableUid};
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ const FIXED_BYTES: usize = 28;
 /// Where a blob is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlobHandle<'a> {
-    /// The blob file.
+    /// Random id of the blob file, and its name on disk.
     pub uid: TableUid,
     /// File offset of the first piece.
     pub offset: u64,
@@ -30,9 +30,9 @@ impl<'a> BlobHandle<'a> {
     /// Succeeds if [`BlobHandle::is_valid_len`].
     fn decode(stored: &'a [u8]) -> Option<Self> {
         Some(BlobHandle {
-            uid: TableUid(u64_at(stored, 8)?),
-            offset: u64_at(stored, 16)?,
-            value_bytes: u32_at(stored, 24)? as usize,
+            uid: TableUid(read_u64(stored, 8)?),
+            offset: read_u64(stored, 16)?,
+            value_bytes: read_u32(stored, 24)? as usize,
             frames: stored.get(FIXED_BYTES..)?.as_chunks().0,
         })
     }

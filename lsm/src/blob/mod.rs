@@ -12,7 +12,8 @@
 //! values of chosen files to new ones (`compaction/blobs.rs`).
 //!
 //! A damaged blob counts as damage of the SSTable block that holds its handle, so scrub, quarantine
-//! and repair need no cases of their own. A block refers to few blobs for that reason.
+//! and repair need no cases of their own. To limit the loss, a block refers to one blob or to at
+//! most 16 times the block size in blobs.
 //!
 //! Invariant: a blob file is durable before the manifest lists an SSTable that refers to it.
 
@@ -43,7 +44,7 @@ const PIECE_BYTES: usize = 68 << 10;
 /// What one SSTable uses of one blob file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlobRef {
-    /// The blob file.
+    /// Random id of the blob file, and its name on disk.
     pub uid: TableUid,
     /// Bytes of all pieces in the file.
     pub total_bytes: u64,
@@ -61,7 +62,7 @@ pub fn blob_path(dir: &Path, uid: TableUid) -> PathBuf {
 }
 
 /// The uid in the name of a blob file.
-pub(crate) fn blob_uid(path: &Path) -> Option<TableUid> {
+pub(crate) fn parse_blob_uid(path: &Path) -> Option<TableUid> {
     let digits = path.file_name()?.to_str()?.strip_suffix(".blob")?;
     u64::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 16).map(TableUid)
 }
@@ -72,6 +73,6 @@ pub(crate) async fn link_blob_file<E: Env>(env: &E, from: &Path, to: &Path) -> R
     let Err(error) = env.link(from, to).await else { return Ok(()) };
     match env.open(from, OpenMode::Read).await {
         Err(missing) if missing.kind() == ErrorKind::NotFound => Ok(()),
-        _ => Err(Error::io("link", to, &error)),
+        Ok(_) | Err(_) => Err(Error::io("link", to, &error)),
     }
 }

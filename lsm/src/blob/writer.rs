@@ -73,7 +73,7 @@ impl<E: Env> BlobWriter<E> {
         let uid = self.blob_file.uid;
         let block_key = BlockKey { uid, offset: self.offset() };
         let frame = self.block.finish(&mut self.compressor, block_key);
-        if let Some(cache) = warm_cache.filter(|cache| cache.admits_warm())
+        if let Some(cache) = warm_cache.filter(|cache| cache.try_admit_warm())
             && let Ok(block) = Block::open_sealed(frame)
         {
             cache.insert_warm(block_key, &block);

@@ -3,7 +3,7 @@
 use super::entry::{MAX_OVERHEAD_BYTES, encode};
 use super::{BlockKey, Codec, Compressor, FRAME_HEADER_BYTES, FrameKind, seal};
 use crate::EntryRef;
-use crate::prefix::common_prefix;
+use crate::prefix::measure_common_prefix;
 
 /// Most entries from one restart point to the next.
 const RESTART_ENTRIES: u32 = 16;
@@ -46,18 +46,21 @@ impl BlockBuilder {
         self.bytes() + 4 + MAX_OVERHEAD_BYTES + entry.key.len() + entry.value.len()
     }
 
+    /// Whether the entry at offset `at` must store its whole key.
+    fn is_restart_due(&self, at: usize) -> bool {
+        self.entries_since_restart == RESTART_ENTRIES
+            || self.restarts.last().is_none_or(|last| at - *last as usize >= RESTART_BYTES)
+    }
+
     /// Entries must come in key order, newest version of a key first.
     pub fn add(&mut self, entry: EntryRef<'_>) {
         let at = self.frame.len() - FRAME_HEADER_BYTES;
-        let is_far = |last: &u32| at - *last as usize >= RESTART_BYTES;
-        let is_restart = self.entries_since_restart == RESTART_ENTRIES
-            || self.restarts.last().is_none_or(is_far);
-        let shared = if is_restart {
+        let shared = if self.is_restart_due(at) {
             self.restarts.push(at as u32);
             self.entries_since_restart = 0;
             0
         } else {
-            common_prefix(&self.last_key, entry.key)
+            measure_common_prefix(&self.last_key, entry.key)
         };
         encode(&mut self.frame, shared, entry);
         self.last_key.truncate(shared);
@@ -66,7 +69,7 @@ impl BlockBuilder {
         self.entries_since_restart += 1;
     }
 
-    /// Returns the sealed frame for `key`, compressed if that saves enough. Call
+    /// Returns the sealed frame for `key`, compressed if that saves at least 1/8. Call
     /// [`BlockBuilder::clear`] afterwards.
     pub fn finish<'a>(&'a mut self, compressor: &'a mut Compressor, key: BlockKey) -> &'a [u8] {
         for restart in &self.restarts {

@@ -3,7 +3,7 @@
 //! Each level has its own codec ([`crate::Options::compression`]). Readers take the codec from the
 //! frame header, so a table may mix compressed and plain blocks.
 
-use super::{Damage, u32_at};
+use super::{Damage, read_u32};
 use crate::env::AlignedBuf;
 use std::cell::RefCell;
 
@@ -84,7 +84,7 @@ impl Compressor {
     }
 
     /// Returns `header_len` zero bytes followed by the compressed payload, or `None` if that saves
-    /// too little.
+    /// less than 1/8.
     pub fn compress(&mut self, header_len: usize, payload: &[u8]) -> Option<&mut Vec<u8>> {
         if self.codec == Codec::None || payload.len() > MAX_UNCOMPRESSED_BYTES {
             return None;
@@ -117,7 +117,7 @@ thread_local! {
 }
 
 pub(super) fn decompress(codec: Codec, payload: &[u8]) -> Result<AlignedBuf, Damage> {
-    let len = u32_at(payload, 0).ok_or("compressed block is shorter than its header")? as usize;
+    let len = read_u32(payload, 0).ok_or("compressed block is shorter than its header")? as usize;
     if len > MAX_UNCOMPRESSED_BYTES {
         return Err("compressed block has an invalid length");
     }

@@ -25,7 +25,7 @@ impl BlockCursor {
 
     /// Moves to the first entry of `block` at or after `key`; false if there is none.
     pub fn seek(&mut self, block: Block, key: &[u8]) -> Result<bool, Damage> {
-        self.next = block.restart_before(key, Seq(u64::MAX))?;
+        self.next = block.find_restart_before(key, Seq(u64::MAX))?;
         self.block = Some(block);
         self.key.clear();
         while self.advance()? {

@@ -1,7 +1,7 @@
 //! Encoding of one entry: shared key length, unshared key length and value length as LEB128, kind,
 //! sequence number, unshared part of the key, value.
 
-use super::{Damage, u64_at};
+use super::{Damage, read_u64};
 use crate::{EntryKind, EntryRef, Seq};
 
 /// Most bytes an entry takes besides key and value.
@@ -74,11 +74,11 @@ fn try_decode(entries: &[u8], mut at: usize) -> Option<RawEntry<'_>> {
     let unshared = read_varint(entries, &mut at)? as usize;
     let value_len = read_varint(entries, &mut at)? as usize;
     let kind = EntryKind::from_byte(*entries.get(at)?)?;
-    let seq = Seq(u64_at(entries, at + 1)?);
+    let seq = Seq(read_u64(entries, at + 1)?);
     let key_at = at + 9;
     let value_at = key_at.checked_add(unshared)?;
     let next = value_at.checked_add(value_len)?;
-    if next > entries.len() || !kind.allows(value_len) {
+    if next > entries.len() || !kind.is_valid_len(value_len) {
         return None;
     }
     let suffix = &entries[key_at..value_at];

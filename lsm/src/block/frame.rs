@@ -39,16 +39,16 @@ pub(crate) struct FrameHeader {
     pub codec: Codec,
 }
 
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
+pub(crate) fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {
     bytes.get(at..)?.first_chunk().map(|b| u32::from_le_bytes(*b))
 }
 
-pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
+pub(crate) fn read_u64(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..)?.first_chunk().map(|b| u64::from_le_bytes(*b))
 }
 
 /// CRC-32C of the key and `parts`: a frame that the device misplaced fails its check.
-pub(crate) fn checksum(key: BlockKey, parts: &[&[u8]]) -> u32 {
+pub(crate) fn compute_checksum(key: BlockKey, parts: &[&[u8]]) -> u32 {
     let uid = crc32c::crc32c(&key.uid.0.to_le_bytes());
     let seed = crc32c::crc32c_append(uid, &key.offset.to_le_bytes());
     parts.iter().fold(seed, |crc, part| crc32c::crc32c_append(crc, part))
@@ -68,19 +68,19 @@ pub(crate) fn seal(
     frame[8..12].copy_from_slice(&payload_len.to_le_bytes());
     frame[12..16].copy_from_slice(&counts.0.to_le_bytes());
     frame[16..20].copy_from_slice(&counts.1.to_le_bytes());
-    let crc = checksum(key, &[&frame[4..]]);
+    let crc = compute_checksum(key, &[&frame[4..]]);
     frame[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Verifies that `frame` is exactly the frame that was written as `key`.
 pub(crate) fn verify(frame: &[u8], kind: FrameKind, key: BlockKey) -> Result<FrameHeader, Damage> {
-    let field = |at| u32_at(frame, at).ok_or(TOO_SHORT);
+    let field = |at| read_u32(frame, at).ok_or(TOO_SHORT);
     let crc = field(0)?;
     let payload_len = field(8)? as usize;
     if frame.len().checked_sub(FRAME_HEADER_BYTES).ok_or(TOO_SHORT)? != payload_len {
         return Err("block length differs from the index");
     }
-    if crc != checksum(key, &[&frame[4..]]) {
+    if crc != compute_checksum(key, &[&frame[4..]]) {
         return Err("block checksum mismatch");
     }
     decode_header(frame, kind)
@@ -88,7 +88,7 @@ pub(crate) fn verify(frame: &[u8], kind: FrameKind, key: BlockKey) -> Result<Fra
 
 /// Decodes the header without verifying the checksum.
 pub(super) fn decode_header(frame: &[u8], kind: FrameKind) -> Result<FrameHeader, Damage> {
-    let field = |at| u32_at(frame, at).ok_or(TOO_SHORT);
+    let field = |at| read_u32(frame, at).ok_or(TOO_SHORT);
     let payload_len = field(8)? as usize;
     let count = field(12)?;
     let restarts = field(16)?;

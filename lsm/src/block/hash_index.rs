@@ -25,7 +25,7 @@ const PREFETCH_BYTES: usize = 1152;
 #[derive(Debug, Default)]
 pub(crate) struct BlockHashIndex(Box<[[u16; 2]]>);
 
-fn tag_of(hash: u64) -> u16 {
+fn extract_tag(hash: u64) -> u16 {
     // Filter lines and memtable slots are chosen by other bits of the hash.
     (hash >> 16) as u16
 }
@@ -69,7 +69,7 @@ impl BlockHashIndex {
             key.extend(last_key.get(..entry.shared).ok_or("block has a malformed entry")?);
             key.extend(entry.suffix);
             if at == 0 || key != last_key {
-                slots.push([tag_of(key_hash(&key)), restart as u16]);
+                slots.push([extract_tag(key_hash(&key)), restart as u16]);
             }
             at = entry.next;
         }
@@ -78,7 +78,7 @@ impl BlockHashIndex {
 
     /// Offset of the restart point to search from.
     fn find_restart(&self, hash: u64) -> Option<usize> {
-        let slot = self.0.iter().find(|[tag, _]| *tag == tag_of(hash))?;
+        let slot = self.0.iter().find(|[tag, _]| *tag == extract_tag(hash))?;
         Some(usize::from(slot[1]))
     }
 
@@ -108,7 +108,8 @@ impl BlockHashIndex {
             return block.search(key, at);
         }
         match self.find_restart(hash) {
-            // Not in a later block either: a key whose versions continue there is indexed here.
+            // The key is in no later block: if its versions continued there, this index would list
+            // it.
             None => Ok(SearchResult::Absent),
             Some(restart) => match block.search_from(restart, key, at)? {
                 found @ SearchResult::Found { .. } => Ok(found),

@@ -31,8 +31,8 @@ pub(crate) use codec::Compressor;
 pub(crate) use cursor::BlockCursor;
 pub(crate) use entry::ValueRange;
 pub(crate) use frame::{
-    BlockKey, Damage, FRAME_HEADER_BYTES, FrameHeader, FrameKind, checksum, seal, u32_at, u64_at,
-    verify,
+    BlockKey, Damage, FRAME_HEADER_BYTES, FrameHeader, FrameKind, compute_checksum, read_u32,
+    read_u64, seal, verify,
 };
 pub(crate) use hash_index::BlockHashIndex;
 pub(crate) use reverse_cursor::ReverseBlockCursor;
@@ -123,8 +123,8 @@ impl Block {
         Ok(block)
     }
 
-    /// Copies the block into memory of its own where that frees enough of the read buffer around
-    /// it ([`MIN_FREED_DIVISOR`]).
+    /// Copies the block into memory of its own where that frees more than 1/8 of the read buffer
+    /// around it ([`MIN_FREED_DIVISOR`]).
     pub fn shrink_to_fit(self) -> Block {
         let start = self.start as usize;
         let len = self.payload_len();
@@ -145,7 +145,7 @@ impl Block {
     /// Offset in the entries of restart point `i`.
     fn restart_offset(&self, i: usize) -> usize {
         let restarts = self.start as usize + self.entries_len as usize;
-        u32_at(&self.buf, restarts + i * 4).unwrap_or(u32::MAX) as usize
+        read_u32(&self.buf, restarts + i * 4).unwrap_or(u32::MAX) as usize
     }
 
     pub fn value(&self, range: ValueRange) -> &[u8] {
@@ -153,7 +153,7 @@ impl Block {
     }
 
     /// Sequence number and value of the first entry.
-    pub fn first_value(&self) -> Result<(Seq, &[u8]), Damage> {
+    pub fn decode_first_value(&self) -> Result<(Seq, &[u8]), Damage> {
         let first = entry::decode(self.entries(), 0)?;
         Ok((first.seq, self.value(first.value)))
     }

@@ -32,6 +32,14 @@ pub(crate) struct ReverseBlockCursor {
     keys: Vec<u8>,
 }
 
+fn is_beyond(key: &[u8], bound: Bound<&[u8]>) -> bool {
+    match bound {
+        Bound::Unbounded => false,
+        Bound::Included(last) => key > last,
+        Bound::Excluded(end) => key >= end,
+    }
+}
+
 impl ReverseBlockCursor {
     /// Moves to the last entry of `block` within `bound`; false if there is none.
     pub fn seek(&mut self, block: Block, bound: Bound<&[u8]>) -> Result<bool, Damage> {
@@ -45,12 +53,8 @@ impl ReverseBlockCursor {
         if !self.decode_interval()? {
             return Ok(false);
         }
-        let is_beyond = |found: &[u8]| match bound {
-            Bound::Unbounded => false,
-            Bound::Included(key) => found > key,
-            Bound::Excluded(key) => found >= key,
-        };
-        while self.entry().is_some_and(|entry| is_beyond(entry.key)) {
+
+        while self.entry().is_some_and(|entry| is_beyond(entry.key, bound)) {
             self.advance()?;
         }
         Ok(self.entry().is_some())

@@ -3,7 +3,7 @@
 
 use super::entry::{RawEntry, decode};
 use super::{Block, Damage, ValueRange};
-use crate::prefix::common_prefix;
+use crate::prefix::measure_common_prefix;
 use crate::{EntryKind, Seq};
 use std::cmp::Ordering;
 
@@ -20,7 +20,7 @@ pub(crate) enum SearchResult {
 impl Block {
     /// Finds the newest version of `key` with a sequence number of at most `at`.
     pub fn search(&self, key: &[u8], at: Seq) -> Result<SearchResult, Damage> {
-        self.search_from(self.restart_before(key, at)?, key, at)
+        self.search_from(self.find_restart_before(key, at)?, key, at)
     }
 
     /// [`Block::search`] from the restart point at offset `restart`, which must not lie after the
@@ -38,7 +38,7 @@ impl Block {
         while next < entries.len() {
             let entry = decode(entries, next)?;
             next = entry.next;
-            match compare(&entry, key, &mut matched)? {
+            match compare_key(&entry, key, &mut matched)? {
                 Ordering::Less => {}
                 Ordering::Equal if entry.seq > at => {}
                 Ordering::Equal => {
@@ -52,7 +52,7 @@ impl Block {
     }
 
     /// Offset of the last restart point whose entry sorts before (key, at), or of the first one.
-    pub(super) fn restart_before(&self, key: &[u8], at: Seq) -> Result<usize, Damage> {
+    pub(super) fn find_restart_before(&self, key: &[u8], at: Seq) -> Result<usize, Damage> {
         let before = self.count_restarts_while(|entry| match entry.suffix.cmp(key) {
             Ordering::Less => true,
             Ordering::Equal => entry.seq > at,
@@ -88,7 +88,7 @@ impl Block {
 
 /// Compares an entry's key with `key`. The previous entry's key is not greater than `key` and has
 /// its first `matched` bytes in common with it; updates `matched` for this entry.
-fn compare(entry: &RawEntry<'_>, key: &[u8], matched: &mut usize) -> Result<Ordering, Damage> {
+fn compare_key(entry: &RawEntry<'_>, key: &[u8], matched: &mut usize) -> Result<Ordering, Damage> {
     if entry.shared == 0 {
         // A restart point stores its whole key, even the bytes it shares with the previous one.
         *matched = 0;
@@ -101,7 +101,7 @@ fn compare(entry: &RawEntry<'_>, key: &[u8], matched: &mut usize) -> Result<Orde
         Ordering::Equal => {}
     }
     let rest = key.get(*matched..).ok_or("block has a malformed entry")?;
-    let common = common_prefix(entry.suffix, rest);
+    let common = measure_common_prefix(entry.suffix, rest);
     *matched += common;
     Ok(entry.suffix[common..].cmp(&rest[common..]))
 }

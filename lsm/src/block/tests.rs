@@ -12,7 +12,7 @@ const KEY: BlockKey = BlockKey { uid: UID, offset: 8192 };
 /// Values by (key, version); `None` is a tombstone.
 type Entries = BTreeMap<(Vec<u8>, Reverse<u64>), Option<Vec<u8>>>;
 
-fn entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a> {
+fn build_entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a> {
     let kind = if value.is_some() { EntryKind::Put } else { EntryKind::Delete };
     EntryRef { key, seq: Seq(seq), kind, value: value.as_deref().unwrap_or_default() }
 }
@@ -21,8 +21,8 @@ fn build_frame(entries: &Entries, codec: Codec) -> AlignedBuf {
     let mut builder = BlockBuilder::new();
     let mut bound = 0;
     for ((key, Reverse(seq)), value) in entries {
-        bound = builder.bytes_with(entry(key, *seq, value));
-        builder.add(entry(key, *seq, value));
+        bound = builder.bytes_with(build_entry(key, *seq, value));
+        builder.add(build_entry(key, *seq, value));
     }
     let mut buf = AlignedBuf::default();
     buf.extend_from_slice(builder.finish(&mut Compressor::new(codec), KEY));
@@ -35,7 +35,7 @@ fn open_block(buf: AlignedBuf) -> Result<Block, Damage> {
     Block::open(Rc::new(buf), 0, len, KEY)
 }
 
-fn entries() -> impl Strategy<Value = Entries> {
+fn generate_entries() -> impl Strategy<Value = Entries> {
     let key = prop::collection::vec(0u8..3, 0..8);
     let value = prop::option::of(prop::collection::vec(any::<u8>(), 0..300));
     prop::collection::btree_map((key, (0u64..50).prop_map(Reverse)), value, 1..120)
@@ -44,7 +44,7 @@ fn entries() -> impl Strategy<Value = Entries> {
 proptest! {
     #[test]
     fn reads_agree_with_an_ordered_map(
-        model in entries(), codec in 0u8..3,
+        model in generate_entries(), codec in 0u8..3,
         probes in prop::collection::vec((prop::collection::vec(0u8..3, 0..8), 0u64..52), 60),
     ) {
         let codec = Codec::from_byte(codec).unwrap();
@@ -55,7 +55,7 @@ proptest! {
         let mut has_entry = cursor.seek_to_first(block.clone()).unwrap();
         for ((key, Reverse(seq)), value) in &model {
             prop_assert!(has_entry);
-            prop_assert_eq!(cursor.entry(), Some(entry(key, *seq, value)));
+            prop_assert_eq!(cursor.entry(), Some(build_entry(key, *seq, value)));
             has_entry = cursor.advance().unwrap();
         }
         prop_assert!(!has_entry);
@@ -69,7 +69,7 @@ proptest! {
                 SearchResult::PastEnd => { prop_assert!(rest.clone().next().is_none()); None }
             };
             let expected = rest.next().filter(|((k, _), _)| *k == key).map(|((k, s), v)| {
-                let e = entry(k, s.0, v);
+                let e = build_entry(k, s.0, v);
                 (e.seq.0, e.kind, e.value)
             });
             prop_assert_eq!(found, expected);
@@ -87,7 +87,7 @@ proptest! {
             let first = model.range((key.clone(), Reverse(u64::MAX))..).next();
             let found = cursor.seek(block.clone(), &key).unwrap();
             prop_assert_eq!(found, first.is_some());
-            prop_assert_eq!(cursor.entry(), first.map(|((k, s), v)| entry(k, s.0, v)));
+            prop_assert_eq!(cursor.entry(), first.map(|((k, s), v)| build_entry(k, s.0, v)));
 
             for bound in [Bound::Included(&key[..]), Bound::Excluded(&key[..]), Bound::Unbounded] {
                 let mut back = ReverseBlockCursor::default();
@@ -99,7 +99,7 @@ proptest! {
                 });
                 for ((key, Reverse(seq)), value) in inside {
                     prop_assert!(found);
-                    prop_assert_eq!(back.entry(), Some(entry(key, *seq, value)));
+                    prop_assert_eq!(back.entry(), Some(build_entry(key, *seq, value)));
                     found = back.advance().unwrap();
                 }
                 prop_assert!(!found);

@@ -123,7 +123,7 @@ impl BlockCache {
         self.reserved.get() + bytes <= self.total / PRELOAD_DIVISOR
     }
 
-    /// Takes memory for an SSTable out of the budget; evicts metadata if there is too much.
+    /// Takes memory for an SSTable out of the budget; evicts metadata beyond 3/4 of the total.
     pub(crate) fn reserve(&self, bytes: usize) {
         let mut reserved = self.reserved.get() + bytes;
         while reserved > self.total - self.total / MIN_BUDGET_DIVISOR
@@ -156,7 +156,8 @@ impl BlockCache {
     fn set_reserved(&self, bytes: usize) {
         self.reserved.set(bytes);
         let budget = self.total.saturating_sub(bytes).max(self.total / MIN_BUDGET_DIVISOR);
-        let has_shrunk = budget < self.budget.replace(budget);
+        let has_shrunk = budget < self.budget.get();
+        self.budget.set(budget);
         let mut rows = self.rows.borrow_mut();
         let mut blocks = self.blocks.borrow_mut();
         while has_shrunk && rows.bytes() > budget / MAX_ROWS_DIVISOR && rows.shrink() {}

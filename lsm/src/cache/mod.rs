@@ -151,7 +151,7 @@ impl BlockCache {
     pub(crate) fn offer_row(&self, namespace: RowNamespace, hash: u64, entry: &EntryRef<'_>) {
         let mut rows = self.rows.borrow_mut();
         let mut blocks = self.blocks.borrow_mut();
-        if !rows.admits(namespace, hash, entry) {
+        if !rows.try_admit(namespace, hash, entry) {
             // Recording the read may have allocated the index.
             return self.update_block_budget(&rows, &mut blocks);
         }
@@ -181,8 +181,8 @@ impl BlockCache {
     }
 
     /// Whether to copy a block that was just written into the cache. Call it once per block.
-    pub(crate) fn admits_warm(&self) -> bool {
-        self.blocks.borrow_mut().admits_warm()
+    pub(crate) fn try_admit_warm(&self) -> bool {
+        self.blocks.borrow_mut().try_admit_warm()
     }
 
     /// Inserts a block that was just written from entries in memory.
@@ -220,13 +220,12 @@ impl BlockCache {
         self.loaded_bytes.set(self.loaded_bytes.get() + bytes);
     }
 
-    /// Counts bytes that a scan read ahead.
     pub(crate) fn record_read_ahead(&self, bytes: usize) {
         self.ahead_bytes.set(self.ahead_bytes.get() + bytes as u64);
     }
 
-    /// Calls `read_block` if the block is cached. `slot_hint` belongs to the caller and remembers
-    /// where the block was.
+    /// Calls `read_block` if the block is cached. `slot_hint` belongs to the caller and stores the
+    /// block's last slot.
     pub(crate) fn lookup<R>(
         &self,
         key: BlockKey,

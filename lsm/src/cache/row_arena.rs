@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 
 /// Bounds the time of one eviction.
 const MAX_CHUNK_BYTES: usize = 128 << 10;
-/// If the budget allows only smaller chunks, the cache holds no rows.
+/// If 1/16 of the budget is below this, the cache holds no rows.
 const MIN_CHUNK_BYTES: usize = 4 << 10;
+/// A chunk takes at most 1/16 of the cache budget.
 const CHUNKS_PER_BUDGET: usize = 16;
 const ROW_ALIGN_BYTES: usize = 8;
 /// Hash, sequence number, namespace, two lengths, kind.
@@ -31,12 +32,12 @@ pub(super) struct Row<'a> {
 }
 
 impl Row<'_> {
-    pub fn bytes_of(key: usize, value: usize) -> usize {
+    pub fn compute_bytes(key: usize, value: usize) -> usize {
         (HEADER_BYTES + key + value).next_multiple_of(ROW_ALIGN_BYTES)
     }
 
     pub fn bytes(&self) -> usize {
-        Self::bytes_of(self.key.len(), self.value.len())
+        Self::compute_bytes(self.key.len(), self.value.len())
     }
 
     pub fn is_for(&self, namespace: RowNamespace, key: &[u8]) -> bool {
@@ -59,7 +60,7 @@ impl EvictedChunk {
                 return None;
             }
             let ptr = RowPtr(self.first + (at / ROW_ALIGN_BYTES) as u64);
-            let row = decode(&self.bytes, at);
+            let row = decode_row(&self.bytes, at);
             at += row.bytes();
             Some((ptr, row))
         })
@@ -145,19 +146,19 @@ impl RowArena {
     }
 
     pub fn row(&self, ptr: RowPtr) -> Row<'_> {
-        let (slot, at) = self.locate(ptr);
-        decode(&self.slots[slot], at)
+        let (slot, at) = self.locate_row(ptr);
+        decode_row(&self.slots[slot], at)
     }
 
     /// Prefetches the start of a row.
     pub fn prefetch_head(&self, ptr: RowPtr) {
-        let (slot, at) = self.locate(ptr);
+        let (slot, at) = self.locate_row(ptr);
         prefetch(&self.slots[slot][at]);
     }
 
     /// Prefetches a row, assuming that it is as long as the newest one.
     pub fn prefetch(&self, ptr: RowPtr) {
-        let (slot, at) = self.locate(ptr);
+        let (slot, at) = self.locate_row(ptr);
         let chunk = &self.slots[slot];
         prefetch_bytes(&chunk[at..chunk.len().min(at + self.last_row_bytes)]);
     }
@@ -177,13 +178,13 @@ impl RowArena {
         (slot * (self.chunk_bytes / ROW_ALIGN_BYTES)) as u64
     }
 
-    fn locate(&self, ptr: RowPtr) -> (usize, usize) {
+    fn locate_row(&self, ptr: RowPtr) -> (usize, usize) {
         let units = (self.chunk_bytes / ROW_ALIGN_BYTES) as u64;
         ((ptr.0 / units) as usize, (ptr.0 % units) as usize * ROW_ALIGN_BYTES)
     }
 }
 
-fn decode(chunk: &[u8], at: usize) -> Row<'_> {
+fn decode_row(chunk: &[u8], at: usize) -> Row<'_> {
     let long = |from: usize| {
         let mut bytes = [0; 8];
         bytes.copy_from_slice(&chunk[at + from..at + from + 8]);

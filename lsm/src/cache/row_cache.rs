@@ -54,11 +54,11 @@ pub(crate) struct RowCache {
     set_count: usize,
 }
 
-fn row_hash(namespace: RowNamespace, hash: u64) -> u64 {
+fn hash_row(namespace: RowNamespace, hash: u64) -> u64 {
     hash ^ u64::from(namespace.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-fn tag_of(hash: u64) -> u64 {
+fn extract_tag(hash: u64) -> u64 {
     (hash >> TAG_SHIFT) & ((1 << (63 - TAG_SHIFT)) - 1)
 }
 
@@ -80,34 +80,34 @@ impl RowCache {
 
     /// `hash` is the [`crate::key_hash`] of the key.
     pub fn get(&self, namespace: RowNamespace, key: &[u8], hash: u64) -> Option<EntryRef<'_>> {
-        let hash = row_hash(namespace, hash);
+        let hash = hash_row(namespace, hash);
         let entry = self.find(hash, |row| row.is_for(namespace, key))?;
         if entry.get() & USED_BIT == 0 {
             entry.set(entry.get() | USED_BIT);
         }
-        let row = self.arena.row(row_ptr(entry.get()));
+        let row = self.arena.row(decode_row_ptr(entry.get()));
         Some(EntryRef { key: row.key, seq: row.seq, kind: row.kind, value: row.value })
     }
 
     /// The index entry of the row with this hash for which `is_match` holds.
     fn find(&self, hash: u64, is_match: impl Fn(&Row<'_>) -> bool) -> Option<&Cell<u64>> {
-        let set = &self.sets[self.set_of(hash)?];
-        let tag = tag_of(hash);
+        let set = &self.sets[self.select_set(hash)?];
+        let tag = extract_tag(hash);
         set.0.iter().find(|entry| {
             let entry = entry.get();
             entry & ADDRESS_MASK != 0
                 && (entry & !USED_BIT) >> TAG_SHIFT == tag
-                && is_match(&self.arena.row(row_ptr(entry)))
+                && is_match(&self.arena.row(decode_row_ptr(entry)))
         })
     }
 
-    fn set_of(&self, hash: u64) -> Option<usize> {
+    fn select_set(&self, hash: u64) -> Option<usize> {
         Some(hash as usize & self.sets.len().checked_sub(1)?)
     }
 
     /// First step of a prefetch for [`RowCache::get`]: the index set.
     pub fn prefetch_index(&self, namespace: RowNamespace, hash: u64) {
-        if let Some(set) = self.set_of(row_hash(namespace, hash)) {
+        if let Some(set) = self.select_set(hash_row(namespace, hash)) {
             prefetch(&self.sets[set]);
         }
     }
@@ -116,28 +116,28 @@ impl RowCache {
     /// translation. Returns whether there is such a row.
     pub fn prefetch_head(&self, namespace: RowNamespace, hash: u64) -> bool {
         let found = self.find_by_tag(namespace, hash);
-        found.into_iter().for_each(|entry| self.arena.prefetch_head(row_ptr(entry)));
+        found.into_iter().for_each(|entry| self.arena.prefetch_head(decode_row_ptr(entry)));
         found.is_some()
     }
 
     /// Third step of a prefetch: the rest of the row with the key's tag.
     pub fn prefetch_row(&self, namespace: RowNamespace, hash: u64) {
         if let Some(entry) = self.find_by_tag(namespace, hash) {
-            self.arena.prefetch(row_ptr(entry));
+            self.arena.prefetch(decode_row_ptr(entry));
         }
     }
 
     /// The first index entry whose tag matches the key's hash.
     fn find_by_tag(&self, namespace: RowNamespace, hash: u64) -> Option<u64> {
-        let hash = row_hash(namespace, hash);
-        let tag = tag_of(hash);
-        let mut entries = self.sets[self.set_of(hash)?].0.iter().map(Cell::get);
+        let hash = hash_row(namespace, hash);
+        let tag = extract_tag(hash);
+        let mut entries = self.sets[self.select_set(hash)?].0.iter().map(Cell::get);
         entries.find(|entry| entry & ADDRESS_MASK != 0 && (entry & !USED_BIT) >> TAG_SHIFT == tag)
     }
 
     /// Removes the row of a key that is being written.
     pub fn remove(&mut self, namespace: RowNamespace, key: &[u8], hash: u64) {
-        if let Some(entry) = self.find(row_hash(namespace, hash), |row| row.is_for(namespace, key))
+        if let Some(entry) = self.find(hash_row(namespace, hash), |row| row.is_for(namespace, key))
         {
             entry.set(0);
         }
@@ -145,8 +145,8 @@ impl RowCache {
 
     /// Records a read that missed the cache. Returns whether its key was read recently, so that the
     /// caller should [`RowCache::insert`] it.
-    pub fn admits(&mut self, namespace: RowNamespace, hash: u64, entry: &EntryRef<'_>) -> bool {
-        let bytes = Row::bytes_of(entry.key.len(), entry.value.len());
+    pub fn try_admit(&mut self, namespace: RowNamespace, hash: u64, entry: &EntryRef<'_>) -> bool {
+        let bytes = Row::compute_bytes(entry.key.len(), entry.value.len());
         if entry.kind == EntryKind::Delete
             || self.set_count == 0
             || bytes > self.arena.chunk_bytes() / MAX_ROW_DIVISOR
@@ -157,7 +157,7 @@ impl RowCache {
             self.sets.resize_with(self.set_count, IndexSet::default);
             self.recent_reads.resize(self.set_count * ENTRIES_PER_SET, 0);
         }
-        let hash = row_hash(namespace, hash);
+        let hash = hash_row(namespace, hash);
         // Bits that are mostly outside both the set number and the tag.
         let mark = (hash >> 24) as u16 | 1;
         let last = self.recent_reads.len() - 1;
@@ -176,7 +176,7 @@ impl RowCache {
         max_bytes: usize,
     ) {
         let row = Row {
-            hash: row_hash(namespace, hash),
+            hash: hash_row(namespace, hash),
             namespace,
             seq: entry.seq,
             kind: entry.kind,
@@ -221,12 +221,12 @@ impl RowCache {
 
     /// Adds a row to the index; in a full set it replaces an unused one if possible.
     fn add_to_index(&mut self, hash: u64, ptr: RowPtr) {
-        let Some(set) = self.set_of(hash) else { return };
+        let Some(set) = self.select_set(hash) else { return };
         let set = &self.sets[set].0;
         let free = set.iter().position(|entry| entry.get() == 0);
         let unused = || set.iter().position(|entry| entry.get() & USED_BIT == 0);
         let at = free.or_else(unused).unwrap_or((hash >> 32) as usize % ENTRIES_PER_SET);
-        set[at].set(tag_of(hash) << TAG_SHIFT | (ptr.0 + 1));
+        set[at].set(extract_tag(hash) << TAG_SHIFT | (ptr.0 + 1));
     }
 
     /// Evicts the oldest chunk. Returns whether there was one.
@@ -241,16 +241,18 @@ impl RowCache {
     fn evict_chunk(&mut self, oldest: EvictedChunk) {
         let max_filled = self.arena.chunk_bytes() / 4 * MAX_SURVIVOR_QUARTERS;
         for (ptr, row) in oldest.rows() {
-            let Some(set) = self.set_of(row.hash) else { continue };
-            let is_row = |entry: &&Cell<u64>| entry.get() & ADDRESS_MASK == ptr.0 + 1;
-            let Some(entry) = self.sets[set].0.iter().find(is_row) else { continue };
+            let Some(set) = self.select_set(row.hash) else { continue };
+            let Some(entry) = self.sets[set].0.iter().find(|entry| has_address(entry.get(), ptr))
+            else {
+                continue;
+            };
             let is_used = entry.get() & USED_BIT != 0;
             if is_used
                 && self.arena.filled_bytes() + row.bytes() <= max_filled
                 && self.arena.has_room(row.bytes())
             {
                 let ptr = self.arena.push(&row);
-                entry.set(tag_of(row.hash) << TAG_SHIFT | (ptr.0 + 1));
+                entry.set(extract_tag(row.hash) << TAG_SHIFT | (ptr.0 + 1));
             } else {
                 entry.set(0);
             }
@@ -259,7 +261,11 @@ impl RowCache {
     }
 }
 
-fn row_ptr(entry: u64) -> RowPtr {
+fn has_address(entry: u64, ptr: RowPtr) -> bool {
+    entry & ADDRESS_MASK == ptr.0 + 1
+}
+
+fn decode_row_ptr(entry: u64) -> RowPtr {
     RowPtr((entry & ADDRESS_MASK) - 1)
 }
 

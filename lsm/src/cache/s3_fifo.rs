@@ -5,10 +5,10 @@
 //! The main queue reinserts used blocks. A block that returns soon after its eviction (its key is
 //! still in the ghost queue) enters the main queue directly.
 //!
-//! Warm blocks, which a flush or compaction has just written, enter the main queue while enough of
-//! them are used before their eviction. Otherwise only samples are admitted, to the small queue:
-//! under a load that never reads what it writes, copying all of them costs several percent of
-//! throughput.
+//! Warm blocks, which a flush or compaction has just written, enter the main queue while at least
+//! one in 9 of them is used before their eviction. Otherwise only samples are admitted, to the
+//! small queue: under a load that never reads what it writes, copying all of them costs several
+//! percent of throughput.
 //!
 //! A hit writes one byte and moves nothing. The reader stores the slot number as a hint; the next
 //! lookup then costs one comparison instead of a hash lookup.
@@ -31,10 +31,10 @@ const MAX_REMOVED_SLOTS: usize = 256;
 const MAX_UNUSED_PER_USED: u32 = 8;
 /// While warm blocks are mostly unused, one in 16 is admitted as a sample.
 const SAMPLE_ONE_IN: u32 = 16;
-/// The outcomes of about this many warm blocks are remembered.
-const WARM_WINDOW: u32 = 1024;
+/// Both outcome counters are halved after 1024 warm blocks, so that recent ones count more.
+const WARM_WINDOW_BLOCKS: u32 = 1024;
 /// Bytes per block besides its data: the slot, and its entries in queue, map and ghost queue.
-const SLOT_OVERHEAD: u64 = 192;
+const SLOT_OVERHEAD_BYTES: u64 = 192;
 
 // Seeded and never iterated, so deterministic.
 #[allow(clippy::disallowed_types)]
@@ -42,7 +42,7 @@ type Map = std::collections::HashMap<BlockKey, u32, RandomState>;
 #[allow(clippy::disallowed_types)]
 type Set = std::collections::HashSet<BlockKey, RandomState>;
 
-/// One cache line if `B` is small enough.
+/// Takes one cache line, 64 bytes, with the block cache's `B`.
 #[derive(Debug)]
 #[repr(align(64))]
 struct Slot<B> {
@@ -82,9 +82,9 @@ struct WarmOutcomes {
 }
 
 impl Default for WarmOutcomes {
-    /// Starts with some successes, so that the first evictions do not close the main queue.
+    /// Starts with 16 successes, so that the first evictions do not close the main queue.
     fn default() -> Self {
-        WarmOutcomes { used: WARM_WINDOW / 64, unused: 0, rejected: 0 }
+        WarmOutcomes { used: WARM_WINDOW_BLOCKS / 64, unused: 0, rejected: 0 }
     }
 }
 
@@ -92,7 +92,7 @@ impl WarmOutcomes {
     fn record_outcome(&mut self, is_used: bool) {
         let counter = if is_used { &mut self.used } else { &mut self.unused };
         *counter += 1;
-        if self.used + self.unused >= WARM_WINDOW {
+        if self.used + self.unused >= WARM_WINDOW_BLOCKS {
             self.used /= 2;
             self.unused /= 2;
         }
@@ -103,7 +103,7 @@ impl WarmOutcomes {
     }
 
     /// Admits all blocks while they are useful, otherwise samples.
-    fn admits(&mut self) -> bool {
+    fn try_admit(&mut self) -> bool {
         let is_admitted = self.is_warming_useful() || self.rejected + 1 >= SAMPLE_ONE_IN;
         self.rejected = if is_admitted { 0 } else { self.rejected + 1 };
         is_admitted
@@ -182,8 +182,8 @@ impl<B> S3Fifo<B> {
     }
 
     /// Whether to copy a block that was just written for [`S3Fifo::insert_warm`].
-    pub fn admits_warm(&mut self) -> bool {
-        self.warm.admits()
+    pub fn try_admit_warm(&mut self) -> bool {
+        self.warm.try_admit()
     }
 
     /// Inserts a block that was just written and not read yet.
@@ -192,7 +192,7 @@ impl<B> S3Fifo<B> {
     }
 
     fn insert_into(&mut self, key: BlockKey, block: B, bytes: usize, is_warm: bool) {
-        let weight = bytes as u64 + SLOT_OVERHEAD;
+        let weight = bytes as u64 + SLOT_OVERHEAD_BYTES;
         if weight > self.budget.min(u64::from(u32::MAX)) || self.by_key.contains_key(&key) {
             return;
         }

@@ -30,12 +30,12 @@ struct Tree {
 }
 
 impl Tree {
-    fn next_number(&mut self) -> u64 {
+    fn allocate_number(&mut self) -> u64 {
         self.next += 1;
         self.next
     }
 
-    fn shape(&self) -> Shape {
+    fn to_shape(&self) -> Shape {
         let mut levels = vec![Vec::new(); LEVELS];
         for ((level, number), tables) in self.runs.iter().rev() {
             let tables = tables.iter().map(|(id, keys)| TableShape {
@@ -58,7 +58,7 @@ impl Tree {
         keys.sort_unstable();
         keys.dedup();
         self.flushed += keys.len() as u64;
-        let id = self.next_number();
+        let id = self.allocate_number();
         self.runs.insert((0, id), vec![(id, keys)]);
     }
 
@@ -74,7 +74,7 @@ impl Tree {
                 unreadable: ALL_READABLE,
                 now: Millis(0),
             };
-            let Some(job) = pick(&self.shape(), policy, &context) else { return };
+            let Some(job) = pick(&self.to_shape(), policy, &context) else { return };
             self.run_compaction(&job, policy);
         }
     }
@@ -102,7 +102,7 @@ impl Tree {
         if let Some(run) = job.output_run {
             inputs.extend(self.take_tables((job.output_level, run), &job.lower));
         }
-        let number = self.next_number();
+        let number = self.allocate_number();
         let target = (job.output_level, job.output_run.unwrap_or(number));
         let outputs = match job.action {
             Action::Move => inputs,
@@ -113,7 +113,7 @@ impl Tree {
                 self.written += keys.len() as u64;
                 let per_table =
                     policy.tree().map_or(FLUSH_ENTRIES, |t| (t.table_bytes / ENTRY_BYTES) as usize);
-                keys.chunks(per_table).map(|keys| (self.next_number(), keys.to_vec())).collect()
+                keys.chunks(per_table).map(|keys| (self.allocate_number(), keys.to_vec())).collect()
             }
         };
         let tables = self.runs.entry(target).or_default();
@@ -189,7 +189,7 @@ fn hundreds_of_runs_are_compacted_in_bounded_steps() {
             tree.flush((0..FLUSH_ENTRIES as u32).map(|at| at * 1_000 + n % 250).collect());
         }
         let shape = policy.tree().unwrap();
-        let first = tree.shape().debt_bytes(shape);
+        let first = tree.to_shape().estimate_debt_bytes(shape);
         let mut jobs = 0;
         let mut last = first;
         loop {
@@ -202,11 +202,11 @@ fn hundreds_of_runs_are_compacted_in_bounded_steps() {
                 unreadable: ALL_READABLE,
                 now: Millis(0),
             };
-            let Some(job) = pick(&tree.shape(), &policy, &context) else { break };
+            let Some(job) = pick(&tree.to_shape(), &policy, &context) else { break };
             let runs = job.upper.len() + usize::from(job.middle.is_some());
             assert!(runs <= MAX_INPUT_RUNS + 1, "{runs} runs in one compaction");
             tree.run_compaction(&job, &policy);
-            let debt = tree.shape().debt_bytes(shape);
+            let debt = tree.to_shape().estimate_debt_bytes(shape);
             // The estimate may grow when a level turns out to overlap more of the next one.
             assert!(debt < last + first / 4, "{debt} bytes left after job {jobs}, {last} before");
             last = debt;
@@ -214,6 +214,6 @@ fn hundreds_of_runs_are_compacted_in_bounded_steps() {
         }
         assert!(jobs >= 9, "{jobs} jobs");
         assert_eq!(last, 0, "debt is left at the end");
-        assert!(tree.shape().levels[0].len() < 4);
+        assert!(tree.to_shape().levels[0].len() < 4);
     }
 }

@@ -1,9 +1,9 @@
 //! Collects the garbage of blob files, in rounds.
 //!
 //! A round selects *victims*, the files with the most garbage. From then on every compaction
-//! relocates their values, and the SSTables that still refer to them are rewritten in place when
-//! there is time. The victims disappear with the last of those tables. A round has no durable
-//! state: after a restart, half-emptied victims are the first to be selected again.
+//! relocates their values, and the SSTables that still refer to them are rewritten in place while
+//! no compaction is due. The victims disappear with the last of those tables. A round has no
+//! durable state: after a restart, half-emptied victims are the first to be selected again.
 //!
 //! On a full disk either a relocation or a compaction may be the one that fits and frees space. So
 //! they take turns, and the compaction relocates nothing.
@@ -39,14 +39,20 @@ pub(crate) struct BlobCollector {
     full_disk_budget: Option<u64>,
 }
 
+impl BlobCollector {
+    pub fn is_victim(&self, uid: TableUid) -> bool {
+        self.victims.contains(&uid)
+    }
+}
+
 impl<E: Env> KeyspaceTree<E> {
     /// Whether a compaction moves this blob to a new file.
-    pub(super) fn must_relocate(&self, blob: &Blob<'_, E>, purpose: JobPurpose) -> bool {
+    pub(super) fn is_due_for_relocation(&self, blob: &Blob<'_, E>, purpose: JobPurpose) -> bool {
         if purpose != JobPurpose::Relocation && self.compactor.job_without_space.get().is_some() {
             return false;
         }
         blob.sizes.total_bytes < self.options().memtable_bytes as u64 / SMALL_FILE_DIVISOR
-            || self.compactor.blobs.borrow().victims.contains(&blob.handle.uid)
+            || self.compactor.is_victim(blob.handle.uid)
     }
 
     fn has_garbage_above(&self, divisor: u64) -> bool {
@@ -71,7 +77,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Whether a round is due or can continue.
     pub(super) fn has_blob_work(&self) -> bool {
-        self.next_victim_table().is_some() || self.is_round_due()
+        self.find_victim_table().is_some() || self.is_round_due()
     }
 
     /// Starts a round if one is due. Runs between steps, so no output in progress refers to a
@@ -98,7 +104,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Ends the round if it is complete, or too large for a full disk.
     fn update_round(&self) {
-        self.next_victim_table();
+        self.find_victim_table();
         let mut collector = self.compactor.blobs.borrow_mut();
         if collector.tables.is_empty() && !collector.victims.is_empty() {
             collector.victims.clear();
@@ -106,18 +112,17 @@ impl<E: Env> KeyspaceTree<E> {
             let doubled = collector.full_disk_budget.map(|bytes| bytes * 2);
             collector.full_disk_budget = doubled.filter(|bytes| *bytes < usual);
         }
-        let is_disk_full = self.flusher.health.is_disk_full()
-            || self.compactor.health.is_disk_full()
-            || self.wal.is_disk_full();
+        let is_disk_full = self.is_disk_full() || self.wal.is_disk_full();
         let smallest = Some(self.options().memtable_bytes as u64);
         if is_disk_full && collector.full_disk_budget != smallest {
             *collector = BlobCollector { full_disk_budget: smallest, ..BlobCollector::default() };
         }
     }
 
-    /// A readable table that refers to a victim. Forgets tables that were compacted away.
-    fn next_victim_table(&self) -> Option<TableId> {
-        let unreadable = self.scrubber.unreadable.ids();
+    /// A readable table that refers to a victim. Removes tables that were compacted away from the
+    /// round.
+    fn find_victim_table(&self) -> Option<TableId> {
+        let unreadable = self.unreadable_ids();
         let tables = &mut self.compactor.blobs.borrow_mut().tables;
         loop {
             let id = *tables.iter().find(|id| !unreadable.contains(id))?;
@@ -129,8 +134,8 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Rewrites the next table of the round in place.
-    pub(super) fn next_blob_job(&self) -> Option<CompactionJob<E>> {
-        let id = self.next_victim_table()?;
+    pub(super) fn pick_blob_job(&self) -> Option<CompactionJob<E>> {
+        let id = self.find_victim_table()?;
         let policy = self.compactor.policy();
         let mut job = CompactionJob::in_place(id, JobPurpose::Relocation, &self.versions, policy)?;
         // The policy's compactions of this level continue where they were.

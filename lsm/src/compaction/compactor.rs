@@ -3,11 +3,11 @@
 use super::CompactionPolicy;
 use super::blobs::BlobCollector;
 use super::job::JobPurpose;
-use crate::TableId;
 use crate::engine::{CompactionFilter, Health};
 use crate::env::Nanos;
 use crate::signal::Signal;
 use crate::stats::LEVELS;
+use crate::{TableId, TableUid};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -50,6 +50,24 @@ impl Compactor {
             burst_until: Cell::default(),
             manual_compactions: Cell::new(0),
         }
+    }
+
+    pub fn wake_task(&self) {
+        self.wake.notify();
+    }
+
+    pub fn has_filter(&self) -> bool {
+        self.filter.borrow().is_some()
+    }
+
+    /// Whether the current round of blob garbage collection empties this file.
+    pub fn is_victim(&self, uid: TableUid) -> bool {
+        self.blobs.borrow().is_victim(uid)
+    }
+
+    /// Returns false if the rewrite is already requested.
+    pub fn try_request_rewrite(&self, id: TableId) -> bool {
+        self.tables_to_rewrite.borrow_mut().insert(id)
     }
 
     pub fn policy(&self) -> Rc<CompactionPolicy> {

@@ -12,7 +12,7 @@ const MAX_DROPPED_TABLES: usize = 256;
 
 /// Drops tables whose entries have all expired.
 pub(super) fn pick_drop(shape: &Shape, now: Millis) -> Option<CompactionPick> {
-    pick_obsolete(shape, |_, _, run| run.expired(now, |expiry| expiry.all))
+    pick_obsolete(shape, |_, _, run| run.find_expired(now, |expiry| expiry.all))
 }
 
 /// Drops tables of one run, oldest run first. `find` receives a level, the index of a run in it and
@@ -23,8 +23,9 @@ pub(super) fn pick_obsolete<'a, I: Iterator<Item = usize>>(
 ) -> Option<CompactionPick> {
     iter_oldest_first(shape).find_map(|(level, at, run)| {
         let obsolete = find(level, at, run).filter_map(|position| run.tables.get(position));
-        let can_drop = |table: &&TableShape| !has_older_overlap(shape, level, at, table);
-        let droppable = obsolete.filter(can_drop).take(MAX_DROPPED_TABLES);
+        let droppable = obsolete
+            .filter(|table| !has_older_overlap(shape, level, at, table))
+            .take(MAX_DROPPED_TABLES);
         let tables: Vec<TableId> = droppable.map(|table| table.id).collect();
         (!tables.is_empty()).then(|| pick_in_place(Action::Drop, level, run, tables))
     })
@@ -34,7 +35,7 @@ pub(super) fn pick_obsolete<'a, I: Iterator<Item = usize>>(
 /// rewritten at most once per halving of its table.
 pub(super) fn pick_rewrite(shape: &Shape, context: &PickContext<'_>) -> Option<CompactionPick> {
     iter_oldest_first(shape).find_map(|(level, _, run)| {
-        let due = run.expired(context.now, |expiry| expiry.half);
+        let due = run.find_expired(context.now, |expiry| expiry.half);
         let mut due = due.filter_map(|position| run.tables.get(position));
         let table = due.find(|table| !context.unreadable.contains(&table.id))?;
         Some(pick_in_place(Action::Compact, level, run, vec![table.id]))
@@ -53,7 +54,7 @@ fn iter_oldest_first(shape: &Shape) -> impl Iterator<Item = (usize, usize, &RunS
 fn has_older_overlap(shape: &Shape, level: usize, at: usize, table: &TableShape) -> bool {
     let deeper = shape.levels[level + 1..].iter().flatten();
     let mut older = shape.levels[level][at + 1..].iter().chain(deeper);
-    older.any(|run| !run.overlapping(table.key_range()).is_empty())
+    older.any(|run| !run.find_overlapping(table.key_range()).is_empty())
 }
 
 pub(super) fn pick_in_place(

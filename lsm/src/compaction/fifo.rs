@@ -58,17 +58,17 @@ fn pick_window(
     pick_smallest(shape, context)
 }
 
-/// Picks the neighbors with the fewest bytes if there are too many runs.
+/// Picks the neighbors with the fewest bytes if there are more than 64 runs.
 fn pick_smallest(shape: &Shape, context: &PickContext<'_>) -> Option<CompactionPick> {
     let runs = &shape.levels[0];
     let can_read = |runs: &&[RunShape]| runs.iter().all(|run| context.can_read(&run.all()));
-    let smallest = runs.windows(FAN_IN).filter(can_read).min_by_key(|runs| total_bytes(runs));
+    let smallest = runs.windows(FAN_IN).filter(can_read).min_by_key(|runs| sum_bytes(runs));
     smallest
         .filter(|_| runs.len() > MAX_RUNS)
         .and_then(|inputs| pick_in_place(shape, 0, inputs, context))
 }
 
-fn total_bytes(runs: &[RunShape]) -> u64 {
+fn sum_bytes(runs: &[RunShape]) -> u64 {
     runs.iter().map(RunShape::bytes).sum()
 }
 
@@ -104,7 +104,7 @@ fn select_inputs(window: &[RunShape], is_complete: bool) -> Option<&[RunShape]> 
 /// entry that it writes at least eight times as large.
 fn has_similar_sizes(runs: &[RunShape]) -> bool {
     let largest = runs.iter().map(RunShape::bytes).max().unwrap_or(0);
-    largest <= total_bytes(runs) / 8
+    largest <= sum_bytes(runs) / 8
 }
 
 /// Picks the tables to drop, of one run at a time.
@@ -114,7 +114,7 @@ fn pick_drop(shape: &Shape, policy: &FifoPolicy, wall_micros: u64) -> Option<Com
 }
 
 /// When a table reaches its time to live: wall clock, microseconds since the Unix epoch.
-pub(super) fn drop_time(newest_entry: u64, ttl: Duration) -> u64 {
+pub(super) fn compute_drop_time(newest_entry: u64, ttl: Duration) -> u64 {
     newest_entry.saturating_add(to_micros(ttl))
 }
 
@@ -130,7 +130,7 @@ fn pick_expired(shape: &Shape, ttl: Duration, wall_micros: u64) -> Option<Compac
     let first_expired = level0.iter().position(|run| run.written().newest <= last_expired);
     expired::pick_obsolete(shape, |level, at, run| {
         let is_expired = first_expired.is_some_and(|first| level > 0 || at >= first);
-        run.written_until(if is_expired { u64::MAX } else { last_expired })
+        run.find_written_until(if is_expired { u64::MAX } else { last_expired })
     })
 }
 
@@ -149,7 +149,11 @@ fn pick_excess(shape: &Shape, max_bytes: u64) -> Option<CompactionPick> {
                 excess = excess.saturating_sub(table.bytes);
                 is_excess
             };
-            run.oldest_tables().into_iter().take_while(is_excess).map(|table| table.id).collect()
+            run.list_oldest_tables()
+                .into_iter()
+                .take_while(is_excess)
+                .map(|table| table.id)
+                .collect()
         }
     };
     Some(expired::pick_in_place(Action::Drop, level, run, tables))

@@ -28,6 +28,15 @@ impl<E: Env> JobInput<E> {
         self.run.tables().range(self.positions.clone())
     }
 
+    fn is_current(&self, version: &Version<E>) -> bool {
+        version.find_run(self.id).is_some_and(|run| Rc::ptr_eq(run, &self.run))
+    }
+
+    /// `live` must belong to this run.
+    fn contains(&self, live: &LiveTable<E>) -> bool {
+        self.positions.contains(&self.run.position(live.smallest()))
+    }
+
     fn span(&self) -> TableSpan<'_> {
         self.run.shape.span(self.positions.clone())
     }
@@ -59,7 +68,7 @@ pub(super) struct CompactionJob<E: Env> {
     pub policy: Rc<CompactionPolicy>,
     pub purpose: JobPurpose,
     output_level: usize,
-    /// `None` until [`CompactionJob::output_run`] has chosen a new run.
+    /// `None` until [`CompactionJob::ensure_output_run`] has chosen a new run.
     output_run: Option<u64>,
     /// The output run as the last step left it; `None` if it does not exist yet.
     output: Option<Rc<Run<E>>>,
@@ -131,38 +140,34 @@ impl<E: Env> CompactionJob<E> {
     /// Whether a suspended job may continue: the policy is the same, and no other job has changed a
     /// run that this one reads or writes.
     pub fn is_current(&self, version: &Version<E>, policy: &Rc<CompactionPolicy>) -> bool {
-        let is_same =
-            |id, run| version.find_run(id).is_some_and(|current| Rc::ptr_eq(current, run));
         let is_output_same = match (&self.output, self.find_output(version)) {
             (Some(old), Some(new)) => Rc::ptr_eq(old, &new),
             (old, new) => old.is_none() && new.is_none(),
         };
         Rc::ptr_eq(&self.policy, policy)
             && is_output_same
-            && self.inputs.iter().all(|input| is_same(input.id, &input.run))
+            && self.inputs.iter().all(|input| input.is_current(version))
     }
 
     /// Whether the job reads none of the unreadable tables.
     pub fn can_read(&self, versions: &VersionSet<E>, unreadable: &BTreeSet<TableId>) -> bool {
-        let is_input = |id: &TableId| {
-            versions.find(*id).is_some_and(|(run, live)| {
-                let position = |input: &JobInput<E>| input.run.position(live.table.smallest());
-                let mut inputs = self.inputs.iter().filter(|input| input.id == run);
-                inputs.any(|input| input.positions.contains(&position(input)))
-            })
-        };
-        self.action != Action::Compact || !unreadable.iter().any(is_input)
+        self.action != Action::Compact || !unreadable.iter().any(|id| self.has_input(versions, *id))
+    }
+
+    fn has_input(&self, versions: &VersionSet<E>, id: TableId) -> bool {
+        let Some((run, live)) = versions.find(id) else { return false };
+        self.inputs.iter().any(|input| input.id == run && input.contains(&live))
     }
 
     /// The run that the output joins. `new_number` numbers it if it does not exist yet.
-    pub fn output_run(&mut self, new_number: impl FnOnce() -> u64) -> RunId {
+    pub fn ensure_output_run(&mut self, new_number: impl FnOnce() -> u64) -> RunId {
         let run = *self.output_run.get_or_insert_with(new_number);
         RunId { level: self.output_level, run }
     }
 
     /// The next inputs, as many as one version edit may move or drop, and how many of them belong
     /// to each element of [`CompactionJob::inputs`].
-    pub fn next_tables(&self) -> (Vec<PlacedTable<E>>, Vec<usize>) {
+    pub fn select_next_tables(&self) -> (Vec<PlacedTable<E>>, Vec<usize>) {
         let mut tables = Vec::new();
         let counts = self.inputs.iter().map(|input| {
             let before = tables.len();
@@ -207,7 +212,7 @@ fn find_inputs<E: Env>(
     let run = version.find_run(id)?;
     let position = |table: &TableId| {
         let (found, live) = versions.find(*table)?;
-        (found == id).then(|| run.position(live.table.smallest()))
+        (found == id).then(|| run.position(live.smallest()))
     };
     let input = |positions| JobInput { id, run: run.clone(), positions };
     let start = position(tables.first()?)?;

@@ -1,6 +1,6 @@
 //! Compaction: rewrites SSTables in the background until the tree satisfies its policy.
 //!
-//! The [`policy`] describes the wanted tree: capacities and numbers of sorted runs per level, or
+//! The [`policy`] describes the target tree: capacities and numbers of sorted runs per level, or
 //! FIFO. The [`picker`] compares it with the [`shape`] of the current version and picks the most
 //! urgent job; it is a pure function. A [`job::CompactionJob`] then runs in steps ([`step`]), each
 //! of which writes at most one SSTable.
@@ -51,7 +51,7 @@ const MIN_EXPIRY_WAIT: Duration = Duration::from_secs(1);
 /// Longest wait between two checks for expired SSTables: the wall clock may be set forward.
 const MAX_EXPIRY_WAIT: Duration = Duration::from_secs(60);
 
-/// In a burst of flushes, level 0 collects this many times the runs of its policy before it is
+/// In a burst of flushes, level 0 collects 4 times the runs of its policy before it is
 /// compacted, unless that would slow writers down. One large compaction rewrites the levels below
 /// once, several small ones would do so repeatedly.
 const BURST_RUNS_FACTOR: u32 = 4;
@@ -66,13 +66,13 @@ struct CheckTime {
 }
 
 /// Compacts a keyspace until the engine closes.
-pub(crate) async fn compaction_task<E: Env>(tree: Rc<KeyspaceTree<E>>) {
+pub(crate) async fn run_compactions<E: Env>(tree: Rc<KeyspaceTree<E>>) {
     let mut suspended: Vec<CompactionJob<E>> = Vec::new();
     while !tree.closing.get() {
         let epoch = tree.compactor.wake.epoch();
         tree.plan_blob_round().await;
         let checked_at = tree.read_clocks();
-        let Some(mut job) = tree.next_job(&mut suspended) else {
+        let Some(mut job) = tree.choose_job(&mut suspended) else {
             tree.compactor.is_running.set(false);
             // The job that failed is gone, or only a manifest change had failed and its retry
             // succeeded.
@@ -87,18 +87,19 @@ pub(crate) async fn compaction_task<E: Env>(tree: Rc<KeyspaceTree<E>>) {
             Ok(false) => suspended.push(job),
             Err(Error::Closed) => break,
             Err(error) => {
-                let is_excluded = tree.exclude_unreadable(&error);
+                let is_excluded = tree.try_exclude_unreadable(&error);
                 if error.is_disk_full() {
                     tree.compactor.job_without_space.set(Some(job.purpose));
                 }
-                // The round offers the table of a failed relocation again, after other jobs.
+                // A failed relocation is not suspended: its round picks the table again after other
+                // jobs.
                 if job.purpose != JobPurpose::Relocation {
                     suspended.push(job);
                 }
                 tree.record_failure(&tree.compactor.health, error);
                 if !is_excluded {
                     let pause = tree.options().full_probe_interval;
-                    tree.compactor.wake.changed_within(&tree.env, epoch, pause).await;
+                    tree.compactor.wake.wait_changed_within(&tree.env, epoch, pause).await;
                 }
                 continue;
             }
@@ -121,7 +122,7 @@ impl<E: Env> KeyspaceTree<E> {
             self.check_readable()?;
             if !self.compactor.is_running.get()
                 && !self.has_blob_work()
-                && self.pick_job(&self.scrubber.unreadable.ids()).is_none()
+                && self.pick_job(&self.unreadable_ids()).is_none()
             {
                 // Fails if the only jobs left need an unreadable SSTable.
                 let is_blocked = self.pick_job(&BTreeSet::new()).is_some();
@@ -131,8 +132,8 @@ impl<E: Env> KeyspaceTree<E> {
             if let Some(error) = self.compactor.health.error_since(failures) {
                 return Err(error);
             }
-            self.compactor.wake.notify();
-            self.progress.changed(epoch).await;
+            self.compactor.wake_task();
+            self.progress.wait_changed(epoch).await;
         }
     }
 
@@ -141,33 +142,35 @@ impl<E: Env> KeyspaceTree<E> {
         self.check_readable()?;
         policy.validate().map_err(Error::Policy)?;
         let change = Change { policy: Some(policy.clone()), ..Change::default() };
-        self.install(change).await?;
+        self.install_change(change).await?;
         self.compactor.set_policy(policy);
         self.on_policy_change();
-        self.compactor.wake.notify();
-        self.flusher.wake.notify();
+        self.compactor.wake_task();
+        self.flusher.wake_task();
         Ok(())
     }
 
     /// Waits until a job may have become due since `checked_at`.
     async fn wait_for_job(&self, epoch: u64, checked_at: CheckTime) {
         let burst = self.compactor.burst_left(self.env.now());
-        match burst.into_iter().chain(self.time_to_expiry(checked_at)).min() {
-            Some(pause) => self.compactor.wake.changed_within(&self.env, epoch, pause).await,
-            None => self.compactor.wake.changed(epoch).await,
+        match burst.into_iter().chain(self.compute_expiry_wait(checked_at)).min() {
+            Some(pause) => self.compactor.wake.wait_changed_within(&self.env, epoch, pause).await,
+            None => self.compactor.wake.wait_changed(epoch).await,
         }
     }
 
     /// Time until the first SSTable exceeds its time to live, or expires by half or as a whole, if
     /// it had not at `checked_at`.
-    fn time_to_expiry(&self, checked_at: CheckTime) -> Option<Duration> {
+    fn compute_expiry_wait(&self, checked_at: CheckTime) -> Option<Duration> {
         let time = self.read_clocks();
         let shape = self.versions.with(Shape::of);
-        let expiry = shape.next_expiry(checked_at.now);
+        let expiry = shape.find_next_expiry(checked_at.now);
         let expiry = expiry.map(|at| Duration::from_millis(at.0.saturating_sub(time.now.0)));
         let ttl_left = self.compactor.policy().ttl().and_then(|ttl| {
-            let checked_through = checked_at.wall_micros.saturating_sub(fifo::drop_time(0, ttl));
-            let drop_at = fifo::drop_time(shape.next_newest_entry(checked_through)?, ttl);
+            let checked_through =
+                checked_at.wall_micros.saturating_sub(fifo::compute_drop_time(0, ttl));
+            let drop_at =
+                fifo::compute_drop_time(shape.find_next_newest_entry(checked_through)?, ttl);
             Some(Duration::from_micros(drop_at.saturating_sub(time.wall_micros)))
         });
         let shortest = expiry.into_iter().chain(ttl_left).min()?;
@@ -179,7 +182,7 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Runs in level 0 that start a compaction now.
-    fn level0_trigger(&self, policy: &CompactionPolicy) -> u32 {
+    fn choose_level0_trigger(&self, policy: &CompactionPolicy) -> u32 {
         let level0_runs = policy.tree().map_or(1, |tree| tree.level0_runs);
         if self.compactor.burst_left(self.env.now()).is_none() {
             let has_many_tombstones =
@@ -197,9 +200,9 @@ impl<E: Env> KeyspaceTree<E> {
         let policy = self.compactor.policy();
         let context = PickContext {
             positions: &positions,
-            level0_trigger: Some(self.level0_trigger(&policy)),
+            level0_trigger: Some(self.choose_level0_trigger(&policy)),
             unreadable,
-            has_filter: self.compactor.filter.borrow().is_some(),
+            has_filter: self.compactor.has_filter(),
             wall_micros: self.engine.now_micros(),
             now: self.engine.now(),
         };
@@ -207,10 +210,10 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// The job for the next step: the one suspended last, unless a new one is more urgent.
-    fn next_job(&self, suspended: &mut Vec<CompactionJob<E>>) -> Option<CompactionJob<E>> {
+    fn choose_job(&self, suspended: &mut Vec<CompactionJob<E>>) -> Option<CompactionJob<E>> {
         let version = self.versions.current();
         let policy = self.compactor.policy();
-        let unreadable = self.scrubber.unreadable.ids();
+        let unreadable = self.unreadable_ids();
         suspended.retain(|job| {
             let is_valid =
                 job.is_current(&version, &policy) && job.can_read(&self.versions, &unreadable);
@@ -221,7 +224,7 @@ impl<E: Env> KeyspaceTree<E> {
             }
             is_valid
         });
-        if let Some(job) = self.next_rewrite(&policy, suspended, &unreadable) {
+        if let Some(job) = self.pick_rewrite_job(&policy, suspended, &unreadable) {
             return Some(job);
         }
         let is_level0_urgent = policy.tree().is_some_and(|tree| {
@@ -240,16 +243,15 @@ impl<E: Env> KeyspaceTree<E> {
         }
         // Any other pick could be a suspended job again. If a level deeper than 0 has the highest
         // score, the suspended job continues as well.
-        let can_start = |pick: &CompactionPick| {
+        let pick = self.pick_job(&unreadable).filter(|pick| {
             suspended.is_empty()
                 || (is_level0_urgent && pick.level == 0)
                 || (drops_first && pick.action == Action::Drop)
-        };
-        let pick = self.pick_job(&unreadable).filter(can_start);
+        });
         let is_idle = suspended.is_empty() && pick.is_none();
         let can_wait = pick.as_ref().is_none_or(|pick| pick.action == Action::Compact);
         if (is_idle || (can_wait && self.is_relocation_first(suspended)))
-            && let Some(job) = self.next_blob_job()
+            && let Some(job) = self.pick_blob_job()
         {
             return Some(job);
         }
@@ -259,7 +261,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// The rewrite of an SSTable whose footer, index or filter is damaged on disk. It goes first
     /// once no job is suspended, because the next start would lose the table.
-    fn next_rewrite(
+    fn pick_rewrite_job(
         &self,
         policy: &Rc<CompactionPolicy>,
         suspended: &[CompactionJob<E>],
@@ -301,20 +303,20 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     async fn move_tables(&self, job: &mut CompactionJob<E>) -> Result<bool> {
-        let output_run = job.output_run(|| self.versions.new_table_id().0);
-        let (removed, finished) = job.next_tables();
+        let output_run = job.ensure_output_run(|| self.versions.new_table_id().0);
+        let (removed, finished) = job.select_next_tables();
         let moved = removed.len() as u64;
         let added = removed.iter().map(|(_, live)| (output_run, live.clone())).collect();
-        self.install(Change { added, removed, ..Change::default() }).await?;
+        self.install_change(Change { added, removed, ..Change::default() }).await?;
         self.versions.with(|version| job.advance(version, &finished));
         self.stats.update(|stats| stats.trivial_moves += moved);
         Ok(job.inputs.is_empty())
     }
 
     async fn drop_tables(&self, job: &mut CompactionJob<E>) -> Result<bool> {
-        let (removed, finished) = job.next_tables();
+        let (removed, finished) = job.select_next_tables();
         let dropped = removed.len() as u64;
-        self.install(Change { removed: removed.clone(), ..Change::default() }).await?;
+        self.install_change(Change { removed: removed.clone(), ..Change::default() }).await?;
         self.versions.with(|version| job.advance(version, &finished));
         // Cached rows would bring dropped values back, unless all of them have expired.
         let now = self.engine.now();
@@ -328,7 +330,7 @@ impl<E: Env> KeyspaceTree<E> {
         Ok(job.inputs.is_empty())
     }
 
-    async fn install(&self, change: Change<E>) -> Result<()> {
+    async fn install_change(&self, change: Change<E>) -> Result<()> {
         let retry = async |error| self.wait_manifest_retry(&self.compactor.health, error).await;
         self.versions.apply(change, self.wal.last_seq(), retry).await
     }

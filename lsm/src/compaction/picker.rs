@@ -6,7 +6,7 @@
 //! output in age is part of the compaction.
 
 use super::policy::{CompactionPolicy, TreePolicy};
-use super::shape::{RunShape, Shape, TableSpan, covering_range};
+use super::shape::{RunShape, Shape, TableSpan, find_covering_range};
 use super::{expired, fifo};
 use crate::stats::LEVELS;
 use crate::{Millis, TableId};
@@ -17,11 +17,10 @@ pub(super) const MAX_INPUT_RUNS: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Rewrite the entries.
+    /// Rewrites the entries into new SSTables.
     Compact,
-    /// Move the SSTables to another run without rewriting them: nothing there overlaps.
+    /// Moves the SSTables to another run without rewriting them: nothing there overlaps.
     Move,
-    /// Drop the SSTables.
     Drop,
 }
 
@@ -96,7 +95,7 @@ fn pick_tree(
             let trigger = context.level0_trigger.unwrap_or(policy.level0_runs);
             shape.levels[0].len() as f64 / f64::from(trigger)
         }
-        _ => shape.score(level, policy),
+        _ => shape.compute_score(level, policy),
     };
     let scores = (0..LEVELS).map(|level| (level, score(level))).filter(|(_, score)| *score >= 1.0);
     let mut scores: Vec<(usize, f64)> = scores.collect();
@@ -137,7 +136,7 @@ fn pick_level0(
     // The oldest run may overlap nothing, so that it can move alone.
     let (last, newer) = shape.levels[0].split_last()?;
     let range = last.all().key_range()?;
-    let is_overlapped = newer.iter().any(|run| !run.overlapping(range).is_empty());
+    let is_overlapped = newer.iter().any(|run| !run.find_overlapping(range).is_empty());
     let single = (!is_overlapped)
         .then(|| pick_into_next_level(shape, policy, 0, &[last.all()], context))
         .flatten();
@@ -169,7 +168,7 @@ fn pick_skipping_level1(
     let mut upper = select_all(runs);
     upper.extend(middle.map(RunShape::all));
     let input_bytes: u64 = upper.iter().map(TableSpan::bytes).sum();
-    let overlapped_bytes = output_run.overlapping(covering_range(upper.iter())?).bytes();
+    let overlapped_bytes = output_run.find_overlapping(find_covering_range(upper.iter())?).bytes();
     let excess = input_bytes.saturating_sub(policy.capacity(1));
     let bytes_per_input = 1.0 + overlapped_bytes as f64 / input_bytes.max(1) as f64;
     if overlapped_bytes == 0 || overlapped_bytes as f64 >= excess as f64 * bytes_per_input {
@@ -228,7 +227,7 @@ fn pick_mostly_deletes(
         if shape.levels[level + 1].len() > 1 {
             return None;
         }
-        run.mostly_deletes().find_map(|at| {
+        run.find_mostly_deletes().find_map(|at| {
             let upper = [run.span(at..at + 1)];
             let pick = pick_into_next_level(shape, policy, level, &upper, context);
             pick.filter(|pick| context.can_run(pick))
@@ -257,13 +256,13 @@ fn pick_into_next_level(
     context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
     let output_level = level + 1;
-    let range = covering_range(upper.iter())?;
+    let range = find_covering_range(upper.iter())?;
     let bytes: u64 = upper.iter().map(TableSpan::bytes).sum();
     let max_runs = policy.runs(output_level, shape.last_level());
     let output_run = shape.levels[output_level].first().filter(|newest| {
         let max_run_bytes = policy.capacity(output_level) / max_runs as u64;
         let fits = newest.bytes().saturating_add(bytes) <= max_run_bytes;
-        let overlapping = newest.overlapping(range);
+        let overlapping = newest.find_overlapping(range);
         max_runs == 1 || fits && context.can_read(&overlapping) || overlapping.is_empty()
     });
     let output = Output { level: output_level, run: output_run };
@@ -277,15 +276,13 @@ fn build_pick(
     output: Output<'_>,
     context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
-    let range = covering_range(upper.iter())?;
-    let lower = output.run.map(|run| run.overlapping(range));
+    let range = find_covering_range(upper.iter())?;
+    let lower = output.run.map(|run| run.find_overlapping(range));
     // Where nothing older follows, only a rewrite removes tombstones and lets the filter drop
     // entries.
     let newest = output.run.map_or(u64::MAX, |run| run.number);
-    let is_older =
-        |run: &RunShape| run.number < newest && upper.iter().all(|s| s.run.number != run.number);
-    let is_last =
-        output.level >= shape.last_level() && !shape.levels[output.level].iter().any(is_older);
+    let is_last = output.level >= shape.last_level()
+        && !has_older_run(&shape.levels[output.level], newest, upper);
     let needs_rewrite = is_last && (context.has_filter || upper.iter().any(TableSpan::has_deletes));
     let is_alone = lower.as_ref().is_none_or(TableSpan::is_empty);
     let can_move = is_alone && !needs_rewrite && is_disjoint(upper);
@@ -299,6 +296,12 @@ fn build_pick(
         output_level: output.level,
         output_run: output.run.map(|run| run.number),
     })
+}
+
+/// Whether a run older than run `newest` stays out of the compaction of `inputs`.
+fn has_older_run(runs: &[RunShape], newest: u64, inputs: &[TableSpan<'_>]) -> bool {
+    let mut older = runs.iter().filter(|run| run.number < newest);
+    older.any(|run| inputs.iter().all(|span| span.run.number != run.number))
 }
 
 /// Whether no two spans have tables that overlap.

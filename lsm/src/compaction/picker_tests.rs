@@ -34,12 +34,12 @@ struct Table {
 }
 
 impl Table {
-    fn live(&self) -> impl Iterator<Item = (u16, Entry)> + '_ {
+    fn iter_live(&self) -> impl Iterator<Item = (u16, Entry)> + '_ {
         let from = self.from.unwrap_or(0);
         self.file.range(from..).map(|(key, entry)| (*key, *entry))
     }
 
-    fn shape(&self) -> TableShape {
+    fn to_shape(&self) -> TableShape {
         let deletes = self.file.values().filter(|(_, until)| *until == TOMBSTONE_EXPIRY).count();
         let mut expiries: Vec<u64> = self.file.values().map(|(_, until)| *until).collect();
         expiries.sort_unstable();
@@ -78,7 +78,7 @@ struct Tree {
 }
 
 impl Tree {
-    fn next_number(&mut self) -> u64 {
+    fn allocate_number(&mut self) -> u64 {
         self.next += 1;
         self.next
     }
@@ -91,11 +91,11 @@ impl Tree {
     }
 
     fn flush_with_expiry(&mut self, keys: &[(u16, u64)]) {
-        let id = TableId(self.next_number());
+        let id = TableId(self.allocate_number());
         self.clock += 1;
         let mut file = BTreeMap::new();
         for (key, until) in keys {
-            let seq = self.next_number();
+            let seq = self.allocate_number();
             file.insert(*key, (seq, *until));
             self.expected.insert(*key, (seq, *until));
         }
@@ -103,10 +103,10 @@ impl Tree {
         self.runs.insert((0, id.0), vec![table]);
     }
 
-    fn shape(&self) -> Shape {
+    fn to_shape(&self) -> Shape {
         let mut levels = vec![Vec::new(); LEVELS];
         for ((level, number), tables) in self.runs.iter().rev() {
-            let tables = tables.iter().map(Table::shape).collect();
+            let tables = tables.iter().map(Table::to_shape).collect();
             levels[*level].push(RunShape { number: *number, tables });
         }
         Shape { levels }
@@ -125,7 +125,7 @@ impl Tree {
     fn insert_table(&mut self, run: (usize, u64), table: Table) {
         let tables = self.runs.entry(run).or_default();
         tables.push(table);
-        tables.sort_by_key(|t| t.shape().first);
+        tables.sort_by_key(|t| t.to_shape().first);
     }
 
     /// Runs a job up to the key `cut`, or to its end.
@@ -162,38 +162,40 @@ impl Tree {
         policy: &CompactionPolicy,
         cut: Option<u16>,
     ) {
-        let mut merged: BTreeMap<u16, Entry> = BTreeMap::new();
+        let mut compacted: BTreeMap<u16, Entry> = BTreeMap::new();
         let flushed = inputs.iter().map(|(_, table)| table.flushed).max().unwrap();
         for (run, mut table) in inputs {
-            for (key, entry) in table.live().filter(|(key, _)| cut.is_none_or(|cut| *key <= cut)) {
-                let newest = merged.entry(key).or_insert(entry);
+            for (key, entry) in
+                table.iter_live().filter(|(key, _)| cut.is_none_or(|cut| *key <= cut))
+            {
+                let newest = compacted.entry(key).or_insert(entry);
                 *newest = (*newest).max(entry);
             }
             let last = *table.file.last_key_value().unwrap().0;
             if let Some(cut) = cut.filter(|cut| last > *cut) {
-                if *table.shape().first <= cut.to_be_bytes()[..] {
+                if *table.to_shape().first <= cut.to_be_bytes()[..] {
                     table.from = Some(cut + 1);
                 }
                 self.insert_table(run, table);
             }
         }
-        let expired = merged.values_mut().filter(|(_, until)| *until <= self.now);
+        let expired = compacted.values_mut().filter(|(_, until)| *until <= self.now);
         expired.for_each(|(_, until)| *until = TOMBSTONE_EXPIRY);
-        merged.retain(|key, (_, until)| {
+        compacted.retain(|key, (_, until)| {
             *until > TOMBSTONE_EXPIRY || self.is_in_older_run(target, *key)
         });
         let per_table =
             policy.tree().map_or(8, |tree| (tree.table_bytes / ENTRY_BYTES).max(1)) as usize;
-        let entries: Vec<_> = merged.into_iter().collect();
+        let entries: Vec<_> = compacted.into_iter().collect();
         for chunk in entries.chunks(per_table) {
-            let id = TableId(self.next_number());
+            let id = TableId(self.allocate_number());
             let file = chunk.iter().copied().collect();
             self.insert_table(target, Table { id, file, from: None, flushed });
         }
     }
 
     fn is_in_older_run(&self, (level, number): (usize, u64), key: u16) -> bool {
-        let holds = |table: &Table| table.live().any(|(held, _)| held == key);
+        let holds = |table: &Table| table.iter_live().any(|(held, _)| held == key);
         self.runs.iter().any(|((l, n), tables)| {
             (*l > level || (*l == level && *n < number)) && tables.iter().any(holds)
         })
@@ -207,10 +209,10 @@ impl Tree {
         let mut levels: Vec<_> = self.runs.iter().collect();
         levels.sort_by_key(|((level, number), _)| (*level, std::cmp::Reverse(*number)));
         for (run, tables) in levels {
-            let spans: Vec<_> = tables.iter().map(Table::shape).collect();
+            let spans: Vec<_> = tables.iter().map(Table::to_shape).collect();
             let is_disjoint = spans.windows(2).all(|pair| pair[0].last < pair[1].first);
             assert!(is_disjoint, "tables of run {run:?} overlap");
-            for (key, entry) in tables.iter().flat_map(Table::live) {
+            for (key, entry) in tables.iter().flat_map(Table::iter_live) {
                 seen.entry(key).or_insert(entry);
                 let newer = last.insert(key, entry.0);
                 assert!(
@@ -242,7 +244,7 @@ enum Op {
     CompactAll,
 }
 
-fn policies() -> impl Strategy<Value = CompactionPolicy> {
+fn generate_policies() -> impl Strategy<Value = CompactionPolicy> {
     let shape = (2..6u32, 1..6u32).prop_map(|(fanout, runs)| LevelShape { fanout, runs });
     let levels = proptest::collection::vec(shape, 1..4);
     let custom = (1..6u32, 10..800u64, 10..200u64, levels, 1..6u32).prop_map(
@@ -260,7 +262,7 @@ fn policies() -> impl Strategy<Value = CompactionPolicy> {
     ]
 }
 
-fn ops() -> impl Strategy<Value = Vec<Op>> {
+fn generate_ops() -> impl Strategy<Value = Vec<Op>> {
     let key = || prop_oneof![0..400u16, 0..30u16];
     let until = prop_oneof![2 => Just(TOMBSTONE_EXPIRY), 4 => Just(NEVER), 4 => 1..500u64];
     let entry = (key(), until);
@@ -272,13 +274,13 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
             .prop_map(|(cut, level0_trigger, unreadable)| {
                 Op::Compact { cut, level0_trigger, unreadable }
             }),
-        1 => policies().prop_map(Op::SetPolicy),
+        1 => generate_policies().prop_map(Op::SetPolicy),
         1 => Just(Op::CompactAll),
     ];
     proptest::collection::vec(op, 1..80)
 }
 
-fn context(positions: &[Vec<u8>; LEVELS], has_filter: bool) -> PickContext<'_> {
+fn build_context(positions: &[Vec<u8>; LEVELS], has_filter: bool) -> PickContext<'_> {
     PickContext {
         positions,
         has_filter,
@@ -293,15 +295,18 @@ fn context(positions: &[Vec<u8>; LEVELS], has_filter: bool) -> PickContext<'_> {
 fn compact_all(tree: &mut Tree, policy: &CompactionPolicy, positions: &mut [Vec<u8>; LEVELS]) {
     let mut jobs = 0;
     loop {
-        let context = PickContext { now: Millis(tree.now), ..context(positions, false) };
-        let Some(job) = pick(&tree.shape(), policy, &context) else { break };
+        let context = PickContext { now: Millis(tree.now), ..build_context(positions, false) };
+        let Some(job) = pick(&tree.to_shape(), policy, &context) else { break };
         let ids: Vec<TableId> = job.upper.iter().flat_map(|(_, ids)| ids.clone()).collect();
-        let shape = tree.shape();
+        let shape = tree.to_shape();
         let is_alone = job.upper.len() == 1 && job.lower.is_empty();
         if job.action == Action::Compact
             && (job.level == job.output_level && !is_alone || job.upper.len() > 1)
         {
-            assert!(shape.debt_bytes(policy.tree().unwrap()) > 0, "{policy}: no debt of {job:?}");
+            assert!(
+                shape.estimate_debt_bytes(policy.tree().unwrap()) > 0,
+                "{policy}: no debt of {job:?}"
+            );
         }
         let tables = shape.levels[job.level].iter().flat_map(|run| run.tables.iter());
         let last = tables.filter(|table| ids.contains(&table.id)).map(|t| t.last.to_vec()).max();
@@ -311,21 +316,23 @@ fn compact_all(tree: &mut Tree, policy: &CompactionPolicy, positions: &mut [Vec<
         jobs += 1;
         assert!(jobs < 2_000, "{policy} never finishes: {job:?}");
     }
-    let shape = tree.shape();
-    let scores = (0..LEVELS).map(|level| shape.score(level, policy.tree().unwrap()));
+    let shape = tree.to_shape();
+    let scores = (0..LEVELS).map(|level| shape.compute_score(level, policy.tree().unwrap()));
     assert!(scores.fold(0.0, f64::max) < 1.0, "{policy} leaves debt");
-    assert_eq!(shape.debt_bytes(policy.tree().unwrap()), 0, "{policy}");
+    assert_eq!(shape.estimate_debt_bytes(policy.tree().unwrap()), 0, "{policy}");
     let mut tables = shape.levels.iter().flatten().flat_map(|run| run.tables.iter());
-    assert!(tables.all(|table| table.expiry.half.0 > tree.now), "{policy} keeps expired entries");
+    assert!(tables.all(|table| table.expiry.half.0 > tree.now), "{policy} leaves expired entries");
     let bottom = shape.levels.iter().flatten().last();
     let mut oldest = bottom.iter().flat_map(|run| run.tables.iter());
-    assert!(oldest.all(|table| table.expiry.all.0 > tree.now), "{policy} keeps expired entries");
+    assert!(oldest.all(|table| table.expiry.all.0 > tree.now), "{policy} leaves expired entries");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
     #[test]
-    fn data_stays_ordered_by_age_and_debt_reaches_zero(first in policies(), ops in ops()) {
+    fn data_stays_ordered_by_age_and_debt_reaches_zero(
+        first in generate_policies(), ops in generate_ops(),
+    ) {
         let mut tree = Tree::default();
         let mut policy = first;
         let mut positions = [const { Vec::new() }; LEVELS];
@@ -342,9 +349,9 @@ proptest! {
                         level0_trigger: (level0_trigger > 0).then_some(level0_trigger),
                         now: Millis(tree.now),
                         unreadable: &unreadable,
-                        ..context(&positions, false)
+                        ..build_context(&positions, false)
                     };
-                    if let Some(job) = pick(&tree.shape(), &policy, &context) {
+                    if let Some(job) = pick(&tree.to_shape(), &policy, &context) {
                         let tables = job.upper.iter().chain(&job.middle).flat_map(|(_, ids)| ids);
                         let mut inputs = tables.chain(&job.lower);
                         let is_compaction = job.action == Action::Compact;
@@ -378,14 +385,15 @@ proptest! {
             tree.flush(&keys);
             // Every other compaction stops after the key `cut`, as if the engine was restarted.
             for cut in [Some(cut), None] {
-                if let Some(job) = pick(&tree.shape(), &policy, &context(&positions, false)) {
+                let context = build_context(&positions, false);
+                if let Some(job) = pick(&tree.to_shape(), &policy, &context) {
                     tree.run_compaction(&job, &policy, cut);
                     tree.check_invariants();
                 }
             }
         }
         let mut jobs = 0;
-        while let Some(job) = pick(&tree.shape(), &policy, &context(&positions, false)) {
+        while let Some(job) = pick(&tree.to_shape(), &policy, &build_context(&positions, false)) {
             tree.run_compaction(&job, &policy, None);
             tree.check_invariants();
             jobs += 1;
@@ -394,14 +402,14 @@ proptest! {
     }
 
     #[test]
-    fn same_shape_yields_same_pick(policy in policies(), flushes in 1..20u16) {
+    fn same_shape_yields_same_pick(policy in generate_policies(), flushes in 1..20u16) {
         let mut tree = Tree::default();
         for n in 0..flushes {
             tree.flush(&[(n * 3 % 17, false), (n + 20, n % 4 == 0)]);
         }
         let positions = [const { Vec::new() }; LEVELS];
-        let shape = tree.shape();
-        let context = context(&positions, false);
+        let shape = tree.to_shape();
+        let context = build_context(&positions, false);
         prop_assert_eq!(pick(&shape, &policy, &context), pick(&shape, &policy, &context));
     }
 }
@@ -425,7 +433,7 @@ fn generate_spread_flushes(count: u16) -> impl Iterator<Item = Vec<(u16, bool)>>
 fn presets_build_their_shapes() {
     let sized = |policy: CompactionPolicy| policy.sized(240, 60);
     let runs = |policy: &CompactionPolicy| -> Vec<usize> {
-        let shape = build_tree(policy, generate_spread_flushes(200)).shape();
+        let shape = build_tree(policy, generate_spread_flushes(200)).to_shape();
         shape.levels.iter().map(Vec::len).collect()
     };
     let leveled = runs(&sized(CompactionPolicy::leveled()));
@@ -434,7 +442,7 @@ fn presets_build_their_shapes() {
     assert!(tiered[1..].iter().any(|runs| *runs > 1), "{tiered:?}");
     assert!(tiered[1..].iter().all(|runs| *runs <= 3), "{tiered:?}");
     let lazy = sized(CompactionPolicy::lazy_leveled());
-    let shape = build_tree(&lazy, generate_spread_flushes(200)).shape();
+    let shape = build_tree(&lazy, generate_spread_flushes(200)).to_shape();
     assert!(shape.last_level() > 1);
     assert_eq!(shape.levels[shape.last_level()].len(), 1);
 }
@@ -447,7 +455,8 @@ fn ascending_keys_are_moved_not_rewritten() {
         let positions = [const { Vec::new() }; LEVELS];
         for n in 0..60u16 {
             tree.flush(&(0..6).map(|k| (n * 6 + k, false)).collect::<Vec<_>>());
-            while let Some(job) = pick(&tree.shape(), &policy, &context(&positions, false)) {
+            while let Some(job) = pick(&tree.to_shape(), &policy, &build_context(&positions, false))
+            {
                 assert_eq!(job.action, Action::Move, "{policy}: {job:?}");
                 tree.run_compaction(&job, &policy, None);
             }
@@ -456,7 +465,7 @@ fn ascending_keys_are_moved_not_rewritten() {
 }
 
 #[test]
-fn fifo_keeps_tables_that_hide_older_versions() {
+fn table_that_hides_older_versions_survives_its_fifo_ttl() {
     let mut tree = Tree::default();
     tree.flush(&[(1, false), (9, false)]);
     tree.flush(&[(1, false)]);
@@ -477,13 +486,13 @@ fn fifo_keeps_tables_that_hide_older_versions() {
         now: Millis(0),
     };
     let by_age = CompactionPolicy::fifo(Some(Duration::from_secs(100)), None);
-    assert_eq!(pick(&tree.shape(), &by_age, &at(5)), None);
-    let expired = pick(&tree.shape(), &by_age, &at(200_000_000)).unwrap();
+    assert_eq!(pick(&tree.to_shape(), &by_age, &at(5)), None);
+    let expired = pick(&tree.to_shape(), &by_age, &at(200_000_000)).unwrap();
     assert_eq!(expired.action, Action::Drop);
     assert_eq!(expired.upper, [(2, vec![third])]);
     let by_size = CompactionPolicy::fifo(None, Some(3 * ENTRY_BYTES));
-    let first = pick(&tree.shape(), &by_size, &at(0)).unwrap();
+    let first = pick(&tree.to_shape(), &by_size, &at(0)).unwrap();
     assert_eq!(first.upper, [(1, vec![TableId(1)])]);
     tree.run_compaction(&first, &by_size, None);
-    assert_eq!(pick(&tree.shape(), &by_size, &at(0)), None);
+    assert_eq!(pick(&tree.to_shape(), &by_size, &at(0)), None);
 }

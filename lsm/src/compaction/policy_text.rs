@@ -8,16 +8,15 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+const TREE_PARAMETERS: &str = "fanout, level0, level1 or table; tree also has runs and last";
 const POLICY_NAMES: &str = "leveled, tiered, lazy_leveled, tree or fifo";
 
 pub(super) fn print_tree(tree: &TreePolicy, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let fanout = tree.shape(1).fanout;
-    let is_uniform =
-        |runs, last| tree.levels == [LevelShape { fanout, runs }] && tree.last_runs == last;
     match fanout.saturating_sub(1) {
-        _ if is_uniform(1, 1) => write!(f, "leveled(fanout={fanout}")?,
-        k if is_uniform(k, k) => write!(f, "tiered(fanout={fanout}")?,
-        k if is_uniform(k, 1) => write!(f, "lazy_leveled(fanout={fanout}")?,
+        _ if is_uniform(tree, 1, 1) => write!(f, "leveled(fanout={fanout}")?,
+        k if is_uniform(tree, k, k) => write!(f, "tiered(fanout={fanout}")?,
+        k if is_uniform(tree, k, 1) => write!(f, "lazy_leveled(fanout={fanout}")?,
         _ => {
             let list = |value: fn(&LevelShape) -> u32| {
                 let values: Vec<_> = tree.levels.iter().map(|s| value(s).to_string()).collect();
@@ -31,6 +30,11 @@ pub(super) fn print_tree(tree: &TreePolicy, f: &mut fmt::Formatter<'_>) -> fmt::
     let level1 = print_size(tree.level1_bytes);
     let table = print_size(tree.table_bytes);
     write!(f, ",level0={},level1={level1},table={table})", tree.level0_runs)
+}
+
+fn is_uniform(tree: &TreePolicy, runs: u32, last_runs: u32) -> bool {
+    let fanout = tree.shape(1).fanout;
+    tree.levels == [LevelShape { fanout, runs }] && tree.last_runs == last_runs
 }
 
 pub(super) fn print_fifo(fifo: &FifoPolicy, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -48,8 +52,7 @@ const TIME_UNITS: [(&str, u64); 5] =
 /// Prints with the largest unit that divides `duration`.
 fn print_duration(duration: Duration) -> String {
     let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let fits = |(_, unit): &&(&str, u64)| millis > 0 && millis.is_multiple_of(*unit);
-    match TIME_UNITS.iter().find(fits) {
+    match TIME_UNITS.iter().find(|(_, unit)| millis > 0 && millis.is_multiple_of(*unit)) {
         Some((name, unit)) => format!("{}{name}", millis / unit),
         None => "0s".to_owned(),
     }
@@ -73,12 +76,18 @@ impl FromStr for CompactionPolicy {
         let (name, inner) = match text.split_once('(') {
             Some((name, rest)) => {
                 let inner = rest.strip_suffix(')');
-                (name, inner.ok_or_else(|| format!("policy {text:?} has no closing parenthesis"))?)
+                (
+                    name,
+                    inner.ok_or_else(|| {
+                        format!("policy {text:?} has no closing parenthesis, add one")
+                    })?,
+                )
             }
             None => (text, ""),
         };
         let pairs = inner.split(',').map(str::trim).filter(|pair| !pair.is_empty()).map(|pair| {
-            pair.split_once('=').ok_or_else(|| format!("{pair:?} is not parameter=value"))
+            pair.split_once('=')
+                .ok_or_else(|| format!("{pair:?} has no value, use parameter=value"))
         });
         let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
         let policy = match name {
@@ -99,7 +108,7 @@ fn parse_fifo(pairs: &[(&str, &str)]) -> Result<FifoPolicy, String> {
             "ttl" => ttl = Some(parse_duration(name, value)?),
             "max" => max_bytes = Some(parse_bytes(name, value)?),
             "window" => window = Some(parse_duration(name, value)?),
-            _ => return Err(format!("fifo has ttl, max and window, not {name:?}")),
+            _ => return Err(format!("fifo has no parameter {name:?}, use ttl, max or window")),
         }
     }
     let preset = FifoPolicy::new(ttl, max_bytes);
@@ -128,7 +137,7 @@ fn parse_tree(preset: &str, pairs: &[(&str, &str)]) -> Result<TreePolicy, String
             "level0" => tree.level0_runs = parse_u32(name, value)?,
             "level1" => tree.level1_bytes = parse_bytes(name, value)?,
             "table" => tree.table_bytes = parse_bytes(name, value)?,
-            _ => return Err(format!("{preset} has no parameter {name:?}")),
+            _ => return Err(format!("{preset} has no parameter {name:?}, use {TREE_PARAMETERS}")),
         }
     }
     if preset == "tree" {
@@ -144,11 +153,11 @@ fn parse_tree(preset: &str, pairs: &[(&str, &str)]) -> Result<TreePolicy, String
 }
 
 fn parse_u64(name: &str, value: &str) -> Result<u64, String> {
-    value.parse().map_err(|_| format!("{name}={value:?} is not a whole number"))
+    value.parse().map_err(|_| format!("{name}={value:?} is invalid, use a whole number"))
 }
 
 fn parse_u32(name: &str, value: &str) -> Result<u32, String> {
-    value.parse().map_err(|_| format!("{name}={value:?} is not a whole number below 2^32"))
+    value.parse().map_err(|_| format!("{name}={value:?} is invalid, use a whole number below 2^32"))
 }
 
 /// A number with `d`, `h`, `m`, `s` or `ms`; seconds without a unit.
@@ -188,7 +197,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn policies() -> impl Strategy<Value = CompactionPolicy> {
+    fn generate_policies() -> impl Strategy<Value = CompactionPolicy> {
         let shape = (2..=100u32, 1..=99u32).prop_map(|(fanout, runs)| LevelShape { fanout, runs });
         let tree = (1..=64u32, 1..u64::MAX, 1..1u64 << 40, 1..=99u32).prop_flat_map(
             move |(level0_runs, level1_bytes, table_bytes, last_runs)| {
@@ -214,7 +223,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn printed_policy_round_trips(policy in policies()) {
+        fn printed_policy_round_trips(policy in generate_policies()) {
             prop_assert_eq!(policy.to_string().parse(), Ok(policy));
         }
 
@@ -253,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_mistake() {
+    fn invalid_policy_error_names_the_mistake() {
         let error = |text: &str| text.parse::<CompactionPolicy>().unwrap_err();
         assert!(error("level").contains("lazy_leveled"));
         assert!(error("tiered(fanout=1)").contains("2 to 100"));

@@ -133,13 +133,13 @@ impl RunShape {
     }
 
     /// Positions of the tables without writes after `time`.
-    pub fn written_until(&self, time: u64) -> impl Iterator<Item = usize> {
+    pub fn find_written_until(&self, time: u64) -> impl Iterator<Item = usize> {
         let can_match = move |chunk: &ShapeChunk| chunk.first_newest_entry <= time;
         self.tables.search(can_match, move |table| table.newest_entry <= time)
     }
 
     /// The tables of the chunk that holds the oldest table, oldest first.
-    pub fn oldest_tables(&self) -> Vec<&TableShape> {
+    pub fn list_oldest_tables(&self) -> Vec<&TableShape> {
         let oldest = self.tables.chunks().iter().min_by_key(|chunk| chunk.first_newest_entry);
         let mut tables: Vec<_> = oldest.iter().flat_map(|chunk| chunk.items()).collect();
         tables.sort_by_key(|table| (table.newest_entry, table.id));
@@ -155,19 +155,19 @@ impl RunShape {
     }
 
     /// The tables that overlap a key range.
-    pub fn overlapping(&self, range: KeyRange<'_>) -> TableSpan<'_> {
+    pub fn find_overlapping(&self, range: KeyRange<'_>) -> TableSpan<'_> {
         let start = self.tables.partition_point(|table| *table.last < *range.first);
         let end = self.tables.partition_point(|table| *table.first <= *range.last);
         self.span(start..end.max(start))
     }
 
     /// Positions of the tables that hold mostly tombstones.
-    pub fn mostly_deletes(&self) -> impl Iterator<Item = usize> {
+    pub fn find_mostly_deletes(&self) -> impl Iterator<Item = usize> {
         self.tables.search(|chunk| chunk.has_mostly_deletes, |table| table.is_mostly_deletes)
     }
 
     /// Positions of the tables whose expiry, as `time` selects it, is reached.
-    pub fn expired(
+    pub fn find_expired(
         &self,
         now: Millis,
         time: impl Fn(&Expiry) -> Millis,
@@ -239,7 +239,7 @@ impl<'a> TableSpan<'a> {
 }
 
 /// The smallest range that covers all spans; `None` without tables.
-pub(crate) fn covering_range<'a>(
+pub(crate) fn find_covering_range<'a>(
     spans: impl Iterator<Item = &'a TableSpan<'a>> + Clone,
 ) -> Option<KeyRange<'a>> {
     let ranges = spans.filter_map(TableSpan::key_range);
@@ -259,7 +259,7 @@ impl Shape {
     }
 
     /// The first time after `now` at which a table expires, by half or as a whole.
-    pub fn next_expiry(&self, now: Millis) -> Option<Millis> {
+    pub fn find_next_expiry(&self, now: Millis) -> Option<Millis> {
         let next = |chunk: &ShapeChunk| match chunk.first_expiry {
             Expiry::NEVER => None,
             first if first > now => Some(first),
@@ -269,7 +269,7 @@ impl Shape {
     }
 
     /// The earliest [`TableShape::newest_entry`] after `after`.
-    pub fn next_newest_entry(&self, after: u64) -> Option<u64> {
+    pub fn find_next_newest_entry(&self, after: u64) -> Option<u64> {
         let next = |chunk: &ShapeChunk| {
             if chunk.first_newest_entry > after {
                 return Some(chunk.first_newest_entry);
@@ -284,7 +284,7 @@ impl Shape {
     }
 
     /// Ratio of a level to what the policy allows; a score of 1 or more requires a compaction.
-    pub fn score(&self, level: usize, policy: &TreePolicy) -> f64 {
+    pub fn compute_score(&self, level: usize, policy: &TreePolicy) -> f64 {
         let runs = self.levels[level].len() as f64;
         if level == 0 {
             return runs / f64::from(policy.level0_runs);
@@ -294,8 +294,8 @@ impl Shape {
         if level + 1 == LEVELS {
             return by_runs;
         }
-        // The number of runs decides for a tiered level. Its bytes count only if it is far too
-        // large for its place, as after a policy change.
+        // The number of runs decides for a tiered level. Its bytes count only if it has twice its
+        // capacity, as after a policy change.
         let slack = if max_runs == 1 { 1.0 } else { 2.0 };
         by_runs.max(self.level_bytes(level) as f64 / (policy.capacity(level) as f64 * slack))
     }
@@ -314,19 +314,19 @@ impl Shape {
         !is_leveled || self.levels[level].len() != 1
     }
 
-    pub fn compaction_debt(&self, policy: &TreePolicy) -> CompactionDebt {
-        let scores = (1..self.levels.len()).map(|level| self.score(level, policy));
+    pub fn compute_debt(&self, policy: &TreePolicy) -> CompactionDebt {
+        let scores = (1..self.levels.len()).map(|level| self.compute_score(level, policy));
         CompactionDebt {
             level0_runs: self.levels[0].len(),
             level0_trigger: policy.level0_runs as usize,
             level_ratio: scores.fold(0.0, f64::max),
-            bytes: self.debt_bytes(policy),
+            bytes: self.estimate_debt_bytes(policy),
         }
     }
 
     /// Estimates the bytes that compactions have to write until the policy is satisfied: follows
     /// the excess of each level down the tree.
-    pub fn debt_bytes(&self, policy: &TreePolicy) -> u64 {
+    pub fn estimate_debt_bytes(&self, policy: &TreePolicy) -> u64 {
         let last_level = self.last_level();
         let mut debt = 0u64;
         let mut arriving = 0u64;
@@ -334,7 +334,7 @@ impl Shape {
             if self.levels[level].is_empty() && arriving == 0 {
                 continue;
             }
-            let needs_compaction = self.score(level, policy) >= 1.0;
+            let needs_compaction = self.compute_score(level, policy) >= 1.0;
             if level > 0 && needs_compaction && self.can_compact_in_place(policy, level) {
                 debt = debt.saturating_add(self.level_bytes(level));
                 arriving = 0;

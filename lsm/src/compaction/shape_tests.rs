@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const TABLE_BYTES: u64 = 10;
 
-fn table(id: u64, first: u32, last: u32) -> TableShape {
+fn build_table(id: u64, first: u32, last: u32) -> TableShape {
     TableShape {
         id: TableId(id),
         first: Rc::from(&first.to_be_bytes()[..]),
@@ -29,14 +29,14 @@ fn table(id: u64, first: u32, last: u32) -> TableShape {
 }
 
 /// Tables with gaps between them; the numbers are lengths of gaps and tables.
-fn run() -> impl Strategy<Value = Vec<TableShape>> {
+fn generate_run() -> impl Strategy<Value = Vec<TableShape>> {
     prop::collection::vec((1..9u32, 0..4u32, 0..60u64), 0..20).prop_map(|lengths| {
         let mut at = 0;
         let tables = lengths.into_iter().map(|(gap, len, expiry)| {
             let first = at + gap;
             at = first + len;
             let expiry = Expiry { all: Millis(expiry + 5), half: Millis(expiry) };
-            TableShape { expiry, ..table(expiry.all.0, first, at) }
+            TableShape { expiry, ..build_table(expiry.all.0, first, at) }
         });
         tables.collect()
     })
@@ -45,7 +45,8 @@ fn run() -> impl Strategy<Value = Vec<TableShape>> {
 proptest! {
     #[test]
     fn spans_behave_like_vectors(
-        (a, b) in (run(), run()), (from, to) in (0..20usize, 0..20usize), now in 0..70u64,
+        (a, b) in (generate_run(), generate_run()),
+        (from, to) in (0..20usize, 0..20usize), now in 0..70u64,
     ) {
         let shape = |tables: &[TableShape]| RunShape {
             number: 1,
@@ -66,8 +67,8 @@ proptest! {
         let expiry = a.iter().chain(&b).filter_map(|table| table.expiry.next(Millis(now))).min();
         let newest = a.iter().chain(&b).map(|t| t.newest_entry).filter(|time| *time > now).min();
         let shape = Shape { levels: vec![vec![run_a], vec![run_b]] };
-        prop_assert_eq!(shape.next_expiry(Millis(now)), expiry);
-        prop_assert_eq!(shape.next_newest_entry(now), newest);
+        prop_assert_eq!(shape.find_next_expiry(Millis(now)), expiry);
+        prop_assert_eq!(shape.find_next_newest_entry(now), newest);
     }
 }
 
@@ -77,7 +78,8 @@ fn build_leveled_tree(last_level: usize) -> Shape {
     for (level, runs) in levels.iter_mut().enumerate().take(last_level + 1).skip(1) {
         let count = 10u32.pow(level as u32);
         let step = 10u32.pow(last_level as u32) / count;
-        let tables = (0..count).map(|n| table(n.into(), n * step, (n + 1) * step - 1)).collect();
+        let tables =
+            (0..count).map(|n| build_table(n.into(), n * step, (n + 1) * step - 1)).collect();
         let tables = ChunkList::<ShapeChunk>::default().replace(BTreeMap::from([(0, tables)]));
         runs.push(RunShape { number: 1, tables });
     }

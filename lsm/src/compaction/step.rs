@@ -10,9 +10,9 @@ use crate::cache::BlockCache;
 use crate::engine::{FilterDecision, KeyspaceTree};
 use crate::env::Env;
 use crate::output::{Output, WrittenTable};
-use crate::read::{CursorOptions, MergeCursor, Source, run_source};
+use crate::read::{CursorOptions, MergeCursor, Source, open_run_source};
 use crate::version::set::Change;
-use crate::version::{LiveTable, OlderRuns, RunId, WriteTimes, table_path};
+use crate::version::{LiveTable, OlderRuns, RunId, WriteTimes};
 use crate::{EntryKind, EntryRef, Error, Millis, Result, TableId};
 use coronet_probe::{Mark, mark};
 use std::rc::Rc;
@@ -22,7 +22,7 @@ const YIELD_BYTES: usize = 24 << 10;
 /// Size of an output whose policy does not set one.
 const DEFAULT_TABLE_BYTES: u64 = 64 << 20;
 
-/// Why [`StepState::run`] returned.
+/// Why [`StepState::compact_entries`] returned.
 enum Pause {
     /// [`YIELD_BYTES`] were compacted.
     Yield,
@@ -30,7 +30,7 @@ enum Pause {
     Load,
     /// The writer needs I/O.
     Drain,
-    /// The first entry is kept and needs an output.
+    /// The first surviving entry needs an output file.
     OpenOutput,
     /// The value of the current entry has to be written to the new blob file.
     WriteBlob,
@@ -42,7 +42,7 @@ enum Pause {
     End,
 }
 
-/// Decides which entries to keep.
+/// Position of a step in its inputs; survives each [`Pause`].
 struct StepState<'a, E: Env> {
     tree: &'a KeyspaceTree<E>,
     purpose: JobPurpose,
@@ -60,7 +60,6 @@ struct StepState<'a, E: Env> {
     unpaced_bytes: usize,
 }
 
-/// Result of a step.
 struct Progress {
     /// The last key that was read; `None` if the inputs are exhausted.
     through: Option<Vec<u8>>,
@@ -71,18 +70,18 @@ struct Progress {
 impl<E: Env> KeyspaceTree<E> {
     /// Writes at most one SSTable. Returns whether the inputs are exhausted.
     pub(super) async fn compact_step(&self, job: &mut CompactionJob<E>) -> Result<bool> {
-        let output_run = job.output_run(|| self.versions.new_table_id().0);
+        let output_run = job.ensure_output_run(|| self.versions.new_table_id().0);
         let id = self.versions.new_table_id();
         let written = self.write_output(job, output_run, id).await;
         let (output, progress) = written.inspect_err(|_| {
-            self.engine.trash.discard(table_path(&self.engine.dir, id));
+            self.engine.discard_table(id);
         })?;
         let written_bytes = output.as_ref().map_or(0, |written| written.bytes);
         let mut change = Change::default();
         change.added.extend(output.map(|written| (output_run, written.live)));
         let finished = cut_inputs(job, progress.through.as_deref(), &mut change);
         let exhausted: Vec<_> = change.obsolete().cloned().collect();
-        self.install(change).await?;
+        self.install_change(change).await?;
         self.versions.with(|version| job.advance(version, &finished));
         for (_, live) in &exhausted {
             live.file().evict_blocks(&self.env, &self.cache).await;
@@ -113,7 +112,7 @@ impl<E: Env> KeyspaceTree<E> {
         let progress = self.compact_into(job, output_run, id, &mut output).await?;
         let Some(output) = output else { return Ok((None, progress)) };
         let through = progress.through.as_deref();
-        let inputs = job.inputs.iter().flat_map(|input| read_tables(input, through));
+        let inputs = job.inputs.iter().flat_map(|input| select_consumed_tables(input, through));
         let written = inputs.map(|live| live.written).reduce(WriteTimes::cover).unwrap_or_default();
         Ok((Some(output.finish(written).await?), progress))
     }
@@ -126,7 +125,8 @@ impl<E: Env> KeyspaceTree<E> {
         output: &mut Option<Output<'a, E>>,
     ) -> Result<Progress> {
         let table_bytes = job.policy.tree().map_or(DEFAULT_TABLE_BYTES, |tree| tree.table_bytes);
-        // Half the limit, because several inputs read at about the same time.
+        // Reads ahead half of the pacer's I/O limit, because several inputs read at about the same
+        // time.
         let max_readahead = self.wal.pacer().max_io_bytes(self.env.now()) / 2;
         let mut cursor =
             MergeCursor::new(open_sources(job, &self.cache, table_bytes, max_readahead));
@@ -148,7 +148,7 @@ impl<E: Env> KeyspaceTree<E> {
             unpaced_bytes: 0,
         };
         loop {
-            match step.run(output.as_mut())? {
+            match step.compact_entries(output.as_mut())? {
                 Pause::Yield => {}
                 Pause::Load => step.cursor.load().await?,
                 Pause::OpenOutput => {
@@ -171,7 +171,7 @@ impl<E: Env> KeyspaceTree<E> {
                 Pause::End => return Ok(Progress { through: None, dropped: step.dropped }),
             }
             self.pace_compaction(std::mem::take(&mut step.unpaced_bytes)).await;
-            self.keep_reserve_released(&self.compactor.health);
+            self.extend_reserve_release(&self.compactor.health);
             if self.closing.get() {
                 return Err(Error::Closed);
             }
@@ -181,7 +181,7 @@ impl<E: Env> KeyspaceTree<E> {
     /// Yields, and sleeps if the pacer requires a pause after `bytes`.
     async fn pace_compaction(&self, bytes: usize) {
         let now = self.env.now();
-        match self.wal.pacer().pause_after(bytes, self.options().latency_target, now) {
+        match self.wal.pacer().compute_pause(bytes, self.options().latency_target, now) {
             Some(pause) => {
                 let micros = u64::try_from(pause.as_micros()).unwrap_or(u64::MAX);
                 self.stats.update(|stats| stats.compaction_paced_micros += micros);
@@ -200,7 +200,7 @@ impl<E: Env> KeyspaceTree<E> {
 
 impl<E: Env> StepState<'_, E> {
     /// Moves entries from the inputs to the output without waiting.
-    fn run(&mut self, mut output: Option<&mut Output<'_, E>>) -> Result<Pause> {
+    fn compact_entries(&mut self, mut output: Option<&mut Output<'_, E>>) -> Result<Pause> {
         let mut compacted_bytes = 0;
         loop {
             let Some(entry) = self.cursor.entry() else {
@@ -226,7 +226,8 @@ impl<E: Env> StepState<'_, E> {
                 }
                 let needs_new_blob = match self.find_blob(&entry)? {
                     Some(blob) => {
-                        self.tree.must_relocate(&blob, self.purpose) || !output.try_keep_blob(&blob)
+                        self.tree.is_due_for_relocation(&blob, self.purpose)
+                            || !output.try_keep_blob(&blob)
                     }
                     None => output.is_large(&entry),
                 };
@@ -271,7 +272,7 @@ impl<E: Env> StepState<'_, E> {
         if let (Err(error), Some(table)) = (&value, self.cursor.table()) {
             self.tree.scrubber.report_damage_in(table.path(), error);
             if matches!(error, Error::Io { op: "read", .. }) {
-                self.tree.exclude_table(table.path(), error);
+                self.tree.try_exclude_table(table.path(), error);
             }
         }
         value
@@ -288,7 +289,7 @@ impl<E: Env> StepState<'_, E> {
         Ok(())
     }
 
-    /// Adds the current entry with its value in the new blob file, and moves on.
+    /// Adds the current entry with its value in the new blob file, and advances the cursor.
     async fn write_blob(&mut self, output: &mut Output<'_, E>) -> Result<()> {
         let Some(entry) = self.cursor.entry() else { return Ok(()) };
         let relocated;
@@ -327,7 +328,7 @@ fn is_needed<E: Env>(
             mark(Mark::TombstoneDropped);
             Some(false)
         }
-        EntryKind::Blob => tree.compactor.filter.borrow().is_none().then_some(true),
+        EntryKind::Blob => (!tree.compactor.has_filter()).then_some(true),
         EntryKind::Put | EntryKind::PutUntil => {
             // Expired entries have become tombstones, so the value is visible at any time.
             let value = entry.visible(Millis(0)).unwrap_or_default();
@@ -352,19 +353,17 @@ fn open_sources<E: Env>(
             .clone()
             .with_expected_bytes((table_bytes as f64 * share) as u64)
             .with_max_readahead(max_readahead);
-        run_source(&input.run, input.positions.clone(), options)
+        open_run_source(&input.run, input.positions.clone(), options)
     });
     sources.collect()
 }
 
 /// The tables of an input of which keys up to `through` (`None`: all keys) were read.
-fn read_tables<'a, E: Env>(
+fn select_consumed_tables<'a, E: Env>(
     input: &'a JobInput<E>,
     through: Option<&'a [u8]>,
 ) -> impl Iterator<Item = &'a Rc<LiveTable<E>>> {
-    input
-        .tables()
-        .take_while(move |live| through.is_none_or(|through| live.table.smallest() <= through))
+    input.tables().take_while(move |live| through.is_none_or(|through| live.smallest() <= through))
 }
 
 /// Cuts all keys up to `through` (`None`: all keys) off the inputs and records that in `change`.
@@ -376,10 +375,10 @@ fn cut_inputs<E: Env>(
 ) -> Vec<usize> {
     let cut = |input: &JobInput<E>| {
         let mut finished = 0;
-        for live in read_tables(input, through) {
+        for live in select_consumed_tables(input, through) {
             change.removed.push((input.id, live.clone()));
             match through {
-                Some(through) if live.table.largest() > through => {
+                Some(through) if live.largest() > through => {
                     change.added.push((input.id, live.after(through)));
                 }
                 _ => finished += 1,

@@ -5,12 +5,12 @@
 //! all of it is durable.
 
 use super::{Engine, EngineInner, create_dir};
-use crate::blob::{blob_path, blob_uid, link_blob_file};
+use crate::blob::{blob_path, link_blob_file, parse_blob_uid};
 use crate::env::{Env, File, OpenMode};
 use crate::version::manifest::{self, Manifest};
 use crate::version::manifest_state::ManifestState;
-use crate::version::{Version, table_id, table_path};
-use crate::wal::{PinnedSegment, segment_id, segment_path};
+use crate::version::{Version, parse_table_id, table_path};
+use crate::wal::{PinnedSegment, parse_segment_id, segment_path};
 use crate::{Error, Result, Seq};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -163,12 +163,16 @@ async fn start_dir<E: Env>(env: &E, dir: &Path) -> Result<PathBuf> {
     let partial = PathBuf::from(partial);
     create_dir(env, &partial).await?;
     for path in env.list(&partial).await.map_err(|e| Error::io("list", &partial, &e))? {
-        let is_ours = table_id(&path).is_some()
-            || blob_uid(&path).is_some()
-            || segment_id(&path).is_some()
-            || manifest::manifest_number(&path).is_some();
+        let is_ours = parse_table_id(&path).is_some()
+            || parse_blob_uid(&path).is_some()
+            || parse_segment_id(&path).is_some()
+            || manifest::parse_manifest_number(&path).is_some();
         if !is_ours {
-            return Err(Error::corruption(&path, 0, "unexpected file in the target directory"));
+            return Err(Error::corruption(
+                &path,
+                0,
+                "unexpected file in the target directory: remove it",
+            ));
         }
         env.remove(&path).await.map_err(|e| Error::io("remove", &path, &e))?;
     }

@@ -31,6 +31,17 @@ struct Step {
     micros: u64,
 }
 
+impl Step {
+    /// Whether a reading that is `distance` microseconds off belongs to this jump.
+    fn matches(&self, is_ahead: bool, distance: u64) -> bool {
+        self.is_ahead == is_ahead && distance <= self.micros.saturating_add(to_micros(MAX_STEP))
+    }
+}
+
+fn to_micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
 impl ExpiryClock {
     pub fn new(monotonic: Nanos, wall_micros: u64) -> Self {
         ExpiryClock(Cell::new(Reading { monotonic, wall_micros, step: None }))
@@ -45,19 +56,14 @@ impl ExpiryClock {
     /// Microseconds since the Unix epoch.
     pub fn now(&self, monotonic: Nanos, wall_micros: u64) -> u64 {
         let last = self.0.get();
-        let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let expected = self.extrapolate(monotonic);
         let is_ahead = wall_micros > expected;
         let distance = wall_micros.abs_diff(expected);
-        let next = if distance <= micros(MAX_STEP) {
+        let next = if distance <= to_micros(MAX_STEP) {
             let wall_micros = wall_micros.max(last.wall_micros);
             Reading { monotonic, wall_micros, step: None }
         } else {
-            let is_same = |step: &Step| {
-                let max_distance = step.micros.saturating_add(micros(MAX_STEP));
-                step.is_ahead == is_ahead && distance <= max_distance
-            };
-            let step = match last.step.filter(is_same) {
+            let step = match last.step.filter(|step| step.matches(is_ahead, distance)) {
                 Some(step) => Step { micros: step.micros.min(distance), ..step },
                 None => Step { since: monotonic, is_ahead, micros: distance },
             };

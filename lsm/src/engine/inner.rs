@@ -9,9 +9,9 @@ use crate::scrub::ScrubSchedule;
 use crate::stats::{Counters, EngineStats};
 use crate::table::OpenFiles;
 use crate::trash::Trash;
-use crate::version::ManifestStore;
+use crate::version::{ManifestStore, table_path};
 use crate::wal::Wal;
-use crate::{Error, KeyspaceId, Millis, Options, Result, Seq, WriteBatch};
+use crate::{Error, KeyspaceId, Millis, Options, Result, Seq, TableId, WriteBatch};
 use futures_util::lock::Mutex;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -64,7 +64,17 @@ impl<E: Env> EngineInner<E> {
         let tree = self.trees.borrow().get(&id).cloned();
         // A keyspace stays in the map until its drop is durable.
         tree.filter(|tree| !tree.closing.get())
-            .ok_or(Error::Keyspace { id, what: "does not exist" })
+            .ok_or(Error::Keyspace { id, what: "does not exist: create it first" })
+    }
+
+    /// Includes keyspaces that are being dropped.
+    pub fn keyspace_count(&self) -> usize {
+        self.trees.borrow().len()
+    }
+
+    /// Queues the file of an SSTable that no version lists for deletion.
+    pub fn discard_table(&self, id: TableId) {
+        self.trash.discard(table_path(&self.dir, id));
     }
 
     /// Every keyspace that is not being dropped, by id.
@@ -85,7 +95,7 @@ impl<E: Env> EngineInner<E> {
 
     /// The first WAL generation that a restart needs once `change` is durable. Fails when the
     /// engine has stopped, because its memtables are gone.
-    pub fn wal_floor(&self, change: FloorChange) -> Result<u64> {
+    pub fn compute_wal_floor(&self, change: FloorChange) -> Result<u64> {
         self.check_open()?;
         let trees = self.trees.borrow();
         let oldest = trees
@@ -97,7 +107,7 @@ impl<E: Env> EngineInner<E> {
             })
             .min();
         let flushed = oldest.map_or(self.wal.last_seq(), |first| Seq(first.0 - 1));
-        Ok(self.wal.floor_after(flushed))
+        Ok(self.wal.find_floor_after(flushed))
     }
 
     /// Recycles or deletes the WAL segments below the floor.
@@ -123,7 +133,7 @@ impl<E: Env> EngineInner<E> {
         Some(batch.with_default_expiry(Millis(now / 1000), ttl_of))
     }
 
-    /// The active memtable of a keyspace grew or shrank.
+    /// Updates the sum after the active memtable of one keyspace grew or shrank.
     pub fn replace_active_bytes(&self, before: usize, now: usize) {
         self.active_bytes.set(self.active_bytes.get() + now - before);
     }
@@ -148,7 +158,7 @@ impl<E: Env> EngineInner<E> {
         }
     }
 
-    /// Task that keeps the WAL within [`Options::max_wal_bytes`] by flushing the keyspace that
+    /// Task that limits the WAL to [`Options::max_wal_bytes`] by flushing the keyspace that
     /// holds the oldest segment.
     pub async fn limit_wal_size(self: Rc<Self>) {
         while !self.closing.get() {

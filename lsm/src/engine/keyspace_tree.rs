@@ -18,6 +18,13 @@ use std::rc::Rc;
 /// Flush, compaction and scrub.
 const TASKS_PER_KEYSPACE: usize = 3;
 
+/// What a keyspace starts with. After a restart its memtables hold the replayed WAL.
+pub(super) struct KeyspaceSetup {
+    pub options: Options,
+    pub policy: CompactionPolicy,
+    pub memtables: MemtableSet,
+}
+
 pub(crate) struct KeyspaceTree<E: Env> {
     pub keyspace: KeyspaceId,
     pub engine: Rc<EngineInner<E>>,
@@ -35,9 +42,9 @@ pub(crate) struct KeyspaceTree<E: Env> {
     pub stats: Rc<Counters>,
     pub probes: ProbeCounters,
     debt: Cell<DebtTracker>,
-    /// A flush or compaction succeeded or failed, or a task ended.
+    /// Notified when a flush or compaction succeeds or fails, and when a task ends.
     pub progress: Signal,
-    /// The engine closes, or the keyspace is dropped.
+    /// Set when the engine closes or the keyspace is dropped; never cleared.
     pub closing: Cell<bool>,
     running_tasks: Cell<usize>,
     /// Size of the active memtable as last reported to the engine.
@@ -49,9 +56,7 @@ impl<E: Env> KeyspaceTree<E> {
     pub(super) fn new(
         keyspace: KeyspaceId,
         engine: &Rc<EngineInner<E>>,
-        options: Options,
-        policy: CompactionPolicy,
-        memtables: MemtableSet,
+        setup: KeyspaceSetup,
         versions: VersionSet<E>,
     ) -> Rc<Self> {
         let tree = KeyspaceTree {
@@ -60,12 +65,12 @@ impl<E: Env> KeyspaceTree<E> {
             env: engine.env.clone(),
             wal: engine.wal.clone(),
             cache: engine.cache.clone(),
-            options: RefCell::new(Rc::new(options)),
-            memtables: RefCell::new(memtables),
+            options: RefCell::new(Rc::new(setup.options)),
+            memtables: RefCell::new(setup.memtables),
             versions,
             row_namespace: Cell::new(engine.cache.new_row_namespace()),
             flusher: Flusher::default(),
-            compactor: Compactor::new(policy),
+            compactor: Compactor::new(setup.policy),
             scrubber: Rc::default(),
             stats: Rc::default(),
             probes: ProbeCounters::default(),
@@ -87,21 +92,25 @@ impl<E: Env> KeyspaceTree<E> {
         *self.options.borrow_mut() = Rc::new(options);
         self.on_memtable_change();
         self.update_pressure();
-        self.compactor.wake.notify();
+        self.compactor.wake_task();
+    }
+
+    /// Whether the last flush or compaction failed for lack of space.
+    pub fn is_disk_full(&self) -> bool {
+        self.flusher.health.is_disk_full() || self.compactor.health.is_disk_full()
     }
 
     /// Fails unless the keyspace accepts writes now. A write that `frees_space` is accepted even on
     /// a full disk.
-    pub fn admit(&self, frees_space: bool) -> Result<()> {
+    pub fn admit_write(&self, frees_space: bool) -> Result<()> {
         if self.closing.get() {
             return Err(Error::Closed);
         }
-        let is_disk_full =
-            self.flusher.health.is_disk_full() || self.compactor.health.is_disk_full();
-        if is_disk_full && !frees_space {
+        if self.is_disk_full() && !frees_space {
             return Err(Error::DiskFull);
         }
-        // Commits stall long before; this bounds memory against callers that do not wait for them.
+        // Bounds memory against callers that do not wait for their commits, which stall much
+        // earlier.
         let memtables = self.memtables.borrow();
         let options = self.options.borrow();
         let limit = options.memtable_bytes * 2 + options.max_batch_bytes().min(64 << 20);
@@ -118,7 +127,9 @@ impl<E: Env> KeyspaceTree<E> {
         match self.closing.get() {
             false => Ok(()),
             true if self.engine.closing.get() => Err(Error::Closed),
-            true => Err(Error::Keyspace { id: self.keyspace, what: "was dropped" }),
+            true => {
+                Err(Error::Keyspace { id: self.keyspace, what: "was dropped: create it again" })
+            }
         }
     }
 
@@ -143,7 +154,7 @@ impl<E: Env> KeyspaceTree<E> {
         self.update_pressure();
     }
 
-    /// A flush or compaction changed the version.
+    /// Updates the debt after a flush or compaction changed the version.
     pub fn on_tree_change(&self) {
         self.update_debt(DebtTracker::on_tree_change);
     }
@@ -156,17 +167,18 @@ impl<E: Env> KeyspaceTree<E> {
 
     fn update_debt(&self, update: impl FnOnce(&mut DebtTracker, &CompactionDebt)) {
         let policy = self.compactor.policy();
-        let debt = policy.tree().map(|tree| self.versions.with(Shape::of).compaction_debt(tree));
+        let debt = policy.tree().map(|tree| self.versions.with(Shape::of).compute_debt(tree));
         let mut tracker = self.debt.get();
         update(&mut tracker, &debt.unwrap_or_default());
         self.debt.set(tracker);
-        // Includes inherited debt, since it slows reads.
+        // The pacer also counts inherited debt, because all debt slows reads.
         let l0_slowdown = self.options().l0_slowdown;
         self.wal.pacer().set_debt(self.keyspace, tracker.current(), l0_slowdown);
         self.update_pressure();
     }
 
-    /// Makes the active memtable immutable and requests its flush, unless too many wait already.
+    /// Makes the active memtable immutable and requests its flush, unless
+    /// [`Options::max_immutable_memtables`] wait already.
     pub fn freeze_if_room(&self) {
         let mut memtables = self.memtables.borrow_mut();
         if memtables.immutable_count() >= self.options.borrow().max_immutable_memtables {
@@ -175,13 +187,14 @@ impl<E: Env> KeyspaceTree<E> {
         memtables.freeze(self.engine.now_micros());
         drop(memtables);
         self.report_active_bytes();
-        self.flusher.wake.notify();
+        self.flusher.wake_task();
     }
 
     /// Updates the engine's sum of active memtables.
     pub fn report_active_bytes(&self) {
         let bytes = self.memtables.borrow().active_bytes();
-        self.engine.replace_active_bytes(self.reported_bytes.replace(bytes), bytes);
+        self.engine.replace_active_bytes(self.reported_bytes.get(), bytes);
+        self.reported_bytes.set(bytes);
     }
 
     /// Invalidates cached rows after the newest version of some key disappeared.
@@ -217,7 +230,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Leaves the space of the WAL's reserve to a running flush or compaction whose last attempt
     /// found the disk full.
-    pub fn keep_reserve_released(&self, health: &Health) {
+    pub fn extend_reserve_release(&self, health: &Health) {
         if health.is_disk_full() {
             self.wal.extend_release();
         }
@@ -237,9 +250,9 @@ impl<E: Env> KeyspaceTree<E> {
     /// Signals the background tasks to end.
     pub fn stop(&self) {
         self.closing.set(true);
-        self.flusher.wake.notify();
-        self.compactor.wake.notify();
-        self.scrubber.wake.notify();
+        self.flusher.wake_task();
+        self.compactor.wake_task();
+        self.scrubber.wake_task();
         self.progress.notify();
     }
 
@@ -255,7 +268,7 @@ impl<E: Env> KeyspaceTree<E> {
             if self.running_tasks.get() == 0 {
                 return;
             }
-            self.progress.changed(epoch).await;
+            self.progress.wait_changed(epoch).await;
         }
     }
 

@@ -1,5 +1,6 @@
 //! Creates, alters and drops keyspaces; the public handle to one.
 
+use super::keyspace_tree::KeyspaceSetup;
 use super::{Engine, EngineInner, FloorChange, KeyspaceTree, MemtableSet, open};
 use crate::env::Env;
 use crate::read::{CachedRead, Scan, ScanOptions, ScanRange};
@@ -41,7 +42,7 @@ impl<E: Env> Engine<E> {
         let _changing = inner.keyspace_changes.lock().await;
         if inner.trees.borrow().contains_key(&id) {
             // An interrupted drop also leaves the keyspace in the map.
-            return Err(Error::Keyspace { id, what: "already exists" });
+            return Err(Error::Keyspace { id, what: "already exists: use another id" });
         }
         let resolved = resolve_options(&options, &inner.options)?;
         let edit = VersionEdit {
@@ -57,7 +58,8 @@ impl<E: Env> Engine<E> {
             VersionSet::new(id, inner.manifest.clone(), Vec::new(), Quarantine::default());
         let policy = resolved.compaction.clone();
         let memtables = MemtableSet::new(inner.pool.clone(), Sums::default());
-        let tree = KeyspaceTree::new(id, inner, resolved, policy, memtables, versions);
+        let setup = KeyspaceSetup { options: resolved, policy, memtables };
+        let tree = KeyspaceTree::new(id, inner, setup, versions);
         open::start_keyspace(inner, tree);
         self.keyspace(id)
     }
@@ -83,7 +85,7 @@ impl<E: Env> Engine<E> {
         if id == KeyspaceId::DEFAULT {
             return Err(Error::Keyspace {
                 id,
-                what: "is the default keyspace and cannot be dropped",
+                what: "is the default keyspace and cannot be dropped: delete its keys",
             });
         }
         let tree = inner.tree(id)?;
@@ -118,15 +120,15 @@ impl<E: Env> EngineInner<E> {
             self.env.sleep(self.options.full_probe_interval).await;
             Ok(())
         };
-        let floor = self.wal_floor(change)?;
+        let floor = self.compute_wal_floor(change)?;
         self.manifest.commit(edit, self.wal.last_seq(), Some(floor), retry, |_| ()).await?;
         self.release_wal(floor);
         Ok(())
     }
 }
 
-/// Handle to one keyspace. It keeps the engine open. After the keyspace was dropped, every call
-/// fails.
+/// Handle to one keyspace. The engine stays open while it exists. After the keyspace was dropped,
+/// every call fails.
 pub struct Keyspace<E: Env> {
     engine: Engine<E>,
     tree: Rc<KeyspaceTree<E>>,
@@ -235,7 +237,7 @@ impl<E: Env> Keyspace<E> {
     /// [`Keyspace::accept_loss`]. A scan with [`ScanOptions::include_quarantined`] shows what is
     /// left of the range.
     pub fn quarantined_ranges(&self, max: usize) -> Vec<ScanRange> {
-        self.tree.versions.with(|version| version.quarantine.key_ranges(max))
+        self.tree.versions.with(|version| version.quarantine.list_key_ranges(max))
     }
 
     /// A number that grows with every change of the quarantine. Starts again when the engine opens.

@@ -210,7 +210,7 @@ mod tests {
     const PUT: RecordChange<'static> =
         RecordChange::Entry { kind: EntryKind::Put, key: b"key", value: b"value" };
 
-    fn entry(seq: u64) -> EntryRef<'static> {
+    fn build_entry(seq: u64) -> EntryRef<'static> {
         EntryRef { key: b"key", seq: Seq(seq), kind: EntryKind::Put, value: b"value" }
     }
 
@@ -225,7 +225,7 @@ mod tests {
     }
 
     /// Oldest and newest write of each immutable memtable, in seconds.
-    fn immutable_write_times(memtables: &MemtableSet) -> Vec<(u64, u64)> {
+    fn list_write_times(memtables: &MemtableSet) -> Vec<(u64, u64)> {
         let seconds = |memtable: &ImmutableMemtable| {
             let WriteTimes { oldest, newest } = memtable.written;
             (oldest / SECOND, newest / SECOND)
@@ -236,31 +236,31 @@ mod tests {
     #[test]
     fn replay_separates_entries_by_age() {
         let mut memtables = replay_puts(&[900, 905, 909, 910, 919, 990, 995], MAX_AGE);
-        assert_eq!(immutable_write_times(&memtables), [(900, 909), (910, 919)]);
+        assert_eq!(list_write_times(&memtables), [(900, 909), (910, 919)]);
         assert_eq!(memtables.active_age(NOW), MAX_AGE);
         memtables.freeze_aged(MAX_AGE, NOW - 1);
-        assert_eq!(immutable_write_times(&memtables).len(), 2);
+        assert_eq!(list_write_times(&memtables).len(), 2);
         memtables.freeze_aged(MAX_AGE, NOW);
-        assert_eq!(immutable_write_times(&memtables)[2..], [(990, 995)]);
+        assert_eq!(list_write_times(&memtables)[2..], [(990, 995)]);
         assert_eq!(memtables.active_age(NOW), None);
         // Without a maximum age all entries share a memtable.
         let mut memtables = replay_puts(&[900, 950, 990], None);
         memtables.freeze_aged(None, NOW);
-        assert_eq!(immutable_write_times(&memtables), []);
+        assert_eq!(list_write_times(&memtables), []);
         memtables.freeze(NOW);
-        assert_eq!(immutable_write_times(&memtables), [(900, 990)]);
+        assert_eq!(list_write_times(&memtables), [(900, 990)]);
     }
 
     #[test]
     fn write_times_never_run_backward() {
         let mut memtables = replay_puts(&[995], MAX_AGE);
-        memtables.insert(&entry(2), key_hash(b"key"), || {
+        memtables.insert(&build_entry(2), key_hash(b"key"), || {
             unreachable!("the memtable has an oldest entry")
         });
         memtables.freeze(NOW + 3 * SECOND);
-        memtables.insert(&entry(3), key_hash(b"key"), || NOW + 4 * SECOND);
+        memtables.insert(&build_entry(3), key_hash(b"key"), || NOW + 4 * SECOND);
         assert_eq!(memtables.active_age(NOW), Some(Duration::ZERO));
         memtables.freeze(NOW);
-        assert_eq!(immutable_write_times(&memtables), [(995, 1003), (1004, 1004)]);
+        assert_eq!(list_write_times(&memtables), [(995, 1003), (1004, 1004)]);
     }
 }

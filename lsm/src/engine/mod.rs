@@ -152,9 +152,10 @@ impl<E: Env> Engine<E> {
 
     /// Fails unless the WAL and all keyspaces of the batch accept it now.
     fn admit_batch(&self, trees: &[Rc<KeyspaceTree<E>>], batch: &WriteBatch) -> Result<()> {
-        let frees_space = batch.frees_space();
+        let frees_space = batch.can_free_space();
         let wal = self.inner.wal.admit(batch.bytes(), frees_space);
-        let admitted = wal.and_then(|()| trees.iter().try_for_each(|tree| tree.admit(frees_space)));
+        let admitted =
+            wal.and_then(|()| trees.iter().try_for_each(|tree| tree.admit_write(frees_space)));
         match &admitted {
             Err(Error::Busy { .. }) => self.inner.stats.update(|stats| stats.writes_busy += 1),
             Err(Error::DiskFull) => self.inner.stats.update(|stats| stats.writes_disk_full += 1),
@@ -322,10 +323,10 @@ impl<E: Env> Engine<E> {
     /// Fails while writes are refused for another reason than backpressure: the disk is full, the
     /// WAL has failed, or the engine is closed.
     pub fn check_writable(&self) -> Result<()> {
-        let is_full =
-            |tree: &Rc<KeyspaceTree<E>>| matches!(tree.admit(false), Err(Error::DiskFull));
         match self.inner.wal.admit(0, false) {
-            _ if self.inner.all_trees().iter().any(is_full) => Err(Error::DiskFull),
+            _ if self.inner.all_trees().iter().any(|tree| tree.is_disk_full()) => {
+                Err(Error::DiskFull)
+            }
             Err(Error::Busy { .. }) => Ok(()),
             admitted => admitted,
         }

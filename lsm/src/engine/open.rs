@@ -1,15 +1,16 @@
 //! Opens an engine: loads the manifest, opens the SSTables, replays the WAL and starts the tasks.
 
 use super::clock::ExpiryClock;
+use super::keyspace_tree::KeyspaceSetup;
 use super::{EngineInner, KeyspaceTree, MemtableSet};
-use crate::blob::blob_uid;
+use crate::blob::parse_blob_uid;
 use crate::cache::BlockCache;
-use crate::compaction::compaction_task;
+use crate::compaction::run_compactions;
 use crate::engine::CompactionFilter;
 use crate::env::{Env, TaskClass};
-use crate::flush::flush_task;
+use crate::flush::run_flushes;
 use crate::memtable::ChunkPool;
-use crate::scrub::{ScrubSchedule, scrub_task};
+use crate::scrub::{ScrubSchedule, run_scrubs};
 use crate::stats::Counters;
 use crate::table::OpenFiles;
 use crate::trash::Trash;
@@ -17,11 +18,11 @@ use crate::version::edit::ManifestCounters;
 use crate::version::manifest::{self, LoadedManifest};
 use crate::version::manifest_state::KeyspaceState;
 use crate::version::quarantine::{self, Quarantine};
-use crate::version::set::open_tables;
-use crate::version::{ManifestStore, PlacedTable, VersionSet, table_id};
-use crate::wal::{Wal, replay};
+use crate::version::set::{TableResources, open_tables};
+use crate::version::{ManifestStore, PlacedTable, VersionSet, parse_table_id};
+use crate::wal::{Wal, WalContext, replay};
 use crate::write::Record;
-use crate::{CompactionPolicy, Error, KeyspaceId, Options, Result, Seq, TableId};
+use crate::{Error, KeyspaceId, Options, Result, Seq, TableId};
 use coronet_probe::{Mark, mark};
 use futures_util::lock::Mutex;
 use std::cell::{Cell, RefCell};
@@ -61,17 +62,10 @@ pub(crate) async fn open<E: Env>(
 pub(super) fn start_keyspace<E: Env>(engine: &Rc<EngineInner<E>>, tree: Rc<KeyspaceTree<E>>) {
     engine.trees.borrow_mut().insert(tree.keyspace, tree.clone());
     tree.on_policy_change();
-    engine.env.spawn(TaskClass::Flush, flush_task(tree.clone()));
+    engine.env.spawn(TaskClass::Flush, run_flushes(tree.clone()));
     let passes = engine.scrub.requested_passes();
-    engine.env.spawn(TaskClass::Background, scrub_task(tree.clone(), passes));
-    engine.env.spawn(TaskClass::Compaction, compaction_task(tree));
-}
-
-/// A keyspace of the manifest, with what the WAL adds to it.
-struct RecoveredKeyspace {
-    options: Options,
-    policy: CompactionPolicy,
-    memtables: MemtableSet,
+    engine.env.spawn(TaskClass::Background, run_scrubs(tree.clone(), passes));
+    engine.env.spawn(TaskClass::Compaction, run_compactions(tree));
 }
 
 async fn recover_engine<E: Env>(
@@ -85,31 +79,33 @@ async fn recover_engine<E: Env>(
     let cache = Rc::new(BlockCache::new(options.cache_bytes));
     let pool = ChunkPool::new(options.memtable_bytes);
     let table_files = OpenFiles::new(options.max_open_tables);
-    let mut opened = open_tables(env, dir, &mut loaded.state, trash, &cache, &table_files).await?;
+    let resources = TableResources { trash, cache: &cache, files: &table_files };
+    let mut opened = open_tables(env, dir, &mut loaded.state, resources).await?;
     let mut keyspaces = load_keyspaces(dir, &loaded, &options, &pool)?;
 
     let state = &loaded.state;
     let opened_at = env.wall_micros();
     let apply = |seq, record: Record<'_>, written_at: u64| {
         if let Some(keyspace) = keyspaces.get_mut(&record.keyspace)
-            && state.must_replay(record.keyspace, seq)
+            && state.is_unflushed(record.keyspace, seq)
         {
             let max_age = keyspace.policy.max_memtable_age();
-            // The clock may have been ahead.
+            // The wall clock may have been ahead when the batch was written.
             let written_at = written_at.min(opened_at);
             keyspace.memtables.replay(seq, &record.change, written_at, max_age, &keyspace.options);
         }
     };
     let floor = state.counters.wal_floor;
     let flushed = state.min_flushed();
-    let mut replayed = replay(env, dir, &options, floor, flushed, &stats, apply).await?;
+    let context = WalContext { env, dir, options: &options, stats: &stats };
+    let mut replayed = replay(&context, floor, flushed, apply).await?;
     let last_seq = choose_last_seq(&loaded, &opened.tables, replayed.last);
 
     let files = env.list(dir).await.map_err(|e| Error::io("list", dir, &e))?;
     let orphans = find_orphans(&files, &loaded);
     orphans.iter().for_each(|_| mark(Mark::OrphanTable));
     let mut state = loaded.state.clone();
-    let next_table = next_table_id(&loaded, &orphans);
+    let next_table = choose_next_table_id(&loaded, &orphans);
     let mut highest = loaded.highest;
     state.counters = ManifestCounters { next_table, last_seq, wal_floor: floor };
     let manifest = loop {
@@ -128,7 +124,7 @@ async fn recover_engine<E: Env>(
     let obsolete = orphans.into_iter().map(|(_, path)| path).chain(replayed.removable.clone());
     obsolete.chain(find_orphan_blobs(files, &loaded)).for_each(|path| trash.discard(path));
 
-    let wal = Wal::start(env, dir, &options, &stats, replayed, last_seq).await;
+    let wal = Wal::start(&context, replayed, last_seq).await;
     let engine = Rc::new(EngineInner {
         env: env.clone(),
         dir: dir.to_owned(),
@@ -148,16 +144,13 @@ async fn recover_engine<E: Env>(
         active_bytes: Cell::new(0),
         closing: Cell::new(false),
     });
-    for (id, RecoveredKeyspace { options, policy, mut memtables }) in keyspaces {
+    for (id, mut setup) in keyspaces {
         // New writes must not share a memtable with entries that are due for a flush.
-        memtables.freeze_aged(policy.max_memtable_age(), engine.now_micros());
+        setup.memtables.freeze_aged(setup.policy.max_memtable_age(), engine.now_micros());
         let tables = opened.tables.remove(&id).unwrap_or_default();
         let quarantine = Quarantine::new(&loaded.state.damaged, id);
         let versions = VersionSet::new(id, engine.manifest.clone(), tables, quarantine);
-        start_keyspace(
-            &engine,
-            KeyspaceTree::new(id, &engine, options, policy, memtables, versions),
-        );
+        start_keyspace(&engine, KeyspaceTree::new(id, &engine, setup, versions));
     }
     for (keyspace, error) in &opened.damaged {
         let tree = engine.tree(*keyspace)?;
@@ -172,7 +165,7 @@ fn load_keyspaces(
     loaded: &LoadedManifest,
     options: &Options,
     pool: &Rc<ChunkPool>,
-) -> Result<BTreeMap<KeyspaceId, RecoveredKeyspace>> {
+) -> Result<BTreeMap<KeyspaceId, KeyspaceSetup>> {
     let load = |(id, state): (&KeyspaceId, &KeyspaceState)| {
         let options = state.options.resolve(options);
         let policy = match &state.policy {
@@ -183,12 +176,12 @@ fn load_keyspaces(
             None => options.compaction.clone(),
         };
         let memtables = MemtableSet::new(pool.clone(), (*state.sums).clone());
-        Ok((*id, RecoveredKeyspace { options, policy, memtables }))
+        Ok((*id, KeyspaceSetup { options, policy, memtables }))
     };
     loaded.state.keyspaces.iter().map(load).collect()
 }
 
-/// Reports an SSTable that is unreadable as a whole and keeps its file for the operator.
+/// Reports an SSTable that is unreadable as a whole and preserves its file for the operator.
 fn report_damaged_table<E: Env>(tree: &KeyspaceTree<E>, error: &Error) {
     if let Error::Corruption { path, .. } = error {
         tree.engine.trash.set_aside(path.clone());
@@ -230,13 +223,14 @@ fn choose_last_seq<E: Env>(
 
 /// SSTables that are in no manifest: a crash interrupted their flush, compaction or deletion.
 fn find_orphans(files: &[PathBuf], loaded: &LoadedManifest) -> Vec<(TableId, PathBuf)> {
-    let tables = files.iter().filter_map(|path| table_id(path).map(|id| (id, path.clone())));
+    let tables = files.iter().filter_map(|path| parse_table_id(path).map(|id| (id, path.clone())));
     let unknown = tables.filter(|(id, _)| loaded.state.tables.get(*id).is_none());
     // A damaged SSTable is kept for the operator.
-    let is_damaged = |path: &Path| {
-        loaded.state.damaged.iter().any(|lost| *lost.file == *quarantine::file_name(path))
-    };
-    unknown.filter(|(_, path)| !is_damaged(path)).collect()
+    unknown.filter(|(_, path)| !is_damaged(loaded, path)).collect()
+}
+
+fn is_damaged(loaded: &LoadedManifest, path: &Path) -> bool {
+    loaded.state.damaged.iter().any(|range| *range.file == *quarantine::file_name(path))
 }
 
 /// Blob files that no SSTable refers to. They are kept for the operator while a whole SSTable is in
@@ -246,11 +240,11 @@ fn find_orphan_blobs(mut files: Vec<PathBuf>, loaded: &LoadedManifest) -> Vec<Pa
         return Vec::new();
     }
     let live = loaded.state.blob_files();
-    files.retain(|path| blob_uid(path).is_some_and(|uid| !live.contains_key(&uid)));
+    files.retain(|path| parse_blob_uid(path).is_some_and(|uid| !live.contains_key(&uid)));
     files
 }
 
-fn next_table_id(loaded: &LoadedManifest, orphans: &[(TableId, PathBuf)]) -> u64 {
+fn choose_next_table_id(loaded: &LoadedManifest, orphans: &[(TableId, PathBuf)]) -> u64 {
     let live = loaded.state.tables.iter().map(|table| table.id.0 + 1);
     let orphans = orphans.iter().map(|(id, _)| id.0 + 1);
     live.chain(orphans).chain([loaded.state.counters.next_table, 1]).max().unwrap_or(1)

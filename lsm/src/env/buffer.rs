@@ -16,9 +16,9 @@ pub const PAGE: usize = 4096;
 #[repr(C, align(4096))]
 struct Page([u8; PAGE]);
 
-/// Smaller buffers are pooled by exact size.
+/// Buffers below 64 KiB are pooled by exact size.
 const MIN_LARGE_BUFFER_PAGES: usize = 16;
-/// Larger buffers are freed when dropped.
+/// Buffers above 1 MiB are freed when dropped.
 const MAX_POOLED_BUFFER_PAGES: usize = 256;
 /// Pooled pages per thread: 4 MiB in large buffers, 1 MiB in small ones.
 const MAX_LARGE_PAGES: usize = 1024;
@@ -171,7 +171,7 @@ impl AlignedBuf {
         self.len = self.len.min(len);
     }
 
-    /// Empties the buffer and keeps its memory.
+    /// Empties the buffer without freeing its memory.
     pub fn clear(&mut self) {
         self.len = 0;
     }
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn pool_size_is_bounded() {
+    fn dropped_buffers_beyond_the_limit_are_freed() {
         let make = |pages: usize| move |_| AlignedBuf::with_capacity(pages * PAGE);
         let large: Vec<_> = (0..40).map(make(64)).collect();
         let small: Vec<_> = (0..300).map(make(2)).collect();

@@ -2,7 +2,7 @@
 
 use super::Finding;
 use crate::blob::{HEADER_BYTES, MAGIC, VERSION};
-use crate::block::{Block, BlockCursor, BlockKey, Damage, FRAME_HEADER_BYTES, u32_at, u64_at};
+use crate::block::{Block, BlockCursor, BlockKey, Damage, FRAME_HEADER_BYTES, read_u32, read_u64};
 use crate::env::{AlignedBuf, PAGE};
 use crate::{EntryRef, TableUid};
 use std::rc::Rc;
@@ -22,17 +22,16 @@ pub struct BlobReport {
 /// The pieces of a value have the same sequence number, and the first has the key.
 pub fn check_blob_file(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -> BlobReport {
     let mut report = BlobReport::default();
-    let has_header = bytes.starts_with(&MAGIC) && u32_at(bytes, 8) == Some(VERSION);
-    report.uid = u64_at(bytes, 12).filter(|_| has_header).map(TableUid);
+    let has_header = bytes.starts_with(&MAGIC) && read_u32(bytes, 8) == Some(VERSION);
+    report.uid = read_u64(bytes, 12).filter(|_| has_header).map(TableUid);
     let Some(uid) = report.uid else {
         report.findings.push(Finding::new(0, format!("not a blob file of version {VERSION}")));
         return report;
     };
-    let is_padding = |rest: &[u8]| rest.len() < PAGE && rest.iter().all(|byte| *byte == 0);
     let mut at = HEADER_BYTES;
     while !is_padding(&bytes[at..]) {
         let offset = at as u64;
-        let len = u32_at(bytes, at + 8).filter(|len| *len > 0);
+        let len = read_u32(bytes, at + 8).filter(|len| *len > 0);
         let frame = len.and_then(|len| bytes[at..].get(..FRAME_HEADER_BYTES + len as usize));
         let Some(frame) = frame else {
             let what = "piece has an invalid length; the rest of the file is not checked";
@@ -53,6 +52,10 @@ pub fn check_blob_file(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -
         report.findings.push(Finding::new(bytes.len() as u64, "the file is truncated"));
     }
     report
+}
+
+fn is_padding(rest: &[u8]) -> bool {
+    rest.len() < PAGE && rest.iter().all(|byte| *byte == 0)
 }
 
 fn open_piece(frame: &[u8], key: BlockKey) -> Result<BlockCursor, Damage> {

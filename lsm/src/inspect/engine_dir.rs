@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use super::{Finding, WalReport};
-use crate::blob::blob_uid;
-use crate::version::manifest::manifest_number;
-use crate::version::table_id;
-use crate::wal::{find_early_end, find_gap, segment_id};
+use crate::blob::parse_blob_uid;
+use crate::version::manifest::parse_manifest_number;
+use crate::version::parse_table_id;
+use crate::wal::{find_early_end, find_gap, parse_segment_id};
 use crate::{TableId, TableUid};
 
 /// Kind of a file in an engine directory.
@@ -27,12 +27,12 @@ impl EngineFile {
     pub fn of(path: &Path) -> Option<Self> {
         let damaged_table = || {
             let table = path.file_name()?.to_str()?.strip_suffix(".damaged")?;
-            table_id(Path::new(table)).map(|_| EngineFile::DamagedTable)
+            parse_table_id(Path::new(table)).map(|_| EngineFile::DamagedTable)
         };
-        (manifest_number(path).map(EngineFile::Manifest))
-            .or_else(|| segment_id(path).map(EngineFile::WalSegment))
-            .or_else(|| table_id(path).map(EngineFile::Table))
-            .or_else(|| blob_uid(path).map(EngineFile::Blob))
+        (parse_manifest_number(path).map(EngineFile::Manifest))
+            .or_else(|| parse_segment_id(path).map(EngineFile::WalSegment))
+            .or_else(|| parse_table_id(path).map(EngineFile::Table))
+            .or_else(|| parse_blob_uid(path).map(EngineFile::Blob))
             .or_else(damaged_table)
     }
 }

@@ -3,7 +3,7 @@
 use super::Finding;
 use crate::env::PAGE;
 use crate::version::edit::VersionEdit;
-use crate::version::manifest::{RECORD_HEADER_BYTES, decode_header, record_at};
+use crate::version::manifest::{RECORD_HEADER_BYTES, decode_header, read_record};
 use crate::version::manifest_state::ManifestState;
 use crate::version::quarantine::AcceptedLoss;
 use crate::{GroupSums, KeyspaceId, ScanRange, Seq, TableId, TableUid};
@@ -22,15 +22,18 @@ pub enum ManifestItem<'a> {
         wal_floor: u64,
     },
     /// A keyspace was created or its options changed.
-    Defined { keyspace: KeyspaceId },
+    Defined {
+        keyspace: KeyspaceId,
+    },
     /// A keyspace was dropped with all of its tables.
-    Dropped { keyspace: KeyspaceId },
+    Dropped {
+        keyspace: KeyspaceId,
+    },
     Flushed {
         keyspace: KeyspaceId,
         /// Everything up to this sequence number is in SSTables.
         through: Seq,
     },
-    /// An SSTable was added.
     Added {
         keyspace: KeyspaceId,
         level: u8,
@@ -43,8 +46,9 @@ pub enum ManifestItem<'a> {
         /// Last key that exists for the engine.
         last: &'a [u8],
     },
-    /// An SSTable was removed.
-    Removed { id: TableId },
+    Removed {
+        id: TableId,
+    },
     /// Keys went into quarantine.
     Quarantined {
         /// Name of the damaged file.
@@ -56,9 +60,16 @@ pub enum ManifestItem<'a> {
         end: &'a [u8],
     },
     /// The loss of the quarantined keys of a range was accepted.
-    QuarantineLifted { keyspace: KeyspaceId, range: &'a ScanRange },
+    QuarantineLifted {
+        keyspace: KeyspaceId,
+        range: &'a ScanRange,
+    },
     /// A damaged block of a live table that reads skip.
-    AcceptedLoss { keyspace: KeyspaceId, table: TableId, offset: u64 },
+    AcceptedLoss {
+        keyspace: KeyspaceId,
+        table: TableId,
+        offset: u64,
+    },
     /// Sums of a group changed, or are stored at the start of a manifest.
     Sums {
         keyspace: KeyspaceId,
@@ -67,7 +78,10 @@ pub enum ManifestItem<'a> {
         deltas: &'a GroupSums,
     },
     /// The compaction policy changed.
-    Policy { keyspace: KeyspaceId, text: &'a str },
+    Policy {
+        keyspace: KeyspaceId,
+        text: &'a str,
+    },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -116,7 +130,7 @@ pub fn check_manifest(
     report.uid = Some(uid);
     let mut state = ManifestState::default();
     let mut at = PAGE;
-    while let Some(payload) = record_at(bytes, at, uid, Some(report.records)) {
+    while let Some(payload) = read_record(bytes, at, uid, Some(report.records)) {
         match VersionEdit::decode(payload) {
             Ok(edit) => {
                 visit_edit(at as u64, &edit, &mut visit);
@@ -139,7 +153,8 @@ pub fn check_manifest(
     report.quarantined_ranges = state.damaged.len() as u64;
     let tail = bytes.get(at..).unwrap_or_default();
     report.has_torn_tail = tail.iter().any(|byte| *byte != 0);
-    let later = (PAGE..tail.len()).step_by(PAGE).find(|n| record_at(tail, *n, uid, None).is_some());
+    let later =
+        (PAGE..tail.len()).step_by(PAGE).find(|n| read_record(tail, *n, uid, None).is_some());
     if let Some(later) = later {
         let what = format!("manifest record is damaged, an intact one follows at {}", at + later);
         report.findings.push(Finding::new(at as u64, what));

@@ -5,7 +5,7 @@ use crate::block::{BlockCursor, Codec};
 use crate::env::AlignedBuf;
 use crate::table::raw::{Meta, open_meta};
 use crate::table::{Index, TableInfo};
-use crate::types::prefix_hash;
+use crate::types::hash_prefix;
 use crate::{EntryKind, EntryRef, Seq, key_hash};
 use std::rc::Rc;
 
@@ -13,7 +13,7 @@ use std::rc::Rc;
 pub struct BlockReport {
     pub offset: u64,
     pub disk_bytes: usize,
-    /// Decompressed size.
+    /// Bytes of the payload after decompression.
     pub raw_bytes: usize,
     pub codec: Codec,
     pub entries: u64,
@@ -23,7 +23,6 @@ pub struct BlockReport {
 pub struct TableReport {
     /// `None` if footer or top-level index cannot be read.
     pub info: Option<TableInfo>,
-    /// Format version.
     pub version: u32,
     pub index_bytes: u64,
     pub filter_bytes: u64,
@@ -138,7 +137,7 @@ fn check_entry(
         return Err(format!("the leaf map excludes key {key}"));
     }
     let prefix = meta.prefix_of(entry.key);
-    if !prefix.is_none_or(|prefix| meta.may_contain(prefix_hash(prefix))) {
+    if !prefix.is_none_or(|prefix| meta.may_contain(hash_prefix(prefix))) {
         return Err(format!("the filter excludes the prefix of key {key}"));
     }
     if entry.seq < meta.info.min_seq || entry.seq > meta.info.max_seq {

@@ -3,7 +3,7 @@
 use super::Finding;
 use crate::env::PAGE;
 use crate::sums::Addition;
-use crate::wal::format::{BATCH_HEADER, BatchHeader, SegmentHeader};
+use crate::wal::format::{BATCH_HEADER_BYTES, BatchHeader, SegmentHeader};
 use crate::write::{Record, RecordChange, Records};
 use crate::{EntryKind, KeyspaceId, Seq};
 use std::path::Path;
@@ -76,7 +76,7 @@ pub fn check_segment(bytes: &[u8], mut visit: impl FnMut(WalItem<'_>)) -> WalRep
     report.last = header.previous_seq;
     let mut at = PAGE;
     let mut chain = header.chain_seed();
-    while let Some((batch, whole)) = batch_at(bytes, at, &header) {
+    while let Some((batch, whole)) = decode_batch(bytes, at, &header) {
         let is_next = if report.batches == 0 {
             batch.first > report.last
         } else {
@@ -97,14 +97,14 @@ pub fn check_segment(bytes: &[u8], mut visit: impl FnMut(WalItem<'_>)) -> WalRep
 }
 
 /// The intact batch at `at`, with all of its bytes.
-fn batch_at<'a>(
+fn decode_batch<'a>(
     bytes: &'a [u8],
     at: usize,
     segment: &SegmentHeader,
 ) -> Option<(BatchHeader, &'a [u8])> {
     let rest = bytes.get(at..)?;
     let batch = BatchHeader::decode(rest, segment)?;
-    let whole = rest.get(..BATCH_HEADER + batch.len as usize)?;
+    let whole = rest.get(..BATCH_HEADER_BYTES + batch.len as usize)?;
     batch.verify(whole).then_some((batch, whole))
 }
 
@@ -118,7 +118,7 @@ fn read_batch(
     let BatchHeader { first, count, synced_to, .. } = *batch;
     visit(WalItem::Batch { offset: at, first, count, synced_to });
     let mut found = 0;
-    for record in Records::new(&whole[BATCH_HEADER..]) {
+    for record in Records::new(&whole[BATCH_HEADER_BYTES..]) {
         match record {
             Ok(Record { keyspace, change }) => {
                 let seq = Seq(first.0 + found);
@@ -132,7 +132,7 @@ fn read_batch(
                 });
             }
             Err(offset) => {
-                let at = at + (BATCH_HEADER + offset) as u64;
+                let at = at + (BATCH_HEADER_BYTES + offset) as u64;
                 report.findings.push(Finding::new(at, "WAL record cannot be decoded"));
                 break;
             }
@@ -156,9 +156,9 @@ fn check_tail(
     expected: &BatchHeader,
     report: &mut WalReport,
 ) {
-    report.has_torn_tail = bytes.get(end..).is_some_and(|rest| expected.resembles(rest));
+    report.has_torn_tail = bytes.get(end..).is_some_and(|rest| expected.matches_torn_write(rest));
     for at in (end..bytes.len()).step_by(PAGE) {
-        let later = batch_at(bytes, at, segment);
+        let later = decode_batch(bytes, at, segment);
         if later.is_some_and(|(batch, _)| batch.synced_to > end as u64) {
             let what = format!("WAL batch is damaged, an intact one follows at {at}");
             report.findings.push(Finding::new(end as u64, what));

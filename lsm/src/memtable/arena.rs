@@ -80,7 +80,7 @@ impl Arena {
     /// Stores `head` and `tail` next to each other.
     pub fn push(&mut self, head: &[u8], tail: &[u8]) -> (Span, Span) {
         let len = head.len() + tail.len();
-        assert!(len <= u32::MAX as usize, "an entry of {len} bytes cannot be addressed");
+        assert!(len <= u32::MAX as usize, "an entry of {len} bytes exceeds the limit of 4 GiB");
         let chunk = self.find_chunk(len);
         let bytes = &mut self.chunks[chunk];
         let at = bytes.len() as u32;
@@ -126,8 +126,8 @@ impl Arena {
     }
 }
 
-/// A vector in segments of `N` records. Only the first segment grows by reallocation, which keeps a
-/// small memtable small; the others never move.
+/// A vector in segments of `N` records. Only the first segment grows by reallocation, so that an
+/// almost empty memtable is small; the others never move.
 #[derive(Debug)]
 pub(super) struct Segments<T, const N: usize> {
     segments: Vec<Vec<T>>,

@@ -29,14 +29,14 @@ impl Default for HashIndex {
     }
 }
 
-fn part_of(hash: u64) -> usize {
+fn select_part(hash: u64) -> usize {
     (hash >> (64 - PART_COUNT.ilog2())) as usize
 }
 
 impl HashIndex {
     /// The index stored under `hash` for which `is_match` holds.
     pub fn find(&self, hash: u64, mut is_match: impl FnMut(u32) -> bool) -> Option<u32> {
-        let slots = &self.parts[part_of(hash)].slots;
+        let slots = &self.parts[select_part(hash)].slots;
         let mask = slots.len().checked_sub(1)?;
         let tag = hash as u32;
         let mut at = tag as usize & mask;
@@ -54,7 +54,7 @@ impl HashIndex {
 
     /// Prefetches the first slot of [`HashIndex::find`].
     pub fn prefetch(&self, hash: u64) {
-        let slots = &self.parts[part_of(hash)].slots;
+        let slots = &self.parts[select_part(hash)].slots;
         if let Some(mask) = slots.len().checked_sub(1) {
             prefetch(&slots[hash as u32 as usize & mask]);
         }
@@ -62,7 +62,7 @@ impl HashIndex {
 
     /// Adds an index that [`HashIndex::find`] did not find.
     pub fn insert(&mut self, hash: u64, index: u32) {
-        let part = &mut self.parts[part_of(hash)];
+        let part = &mut self.parts[select_part(hash)];
         if (part.used + 1) * 4 > part.slots.len() * 3 {
             self.allocated += part.grow();
         }

@@ -22,7 +22,7 @@ use hash_index::HashIndex;
 use ordered_index::OrderedIndex;
 use std::rc::Rc;
 
-const NONE: u32 = u32::MAX;
+const NO_RECORD: u32 = u32::MAX;
 
 #[derive(Debug)]
 struct Key {
@@ -69,7 +69,7 @@ impl Default for Memtable {
             order: OrderedIndex::default(),
             abbreviator: KeyAbbreviator::default(),
             learner: InfixLearner::default(),
-            first_key: NONE,
+            first_key: NO_RECORD,
             deletes: 0,
         }
     }
@@ -102,7 +102,7 @@ impl Memtable {
         match self.find(key, hash) {
             Some(id) => {
                 let (_, value) = self.arena.push(b"", value);
-                self.add_version(id, Version { seq, value, key: id, older: NONE, kind });
+                self.add_version(id, Version { seq, value, key: id, older: NO_RECORD, kind });
             }
             None => self.add_key(seq, kind, key, hash, value),
         }
@@ -114,9 +114,9 @@ impl Memtable {
 
     fn add_key(&mut self, seq: Seq, kind: EntryKind, key: &[u8], hash: u64, value: &[u8]) {
         let (bytes, value) = self.arena.push(key, value);
-        let id = self.keys.push(Key { bytes, newest: NONE, next: NONE });
+        let id = self.keys.push(Key { bytes, newest: NO_RECORD, next: NO_RECORD });
         self.keys[id].newest =
-            self.versions.push(Version { seq, value, key: id, older: NONE, kind });
+            self.versions.push(Version { seq, value, key: id, older: NO_RECORD, kind });
         self.hash.insert(hash, id);
         self.learner.add(key);
         let abbreviated = self.abbreviator.abbreviate(key);
@@ -131,13 +131,13 @@ impl Memtable {
     }
 
     fn add_version(&mut self, key: u32, mut version: Version) {
-        let mut newer = NONE;
+        let mut newer = NO_RECORD;
         let mut at = self.keys[key].newest;
-        while at != NONE && self.versions[at].seq > version.seq {
+        while at != NO_RECORD && self.versions[at].seq > version.seq {
             newer = at;
             at = self.versions[at].older;
         }
-        if at != NONE && self.versions[at].seq == version.seq {
+        if at != NO_RECORD && self.versions[at].seq == version.seq {
             version.older = self.versions[at].older;
             self.versions[at] = version;
             return;
@@ -145,7 +145,7 @@ impl Memtable {
         version.older = at;
         let id = self.versions.push(version);
         match newer {
-            NONE => self.keys[key].newest = id,
+            NO_RECORD => self.keys[key].newest = id,
             newer => self.versions[newer].older = id,
         }
     }
@@ -154,7 +154,7 @@ impl Memtable {
     /// the key.
     pub fn get(&self, key: &[u8], hash: u64, at: Seq) -> Option<EntryRef<'_>> {
         let mut version = self.keys[self.find(key, hash)?].newest;
-        while version != NONE {
+        while version != NO_RECORD {
             if self.versions[version].seq <= at {
                 return Some(self.entry(Pos(version)));
             }
@@ -222,7 +222,7 @@ impl Memtable {
     pub fn seek(&self, key: &[u8]) -> Option<Pos> {
         let abbreviated = self.abbreviator.abbreviate(key);
         let compare = |other: u32| self.arena.get(self.keys[other].bytes).cmp(key);
-        let predecessor = self.order.predecessor(abbreviated, compare);
+        let predecessor = self.order.find_predecessor(abbreviated, compare);
         self.newest_of(predecessor.map_or(self.first_key, |key| self.keys[key].next))
     }
 
@@ -230,7 +230,7 @@ impl Memtable {
     pub fn next(&self, pos: Pos) -> Option<Pos> {
         let version = &self.versions[pos.0];
         match version.older {
-            NONE => self.newest_of(self.keys[version.key].next),
+            NO_RECORD => self.newest_of(self.keys[version.key].next),
             older => Some(Pos(older)),
         }
     }
@@ -243,7 +243,7 @@ impl Memtable {
     /// Prefetches for a full scan: the value of the next key, the newest version of the second, and
     /// the record of the third. Each depends only on memory that earlier calls prefetched.
     pub(crate) fn prefetch_after(&self, pos: Pos) {
-        let record = |key: u32| (key != NONE).then(|| &self.keys[key]);
+        let record = |key: u32| (key != NO_RECORD).then(|| &self.keys[key]);
         let Some(first) = record(self.keys[self.versions[pos.0].key].next) else { return };
         prefetch_bytes(self.arena.get(self.versions[first.newest].value));
         let Some(second) = record(first.next) else { return };
@@ -255,7 +255,7 @@ impl Memtable {
     }
 
     fn newest_of(&self, key: u32) -> Option<Pos> {
-        (key != NONE).then(|| Pos(self.keys[key].newest))
+        (key != NO_RECORD).then(|| Pos(self.keys[key].newest))
     }
 
     /// The version at `pos`.

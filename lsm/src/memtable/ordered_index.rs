@@ -24,7 +24,7 @@ impl Node {
     }
 
     /// Number of entries before the target; `order` compares the key at a record index with it.
-    fn rank(&self, target: u128, order: &mut impl FnMut(u32) -> Ordering) -> usize {
+    fn find_rank(&self, target: u128, order: &mut impl FnMut(u32) -> Ordering) -> usize {
         let prefixes = &self.prefixes[..self.len];
         let low = prefixes.partition_point(|p| *p < target);
         if prefixes.get(low) != Some(&target) {
@@ -73,13 +73,14 @@ impl Inner {
 }
 
 /// The right half of a split node, to be inserted into the parent.
-struct Sibling {
+struct SplitNode {
     prefix: u128,
     key: u32,
     child: u32,
 }
 
-/// Enough for 2^32 keys: all nodes are at least half full, except the last of each level.
+/// Most inner levels; suffices for 2^32 keys: all nodes are at least half full, except the last of
+/// each level.
 const MAX_HEIGHT: usize = 32;
 
 #[derive(Debug, Default)]
@@ -93,18 +94,22 @@ pub(super) struct OrderedIndex {
 
 impl OrderedIndex {
     /// The last key before the target.
-    pub fn predecessor(&self, target: u128, mut order: impl FnMut(u32) -> Ordering) -> Option<u32> {
+    pub fn find_predecessor(
+        &self,
+        target: u128,
+        mut order: impl FnMut(u32) -> Ordering,
+    ) -> Option<u32> {
         if self.leaves.len() == 0 {
             return None;
         }
         let mut at = self.root;
         for _ in 0..self.height {
             let inner = &self.inners[at];
-            at = inner.children[inner.node.rank(target, &mut order).saturating_sub(1)];
+            at = inner.children[inner.node.find_rank(target, &mut order).saturating_sub(1)];
         }
         let leaf = &self.leaves[at];
         // Any leaf but the first was chosen because its smallest key is before the target.
-        leaf.key_before(leaf.rank(target, &mut order))
+        leaf.key_before(leaf.find_rank(target, &mut order))
     }
 
     /// Inserts a new key; returns its predecessor.
@@ -121,7 +126,7 @@ impl OrderedIndex {
         let mut at = self.root;
         for step in &mut path[..self.height] {
             let inner = &mut self.inners[at];
-            let rank = inner.node.rank(prefix, &mut order);
+            let rank = inner.node.find_rank(prefix, &mut order);
             if rank == 0 {
                 // The new key becomes the smallest of this subtree.
                 inner.node.prefixes[0] = prefix;
@@ -132,26 +137,26 @@ impl OrderedIndex {
             at = inner.children[child];
         }
         let leaf = &self.leaves[at];
-        let rank = leaf.rank(prefix, &mut order);
+        let rank = leaf.find_rank(prefix, &mut order);
         let before = leaf.key_before(rank);
-        let mut sibling = self.insert_leaf(at, rank, prefix, key);
+        let mut split = self.insert_leaf(at, rank, prefix, key);
         for &(inner, child) in path[..self.height].iter().rev() {
-            let Some(new) = sibling else { return before };
-            sibling = self.insert_inner(inner, child + 1, new);
+            let Some(new) = split else { return before };
+            split = self.insert_inner(inner, child + 1, new);
         }
-        if let Some(new) = sibling {
+        if let Some(new) = split {
             self.add_root(new);
         }
         before
     }
 
-    fn insert_leaf(&mut self, at: u32, rank: usize, prefix: u128, key: u32) -> Option<Sibling> {
+    fn insert_leaf(&mut self, at: u32, rank: usize, prefix: u128, key: u32) -> Option<SplitNode> {
         let leaf = &mut self.leaves[at];
         if leaf.len < FANOUT {
             leaf.insert(rank, prefix, key);
             return None;
         }
-        // Appending keeps the old leaf full, so keys inserted in order fill the tree.
+        // Appending leaves the old leaf full, so keys inserted in order fill the tree.
         let middle = if rank == FANOUT { FANOUT } else { FANOUT / 2 };
         let mut right = leaf.split_off(middle);
         if rank > middle || middle == FANOUT {
@@ -159,14 +164,14 @@ impl OrderedIndex {
         } else {
             leaf.insert(rank, prefix, key);
         }
-        Some(Sibling {
+        Some(SplitNode {
             prefix: right.prefixes[0],
             key: right.keys[0],
             child: self.leaves.push(right),
         })
     }
 
-    fn insert_inner(&mut self, at: u32, rank: usize, new: Sibling) -> Option<Sibling> {
+    fn insert_inner(&mut self, at: u32, rank: usize, new: SplitNode) -> Option<SplitNode> {
         let inner = &mut self.inners[at];
         if inner.node.len < FANOUT {
             inner.insert(rank, new.prefix, new.key, new.child);
@@ -179,15 +184,15 @@ impl OrderedIndex {
         } else {
             inner.insert(rank, new.prefix, new.key, new.child);
         }
-        Some(Sibling {
+        Some(SplitNode {
             prefix: right.node.prefixes[0],
             key: right.node.keys[0],
             child: self.inners.push(right),
         })
     }
 
-    fn add_root(&mut self, right: Sibling) {
-        assert!(self.height < MAX_HEIGHT, "the ordered index is too high");
+    fn add_root(&mut self, right: SplitNode) {
+        assert!(self.height < MAX_HEIGHT, "the ordered index exceeds {MAX_HEIGHT} levels");
         let mut left = self.root;
         for _ in 0..self.height {
             left = self.inners[left].children[0];
@@ -234,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_predecessor_after_any_insertion_order() {
+    fn any_insertion_order_yields_the_right_predecessors() {
         let shuffled = (0..6000u64).map(|i| i * 2_654_435_761 % 65_537);
         for numbers in
             [shuffled.collect::<Vec<_>>(), (0..6000).collect(), (0..6000).rev().collect()]
@@ -242,7 +247,7 @@ mod tests {
             let (order, stored) = build_index(numbers.into_iter());
             for n in (0..66_000).step_by(37) {
                 let found =
-                    order.predecessor(u128::from(n >> 8), |k| compare_stored(&stored, k, n));
+                    order.find_predecessor(u128::from(n >> 8), |k| compare_stored(&stored, k, n));
                 let expected = stored.iter().copied().filter(|m| *m < n).max();
                 assert_eq!(found.map(|k| stored[k as usize]), expected, "before {n}");
             }

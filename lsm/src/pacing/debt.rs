@@ -25,7 +25,7 @@ impl CompactionDebt {
 
 /// Debt of one keyspace, and the part of it that its writers did not cause.
 ///
-/// A policy that wants fewer runs than its predecessor turns the whole tree into debt at once.
+/// A policy that allows fewer runs than its predecessor turns the whole tree into debt at once.
 /// That part is inherited and does not slow writers. Of what compactions remove, half reduces the
 /// inherited part and half is room for new writes: writers keep at least half the pace of
 /// compaction while the tree approaches the policy. Nothing of this is stored: an engine that opens
@@ -101,12 +101,12 @@ mod tests {
 
     const L0_SLOWDOWN: usize = 20;
 
-    fn debt(level0_runs: usize, level_ratio: f64) -> CompactionDebt {
+    fn build_debt(level0_runs: usize, level_ratio: f64) -> CompactionDebt {
         CompactionDebt { level0_runs, level0_trigger: 4, level_ratio, bytes: 0 }
     }
 
     /// Runs and ratio that slow writers.
-    fn slowing_debt(tracker: &DebtTracker) -> (usize, f64) {
+    fn read_slowing_debt(tracker: &DebtTracker) -> (usize, f64) {
         let debt = tracker.without_inherited();
         (debt.level0_runs, debt.level_ratio)
     }
@@ -114,27 +114,27 @@ mod tests {
     #[test]
     fn only_growth_after_a_policy_change_slows_writers() {
         let mut tracker = DebtTracker::default();
-        tracker.on_policy_change(&debt(300, 50.0), L0_SLOWDOWN);
-        assert_eq!(slowing_debt(&tracker), (4, 1.0));
-        tracker.on_tree_change(&debt(330, 50.0));
-        assert_eq!(slowing_debt(&tracker), (34, 1.0));
+        tracker.on_policy_change(&build_debt(300, 50.0), L0_SLOWDOWN);
+        assert_eq!(read_slowing_debt(&tracker), (4, 1.0));
+        tracker.on_tree_change(&build_debt(330, 50.0));
+        assert_eq!(read_slowing_debt(&tracker), (34, 1.0));
     }
 
     #[test]
     fn half_of_the_compacted_runs_is_room_for_writers() {
         let mut tracker = DebtTracker::default();
-        tracker.on_policy_change(&debt(300, 0.0), L0_SLOWDOWN);
-        tracker.on_tree_change(&debt(320, 0.0));
-        tracker.on_tree_change(&debt(288, 0.0));
-        assert_eq!(slowing_debt(&tracker).0, 8, "24 - 32 / 2");
+        tracker.on_policy_change(&build_debt(300, 0.0), L0_SLOWDOWN);
+        tracker.on_tree_change(&build_debt(320, 0.0));
+        tracker.on_tree_change(&build_debt(288, 0.0));
+        assert_eq!(read_slowing_debt(&tracker).0, 8, "24 - 32 / 2");
         let mut runs = 288;
         // Even writers that use all of that room let the inherited debt shrink to nothing.
         for _ in 0..20 {
             runs -= 32.min(runs);
-            tracker.on_tree_change(&debt(runs, 0.0));
-            while slowing_debt(&tracker).0 < L0_SLOWDOWN {
+            tracker.on_tree_change(&build_debt(runs, 0.0));
+            while read_slowing_debt(&tracker).0 < L0_SLOWDOWN {
                 runs += 1;
-                tracker.on_tree_change(&debt(runs, 0.0));
+                tracker.on_tree_change(&build_debt(runs, 0.0));
             }
         }
         assert_eq!(runs, L0_SLOWDOWN);
@@ -144,32 +144,32 @@ mod tests {
     #[test]
     fn inherited_runs_stay_inherited_in_deeper_levels() {
         let mut tracker = DebtTracker::default();
-        tracker.on_policy_change(&debt(100, 0.0), L0_SLOWDOWN);
-        tracker.on_tree_change(&debt(68, 9.0));
-        assert_eq!(slowing_debt(&tracker).1, 1.0);
-        tracker.on_tree_change(&debt(0, 30.0));
-        assert_eq!(slowing_debt(&tracker).1, 1.0);
-        tracker.on_tree_change(&debt(0, 40.0));
-        assert_eq!(slowing_debt(&tracker).1, 11.0, "no inherited run is left in level 0");
-        tracker.on_tree_change(&debt(0, 20.0));
-        assert_eq!(slowing_debt(&tracker).1, 1.0);
-        tracker.on_tree_change(&debt(0, 0.5));
-        assert_eq!(slowing_debt(&tracker), (0, 0.5));
-        assert_eq!(tracker, DebtTracker { current: debt(0, 0.5), ..DebtTracker::default() });
+        tracker.on_policy_change(&build_debt(100, 0.0), L0_SLOWDOWN);
+        tracker.on_tree_change(&build_debt(68, 9.0));
+        assert_eq!(read_slowing_debt(&tracker).1, 1.0);
+        tracker.on_tree_change(&build_debt(0, 30.0));
+        assert_eq!(read_slowing_debt(&tracker).1, 1.0);
+        tracker.on_tree_change(&build_debt(0, 40.0));
+        assert_eq!(read_slowing_debt(&tracker).1, 11.0, "no inherited run is left in level 0");
+        tracker.on_tree_change(&build_debt(0, 20.0));
+        assert_eq!(read_slowing_debt(&tracker).1, 1.0);
+        tracker.on_tree_change(&build_debt(0, 0.5));
+        assert_eq!(read_slowing_debt(&tracker), (0, 0.5));
+        assert_eq!(tracker, DebtTracker { current: build_debt(0, 0.5), ..DebtTracker::default() });
     }
 
     #[test]
     fn debt_that_slowed_writers_before_a_policy_change_still_does() {
         let mut tracker = DebtTracker::default();
-        tracker.on_tree_change(&debt(30, 6.0));
-        let wide = CompactionDebt { level0_trigger: 12, ..debt(30, 6.0) };
+        tracker.on_tree_change(&build_debt(30, 6.0));
+        let wide = CompactionDebt { level0_trigger: 12, ..build_debt(30, 6.0) };
         tracker.on_policy_change(&wide, L0_SLOWDOWN);
         assert_eq!(
             tracker.without_inherited(),
             wide,
             "less debt than before: nothing is inherited"
         );
-        tracker.on_policy_change(&debt(30, 11.0), L0_SLOWDOWN);
-        assert_eq!(slowing_debt(&tracker), (26, 6.0));
+        tracker.on_policy_change(&build_debt(30, 11.0), L0_SLOWDOWN);
+        assert_eq!(read_slowing_debt(&tracker), (26, 6.0));
     }
 }

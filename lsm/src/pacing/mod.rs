@@ -1,4 +1,4 @@
-//! Pacing: keeps flushes and compactions ahead of writes without hurting foreground latency.
+//! Pacing: lets flushes and compactions stay ahead of writes without hurting foreground latency.
 //!
 //! Two controls read the same measure, the [`CompactionDebt`] of each keyspace:
 //!

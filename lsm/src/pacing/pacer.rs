@@ -15,9 +15,9 @@ const MIN_RATE: f64 = 4.0 * 1024.0 * 1024.0;
 const LATENCY_WEIGHT: f64 = 1.0 / 16.0;
 /// Latencies older than this no longer count.
 const LATENCY_MAX_AGE: Duration = Duration::from_millis(500);
-/// Shorter pauses accumulate until they reach this.
+/// Pauses below 1 ms accumulate before the compaction sleeps.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
-/// The rate is computed again after this at the latest.
+/// A paused compaction computes its rate again after at most 50 ms.
 const MAX_PAUSE: Duration = Duration::from_millis(50);
 /// Ratio of a level to its capacity from which compactions are not paced.
 const UNPACED_RATIO: f64 = 3.0;
@@ -91,7 +91,7 @@ impl Pacer {
     }
 
     /// The pause that follows `bytes` of compaction, if one is due.
-    pub fn pause_after(
+    pub fn compute_pause(
         &self,
         bytes: usize,
         latency_target: Duration,
@@ -115,7 +115,7 @@ mod tests {
     const TARGET: Duration = Duration::from_millis(2);
     const NOW: Nanos = Nanos(10_000_000_000);
 
-    fn pacer(micros: u64, level0_runs: usize) -> Pacer {
+    fn build_pacer(micros: u64, level0_runs: usize) -> Pacer {
         let pacer = Pacer::default();
         (0..200).for_each(|_| pacer.record_latency(micros, NOW));
         let debt = CompactionDebt { level0_runs, level0_trigger: 4, ..CompactionDebt::default() };
@@ -128,18 +128,18 @@ mod tests {
     fn rate_falls_smoothly_with_latency() {
         let mut last = MAX_RATE;
         for micros in (2_100..40_000).step_by(100) {
-            let rate = pacer(micros, 0).rate(TARGET, NOW).unwrap();
+            let rate = build_pacer(micros, 0).rate(TARGET, NOW).unwrap();
             assert!((MIN_RATE..=last).contains(&rate), "{micros}: {rate}");
             assert!(rate > last * 0.8, "{micros}: {rate} after {last}");
             last = rate;
         }
         assert_eq!(last, MIN_RATE);
-        assert_eq!(pacer(1_900, 0).rate(TARGET, NOW), None);
+        assert_eq!(build_pacer(1_900, 0).rate(TARGET, NOW), None);
     }
 
     #[test]
     fn io_is_small_while_point_reads_go_to_disk() {
-        let pacer = pacer(50_000, 0);
+        let pacer = build_pacer(50_000, 0);
         assert_eq!(pacer.max_io_bytes(NOW), MAX_IO_BYTES, "slow commits do not count");
         pacer.record_disk_read(100, NOW);
         assert_eq!(pacer.max_io_bytes(NOW), MAX_IO_BYTES_WITH_READS);
@@ -147,30 +147,30 @@ mod tests {
     }
 
     #[test]
-    fn debt_outweighs_latency() {
-        let rates = (4..8).map(|runs| pacer(50_000, runs).rate(TARGET, NOW).unwrap());
+    fn growing_debt_lifts_the_rate_despite_high_latency() {
+        let rates = (4..8).map(|runs| build_pacer(50_000, runs).rate(TARGET, NOW).unwrap());
         assert!(rates.collect::<Vec<_>>().is_sorted());
-        assert_eq!(pacer(50_000, 8).rate(TARGET, NOW), None);
+        assert_eq!(build_pacer(50_000, 8).rate(TARGET, NOW), None);
     }
 
     #[test]
     fn pacing_ends_with_foreground_load() {
-        let slow = pacer(50_000, 0);
+        let slow = build_pacer(50_000, 0);
         assert!(slow.rate(TARGET, NOW).is_some());
         assert_eq!(slow.rate(TARGET, NOW.after(LATENCY_MAX_AGE)), None);
     }
 
     #[test]
     fn short_pauses_accumulate_and_long_ones_are_cut() {
-        let pacer = pacer(50_000, 0);
+        let pacer = build_pacer(50_000, 0);
         let mut total = Duration::ZERO;
         for _ in 0..1_000 {
-            let pause = pacer.pause_after(1 << 10, TARGET, NOW).unwrap_or_default();
+            let pause = pacer.compute_pause(1 << 10, TARGET, NOW).unwrap_or_default();
             assert!(pause.is_zero() || (MIN_PAUSE..=MAX_PAUSE).contains(&pause));
             total += pause;
         }
         let expected = Duration::from_secs_f64(f64::from(1_000 << 10) / MIN_RATE);
         assert!(expected.abs_diff(total) < MIN_PAUSE * 2, "{total:?}");
-        assert_eq!(pacer.pause_after(1 << 30, TARGET, NOW), Some(MAX_PAUSE));
+        assert_eq!(pacer.compute_pause(1 << 30, TARGET, NOW), Some(MAX_PAUSE));
     }
 }

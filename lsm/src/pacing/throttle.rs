@@ -76,7 +76,7 @@ impl WriteThrottle {
     }
 
     /// The pause that follows a commit of `bytes`.
-    pub fn pause_after(&self, bytes: usize) -> Duration {
+    pub fn compute_pause(&self, bytes: usize) -> Duration {
         let pressure = self.pressure.get();
         if pressure <= 0.0 {
             return Duration::ZERO;
@@ -91,13 +91,13 @@ impl WriteThrottle {
 mod tests {
     use super::*;
 
-    fn throttle(input: WritePressure) -> WriteThrottle {
+    fn build_throttle(input: WritePressure) -> WriteThrottle {
         let throttle = WriteThrottle::default();
         throttle.update(KeyspaceId::DEFAULT, &input, &Options::default());
         throttle
     }
 
-    fn level0(runs: usize) -> WritePressure {
+    fn build_level0_pressure(runs: usize) -> WritePressure {
         let debt =
             CompactionDebt { level0_runs: runs, level0_trigger: 4, ..CompactionDebt::default() };
         WritePressure { debt, ..WritePressure::default() }
@@ -108,21 +108,21 @@ mod tests {
         let options = Options::default();
         let mut last = Duration::ZERO;
         for runs in 0..options.l0_stop {
-            let throttle = throttle(level0(runs));
-            let pause = throttle.pause_after(1 << 20);
+            let throttle = build_throttle(build_level0_pressure(runs));
+            let pause = throttle.compute_pause(1 << 20);
             assert!(pause >= last, "{runs} runs: {pause:?}");
             assert!(!throttle.is_stalled(), "{runs} runs");
             assert_eq!(pause.is_zero(), runs <= options.l0_slowdown);
             last = pause;
         }
-        let full = throttle(level0(options.l0_stop));
+        let full = build_throttle(build_level0_pressure(options.l0_stop));
         assert!(full.is_stalled());
-        assert!(full.pause_after(1 << 20) >= last);
+        assert!(full.compute_pause(1 << 20) >= last);
     }
 
     #[test]
     fn entries_that_a_flush_waits_for_are_exempt() {
-        let throttle = throttle(WritePressure {
+        let throttle = build_throttle(WritePressure {
             immutable_memtables: 2,
             active_fill: 1.5,
             immutable_through: Seq(10),

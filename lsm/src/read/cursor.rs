@@ -37,7 +37,7 @@ impl MemtableCursor {
         }
     }
 
-    /// Moves to a position.
+    /// Positions the cursor and sets the direction of the following steps.
     pub fn seek<'a>(&mut self, seek: impl Into<Seek<'a>>) {
         let seek = seek.into();
         self.direction = seek.direction();
@@ -125,7 +125,7 @@ impl<E: Env> RunCursor<E> {
         RunCursor { selected: tables, ..self }
     }
 
-    /// Moves to a position.
+    /// Positions the cursor and sets the direction of the following steps.
     pub async fn seek<'a>(&mut self, seek: impl Into<Seek<'a>>) -> Result<()> {
         let seek = seek.into();
         self.current = None;
@@ -159,7 +159,7 @@ impl<E: Env> RunCursor<E> {
         start
     }
 
-    /// The current entry.
+    /// `None` at the end, and while a step waits for I/O.
     pub fn entry(&self) -> Option<EntryRef<'_>> {
         self.current.as_ref()?.entry()
     }
@@ -222,7 +222,7 @@ impl<E: Env> RunCursor<E> {
 
 /// One input of a merge.
 pub enum Source<E: Env> {
-    /// A memtable.
+    /// Never needs I/O.
     Memtable(MemtableCursor),
     /// One SSTable.
     Table(TableCursor<E>),
@@ -231,7 +231,7 @@ pub enum Source<E: Env> {
 }
 
 impl<E: Env> Source<E> {
-    /// Moves to a position.
+    /// Positions the cursor and sets the direction of the following steps.
     pub async fn seek<'a>(&mut self, seek: impl Into<Seek<'a>>) -> Result<()> {
         match self {
             Source::Memtable(cursor) => {
@@ -243,7 +243,7 @@ impl<E: Env> Source<E> {
         }
     }
 
-    /// The current entry.
+    /// `None` at the end, and while a step waits for I/O.
     pub fn entry(&self) -> Option<EntryRef<'_>> {
         match self {
             Source::Memtable(cursor) => cursor.entry(),

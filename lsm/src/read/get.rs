@@ -14,8 +14,8 @@ use crate::{EntryKind, Millis, Result, Seq, key_hash};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::rc::Rc;
 
-/// Keys of one [`KeyspaceTree::multi_get`] that read from disk concurrently: enough to keep a
-/// device busy, and a bound on the memory for their blocks.
+/// Keys of one [`KeyspaceTree::multi_get`] that read from disk concurrently: enough to saturate a
+/// device, and a bound on the memory for their blocks.
 const MAX_CONCURRENT_READS: usize = 64;
 
 /// Reads the newest version, even if it is not committed yet.
@@ -58,6 +58,13 @@ enum DiskRead<E: Env> {
     Blob(Rc<Table<E>>, Hit),
 }
 
+/// A read sees the entries up to `at` that have not expired at `now`.
+#[derive(Clone, Copy)]
+struct ReadTime {
+    at: Seq,
+    now: Millis,
+}
+
 /// What a read found on disk.
 enum Value {
     Absent,
@@ -66,7 +73,7 @@ enum Value {
 }
 
 impl Value {
-    fn visible(&self, now: Millis) -> Option<&[u8]> {
+    fn as_visible(&self, now: Millis) -> Option<&[u8]> {
         match self {
             Value::Absent => None,
             Value::Inline(hit) => hit.visible(now),
@@ -77,7 +84,7 @@ impl Value {
     fn into_visible(self, now: Millis) -> Option<Vec<u8>> {
         match self {
             Value::Blob(value) => Some(value),
-            other => other.visible(now).map(<[u8]>::to_vec),
+            other => other.as_visible(now).map(<[u8]>::to_vec),
         }
     }
 }
@@ -114,7 +121,7 @@ impl<E: Env> KeyspaceTree<E> {
         // Only the newest version of a key may become a row. A read of uncommitted data precedes a
         // write of the key, which would invalidate the row, and a compaction filter removes keys
         // without invalidating rows.
-        let mut can_cache_row = at != LATEST_SEQ && self.compactor.filter.borrow().is_none();
+        let mut can_cache_row = at != LATEST_SEQ && !self.compactor.has_filter();
         for memtable in self.memtables.borrow().newest_first() {
             let memtable = memtable.borrow();
             let Some(mut entry) = memtable.get(key, hash, LATEST_SEQ) else { continue };
@@ -162,7 +169,7 @@ impl<E: Env> KeyspaceTree<E> {
             return Ok(Attempt::Done(f(None)));
         }
         if let Some(blob) = table.find_blob(&hit.entry(&[]))?
-            && let Some(pieces) = blob.cached_pieces(&self.cache)
+            && let Some(pieces) = blob.get_cached_pieces(&self.cache)
         {
             return Ok(Attempt::Done(f(Some(&blob.join(&pieces)?))));
         }
@@ -178,7 +185,7 @@ impl<E: Env> KeyspaceTree<E> {
         match self.try_get(key, at, || now, f)? {
             Attempt::Done(result) => Ok(result),
             Attempt::NeedsIo(f, read) => {
-                Ok(f(self.finish_get(key, at, now, read).await?.visible(now)))
+                Ok(f(self.finish_get(key, ReadTime { at, now }, read).await?.as_visible(now)))
             }
         }
     }
@@ -189,21 +196,15 @@ impl<E: Env> KeyspaceTree<E> {
         match self.try_get(key, at, || now, |value| value.map(<[u8]>::to_vec))? {
             Attempt::Done(value) => Ok(value),
             Attempt::NeedsIo(_, read) => {
-                Ok(self.finish_get(key, at, now, read).await?.into_visible(now))
+                Ok(self.finish_get(key, ReadTime { at, now }, read).await?.into_visible(now))
             }
         }
     }
 
-    async fn finish_get(
-        &self,
-        key: &[u8],
-        at: Seq,
-        now: Millis,
-        read: DiskRead<E>,
-    ) -> Result<Value> {
+    async fn finish_get(&self, key: &[u8], time: ReadTime, read: DiskRead<E>) -> Result<Value> {
         let version = self.versions.current();
         let started_at = self.env.now();
-        let value = self.continue_on_disk(&version, key, at, now, read).await;
+        let value = self.continue_on_disk(&version, key, time, read).await;
         self.record_disk_read(started_at, |stats| &mut stats.read_latency);
         value
     }
@@ -225,7 +226,7 @@ impl<E: Env> KeyspaceTree<E> {
         let version = self.versions.current();
         let started_at = self.env.now();
         let reads = missing.into_iter().map(|(n, read)| {
-            let value = self.continue_on_disk(&version, &keys[n], at, now, read);
+            let value = self.continue_on_disk(&version, &keys[n], ReadTime { at, now }, read);
             async move { value.await.map(|value| (n, value)) }
         });
         let mut reads = stream::iter(reads).buffer_unordered(MAX_CONCURRENT_READS);
@@ -253,14 +254,13 @@ impl<E: Env> KeyspaceTree<E> {
         &self,
         version: &Rc<Version<E>>,
         key: &[u8],
-        at: Seq,
-        now: Millis,
+        time: ReadTime,
         read: DiskRead<E>,
     ) -> Result<Value> {
-        let Some((table, hit)) = self.search_on_disk(version, key, at, read).await? else {
+        let Some((table, hit)) = self.search_on_disk(version, key, time.at, read).await? else {
             return Ok(Value::Absent);
         };
-        if hit.visible(now).is_none() {
+        if hit.visible(time.now).is_none() {
             return Ok(Value::Absent);
         }
         let Some(blob) = table.find_blob(&hit.entry(key))? else { return Ok(Value::Inline(hit)) };
@@ -317,11 +317,11 @@ impl<E: Env> KeyspaceTree<E> {
     ) -> Result<TableLookup<E>> {
         let mut found = TableLookup::Absent;
         for (n, (level, live)) in find_candidates(version, key).enumerate() {
-            let needs_io = |has_passed_filter| {
+            let defer_to_disk = |has_passed_filter| {
                 TableLookup::NeedsIo(DiskRead::Search { candidate: n, has_passed_filter })
             };
             let Some(may_contain) = live.file().may_contain_cached(hash) else {
-                return Ok(needs_io(false));
+                return Ok(defer_to_disk(false));
             };
             if !may_contain {
                 self.probes.record_filter_skip(level);
@@ -334,7 +334,7 @@ impl<E: Env> KeyspaceTree<E> {
                     TableLookup::Blob(live.file().clone(), hit)
                 }
                 Lookup::Found(hit) => TableLookup::Found(hit),
-                Lookup::NeedsIo => needs_io(true),
+                Lookup::NeedsIo => defer_to_disk(true),
             };
             break;
         }

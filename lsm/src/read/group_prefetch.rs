@@ -3,7 +3,7 @@
 //! A read follows a chain of dependent cache misses: row; or hash slot, record and value of a
 //! memtable; or filter, index, block and entry of an SSTable. Each step here advances all reads by
 //! one link of the chain, so that their misses overlap. Rows are prefetched while earlier reads of
-//! the group run, because a CPU stalls on more than a few outstanding misses.
+//! the group run, because a CPU stalls when its miss buffers are full.
 //!
 //! Prefetching changes no state and yields no result. A read that was not prefetched, or whose data
 //! moved since, is only slower.

@@ -41,7 +41,7 @@ impl<E: Env> MergeCursor<E> {
     }
 
     /// Whether the last step waits for [`MergeCursor::load`].
-    pub(super) fn needs_load(&self) -> bool {
+    pub(super) fn is_load_pending(&self) -> bool {
         self.needs_load
     }
 

@@ -32,7 +32,7 @@ pub use get::CachedRead;
 pub use group_prefetch::PrefetchedGroup;
 pub use merge::MergeCursor;
 pub use range::ScanRange;
-pub(crate) use scan::run_source;
+pub(crate) use scan::open_run_source;
 pub use scan::{Scan, ScanOptions};
 pub use seek::{Direction, Seek};
 pub use table_cursor::TableCursor;

@@ -2,14 +2,14 @@
 
 use super::Direction;
 use crate::env::Env;
-use crate::prefix::common_prefix;
+use crate::prefix::measure_common_prefix;
 use crate::version::Run;
 use std::ops::{Bound, Range};
 
 /// Keys from `start` (inclusive) to `end` (exclusive).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ScanRange {
-    /// First key.
+    /// Inclusive lower bound; empty to start at the first key.
     pub start: Vec<u8>,
     /// First key after the range; `None` if it has no end.
     pub end: Option<Vec<u8>>,
@@ -32,16 +32,16 @@ impl ScanRange {
     pub(super) fn find_tables<E: Env>(&self, run: &Run<E>) -> Range<usize> {
         let first = run.position(&self.start);
         let end = self.end.as_deref().map_or(run.tables().len(), |end| {
-            run.tables().partition_point(|live| live.table.smallest() < end)
+            run.tables().partition_point(|live| live.smallest() < end)
         });
         first..end.max(first)
     }
 
     /// The longest prefix of `start` that all keys of the range share.
-    pub(super) fn shared_prefix(&self) -> &[u8] {
+    pub(super) fn find_shared_prefix(&self) -> &[u8] {
         let count_ff = |bytes: &[u8]| bytes.iter().take_while(|byte| **byte == 0xff).count();
         let Some(end) = &self.end else { return &self.start[..count_ff(&self.start)] };
-        let common = common_prefix(&self.start, end);
+        let common = measure_common_prefix(&self.start, end);
         // The range from `ab` to `ac` shares `ab`, and the one from `ab\xff` to `ac` shares
         // `ab\xff`.
         let is_successor = match (self.start.get(common), &end[common..]) {
@@ -55,9 +55,13 @@ impl ScanRange {
     /// Whether a scan that started inside the range is still inside at `key`.
     pub(super) fn is_inside(&self, direction: Direction, key: &[u8]) -> bool {
         match direction {
-            Direction::Forward => self.end.as_ref().is_none_or(|end| key < &end[..]),
+            Direction::Forward => self.is_before_end(key),
             Direction::Backward => *self.start <= *key,
         }
+    }
+
+    pub(crate) fn is_before_end(&self, key: &[u8]) -> bool {
+        self.end.as_ref().is_none_or(|end| key < &end[..])
     }
 
     pub(super) fn end_bound(&self) -> Bound<&[u8]> {
@@ -79,20 +83,20 @@ mod tests {
     }
 
     /// Few distinct bytes, 0xff among them, so that bounds often share a prefix.
-    fn key() -> impl Strategy<Value = Vec<u8>> {
+    fn generate_key() -> impl Strategy<Value = Vec<u8>> {
         prop::collection::vec(prop_oneof![Just(0), Just(1), Just(0xfe), Just(0xff)], 0..5)
     }
 
     proptest! {
         #[test]
         fn shared_prefix_is_the_longest_common_to_all_keys(
-            start in key(), end in prop::option::of(key()),
+            start in generate_key(), end in prop::option::of(generate_key()),
         ) {
             let is_valid = end.as_ref().is_none_or(|end| start < *end);
             prop_assume!(is_valid);
             let range = ScanRange { start: start.clone(), end };
-            let shared = range.shared_prefix().len();
-            prop_assert!(start.starts_with(range.shared_prefix()));
+            let shared = range.find_shared_prefix().len();
+            prop_assert!(start.starts_with(range.find_shared_prefix()));
             for len in 0..=start.len() {
                 // All keys share a prefix if the range lies within the range of that prefix.
                 let prefix_end = ScanRange::prefix(&start[..len]).end;

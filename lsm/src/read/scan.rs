@@ -8,7 +8,6 @@ use crate::blob::Caching;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::scrub::Scrubber;
-use crate::table::Table;
 use crate::version::quarantine::Quarantine;
 use crate::version::{Run, Version};
 use crate::{BlockCache, EntryKind, LeafMask, Millis, Result, Seq};
@@ -19,9 +18,9 @@ use std::rc::Rc;
 /// Range, direction and limit of a scan.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ScanOptions {
-    /// Keys to return.
+    /// The default covers all keys.
     pub range: ScanRange,
-    /// Forward starts at the first key of the range, backward at the last.
+    /// A forward scan starts at the first key of the range, a backward scan at the last.
     pub direction: Direction,
     /// Most entries to return; `None` for all.
     pub limit: Option<u64>,
@@ -31,8 +30,8 @@ pub struct ScanOptions {
     /// Returns expired values that no compaction has removed yet. A caller that skips them itself
     /// can stop in the middle of millions.
     pub include_expired: bool,
-    /// Returns only the keys of these leaves ([`crate::leaf_of_key`]), and reads only the blocks and
-    /// blobs that hold them.
+    /// Returns only the keys of these leaves ([`crate::leaf_of_key`]), and reads only the blocks
+    /// and blobs that hold them.
     pub leaves: Option<LeafMask>,
 }
 
@@ -75,7 +74,7 @@ pub struct Scan<E: Env> {
 }
 
 impl<E: Env> Scan<E> {
-    /// Returns a copy of the current entry and moves on; `None` at the end.
+    /// Returns a copy of the current entry and advances; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
         let Some((key, value)) = self.entry() else { return Ok(None) };
         let entry = (key.to_vec(), value.to_vec());
@@ -250,11 +249,11 @@ impl<E: Env> KeyspaceTree<E> {
             options = options.skip_damaged();
         }
         let mut pruning = FilterPruning::default();
-        let prefix = scan.range.shared_prefix();
+        let prefix = scan.range.find_shared_prefix();
         for run in version.runs() {
             let selected = pruning.prune_tables(run, scan.range.find_tables(run), prefix).await;
             if !selected.is_empty() {
-                sources.push(run_source(run, selected, options.clone()));
+                sources.push(open_run_source(run, selected, options.clone()));
             }
         }
         self.stats.update(|stats| {
@@ -283,22 +282,28 @@ impl FilterPruning {
         mut selected: Range<usize>,
         prefix: &[u8],
     ) -> Range<usize> {
-        let mut is_excluded = async |position| match run.tables().get(position) {
-            Some(live) => self.try_exclude(live.file(), prefix).await,
-            None => false,
-        };
-        while selected.start < selected.end && is_excluded(selected.start).await {
+        while selected.start < selected.end
+            && self.try_exclude_table(run, selected.start, prefix).await
+        {
             selected.start += 1;
         }
-        while selected.start + 1 < selected.end && is_excluded(selected.end - 1).await {
+        while selected.start + 1 < selected.end
+            && self.try_exclude_table(run, selected.end - 1, prefix).await
+        {
             selected.end -= 1;
         }
         selected
     }
 
-    /// Returns true if the filter of `table` excludes all keys with the prefix.
-    async fn try_exclude<E: Env>(&mut self, table: &Table<E>, prefix: &[u8]) -> bool {
-        match table.excludes_prefix(prefix).await {
+    /// Returns true if the filter of the table at `position` excludes all keys with the prefix.
+    async fn try_exclude_table<E: Env>(
+        &mut self,
+        run: &Run<E>,
+        position: usize,
+        prefix: &[u8],
+    ) -> bool {
+        let Some(live) = run.tables().get(position) else { return false };
+        match live.file().excludes_prefix(prefix).await {
             Some(true) => {
                 self.skips += 1;
                 true
@@ -313,7 +318,7 @@ impl FilterPruning {
 }
 
 /// A source for consecutive tables of a run.
-pub(crate) fn run_source<E: Env>(
+pub(crate) fn open_run_source<E: Env>(
     run: &Rc<Run<E>>,
     positions: Range<usize>,
     options: CursorOptions,

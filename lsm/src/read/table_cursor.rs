@@ -71,7 +71,7 @@ impl<E: Env> TableCursor<E> {
         }
     }
 
-    /// Moves to a position.
+    /// Positions the cursor and sets the direction of the following steps.
     pub async fn seek<'a>(&mut self, seek: impl Into<Seek<'a>>) -> Result<()> {
         if !self.try_seek(seek)? {
             self.load().await?;
@@ -102,7 +102,7 @@ impl<E: Env> TableCursor<E> {
         }
         self.target = Some(target);
         self.direction = seek.direction();
-        self.index_blocks_left = self.select_blocks(self.table.table.top_index());
+        self.index_blocks_left = self.select_blocks(self.table.file().top_index());
         self.blocks_left = 0..0;
         self.readahead = if self.options.cache.is_some() { 0 } else { self.options.max_readahead };
         self.leave_block();
@@ -115,10 +115,11 @@ impl<E: Env> TableCursor<E> {
         match (self.direction, &self.target) {
             (_, None) => self.table.blocks(index),
             (Direction::Forward, Some(target)) => {
-                index.find_block(&target.key)..index.block_after(&bounds.last, true)
+                index.find_block(&target.key)..index.find_block_after(&bounds.last, true)
             }
             (Direction::Backward, Some(target)) => {
-                index.find_block(&bounds.first)..index.block_after(&target.key, target.is_inclusive)
+                index.find_block(&bounds.first)
+                    ..index.find_block_after(&target.key, target.is_inclusive)
             }
         }
     }
@@ -133,7 +134,7 @@ impl<E: Env> TableCursor<E> {
     }
 
     pub(crate) fn table(&self) -> &Rc<Table<E>> {
-        &self.table.table
+        self.table.file()
     }
 
     /// Whether the cache of [`CursorOptions::with_warm_cache`] holds the current block.
@@ -153,7 +154,7 @@ impl<E: Env> TableCursor<E> {
             Direction::Forward => self.forward.advance(),
             Direction::Backward => self.backward.advance(),
         };
-        if advanced.map_err(|what| self.table.table.corruption(&self.index, self.block, what))? {
+        if advanced.map_err(|what| self.table.file().corruption(&self.index, self.block, what))? {
             self.end_outside_bounds();
             return Ok(true);
         }
@@ -163,7 +164,7 @@ impl<E: Env> TableCursor<E> {
     /// Completes a step or seek that needs I/O.
     pub async fn load(&mut self) -> Result<()> {
         while self.needs_load {
-            let table = self.table.table.clone();
+            let table = self.table.file().clone();
             match &self.options.cache {
                 cache if self.blocks_left.is_empty() => {
                     let n = self.direction.first_of(&self.index_blocks_left);
@@ -188,7 +189,7 @@ impl<E: Env> TableCursor<E> {
                 }
                 _ => {
                     let next = self.next_block();
-                    let span = match table.read_blocks(&self.index, self.next_span()).await {
+                    let span = match table.read_blocks(&self.index, self.plan_span()).await {
                         // Perhaps only a later block is unreadable. Reading restarts with single
                         // blocks, because a bad sector takes long to fail.
                         Err(Error::Io { .. }) => {
@@ -235,7 +236,7 @@ impl<E: Env> TableCursor<E> {
     /// Enters or skips the next index block; false if that needs I/O.
     fn try_enter_index(&mut self) -> bool {
         let n = self.direction.first_of(&self.index_blocks_left);
-        let table = &self.table.table;
+        let table = self.table.file();
         if self.is_skipped(table.top_index(), n) {
             self.direction.pop(&mut self.index_blocks_left);
             return true;
@@ -265,7 +266,7 @@ impl<E: Env> TableCursor<E> {
                 self.direction.pop(&mut self.blocks_left);
                 continue;
             }
-            let Some(block) = self.block_in_memory(next)? else {
+            let Some(block) = self.find_block_in_memory(next)? else {
                 self.needs_load = true;
                 return Ok(false);
             };
@@ -280,7 +281,7 @@ impl<E: Env> TableCursor<E> {
 
     /// Whether the cursor skips block `i` because it is damaged.
     fn is_skipped(&self, index: &Index, i: usize) -> bool {
-        let table = &self.table.table;
+        let table = self.table.file();
         (self.options.skips_damaged && table.is_damaged(index, i)) || table.is_skipped(index, i)
     }
 
@@ -291,8 +292,8 @@ impl<E: Env> TableCursor<E> {
         !is_excluded && !self.is_skipped(&self.index, i)
     }
 
-    fn block_in_memory(&self, i: usize) -> Result<Option<Block>> {
-        let table = &self.table.table;
+    fn find_block_in_memory(&self, i: usize) -> Result<Option<Block>> {
+        let table = self.table.file();
         if let Some(span) = &self.span
             && span.contains(i)
         {
@@ -306,7 +307,7 @@ impl<E: Env> TableCursor<E> {
         self.block = self.next_block();
         self.direction.pop(&mut self.blocks_left);
         let is_cached =
-            |cache: &Rc<BlockCache>| self.table.table.is_cached(cache, &self.index, self.block);
+            |cache: &Rc<BlockCache>| self.table.file().is_cached(cache, &self.index, self.block);
         self.is_warm = self.options.warm_cache.as_ref().is_some_and(is_cached);
         let found = match (self.direction, &self.target) {
             (Direction::Forward, Some(target)) => self.forward.seek(block, &target.key),
@@ -320,7 +321,7 @@ impl<E: Env> TableCursor<E> {
             (Direction::Backward, None) => self.backward.seek(block, Bound::Unbounded),
         };
         let found =
-            found.map_err(|what| self.table.table.corruption(&self.index, self.block, what))?;
+            found.map_err(|what| self.table.file().corruption(&self.index, self.block, what))?;
         self.target = None;
         self.end_outside_bounds();
         Ok(found)
@@ -349,7 +350,7 @@ impl<E: Env> TableCursor<E> {
     }
 
     /// The next blocks that fit the readahead, measured in whole pages; at least one.
-    fn next_span(&self) -> Range<usize> {
+    fn plan_span(&self) -> Range<usize> {
         let index = &self.index;
         let next = self.next_block();
         match self.direction {

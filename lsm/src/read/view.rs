@@ -40,7 +40,7 @@ struct LeafFilter {
 
 impl LeafFilter {
     /// Counts the entry if it is excluded.
-    fn admit(&mut self, entry: &EntryRef<'_>) -> bool {
+    fn try_admit(&mut self, entry: &EntryRef<'_>) -> bool {
         let is_selected = self.selected.as_ref().is_none_or(|mask| mask.contains_key(entry.key));
         if !is_selected {
             self.excluded_bytes += (entry.key.len() + entry.value.len()) as u64;
@@ -59,6 +59,10 @@ struct OwnedEntry {
 }
 
 impl OwnedEntry {
+    fn has_key(&self, key: &[u8]) -> bool {
+        *self.key == *key
+    }
+
     fn set_key(&mut self, key: &[u8]) {
         self.key.clear();
         self.key.extend_from_slice(key);
@@ -140,7 +144,7 @@ impl<E: Env> VisibleCursor<E> {
         }
     }
 
-    /// Moves to the next key; false if that needs I/O or skips many entries.
+    /// Moves to the next key; false if that needs I/O or skips 256 entries.
     pub fn try_advance(&mut self) -> Result<bool> {
         if self.is_settled {
             match self.direction {
@@ -180,7 +184,7 @@ impl<E: Env> VisibleCursor<E> {
         if self.is_settled {
             return Ok(Progress::Settled);
         }
-        if self.merge.needs_load() {
+        if self.merge.is_load_pending() {
             return Ok(Progress::NeedsLoad);
         }
         for _ in 0..YIELD_ENTRIES {
@@ -201,11 +205,11 @@ impl<E: Env> VisibleCursor<E> {
     /// Returns true if the entry of `merge` is visible, or `merge` is at its end.
     fn try_settle_forward(&mut self) -> bool {
         let Some(entry) = self.merge.entry() else { return true };
-        let is_older = self.has_pending && *self.pending.key == *entry.key;
+        let is_older = self.has_pending && self.pending.has_key(entry.key);
         if entry.seq > self.at || is_older {
             return false;
         }
-        if (self.leaf_filter.admit(&entry) && entry.visible(self.now).is_some())
+        if (self.leaf_filter.try_admit(&entry) && entry.visible(self.now).is_some())
             || self.end.as_deref().is_some_and(|end| entry.key >= end)
         {
             return true;
@@ -219,15 +223,14 @@ impl<E: Env> VisibleCursor<E> {
     /// its end. If not, makes the entry of `merge` the pending version.
     fn try_settle_backward(&mut self) -> bool {
         let entry = self.merge.entry();
-        let is_other_key = |entry: &EntryRef<'_>| *entry.key != *self.pending.key;
-        if self.has_pending && entry.as_ref().is_none_or(is_other_key) {
+        if self.has_pending && entry.as_ref().is_none_or(|entry| !self.pending.has_key(entry.key)) {
             if self.pending.as_ref().visible(self.now).is_some() {
                 return true;
             }
             self.has_pending = false;
         }
         let Some(entry) = entry else { return true };
-        if entry.seq <= self.at && self.leaf_filter.admit(&entry) {
+        if entry.seq <= self.at && self.leaf_filter.try_admit(&entry) {
             if !self.has_pending {
                 self.pending.set_key(entry.key);
                 self.has_pending = true;

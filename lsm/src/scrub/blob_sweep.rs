@@ -44,10 +44,10 @@ impl<E: Env> BlobSweep<E> {
     pub fn enter_next_range(&mut self, version: &Version<E>) -> bool {
         let tables =
             || version.runs().filter_map(|run| run.tables().get(run.position(&self.next_key)));
-        let Some(last) = tables().map(|live| live.table.largest()).min() else { return false };
+        let Some(last) = tables().map(|live| live.largest()).min() else { return false };
         let range = Bounds { first: self.next_key.clone(), last: last.into() };
         let unchecked =
-            tables().filter(|live| live.table.smallest() <= last && self.has_unchecked_blobs(live));
+            tables().filter(|live| live.smallest() <= last && self.has_unchecked_blobs(live));
         self.parts = unchecked.map(|live| live.within(&range)).collect();
         self.next_key = key_after(last);
         true

@@ -11,8 +11,8 @@
 //!   other copy of an index block, still has what it needs. An index block without any intact copy
 //!   goes into quarantine like a data block.
 //! - A block that the disk fails to read is only reported, since the failure may pass while a
-//!   quarantine stays. It is quarantined if a compaction needs it for too long
-//!   ([`crate::unreadable`]).
+//!   quarantine stays. It is quarantined if a compaction needs it for longer than
+//!   [`crate::Options::unreadable_timeout`] ([`crate::unreadable`]).
 //!
 //! The operator gets one line per incident.
 
@@ -27,7 +27,7 @@ use crate::env::Env;
 use crate::signal::Signal;
 use crate::table::Table;
 use crate::unreadable::UnreadableTables;
-use crate::version::{TABLES_PER_YIELD, table_id};
+use crate::version::{TABLES_PER_YIELD, parse_table_id};
 use crate::{Error, Result, TableId};
 use blob_sweep::BlobSweep;
 use std::cell::{Cell, RefCell};
@@ -51,6 +51,10 @@ pub(crate) struct Scrubber {
 }
 
 impl Scrubber {
+    pub fn wake_task(&self) {
+        self.wake.notify();
+    }
+
     /// Schedules a scrub of the file if `error` is corruption.
     pub fn report_damage(&self, error: &Error) {
         if let Error::Corruption { path, .. } = error {
@@ -73,7 +77,7 @@ impl Scrubber {
         }
     }
 
-    fn next_damaged_file(&self) -> Option<PathBuf> {
+    fn take_damaged_file(&self) -> Option<PathBuf> {
         self.damaged_files.borrow_mut().pop()
     }
 
@@ -115,10 +119,15 @@ impl ScrubSchedule {
 }
 
 impl<E: Env> EngineInner<E> {
+    /// Bytes per second, all keyspaces together.
+    fn scrub_rate(&self) -> u64 {
+        self.scrub.rate.get()
+    }
+
     /// See [`crate::Engine::set_scrub_rate`].
     pub fn set_scrub_rate(&self, bytes_per_second: u64) {
         self.scrub.rate.set(bytes_per_second);
-        self.all_trees().iter().for_each(|tree| tree.scrubber.wake.notify());
+        self.all_trees().iter().for_each(|tree| tree.scrubber.wake_task());
     }
 
     /// See [`crate::Engine::quarantine_damage`].
@@ -129,7 +138,7 @@ impl<E: Env> EngineInner<E> {
         for tree in &trees {
             tree.scrubber.report_damage(error);
             while tree.scrubber.has_reported_damage() && !tree.closing.get() {
-                tree.progress.changed(tree.progress.epoch()).await;
+                tree.progress.wait_changed(tree.progress.epoch()).await;
             }
         }
         count_damage() > known
@@ -142,7 +151,7 @@ impl<E: Env> EngineInner<E> {
         }
         self.scrub.requested_passes.set(self.scrub.requested_passes.get() + 1);
         let trees = self.all_trees();
-        trees.iter().for_each(|tree| tree.scrubber.wake.notify());
+        trees.iter().for_each(|tree| tree.scrubber.wake_task());
         trees.len() as u64
     }
 }
@@ -181,7 +190,7 @@ impl<E: Env> Pass<E> {
 /// Scrubs a keyspace until the engine closes. `passes_seen` is
 /// [`ScrubSchedule::requested_passes`] when the keyspace was opened, so that a pass requested
 /// before the task first runs is not missed.
-pub(crate) async fn scrub_task<E: Env>(tree: Rc<KeyspaceTree<E>>, mut passes_seen: u64) {
+pub(crate) async fn run_scrubs<E: Env>(tree: Rc<KeyspaceTree<E>>, mut passes_seen: u64) {
     let mut pass = None;
     let mut due = tree.env.now().after(tree.options().scrub_pause);
     let schedule = &tree.engine.scrub;
@@ -194,9 +203,9 @@ pub(crate) async fn scrub_task<E: Env>(tree: Rc<KeyspaceTree<E>>, mut passes_see
         }
         let now = tree.env.now();
         let retry_at = tree.scrubber.unreadable.next_attempt();
-        if let Some(path) = tree.scrubber.next_damaged_file() {
+        if let Some(path) = tree.scrubber.take_damaged_file() {
             tree.scrubber.is_scrubbing_damage.set(true);
-            // Fails only if the engine closes.
+            // A scrub fails only if the engine closes, which ends this loop.
             let _ = tree.scrub_file(&path).await;
             tree.scrubber.is_scrubbing_damage.set(false);
             tree.progress.notify();
@@ -208,9 +217,9 @@ pub(crate) async fn scrub_task<E: Env>(tree: Rc<KeyspaceTree<E>>, mut passes_see
         } else {
             let step_at = (schedule.rate.get() > 0).then_some(due);
             match [step_at, retry_at].into_iter().flatten().min() {
-                None => tree.scrubber.wake.changed(epoch).await,
+                None => tree.scrubber.wake.wait_changed(epoch).await,
                 Some(at) => {
-                    tree.scrubber.wake.changed_within(&tree.env, epoch, at.since(now)).await;
+                    tree.scrubber.wake.wait_changed_within(&tree.env, epoch, at.since(now)).await;
                 }
             }
         }
@@ -221,7 +230,7 @@ pub(crate) async fn scrub_task<E: Env>(tree: Rc<KeyspaceTree<E>>, mut passes_see
 impl<E: Env> KeyspaceTree<E> {
     /// Scrubs one file from start to end, if it is live.
     async fn scrub_file(&self, path: &Path) -> Result<()> {
-        let Some((_, live)) = table_id(path).and_then(|id| self.versions.find(id)) else {
+        let Some((_, live)) = parse_table_id(path).and_then(|id| self.versions.find(id)) else {
             return Ok(());
         };
         let mut scrub = TableScrub::new(live);
@@ -230,7 +239,7 @@ impl<E: Env> KeyspaceTree<E> {
         self.quarantine_damaged(scrub).await
     }
 
-    /// Does the next read of the current pass, or the first of a new one. Returns the pause until
+    /// Runs the next read of the current pass, or the first of a new one. Returns the pause until
     /// the next step.
     pub async fn scrub_step(&self, pass: &mut Option<Pass<E>>) -> Duration {
         let progress = match pass {
@@ -265,8 +274,8 @@ impl<E: Env> KeyspaceTree<E> {
             stats.scrub_remaining_bytes = stats.scrub_remaining_bytes.saturating_sub(read);
         });
         // All keyspaces share the rate.
-        let keyspaces = self.engine.trees.borrow().len().max(1) as f64;
-        let rate = self.engine.scrub.rate.get().max(1) as f64 / keyspaces;
+        let keyspaces = self.engine.keyspace_count().max(1) as f64;
+        let rate = self.engine.scrub_rate().max(1) as f64 / keyspaces;
         Duration::from_secs_f64(read as f64 / rate)
     }
 
@@ -296,16 +305,15 @@ impl<E: Env> KeyspaceTree<E> {
             let error = match Table::open(&self.env, table.path(), table.info().uid).await {
                 Err(error @ (Error::Corruption { .. } | Error::UnknownVersion { .. })) => error,
                 Err(error @ Error::Io { op: "read", .. }) if !is_file_unreadable => error,
-                // Not caused by this file: too many open files, for example.
+                // Other errors, such as too many open files, say nothing about this file.
                 Err(_) => return,
                 Ok(_) => return table.retry_bad_filters(),
             };
-            if is_second_read && self.compactor.tables_to_rewrite.borrow_mut().insert(scrub.live.id)
-            {
+            if is_second_read && self.compactor.try_request_rewrite(scrub.live.id) {
                 self.scrubber.add_incident(format!(
-                    "{error}; the table is rewritten with a new index and filter"
+                    "{error}; the table is rewritten with a new index and filter; check the disk"
                 ));
-                self.compactor.wake.notify();
+                self.compactor.wake_task();
             }
         }
     }

@@ -14,7 +14,7 @@ impl<E: Env> KeyspaceTree<E> {
         self.check_readable()?;
         let retry = async |error| self.wait_manifest_retry(&self.compactor.health, error).await;
         self.versions.accept_loss(range, self.wal.last_seq(), retry).await?;
-        self.compactor.wake.notify();
+        self.compactor.wake_task();
         // A lost value must not be served from its row until that is evicted.
         self.invalidate_rows();
         Ok(())
@@ -41,15 +41,14 @@ impl<E: Env> KeyspaceTree<E> {
     fn scrub_successors(&self, scrub: &TableScrub<E>) {
         let old = &scrub.live;
         let rest = self.versions.find(old.id);
-        let is_unchanged =
-            rest.is_some_and(|(_, rest)| rest.table.smallest() <= old.table.smallest());
+        let is_unchanged = rest.is_some_and(|(_, rest)| rest.smallest() <= old.smallest());
         if is_unchanged || old.blobs().bytes() == 0 {
             return;
         }
         let version = self.versions.current();
         for block in &scrub.damaged {
             version
-                .tables_overlapping(&self.damaged_range(old, block))
+                .find_overlapping_tables(&self.build_damaged_range(old, block))
                 .filter(|live| live.id > old.id && live.blobs().bytes() > 0)
                 .for_each(|live| self.scrubber.schedule_file(live.file().path()));
         }
@@ -69,7 +68,7 @@ impl<E: Env> KeyspaceTree<E> {
         let new = blocks.iter().filter(|BlockRef { index, i }| {
             live.table.blocks(index).contains(i) && !table.is_damaged(index, *i)
         });
-        let damaged: Vec<_> = new.map(|block| self.damaged_range(&live, block)).collect();
+        let damaged: Vec<_> = new.map(|block| self.build_damaged_range(&live, block)).collect();
         if damaged.is_empty() {
             return Ok(0);
         }
@@ -82,14 +81,14 @@ impl<E: Env> KeyspaceTree<E> {
         let added = offsets.len() as u64;
         // Compactions skip a block only once its quarantine is durable.
         table.mark_damaged(offsets.into_iter());
-        self.compactor.wake.notify();
+        self.compactor.wake_task();
         Ok(added)
     }
 
     /// The keys that may be lost with a block.
-    fn damaged_range(&self, live: &LiveTable<E>, block: &BlockRef) -> DamagedRange {
+    fn build_damaged_range(&self, live: &LiveTable<E>, block: &BlockRef) -> DamagedRange {
         let table = live.file();
-        let bounds = &live.table.bounds;
+        let bounds = live.bounds();
         let BlockRef { ref index, i } = *block;
         let is_first = index.offset(i) == 0 || index.offset(i) == table.top_index().offset(0);
         // The newest version of a key equal to the previous separator is in a previous block.

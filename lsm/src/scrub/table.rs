@@ -72,7 +72,12 @@ impl<E: Env> TableScrub<E> {
         self.live.file().probe_disk().await.is_err()
     }
 
-    async fn read_and_check(&self, BlockRef { index, i }: &BlockRef) -> Result<()> {
+    /// Whether block `i` can be part of a read that ends at file offset `limit` or before.
+    fn can_extend_read(&self, i: usize, limit: u64) -> bool {
+        i >= self.single_until && self.index.handle(i).end() <= limit
+    }
+
+    async fn reread_block(&self, BlockRef { index, i }: &BlockRef) -> Result<()> {
         let table = self.live.file();
         if Rc::ptr_eq(index, table.top_index()) {
             return table.read_index(*i).await.map(drop);
@@ -92,7 +97,7 @@ impl<E: Env> TableScrub<E> {
         while has_entry {
             if let Some(entry) = cursor.entry()
                 && let Some(blob) = table.find_blob(&entry)?
-                && self.live.table.bounds.contains(entry.key)
+                && self.live.bounds().contains(entry.key)
             {
                 blob.read(Caching::Bypass).await?;
                 blob_bytes += blob.handle.disk_bytes();
@@ -131,9 +136,11 @@ impl<E: Env> KeyspaceTree<E> {
         let first = scrub.blocks_left.start;
         let start = index.offset(first);
         let limit = start - start % PAGE as u64 + MAX_READ_BYTES;
-        let fits = |i: &usize| *i >= scrub.single_until && index.handle(*i).end() <= limit;
         let others = first + 1..scrub.blocks_left.end;
-        let mut end = others.take_while(fits).last().map_or(first + 1, |i| i + 1);
+        let mut end = others
+            .take_while(|i| scrub.can_extend_read(*i, limit))
+            .last()
+            .map_or(first + 1, |i| i + 1);
         let mut blob_bytes = 0;
         match table.read_blocks(&index, first..end).await {
             Ok(span) => {
@@ -166,7 +173,7 @@ impl<E: Env> KeyspaceTree<E> {
         if table.is_damaged(table.top_index(), n) {
             return;
         }
-        // Only a second failure counts.
+        // An index block counts as bad only after two failed reads.
         let read = match table.read_index(n).await {
             Err(_) => table.read_index(n).await,
             read => read,
@@ -186,7 +193,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Reads a block again that was damaged or unreadable: only a second failure counts.
     async fn recheck_block(&self, scrub: &mut TableScrub<E>, block: BlockRef) {
-        match scrub.read_and_check(&block).await {
+        match scrub.reread_block(&block).await {
             Ok(()) => self.stats.update(|stats| stats.damage_not_confirmed += 1),
             Err(error) => self.record_bad_block(scrub, block, error),
         }
@@ -204,7 +211,10 @@ impl<E: Env> KeyspaceTree<E> {
         let table = scrub.live.file().path();
         if path != table && scrub.damaged.is_empty() {
             let table = table.display();
-            self.scrubber.add_incident(format!("{error}; this counts as damage of {table}"));
+            self.scrubber.add_incident(format!(
+                "{error}; the blocks of {table} that refer to it go into quarantine; follow \
+                 docs/DAMAGE.md"
+            ));
         }
         scrub.damaged.push(block);
     }

@@ -8,10 +8,10 @@
 //!
 //! The filter may also hold the keys' prefixes of one length, so that scans can skip tables.
 
-use crate::block::{Damage, FRAME_HEADER_BYTES, u32_at};
+use crate::block::{Damage, FRAME_HEADER_BYTES, read_u32};
 use crate::key_hash;
 use crate::prefetch::prefetch;
-use crate::types::prefix_hash;
+use crate::types::hash_prefix;
 use coronet_probe::{Bug, seeded};
 
 /// Most bits set per key; 32 bits of hash do not yield more independent ones.
@@ -20,20 +20,20 @@ const LINE_BYTES: usize = 64;
 /// A filter block takes 8 KiB.
 pub(super) const LINES_PER_BLOCK: usize = 128;
 
-/// Bytes of the frames that hold this many lines.
-pub(super) fn frame_bytes(lines: usize) -> u64 {
+/// Bytes of the frames that hold `lines` cache lines.
+pub(super) fn compute_frame_bytes(lines: usize) -> u64 {
     (lines.div_ceil(LINES_PER_BLOCK) * (FRAME_HEADER_BYTES + 4) + lines * LINE_BYTES) as u64
 }
 
 #[inline]
-fn line_of(hash: u64, lines: u32) -> usize {
+fn select_line(hash: u64, lines: u32) -> usize {
     (((hash >> 32) * u64::from(lines)) >> 32) as usize
 }
 
 /// The filter block of a hash and its line there, in a filter of `lines`.
 #[inline]
-pub(super) fn locate(hash: u64, lines: u32) -> (usize, usize) {
-    let line = line_of(hash, lines);
+pub(super) fn locate_hash(hash: u64, lines: u32) -> (usize, usize) {
+    let line = select_line(hash, lines);
     (line / LINES_PER_BLOCK, line % LINES_PER_BLOCK)
 }
 
@@ -61,7 +61,7 @@ impl FilterHashes {
         self.hashes.push(key_hash(key));
         let prefix = key.get(..self.prefix_bytes as usize).unwrap_or_default();
         if !last_key.starts_with(prefix) {
-            self.hashes.push(prefix_hash(prefix));
+            self.hashes.push(hash_prefix(prefix));
             self.prefix_count += 1;
         }
     }
@@ -97,9 +97,9 @@ impl Filter {
     }
 
     pub fn insert(&mut self, hash: u64) {
-        let line = line_of(hash, self.lines());
+        let line = select_line(hash, self.lines());
         let words = &mut self.lines[line].0;
-        for bit in bits_of(hash, self.probes) {
+        for bit in select_bits(hash, self.probes) {
             words[bit >> 6] |= 1 << (bit & 63);
         }
     }
@@ -112,7 +112,7 @@ impl Filter {
 
     #[cfg(test)]
     fn may_contain(&self, hash: u64) -> bool {
-        self.has_in_line(line_of(hash, self.lines()), hash)
+        self.has_in_line(select_line(hash, self.lines()), hash)
     }
 
     /// Cuts a whole filter into its blocks.
@@ -122,13 +122,13 @@ impl Filter {
             .map(|lines| Filter { lines: lines.to_vec(), probes: self.probes })
     }
 
-    /// Whether all bits of the hash are set in the line that [`locate`] returned.
+    /// Whether all bits of the hash are set in the line that [`locate_hash`] returned.
     pub fn has_in_line(&self, line: usize, hash: u64) -> bool {
         if hash.is_multiple_of(4) && seeded(Bug::FilterDenies) {
             return false;
         }
         let CacheLine(words) = &self.lines[line];
-        bits_of(hash, self.probes).all(|bit| words[bit >> 6] >> (bit & 63) & 1 == 1)
+        select_bits(hash, self.probes).all(|bit| words[bit >> 6] >> (bit & 63) & 1 == 1)
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -140,7 +140,7 @@ impl Filter {
     }
 
     pub fn decode(payload: &[u8], lines: u32) -> Result<Filter, Damage> {
-        let probes = u32_at(payload, 0).ok_or("filter is truncated")?;
+        let probes = read_u32(payload, 0).ok_or("filter is truncated")?;
         let (words, rest) = payload[4..].as_chunks::<8>();
         let (chunks, odd) = words.as_chunks::<8>();
         if lines == 0 || chunks.len() != lines as usize || !odd.is_empty() || !rest.is_empty() {
@@ -164,7 +164,7 @@ impl Filter {
 }
 
 /// The bits of a hash within its line: the top nine bits of successive products.
-fn bits_of(hash: u64, probes: u32) -> impl Iterator<Item = usize> {
+fn select_bits(hash: u64, probes: u32) -> impl Iterator<Item = usize> {
     let mut state = hash as u32;
     (0..probes).map(move |_| {
         let bit = (state >> 23) as usize;
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn round_trip_rejects_wrong_length() {
+    fn encoded_filter_round_trips_and_wrong_length_is_rejected() {
         let mut filter = Filter::with_capacity(1000, 10);
         (0..1000u64).for_each(|k| filter.insert(key_hash(&k.to_le_bytes())));
         let mut bytes = Vec::new();
@@ -232,14 +232,14 @@ mod tests {
             key_hash(b""),
             key_hash(b"a"),
             key_hash(b"aaa"),
-            prefix_hash(b"aa"),
+            hash_prefix(b"aa"),
             key_hash(b"aab"),
             key_hash(b"ab"),
-            prefix_hash(b"ab"),
+            hash_prefix(b"ab"),
             key_hash(b"abc"),
         ];
         assert_eq!(hashes, expected);
-        assert_ne!(key_hash(b"ab"), prefix_hash(b"ab"));
+        assert_ne!(key_hash(b"ab"), hash_prefix(b"ab"));
         assert_eq!(hash_keys(0, &keys), keys.map(key_hash));
         assert_eq!(hash_keys(9, &keys), keys.map(key_hash));
     }

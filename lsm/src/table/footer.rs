@@ -1,8 +1,8 @@
 //! The footer: the last page of an SSTable, with the offsets of index and filter and the totals.
 
 use super::TableInfo;
-use super::filter::frame_bytes;
-use crate::block::{BlockKey, Damage, FRAME_HEADER_BYTES, checksum, u32_at, u64_at};
+use super::filter::compute_frame_bytes;
+use crate::block::{BlockKey, Damage, FRAME_HEADER_BYTES, compute_checksum, read_u32, read_u64};
 use crate::env::PAGE;
 use crate::{LeafMask, Seq, TableUid};
 use std::ops::Range;
@@ -105,7 +105,7 @@ impl Footer {
         for (i, word) in words.iter().enumerate() {
             page[16 + i * 8..24 + i * 8].copy_from_slice(&word.to_le_bytes());
         }
-        let crc = checksum(
+        let crc = compute_checksum(
             BlockKey { uid: self.uid, offset: self.offset() },
             &[&page[..12], &page[16..]],
         );
@@ -138,35 +138,37 @@ impl Footer {
         if page.len() != PAGE || page[..8] != MAGIC {
             return Err("no footer: not an SSTable, or truncated".into());
         }
-        let u32_at = |at| u32_at(page, at).ok_or("footer is truncated");
-        let u64_at = |at| u64_at(page, at).ok_or("footer is truncated");
-        let uid = TableUid(u64_at(16)?);
+        let read_u32 = |at| read_u32(page, at).ok_or("footer is truncated");
+        let read_u64 = |at| read_u64(page, at).ok_or("footer is truncated");
+        let uid = TableUid(read_u64(16)?);
         let end = file_bytes.saturating_sub(PAGE as u64);
-        if u32_at(12)? != checksum(BlockKey { uid, offset: end }, &[&page[..12], &page[16..]]) {
+        if read_u32(12)?
+            != compute_checksum(BlockKey { uid, offset: end }, &[&page[..12], &page[16..]])
+        {
             return Err("footer checksum mismatch".into());
         }
-        let version = u32_at(8)?;
+        let version = read_u32(8)?;
         if version != VERSION {
             return Err(BadFooter::Version(version));
         }
         let footer = Footer {
             uid,
-            file_bytes: u64_at(24)?,
-            index_offset: u64_at(32)?,
-            filter_offset: u64_at(40)?,
-            index_len: u32_at(48)?,
-            filter_len: u32_at(52)?,
-            blocks: u32_at(56)?,
-            filter_lines: u32_at(60)?,
-            top_len: u32_at(108)?,
-            entries: u64_at(64)?,
-            deletes: u64_at(72)?,
-            min_seq: Seq(u64_at(80)?),
-            max_seq: Seq(u64_at(88)?),
-            raw_bytes: u64_at(96)?,
-            prefix_bytes: u32_at(104)?,
-            prefixes: u64_at(112)?,
-            index_block_entries: u32_at(120)?,
+            file_bytes: read_u64(24)?,
+            index_offset: read_u64(32)?,
+            filter_offset: read_u64(40)?,
+            index_len: read_u32(48)?,
+            filter_len: read_u32(52)?,
+            blocks: read_u32(56)?,
+            filter_lines: read_u32(60)?,
+            top_len: read_u32(108)?,
+            entries: read_u64(64)?,
+            deletes: read_u64(72)?,
+            min_seq: Seq(read_u64(80)?),
+            max_seq: Seq(read_u64(88)?),
+            raw_bytes: read_u64(96)?,
+            prefix_bytes: read_u32(104)?,
+            prefixes: read_u64(112)?,
+            index_block_entries: read_u32(120)?,
         };
         if footer.file_bytes != file_bytes {
             return Err("file length differs from the footer".into());
@@ -190,7 +192,7 @@ impl Footer {
             && self.blocks > 0
             && self.index_block_entries > 0
             && self.filter_lines > 0
-            && frame_bytes(self.filter_lines as usize) == u64::from(self.filter_len)
+            && compute_frame_bytes(self.filter_lines as usize) == u64::from(self.filter_len)
             && self.entries >= u64::from(self.blocks)
             && self.prefixes <= self.entries
             && (self.prefix_bytes > 0 || self.prefixes == 0)
@@ -208,7 +210,7 @@ impl Footer {
 mod tests {
     use super::*;
 
-    fn footer() -> Footer {
+    fn build_footer() -> Footer {
         Footer {
             uid: TableUid(77),
             file_bytes: 5 * 4096,
@@ -231,9 +233,9 @@ mod tests {
     }
 
     #[test]
-    fn round_trip_detects_every_flipped_byte() {
-        let page = footer().encode();
-        assert_eq!(Footer::decode(&page, 5 * 4096), Ok(footer()));
+    fn footer_with_any_flipped_byte_is_rejected() {
+        let page = build_footer().encode();
+        assert_eq!(Footer::decode(&page, 5 * 4096), Ok(build_footer()));
         for at in 0..PAGE {
             let mut flipped = page;
             flipped[at] ^= 1;
@@ -246,12 +248,12 @@ mod tests {
     #[test]
     fn unknown_version_is_reported_only_with_valid_checksum() {
         for version in [VERSION - 1, VERSION + 1] {
-            let mut page = footer().encode();
+            let mut page = build_footer().encode();
             page[8..12].copy_from_slice(&version.to_le_bytes());
             let damaged = Err("footer checksum mismatch".into());
             assert_eq!(Footer::decode(&page, 5 * 4096), damaged);
-            let crc = checksum(
-                BlockKey { uid: footer().uid, offset: footer().offset() },
+            let crc = compute_checksum(
+                BlockKey { uid: build_footer().uid, offset: build_footer().offset() },
                 &[&page[..12], &page[16..]],
             );
             page[12..16].copy_from_slice(&crc.to_le_bytes());
@@ -262,20 +264,20 @@ mod tests {
     #[test]
     fn contradictory_fields_are_rejected() {
         for wrong in [
-            Footer { index_offset: 4096, ..footer() },
-            Footer { filter_offset: 2 * 4096 + 92, ..footer() },
-            Footer { filter_len: 8100, ..footer() },
-            Footer { filter_len: 4003, ..footer() },
-            Footer { index_offset: u64::MAX - 50, ..footer() },
-            Footer { filter_offset: u64::MAX - 5, index_offset: u64::MAX - 105, ..footer() },
-            Footer { filter_lines: 65, ..footer() },
-            Footer { top_len: 4096, ..footer() },
-            Footer { blocks: 0, ..footer() },
-            Footer { index_block_entries: 0, ..footer() },
-            Footer { deletes: 11, ..footer() },
-            Footer { min_seq: Seq(15), ..footer() },
-            Footer { prefixes: 11, ..footer() },
-            Footer { prefix_bytes: 0, ..footer() },
+            Footer { index_offset: 4096, ..build_footer() },
+            Footer { filter_offset: 2 * 4096 + 92, ..build_footer() },
+            Footer { filter_len: 8100, ..build_footer() },
+            Footer { filter_len: 4003, ..build_footer() },
+            Footer { index_offset: u64::MAX - 50, ..build_footer() },
+            Footer { filter_offset: u64::MAX - 5, index_offset: u64::MAX - 105, ..build_footer() },
+            Footer { filter_lines: 65, ..build_footer() },
+            Footer { top_len: 4096, ..build_footer() },
+            Footer { blocks: 0, ..build_footer() },
+            Footer { index_block_entries: 0, ..build_footer() },
+            Footer { deletes: 11, ..build_footer() },
+            Footer { min_seq: Seq(15), ..build_footer() },
+            Footer { prefixes: 11, ..build_footer() },
+            Footer { prefix_bytes: 0, ..build_footer() },
         ] {
             assert!(Footer::decode(&wrong.encode(), 5 * 4096).is_err(), "{wrong:?}");
         }

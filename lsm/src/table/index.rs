@@ -4,9 +4,9 @@
 //! In memory the index consists of a few flat arrays, in which a search mostly compares abbreviated
 //! separators ([`crate::prefix`]). Blocks lie back to back, so their lengths yield their offsets.
 
-use crate::block::{Damage, FRAME_HEADER_BYTES, u32_at};
+use crate::block::{Damage, FRAME_HEADER_BYTES, read_u32};
 use crate::prefetch::{prefetch, prefetch_bytes};
-use crate::prefix::{InfixLearner, KeyAbbreviator, common_prefix};
+use crate::prefix::{InfixLearner, KeyAbbreviator, measure_common_prefix};
 use std::cell::Cell;
 use std::ops::Range;
 use zerocopy::IntoBytes;
@@ -51,7 +51,7 @@ impl IndexBuilder {
 
     pub fn last_separator(&self) -> &[u8] {
         let previous_end =
-            self.blocks.len().checked_sub(12).and_then(|at| u32_at(&self.blocks, at));
+            self.blocks.len().checked_sub(12).and_then(|at| read_u32(&self.blocks, at));
         &self.keys[previous_end.unwrap_or(0) as usize..]
     }
 
@@ -119,7 +119,7 @@ impl Index {
     /// Decodes the index of `count` blocks, which fill this part of the file.
     pub fn decode(payload: &[u8], count: u32, range: Range<u64>) -> Result<Index, Damage> {
         let truncated = "index is truncated";
-        let smallest_len = u32_at(payload, 0).ok_or(truncated)? as usize;
+        let smallest_len = read_u32(payload, 0).ok_or(truncated)? as usize;
         let count = count as usize;
         let smallest_at = count.checked_mul(8).and_then(|n| n.checked_add(4)).ok_or(truncated)?;
         let keys_at = smallest_at.checked_add(smallest_len).ok_or(truncated)?;
@@ -131,8 +131,8 @@ impl Index {
             |offset, key_end| BlockEntry { offset, key_end, cache_slot: Cell::new(u32::MAX) };
         let mut offset = range.start;
         for encoded in payload[4..smallest_at].as_chunks::<8>().0 {
-            let len = u32_at(encoded, 0).ok_or(truncated)?;
-            let key_end = u32_at(encoded, 4).ok_or(truncated)?;
+            let len = read_u32(encoded, 0).ok_or(truncated)?;
+            let key_end = read_u32(encoded, 4).ok_or(truncated)?;
             if (len as usize) < FRAME_HEADER_BYTES
                 || key_end < blocks.last().map_or(0, |last| last.key_end)
             {
@@ -216,7 +216,7 @@ impl Index {
     }
 
     /// The blocks among which the search for an abbreviated key ends.
-    fn group_of(&self, key: u128) -> Range<usize> {
+    fn find_group(&self, key: u128) -> Range<usize> {
         let end = self.group_starts.partition_point(|start| *start < key);
         let start = end.saturating_sub(1) * GROUP_BLOCKS;
         start..(end * GROUP_BLOCKS).min(self.len())
@@ -224,7 +224,7 @@ impl Index {
 
     /// End of the range of blocks that may hold keys up to `key`; `is_inclusive` says whether `key`
     /// belongs to them.
-    pub fn block_after(&self, key: &[u8], is_inclusive: bool) -> usize {
+    pub fn find_block_after(&self, key: &[u8], is_inclusive: bool) -> usize {
         let mut block = self.find_block(key);
         // Versions of the key may extend over further blocks.
         while is_inclusive && block < self.len() && self.separator(block) == key {
@@ -236,7 +236,7 @@ impl Index {
     /// The first block that may hold `key` or a larger key; [`Index::len`] if there is none.
     pub fn find_block(&self, key: &[u8]) -> usize {
         let short = self.abbreviator.abbreviate(key);
-        let group = self.group_of(short);
+        let group = self.find_group(short);
         let mut low = group.start + self.separators[group].partition_point(|s| *s < short);
         if self.separators.get(low) != Some(&short) {
             return low;
@@ -256,7 +256,7 @@ impl Index {
 
     /// Prefetches what [`Index::find_block`] reads last.
     pub fn prefetch(&self, key: &[u8]) {
-        let group = self.group_of(self.abbreviator.abbreviate(key));
+        let group = self.find_group(self.abbreviator.abbreviate(key));
         prefetch_bytes(self.separators[group.clone()].as_bytes());
         if let Some(block) = self.blocks.get(group.start) {
             prefetch(block);
@@ -273,10 +273,10 @@ impl Index {
 }
 
 /// A short key at or after `last` and, unless both are equal, before `next`.
-pub(super) fn separator<'a>(last: &'a [u8], next: &'a [u8]) -> &'a [u8] {
+pub(super) fn choose_separator<'a>(last: &'a [u8], next: &'a [u8]) -> &'a [u8] {
     // `next`, cut one byte after the common prefix, sorts after `last`, and before `next` if that
     // is longer.
-    let len = common_prefix(last, next) + 1;
+    let len = measure_common_prefix(last, next) + 1;
     if len < next.len() && len < last.len() { &next[..len] } else { last }
 }
 
@@ -327,7 +327,7 @@ mod tests {
         fn separator_lies_between_its_keys(a in prop::collection::vec(0u8..3, 0..8),
                                b in prop::collection::vec(0u8..3, 0..8)) {
             let (last, next) = if a <= b { (&a, &b) } else { (&b, &a) };
-            let s = separator(last, next);
+            let s = choose_separator(last, next);
             prop_assert!(s.len() <= last.len());
             prop_assert!(last.as_slice() <= s);
             prop_assert!(s < next.as_slice() || last == next);
@@ -338,7 +338,7 @@ mod tests {
             bytes in prop::collection::vec(any::<u8>(), 0..100), count in 0u32..5)
         {
             let lens = bytes.get(4..).unwrap_or_default().as_chunks::<8>().0;
-            let lens = lens.iter().take(count as usize).map(|block| u32_at(block, 0).unwrap());
+            let lens = lens.iter().take(count as usize).map(|block| read_u32(block, 0).unwrap());
             if let Ok(index) = Index::decode(&bytes, count, 0..lens.map(u64::from).sum()) {
                 index.find_block(b"abc");
             }
@@ -352,7 +352,7 @@ mod tests {
             let keys: Vec<Vec<u8>> = (0..lens.len() as u8).map(|n| vec![n]).collect();
             let (mut bytes, end) = encode_index(&keys, &lens);
             let at = 4 + at.index(lens.len()) * 8;
-            let wrong = u32_at(&bytes, at).unwrap() ^ flip;
+            let wrong = read_u32(&bytes, at).unwrap() ^ flip;
             bytes[at..at + 4].copy_from_slice(&wrong.to_le_bytes());
             prop_assert!(Index::decode(&bytes, lens.len() as u32, 0..end).is_err());
         }

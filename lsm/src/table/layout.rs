@@ -1,9 +1,9 @@
 //! Where the index blocks, filter blocks and leaf maps of an SSTable lie, and how they are decoded.
 
-use super::filter::{Filter, LINES_PER_BLOCK, frame_bytes};
+use super::filter::{Filter, LINES_PER_BLOCK, compute_frame_bytes};
 use super::footer::Footer;
 use super::index::Index;
-use crate::block::{BlockKey, Damage, FRAME_HEADER_BYTES, FrameKind, u64_at, verify};
+use crate::block::{BlockKey, Damage, FRAME_HEADER_BYTES, FrameKind, read_u64, verify};
 use crate::{Error, LeafMask, Result};
 use std::ops::Range;
 use std::path::Path;
@@ -66,7 +66,7 @@ impl Layout {
         let decode = || {
             let (payload, count) = file.open(&self.footer, frame, FrameKind::Index)?;
             let (start, end) =
-                u64_at(payload, 0).zip(u64_at(payload, 8)).ok_or("index is truncated")?;
+                read_u64(payload, 0).zip(read_u64(payload, 8)).ok_or("index is truncated")?;
             if start > end || end > self.footer.index_offset {
                 return Err("index block points outside the data");
             }
@@ -99,8 +99,8 @@ impl Layout {
     }
 
     pub fn filter_frame(&self, n: usize) -> Range<u64> {
-        let start = self.footer.filter_offset + frame_bytes(n * LINES_PER_BLOCK);
-        start..self.footer.filter_end().min(start + frame_bytes(LINES_PER_BLOCK))
+        let start = self.footer.filter_offset + compute_frame_bytes(n * LINES_PER_BLOCK);
+        start..self.footer.filter_end().min(start + compute_frame_bytes(LINES_PER_BLOCK))
     }
 
     pub fn decode_filter(&self, n: usize, file: FileBytes<'_>) -> Result<Filter> {

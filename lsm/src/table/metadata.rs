@@ -1,12 +1,12 @@
 //! The index blocks and filter blocks of an open SSTable: cached, and read when they are missing.
 
-use super::filter::{Filter, locate};
+use super::filter::{Filter, locate_hash};
 use super::index::Index;
 use super::layout::{FileBytes, Layout};
 use super::reader::{Table, read_range};
 use crate::cache::{MetadataSlot, SlotOwner};
 use crate::env::Env;
-use crate::types::prefix_hash;
+use crate::types::hash_prefix;
 use crate::{BlockCache, Error, LeafMask, Result};
 use coronet_probe::{Bug, seeded};
 use std::cell::{Ref, RefCell};
@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
+/// Turns of the eviction clock that an index block survives without a use.
 const INDEX_LIVES: u8 = 1;
 /// A filter block outlives an index block: it also serves reads of absent keys, and so every put of
 /// a new key.
@@ -169,7 +170,7 @@ impl<E: Env> Table<E> {
     /// Whether a key with this hash may be in the table; `None` if its filter block is not cached.
     #[inline]
     pub fn may_contain_cached(&self, hash: u64) -> Option<bool> {
-        let (n, line) = locate(hash, self.layout.footer.filter_lines);
+        let (n, line) = locate_hash(hash, self.layout.footer.filter_lines);
         match self.slots.filters[n].get(FILTER_LIVES) {
             Some(filter) => Some(filter.has_in_line(line, hash)),
             None => self.slots.bad_filters.borrow().contains(&n).then_some(true),
@@ -182,7 +183,7 @@ impl<E: Env> Table<E> {
         if let Some(may_contain) = self.may_contain_cached(hash) {
             return may_contain;
         }
-        let (n, line) = locate(hash, self.layout.footer.filter_lines);
+        let (n, line) = locate_hash(hash, self.layout.footer.filter_lines);
         let Some(filter) = self.read_filter(n).await else { return true };
         let may_contain = filter.has_in_line(line, hash);
         self.slots.insert_filter(n, filter);
@@ -214,7 +215,7 @@ impl<E: Env> Table<E> {
 
     /// Prefetches the filter, the first step of a point read.
     pub(crate) fn prefetch_filter(&self, hash: u64) {
-        let (n, line) = locate(hash, self.layout.footer.filter_lines);
+        let (n, line) = locate_hash(hash, self.layout.footer.filter_lines);
         if let Some(filter) = self.slots.filters[n].peek() {
             filter.prefetch(line);
         }
@@ -224,7 +225,7 @@ impl<E: Env> Table<E> {
     /// prefixes, or `prefix` is shorter than [`super::TableInfo::filter_prefix_bytes`].
     pub async fn excludes_prefix(&self, prefix: &[u8]) -> Option<bool> {
         let prefix = prefix.get(..self.info().filter_prefix_bytes as usize);
-        let hash = prefix_hash(prefix.filter(|prefix| !prefix.is_empty())?);
+        let hash = hash_prefix(prefix.filter(|prefix| !prefix.is_empty())?);
         Some(seeded(Bug::FilterDeniesPrefix) || !self.may_contain(hash).await)
     }
 

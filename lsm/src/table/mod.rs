@@ -48,7 +48,7 @@ use std::rc::Rc;
 pub struct TableInfo {
     /// Random id of the file's content.
     pub uid: TableUid,
-    /// Length of the file.
+    /// Length of the file in bytes, a multiple of 4096.
     pub file_bytes: u64,
     /// First key of the file, regardless of a [`VirtualTable`]'s bounds.
     pub smallest: Box<[u8]>,
@@ -58,9 +58,9 @@ pub struct TableInfo {
     pub entries: u64,
     /// Number of tombstones.
     pub deletes: u64,
-    /// Lowest sequence number.
+    /// Reads as of an earlier sequence number skip the table.
     pub min_seq: Seq,
-    /// Highest sequence number.
+    /// Sequence number of the newest entry, tombstones included.
     pub max_seq: Seq,
     /// Bytes of all data blocks on disk.
     pub data_bytes: u64,
@@ -119,9 +119,14 @@ impl<E: Env> VirtualTable<E> {
         VirtualTable { table, bounds }
     }
 
+    /// The whole file, regardless of bounds.
+    pub(crate) fn file(&self) -> &Rc<Table<E>> {
+        &self.table
+    }
+
     /// The blocks of `index` that may have keys within the bounds.
     pub(crate) fn blocks(&self, index: &Index) -> Range<usize> {
-        index.find_block(&self.bounds.first)..index.block_after(&self.bounds.last, true)
+        index.find_block(&self.bounds.first)..index.find_block_after(&self.bounds.last, true)
     }
 
     /// Lower bound of the visible keys, inclusive.

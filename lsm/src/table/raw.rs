@@ -1,13 +1,13 @@
 //! SSTables as bytes in memory, for offline inspection and fuzzing.
 
 use super::TableInfo;
-use super::filter::{Filter, locate};
+use super::filter::{Filter, locate_hash};
 use super::footer::{BadFooter, Footer, VERSION};
 use super::index::{BlockHandle, Index};
 use super::layout::{FileBytes, Layout};
 use crate::block::{
     Block, BlockCursor, BlockKey, Codec, Damage, FRAME_HEADER_BYTES, FrameKind, ReverseBlockCursor,
-    SearchResult, checksum, seal, u32_at, u64_at, verify,
+    SearchResult, compute_checksum, read_u32, read_u64, seal, verify,
 };
 use crate::env::{AlignedBuf, PAGE};
 use crate::{Error, LeafMask, Seq, TableUid};
@@ -38,7 +38,7 @@ pub(crate) struct Meta {
 impl Meta {
     /// Whether the filter may contain this hash of a key or prefix.
     pub fn may_contain(&self, hash: u64) -> bool {
-        let (n, line) = locate(hash, self.filter_lines);
+        let (n, line) = locate_hash(hash, self.filter_lines);
         self.filters[n].as_ref().is_none_or(|filter| filter.has_in_line(line, hash))
     }
 
@@ -134,8 +134,8 @@ pub(crate) fn seal_footer(file: &mut [u8]) {
     let page = file.len() - PAGE;
     file[page..page + 8].copy_from_slice(&super::footer::MAGIC);
     file[page + 24..page + 32].copy_from_slice(&len.to_le_bytes());
-    let uid = TableUid(u64_at(file, page + 16).unwrap_or(0));
-    let crc = checksum(
+    let uid = TableUid(read_u64(file, page + 16).unwrap_or(0));
+    let crc = compute_checksum(
         BlockKey { uid, offset: page as u64 },
         &[&file[page..page + 12], &file[page + 16..]],
     );
@@ -178,7 +178,7 @@ pub(crate) fn fuzz_block(bytes: &[u8]) {
 pub(crate) fn fuzz_index(bytes: &[u8]) {
     let Some((&count, payload)) = bytes.split_first() else { return };
     let lens = payload.get(4..).unwrap_or_default().as_chunks::<8>().0;
-    let lens = lens.iter().take(count.into()).filter_map(|block| u32_at(block, 0));
+    let lens = lens.iter().take(count.into()).filter_map(|block| read_u32(block, 0));
     let end = lens.map(u64::from).sum();
     if let Ok(index) = Index::decode(payload, count.into(), 0..end) {
         let at = index.find_block(&payload[..payload.len().min(6)]);

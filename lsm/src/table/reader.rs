@@ -33,7 +33,6 @@ impl BlockSpan {
         self.blocks.contains(&i)
     }
 
-    /// Bytes read.
     pub fn bytes(&self) -> usize {
         self.buf.len()
     }
@@ -75,10 +74,13 @@ impl<E: Env> Table<E> {
         cache: Option<&Rc<BlockCache>>,
     ) -> Result<Table<E>> {
         let file = env.open(path, OpenMode::Read).await;
-        let file = file.map_err(|error| match error.kind() {
-            // Reported as corruption, so that the table's key range goes into quarantine.
-            ErrorKind::NotFound => Error::corruption(path, 0, "the file is missing"),
-            _ => Error::io("open", path, &error),
+        let file = file.map_err(|error| {
+            if error.kind() == ErrorKind::NotFound {
+                // Reported as corruption, so that the table's key range goes into quarantine.
+                Error::corruption(path, 0, "the file is missing")
+            } else {
+                Error::io("open", path, &error)
+            }
         })?;
         let bytes = file.len().await.map_err(|e| Error::io("read length of", path, &e))?;
         let page = PAGE as u64;
@@ -86,7 +88,7 @@ impl<E: Env> Table<E> {
             return Err(Error::corruption(
                 path,
                 0,
-                format!("{bytes} bytes are too short for an SSTable"),
+                format!("the file has {bytes} bytes, an SSTable has 2 or more whole 4 KiB pages"),
             ));
         }
         let last_page = read_range(&file, path, bytes - page..bytes).await?.0;
@@ -144,7 +146,7 @@ impl<E: Env> Table<E> {
         &self.info
     }
 
-    /// Path of the file.
+    /// The path under which the table was opened; hard links may give it others.
     pub fn path(&self) -> &Path {
         &self.layout.path
     }

@@ -90,7 +90,7 @@ impl<E: Env> Table<E> {
         at: Seq,
     ) -> Result<Lookup> {
         let top = self.top_index();
-        for n in self.first_index_block(key, at)..top.len() {
+        for n in self.find_first_index_block(key, at)..top.len() {
             // A skipped block may still be cached; its values must not reappear until it is
             // evicted.
             let index = self.cached_index(n).filter(|_| !self.is_skipped(top, n));
@@ -160,12 +160,12 @@ impl<E: Env> Table<E> {
         at: Seq,
     ) -> Result<Option<Hit>> {
         let top = self.top_index();
-        for n in self.first_index_block(key, at)..top.block_after(key, true) {
+        for n in self.find_first_index_block(key, at)..top.find_block_after(key, true) {
             if self.is_skipped(top, n) {
                 continue;
             }
             let index = self.load_index(n).await?;
-            for i in index.find_block(key)..index.block_after(key, true) {
+            for i in index.find_block(key)..index.find_block_after(key, true) {
                 if self.is_skipped(&index, i) {
                     continue;
                 }
@@ -182,7 +182,7 @@ impl<E: Env> Table<E> {
 
     /// The first index block that may lead to a visible version of `key`; the number of index
     /// blocks if there is none.
-    fn first_index_block(&self, key: &[u8], at: Seq) -> usize {
+    fn find_first_index_block(&self, key: &[u8], at: Seq) -> usize {
         let top = self.top_index();
         if at >= self.info().min_seq { top.find_block(key) } else { top.len() }
     }

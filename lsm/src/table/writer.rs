@@ -3,7 +3,7 @@
 use super::TableInfo;
 use super::filter::{Filter, FilterHashes};
 use super::footer::Footer;
-use super::index::{BlockHandle, IndexBlocks, IndexBuilder, separator};
+use super::index::{BlockHandle, IndexBlocks, IndexBuilder, choose_separator};
 use crate::blob::BlobHandle;
 use crate::block::{
     Block, BlockBuilder, BlockKey, Codec, Compressor, FRAME_HEADER_BYTES, FrameKind, seal,
@@ -23,9 +23,9 @@ const BUFFER_SLACK_BYTES: usize = 64 << 10;
 const YIELD_BYTES: usize = 16 << 10;
 /// Hashes added to the filter between two yields.
 const YIELD_HASHES: usize = 4 << 10;
-/// A block holds at most about this many times the block size before compression.
+/// A block holds at most about 8 times the block size before compression.
 const MAX_EXPANSION: usize = 8;
-/// A block refers to one blob, or to blobs of at most this many times the block size: damage of one
+/// A block refers to one blob, or to blobs of at most 16 times the block size: damage of one
 /// of them puts the keys of the whole block into quarantine.
 const MAX_BLOB_EXPANSION: u64 = 16;
 /// Largest key plus value, and largest index: every length in the file fits 32 bits.
@@ -90,7 +90,7 @@ impl<E: Env> TableWriter<E> {
             block_leaves: LeafMask::default(),
             leaf_masks: Vec::new(),
             compressor: Compressor::new(options.compression[0]),
-            block_target: initial_target(options.compression[0], options.block_bytes),
+            block_target: estimate_first_target(options.compression[0], options.block_bytes),
             raw_bytes: 0,
             index: IndexBlocks::default(),
             index_block_entries: options.index_block_entries,
@@ -113,7 +113,7 @@ impl<E: Env> TableWriter<E> {
 
     /// Compresses blocks with `codec`.
     pub fn with_codec(mut self, codec: Codec) -> Self {
-        self.block_target = initial_target(codec, self.block_bytes);
+        self.block_target = estimate_first_target(codec, self.block_bytes);
         self.compressor = Compressor::new(codec);
         self
     }
@@ -226,9 +226,10 @@ impl<E: Env> TableWriter<E> {
         self.raw_bytes += raw_bytes as u64;
         if codec != Codec::None {
             self.block_target =
-                next_target(self.block_target, self.block_bytes, raw_bytes, frame.len());
+                adjust_target(self.block_target, self.block_bytes, raw_bytes, frame.len());
         }
-        let separator = next_key.map_or(&*self.last_key, |next| separator(&self.last_key, next));
+        let separator =
+            next_key.map_or(&*self.last_key, |next| choose_separator(&self.last_key, next));
         let index_bytes = self.index.bytes + separator.len();
         if index_bytes > MAX_ENTRY_BYTES {
             let what = "index";
@@ -239,7 +240,7 @@ impl<E: Env> TableWriter<E> {
         self.leaf_masks.push(std::mem::take(&mut self.block_leaves));
         let warm_bytes = std::mem::take(&mut self.warm_bytes);
         let warm_cache = self.warm_cache.as_ref().filter(|_| warm_bytes * 2 > raw_bytes);
-        if let Some(cache) = warm_cache.filter(|cache| cache.admits_warm()) {
+        if let Some(cache) = warm_cache.filter(|cache| cache.try_admit_warm()) {
             let block = Block::open_sealed(frame);
             let block = block.map_err(|what| Error::corruption(&self.path, key.offset, what))?;
             cache.insert_warm(key, &block);
@@ -374,13 +375,13 @@ impl<E: Env> TableWriter<E> {
 }
 
 /// Uncompressed size of the first block, which is expected to compress to half.
-fn initial_target(codec: Codec, disk_bytes: usize) -> usize {
+fn estimate_first_target(codec: Codec, disk_bytes: usize) -> usize {
     if codec == Codec::None { disk_bytes } else { disk_bytes * 2 }
 }
 
 /// Uncompressed size at which the next block should take `disk_bytes`, after a block of `raw` bytes
 /// compressed to `compressed`.
-fn next_target(target: usize, disk_bytes: usize, raw: usize, compressed: usize) -> usize {
+fn adjust_target(target: usize, disk_bytes: usize, raw: usize, compressed: usize) -> usize {
     let ideal = disk_bytes * raw / compressed.max(1);
     let smoothed = (target * 3 + ideal) / 4;
     smoothed.clamp(disk_bytes, disk_bytes * MAX_EXPANSION)

@@ -19,7 +19,7 @@ pub fn table_path(dir: &Path, id: TableId) -> PathBuf {
 }
 
 /// The table id in a file name.
-pub fn table_id(path: &Path) -> Option<TableId> {
+pub fn parse_table_id(path: &Path) -> Option<TableId> {
     path.file_name()?.to_str()?.strip_suffix(".sst")?.parse().ok().map(TableId)
 }
 
@@ -86,18 +86,18 @@ impl<E: Env> LiveTable<E> {
 
     /// The same file without the keys up to and including `key`, which lies within its bounds.
     pub fn after(&self, key: &[u8]) -> Rc<Self> {
-        self.within(&Bounds { first: key_after(key), last: self.table.bounds.last.clone() })
+        self.within(&Bounds { first: key_after(key), last: self.bounds().last.clone() })
     }
 
     /// The same file without the keys outside `range`, which overlaps its bounds.
     pub fn within(&self, range: &Bounds) -> Rc<Self> {
         let bounds = Bounds {
-            first: self.table.bounds.first.clone().max(range.first.clone()),
-            last: self.table.bounds.last.clone().min(range.last.clone()),
+            first: self.bounds().first.clone().max(range.first.clone()),
+            last: self.bounds().last.clone().min(range.last.clone()),
         };
         Rc::new(LiveTable {
             id: self.id,
-            table: VirtualTable { table: self.table.table.clone(), bounds },
+            table: VirtualTable { table: self.file().clone(), bounds },
             written: self.written,
             expiry: self.expiry,
             guard: self.guard.clone(),
@@ -111,15 +111,29 @@ impl<E: Env> LiveTable<E> {
 
     /// The whole file, regardless of bounds.
     pub fn file(&self) -> &Rc<Table<E>> {
-        &self.table.table
+        self.table.file()
+    }
+
+    pub fn bounds(&self) -> &Bounds {
+        &self.table.bounds
+    }
+
+    /// Inclusive lower bound of the visible keys.
+    pub fn smallest(&self) -> &[u8] {
+        self.table.smallest()
+    }
+
+    /// Inclusive upper bound of the visible keys.
+    pub fn largest(&self) -> &[u8] {
+        self.table.largest()
     }
 
     pub fn info(&self) -> &TableInfo {
-        self.table.table.info()
+        self.file().info()
     }
 
     pub(crate) fn blobs(&self) -> &TableBlobs<E> {
-        self.table.table.blobs()
+        self.file().blobs()
     }
 
     /// Size of the file.
@@ -178,23 +192,23 @@ impl<E: Env> Version<E> {
     /// Lets reads skip the blocks in quarantine that have keys in one of `accepted`. Reads of their
     /// other keys still fail, because these stay in quarantine.
     pub fn skip_quarantined_blocks(&self, accepted: &[ScanRange]) {
-        let is_accepted =
-            |damaged: &&DamagedRange| accepted.iter().any(|range| damaged.overlaps(range));
-        for damaged in self.quarantine.ranges().iter().filter(is_accepted) {
-            self.tables_overlapping(damaged)
+        for damaged in
+            self.quarantine.ranges().iter().filter(|damaged| damaged.overlaps_any(accepted))
+        {
+            self.find_overlapping_tables(damaged)
                 .filter(|live| live.id == damaged.table)
                 .for_each(|live| live.file().skip_block_at(damaged.offset));
         }
     }
 
     /// The tables of all runs that may have keys of a damaged range.
-    pub fn tables_overlapping(
+    pub fn find_overlapping_tables(
         &self,
         damaged: &DamagedRange,
     ) -> impl Iterator<Item = &Rc<LiveTable<E>>> {
         self.runs().flat_map(|run| {
             let tables = run.tables().range(run.position(&damaged.start)..run.tables().len());
-            tables.take_while(|live| live.table.smallest() < &*damaged.end)
+            tables.take_while(|live| live.smallest() < &*damaged.end)
         })
     }
 
@@ -257,7 +271,7 @@ impl<E: Env> OlderRuns<E> {
     /// call.
     pub fn may_contain(&mut self, entry: &EntryRef<'_>) -> bool {
         self.runs.iter_mut().any(|RunPosition { run, next }| {
-            if next.as_ref().is_some_and(|live| live.table.largest() < entry.key) {
+            if next.as_ref().is_some_and(|live| live.largest() < entry.key) {
                 *next = run.tables().get(run.position(entry.key)).cloned();
             }
             next.as_ref().is_some_and(|live| live.table.covers(entry.key))

@@ -11,9 +11,9 @@
 use super::TABLES_PER_YIELD;
 use super::edit::{EditEncoder, TableMeta, VersionEdit};
 use super::manifest_state::ManifestState;
-use crate::blob::blob_uid;
+use crate::blob::parse_blob_uid;
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
-use crate::wal::segment_id;
+use crate::wal::parse_segment_id;
 use crate::{Error, Result};
 use coronet_probe::{Bug, seeded};
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ pub fn manifest_path(dir: &Path, number: u64) -> PathBuf {
 }
 
 /// The number in the name of a manifest; `None` for other files.
-pub fn manifest_number(path: &Path) -> Option<u64> {
+pub fn parse_manifest_number(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.strip_prefix("MANIFEST-")?.parse().ok()
 }
 
@@ -55,7 +55,8 @@ pub struct LoadedManifest {
 /// Loads the valid manifest of an engine directory; an empty state if nothing was ever written.
 pub async fn load<E: Env>(env: &E, dir: &Path) -> Result<LoadedManifest> {
     let names = env.list(dir).await.map_err(|e| Error::io("list", dir, &e))?;
-    let mut numbers: Vec<u64> = names.iter().filter_map(|path| manifest_number(path)).collect();
+    let mut numbers: Vec<u64> =
+        names.iter().filter_map(|path| parse_manifest_number(path)).collect();
     numbers.sort_unstable();
     let highest = numbers.last().copied().unwrap_or(0);
     for number in numbers.iter().rev().copied() {
@@ -65,14 +66,21 @@ pub async fn load<E: Env>(env: &E, dir: &Path) -> Result<LoadedManifest> {
     }
     // A crash, or a full disk at every attempt so far, may have left only incomplete manifests.
     // That is an empty engine, unless there are other files.
-    let is_data = |path: &PathBuf| {
-        super::table_id(path).is_some() || blob_uid(path).is_some() || segment_id(path).is_some()
-    };
-    if names.iter().any(is_data) {
+    if names.iter().any(|path| is_data_file(path)) {
         let path = manifest_path(dir, highest);
-        return Err(Error::corruption(&path, 0, "no manifest in this directory is readable"));
+        return Err(Error::corruption(
+            &path,
+            0,
+            "no manifest in this directory is readable: see docs/DAMAGE.md",
+        ));
     }
     Ok(LoadedManifest { highest, ..LoadedManifest::default() })
+}
+
+fn is_data_file(path: &Path) -> bool {
+    super::parse_table_id(path).is_some()
+        || parse_blob_uid(path).is_some()
+        || parse_segment_id(path).is_some()
 }
 
 /// Loads one manifest; `None` if its header or first record is incomplete.
@@ -90,7 +98,7 @@ async fn load_manifest_file<E: Env>(
     let mut state = None;
     let mut at = PAGE;
     let mut index = 0;
-    while let Some(payload) = record_at(&bytes, at, uid, Some(index)) {
+    while let Some(payload) = read_record(&bytes, at, uid, Some(index)) {
         let edit = VersionEdit::decode(payload).map_err(|offset| {
             let offset = (at + RECORD_HEADER_BYTES + offset) as u64;
             Error::corruption(path, offset, "manifest edit cannot be decoded")
@@ -104,8 +112,12 @@ async fn load_manifest_file<E: Env>(
     // proves damage. Otherwise the broken one is an edit that never took effect.
     let mut later = at + PAGE;
     while later < bytes.len() {
-        if record_at(&bytes, later, uid, None).is_some() {
-            return Err(Error::corruption(path, at as u64, "manifest record is damaged"));
+        if read_record(&bytes, later, uid, None).is_some() {
+            return Err(Error::corruption(
+                path,
+                at as u64,
+                "manifest record is damaged: see docs/DAMAGE.md",
+            ));
         }
         later += PAGE;
     }
@@ -128,18 +140,18 @@ fn encode_header(uid: u64, number: u64) -> AlignedBuf {
 pub(crate) fn decode_header(bytes: &[u8], path: &Path, number: Option<u64>) -> Result<Option<u64>> {
     if bytes.len() < PAGE
         || bytes[..8] != MAGIC
-        || crc32c::crc32c(&bytes[16..PAGE]) != u32_at(bytes, 12)
+        || crc32c::crc32c(&bytes[16..PAGE]) != read_u32(bytes, 12)
     {
         return Ok(None);
     }
-    let found = u32_at(bytes, 8);
+    let found = read_u32(bytes, 8);
     if found != VERSION {
         return Err(Error::UnknownVersion { path: path.to_owned(), found, supported: VERSION });
     }
-    if number.is_some_and(|number| u64_at(bytes, 24) != number) {
+    if number.is_some_and(|number| read_u64(bytes, 24) != number) {
         return Err(Error::corruption(path, 24, "manifest number differs from its file name"));
     }
-    Ok(Some(u64_at(bytes, 16)))
+    Ok(Some(read_u64(bytes, 16)))
 }
 
 /// A record with its header, padded to whole pages.
@@ -159,27 +171,27 @@ fn encode_record(uid: u64, index: u64, payload: &[u8]) -> AlignedBuf {
 
 /// The edit in the record at `at`; `None` if there is no intact record. With `index`, the record
 /// must have that index.
-pub(crate) fn record_at(bytes: &[u8], at: usize, uid: u64, index: Option<u64>) -> Option<&[u8]> {
+pub(crate) fn read_record(bytes: &[u8], at: usize, uid: u64, index: Option<u64>) -> Option<&[u8]> {
     let record = bytes.get(at..)?;
-    if record.len() < RECORD_HEADER_BYTES || u32_at(record, 4) != RECORD_MAGIC {
+    if record.len() < RECORD_HEADER_BYTES || read_u32(record, 4) != RECORD_MAGIC {
         return None;
     }
-    let len = u64_at(record, 8);
-    let is_ours = u64_at(record, 16) == uid && index.is_none_or(|i| u64_at(record, 24) == i);
+    let len = read_u64(record, 8);
+    let is_ours = read_u64(record, 16) == uid && index.is_none_or(|i| read_u64(record, 24) == i);
     if !is_ours || len > u64::from(MAX_EDIT_BYTES) {
         return None;
     }
     let whole = record.get(..RECORD_HEADER_BYTES + len as usize)?;
-    (crc32c::crc32c(&whole[4..]) == u32_at(whole, 0)).then(|| &whole[RECORD_HEADER_BYTES..])
+    (crc32c::crc32c(&whole[4..]) == read_u32(whole, 0)).then(|| &whole[RECORD_HEADER_BYTES..])
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
     let mut word = [0; 4];
     word.copy_from_slice(&bytes[at..at + 4]);
     u32::from_le_bytes(word)
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
     let mut word = [0; 8];
     word.copy_from_slice(&bytes[at..at + 8]);
     u64::from_le_bytes(word)
@@ -302,22 +314,23 @@ impl<E: Env> Manifest<E> {
     }
 
     /// Whether the next edit must go to a new manifest.
-    pub fn needs_rewrite(&self) -> bool {
+    pub fn is_rewrite_due(&self) -> bool {
         self.is_broken || self.offset > MIN_REWRITE_BYTES.max(MIN_REWRITE_RATIO * self.base_bytes)
     }
 
     /// Continues in a new manifest that starts with `state`.
     pub async fn rewrite(&mut self, state: &ManifestState) -> Result<()> {
-        let next = self.next_number().await?;
+        let next = self.choose_next_number().await?;
         let written_before = self.written_bytes;
         *self = Manifest::create(self.env.clone(), &self.dir, next, state).await?;
         self.written_bytes += written_before;
         Ok(())
     }
 
-    async fn next_number(&self) -> Result<u64> {
+    async fn choose_next_number(&self) -> Result<u64> {
         let names = self.env.list(&self.dir).await.map_err(|e| Error::io("list", &self.dir, &e))?;
-        let highest = names.iter().filter_map(|path| manifest_number(path)).max().unwrap_or(0);
+        let highest =
+            names.iter().filter_map(|path| parse_manifest_number(path)).max().unwrap_or(0);
         Ok(highest.max(self.number) + 1)
     }
 
@@ -325,7 +338,7 @@ impl<E: Env> Manifest<E> {
         let names = self.env.list(&self.dir).await.map_err(|e| Error::io("list", &self.dir, &e))?;
         let mut has_removed = false;
         for path in names {
-            if manifest_number(&path).is_some_and(|number| number != self.number) {
+            if parse_manifest_number(&path).is_some_and(|number| number != self.number) {
                 self.env.remove(&path).await.map_err(|e| Error::io("remove", &path, &e))?;
                 has_removed = true;
             }
@@ -345,8 +358,8 @@ mod tests {
     fn manifest_name_contains_its_number() {
         let path = manifest_path(Path::new("/d"), 7);
         assert_eq!(path, Path::new("/d/MANIFEST-000007"));
-        assert_eq!(manifest_number(&path), Some(7));
-        assert_eq!(manifest_number(Path::new("/d/000007.sst")), None);
+        assert_eq!(parse_manifest_number(&path), Some(7));
+        assert_eq!(parse_manifest_number(Path::new("/d/000007.sst")), None);
     }
 
     #[test]
@@ -371,13 +384,13 @@ mod tests {
     #[test]
     fn record_is_valid_only_intact_and_at_its_index() {
         let record = encode_record(5, 2, b"payload");
-        assert_eq!(record_at(&record, 0, 5, Some(2)), Some(&b"payload"[..]));
-        assert_eq!(record_at(&record, 0, 5, Some(3)), None);
-        assert_eq!(record_at(&record, 0, 6, None), None);
+        assert_eq!(read_record(&record, 0, 5, Some(2)), Some(&b"payload"[..]));
+        assert_eq!(read_record(&record, 0, 5, Some(3)), None);
+        assert_eq!(read_record(&record, 0, 6, None), None);
         for at in 0..RECORD_HEADER_BYTES + 7 {
             let mut flipped = record.clone();
             flipped[at] ^= 0x10;
-            assert_eq!(record_at(&flipped, 0, 5, Some(2)), None, "flip at {at}");
+            assert_eq!(read_record(&flipped, 0, 5, Some(2)), None, "flip at {at}");
         }
     }
 }

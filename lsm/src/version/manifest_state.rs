@@ -32,7 +32,7 @@ pub struct ManifestTables {
 /// Keyspace, level and number of the run, and first key.
 type TableKey = (KeyspaceId, u8, u64, Rc<[u8]>);
 
-fn key_of(table: &TableMeta) -> TableKey {
+fn build_table_key(table: &TableMeta) -> TableKey {
     (table.keyspace, table.level, table.run, table.first.clone())
 }
 
@@ -58,12 +58,12 @@ impl ManifestTables {
 
     pub fn remove(&mut self, id: TableId) -> Option<TableMeta> {
         let table = self.by_id.remove(&id)?;
-        self.by_key.remove(&key_of(&table));
+        self.by_key.remove(&build_table_key(&table));
         Some(table)
     }
 
     fn insert(&mut self, table: TableMeta) {
-        self.by_key.insert(key_of(&table), table.id);
+        self.by_key.insert(build_table_key(&table), table.id);
         self.by_id.insert(table.id, table);
     }
 
@@ -82,7 +82,7 @@ impl ManifestTables {
         table: &TableMeta,
         is_removed: impl Fn(&TableMeta) -> bool,
     ) -> Option<&TableMeta> {
-        let key = key_of(table);
+        let key = build_table_key(table);
         // The tables of a run do not overlap, so only the next one on each side can.
         let kept =
             |(_, id): (&TableKey, &TableId)| self.get(*id).filter(|other| !is_removed(other));
@@ -163,7 +163,7 @@ impl ManifestState {
         files
     }
 
-    /// Removes some tables of a dropped keyspace; false if there are no more.
+    /// Removes up to 64 tables of a dropped keyspace; false if there are no more.
     pub fn forget_tables(&mut self, dropped: KeyspaceId) -> bool {
         self.tables.remove_keyspace(dropped, TABLES_PER_YIELD)
     }
@@ -220,7 +220,7 @@ impl ManifestState {
             }
         }
         let mut added: Vec<&TableMeta> = edit.added.iter().collect();
-        added.sort_by_key(|table| key_of(table));
+        added.sort_by_key(|table| build_table_key(table));
         let between = added.windows(2).find(|pair| has_overlap(pair[0], pair[1]));
         let with_live = || {
             let mut pairs =
@@ -312,7 +312,7 @@ impl ManifestState {
     }
 
     /// Whether replay must apply an entry: no SSTable holds it and its keyspace still exists.
-    pub fn must_replay(&self, keyspace: KeyspaceId, seq: Seq) -> bool {
+    pub fn is_unflushed(&self, keyspace: KeyspaceId, seq: Seq) -> bool {
         self.keyspaces.get(&keyspace).is_some_and(|state| seq > state.flushed)
     }
 }

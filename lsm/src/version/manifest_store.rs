@@ -125,7 +125,7 @@ impl<E: Env> ManifestStore<E> {
         durable: &mut DurableManifest<E>,
         edit: &VersionEdit,
     ) -> Result<()> {
-        if durable.manifest.needs_rewrite() {
+        if durable.manifest.is_rewrite_due() {
             self.stats.update(|stats| stats.manifest_rewrites += 1);
             durable.manifest.rewrite(&durable.state).await?;
         }

@@ -1,7 +1,7 @@
 //! Key ranges whose newest values may be lost, because a block that held them is damaged or cannot
 //! be read.
 //!
-//! Without quarantine a damaged block would turn into a wrong answer: an older version of a key
+//! Without quarantine a damaged block would turn into a wrong result: an older version of a key
 //! would reappear, or the key would seem absent. So a version of a quarantined key counts only if
 //! it is newer than everything that the damaged block can have held; otherwise reads fail and name
 //! file and offset. Ranges are stored in the manifest and outlive their table: compaction carries
@@ -79,6 +79,24 @@ impl DamagedRange {
         *range.start < *self.end && range.end.as_ref().is_none_or(|end| *self.start < **end)
     }
 
+    pub fn overlaps_any(&self, ranges: &[ScanRange]) -> bool {
+        ranges.iter().any(|range| self.overlaps(range))
+    }
+
+    fn overlaps_bounds(&self, from: &[u8], to: Bound<&[u8]>) -> bool {
+        let is_reached = match to {
+            Bound::Included(to) => *self.start <= *to,
+            Bound::Excluded(to) => *self.start < *to,
+            Bound::Unbounded => true,
+        };
+        from < &*self.end && is_reached
+    }
+
+    /// Whether the damaged data may hold a newer version of `key` than `found`.
+    fn can_hide(&self, key: &[u8], found: Option<Seq>) -> bool {
+        *self.start <= *key && *key < *self.end && found.is_none_or(|seq| seq <= self.through)
+    }
+
     /// The parts of the damaged range before and after `range`.
     pub fn without(&self, range: &ScanRange) -> impl Iterator<Item = DamagedRange> {
         let before =
@@ -91,10 +109,14 @@ impl DamagedRange {
     }
 
     /// The error of reads that need a damaged key.
-    fn error(&self, dir: &Path) -> Error {
+    fn to_error(&self, dir: &Path) -> Error {
         let (offset, what) = match self.offset {
-            WHOLE_TABLE => (0, "the table is damaged and the key is quarantined"),
-            offset => (offset, "the block is damaged and the key is quarantined"),
+            WHOLE_TABLE => {
+                (0, "the table is damaged and the key is quarantined: see docs/DAMAGE.md")
+            }
+            offset => {
+                (offset, "the block is damaged and the key is quarantined: see docs/DAMAGE.md")
+            }
         };
         Error::corruption(&dir.join(&*self.file), offset, what)
     }
@@ -128,7 +150,7 @@ impl Quarantine {
     }
 
     /// The first `max` key ranges, ascending and disjoint.
-    pub fn key_ranges(&self, max: usize) -> Vec<ScanRange> {
+    pub fn list_key_ranges(&self, max: usize) -> Vec<ScanRange> {
         let mut ranges: Vec<&DamagedRange> = self.0.iter().collect();
         ranges.sort_unstable_by(|a, b| a.start.cmp(&b.start));
         let mut merged: Vec<(&[u8], &[u8])> = Vec::new();
@@ -154,23 +176,18 @@ impl Quarantine {
 
     /// Fails if the newest version of `key` may be lost. `found` is the newest one in the tables.
     pub fn check_key(&self, dir: &Path, key: &[u8], found: Option<Seq>) -> Result<()> {
-        let hides_newer = |range: &&DamagedRange| {
-            *range.start <= *key
-                && *key < *range.end
-                && found.is_none_or(|seq| seq <= range.through)
-        };
-        self.0.iter().find(hides_newer).map_or(Ok(()), |range| Err(range.error(dir)))
+        self.0
+            .iter()
+            .find(|range| range.can_hide(key, found))
+            .map_or(Ok(()), |range| Err(range.to_error(dir)))
     }
 
     /// Fails if a key from `from` (inclusive) to `to` may be lost.
     pub fn check_range(&self, dir: &Path, from: &[u8], to: Bound<&[u8]>) -> Result<()> {
-        let starts_before_end = |range: &DamagedRange| match to {
-            Bound::Included(to) => *range.start <= *to,
-            Bound::Excluded(to) => *range.start < *to,
-            Bound::Unbounded => true,
-        };
-        let overlaps = |range: &&DamagedRange| from < &*range.end && starts_before_end(range);
-        self.0.iter().find(overlaps).map_or(Ok(()), |range| Err(range.error(dir)))
+        self.0
+            .iter()
+            .find(|range| range.overlaps_bounds(from, to))
+            .map_or(Ok(()), |range| Err(range.to_error(dir)))
     }
 }
 
@@ -178,7 +195,7 @@ impl Quarantine {
 mod tests {
     use super::*;
 
-    fn quarantine() -> Quarantine {
+    fn build_quarantine() -> Quarantine {
         let range = DamagedRange {
             keyspace: KeyspaceId(3),
             table: TableId(7),
@@ -194,7 +211,7 @@ mod tests {
 
     #[test]
     fn only_versions_newer_than_the_damage_are_trusted() {
-        let quarantine = quarantine();
+        let quarantine = build_quarantine();
         let dir = Path::new("/d");
         assert!(quarantine.check_key(dir, b"c", None).is_ok());
         assert!(quarantine.check_key(dir, b"h", Some(Seq(3))).is_ok());
@@ -210,32 +227,32 @@ mod tests {
         }
     }
 
-    fn range(start: &[u8], end: Option<&[u8]>) -> ScanRange {
+    fn build_range(start: &[u8], end: Option<&[u8]>) -> ScanRange {
         ScanRange { start: start.to_vec(), end: end.map(<[u8]>::to_vec) }
     }
 
     #[test]
     fn accepted_part_is_cut_out() {
-        let damaged = &quarantine().0[0];
+        let damaged = &build_quarantine().0[0];
         let left = |start: &[u8], end: Option<&[u8]>| {
-            let accepted = range(start, end);
+            let accepted = build_range(start, end);
             let parts: Vec<_> = damaged.without(&accepted).collect();
             assert_eq!(damaged.overlaps(&accepted), parts != [damaged.clone()]);
-            Quarantine(parts.into()).key_ranges(9)
+            Quarantine(parts.into()).list_key_ranges(9)
         };
         let end = Some(&b"g\0"[..]);
         assert_eq!(left(b"", None), []);
         assert_eq!(left(b"d", end), []);
-        assert_eq!(left(b"e", Some(b"f")), [range(b"d", Some(b"e")), range(b"f", end)]);
-        assert_eq!(left(b"", Some(b"f")), [range(b"f", end)]);
-        assert_eq!(left(b"g", None), [range(b"d", Some(b"g"))]);
-        assert_eq!(left(b"a", Some(b"d")), [range(b"d", end)]);
-        assert_eq!(left(b"g\0", None), [range(b"d", end)]);
+        assert_eq!(left(b"e", Some(b"f")), [build_range(b"d", Some(b"e")), build_range(b"f", end)]);
+        assert_eq!(left(b"", Some(b"f")), [build_range(b"f", end)]);
+        assert_eq!(left(b"g", None), [build_range(b"d", Some(b"g"))]);
+        assert_eq!(left(b"a", Some(b"d")), [build_range(b"d", end)]);
+        assert_eq!(left(b"g\0", None), [build_range(b"d", end)]);
     }
 
     #[test]
     fn listed_ranges_are_ascending_disjoint_and_bounded() {
-        let damaged = quarantine().0[0].clone();
+        let damaged = build_quarantine().0[0].clone();
         let part = |start: &[u8], end: &[u8]| DamagedRange {
             start: start.into(),
             end: end.into(),
@@ -243,15 +260,15 @@ mod tests {
         };
         let all = [part(b"x", b"y"), part(b"b", b"d"), part(b"a", b"c"), part(b"d", b"e")];
         let quarantine = Quarantine(all.into());
-        assert_eq!(quarantine.key_ranges(1), [range(b"a", Some(b"e"))]);
-        let both = [range(b"a", Some(b"e")), range(b"x", Some(b"y"))];
-        assert_eq!(quarantine.key_ranges(2), both);
-        assert_eq!(quarantine.key_ranges(0), []);
+        assert_eq!(quarantine.list_key_ranges(1), [build_range(b"a", Some(b"e"))]);
+        let both = [build_range(b"a", Some(b"e")), build_range(b"x", Some(b"y"))];
+        assert_eq!(quarantine.list_key_ranges(2), both);
+        assert_eq!(quarantine.list_key_ranges(0), []);
     }
 
     #[test]
     fn scan_fails_if_it_passes_a_damaged_key() {
-        let quarantine = quarantine();
+        let quarantine = build_quarantine();
         let dir = Path::new("/d");
         let key = |key: &'static [u8]| Bound::Included(key);
         assert!(quarantine.check_range(dir, b"a", key(b"c")).is_ok());

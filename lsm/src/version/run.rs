@@ -19,6 +19,12 @@ pub struct RunChange<E: Env> {
     pub added: Vec<Rc<LiveTable<E>>>,
 }
 
+impl<E: Env> RunChange<E> {
+    fn is_removed(&self, live: &LiveTable<E>) -> bool {
+        self.removed.iter().any(|other| other.id == live.id)
+    }
+}
+
 impl<E: Env> Default for RunChange<E> {
     fn default() -> Self {
         RunChange { removed: Vec::new(), added: Vec::new() }
@@ -50,13 +56,12 @@ impl<E: Env> Chunk for RunChunk<E> {
 
     /// `tables` must ascend by key without overlap.
     fn new(tables: Vec<Rc<LiveTable<E>>>) -> Rc<Self> {
-        let is_disjoint =
-            tables.windows(2).all(|pair| pair[0].table.largest() < pair[1].table.smallest());
+        let is_disjoint = tables.windows(2).all(|pair| pair[0].largest() < pair[1].smallest());
         assert!(is_disjoint, "tables of a run overlap");
         let mut learner = InfixLearner::default();
         for live in &tables {
-            learner.add(live.table.smallest());
-            learner.add(live.table.largest());
+            learner.add(live.smallest());
+            learner.add(live.largest());
         }
         let abbreviator = learner.abbreviator();
         let abbreviate = |key| abbreviator.abbreviate(key);
@@ -67,8 +72,8 @@ impl<E: Env> Chunk for RunChunk<E> {
                 data: tables.iter().map(|live| live.info().data_bytes).sum(),
                 raw: tables.iter().map(|live| live.info().raw_bytes).sum(),
             },
-            first_keys: tables.iter().map(|live| abbreviate(live.table.smallest())).collect(),
-            last_keys: tables.iter().map(|live| abbreviate(live.table.largest())).collect(),
+            first_keys: tables.iter().map(|live| abbreviate(live.smallest())).collect(),
+            last_keys: tables.iter().map(|live| abbreviate(live.largest())).collect(),
             tables,
             abbreviator,
         })
@@ -81,23 +86,23 @@ impl<E: Env> Chunk for RunChunk<E> {
 
 impl<E: Env> RunChunk<E> {
     fn smallest(&self) -> &[u8] {
-        self.tables.first().map_or(&[], |live| live.table.smallest())
+        self.tables.first().map_or(&[], |live| live.smallest())
     }
 
     fn largest(&self) -> &[u8] {
-        self.tables.last().map_or(&[], |live| live.table.largest())
+        self.tables.last().map_or(&[], |live| live.largest())
     }
 
     fn find(&self, key: &[u8]) -> Option<&LiveTable<E>> {
         let short = self.abbreviator.abbreviate(key);
         let mut at = self.last_keys.partition_point(|last| *last < short);
-        while self.last_keys.get(at) == Some(&short) && self.tables[at].table.largest() < key {
+        while self.last_keys.get(at) == Some(&short) && self.tables[at].largest() < key {
             at += 1;
         }
         // The table ends at or after the key. Equal abbreviations leave open where it starts.
         let first = *self.first_keys.get(at)?;
         let live = &*self.tables[at];
-        (first < short || first == short && live.table.smallest() <= key).then_some(live)
+        (first < short || first == short && live.smallest() <= key).then_some(live)
     }
 }
 
@@ -105,8 +110,8 @@ fn describe_table<E: Env>(live: &LiveTable<E>) -> TableShape {
     let info = live.info();
     TableShape {
         id: live.id,
-        first: live.table.bounds.first.clone(),
-        last: live.table.bounds.last.clone(),
+        first: live.bounds().first.clone(),
+        last: live.bounds().last.clone(),
         bytes: live.bytes() + live.blobs().bytes(),
         has_deletes: info.deletes > 0,
         is_mostly_deletes: info.deletes * 2 >= info.entries,
@@ -160,7 +165,7 @@ impl<E: Env> Run<E> {
         let old_tables = old.map(|run| run.tables.clone()).unwrap_or_default();
         let old_chunks = old_tables.chunks();
         let chunk_of = |live: &LiveTable<E>| {
-            let at = old.map_or(0, |run| run.find_chunk(live.table.smallest()));
+            let at = old.map_or(0, |run| run.find_chunk(live.smallest()));
             at.min(old_chunks.len().saturating_sub(1))
         };
         let mut changes: BTreeMap<usize, RunChange<E>> = BTreeMap::new();
@@ -171,12 +176,10 @@ impl<E: Env> Run<E> {
             changes.entry(chunk_of(&live)).or_default().added.push(live);
         }
         let change_chunk = |(at, change): (usize, RunChange<E>)| {
-            let is_kept =
-                |live: &&Rc<LiveTable<E>>| change.removed.iter().all(|other| other.id != live.id);
             let old = old_chunks.get(at).into_iter().flat_map(|chunk| chunk.items());
-            let mut tables: Vec<_> = old.filter(is_kept).cloned().collect();
+            let mut tables: Vec<_> = old.filter(|live| !change.is_removed(live)).cloned().collect();
             tables.extend(change.added);
-            tables.sort_by(|a, b| a.table.smallest().cmp(b.table.smallest()));
+            tables.sort_by(|a, b| a.smallest().cmp(b.smallest()));
             (at, tables)
         };
         let tables = old_tables.replace(changes.into_iter().map(change_chunk).collect());
@@ -209,7 +212,7 @@ impl<E: Env> Run<E> {
 
     /// Position of the first table that does not end before `key`.
     pub fn position(&self, key: &[u8]) -> usize {
-        self.tables.partition_point(|live| live.table.largest() < key)
+        self.tables.partition_point(|live| live.largest() < key)
     }
 }
 

@@ -41,7 +41,6 @@ pub struct Change<E: Env> {
     /// A table that moves, or loses a part of its keys, is removed and added.
     pub removed: Vec<PlacedTable<E>>,
     pub flushed: Option<Flushed>,
-    /// The new compaction policy.
     pub policy: Option<CompactionPolicy>,
 }
 
@@ -54,15 +53,20 @@ impl<E: Env> Default for Change<E> {
 impl<E: Env> Change<E> {
     /// The tables that the change adds to the version for the first time.
     fn new_tables(&self) -> impl Iterator<Item = &Rc<LiveTable<E>>> {
-        let is_old = |id| self.removed.iter().any(|(_, removed)| removed.id == id);
-        self.added.iter().map(|(_, live)| live).filter(move |live| !is_old(live.id))
+        self.added
+            .iter()
+            .map(|(_, live)| live)
+            .filter(move |live| !contains_table(&self.removed, live.id))
     }
 
     /// The tables that the change removes completely.
     pub fn obsolete(&self) -> impl Iterator<Item = &PlacedTable<E>> {
-        let is_kept = |id| self.added.iter().any(|(_, added)| added.id == id);
-        self.removed.iter().filter(move |(_, removed)| !is_kept(removed.id))
+        self.removed.iter().filter(move |(_, removed)| !contains_table(&self.added, removed.id))
     }
+}
+
+fn contains_table<E: Env>(tables: &[PlacedTable<E>], id: TableId) -> bool {
+    tables.iter().any(|(_, live)| live.id == id)
 }
 
 pub struct VersionSet<E: Env> {
@@ -198,8 +202,8 @@ impl<E: Env> VersionSet<E> {
         self.manifest.commit(edit, last_seq, None, retry, install).await
     }
 
-    /// The keyspace was dropped: its files are deleted once no reader holds them. Does not block
-    /// other tasks for long.
+    /// Releases the files of a dropped keyspace, which are deleted once no reader holds them. Does
+    /// not block other tasks for long.
     pub async fn drop_tables(&self, env: &E) {
         loop {
             let next = |version: &Version<E>| -> Vec<PlacedTable<E>> {
@@ -222,8 +226,8 @@ impl<E: Env> VersionSet<E> {
             run: run.run,
             id: live.id,
             uid: live.info().uid,
-            first: live.table.bounds.first.clone(),
-            last: live.table.bounds.last.clone(),
+            first: live.bounds().first.clone(),
+            last: live.bounds().last.clone(),
             written: live.written,
             expiry: live.expiry,
             blobs: live.blobs().refs().clone(),
@@ -254,6 +258,13 @@ impl<E: Env> VersionSet<E> {
         by_id.extend(change.added.into_iter().map(|(run, live)| (live.id, (run, live))));
         *self.current.borrow_mut() = Rc::new(next);
     }
+}
+
+/// What all SSTables of an engine share.
+pub(crate) struct TableResources<'a, E: Env> {
+    pub trash: &'a Rc<Trash>,
+    pub cache: &'a Rc<BlockCache>,
+    pub files: &'a Rc<OpenFiles<E>>,
 }
 
 /// Result of [`open_tables`].
@@ -296,14 +307,13 @@ async fn can_read_start<E: Env>(env: &E, path: &Path) -> bool {
 
 /// Opens every SSTable of a manifest. Where the file is missing, or footer or top-level index are
 /// damaged, removes the table from `state` and puts its key range into quarantine.
-pub async fn open_tables<E: Env>(
+pub(crate) async fn open_tables<E: Env>(
     env: &E,
     dir: &Path,
     state: &mut ManifestState,
-    trash: &Rc<Trash>,
-    cache: &Rc<BlockCache>,
-    files: &Rc<OpenFiles<E>>,
+    resources: TableResources<'_, E>,
 ) -> Result<OpenedTables<E>> {
+    let TableResources { trash, cache, files } = resources;
     let mut metas: Vec<TableMeta> = state.tables.iter().cloned().collect();
     // Upper levels preload first, in case memory does not suffice for all indexes and filters.
     metas.sort_by_key(|meta| meta.level);
@@ -337,9 +347,9 @@ pub async fn open_tables<E: Env>(
                 table => table?,
             };
             let accepted = state.accepted_losses.iter().filter(|block| block.table == meta.id);
-            table.table.mark_damaged(accepted.map(|block| block.offset));
-            table.table.skip_damaged_blocks();
-            table.table.mark_damaged(quarantines[&meta.keyspace].block_offsets(meta.id));
+            table.file().mark_damaged(accepted.map(|block| block.offset));
+            table.file().skip_damaged_blocks();
+            table.file().mark_damaged(quarantines[&meta.keyspace].block_offsets(meta.id));
             let live = LiveTable::new(meta.id, table, meta.written, meta.expiry, trash.clone());
             let tables = opened.tables.entry(meta.keyspace).or_default();
             tables.push((RunId { level: usize::from(meta.level), run: meta.run }, live));

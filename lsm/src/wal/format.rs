@@ -9,7 +9,7 @@ const SEGMENT_MAGIC: [u8; 8] = *b"CRNTLOG\0";
 /// Follows the checksum at the start of every batch.
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"CRLB");
 /// Length of a batch header; the records follow it.
-pub const BATCH_HEADER: usize = 64;
+pub const BATCH_HEADER_BYTES: usize = 64;
 
 /// The first page of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,9 +73,8 @@ pub struct BatchHeader {
     pub count: u32,
     /// Sequence number of the first record; the others follow without gaps.
     pub first: Seq,
-    /// Generation of the segment.
     pub generation: u64,
-    /// Uid of the segment.
+    /// Distinguishes the batch from those of an earlier use of the file.
     pub uid: u64,
     /// Checksum of the previous batch, or [`SegmentHeader::chain_seed`].
     pub chain: u32,
@@ -96,14 +95,14 @@ impl BatchHeader {
 
     /// Bytes that the batch occupies in the segment, padding included.
     pub fn disk_len(&self) -> u64 {
-        (BATCH_HEADER as u64 + u64::from(self.len)).next_multiple_of(PAGE as u64)
+        (BATCH_HEADER_BYTES as u64 + u64::from(self.len)).next_multiple_of(PAGE as u64)
     }
 
     /// Writes the header in front of the records that `batch` already holds, pads the batch to
     /// whole pages and returns its checksum.
     pub fn seal(&self, batch: &mut AlignedBuf) -> u32 {
-        debug_assert_eq!(batch.len(), BATCH_HEADER + self.len as usize);
-        batch[..BATCH_HEADER].fill(0);
+        debug_assert_eq!(batch.len(), BATCH_HEADER_BYTES + self.len as usize);
+        batch[..BATCH_HEADER_BYTES].fill(0);
         put_u32(batch, 4, BATCH_MAGIC);
         put_u32(batch, 8, self.len);
         put_u32(batch, 12, self.count);
@@ -120,7 +119,7 @@ impl BatchHeader {
     }
 
     /// The predictable fields of the batch that follows sequence number `last` and checksum
-    /// `chain`. [`BatchHeader::resembles`] recognizes a torn write by them.
+    /// `chain`. [`BatchHeader::matches_torn_write`] recognizes a torn write by them.
     pub fn following(segment: &SegmentHeader, chain: u32, last: Seq) -> Self {
         BatchHeader {
             len: 0,
@@ -137,25 +136,25 @@ impl BatchHeader {
 
     /// Whether `bytes`, which are not a valid batch, are the torn write of this one: at least one
     /// field that is unique to it has arrived.
-    pub fn resembles(&self, bytes: &[u8]) -> bool {
-        bytes.len() >= BATCH_HEADER
+    pub fn matches_torn_write(&self, bytes: &[u8]) -> bool {
+        bytes.len() >= BATCH_HEADER_BYTES
             && (get_u64(bytes, 16) == self.first.0
                 || get_u64(bytes, 24) == self.generation
                 || get_u64(bytes, 32) == self.uid
                 || get_u32(bytes, 40) == self.chain)
-            && bytes[..BATCH_HEADER].iter().any(|byte| *byte != 0)
+            && bytes[..BATCH_HEADER_BYTES].iter().any(|byte| *byte != 0)
     }
 
     /// Uid and generation of the segment that a batch belongs to; `None` if `bytes` are not a
     /// batch.
-    pub fn segment_of(bytes: &[u8]) -> Option<(u64, u64)> {
-        let is_batch = bytes.len() >= BATCH_HEADER && get_u32(bytes, 4) == BATCH_MAGIC;
+    pub fn decode_segment_identity(bytes: &[u8]) -> Option<(u64, u64)> {
+        let is_batch = bytes.len() >= BATCH_HEADER_BYTES && get_u32(bytes, 4) == BATCH_MAGIC;
         is_batch.then(|| (get_u64(bytes, 32), get_u64(bytes, 24)))
     }
 
     /// Decodes a batch header; `None` if `bytes` are not a batch of this segment.
     pub fn decode(bytes: &[u8], segment: &SegmentHeader) -> Option<Self> {
-        if bytes.len() < BATCH_HEADER || get_u32(bytes, 4) != BATCH_MAGIC {
+        if bytes.len() < BATCH_HEADER_BYTES || get_u32(bytes, 4) != BATCH_MAGIC {
             return None;
         }
         let header = BatchHeader {
@@ -177,7 +176,8 @@ impl BatchHeader {
 
     /// Whether the checksum of `batch`, header and records, is right.
     pub fn verify(&self, batch: &[u8]) -> bool {
-        batch.len() == BATCH_HEADER + self.len as usize && crc32c::crc32c(&batch[4..]) == self.crc
+        batch.len() == BATCH_HEADER_BYTES + self.len as usize
+            && crc32c::crc32c(&batch[4..]) == self.crc
     }
 }
 
@@ -206,13 +206,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn segment() -> SegmentHeader {
+    fn build_segment_header() -> SegmentHeader {
         SegmentHeader { uid: 77, generation: 5, previous_seq: Seq(9) }
     }
 
     fn seal_batch(records: &[u8], segment: &SegmentHeader) -> (BatchHeader, AlignedBuf) {
         let mut batch = AlignedBuf::with_capacity(0);
-        batch.extend_from_slice(&[0xAA; BATCH_HEADER]);
+        batch.extend_from_slice(&[0xAA; BATCH_HEADER_BYTES]);
         batch.extend_from_slice(records);
         let mut header = BatchHeader {
             len: records.len() as u32,
@@ -232,8 +232,8 @@ mod tests {
     #[test]
     fn segment_header_rejects_torn_pages_and_unknown_versions() {
         let path = Path::new("000001.wal");
-        let page = segment().encode();
-        assert_eq!(SegmentHeader::decode(&page, path).unwrap(), Some(segment()));
+        let page = build_segment_header().encode();
+        assert_eq!(SegmentHeader::decode(&page, path).unwrap(), Some(build_segment_header()));
         assert_eq!(SegmentHeader::decode(&[0; PAGE], path).unwrap(), None);
         let mut torn = page.clone();
         torn[30] ^= 1;
@@ -250,12 +250,13 @@ mod tests {
 
     #[test]
     fn batch_of_an_earlier_use_of_the_file_is_ignored() {
-        let (header, batch) = seal_batch(b"records", &segment());
-        assert_eq!(BatchHeader::decode(&batch, &segment()), Some(header));
+        let (header, batch) = seal_batch(b"records", &build_segment_header());
+        assert_eq!(BatchHeader::decode(&batch, &build_segment_header()), Some(header));
         assert_eq!(header.last(), Seq(12));
-        for other in
-            [SegmentHeader { uid: 78, ..segment() }, SegmentHeader { generation: 6, ..segment() }]
-        {
+        for other in [
+            SegmentHeader { uid: 78, ..build_segment_header() },
+            SegmentHeader { generation: 6, ..build_segment_header() },
+        ] {
             assert_eq!(BatchHeader::decode(&batch, &other), None);
         }
     }
@@ -267,20 +268,20 @@ mod tests {
             at in any::<proptest::sample::Index>(),
             bit in 0..8u8,
         ) {
-            let (header, mut batch) = seal_batch(&records, &segment());
-            let whole = BATCH_HEADER + records.len();
+            let (header, mut batch) = seal_batch(&records, &build_segment_header());
+            let whole = BATCH_HEADER_BYTES + records.len();
             prop_assert!(header.verify(&batch[..whole]));
             prop_assert_eq!(batch.len() as u64, header.disk_len());
             let at = at.index(whole);
             batch[at] ^= 1 << bit;
-            let detected = BatchHeader::decode(&batch, &segment())
+            let detected = BatchHeader::decode(&batch, &build_segment_header())
                 .is_none_or(|h| h.len != header.len || !h.verify(&batch[..whole]));
             prop_assert!(detected, "flip of bit {} at {} was not detected", bit, at);
         }
 
         #[test]
         fn arbitrary_pages_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..5000)) {
-            prop_assert!(BatchHeader::decode(&bytes, &segment()).is_none());
+            prop_assert!(BatchHeader::decode(&bytes, &build_segment_header()).is_none());
             prop_assert!(SegmentHeader::decode(&bytes, Path::new("x")).unwrap().is_none());
         }
     }

@@ -2,15 +2,14 @@
 
 use super::replay::Replayed;
 use super::segments::MAX_SPARE_SEGMENTS;
-use super::state::{CommitGroup, Phase, WalInner};
+use super::state::{CommitGroup, Phase, WalContext, WalInner};
 use super::syncer;
 use super::writer::Writer;
 use crate::env::{Env, TaskClass};
 use crate::pacing::{Pacer, WriteThrottle};
 use crate::signal::Commit;
-use crate::stats::Counters;
-use crate::{Error, Options, Result, Seq, SyncMode, WriteBatch};
-use std::path::{Path, PathBuf};
+use crate::{Error, Result, Seq, SyncMode, WriteBatch};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,23 +27,22 @@ impl<E: Env> Wal<E> {
     /// Continues after a replay and starts the WAL's tasks. New writes follow `last`, the highest
     /// sequence number in use.
     pub async fn start(
-        env: &E,
-        dir: &Path,
-        options: &Rc<Options>,
-        stats: &Rc<Counters>,
+        context: &WalContext<'_, E>,
         replayed: Replayed<E::File>,
         last: Seq,
     ) -> Self {
         let replayed_through = replayed.last;
-        let inner = Rc::new(WalInner::new(env, dir, options, stats, replayed, last));
+        let inner = Rc::new(WalInner::new(context, replayed, last));
         if inner.state.borrow().spare_segments.is_empty() {
             // After a failure, such as a full disk, the engine opens for reading; the spare task
             // retries.
             let _ = inner.add_spare(inner.options.wal_segment_bytes).await;
         }
-        env.spawn(TaskClass::Foreground, Writer::new(inner.clone(), replayed_through).run());
-        env.spawn(TaskClass::Foreground, syncer::run(inner.clone()));
-        env.spawn(TaskClass::Background, inner.clone().prepare_spares());
+        context
+            .env
+            .spawn(TaskClass::Foreground, Writer::new(inner.clone(), replayed_through).run());
+        context.env.spawn(TaskClass::Foreground, syncer::run(inner.clone()));
+        context.env.spawn(TaskClass::Background, inner.clone().prepare_spares());
         Wal { inner }
     }
 
@@ -117,7 +115,7 @@ impl<E: Env> Wal<E> {
                 return Ok(());
             }
             self.inner.check_running()?;
-            self.inner.committed.changed(epoch).await;
+            self.inner.committed.wait_changed(epoch).await;
         }
     }
 
@@ -135,12 +133,12 @@ impl<E: Env> Wal<E> {
                 return Ok(());
             }
             self.inner.check_running()?;
-            self.inner.committed.changed(epoch).await;
+            self.inner.committed.wait_changed(epoch).await;
         }
     }
 
     /// The lowest generation that a restart needs once everything up to `flushed` is in SSTables.
-    pub fn floor_after(&self, flushed: Seq) -> u64 {
+    pub fn find_floor_after(&self, flushed: Seq) -> u64 {
         let state = self.inner.state.borrow();
         let needed = state
             .sealed_segments
@@ -158,7 +156,7 @@ impl<E: Env> Wal<E> {
         let Some(floor) = state.pins.release(floor) else { return Vec::new() };
         let max_spares = match self.inner.reserve_pause(&state) {
             Duration::ZERO => self.inner.target_spares().max(MAX_SPARE_SEGMENTS),
-            _ => self.inner.wanted_spares(&state),
+            _ => self.inner.required_spares(&state),
         };
         let mut removable = Vec::new();
         for sealed in std::mem::take(&mut state.sealed_segments) {
@@ -185,7 +183,7 @@ impl<E: Env> Wal<E> {
 
     /// Completes when segments were activated or released since `epoch`, or when the WAL ended.
     pub async fn wait_segments_changed(&self, epoch: u64) {
-        self.inner.segments_changed.changed(epoch).await;
+        self.inner.segments_changed.wait_changed(epoch).await;
     }
 
     /// Wakes the callers of [`Wal::wait_segments_changed`].
@@ -209,12 +207,12 @@ impl<E: Env> Wal<E> {
             if self.inner.running_tasks.get() == 0 {
                 return outcome;
             }
-            self.inner.segments_changed.changed(epoch).await;
+            self.inner.segments_changed.wait_changed(epoch).await;
         }
     }
 
     /// Closes the files, so that the next engine of this process can open them. Only after a close,
-    /// when no flush needs [`Wal::floor_after`].
+    /// when no flush needs [`Wal::find_floor_after`].
     pub fn close_files(&self) {
         let mut state = self.inner.state.borrow_mut();
         state.active_segment = None;
@@ -230,7 +228,7 @@ impl<E: Env> Wal<E> {
             match phase {
                 Phase::Failed(error) => return Err(error),
                 Phase::Closed => return Ok(()),
-                Phase::Open | Phase::Closing => self.inner.committed.changed(epoch).await,
+                Phase::Open | Phase::Closing => self.inner.committed.wait_changed(epoch).await,
             }
         }
     }

@@ -8,8 +8,8 @@
 //! see a prefix of the WAL.
 //!
 //! Segments are files filled with zeros in advance, so that a sync writes no file metadata. Two
-//! spare ones are kept ready, and some more in reserve for a full disk ([`spares`]). A segment is
-//! recycled once all of its entries are in SSTables and no checkpoint pins it.
+//! spare ones are kept ready, and by default 3 more in reserve for a full disk ([`spares`]). A
+//! segment is recycled once all of its entries are in SSTables and no checkpoint pins it.
 //!
 //! A write can outlive its process: after a kill, the device may still store it when the next
 //! process has replayed the segment or uses it again. So replay opens every segment for writing
@@ -40,4 +40,5 @@ mod writer;
 pub(crate) use handle::Wal;
 pub(crate) use pin::PinnedSegment;
 pub(crate) use replay::{find_early_end, find_gap, replay};
-pub(crate) use segments::{segment_id, segment_path};
+pub(crate) use segments::{parse_segment_id, segment_path};
+pub(crate) use state::WalContext;

@@ -3,10 +3,11 @@
 //! Distinguishes the end of the WAL, a torn tail (a batch that was never acknowledged, dropped and
 //! counted) and damage to acknowledged batches, which fails the replay and is never skipped.
 
-use super::format::{BATCH_HEADER, BatchHeader, SegmentHeader};
+use super::format::{BATCH_HEADER_BYTES, BatchHeader, SegmentHeader};
 use super::segments::{
-    MAX_SPARE_SEGMENTS, SealedSegment, Segment, TARGET_SPARE_SEGMENTS, segment_id,
+    MAX_SPARE_SEGMENTS, SealedSegment, Segment, TARGET_SPARE_SEGMENTS, parse_segment_id,
 };
+use super::state::WalContext;
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
 use crate::stats::Counters;
 use crate::write::{Record, Records};
@@ -41,15 +42,13 @@ impl<F> Replayed<F> {
 /// Replays the segments of `dir` from generation `floor` on. `apply` receives every record newer
 /// than `flushed`, in order, with the time its batch was written (wall clock, microseconds since
 /// the Unix epoch).
-pub async fn replay<E: Env>(
-    env: &E,
-    dir: &Path,
-    options: &Options,
+pub(crate) async fn replay<E: Env>(
+    context: &WalContext<'_, E>,
     floor: u64,
     flushed: Seq,
-    stats: &Counters,
     mut apply: impl FnMut(Seq, Record<'_>, u64),
 ) -> Result<Replayed<E::File>> {
+    let WalContext { env, dir, options, stats } = *context;
     let mut found = find_segments(env, dir).await?;
     let mut replayed = Replayed {
         sealed: Vec::new(),
@@ -101,7 +100,7 @@ async fn find_segments<E: Env>(
 ) -> Result<Vec<(Segment<E::File>, Option<SegmentHeader>)>> {
     let mut found = Vec::new();
     for path in env.list(dir).await.map_err(|e| Error::io("list", dir, &e))? {
-        let Some(id) = segment_id(&path) else { continue };
+        let Some(id) = parse_segment_id(&path) else { continue };
         let failed = |op| {
             let path = path.clone();
             move |e: std::io::Error| Error::io(op, &path, &e)
@@ -138,14 +137,19 @@ async fn check_missing_header<E: Env>(
     let mut at = PAGE as u64;
     let mut torn_bytes = 0;
     while at + PAGE as u64 <= segment.len {
-        let found = BatchHeader::segment_of(reader.read_bytes(at, BATCH_HEADER).await?);
+        let found =
+            BatchHeader::decode_segment_identity(reader.read_bytes(at, BATCH_HEADER_BYTES).await?);
         let Some((uid, generation)) = found.filter(|(_, generation)| *generation >= floor) else {
             break;
         };
         let header = SegmentHeader { uid, generation, previous_seq: Seq(0) };
         let Some(batch) = reader.read_batch_at(at, &header).await? else { break };
         if batch.synced_to > 0 {
-            return Err(Error::corruption(&segment.path, 0, "WAL segment has no valid header"));
+            return Err(Error::corruption(
+                &segment.path,
+                0,
+                "WAL segment has no valid header: see docs/DAMAGE.md",
+            ));
         }
         torn_bytes += batch.disk_len();
         at += batch.disk_len();
@@ -298,14 +302,15 @@ impl<'a, F: File> SegmentReader<'a, F> {
         if at + PAGE as u64 > self.segment.len {
             return Ok(None);
         }
-        let Some(batch) = BatchHeader::decode(self.read_bytes(at, BATCH_HEADER).await?, header)
+        let Some(batch) =
+            BatchHeader::decode(self.read_bytes(at, BATCH_HEADER_BYTES).await?, header)
         else {
             return Ok(None);
         };
         if at + batch.disk_len() > self.segment.len {
             return Ok(None);
         }
-        let bytes = self.read_bytes(at, BATCH_HEADER + batch.len as usize).await?;
+        let bytes = self.read_bytes(at, BATCH_HEADER_BYTES + batch.len as usize).await?;
         let is_valid = batch.verify(bytes) || seeded(Bug::WalChecksumIgnored);
         Ok(is_valid.then_some(batch))
     }
@@ -320,11 +325,11 @@ impl<'a, F: File> SegmentReader<'a, F> {
         apply: &mut impl FnMut(Seq, Record<'_>, u64),
     ) -> Result<()> {
         let path = self.segment.path.clone();
-        let bytes = self.read_bytes(at, BATCH_HEADER + batch.len as usize).await?;
+        let bytes = self.read_bytes(at, BATCH_HEADER_BYTES + batch.len as usize).await?;
         let mut count = 0;
-        for record in Records::new(&bytes[BATCH_HEADER..]) {
+        for record in Records::new(&bytes[BATCH_HEADER_BYTES..]) {
             let record = record.map_err(|offset| {
-                let offset = at + (BATCH_HEADER + offset) as u64;
+                let offset = at + (BATCH_HEADER_BYTES + offset) as u64;
                 Error::corruption(&path, offset, "WAL record cannot be decoded")
             })?;
             let seq = Seq(batch.first.0 + count);
@@ -358,14 +363,15 @@ impl<'a, F: File> SegmentReader<'a, F> {
         let mut torn_bytes = 0;
         let mut at = end;
         while at + PAGE as u64 <= self.segment.len {
-            let page = self.read_bytes(at, BATCH_HEADER).await?;
-            if at == end && expected.resembles(page) {
+            let page = self.read_bytes(at, BATCH_HEADER_BYTES).await?;
+            if at == end && expected.matches_torn_write(page) {
                 torn_bytes += PAGE as u64;
             }
             if let Some(batch) = BatchHeader::decode(page, header) {
                 torn_bytes += batch.disk_len().min(self.segment.len - at);
                 if batch.synced_to > end && self.read_batch_at(at, header).await?.is_some() {
-                    let what = "WAL batch is damaged, but later batches are intact";
+                    let what =
+                        "WAL batch is damaged, but later batches are intact: see docs/DAMAGE.md";
                     return Err(Error::corruption(&self.segment.path, end, what));
                 }
             }

@@ -18,7 +18,7 @@ pub fn segment_path(dir: &Path, id: u64) -> PathBuf {
 }
 
 /// The number in a segment file's name.
-pub fn segment_id(path: &Path) -> Option<u64> {
+pub fn parse_segment_id(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.strip_suffix(".wal")?.parse().ok()
 }
 
@@ -123,8 +123,8 @@ mod tests {
     fn segment_path_round_trips() {
         let path = segment_path(Path::new("/d"), 42);
         assert_eq!(path, Path::new("/d/000042.wal"));
-        assert_eq!(segment_id(&path), Some(42));
-        assert_eq!(segment_id(Path::new("/d/000042.sst")), None);
-        assert_eq!(segment_id(Path::new("/d/x.wal")), None);
+        assert_eq!(parse_segment_id(&path), Some(42));
+        assert_eq!(parse_segment_id(Path::new("/d/000042.sst")), None);
+        assert_eq!(parse_segment_id(Path::new("/d/x.wal")), None);
     }
 }

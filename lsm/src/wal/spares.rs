@@ -3,8 +3,8 @@
 //! Beside the spares that the writer needs, `reserve_segments` more are kept ready. When the disk
 //! is full, puts are refused, and deletes may use all spares. A flush or compaction that finds no
 //! space gets that of the reserve, because its result frees more. So does an accepted batch that
-//! needs a segment of its own. The reserve is prepared again a while after the last such failure,
-//! but not while the flush or compaction still writes; then puts are accepted.
+//! needs a segment of its own. The reserve is prepared again 10 probe intervals after the last such
+//! failure, but not while the flush or compaction still writes; then puts are accepted.
 
 use super::handle::Wal;
 use super::segments::{Segment, TARGET_SPARE_SEGMENTS, prepare};
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Pause after the first failed attempt to prepare a segment; doubles with each further one, up to
 /// `full_probe_interval`.
 const MIN_PREPARE_PAUSE: Duration = Duration::from_millis(10);
-/// The reserve stays released for this many `full_probe_interval` after the last failure.
+/// The reserve stays released for 10 times `full_probe_interval` after the last failure.
 const RELEASE_INTERVALS: u32 = 10;
 /// Spare segments kept for deletes while the reserve is released.
 const SPARES_FOR_DELETES: usize = 1;
@@ -35,13 +35,13 @@ impl<E: Env> WalInner<E> {
     }
 
     /// Number of spare segments to prepare now; fewer while the reserve is released.
-    pub fn wanted_spares(&self, state: &WalState<E::File>) -> usize {
+    pub fn required_spares(&self, state: &WalState<E::File>) -> usize {
         if self.reserve_pause(state).is_zero() { self.target_spares() } else { SPARES_FOR_DELETES }
     }
 
-    fn has_wanted_spares(&self) -> bool {
+    fn has_required_spares(&self) -> bool {
         let state = self.state.borrow();
-        state.spare_segments.len() >= self.wanted_spares(&state)
+        state.spare_segments.len() >= self.required_spares(&state)
     }
 
     /// Task that prepares spare segments. A failure, such as too many open files, concerns no
@@ -51,10 +51,10 @@ impl<E: Env> WalInner<E> {
         while matches!(self.state.borrow().phase, Phase::Open) {
             let epoch = self.segments_changed.epoch();
             let released_for = self.reserve_pause(&self.state.borrow());
-            if self.has_wanted_spares() {
+            if self.has_required_spares() {
                 match released_for {
-                    Duration::ZERO => self.segments_changed.changed(epoch).await,
-                    time => self.segments_changed.changed_within(&self.env, epoch, time).await,
+                    Duration::ZERO => self.segments_changed.wait_changed(epoch).await,
+                    time => self.segments_changed.wait_changed_within(&self.env, epoch, time).await,
                 }
                 continue;
             }
@@ -68,7 +68,7 @@ impl<E: Env> WalInner<E> {
             } else if pause == MIN_PREPARE_PAUSE {
                 self.report_missing_spare(&error);
             }
-            self.segments_changed.changed_within(&self.env, epoch, pause).await;
+            self.segments_changed.wait_changed_within(&self.env, epoch, pause).await;
             pause = (pause * 2).min(max_pause);
         }
         self.end_task();
@@ -124,7 +124,7 @@ impl<E: Env> WalInner<E> {
             return Vec::new();
         }
         let mut state = self.state.borrow_mut();
-        state.reserve_released_until = self.release_end();
+        state.reserve_released_until = self.compute_release_end();
         state.is_disk_full = true;
         let kept = state.spare_segments.len().min(SPARES_FOR_DELETES);
         let released = state.spare_segments.drain(kept..).map(|segment| segment.path).collect();
@@ -134,7 +134,7 @@ impl<E: Env> WalInner<E> {
     }
 
     /// When a release that starts or is extended now ends.
-    fn release_end(&self) -> Nanos {
+    fn compute_release_end(&self) -> Nanos {
         self.env.now().after(self.options.full_probe_interval * RELEASE_INTERVALS)
     }
 }
@@ -150,7 +150,7 @@ impl<E: Env> Wal<E> {
     pub fn extend_release(&self) {
         let mut state = self.inner.state.borrow_mut();
         if !self.inner.reserve_pause(&state).is_zero() {
-            state.reserve_released_until = self.inner.release_end();
+            state.reserve_released_until = self.inner.compute_release_end();
         }
     }
 }

@@ -1,6 +1,6 @@
 //! State shared by the WAL's handle and its tasks.
 
-use super::format::BATCH_HEADER;
+use super::format::BATCH_HEADER_BYTES;
 use super::pin::{ActiveExtent, Pins};
 use super::replay::Replayed;
 use super::segments::{SealedSegment, Segment, TARGET_SPARE_SEGMENTS};
@@ -49,7 +49,7 @@ pub(super) struct CommitGroup {
 impl CommitGroup {
     pub fn new(mut buf: AlignedBuf, first: Seq, opened_at: Nanos) -> Self {
         buf.clear();
-        buf.extend_from_slice(&[0; BATCH_HEADER]);
+        buf.extend_from_slice(&[0; BATCH_HEADER_BYTES]);
         CommitGroup {
             buf,
             first,
@@ -96,6 +96,14 @@ pub(super) struct WalState<F> {
     pub delayed_until: Nanos,
 }
 
+/// What replay and the running WAL need of their engine.
+pub(crate) struct WalContext<'a, E: Env> {
+    pub env: &'a E,
+    pub dir: &'a Path,
+    pub options: &'a Rc<Options>,
+    pub stats: &'a Rc<Counters>,
+}
+
 pub(super) struct WalInner<E: Env> {
     pub env: E,
     pub dir: PathBuf,
@@ -104,11 +112,11 @@ pub(super) struct WalInner<E: Env> {
     pub pacer: Pacer,
     pub stats: Rc<Counters>,
     pub state: RefCell<WalState<E::File>>,
-    /// Everything up to here is committed.
+    /// Newest committed sequence number.
     pub visible: Cell<Seq>,
-    /// Everything up to here is synced.
+    /// Newest sequence number that survives a power failure.
     pub synced: Cell<Seq>,
-    /// A caller waits for a sync up to here.
+    /// Highest sequence number whose sync a caller has requested.
     pub sync_requested: Cell<Seq>,
     pub sync: SyncState<E::File>,
     /// Counts the running tasks that change files: the writer and [`WalInner::prepare_spares`].
@@ -124,14 +132,7 @@ pub(super) struct WalInner<E: Env> {
 }
 
 impl<E: Env> WalInner<E> {
-    pub fn new(
-        env: &E,
-        dir: &Path,
-        options: &Rc<Options>,
-        stats: &Rc<Counters>,
-        replayed: Replayed<E::File>,
-        last: Seq,
-    ) -> Self {
+    pub fn new(context: &WalContext<'_, E>, replayed: Replayed<E::File>, last: Seq) -> Self {
         let state = WalState {
             phase: Phase::Open,
             next_seq: last.0 + 1,
@@ -152,12 +153,12 @@ impl<E: Env> WalInner<E> {
             delayed_until: Nanos::default(),
         };
         WalInner {
-            env: env.clone(),
-            dir: dir.to_owned(),
-            options: options.clone(),
+            env: context.env.clone(),
+            dir: context.dir.to_owned(),
+            options: context.options.clone(),
             throttle: WriteThrottle::default(),
             pacer: Pacer::default(),
-            stats: stats.clone(),
+            stats: context.stats.clone(),
             state: RefCell::new(state),
             visible: Cell::new(last),
             synced: Cell::new(last),
@@ -261,7 +262,7 @@ impl<E: Env> WalInner<E> {
         let available = spare.max(state.active_room);
         // A batch larger than a segment gets a segment of its own, created when it is written. A
         // full disk has no space for that.
-        let segment_bytes = (BATCH_HEADER + bytes).next_multiple_of(PAGE) + PAGE;
+        let segment_bytes = (BATCH_HEADER_BYTES + bytes).next_multiple_of(PAGE) + PAGE;
         let is_oversized = segment_bytes as u64 > self.options.wal_segment_bytes;
         let has_segment = state.spare_segments.len() >= TARGET_SPARE_SEGMENTS
             || need <= available
@@ -272,7 +273,7 @@ impl<E: Env> WalInner<E> {
     }
 
     /// How long the throttle delays the group that starts at `first`, if at all.
-    pub fn write_delay(
+    pub fn compute_write_delay(
         &self,
         state: &WalState<E::File>,
         first: Seq,
@@ -292,12 +293,12 @@ impl<E: Env> WalInner<E> {
             } else {
                 &mut stats.write_delay_micros
             };
-            *counter += micros(pause);
+            *counter += to_micros(pause);
         });
         Some(pause)
     }
 
-    /// These bytes no longer wait for the writer, whether written or failed.
+    /// Removes a written or failed group from the bytes that wait for the writer.
     pub fn release_pending(&self, bytes: usize) {
         let mut state = self.state.borrow_mut();
         state.pending_bytes = state.pending_bytes.saturating_sub(bytes);
@@ -311,7 +312,7 @@ impl<E: Env> WalInner<E> {
     /// Records one latency for the whole group whose first write arrived at `opened_at`.
     pub fn record_commit_latency(&self, opened_at: Nanos) {
         let now = self.env.now();
-        let micros = micros(now.since(opened_at));
+        let micros = to_micros(now.since(opened_at));
         self.stats.update(|stats| stats.commit_latency.record(micros));
         self.pacer.record_latency(micros, now);
     }
@@ -328,13 +329,13 @@ impl<E: Env> WalInner<E> {
         if let Some(active) = &mut state.active_segment {
             active.written = written;
         }
-        state.delayed_until = self.env.now().after(self.throttle.pause_after(buf.len()));
+        state.delayed_until = self.env.now().after(self.throttle.compute_pause(buf.len()));
         if state.buffers.len() < MAX_POOLED_BUFFERS && buf.capacity() <= 2 * MAX_GROUP_BYTES {
             state.buffers.push(buf);
         }
     }
 }
 
-fn micros(duration: Duration) -> u64 {
+fn to_micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

@@ -24,6 +24,16 @@ pub(super) struct UnsyncedGroup {
     pub completion: Rc<Completion>,
 }
 
+impl UnsyncedGroup {
+    fn is_covered_by(&self, sync: Option<Seq>) -> bool {
+        sync.is_some_and(|through| self.last <= through)
+    }
+
+    fn can_commit(&self, synced: Seq) -> bool {
+        !self.is_durable || self.last <= synced
+    }
+}
+
 /// What the next sync covers: the active segment up to `end`.
 pub(super) struct SyncTarget<F> {
     pub file: F,
@@ -72,8 +82,7 @@ impl<F> SyncState<F> {
     /// Whether a durable group waits for a sync that has not started.
     pub fn has_backlog(&self) -> bool {
         let running = self.running.get();
-        let is_covered = |group: &UnsyncedGroup| running.is_some_and(|upto| group.last <= upto);
-        self.unsynced.borrow().iter().any(|group| group.is_durable && !is_covered(group))
+        self.unsynced.borrow().iter().any(|group| group.is_durable && !group.is_covered_by(running))
     }
 
     pub fn close_file(&self) {
@@ -95,15 +104,15 @@ enum Step {
 pub(super) async fn run<E: Env>(inner: Rc<WalInner<E>>) {
     loop {
         let epoch = inner.sync_wake.epoch();
-        match inner.next_sync_step() {
+        match inner.choose_sync_step() {
             Step::Sync => {
                 if let Err(error) = inner.sync_once().await {
                     return inner.fail(&error);
                 }
             }
-            Step::Wait(None) => inner.sync_wake.changed(epoch).await,
+            Step::Wait(None) => inner.sync_wake.wait_changed(epoch).await,
             Step::Wait(Some(limit)) => {
-                inner.sync_wake.changed_within(&inner.env, epoch, limit).await;
+                inner.sync_wake.wait_changed_within(&inner.env, epoch, limit).await;
             }
             Step::Stop => return,
         }
@@ -133,11 +142,11 @@ impl<E: Env> WalInner<E> {
             if self.synced.get() >= seq {
                 return Ok(());
             }
-            self.committed.changed(epoch).await;
+            self.committed.wait_changed(epoch).await;
         }
     }
 
-    fn next_sync_step(&self) -> Step {
+    fn choose_sync_step(&self) -> Step {
         if matches!(self.state.borrow().phase, Phase::Failed(_) | Phase::Closed) {
             return Step::Stop;
         }
@@ -172,9 +181,10 @@ impl<E: Env> WalInner<E> {
     fn commit_ready_groups(&self) {
         loop {
             let mut unsynced = self.sync.unsynced.borrow_mut();
-            let is_ready =
-                |group: &mut UnsyncedGroup| !group.is_durable || group.last <= self.synced.get();
-            let Some(group) = unsynced.pop_front_if(is_ready) else { return };
+            let Some(group) = unsynced.pop_front_if(|group| group.can_commit(self.synced.get()))
+            else {
+                return;
+            };
             drop(unsynced);
             self.record_commit_latency(group.opened_at);
             self.visible.set(group.last);

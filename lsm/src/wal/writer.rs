@@ -4,7 +4,7 @@
 //! is worth a sync: while a sync runs, at most one durable group waits for the next sync, and it is
 //! written early only if it is at least half as large as the previous one.
 
-use super::format::{BATCH_HEADER, BatchHeader, SegmentHeader};
+use super::format::{BATCH_HEADER_BYTES, BatchHeader, SegmentHeader};
 use super::pin::ActiveExtent;
 use super::segments::{ActiveSegment, Segment};
 use super::state::{CommitGroup, Phase, WalInner};
@@ -50,16 +50,16 @@ impl<E: Env> Writer<E> {
         let inner = self.inner.clone();
         loop {
             let epoch = inner.wake.epoch();
-            match self.next_step() {
+            match self.choose_step() {
                 Step::Write(group) => self.write_group(group).await?,
                 Step::Delay(pause) => inner.env.sleep(pause).await,
-                Step::Wait => inner.wake.changed(epoch).await,
+                Step::Wait => inner.wake.wait_changed(epoch).await,
                 Step::Stop => return self.sync_written().await,
             }
         }
     }
 
-    fn next_step(&self) -> Step {
+    fn choose_step(&self) -> Step {
         let inner = &*self.inner;
         let now = inner.env.now();
         let mut state = inner.state.borrow_mut();
@@ -72,7 +72,7 @@ impl<E: Env> Writer<E> {
         let Some(first) = next.map(|group| group.first) else {
             return if is_closing { Step::Stop } else { Step::Wait };
         };
-        if let Some(pause) = inner.write_delay(&state, first, now) {
+        if let Some(pause) = inner.compute_write_delay(&state, first, now) {
             return Step::Delay(pause);
         }
         let full = state.full_groups.pop_front();
@@ -91,7 +91,7 @@ impl<E: Env> Writer<E> {
 
     /// Writes a group and hands it to the syncer, which commits it.
     async fn write_group(&mut self, mut group: CommitGroup) -> Result<()> {
-        let bytes = group.buf.len() - BATCH_HEADER;
+        let bytes = group.buf.len() - BATCH_HEADER_BYTES;
         let buf = std::mem::take(&mut group.buf);
         let written = self.write_batch(&group, buf).await;
         self.inner.release_pending(bytes);
@@ -126,7 +126,7 @@ impl<E: Env> Writer<E> {
         let len = buf.padded_len() as u64;
         let active = self.ensure_segment_room(len).await?;
         let header = BatchHeader {
-            len: (buf.len() - BATCH_HEADER) as u32,
+            len: (buf.len() - BATCH_HEADER_BYTES) as u32,
             count: group.count,
             first: group.first,
             generation: active.header.generation,
@@ -203,7 +203,7 @@ impl<E: Env> Writer<E> {
             }
             inner.check_failure()?;
             if len <= inner.options.wal_segment_bytes && !inner.is_closing() {
-                inner.segments_changed.changed_within(&inner.env, epoch, pause).await;
+                inner.segments_changed.wait_changed_within(&inner.env, epoch, pause).await;
                 continue;
             }
             let oversized = len.max(inner.options.wal_segment_bytes);
@@ -211,7 +211,9 @@ impl<E: Env> Writer<E> {
                 Ok(()) => {}
                 Err(error) if inner.is_closing() => return Err(error),
                 Err(error) if error.is_disk_full() => self.free_reserve(pause).await,
-                Err(_) => inner.segments_changed.changed_within(&inner.env, epoch, pause).await,
+                Err(_) => {
+                    inner.segments_changed.wait_changed_within(&inner.env, epoch, pause).await
+                }
             }
         }
     }
@@ -226,7 +228,7 @@ impl<E: Env> Writer<E> {
             // If the removal fails, the next opening deletes the file.
             let _ = inner.env.remove(&path).await;
         }
-        inner.segments_changed.changed_within(&inner.env, epoch, pause).await;
+        inner.segments_changed.wait_changed_within(&inner.env, epoch, pause).await;
     }
 
     /// Waits until everything written is synced.

@@ -15,7 +15,7 @@ const PUT: OpKind = OpKind::Entry(EntryKind::Put);
 const PUT_UNTIL: OpKind = OpKind::Entry(EntryKind::PutUntil);
 const DELETE: OpKind = OpKind::Entry(EntryKind::Delete);
 
-fn op() -> impl Strategy<Value = Op> {
+fn generate_op() -> impl Strategy<Value = Op> {
     let add = any::<(u16, u8)>().prop_map(|(group, slot)| OpKind::Add(group, slot));
     let kind = prop_oneof![Just(PUT), Just(DELETE), Just(PUT_UNTIL), add];
     let bytes = || proptest::collection::vec(any::<u8>(), 0..300);
@@ -40,7 +40,7 @@ fn build_batch(ops: &[Op]) -> WriteBatch {
 
 proptest! {
     #[test]
-    fn records_round_trip(ops in proptest::collection::vec(op(), 0..20)) {
+    fn records_round_trip(ops in proptest::collection::vec(generate_op(), 0..20)) {
         let batch = build_batch(&ops);
         prop_assert_eq!(batch.len(), ops.len());
         let entries = ops.iter().filter(|(_, kind, ..)| matches!(kind, OpKind::Entry(_)));
@@ -74,7 +74,7 @@ proptest! {
 
     #[test]
     fn default_expiry_changes_only_puts_of_its_keyspace(
-        ops in proptest::collection::vec(op(), 0..20), ttl in 0u64..1000)
+        ops in proptest::collection::vec(generate_op(), 0..20), ttl in 0u64..1000)
     {
         let ttl_of = |id: KeyspaceId| (id.0 == 1).then(|| Duration::from_millis(ttl));
         let batch = build_batch(&ops).with_default_expiry(Millis(5000), ttl_of);
@@ -129,7 +129,7 @@ fn every_record_kind_encodes_to_its_golden_bytes() {
 }
 
 #[test]
-fn error_names_what_is_too_large() {
+fn oversized_key_or_value_is_named_in_the_error() {
     let options = Options::tiny();
     let mut batch = WriteBatch::new();
     batch.put(&vec![0; options.max_key_bytes + 1], b"");

@@ -1,15 +1,15 @@
 //! A damaged blob costs the keys of one block, and never brings an older version back.
 
 use super::*;
-use crate::engine_support::delete;
+use crate::engine_support::delete_key;
 use coronet_lsm::Error;
 
 /// The file with the value of key `n`, and an offset in the middle of that value.
 pub fn locate_value(env: &SimEnv, n: u64) -> (PathBuf, u64) {
     let mut found = None;
-    for path in files(env, "blob") {
+    for path in list_files(env, "blob") {
         check_blob_file(&env.disk().read_raw(&path).unwrap(), |offset, piece| {
-            if piece.key == key(n) {
+            if piece.key == make_key(n) {
                 found = Some((path.clone(), offset + VALUE_BYTES as u64 / 2));
             }
         });
@@ -21,8 +21,8 @@ pub fn locate_value(env: &SimEnv, n: u64) -> (PathBuf, u64) {
 pub async fn find_lost_keys(engine: &TestEngine, keys: impl Iterator<Item = u64>) -> Vec<u64> {
     let mut lost = Vec::new();
     for n in keys {
-        match engine.get(&key(n)).await {
-            Ok(found) => assert!(found == Some(value(n, VALUE_BYTES)), "key {n}"),
+        match engine.get(&make_key(n)).await {
+            Ok(found) => assert!(found == Some(make_value(n, VALUE_BYTES)), "key {n}"),
             Err(Error::Corruption { .. }) => lost.push(n),
             Err(other) => panic!("{other}"),
         }
@@ -33,8 +33,8 @@ pub async fn find_lost_keys(engine: &TestEngine, keys: impl Iterator<Item = u64>
 #[test]
 fn damage_found_by_scrub_get_or_scan_is_quarantined() {
     for finder in ["scrub", "get", "scan"] {
-        simulate(async |env| {
-            let engine = open(env, Options { cache_bytes: 0, ..options() }).await;
+        run_simulation(async |env| {
+            let engine = open_engine(env, Options { cache_bytes: 0, ..build_options() }).await;
             fill_engine(env, &engine).await;
             let (path, offset) = locate_value(env, 200);
             env.disk().flip(&path, offset, 1).unwrap();
@@ -42,30 +42,30 @@ fn damage_found_by_scrub_get_or_scan_is_quarantined() {
             assert_eq!(report.findings.len(), 1);
             match finder {
                 "scrub" => drop(engine.scrub_now()),
-                "get" => assert!(engine.get(&key(200)).await.is_err()),
-                _ => assert!(engine.scan(ScanRange::prefix(&key(200))).await.is_err()),
+                "get" => assert!(engine.get(&make_key(200)).await.is_err()),
+                _ => assert!(engine.scan(ScanRange::prefix(&make_key(200))).await.is_err()),
             }
             env.sleep(Duration::from_secs(10)).await;
             assert!(engine.take_incidents()[0].contains(path.to_str().unwrap()));
             engine.close().await.unwrap();
 
-            let engine = open(env, options()).await;
+            let engine = open_engine(env, build_options()).await;
             assert_eq!(engine.stats().quarantined_ranges, 1);
             let lost = find_lost_keys(&engine, 0..KEYS).await;
             assert!(lost.contains(&200) && lost.len() < 20, "{lost:?}");
             engine.accept_loss().await.unwrap();
-            assert_eq!(engine.get(&key(200)).await.unwrap(), None);
-            assert!(collect(&engine, ScanRange::default()).await.len() as u64 >= KEYS - 5);
+            assert_eq!(engine.get(&make_key(200)).await.unwrap(), None);
+            assert!(collect_entries(&engine, ScanRange::default()).await.len() as u64 >= KEYS - 5);
         });
     }
 }
 
 #[test]
-fn garbage_collection_gets_past_damage() {
+fn damaged_blob_does_not_stop_garbage_collection() {
     for fault in ["flip", "bad sector", "missing file"] {
-        simulate(async |env| {
-            let options = Options { scrub_bytes_per_second: 0, ..space::one_level() };
-            let engine = open(env, options.clone()).await;
+        run_simulation(async |env| {
+            let options = Options { scrub_bytes_per_second: 0, ..space::build_one_level_options() };
+            let engine = open_engine(env, options.clone()).await;
             fill_engine(env, &engine).await;
             engine.close().await.unwrap();
             let (path, offset) = locate_value(env, 200);
@@ -74,14 +74,14 @@ fn garbage_collection_gets_past_damage() {
                 "bad sector" => env.disk().break_sector(&path, offset).unwrap(),
                 _ => env.remove(&path).await.unwrap(),
             }
-            let engine = open(env, options).await;
+            let engine = open_engine(env, options).await;
             engine.checkpoint(Path::new("/data/checkpoint")).await.unwrap();
             for n in (0..KEYS).filter(|n| n % 20 > 0) {
-                delete(env, &engine, &key(n)).await;
+                delete_key(env, &engine, &make_key(n)).await;
             }
             engine.flush().await.unwrap();
             env.sleep(Duration::from_secs(1000)).await;
-            assert!(!files(env, "blob").contains(&path), "{fault}");
+            assert!(!list_files(env, "blob").contains(&path), "{fault}");
             let lost = find_lost_keys(&engine, (0..KEYS).step_by(20)).await;
             assert!(lost.contains(&200) && lost.len() <= 5, "{fault}: {lost:?}");
         });
@@ -90,15 +90,17 @@ fn garbage_collection_gets_past_damage() {
 
 #[test]
 fn scrub_pass_finds_damage_whose_table_is_compacted_meanwhile() {
-    // The pass is reading the table of key 50 during the compaction, and has not reached the other.
+    // During the compaction the scrub is reading the SSTable of key 50, and has not reached that of
+    // key 390.
     for damaged in [50, 390] {
-        simulate(async |env| {
-            let options = Options { scrub_bytes_per_second: 16 << 10, ..space::one_level() };
-            let engine = open(env, options).await;
+        run_simulation(async |env| {
+            let options =
+                Options { scrub_bytes_per_second: 16 << 10, ..space::build_one_level_options() };
+            let engine = open_engine(env, options).await;
             fill_engine(env, &engine).await;
             let rewrite_tables = async || {
                 for n in [0, KEYS - 1] {
-                    put(env, &engine, &key(n), b"small").await;
+                    put_entry(env, &engine, &make_key(n), b"small").await;
                 }
                 flush_and_compact(env, &engine).await;
             };
@@ -119,15 +121,16 @@ fn scrub_pass_finds_damage_whose_table_is_compacted_meanwhile() {
 
 #[test]
 fn blob_file_that_is_unreadable_as_a_whole_loses_no_keys() {
-    simulate(async |env| {
-        let engine = open(env, Options { cache_bytes: 0, ..space::one_level() }).await;
+    run_simulation(async |env| {
+        let engine =
+            open_engine(env, Options { cache_bytes: 0, ..space::build_one_level_options() }).await;
         fill_engine(env, &engine).await;
         let (path, _) = locate_value(env, 200);
         for offset in (0..env.disk().read_raw(&path).unwrap().len() as u64).step_by(512) {
             env.disk().break_sector(&path, offset).unwrap();
         }
         for n in (0..KEYS).filter(|n| n % 20 > 0) {
-            delete(env, &engine, &key(n)).await;
+            delete_key(env, &engine, &make_key(n)).await;
         }
         engine.flush().await.unwrap();
         env.sleep(Duration::from_secs(1000)).await;
@@ -135,7 +138,7 @@ fn blob_file_that_is_unreadable_as_a_whole_loses_no_keys() {
         assert_eq!((stats.quarantined_ranges, stats.unreadable_tables), (0, 1));
         env.disk().repair_sectors();
         env.sleep(Duration::from_secs(100)).await;
-        assert!(!files(env, "blob").contains(&path));
+        assert!(!list_files(env, "blob").contains(&path));
         check_keys(&engine, (0..KEYS).step_by(20)).await;
     });
 }

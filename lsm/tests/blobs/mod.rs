@@ -4,7 +4,9 @@ mod change_of_cores;
 mod damage;
 mod space;
 
-use crate::engine_support::{DIR, TestEngine, collect, files, key, open, put, value};
+use crate::engine_support::{
+    DIR, TestEngine, collect_entries, list_files, make_key, make_value, open_engine, put_entry,
+};
 use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_blob_file;
 use coronet_lsm::reshard::link_into;
@@ -19,7 +21,7 @@ const KEYS: u64 = 400;
 const VALUE_BYTES: usize = 12_000;
 const LIVE_BYTES: u64 = KEYS * VALUE_BYTES as u64;
 
-fn options() -> Options {
+fn build_options() -> Options {
     Options {
         blob_threshold: 1000,
         memtable_bytes: 128 << 10,
@@ -28,7 +30,7 @@ fn options() -> Options {
     }
 }
 
-fn simulate(test: impl AsyncFnOnce(&SimEnv)) {
+fn run_simulation(test: impl AsyncFnOnce(&SimEnv)) {
     let sim = Sim::new(1);
     sim.block_on(test(&sim.node_env("a")));
 }
@@ -36,7 +38,7 @@ fn simulate(test: impl AsyncFnOnce(&SimEnv)) {
 /// Writes every key once, in scattered order.
 async fn fill_engine(env: &SimEnv, engine: &TestEngine) {
     for n in (0..KEYS).map(|n| n * 157 % KEYS) {
-        put(env, engine, &key(n), &value(n, VALUE_BYTES)).await;
+        put_entry(env, engine, &make_key(n), &make_value(n, VALUE_BYTES)).await;
     }
     flush_and_compact(env, engine).await;
 }
@@ -49,18 +51,18 @@ async fn flush_and_compact(env: &SimEnv, engine: &TestEngine) {
 }
 
 async fn check_keys(engine: &TestEngine, keys: impl Iterator<Item = u64>) {
-    let found = collect(engine, ScanRange::default()).await;
-    assert!(found.into_iter().eq(keys.map(|n| (key(n), value(n, VALUE_BYTES)))));
+    let found = collect_entries(engine, ScanRange::default()).await;
+    assert!(found.into_iter().eq(keys.map(|n| (make_key(n), make_value(n, VALUE_BYTES)))));
 }
 
 #[test]
 fn values_of_any_size_are_stored_in_pieces_and_read_back() {
     const PIECE_BYTES: usize = 68 << 10;
     for codec in [Codec::None, Codec::Lz4, Codec::Zstd] {
-        simulate(async |env| {
+        run_simulation(async |env| {
             let compression = [codec; 7];
-            let options = Options { compression, max_value_bytes: 2 << 20, ..options() };
-            let engine = open(env, options.clone()).await;
+            let options = Options { compression, max_value_bytes: 2 << 20, ..build_options() };
+            let engine = open_engine(env, options.clone()).await;
             let sizes = [
                 0,
                 999,
@@ -71,15 +73,17 @@ fn values_of_any_size_are_stored_in_pieces_and_read_back() {
                 2 * PIECE_BYTES,
                 1 << 20,
             ];
-            let entry = |(n, len)| (key(n), value(n, 777).into_iter().cycle().take(len).collect());
+            let entry = |(n, len)| {
+                (make_key(n), make_value(n, 777).into_iter().cycle().take(len).collect())
+            };
             let mut all: Vec<(Vec<u8>, Vec<u8>)> = (0..).zip(sizes).map(entry).collect();
             for (key, value) in &all {
-                put(env, &engine, key, value).await;
+                put_entry(env, &engine, key, value).await;
             }
             flush_and_compact(env, &engine).await;
             engine.close().await.unwrap();
             let mut stored = 0;
-            for path in files(env, "blob") {
+            for path in list_files(env, "blob") {
                 let report = check_blob_file(&env.disk().read_raw(&path).unwrap(), |_, piece| {
                     assert!(piece.value.len() <= PIECE_BYTES);
                     stored += piece.value.len();
@@ -88,16 +92,18 @@ fn values_of_any_size_are_stored_in_pieces_and_read_back() {
             }
             assert_eq!(stored, sizes[2..].iter().sum());
 
-            let engine = open(env, options).await;
+            let engine = open_engine(env, options).await;
             for (key, value) in &all {
                 assert!(engine.get(key).await.unwrap().as_ref() == Some(value));
             }
-            engine.get(&key(2)).await.unwrap();
-            let cached = engine.get_cached(&key(2), |value| value == Some(&all[2].1)).unwrap();
+            engine.get(&make_key(2)).await.unwrap();
+            let cached = engine.get_cached(&make_key(2), |value| value == Some(&all[2].1)).unwrap();
             assert!(matches!(cached, CachedRead::Done(true)));
-            assert!(collect(&engine, ScanRange::default()).await == all);
+            assert!(collect_entries(&engine, ScanRange::default()).await == all);
             all.reverse();
-            assert!(collect(&engine, ScanOptions::backward(ScanRange::default())).await == all);
+            assert!(
+                collect_entries(&engine, ScanOptions::backward(ScanRange::default())).await == all
+            );
         });
     }
 }
@@ -105,8 +111,8 @@ fn values_of_any_size_are_stored_in_pieces_and_read_back() {
 #[test]
 fn compactions_do_not_rewrite_blobs() {
     for (blob_threshold, expected) in [(1000, 1.0..1.5), (0, 3.0..10.0)] {
-        simulate(async |env| {
-            let engine = open(env, Options { blob_threshold, ..options() }).await;
+        run_simulation(async |env| {
+            let engine = open_engine(env, Options { blob_threshold, ..build_options() }).await;
             fill_engine(env, &engine).await;
             check_keys(&engine, 0..KEYS).await;
             let stats = engine.stats();
@@ -120,59 +126,60 @@ fn compactions_do_not_rewrite_blobs() {
 
 #[test]
 fn compaction_filter_sees_the_values_of_blobs() {
-    simulate(async |env| {
+    run_simulation(async |env| {
         let filter: CompactionFilter = Box::new(|_, value| match value[VALUE_BYTES - 1] {
             0..128 => FilterDecision::Drop,
             _ => FilterDecision::Keep,
         });
-        let options = space::one_level();
+        let options = space::build_one_level_options();
         let engine = Engine::open_with(env.clone(), Path::new(DIR), options, Some(filter));
         let engine = engine.await.unwrap();
         fill_engine(env, &engine).await;
-        let kept = (0..KEYS).filter(|n| value(*n, VALUE_BYTES)[VALUE_BYTES - 1] >= 128);
+        let kept = (0..KEYS).filter(|n| make_value(*n, VALUE_BYTES)[VALUE_BYTES - 1] >= 128);
         check_keys(&engine, kept).await;
     });
 }
 
 #[test]
-fn checkpoint_and_scan_keep_blobs_that_the_engine_deletes() {
-    simulate(async |env| {
-        let engine = open(env, space::one_level()).await;
+fn checkpoint_and_scan_retain_blobs_that_the_engine_deletes() {
+    run_simulation(async |env| {
+        let engine = open_engine(env, space::build_one_level_options()).await;
         fill_engine(env, &engine).await;
         let dir = Path::new("/data/checkpoint");
         assert!(engine.checkpoint(dir).await.unwrap().linked_bytes > LIVE_BYTES);
         let mut scan = engine.scan(ScanRange::default()).await.unwrap();
         for n in 0..KEYS {
-            put(env, &engine, &key(n), b"small").await;
+            put_entry(env, &engine, &make_key(n), b"small").await;
         }
         flush_and_compact(env, &engine).await;
         for n in 0..KEYS {
-            assert!(scan.next().await.unwrap() == Some((key(n), value(n, VALUE_BYTES))));
+            assert!(scan.next().await.unwrap() == Some((make_key(n), make_value(n, VALUE_BYTES))));
         }
         drop(scan);
         engine.close().await.unwrap();
-        assert!(files(env, "blob").iter().all(|path| path.starts_with(dir)));
-        check_keys(&Engine::open(env.clone(), dir, options()).await.unwrap(), 0..KEYS).await;
+        assert!(list_files(env, "blob").iter().all(|path| path.starts_with(dir)));
+        check_keys(&Engine::open(env.clone(), dir, build_options()).await.unwrap(), 0..KEYS).await;
     });
 }
 
 #[test]
 fn huge_blobs_are_read_in_steps_and_few_at_a_time() {
-    simulate(async |env| {
-        let options = Options { max_value_bytes: 2 << 20, cache_bytes: 16 << 20, ..options() };
-        let engine = open(env, options.clone()).await;
-        put(env, &engine, b"large", &value(1, 1 << 20)).await;
-        put(env, &engine, b"huge", &value(2, 2 << 20)).await;
+    run_simulation(async |env| {
+        let options =
+            Options { max_value_bytes: 2 << 20, cache_bytes: 16 << 20, ..build_options() };
+        let engine = open_engine(env, options.clone()).await;
+        put_entry(env, &engine, b"large", &make_value(1, 1 << 20)).await;
+        put_entry(env, &engine, b"huge", &make_value(2, 2 << 20)).await;
         flush_and_compact(env, &engine).await;
-        let large = engine.get_cached(b"large", |found| found == Some(&value(1, 1 << 20)));
+        let large = engine.get_cached(b"large", |found| found == Some(&make_value(1, 1 << 20)));
         assert!(matches!(large, Ok(CachedRead::Done(true))));
         assert!(matches!(engine.get_cached(b"huge", |_| ()), Ok(CachedRead::NeedsIo(_))));
         engine.close().await.unwrap();
 
-        let engine = open(env, options).await;
+        let engine = open_engine(env, options).await;
         let found = engine.multi_get(&vec![b"huge".to_vec(); 8]).await.unwrap();
-        assert!(found == vec![Some(value(2, 2 << 20)); 8]);
-        // Reads that ran side by side would each miss all 31 pieces.
+        assert!(found == vec![Some(make_value(2, 2 << 20)); 8]);
+        // Concurrent reads would each miss all 31 pieces.
         assert!(engine.stats().cache_misses < 2 * 31);
     });
 }

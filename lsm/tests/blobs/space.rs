@@ -1,26 +1,26 @@
 //! Compaction reclaims the space of dead blobs.
 
 use super::*;
-use crate::engine_support::{delete, millis_from_now, write};
+use crate::engine_support::{compute_expiry, delete_key, write_batch};
 use coronet_lsm::env::OpenMode;
 use coronet_lsm::{CompactionPolicy, WriteBatch};
 use coronet_sim::{Faults, Rng};
 
 /// Each flush is compacted into the only run, so that no garbage hides behind older versions.
-pub fn one_level() -> Options {
+pub fn build_one_level_options() -> Options {
     let compaction = "leveled(level0=1,level1=64MiB,table=1MiB)".parse().unwrap();
-    Options { compaction, ..options() }
+    Options { compaction, ..build_options() }
 }
 
 #[test]
 fn overwrites_leave_bounded_garbage() {
-    simulate(async |env| {
-        let engine = open(env, options()).await;
+    run_simulation(async |env| {
+        let engine = open_engine(env, build_options()).await;
         fill_engine(env, &engine).await;
         let mut rng = Rng::new(1);
         for _ in 0..5 * KEYS {
             let n = rng.below(KEYS);
-            put(env, &engine, &key(n), &value(n, VALUE_BYTES)).await;
+            put_entry(env, &engine, &make_key(n), &make_value(n, VALUE_BYTES)).await;
             let stats = engine.stats();
             assert!(stats.blob_garbage_bytes <= stats.table_bytes * 5 / 8);
         }
@@ -29,42 +29,43 @@ fn overwrites_leave_bounded_garbage() {
         assert!(stats.blob_relocated_bytes > 0);
         assert!(stats.blob_garbage_bytes <= stats.table_bytes / 4);
         assert!(stats.table_bytes < 2 * LIVE_BYTES, "{}", stats.table_bytes);
-        assert_eq!(stats.blob_files, files(env, "blob").len() as u64);
+        assert_eq!(stats.blob_files, list_files(env, "blob").len() as u64);
         check_keys(&engine, 0..KEYS).await;
     });
 }
 
 #[test]
 fn deletes_free_a_full_disk() {
-    simulate(async |env| {
-        let engine = open(env, Options { reserve_segments: 6, ..one_level() }).await;
+    run_simulation(async |env| {
+        let engine =
+            open_engine(env, Options { reserve_segments: 6, ..build_one_level_options() }).await;
         fill_engine(env, &engine).await;
         let full = env.disk().used();
         env.disk().set_faults(Faults { capacity: Some(full), ..Faults::none() });
-        // Deleting 1/5 of the keys would start no round on a disk with free space.
+        // Deleting 1/5 of the keys would trigger no relocation on a disk with free space.
         let mut batch = WriteBatch::new();
-        (0..KEYS).step_by(5).for_each(|n| batch.delete(&key(n)));
-        write(env, &engine, &batch).await;
+        (0..KEYS).step_by(5).for_each(|n| batch.delete(&make_key(n)));
+        write_batch(env, &engine, &batch).await;
         assert!(engine.flush().await.unwrap_err().is_disk_full());
         env.sleep(Duration::from_secs(60)).await;
         assert!(engine.stats().blob_bytes < LIVE_BYTES * 19 / 20);
-        put(env, &engine, &key(1), &value(1, VALUE_BYTES)).await;
+        put_entry(env, &engine, &make_key(1), &make_value(1, VALUE_BYTES)).await;
         check_keys(&engine, (0..KEYS).filter(|n| n % 5 > 0)).await;
     });
 }
 
 #[test]
 fn expired_blobs_are_invisible_and_reclaimed_without_writes() {
-    simulate(async |env| {
-        let engine = open(env, options()).await;
-        let expiry = millis_from_now(env, 100_000);
+    run_simulation(async |env| {
+        let engine = open_engine(env, build_options()).await;
+        let expiry = compute_expiry(env, 100_000);
         for n in 0..KEYS {
             let mut batch = WriteBatch::new();
             match n % 4 {
-                0 => batch.put(&key(n), &value(n, VALUE_BYTES)),
-                _ => batch.put_until(&key(n), &value(n, VALUE_BYTES), expiry),
+                0 => batch.put(&make_key(n), &make_value(n, VALUE_BYTES)),
+                _ => batch.put_until(&make_key(n), &make_value(n, VALUE_BYTES), expiry),
             }
-            write(env, &engine, &batch).await;
+            write_batch(env, &engine, &batch).await;
         }
         flush_and_compact(env, &engine).await;
         check_keys(&engine, 0..KEYS).await;
@@ -76,63 +77,68 @@ fn expired_blobs_are_invisible_and_reclaimed_without_writes() {
 
 #[test]
 fn size_limit_of_fifo_includes_blobs() {
-    simulate(async |env| {
+    run_simulation(async |env| {
         let compaction = CompactionPolicy::fifo(None, Some(1 << 20));
-        let engine = open(env, Options { compaction, ..options() }).await;
+        let engine = open_engine(env, Options { compaction, ..build_options() }).await;
         fill_engine(env, &engine).await;
         let stats = engine.stats();
         assert!((1 << 19..=1 << 20).contains(&stats.table_bytes), "{}", stats.table_bytes);
-        assert_eq!(stats.blob_files, files(env, "blob").len() as u64);
+        assert_eq!(stats.blob_files, list_files(env, "blob").len() as u64);
     });
 }
 
 #[test]
 fn table_refers_to_a_bounded_number_of_files() {
-    // With the large memtable the files count as small.
+    // Relative to a memtable of 64 MiB the blob files are small, so compactions combine them.
     for (memtable_bytes, max_files) in [(32 << 10, 129), (64 << 20, 1)] {
-        simulate(async |env| {
-            let engine = open(env, Options { memtable_bytes, ..one_level() }).await;
+        run_simulation(async |env| {
+            let engine =
+                open_engine(env, Options { memtable_bytes, ..build_one_level_options() }).await;
             for n in 1..=150 {
-                put(env, &engine, &key(n), &value(n, 1000)).await;
-                // Makes the flush overlap the only table.
-                delete(env, &engine, &key(0)).await;
+                put_entry(env, &engine, &make_key(n), &make_value(n, 1000)).await;
+                // The tombstone makes the flush overlap the only SSTable.
+                delete_key(env, &engine, &make_key(0)).await;
                 flush_and_compact(env, &engine).await;
             }
-            assert_eq!(files(env, "sst").len(), 1);
-            assert!(files(env, "blob").len() <= max_files);
-            let found = collect(&engine, ScanRange::default()).await;
-            assert!(found.into_iter().eq((1..=150).map(|n| (key(n), value(n, 1000)))));
+            assert_eq!(list_files(env, "sst").len(), 1);
+            assert!(list_files(env, "blob").len() <= max_files);
+            let found = collect_entries(&engine, ScanRange::default()).await;
+            assert!(found.into_iter().eq((1..=150).map(|n| (make_key(n), make_value(n, 1000)))));
         });
     }
 }
 
 #[test]
 fn start_deletes_blob_files_that_no_table_refers_to() {
-    simulate(async |env| {
-        open(env, options()).await.close().await.unwrap();
+    run_simulation(async |env| {
+        open_engine(env, build_options()).await.close().await.unwrap();
         let orphan = Path::new(DIR).join("00000000000000aa.blob");
         env.open(&orphan, OpenMode::CreateNew).await.unwrap();
-        open(env, options()).await.close().await.unwrap();
-        assert!(files(env, "blob").is_empty());
+        open_engine(env, build_options()).await.close().await.unwrap();
+        assert!(list_files(env, "blob").is_empty());
     });
 }
 
 #[test]
 fn relocation_that_lacks_space_lets_a_compaction_free_some() {
-    simulate(async |env| {
+    run_simulation(async |env| {
         let compaction = "leveled(level0=1,level1=64MiB,table=64MiB)".parse().unwrap();
-        let options =
-            Options { compaction, memtable_bytes: 8 << 20, max_wal_bytes: 32 << 20, ..options() };
-        let engine = open(env, options).await;
+        let options = Options {
+            compaction,
+            memtable_bytes: 8 << 20,
+            max_wal_bytes: 32 << 20,
+            ..build_options()
+        };
+        let engine = open_engine(env, options).await;
         fill_engine(env, &engine).await;
         let capacity = Some(env.disk().used() + LIVE_BYTES / 8);
         env.disk().set_faults(Faults { capacity, ..Faults::none() });
         // The second half of the only blob file does not fit a second time.
         for deleted in [1..KEYS / 2, KEYS / 2..KEYS] {
             let mut batch = WriteBatch::new();
-            deleted.for_each(|n| batch.delete(&key(n)));
-            write(env, &engine, &batch).await;
-            // Fails if it coincides with a relocation, and is then retried.
+            deleted.for_each(|n| batch.delete(&make_key(n)));
+            write_batch(env, &engine, &batch).await;
+            // The flush fails if it coincides with a relocation; the engine then retries it.
             let _ = engine.flush().await;
             env.sleep(Duration::from_secs(5)).await;
             assert!(engine.stats().background_errors > 0);

@@ -1,4 +1,4 @@
-//! FIFO: drops by age and size.
+//! FIFO compaction drops the oldest SSTables at its age limit or its size limit.
 
 use super::*;
 
@@ -8,17 +8,17 @@ fn fifo_drops_tables_by_age_and_by_size() {
     let env = sim.node_env("a");
     sim.block_on(async {
         let policy = CompactionPolicy::fifo(Some(Duration::from_secs(100)), Some(60 << 10));
-        let engine = open(&env, Options { compaction: policy, ..Options::tiny() }).await;
+        let engine = open_engine(&env, Options { compaction: policy, ..Options::tiny() }).await;
         for n in 0..40 {
-            put(&env, &engine, &key(n), &value(n, 3000)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n, 3000)).await;
             engine.flush().await.unwrap();
         }
         engine.compact().await.unwrap();
         let stats = engine.stats();
         assert!(stats.level_bytes[0] <= 60 << 10 && stats.tables_dropped > 0, "{stats:?}");
         assert_eq!(stats.compaction_write_bytes, 0);
-        assert!(engine.get(&key(0)).await.unwrap().is_none());
-        assert!(engine.get(&key(39)).await.unwrap().is_some());
+        assert!(engine.get(&make_key(0)).await.unwrap().is_none());
+        assert!(engine.get(&make_key(39)).await.unwrap().is_some());
         env.sleep(Duration::from_secs(120)).await;
         assert_eq!(engine.stats().level_tables[0], 0, "all tables have expired");
         engine.close().await.unwrap();
@@ -33,23 +33,23 @@ fn fifo_drop_invalidates_cached_rows() {
         let policy = CompactionPolicy::fifo(Some(Duration::from_secs(100)), None);
         let cache_bytes = 1 << 20;
         let options = Options { compaction: policy, cache_bytes, ..Options::tiny() };
-        let engine = open(&env, options).await;
+        let engine = open_engine(&env, options).await;
         for n in 0..40 {
-            put(&env, &engine, &key(n), &value(n, 100)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n, 100)).await;
         }
         for flushed in [false, true] {
             if flushed {
                 engine.flush().await.unwrap();
             }
             for n in (0..40).chain(0..40) {
-                assert_eq!(engine.get(&key(n)).await.unwrap(), Some(value(n, 100)));
+                assert_eq!(engine.get(&make_key(n)).await.unwrap(), Some(make_value(n, 100)));
             }
         }
         assert!(engine.stats().row_cache_hits > 0, "no read was served from the row cache");
         env.sleep(Duration::from_secs(120)).await;
         assert_eq!(engine.stats().tables_dropped, 1);
         for n in 0..40 {
-            assert_eq!(engine.get(&key(n)).await.unwrap(), None, "key {n}");
+            assert_eq!(engine.get(&make_key(n)).await.unwrap(), None, "key {n}");
         }
     });
 }

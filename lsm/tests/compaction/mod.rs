@@ -7,25 +7,27 @@ mod fifo;
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_lsm::{CompactionPolicy, Options, ScanRange, WriteBatch};
 use coronet_sim::{Rng, Sim, SimEnv};
-use engine_support::{TestEngine, collect, key, open, put, value, write};
+use engine_support::{
+    TestEngine, collect_entries, make_key, make_value, open_engine, put_entry, write_batch,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-fn options(policy: &str, first_run: u64, table: u64) -> Options {
+fn build_options(policy: &str, first_run: u64, table: u64) -> Options {
     let policy = policy.parse::<CompactionPolicy>().unwrap().sized(first_run, table);
     Options { compaction: policy, cache_bytes: 16 << 10, ..Options::tiny() }
 }
 
-async fn write_many(env: &SimEnv, engine: &TestEngine, keys: impl Iterator<Item = u64>) {
+async fn write_keys(env: &SimEnv, engine: &TestEngine, keys: impl Iterator<Item = u64>) {
     let mut batch = WriteBatch::new();
     for n in keys {
-        batch.put(&key(n), &value(n, 200));
+        batch.put(&make_key(n), &make_value(n, 200));
         if batch.len() == 40 {
-            write(env, engine, &batch).await;
+            write_batch(env, engine, &batch).await;
             batch.clear();
         }
     }
-    write(env, engine, &batch).await;
+    write_batch(env, engine, &batch).await;
 }
 
 /// Amplification of a policy when a fixed set of keys is overwritten.
@@ -43,11 +45,11 @@ fn measure_overwrites(policy: &str) -> Costs {
     sim.block_on(async {
         // Without a cache every read reaches the disk. With this low `l0_slowdown`, compactions of
         // level 0 start at once.
-        let options = options(policy, 64 << 10, 32 << 10);
+        let options = build_options(policy, 64 << 10, 32 << 10);
         let options = Options { cache_bytes: 0, l0_slowdown: 5, l0_stop: 21, ..options };
-        let engine = open(&env, options).await;
+        let engine = open_engine(&env, options).await;
         let mut rng = Rng::new(9);
-        write_many(&env, &engine, 0..KEYS).await;
+        write_keys(&env, &engine, 0..KEYS).await;
         engine.flush().await.unwrap();
         engine.compact().await.unwrap();
         let start = engine.stats();
@@ -55,11 +57,11 @@ fn measure_overwrites(policy: &str) -> Costs {
         let mut scans = 0u32;
         for _ in 0..40 {
             let keys: Vec<u64> = (0..500).map(|_| rng.below(KEYS)).collect();
-            write_many(&env, &engine, keys.into_iter()).await;
+            write_keys(&env, &engine, keys.into_iter()).await;
             engine.compact().await.unwrap();
             let before = env.disk().stats().reads;
             for _ in 0..10 {
-                let range = ScanRange { start: key(rng.below(KEYS - 60)), end: None };
+                let range = ScanRange { start: make_key(rng.below(KEYS - 60)), end: None };
                 let mut scan = engine.scan(range).await.unwrap();
                 for _ in 0..50 {
                     assert!(scan.next().await.unwrap().is_some());
@@ -102,7 +104,7 @@ fn tiered_halves_writes_and_leveled_halves_reads() {
     assert!(lazy.reads_per_scan < tiered.reads_per_scan, "{report}");
 }
 
-fn table_bytes(env: &SimEnv) -> u64 {
+fn sum_table_bytes(env: &SimEnv) -> u64 {
     let files = env.disk().files();
     let tables = files.iter().filter(|path| path.extension().is_some_and(|e| e == "sst"));
     tables.map(|path| env.disk().read_raw(path).map_or(0, |bytes| bytes.len() as u64)).sum()
@@ -121,12 +123,12 @@ async fn write_runs(env: &SimEnv, engine: &TestEngine) -> BTreeMap<Vec<u8>, Vec<
             let mut batch = WriteBatch::new();
             for _ in 0..60 {
                 let n = rng.next_u64();
-                let k = key(n % 10_000);
-                let v = value(n, 200);
+                let k = make_key(n % 10_000);
+                let v = make_value(n, 200);
                 batch.put(&k, &v);
                 model.insert(k, v);
             }
-            write(env, engine, &batch).await;
+            write_batch(env, engine, &batch).await;
         }
         engine.flush().await.unwrap();
         engine.compact().await.unwrap();
@@ -136,12 +138,12 @@ async fn write_runs(env: &SimEnv, engine: &TestEngine) -> BTreeMap<Vec<u8>, Vec<
     model
 }
 
-fn level_0_only() -> Options {
+fn build_level_0_options() -> Options {
     let compaction = LEVEL_0_ONLY.parse::<CompactionPolicy>().unwrap().sized(64 << 10, TABLE_BYTES);
     Options { compaction, memtable_bytes: 1 << 20, ..Options::tiny() }
 }
 
-fn one_run() -> CompactionPolicy {
+fn build_one_run_policy() -> CompactionPolicy {
     "leveled".parse::<CompactionPolicy>().unwrap().sized(1 << 20, TABLE_BYTES)
 }
 
@@ -149,27 +151,28 @@ fn one_run() -> CompactionPolicy {
 fn long_compaction_frees_its_inputs_step_by_step() {
     let sim = Sim::new(11);
     let env = sim.node_env("a");
-    let engine = sim.block_on(open(&env, level_0_only()));
+    let engine = sim.block_on(open_engine(&env, build_level_0_options()));
     let model = sim.block_on(write_runs(&env, &engine));
     let stats = engine.stats();
     let runs = stats.level_runs[1];
     assert!(runs >= 4 && stats.level_tables[1] >= 10 * runs, "{stats:?}");
-    let before = table_bytes(&env);
-    sim.block_on(engine.set_policy(one_run())).unwrap();
-    let mut most = before;
-    let mut least = before;
+    let before = sum_table_bytes(&env);
+    sim.block_on(engine.set_policy(build_one_run_policy())).unwrap();
+    let mut max_bytes = before;
+    let mut min_bytes = before;
     while engine.stats().level_runs[1] > 1 || engine.stats().compactions == stats.compactions {
         sim.run_events(20);
-        most = most.max(table_bytes(&env));
-        least = least.min(table_bytes(&env));
+        max_bytes = max_bytes.max(sum_table_bytes(&env));
+        min_bytes = min_bytes.min(sum_table_bytes(&env));
     }
-    // The output being written, one partly read input per run, and files about to be deleted.
+    // The allowance covers the output being written, one partly read input per run, and files about
+    // to be deleted.
     let allowed = before + (runs + 3) * 2 * TABLE_BYTES;
-    assert!(most <= allowed, "{most} bytes at most, {before} before, {allowed} allowed");
-    assert!(least < before, "nothing was freed");
+    assert!(max_bytes <= allowed, "{max_bytes} bytes at most, {before} before, {allowed} allowed");
+    assert!(min_bytes < before, "none of {before} bytes was freed");
     let steps = engine.stats().compaction_steps - stats.compaction_steps;
     assert!(steps >= 30, "{steps} steps");
-    let found = sim.block_on(collect(&engine, ScanRange::default()));
+    let found = sim.block_on(collect_entries(&engine, ScanRange::default()));
     assert_eq!(found, model.into_iter().collect::<Vec<_>>());
 }
 
@@ -184,13 +187,13 @@ fn stepwise_compaction_reads_its_inputs_about_once() {
     let sim = Sim::new(12);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, options).await;
+        let engine = open_engine(&env, options).await;
         for round in 0..4 {
-            write_many(&env, &engine, (0..16_000).filter(|n| n % 4 == round)).await;
+            write_keys(&env, &engine, (0..16_000).filter(|n| n % 4 == round)).await;
             engine.flush().await.unwrap();
         }
         engine.compact().await.unwrap();
-        let input = table_bytes(&env);
+        let input = sum_table_bytes(&env);
         let before = env.disk().stats().read_bytes;
         let policy = "leveled".parse::<CompactionPolicy>().unwrap();
         engine.set_policy(policy.sized(64 << 20, 256 << 10)).await.unwrap();
@@ -205,10 +208,10 @@ fn stepwise_compaction_reads_its_inputs_about_once() {
 fn long_compaction_resumes_after_crashes() {
     let sim = Sim::new(12);
     let mut env = sim.node_env("a");
-    let engine = sim.block_on(open(&env, level_0_only()));
+    let engine = sim.block_on(open_engine(&env, build_level_0_options()));
     let model = sim.block_on(write_runs(&env, &engine));
-    let data = table_bytes(&env);
-    sim.block_on(engine.set_policy(one_run())).unwrap();
+    let data = sum_table_bytes(&env);
+    sim.block_on(engine.set_policy(build_one_run_policy())).unwrap();
     sim.run_events(400);
     let mut written = 0;
     let mut restarts = 0;
@@ -223,15 +226,15 @@ fn long_compaction_resumes_after_crashes() {
         drop(last);
         env = if restarts % 2 == 0 { sim.crash(&env) } else { sim.kill(&env) };
         restarts += 1;
-        let again = sim.block_on(open(&env, level_0_only()));
-        assert_eq!(again.policy(), one_run(), "the policy is stored");
-        assert_eq!(sim.block_on(collect(&again, ScanRange::default())), expected);
-        if again.stats().level_runs[1] <= 1 {
+        let reopened = sim.block_on(open_engine(&env, build_level_0_options()));
+        assert_eq!(reopened.policy(), build_one_run_policy(), "the policy is stored");
+        assert_eq!(sim.block_on(collect_entries(&reopened, ScanRange::default())), expected);
+        if reopened.stats().level_runs[1] <= 1 {
             break;
         }
         sim.run_events(300);
-        engine = Some(again);
-        assert!(restarts < 500, "no progress over restarts");
+        engine = Some(reopened);
+        assert!(restarts < 500, "the compaction is unfinished after {restarts} restarts");
     }
     assert!(restarts >= 4, "the compaction ended after {restarts} crashes");
     assert!(written <= data * 3 / 2, "{written} bytes written for {data} bytes of tables");
@@ -241,15 +244,15 @@ fn long_compaction_resumes_after_crashes() {
 fn level_0_preempts_a_long_compaction() {
     let sim = Sim::new(13);
     let env = sim.node_env("a");
-    let engine = sim.block_on(open(&env, level_0_only()));
+    let engine = sim.block_on(open_engine(&env, build_level_0_options()));
     sim.block_on(write_runs(&env, &engine));
-    sim.block_on(engine.set_policy(one_run())).unwrap();
+    sim.block_on(engine.set_policy(build_one_run_policy())).unwrap();
     let start = engine.stats();
     let writer_env = env.clone();
     let writer_engine = engine.clone();
     env.spawn(TaskClass::Foreground, async move {
         for n in 0..12 {
-            put(&writer_env, &writer_engine, &key(n), &value(n, 100)).await;
+            put_entry(&writer_env, &writer_engine, &make_key(n), &make_value(n, 100)).await;
             writer_engine.flush().await.unwrap();
         }
     });
@@ -265,12 +268,12 @@ fn level_0_preempts_a_long_compaction() {
 }
 
 /// A compaction within level 1 is preempted by one of level 0 whose keys it has not reached yet.
-/// Both write to the same run.
+/// Both compactions write to the same run.
 #[test]
 fn preempting_compaction_never_overlaps_the_output_of_the_preempted_one() {
     let sim = Sim::new(16);
     let mut env = sim.node_env("a");
-    let engine = sim.block_on(open(&env, level_0_only()));
+    let engine = sim.block_on(open_engine(&env, build_level_0_options()));
     // The newest run has keys at both ends of the key range, the older ones in between.
     let rounds: Vec<Vec<u64>> = vec![
         (0..4_000).step_by(2).collect(),
@@ -280,8 +283,8 @@ fn preempting_compaction_never_overlaps_the_output_of_the_preempted_one() {
     let mut model = BTreeMap::new();
     for keys in rounds {
         for part in keys.chunks(keys.len().div_ceil(4)) {
-            sim.block_on(write_many(&env, &engine, part.iter().copied()));
-            model.extend(part.iter().map(|n| (key(*n), value(*n, 200))));
+            sim.block_on(write_keys(&env, &engine, part.iter().copied()));
+            model.extend(part.iter().map(|n| (make_key(*n), make_value(*n, 200))));
             sim.block_on(engine.flush()).unwrap();
         }
         sim.block_on(engine.compact()).unwrap();
@@ -293,21 +296,21 @@ fn preempting_compaction_never_overlaps_the_output_of_the_preempted_one() {
     let writer_engine = engine.clone();
     env.spawn(TaskClass::Foreground, async move {
         for n in 3_000..3_040 {
-            put(&writer_env, &writer_engine, &key(n), &value(n + 1, 100)).await;
+            put_entry(&writer_env, &writer_engine, &make_key(n), &make_value(n + 1, 100)).await;
             writer_engine.flush().await.unwrap();
         }
     });
-    model.extend((3_000..3_040).map(|n| (key(n), value(n + 1, 100))));
+    model.extend((3_000..3_040).map(|n| (make_key(n), make_value(n + 1, 100))));
     while engine.stats().level_runs[1] > 1 || engine.stats().flushes < 52 {
         sim.run_events(20);
     }
     sim.block_on(engine.compact()).unwrap();
     let expected: Vec<_> = model.into_iter().collect();
-    assert_eq!(sim.block_on(collect(&engine, ScanRange::default())), expected);
+    assert_eq!(sim.block_on(collect_entries(&engine, ScanRange::default())), expected);
     drop(engine);
     env = sim.crash(&env);
-    let engine = sim.block_on(open(&env, level_0_only()));
-    assert_eq!(sim.block_on(collect(&engine, ScanRange::default())), expected);
+    let engine = sim.block_on(open_engine(&env, build_level_0_options()));
+    assert_eq!(sim.block_on(collect_entries(&engine, ScanRange::default())), expected);
 }
 
 #[test]
@@ -316,13 +319,14 @@ fn compaction_is_paced_while_commits_are_slow() {
     let env = sim.node_env("a");
     // Every commit takes longer than the target.
     let latency_target = Duration::from_micros(1);
-    let engine = sim.block_on(open(&env, Options { latency_target, ..level_0_only() }));
+    let engine =
+        sim.block_on(open_engine(&env, Options { latency_target, ..build_level_0_options() }));
     let model = sim.block_on(write_runs(&env, &engine));
-    sim.block_on(engine.set_policy(one_run())).unwrap();
+    sim.block_on(engine.set_policy(build_one_run_policy())).unwrap();
     let start = engine.stats();
     sim.block_on(async {
         for n in 0..150 {
-            put(&env, &engine, &key(n + 20_000), &value(n, 100)).await;
+            put_entry(&env, &engine, &make_key(n + 20_000), &make_value(n, 100)).await;
         }
     });
     let stats = engine.stats();
@@ -342,7 +346,10 @@ fn compaction_is_paced_while_commits_are_slow() {
         (0, 0),
         "{stats:?}"
     );
-    assert_eq!(sim.block_on(collect(&engine, ScanRange::default())).len(), model.len() + 150);
+    assert_eq!(
+        sim.block_on(collect_entries(&engine, ScanRange::default())).len(),
+        model.len() + 150
+    );
 }
 
 /// FIFO with short windows leaves one run per flush. After the switch to leveled compaction they
@@ -354,23 +361,23 @@ fn inherited_compaction_debt_does_not_delay_writers() {
     let mut env = sim.node_env("a");
     let options = Options {
         compaction: "fifo(max=1GiB,window=1ms)".parse().unwrap(),
-        ..options("leveled", 64 << 10, TABLE_BYTES)
+        ..build_options("leveled", 64 << 10, TABLE_BYTES)
     };
     let measure_write_delays = async |env: &SimEnv, engine: &TestEngine, from: u64| {
         for n in from..from + 20 {
-            put(env, engine, &key(n), &value(n, 100)).await;
+            put_entry(env, engine, &make_key(n), &make_value(n, 100)).await;
         }
         let stats = engine.stats();
         (stats.write_stall_micros, stats.write_delay_micros)
     };
-    let engine = sim.block_on(open(&env, options.clone()));
+    let engine = sim.block_on(open_engine(&env, options.clone()));
     sim.block_on(async {
         for round in 0..RUNS {
-            write_many(&env, &engine, (0..150).map(|n| n * RUNS + round)).await;
+            write_keys(&env, &engine, (0..150).map(|n| n * RUNS + round)).await;
             engine.flush().await.unwrap();
         }
         assert!(engine.stats().level_runs[0] > options.l0_stop as u64);
-        engine.set_policy(one_run()).await.unwrap();
+        engine.set_policy(build_one_run_policy()).await.unwrap();
         let stats = engine.stats();
         assert!(stats.level_runs[0] >= RUNS - 32 && stats.compaction_debt_bytes > 1 << 20);
         assert_eq!(
@@ -381,7 +388,7 @@ fn inherited_compaction_debt_does_not_delay_writers() {
     });
     drop(engine);
     env = sim.crash(&env);
-    let engine = sim.block_on(open(&env, options));
+    let engine = sim.block_on(open_engine(&env, options));
     sim.block_on(async {
         let stats = engine.stats();
         assert!(stats.level_runs[0] >= 40, "only {} runs are left", stats.level_runs[0]);
@@ -393,7 +400,7 @@ fn inherited_compaction_debt_does_not_delay_writers() {
             "after the compactions"
         );
         assert_eq!(engine.stats().compaction_debt_bytes, 0);
-        let found = collect(&engine, ScanRange::default()).await;
+        let found = collect_entries(&engine, ScanRange::default()).await;
         assert_eq!(found.len() as u64, 150 * RUNS + 60);
     });
 }

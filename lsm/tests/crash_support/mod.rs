@@ -19,7 +19,7 @@ use futures_util::future::join_all;
 
 use model::Contents;
 #[allow(unused_imports)] // not every test file uses it
-pub use policy_support::policy;
+pub use policy_support::draw_policy;
 
 pub const DIR: &str = "/data/engine";
 
@@ -31,11 +31,11 @@ pub async fn create_parent_dirs(env: &SimEnv) {
 }
 
 /// Random small sizes, so that WAL segments, SSTables and levels change often.
-pub fn options(rng: &mut Rng) -> Options {
+pub fn draw_options(rng: &mut Rng) -> Options {
     Options {
         memtable_bytes: 8 << (10 + rng.below(3)),
         wal_segment_bytes: 32 << (10 + rng.below(2)),
-        compaction: policy(rng),
+        compaction: draw_policy(rng),
         max_immutable_memtables: 1 + rng.index(2),
         sync_interval: Duration::from_millis(1 + rng.below(30)),
         full_probe_interval: Duration::from_millis(20),
@@ -54,9 +54,9 @@ pub fn options(rng: &mut Rng) -> Options {
 pub const KEYSPACES: [KeyspaceId; 3] = [KeyspaceId::DEFAULT, KeyspaceId(5), KeyspaceId(8)];
 pub const DEFAULT_TTL: Duration = Duration::from_millis(40);
 
-/// The key in the model, which has all keyspaces in one map: other keyspaces than the default one
-/// add a prefix.
-pub fn model_key(keyspace: KeyspaceId, key: &[u8]) -> Vec<u8> {
+/// The key in the model, which has all keyspaces in one map: every keyspace but the default one
+/// adds a prefix.
+pub fn to_model_key(keyspace: KeyspaceId, key: &[u8]) -> Vec<u8> {
     match keyspace {
         KeyspaceId::DEFAULT => key.to_vec(),
         KeyspaceId(id) => [format!("keyspace {id}:").as_bytes(), key].concat(),
@@ -74,16 +74,16 @@ pub async fn create_keyspaces(engine: &Engine<SimEnv>) {
     }
 }
 
-pub fn now(env: &SimEnv) -> Millis {
+pub fn read_clock(env: &SimEnv) -> Millis {
     Millis(env.wall_micros() / 1000)
 }
 
-/// [`scan_all`] with the time of its snapshot.
-pub async fn scan_now(
+/// [`scan_keyspaces`] with the time of its snapshot.
+pub async fn scan_with_time(
     env: &SimEnv,
     engine: &Engine<SimEnv>,
 ) -> (Millis, coronet_lsm::Result<Contents>) {
-    (now(env), scan_all(engine).await)
+    (read_clock(env), scan_keyspaces(engine).await)
 }
 
 /// Scan prefixes, both shorter and longer than the random prefix length of the filters.
@@ -91,7 +91,7 @@ const PREFIXES: [&[u8]; 3] = [b"key/0000", b"key/00012", b"key/00030/with"];
 
 /// All entries of all keyspaces, from one snapshot, which is taken at the first poll. Also checks
 /// prefix scans.
-pub async fn scan_all(engine: &Engine<SimEnv>) -> coronet_lsm::Result<Contents> {
+pub async fn scan_keyspaces(engine: &Engine<SimEnv>) -> coronet_lsm::Result<Contents> {
     let keyspaces = KEYSPACES.iter().filter_map(|id| engine.keyspace(*id).ok());
     let keyspaces: Vec<_> = keyspaces.collect();
     if keyspaces.is_empty() {
@@ -110,26 +110,26 @@ pub async fn scan_all(engine: &Engine<SimEnv>) -> coronet_lsm::Result<Contents> 
     for keyspace in &keyspaces {
         let mut entries = Contents::new();
         if let Some(all) = scans.next() {
-            entries = read_to_end(all?).await?;
+            entries = drain_scan(all?).await?;
         }
         for (prefix, scan) in PREFIXES.into_iter().zip(scans.by_ref()) {
-            let some = read_to_end(scan?).await?;
+            let some = drain_scan(scan?).await?;
             let all = entries.iter().filter(|(key, _)| key.starts_with(prefix));
             assert!(some.iter().eq(all), "prefix {} differs", String::from_utf8_lossy(prefix));
         }
         found.extend(
-            entries.into_iter().map(|(key, value)| (model_key(keyspace.id(), &key), value)),
+            entries.into_iter().map(|(key, value)| (to_model_key(keyspace.id(), &key), value)),
         );
     }
     Ok(found)
 }
 
 /// All entries of a keyspace; checks their order, and that a backward scan returns the same.
-pub async fn scan_one(keyspace: &Keyspace<SimEnv>) -> coronet_lsm::Result<Contents> {
-    read_to_end(keyspace.scan(ScanRange::default()).await?).await
+pub async fn scan_keyspace(keyspace: &Keyspace<SimEnv>) -> coronet_lsm::Result<Contents> {
+    drain_scan(keyspace.scan(ScanRange::default()).await?).await
 }
 
-async fn read_to_end(mut scan: Scan<SimEnv>) -> coronet_lsm::Result<Contents> {
+async fn drain_scan(mut scan: Scan<SimEnv>) -> coronet_lsm::Result<Contents> {
     let mut found = Contents::new();
     while let Some((key, value)) = scan.next().await? {
         assert!(
@@ -139,7 +139,7 @@ async fn read_to_end(mut scan: Scan<SimEnv>) -> coronet_lsm::Result<Contents> {
         );
         found.insert(key, value);
     }
-    // The same snapshot backward.
+    // Reversing the scan preserves its snapshot.
     scan.reverse().await?;
     for (key, value) in found.iter().rev() {
         assert_eq!(scan.entry(), Some((&key[..], &value[..])), "backward");

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::recreated::RecreatedKeyspace;
 use coronet_lsm::{Error, Millis, Seq, SyncMode};
 
-/// What readers see: keys (see `super::model_key`) with their values.
+/// What readers see: keys (see `super::to_model_key`) with their values.
 pub type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// What is stored, expired values included.
@@ -22,7 +22,7 @@ pub struct Stored {
 }
 
 /// The value that a reader sees at `now`.
-fn visible(stored: Option<&Stored>, now: Millis) -> Option<&[u8]> {
+fn read_visible_value(stored: Option<&Stored>, now: Millis) -> Option<&[u8]> {
     stored.filter(|stored| stored.expires_at > now).map(|stored| &*stored.value)
 }
 
@@ -46,6 +46,16 @@ pub struct Batch {
     acked: bool,
     /// A reader has returned a value of this batch.
     seen: bool,
+}
+
+impl Batch {
+    fn is_required_after(&self, end: End) -> bool {
+        match end {
+            End::Closed => true,
+            End::Process => self.acked || self.seen,
+            End::Power => self.durability == SyncMode::Durable && (self.acked || self.seen),
+        }
+    }
 }
 
 /// The history of one run of the engine, on top of the state that the previous run left.
@@ -91,24 +101,18 @@ impl Model {
         self.history.len()
     }
 
-    /// Number of acknowledged batches in this run.
-    pub fn acked(&self) -> usize {
+    pub fn count_acked(&self) -> usize {
         self.history.iter().filter(|batch| batch.acked).count()
     }
 
     /// Length of the prefix that is visible to every reader that starts now.
-    pub fn committed(&self) -> usize {
+    pub fn committed_len(&self) -> usize {
         self.history.iter().rposition(|batch| batch.acked).map_or(0, |at| at + 1)
     }
 
     /// Length of the prefix that must survive.
-    pub fn required(&self, end: End) -> usize {
-        let must = |batch: &Batch| match end {
-            End::Closed => true,
-            End::Process => batch.acked || batch.seen,
-            End::Power => batch.durability == SyncMode::Durable && (batch.acked || batch.seen),
-        };
-        self.history.iter().rposition(must).map_or(0, |at| at + 1)
+    pub fn required_len(&self, end: End) -> usize {
+        self.history.iter().rposition(|batch| batch.is_required_after(end)).map_or(0, |at| at + 1)
     }
 
     /// Checks the result of a get that started at `now`, when `committed` batches were committed.
@@ -120,13 +124,13 @@ impl Model {
             .map(|(_, stored)| stored.as_ref())
             .next()
             .unwrap_or_else(|| self.base.get(key));
-        let oldest = visible(oldest, now).map(<[u8]>::to_vec);
+        let oldest = read_visible_value(oldest, now).map(<[u8]>::to_vec);
         if oldest.as_deref() == value {
             return;
         }
         let shown = self.history[committed..].iter_mut().find(|batch| {
             let last = batch.ops.iter().rev().find(|(written, _)| written == key);
-            last.is_some_and(|(_, stored)| visible(stored.as_ref(), now) == value)
+            last.is_some_and(|(_, stored)| read_visible_value(stored.as_ref(), now) == value)
         });
         match shown {
             // An absent value does not identify which of several deletes was read.
@@ -154,26 +158,26 @@ impl Model {
     /// Checks the contents after a restart at `now`, and starts the history of the next run from
     /// them.
     pub fn check_recovered(&mut self, contents: &Contents, end: End, now: Millis) {
-        let from = self.required(end);
+        let from = self.required_len(end);
         let to = self.history.len();
         let Some(upto) = self.find_prefix(contents, from, to, now) else {
             panic!(
                 "after {end:?} {} entries are no prefix of {from}..={to} writes ({} acked): {}",
                 contents.len(),
-                self.acked(),
+                self.count_acked(),
                 self.describe_differences(contents, from, now)
             );
         };
         // Several prefixes may give these contents. They stay equal, because values are unique and
         // expired entries stay expired.
-        self.base = self.state(upto);
+        self.base = self.replay_prefix(upto);
         self.base.retain(|_, stored| stored.expires_at > now);
         self.history.clear();
         self.first_failed = None;
     }
 
     /// Every key that was ever written or found.
-    pub fn keys(&self) -> Vec<Vec<u8>> {
+    pub fn collect_keys(&self) -> Vec<Vec<u8>> {
         let written = self.history.iter().flat_map(|batch| &batch.ops).map(|(key, _)| key);
         let mut keys: Vec<_> = self.base.keys().chain(written).cloned().collect();
         keys.sort();
@@ -182,12 +186,12 @@ impl Model {
     }
 
     /// What readers see at `now` after the first `upto` batches.
-    pub fn contents(&self, upto: usize, now: Millis) -> Contents {
-        let shown = |(key, stored)| Some((key, visible(Some(&stored), now)?.to_vec()));
-        self.state(upto).into_iter().filter_map(shown).collect()
+    pub fn compute_contents(&self, upto: usize, now: Millis) -> Contents {
+        let shown = |(key, stored)| Some((key, read_visible_value(Some(&stored), now)?.to_vec()));
+        self.replay_prefix(upto).into_iter().filter_map(shown).collect()
     }
 
-    fn state(&self, upto: usize) -> State {
+    fn replay_prefix(&self, upto: usize) -> State {
         let mut state = self.base.clone();
         for (key, stored) in self.history[..upto].iter().flat_map(|batch| &batch.ops) {
             apply_op(&mut state, key, stored);
@@ -203,27 +207,24 @@ impl Model {
         to: usize,
         now: Millis,
     ) -> Option<usize> {
-        let mut state = self.state(from);
-        let differs = |state: &State, key: &Vec<u8>| {
-            visible(state.get(key), now) != contents.get(key).map(Vec::as_slice)
-        };
-        let mut wrong = state.keys().filter(|key| differs(&state, key)).count()
+        let mut state = self.replay_prefix(from);
+        let mut wrong = state.keys().filter(|key| has_mismatch(&state, contents, key, now)).count()
             + contents.keys().filter(|key| !state.contains_key(*key)).count();
         for upto in from..=to {
             if wrong == 0 {
                 return Some(upto);
             }
             for (key, stored) in self.history.get(upto).into_iter().flat_map(|batch| &batch.ops) {
-                wrong -= usize::from(differs(&state, key));
+                wrong -= usize::from(has_mismatch(&state, contents, key, now));
                 apply_op(&mut state, key, stored);
-                wrong += usize::from(differs(&state, key));
+                wrong += usize::from(has_mismatch(&state, contents, key, now));
             }
         }
         None
     }
 
     fn describe_differences(&self, contents: &Contents, from: usize, now: Millis) -> String {
-        let state = self.contents(from, now);
+        let state = self.compute_contents(from, now);
         let mut keys: Vec<&Vec<u8>> = state.keys().chain(contents.keys()).collect();
         keys.sort();
         keys.dedup();
@@ -244,6 +245,10 @@ impl Model {
     }
 }
 
+fn has_mismatch(state: &State, contents: &Contents, key: &[u8], now: Millis) -> bool {
+    read_visible_value(state.get(key), now) != contents.get(key).map(Vec::as_slice)
+}
+
 fn apply_op(state: &mut State, key: &[u8], stored: &Option<Stored>) {
     match stored {
         Some(stored) => state.insert(key.to_vec(), stored.clone()),
@@ -251,7 +256,7 @@ fn apply_op(state: &mut State, key: &[u8], stored: &Option<Stored>) {
     };
 }
 
-/// The start of a value, which names the write (see `workload::value`), and its length.
+/// The start of a value, which identifies the write (see `workload::make_value`), and its length.
 fn describe_value(value: Option<&[u8]>) -> String {
     match value {
         None => "nothing".into(),

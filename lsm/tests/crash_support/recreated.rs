@@ -9,7 +9,7 @@ pub const RECREATED: KeyspaceId = KeyspaceId(77);
 /// Whether the keyspace may and must exist, and what it must contain.
 #[derive(Debug, Default)]
 pub struct RecreatedKeyspace {
-    /// Number of times the keyspace was created. Each value names the generation that wrote it.
+    /// Number of times the keyspace was created. Each value contains the generation that wrote it.
     generation: u64,
     may_exist: bool,
     must_exist: bool,
@@ -19,7 +19,7 @@ pub struct RecreatedKeyspace {
 
 impl RecreatedKeyspace {
     /// The value of every entry of this generation.
-    pub fn value(&self) -> String {
+    pub fn format_value(&self) -> String {
         format!("gen. {}", self.generation)
     }
 
@@ -50,13 +50,13 @@ impl RecreatedKeyspace {
     }
 
     /// Checks the contents of the keyspace; `found` is `None` if the keyspace does not exist.
-    pub fn check(&self, found: Option<&Contents>) {
+    pub fn check_contents(&self, found: Option<&Contents>) {
         let Some(found) = found else {
             assert!(!self.must_exist, "the keyspace is lost: {self:?}");
             return;
         };
         assert!(self.may_exist, "the dropped keyspace exists: {self:?}");
-        let expected = self.value();
+        let expected = self.format_value();
         for (key, value) in found {
             let key = String::from_utf8_lossy(key);
             let value = String::from_utf8_lossy(value);
@@ -68,7 +68,7 @@ impl RecreatedKeyspace {
 
     /// Checks the keyspace after a restart, and adopts its contents as the expected state.
     pub fn check_recovered(&mut self, found: Option<&Contents>) {
-        self.check(found);
+        self.check_contents(found);
         self.may_exist = found.is_some();
         self.must_exist = found.is_some();
         self.acked = found.into_iter().flat_map(|found| found.keys().cloned()).collect();

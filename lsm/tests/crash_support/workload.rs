@@ -12,7 +12,9 @@ use coronet_sim::{Rng, SimEnv};
 
 use super::model::{Model, Stored};
 use super::recreated::RECREATED;
-use super::{DEFAULT_TTL, KEYSPACES, model_key, now, policy, scan_all, scan_one};
+use super::{
+    DEFAULT_TTL, KEYSPACES, draw_policy, read_clock, scan_keyspace, scan_keyspaces, to_model_key,
+};
 
 /// An engine under load.
 pub struct Workload {
@@ -34,7 +36,7 @@ pub struct Workload {
 }
 
 /// A unique value: the number of the write as text, then pseudo-random bytes.
-pub fn value(number: u64, op: usize, len: usize) -> Vec<u8> {
+pub fn make_value(number: u64, op: usize, len: usize) -> Vec<u8> {
     let mut value = format!("{number}.{op}:").into_bytes();
     let start = value.len();
     value.resize(start.max(len), 0);
@@ -79,13 +81,13 @@ impl Workload {
     }
 
     pub fn start(self: &Rc<Self>) {
-        for _ in 0..self.below(3) + 1 {
-            self.spawn(|this| async move { this.write_until_stopped().await });
+        for _ in 0..self.draw_below(3) + 1 {
+            self.spawn_task(|this| async move { this.write_until_stopped().await });
         }
-        self.spawn(|this| async move { this.read_until_stopped().await });
-        self.spawn(|this| async move { this.maintain_until_stopped().await });
+        self.spawn_task(|this| async move { this.read_until_stopped().await });
+        self.spawn_task(|this| async move { this.maintain_until_stopped().await });
         if self.is_wide {
-            self.spawn(|this| async move { this.recreate_until_stopped().await });
+            self.spawn_task(|this| async move { this.recreate_until_stopped().await });
         }
     }
 
@@ -97,7 +99,10 @@ impl Workload {
         }
     }
 
-    fn spawn<F: Future<Output = ()> + 'static>(self: &Rc<Self>, task: impl FnOnce(Rc<Self>) -> F) {
+    fn spawn_task<F: Future<Output = ()> + 'static>(
+        self: &Rc<Self>,
+        task: impl FnOnce(Rc<Self>) -> F,
+    ) {
         self.running.set(self.running.get() + 1);
         let this = Rc::clone(self);
         let task = task(Rc::clone(self));
@@ -107,39 +112,39 @@ impl Workload {
         });
     }
 
-    fn below(&self, bound: u64) -> u64 {
+    fn draw_below(&self, bound: u64) -> u64 {
         self.rng.borrow_mut().below(bound)
     }
 
     fn draw_keyspace(&self) -> KeyspaceId {
-        if self.is_wide { KEYSPACES[self.below(3) as usize] } else { KeyspaceId::DEFAULT }
+        if self.is_wide { KEYSPACES[self.draw_below(3) as usize] } else { KeyspaceId::DEFAULT }
     }
 
     fn draw_key(&self) -> Vec<u8> {
         let number = match &self.window {
             Some(window) => {
-                if self.below(60) == 0 {
-                    window.set(self.below(self.keys));
+                if self.draw_below(60) == 0 {
+                    window.set(self.draw_below(self.keys));
                 }
-                window.get() + self.below(40)
+                window.get() + self.draw_below(40)
             }
-            None => self.below(self.keys),
+            None => self.draw_below(self.keys),
         };
-        // Different lengths and shared prefixes.
+        // The tail gives keys different lengths and shared prefixes.
         let tail = if number.is_multiple_of(3) { "/with/a/longer/tail" } else { "" };
         format!("key/{number:05}{tail}").into_bytes()
     }
 
     async fn pause(&self, max_micros: u64) {
-        let pause = Duration::from_micros(self.below(max_micros));
+        let pause = Duration::from_micros(self.draw_below(max_micros));
         self.env.sleep(pause).await;
     }
 
     async fn write_until_stopped(self: Rc<Self>) {
-        let pipelined = self.below(2) == 0;
+        let is_pipelined = self.draw_below(2) == 0;
         while !self.stop.get() {
-            match self.write_one() {
-                Ok(result) if pipelined => {
+            match self.write_batch() {
+                Ok(result) if is_pipelined => {
                     let this = Rc::clone(&self);
                     self.uncommitted.set(self.uncommitted.get() + 1);
                     self.env.spawn(TaskClass::Foreground, async move {
@@ -153,38 +158,39 @@ impl Workload {
                     self.pause(30).await;
                 }
                 Err(error) => {
-                    let wait = match error {
-                        Error::Busy { retry_after_ms } => u64::from(retry_after_ms).max(1),
-                        _ => 5,
+                    let backoff_ms = if let Error::Busy { retry_after_ms } = error {
+                        u64::from(retry_after_ms).max(1)
+                    } else {
+                        5
                     };
-                    self.env.sleep(Duration::from_millis(wait)).await;
+                    self.env.sleep(Duration::from_millis(backoff_ms)).await;
                 }
             }
         }
     }
 
     /// Writes one batch. The future completes when the model has the result of the commit.
-    fn write_one(self: &Rc<Self>) -> Result<impl Future<Output = ()> + 'static, Error> {
+    fn write_batch(self: &Rc<Self>) -> Result<impl Future<Output = ()> + 'static, Error> {
         let number = self.model.borrow().total;
         let mut batch = WriteBatch::new();
         let mut ops = Vec::new();
-        let count = if self.below(4) == 0 { 1 + self.below(12) } else { 1 };
+        let count = if self.draw_below(4) == 0 { 1 + self.draw_below(12) } else { 1 };
         for op in 0..count as usize {
             let keyspace = self.draw_keyspace();
             let key = self.draw_key();
-            let name = model_key(keyspace, &key);
+            let name = to_model_key(keyspace, &key);
             batch.in_keyspace(keyspace);
-            if self.below(5) == 0 {
+            if self.draw_below(5) == 0 {
                 batch.delete(&key);
                 ops.push((name, None));
                 continue;
             }
-            let max = if self.below(8) == 0 { 6000 } else { 300 };
-            let value = value(number, op, self.below(max) as usize);
-            let now = now(&self.env);
+            let max = if self.draw_below(8) == 0 { 6000 } else { 300 };
+            let value = make_value(number, op, self.draw_below(max) as usize);
+            let now = read_clock(&self.env);
             let mut expires_at = Millis(u64::MAX);
-            if self.is_wide && self.below(3) == 0 {
-                expires_at = Millis(now.0 + self.below(60));
+            if self.is_wide && self.draw_below(3) == 0 {
+                expires_at = Millis(now.0 + self.draw_below(60));
                 batch.put_until(&key, &value, expires_at);
             } else {
                 if keyspace == KEYSPACES[2] {
@@ -194,7 +200,8 @@ impl Workload {
             }
             ops.push((name, Some(Stored { value, expires_at })));
         }
-        let durability = if self.below(2) == 0 { SyncMode::Durable } else { SyncMode::Buffered };
+        let durability =
+            if self.draw_below(2) == 0 { SyncMode::Durable } else { SyncMode::Buffered };
         let commit = self.engine.write(&batch, durability)?;
         let at = self.model.borrow_mut().record_write(ops, durability, commit.seq());
         let model = Rc::clone(&self.model);
@@ -206,10 +213,10 @@ impl Workload {
 
     async fn read_until_stopped(self: Rc<Self>) {
         while !self.stop.get() {
-            match self.below(20) {
-                0 => self.read_scan().await,
-                1..=3 => self.read_many().await,
-                _ => self.read_one().await,
+            match self.draw_below(20) {
+                0 => self.verify_scan().await,
+                1..=3 => self.verify_multi_get().await,
+                _ => self.verify_get().await,
             }
             self.pause(300).await;
         }
@@ -219,32 +226,32 @@ impl Workload {
         assert!(self.read_errors_allowed.get(), "read failed: {error}");
     }
 
-    async fn read_one(&self) {
+    async fn verify_get(&self) {
         let keyspace = self.draw_keyspace();
         let key = self.draw_key();
-        let committed = self.model.borrow().committed();
-        let now = now(&self.env);
+        let committed = self.model.borrow().committed_len();
+        let now = read_clock(&self.env);
         let handle = self.engine.keyspace(keyspace).expect("the keyspace exists");
         match handle.get(&key).await {
             Ok(value) => {
-                let name = model_key(keyspace, &key);
+                let name = to_model_key(keyspace, &key);
                 self.model.borrow_mut().check_get(&name, value.as_deref(), committed, now);
             }
             Err(error) => self.accept_read_error(&error),
         }
     }
 
-    async fn read_many(&self) {
+    async fn verify_multi_get(&self) {
         let keyspace = self.draw_keyspace();
         let keys: Vec<Vec<u8>> = (0..8).map(|_| self.draw_key()).collect();
-        let committed = self.model.borrow().committed();
-        let now = now(&self.env);
+        let committed = self.model.borrow().committed_len();
+        let now = read_clock(&self.env);
         let handle = self.engine.keyspace(keyspace).expect("the keyspace exists");
         match handle.multi_get(&keys).await {
             Ok(values) => {
                 assert_eq!(values.len(), keys.len());
                 for (key, value) in keys.iter().zip(values) {
-                    let name = model_key(keyspace, key);
+                    let name = to_model_key(keyspace, key);
                     self.model.borrow_mut().check_get(&name, value.as_deref(), committed, now);
                 }
             }
@@ -252,12 +259,12 @@ impl Workload {
         }
     }
 
-    async fn read_scan(&self) {
-        // The snapshot may lack batches that were written since; `check_scan` accepts any prefix
-        // from the committed one on.
-        let from = self.model.borrow().committed();
-        let now = now(&self.env);
-        match scan_all(&self.engine).await {
+    async fn verify_scan(&self) {
+        // The snapshot may lack batches that were written after `from` was read; `check_scan`
+        // accepts any prefix from the committed one on.
+        let from = self.model.borrow().committed_len();
+        let now = read_clock(&self.env);
+        match scan_keyspaces(&self.engine).await {
             Ok(contents) => {
                 let model = self.model.borrow();
                 model.check_scan(&contents, from, model.len(), now);
@@ -269,10 +276,10 @@ impl Workload {
     async fn maintain_until_stopped(self: Rc<Self>) {
         while !self.stop.get() {
             self.pause(40_000).await;
-            // May fail if the test injects faults.
-            let done = match self.below(8) {
+            // Maintenance may fail if the test injects faults.
+            let done = match self.draw_below(8) {
                 0 => {
-                    let policy = policy(&mut self.rng.borrow_mut());
+                    let policy = draw_policy(&mut self.rng.borrow_mut());
                     self.engine.set_policy(policy).await
                 }
                 1 | 2 => self.engine.compact().await,
@@ -287,9 +294,9 @@ impl Workload {
 
     async fn alter_random_options(&self) -> coronet_lsm::Result<()> {
         let options = KeyspaceOptions {
-            memtable_percent: Some(20 + self.below(80) as u32),
-            block_bytes: Some(1 << (9 + self.below(4))),
-            filter_prefix_bytes: Some(self.below(16) as u32),
+            memtable_percent: Some(20 + self.draw_below(80) as u32),
+            block_bytes: Some(1 << (9 + self.draw_below(4))),
+            filter_prefix_bytes: Some(self.draw_below(16) as u32),
             ..KeyspaceOptions::default()
         };
         self.engine.alter_keyspace(KEYSPACES[1], options).await
@@ -300,17 +307,17 @@ impl Workload {
         while !self.stop.get() {
             self.pause(20_000).await;
             let done = match self.engine.keyspace(RECREATED) {
-                Ok(_) if self.below(2) == 0 => {
+                Ok(_) if self.draw_below(2) == 0 => {
                     self.model.borrow_mut().recreated.begin_drop();
                     let dropped = self.engine.drop_keyspace(RECREATED).await;
                     dropped.map(|()| self.model.borrow_mut().recreated.confirm_drop())
                 }
-                Ok(keyspace) => self.use_recreated(&keyspace).await,
+                Ok(keyspace) => self.fill_and_check_keyspace(&keyspace).await,
                 Err(_) => {
                     self.model.borrow_mut().recreated.begin_create();
                     let options = KeyspaceOptions::default();
                     match self.engine.create_keyspace(RECREATED, options).await {
-                        // An earlier drop has failed.
+                        // The keyspace still exists, because an earlier drop failed.
                         Err(Error::Keyspace { .. }) => Ok(()),
                         created => {
                             created.map(|_| self.model.borrow_mut().recreated.confirm_create())
@@ -324,10 +331,13 @@ impl Workload {
         }
     }
 
-    async fn use_recreated(&self, keyspace: &Keyspace<SimEnv>) -> coronet_lsm::Result<()> {
-        for _ in 0..self.below(6) {
+    async fn fill_and_check_keyspace(
+        &self,
+        keyspace: &Keyspace<SimEnv>,
+    ) -> coronet_lsm::Result<()> {
+        for _ in 0..self.draw_below(6) {
             let key = self.draw_key();
-            let value = self.model.borrow().recreated.value();
+            let value = self.model.borrow().recreated.format_value();
             let commit = match keyspace.put(&key, value.as_bytes()) {
                 Err(Error::Busy { .. }) => break,
                 written => written?,
@@ -336,8 +346,8 @@ impl Workload {
                 self.model.borrow_mut().recreated.record_write(key);
             }
         }
-        let found = scan_one(keyspace).await?;
-        self.model.borrow().recreated.check(Some(&found));
+        let found = scan_keyspace(keyspace).await?;
+        self.model.borrow().recreated.check_contents(Some(&found));
         Ok(())
     }
 }

@@ -10,7 +10,9 @@ use coronet_lsm::{
     WriteBatch,
 };
 use coronet_sim::Sim;
-use engine_support::{DIR, collect, delete, files, key, open, put, value};
+use engine_support::{
+    DIR, collect_entries, delete_key, list_files, make_key, make_value, open_engine, put_entry,
+};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -20,17 +22,17 @@ fn committed_write_is_visible_to_every_kind_of_read() {
     let sim = Sim::new(1);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
-        put(&env, &engine, b"a", b"1").await;
-        put(&env, &engine, b"b", b"2").await;
-        delete(&env, &engine, b"a").await;
+        let engine = open_engine(&env, Options::tiny()).await;
+        put_entry(&env, &engine, b"a", b"1").await;
+        put_entry(&env, &engine, b"b", b"2").await;
+        delete_key(&env, &engine, b"a").await;
         assert_eq!(engine.get(b"a").await.unwrap(), None);
         assert_eq!(engine.get(b"b").await.unwrap(), Some(b"2".to_vec()));
         let cached = engine.get_cached(b"b", |value| value.map(<[u8]>::to_vec)).unwrap();
         assert!(matches!(cached, CachedRead::Done(Some(v)) if v == b"2"));
         let many = engine.multi_get(&[b"b".to_vec(), b"a".to_vec()]).await.unwrap();
         assert_eq!(many, [Some(b"2".to_vec()), None]);
-        let all = collect(&engine, ScanRange::default()).await;
+        let all = collect_entries(&engine, ScanRange::default()).await;
         assert_eq!(all, [(b"b".to_vec(), b"2".to_vec())]);
         engine.close().await.unwrap();
         assert!(matches!(engine.get(b"b").await, Err(Error::Closed)));
@@ -42,16 +44,16 @@ fn cached_reads_stay_cached_across_flush_and_compaction() {
     let sim = Sim::new(6);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options { cache_bytes: 4 << 20, ..Options::tiny() }).await;
+        let engine = open_engine(&env, Options { cache_bytes: 4 << 20, ..Options::tiny() }).await;
         for n in 0..3000u64 {
-            put(&env, &engine, &key(n % 500), &value(n, 300)).await;
+            put_entry(&env, &engine, &make_key(n % 500), &make_value(n, 300)).await;
         }
         engine.flush().await.unwrap();
         engine.compact().await.unwrap();
         let stats = engine.stats();
         assert!(stats.compactions > 0, "no compaction ran");
         for n in 2500..3000u64 {
-            assert_eq!(engine.get(&key(n % 500)).await.unwrap(), Some(value(n, 300)));
+            assert_eq!(engine.get(&make_key(n % 500)).await.unwrap(), Some(make_value(n, 300)));
         }
         assert_eq!(engine.stats().cache_misses, stats.cache_misses);
         // Blocks of removed SSTables are evicted.
@@ -66,16 +68,17 @@ fn cached_row_is_invalidated_by_a_write() {
     let sim = Sim::new(5);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         let read = |key: &[u8]| match engine.get_cached(key, |value| value.map(<[u8]>::to_vec)) {
             Ok(CachedRead::Done(value)) => value,
-            _ => panic!("not in memory"),
+            Ok(CachedRead::NeedsIo(_)) => panic!("key {key:?} is not cached"),
+            Err(error) => panic!("{error}"),
         };
         for n in 0..50u64 {
-            let key = key(n);
-            let old = value(n, 100);
-            let new = value(n + 1000, 100);
-            put(&env, &engine, &key, &old).await;
+            let key = make_key(n);
+            let old = make_value(n, 100);
+            let new = make_value(n + 1000, 100);
+            put_entry(&env, &engine, &key, &old).await;
             if n % 2 == 0 {
                 engine.flush().await.unwrap();
                 assert_eq!(engine.get(&key).await.unwrap().as_ref(), Some(&old));
@@ -114,21 +117,21 @@ fn prefetch_changes_neither_results_nor_statistics() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
-        let keys: Vec<Vec<u8>> = (0..400).map(key).collect();
+        let engine = open_engine(&env, Options::tiny()).await;
+        let keys: Vec<Vec<u8>> = (0..400).map(make_key).collect();
         let refs: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         let prefetch_all = || {
             for keys in refs.chunks(16) {
-                let ahead = engine.prefetch(keys);
-                (0..20).for_each(|n| engine.prefetch_next(&ahead, n));
+                let group = engine.prefetch(keys);
+                (0..20).for_each(|n| engine.prefetch_next(&group, n));
             }
         };
         prefetch_all();
         for n in 0..300 {
-            put(&env, &engine, &key(n), &value(n, 300)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n, 300)).await;
         }
         prefetch_all();
-        // Several rounds, because later reads of a block build its hash index and admit rows.
+        // Four rounds, because later reads of a block build its hash index and admit rows.
         for _ in 0..4 {
             let before = engine.stats();
             prefetch_all();
@@ -137,8 +140,8 @@ fn prefetch_changes_neither_results_nor_statistics() {
             engine.prefetch(&[]);
             assert_eq!(engine.stats(), before);
             for n in 0..400 {
-                let expected = (n < 300).then(|| value(n, 300));
-                assert_eq!(engine.get(&key(n)).await.unwrap(), expected);
+                let expected = (n < 300).then(|| make_value(n, 300));
+                assert_eq!(engine.get(&make_key(n)).await.unwrap(), expected);
             }
         }
         let stats = engine.stats();
@@ -151,8 +154,8 @@ fn uncommitted_write_is_visible_only_to_get_latest() {
     let sim = Sim::new(2);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
-        put(&env, &engine, b"k", b"old").await;
+        let engine = open_engine(&env, Options::tiny()).await;
+        put_entry(&env, &engine, b"k", b"old").await;
         let mut batch = WriteBatch::new();
         batch.put(b"k", b"new");
         let commit = engine.write(&batch, SyncMode::Durable).unwrap();
@@ -171,14 +174,14 @@ fn concurrent_writes_share_one_batch_and_one_sync() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
-        put(&env, &engine, b"warm", b"up").await;
+        let engine = open_engine(&env, Options::tiny()).await;
+        put_entry(&env, &engine, b"warm", b"up").await;
         let before = engine.stats();
         let mut batch = WriteBatch::new();
         let mut commits = Vec::new();
         for n in 0..100 {
             batch.clear();
-            batch.put(&key(n), b"v");
+            batch.put(&make_key(n), b"v");
             commits.push(engine.write(&batch, SyncMode::Durable).unwrap());
         }
         for commit in commits {
@@ -197,7 +200,7 @@ fn buffered_write_is_synced_within_the_sync_interval() {
     let env = sim.node_env("a");
     let options = Options::tiny();
     sim.block_on(async {
-        let engine = open(&env, options.clone()).await;
+        let engine = open_engine(&env, options.clone()).await;
         let mut batch = WriteBatch::new();
         batch.put(b"k", b"v");
         engine.write(&batch, SyncMode::Buffered).unwrap().await.unwrap();
@@ -208,33 +211,33 @@ fn buffered_write_is_synced_within_the_sync_interval() {
     });
     let env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, options.clone()).await;
+        let engine = open_engine(&env, options.clone()).await;
         assert_eq!(engine.get(b"k").await.unwrap(), Some(b"v".to_vec()));
     });
 }
 
 #[test]
-fn scan_keeps_its_snapshot_during_writes_and_compactions() {
+fn scan_retains_its_snapshot_during_writes_and_compactions() {
     let sim = Sim::new(9);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let engine = open(&env, Options::tiny()).await;
+        let engine = open_engine(&env, Options::tiny()).await;
         for n in 0..300 {
-            put(&env, &engine, &key(n), &value(n, 300)).await;
+            put_entry(&env, &engine, &make_key(n), &make_value(n, 300)).await;
         }
         let mut scan = engine.scan(ScanRange::default()).await.unwrap();
         for n in 0..900 {
-            put(&env, &engine, &key(n % 450), &value(n + 10_000, 300)).await;
+            put_entry(&env, &engine, &make_key(n % 450), &make_value(n + 10_000, 300)).await;
         }
-        delete(&env, &engine, &key(5)).await;
+        delete_key(&env, &engine, &make_key(5)).await;
         engine.flush().await.unwrap();
         engine.compact().await.unwrap();
         for n in 0..300 {
-            assert_eq!(scan.next().await.unwrap(), Some((key(n), value(n, 300))));
+            assert_eq!(scan.next().await.unwrap(), Some((make_key(n), make_value(n, 300))));
         }
         assert_eq!(scan.next().await.unwrap(), None);
-        scan.seek(&key(5)).await.unwrap();
-        assert_eq!(scan.next().await.unwrap(), Some((key(5), value(5, 300))));
+        scan.seek(&make_key(5)).await.unwrap();
+        assert_eq!(scan.next().await.unwrap(), Some((make_key(5), make_value(5, 300))));
     });
 }
 
@@ -244,7 +247,7 @@ fn oversized_batch_is_rejected_as_a_whole() {
     let env = sim.node_env("a");
     sim.block_on(async {
         let options = Options::tiny();
-        let engine = open(&env, options.clone()).await;
+        let engine = open_engine(&env, options.clone()).await;
         let mut batch = WriteBatch::new();
         batch.put(b"fine", b"v");
         batch.put(b"k", &vec![0; options.max_value_bytes + 1]);
@@ -264,19 +267,19 @@ fn batch_larger_than_a_wal_segment_is_committed_and_replayed() {
     let env = sim.node_env("a");
     let options = Options { wal_segment_bytes: 16 << 10, ..Options::tiny() };
     sim.block_on(async {
-        let engine = open(&env, options.clone()).await;
+        let engine = open_engine(&env, options.clone()).await;
         let mut batch = WriteBatch::new();
         for n in 0..4 {
-            batch.put(&key(n), &value(n, 15_000));
+            batch.put(&make_key(n), &make_value(n, 15_000));
         }
         engine.write(&batch, SyncMode::Durable).unwrap().await.unwrap();
-        put(&env, &engine, b"after", b"it").await;
+        put_entry(&env, &engine, b"after", b"it").await;
     });
     let env = sim.crash(&env);
     sim.block_on(async {
-        let engine = open(&env, options.clone()).await;
+        let engine = open_engine(&env, options.clone()).await;
         for n in 0..4 {
-            assert_eq!(engine.get(&key(n)).await.unwrap(), Some(value(n, 15_000)));
+            assert_eq!(engine.get(&make_key(n)).await.unwrap(), Some(make_value(n, 15_000)));
         }
         assert_eq!(engine.get(b"after").await.unwrap(), Some(b"it".to_vec()));
     });
@@ -288,11 +291,11 @@ fn writes_under_backpressure_are_delayed_and_never_lost() {
     let env = sim.node_env("a");
     let options = Options { l0_slowdown: 5, l0_stop: 8, ..Options::tiny() };
     sim.block_on(async {
-        let engine = open(&env, options).await;
+        let engine = open_engine(&env, options).await;
         let mut commits = Vec::new();
         for n in 0..6_000u64 {
             let mut batch = WriteBatch::new();
-            batch.put(&key(n * 31 % 3000), &value(n, 400));
+            batch.put(&make_key(n * 31 % 3000), &make_value(n, 400));
             loop {
                 match engine.write(&batch, SyncMode::Durable) {
                     Ok(commit) => break commits.push(commit),
@@ -314,7 +317,7 @@ fn writes_under_backpressure_are_delayed_and_never_lost() {
         }
         engine.flush().await.unwrap();
         engine.compact().await.unwrap();
-        assert_eq!(collect(&engine, ScanRange::default()).await.len(), 3_000);
+        assert_eq!(collect_entries(&engine, ScanRange::default()).await.len(), 3_000);
     });
 }
 
@@ -325,9 +328,9 @@ fn sequence_numbers_rise_across_crashes() {
     let mut last = 0;
     for round in 0..4u64 {
         let seq = sim.block_on(async {
-            let engine = open(&env, Options::tiny()).await;
+            let engine = open_engine(&env, Options::tiny()).await;
             let mut batch = WriteBatch::new();
-            batch.put(&key(round), b"v");
+            batch.put(&make_key(round), b"v");
             engine.write(&batch, SyncMode::Durable).unwrap().await.unwrap().0
         });
         assert!(seq > last);

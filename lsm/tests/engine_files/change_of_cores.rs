@@ -1,14 +1,14 @@
-//! The change to another number of data cores.
+//! A change of the number of data cores links the existing SSTables into new engines.
 
 use super::*;
 
 /// Keys of core `n` of `count`: the first byte, from 0 to 239, selects the core.
-fn range_of_core(n: u8, count: u8) -> ScanRange {
+fn compute_core_range(n: u8, count: u8) -> ScanRange {
     let width = 240 / count;
     ScanRange { start: vec![n * width], end: Some(vec![(n + 1) * width]) }
 }
 
-fn core_dir(generation: u32, n: u8) -> PathBuf {
+fn make_core_path(generation: u32, n: u8) -> PathBuf {
     PathBuf::from(format!("/data/gen-{generation:06}/core-{n:03}"))
 }
 
@@ -21,9 +21,9 @@ async fn fill_engines(
 ) -> Contents {
     let mut model = Contents::new();
     for n in 0..count {
-        let dir = core_dir(generation, n);
+        let dir = make_core_path(generation, n);
         let engine = Engine::open(env.clone(), &dir, Options::tiny()).await.unwrap();
-        let range = range_of_core(n, count);
+        let range = compute_core_range(n, count);
         model.extend(scan_contents(&engine, range.clone()).await);
         let low = u64::from(range.start[0]);
         let high = u64::from(range.end.unwrap()[0]);
@@ -39,7 +39,7 @@ async fn fill_engines(
                 batch.put(&key, &value);
                 model.insert(key, value);
             }
-            write(env, &engine, &batch).await;
+            write_batch(env, &engine, &batch).await;
         }
         engine.flush().await.unwrap();
         engine.close().await.unwrap();
@@ -56,11 +56,11 @@ fn change_core_count(seed: u64) {
         let model = sim.block_on(fill_engines(&env, generation, count, &mut rng));
         let before = count;
         count = rng.range(1, 4) as u8;
-        let sources: Vec<PathBuf> = (0..before).map(|n| core_dir(generation, n)).collect();
+        let sources: Vec<PathBuf> = (0..before).map(|n| make_core_path(generation, n)).collect();
         sim.block_on(async {
             for n in 0..count {
-                let dest = core_dir(generation + 1, n);
-                let range = range_of_core(n, count);
+                let dest = make_core_path(generation + 1, n);
+                let range = compute_core_range(n, count);
                 link_into(&env, &sources, &dest, &range, &Options::tiny()).await.unwrap();
             }
         });
@@ -68,12 +68,12 @@ fn change_core_count(seed: u64) {
         sim.block_on(async {
             let mut found = Contents::new();
             for n in 0..count {
-                let dir = core_dir(generation + 1, n);
+                let dir = make_core_path(generation + 1, n);
                 let engine = Engine::open(env.clone(), &dir, Options::tiny()).await.unwrap();
                 let all = scan_contents(&engine, ScanRange::default()).await;
                 assert_eq!(
                     all,
-                    scan_contents(&engine, range_of_core(n, count)).await,
+                    scan_contents(&engine, compute_core_range(n, count)).await,
                     "keys of another core are visible"
                 );
                 for (key, value) in &all {
@@ -89,7 +89,7 @@ fn change_core_count(seed: u64) {
 }
 
 #[test]
-fn change_of_cores_keeps_every_entry_in_its_range() {
+fn change_of_cores_preserves_every_entry_in_its_range() {
     for_each_seed(0..40, change_core_count);
 }
 
@@ -111,18 +111,18 @@ fn link_into_rejects_an_unflushed_source() {
 #[test]
 fn write_after_a_change_of_cores_is_newer_than_inherited_runs() {
     let (sim, env) = build_and_kill_engine(44);
-    let source = core_dir(1, 0);
-    let dest = core_dir(2, 0);
+    let source = make_core_path(1, 0);
+    let dest = make_core_path(2, 0);
     // Four runs, of which only the last has a key in the range.
     let options = Options { compaction: "tiered(fanout=20)".parse().unwrap(), ..Options::tiny() };
-    let flushed = |path: PathBuf, rounds: Vec<Vec<(&'static [u8], &'static [u8])>>| {
+    let flush_rounds = |path: PathBuf, rounds: Vec<Vec<(&'static [u8], &'static [u8])>>| {
         let env = env.clone();
         let options = options.clone();
         async move {
             let engine = Engine::open(env.clone(), &path, options).await.unwrap();
             for round in rounds {
                 for (key, value) in round {
-                    put(&env, &engine, key, value).await;
+                    put_entry(&env, &engine, key, value).await;
                 }
                 engine.flush().await.unwrap();
             }
@@ -137,10 +137,10 @@ fn write_after_a_change_of_cores_is_newer_than_inherited_runs() {
         vec![(&b"y"[..], &b"2"[..])],
         vec![(&b"b"[..], &b"old"[..]), (&b"z"[..], &b"2"[..])],
     ];
-    sim.block_on(flushed(source.clone(), old));
+    sim.block_on(flush_rounds(source.clone(), old));
     let range = ScanRange { start: b"a".to_vec(), end: Some(b"c".to_vec()) };
     sim.block_on(link_into(&env, &[source], &dest, &range, &options)).unwrap();
-    let found = sim.block_on(flushed(dest, vec![vec![(&b"b"[..], &b"new"[..])]]));
+    let found = sim.block_on(flush_rounds(dest, vec![vec![(&b"b"[..], &b"new"[..])]]));
     assert_eq!(found.as_deref(), Some(&b"new"[..]));
 }
 
@@ -154,21 +154,21 @@ fn change_of_cores_reads_little_of_a_divided_table() {
         max_wal_bytes: 16 << 20,
         ..Options::tiny()
     };
-    let source = core_dir(1, 0);
+    let source = make_core_path(1, 0);
     sim.block_on(async {
         let engine = Engine::open(env.clone(), &source, options.clone()).await.unwrap();
         for n in 0..240u8 {
-            put(&env, &engine, &[n], &value(n.into(), 16 << 10)).await;
+            put_entry(&env, &engine, &[n], &make_value(n.into(), 16 << 10)).await;
         }
         engine.flush().await.unwrap();
         assert_eq!(engine.stats().level_tables[0], 1);
         engine.close().await.unwrap();
         let before = env.disk().stats().read_bytes;
         let range = ScanRange { start: vec![10], end: Some(vec![230]) };
-        link_into(&env, &[source], &core_dir(2, 0), &range, &options).await.unwrap();
+        link_into(&env, &[source], &make_core_path(2, 0), &range, &options).await.unwrap();
         let read_bytes = env.disk().stats().read_bytes - before;
         assert!(read_bytes < 1 << 20, "{read_bytes} bytes were read");
-        let engine = Engine::open(env.clone(), &core_dir(2, 0), options).await.unwrap();
+        let engine = Engine::open(env.clone(), &make_core_path(2, 0), options).await.unwrap();
         assert_eq!(scan_contents(&engine, ScanRange::default()).await.len(), 220);
     });
 }

@@ -8,7 +8,7 @@ use coronet_lsm::env::{Env, OpenMode};
 use coronet_lsm::reshard::link_into;
 use coronet_lsm::{CompactionPolicy, Engine, Error, Options, ScanRange, WriteBatch};
 use coronet_sim::{Latency, Sim, SimEnv, for_each_seed};
-use engine_support::{DIR, put, value, write};
+use engine_support::{DIR, make_value, put_entry, write_batch};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,9 +24,9 @@ async fn scan_contents(engine: &Engine<SimEnv>, range: ScanRange) -> Contents {
     all
 }
 
-fn files_with(env: &SimEnv, ending: &str) -> Vec<PathBuf> {
+fn find_files(env: &SimEnv, pattern: &str) -> Vec<PathBuf> {
     let files = env.disk().files().into_iter();
-    files.filter(|path| path.to_string_lossy().contains(ending)).collect()
+    files.filter(|path| path.to_string_lossy().contains(pattern)).collect()
 }
 
 /// Kills an engine that has one SSTable and 20 batches in the WAL.
@@ -35,23 +35,27 @@ fn build_and_kill_engine(seed: u64) -> (Sim, SimEnv) {
     let env = sim.node_env("a");
     sim.block_on(async {
         let engine = Engine::open(env.clone(), Path::new(DIR), Options::tiny()).await.unwrap();
-        put(&env, &engine, b"in-table", &[7; 300]).await;
+        put_entry(&env, &engine, b"in-table", &[7; 300]).await;
         engine.flush().await.unwrap();
         for n in 0..20u8 {
-            put(&env, &engine, &[b'k', n], &[n; 100]).await;
+            put_entry(&env, &engine, &[b'k', n], &[n; 100]).await;
         }
     });
     let env = sim.kill(&env);
     (sim, env)
 }
 
-fn open_error(sim: &Sim, env: &SimEnv) -> Error {
+fn has_magic(env: &SimEnv, path: &Path, magic: &[u8]) -> bool {
+    env.disk().read_raw(path).unwrap().starts_with(magic)
+}
+
+fn expect_open_error(sim: &Sim, env: &SimEnv) -> Error {
     let opened = sim.block_on(Engine::open(env.clone(), Path::new(DIR), Options::tiny()));
     opened.err().expect("the engine must not open")
 }
 
 /// Offset of the batch with key `n` in a WAL segment.
-fn batch_offset(raw: &[u8], n: u8) -> Option<usize> {
+fn find_batch_offset(raw: &[u8], n: u8) -> Option<usize> {
     let record = [1, 2, 100, b'k', n, n, n, n];
     let at = raw.windows(record.len()).position(|window| window == record)?;
     Some(at / 4096 * 4096)
@@ -59,8 +63,8 @@ fn batch_offset(raw: &[u8], n: u8) -> Option<usize> {
 
 /// The WAL segment with key `n`, and the offset of its batch.
 fn find_batch(env: &SimEnv, n: u8) -> (PathBuf, u64) {
-    let found = files_with(env, ".wal").into_iter().find_map(|path| {
-        let at = batch_offset(&env.disk().read_raw(&path).unwrap(), n)?;
+    let found = find_files(env, ".wal").into_iter().find_map(|path| {
+        let at = find_batch_offset(&env.disk().read_raw(&path).unwrap(), n)?;
         Some((path, at as u64))
     });
     found.unwrap()
@@ -73,7 +77,7 @@ fn damaged_wal_batch_is_reported_with_file_and_offset() {
         let (sim, env) = build_and_kill_engine(1);
         let (segment, at) = find_batch(&env, n);
         env.disk().flip(&segment, at + 80, 0x10).unwrap();
-        match open_error(&sim, &env) {
+        match expect_open_error(&sim, &env) {
             Error::Corruption { path, offset, .. } => assert_eq!((path, offset), (segment, at)),
             other => panic!("{other}"),
         }
@@ -91,7 +95,7 @@ fn torn_last_batch_is_dropped_and_counted() {
         assert_eq!(engine.stats().torn_tail_bytes, 4096 * 2);
         assert_eq!(engine.get(&[b'k', 19]).await.unwrap(), None);
         assert_eq!(engine.get(&[b'k', 18]).await.unwrap(), Some(vec![18; 100]));
-        put(&env, &engine, b"next", b"life").await;
+        put_entry(&env, &engine, b"next", b"life").await;
     });
     let env = sim.crash(&env);
     sim.block_on(async {
@@ -103,23 +107,28 @@ fn torn_last_batch_is_dropped_and_counted() {
 #[test]
 fn damaged_manifest_is_reported() {
     let (sim, env) = build_and_kill_engine(3);
-    let manifest = files_with(&env, "MANIFEST").remove(0);
+    let manifest = find_files(&env, "MANIFEST").remove(0);
     env.disk().flip(&manifest, 4096 + 40, 1).unwrap();
-    assert!(matches!(open_error(&sim, &env), Error::Corruption { path, .. } if path == manifest));
+    assert!(
+        matches!(expect_open_error(&sim, &env), Error::Corruption { path, .. } if path == manifest)
+    );
 }
 
 /// On a full disk every attempt to create an engine leaves an empty manifest.
 #[test]
 fn empty_manifests_are_corruption_only_next_to_data() {
     let (sim, env) = build_and_kill_engine(6);
-    let whole = files_with(&env, "MANIFEST");
-    let ours = env.disk().files().into_iter().filter(|path| path.starts_with(DIR));
-    let others: Vec<PathBuf> = ours.filter(|path| !whole.contains(path)).collect();
-    for path in &whole {
+    let manifests = find_files(&env, "MANIFEST");
+    let engine_files = env.disk().files().into_iter().filter(|path| path.starts_with(DIR));
+    let others: Vec<PathBuf> = engine_files.filter(|path| !manifests.contains(path)).collect();
+    for path in &manifests {
         env.disk().write_raw(path, Vec::new()).unwrap();
     }
-    assert!(matches!(open_error(&sim, &env), Error::Corruption { .. }), "the data has no manifest");
-    others.iter().chain(&whole).for_each(|path| sim.block_on(env.remove(path)).unwrap());
+    assert!(
+        matches!(expect_open_error(&sim, &env), Error::Corruption { .. }),
+        "the data has no manifest"
+    );
+    others.iter().chain(&manifests).for_each(|path| sim.block_on(env.remove(path)).unwrap());
     for number in [1, 2, 3] {
         let path = Path::new(DIR).join(format!("MANIFEST-{number:06}"));
         sim.block_on(env.open(&path, OpenMode::CreateNew)).unwrap();
@@ -134,12 +143,14 @@ fn empty_manifests_are_corruption_only_next_to_data() {
 fn unknown_format_version_is_rejected() {
     let (sim, env) = build_and_kill_engine(4);
     let image = env.disk().image();
-    for (ending, magic) in [("MANIFEST", &b"CRNTMAN\0"[..]), (".wal", b"CRNTLOG\0")] {
+    for (pattern, magic) in [("MANIFEST", &b"CRNTMAN\0"[..]), (".wal", b"CRNTLOG\0")] {
         env.disk().restore(&image);
-        let in_use = |path: &PathBuf| env.disk().read_raw(path).unwrap().starts_with(magic);
-        let file = files_with(&env, ending).into_iter().find(in_use).unwrap();
+        let file = find_files(&env, pattern)
+            .into_iter()
+            .find(|path| has_magic(&env, path, magic))
+            .unwrap();
         env.disk().flip(&file, 8, 0x40).unwrap();
-        match open_error(&sim, &env) {
+        match expect_open_error(&sim, &env) {
             Error::UnknownVersion { path, found, supported } => {
                 assert_eq!(path, file);
                 assert_eq!(found, supported ^ 0x40);
@@ -157,15 +168,17 @@ fn missing_wal_segment_is_reported() {
     sim.block_on(async {
         let engine = Engine::open(env.clone(), Path::new(DIR), options.clone()).await.unwrap();
         for n in 0..60u8 {
-            put(&env, &engine, &[n], &[n; 3000]).await;
+            put_entry(&env, &engine, &[n], &[n; 3000]).await;
         }
         assert!(engine.stats().wal_segments >= 3);
     });
     let env = sim.kill(&env);
-    let in_use = |path: &PathBuf| env.disk().read_raw(path).unwrap().starts_with(b"CRNTLOG\0");
-    let first = files_with(&env, ".wal").into_iter().find(in_use).unwrap();
+    let first = find_files(&env, ".wal")
+        .into_iter()
+        .find(|path| has_magic(&env, path, b"CRNTLOG\0"))
+        .unwrap();
     sim.block_on(env.remove(&first)).unwrap();
-    assert!(matches!(open_error(&sim, &env), Error::Corruption { .. }));
+    assert!(matches!(expect_open_error(&sim, &env), Error::Corruption { .. }));
 }
 
 /// A late deletion would let the next user of the directory list a file and fail to open it.
@@ -179,7 +192,7 @@ fn closed_engine_changes_no_file() {
         sim.block_on(async {
             let engine = Engine::open(env.clone(), Path::new(DIR), Options::tiny()).await.unwrap();
             for n in 0..sim.rng().range(50, 300) {
-                put(&env, &engine, &[n as u8 % 50], &[n as u8; 900]).await;
+                put_entry(&env, &engine, &[n as u8 % 50], &[n as u8; 900]).await;
             }
             engine.close().await.unwrap();
         });
@@ -189,7 +202,7 @@ fn closed_engine_changes_no_file() {
     });
 }
 
-/// The SSTables fill more than the 4 MiB up to which a manifest always grows.
+/// The list of SSTables exceeds 4 MiB, the size below which a manifest is never rewritten.
 #[test]
 fn large_manifest_is_not_rewritten_at_every_edit() {
     let sim = Sim::new(8);
@@ -205,7 +218,7 @@ fn large_manifest_is_not_rewritten_at_every_edit() {
     };
     let flush_two = async |engine: &Engine<SimEnv>| {
         for n in 0..2 {
-            put(&env, engine, &[n; 60_000], b"").await;
+            put_entry(&env, engine, &[n; 60_000], b"").await;
         }
         engine.flush().await.unwrap();
     };
@@ -236,7 +249,7 @@ fn tables_beyond_the_limit_of_open_files_are_opened_on_demand() {
     sim.block_on(async {
         let engine = Engine::open(env.clone(), Path::new(DIR), options.clone()).await.unwrap();
         for n in 0..60u8 {
-            put(&env, &engine, &[n], &[n; 500]).await;
+            put_entry(&env, &engine, &[n], &[n; 500]).await;
             engine.flush().await.unwrap();
         }
         engine.close().await.unwrap();

@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use crate::policy_support;
 #[allow(unused_imports)] // not every test file uses it
-pub use policy_support::policy;
+pub use policy_support::draw_policy;
 
 pub const DIR: &str = "/data/core-000";
 
 pub type TestEngine = Engine<SimEnv>;
 
-pub async fn open(env: &SimEnv, options: Options) -> TestEngine {
+pub async fn open_engine(env: &SimEnv, options: Options) -> TestEngine {
     Engine::open(env.clone(), Path::new(DIR), options).await.unwrap()
 }
 
 /// Commits a batch durably; retries while the engine is busy.
-pub async fn write(env: &SimEnv, engine: &TestEngine, batch: &WriteBatch) {
+pub async fn write_batch(env: &SimEnv, engine: &TestEngine, batch: &WriteBatch) {
     loop {
         match engine.write(batch, SyncMode::Durable) {
             Ok(commit) => {
@@ -36,19 +36,19 @@ pub async fn write(env: &SimEnv, engine: &TestEngine, batch: &WriteBatch) {
     }
 }
 
-pub async fn put(env: &SimEnv, engine: &TestEngine, key: &[u8], value: &[u8]) {
+pub async fn put_entry(env: &SimEnv, engine: &TestEngine, key: &[u8], value: &[u8]) {
     let mut batch = WriteBatch::new();
     batch.put(key, value);
-    write(env, engine, &batch).await;
+    write_batch(env, engine, &batch).await;
 }
 
-pub async fn delete(env: &SimEnv, engine: &TestEngine, key: &[u8]) {
+pub async fn delete_key(env: &SimEnv, engine: &TestEngine, key: &[u8]) {
     let mut batch = WriteBatch::new();
     batch.delete(key);
-    write(env, engine, &batch).await;
+    write_batch(env, engine, &batch).await;
 }
 
-pub async fn collect(
+pub async fn collect_entries(
     engine: &TestEngine,
     options: impl Into<ScanOptions>,
 ) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -60,27 +60,30 @@ pub async fn collect(
     all
 }
 
-pub fn key(n: u64) -> Vec<u8> {
+pub fn make_key(n: u64) -> Vec<u8> {
     format!("key-{n:06}").into_bytes()
 }
 
-pub fn value(n: u64, len: usize) -> Vec<u8> {
+pub fn make_value(n: u64, len: usize) -> Vec<u8> {
     let mut rng = Rng::new(n);
     let mut bytes = vec![0; len];
     rng.fill(&mut bytes);
     bytes
 }
 
-/// All engine files with this extension.
-pub fn files(env: &SimEnv, extension: &str) -> Vec<PathBuf> {
+pub fn list_files(env: &SimEnv, extension: &str) -> Vec<PathBuf> {
     let mut files = env.disk().files();
     files.retain(|path| path.extension().is_some_and(|ext| ext == extension));
     files
 }
 
-/// The wall clock in `millis` milliseconds.
-pub fn millis_from_now(env: &SimEnv, millis: u64) -> Millis {
-    Millis(env.wall_micros() / 1000 + millis)
+pub fn read_clock(env: &SimEnv) -> Millis {
+    Millis(env.wall_micros() / 1000)
+}
+
+/// The wall-clock time `millis` milliseconds from now.
+pub fn compute_expiry(env: &SimEnv, millis: u64) -> Millis {
+    Millis(read_clock(env).0 + millis)
 }
 
 pub async fn sleep_until(env: &SimEnv, time: Millis) {
@@ -89,7 +92,7 @@ pub async fn sleep_until(env: &SimEnv, time: Millis) {
 }
 
 /// Offsets of the data blocks of an intact SSTable.
-pub fn block_offsets(env: &SimEnv, path: &Path) -> Vec<u64> {
+pub fn read_block_offsets(env: &SimEnv, path: &Path) -> Vec<u64> {
     let report = check_table(&env.disk().read_raw(path).unwrap(), |_, _| {});
     assert!(report.findings.is_empty(), "{:?}", report.findings);
     report.blocks.iter().map(|block| block.offset).collect()

@@ -1,4 +1,4 @@
-//! The keyspaces of the golden files, which use every feature that has a place in a file.
+//! The keyspaces of the golden files, which use every feature that affects a file format.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
 use coronet_lsm::env::Env;
@@ -14,10 +14,10 @@ use std::time::Duration;
 
 pub type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Sets every option and has SSTables on two levels.
+/// Keyspace that sets every option and has SSTables on two levels.
 const CUSTOM: KeyspaceId = KeyspaceId(7);
 const DROPPED: KeyspaceId = KeyspaceId(8);
-/// One SSTable, whose second block is damaged.
+/// Keyspace of one SSTable, whose second block is damaged.
 const DAMAGED: KeyspaceId = KeyspaceId(9);
 
 /// The year 2100.
@@ -31,10 +31,10 @@ const FLUSHES: [u32; 3] = [100, 200, 300];
 const WRITES_BEFORE_COMPACTION: u32 = 200;
 
 const DAMAGED_KEYS: u32 = 90;
-/// The damaged block begins after offset 0 and not beyond this one.
+/// Inclusive upper bound of the offset of the damaged block.
 const MAX_DAMAGED_OFFSET: u64 = 4096;
 
-fn custom_options() -> KeyspaceOptions {
+fn build_custom_options() -> KeyspaceOptions {
     let mut compression = Options::tiny().compression;
     compression[0] = Codec::Lz4;
     compression[1] = Codec::Zstd;
@@ -53,20 +53,20 @@ fn custom_options() -> KeyspaceOptions {
 }
 
 /// Compacts two SSTables of level 0 into level 1, which then needs no further compaction.
-fn custom_policy() -> CompactionPolicy {
+fn build_custom_policy() -> CompactionPolicy {
     let policy: CompactionPolicy = "tiered(fanout=3)".parse().unwrap();
     policy.sized(1 << 20, 64 << 10).level0(2)
 }
 
-fn key(n: u32) -> Vec<u8> {
+fn make_key(n: u32) -> Vec<u8> {
     format!("entry/{n:04}").into_bytes()
 }
 
-fn custom_key(n: u32) -> Vec<u8> {
-    key(n * 13 % 120)
+fn make_custom_key(n: u32) -> Vec<u8> {
+    make_key(n * 13 % 120)
 }
 
-fn custom_value(n: u32) -> Vec<u8> {
+fn make_custom_value(n: u32) -> Vec<u8> {
     format!("value {n} of a keyspace, {}", "repeated ".repeat(n as usize % 50)).into_bytes()
 }
 
@@ -79,8 +79,8 @@ fn add_custom_write(batch: &mut WriteBatch, n: u32) {
     if n.is_multiple_of(100) {
         batch.add(SUMS_PARTITION, n as u8, n.into());
     }
-    let key = custom_key(n);
-    let value = custom_value(n);
+    let key = make_custom_key(n);
+    let value = make_custom_value(n);
     match n % 5 {
         0 => batch.put_until(&key, &value, FAR_FUTURE),
         1 => batch.put_until(&key, &value, PAST),
@@ -89,20 +89,20 @@ fn add_custom_write(batch: &mut WriteBatch, n: u32) {
     }
 }
 
-fn expected_custom() -> Contents {
+fn build_custom_contents() -> Contents {
     let mut all = Contents::new();
     for n in 0..CUSTOM_WRITES {
         match n % 5 {
-            1 | 2 => drop(all.remove(&custom_key(n))),
-            _ => drop(all.insert(custom_key(n), custom_value(n))),
+            1 | 2 => drop(all.remove(&make_custom_key(n))),
+            _ => drop(all.insert(make_custom_key(n), make_custom_value(n))),
         }
     }
     all
 }
 
 pub async fn write_keyspaces(env: &SimEnv, engine: &Engine<SimEnv>) {
-    let custom = engine.create_keyspace(CUSTOM, custom_options()).await.unwrap();
-    custom.set_policy(custom_policy()).await.unwrap();
+    let custom = engine.create_keyspace(CUSTOM, build_custom_options()).await.unwrap();
+    custom.set_policy(build_custom_policy()).await.unwrap();
     for n in 0..CUSTOM_WRITES {
         let mut batch = WriteBatch::new();
         add_custom_write(batch.in_keyspace(CUSTOM), n);
@@ -117,28 +117,31 @@ pub async fn write_keyspaces(env: &SimEnv, engine: &Engine<SimEnv>) {
     let dropped = engine.create_keyspace(DROPPED, KeyspaceOptions::default()).await.unwrap();
     dropped.put(b"gone", b"with its keyspace").unwrap().await.unwrap();
     engine.drop_keyspace(DROPPED).await.unwrap();
-    write_damaged(env, engine).await;
+    write_damaged_keyspace(env, engine).await;
     // Obsolete SSTables are deleted in the background.
     env.sleep(Duration::from_secs(1)).await;
 }
 
-async fn write_damaged(env: &SimEnv, engine: &Engine<SimEnv>) {
+fn is_table(path: &Path) -> bool {
+    path.extension().is_some_and(|ext| ext == "sst")
+}
+
+async fn write_damaged_keyspace(env: &SimEnv, engine: &Engine<SimEnv>) {
     let files_before = env.disk().files();
     let damaged = engine.create_keyspace(DAMAGED, KeyspaceOptions::default()).await.unwrap();
     let mut batch = WriteBatch::new();
     for n in 0..DAMAGED_KEYS {
-        batch.in_keyspace(DAMAGED).put(&key(n), &[n as u8; 200]);
+        batch.in_keyspace(DAMAGED).put(&make_key(n), &[n as u8; 200]);
     }
     engine.write(&batch, SyncMode::Durable).unwrap().await.unwrap();
     damaged.flush().await.unwrap();
-    let is_table = |path: &Path| path.extension().is_some_and(|ext| ext == "sst");
     let files = env.disk().files();
     let table = files.iter().find(|path| is_table(path) && !files_before.contains(path)).unwrap();
     let block = check_table(&env.disk().read_raw(table).unwrap(), |_, _| {}).blocks[1].offset;
     env.disk().flip(table, block + 100, 3).unwrap();
     // Reads report the damage, and the keys of the block are quarantined.
     for n in 0..DAMAGED_KEYS {
-        let _ = damaged.get(&key(n)).await;
+        let _ = damaged.get(&make_key(n)).await;
     }
     env.sleep(Duration::from_secs(1)).await;
     assert_eq!(damaged.stats().quarantined_ranges, 1);
@@ -147,20 +150,20 @@ async fn write_damaged(env: &SimEnv, engine: &Engine<SimEnv>) {
 pub async fn check_keyspaces(engine: &Engine<SimEnv>) {
     let expected = [
         (KeyspaceId::DEFAULT, KeyspaceOptions::default()),
-        (CUSTOM, custom_options()),
+        (CUSTOM, build_custom_options()),
         (DAMAGED, KeyspaceOptions::default()),
     ];
     assert_eq!(engine.keyspaces().await, expected);
-    check_custom(engine).await;
-    check_damaged(engine).await;
+    check_custom_keyspace(engine).await;
+    check_damaged_keyspace(engine).await;
 }
 
-async fn check_custom(engine: &Engine<SimEnv>) {
+async fn check_custom_keyspace(engine: &Engine<SimEnv>) {
     let custom = engine.keyspace(CUSTOM).unwrap();
-    assert_eq!(custom.policy(), custom_policy());
+    assert_eq!(custom.policy(), build_custom_policy());
     let stats = custom.stats();
     assert_eq!(stats.level_tables[..3], [1, 1, 0]);
-    assert!(stats.block_disk_bytes < stats.block_raw_bytes, "compressed");
+    assert!(stats.block_disk_bytes < stats.block_raw_bytes, "the blocks are not compressed");
     for (prefix, keys) in [("entry/004", 6), ("entry/013", 0)] {
         let mut scan = custom.scan(ScanRange::prefix(prefix.as_bytes())).await.unwrap();
         let mut count = 0;
@@ -175,7 +178,7 @@ async fn check_custom(engine: &Engine<SimEnv>) {
         assert_eq!(custom.get(&key).await.unwrap().as_ref(), Some(&value));
         found.insert(key, value);
     }
-    assert_eq!(found, expected_custom());
+    assert_eq!(found, build_custom_contents());
     let sums = custom.sums(SUMS_PARTITION).unwrap();
     for n in [100, 200, 300u16] {
         assert_eq!(sums[usize::from(n as u8)], n.into());
@@ -183,13 +186,13 @@ async fn check_custom(engine: &Engine<SimEnv>) {
     assert_eq!(custom.total(SUMS_PARTITION), 600);
 }
 
-async fn check_damaged(engine: &Engine<SimEnv>) {
+async fn check_damaged_keyspace(engine: &Engine<SimEnv>) {
     let damaged = engine.keyspace(DAMAGED).unwrap();
     assert_eq!(damaged.stats().quarantined_ranges, 1);
     let mut lost_keys = 0;
     let mut damaged_offset = None;
     for n in 0..DAMAGED_KEYS {
-        match damaged.get(&key(n)).await {
+        match damaged.get(&make_key(n)).await {
             Ok(value) => assert_eq!(value, Some(vec![n as u8; 200])),
             Err(Error::Corruption { offset, .. }) => {
                 assert!((1..=MAX_DAMAGED_OFFSET).contains(&offset));

@@ -5,7 +5,7 @@ use coronet_lsm::CompactionPolicy;
 use coronet_sim::Rng;
 
 /// A random policy with small sizes that never drops live entries.
-pub fn policy(rng: &mut Rng) -> CompactionPolicy {
+pub fn draw_policy(rng: &mut Rng) -> CompactionPolicy {
     let names = [
         "leveled(fanout=4)",
         "leveled(fanout=10)",

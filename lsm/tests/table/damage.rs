@@ -2,11 +2,16 @@
 
 use super::*;
 
+/// Selects every nonzero byte, the byte after it, and 1 in 61 of the other zeros.
+fn is_worth_flipping(bytes: &[u8], at: usize) -> bool {
+    bytes[at] != 0 || (at > 0 && bytes[at - 1] != 0) || at.is_multiple_of(61)
+}
+
 #[test]
 fn flipped_byte_is_detected_and_never_yields_a_wrong_value() {
     let sim = Sim::new(2);
     let env = sim.node_env("a");
-    let model = small_model();
+    let model = build_small_model();
     sim.block_on(async {
         let info = write_table(&env, "/t", UID, &model).await;
         let path = Path::new("/t");
@@ -17,10 +22,7 @@ fn flipped_byte_is_detected_and_never_yields_a_wrong_value() {
         let ends = good.len() - PAGE;
         let padding = good[..ends].iter().rposition(|byte| *byte != 0).unwrap() + 1..ends;
         assert!(padding.len() > 61);
-        // All bytes with information, and some of the zeros.
-        let is_significant =
-            |i: &usize| good[*i] != 0 || (*i > 0 && good[*i - 1] != 0) || i.is_multiple_of(61);
-        for at in (0..good.len()).filter(is_significant) {
+        for at in (0..good.len()).filter(|at| is_worth_flipping(&good, *at)) {
             let mask = 1 << (at % 8);
             env.disk().flip(path, at as u64, mask).unwrap();
             match check_reads(&env, &model).await {
@@ -38,7 +40,7 @@ fn flipped_byte_is_detected_and_never_yields_a_wrong_value() {
 fn misplaced_page_is_detected() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
-    let model = small_model();
+    let model = build_small_model();
     sim.block_on(async {
         write_table(&env, "/t", UID, &model).await;
         write_table(&env, "/other", TableUid(1), &model).await;
@@ -50,15 +52,15 @@ fn misplaced_page_is_detected() {
             for b in 0..pages {
                 let mut bytes = good.clone();
                 if a == b {
-                    // The same page of a table with equal content and another uid.
+                    // Substitute the same page of an SSTable with equal content and another uid.
                     bytes[a * PAGE..][..PAGE].copy_from_slice(&other[a * PAGE..][..PAGE]);
                 } else {
                     bytes[a * PAGE..][..PAGE].copy_from_slice(&good[b * PAGE..][..PAGE]);
                 }
                 env.disk().write_raw(path, bytes).unwrap();
                 let result = check_reads(&env, &model).await;
-                let corrupt = matches!(result, Err(Error::Corruption { .. }));
-                assert!(corrupt, "page {a} replaced by {b}: {result:?}");
+                let is_corrupt = matches!(result, Err(Error::Corruption { .. }));
+                assert!(is_corrupt, "page {a} replaced by {b}: {result:?}");
             }
         }
         env.disk().write_raw(path, other).unwrap();
@@ -71,7 +73,7 @@ fn truncated_foreign_and_unknown_files_are_rejected() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");
     sim.block_on(async {
-        write_table(&env, "/t", UID, &small_model()).await;
+        write_table(&env, "/t", UID, &build_small_model()).await;
         let path = Path::new("/t");
         let good = env.disk().read_raw(path).unwrap();
         for len in (0..good.len()).step_by(PAGE).chain([1, 100, PAGE + 1, good.len() - 1]) {
@@ -113,7 +115,7 @@ fn flipped_byte_of_a_compressed_table_is_detected() {
             let table = open_table(&env, "/t").await.unwrap();
             let mut cursor =
                 TableCursor::new(VirtualTable::whole(table), CursorOptions::compaction());
-            let found = scan_from(&mut cursor, b"").await;
+            let found = scan_entries_from(&mut cursor, b"").await;
             assert!(matches!(found, Err(Error::Corruption { .. })), "flip at {at}");
         });
         env.disk().flip(Path::new("/t"), at, mask).unwrap();

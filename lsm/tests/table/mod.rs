@@ -25,29 +25,29 @@ const UID: TableUid = TableUid(0xfeed);
 /// Key and sequence number to value; `None` is a delete.
 type Model = BTreeMap<(Vec<u8>, Reverse<u64>), Option<Vec<u8>>>;
 
-fn entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a> {
+fn make_entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a> {
     let kind = if value.is_some() { EntryKind::Put } else { EntryKind::Delete };
     EntryRef { key, seq: Seq(seq), kind, value: value.as_deref().unwrap_or_default() }
 }
 
 async fn write_table(env: &SimEnv, path: &str, uid: TableUid, model: &Model) -> TableInfo {
-    write_prefixed(env, path, uid, model, 2).await
+    write_prefixed_table(env, path, uid, model, 2).await
 }
 
-async fn write_prefixed(
+async fn write_prefixed_table(
     env: &SimEnv,
     path: &str,
     uid: TableUid,
     model: &Model,
     filter_prefix_bytes: u32,
 ) -> TableInfo {
-    // Small tables get several index blocks, too.
+    // With 2 entries per index block, even a small SSTable has several.
     let index_block_entries = if model.len() < 1000 { 2 } else { 256 };
     let options =
         Options { block_bytes: 4096, index_block_entries, filter_prefix_bytes, ..Options::tiny() };
     let mut writer = TableWriter::create(env.clone(), path.into(), uid, &options).await.unwrap();
     for ((key, Reverse(seq)), value) in model {
-        writer.add(entry(key, *seq, value)).await.unwrap();
+        writer.add(make_entry(key, *seq, value)).await.unwrap();
     }
     let estimate = writer.bytes();
     let info = writer.finish().await.unwrap();
@@ -65,13 +65,13 @@ fn copy_hit(hit: &Hit) -> OwnedHit {
     (hit.seq().0, hit.kind(), hit.value().to_vec())
 }
 
-fn find_newest(model: &Model, key: &[u8], at: u64) -> Option<OwnedHit> {
+fn find_newest_version(model: &Model, key: &[u8], at: u64) -> Option<OwnedHit> {
     let ((k, seq), value) = model.range((key.to_vec(), Reverse(at))..).next()?;
-    let e = entry(k, seq.0, value);
+    let e = make_entry(k, seq.0, value);
     (k == key).then(|| (e.seq.0, e.kind, e.value.to_vec()))
 }
 
-async fn scan_from(cursor: &mut TableCursor<SimEnv>, from: &[u8]) -> Result<Model, Error> {
+async fn scan_entries_from(cursor: &mut TableCursor<SimEnv>, from: &[u8]) -> Result<Model, Error> {
     let mut all = Model::new();
     cursor.seek(from).await?;
     while let Some(e) = cursor.entry() {
@@ -82,40 +82,45 @@ async fn scan_from(cursor: &mut TableCursor<SimEnv>, from: &[u8]) -> Result<Mode
     Ok(all)
 }
 
-fn expected_scan(model: &Model, first: &[u8], last: &[u8]) -> Model {
+fn scan_model(model: &Model, first: &[u8], last: &[u8]) -> Model {
     let rest = model.range((first.to_vec(), Reverse(u64::MAX))..);
     rest.filter(|((k, _), _)| k.as_slice() <= last).map(|(k, v)| (k.clone(), v.clone())).collect()
 }
 
+/// `Some(true)` if the filter excludes `prefix`; `None` if it cannot decide.
+fn probe_prefix_filter(table: &Table<SimEnv>, prefix: &[u8]) -> Option<bool> {
+    table.excludes_prefix(prefix).now_or_never().unwrap()
+}
+
 /// Checks the table's prefix filter, which was built for prefixes of `length` bytes.
 fn check_prefixes(table: &Table<SimEnv>, model: &Model, length: usize) {
-    let excludes = |prefix: &[u8]| table.excludes_prefix(prefix).now_or_never().unwrap();
     for (key, _) in model.keys() {
         for prefix in (0..=key.len()).map(|len| &key[..len]) {
             // Shorter prefixes are unknown to the filter; longer ones are cut to its length.
             let known = (length > 0 && prefix.len() >= length).then_some(false);
-            assert_eq!(excludes(prefix), known, "{prefix:?}");
+            assert_eq!(probe_prefix_filter(table, prefix), known, "{prefix:?}");
         }
     }
     let prefixes: BTreeSet<_> = model.keys().filter_map(|(key, _)| key.get(..length)).collect();
     let prefixes = if length > 0 { prefixes.len() } else { 0 };
     assert_eq!(table.info().filter_prefixes, prefixes as u64);
     assert_eq!(table.info().filter_prefix_bytes, length as u32);
-    let excluded = (5..=255u8).filter(|byte| excludes(&[*byte; 9]) == Some(true)).count();
+    let excluded =
+        (5..=255u8).filter(|byte| probe_prefix_filter(table, &[*byte; 9]) == Some(true)).count();
     assert!(if length > 0 { excluded > 200 } else { excluded == 0 }, "{excluded}");
 }
 
-fn key() -> impl Strategy<Value = Vec<u8>> {
+fn generate_key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(0u8..4, 0..6)
 }
 
-fn model() -> impl Strategy<Value = Model> {
+fn generate_model() -> impl Strategy<Value = Model> {
     let value = prop_oneof![
         1 => Just(None),
         4 => (any::<u8>(), 0usize..400).prop_map(|(b, len)| Some(vec![b; len])),
         1 => (any::<u8>(), 3000usize..14_000).prop_map(|(b, len)| Some(vec![b; len])),
     ];
-    prop::collection::btree_map((key(), (1u64..60).prop_map(Reverse)), value, 1..150)
+    prop::collection::btree_map((generate_key(), (1u64..60).prop_map(Reverse)), value, 1..150)
 }
 
 proptest! {
@@ -123,16 +128,16 @@ proptest! {
 
     #[test]
     fn reads_match_the_written_entries(
-        model in model(),
-        probes in prop::collection::vec((key(), 0u64..62), 40),
-        first in key(), last in key(), prefix_bytes in 0u32..5, seed in 0..2u64,
+        model in generate_model(),
+        probes in prop::collection::vec((generate_key(), 0u64..62), 40),
+        first in generate_key(), last in generate_key(), prefix_bytes in 0u32..5, seed in 0..2u64,
         cache_bytes in prop_oneof![Just(0usize), Just(64 << 10), Just(8 << 20)],
     ) {
         // The seeds differ in the disk's read unit: a sector or a page.
         let sim = Sim::new(seed);
         let env = sim.node_env("a");
         sim.block_on(async {
-            let info = write_prefixed(&env, "/t", UID, &model, prefix_bytes).await;
+            let info = write_prefixed_table(&env, "/t", UID, &model, prefix_bytes).await;
             let table = open_table(&env, "/t").await.unwrap();
             assert_eq!(&info, table.info());
             check_prefixes(&table, &model, prefix_bytes as usize);
@@ -148,7 +153,7 @@ proptest! {
             let bounded = VirtualTable { table: table.clone(), bounds };
             for (key, at) in &probes {
                 let hash = key_hash(key);
-                let want = find_newest(&model, key, *at);
+                let want = find_newest_version(&model, key, *at);
                 let got = table.get(&cache, key, hash, Seq(*at)).await.unwrap();
                 assert_eq!(got.as_ref().map(copy_hit), want);
                 match table.get_cached(&cache, key, hash, Seq(*at)).unwrap() {
@@ -164,21 +169,21 @@ proptest! {
                 let whole = VirtualTable::whole(table.clone());
                 let mut cursor = TableCursor::new(whole, options.clone());
                 assert!(cursor.entry().is_none());
-                assert_eq!(scan_from(&mut cursor, b"").await.unwrap(), model);
+                assert_eq!(scan_entries_from(&mut cursor, b"").await.unwrap(), model);
                 let mut part = TableCursor::new(bounded.clone(), options);
                 for (key, _) in &probes[..10] {
-                    let got = scan_from(&mut cursor, key).await.unwrap();
-                    assert_eq!(got, expected_scan(&model, key, &[4]));
-                    let got = scan_from(&mut part, key).await.unwrap();
-                    assert_eq!(got, expected_scan(&model, key.max(&first), &last));
+                    let got = scan_entries_from(&mut cursor, key).await.unwrap();
+                    assert_eq!(got, scan_model(&model, key, &[4]));
+                    let got = scan_entries_from(&mut part, key).await.unwrap();
+                    assert_eq!(got, scan_model(&model, key.max(&first), &last));
                 }
             }
         });
     }
 }
 
-/// A few blocks; the versions of one key span two of them.
-fn small_model() -> Model {
+/// 21 entries of about 15 KiB in total; the versions of one key span two blocks.
+fn build_small_model() -> Model {
     let mut model = Model::new();
     for i in 0..12u8 {
         model.insert((vec![b'k', i], Reverse(u64::from(i) + 1)), Some(vec![i + 1; 700]));
@@ -198,13 +203,15 @@ async fn check_reads(env: &SimEnv, model: &Model) -> Result<(), Error> {
     for (key, _) in model.keys() {
         for at in [10, 23, 100] {
             match table.get(&cache, key, key_hash(key), Seq(at)).await {
-                Ok(hit) => assert_eq!(hit.as_ref().map(copy_hit), find_newest(model, key, at)),
+                Ok(hit) => {
+                    assert_eq!(hit.as_ref().map(copy_hit), find_newest_version(model, key, at))
+                }
                 Err(e) => outcome = Err(e),
             }
         }
     }
     let mut cursor = TableCursor::new(VirtualTable::whole(table), CursorOptions::compaction());
-    match scan_from(&mut cursor, b"").await {
+    match scan_entries_from(&mut cursor, b"").await {
         Ok(all) => assert_eq!(&all, model),
         Err(e) => outcome = Err(e),
     }
@@ -240,7 +247,7 @@ fn write_to_a_full_disk_fails_with_disk_full() {
         let mut writer = TableWriter::create(env.clone(), path, UID, &options).await.unwrap();
         for i in 0..40u32 {
             let value = Some(vec![0; 1000]);
-            writer.add(entry(&i.to_be_bytes(), 1, &value)).await.unwrap();
+            writer.add(make_entry(&i.to_be_bytes(), 1, &value)).await.unwrap();
         }
         assert!(writer.finish().await.unwrap_err().is_disk_full());
         assert!(env.remove(Path::new("/t")).await.is_ok());
@@ -249,11 +256,11 @@ fn write_to_a_full_disk_fails_with_disk_full() {
 
 /// Pins the format: a new checksum means that existing SSTables cannot be read.
 #[test]
-fn table_bytes_are_stable() {
+fn same_entries_produce_the_pinned_bytes() {
     let sim = Sim::new(9);
     let env = sim.node_env("a");
     sim.block_on(async {
-        write_table(&env, "/t", UID, &small_model()).await;
+        write_table(&env, "/t", UID, &build_small_model()).await;
         let bytes = env.disk().read_raw(Path::new("/t")).unwrap();
         assert_eq!((bytes.len() / PAGE, crc32c::crc32c(&bytes)), (6, 0xa6cb632c));
     });
@@ -272,7 +279,7 @@ async fn write_rows(env: &SimEnv, path: &str, codec: Codec) -> (Model, TableInfo
     let writer = TableWriter::create(env.clone(), path.into(), UID, &options).await.unwrap();
     let mut writer = writer.with_codec(codec);
     for ((key, Reverse(seq)), value) in &model {
-        writer.add(entry(key, *seq, value)).await.unwrap();
+        writer.add(make_entry(key, *seq, value)).await.unwrap();
     }
     (model, writer.finish().await.unwrap())
 }
@@ -294,12 +301,12 @@ fn compressed_table_is_smaller_and_reads_the_same() {
             let cache = BlockCache::new(1 << 20);
             for ((key, Reverse(seq)), value) in &model {
                 let hit = table.get(&cache, key, key_hash(key), Seq(u64::MAX)).await.unwrap();
-                let e = entry(key, *seq, value);
+                let e = make_entry(key, *seq, value);
                 assert_eq!(hit.map(|h| copy_hit(&h)), Some((e.seq.0, e.kind, e.value.to_vec())));
             }
             let mut cursor =
                 TableCursor::new(VirtualTable::whole(table), CursorOptions::compaction());
-            assert_eq!(scan_from(&mut cursor, b"").await.unwrap(), model);
+            assert_eq!(scan_entries_from(&mut cursor, b"").await.unwrap(), model);
         }
     });
 }

@@ -1,4 +1,4 @@
-//! What reads cost: units, shared loads, the cache.
+//! The cost of SSTable reads: disk read units, single-flight loads and the block cache.
 
 use super::*;
 
@@ -6,7 +6,7 @@ use super::*;
 fn concurrent_readers_of_a_block_share_one_read() {
     let sim = Sim::new(6);
     let env = sim.node_env("a");
-    let model = small_model();
+    let model = build_small_model();
     sim.block_on(async {
         write_table(&env, "/t", UID, &model).await;
         let table = open_table(&env, "/t").await.unwrap();
@@ -15,9 +15,12 @@ fn concurrent_readers_of_a_block_share_one_read() {
         let key = b"k\x01";
         let gets = (0..8).map(|_| table.get(&cache, key, key_hash(key), Seq(100)));
         let hits = futures_util::future::try_join_all(gets).await.unwrap();
-        assert!(hits.iter().all(|hit| hit.as_ref().map(copy_hit) == find_newest(&model, key, 100)));
+        assert!(
+            hits.iter()
+                .all(|hit| hit.as_ref().map(copy_hit) == find_newest_version(&model, key, 100))
+        );
         assert_eq!(env.disk().stats().reads - before, 1);
-        // If the reader that loads the block is dropped, the next one reads it again.
+        // If the leader of a load is dropped, the next reader loads the block again.
         let last = b"k\x0b";
         {
             let get = table.get(&cache, last, key_hash(last), Seq(100));
@@ -25,7 +28,7 @@ fn concurrent_readers_of_a_block_share_one_read() {
             assert!(futures_util::poll!(get.as_mut()).is_pending());
         }
         let hit = table.get(&cache, last, key_hash(last), Seq(100)).await.unwrap();
-        assert_eq!(hit.as_ref().map(copy_hit), find_newest(&model, last, 100));
+        assert_eq!(hit.as_ref().map(copy_hit), find_newest_version(&model, last, 100));
         let stats = cache.stats();
         assert!(stats.bytes > 0 && stats.bytes <= stats.budget && stats.hits + stats.misses > 8);
     });
@@ -38,7 +41,7 @@ fn get_reads_only_the_disk_units_of_its_block() {
         let sim = Sim::new(seed);
         let env = sim.node_env("a");
         sim.block_on(async {
-            let info = write_table(&env, "/t", UID, &small_model()).await;
+            let info = write_table(&env, "/t", UID, &build_small_model()).await;
             let report = check_table(&env.disk().read_raw(Path::new("/t")).unwrap(), |_, _| {});
             let mut end = 0;
             for block in &report.blocks {
@@ -53,9 +56,9 @@ fn get_reads_only_the_disk_units_of_its_block() {
             let before = env.disk().stats().read_bytes;
             let first = table.info().smallest.clone();
             table.get(&cache, &first, key_hash(&first), Seq(100)).await.unwrap().unwrap();
-            let wanted = (report.blocks[0].disk_bytes as u64).next_multiple_of(unit);
-            assert_eq!(env.disk().stats().read_bytes - before, wanted);
-            assert_eq!(cache.stats().loaded_bytes, wanted);
+            let expected_bytes = (report.blocks[0].disk_bytes as u64).next_multiple_of(unit);
+            assert_eq!(env.disk().stats().read_bytes - before, expected_bytes);
+            assert_eq!(cache.stats().loaded_bytes, expected_bytes);
             let last = table.info().largest.clone();
             table.get(&cache, &last, key_hash(&last), Seq(100)).await.unwrap().unwrap();
             // A cached block holds no more than the pages it needs.
@@ -79,12 +82,12 @@ fn scans_and_compactions_bypass_the_cache() {
         let before = env.disk().stats().reads;
         let whole = VirtualTable::whole(table);
         let mut cursor = TableCursor::new(whole.clone(), CursorOptions::compaction());
-        assert_eq!(scan_from(&mut cursor, b"").await.unwrap(), model);
+        assert_eq!(scan_entries_from(&mut cursor, b"").await.unwrap(), model);
         assert_eq!(cache.stats().bytes, 0);
         let reads = env.disk().stats().reads - before;
         assert!(reads <= info.file_bytes / (200 << 10) + 1, "{reads} reads");
         let mut cursor = TableCursor::new(whole, CursorOptions::scan(cache.clone()));
-        assert_eq!(scan_from(&mut cursor, b"").await.unwrap(), model);
+        assert_eq!(scan_entries_from(&mut cursor, b"").await.unwrap(), model);
         assert!(cache.stats().bytes < 16 << 10, "more than the first block is cached");
     });
 }

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn address_parses_host_and_port() {
+    fn only_well_formed_addresses_yield_host_and_port() {
         for (text, host, port) in [
             ("localhost", "localhost", 4720),
             ("10.0.0.1:99", "10.0.0.1", 99),

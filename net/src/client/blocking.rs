@@ -143,7 +143,7 @@ impl Client {
         self.block_on(self.client.put(key, value))
     }
 
-    /// Stores a value with options.
+    /// See [`super::Client::put_with`].
     pub fn put_with(
         &self,
         key: &[u8],
@@ -158,7 +158,7 @@ impl Client {
         self.block_on(self.client.get(key))
     }
 
-    /// Reads a key with options.
+    /// See [`super::Client::get_with`].
     pub fn get_with(
         &self,
         key: &[u8],
@@ -172,7 +172,7 @@ impl Client {
         self.block_on(self.client.delete(key))
     }
 
-    /// Deletes a key with options.
+    /// See [`super::Client::delete_with`].
     pub fn delete_with(
         &self,
         key: &[u8],
@@ -260,7 +260,7 @@ impl Client {
         self.block_on(self.client.drop_keyspace(name))
     }
 
-    /// Lists all keyspaces.
+    /// See [`super::Client::keyspaces`].
     pub fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>, ClientError> {
         self.block_on(self.client.keyspaces())
     }

@@ -26,16 +26,16 @@ use crate::frame::{RequestFlags, RequestHeader, TOKEN_BYTES};
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
-/// An attempt is not cut shorter than this to leave time for another node: it would fail on healthy
-/// nodes, whose coordinator needs 100 ms to turn to another replica.
+/// Lower bound when an attempt is shortened to leave time for another node. A healthy coordinator
+/// needs 100 ms to fail over to another replica.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(200);
 
 /// The node gets 1/8 less time than the client has, but at most this much less, so that a reply
 /// sent at its deadline still arrives in time.
 const MAX_REPLY_RESERVE: Duration = Duration::from_millis(50);
 
-/// A write that may have been applied is not repeated later than this after its first attempt. Less
-/// than the servers' horizon, because the last attempt takes time.
+/// Latest retry of a write in doubt, counted from its first attempt: 3/4 of the servers' retry
+/// horizon, which leaves time for the last attempt.
 const MAX_RETRY_AGE: Duration = Duration::from_micros(RETRY_HORIZON_MICROS * 3 / 4);
 
 /// Determines the node and core that a request is sent to.
@@ -110,7 +110,7 @@ impl Inner {
     }
 
     /// A client for another keyspace that shares this client's connections.
-    pub fn in_keyspace(&self, name: &str) -> Self {
+    pub fn with_keyspace(&self, name: &str) -> Self {
         Self::new(Arc::clone(&self.cluster), name)
     }
 
@@ -146,7 +146,7 @@ impl Inner {
         Ok(response)
     }
 
-    /// Sends a request and retries it until it succeeds, a retry makes no sense, the retries are
+    /// Sends a request and retries it until it succeeds, it fails permanently, the retries are
     /// used up, or the next one would start after the deadline.
     pub async fn call(
         &self,
@@ -184,7 +184,7 @@ impl Inner {
             let attempt = self.run_attempt(&mut call, &view, &node, has_alternative).await;
             let AttemptError { error, retry } = match attempt {
                 Ok(replies) => {
-                    let epoch = replies.last.header.epoch;
+                    let epoch = replies.epoch();
                     let outdated = view.epoch().is_some_and(|known| known < epoch);
                     self.cluster.refresh_if_stale(&view, Some(&node), outdated);
                     return Ok(replies);
@@ -222,7 +222,9 @@ impl Inner {
             };
             let is_free = matches!(retry, RetryDecision::Busy(_)) && options.max_retries.is_none();
             match delay.map(|delay| Instant::now() + delay) {
-                Some(next) if (retries_left > 0 || is_free) && next < call.last_retry_at() => {
+                Some(next)
+                    if (retries_left > 0 || is_free) && next < call.compute_retry_deadline() =>
+                {
                     sleep_until(next).await
                 }
                 _ => {
@@ -232,7 +234,7 @@ impl Inner {
                         if unreachable { last_server_error.unwrap_or(error) } else { error };
                     return Err(self
                         .add_keyspace_name(error, request)
-                        .after_attempt_in_doubt(call.in_doubt));
+                        .with_earlier_doubt(call.in_doubt));
                 }
             }
             if error.code().is_some() {
@@ -261,20 +263,20 @@ impl Inner {
             true => {
                 // A stuck node must leave time for another one.
                 let time_left = call.deadline.saturating_duration_since(Instant::now());
-                let share = (time_left / 2).max(MIN_ATTEMPT_TIME);
-                call.deadline.min(Instant::now() + settings.attempt_timeout.min(share))
+                let budget = (time_left / 2).max(MIN_ATTEMPT_TIME);
+                call.deadline.min(Instant::now() + settings.attempt_timeout.min(budget))
             }
             false => call.deadline,
         };
         let retry_if =
             |yes: bool| if yes { RetryDecision::NodeFailed } else { RetryDecision::Never };
-        let (partition, core) = node.locate(call.target, view.partitions());
-        let link = node.link(settings, core, deadline).await.map_err(|error| {
+        let (partition, core) = node.locate_target(call.target, view.partitions());
+        let link = node.acquire_link(settings, core, deadline).await.map_err(|error| {
             let retry = retry_if(error.is_retryable());
             AttemptError { error, retry }
         })?;
         let clock = &self.cluster.clock;
-        clock.observe(link.clock);
+        clock.observe_reading(link.clock);
         let mut first_attempt = call.first_attempt.filter(|_| call.in_doubt);
         let epoch = view.epoch().or_else(|| Some(node.layout()?.epoch())).unwrap_or_default();
         let mut queued = false;
@@ -282,7 +284,7 @@ impl Inner {
             let now = Instant::now();
             let time = match first_attempt {
                 Some((time, at)) => link.clock.limit_to_node(time, at),
-                None => first_attempt.insert((clock.at(now), now)).0,
+                None => first_attempt.insert((clock.estimate_time(now), now)).0,
             };
             let expiry = |ttl: Duration| {
                 let millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
@@ -294,7 +296,7 @@ impl Inner {
                 keyspace: self.keyspace,
                 first_attempt: is_write.then_some(time),
                 expiry: call.options.ttl.filter(|_| is_write).map(expiry),
-                ..call.header(id, deadline)
+                ..call.build_header(id, deadline)
             };
             call.request.encode(&header, call.token.as_ref(), out);
         });
@@ -302,7 +304,7 @@ impl Inner {
         call.first_attempt = first_attempt;
         match result {
             Ok(Ok(mut replies)) => {
-                call.options.explain.iter().for_each(|sink| sink.take_from(&mut replies));
+                call.options.explain.iter().for_each(|sink| sink.take_explanations(&mut replies));
                 check_status(replies, repeatable, is_write, deadline < call.deadline)
             }
             Ok(Err(LinkLost { sent })) => {
@@ -333,20 +335,20 @@ impl Inner {
 
     /// Scales a delay by a random factor from 0.75 to 1.25.
     pub fn add_jitter(&self, delay: Duration) -> Duration {
-        let parts = self.tokens.jitter() % 512;
+        let parts = self.tokens.draw_jitter() % 512;
         delay * 3 / 4 + delay / 1024 * parts as u32 // below 512
     }
 }
 
 impl Call<'_> {
-    fn last_retry_at(&self) -> Instant {
+    fn compute_retry_deadline(&self) -> Instant {
         match self.first_attempt {
             Some((_, at)) if self.in_doubt => self.deadline.min(at + MAX_RETRY_AGE),
             _ => self.deadline,
         }
     }
 
-    fn header(&self, id: u64, deadline: Instant) -> RequestHeader {
+    fn build_header(&self, id: u64, deadline: Instant) -> RequestHeader {
         let time_left = deadline.saturating_duration_since(Instant::now());
         let time_left = time_left - (time_left / 8).min(MAX_REPLY_RESERVE);
         let flags = if self.in_doubt { RequestFlags::RETRY } else { RequestFlags::NONE };
@@ -373,7 +375,7 @@ fn check_status(
     is_write: bool,
     has_time: bool,
 ) -> Result<Replies, AttemptError> {
-    let Status::Error(code) = replies.last.header.status else { return Ok(replies) };
+    let Status::Error(code) = replies.status() else { return Ok(replies) };
     let reply = ErrorReply::decode(&replies.last.body).unwrap_or_default();
     let delay = Duration::from_millis(u64::from(reply.retry_after_ms));
     let after = RetryDecision::After(delay);
@@ -404,6 +406,6 @@ fn check_size(what: &'static str, len: usize, min: usize, max: u32) -> Result<()
 }
 
 /// The error of one key in a MULTI_GET reply.
-pub(super) fn key_error(code: ErrorCode) -> ClientError {
+pub(super) fn to_key_error(code: ErrorCode) -> ClientError {
     ClientError::Server { code, text: String::new(), possibly_applied: false }
 }

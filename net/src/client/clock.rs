@@ -20,10 +20,10 @@ pub(super) struct ClockReading {
 impl ClockReading {
     /// Limits the time of a first attempt, made at the instant `at`, to what this node's clock
     /// showed then. If the time came from a node whose clock is ahead, it could lie in this node's
-    /// future, and what others have written since the first attempt would count as older.
+    /// future, and other clients' writes since the first attempt would count as older.
     pub fn limit_to_node(&self, time: u64, at: Instant) -> u64 {
-        let since = micros(at.saturating_duration_since(self.at));
-        let before = micros(self.at.saturating_duration_since(at));
+        let since = to_micros(at.saturating_duration_since(self.at));
+        let before = to_micros(self.at.saturating_duration_since(at));
         time.min(self.time.saturating_add(since).saturating_sub(before))
     }
 }
@@ -45,27 +45,27 @@ impl ServerClock {
     /// Advances the clock to a write's timestamp. Ignores a timestamp more than 1 s ahead, which
     /// comes from a wrong clock.
     pub fn observe_write(&self, time: u64, at: Instant) {
-        if time <= self.at(at).saturating_add(MAX_LEAD_MICROS) {
-            self.observe(ClockReading { time, at });
+        if time <= self.estimate_time(at).saturating_add(MAX_LEAD_MICROS) {
+            self.observe_reading(ClockReading { time, at });
         }
     }
 
-    pub fn observe(&self, reading: ClockReading) {
-        let offset = reading.time.saturating_sub(self.micros_until(reading.at));
+    pub fn observe_reading(&self, reading: ClockReading) {
+        let offset = reading.time.saturating_sub(self.measure_age_micros(reading.at));
         self.offset.fetch_max(offset, Ordering::Relaxed);
     }
 
     /// Server time at the instant `at`, in microseconds since the Unix epoch.
-    pub fn at(&self, at: Instant) -> u64 {
-        self.offset.load(Ordering::Relaxed).saturating_add(self.micros_until(at))
+    pub fn estimate_time(&self, at: Instant) -> u64 {
+        self.offset.load(Ordering::Relaxed).saturating_add(self.measure_age_micros(at))
     }
 
-    fn micros_until(&self, at: Instant) -> u64 {
-        micros(at.saturating_duration_since(self.created))
+    fn measure_age_micros(&self, at: Instant) -> u64 {
+        to_micros(at.saturating_duration_since(self.created))
     }
 }
 
-fn micros(duration: Duration) -> u64 {
+fn to_micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
@@ -76,19 +76,19 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn clock_follows_the_latest_node() {
+    fn differing_readings_advance_the_clock_to_the_latest() {
         let clock = ServerClock::new();
         let start = clock.created;
-        clock.observe(ClockReading { time: 1_000_000, at: start });
-        clock.observe(ClockReading { time: 900_000, at: start });
-        assert_eq!(clock.at(start), 1_000_000);
-        assert_eq!(clock.at(start + SECOND), 2_000_000);
-        clock.observe(ClockReading { time: 2_500_000, at: start + SECOND });
-        assert_eq!(clock.at(start + SECOND * 2), 3_500_000);
+        clock.observe_reading(ClockReading { time: 1_000_000, at: start });
+        clock.observe_reading(ClockReading { time: 900_000, at: start });
+        assert_eq!(clock.estimate_time(start), 1_000_000);
+        assert_eq!(clock.estimate_time(start + SECOND), 2_000_000);
+        clock.observe_reading(ClockReading { time: 2_500_000, at: start + SECOND });
+        assert_eq!(clock.estimate_time(start + SECOND * 2), 3_500_000);
     }
 
     #[test]
-    fn first_attempt_is_never_in_the_future_of_a_node() {
+    fn first_attempt_ahead_of_the_node_is_capped() {
         let start = Instant::now();
         let node = ClockReading { time: 5_000_000, at: start + SECOND };
         assert_eq!(node.limit_to_node(9_000_000, start), 4_000_000);

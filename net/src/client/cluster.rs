@@ -62,7 +62,7 @@ impl ClusterView {
                 None => (contact.id == described.id).then_some(&contact),
             };
             // With port forwarding, the address the client used differs from the one the node
-            // announces. The client's own stays in use for as long as it works.
+            // announces. The dialed address stays in use while it has a connection.
             let node = match known {
                 Some(node) if node.address == address || node.is_connected() => Arc::clone(node),
                 _ => Arc::new(Node::member(described.id, address, described.cores)),
@@ -88,8 +88,8 @@ impl ClusterView {
 
     /// Whether a usable node remains that is not among those `tried`.
     pub fn has_alternative(&self, target: Target<'_>, tried: &[NodeId]) -> bool {
-        let untried = |id: &NodeId| !tried.contains(id) && self.usable_node(*id).is_some();
-        !matches!(target, Target::Core(_)) && self.members.keys().any(untried)
+        let mut untried = self.members.keys().filter(|id| !tried.contains(id));
+        !matches!(target, Target::Core(_)) && untried.any(|id| self.find_usable_node(*id).is_some())
     }
 
     /// Chooses the node for the next attempt: the first usable replica in preference order that was
@@ -105,12 +105,12 @@ impl ClusterView {
         };
         let replicas = partition.map_or_else(Vec::new, |p| topology.replicas_of(p));
         let mut untried = replicas.iter().filter(|id| !tried.contains(id));
-        if let Some(node) = untried.find_map(|id| self.usable_node(*id)) {
+        if let Some(node) = untried.find_map(|id| self.find_usable_node(*id)) {
             return Arc::clone(node);
         }
         let rank = |id: &NodeId| {
             let attempts = tried.iter().filter(|other| *other == id).count();
-            let penalty = if self.usable_node(*id).is_some() { 0 } else { 2 };
+            let penalty = if self.find_usable_node(*id).is_some() { 0 } else { 2 };
             let preference = replicas.iter().position(|other| other == id).unwrap_or(usize::MAX);
             // Spreads the partitions of a failed node over the others.
             let mixed = id.0 as u64 ^ u64::from(partition.unwrap_or(PartitionId::NONE).0);
@@ -121,7 +121,7 @@ impl ClusterView {
     }
 
     /// The node, if the cluster considers it alive and this client did not see it fail recently.
-    fn usable_node(&self, id: NodeId) -> Option<&Arc<Node>> {
+    fn find_usable_node(&self, id: NodeId) -> Option<&Arc<Node>> {
         let member = self.members.get(&id)?;
         (member.is_alive && !member.node.is_backed_off()).then_some(&member.node)
     }
@@ -139,7 +139,7 @@ impl ClusterView {
     }
 
     /// Nodes to query for the topology: `first`, then the most promising members, then the contact.
-    pub(super) fn topology_sources(&self, first: Option<Arc<Node>>) -> Vec<Arc<Node>> {
+    pub(super) fn rank_topology_sources(&self, first: Option<Arc<Node>>) -> Vec<Arc<Node>> {
         let mut members: Vec<_> = self.members.values().collect();
         members.sort_by_key(|Member { node, is_alive }| {
             (!node.is_connected(), !is_alive || node.is_backed_off(), node.id)
@@ -179,11 +179,11 @@ impl Cluster {
         let mut last_error = ClientError::InvalidAddress(String::new());
         let mut unreachable = Vec::new();
         for seed in &seeds {
-            match connect_to(&settings, seed.clone()).await {
+            match connect_to_seed(&settings, seed.clone()).await {
                 Ok((view, initial_layout)) => {
                     let addresses = AddressBook::new(seeds.clone());
                     if let Some(topology) = &view.topology {
-                        addresses.learn(topology);
+                        addresses.learn_addresses(topology);
                     }
                     return Ok(Self {
                         settings,
@@ -220,10 +220,10 @@ impl Cluster {
     }
 
     /// Fetches the topology now; `None` for a standalone node.
-    pub async fn topology(&self) -> Result<Option<Topology>, ClientError> {
+    pub async fn refresh_topology(&self) -> Result<Option<Topology>, ClientError> {
         let view = self.view();
         match view.topology {
-            None => view.contact.topology(&self.settings).await,
+            None => view.contact.fetch_topology(&self.settings).await,
             Some(_) => Ok(self.fetch_topology(None).await?.topology.clone()),
         }
     }
@@ -235,7 +235,7 @@ impl Cluster {
         contact: &Arc<Node>,
         topology: Topology,
     ) -> Result<Arc<ClusterView>, ClientError> {
-        self.addresses.learn(&topology);
+        self.addresses.learn_addresses(&topology);
         let mut current = self.view.write().unwrap_or_else(PoisonError::into_inner);
         if current.epoch().is_some_and(|epoch| topology.epoch() < epoch) {
             return Ok(Arc::clone(&current));
@@ -280,14 +280,14 @@ impl Cluster {
     }
 }
 
-async fn connect_to(
+async fn connect_to_seed(
     settings: &ClientBuilder,
     seed: Address,
 ) -> Result<(ClusterView, Arc<Layout>), ClientError> {
     let (contact, layout) = Node::connect(settings, seed).await?;
     let contact = Arc::new(contact);
     let standalone = ClusterView::standalone(Arc::clone(&contact));
-    let view = match contact.topology(settings).await? {
+    let view = match contact.fetch_topology(settings).await? {
         Some(topology) if !settings.is_pinned => ClusterView::new(contact, topology, &standalone)?,
         _ => standalone,
     };
@@ -301,13 +301,13 @@ mod tests {
     use super::*;
     use crate::codec::TopologyNode;
 
-    fn node(id: u128) -> Arc<Node> {
+    fn new_node(id: u128) -> Arc<Node> {
         let address = Address { host: "host".to_owned(), port: 4720 };
         Arc::new(Node::member(NodeId(id), address, 1))
     }
 
     /// Five nodes, the fifth of which is down; three replicas per partition.
-    fn view() -> ClusterView {
+    fn build_view() -> ClusterView {
         let describe = |id| TopologyNode {
             id: NodeId(id),
             alive: id != 5,
@@ -320,13 +320,13 @@ mod tests {
             nodes.iter().map(|node| PlacedNode { id: node.id, rack: node.rack.clone(), weight: 1 });
         let table = PlacementTable::create(Epoch(1), 64, 3, placed.collect()).unwrap();
         let topology = Topology { replicas: 3, nodes, table: Some(table), missing: Vec::new() };
-        let contact = node(1);
+        let contact = new_node(1);
         ClusterView::new(Arc::clone(&contact), topology, &ClusterView::standalone(contact)).unwrap()
     }
 
     #[test]
     fn node_choice_prefers_untried_replicas_and_leaves_dead_nodes_for_last() {
-        let view = view();
+        let view = build_view();
         for partition in (0..64).map(PartitionId) {
             let target = Target::Partition(partition);
             let replicas = view.topology.as_ref().unwrap().replicas_of(partition);

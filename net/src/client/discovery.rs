@@ -31,7 +31,7 @@ impl AddressBook {
     }
 
     /// Adds the addresses of all nodes. Skips malformed ones.
-    pub(super) fn learn(&self, topology: &Topology) {
+    pub(super) fn learn_addresses(&self, topology: &Topology) {
         let mut learned = lock(&self.learned);
         for node in &topology.nodes {
             let Ok(address) = Address::parse(&node.address) else { continue };
@@ -43,7 +43,7 @@ impl AddressBook {
         learned.drain(..excess);
     }
 
-    fn all(&self) -> Vec<Address> {
+    fn list_addresses(&self) -> Vec<Address> {
         self.seeds.iter().cloned().chain(lock(&self.learned).iter().cloned()).collect()
     }
 }
@@ -61,15 +61,15 @@ impl Cluster {
         }
     }
 
-    /// Queries members one after the other.
+    /// Queries one member at a time and stops at the first that returns a topology.
     async fn query_members(
         &self,
         view: &ClusterView,
         first: Option<Arc<Node>>,
     ) -> Option<Arc<ClusterView>> {
-        for node in view.topology_sources(first) {
+        for node in view.rank_topology_sources(first) {
             // `None` means that the node has left the cluster and is standalone.
-            if let Ok(Some(topology)) = node.topology(self.settings()).await {
+            if let Ok(Some(topology)) = node.fetch_topology(self.settings()).await {
                 return self.install_topology(&view.contact, topology).ok();
             }
         }
@@ -82,7 +82,7 @@ impl Cluster {
         view: &ClusterView,
     ) -> Result<Arc<ClusterView>, ClientError> {
         let mut queries = JoinSet::new();
-        for address in self.addresses.all() {
+        for address in self.addresses.list_addresses() {
             queries.spawn(query_address(self.settings().clone(), address));
         }
         let mut last_error = ClientError::ConnectionLost { possibly_applied: false };
@@ -105,6 +105,6 @@ async fn query_address(
     address: Address,
 ) -> Result<(Arc<Node>, Option<Topology>), ClientError> {
     let (node, _) = Node::connect(&settings, address).await?;
-    let topology = node.topology(&settings).await?;
+    let topology = node.fetch_topology(&settings).await?;
     Ok((Arc::new(node), topology))
 }

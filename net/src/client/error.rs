@@ -47,7 +47,7 @@ pub enum ClientError {
         /// See [`ClientError::possibly_applied`].
         possibly_applied: bool,
     },
-    /// The request timed out.
+    /// No reply arrived within [`RequestOptions::timeout`](super::RequestOptions::timeout).
     #[error("no reply before the deadline")]
     Timeout {
         /// See [`ClientError::possibly_applied`].
@@ -64,7 +64,7 @@ pub enum ClientError {
         possibly_applied: bool,
     },
     /// A key or value is outside the node's limits; nothing was sent.
-    #[error("{what} has {len} bytes, allowed are {min} to {max}")]
+    #[error("{what} has {len} bytes, which is out of range: use {min} to {max}")]
     InvalidSize {
         /// `key` or `value`.
         what: &'static str,
@@ -75,7 +75,7 @@ pub enum ClientError {
         /// Most bytes allowed.
         max: usize,
     },
-    /// The node violated the protocol.
+    /// A reply was malformed or did not fit its request.
     #[error("protocol violation by the node: {0}")]
     Protocol(String),
 }
@@ -114,12 +114,17 @@ impl ClientError {
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             ClientError::Server { code, .. } => Some(*code),
-            _ => None,
+            ClientError::InvalidAddress(_)
+            | ClientError::Connect { .. }
+            | ClientError::ConnectionLost { .. }
+            | ClientError::Timeout { .. }
+            | ClientError::InvalidSize { .. }
+            | ClientError::Protocol(_) => None,
         }
     }
 
     /// Marks the error as possibly applied if an earlier attempt is in doubt.
-    pub(super) fn after_attempt_in_doubt(mut self, in_doubt: bool) -> Self {
+    pub(super) fn with_earlier_doubt(mut self, in_doubt: bool) -> Self {
         if let ClientError::Connect { possibly_applied, .. }
         | ClientError::ConnectionLost { possibly_applied }
         | ClientError::Timeout { possibly_applied }

@@ -28,7 +28,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn keyspace(&self, name: &str) -> Self {
-        Self { inner: Arc::new(self.inner.in_keyspace(name)) }
+        Self { inner: Arc::new(self.inner.with_keyspace(name)) }
     }
 
     /// Id of the keyspace this client uses, derived from its name.
@@ -85,7 +85,7 @@ impl Client {
     }
 
     /// Changes settings of a keyspace, as in [`create_keyspace`](Client::create_keyspace). An empty
-    /// value restores the default; settings not given keep their value.
+    /// value restores the default; omitted settings are unchanged.
     ///
     /// ```no_run
     /// # async fn example(client: coronet_net::client::Client)
@@ -132,7 +132,8 @@ impl Client {
         settings: &[(&str, &str)],
     ) -> Result<KeyspaceInfo, ClientError> {
         let changed = self.request_keyspaces(action, name, settings).await?;
-        let missing = || ClientError::Protocol("KEYSPACE reply has no keyspace".to_owned());
+        let missing =
+            || ClientError::Protocol(format!("KEYSPACE reply lacks {name:?}: report this bug"));
         changed.into_iter().next().ok_or_else(missing)
     }
 

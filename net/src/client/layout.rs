@@ -32,7 +32,8 @@ impl Layout {
     pub(super) fn new(hello: &HelloReply) -> Result<Self, ClientError> {
         if hello.version != VERSION {
             let text = format!(
-                "HELLO reply has protocol version {}, this client supports {VERSION}",
+                "HELLO reply has protocol version {}, this client supports {VERSION}: upgrade the \
+                 older side",
                 hello.version
             );
             return Err(ClientError::Protocol(text));
@@ -68,7 +69,7 @@ impl Layout {
         self.epoch
     }
 
-    /// Identity of the node.
+    /// Identifies the node across restarts and changes of address.
     pub fn node_id(&self) -> NodeId {
         self.node_id
     }
@@ -91,7 +92,7 @@ impl Layout {
 
     /// Port of a core. If all cores share one port, returns `dialed`, the port the client used
     /// before, so that port forwarding works.
-    pub(super) fn port_of(&self, core: CoreId, dialed: u16) -> u16 {
+    pub(super) fn choose_port(&self, core: CoreId, dialed: u16) -> u16 {
         match self.ports.first() {
             Some(first) if self.ports.iter().any(|port| port != first) => {
                 self.ports.get(core.index()).copied().unwrap_or(dialed)

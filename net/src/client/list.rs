@@ -151,7 +151,7 @@ impl Listing {
         self.position.as_ref()
     }
 
-    /// Waits for the pages from `from` on and requests the next ones.
+    /// Waits for the pages that start at `from`, then prefetches the next ones.
     async fn fetch_pages(&mut self, from: Position) -> Result<(), ClientError> {
         if self.fetching.is_none() {
             self.fetching = Some(self.spawn_request(from.clone()));
@@ -167,7 +167,10 @@ impl Listing {
         let next = self.pages.back().and_then(|page| page.next.clone());
         if next.as_ref() == Some(&from) {
             self.pages.clear();
-            return Err(ClientError::Protocol("LIST cursor does not advance".to_owned()));
+            return Err(ClientError::Protocol(format!(
+                "LIST cursor does not advance in partition {}: report this bug",
+                from.partition.0
+            )));
         }
         self.fetching = next.map(|next| self.spawn_request(next));
         Ok(())

@@ -196,7 +196,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn topology(&self) -> Result<Option<Topology>, ClientError> {
-        self.inner.cluster().topology().await
+        self.inner.cluster().refresh_topology().await
     }
 
     /// Stores a value.
@@ -531,7 +531,9 @@ impl Client {
         let options = RequestOptions::default();
         let replies = self.inner.call(Target::Core(core), &request, &options).await?;
         if replies.last.body != payload {
-            return Err(ClientError::Protocol("PING reply has different bytes".to_owned()));
+            let sent = payload.len();
+            let text = format!("PING reply differs from the {sent} bytes sent: report this bug");
+            return Err(ClientError::Protocol(text));
         }
         Ok(started.elapsed())
     }
@@ -556,8 +558,8 @@ impl Client {
     }
 }
 
-/// Ignores poisoning: a panic while the lock was held leaves the data consistent, because every
-/// holder changes it in single steps.
+/// Ignores poisoning: every critical section changes its data in single steps, so a panic leaves
+/// the data consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

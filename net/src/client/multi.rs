@@ -9,7 +9,7 @@ use std::sync::Arc;
 use coronet_ring::CoreId;
 use tokio::task::JoinSet;
 
-use super::call::{Inner, Target, key_error};
+use super::call::{Inner, Target, to_key_error};
 use super::link::Replies;
 use super::options::RequestOptions;
 use super::types::{GetResponse, ReplyInfo};
@@ -36,17 +36,19 @@ pub(super) async fn multi_get<K: AsRef<[u8]>>(
     keys: &[K],
     options: &RequestOptions,
 ) -> Vec<Result<GetResponse, ClientError>> {
-    // Replies overwrite these errors.
+    // Each key starts with an error, which its reply overwrites.
     let mut results: Vec<Result<GetResponse, ClientError>> = keys
         .iter()
-        .map(|_| Err(ClientError::Protocol("MULTI_GET reply lacks a requested key".to_owned())))
+        .map(|_| {
+            Err(ClientError::Protocol("MULTI_GET reply lacks a key: report this bug".to_owned()))
+        })
         .collect();
     if inner.cluster().view().topology.is_some() {
-        get_each(inner, keys, options, &mut results).await;
+        get_each_key(inner, keys, options, &mut results).await;
         return results;
     }
     let mut tasks = JoinSet::new();
-    for batch in split_by_core(inner, keys, &mut results) {
+    for batch in split_keys_by_core(inner, keys, &mut results) {
         let inner = Arc::clone(inner);
         let options = options.clone();
         tasks.spawn(async move {
@@ -56,7 +58,7 @@ pub(super) async fn multi_get<K: AsRef<[u8]>>(
         });
     }
     while let Some(joined) = tasks.join_next().await {
-        // The keys of a task that panicked or was canceled keep their initial error.
+        // The keys of a task that panicked or was canceled retain their initial error.
         let Ok((positions, replies)) = joined else { continue };
         let filled = replies.and_then(|replies| fill_results(&replies, &positions, &mut results));
         if let Err(error) = filled {
@@ -69,7 +71,7 @@ pub(super) async fn multi_get<K: AsRef<[u8]>>(
 }
 
 /// Sends a GET for each key, up to [`MAX_CONCURRENT_GETS`] at a time.
-async fn get_each<K: AsRef<[u8]>>(
+async fn get_each_key<K: AsRef<[u8]>>(
     inner: &Arc<Inner>,
     keys: &[K],
     options: &RequestOptions,
@@ -95,7 +97,7 @@ async fn get_each<K: AsRef<[u8]>>(
 }
 
 /// Groups the keys into requests for one core each. Stores an error for keys of invalid size.
-fn split_by_core<K: AsRef<[u8]>>(
+fn split_keys_by_core<K: AsRef<[u8]>>(
     inner: &Inner,
     keys: &[K],
     results: &mut [Result<GetResponse, ClientError>],
@@ -139,11 +141,15 @@ fn fill_results(
         for entry in MultiGetResults::decode(&frame.body)? {
             let entry = entry?;
             let position = positions.get(usize::from(entry.index)).ok_or_else(|| {
-                ClientError::Protocol("MULTI_GET reply has a key that was not requested".to_owned())
+                ClientError::Protocol(format!(
+                    "MULTI_GET reply has index {}, the request had {} keys: report this bug",
+                    entry.index,
+                    positions.len()
+                ))
             })?;
             results[*position] = match entry.result {
                 Ok(reply) => Ok(GetResponse::new(&reply, info)),
-                Err(code) => Err(key_error(code)),
+                Err(code) => Err(to_key_error(code)),
             };
         }
     }

@@ -94,7 +94,7 @@ impl Node {
         lock(&self.layout).clone()
     }
 
-    /// Records a failure of the node.
+    /// Makes requests prefer other nodes for [`NODE_FAILURE_BACKOFF`].
     pub fn back_off(&self) {
         *lock(&self.backoff_until) = Some(Instant::now() + NODE_FAILURE_BACKOFF);
     }
@@ -110,7 +110,11 @@ impl Node {
 
     /// Returns the partition of a target and the core of this node that owns it. Uses `partitions`,
     /// the number of partitions in the placement table, until the node's layout is known.
-    pub fn locate(&self, target: Target<'_>, partitions: Option<u32>) -> (PartitionId, CoreId) {
+    pub fn locate_target(
+        &self,
+        target: Target<'_>,
+        partitions: Option<u32>,
+    ) -> (PartitionId, CoreId) {
         let announced = || PartitionMap::new(partitions?, self.announced_cores.max(1)).ok();
         let map = self.layout().map(|layout| layout.map()).or_else(announced);
         match (target, map) {
@@ -126,7 +130,7 @@ impl Node {
     }
 
     /// Returns the connection to a core, opening one if necessary.
-    pub async fn link(
+    pub async fn acquire_link(
         &self,
         settings: &ClientBuilder,
         core: CoreId,
@@ -143,15 +147,15 @@ impl Node {
         }
         let deadline = deadline.min(Instant::now() + settings.connect_timeout);
         let dialed = self.address.port;
-        let port = self.layout().map_or(dialed, |layout| layout.port_of(core, dialed));
+        let port = self.layout().map_or(dialed, |layout| layout.choose_port(core, dialed));
         let (link, layout, _) = open_link(settings, &self.address, port, core, deadline).await?;
         if self.is_member.load(Ordering::Relaxed) && layout.node_id() != self.id {
             let cause = std::io::Error::other(format!(
-                "node {} responds at this address, expected node {}",
+                "node {} responds at this address, expected node {}: check its advertised address",
                 layout.node_id(),
                 self.id
             ));
-            return Err(connect_error(&self.address, port, cause));
+            return Err(to_connect_error(&self.address, port, cause));
         }
         *lock(&self.layout) = Some(Arc::new(layout));
         *lock(&self.backoff_until) = None;
@@ -167,7 +171,7 @@ impl Node {
     }
 
     /// Fetches the cluster's topology; `None` if the node is standalone.
-    pub async fn topology(
+    pub async fn fetch_topology(
         &self,
         settings: &ClientBuilder,
     ) -> Result<Option<Topology>, ClientError> {
@@ -175,7 +179,7 @@ impl Node {
         let open = lock(&self.links).values().find_map(|slot| slot.current_link());
         let link = match open {
             Some(link) => link,
-            None => self.link(settings, CoreId(0), deadline).await?,
+            None => self.acquire_link(settings, CoreId(0), deadline).await?,
         };
         let timeout_us = u32::try_from(settings.connect_timeout.as_micros()).unwrap_or(u32::MAX);
         let mut queued = false;
@@ -206,7 +210,7 @@ impl Node {
     }
 }
 
-fn connect_error(address: &Address, port: u16, source: std::io::Error) -> ClientError {
+fn to_connect_error(address: &Address, port: u16, source: std::io::Error) -> ClientError {
     ClientError::Connect {
         address: format!("{}:{port}", address.host),
         source: Arc::new(source),
@@ -223,7 +227,7 @@ async fn open_link(
     core: CoreId,
     deadline: Instant,
 ) -> Result<(Link, Layout, CoreId), ClientError> {
-    let failed = |source: std::io::Error| connect_error(address, port, source);
+    let failed = |source: std::io::Error| to_connect_error(address, port, source);
     let opening = async {
         let stream = TcpStream::connect((address.host.as_str(), port)).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
@@ -237,7 +241,7 @@ async fn open_link(
             None if credentials.is_some()
                 && !stream.peer_addr().map_err(failed)?.ip().is_loopback() =>
             {
-                let text = "a password is sent to other machines only over TLS";
+                let text = "a password is sent to other machines only over TLS: enable TLS";
                 return Err(failed(std::io::Error::new(std::io::ErrorKind::InvalidData, text)));
             }
             None => Link::open(stream, &hello, settings.max_in_flight).await?,

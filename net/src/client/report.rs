@@ -6,9 +6,8 @@ use std::sync::Arc;
 use coronet_ring::CoreId;
 
 use super::call::Target;
-use super::link::{Replies, Reply};
+use super::link::Replies;
 use super::{Client, ClientError, RequestOptions};
-use crate::ReplyFlags;
 use crate::codec::Request;
 use crate::report::{Explanation, NodeStatus, ReportKind, SettingStatus};
 
@@ -24,9 +23,8 @@ impl fmt::Debug for ExplanationSink {
 
 impl ExplanationSink {
     /// Removes the explanation from the frames of a reply and passes it on.
-    pub(super) fn take_from(&self, replies: &mut Replies) {
-        let explains = |reply: &mut Reply| reply.header.flags.contains(ReplyFlags::EXPLANATION);
-        let frames = replies.earlier.extract_if(.., explains);
+    pub(super) fn take_explanations(&self, replies: &mut Replies) {
+        let frames = replies.earlier.extract_if(.., |reply| reply.header.is_explanation());
         frames.filter_map(|frame| Explanation::decode(&frame.body)).for_each(&*self.0);
     }
 }
@@ -51,14 +49,20 @@ impl Client {
     /// Reads load, latency, hot keys and the view of the cluster of the node this client connected
     /// to first.
     pub async fn node_status(&self) -> Result<NodeStatus, ClientError> {
-        serde_json::from_str(&self.fetch_report(ReportKind::Status).await?)
-            .map_err(|error| ClientError::Protocol(format!("status of the node: {error}")))
+        serde_json::from_str(&self.fetch_report(ReportKind::Status).await?).map_err(|error| {
+            ClientError::Protocol(format!(
+                "invalid status report: {error}; use a client of the node's release"
+            ))
+        })
     }
 
     /// Reads the settings in effect on the node this client connected to first.
     pub async fn settings(&self) -> Result<Vec<SettingStatus>, ClientError> {
-        serde_json::from_str(&self.fetch_report(ReportKind::Settings).await?)
-            .map_err(|error| ClientError::Protocol(format!("settings of the node: {error}")))
+        serde_json::from_str(&self.fetch_report(ReportKind::Settings).await?).map_err(|error| {
+            ClientError::Protocol(format!(
+                "invalid settings report: {error}; use a client of the node's release"
+            ))
+        })
     }
 
     /// Reads the metrics of the node this client connected to first, in the format of Prometheus.

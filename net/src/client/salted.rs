@@ -10,7 +10,7 @@ use super::{Client, ClientError, GetResponse, PutResponse, RequestOptions, Sibli
 /// A key that is written more often than one core can handle, stored as the keys `key#0`, `key#1`,
 /// …, which fall into different partitions.
 ///
-/// Each write goes to one of them, in turn. A read fetches all and returns their values as
+/// Writes rotate over the salted keys. A read fetches all and returns their values as
 /// siblings, so it costs as many reads as there are salts. All clients must use the same number of
 /// salts.
 ///
@@ -38,7 +38,7 @@ impl Client {
     pub fn salted(&self, key: &[u8], salts: NonZeroU8) -> SaltedKey {
         let salt_key = |salt| [key, format!("#{salt}").as_bytes()].concat();
         // A random start spreads clients that write only once over all salts.
-        let first_salt = TokenGenerator::new().jitter() as usize;
+        let first_salt = TokenGenerator::new().draw_jitter() as usize;
         SaltedKey {
             client: self.clone(),
             keys: (0..salts.get()).map(salt_key).collect(),
@@ -58,7 +58,7 @@ impl SaltedKey {
     /// Replaces the value of the next salt.
     pub async fn put(&self, value: &[u8]) -> Result<PutResponse, ClientError> {
         let options = self.options.clone().last_write_wins(true);
-        self.client.put_with(self.next_key(), value, &options).await
+        self.client.put_with(self.pick_next_key(), value, &options).await
     }
 
     /// Runs [`Client::update`] on the next salt: `merge` sees only the siblings of that salt. Suits
@@ -67,7 +67,7 @@ impl SaltedKey {
         &self,
         merge: impl FnMut(&[Sibling]) -> Option<Vec<u8>>,
     ) -> Result<GetResponse, ClientError> {
-        self.client.update_with(self.next_key(), &self.options, merge).await
+        self.client.update_with(self.pick_next_key(), &self.options, merge).await
     }
 
     /// The value that was written last, by the clocks of the nodes.
@@ -89,12 +89,12 @@ impl SaltedKey {
     pub async fn delete(&self) -> Result<(), ClientError> {
         for (done, key) in self.keys.iter().enumerate() {
             let deleted = self.client.delete_with(key, &self.options).await;
-            deleted.map_err(|error| error.after_attempt_in_doubt(done > 0))?;
+            deleted.map_err(|error| error.with_earlier_doubt(done > 0))?;
         }
         Ok(())
     }
 
-    fn next_key(&self) -> &[u8] {
+    fn pick_next_key(&self) -> &[u8] {
         &self.keys[self.next_salt.fetch_add(1, Ordering::Relaxed) % self.keys.len()]
     }
 }

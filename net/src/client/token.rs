@@ -28,7 +28,7 @@ impl TokenGenerator {
     }
 
     /// Random number that spreads the retries of many clients over time.
-    pub fn jitter(&self) -> u64 {
+    pub fn draw_jitter(&self) -> u64 {
         self.keys[0].hash_one(self.counter.fetch_add(1, Ordering::Relaxed))
     }
 }

@@ -34,15 +34,14 @@ pub struct Topology {
 
 impl Topology {
     pub(super) fn new(reply: TopologyReply) -> Result<Self, ClientError> {
-        let TopologyReply { replicas, nodes, table, missing, .. } = reply;
-        let table = match table.as_slice() {
+        let table = match reply.table.as_slice() {
             [] => None,
             bytes => Some(
                 PlacementTable::decode(bytes)
                     .map_err(|error| ClientError::Protocol(error.to_string()))?,
             ),
         };
-        Ok(Self { replicas, nodes, table, missing })
+        Ok(Self { replicas: reply.replicas, nodes: reply.nodes, table, missing: reply.missing })
     }
 
     /// Version of the placement table; 0 if there is none yet.
@@ -50,7 +49,7 @@ impl Topology {
         self.table.as_ref().map_or(Epoch(0), PlacementTable::epoch)
     }
 
-    /// Looks up a node by id.
+    /// `None` if no known member has this id.
     pub fn node(&self, id: NodeId) -> Option<&TopologyNode> {
         self.nodes.iter().find(|node| node.id == id)
     }

@@ -121,7 +121,7 @@ impl GetResponse {
     /// The value with the latest timestamp, or `None` if the key has no value. Ignores other
     /// siblings.
     pub fn value(&self) -> Option<&[u8]> {
-        self.latest().map(|sibling| sibling.value.as_slice())
+        self.find_latest_sibling().map(|sibling| sibling.value.as_slice())
     }
 
     /// Like [`value`](Self::value), but returns the value itself.
@@ -132,10 +132,10 @@ impl GetResponse {
 
     /// Whether the key has a value.
     pub fn exists(&self) -> bool {
-        self.latest().is_some()
+        self.find_latest_sibling().is_some()
     }
 
-    fn latest(&self) -> Option<&Sibling> {
+    fn find_latest_sibling(&self) -> Option<&Sibling> {
         self.siblings.iter().filter(|sibling| !sibling.tombstone).max_by_key(|sibling| sibling.hlc)
     }
 }
@@ -197,7 +197,11 @@ pub struct ListedKey {
 
 impl From<ListEntry<'_>> for ListedKey {
     fn from(entry: ListEntry<'_>) -> Self {
-        let ListEntry { key, siblings, bytes, hlc } = entry;
-        Self { key: key.to_vec(), siblings, bytes, hlc }
+        Self {
+            key: entry.key.to_vec(),
+            siblings: entry.siblings,
+            bytes: entry.bytes,
+            hlc: entry.hlc,
+        }
     }
 }

@@ -92,7 +92,7 @@ impl Client {
                 Ok(_) => has_written = true,
                 // The siblings changed since they were read: read them again.
                 Err(error) if is_conflict(&error) && round < MAX_UPDATE_ROUNDS => {}
-                Err(error) => return Err(error.after_attempt_in_doubt(has_written)),
+                Err(error) => return Err(error.with_earlier_doubt(has_written)),
             }
             if round > 0 {
                 sleep(self.inner.add_jitter(backoff)).await;
@@ -100,7 +100,7 @@ impl Client {
             }
             round += 1;
             let reread = self.get_with(key, &options).await;
-            current = reread.map_err(|error| error.after_attempt_in_doubt(has_written))?;
+            current = reread.map_err(|error| error.with_earlier_doubt(has_written))?;
         }
     }
 }

@@ -4,16 +4,15 @@ use coronet_ring::bytes::Reader;
 
 use super::{DecodeError, expect_end, read_u16_bytes, write_u16_bytes};
 
-const SCRUB_RATE: u8 = 1;
-const SCRUB_NOW: u8 = 2;
-const ACCEPT_LOSS: u8 = 3;
-const CHECKPOINT: u8 = 4;
-const REPAIR: u8 = 5;
-const LIST_CHECKPOINTS: u8 = 6;
-const REMOVE_CHECKPOINT: u8 = 7;
-const SET: u8 = 8;
+const ACTION_SCRUB_RATE: u8 = 1;
+const ACTION_SCRUB_NOW: u8 = 2;
+const ACTION_ACCEPT_LOSS: u8 = 3;
+const ACTION_CHECKPOINT: u8 = 4;
+const ACTION_REPAIR: u8 = 5;
+const ACTION_LIST_CHECKPOINTS: u8 = 6;
+const ACTION_REMOVE_CHECKPOINT: u8 = 7;
+const ACTION_SET: u8 = 8;
 
-/// Longest checkpoint name.
 pub const MAX_CHECKPOINT_NAME_BYTES: usize = 64;
 
 /// The body of an ADMIN request: action u8, then its argument.
@@ -54,17 +53,19 @@ impl<'a> AdminRequest<'a> {
         let mut reader = Reader::new(body);
         let action = reader.u8().ok_or(DecodeError::Truncated("action"))?;
         let request = match action {
-            SCRUB_RATE => {
+            ACTION_SCRUB_RATE => {
                 AdminRequest::ScrubRate(reader.u64().ok_or(DecodeError::Truncated("scrub rate"))?)
             }
-            SCRUB_NOW => AdminRequest::ScrubNow,
-            ACCEPT_LOSS => AdminRequest::AcceptLoss,
-            CHECKPOINT => AdminRequest::Checkpoint { name: read_checkpoint_name(&mut reader)? },
-            LIST_CHECKPOINTS => AdminRequest::ListCheckpoints,
-            REMOVE_CHECKPOINT => {
+            ACTION_SCRUB_NOW => AdminRequest::ScrubNow,
+            ACTION_ACCEPT_LOSS => AdminRequest::AcceptLoss,
+            ACTION_CHECKPOINT => {
+                AdminRequest::Checkpoint { name: read_checkpoint_name(&mut reader)? }
+            }
+            ACTION_LIST_CHECKPOINTS => AdminRequest::ListCheckpoints,
+            ACTION_REMOVE_CHECKPOINT => {
                 AdminRequest::RemoveCheckpoint { name: read_checkpoint_name(&mut reader)? }
             }
-            REPAIR => {
+            ACTION_REPAIR => {
                 let keyspace = read_text(&mut reader, "keyspace")?;
                 let is_full = match reader.u8().ok_or(DecodeError::Truncated("full"))? {
                     0 => false,
@@ -73,7 +74,7 @@ impl<'a> AdminRequest<'a> {
                 };
                 AdminRequest::Repair { keyspace, is_full }
             }
-            SET => AdminRequest::Set {
+            ACTION_SET => AdminRequest::Set {
                 name: read_text(&mut reader, "setting name")?,
                 value: read_text(&mut reader, "setting value")?,
             },
@@ -86,27 +87,27 @@ impl<'a> AdminRequest<'a> {
     pub(crate) fn write(&self, body: &mut Vec<u8>) {
         match self {
             AdminRequest::ScrubRate(rate) => {
-                body.push(SCRUB_RATE);
+                body.push(ACTION_SCRUB_RATE);
                 body.extend_from_slice(&rate.to_le_bytes());
             }
-            AdminRequest::ScrubNow => body.push(SCRUB_NOW),
-            AdminRequest::AcceptLoss => body.push(ACCEPT_LOSS),
+            AdminRequest::ScrubNow => body.push(ACTION_SCRUB_NOW),
+            AdminRequest::AcceptLoss => body.push(ACTION_ACCEPT_LOSS),
             AdminRequest::Checkpoint { name } => {
-                body.push(CHECKPOINT);
+                body.push(ACTION_CHECKPOINT);
                 write_u16_bytes(body, |body| body.extend_from_slice(name.as_bytes()));
             }
-            AdminRequest::ListCheckpoints => body.push(LIST_CHECKPOINTS),
+            AdminRequest::ListCheckpoints => body.push(ACTION_LIST_CHECKPOINTS),
             AdminRequest::RemoveCheckpoint { name } => {
-                body.push(REMOVE_CHECKPOINT);
+                body.push(ACTION_REMOVE_CHECKPOINT);
                 write_u16_bytes(body, |body| body.extend_from_slice(name.as_bytes()));
             }
             AdminRequest::Repair { keyspace, is_full } => {
-                body.push(REPAIR);
+                body.push(ACTION_REPAIR);
                 write_u16_bytes(body, |body| body.extend_from_slice(keyspace.as_bytes()));
                 body.push(u8::from(*is_full));
             }
             AdminRequest::Set { name, value } => {
-                body.push(SET);
+                body.push(ACTION_SET);
                 write_u16_bytes(body, |body| body.extend_from_slice(name.as_bytes()));
                 write_u16_bytes(body, |body| body.extend_from_slice(value.as_bytes()));
             }
@@ -129,10 +130,9 @@ fn read_checkpoint_name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, DecodeEr
 /// Whether `name` can name a checkpoint. It becomes a directory name, so it must not contain a
 /// path.
 pub fn is_valid_checkpoint_name(name: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     (1..=MAX_CHECKPOINT_NAME_BYTES).contains(&name.len())
         && !name.starts_with('.')
-        && name.bytes().all(allowed)
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
 #[cfg(test)]
@@ -173,7 +173,7 @@ mod tests {
             AdminRequest::Checkpoint { name }.write(&mut body);
             let refused = Err(DecodeError::OutOfBounds("checkpoint name"));
             assert_eq!(AdminRequest::decode(&body), refused, "{name:?}");
-            body[0] = REMOVE_CHECKPOINT;
+            body[0] = ACTION_REMOVE_CHECKPOINT;
             assert_eq!(AdminRequest::decode(&body), refused, "{name:?}");
         }
         assert!(is_valid_checkpoint_name(&long[1..]));

@@ -23,7 +23,7 @@ pub enum CursorError {
     Version(u8),
     #[error("cursor belongs to a listing of another prefix or keyspace: start the listing again")]
     OtherPrefix,
-    /// Made for another number of partitions, or names a partition that does not exist.
+    /// The cursor was made for another number of partitions, or its partition is out of range.
     #[error("cursor does not match {0} partitions: start the listing again")]
     Partitions(u32),
 }
@@ -43,7 +43,7 @@ impl<'a> Cursor<'a> {
         into.extend_from_slice(&[VERSION, partitions.trailing_zeros() as u8]); // at most 32
         into.extend_from_slice(&self.partition.0.to_le_bytes());
         into.extend_from_slice(&keyspace.bind_hash(key_hash(prefix)).to_le_bytes());
-        into.extend_from_slice(&(self.last_key.len() as u32).to_le_bytes()); // keys are limited
+        into.extend_from_slice(&(self.last_key.len() as u32).to_le_bytes()); // at most 64 KiB
         into.extend_from_slice(self.last_key);
         let crc = crc32c::crc32c(&into[start..]);
         into.extend_from_slice(&crc.to_le_bytes());
@@ -65,11 +65,10 @@ impl<'a> Cursor<'a> {
         if version != VERSION {
             return Err(CursorError::Version(version));
         }
-        let (Some(bits), Some(partition), Some(hash), Some(len)) =
-            (reader.u8(), reader.u16(), reader.u64(), reader.u32())
-        else {
-            return Err(CursorError::Damaged);
-        };
+        let bits = reader.u8().ok_or(CursorError::Damaged)?;
+        let partition = reader.u16().ok_or(CursorError::Damaged)?;
+        let hash = reader.u64().ok_or(CursorError::Damaged)?;
+        let len = reader.u32().ok_or(CursorError::Damaged)?;
         let last_key = reader.rest();
         if last_key.len() as u64 != u64::from(len) {
             return Err(CursorError::Damaged);

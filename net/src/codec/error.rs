@@ -7,28 +7,23 @@ use super::write_u16_bytes;
 use crate::error::ErrorCode;
 use crate::limits::MAX_ERROR_TEXT_BYTES;
 
-/// Why a body could not be decoded.
+/// Why a body could not be decoded. The string in a variant names the offending field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DecodeError {
-    /// The body ends inside this field.
-    #[error("body ends inside {0}")]
+    #[error("body ends inside {0}: check the sender against docs/PROTOCOL.md")]
     Truncated(&'static str),
-    /// This many bytes follow the last field.
-    #[error("{0} bytes after the end of the body")]
+    #[error("{0} bytes after the end of the body: check the sender against docs/PROTOCOL.md")]
     Trailing(usize),
-    #[error("key is empty")]
+    #[error("key is empty: use at least 1 byte")]
     EmptyKey,
-    #[error("key has {len} bytes, the limit is {limit}")]
+    #[error("key has {len} bytes, the limit is {limit}: use a shorter key")]
     KeyTooLarge { len: u32, limit: u32 },
-    #[error("value has {len} bytes, the limit is {limit}")]
+    #[error("value has {len} bytes, the limit is {limit}: split it or raise limits.value")]
     ValueTooLarge { len: usize, limit: u32 },
-    /// Longer than any causal context can be.
     #[error("context has {0} bytes, more than any valid context: read the key again")]
     ContextTooLarge(usize),
-    /// This field is out of range.
-    #[error("{0} is out of range")]
+    #[error("{0} is out of range: see docs/PROTOCOL.md for the valid values")]
     OutOfBounds(&'static str),
-    /// This field is not valid UTF-8.
     #[error("{0} is not valid UTF-8")]
     Text(&'static str),
 }

@@ -51,11 +51,11 @@ impl<'a> Hello<'a> {
 
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(body);
-        let (Some(min_version), Some(max_version), Some(core), Some(features)) =
-            (reader.u8(), reader.u8(), reader.u16(), reader.u64())
-        else {
-            return Err(DecodeError::Truncated("HELLO"));
-        };
+        let truncated = DecodeError::Truncated("HELLO");
+        let min_version = reader.u8().ok_or(truncated)?;
+        let max_version = reader.u8().ok_or(truncated)?;
+        let core = reader.u16().ok_or(truncated)?;
+        let features = reader.u64().ok_or(truncated)?;
         let name = read_u16_bytes(&mut reader, "client name")?;
         if name.len() > MAX_CLIENT_NAME_BYTES {
             return Err(DecodeError::OutOfBounds("length of the client name"));
@@ -75,7 +75,7 @@ impl<'a> Hello<'a> {
 }
 
 /// The newest version that both this crate and a client with this range speak.
-pub fn negotiate(min_version: u8, max_version: u8) -> Option<u8> {
+pub fn negotiate_version(min_version: u8, max_version: u8) -> Option<u8> {
     let newest = max_version.min(VERSION);
     (newest >= min_version.max(MIN_VERSION)).then_some(newest)
 }
@@ -93,7 +93,6 @@ pub struct HelloReply {
     /// Epoch of the placement table.
     pub epoch: Epoch,
     pub node_id: NodeId,
-    /// Incarnation of the node's data.
     pub incarnation: Incarnation,
     /// Feature bits of the node; none are defined yet.
     pub features: u64,
@@ -115,12 +114,13 @@ impl HelloReply {
         body.extend_from_slice(&self.node_id.0.to_le_bytes());
         body.extend_from_slice(&self.incarnation.0.to_le_bytes());
         body.extend_from_slice(&self.features.to_le_bytes());
-        let Limits { max_frame, max_reply, max_key, max_value } = self.limits;
-        for number in [max_frame, max_reply, max_key, max_value, self.in_flight] {
-            body.extend_from_slice(&number.to_le_bytes());
-        }
+        body.extend_from_slice(&self.limits.max_frame.to_le_bytes());
+        body.extend_from_slice(&self.limits.max_reply.to_le_bytes());
+        body.extend_from_slice(&self.limits.max_key.to_le_bytes());
+        body.extend_from_slice(&self.limits.max_value.to_le_bytes());
+        body.extend_from_slice(&self.in_flight.to_le_bytes());
         let ports = &self.ports[..self.ports.len().min(usize::from(u16::MAX))];
-        body.extend_from_slice(&(ports.len() as u16).to_le_bytes()); // bounded above
+        body.extend_from_slice(&(ports.len() as u16).to_le_bytes()); // at most 65,535
         ports.iter().for_each(|port| body.extend_from_slice(&port.to_le_bytes()));
         body.extend_from_slice(&self.wall_micros.to_le_bytes());
     }

@@ -140,7 +140,7 @@ pub struct KeyspaceReply {
 impl KeyspaceReply {
     pub fn write(&self, body: &mut Vec<u8>) {
         let listed = self.keyspaces.len().min(MAX_LISTED_KEYSPACES);
-        body.extend_from_slice(&(listed as u16).to_le_bytes()); // bounded above
+        body.extend_from_slice(&(listed as u16).to_le_bytes()); // at most 1100
         for keyspace in self.keyspaces.iter().take(listed) {
             body.extend_from_slice(&keyspace.id.0.to_le_bytes());
             body.extend_from_slice(&keyspace.version.to_le_bytes());
@@ -158,9 +158,8 @@ impl KeyspaceReply {
         }
         let mut keyspaces = Vec::new();
         for _ in 0..count {
-            let (Some(id), Some(version)) = (reader.u32(), reader.u64()) else {
-                return Err(DecodeError::Truncated("keyspace"));
-            };
+            let id = reader.u32().ok_or(DecodeError::Truncated("keyspace"))?;
+            let version = reader.u64().ok_or(DecodeError::Truncated("keyspace"))?;
             let name = read_text(&mut reader, "keyspace name")?.to_owned();
             let settings = Settings::read(&mut reader)?;
             let settings = settings.iter().map(|(a, b)| (a.to_owned(), b.to_owned())).collect();

@@ -1,6 +1,6 @@
 //! LIST: the keys that begin with a prefix, in pages.
 //!
-//! Keys are ordered within a partition, and partitions follow each other. A request is answered
+//! Keys are ordered within a partition, and partitions follow each other. The node replies
 //! with up to `credit` frames, one page each, all but the last flagged MORE. The client sends the
 //! last page's cursor with its next request, to the core that owns the partition in that page's
 //! header. An empty cursor ends the listing.
@@ -38,20 +38,21 @@ impl<'a> ListBody<'a> {
         body.extend_from_slice(&self.page_limit.to_le_bytes());
         body.extend_from_slice(&self.credit.to_le_bytes());
         body.extend_from_slice(&[0; 2]);
-        for part in [self.prefix, self.cursor] {
-            body.extend_from_slice(&(part.len() as u32).to_le_bytes()); // a frame is below 4 GiB
-        }
+        // Both lengths fit: a frame is below 4 GiB.
+        body.extend_from_slice(&(self.prefix.len() as u32).to_le_bytes());
+        body.extend_from_slice(&(self.cursor.len() as u32).to_le_bytes());
         body.extend_from_slice(self.prefix);
         body.extend_from_slice(self.cursor);
     }
 
     pub fn decode(body: &'a [u8], limits: &Limits) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(body);
-        let (Some(page_limit), Some(credit), Some(reserved), Some(prefix), Some(cursor)) =
-            (reader.u32(), reader.u16(), reader.u16(), reader.u32(), reader.u32())
-        else {
-            return Err(DecodeError::Truncated("LIST"));
-        };
+        let truncated = DecodeError::Truncated("LIST");
+        let page_limit = reader.u32().ok_or(truncated)?;
+        let credit = reader.u16().ok_or(truncated)?;
+        let reserved = reader.u16().ok_or(truncated)?;
+        let prefix = reader.u32().ok_or(truncated)?;
+        let cursor = reader.u32().ok_or(truncated)?;
         if page_limit == 0 || page_limit > MAX_LIST_PAGE_ENTRIES {
             return Err(DecodeError::OutOfBounds("page limit"));
         }
@@ -114,7 +115,7 @@ impl<'a> ListPageWriter<'a> {
         self.body.extend_from_slice(&entry.hlc.0.to_le_bytes());
         self.body.extend_from_slice(&entry.bytes.to_le_bytes());
         self.body.extend_from_slice(&entry.siblings.to_le_bytes());
-        self.body.extend_from_slice(&(entry.key.len() as u32).to_le_bytes()); // keys are limited
+        self.body.extend_from_slice(&(entry.key.len() as u32).to_le_bytes()); // at most 64 KiB
         self.body.extend_from_slice(entry.key);
     }
 
@@ -137,7 +138,7 @@ impl<'a> ListPageWriter<'a> {
         let at = self.body.len();
         self.body.extend_from_slice(&[0; 4]);
         write(self.body);
-        let len = (self.body.len() - at - 4) as u32; // a key and a few bytes
+        let len = (self.body.len() - at - 4) as u32; // a key and at most 64 bytes
         self.body[at..at + 4].copy_from_slice(&len.to_le_bytes());
     }
 }

@@ -29,7 +29,7 @@ pub use cluster::ClusterRequest;
 pub use credentials::{Credentials, CredentialsBuf, MAX_CREDENTIAL_BYTES};
 pub use cursor::{Cursor, CursorError};
 pub use error::{DecodeError, ErrorReply};
-pub use hello::{Hello, HelloReply, negotiate};
+pub use hello::{Hello, HelloReply, negotiate_version};
 pub use keyspace::{
     KeyspaceAction, KeyspaceInfo, KeyspaceReply, KeyspaceRequest, MAX_SETTINGS, Settings,
 };
@@ -78,7 +78,7 @@ fn write_u16_bytes(body: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     body.extend_from_slice(&[0; 2]);
     write(body);
     body.truncate(at + 2 + usize::from(u16::MAX));
-    let len = (body.len() - at - 2) as u16; // bounded by the line above
+    let len = (body.len() - at - 2) as u16; // at most 65,535
     body[at..at + 2].copy_from_slice(&len.to_le_bytes());
 }
 

@@ -190,9 +190,8 @@ impl<'a> MultiGetResults<'a> {
     }
 
     fn read_result(&mut self) -> Result<MultiGetResult<'a>, DecodeError> {
-        let (Some(index), Some(status)) = (self.reader.u16(), self.reader.u16()) else {
-            return Err(DecodeError::Truncated("result"));
-        };
+        let index = self.reader.u16().ok_or(DecodeError::Truncated("result"))?;
+        let status = self.reader.u16().ok_or(DecodeError::Truncated("result"))?;
         let result = match Status::from_u16(status) {
             Status::Error(code) => Err(code),
             Status::Ok | Status::NotFound => Ok(GetReply::read(&mut self.reader)?),

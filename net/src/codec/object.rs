@@ -7,7 +7,6 @@ use super::{DecodeError, expect_end, read_u16_bytes, write_u16_bytes};
 
 /// Flags, timestamp and length of a sibling.
 const SIBLING_HEADER_BYTES: usize = 1 + 8 + 4;
-/// Flag of a sibling that is a deletion.
 const FLAG_TOMBSTONE: u8 = 1;
 /// Flag of a sibling whose expiry follows its timestamp.
 const FLAG_EXPIRES: u8 = 2;
@@ -70,7 +69,11 @@ impl<'a> GetReplyWriter<'a> {
     #[inline]
     pub fn push(&mut self, sibling: ReplySibling<'_>) {
         let len = sibling.value.len();
-        assert!(self.count < u16::MAX && len <= u32::MAX as usize, "oversized object");
+        assert!(
+            self.count < u16::MAX && len <= u32::MAX as usize,
+            "sibling {} has {len} bytes, the limits are 65,535 siblings and 4 GiB",
+            self.count
+        );
         self.count += 1;
         self.body.reserve(SIBLING_HEADER_BYTES + len);
         let expires = sibling.expiry != Expiry::NEVER;
@@ -80,7 +83,7 @@ impl<'a> GetReplyWriter<'a> {
         if expires {
             self.body.extend_from_slice(&sibling.expiry.0.to_le_bytes());
         }
-        self.body.extend_from_slice(&(len as u32).to_le_bytes()); // asserted above
+        self.body.extend_from_slice(&(len as u32).to_le_bytes()); // below 4 GiB
         self.body.extend_from_slice(sibling.value);
     }
 

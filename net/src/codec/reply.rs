@@ -39,7 +39,7 @@ impl StatsReply {
         Ok(Self { counters })
     }
 
-    /// Looks up a counter by name.
+    /// `None` if the node reported no such counter.
     pub fn get(&self, name: &str) -> Option<u64> {
         self.counters.iter().find(|(counter, _)| counter == name).map(|(_, value)| *value)
     }
@@ -49,7 +49,6 @@ impl StatsReply {
 /// may append fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RouteReply {
-    /// Partition of the key.
     pub partition: PartitionId,
     /// Data core that owns the partition.
     pub core: CoreId,
@@ -69,16 +68,12 @@ impl RouteReply {
 
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(body);
-        let (Some(partition), Some(core), Some(epoch), Some(node_id)) =
-            (reader.u16(), reader.u16(), reader.u64(), reader.u128())
-        else {
-            return Err(DecodeError::Truncated("ROUTE reply"));
-        };
+        let truncated = DecodeError::Truncated("ROUTE reply");
         Ok(Self {
-            partition: PartitionId(partition),
-            core: CoreId(core),
-            epoch: Epoch(epoch),
-            node_id: NodeId(node_id),
+            partition: PartitionId(reader.u16().ok_or(truncated)?),
+            core: CoreId(reader.u16().ok_or(truncated)?),
+            epoch: Epoch(reader.u64().ok_or(truncated)?),
+            node_id: NodeId(reader.u128().ok_or(truncated)?),
         })
     }
 }

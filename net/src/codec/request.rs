@@ -180,9 +180,8 @@ fn decode_key_and_context<'a>(
     limits: &Limits,
 ) -> Result<[&'a [u8]; 3], DecodeError> {
     let mut reader = Reader::new(body);
-    let (Some(key), Some(context)) = (reader.u32(), reader.u16()) else {
-        return Err(DecodeError::Truncated("lengths"));
-    };
+    let key = reader.u32().ok_or(DecodeError::Truncated("lengths"))?;
+    let context = reader.u16().ok_or(DecodeError::Truncated("lengths"))?;
     check_key_len(key, limits)?;
     let context = usize::from(context);
     if context > MAX_CONTEXT_BYTES {
@@ -202,7 +201,7 @@ fn write_key(body: &mut Vec<u8>, key: &[u8]) {
 fn write_key_and_context(body: &mut Vec<u8>, key: &[u8], context: &[u8]) {
     let context = &context[..context.len().min(usize::from(u16::MAX))];
     body.extend_from_slice(&(key.len() as u32).to_le_bytes());
-    body.extend_from_slice(&(context.len() as u16).to_le_bytes()); // bounded above
+    body.extend_from_slice(&(context.len() as u16).to_le_bytes()); // at most 65,535
     body.extend_from_slice(key);
     body.extend_from_slice(context);
 }

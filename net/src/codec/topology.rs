@@ -25,7 +25,7 @@ pub struct TopologyNode {
 /// nodes u16, each an address (u16 length, UTF-8).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TopologyReply {
-    /// Replicas of a partition.
+    /// N of keyspaces that do not set their own.
     pub replicas: u8,
     /// A standalone node serves all partitions, so requests need no routing.
     pub is_standalone: bool,
@@ -72,8 +72,8 @@ impl TopologyReply {
             let rack = read_text(&mut reader, "rack")?;
             nodes.push(TopologyNode { id, alive, cores, address, rack });
         }
-        let len = reader.u32().ok_or(truncated("table length"))?;
-        let table = reader.take(len as usize).ok_or(truncated("table"))?.to_vec();
+        let len = reader.u32().ok_or(truncated("placement table length"))?;
+        let table = reader.take(len as usize).ok_or(truncated("placement table"))?.to_vec();
         let count = reader.u16().ok_or(truncated("number of missing nodes"))?;
         let missing = (0..count).map(|_| read_text(&mut reader, "missing node"));
         let missing = missing.collect::<Result<Vec<_>, _>>()?;

@@ -78,12 +78,12 @@ impl TraceRecord {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (Some(micros), Some(key_id), Some(key_bytes), Some(size), Some(op)) =
-            (reader.u64(), reader.u64(), reader.u32(), reader.u32(), reader.u8())
-        else {
-            return Err(DecodeError::Truncated("trace record"));
-        };
-        let op = match op {
+        let truncated = DecodeError::Truncated("trace record");
+        let micros = reader.u64().ok_or(truncated)?;
+        let key_id = reader.u64().ok_or(truncated)?;
+        let key_bytes = reader.u32().ok_or(truncated)?;
+        let size = reader.u32().ok_or(truncated)?;
+        let op = match reader.u8().ok_or(truncated)? {
             1 => TracedOp::Get,
             2 => TracedOp::Put,
             3 => TracedOp::Delete,

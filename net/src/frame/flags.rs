@@ -13,7 +13,6 @@ macro_rules! flag_set {
         pub struct $name(pub u16);
 
         impl $name {
-            /// The empty set.
             pub const NONE: Self = Self(0);
             $($(#[$flag_doc])* pub const $flag: Self = Self(1 << $bit);)*
             /// All flags of this protocol version.
@@ -23,6 +22,11 @@ macro_rules! flag_set {
             #[inline]
             pub const fn contains(self, other: Self) -> bool {
                 self.0 & other.0 == other.0
+            }
+
+            #[inline]
+            pub fn set(&mut self, flags: Self, is_set: bool) {
+                *self = if is_set { self.with(flags) } else { self.without(flags) };
             }
 
             /// The union of both sets.
@@ -66,7 +70,7 @@ macro_rules! flag_set {
 }
 
 flag_set! {
-    /// Flags of a request.
+    /// A node refuses a request with an unknown flag, which could change its meaning.
     RequestFlags {
         /// An idempotency token precedes the body.
         TOKEN = 0,
@@ -87,7 +91,7 @@ flag_set! {
 }
 
 flag_set! {
-    /// Flags of a reply.
+    /// A client ignores unknown flags, so later versions can add some.
     ReplyFlags {
         /// The request reached a core that does not own the key and was forwarded to the owner.
         FORWARDED = 0,
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_resolves_within_replicas() {
+    fn quorum_resolves_unless_it_exceeds_the_replicas() {
         assert_eq!(Quorum::DEFAULT.resolve(3), Some(2));
         assert_eq!(Quorum::MAJORITY.resolve(1), Some(1));
         assert_eq!(Quorum::ALL.resolve(5), Some(5));
@@ -232,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_combine_and_print() {
+    fn combined_flags_contain_and_print_each_member() {
         let flags = ReplyFlags::MORE | ReplyFlags::HEDGED;
         assert!(flags.contains(ReplyFlags::MORE));
         assert!(!flags.contains(ReplyFlags::SLOPPY));

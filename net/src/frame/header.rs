@@ -158,6 +158,10 @@ impl ReplyHeader {
         }
     }
 
+    pub(crate) fn is_explanation(&self) -> bool {
+        self.flags.contains(ReplyFlags::EXPLANATION)
+    }
+
     /// Whether more frames follow for the same request.
     pub fn has_more(&self) -> bool {
         self.flags.contains(ReplyFlags::MORE)

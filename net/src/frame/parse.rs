@@ -32,15 +32,15 @@ pub enum Parsed<T> {
 /// Why the start of a byte stream was not accepted as a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum FrameError {
-    /// Shorter than a header or longer than the limit. Fatal: the next frame cannot be found.
-    #[error("frame has {len} bytes, allowed are {HEADER_BYTES} to {limit}")]
+    /// Fatal: the next frame cannot be found.
+    #[error("frame has {len} bytes, which is out of range: send {HEADER_BYTES} to {limit}")]
     Length {
         /// Length of the frame, length field included.
         len: u64,
         limit: u32,
     },
     /// Fatal: the length itself may be damaged.
-    #[error("frame checksum mismatch")]
+    #[error("frame checksum mismatch: reconnect, and check the network if it recurs")]
     Checksum,
     /// The frame is intact but not acceptable; parsing can continue after it.
     #[error("{code}: {detail}")]
@@ -91,7 +91,7 @@ impl<'a> RequestFrame<'a> {
             Parsed::Frame { frame, consumed } => (frame, consumed),
         };
         let prefix = frame.prefix;
-        let refuse = |code, detail| frame.refuse(code, detail);
+        let refuse = |code, detail| frame.refuse_frame(code, detail);
         let Ok((wire, body)) = WireRequest::ref_from_prefix(frame.bytes) else {
             return Err(FrameError::Length { len: consumed as u64, limit: max_frame });
         };
@@ -182,7 +182,7 @@ impl<'a> ReplyFrame<'a> {
             Parsed::Frame { frame, consumed } => (frame, consumed),
         };
         let prefix = frame.prefix;
-        let refuse = |code, detail| frame.refuse(code, detail);
+        let refuse = |code, detail| frame.refuse_frame(code, detail);
         let Ok((wire, body)) = WireReply::ref_from_prefix(frame.bytes) else {
             return Err(FrameError::Length { len: consumed as u64, limit: max_frame });
         };
@@ -222,12 +222,12 @@ impl<'a> IntactFrame<'a> {
         }
         let frame = IntactFrame { bytes, prefix };
         if !(MIN_VERSION..=VERSION).contains(&prefix.version) {
-            return Err(frame.refuse(ErrorCode::UnsupportedVersion, "frame version"));
+            return Err(frame.refuse_frame(ErrorCode::UnsupportedVersion, "frame version"));
         }
         Ok(Parsed::Frame { frame, consumed })
     }
 
-    fn refuse(&self, code: ErrorCode, detail: &'static str) -> FrameError {
+    fn refuse_frame(&self, code: ErrorCode, detail: &'static str) -> FrameError {
         FrameError::Refused {
             code,
             detail,

@@ -38,15 +38,10 @@ impl<'a> FrameWriter<'a> {
     ) -> Self {
         let mut header = *header;
         let has_keyspace = header.keyspace != KeyspaceId::DEFAULT;
-        for (is_set, flag) in [
-            (token.is_some(), RequestFlags::TOKEN),
-            (header.first_attempt.is_some(), RequestFlags::FIRST_ATTEMPT),
-            (header.expiry.is_some(), RequestFlags::EXPIRY),
-            (has_keyspace, RequestFlags::KEYSPACE),
-        ] {
-            header.flags =
-                if is_set { header.flags.with(flag) } else { header.flags.without(flag) };
-        }
+        header.flags.set(RequestFlags::TOKEN, token.is_some());
+        header.flags.set(RequestFlags::FIRST_ATTEMPT, header.first_attempt.is_some());
+        header.flags.set(RequestFlags::EXPIRY, header.expiry.is_some());
+        header.flags.set(RequestFlags::KEYSPACE, has_keyspace);
         let start = out.len();
         out.extend_from_slice(header.to_wire().as_bytes());
         if let Some(token) = token {
@@ -116,7 +111,7 @@ impl<'a> FrameWriter<'a> {
         self.is_finished = true;
         let frame = &mut self.out[self.start..];
         let len = frame.len();
-        assert!(len <= u32::MAX as usize, "frame of {len} bytes");
+        assert!(len <= u32::MAX as usize, "frame has {len} bytes, the limit is 4 GiB");
         frame[..4].copy_from_slice(&((len - 4) as u32).to_le_bytes());
         len
     }

@@ -29,7 +29,7 @@ use resp::RespConnection;
 /// Most requests that are translated before the first is executed.
 const MAX_GROUP_REQUESTS: usize = 16;
 
-/// Larger buffers are freed once they are empty.
+/// An empty buffer with more capacity is freed, which bounds the memory of an idle connection.
 const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -104,8 +104,8 @@ impl TokenSource {
     }
 }
 
-/// Appends the HELLO that changes the user of the connection. No other request may be unanswered,
-/// because its further steps would run as the new user.
+/// Appends the HELLO that changes the user of the connection. All earlier requests must be
+/// complete, because their further steps would run as the new user.
 fn write_login(credentials: Credentials<'_>, request_id: u64, frames: &mut Vec<u8>) {
     let hello = Hello { credentials: Some(credentials), ..Hello::new(CoreId::ANY, "") };
     let request = Request::Hello(hello);

@@ -37,7 +37,6 @@ impl<T> ReplyQueue<T> {
         self.held_bytes
     }
 
-    /// The id of the request that is added next.
     pub(super) fn next_id(&self) -> u64 {
         self.first_id + self.entries.len() as u64
     }
@@ -62,7 +61,7 @@ impl<T> ReplyQueue<T> {
     }
 
     pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut T> {
-        match self.entries.get_mut(self.index_of(id)?)? {
+        match self.entries.get_mut(self.find_index(id)?)? {
             Entry::Waiting(request) => Some(request),
             Entry::Done(_) => None,
         }
@@ -76,7 +75,7 @@ impl<T> ReplyQueue<T> {
         output: &mut Vec<u8>,
         encode: impl FnOnce(T, &mut Vec<u8>),
     ) {
-        let Some(index) = self.index_of(id) else { return };
+        let Some(index) = self.find_index(id) else { return };
         if index > 0 {
             let Some(entry) = self.entries.get_mut(index) else { return };
             match std::mem::replace(entry, Entry::Done(Vec::new())) {
@@ -103,7 +102,7 @@ impl<T> ReplyQueue<T> {
         }
     }
 
-    fn index_of(&self, id: u64) -> Option<usize> {
+    fn find_index(&self, id: u64) -> Option<usize> {
         let index = usize::try_from(id.checked_sub(self.first_id)?).ok()?;
         (index < self.entries.len()).then_some(index)
     }

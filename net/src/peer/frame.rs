@@ -13,7 +13,6 @@ use thiserror::Error;
 use super::{MIN_PEER_VERSION, PEER_VERSION};
 use crate::frame::Parsed;
 
-/// Length of a frame before its body.
 pub const FRAME_HEADER_BYTES: usize = 12;
 /// The CRC covers the frame from this offset.
 const CHECKSUM_START_OFFSET: usize = 8;
@@ -65,14 +64,19 @@ impl Credit {
 /// Why a stream could not be parsed. Always fatal for the link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PeerFrameError {
-    /// Shorter than a header or longer than the limit.
-    #[error("peer frame has {len} bytes, allowed are {FRAME_HEADER_BYTES} to {limit}")]
+    #[error(
+        "peer frame has {len} bytes, expected {FRAME_HEADER_BYTES} to {limit}: run the same \
+         release on both nodes"
+    )]
     Length { len: u32, limit: u32 },
-    #[error("peer frame checksum mismatch")]
+    #[error("peer frame checksum mismatch: check the network between the nodes")]
     Checksum,
-    #[error("peer frame has version {0}, this node supports {MIN_PEER_VERSION} to {PEER_VERSION}")]
+    #[error(
+        "peer frame has version {0}, this node supports {MIN_PEER_VERSION} to {PEER_VERSION}: \
+         upgrade the older node"
+    )]
     Version(u8),
-    #[error("peer frame has unknown kind {0}")]
+    #[error("peer frame has unknown kind {0}: upgrade the older node")]
     Kind(u8),
 }
 
@@ -94,7 +98,7 @@ impl<'a> Frame<'a> {
         if !(MIN_PEER_VERSION..=PEER_VERSION).contains(&version) {
             return Err(PeerFrameError::Version(version));
         }
-        if header[10..] != header_check(header) {
+        if header[10..] != compute_header_check(header) {
             return Err(PeerFrameError::Checksum);
         }
         let len = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
@@ -123,7 +127,7 @@ impl<'a> Frame<'a> {
 }
 
 /// The last two bytes of a valid header.
-fn header_check(header: &[u8; FRAME_HEADER_BYTES]) -> [u8; 2] {
+fn compute_header_check(header: &[u8; FRAME_HEADER_BYTES]) -> [u8; 2] {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&header[..4]), &header[8..10]);
     (crc as u16).to_le_bytes()
 }
@@ -146,7 +150,7 @@ pub fn finish_frame(into: &mut [u8], start: usize) {
     let frame = &mut into[start..];
     let len = frame.len() as u32;
     frame[..4].copy_from_slice(&len.to_le_bytes());
-    let check = frame.first_chunk().map(header_check);
+    let check = frame.first_chunk().map(compute_header_check);
     frame[CHECKSUM_START_OFFSET + 2..FRAME_HEADER_BYTES]
         .copy_from_slice(&check.unwrap_or_default());
     let crc = crc32c::crc32c(&frame[CHECKSUM_START_OFFSET..]);
@@ -194,7 +198,7 @@ impl<'a> Iterator for Batch<'a> {
 mod tests {
     use super::*;
 
-    fn batch(messages: &[&[u8]]) -> Vec<u8> {
+    fn encode_batch(messages: &[&[u8]]) -> Vec<u8> {
         let mut bytes = b"before".to_vec();
         let at = begin_batch(&mut bytes);
         for message in messages {
@@ -206,7 +210,7 @@ mod tests {
 
     #[test]
     fn batch_round_trips() {
-        let bytes = batch(&[b"one", b"", b"three"]);
+        let bytes = encode_batch(&[b"one", b"", b"three"]);
         let Ok(Parsed::Frame { frame, consumed }) = Frame::parse(&bytes, 100) else { panic!() };
         assert_eq!(frame.kind, FrameKind::Batch);
         assert_eq!(consumed, bytes.len());
@@ -217,7 +221,7 @@ mod tests {
 
     #[test]
     fn truncation_is_incomplete_and_bit_flips_are_detected() {
-        let bytes = batch(&[b"abc"]);
+        let bytes = encode_batch(&[b"abc"]);
         for len in 0..bytes.len() {
             assert!(matches!(Frame::parse(&bytes[..len], 100), Ok(Parsed::Incomplete { .. })));
         }
@@ -234,7 +238,7 @@ mod tests {
             let mut header = [0; FRAME_HEADER_BYTES];
             header[..4].copy_from_slice(&len.to_le_bytes());
             header[8..10].copy_from_slice(&[PEER_VERSION, FrameKind::Batch as u8]);
-            let check = header_check(&header);
+            let check = compute_header_check(&header);
             header[10..].copy_from_slice(&check);
             header
         };
@@ -257,7 +261,7 @@ mod tests {
     /// A damaged length must not make the receiver wait for more bytes.
     #[test]
     fn damaged_header_is_detected_before_the_body_arrives() {
-        let bytes = batch(&[b"abc"]);
+        let bytes = encode_batch(&[b"abc"]);
         for at in (0..32).chain(64..96) {
             let mut damaged = bytes[..FRAME_HEADER_BYTES].to_vec();
             damaged[at / 8] ^= 1 << (at % 8);

@@ -1,7 +1,7 @@
 //! Handshake: the first frame in each direction identifies the node and its protocol versions.
 
 use coronet_ring::bytes::Reader;
-use coronet_ring::topology::are_different_origins;
+use coronet_ring::topology::is_foreign_origin;
 use coronet_ring::{Epoch, Incarnation, NodeId};
 use thiserror::Error;
 
@@ -17,7 +17,6 @@ pub struct PeerHandshake {
     /// Hash of the cluster's fingerprint.
     pub cluster: u64,
     pub node: NodeId,
-    /// Incarnation of the node's data.
     pub incarnation: Incarnation,
     /// Epoch of the node's placement table.
     pub epoch: Epoch,
@@ -38,13 +37,12 @@ pub enum HandshakeError {
          the same cluster.name, cluster.initial_nodes and partitions on both"
     )]
     ClusterMismatch = 2,
-    /// Both ends have the same node id.
     #[error(
         "the other node has this node's id: it is this node, or runs on a copy of its data \
          directory; give each node its own data directory"
     )]
     SameNode = 3,
-    #[error("the handshake is malformed")]
+    #[error("the handshake is malformed: check that the address is the peer port of a node")]
     Malformed = 4,
     #[error(
         "this node was removed from the cluster and cannot return: to add the machine again, start \
@@ -52,13 +50,14 @@ pub enum HandshakeError {
     )]
     Removed = 5,
     #[error(
-        "refused, because a node with this id is connected from another address; unless this node has \
-         just moved, it runs on a copy of that node's data directory: stop it, and use an empty one"
+        "refused, because a node with this id is connected from another address; unless this node \
+         has just moved, it runs on a copy of that node's data directory: stop it, and use an \
+         empty one"
     )]
     Duplicate = 6,
     #[error(
-        "the nodes belong to two clusters that were bootstrapped with the same settings; a node that has \
-         lost its data directory must start with --join instead of cluster.initial_nodes"
+        "the nodes belong to two clusters that were bootstrapped with the same settings; a node \
+         that has lost its data directory must start with --join instead of cluster.initial_nodes"
     )]
     OtherOrigin = 7,
 }
@@ -123,7 +122,7 @@ impl PeerHandshake {
             Err(HandshakeError::VersionMismatch)
         } else if other.cluster != self.cluster {
             Err(HandshakeError::ClusterMismatch)
-        } else if are_different_origins(other.origin, self.origin) {
+        } else if is_foreign_origin(other.origin, self.origin) {
             Err(HandshakeError::OtherOrigin)
         } else if other.node == self.node {
             Err(HandshakeError::SameNode)
@@ -137,29 +136,29 @@ impl PeerHandshake {
 mod tests {
     use super::*;
 
-    fn handshake(node: u128) -> PeerHandshake {
+    fn new_handshake(node: u128) -> PeerHandshake {
         PeerHandshake::new(7, NodeId(node), Incarnation(3), Epoch(2))
     }
 
     #[test]
     fn handshake_round_trips_and_ignores_appended_fields() {
         let mut body = Vec::new();
-        handshake(1).write(&mut body);
+        new_handshake(1).write(&mut body);
         for len in 0..body.len() {
             assert_eq!(PeerHandshake::decode(&body[..len]), None);
         }
         body.push(99);
-        assert_eq!(PeerHandshake::decode(&body), Some(handshake(1)));
+        assert_eq!(PeerHandshake::decode(&body), Some(new_handshake(1)));
     }
 
     #[test]
     fn incompatible_peers_are_refused() {
-        let me = handshake(1);
-        assert_eq!(me.check_peer(&handshake(2)), Ok(()));
+        let me = new_handshake(1);
+        assert_eq!(me.check_peer(&new_handshake(2)), Ok(()));
         assert_eq!(me.check_peer(&me), Err(HandshakeError::SameNode));
-        let other = PeerHandshake { cluster: 8, ..handshake(2) };
+        let other = PeerHandshake { cluster: 8, ..new_handshake(2) };
         assert_eq!(me.check_peer(&other), Err(HandshakeError::ClusterMismatch));
-        let newer = PeerHandshake { min_version: 9, max_version: 9, ..handshake(2) };
+        let newer = PeerHandshake { min_version: 9, max_version: 9, ..new_handshake(2) };
         assert_eq!(me.check_peer(&newer), Err(HandshakeError::VersionMismatch));
         for error in [
             HandshakeError::VersionMismatch,

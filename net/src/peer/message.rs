@@ -6,7 +6,7 @@
 //!
 //! | type | message | content |
 //! |---|---|---|
-//! | 1 | apply request | time of the client's first attempt, microseconds since the Unix epoch u64 |
+//! | 1 | apply request | the client's first attempt, microseconds since the Unix epoch u64 |
 //! | 2 | apply request | none: an incomplete replica applies the write, too |
 //! | 128 | apply request | expiry of the value, milliseconds since the Unix epoch u64 |
 //! | 129 | apply request | none: refuse the write if the context does not cover all earlier ones |
@@ -55,13 +55,12 @@ pub enum PeerMessage {
 /// Why a message could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum MessageError {
-    #[error("peer message is truncated")]
+    #[error("peer message is truncated: run the same release on both nodes")]
     Truncated,
-    /// This many bytes follow the last field.
-    #[error("peer message has {0} trailing bytes")]
+    #[error("peer message has {0} trailing bytes: run the same release on both nodes")]
     Trailing(usize),
     /// A field has a value that this version does not know.
-    #[error("peer message has unknown {what} {value}")]
+    #[error("peer message has unknown {what} {value}: upgrade the older node")]
     Unknown { what: &'static str, value: u8 },
     #[error("peer message: {0}")]
     Extension(#[from] ExtensionError),
@@ -85,15 +84,14 @@ const RESPONSE_KEYS: u8 = 20;
 const RESPONSE_REFUSED: u8 = 21;
 const RESPONSE_LEAF_SUMS: u8 = 22;
 const RESPONSE_LEAF_KEYS: u8 = 23;
-const GOSSIP: u8 = 32;
-const TOPOLOGY_LOG: u8 = 33;
-const PROGRESS: u8 = 34;
+const KIND_GOSSIP: u8 = 32;
+const KIND_TOPOLOGY_LOG: u8 = 33;
+const KIND_PROGRESS: u8 = 34;
 
-/// Extensions of an apply request.
-const FIRST_ATTEMPT: u8 = 1;
-const LAST_RESORT: u8 = 2;
-const EXPIRY: u8 = 128;
-const IF_UNCHANGED: u8 = 129;
+const EXTENSION_FIRST_ATTEMPT: u8 = 1;
+const EXTENSION_LAST_RESORT: u8 = 2;
+const EXTENSION_EXPIRY: u8 = 128;
+const EXTENSION_IF_UNCHANGED: u8 = 129;
 
 /// Offset of `timeout_us` in an encoded request: after kind, `rpc_id` and `topology`.
 const TIMEOUT_OFFSET: usize = 1 + 8 + 8;
@@ -170,15 +168,15 @@ impl PeerMessage {
                 write_response(response, into);
             }
             PeerMessage::Gossip(gossip) => {
-                into.push(GOSSIP);
+                into.push(KIND_GOSSIP);
                 write_bytes(gossip, into);
             }
             PeerMessage::Progress(progress) => {
-                into.push(PROGRESS);
+                into.push(KIND_PROGRESS);
                 progress.write(into);
             }
             PeerMessage::TopologyLog(message) => {
-                into.push(TOPOLOGY_LOG);
+                into.push(KIND_TOPOLOGY_LOG);
                 write_bytes(message, into);
             }
         }
@@ -187,16 +185,19 @@ impl PeerMessage {
         if let PeerMessage::Request { request: ReplicaRequest::Apply { write, .. }, .. } = self {
             let mut extensions = ExtensionWriter::new(into, count_at);
             if let Some(time) = write.first_attempt {
-                extensions.push(FIRST_ATTEMPT, |into| into.extend_from_slice(&time.to_le_bytes()));
+                extensions.push(EXTENSION_FIRST_ATTEMPT, |into| {
+                    into.extend_from_slice(&time.to_le_bytes())
+                });
             }
             if write.is_last_resort {
-                extensions.push(LAST_RESORT, |_| {});
+                extensions.push(EXTENSION_LAST_RESORT, |_| {});
             }
             if let Some(Expiry(time)) = write.expiry {
-                extensions.push(EXPIRY, |into| into.extend_from_slice(&time.to_le_bytes()));
+                extensions
+                    .push(EXTENSION_EXPIRY, |into| into.extend_from_slice(&time.to_le_bytes()));
             }
             if write.if_unchanged {
-                extensions.push(IF_UNCHANGED, |_| {});
+                extensions.push(EXTENSION_IF_UNCHANGED, |_| {});
             }
         }
     }
@@ -211,7 +212,7 @@ impl PeerMessage {
     pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
         let mut reader = Reader::new(bytes);
         let mut message = read_message(&mut reader)?;
-        let count = require(reader.u8())?;
+        let count = require_field(reader.u8())?;
         extensions::read(&mut reader, count, |kind, body| {
             let PeerMessage::Request { request: ReplicaRequest::Apply { write, .. }, .. } =
                 &mut message
@@ -223,11 +224,13 @@ impl PeerMessage {
                 bytes.map(u64::from_le_bytes).map_err(|_| ExtensionError::Malformed(kind))
             };
             match kind {
-                FIRST_ATTEMPT => write.first_attempt = Some(number()?),
-                EXPIRY => write.expiry = Some(Expiry(number()?)),
-                IF_UNCHANGED if body.is_empty() => write.if_unchanged = true,
-                LAST_RESORT if body.is_empty() => write.is_last_resort = true,
-                IF_UNCHANGED | LAST_RESORT => return Err(ExtensionError::Malformed(kind)),
+                EXTENSION_FIRST_ATTEMPT => write.first_attempt = Some(number()?),
+                EXTENSION_EXPIRY => write.expiry = Some(Expiry(number()?)),
+                EXTENSION_IF_UNCHANGED if body.is_empty() => write.if_unchanged = true,
+                EXTENSION_LAST_RESORT if body.is_empty() => write.is_last_resort = true,
+                EXTENSION_IF_UNCHANGED | EXTENSION_LAST_RESORT => {
+                    return Err(ExtensionError::Malformed(kind));
+                }
                 _ => return Ok(false),
             }
             Ok(true)
@@ -347,17 +350,17 @@ fn write_response(response: &ReplicaResponse, into: &mut Vec<u8>) {
 
 type Decoded<T> = Result<T, MessageError>;
 
-fn require<T>(value: Option<T>) -> Decoded<T> {
+fn require_field<T>(value: Option<T>) -> Decoded<T> {
     value.ok_or(MessageError::Truncated)
 }
 
 fn read_bytes(reader: &mut Reader<'_>) -> Decoded<Vec<u8>> {
-    let len = require(reader.u32())?;
-    Ok(require(reader.take(len as usize))?.to_vec())
+    let len = require_field(reader.u32())?;
+    Ok(require_field(reader.take(len as usize))?.to_vec())
 }
 
 fn read_bool(reader: &mut Reader<'_>, what: &'static str) -> Decoded<bool> {
-    match require(reader.u8())? {
+    match require_field(reader.u8())? {
         0 => Ok(false),
         1 => Ok(true),
         value => Err(MessageError::Unknown { what, value }),
@@ -373,15 +376,15 @@ fn read_option<T>(
 }
 
 fn read_message(reader: &mut Reader<'_>) -> Decoded<PeerMessage> {
-    let kind = require(reader.u8())?;
+    let kind = require_field(reader.u8())?;
     match kind {
         REQUEST_APPLY..=REQUEST_TAKE_OVER => {
-            let rpc_id = require(reader.u64())?;
-            let topology = require(reader.u64())?;
-            let timeout_us = require(reader.u32())?;
-            let cycle = Cycle(require(reader.u64())?);
-            let keyspace = require(reader.u32())?;
-            let partition = PartitionId(require(reader.u16())?);
+            let rpc_id = require_field(reader.u64())?;
+            let topology = require_field(reader.u64())?;
+            let timeout_us = require_field(reader.u32())?;
+            let cycle = Cycle(require_field(reader.u64())?);
+            let keyspace = require_field(reader.u32())?;
+            let partition = PartitionId(require_field(reader.u16())?);
             let key = read_bytes(reader)?;
             let request = read_request(kind, reader)?;
             Ok(PeerMessage::Request {
@@ -396,31 +399,31 @@ fn read_message(reader: &mut Reader<'_>) -> Decoded<PeerMessage> {
             })
         }
         RESPONSE_APPLIED..=RESPONSE_LEAF_KEYS => {
-            let rpc_id = require(reader.u64())?;
+            let rpc_id = require_field(reader.u64())?;
             Ok(PeerMessage::Response { rpc_id, response: read_response(kind, reader)? })
         }
-        PROGRESS => Ok(PeerMessage::Progress(require(Progress::read(reader))?)),
-        GOSSIP => Ok(PeerMessage::Gossip(read_bytes(reader)?)),
-        TOPOLOGY_LOG => Ok(PeerMessage::TopologyLog(read_bytes(reader)?)),
+        KIND_PROGRESS => Ok(PeerMessage::Progress(require_field(Progress::read(reader))?)),
+        KIND_GOSSIP => Ok(PeerMessage::Gossip(read_bytes(reader)?)),
+        KIND_TOPOLOGY_LOG => Ok(PeerMessage::TopologyLog(read_bytes(reader)?)),
         value => Err(MessageError::Unknown { what: "kind", value }),
     }
 }
 
 fn read_request(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaRequest> {
-    let durability = |reader: &mut Reader<'_>| match require(reader.u8())? {
+    let durability = |reader: &mut Reader<'_>| match require_field(reader.u8())? {
         0 => Ok(Durability::Durable),
         1 => Ok(Durability::Buffered),
         value => Err(MessageError::Unknown { what: "durability", value }),
     };
     let hint_for = |reader: &mut Reader<'_>| {
-        read_option(reader, "hint", |reader| require(reader.u128()).map(NodeId))
+        read_option(reader, "hint", |reader| require_field(reader.u128()).map(NodeId))
     };
     Ok(match kind {
         REQUEST_APPLY => {
             let value = read_option(reader, "value", read_bytes)?;
             let context = read_bytes(reader)?;
             let replace = read_bool(reader, "replace")?;
-            let token = read_option(reader, "token", |reader| require(reader.array::<16>()))?;
+            let token = read_option(reader, "token", |reader| require_field(reader.array::<16>()))?;
             let write = ClientWrite { value, context, replace, token, ..ClientWrite::default() };
             ReplicaRequest::Apply {
                 write,
@@ -433,15 +436,15 @@ fn read_request(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaRequest> {
             durability: durability(reader)?,
             hint_for: hint_for(reader)?,
         },
-        REQUEST_READ => ReplicaRequest::Read { max_inline_bytes: require(reader.u32())? },
+        REQUEST_READ => ReplicaRequest::Read { max_inline_bytes: require_field(reader.u32())? },
         REQUEST_FETCH => ReplicaRequest::Fetch,
         REQUEST_LIST => ReplicaRequest::List {
             prefix: read_bytes(reader)?,
             after: read_option(reader, "position", read_bytes)?,
-            limit: require(reader.u32())?,
+            limit: require_field(reader.u32())?,
         },
         REQUEST_SUM_LEAVES => {
-            let known_total = read_option(reader, "total", |reader| require(reader.u64()))?;
+            let known_total = read_option(reader, "total", |reader| require_field(reader.u64()))?;
             ReplicaRequest::SumLeaves { known_total }
         }
         REQUEST_RECOUNT_LEAVES => ReplicaRequest::RecountLeaves,
@@ -449,11 +452,11 @@ fn read_request(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaRequest> {
             ReplicaRequest::TakeOver { copy: read_option(reader, "copy", read_bytes)? }
         }
         REQUEST_LIST_GARBAGE => ReplicaRequest::ListGarbage {
-            cycle: Cycle(require(reader.u64())?),
+            cycle: Cycle(require_field(reader.u64())?),
             after: read_option(reader, "position", read_bytes)?,
         },
         _ => ReplicaRequest::ListLeaves {
-            leaves: require(LeafSet::read(reader))?,
+            leaves: require_field(LeafSet::read(reader))?,
             after: read_option(reader, "position", read_bytes)?,
         },
     })
@@ -464,15 +467,15 @@ fn read_response(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaResponse> 
         RESPONSE_APPLIED => ReplicaResponse::Applied {
             object: read_bytes(reader)?,
             context: read_bytes(reader)?,
-            hlc: Hlc(require(reader.u64())?),
-            siblings: require(reader.u16())?,
+            hlc: Hlc(require_field(reader.u64())?),
+            siblings: require_field(reader.u16())?,
             stored: read_bool(reader, "stored")?,
         },
         RESPONSE_STORED => ReplicaResponse::Stored,
         RESPONSE_COPY => ReplicaResponse::Copy(read_option(reader, "copy", read_bytes)?),
-        RESPONSE_DIGEST => ReplicaResponse::Digest(require(reader.u64())?),
+        RESPONSE_DIGEST => ReplicaResponse::Digest(require_field(reader.u64())?),
         RESPONSE_KEYS => {
-            let count = require(reader.u32())?;
+            let count = require_field(reader.u32())?;
             // An entry has at least two lengths of 4 bytes: a forged count cannot reserve more
             // memory.
             let max_entries = reader.len() / 8;
@@ -487,36 +490,38 @@ fn read_response(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaResponse> 
         RESPONSE_LEAF_SUMS => ReplicaResponse::LeafSums(read_option(reader, "sums", |reader| {
             let mut sums = Box::new([0; LEAVES]);
             for sum in sums.iter_mut() {
-                *sum = require(reader.u64())?;
+                *sum = require_field(reader.u64())?;
             }
             Ok(sums)
         })?),
         RESPONSE_LEAF_KEYS => ReplicaResponse::LeafKeys(read_leaf_keys(reader)?),
         _ => {
-            let value = require(reader.u8())?;
+            let value = require_field(reader.u8())?;
             if value == REFUSED_TOO_LARGE {
-                let bytes = require(reader.u64())?;
-                let limit = require(reader.u64())?;
+                let bytes = require_field(reader.u64())?;
+                let limit = require_field(reader.u64())?;
                 return Ok(ReplicaResponse::Refused(ReplicaError::TooLarge { bytes, limit }));
             }
             let error = REPLICA_ERRORS.get(usize::from(value)).copied();
-            ReplicaResponse::Refused(error.ok_or(MessageError::Unknown { what: "refusal", value })?)
+            ReplicaResponse::Refused(
+                error.ok_or(MessageError::Unknown { what: "replica error", value })?,
+            )
         }
     })
 }
 
 fn read_leaf_keys(reader: &mut Reader<'_>) -> Decoded<LeafKeysPage> {
-    let count = require(reader.u32())?;
+    let count = require_field(reader.u32())?;
     // An entry has at least 16 bytes: a forged count cannot reserve more than 3 times the size of
     // the message.
     let mut entries = Vec::with_capacity((reader.len() / 16).min(count as usize));
     for _ in 0..count {
         let key = read_bytes(reader)?;
-        let digest = require(reader.u64())?;
-        entries.push(KeyDigest { key, digest, bytes: require(reader.u32())? });
+        let digest = require_field(reader.u64())?;
+        entries.push(KeyDigest { key, digest, bytes: require_field(reader.u32())? });
     }
     let next = read_option(reader, "position", read_bytes)?;
-    Ok(LeafKeysPage { entries, next, read_bytes: require(reader.u64())? })
+    Ok(LeafKeysPage { entries, next, read_bytes: require_field(reader.u64())? })
 }
 
 #[cfg(test)]

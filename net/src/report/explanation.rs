@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::short_id;
+use super::shorten_id;
 
 /// Covers the time from the arrival of a request to its reply.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,15 +62,19 @@ impl Explanation {
 
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at node {}, epoch {}", self.op, short_id(&self.node), self.epoch)?;
+        write!(f, "{} at node {}, epoch {}", self.op, shorten_id(&self.node), self.epoch)?;
         if !self.quorum.is_empty() {
             write!(f, ", {}", self.quorum)?;
         }
         for ExplainedReplica { partition, node, rack, reason } in &self.replicas {
-            write!(f, "\n  partition {partition}: {} on rack {rack:?}: {reason}", short_id(node))?;
+            write!(
+                f,
+                "\n  partition {partition}: {} on rack {rack:?}: {reason}",
+                shorten_id(node)
+            )?;
         }
         for Step { micros, event, node, detail } in &self.steps {
-            write!(f, "\n{micros:>8} us  {event:<8}  {}  {detail}", short_id(node))?;
+            write!(f, "\n{micros:>8} us  {event:<8}  {}  {detail}", shorten_id(node))?;
         }
         write!(f, "\n{:>8} us  reply     {}", self.micros, self.result)?;
         if !self.clock.is_empty() {

@@ -53,6 +53,6 @@ impl ReportKind {
 }
 
 /// The first 8 digits of a node id, enough to distinguish the nodes of a cluster.
-pub fn short_id(node: &str) -> &str {
+pub fn shorten_id(node: &str) -> &str {
     node.get(..8).unwrap_or(node)
 }

@@ -12,7 +12,7 @@ pub struct SettingStatus {
     pub value: Option<String>,
     /// `default`, or the file, variable, command or limit of the machine that gave the value.
     pub source: String,
-    /// Can change while the node runs.
+    /// Whether the operator can change the setting while the node runs.
     pub live: bool,
 }
 
@@ -23,7 +23,7 @@ impl SettingStatus {
     }
 }
 
-/// One row of a table.
+/// One line of `coronet config get`, in aligned columns.
 impl fmt::Display for SettingStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let value = self.value.as_deref().unwrap_or("-");

@@ -71,13 +71,13 @@ pub struct OpStatus {
     pub p99_micros: u64,
 }
 
-/// The hints that the node stores for another one.
+/// The hints that the node stores for one other replica.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HintStatus {
     pub target: String,
     pub hints: u64,
-    /// What counts toward `cluster.max_hint_bytes`.
+    /// Bytes that count toward `cluster.max_hint_bytes`.
     pub bytes: u64,
     /// Time since the node last had no hints for the target.
     pub age_seconds: u64,

@@ -15,12 +15,12 @@ use std::time::Duration;
 
 use coronet_net::client::{Client, ClientError, RequestOptions, blocking};
 use coronet_net::codec::{Request, RouteReply, StatsReply};
-use coronet_net::{Durability, ErrorCode, Limits, Op, Quorum, QuorumMode, RequestFlags, Status};
+use coronet_net::{Durability, ErrorCode, Limits, Op, Quorum, QuorumMode, Status};
 use coronet_ring::{CoreId, Epoch, Hlc, NodeId, PartitionMap};
 use fake::{FakeConn, FakeNode, NodeConfig, ReceivedRequest};
 
 /// Returns the key as the value of every read, and accepts every write.
-async fn serve_all(mut conn: FakeConn) {
+async fn serve_requests(mut conn: FakeConn) {
     while let Some(request) = conn.next().await {
         match request.header.op {
             Op::Get => {
@@ -130,7 +130,7 @@ async fn request_goes_to_the_core_that_owns_the_key() {
 }
 
 #[tokio::test]
-async fn timeout_is_sent_and_enforced() {
+async fn request_without_a_reply_fails_at_the_timeout_it_sent() {
     let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
         while let Some(request) = conn.next().await {
             assert!(
@@ -219,10 +219,10 @@ async fn layout_is_updated_after_a_restart_with_more_cores() {
 #[tokio::test]
 async fn invalid_size_fails_before_sending() {
     let config = NodeConfig { limits: Limits::new(8, 16), ..NodeConfig::default() };
-    let node = FakeNode::start(config, serve_all).await;
+    let node = FakeNode::start(config, serve_requests).await;
     let client = Client::connect(&node.address).await.unwrap();
     let too_long = client.put(b"123456789", b"").await.unwrap_err();
-    assert_eq!(too_long.to_string(), "key has 9 bytes, allowed are 1 to 8");
+    assert_eq!(too_long.to_string(), "key has 9 bytes, which is out of range: use 1 to 8");
     assert!(matches!(client.get(b"").await, Err(ClientError::InvalidSize { what: "key", .. })));
     let value = client.put(b"k", &[0; 17]).await.unwrap_err();
     assert!(matches!(value, ClientError::InvalidSize { what: "value", len: 17, max: 16, .. }));
@@ -366,7 +366,7 @@ async fn large_values_round_trip() {
 #[test]
 fn blocking_client_works_from_several_threads() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let node = runtime.block_on(FakeNode::start(NodeConfig::default(), serve_all));
+    let node = runtime.block_on(FakeNode::start(NodeConfig::default(), serve_requests));
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let runtime_thread = std::thread::spawn(move || runtime.block_on(stopped));
     let client = blocking::Client::connect(&node.address).unwrap();

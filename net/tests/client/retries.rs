@@ -10,7 +10,7 @@ async fn busy_is_retried_after_the_requested_delay_without_using_up_retries() {
         let count = Arc::clone(&count);
         async move {
             while let Some(request) = conn.next().await {
-                assert!(!request.header.flags.contains(RequestFlags::RETRY), "never applied");
+                assert!(!request.is_retry(), "never applied");
                 match count.fetch_add(1, Ordering::SeqCst) {
                     0..=3 => conn.reply_error(&request, ErrorCode::Busy, 1).await,
                     _ => conn.reply_written(&request).await,
@@ -67,7 +67,7 @@ async fn permanent_error_is_not_retried() {
 }
 
 /// Closes the first connection after one request and serves all others.
-async fn disconnect_once(mut conn: FakeConn, seen: Arc<Mutex<Vec<ReceivedRequest>>>) {
+async fn drop_first_connection(mut conn: FakeConn, seen: Arc<Mutex<Vec<ReceivedRequest>>>) {
     let is_first = conn.number == 0;
     while let Some(request) = conn.next().await {
         seen.lock().unwrap().push(request.clone());
@@ -84,7 +84,7 @@ async fn disconnect_once(mut conn: FakeConn, seen: Arc<Mutex<Vec<ReceivedRequest
 async fn start_node_that_disconnects_once() -> (FakeNode, Arc<Mutex<Vec<ReceivedRequest>>>) {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let shared = Arc::clone(&seen);
-    let serve = move |conn| disconnect_once(conn, Arc::clone(&shared));
+    let serve = move |conn| drop_first_connection(conn, Arc::clone(&shared));
     (FakeNode::start(NodeConfig::default(), serve).await, seen)
 }
 
@@ -97,8 +97,8 @@ async fn lost_write_is_retried_with_its_token() {
     assert_eq!(seen.len(), 2);
     assert!(seen[0].token.is_some());
     assert_eq!(seen[0].token, seen[1].token);
-    assert!(!seen[0].header.flags.contains(RequestFlags::RETRY));
-    assert!(seen[1].header.flags.contains(RequestFlags::RETRY));
+    assert!(!seen[0].is_retry());
+    assert!(seen[1].is_retry());
     assert_eq!(node.accepted(), 2);
 }
 
@@ -132,7 +132,7 @@ async fn write_in_doubt_is_retried_only_with_a_token() {
         let seen = Arc::clone(&shared);
         async move {
             while let Some(request) = conn.next().await {
-                let is_retry = request.header.flags.contains(RequestFlags::RETRY);
+                let is_retry = request.is_retry();
                 seen.lock().unwrap().push((request.token.is_some(), is_retry));
                 match is_retry {
                     true => conn.reply_written(&request).await,
@@ -152,10 +152,10 @@ async fn write_in_doubt_is_retried_only_with_a_token() {
 }
 
 #[tokio::test]
-async fn final_error_keeps_the_doubt_of_an_earlier_attempt() {
+async fn error_after_an_attempt_in_doubt_is_possibly_applied() {
     let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
         while let Some(request) = conn.next().await {
-            if request.header.flags.contains(RequestFlags::RETRY) {
+            if request.is_retry() {
                 conn.reply_error(&request, ErrorCode::DiskFull, 0).await;
             } else {
                 conn.reply_error(&request, ErrorCode::InDoubt, 0).await;

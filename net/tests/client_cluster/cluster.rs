@@ -24,11 +24,11 @@ pub enum Action {
 }
 
 /// Requests with the index of the node that received them, in order of arrival.
-type Log = Arc<Mutex<Vec<(usize, ReceivedRequest)>>>;
+type RequestLog = Arc<Mutex<Vec<(usize, ReceivedRequest)>>>;
 
 pub struct Cluster {
     pub nodes: Vec<FakeNode>,
-    pub log: Log,
+    pub log: RequestLog,
 }
 
 impl Cluster {
@@ -44,7 +44,7 @@ impl Cluster {
         addresses: &[String],
         act: impl Fn(usize, &ReceivedRequest) -> Action + Send + Sync + 'static,
     ) -> Self {
-        let log = Log::default();
+        let log = RequestLog::default();
         let act = Arc::new(act);
         let mut nodes = Vec::new();
         for (at, address) in addresses.iter().enumerate() {
@@ -67,14 +67,14 @@ impl Cluster {
             nodes.push(FakeNode::start_at(address, NodeConfig::default(), serve).await);
         }
         let cluster = Self { nodes, log };
-        cluster.announce(1, &[]);
+        cluster.announce_topology(1, &[]);
         cluster
     }
 
     /// Makes all nodes announce this epoch and report the nodes in `dead` as unreachable.
-    pub fn announce(&self, epoch: u64, dead: &[usize]) {
+    pub fn announce_topology(&self, epoch: u64, dead: &[usize]) {
         let mut encoded = Vec::new();
-        placement_table(epoch, self.nodes.len()).encode(&mut encoded);
+        build_placement_table(epoch, self.nodes.len()).encode(&mut encoded);
         let nodes = self.nodes.iter().enumerate().map(|(at, node)| TopologyNode {
             id: NodeId(at as u128),
             alive: !dead.contains(&at),
@@ -120,7 +120,7 @@ impl Cluster {
     }
 
     /// Indexes of the nodes that received requests, in order of arrival.
-    pub fn served_by(&self) -> Vec<usize> {
+    pub fn list_receivers(&self) -> Vec<usize> {
         self.log.lock().unwrap().iter().map(|(at, _)| *at).collect()
     }
 }
@@ -135,7 +135,7 @@ async fn perform_action(action: Action, conn: &mut FakeConn, request: &ReceivedR
     }
 }
 
-fn placement_table(epoch: u64, count: usize) -> PlacementTable {
+fn build_placement_table(epoch: u64, count: usize) -> PlacementTable {
     let placed = (0..count).map(|at| PlacedNode {
         id: NodeId(at as u128),
         rack: format!("rack {at}"),
@@ -145,14 +145,14 @@ fn placement_table(epoch: u64, count: usize) -> PlacementTable {
 }
 
 /// Indexes of the nodes that hold a key, in order of preference.
-pub fn replicas(key: &[u8], count: usize) -> Vec<usize> {
-    let table = placement_table(1, count);
+pub fn find_replicas(key: &[u8], count: usize) -> Vec<usize> {
+    let table = build_placement_table(1, count);
     let map = PartitionMap::new(PARTITIONS, 1).unwrap();
     table.preference_list(map.partition_of(key), 2).iter().map(|id| id.0 as usize).collect()
 }
 
-/// Finds a key whose first replicas are the nodes in `wanted`.
-pub fn key_at(wanted: &[usize], count: usize) -> Vec<u8> {
+/// Finds a key whose preference list starts with `first_replicas`.
+pub fn find_key_on(first_replicas: &[usize], count: usize) -> Vec<u8> {
     let keys = (0..100_000_u32).map(|n| n.to_le_bytes().to_vec());
-    keys.into_iter().find(|key| replicas(key, count).starts_with(wanted)).unwrap()
+    keys.into_iter().find(|key| find_replicas(key, count).starts_with(first_replicas)).unwrap()
 }

@@ -6,7 +6,7 @@ use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError};
 use coronet_ring::{Epoch, NodeId};
 
-use crate::cluster::{Action, Cluster, key_at};
+use crate::cluster::{Action, Cluster, find_key_on};
 use crate::fake::{FakeConn, FakeNode, NodeConfig};
 
 #[tokio::test]
@@ -36,15 +36,16 @@ async fn reply_with_newer_epoch_triggers_a_topology_refresh() {
     let epoch = |client: &Client| client.cached_topology().unwrap().epoch();
     client.get(b"k").await.unwrap();
     assert_eq!(epoch(&client), Epoch(1));
-    cluster.announce(2, &[]);
+    cluster.announce_topology(2, &[]);
     while epoch(&client) != Epoch(2) {
         client.get(b"k").await.unwrap();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     client.get(b"k").await.unwrap();
-    assert_eq!(cluster.log.lock().unwrap().last().unwrap().1.header.epoch, Epoch(2));
+    let (_, request) = cluster.log.lock().unwrap().pop().unwrap();
+    assert_eq!(request.header.epoch, Epoch(2));
     // An older epoch does not replace the cached topology.
-    cluster.announce(1, &[]);
+    cluster.announce_topology(1, &[]);
     client.topology().await.unwrap();
     assert_eq!(epoch(&client), Epoch(2));
 }
@@ -54,12 +55,15 @@ async fn topology_is_refreshed_after_its_max_age() {
     let cluster = Cluster::start(2, |_, _| Action::Serve).await;
     let settings = Client::builder().topology_max_age(Duration::from_millis(20));
     let client = settings.connect(&cluster.nodes[0].address).await.unwrap();
-    cluster.announce(1, &[1]);
-    let dead = |client: &Client| client.cached_topology().unwrap().nodes.iter().any(|n| !n.alive);
-    while !dead(&client) {
+    cluster.announce_topology(1, &[1]);
+    while !has_dead_node(&client) {
         client.get(b"k").await.unwrap();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+fn has_dead_node(client: &Client) -> bool {
+    client.cached_topology().unwrap().nodes.iter().any(|node| !node.alive)
 }
 
 /// Requests may fail until the client has discovered the moved nodes on its own.
@@ -87,7 +91,7 @@ async fn client_finds_moved_cluster_through_its_seed_address() {
     let _forwarded =
         FakeNode::start_at(&forwarded.address, second.nodes[0].config(), refuse_all).await;
     put_until_success(&client).await;
-    assert!(!second.served_by().is_empty());
+    assert!(!second.list_receivers().is_empty());
 }
 
 #[tokio::test]
@@ -106,7 +110,7 @@ async fn client_finds_moved_cluster_through_a_learned_address() {
     let elsewhere = ["127.0.0.1:0".to_owned(), old[1].clone(), old[2].clone()];
     let third = Cluster::start_at(&elsewhere, |_, _| Action::Serve).await;
     put_until_success(&client).await;
-    assert!(!third.served_by().is_empty());
+    assert!(!third.list_receivers().is_empty());
 }
 
 #[tokio::test]
@@ -137,6 +141,6 @@ async fn another_node_at_the_address_of_a_member_is_rejected() {
     let cluster = Cluster::start(2, |_, _| Action::Serve).await;
     let client = cluster.connect(1).await;
     cluster.nodes[0].set_config(NodeConfig { node_id: NodeId(99), ..NodeConfig::default() });
-    client.put(&key_at(&[0], 2), b"v").await.unwrap();
-    assert_eq!(cluster.served_by(), [1]);
+    client.put(&find_key_on(&[0], 2), b"v").await.unwrap();
+    assert_eq!(cluster.list_receivers(), [1]);
 }

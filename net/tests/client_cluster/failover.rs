@@ -6,7 +6,7 @@ use coronet_net::ErrorCode;
 use coronet_net::client::{Client, RequestOptions};
 use coronet_ring::NodeId;
 
-use crate::cluster::{Action, Cluster, key_at};
+use crate::cluster::{Action, Cluster, find_key_on};
 use crate::fake::NodeConfig;
 
 #[tokio::test]
@@ -14,8 +14,12 @@ async fn request_refused_by_one_node_is_retried_on_the_others() {
     for code in [ErrorCode::NotEnoughReplicas, ErrorCode::Busy, ErrorCode::ShuttingDown] {
         let refuse = move |at, _: &_| if at == 2 { Action::Serve } else { Action::Refuse(code) };
         let cluster = Cluster::start(3, refuse).await;
-        cluster.connect(0).await.put(&key_at(&[0, 1], 3), b"v").await.unwrap();
-        assert_eq!(cluster.served_by(), [0, 1, 2], "{code}: the replicas, then the remaining node");
+        cluster.connect(0).await.put(&find_key_on(&[0, 1], 3), b"v").await.unwrap();
+        assert_eq!(
+            cluster.list_receivers(),
+            [0, 1, 2],
+            "{code}: the replicas, then the remaining node"
+        );
     }
 }
 
@@ -28,24 +32,24 @@ async fn request_refused_by_all_nodes_fails_after_the_retries() {
     assert_eq!(error.code(), Some(ErrorCode::NotEnoughReplicas));
     assert!(error.is_retryable());
     assert!(!error.possibly_applied());
-    assert_eq!(cluster.served_by().len(), 6);
+    assert_eq!(cluster.list_receivers().len(), 6);
     // Without explicit retries the request fails once every node has refused it.
-    let error = client.put(&key_at(&[0, 1], 3), b"v").await.unwrap_err();
+    let error = client.put(&find_key_on(&[0, 1], 3), b"v").await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::NotEnoughReplicas));
-    assert_eq!(cluster.served_by()[6..], [0, 1, 2]);
+    assert_eq!(cluster.list_receivers()[6..], [0, 1, 2]);
     assert!(cluster.connect_pinned(0).await.put(b"k", b"v").await.is_err());
-    assert_eq!(cluster.served_by()[9..], [0]);
+    assert_eq!(cluster.list_receivers()[9..], [0]);
 }
 
 #[tokio::test]
 async fn unknown_keyspace_fails_after_each_node_refused_it_once() {
     let cluster = Cluster::start(3, |_, _| Action::Refuse(ErrorCode::UnknownKeyspace)).await;
     let client = cluster.connect(0).await.keyspace("crats");
-    let error = client.put(&key_at(&[0, 1], 3), b"v").await.unwrap_err();
+    let error = client.put(&find_key_on(&[0, 1], 3), b"v").await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::UnknownKeyspace));
     assert!(error.to_string().contains("\"crats\""), "{error}");
     assert!(!error.possibly_applied());
-    assert_eq!(cluster.served_by(), [0, 1, 2], "each node once");
+    assert_eq!(cluster.list_receivers(), [0, 1, 2], "each node once");
 }
 
 #[tokio::test]
@@ -55,7 +59,7 @@ async fn server_error_takes_precedence_over_unreachable_node() {
     // Another node has taken over the address of the second replica.
     cluster.nodes[1].set_config(NodeConfig { node_id: NodeId(99), ..NodeConfig::default() });
     let options = RequestOptions::new().max_retries(1);
-    let error = client.put_with(&key_at(&[0, 1], 2), b"v", &options).await.unwrap_err();
+    let error = client.put_with(&find_key_on(&[0, 1], 2), b"v", &options).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::NotEnoughReplicas));
     assert!(!error.possibly_applied());
 }
@@ -68,9 +72,9 @@ async fn read_that_timed_out_on_one_node_is_retried_on_another() {
         _ => Action::Serve,
     };
     let cluster = Cluster::start(2, times_out).await;
-    let key = key_at(&[0], 2);
+    let key = find_key_on(&[0], 2);
     assert_eq!(cluster.connect(0).await.get(&key).await.unwrap().value(), Some(&b"v"[..]));
-    assert_eq!(cluster.served_by(), [0, 1]);
+    assert_eq!(cluster.list_receivers(), [0, 1]);
     let error = cluster.connect_pinned(0).await.get(&key).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::DeadlineExceeded), "there is no other node");
 }
@@ -81,6 +85,6 @@ async fn unresponsive_node_leaves_time_for_another_one() {
     let cluster = Cluster::start(2, hangs).await;
     let client = Client::connect(&cluster.nodes[1].address).await.unwrap();
     let options = RequestOptions::new().timeout(Duration::from_millis(600));
-    let response = client.get_with(&key_at(&[0], 2), &options).await.unwrap();
+    let response = client.get_with(&find_key_on(&[0], 2), &options).await.unwrap();
     assert_eq!(response.value(), Some(&b"v"[..]));
 }

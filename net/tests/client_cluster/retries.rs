@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError, RequestOptions};
-use coronet_net::{ErrorCode, RequestFlags};
 use coronet_ring::NodeId;
 
-use crate::cluster::{Action, Cluster, key_at};
+use crate::cluster::{Action, Cluster, find_key_on};
 use crate::fake::{NodeConfig, ReceivedRequest};
 
 /// Node 0 loses every request.
@@ -17,14 +17,14 @@ fn disconnect_node_0(at: usize, _: &ReceivedRequest) -> Action {
 #[tokio::test]
 async fn lost_write_is_retried_on_the_next_replica_with_its_token() {
     let cluster = Cluster::start(3, disconnect_node_0).await;
-    let stored = cluster.connect(1).await.put(&key_at(&[0, 2], 3), b"v").await.unwrap();
+    let stored = cluster.connect(1).await.put(&find_key_on(&[0, 2], 3), b"v").await.unwrap();
     assert_eq!(stored.info.node, NodeId(2));
     let log = cluster.log.lock().unwrap();
     let [(0, first), (2, second)] = log.as_slice() else { panic!("{log:?}") };
     assert!(first.token.is_some());
     assert_eq!(first.token, second.token);
-    assert!(!first.header.flags.contains(RequestFlags::RETRY));
-    assert!(second.header.flags.contains(RequestFlags::RETRY));
+    assert!(!first.is_retry());
+    assert!(second.is_retry());
 }
 
 #[tokio::test]
@@ -32,7 +32,7 @@ async fn retry_caps_first_attempt_at_the_clock_of_its_node() {
     let cluster = Cluster::start(2, disconnect_node_0).await;
     let config = cluster.nodes[0].config();
     cluster.nodes[0].set_config(NodeConfig { wall_micros: 900_000_000, ..config });
-    cluster.connect(0).await.put(&key_at(&[0], 2), b"v").await.unwrap();
+    cluster.connect(0).await.put(&find_key_on(&[0], 2), b"v").await.unwrap();
     let log = cluster.log.lock().unwrap();
     let times: Vec<_> = log.iter().map(|(_, write)| write.header.first_attempt.unwrap()).collect();
     // The client connected to node 1, whose clock showed 1 s, after the first attempt.
@@ -45,7 +45,7 @@ async fn lost_write_without_token_fails_in_doubt() {
     let options = RequestOptions::new().without_token();
     let error = cluster.connect(0).await.put_with(b"k", b"v", &options).await.unwrap_err();
     assert!(matches!(error, ClientError::ConnectionLost { possibly_applied: true }), "{error}");
-    assert_eq!(cluster.served_by().len(), 1);
+    assert_eq!(cluster.list_receivers().len(), 1);
 }
 
 #[tokio::test]
@@ -55,10 +55,10 @@ async fn write_in_doubt_at_one_node_and_refused_by_the_next_stays_in_doubt() {
         _ => Action::Refuse(ErrorCode::DiskFull),
     };
     let cluster = Cluster::start(2, refuse).await;
-    let error = cluster.connect(0).await.put(&key_at(&[0], 2), b"v").await.unwrap_err();
+    let error = cluster.connect(0).await.put(&find_key_on(&[0], 2), b"v").await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::DiskFull));
     assert!(error.possibly_applied());
-    assert_eq!(cluster.served_by(), [0, 1]);
+    assert_eq!(cluster.list_receivers(), [0, 1]);
 }
 
 #[tokio::test]
@@ -67,8 +67,9 @@ async fn unresponsive_node_is_abandoned_after_the_attempt_timeout() {
     let cluster = Cluster::start(2, hangs).await;
     let builder = Client::builder().attempt_timeout(Duration::from_millis(50));
     let client = builder.connect(&cluster.nodes[1].address).await.unwrap();
-    assert_eq!(client.put(&key_at(&[0], 2), b"v").await.unwrap().info.node, NodeId(1));
+    assert_eq!(client.put(&find_key_on(&[0], 2), b"v").await.unwrap().info.node, NodeId(1));
     let log = cluster.log.lock().unwrap();
-    assert_eq!(log[0].1.token, log[1].1.token);
-    assert!(log[1].1.header.flags.contains(RequestFlags::RETRY));
+    let [(_, first), (_, second), ..] = log.as_slice() else { panic!("{log:?}") };
+    assert_eq!(first.token, second.token);
+    assert!(second.is_retry());
 }

@@ -3,7 +3,7 @@
 use coronet_net::client::ClientError;
 use coronet_ring::{Epoch, NodeId};
 
-use crate::cluster::{Action, Cluster, replicas};
+use crate::cluster::{Action, Cluster, find_replicas};
 
 #[tokio::test]
 async fn request_goes_to_the_first_replica_of_its_key() {
@@ -16,7 +16,7 @@ async fn request_goes_to_the_first_replica_of_its_key() {
     for n in 0..60_u32 {
         let key = n.to_le_bytes();
         let found = client.get(&key).await.unwrap();
-        let first = replicas(&key, 4)[0];
+        let first = find_replicas(&key, 4)[0];
         assert_eq!(found.info.node, NodeId(first as u128));
         let (at, request) = cluster.log.lock().unwrap().pop().unwrap();
         assert_eq!(at, first);
@@ -32,19 +32,19 @@ async fn pinned_client_uses_only_its_node() {
     for n in 0..60_u32 {
         client.get(&n.to_le_bytes()).await.unwrap();
     }
-    assert_eq!(cluster.served_by(), [2; 60]);
+    assert_eq!(cluster.list_receivers(), [2; 60]);
     assert_eq!(client.topology().await.unwrap().unwrap().nodes.len(), 4);
 }
 
 #[tokio::test]
 async fn dead_nodes_receive_no_requests() {
     let cluster = Cluster::start(3, |_, _| Action::Serve).await;
-    cluster.announce(1, &[1]);
+    cluster.announce_topology(1, &[1]);
     let client = cluster.connect(0).await;
     for n in 0..60_u32 {
         client.put(&n.to_le_bytes(), b"v").await.unwrap();
     }
-    assert!(!cluster.served_by().contains(&1));
+    assert!(!cluster.list_receivers().contains(&1));
     assert_eq!(cluster.nodes[1].accepted(), 0);
 }
 
@@ -58,6 +58,6 @@ async fn multi_get_sends_each_key_to_its_first_replica() {
     assert!(results[..600].iter().all(|found| found.as_ref().unwrap().value() == Some(b"v")));
     assert!(matches!(results[600], Err(ClientError::InvalidSize { .. })));
     for (at, request) in cluster.log.lock().unwrap().iter() {
-        assert_eq!(*at, replicas(request.key(), 3)[0]);
+        assert_eq!(*at, find_replicas(request.key(), 3)[0]);
     }
 }

@@ -42,7 +42,7 @@ impl Register {
 }
 
 /// Merges siblings to the sorted set of their bytes, plus `byte`.
-fn union_with(byte: u8) -> impl FnMut(&[Sibling]) -> Option<Vec<u8>> {
+fn merge_with_byte(byte: u8) -> impl FnMut(&[Sibling]) -> Option<Vec<u8>> {
     move |siblings| {
         let mut all: Vec<u8> = siblings.iter().flat_map(|s| s.value.iter().copied()).collect();
         all.push(byte);
@@ -59,13 +59,13 @@ async fn concurrent_updates_merge_all_siblings() {
         move |_, request: &_| Action::Reply(register.lock().unwrap().serve_request(request));
     let cluster = Cluster::start(2, serve).await;
     let client = cluster.connect(0).await;
-    let found = client.update(b"k", union_with(1)).await.unwrap();
+    let found = client.update(b"k", merge_with_byte(1)).await.unwrap();
     assert_eq!(found.value(), Some(&[1][..]));
     // Blind writes add siblings.
     client.put(b"k", &[2]).await.unwrap();
     client.put(b"k", &[3]).await.unwrap();
     assert_eq!(client.get(b"k").await.unwrap().siblings.len(), 3);
-    let found = client.update(b"k", union_with(4)).await.unwrap();
+    let found = client.update(b"k", merge_with_byte(4)).await.unwrap();
     assert_eq!(found.siblings.len(), 1);
     assert_eq!(found.value(), Some(&[1, 2, 3, 4][..]));
     // Without a merged value the key stays unchanged.
@@ -75,12 +75,12 @@ async fn concurrent_updates_merge_all_siblings() {
     let mut tasks = tokio::task::JoinSet::new();
     for byte in 10..18 {
         let client = client.clone();
-        tasks.spawn(async move { client.update(b"k", union_with(byte)).await.unwrap() });
+        tasks.spawn(async move { client.update(b"k", merge_with_byte(byte)).await.unwrap() });
     }
     while let Some(done) = tasks.join_next().await {
         done.unwrap();
     }
-    let found = client.update(b"k", union_with(20)).await.unwrap();
+    let found = client.update(b"k", merge_with_byte(20)).await.unwrap();
     let expected = [1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 20];
     assert_eq!(found.value(), Some(&expected[..]));
 }
@@ -88,11 +88,12 @@ async fn concurrent_updates_merge_all_siblings() {
 #[tokio::test]
 async fn update_rereads_the_key_when_its_context_is_refused() {
     let has_refused = AtomicBool::new(false);
-    let refuse_once = move |_, request: &ReceivedRequest| match request.header.op == Op::Put
-        && !has_refused.swap(true, Ordering::Relaxed)
-    {
-        true => Action::Refuse(ErrorCode::BadContext),
-        false => Action::Serve,
+    let refuse_once = move |_, request: &ReceivedRequest| {
+        if request.header.op != Op::Put || has_refused.load(Ordering::Relaxed) {
+            return Action::Serve;
+        }
+        has_refused.store(true, Ordering::Relaxed);
+        Action::Refuse(ErrorCode::BadContext)
     };
     let cluster = Cluster::start(2, refuse_once).await;
     cluster.connect(0).await.update(b"k", |_| Some(b"w".to_vec())).await.unwrap();

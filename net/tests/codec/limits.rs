@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn decode(op: Op, body: &[u8]) -> Result<Request<'_>, DecodeError> {
+fn decode_body(op: Op, body: &[u8]) -> Result<Request<'_>, DecodeError> {
     let frame = RequestFrame { header: RequestHeader::new(op, 1), token: None, body };
     Request::decode(&frame, &LIMITS)
 }
@@ -17,33 +17,39 @@ fn request_beyond_a_limit_is_refused() {
         body.resize(body.len() + key + context + value, 7);
     };
     put(&mut body, 64, 0, 256);
-    assert!(decode(Op::Put, &body).is_ok());
+    assert!(decode_body(Op::Put, &body).is_ok());
     put(&mut body, 65, 0, 0);
-    assert_eq!(decode(Op::Put, &body), Err(DecodeError::KeyTooLarge { len: 65, limit: 64 }));
-    assert_eq!(decode(Op::Delete, &body), Err(DecodeError::KeyTooLarge { len: 65, limit: 64 }));
+    assert_eq!(decode_body(Op::Put, &body), Err(DecodeError::KeyTooLarge { len: 65, limit: 64 }));
+    assert_eq!(
+        decode_body(Op::Delete, &body),
+        Err(DecodeError::KeyTooLarge { len: 65, limit: 64 })
+    );
     put(&mut body, 1, 0, 257);
-    assert_eq!(decode(Op::Put, &body), Err(DecodeError::ValueTooLarge { len: 257, limit: 256 }));
-    assert_eq!(decode(Op::Delete, &body), Err(DecodeError::Trailing(257)));
+    assert_eq!(
+        decode_body(Op::Put, &body),
+        Err(DecodeError::ValueTooLarge { len: 257, limit: 256 })
+    );
+    assert_eq!(decode_body(Op::Delete, &body), Err(DecodeError::Trailing(257)));
     put(&mut body, 0, 0, 1);
-    assert_eq!(decode(Op::Put, &body), Err(DecodeError::EmptyKey));
+    assert_eq!(decode_body(Op::Put, &body), Err(DecodeError::EmptyKey));
     put(&mut body, 1, 60_000, 0);
-    assert_eq!(decode(Op::Put, &body), Err(DecodeError::ContextTooLarge(60_000)));
+    assert_eq!(decode_body(Op::Put, &body), Err(DecodeError::ContextTooLarge(60_000)));
     // A forged length is refused before any bytes are taken.
     assert_eq!(
-        decode(Op::Get, &u32::MAX.to_le_bytes()),
+        decode_body(Op::Get, &u32::MAX.to_le_bytes()),
         Err(DecodeError::KeyTooLarge { len: u32::MAX, limit: 64 })
     );
-    assert_eq!(decode(Op::Stats, b"x"), Err(DecodeError::Trailing(1)));
+    assert_eq!(decode_body(Op::Stats, b"x"), Err(DecodeError::Trailing(1)));
     let list = |page_limit, credit| {
         let mut body = Vec::new();
         ListBody { page_limit, credit, prefix: b"", cursor: b"" }.write(&mut body);
         body
     };
-    assert!(decode(Op::List, &list(1, 1)).is_ok());
+    assert!(decode_body(Op::List, &list(1, 1)).is_ok());
     for bad in
         [list(0, 1), list(MAX_LIST_PAGE_ENTRIES + 1, 1), list(1, 0), list(1, MAX_LIST_PAGES + 1)]
     {
-        assert!(matches!(decode(Op::List, &bad), Err(DecodeError::OutOfBounds(_))));
+        assert!(matches!(decode_body(Op::List, &bad), Err(DecodeError::OutOfBounds(_))));
     }
     let mut keys = KeyListBuf::new();
     for _ in 0..MAX_MULTI_GET_KEYS {
@@ -52,8 +58,11 @@ fn request_beyond_a_limit_is_refused() {
     assert!(!keys.push(b"k"), "full");
     assert_eq!(keys.len(), usize::from(MAX_MULTI_GET_KEYS));
     let too_many = (MAX_MULTI_GET_KEYS + 1).to_le_bytes();
-    assert_eq!(decode(Op::MultiGet, &too_many), Err(DecodeError::OutOfBounds("number of keys")));
-    assert_eq!(decode(Op::MultiGet, &[0, 0]), Err(DecodeError::OutOfBounds("number of keys")));
+    assert_eq!(
+        decode_body(Op::MultiGet, &too_many),
+        Err(DecodeError::OutOfBounds("number of keys"))
+    );
+    assert_eq!(decode_body(Op::MultiGet, &[0, 0]), Err(DecodeError::OutOfBounds("number of keys")));
 }
 
 #[test]
@@ -70,7 +79,7 @@ fn frame_length_is_checked_before_the_frame_arrives() {
 }
 
 /// Parses a PING that `change` modified, with a valid checksum.
-fn parse_modified(change: impl FnOnce(&mut [u8])) -> FrameError {
+fn parse_ping(change: impl FnOnce(&mut [u8])) -> FrameError {
     let mut frame = Vec::new();
     Request::Ping(b"x").encode(&RequestHeader::new(Op::Ping, 77), None, &mut frame);
     change(&mut frame);
@@ -82,12 +91,12 @@ fn parse_modified(change: impl FnOnce(&mut [u8])) -> FrameError {
 #[test]
 fn refused_frame_leaves_the_stream_usable() {
     let cases: [(FrameError, ErrorCode); 6] = [
-        (parse_modified(|frame| frame[8] = 2), ErrorCode::UnsupportedVersion),
-        (parse_modified(|frame| frame[9] = 200), ErrorCode::UnknownOp),
-        (parse_modified(|frame| frame[10] = 0x80), ErrorCode::InvalidArgument),
-        (parse_modified(|frame| frame[11] = 0x80), ErrorCode::BadFrame),
-        (parse_modified(|frame| frame[28] = 3), ErrorCode::InvalidArgument),
-        (parse_modified(|frame| frame[10] = 1), ErrorCode::BadFrame), // TOKEN flag without a token
+        (parse_ping(|frame| frame[8] = 2), ErrorCode::UnsupportedVersion),
+        (parse_ping(|frame| frame[9] = 200), ErrorCode::UnknownOp),
+        (parse_ping(|frame| frame[10] = 0x80), ErrorCode::InvalidArgument),
+        (parse_ping(|frame| frame[11] = 0x80), ErrorCode::BadFrame),
+        (parse_ping(|frame| frame[28] = 3), ErrorCode::InvalidArgument),
+        (parse_ping(|frame| frame[10] = 1), ErrorCode::BadFrame), // TOKEN flag without a token
     ];
     for (error, code) in cases {
         assert_eq!(error.code(), code, "{error}");
@@ -116,11 +125,11 @@ fn dropped_writer_removes_its_frame() {
 
 #[test]
 fn newest_common_version_is_negotiated() {
-    assert_eq!(negotiate(1, 1), Some(1));
-    assert_eq!(negotiate(0, 9), Some(1));
-    assert_eq!(negotiate(2, 9), None);
-    assert_eq!(negotiate(0, 0), None);
-    assert_eq!(negotiate(9, 1), None);
+    assert_eq!(negotiate_version(1, 1), Some(1));
+    assert_eq!(negotiate_version(0, 9), Some(1));
+    assert_eq!(negotiate_version(2, 9), None);
+    assert_eq!(negotiate_version(0, 0), None);
+    assert_eq!(negotiate_version(9, 1), None);
 }
 
 #[test]

@@ -7,7 +7,8 @@ mod multi_get;
 use coronet_net::codec::{
     Cursor, CursorError, DecodeError, DeleteBody, ErrorReply, GetReply, GetReplyWriter, Hello,
     HelloReply, KeyListBuf, ListBody, ListEntry, ListPage, ListPageWriter, MultiGetResults,
-    MultiGetWriter, PutBody, PutReply, ReplySibling, Request, RouteReply, StatsReply, negotiate,
+    MultiGetWriter, PutBody, PutReply, ReplySibling, Request, RouteReply, StatsReply,
+    negotiate_version,
 };
 use coronet_net::limits::{
     MAX_LIST_PAGE_ENTRIES, MAX_LIST_PAGES, MAX_MULTI_GET_KEYS, PRE_HELLO_MAX_FRAME_BYTES,
@@ -22,7 +23,7 @@ use proptest::prelude::*;
 
 const LIMITS: Limits = Limits::new(64, 256);
 
-fn consistency() -> impl Strategy<Value = Consistency> {
+fn generate_consistency() -> impl Strategy<Value = Consistency> {
     let durability =
         prop::sample::select(vec![None, Some(Durability::Durable), Some(Durability::Buffered)]);
     let mode = prop::sample::select(vec![None, Some(QuorumMode::Sloppy), Some(QuorumMode::Strict)]);
@@ -37,14 +38,14 @@ fn consistency() -> impl Strategy<Value = Consistency> {
     )
 }
 
-fn sibling() -> impl Strategy<Value = (u64, bool, Option<u64>, Vec<u8>)> {
-    (any::<u64>(), any::<bool>(), any::<Option<u64>>(), bytes(0..=50))
+fn generate_sibling() -> impl Strategy<Value = (u64, bool, Option<u64>, Vec<u8>)> {
+    (any::<u64>(), any::<bool>(), any::<Option<u64>>(), generate_bytes(0..=50))
 }
 
 prop_compose! {
-    fn request_header()(
+    fn generate_request_header()(
         retry: bool, request_id: u64, deadline_us: u32, partition: u16, r: u8, w: u8,
-        consistency in consistency(), epoch: u64, keyspace: Option<u32>,
+        consistency in generate_consistency(), epoch: u64, keyspace: Option<u32>,
         first_attempt: Option<u64>, expiry: Option<u64>,
     ) -> RequestHeader {
         RequestHeader {
@@ -65,7 +66,7 @@ prop_compose! {
 }
 
 prop_compose! {
-    fn reply_header()(
+    fn generate_reply_header()(
         op: u8, flags in 0_u16..128, request_id: u64, server_us: u32, partition: u16, acks: u8,
         racks: u8, status: u16, owner: u16, epoch: u64,
     ) -> ReplyHeader {
@@ -84,13 +85,12 @@ prop_compose! {
     }
 }
 
-fn bytes(len: std::ops::RangeInclusive<usize>) -> impl Strategy<Value = Vec<u8>> {
+fn generate_bytes(len: std::ops::RangeInclusive<usize>) -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(any::<u8>(), len)
 }
 
-/// Contents for requests.
 #[derive(Debug, Clone)]
-struct Parts {
+struct RequestParts {
     key: Vec<u8>,
     context: Vec<u8>,
     value: Vec<u8>,
@@ -100,18 +100,20 @@ struct Parts {
 }
 
 prop_compose! {
-    fn parts()(
-        key in bytes(1..=64), context in bytes(0..=40), value in bytes(0..=256),
-        keys in prop::collection::vec(bytes(1..=64), 1..9), name in "\\PC{0,20}", number: u32,
-    ) -> Parts {
+    fn generate_parts()(
+        key in generate_bytes(1..=64), context in generate_bytes(0..=40),
+        value in generate_bytes(0..=256),
+        keys in prop::collection::vec(generate_bytes(1..=64), 1..9),
+        name in "\\PC{0,20}", number: u32,
+    ) -> RequestParts {
         let mut list = KeyListBuf::new();
         keys.iter().for_each(|key| assert!(list.push(key)));
-        Parts { key, context, value, keys: list, name, number }
+        RequestParts { key, context, value, keys: list, name, number }
     }
 }
 
-fn requests(parts: &Parts) -> Vec<Request<'_>> {
-    let Parts { key, context, value, keys, name, number } = parts;
+fn build_requests(parts: &RequestParts) -> Vec<Request<'_>> {
+    let RequestParts { key, context, value, keys, name, number } = parts;
     vec![
         Request::Ping(value),
         Request::Hello(Hello {
@@ -140,13 +142,15 @@ fn requests(parts: &Parts) -> Vec<Request<'_>> {
 
 proptest! {
     #[test]
-    fn requests_round_trip(header in request_header(), token: Option<[u8; 16]>, parts in parts()) {
+    fn requests_round_trip(
+        header in generate_request_header(), token: Option<[u8; 16]>, parts in generate_parts(),
+    ) {
         let mut stream = Vec::new();
-        for request in requests(&parts) {
+        for request in build_requests(&parts) {
             request.encode(&header, token.as_ref(), &mut stream);
         }
         let mut rest = &stream[..];
-        for request in requests(&parts) {
+        for request in build_requests(&parts) {
             let Ok(Parsed::Frame { frame, consumed }) = RequestFrame::parse(rest, LIMITS.max_frame)
             else { panic!() };
             let mut flags = header.flags;
@@ -168,15 +172,15 @@ proptest! {
             rest = &rest[consumed..];
         }
         prop_assert!(rest.is_empty());
-        fuzz::request_stream(&stream);
+        fuzz::check_request_stream(&stream);
     }
 
     #[test]
     fn truncated_request_reports_the_length_it_needs(
-        header in request_header(), parts in parts(), pick: prop::sample::Index,
+        header in generate_request_header(), parts in generate_parts(), pick: prop::sample::Index,
     ) {
         let mut stream = Vec::new();
-        requests(&parts)[pick.index(9)].encode(&header, None, &mut stream);
+        build_requests(&parts)[pick.index(9)].encode(&header, None, &mut stream);
         for cut in 0..stream.len() {
             let Ok(Parsed::Incomplete { need }) =
                 RequestFrame::parse(&stream[..cut], LIMITS.max_frame) else { panic!() };
@@ -188,11 +192,11 @@ proptest! {
 
     #[test]
     fn flipped_bit_is_detected(
-        header in request_header(), parts in parts(), pick: prop::sample::Index,
+        header in generate_request_header(), parts in generate_parts(), pick: prop::sample::Index,
         at: prop::sample::Index, bit in 0_u32..8,
     ) {
         let mut stream = Vec::new();
-        requests(&parts)[pick.index(9)].encode(&header, None, &mut stream);
+        build_requests(&parts)[pick.index(9)].encode(&header, None, &mut stream);
         let at = at.index(stream.len());
         stream[at] ^= 1_u8 << bit;
         // If the damage increased the length, the following bytes must not complete a frame.
@@ -206,10 +210,10 @@ proptest! {
 
     #[test]
     fn truncated_body_is_refused(
-        parts in parts(), pick: prop::sample::Index, cut: prop::sample::Index,
+        parts in generate_parts(), pick: prop::sample::Index, cut: prop::sample::Index,
     ) {
         let mut stream = Vec::new();
-        let request = requests(&parts)[pick.index(9)];
+        let request = build_requests(&parts)[pick.index(9)];
         request.encode(&RequestHeader::new(Op::Ping, 1), None, &mut stream);
         let body = &stream[40..];
         if body.is_empty() {
@@ -229,7 +233,7 @@ proptest! {
     }
 
     #[test]
-    fn replies_round_trip(header in reply_header(), body in bytes(0..=300)) {
+    fn replies_round_trip(header in generate_reply_header(), body in generate_bytes(0..=300)) {
         let mut stream = b"before".to_vec();
         let mut frame = FrameWriter::reply(&mut stream, &ReplyHeader::new(1, 2, Status::Ok));
         frame.body().extend_from_slice(&body);
@@ -242,13 +246,15 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_do_not_panic(input in bytes(0..=300)) {
+    fn random_bytes_do_not_panic(input in generate_bytes(0..=300)) {
         fuzz::ENTRIES.iter().for_each(|(_, entry)| entry(&input));
     }
 
     /// Random bytes rarely pass the checksum, so these frames get a valid one.
     #[test]
-    fn random_frames_do_not_panic(mut frame in bytes(40..=300), op in 0_u8..12, reply: bool) {
+    fn random_frames_do_not_panic(
+        mut frame in generate_bytes(40..=300), op in 0_u8..12, reply: bool,
+    ) {
         let len = frame.len() as u32 - 4;
         frame[..4].copy_from_slice(&len.to_le_bytes());
         frame[8] = 1;
@@ -265,8 +271,8 @@ proptest! {
 
     #[test]
     fn get_reply_round_trips(
-        siblings in prop::collection::vec(sibling(), 0..5),
-        context in bytes(0..=50), cut: prop::sample::Index,
+        siblings in prop::collection::vec(generate_sibling(), 0..5),
+        context in generate_bytes(0..=50), cut: prop::sample::Index,
     ) {
         let mut body = Vec::new();
         let mut writer = GetReplyWriter::new(&mut body);
@@ -289,8 +295,8 @@ proptest! {
 
     #[test]
     fn list_page_round_trips(
-        keys in prop::collection::vec((bytes(1..=30), any::<u16>(), any::<u64>()), 0..6),
-        cursor in bytes(0..=40), cut: prop::sample::Index,
+        keys in prop::collection::vec((generate_bytes(1..=30), any::<u16>(), any::<u64>()), 0..6),
+        cursor in generate_bytes(0..=40), cut: prop::sample::Index,
     ) {
         let entry = |(key, siblings, number): &(Vec<u8>, u16, u64)| {
             (key.clone(), *siblings, *number, Hlc(number ^ 1))
@@ -312,7 +318,7 @@ proptest! {
 
     #[test]
     fn cursor_round_trips_and_damage_is_detected(
-        partition in 0_u16..1024, keyspace: u32, tail in bytes(0..=30),
+        partition in 0_u16..1024, keyspace: u32, tail in generate_bytes(0..=30),
         at: prop::sample::Index, bit in 0_u32..8,
     ) {
         let last_key = [b"p/", &tail[..]].concat();
@@ -337,7 +343,9 @@ proptest! {
     }
 
     #[test]
-    fn other_replies_round_trip(number: u64, name in "\\PC{0,20}", context in bytes(0..=30)) {
+    fn other_replies_round_trip(
+        number: u64, name in "\\PC{0,20}", context in generate_bytes(0..=30),
+    ) {
         let mut body = Vec::new();
         let hello = HelloReply {
             version: 1,

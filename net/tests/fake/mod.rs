@@ -9,8 +9,8 @@ use coronet_net::codec::{
     TopologyReply,
 };
 use coronet_net::{
-    ErrorCode, FrameWriter, Limits, Op, Parsed, ReplyFlags, ReplyHeader, RequestFrame,
-    RequestHeader, Status,
+    ErrorCode, FrameWriter, Limits, Op, Parsed, ReplyFlags, ReplyHeader, RequestFlags,
+    RequestFrame, RequestHeader, Status,
 };
 use coronet_ring::{CoreId, Epoch, Expiry, Hlc, Incarnation, NodeId, PlacedNode, PlacementTable};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -29,6 +29,10 @@ impl ReceivedRequest {
         let frame =
             RequestFrame { header: self.header, token: self.token.as_ref(), body: &self.body };
         Request::decode(&frame, &Limits::default()).unwrap()
+    }
+
+    pub fn is_retry(&self) -> bool {
+        self.header.flags.contains(RequestFlags::RETRY)
     }
 
     pub fn key(&self) -> &[u8] {
@@ -57,7 +61,7 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    fn topology(&self) -> TopologyReply {
+    fn build_topology(&self) -> TopologyReply {
         self.topology.clone().unwrap_or_else(|| {
             let id = self.node_id;
             let cores = self.cores;
@@ -93,7 +97,7 @@ impl Default for NodeConfig {
 pub struct FakeConn {
     stream: TcpStream,
     input: Vec<u8>,
-    /// Current configuration of the node.
+    /// Shared with the node, so it reflects later calls of `set_config`.
     node_config: Arc<Mutex<NodeConfig>>,
     /// Configuration when the connection was accepted.
     config: NodeConfig,
@@ -110,17 +114,17 @@ impl FakeConn {
     /// itself.
     pub async fn next(&mut self) -> Option<ReceivedRequest> {
         loop {
-            let request = self.next_frame().await?;
+            let request = self.read_frame().await?;
             if request.header.op != Op::Topology {
                 return Some(request);
             }
-            let topology = self.node_config.lock().unwrap().topology();
+            let topology = self.node_config.lock().unwrap().build_topology();
             self.reply(&request, Status::Ok, |body| topology.write(body)).await;
             self.reads = 0;
         }
     }
 
-    async fn next_frame(&mut self) -> Option<ReceivedRequest> {
+    async fn read_frame(&mut self) -> Option<ReceivedRequest> {
         loop {
             let parsed = RequestFrame::parse(&self.input, self.config.limits.max_frame).unwrap();
             if let Parsed::Frame { frame, consumed } = parsed {
@@ -141,7 +145,7 @@ impl FakeConn {
     }
 
     pub async fn send(&mut self, bytes: &[u8]) {
-        // Some tests let the client disconnect.
+        // A failed write is expected in tests whose client disconnects early.
         let _ = self.stream.write_all(bytes).await;
     }
 

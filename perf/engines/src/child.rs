@@ -8,7 +8,9 @@ use crate::fjalls::Fjall;
 use crate::peer::{self, Peer};
 use crate::record::{Kind, Outcome};
 use crate::spec::{Job, Subject};
-use crate::usage::{Moment, Usage, disk_usage, drop_page_cache, load_average, peak_memory};
+use crate::usage::{
+    Usage, UsageSnapshot, drop_page_cache, measure_disk_usage, read_load_average, read_peak_memory,
+};
 
 pub fn run(job: &Job) -> Result<Outcome, Failure> {
     if job.workload.is_fresh() && job.dir.exists() {
@@ -16,13 +18,13 @@ pub fn run(job: &Job) -> Result<Outcome, Failure> {
     }
     fs::create_dir_all(&job.dir)?;
     drop_page_cache(&job.dir)?;
-    let load_before = load_average();
+    let load_before = read_load_average();
     let (recorder, run, settle, notes) = match job.subject {
         Subject::Coronet | Subject::CoronetTiered => coronet::run(job)?,
         #[cfg(feature = "rocksdb")]
         Subject::Rocksdb => measure(&crate::rocks::Rocks::open(job)?, job)?,
         #[cfg(not(feature = "rocksdb"))]
-        Subject::Rocksdb => return Err("built without RocksDB".into()),
+        Subject::Rocksdb => return Err("built without RocksDB: omit --no-rocksdb".into()),
         Subject::Fjall => measure(&Fjall::open(job)?, job)?,
     };
     Ok(Outcome {
@@ -39,10 +41,10 @@ pub fn run(job: &Job) -> Result<Outcome, Failure> {
         writes: recorder.latency(Kind::Write),
         scans: recorder.latency(Kind::Scan),
         missing: recorder.missing,
-        space_bytes: disk_usage(&job.dir)?,
+        space_bytes: measure_disk_usage(&job.dir)?,
         live_bytes: job.sizes.live_bytes(),
-        peak_memory: peak_memory(),
-        load: [load_before, load_average()],
+        peak_memory: read_peak_memory(),
+        load: [load_before, read_load_average()],
         notes,
     })
 }
@@ -50,10 +52,10 @@ pub fn run(job: &Job) -> Result<Outcome, Failure> {
 fn measure(peer: &impl Peer, job: &Job) -> Result<Measured, Failure> {
     let (recorder, run) = peer::run(peer, job)?;
     let mut settle = Usage::default();
-    if job.workload.writes() {
-        let from = Moment::now(&job.dir)?;
+    if job.workload.has_writes() {
+        let from = UsageSnapshot::now(&job.dir)?;
         peer.settle()?;
         settle = from.since(&job.dir)?;
     }
-    Ok((recorder, run, settle, peer.notes()))
+    Ok((recorder, run, settle, peer.format_notes()))
 }

@@ -10,19 +10,19 @@ use coronet_server::rt::{CoreContext, CoresConfig, RtEnv, executor};
 use futures_util::future::{FutureExt, join_all};
 
 use crate::Failure;
-use crate::keys::{Random, Values, key};
+use crate::keys::{Random, Values, build_key};
 use crate::ops::{Op, SharedState, Stream};
 use crate::peer::{SYNC_INTERVAL, WRITER_INTERVAL};
 use crate::record::{Kind, Recorder};
 use crate::spec::{Job, Subject};
-use crate::usage::{Moment, Usage};
+use crate::usage::{Usage, UsageSnapshot};
 use crate::window::Window;
 
 /// Operations of a client between two yields; about 10 us if all data is in memory.
-const OPS_BETWEEN_PAUSES: u64 = 16;
+const OPS_BETWEEN_YIELDS: u64 = 16;
 
-/// The fan-out of the leveled trees that it is compared with; the default is 4.
-const TIERED: &str = "tiered(fanout=10)";
+/// The fan-out of the leveled trees in the comparison; the default is 4.
+const TIERED_POLICY: &str = "tiered(fanout=10)";
 
 /// Recorded operations, usage during the workload and while it settled, notes of the engine.
 pub type Measured = (Recorder, Usage, Usage, Vec<String>);
@@ -31,15 +31,15 @@ pub fn run(job: &Job) -> Result<Measured, Failure> {
     let cores = CoresConfig { cpus: vec![job.cpu] };
     let owned = job.clone();
     let cores = executor::start(&cores, move |context: CoreContext| async move {
-        on_core(context.env, &owned).await.map_err(|error| error.to_string())
+        run_on_core(context.env, &owned).await.map_err(|error| error.to_string())
     })?;
     let mut results = cores.join();
     Ok(results.pop().ok_or("no core ran")???)
 }
 
-fn options(job: &Job) -> Result<Options, Failure> {
+fn build_options(job: &Job) -> Result<Options, Failure> {
     let policy = match job.subject {
-        Subject::CoronetTiered => TIERED.parse()?,
+        Subject::CoronetTiered => TIERED_POLICY.parse()?,
         _ => CompactionPolicy::leveled(),
     };
     let memtable = job.sizes.memtable_bytes;
@@ -54,16 +54,16 @@ fn options(job: &Job) -> Result<Options, Failure> {
     })
 }
 
-async fn on_core(env: RtEnv, job: &Job) -> Result<Measured, Failure> {
-    let engine = Engine::open(env.clone(), &job.dir, options(job)?).await?;
+async fn run_on_core(env: RtEnv, job: &Job) -> Result<Measured, Failure> {
+    let engine = Engine::open(env.clone(), &job.dir, build_options(job)?).await?;
     let (recorder, run) = measure(&env, &engine, job).await?;
-    let from = Moment::now(&job.dir)?;
-    if job.workload.writes() {
+    let from = UsageSnapshot::now(&job.dir)?;
+    if job.workload.has_writes() {
         engine.flush().await?;
         engine.compact().await?;
     }
     let settle = from.since(&job.dir)?;
-    let notes = notes(&engine);
+    let notes = format_notes(&engine);
     engine.close().await?;
     Ok((recorder, run, settle, notes))
 }
@@ -78,11 +78,11 @@ async fn measure(
     let window = Window::start(job);
     let from = RefCell::new(None);
     let observer = async {
-        let warm_up = window.until_counted();
+        let warm_up = window.remaining_warm_up();
         if !warm_up.is_zero() {
             env.sleep(warm_up).await;
         }
-        *from.borrow_mut() = Some(Moment::now(&job.dir)?);
+        *from.borrow_mut() = Some(UsageSnapshot::now(&job.dir)?);
         Ok::<_, Failure>(())
     };
     // Shared by all clients: histograms and values of 256 clients would not fit into the CPU
@@ -91,7 +91,9 @@ async fn measure(
     let values = Rc::new(RefCell::new(Values::new(job.sizes.value_bytes, 7)));
     let workers = join_all((0..clients).map(|client| {
         let stream = Stream::new(job, &shared, client, clients);
-        let (task_env, engine, values) = (env.clone(), engine.clone(), values.clone());
+        let task_env = env.clone();
+        let engine = engine.clone();
+        let values = values.clone();
         let recorder = recorder.clone();
         let work =
             async move { run_client(&task_env, &engine, stream, window, &values, &recorder).await };
@@ -128,12 +130,12 @@ async fn run_client(
         if window.is_over(start) {
             break;
         }
-        let found = execute(env, engine, &op, values, &mut batch).await?;
-        if window.counts(start) {
+        let found = execute_op(env, engine, &op, values, &mut batch).await?;
+        if window.is_recorded(start) {
             recorder.borrow_mut().count(&op, found, start.elapsed());
         }
         // Operations on cached data never wait, so the task must yield explicitly.
-        if n.is_multiple_of(OPS_BETWEEN_PAUSES) {
+        if n.is_multiple_of(OPS_BETWEEN_YIELDS) {
             env.coop().await;
         }
     }
@@ -141,7 +143,7 @@ async fn run_client(
 }
 
 /// Returns the number of entries found.
-async fn execute(
+async fn execute_op(
     env: &RtEnv,
     engine: &Engine<RtEnv>,
     op: &Op,
@@ -151,23 +153,23 @@ async fn execute(
     match op {
         Op::Put(index) => {
             batch.clear();
-            batch.put(&key(*index), values.borrow_mut().next());
+            batch.put(&build_key(*index), values.borrow_mut().next());
             put(env, engine, batch).await.map(|()| 0)
         }
         Op::Get(index) => get(engine, *index).await,
         Op::MultiGet(indexes) => {
-            let keys: Vec<_> = indexes.iter().map(|index| key(*index).to_vec()).collect();
+            let keys: Vec<_> = indexes.iter().map(|index| build_key(*index).to_vec()).collect();
             Ok(engine.multi_get(&keys).await?.iter().flatten().count())
         }
         Op::Modify(index) => {
             let found = get(engine, *index).await?;
             batch.clear();
-            batch.put(&key(*index), values.borrow_mut().next());
+            batch.put(&build_key(*index), values.borrow_mut().next());
             put(env, engine, batch).await?;
             Ok(found)
         }
         Op::Scan(index, steps) => {
-            let range = ScanRange { start: key(*index).to_vec(), end: None };
+            let range = ScanRange { start: build_key(*index).to_vec(), end: None };
             let mut scan = engine.scan(range).await?;
             let mut found = 0;
             while found < *steps && scan.entry().is_some() {
@@ -181,7 +183,7 @@ async fn execute(
 
 /// Returns 0 or 1. Does not copy the value, like `get_pinned` of RocksDB.
 async fn get(engine: &Engine<RtEnv>, index: u64) -> Result<usize, Failure> {
-    Ok(engine.get_with(&key(index), |value| usize::from(value.is_some())).await?)
+    Ok(engine.get_with(&build_key(index), |value| usize::from(value.is_some())).await?)
 }
 
 async fn put(env: &RtEnv, engine: &Engine<RtEnv>, batch: &WriteBatch) -> Result<(), Failure> {
@@ -204,17 +206,18 @@ async fn write_steadily(
     window: Window,
 ) -> Result<Recorder, Failure> {
     let mut recorder = Recorder::default();
-    let (mut random, mut values) = (Random::new(11), Values::new(job.sizes.value_bytes, 11));
+    let mut random = Random::new(11);
+    let mut values = Values::new(job.sizes.value_bytes, 11);
     let started = Instant::now();
     let mut written = 0;
     while !window.is_over(Instant::now()) {
         let due = (started.elapsed().as_secs_f64() * job.write_rate() as f64) as u64;
         let mut writes = Vec::new();
-        // Limits the burst after a delay.
+        // Limits the burst after a delay to 64 writes.
         let due = due.min(written + 64);
         while written < due {
             let mut batch = WriteBatch::new();
-            batch.put(&key(random.below(job.sizes.keys)), values.next());
+            batch.put(&build_key(random.draw_below(job.sizes.keys)), values.next());
             writes.push(async move {
                 let start = Instant::now();
                 put(env, engine, &batch).await?;
@@ -224,7 +227,7 @@ async fn write_steadily(
         }
         for write in join_all(writes).await {
             let (start, latency) = write?;
-            if window.counts(start) {
+            if window.is_recorded(start) {
                 recorder.add_latency(Kind::Write, latency);
                 recorder.entries_written += 1;
             }
@@ -234,7 +237,7 @@ async fn write_steadily(
     Ok(recorder)
 }
 
-fn notes(engine: &Engine<RtEnv>) -> Vec<String> {
+fn format_notes(engine: &Engine<RtEnv>) -> Vec<String> {
     let stats = engine.stats();
     let levels: Vec<String> = (stats.level_bytes.iter().zip(&stats.level_runs))
         .map(|(bytes, runs)| format!("{} MiB/{runs}", bytes >> 20))
@@ -250,7 +253,7 @@ fn notes(engine: &Engine<RtEnv>) -> Vec<String> {
             stats.compaction_paced_micros / 1000
         ),
         format!(
-            "written: log {} MiB in {} batches, flush {} MiB, compaction {} MiB",
+            "written: WAL {} MiB in {} batches, flush {} MiB, compaction {} MiB",
             stats.wal_bytes >> 20,
             stats.wal_writes,
             stats.flush_bytes >> 20,

@@ -66,7 +66,7 @@ pub fn run(
     }
     let runs = |workload: &Workload| {
         (0..workload.rounds())
-            .map(|round| participants(plan, *workload, round).count())
+            .map(|round| list_participants(plan, *workload, round).count())
             .sum::<usize>()
     };
     let total = plan.workloads.iter().map(runs).sum::<usize>() * plan.values.len();
@@ -76,14 +76,14 @@ pub fn run(
         for workload in &plan.workloads {
             let first = results.outcomes.len();
             let subjects =
-                (0..workload.rounds()).flat_map(|round| participants(plan, *workload, round));
+                (0..workload.rounds()).flat_map(|round| list_participants(plan, *workload, round));
             for subject in subjects {
                 number += 1;
                 let job = new_job(plan, &sizes, *workload, subject);
                 let what = format!("{}, {}, {value_bytes} B", subject.name(), workload.name());
                 let left = plan.limit.saturating_sub(started.elapsed());
                 if left.is_zero() {
-                    results.unmeasured.push(unmeasured(&job, "not run: time limit reached"));
+                    results.unmeasured.push(build_unmeasured(&job, "not run: time limit reached"));
                     continue;
                 }
                 eprint!("[{number}/{total}, {:>4.0} s] {what}: ", started.elapsed().as_secs_f64());
@@ -94,8 +94,8 @@ pub fn run(
             results.outcomes.extend(select_medians(*workload, rounds));
         }
         for subject in &plan.subjects {
-            remove_dir(&data_dir(plan, *subject, false))?;
-            remove_dir(&data_dir(plan, *subject, true))?;
+            remove_dir(&build_data_dir_path(plan, *subject, false))?;
+            remove_dir(&build_data_dir_path(plan, *subject, true))?;
         }
     }
     save(&results)?;
@@ -104,11 +104,14 @@ pub fn run(
 
 /// Returns the engines of one round. Only the first round includes fjall, because no target refers
 /// to it.
-fn participants(plan: &Plan, workload: Workload, round: usize) -> impl Iterator<Item = Subject> {
-    let participates = move |subject: &Subject| {
-        workload.includes(*subject) && (round == 0 || *subject != Subject::Fjall)
-    };
-    plan.subjects.iter().copied().filter(participates)
+fn list_participants(
+    plan: &Plan,
+    workload: Workload,
+    round: usize,
+) -> impl Iterator<Item = Subject> {
+    plan.subjects.iter().copied().filter(move |subject| {
+        workload.can_run_on(*subject) && (round == 0 || *subject != Subject::Fjall)
+    })
 }
 
 /// Returns for each engine the round with the median latency, or throughput if the workload has no
@@ -138,21 +141,21 @@ fn select_medians(workload: Workload, rounds: Vec<Outcome>) -> Vec<Outcome> {
     rounds_by_engine.into_iter().map(median).collect()
 }
 
-fn data_dir(plan: &Plan, subject: Subject, deep: bool) -> PathBuf {
+fn build_data_dir_path(plan: &Plan, subject: Subject, deep: bool) -> PathBuf {
     plan.scratch.join(format!("{}{}", subject.name(), if deep { "-deep" } else { "" }))
 }
 
 fn new_job(plan: &Plan, sizes: &Sizes, workload: Workload, subject: Subject) -> Job {
     let deep = workload.is_deep();
-    let sizes = if deep { sizes.clone().deep() } else { sizes.clone() };
-    Job { subject, workload, sizes, dir: data_dir(plan, subject, deep), cpu: plan.cpu }
+    let sizes = if deep { sizes.clone().with_deep_tree() } else { sizes.clone() };
+    Job { subject, workload, sizes, dir: build_data_dir_path(plan, subject, deep), cpu: plan.cpu }
 }
 
 fn remove_dir(dir: &Path) -> Result<(), Failure> {
     if dir.exists() { Ok(fs::remove_dir_all(dir)?) } else { Ok(()) }
 }
 
-fn unmeasured(job: &Job, why: &str) -> Unmeasured {
+fn build_unmeasured(job: &Job, why: &str) -> Unmeasured {
     Unmeasured {
         subject: job.subject.name().to_owned(),
         workload: job.workload.name().to_owned(),
@@ -169,7 +172,7 @@ fn run_step(job: &Job, left: Duration, results: &mut Results) {
         if fio::is_installed() {
             outcomes.push(("fio: ", fio::run(job)));
         } else {
-            let why = unmeasured(job, "fio is not installed");
+            let why = build_unmeasured(job, "fio is not installed");
             results.unmeasured.push(Unmeasured { subject: "fio".to_owned(), ..why });
         }
     }
@@ -187,7 +190,7 @@ fn run_step(job: &Job, left: Duration, results: &mut Results) {
             }
             Err(error) => {
                 eprintln!("{who}failed: {error}");
-                results.unmeasured.push(unmeasured(job, &format!("{who}{error}")));
+                results.unmeasured.push(build_unmeasured(job, &format!("{who}{error}")));
             }
         }
     }
@@ -230,7 +233,7 @@ fn run_child(job: &Job, limit: Duration) -> Result<Outcome, Failure> {
     Ok(serde_json::from_str(&row)?)
 }
 
-pub fn all_workloads() -> Vec<Workload> {
+pub fn list_workloads() -> Vec<Workload> {
     Workload::value_variants().to_vec()
 }
 
@@ -240,7 +243,7 @@ mod tests {
     use crate::record::Latency;
     use crate::usage::Usage;
 
-    fn row(subject: &str, operations: u64, p999: f64) -> Outcome {
+    fn build_outcome(subject: &str, operations: u64, p999: f64) -> Outcome {
         let reads = Latency { p999, ..Latency::default() };
         let run = Usage { seconds: 1.0, ..Usage::default() };
         let subject = subject.to_owned();
@@ -250,8 +253,9 @@ mod tests {
     #[test]
     fn median_round_lists_all_rounds() {
         let rounds = || {
-            let coronet = [(30, 7.0), (10, 9.0), (20, 8.0)].map(|(n, us)| row("coronet", n, us));
-            let fio = [(5, 1.0), (6, 2.0)].map(|(n, us)| row("fio", n, us));
+            let coronet =
+                [(30, 7.0), (10, 9.0), (20, 8.0)].map(|(n, us)| build_outcome("coronet", n, us));
+            let fio = [(5, 1.0), (6, 2.0)].map(|(n, us)| build_outcome("fio", n, us));
             coronet.into_iter().chain(fio).collect::<Vec<_>>()
         };
         let kept = select_medians(Workload::ColdRead32, rounds());
@@ -260,7 +264,7 @@ mod tests {
         let kept = select_medians(Workload::ReadWhileWriting, rounds());
         assert_eq!(kept.iter().map(|row| row.reads.p999).collect::<Vec<_>>(), [8.0, 1.0]);
         assert_eq!(kept[1].notes, ["rounds in turn, p99.9 of reads, us: 1, 2"]);
-        let once = select_medians(Workload::MultiGet32, vec![row("coronet", 3, 1.0)]);
+        let once = select_medians(Workload::MultiGet32, vec![build_outcome("coronet", 3, 1.0)]);
         assert!(once[0].notes.is_empty());
     }
 }

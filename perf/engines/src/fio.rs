@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::Failure;
 use crate::record::{Latency, Outcome};
 use crate::spec::Job;
-use crate::usage::{Usage, load_average};
+use crate::usage::{Usage, read_load_average};
 
 /// Size of a data block of Coronet.
 const BLOCK_BYTES: u64 = 8 << 10;
@@ -19,9 +19,9 @@ pub fn is_installed() -> bool {
 
 /// Reads the SSTables in the directory of `job` with as many reads in flight as the job has.
 pub fn run(job: &Job) -> Result<Outcome, Failure> {
-    let tables = tables(&job.dir)?;
+    let tables = list_sstables(&job.dir)?;
     let names: Vec<_> = tables.iter().map(|path| path.to_string_lossy()).collect();
-    let load_before = load_average();
+    let load_before = read_load_average();
     let output = Command::new("taskset")
         .args(["-c", &job.cpu.to_string(), "fio", "--name=cold", "--output-format=json"])
         .args(["--readonly", "--rw=randread", "--direct=1", "--ioengine=io_uring"])
@@ -38,8 +38,8 @@ pub fn run(job: &Job) -> Result<Outcome, Failure> {
     let json: Value = serde_json::from_str(&text[text.find('{').unwrap_or(0)..])?;
     let fio = &json["jobs"][0];
     let number = |value: &Value| value.as_f64().unwrap_or(0.0);
-    let (seconds, reads) =
-        (number(&fio["read"]["runtime"]) / 1e3, number(&fio["read"]["total_ios"]));
+    let seconds = number(&fio["read"]["runtime"]) / 1e3;
+    let reads = number(&fio["read"]["total_ios"]);
     let bytes = reads as u64 * BLOCK_BYTES;
     let quantile = |name: &str| number(&fio["read"]["clat_ns"]["percentile"][name]) / 1e3;
     Ok(Outcome {
@@ -71,12 +71,12 @@ pub fn run(job: &Job) -> Result<Outcome, Failure> {
         space_bytes: 0,
         live_bytes: job.sizes.live_bytes(),
         peak_memory: 0,
-        load: [load_before, load_average()],
+        load: [load_before, read_load_average()],
         notes: vec![format!("{} files, {BLOCK_BYTES} byte reads", tables.len())],
     })
 }
 
-fn tables(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+fn list_sstables(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut tables = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
@@ -85,5 +85,9 @@ fn tables(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
         }
     }
     tables.sort();
-    if tables.is_empty() { Err("no tables to read".into()) } else { Ok(tables) }
+    if tables.is_empty() {
+        Err(format!("{} has no SSTables: run fillrandom first", dir.display()).into())
+    } else {
+        Ok(tables)
+    }
 }

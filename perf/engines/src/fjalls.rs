@@ -79,7 +79,7 @@ impl Peer for Fjall {
         Ok(())
     }
 
-    fn notes(&self) -> Vec<String> {
+    fn format_notes(&self) -> Vec<String> {
         vec![format!(
             "{} tables, {} of them in level 0",
             self.keys.table_count(),

@@ -66,32 +66,32 @@ struct RunArgs {
     /// Use little data and short runs, which finish within ten minutes.
     #[arg(long)]
     quick: bool,
-    /// Engines to run.
+    /// Run only these engines.
     #[arg(long, value_delimiter = ',')]
     engines: Vec<Subject>,
-    /// Workloads to run; those that write the data come first.
+    /// Run only these workloads; list those that write the data first.
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<Workload>,
-    /// Value sizes, bytes.
+    /// Use values of these sizes, in bytes.
     #[arg(long, value_delimiter = ',', default_values_t = [1024, 100])]
     values: Vec<usize>,
-    /// Memtable size, KiB, at least 64. Smaller memtables make a tree as deep as that of more data;
-    /// the first level is proportional to them.
+    /// Set the memtable size in KiB, at least 64. Smaller memtables make a tree as deep as that of
+    /// more data; the first level is proportional to them.
     #[arg(long, value_parser = clap::value_parser!(u32).range(64..))]
     memtable_kib: Option<u32>,
-    /// Directory on the disk to measure. The run removes what it creates there.
+    /// Measure the disk of this directory. The run removes what it creates there.
     #[arg(long)]
     scratch: PathBuf,
     /// Write results to this path with the suffixes .json, .md and -*.svg.
     #[arg(long)]
     out: PathBuf,
-    /// CPU on which all threads run.
+    /// Pin all threads to this CPU.
     #[arg(long, default_value_t = 0)]
     cpu: usize,
-    /// No child starts after this number of seconds (quick: 560).
+    /// Start no workload after this number of seconds (quick: 560).
     #[arg(long)]
     limit: Option<u64>,
-    /// Line about the machine or the build for the head of the report; repeatable.
+    /// Add a line about the host or the build to the head of the report; repeatable.
     #[arg(long)]
     fact: Vec<String>,
 }
@@ -116,8 +116,12 @@ fn run(args: RunArgs) -> Result<(), Failure> {
     let default_limit = if args.quick { 560 } else { 24 * 3600 };
     let plan = Plan {
         quick: args.quick,
-        subjects: if args.engines.is_empty() { spec::subjects() } else { args.engines },
-        workloads: if args.workloads.is_empty() { driver::all_workloads() } else { args.workloads },
+        subjects: if args.engines.is_empty() { spec::list_subjects() } else { args.engines },
+        workloads: if args.workloads.is_empty() {
+            driver::list_workloads()
+        } else {
+            args.workloads
+        },
         values: args.values,
         memtable_kib: args.memtable_kib.map(|kib| kib as usize),
         scratch: args.scratch,
@@ -129,14 +133,14 @@ fn run(args: RunArgs) -> Result<(), Failure> {
         fs::create_dir_all(dir)?;
     }
     let save =
-        |results: &Results| report::write(&run_report(&plan, &args.fact, results), &args.out);
+        |results: &Results| report::write(&build_report(&plan, &args.fact, results), &args.out);
     let results = driver::run(&plan, save)?;
-    println!("{}", report::markdown(&run_report(&plan, &args.fact, &results)));
+    println!("{}", report::render_markdown(&build_report(&plan, &args.fact, &results)));
     println!("written to {}.md, .json and -*.svg", args.out.display());
     Ok(())
 }
 
-fn run_report(plan: &Plan, facts: &[String], results: &Results) -> report::RunReport {
+fn build_report(plan: &Plan, facts: &[String], results: &Results) -> report::RunReport {
     report::RunReport {
         quick: plan.quick,
         cpu: plan.cpu,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::keys::{Random, Zipf, shuffled};
+use crate::keys::{Random, Zipf, permute_index};
 use crate::spec::{Job, Workload};
 
 /// Offset of the keys that YCSB E inserts, so that they differ from those of YCSB D.
@@ -56,7 +56,7 @@ impl SharedState {
     }
 
     /// Returns the first key whose insert may be incomplete.
-    fn end_of_inserted(&self) -> u64 {
+    fn find_end_of_inserted(&self) -> u64 {
         let next = self.next_insert.load(Ordering::SeqCst);
         let in_flight = self.inserting.iter().map(|number| number.load(Ordering::SeqCst));
         in_flight.fold(next, u64::min)
@@ -100,49 +100,51 @@ impl Stream {
             }
             return (position < self.keys).then(|| match self.workload {
                 Workload::FillSeq => Op::Put(position),
-                Workload::FillRandom => Op::Put(shuffled(position, self.keys)),
-                _ => Op::Put(self.random.below(self.keys)),
+                Workload::FillRandom => Op::Put(permute_index(position, self.keys)),
+                _ => Op::Put(self.random.draw_below(self.keys)),
             });
         }
-        let (keys, percent) = (self.keys, self.random.below(100));
+        let keys = self.keys;
+        let percent = self.random.draw_below(100);
         Some(match self.workload {
-            Workload::SeekRandom => Op::Scan(self.random.below(keys), 50),
-            Workload::ShortScan => Op::Scan(self.random.below(keys), 10),
+            Workload::SeekRandom => Op::Scan(self.random.draw_below(keys), 50),
+            Workload::ShortScan => Op::Scan(self.random.draw_below(keys), 10),
             Workload::MultiGet32 => {
-                Op::MultiGet((0..MULTI_GET_KEYS).map(|_| self.random.below(keys)).collect())
+                Op::MultiGet((0..MULTI_GET_KEYS).map(|_| self.random.draw_below(keys)).collect())
             }
-            Workload::YcsbA if percent < 50 => Op::Put(self.zipf_key()),
-            Workload::YcsbB if percent < 5 => Op::Put(self.zipf_key()),
-            Workload::YcsbF if percent < 50 => Op::Modify(self.zipf_key()),
+            Workload::YcsbA if percent < 50 => Op::Put(self.draw_zipf_key()),
+            Workload::YcsbB if percent < 5 => Op::Put(self.draw_zipf_key()),
+            Workload::YcsbF if percent < 50 => Op::Modify(self.draw_zipf_key()),
             Workload::YcsbA | Workload::YcsbB | Workload::YcsbC | Workload::YcsbF => {
-                Op::Get(self.zipf_key())
+                Op::Get(self.draw_zipf_key())
             }
             Workload::YcsbD | Workload::YcsbE if percent < 5 => {
                 Op::Put(self.shared.insert(self.client))
             }
-            Workload::YcsbD => Op::Get(self.recent_key()),
-            Workload::YcsbE => {
-                Op::Scan(self.zipf_key(), 1 + self.random.below(YCSB_E_MAX_SCAN_STEPS) as usize)
-            }
-            _ => Op::Get(self.random.below(keys)),
+            Workload::YcsbD => Op::Get(self.draw_recent_key()),
+            Workload::YcsbE => Op::Scan(
+                self.draw_zipf_key(),
+                1 + self.random.draw_below(YCSB_E_MAX_SCAN_STEPS) as usize,
+            ),
+            _ => Op::Get(self.random.draw_below(keys)),
         })
     }
 
     /// Draws a Zipf-distributed key; frequent keys are not adjacent.
-    fn zipf_key(&mut self) -> u64 {
-        shuffled(self.rank(), self.keys)
+    fn draw_zipf_key(&mut self) -> u64 {
+        permute_index(self.draw_rank(), self.keys)
     }
 
     /// Draws a key; the newest are the most frequent.
-    fn recent_key(&mut self) -> u64 {
-        let newest = self.shared.end_of_inserted() - 1;
-        newest - self.rank().min(newest)
+    fn draw_recent_key(&mut self) -> u64 {
+        let newest = self.shared.find_end_of_inserted() - 1;
+        newest - self.draw_rank().min(newest)
     }
 
-    fn rank(&mut self) -> u64 {
+    fn draw_rank(&mut self) -> u64 {
         match &self.shared.zipf {
-            Some(zipf) => zipf.rank(&mut self.random),
-            None => self.random.below(self.keys),
+            Some(zipf) => zipf.draw_rank(&mut self.random),
+            None => self.random.draw_below(self.keys),
         }
     }
 }
@@ -152,7 +154,7 @@ mod tests {
     use super::*;
     use crate::spec::{Sizes, Subject};
 
-    fn job(workload: Workload) -> Job {
+    fn build_job(workload: Workload) -> Job {
         let sizes = Sizes { keys: 1 << 10, ..Sizes::new(100, true) };
         Job { subject: Subject::Fjall, workload, sizes, dir: ".".into(), cpu: 0 }
     }
@@ -160,7 +162,7 @@ mod tests {
     #[test]
     fn clients_of_a_fill_write_each_key_once() {
         for workload in [Workload::FillSeq, Workload::FillRandom] {
-            let job = job(workload);
+            let job = build_job(workload);
             let shared = SharedState::new(&job);
             let mut streams: Vec<_> =
                 (0..7).map(|client| Stream::new(&job, &shared, client, 7)).collect();
@@ -184,7 +186,7 @@ mod tests {
 
     #[test]
     fn keys_being_inserted_are_not_read() {
-        let job = job(Workload::YcsbD);
+        let job = build_job(Workload::YcsbD);
         let shared = SharedState::new(&job);
         let mut slow = Stream::new(&job, &shared, 0, 8);
         let pending = loop {
@@ -218,7 +220,7 @@ mod tests {
             (Workload::YcsbC, 0),
             (Workload::YcsbD, 5),
         ] {
-            let job = job(workload);
+            let job = build_job(workload);
             let mut stream = Stream::new(&job, &SharedState::new(&job), 0, 1);
             let ops = (0..20_000).filter_map(|_| stream.next());
             let share = ops.filter(|op| matches!(op, Op::Put(_))).count() / 200;

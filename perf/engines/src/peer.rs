@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::Failure;
-use crate::keys::{KEY_BYTES, Random, Values, key};
+use crate::keys::{KEY_BYTES, Random, Values, build_key};
 use crate::ops::{Op, SharedState, Stream};
 use crate::record::{Kind, Recorder};
 use crate::spec::Job;
-use crate::usage::{Moment, Usage};
+use crate::usage::{Usage, UsageSnapshot};
 use crate::window::Window;
 
 /// Longest time until a write is synced, in all engines.
@@ -28,7 +28,7 @@ pub trait Peer: Sync {
     /// Flushes the memtables and waits for compactions.
     fn settle(&self) -> Result<(), Failure>;
     /// Statistics of the engine for the report.
-    fn notes(&self) -> Vec<String>;
+    fn format_notes(&self) -> Vec<String>;
 }
 
 /// Runs the workload; returns the recorded operations and the resources used.
@@ -46,9 +46,10 @@ pub fn run(peer: &impl Peer, job: &Job) -> Result<(Recorder, Usage), Failure> {
             .collect();
         let writer =
             job.workload.has_writer().then(|| scope.spawn(|| write_steadily(peer, job, window)));
-        let syncer = job.workload.writes().then(|| scope.spawn(|| sync_periodically(peer, &done)));
-        std::thread::sleep(window.until_counted());
-        let from = Moment::now(&job.dir);
+        let syncer =
+            job.workload.has_writes().then(|| scope.spawn(|| sync_periodically(peer, &done)));
+        std::thread::sleep(window.remaining_warm_up());
+        let from = UsageSnapshot::now(&job.dir);
         let mut total = Recorder::default();
         let mut failed = None;
         for worker in workers.into_iter().chain(writer) {
@@ -82,8 +83,8 @@ fn run_client(
         if window.is_over(start) {
             break;
         }
-        let done = execute(peer, &op, &mut values)?;
-        if window.counts(start) {
+        let done = execute_op(peer, &op, &mut values)?;
+        if window.is_recorded(start) {
             recorder.count(&op, done, start.elapsed());
         }
     }
@@ -91,33 +92,34 @@ fn run_client(
 }
 
 /// Returns the number of entries found.
-fn execute(peer: &impl Peer, op: &Op, values: &mut Values) -> Result<usize, Failure> {
+fn execute_op(peer: &impl Peer, op: &Op, values: &mut Values) -> Result<usize, Failure> {
     match op {
-        Op::Put(index) => peer.put(&key(*index), values.next()).map(|()| 0),
-        Op::Get(index) => peer.get(&key(*index)).map(usize::from),
-        Op::MultiGet(_) => Err("only Coronet runs reads of several keys".into()),
+        Op::Put(index) => peer.put(&build_key(*index), values.next()).map(|()| 0),
+        Op::Get(index) => peer.get(&build_key(*index)).map(usize::from),
+        Op::MultiGet(_) => Err("this engine has no multi-get: use --engines coronet".into()),
         Op::Modify(index) => {
-            let found = peer.get(&key(*index))?;
-            peer.put(&key(*index), values.next())?;
+            let found = peer.get(&build_key(*index))?;
+            peer.put(&build_key(*index), values.next())?;
             Ok(usize::from(found))
         }
-        Op::Scan(index, steps) => peer.scan(&key(*index), *steps),
+        Op::Scan(index, steps) => peer.scan(&build_key(*index), *steps),
     }
 }
 
 /// Writes at a fixed rate while the client reads; writes that are late follow as soon as possible.
 fn write_steadily(peer: &impl Peer, job: &Job, window: Window) -> Result<Recorder, Failure> {
     let mut recorder = Recorder::default();
-    let (mut random, mut values) = (Random::new(11), Values::new(job.sizes.value_bytes, 11));
+    let mut random = Random::new(11);
+    let mut values = Values::new(job.sizes.value_bytes, 11);
     let started = Instant::now();
     let mut written = 0;
     while !window.is_over(Instant::now()) {
         let due = (started.elapsed().as_secs_f64() * job.write_rate() as f64) as u64;
         while written < due && !window.is_over(Instant::now()) {
             let start = Instant::now();
-            peer.put(&key(random.below(job.sizes.keys)), values.next())?;
+            peer.put(&build_key(random.draw_below(job.sizes.keys)), values.next())?;
             written += 1;
-            if window.counts(start) {
+            if window.is_recorded(start) {
                 recorder.add_latency(Kind::Write, start.elapsed());
                 recorder.entries_written += 1;
             }

@@ -45,7 +45,7 @@ pub struct Recorder {
 impl Default for Recorder {
     fn default() -> Self {
         Recorder {
-            kinds: [(); 3].map(|()| histogram()),
+            kinds: [(); 3].map(|()| new_histogram()),
             operations: 0,
             missing: 0,
             entries_written: 0,
@@ -56,7 +56,7 @@ impl Default for Recorder {
 
 /// Three significant digits; the range grows as needed.
 #[allow(clippy::expect_used)] // a constant that is valid
-fn histogram() -> Histogram<u64> {
+fn new_histogram() -> Histogram<u64> {
     Histogram::new(3).expect("three digits are in the bounds of the histogram")
 }
 
@@ -134,9 +134,9 @@ pub struct Outcome {
     pub logical_written: u64,
     /// Bytes of the keys and values returned by reads.
     pub logical_read: u64,
-    /// While the workload ran.
+    /// Resources used while the workload ran.
     pub run: Usage,
-    /// While the flushes and compactions that it left behind finished.
+    /// Resources used by the flushes and compactions that the workload left behind.
     pub settle: Usage,
     pub reads: Latency,
     pub writes: Latency,
@@ -157,23 +157,26 @@ pub struct Outcome {
 
 impl Outcome {
     pub fn throughput(&self) -> f64 {
-        ratio(self.operations as f64, self.run.seconds)
+        divide_or_zero(self.operations as f64, self.run.seconds)
     }
 
     /// Returns the completed share of the planned operations, or `None` if the run was complete.
-    pub fn cut_at(&self) -> Option<f64> {
+    pub fn completed_share(&self) -> Option<f64> {
         let planned = self.planned.filter(|planned| self.operations < *planned)?;
         Some(self.operations as f64 / planned as f64)
     }
 
     /// CPU seconds per million operations, including the settling.
     pub fn cpu_per_million(&self) -> f64 {
-        ratio((self.run.cpu_seconds + self.settle.cpu_seconds) * 1e6, self.operations as f64)
+        divide_or_zero(
+            (self.run.cpu_seconds + self.settle.cpu_seconds) * 1e6,
+            self.operations as f64,
+        )
     }
 
     /// CPU seconds per million operations without the settling.
     pub fn run_cpu_per_million(&self) -> f64 {
-        ratio(self.run.cpu_seconds * 1e6, self.operations as f64)
+        divide_or_zero(self.run.cpu_seconds * 1e6, self.operations as f64)
     }
 
     /// Latency of the kind that makes up more than a third of the operations.
@@ -190,7 +193,7 @@ impl Outcome {
         (self.logical_written > 0).then(|| bytes as f64 / self.logical_written as f64)
     }
 
-    /// From the counters of the device, which include other processes.
+    /// Device bytes per logical byte; includes the I/O of other processes.
     pub fn device_write_amplification(&self) -> Option<f64> {
         let bytes = self.run.device_written + self.settle.device_written;
         (self.logical_written > 0).then(|| bytes as f64 / self.logical_written as f64)
@@ -201,7 +204,7 @@ impl Outcome {
         (self.logical_read > 0).then(|| self.run.process_read as f64 / self.logical_read as f64)
     }
 
-    /// From the counters of the device, which include other processes.
+    /// Device bytes per logical byte; includes the I/O of other processes.
     pub fn device_read_amplification(&self) -> Option<f64> {
         (self.logical_read > 0).then(|| self.run.device_read as f64 / self.logical_read as f64)
     }
@@ -217,7 +220,7 @@ pub struct Unmeasured {
 }
 
 /// Returns 0 if `of` is 0.
-pub fn ratio(part: f64, of: f64) -> f64 {
+pub fn divide_or_zero(part: f64, of: f64) -> f64 {
     if of == 0.0 { 0.0 } else { part / of }
 }
 
@@ -225,17 +228,24 @@ pub fn ratio(part: f64, of: f64) -> f64 {
 mod tests {
     use super::*;
 
+    fn assert_near(actual: f64, expected: f64) {
+        assert!((actual / expected - 1.0).abs() < 0.002, "{actual}, expected {expected}");
+    }
+
     #[test]
-    fn latencies_are_recorded_and_merged() {
-        let (mut all, mut other) = (Recorder::default(), Recorder::default());
+    fn merged_recorder_has_percentiles_of_both() {
+        let mut all = Recorder::default();
+        let mut other = Recorder::default();
         (0..900).for_each(|_| all.add(Kind::Read, Duration::from_micros(5)));
         (0..90).for_each(|_| other.add(Kind::Read, Duration::from_millis(3)));
         (0..10).for_each(|_| other.add(Kind::Read, Duration::from_secs(7)));
         all.merge(&other);
         let Latency { count, p50, p99, p999, max } = all.latency(Kind::Read);
-        let near = |is: f64, should: f64| (is / should - 1.0).abs() < 0.002;
         assert_eq!((count, all.operations), (1000, 1000));
-        assert!(near(p50, 5.0) && near(p99, 3e3) && near(p999, 7e6) && near(max, 7e6));
+        assert_near(p50, 5.0);
+        assert_near(p99, 3e3);
+        assert_near(p999, 7e6);
+        assert_near(max, 7e6);
     }
 
     #[test]

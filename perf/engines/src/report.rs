@@ -34,21 +34,23 @@ pub fn write(run: &RunReport, out: &Path) -> Result<(), Failure> {
         out.with_file_name(name)
     };
     fs::write(with_suffix(".json"), serde_json::to_string_pretty(run)?)?;
-    fs::write(with_suffix(".md"), markdown(run))?;
+    fs::write(with_suffix(".md"), render_markdown(run))?;
     for sizes in &run.sizes {
-        for (name, chart) in charts(run, sizes.value_bytes) {
-            fs::write(with_suffix(&format!("-{name}-{}.svg", sizes.value_bytes)), chart.svg())?;
+        for (name, chart) in build_charts(run, sizes.value_bytes) {
+            fs::write(
+                with_suffix(&format!("-{name}-{}.svg", sizes.value_bytes)),
+                chart.render_svg(),
+            )?;
         }
     }
     Ok(())
 }
 
-/// Returns the Markdown report.
-pub fn markdown(run: &RunReport) -> String {
+pub fn render_markdown(run: &RunReport) -> String {
     let mut text = String::new();
     let mode = if run.quick { "quick" } else { "full" };
     // Writing to a `String` cannot fail, here and below.
-    let _ = writeln!(text, "# Storage engines compared ({mode} run)\n\n{}\n", load_line(run));
+    let _ = writeln!(text, "# Storage engines compared ({mode} run)\n\n{}\n", describe_load(run));
     for fact in &run.facts {
         let _ = writeln!(text, "- {fact}");
     }
@@ -83,7 +85,7 @@ pub fn markdown(run: &RunReport) -> String {
 }
 
 /// Reports whether other processes disturbed the run.
-fn load_line(run: &RunReport) -> String {
+fn describe_load(run: &RunReport) -> String {
     let loads: Vec<f64> = run.outcomes.iter().flat_map(|outcome| outcome.load).collect();
     let (min, max) =
         loads.iter().fold((f64::MAX, 0.0_f64), |(min, max), load| (min.min(*load), max.max(*load)));
@@ -101,7 +103,7 @@ fn load_line(run: &RunReport) -> String {
 
 fn write_section(text: &mut String, run: &RunReport, sizes: &Sizes) {
     let mib = |bytes: usize| bytes as f64 / f64::from(1 << 20);
-    let deep = sizes.clone().deep();
+    let deep = sizes.clone().with_deep_tree();
     let _ = writeln!(
         text,
         "\n## Keys of 16 B, values of {} B\n\n{} keys, {:.0} MiB; block cache {:.1} MiB, \
@@ -121,15 +123,17 @@ fn write_section(text: &mut String, run: &RunReport, sizes: &Sizes) {
         "| workload | engine | operations/s | CPU s per million | p50 us | p99 us | p99.9 us \
          | written | read | space | memory MiB | load |\n|---|---|---|---|---|---|---|---|---|---|---|---|"
     );
-    for outcome in rows(run, sizes.value_bytes) {
-        let _ = writeln!(text, "{}", row(outcome));
+    for outcome in select_outcomes(run, sizes.value_bytes) {
+        let _ = writeln!(text, "{}", format_row(outcome));
     }
     for row in run.unmeasured.iter().filter(|row| row.value_bytes == sizes.value_bytes) {
         let Unmeasured { subject, workload, why, .. } = row;
         let _ = writeln!(text, "| {workload} | {subject} | **{why}** | | | | | | | | | |");
     }
     let _ = writeln!(text, "\nStatistics of the engines:\n");
-    for outcome in rows(run, sizes.value_bytes).filter(|outcome| !outcome.notes.is_empty()) {
+    for outcome in
+        select_outcomes(run, sizes.value_bytes).filter(|outcome| !outcome.notes.is_empty())
+    {
         let missing = match outcome.missing {
             0 => String::new(),
             missing => format!("; **{missing} reads found no value**"),
@@ -139,17 +143,17 @@ fn write_section(text: &mut String, run: &RunReport, sizes: &Sizes) {
     }
 }
 
-fn rows(run: &RunReport, value_bytes: usize) -> impl Iterator<Item = &Outcome> {
+fn select_outcomes(run: &RunReport, value_bytes: usize) -> impl Iterator<Item = &Outcome> {
     run.outcomes.iter().filter(move |outcome| outcome.value_bytes == value_bytes)
 }
 
-fn row(outcome: &Outcome) -> String {
+fn format_row(outcome: &Outcome) -> String {
     let Latency { p50, p99, p999, .. } = outcome.main_latency();
     let pair = |own: Option<f64>, device: Option<f64>| match (own, device) {
         (Some(own), Some(device)) => format!("{own:.2} ({device:.2})"),
         _ => String::new(),
     };
-    let cut = match outcome.cut_at() {
+    let cut = match outcome.completed_share() {
         Some(share) => format!(" **(time limit reached at {:.0} %)**", share * 100.0),
         None => String::new(),
     };
@@ -169,10 +173,10 @@ fn row(outcome: &Outcome) -> String {
 }
 
 /// Returns the charts for one value size with their names.
-fn charts(run: &RunReport, value_bytes: usize) -> [(&'static str, Chart); 4] {
+fn build_charts(run: &RunReport, value_bytes: usize) -> [(&'static str, Chart); 4] {
     let chart = |title: &str, value: &dyn Fn(&Outcome) -> Option<f64>| {
         let mut groups: Vec<Group> = Vec::new();
-        for outcome in rows(run, value_bytes) {
+        for outcome in select_outcomes(run, value_bytes) {
             let Some(value) = value(outcome).filter(|value| *value > 0.0) else { continue };
             if groups.last().is_none_or(|group| group.label != outcome.workload) {
                 groups.push(Group { label: outcome.workload.clone(), bars: Vec::new() });

@@ -10,25 +10,25 @@ use crate::keys::KEY_BYTES;
 use crate::peer::Peer;
 use crate::spec::Job;
 
-/// The same in all engines.
-const FILTER_BITS: f64 = 10.0;
+/// All three engines use filters of 10 bits per key.
+const FILTER_BITS_PER_KEY: f64 = 10.0;
 
 pub struct Rocks(DB);
 
 impl Rocks {
     pub fn open(job: &Job) -> Result<Self, Failure> {
-        Ok(Rocks(DB::open(&options(job), &job.dir)?))
+        Ok(Rocks(DB::open(&build_options(job), &job.dir)?))
     }
 
-    fn property(&self, property: &str) -> u64 {
+    fn read_property(&self, property: &str) -> u64 {
         self.0.property_int_value(property).ok().flatten().unwrap_or(0)
     }
 }
 
-fn options(job: &Job) -> Options {
+fn build_options(job: &Job) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&Cache::new_hyper_clock_cache(job.cache_bytes(), 0));
-    table.set_bloom_filter(FILTER_BITS, false);
+    table.set_bloom_filter(FILTER_BITS_PER_KEY, false);
     let mut options = Options::default();
     options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
@@ -75,10 +75,10 @@ impl Peer for Rocks {
         Ok(self.0.wait_for_compact(&WaitForCompactOptions::default())?)
     }
 
-    fn notes(&self) -> Vec<String> {
+    fn format_notes(&self) -> Vec<String> {
         vec![format!(
             "index and filters outside the cache {:.1} MiB",
-            self.property("rocksdb.estimate-table-readers-mem") as f64 / f64::from(1 << 20)
+            self.read_property("rocksdb.estimate-table-readers-mem") as f64 / f64::from(1 << 20)
         )]
     }
 }

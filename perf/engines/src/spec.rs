@@ -21,6 +21,10 @@ pub enum Subject {
 }
 
 impl Subject {
+    fn is_built_in(self) -> bool {
+        cfg!(feature = "rocksdb") || self != Subject::Rocksdb
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Subject::Coronet => "coronet",
@@ -47,15 +51,15 @@ pub enum Workload {
     /// Random point reads, 32 in flight, with a cache for little more than indexes and filters:
     /// nearly every read goes to the disk.
     ColdRead32,
-    /// The same, one at a time.
+    /// Random point reads that miss the cache, one at a time.
     ColdRead1,
     /// Random point reads, one at a time.
     ReadRandom1,
     /// Random point reads, 32 in flight.
     ReadRandom32,
-    /// One reader beside a writer of a fixed rate.
+    /// One reader beside a writer of 5,000 writes per second.
     ReadWhileWriting,
-    /// The same beside a writer of four times that rate.
+    /// One reader beside a writer of 20,000 writes per second.
     ReadBesideBusy,
     /// Seek to a random key, then 50 steps.
     SeekRandom,
@@ -74,11 +78,11 @@ pub enum Workload {
     /// Random point reads in calls of 32 keys, where the engine has such a call.
     MultiGet32,
     /// `FillRandom` with memtables small enough for a tree of three or four levels, where tiered
-    /// and leveled are compared; in a separate directory, like the next two.
+    /// and leveled are compared; in a separate directory.
     DeepFill,
-    /// `Overwrite` in that tree.
+    /// `Overwrite` in the tree of `DeepFill`.
     DeepOverwrite,
-    /// `ShortScan` in that tree.
+    /// `ShortScan` in the tree of `DeepFill`.
     DeepScan,
 }
 
@@ -109,7 +113,7 @@ impl Workload {
         }
     }
 
-    /// Whether it runs in a tree with three or four levels.
+    /// Whether the workload runs in a tree with three or four levels.
     pub fn is_deep(self) -> bool {
         matches!(self, Workload::DeepFill | Workload::DeepOverwrite | Workload::DeepScan)
     }
@@ -124,19 +128,19 @@ impl Workload {
         }
     }
 
-    /// Whether it ends after a number of operations instead of a time.
+    /// Whether the workload ends after a number of operations instead of a time.
     pub fn is_fill(self) -> bool {
         use Workload::{FillRandom, FillSeq, Overwrite};
         matches!(self.operations(), FillSeq | FillRandom | Overwrite)
     }
 
-    /// Whether it starts with an empty data directory.
+    /// Whether the workload starts with an empty data directory.
     pub fn is_fresh(self) -> bool {
         matches!(self.operations(), Workload::FillSeq | Workload::FillRandom)
     }
 
-    /// Whether it leaves data to flush and compact.
-    pub fn writes(self) -> bool {
+    /// Whether the workload leaves data to flush and compact.
+    pub fn has_writes(self) -> bool {
         use Workload::{YcsbA, YcsbB, YcsbD, YcsbE, YcsbF};
         self.is_fill() || self.has_writer() || matches!(self, YcsbA | YcsbB | YcsbD | YcsbE | YcsbF)
     }
@@ -158,7 +162,7 @@ impl Workload {
     }
 
     /// Whether `subject` runs this workload.
-    pub fn includes(self, subject: Subject) -> bool {
+    pub fn can_run_on(self, subject: Subject) -> bool {
         match subject {
             Subject::CoronetTiered => self.is_deep(),
             Subject::Fjall | Subject::Rocksdb if self.is_deep() => false,
@@ -238,7 +242,7 @@ impl Sizes {
     }
 
     /// Returns sizes for a deep tree: memtables and first level are an eighth of the normal size.
-    pub fn deep(self) -> Self {
+    pub fn with_deep_tree(self) -> Self {
         Sizes { memtable_bytes: (self.memtable_bytes / 8).max(512 << 10), ..self }
     }
 
@@ -252,7 +256,7 @@ impl Sizes {
         (self.value_bytes + crate::keys::KEY_BYTES) as u64
     }
 
-    /// Size of a cache with room for indexes and filters, which Coronet keeps in it, and little
+    /// Size of a cache with room for indexes and filters, which Coronet stores in it, and little
     /// else. Without filters a read would probe every level. The estimate: 10 filter bits per key,
     /// an index entry of 40 bytes per 8 KiB of data, 50 % for obsolete entries, and twice that,
     /// because the filters of the last level may use only half of the cache.
@@ -323,7 +327,6 @@ impl Job {
 }
 
 /// Returns the engines that this program was built with.
-pub fn subjects() -> Vec<Subject> {
-    let built_in = |subject: &Subject| cfg!(feature = "rocksdb") || *subject != Subject::Rocksdb;
-    Subject::value_variants().iter().copied().filter(built_in).collect()
+pub fn list_subjects() -> Vec<Subject> {
+    Subject::value_variants().iter().copied().filter(|subject| subject.is_built_in()).collect()
 }

@@ -1,6 +1,6 @@
 //! Performance targets of the engine, as ratios to other engines and to fio.
 
-use crate::record::{Outcome, ratio};
+use crate::record::{Outcome, divide_or_zero};
 use crate::report::RunReport;
 use crate::spec::Workload;
 
@@ -35,28 +35,28 @@ const TARGETS: [Target; 11] = [
         bound: Bound::AtLeast(1.5),
         ours: ("coronet", Workload::FillRandom),
         theirs: ("rocksdb", Workload::FillRandom),
-        value: operations_per_cpu,
+        value: compute_operations_per_cpu,
     },
     Target {
         what: "fillrandom, write amplification, Coronet / RocksDB",
         bound: Bound::AtMost(1.0),
         ours: ("coronet", Workload::FillRandom),
         theirs: ("rocksdb", Workload::FillRandom),
-        value: write_amplification,
+        value: compute_write_amplification,
     },
     Target {
         what: "overwrite, operations per CPU second, Coronet / RocksDB",
         bound: Bound::AtLeast(1.5),
         ours: ("coronet", Workload::Overwrite),
         theirs: ("rocksdb", Workload::Overwrite),
-        value: operations_per_cpu,
+        value: compute_operations_per_cpu,
     },
     Target {
         what: "overwrite, write amplification, Coronet / RocksDB",
         bound: Bound::AtMost(1.0),
         ours: ("coronet", Workload::Overwrite),
         theirs: ("rocksdb", Workload::Overwrite),
-        value: write_amplification,
+        value: compute_write_amplification,
     },
     Target {
         what: "cold random reads, 32 in flight, Coronet / fio",
@@ -77,21 +77,21 @@ const TARGETS: [Target; 11] = [
         bound: Bound::AtMost(0.5),
         ours: ("coronet", Workload::ReadWhileWriting),
         theirs: ("rocksdb", Workload::ReadWhileWriting),
-        value: slowest_reads,
+        value: get_read_p999,
     },
     Target {
         what: "p99.9 of reads beside a busy writer, Coronet / RocksDB",
         bound: Bound::AtMost(0.5),
         ours: ("coronet", Workload::ReadBesideBusy),
         theirs: ("rocksdb", Workload::ReadBesideBusy),
-        value: slowest_reads,
+        value: get_read_p999,
     },
     Target {
         what: "overwrite in a deep tree, write amplification, tiered / leveled",
         bound: Bound::AtMost(0.5),
         ours: ("coronet-tiered", Workload::DeepOverwrite),
         theirs: ("coronet", Workload::DeepOverwrite),
-        value: write_amplification,
+        value: compute_write_amplification,
     },
     Target {
         what: "short scans in a deep tree, CPU, leveled / tiered",
@@ -105,23 +105,23 @@ const TARGETS: [Target; 11] = [
         bound: Bound::AtMost(0.5),
         ours: ("coronet", Workload::DeepScan),
         theirs: ("coronet-tiered", Workload::DeepScan),
-        value: read_amplification,
+        value: compute_read_amplification,
     },
 ];
 
-fn operations_per_cpu(outcome: &Outcome) -> f64 {
-    ratio(1.0, outcome.cpu_per_million())
+fn compute_operations_per_cpu(outcome: &Outcome) -> f64 {
+    divide_or_zero(1.0, outcome.cpu_per_million())
 }
 
-fn write_amplification(outcome: &Outcome) -> f64 {
+fn compute_write_amplification(outcome: &Outcome) -> f64 {
     outcome.write_amplification().unwrap_or(0.0)
 }
 
-fn read_amplification(outcome: &Outcome) -> f64 {
+fn compute_read_amplification(outcome: &Outcome) -> f64 {
     outcome.read_amplification().unwrap_or(0.0)
 }
 
-fn slowest_reads(outcome: &Outcome) -> f64 {
+fn get_read_p999(outcome: &Outcome) -> f64 {
     outcome.reads.p999
 }
 
@@ -138,7 +138,7 @@ pub fn format_rows(run: &RunReport, value_bytes: usize) -> impl Iterator<Item = 
         let pair = find(target.ours).zip(find(target.theirs));
         let result = match pair {
             Some((ours, theirs)) => {
-                let measured = ratio((target.value)(ours), (target.value)(theirs));
+                let measured = divide_or_zero((target.value)(ours), (target.value)(theirs));
                 let verdict = if target.bound.is_met(measured) { "met" } else { "**missed**" };
                 format!("{measured:.2} | {verdict}")
             }

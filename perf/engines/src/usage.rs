@@ -20,7 +20,7 @@ pub struct Usage {
     pub cpu_seconds: f64,
     /// Bytes read from the device of the data directory by all processes.
     pub device_read: u64,
-    /// Bytes written to that device by all processes.
+    /// Bytes written to the device of the data directory by all processes.
     pub device_written: u64,
     /// Bytes that this process read from devices.
     pub process_read: u64,
@@ -30,28 +30,28 @@ pub struct Usage {
 }
 
 /// The kernel's counters at one moment; pairs are bytes read and written.
-pub struct Moment {
+pub struct UsageSnapshot {
     at: Instant,
     cpu_seconds: f64,
     device: [u64; 2],
     process: [u64; 2],
 }
 
-impl Moment {
+impl UsageSnapshot {
     /// Reads the counters of this process and of the device that contains `dir`.
     pub fn now(dir: &Path) -> io::Result<Self> {
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
-        Ok(Moment {
+        Ok(UsageSnapshot {
             at: Instant::now(),
             cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9,
-            device: device_bytes(fs::metadata(dir)?.dev())?,
-            process: process_bytes()?,
+            device: read_device_bytes(fs::metadata(dir)?.dev())?,
+            process: read_process_bytes()?,
         })
     }
 
     /// Returns the resources used since this moment.
     pub fn since(&self, dir: &Path) -> io::Result<Usage> {
-        let now = Moment::now(dir)?;
+        let now = UsageSnapshot::now(dir)?;
         Ok(Usage {
             seconds: (now.at - self.at).as_secs_f64(),
             cpu_seconds: now.cpu_seconds - self.cpu_seconds,
@@ -64,8 +64,9 @@ impl Moment {
 }
 
 /// Returns the bytes read from and written to a block device since the system started.
-fn device_bytes(device: u64) -> io::Result<[u64; 2]> {
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+fn read_device_bytes(device: u64) -> io::Result<[u64; 2]> {
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
     let table = fs::read_to_string("/proc/diskstats")?;
     let row = table.lines().map(|line| line.split_ascii_whitespace().collect::<Vec<_>>());
     let row = row
@@ -77,7 +78,7 @@ fn device_bytes(device: u64) -> io::Result<[u64; 2]> {
 }
 
 /// Returns the bytes that this process read from and wrote to devices.
-fn process_bytes() -> io::Result<[u64; 2]> {
+fn read_process_bytes() -> io::Result<[u64; 2]> {
     let text = fs::read_to_string("/proc/self/io")?;
     let field = |name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name));
@@ -86,13 +87,12 @@ fn process_bytes() -> io::Result<[u64; 2]> {
     Ok([field("read_bytes:"), field("write_bytes:")])
 }
 
-/// Returns the disk space that a directory uses.
-pub fn disk_usage(dir: &Path) -> io::Result<u64> {
+pub fn measure_disk_usage(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         match entry.metadata() {
-            Ok(meta) if meta.is_dir() => bytes += disk_usage(&entry.path())?,
+            Ok(meta) if meta.is_dir() => bytes += measure_disk_usage(&entry.path())?,
             Ok(meta) => bytes += meta.blocks() * SECTOR_BYTES,
             // The file was removed.
             Err(_) => {}
@@ -117,13 +117,13 @@ pub fn drop_page_cache(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the load average over the last minute.
-pub fn load_average() -> f64 {
+pub fn read_load_average() -> f64 {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ').next().and_then(|load| load.parse().ok()).unwrap_or(0.0)
 }
 
 /// Returns the peak resident memory of this process in bytes.
-pub fn peak_memory() -> u64 {
+pub fn read_peak_memory() -> u64 {
     let text = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());

@@ -20,17 +20,16 @@ impl Window {
         Window { counted, end: counted + job.seconds() }
     }
 
-    /// Returns the rest of the warm-up.
-    pub fn until_counted(&self) -> Duration {
+    pub fn remaining_warm_up(&self) -> Duration {
         self.counted.saturating_duration_since(Instant::now())
     }
 
     /// Whether an operation that starts at `at` is recorded.
-    pub fn counts(&self, at: Instant) -> bool {
+    pub fn is_recorded(&self, at: Instant) -> bool {
         at >= self.counted
     }
 
-    /// Whether no operation may start at `at`.
+    /// Clients stop once this holds; operations in flight still complete.
     pub fn is_over(&self, at: Instant) -> bool {
         at >= self.end
     }

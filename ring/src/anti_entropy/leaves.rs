@@ -1,7 +1,7 @@
 //! The sums of a partition replica, which show whether two replicas hold the same values.
 //!
 //! A sum changes only with the values that never expire. So replicas that forget tombstones or
-//! expired values at different times keep equal sums.
+//! expired values at different times still have equal sums.
 
 use coronet_probe::{Bug, seeded};
 
@@ -11,7 +11,7 @@ use crate::causality::expiry::Expiry;
 use crate::causality::object::{ObjectRef, SiblingRef};
 use crate::hash::key_hash;
 
-/// Leaves of a partition.
+/// Leaves per partition: one for each value of a hash byte.
 pub const LEAVES: usize = 256;
 
 /// One sum per leaf.
@@ -22,13 +22,13 @@ pub fn leaf_of(hash: u64) -> u8 {
     hash as u8
 }
 
-/// The sum of all leaves.
-pub fn total(sums: &LeafSums) -> u64 {
+/// Wraps on overflow. Replicas with equal totals skip the exchange of their 256 sums.
+pub fn sum_leaves(sums: &LeafSums) -> u64 {
     sums.iter().fold(0, |sum, leaf| sum.wrapping_add(*leaf))
 }
 
 /// The wrapping difference `ours - theirs` of each leaf.
-pub fn differences(ours: &LeafSums, theirs: &LeafSums) -> Box<LeafSums> {
+pub fn subtract_sums(ours: &LeafSums, theirs: &LeafSums) -> Box<LeafSums> {
     let difference = |leaf: usize| match leaf % 2 == 1 && seeded(Bug::LeafNotCompared) {
         true => 0,
         false => ours[leaf].wrapping_sub(theirs[leaf]),
@@ -36,9 +36,9 @@ pub fn differences(ours: &LeafSums, theirs: &LeafSums) -> Box<LeafSums> {
     Box::new(std::array::from_fn(difference))
 }
 
-/// What the object of the key with this hash adds to the sum of its leaf. Bytes that are no object
-/// add nothing.
-pub fn contribution(hash: u64, object: Option<&[u8]>) -> u64 {
+/// What the object of the key with this hash adds to the sum of its leaf. An undecodable object
+/// adds 0.
+pub fn compute_contribution(hash: u64, object: Option<&[u8]>) -> u64 {
     sum_dots(hash, object, |sibling| !sibling.tombstone && sibling.expiry == Expiry::NEVER)
 }
 
@@ -46,7 +46,7 @@ pub fn contribution(hash: u64, object: Option<&[u8]>) -> u64 {
 /// milliseconds since the Unix epoch.
 ///
 /// Includes tombstones: a new replica without them would accept deleted values from a late hint.
-pub fn digest(hash: u64, object: &[u8], now: u64) -> u64 {
+pub fn compute_digest(hash: u64, object: &[u8], now: u64) -> u64 {
     sum_dots(hash, Some(object), |sibling| !sibling.expiry.has_passed(now))
 }
 
@@ -146,7 +146,7 @@ mod tests {
         ttl: Option<u64>,
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn generate_step() -> impl Strategy<Value = Step> {
         let source = proptest::option::of(0..3_usize);
         let ttl = proptest::option::weighted(0.2, 1..1000_u64);
         (0..4_u8, 0..3_usize, source, any::<[bool; 2]>(), ttl).prop_map(
@@ -170,25 +170,25 @@ mod tests {
     impl Replica {
         fn store(&mut self, key: u8, object: Vec<u8>) {
             let hash = key_hash(&[key]);
-            let old = contribution(hash, self.objects.get(&key).map(Vec::as_slice));
-            let delta = contribution(hash, Some(&object)).wrapping_sub(old);
+            let old = compute_contribution(hash, self.objects.get(&key).map(Vec::as_slice));
+            let delta = compute_contribution(hash, Some(&object)).wrapping_sub(old);
             let sum = self.sums.entry(leaf_of(hash)).or_default();
             *sum = sum.wrapping_add(delta);
             self.objects.insert(key, object);
         }
 
-        /// The sums that are not zero.
-        fn incremental_sums(&self) -> BTreeMap<u8, u64> {
+        /// Omits leaves whose sum is 0.
+        fn collect_sums(&self) -> BTreeMap<u8, u64> {
             let sums = self.sums.iter().filter(|(_, sum)| **sum != 0);
             sums.map(|(leaf, sum)| (*leaf, *sum)).collect()
         }
 
-        fn sums_from_scratch(&self) -> BTreeMap<u8, u64> {
+        fn recount_sums(&self) -> BTreeMap<u8, u64> {
             let mut sums = BTreeMap::<u8, u64>::new();
             for (key, object) in &self.objects {
                 let hash = key_hash(&[*key]);
                 let sum = sums.entry(leaf_of(hash)).or_default();
-                *sum = sum.wrapping_add(contribution(hash, Some(object)));
+                *sum = sum.wrapping_add(compute_contribution(hash, Some(object)));
             }
             sums.retain(|_, sum| *sum != 0);
             sums
@@ -229,12 +229,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn incremental_sums_equal_sums_from_scratch(steps in vec(step(), 0..40)) {
+        fn incremental_sums_equal_sums_from_scratch(steps in vec(generate_step(), 0..40)) {
             let mut replicas = <[Replica; 3]>::default();
             for (at, step) in steps.iter().enumerate() {
                 run_step(&mut replicas, at as u64 + 1, step);
                 let replica = &replicas[step.replica];
-                prop_assert_eq!(replica.incremental_sums(), replica.sums_from_scratch());
+                prop_assert_eq!(replica.collect_sums(), replica.recount_sums());
             }
             // Replicas that have merged all copies of each other are equal.
             for key in 0..4 {
@@ -243,8 +243,8 @@ mod tests {
                     replicas.iter_mut().for_each(|replica| replica.store(key, merged.clone()));
                 }
             }
-            prop_assert_eq!(replicas[0].incremental_sums(), replicas[1].incremental_sums());
-            prop_assert_eq!(replicas[0].incremental_sums(), replicas[2].incremental_sums());
+            prop_assert_eq!(replicas[0].collect_sums(), replicas[1].collect_sums());
+            prop_assert_eq!(replicas[0].collect_sums(), replicas[2].collect_sums());
         }
     }
 
@@ -267,16 +267,26 @@ mod tests {
             apply(None, &change, last, Hlc(0), &mut object).unwrap();
             object
         };
-        let kept = object(Some(b"v"), None);
+        let permanent = object(Some(b"v"), None);
         let expiring = object(Some(b"v"), Some(100));
-        assert_ne!(contribution(7, Some(&kept)), 0);
-        assert_ne!(contribution(7, Some(&kept)), contribution(8, Some(&kept)), "another key");
-        assert_eq!(contribution(7, Some(&kept)), digest(7, &kept, u64::MAX));
-        assert_eq!(contribution(7, Some(&object(None, None))), 0);
-        assert_eq!(contribution(7, Some(&expiring)), 0);
-        assert_ne!(digest(7, &expiring, 99), 0);
-        assert_eq!(digest(7, &expiring, 100), 0);
-        assert_eq!((contribution(7, None), contribution(7, Some(b"damaged"))), (0, 0));
+        assert_ne!(compute_contribution(7, Some(&permanent)), 0);
+        assert_ne!(
+            compute_contribution(7, Some(&permanent)),
+            compute_contribution(8, Some(&permanent)),
+            "another key"
+        );
+        assert_eq!(
+            compute_contribution(7, Some(&permanent)),
+            compute_digest(7, &permanent, u64::MAX)
+        );
+        assert_eq!(compute_contribution(7, Some(&object(None, None))), 0);
+        assert_eq!(compute_contribution(7, Some(&expiring)), 0);
+        assert_ne!(compute_digest(7, &expiring, 99), 0);
+        assert_eq!(compute_digest(7, &expiring, 100), 0);
+        assert_eq!(
+            (compute_contribution(7, None), compute_contribution(7, Some(b"damaged"))),
+            (0, 0)
+        );
     }
 
     #[test]
@@ -285,9 +295,11 @@ mod tests {
         let theirs = [1; LEAVES];
         [0, 63, 64, 255].into_iter().for_each(|leaf| ours[leaf] = 3);
         ours[1] = 1;
-        let first = differences(&ours, &theirs);
+        let first = subtract_sums(&ours, &theirs);
         let mut second = first.clone();
-        (second[0], second[1], second[63]) = (0, 5, 5);
+        second[0] = 0;
+        second[1] = 5;
+        second[63] = 5;
         let twice = LeafSet::differing_twice(&first, &second);
         let unchanged = LeafSet::unchanged(&first, &second);
         assert_eq!((twice.len(), unchanged.len()), (254, 253));

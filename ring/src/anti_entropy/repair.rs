@@ -18,7 +18,7 @@ use crate::{Cycle, NodeId};
 /// Most bytes charged for one page or key, so that a wrong size from the peer cannot close the
 /// throttle forever. Objects are smaller, and a page ends once it exceeds 1 MiB.
 const MAX_COUNTED_BYTES: u64 = 64 << 20;
-/// Keys of a session that are read or merged at once.
+/// Most keys that one session reads or merges at once; bounds the copies in memory.
 const MAX_KEYS_IN_REPAIR: usize = 32;
 
 /// The keys of one replica, page by page.
@@ -33,9 +33,17 @@ struct Listing {
 
 impl Listing {
     fn new(node: NodeId) -> Self {
-        let entries = VecDeque::new();
-        let position = None;
-        Listing { node, entries, position, is_complete: false, is_pending: false }
+        Listing {
+            node,
+            entries: VecDeque::new(),
+            position: None,
+            is_complete: false,
+            is_pending: false,
+        }
+    }
+
+    fn is_exhausted(&self) -> bool {
+        self.is_complete && self.entries.is_empty()
     }
 
     /// Whether the pages received so far reach `key`, so that a missing entry means a missing key.
@@ -52,8 +60,8 @@ struct KeyRepair {
     pending_merges: u8,
 }
 
-/// Why a session repairs only the own replica. The other one may have a full disk, or have dropped
-/// old keys on purpose (FIFO compaction).
+/// Why a session repairs only the local replica. The other one may have a full disk, or have
+/// dropped old keys on purpose (FIFO compaction).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pull {
     /// This node gains the partition.
@@ -68,7 +76,7 @@ pub enum Pull {
 
 pub(super) struct Repair {
     leaves: LeafSet,
-    /// The own listing comes first.
+    /// The local listing comes first.
     listings: [Listing; 2],
     keys: BTreeMap<Vec<u8>, KeyRepair>,
     /// `None` repairs both replicas.
@@ -83,9 +91,9 @@ impl Repair {
         Repair { leaves, listings, keys: BTreeMap::new(), pull: None, report }
     }
 
-    /// The requests for the own and the other copy of a key. An incomplete replica may hold ghosts,
-    /// so only a rebuild gets its copies.
-    fn copy_requests(&self) -> [ReplicaRequest; 2] {
+    /// The requests for the local and the remote copy of a key. An incomplete replica may hold
+    /// ghosts, so only a rebuild gets its copies.
+    fn build_copy_requests(&self) -> [ReplicaRequest; 2] {
         const READ: ReplicaRequest = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
         match self.pull {
             Some(Pull::Rebuild) => [ReplicaRequest::Fetch, ReplicaRequest::Fetch],
@@ -95,17 +103,17 @@ impl Repair {
     }
 
     /// Starts what the throttle allows. Returns whether everything is done.
-    pub(super) fn advance(
+    pub(super) fn advance_repair(
         &mut self,
         now: Micros,
         throttle: &mut Throttle,
         effects: &mut Vec<SessionEffect>,
     ) -> bool {
         while self.keys.len() < MAX_KEYS_IN_REPAIR && throttle.is_open(now) {
-            let Some((key, bytes)) = self.next_difference() else { break };
+            let Some((key, bytes)) = self.pop_difference() else { break };
             throttle.spend(bytes, now);
             self.report.bytes += bytes;
-            for (listing, request) in self.listings.iter().zip(self.copy_requests()) {
+            for (listing, request) in self.listings.iter().zip(self.build_copy_requests()) {
                 effects.push(SessionEffect::Send { to: listing.node, key: key.clone(), request });
             }
             self.keys.insert(key, KeyRepair::default());
@@ -123,13 +131,12 @@ impl Repair {
                 effects.push(SessionEffect::Send { to: listing.node, key: Vec::new(), request });
             }
         }
-        let is_listed = |listing: &Listing| listing.is_complete && listing.entries.is_empty();
-        self.keys.is_empty() && self.listings.iter().all(is_listed)
+        self.keys.is_empty() && self.listings.iter().all(Listing::is_exhausted)
     }
 
     /// The next key whose digests differ, and the size of its copies. `None` until further pages
     /// arrive.
-    fn next_difference(&mut self) -> Option<(Vec<u8>, u64)> {
+    fn pop_difference(&mut self) -> Option<(Vec<u8>, u64)> {
         let [ours, theirs] = &mut self.listings;
         loop {
             let order = match (ours.entries.front(), theirs.entries.front()) {
@@ -209,7 +216,7 @@ impl Repair {
         for (listing, copy) in self.listings.iter().zip([ours, theirs]) {
             let is_own = listing.node == self.listings[0].node;
             let is_skipped = if is_own { seeded(Bug::RepairOneWay) } else { self.pull.is_some() };
-            // The own copy of a pull may hold a ghost that a rebuild drops meanwhile.
+            // The local copy of a pull may hold a ghost that a rebuild drops meanwhile.
             let sent = if self.pull.is_some() { theirs } else { &merged };
             if let Some(object) = sent.as_ref().filter(|_| *copy != merged && !is_skipped) {
                 repair.pending_merges += 1;

@@ -39,10 +39,15 @@ pub struct Round {
 
 impl Round {
     pub fn new(number: u64, scope: RoundScope, now: Micros, duration: Micros) -> Self {
-        let started = 0;
-        let running_sessions = 0;
-        let is_equal = true;
-        Round { number, scope, started_at: now, duration, started, running_sessions, is_equal }
+        Round {
+            number,
+            scope,
+            started_at: now,
+            duration,
+            started: 0,
+            running_sessions: 0,
+            is_equal: true,
+        }
     }
 
     pub fn scope(&self) -> &RoundScope {
@@ -54,14 +59,14 @@ impl Round {
         self.duration == 0
     }
 
-    fn steps(&self) -> u64 {
+    fn count_steps(&self) -> u64 {
         self.scope.keyspaces.len() as u64 * u64::from(self.scope.partitions)
     }
 
     /// The next partition, unless it is too early.
     pub fn next_step(&mut self, now: Micros) -> Option<RoundStep> {
         let elapsed = u128::from(now.saturating_sub(self.started_at));
-        let steps = self.steps();
+        let steps = self.count_steps();
         let is_due =
             u128::from(self.started) * u128::from(self.duration) <= elapsed * u128::from(steps);
         if self.started >= steps || !is_due {
@@ -90,7 +95,7 @@ impl Round {
 
     /// `None` while the round runs; then whether all compared replicas were equal in the end.
     pub fn result(&self, now: Micros) -> Option<bool> {
-        let is_over = self.started >= self.steps()
+        let is_over = self.started >= self.count_steps()
             && self.running_sessions == 0
             && now.saturating_sub(self.started_at) >= self.duration;
         is_over.then_some(self.is_equal)
@@ -98,7 +103,7 @@ impl Round {
 
     /// Share of the partitions whose comparison has started.
     pub fn progress_percent(&self) -> u64 {
-        self.started * 100 / self.steps().max(1)
+        self.started * 100 / self.count_steps().max(1)
     }
 }
 
@@ -106,14 +111,14 @@ impl Round {
 mod tests {
     use super::*;
 
-    fn round(keyspaces: &[u32], duration: Micros) -> Round {
+    fn start_round(keyspaces: &[u32], duration: Micros) -> Round {
         let keyspaces = keyspaces.iter().map(|id| (KeyspaceId(*id), 3)).collect();
         Round::new(1, RoundScope { keyspaces, partitions: 4, is_full: false }, 100, duration)
     }
 
     #[test]
     fn steps_are_spread_over_the_duration() {
-        let mut round = round(&[0, 7], 800);
+        let mut round = start_round(&[0, 7], 800);
         let mut at = |now| std::iter::from_fn(|| round.next_step(now)).count();
         assert_eq!([at(100), at(199), at(200), at(500), at(10_000)], [1, 0, 1, 3, 3]);
         assert_eq!((round.progress_percent(), round.result(899)), (100, None));
@@ -122,7 +127,7 @@ mod tests {
 
     #[test]
     fn urgent_round_visits_each_partition_at_once_and_ends_with_its_sessions() {
-        let mut round = round(&[0, 7], 0);
+        let mut round = start_round(&[0, 7], 0);
         let steps: Vec<_> = std::iter::from_fn(|| round.next_step(100)).collect();
         let visited: Vec<_> = steps.iter().map(|s| (s.keyspace.0, s.partition.0)).collect();
         assert_eq!(visited, [(0, 0), (0, 1), (0, 2), (0, 3), (7, 0), (7, 1), (7, 2), (7, 3)]);
@@ -132,6 +137,6 @@ mod tests {
         assert_eq!(round.result(100), None);
         round.end_session(true);
         assert_eq!(round.result(100), Some(false));
-        assert_eq!(super::tests::round(&[], 0).result(100), Some(true), "nothing to compare");
+        assert_eq!(start_round(&[], 0).result(100), Some(true), "nothing to compare");
     }
 }

@@ -2,7 +2,7 @@
 
 use coronet_probe::{Mark, mark};
 
-use super::leaves::{LEAVES, LeafSet, LeafSums, differences, total};
+use super::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums, sum_leaves};
 pub use super::repair::Pull;
 use super::repair::Repair;
 use super::throttle::Throttle;
@@ -24,7 +24,7 @@ pub enum SessionEffect {
         key: Vec<u8>,
         request: ReplicaRequest,
     },
-    /// The session has ended.
+    /// The last effect of a session; occurs exactly once.
     Done(SessionReport),
 }
 
@@ -45,8 +45,8 @@ pub struct SessionReport {
 }
 
 impl SessionReport {
-    /// Whether the replicas held the same values at some time during the session, but for writes in
-    /// flight.
+    /// Whether the replicas held the same values at some time during the session, except for writes
+    /// in flight.
     pub fn is_equal(&self) -> bool {
         self.keys_failed == 0 && !self.is_aborted && !self.is_undecided
     }
@@ -58,7 +58,7 @@ enum Phase {
         own: Option<Box<LeafSums>>,
         comparison: Comparison,
     },
-    /// Waits before it compares again.
+    /// Waits 2 s for writes in flight before the second comparison.
     Pause {
         until: Micros,
         /// Differences found by the first comparison.
@@ -153,13 +153,13 @@ impl Session {
             (Phase::Compare { own, .. }, ReplicaResponse::LeafSums(sums)) => {
                 match (own.take(), sums) {
                     (None, Some(sums)) if from == self.me => {
-                        let known_total = total(&sums);
+                        let known_total = sum_leaves(&sums);
                         *own = Some(sums);
                         self.request_sums(self.peer, Some(known_total), effects);
                     }
                     (Some(own), theirs) if from == self.peer => {
                         let theirs = theirs.as_ref().unwrap_or(&own);
-                        self.on_compared(differences(&own, theirs), now, effects);
+                        self.on_compared(subtract_sums(&own, theirs), now, effects);
                     }
                     _ => return self.abort(effects),
                 }
@@ -185,7 +185,7 @@ impl Session {
         let Phase::Compare { comparison, .. } = phase else { return };
         match comparison {
             Comparison::First if differences.iter().all(|difference| *difference == 0) => {
-                self.finish(SessionReport::default(), effects);
+                self.finish_session(SessionReport::default(), effects);
             }
             Comparison::First => {
                 let until = now.saturating_add(CONFIRMATION_DELAY);
@@ -198,7 +198,7 @@ impl Session {
                 if listed.is_empty() {
                     let is_undecided = !differing.is_empty();
                     let report = SessionReport { is_undecided, ..SessionReport::default() };
-                    return self.finish(report, effects);
+                    return self.finish_session(report, effects);
                 }
                 mark(Mark::LeavesDiffer);
                 listed.retain(&mut differences);
@@ -210,7 +210,7 @@ impl Session {
                 if !LeafSet::unchanged(&before, &differences).is_empty() {
                     self.request_recounts(effects);
                 }
-                self.finish(report, effects);
+                self.finish_session(report, effects);
             }
         }
     }
@@ -225,7 +225,7 @@ impl Session {
         }
     }
 
-    fn finish(&mut self, report: SessionReport, effects: &mut Vec<SessionEffect>) {
+    fn finish_session(&mut self, report: SessionReport, effects: &mut Vec<SessionEffect>) {
         self.phase = Phase::Done;
         effects.push(SessionEffect::Done(report));
     }
@@ -264,7 +264,7 @@ impl Session {
                 Comparison::Second(std::mem::replace(differences, Box::new([0; LEAVES])))
             }
             Phase::Repair { repair, differences } => {
-                let is_done = repair.advance(now, throttle, effects);
+                let is_done = repair.advance_repair(now, throttle, effects);
                 if !is_done {
                     return;
                 }
@@ -274,7 +274,7 @@ impl Session {
                     Some(differences) if report.keys_failed == 0 => {
                         Comparison::Last(differences, report)
                     }
-                    _ => return self.finish(report, effects),
+                    _ => return self.finish_session(report, effects),
                 }
             }
             _ => return,

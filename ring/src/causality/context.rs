@@ -35,7 +35,7 @@ const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 14;
 const CHECK_BYTES: usize = 8;
 
-/// Most entries of a version vector.
+/// Most actors in the version vector of one key: 4 KiB when encoded.
 pub const MAX_VECTOR_ENTRIES: usize = 256;
 
 /// Most single dots of an encoded context.
@@ -48,7 +48,10 @@ pub const MAX_CONTEXT_BYTES: usize =
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ContextError {
     /// The bytes are truncated or exceed [`MAX_CONTEXT_BYTES`].
-    #[error("context has an invalid length of {0} bytes")]
+    #[error(
+        "context has an invalid length of {0} bytes, the limit is {MAX_CONTEXT_BYTES}: pass the \
+         context of a read unchanged"
+    )]
     Length(usize),
     /// Written by a later version.
     #[error(
@@ -56,17 +59,19 @@ pub enum ContextError {
     )]
     Version(u8),
     /// Corrupt, or made with another cluster's secret.
-    #[error("context fails authentication: it was altered or issued by another cluster")]
+    #[error(
+        "context fails authentication: it was altered or issued by another cluster; read the key \
+         again"
+    )]
     Check,
-    /// A valid context of another key.
     #[error("context belongs to another key: use the one returned by a read of this key")]
     OtherKey,
     /// The check matches, but the content violates the format.
-    #[error("context is malformed")]
+    #[error("context is malformed: read the key again")]
     Malformed,
     #[error(
         "context would have {vector} vector entries and {dots} dots, the limits are \
-         {MAX_VECTOR_ENTRIES} and {MAX_DOTS}"
+         {MAX_VECTOR_ENTRIES} and {MAX_DOTS}: read the key again"
     )]
     TooLarge { vector: usize, dots: usize },
 }
@@ -249,20 +254,20 @@ pub(crate) mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::causality::vector::tests::{dots, vector};
+    use crate::causality::vector::tests::{generate_dots, generate_vector};
 
     const KEY: u64 = 0x1234;
     const SECRET: u64 = 0x5eed;
 
-    pub(crate) fn context() -> impl Strategy<Value = CausalContext> {
-        (vector(), dots(8)).prop_map(|(vector, dots)| {
+    pub(crate) fn generate_context() -> impl Strategy<Value = CausalContext> {
+        (generate_vector(), generate_dots(8)).prop_map(|(vector, dots)| {
             let mut context = CausalContext::new(vector);
             dots.into_iter().for_each(|dot| context.observe(dot));
             context
         })
     }
 
-    fn encoded(context: &CausalContext) -> Vec<u8> {
+    fn encode_context(context: &CausalContext) -> Vec<u8> {
         let mut bytes = Vec::new();
         assert_eq!(context.encode(KEY, SECRET, &mut bytes), Ok(bytes.len()));
         bytes
@@ -270,12 +275,16 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn encoded_context_decodes_unchanged(context in context()) {
-            prop_assert_eq!(CausalContext::decode(&encoded(&context), KEY, SECRET), Ok(context));
+        fn encoded_context_decodes_unchanged(context in generate_context()) {
+            prop_assert_eq!(
+                CausalContext::decode(&encode_context(&context), KEY, SECRET), Ok(context)
+            );
         }
 
         #[test]
-        fn merge_is_a_least_upper_bound(a in context(), b in context(), c in context()) {
+        fn merge_is_a_least_upper_bound(
+            a in generate_context(), b in generate_context(), c in generate_context(),
+        ) {
             let merged = |x: &CausalContext, y: &CausalContext| {
                 let mut merged = x.clone();
                 merged.merge(y);
@@ -291,17 +300,21 @@ pub(crate) mod tests {
         }
 
         #[test]
-        fn flipped_bit_is_detected(context in context(), at: prop::sample::Index, bit in 0_u32..8) {
-            let mut bytes = encoded(&context);
+        fn flipped_bit_is_detected(
+            context in generate_context(), at: prop::sample::Index, bit in 0_u32..8,
+        ) {
+            let mut bytes = encode_context(&context);
             let at = at.index(bytes.len());
             bytes[at] ^= 1_u8 << bit;
             prop_assert!(CausalContext::decode(&bytes, KEY, SECRET).is_err());
         }
 
         #[test]
-        fn truncation_is_detected(context in context(), at: prop::sample::Index) {
-            let bytes = encoded(&context);
-            prop_assert!(CausalContext::decode(&bytes[..at.index(bytes.len())], KEY, SECRET).is_err());
+        fn truncation_is_detected(context in generate_context(), at: prop::sample::Index) {
+            let bytes = encode_context(&context);
+            prop_assert!(
+                CausalContext::decode(&bytes[..at.index(bytes.len())], KEY, SECRET).is_err()
+            );
         }
 
         #[test]
@@ -310,14 +323,16 @@ pub(crate) mod tests {
         }
 
         #[test]
-        fn context_of_another_key_or_cluster_is_refused(context in context(), other: u64) {
-            let bytes = encoded(&context);
+        fn context_of_another_key_or_cluster_is_refused(context in generate_context(), other: u64) {
+            let bytes = encode_context(&context);
             if other != KEY {
                 prop_assert_eq!(
                     CausalContext::decode(&bytes, other, SECRET), Err(ContextError::OtherKey));
             }
             if other != SECRET {
-                prop_assert_eq!(CausalContext::decode(&bytes, KEY, other), Err(ContextError::Check));
+                prop_assert_eq!(
+                    CausalContext::decode(&bytes, KEY, other), Err(ContextError::Check)
+                );
             }
         }
     }
@@ -326,7 +341,7 @@ pub(crate) mod tests {
     fn limits_apply_to_encode_and_decode() {
         let entries = |n: u64| (0..n).map(|actor| Dot::new(Actor(actor), 1));
         let largest = CausalContext::new(entries(MAX_VECTOR_ENTRIES as u64).collect());
-        assert!(CausalContext::decode(&encoded(&largest), KEY, SECRET).is_ok());
+        assert!(CausalContext::decode(&encode_context(&largest), KEY, SECRET).is_ok());
         let over = CausalContext::new(entries(MAX_VECTOR_ENTRIES as u64 + 1).collect());
         assert!(matches!(
             over.encode(KEY, SECRET, &mut Vec::new()),
@@ -341,7 +356,7 @@ pub(crate) mod tests {
 
     #[test]
     fn unknown_version_is_refused() {
-        let mut bytes = encoded(&CausalContext::default());
+        let mut bytes = encode_context(&CausalContext::default());
         bytes[0] = 9;
         assert_eq!(CausalContext::decode(&bytes, KEY, SECRET), Err(ContextError::Version(9)));
     }

@@ -19,7 +19,7 @@ use crate::ids::Actor;
 const REPLICAS: usize = 4;
 const CLIENTS: usize = 3;
 
-/// Numbers of writes.
+/// Writes, each identified by its `Write::number`.
 type WriteSet = BTreeSet<u64>;
 
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ enum Step {
     Replace {
         replica: usize,
     },
-    /// Sends one of the last writes again.
+    /// Sends one of the last 4 writes again.
     Repeat {
         back: usize,
         replica: usize,
@@ -56,7 +56,7 @@ enum Step {
     },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn generate_step() -> impl Strategy<Value = Step> {
     let c = 0..CLIENTS;
     let r = 0..REPLICAS;
     prop_oneof![
@@ -69,13 +69,16 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Like [`step`], plus writes that replace siblings their client has not seen.
-fn replacing_step() -> impl Strategy<Value = Step> {
-    prop_oneof![9 => step(), 1 => (0..REPLICAS).prop_map(|replica| Step::Replace { replica })]
+/// Like [`generate_step`], plus writes that replace siblings their client has not seen.
+fn generate_replacing_step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        9 => generate_step(),
+        1 => (0..REPLICAS).prop_map(|replica| Step::Replace { replica }),
+    ]
 }
 
-/// Few kinds of steps, so that writes often replace each other in circles.
-fn contested_step() -> impl Strategy<Value = Step> {
+/// Mostly replacing and repeated writes, so that writes often replace each other in circles.
+fn generate_contested_step() -> impl Strategy<Value = Step> {
     let r = 0..REPLICAS;
     prop_oneof![
         2 => r.clone().prop_map(|replica| Step::Replace { replica }),
@@ -86,9 +89,12 @@ fn contested_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Like [`replacing_step`], plus pauses after which tokens are forgotten.
-fn slow_step() -> impl Strategy<Value = Step> {
-    prop_oneof![9 => replacing_step(), 1 => (1..90_u64).prop_map(|seconds| Step::Pause { seconds })]
+/// Like [`generate_replacing_step`], plus pauses after which tokens are forgotten.
+fn generate_slow_step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        9 => generate_replacing_step(),
+        1 => (1..90_u64).prop_map(|seconds| Step::Pause { seconds }),
+    ]
 }
 
 /// A write as its client sends it.
@@ -115,13 +121,13 @@ struct World {
 }
 
 impl World {
-    fn run(steps: &[Step]) -> World {
+    fn from_steps(steps: &[Step]) -> World {
         let mut world = World::default();
-        steps.iter().for_each(|step| world.step(step));
+        steps.iter().for_each(|step| world.run_step(step));
         world
     }
 
-    fn step(&mut self, step: &Step) {
+    fn run_step(&mut self, step: &Step) {
         self.now += 1000;
         match *step {
             Step::Read { client, replica } => {
@@ -129,20 +135,22 @@ impl World {
                 let context = ObjectRef::decode(stored).unwrap().context();
                 self.clients[client] = (context, self.replica_seen[replica].clone());
             }
-            Step::Put { client, replica } => self.write(Some(client), replica, false, false),
-            Step::Delete { client, replica } => self.write(Some(client), replica, true, false),
-            Step::BlindPut { replica } => self.write(None, replica, false, false),
-            Step::Replace { replica } => self.write(None, replica, false, true),
+            Step::Put { client, replica } => self.issue_write(Some(client), replica, false, false),
+            Step::Delete { client, replica } => {
+                self.issue_write(Some(client), replica, true, false)
+            }
+            Step::BlindPut { replica } => self.issue_write(None, replica, false, false),
+            Step::Replace { replica } => self.issue_write(None, replica, false, true),
             Step::Repeat { back, replica } => {
                 let write = self.writes.values().rev().nth(back).cloned();
-                write.map(|write| self.send(&write, replica));
+                write.map(|write| self.send_write(&write, replica));
             }
-            Step::Sync { from, to } => self.sync(from, to),
+            Step::Sync { from, to } => self.sync_copy(from, to),
             Step::Pause { seconds } => self.now += seconds * 1_000_000,
         }
     }
 
-    fn write(&mut self, client: Option<usize>, replica: usize, delete: bool, replace: bool) {
+    fn issue_write(&mut self, client: Option<usize>, replica: usize, delete: bool, replace: bool) {
         let (context, past) = match client {
             Some(client) => self.clients[client].clone(),
             None => Default::default(),
@@ -150,7 +158,7 @@ impl World {
         let number = self.writes.len() as u64 + 1;
         let context = client.is_some().then_some(context);
         let write = Write { number, context, past, delete, replace, sent_at: self.now };
-        let Some((context, is_alone)) = self.send(&write, replica) else { return };
+        let Some((context, is_alone)) = self.send_write(&write, replica) else { return };
         if let Some(client) = client {
             let mut seen = write.past;
             seen.insert(number);
@@ -161,12 +169,12 @@ impl World {
 
     /// Returns the client's next context and whether the write left no other sibling. `None`: the
     /// replica refused the write.
-    fn send(&mut self, write: &Write, replica: usize) -> Option<(CausalContext, bool)> {
+    fn send_write(&mut self, write: &Write, replica: usize) -> Option<(CausalContext, bool)> {
         // All keys of a replica share its counter, so the counters of one key have gaps.
         self.issued += 3;
         let me = Dot::new(Actor(replica as u64), self.issued);
         let value = write.number.to_le_bytes();
-        let token = token(write.number);
+        let token = to_token(write.number);
         let change = Change {
             value: (!write.delete).then_some(&value[..]),
             context: write.context.as_ref(),
@@ -193,7 +201,7 @@ impl World {
         Some((applied.context, applied.siblings == 1))
     }
 
-    fn sync(&mut self, from: usize, to: usize) {
+    fn sync_copy(&mut self, from: usize, to: usize) {
         let Some(incoming) = self.stored[from].clone() else { return };
         let mut bytes = Vec::new();
         match merge(self.stored[to].as_deref(), &incoming, &mut bytes).unwrap() {
@@ -217,19 +225,19 @@ impl World {
     }
 
     /// The values that no write's author had seen.
-    fn expected_values(&self) -> Vec<Token> {
+    fn predict_values(&self) -> Vec<Token> {
         let seen: WriteSet = self.writes.values().flat_map(|write| &write.past).copied().collect();
         let values = self.writes.values().filter(|write| !write.delete);
-        values.map(|write| write.number).filter(|n| !seen.contains(n)).map(token).collect()
+        values.map(|write| write.number).filter(|n| !seen.contains(n)).map(to_token).collect()
     }
 }
 
-fn token(number: u64) -> Token {
+fn to_token(number: u64) -> Token {
     u128::from(number).to_be_bytes()
 }
 
 /// The tokens of the values, each once.
-fn values(bytes: &[u8]) -> Vec<Token> {
+fn collect_value_tokens(bytes: &[u8]) -> Vec<Token> {
     let object = ObjectRef::decode(bytes).unwrap();
     let tokens: BTreeSet<Token> = object.values().map(|sibling| *sibling.token.unwrap()).collect();
     tokens.into_iter().collect()
@@ -238,45 +246,47 @@ fn values(bytes: &[u8]) -> Vec<Token> {
 proptest! {
     #[test]
     fn siblings_are_exactly_the_writes_not_superseded(
-        mut steps in prop::collection::vec(step(), 1..60),
+        mut steps in prop::collection::vec(generate_step(), 1..60),
     ) {
         steps.retain(|step| !matches!(step, Step::Repeat { .. }));
-        let world = World::run(&steps);
+        let world = World::from_steps(&steps);
         if let Some(all) = merge_all(world.copies()).unwrap() {
-            prop_assert_eq!(values(&all), world.expected_values());
+            prop_assert_eq!(collect_value_tokens(&all), world.predict_values());
         }
     }
 
     /// The token of a repeated write is known only where the write was superseded, so an old value
     /// may return, but no value is lost.
     #[test]
-    fn repeated_writes_lose_no_value(steps in prop::collection::vec(slow_step(), 1..60)) {
-        let world = World::run(&steps);
+    fn repeated_writes_lose_no_value(steps in prop::collection::vec(generate_slow_step(), 1..60)) {
+        let world = World::from_steps(&steps);
         if let Some(all) = merge_all(world.copies()).unwrap() {
-            let values = values(&all);
-            prop_assert!(world.expected_values().iter().all(|token| values.contains(token)));
+            let values = collect_value_tokens(&all);
+            prop_assert!(world.predict_values().iter().all(|token| values.contains(token)));
         }
     }
 
     /// Writes may have superseded each other in a circle, each on another replica.
     #[test]
     fn merged_copies_keep_a_sibling(
-        steps in prop::collection::vec(contested_step(), 1..30),
+        steps in prop::collection::vec(generate_contested_step(), 1..30),
         merges in prop::collection::vec((0..REPLICAS, 0..REPLICAS), 0..20),
     ) {
-        let mut world = World::run(&steps);
-        merges.iter().for_each(|(from, to)| world.sync(*from, *to));
+        let mut world = World::from_steps(&steps);
+        merges.iter().for_each(|(from, to)| world.sync_copy(*from, *to));
         let all = merge_all(world.copies()).unwrap();
         for copy in world.copies().into_iter().chain(all.as_deref()) {
-            prop_assert!(!values(copy).is_empty());
+            prop_assert!(!collect_value_tokens(copy).is_empty());
         }
     }
 
     #[test]
     fn merge_is_commutative_associative_idempotent(
-        steps in prop::collection::vec(prop_oneof![step(), contested_step()], 1..12),
+        steps in prop::collection::vec(
+            prop_oneof![generate_step(), generate_contested_step()], 1..12,
+        ),
     ) {
-        let world = World::run(&steps);
+        let world = World::from_steps(&steps);
         prop_assume!(world.has_all_tokens());
         let copies = world.copies();
         for a in &copies {
@@ -293,9 +303,9 @@ proptest! {
     /// The histories include pauses after which tokens are forgotten.
     #[test]
     fn merge_covers_both_copies_in_either_order(
-        steps in prop::collection::vec(slow_step(), 1..60),
+        steps in prop::collection::vec(generate_slow_step(), 1..60),
     ) {
-        let world = World::run(&steps);
+        let world = World::from_steps(&steps);
         for a in world.copies() {
             prop_assert_eq!(merge_all([a, a]).unwrap().unwrap(), a);
             for b in world.copies() {
@@ -309,11 +319,13 @@ proptest! {
 
     /// In whatever order replicas exchange their copies, two rounds make them equal.
     #[test]
-    fn two_sync_rounds_make_copies_equal(steps in prop::collection::vec(slow_step(), 1..60)) {
-        let mut world = World::run(&steps);
+    fn two_sync_rounds_make_copies_equal(
+        steps in prop::collection::vec(generate_slow_step(), 1..60),
+    ) {
+        let mut world = World::from_steps(&steps);
         for _ in 0..2 {
             for from in 0..REPLICAS {
-                (0..REPLICAS).for_each(|to| world.sync(from, to));
+                (0..REPLICAS).for_each(|to| world.sync_copy(from, to));
             }
         }
         let copies = world.copies();
@@ -323,9 +335,9 @@ proptest! {
 
     #[test]
     fn copies_with_equal_knowledge_have_equal_bytes(
-        steps in prop::collection::vec(step(), 1..60),
+        steps in prop::collection::vec(generate_step(), 1..60),
     ) {
-        let world = World::run(&steps);
+        let world = World::from_steps(&steps);
         for a in world.copies() {
             for b in world.copies() {
                 let known = |copy| {
@@ -340,8 +352,10 @@ proptest! {
     }
 
     #[test]
-    fn siblings_are_sorted_and_in_the_context(steps in prop::collection::vec(step(), 1..60)) {
-        for copy in World::run(&steps).copies() {
+    fn siblings_are_sorted_and_in_the_context(
+        steps in prop::collection::vec(generate_step(), 1..60),
+    ) {
+        for copy in World::from_steps(&steps).copies() {
             let object = Object::decode(copy).unwrap();
             prop_assert!(object.siblings.is_sorted_by_key(|sibling| sibling.dot));
             prop_assert!(object.siblings.iter().all(|s| object.context.contains(s.dot)));
@@ -355,11 +369,11 @@ proptest! {
 fn interleaved_blind_writes_leave_two_siblings() {
     let mut world = World::default();
     for _ in 0..101 {
-        world.step(&Step::Read { client: 0, replica: 0 });
-        world.step(&Step::BlindPut { replica: 0 });
-        world.step(&Step::Put { client: 0, replica: 0 });
+        world.run_step(&Step::Read { client: 0, replica: 0 });
+        world.run_step(&Step::BlindPut { replica: 0 });
+        world.run_step(&Step::Put { client: 0, replica: 0 });
     }
-    assert_eq!(values(world.stored[0].as_ref().unwrap()).len(), 2);
+    assert_eq!(collect_value_tokens(world.stored[0].as_ref().unwrap()).len(), 2);
 }
 
 /// Two clients write in turn, each with the context of its own last write.
@@ -367,11 +381,11 @@ fn interleaved_blind_writes_leave_two_siblings() {
 fn interleaved_writes_without_reads_leave_two_siblings() {
     let mut world = World::default();
     for round in 0..101 {
-        world.step(&Step::Put { client: 0, replica: round % REPLICAS });
-        world.step(&Step::Put { client: 1, replica: round % REPLICAS });
+        world.run_step(&Step::Put { client: 0, replica: round % REPLICAS });
+        world.run_step(&Step::Put { client: 1, replica: round % REPLICAS });
     }
     let all = merge_all(world.copies()).unwrap().unwrap();
-    assert_eq!(values(&all).len(), 2);
+    assert_eq!(collect_value_tokens(&all).len(), 2);
 }
 
 /// Write 6 comes with a context that has seen 3 and 4, but without the tokens that the copy with 4
@@ -396,7 +410,7 @@ fn writes_that_superseded_each_other_in_a_circle_keep_a_value() {
         Step::Sync { from: 2, to: 3 },
         Step::Sync { from: 1, to: 2 },
     ] {
-        world.step(&step);
+        world.run_step(&step);
     }
-    assert!(!values(&merge_all(world.copies()).unwrap().unwrap()).is_empty());
+    assert!(!collect_value_tokens(&merge_all(world.copies()).unwrap().unwrap()).is_empty());
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use thiserror::Error;
 
-/// Low bits: counter of the events within one microsecond.
+/// Width of the counter that orders up to 4096 events within one microsecond.
 const LOGICAL_BITS: u32 = 12;
 
 /// A remote timestamp further than this ahead of the local wall clock is refused.

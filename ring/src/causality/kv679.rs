@@ -27,7 +27,11 @@ impl Replica {
         self.stored.as_deref().map(|bytes| ObjectRef::decode(bytes).unwrap().context())
     }
 
-    fn write(&mut self, value: Option<&[u8]>, context: Option<&CausalContext>) -> CausalContext {
+    fn apply_write(
+        &mut self,
+        value: Option<&[u8]>,
+        context: Option<&CausalContext>,
+    ) -> CausalContext {
         let change = Change { value, context, ..Change::default() };
         let last_dot = Dot { actor: self.me, counter: self.issued };
         let mut bytes = Vec::new();
@@ -37,19 +41,19 @@ impl Replica {
         applied.context
     }
 
-    fn put(&mut self, value: &[u8]) -> CausalContext {
-        self.write(Some(value), None)
+    fn put_value(&mut self, value: &[u8]) -> CausalContext {
+        self.apply_write(Some(value), None)
     }
 
     /// Receives another replica's object: checks it for amnesia, then merges it.
-    fn receive(&mut self, from: &Replica) -> Result<(), Amnesia> {
+    fn receive_copy(&mut self, from: &Replica) -> Result<(), Amnesia> {
         let received = from.context().unwrap();
         amnesia::detect(self.me, self.issued, self.context().as_ref(), &received)?;
-        self.merge(from);
+        self.merge_copy(from);
         Ok(())
     }
 
-    fn merge(&mut self, from: &Replica) {
+    fn merge_copy(&mut self, from: &Replica) {
         let mut bytes = Vec::new();
         let incoming = from.stored.as_deref().unwrap();
         merge(self.stored.as_deref(), incoming, &mut bytes).unwrap();
@@ -59,7 +63,7 @@ impl Replica {
     }
 }
 
-fn merged_values(replicas: &[&Replica]) -> Vec<Vec<u8>> {
+fn merge_values(replicas: &[&Replica]) -> Vec<Vec<u8>> {
     let copies = replicas.iter().filter_map(|replica| replica.stored.as_deref());
     let merged = merge_all(copies).unwrap().unwrap();
     let object = ObjectRef::decode(&merged).unwrap();
@@ -71,43 +75,43 @@ fn merged_values(replicas: &[&Replica]) -> Vec<Vec<u8>> {
 fn lost_disk_is_detected_as_never_issued() {
     let mut a = Replica::new(1);
     let mut b = Replica::new(2);
-    a.put(b"old 1");
-    a.put(b"old 2");
-    b.receive(&a).unwrap();
+    a.put_value(b"old 1");
+    a.put_value(b"old 2");
+    b.receive_copy(&a).unwrap();
 
     let mut same_actor = Replica::new(1);
-    same_actor.put(b"new");
-    let unguarded = merged_values(&[&same_actor, &b]);
+    same_actor.put_value(b"new");
+    let unguarded = merge_values(&[&same_actor, &b]);
     assert!(!unguarded.contains(&b"new".to_vec()), "without detection the write is lost");
     let lost = Amnesia::NeverIssued { dot: Dot::new(Actor(1), 2), issued: 1 };
-    assert_eq!(same_actor.receive(&b), Err(lost));
+    assert_eq!(same_actor.receive_copy(&b), Err(lost));
 
     let mut new_actor = Replica::new(11);
-    new_actor.put(b"new");
-    new_actor.receive(&b).unwrap();
-    assert_eq!(merged_values(&[&new_actor, &b]).len(), 3);
+    new_actor.put_value(b"new");
+    new_actor.receive_copy(&b).unwrap();
+    assert_eq!(merge_values(&[&new_actor, &b]).len(), 3);
 }
 
-/// Only this key was lost, to a corrupt block or a lost WAL tail. The counter kept rising, so the
-/// new write claims to have seen the old one.
+/// Only this key was lost, to a corrupt block or a lost WAL tail. The counter continued to rise, so
+/// the new write claims to have seen the old one.
 #[test]
 fn lost_key_is_detected_as_forgotten() {
     let mut a = Replica::new(1);
     let mut b = Replica::new(2);
-    a.put(b"old");
-    b.receive(&a).unwrap();
+    a.put_value(b"old");
+    b.receive_copy(&a).unwrap();
     a.stored = None;
     let forgotten = Amnesia::Forgotten { dot: Dot::new(Actor(1), 1), stored: 0 };
-    assert_eq!(a.receive(&b), Err(forgotten));
+    assert_eq!(a.receive_copy(&b), Err(forgotten));
 
-    a.put(b"new");
-    let unguarded = merged_values(&[&a, &b]);
+    a.put_value(b"new");
+    let unguarded = merge_values(&[&a, &b]);
     assert_eq!(unguarded, [b"new".to_vec()], "without detection the old write is lost");
 
     let mut new_actor = Replica::new(11);
-    new_actor.put(b"new");
-    new_actor.receive(&b).unwrap();
-    assert_eq!(merged_values(&[&new_actor, &b]).len(), 2);
+    new_actor.put_value(b"new");
+    new_actor.receive_copy(&b).unwrap();
+    assert_eq!(merge_values(&[&new_actor, &b]).len(), 2);
 }
 
 /// A tombstone was collected while one replica still had it; then the key was written again.
@@ -115,21 +119,21 @@ fn lost_key_is_detected_as_forgotten() {
 fn early_tombstone_collection_is_detected() {
     let mut a = Replica::new(1);
     let mut stale = Replica::new(3);
-    let context = a.put(b"old");
-    a.write(None, Some(&context));
-    stale.receive(&a).unwrap();
+    let context = a.put_value(b"old");
+    a.apply_write(None, Some(&context));
+    stale.receive_copy(&a).unwrap();
     // The counter was stored in the object and is gone with it.
     a.stored = None;
     a.issued = 0;
-    a.put(b"new");
-    let unguarded = merged_values(&[&a, &stale]);
+    a.put_value(b"new");
+    let unguarded = merge_values(&[&a, &stale]);
     assert!(unguarded.is_empty(), "without detection the new write is lost");
-    assert!(matches!(a.receive(&stale), Err(Amnesia::NeverIssued { .. })));
+    assert!(matches!(a.receive_copy(&stale), Err(Amnesia::NeverIssued { .. })));
 
     let mut new_actor = Replica::new(11);
-    new_actor.put(b"new");
-    new_actor.receive(&stale).unwrap();
-    assert_eq!(merged_values(&[&new_actor, &stale]), [b"new".to_vec()]);
+    new_actor.put_value(b"new");
+    new_actor.receive_copy(&stale).unwrap();
+    assert_eq!(merge_values(&[&new_actor, &stale]), [b"new".to_vec()]);
 }
 
 /// A backup restored an old copy and an old counter.
@@ -137,11 +141,11 @@ fn early_tombstone_collection_is_detected() {
 fn restored_backup_is_detected_before_its_first_write() {
     let mut a = Replica::new(1);
     let mut b = Replica::new(2);
-    a.put(b"kept");
+    a.put_value(b"kept");
     let backup = a.stored.clone();
     let issued = a.issued;
-    a.put(b"after the backup");
-    b.receive(&a).unwrap();
+    a.put_value(b"after the backup");
+    b.receive_copy(&a).unwrap();
     a.stored = backup;
     a.issued = issued;
     // Any context that contains the lost write reveals the loss, a client's as well as a replica's.
@@ -149,14 +153,14 @@ fn restored_backup_is_detected_before_its_first_write() {
     // incarnation.
     let detected = amnesia::detect(a.me, a.issued, a.context().as_ref(), &b.context().unwrap());
     assert_eq!(detected, Err(Amnesia::NeverIssued { dot: Dot::new(Actor(1), 2), issued: 1 }));
-    a.put(b"new");
-    let unguarded = merged_values(&[&a, &b]);
+    a.put_value(b"new");
+    let unguarded = merge_values(&[&a, &b]);
     assert_eq!(unguarded.len(), 2, "without detection one dot has two values");
 
     let mut new_actor = Replica::new(11);
-    new_actor.put(b"new");
-    new_actor.receive(&b).unwrap();
-    assert_eq!(merged_values(&[&new_actor, &b]).len(), 3);
+    new_actor.put_value(b"new");
+    new_actor.receive_copy(&b).unwrap();
+    assert_eq!(merge_values(&[&new_actor, &b]).len(), 3);
 }
 
 /// Two replicas have the same actor. The first to receive a write of the other must stop.
@@ -164,18 +168,18 @@ fn restored_backup_is_detected_before_its_first_write() {
 fn duplicate_actor_is_detected_on_receive() {
     let mut one = Replica::new(1);
     let mut two = Replica::new(1);
-    one.put(b"first");
-    two.put(b"other first");
-    two.put(b"other second");
-    let unguarded = merged_values(&[&one, &two]);
+    one.put_value(b"first");
+    two.put_value(b"other first");
+    two.put_value(b"other second");
+    let unguarded = merge_values(&[&one, &two]);
     assert!(unguarded.len() < 3, "without detection a write is lost");
-    assert!(matches!(one.receive(&two), Err(Amnesia::NeverIssued { .. })));
+    assert!(matches!(one.receive_copy(&two), Err(Amnesia::NeverIssued { .. })));
 
     let mut new_actor = Replica::new(11);
-    new_actor.merge(&one);
-    new_actor.receive(&two).unwrap();
-    new_actor.put(b"third");
-    assert!(merged_values(&[&new_actor, &two]).contains(&b"third".to_vec()));
+    new_actor.merge_copy(&one);
+    new_actor.receive_copy(&two).unwrap();
+    new_actor.put_value(b"third");
+    assert!(merge_values(&[&new_actor, &two]).contains(&b"third".to_vec()));
 }
 
 /// A fallback replica handed its object off, deleted it, and serves as fallback again. Its second
@@ -184,13 +188,13 @@ fn duplicate_actor_is_detected_on_receive() {
 fn fallback_needs_a_new_actor_after_handoff() {
     let mut replica = Replica::new(1);
     let mut fallback = Replica::new(9);
-    fallback.put(b"hinted");
-    replica.receive(&fallback).unwrap();
+    fallback.put_value(b"hinted");
+    replica.receive_copy(&fallback).unwrap();
     fallback.stored = None;
     let mut new_actor = Replica::new(10);
-    fallback.put(b"hinted again");
-    let unguarded = merged_values(&[&replica, &fallback]);
+    fallback.put_value(b"hinted again");
+    let unguarded = merge_values(&[&replica, &fallback]);
     assert_eq!(unguarded.len(), 1, "under the same actor the first write is lost");
-    new_actor.put(b"hinted again");
-    assert_eq!(merged_values(&[&replica, &new_actor]).len(), 2);
+    new_actor.put_value(b"hinted again");
+    assert_eq!(merge_values(&[&replica, &new_actor]).len(), 2);
 }

@@ -132,20 +132,22 @@ mod tests {
     use crate::ids::Actor;
 
     /// An object with one sibling, written with `context`.
-    fn object(mut context: CausalContext, actor: u64, value: &[u8]) -> Object {
+    fn build_object(mut context: CausalContext, actor: u64, value: &[u8]) -> Object {
         let dot = Dot::new(Actor(actor), 1);
         context.observe_through(dot);
-        let value = value.to_vec();
-        let token = None;
-        let expiry = Expiry::NEVER;
-        let hlc = Hlc(1);
-        let tombstone = false;
-        let repeated = false;
-        let sibling = Sibling { dot, hlc, tombstone, repeated, token, expiry, value };
+        let sibling = Sibling {
+            dot,
+            hlc: Hlc(1),
+            tombstone: false,
+            repeated: false,
+            token: None,
+            expiry: Expiry::NEVER,
+            value: value.to_vec(),
+        };
         Object { context, siblings: vec![sibling], ..Object::default() }
     }
 
-    fn bytes(object: &Object) -> Vec<u8> {
+    fn encode_object(object: &Object) -> Vec<u8> {
         let mut bytes = Vec::new();
         object.encode(&mut bytes).unwrap();
         bytes
@@ -153,12 +155,12 @@ mod tests {
 
     #[test]
     fn merge_reports_what_the_local_copy_must_store() {
-        let first = object(CausalContext::default(), 1, b"a");
-        let second = object(first.context.clone(), 2, b"b");
-        let concurrent = object(CausalContext::default(), 3, b"c");
-        let first = bytes(&first);
-        let second = bytes(&second);
-        let concurrent = bytes(&concurrent);
+        let first = build_object(CausalContext::default(), 1, b"a");
+        let second = build_object(first.context.clone(), 2, b"b");
+        let concurrent = build_object(CausalContext::default(), 3, b"c");
+        let first = encode_object(&first);
+        let second = encode_object(&second);
+        let concurrent = encode_object(&concurrent);
         let run = |local: Option<&[u8]>, incoming: &[u8]| {
             let mut into = Vec::new();
             (merge(local, incoming, &mut into).unwrap(), into)
@@ -176,18 +178,18 @@ mod tests {
 
     #[test]
     fn superseded_sibling_does_not_return() {
-        let old = object(CausalContext::default(), 1, b"a");
+        let old = build_object(CausalContext::default(), 1, b"a");
         let empty = Object { context: old.context.clone(), ..Object::default() };
         assert_eq!(
-            merge(Some(&bytes(&empty)), &bytes(&old), &mut Vec::new()),
+            merge(Some(&encode_object(&empty)), &encode_object(&old), &mut Vec::new()),
             Ok(Merged::Unchanged)
         );
     }
 
     #[test]
     fn duplicate_dot_resolves_the_same_in_either_order() {
-        let one = bytes(&object(CausalContext::default(), 1, b"a"));
-        let other = bytes(&object(CausalContext::default(), 1, b"b"));
+        let one = encode_object(&build_object(CausalContext::default(), 1, b"a"));
+        let other = encode_object(&build_object(CausalContext::default(), 1, b"b"));
         let merged = merge_all([&one[..], &other]).unwrap();
         assert_eq!(merged, merge_all([&other[..], &one]).unwrap());
     }

@@ -18,8 +18,8 @@
 //!
 //! Invariants: an actor never issues a dot twice, not even after a deletion or a crash. A replica
 //! that lost writes of its own would break this; [`amnesia`] detects it and demands a new
-//! incarnation. Nothing is pruned by size or age: a tombstone keeps the key's version vector until
-//! [`collection`](crate::collection) has shown that no copy needs it.
+//! incarnation. Nothing is pruned by size or age: a tombstone retains the key's version vector
+//! until [`collection`](crate::collection) has shown that no copy needs it.
 //!
 //! Limits: client writes may leave [64 siblings](update::MAX_WRITE_SIBLINGS), merges
 //! [1024](object::MAX_SIBLINGS); a version vector has [256 entries](context::MAX_VECTOR_ENTRIES).

@@ -38,19 +38,20 @@ pub fn visible<'a>(
     let (one, several) = match conflicts {
         _ if object.len() <= 1 => (object.values().next(), Vec::new()),
         Conflicts::LastWriteWins => {
-            let is_eligible = |sibling: &SiblingRef<'_>| {
-                !sibling.tombstone || !seeded(Bug::LastWriteIgnoresDelete)
-            };
-            let siblings = object.current().filter(is_eligible);
+            let siblings = object.current().filter(can_win);
             let newest = siblings.max_by_key(|sibling| (sibling.hlc, sibling.dot));
             (newest.filter(|sibling| !sibling.tombstone), Vec::new())
         }
-        Conflicts::Siblings => (None, distinct_values(object)),
+        Conflicts::Siblings => (None, collect_distinct_values(object)),
     };
     one.into_iter().chain(several).filter(move |sibling| !sibling.expiry.has_passed(now))
 }
 
-fn distinct_values<'a>(object: &ObjectRef<'a>) -> Vec<SiblingRef<'a>> {
+fn can_win(sibling: &SiblingRef<'_>) -> bool {
+    !sibling.tombstone || !seeded(Bug::LastWriteIgnoresDelete)
+}
+
+fn collect_distinct_values<'a>(object: &ObjectRef<'a>) -> Vec<SiblingRef<'a>> {
     let mut values: Vec<_> = object.values().collect();
     values.sort_by_key(|sibling| (sibling.token, Reverse(sibling.dot)));
     // Reversed, so that of equal tokens the smallest dot comes first and stays.
@@ -100,12 +101,16 @@ mod tests {
     /// Actor, timestamp, token, value; a tombstone without a value.
     type TestSibling<'a> = (u64, u64, Option<u8>, Option<&'a [u8]>);
 
-    fn visible_actors(siblings: &[TestSibling<'_>], conflicts: Conflicts) -> Vec<u64> {
-        visible_actors_at(0, siblings, conflicts)
+    fn list_visible_actors(siblings: &[TestSibling<'_>], conflicts: Conflicts) -> Vec<u64> {
+        list_visible_actors_at(0, siblings, conflicts)
     }
 
     /// A sibling expires at 100 times its timestamp.
-    fn visible_actors_at(now: u64, siblings: &[TestSibling<'_>], conflicts: Conflicts) -> Vec<u64> {
+    fn list_visible_actors_at(
+        now: u64,
+        siblings: &[TestSibling<'_>],
+        conflicts: Conflicts,
+    ) -> Vec<u64> {
         let siblings: Vec<_> = siblings
             .iter()
             .map(|(actor, hlc, token, value)| Sibling {
@@ -134,24 +139,24 @@ mod tests {
             (3, 5, token, Some(b"y")),
             (4, 5, None, Some(b"z")),
         ];
-        assert_eq!(visible_actors(&siblings, Conflicts::Siblings), [1, 2, 4]);
+        assert_eq!(list_visible_actors(&siblings, Conflicts::Siblings), [1, 2, 4]);
     }
 
     #[test]
     fn newest_write_wins_even_if_it_is_a_deletion() {
         let siblings: [TestSibling<'_>; 3] =
             [(1, 9, None, Some(b"x")), (2, 9, None, Some(b"y")), (3, 4, None, None)];
-        assert_eq!(visible_actors(&siblings, Conflicts::LastWriteWins), [2]);
-        assert_eq!(visible_actors(&siblings, Conflicts::Siblings), [1, 2]);
+        assert_eq!(list_visible_actors(&siblings, Conflicts::LastWriteWins), [2]);
+        assert_eq!(list_visible_actors(&siblings, Conflicts::Siblings), [1, 2]);
         let deleted: [TestSibling<'_>; 2] = [(1, 9, None, Some(b"x")), (2, 10, None, None)];
-        assert!(visible_actors(&deleted, Conflicts::LastWriteWins).is_empty());
-        assert_eq!(visible_actors(&deleted, Conflicts::Siblings), [1]);
+        assert!(list_visible_actors(&deleted, Conflicts::LastWriteWins).is_empty());
+        assert_eq!(list_visible_actors(&deleted, Conflicts::Siblings), [1]);
     }
 
     #[test]
     fn value_expires_and_no_older_one_returns() {
         let siblings: [TestSibling<'_>; 2] = [(1, 9, None, Some(b"x")), (2, 10, None, Some(b"y"))];
-        let at = |now, conflicts| visible_actors_at(now, &siblings, conflicts);
+        let at = |now, conflicts| list_visible_actors_at(now, &siblings, conflicts);
         assert_eq!(at(899, Conflicts::Siblings), [1, 2]);
         assert_eq!(at(900, Conflicts::Siblings), [2]);
         assert_eq!(at(999, Conflicts::LastWriteWins), [2]);

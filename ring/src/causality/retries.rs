@@ -40,11 +40,11 @@ impl Replica {
         Ok(applied)
     }
 
-    fn write(&mut self, at: u64, change: &Change<'_>) -> Applied {
+    fn apply_write(&mut self, at: u64, change: &Change<'_>) -> Applied {
         self.try_write(at, change).unwrap()
     }
 
-    fn receive(&mut self, other: &Replica) {
+    fn receive_copy(&mut self, other: &Replica) {
         let copies = [&self.stored, &other.stored].into_iter().flatten().map(Vec::as_slice);
         self.stored = merge_all(copies).unwrap();
     }
@@ -62,21 +62,21 @@ impl Replica {
     }
 }
 
-fn sent(first: u64, now: u64) -> Option<Attempt> {
+fn build_attempt(first: u64, now: u64) -> Option<Attempt> {
     Some(Attempt { first: first * SECOND, now: now * SECOND, stable_point: 0 })
 }
 
 /// The repeated write, first sent at second 10 and arriving at second `at`.
-fn old(at: u64) -> Change<'static> {
+fn build_old_write(at: u64) -> Change<'static> {
     let value = Some(&b"old"[..]);
     let token = Some(&OLD);
-    Change { value, token, replace: true, attempt: sent(10, at), ..Change::default() }
+    Change { value, token, replace: true, attempt: build_attempt(10, at), ..Change::default() }
 }
 
 /// Writes with which another client replaces or deletes the value at `at`, seen or unseen.
-fn later_writes(seen: &CausalContext, at: u64) -> [Change<'_>; 4] {
+fn build_later_writes(seen: &CausalContext, at: u64) -> [Change<'_>; 4] {
     let value = Some(&b"new"[..]);
-    let attempt = sent(at, at);
+    let attempt = build_attempt(at, at);
     let delete = Change { token: Some(&[2; 16]), attempt, ..Change::default() };
     [
         Change { context: Some(seen), ..delete },
@@ -91,8 +91,8 @@ fn write_from_before_the_stable_point_is_refused() {
     // The last stable point is in the future, so it comes from a wrong clock.
     for (stable_point, is_refused) in [(9, false), (11, true), (99, false)] {
         let stable_point = stable_point * SECOND;
-        let attempt = sent(10, 12).map(|attempt| Attempt { stable_point, ..attempt });
-        let change = Change { attempt, ..old(12) };
+        let attempt = build_attempt(10, 12).map(|attempt| Attempt { stable_point, ..attempt });
+        let change = Change { attempt, ..build_old_write(12) };
         let applied = apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut Vec::new());
         assert_eq!(applied == Err(ChangeError::TooOld), is_refused);
     }
@@ -101,13 +101,13 @@ fn write_from_before_the_stable_point_is_refused() {
 #[test]
 fn repeated_write_does_not_undo_later_ones() {
     let mut replica = Replica::new(1);
-    let first = replica.write(10, &old(10));
+    let first = replica.apply_write(10, &build_old_write(10));
     let seen = replica.context();
-    for later in later_writes(&seen, 11) {
+    for later in build_later_writes(&seen, 11) {
         let mut replica = replica.clone();
-        replica.write(11, &later);
+        replica.apply_write(11, &later);
         let before = replica.stored.clone();
-        let repeated = replica.write(12, &old(12));
+        let repeated = replica.apply_write(12, &build_old_write(12));
         assert!(repeated.is_retry && repeated.hlc == first.hlc);
         assert!(repeated.context.is_empty(), "the client has not seen the later write");
         assert_eq!(replica.stored, before);
@@ -118,21 +118,21 @@ fn repeated_write_does_not_undo_later_ones() {
 #[test]
 fn write_of_a_replica_that_wakes_is_hidden_when_copies_merge() {
     let mut replica = Replica::new(1);
-    replica.write(12, &old(12));
+    replica.apply_write(12, &build_old_write(12));
     let seen = replica.context();
-    for later in later_writes(&seen, 13) {
+    for later in build_later_writes(&seen, 13) {
         let mut replica = replica.clone();
         let mut paused = Replica::new(2);
-        replica.write(13, &later);
+        replica.apply_write(13, &later);
         let expected: Vec<_> = later.value.into_iter().collect();
-        assert!(!paused.write(16, &old(16)).is_retry);
+        assert!(!paused.apply_write(16, &build_old_write(16)).is_retry);
         assert_eq!(paused.values(), [b"old"]);
-        replica.receive(&paused);
+        replica.receive_copy(&paused);
         assert_eq!(replica.values(), expected);
-        paused.receive(&replica);
+        paused.receive_copy(&replica);
         assert_eq!(paused.stored, replica.stored);
         assert_eq!(replica.object().len(), 2);
-        replica.write(17, &Change { value: Some(b"beside"), ..Change::default() });
+        replica.apply_write(17, &Change { value: Some(b"beside"), ..Change::default() });
         assert!(replica.object().siblings().all(|sibling| sibling.value != b"old"));
     }
 }
@@ -141,9 +141,9 @@ fn write_of_a_replica_that_wakes_is_hidden_when_copies_merge() {
 fn seeded_bug_brings_the_old_value_back() {
     let _watch = Watch::start(Some(Bug::RetryUndoesLaterWrite));
     let mut replica = Replica::new(1);
-    replica.write(10, &old(10));
-    replica.write(11, &Change { attempt: sent(11, 11), ..Change::default() });
-    replica.write(11, &old(11));
+    replica.apply_write(10, &build_old_write(10));
+    replica.apply_write(11, &Change { attempt: build_attempt(11, 11), ..Change::default() });
+    replica.apply_write(11, &build_old_write(11));
     assert_eq!(replica.values().is_empty(), !AVAILABLE);
 }
 
@@ -152,12 +152,12 @@ fn seeded_bug_brings_the_old_value_back() {
 fn concurrent_writes_do_not_hide_each_other() {
     let mut one = Replica::new(1);
     let mut two = Replica::new(2);
-    let other = Change { value: Some(b"other"), token: Some(&[2; 16]), ..old(11) };
-    one.write(11, &old(11));
-    one.write(11, &other);
-    two.write(11, &other);
-    two.write(11, &old(11));
-    one.receive(&two);
+    let other = Change { value: Some(b"other"), token: Some(&[2; 16]), ..build_old_write(11) };
+    one.apply_write(11, &build_old_write(11));
+    one.apply_write(11, &other);
+    two.apply_write(11, &other);
+    two.apply_write(11, &build_old_write(11));
+    one.receive_copy(&two);
     assert_eq!(one.values(), [b"other", &b"old"[..]]);
 }
 
@@ -165,45 +165,46 @@ fn concurrent_writes_do_not_hide_each_other() {
 fn late_write_is_refused_if_it_would_undo_later_ones() {
     let new = Change { value: Some(b"new"), replace: true, ..Change::default() };
     let mut replica = Replica::new(1);
-    replica.write(14, &new);
-    let unseen = replica.try_write(20, &old(20));
+    replica.apply_write(14, &new);
+    let unseen = replica.try_write(20, &build_old_write(20));
     assert_eq!(unseen, Err(ChangeError::TooOld));
     let context = CausalContext::default();
-    let beside = Change { replace: false, context: Some(&context), ..old(20) };
-    replica.clone().write(20, &beside);
-    replica.write(14, &Change::default());
+    let beside = Change { replace: false, context: Some(&context), ..build_old_write(20) };
+    replica.clone().apply_write(20, &beside);
+    replica.apply_write(14, &Change::default());
     assert_eq!(replica.try_write(20, &beside), Err(ChangeError::TooOld), "the key was deleted");
     // A timestamp in the future comes from a wrong clock.
     let mut replica = Replica::new(1);
-    replica.write(1000, &new);
-    replica.write(20, &old(20));
+    replica.apply_write(1000, &new);
+    replica.apply_write(20, &build_old_write(20));
     assert_eq!(replica.values(), [b"old"]);
 }
 
 #[test]
 fn write_beyond_the_horizon_is_refused_unless_it_is_known() {
     let mut replica = Replica::new(1);
-    assert_eq!(replica.try_write(71, &old(71)), Err(ChangeError::TooOld));
-    replica.write(70, &old(70));
-    assert!(replica.write(1000, &old(1000)).is_retry);
+    assert_eq!(replica.try_write(71, &build_old_write(71)), Err(ChangeError::TooOld));
+    replica.apply_write(70, &build_old_write(70));
+    assert!(replica.apply_write(1000, &build_old_write(1000)).is_retry);
 }
 
 #[test]
 fn forgotten_tokens_are_too_old_only_for_late_writes() {
     let mut replica = Replica::new(1);
-    replica.write(10, &old(10));
+    replica.apply_write(10, &build_old_write(10));
     for n in 0..=MAX_TOKENS as u64 {
         let token = u128::from(n + 100).to_be_bytes();
-        let attempt = sent(13, 13);
-        let change = Change { value: Some(b"new"), token: Some(&token), attempt, ..old(13) };
-        replica.write(13, &change);
+        let attempt = build_attempt(13, 13);
+        let change =
+            Change { value: Some(b"new"), token: Some(&token), attempt, ..build_old_write(13) };
+        replica.apply_write(13, &change);
     }
     assert!(replica.object().superseded().forgotten() > Hlc(0));
     let beside = CausalContext::default();
-    let repeated = Change { replace: false, context: Some(&beside), ..old(14) };
+    let repeated = Change { replace: false, context: Some(&beside), ..build_old_write(14) };
     assert_eq!(replica.try_write(14, &repeated), Err(ChangeError::TooOld));
-    let fresh = Change { attempt: sent(13, 14), token: Some(&[9; 16]), ..repeated };
-    assert!(!replica.write(14, &fresh).is_retry);
+    let fresh = Change { attempt: build_attempt(13, 14), token: Some(&[9; 16]), ..repeated };
+    assert!(!replica.apply_write(14, &fresh).is_retry);
 }
 
 #[test]
@@ -211,7 +212,10 @@ fn object_with_rare_writes_remembers_nothing() {
     let mut replica = Replica::new(1);
     let write = |replica: &mut Replica, n: u64, at: u64| {
         let token = u128::from(n).to_be_bytes();
-        replica.write(at, &Change { token: Some(&token), attempt: sent(at, at), ..old(at) });
+        replica.apply_write(
+            at,
+            &Change { token: Some(&token), attempt: build_attempt(at, at), ..build_old_write(at) },
+        );
         replica.stored.as_ref().unwrap().len()
     };
     let len = write(&mut replica, 1, 1000);
@@ -224,16 +228,16 @@ fn object_is_kept_until_all_superseded_siblings_have_expired() {
     let mut replica = Replica::new(1);
     let put = |ttl| Change { value: Some(b"v"), replace: true, ttl, ..Change::default() };
     let seconds = |seconds| Some(Duration::from_secs(seconds));
-    replica.write(10, &put(seconds(100)));
+    replica.apply_write(10, &put(seconds(100)));
     assert_eq!(replica.object().expiry(), Expiry(110_000));
-    replica.write(20, &put(seconds(5)));
+    replica.apply_write(20, &put(seconds(5)));
     let sibling = replica.object().siblings().next().unwrap().expiry;
     assert_eq!((sibling, replica.object().expiry()), (Expiry(25_000), Expiry(110_000)));
     let mut missed = Replica::new(2);
-    missed.write(20, &put(None));
-    replica.receive(&missed);
+    missed.apply_write(20, &put(None));
+    replica.receive_copy(&missed);
     assert_eq!(replica.object().expiry(), Expiry::NEVER);
-    replica.write(30, &put(seconds(5)));
+    replica.apply_write(30, &put(seconds(5)));
     assert_eq!(replica.object().expiry(), Expiry::NEVER, "a replica may still have the other one");
 }
 
@@ -241,8 +245,8 @@ fn object_is_kept_until_all_superseded_siblings_have_expired() {
 fn write_drops_expired_siblings() {
     let mut replica = Replica::new(1);
     let put = Change { value: Some(b"v"), ttl: Some(Duration::from_secs(5)), ..Change::default() };
-    replica.write(10, &put);
-    assert_eq!(replica.write(14, &put).siblings, 2);
-    assert_eq!(replica.write(15, &put).siblings, 2);
-    assert_eq!(replica.write(30, &put).siblings, 1);
+    replica.apply_write(10, &put);
+    assert_eq!(replica.apply_write(14, &put).siblings, 2);
+    assert_eq!(replica.apply_write(15, &put).siblings, 2);
+    assert_eq!(replica.apply_write(30, &put).siblings, 1);
 }

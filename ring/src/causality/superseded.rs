@@ -11,8 +11,8 @@
 //! supersede each other in a circle: each copy would drop its sibling in favor of the next, and
 //! merging all copies would leave none.
 //!
-//! **Lifetime.** A replica that missed a write still has what the write superseded. The object is
-//! kept until that has expired; otherwise the old value would return.
+//! **Lifetime.** A replica that missed a write still has what the write superseded. The object
+//! stays until the superseded sibling has expired; otherwise the old value would return.
 //!
 //! Everything here is a maximum or a union, limited by times that only advance, so merging stays
 //! commutative, associative and idempotent. No clock is read: a token is too old relative to the
@@ -24,7 +24,7 @@
 //! | type | content |
 //! |---|---|
 //! | 1 | up to 4 times: hybrid timestamp u64, XXH3-64 of the token u64, flags u8 (1: superseded by a later write); ascending |
-//! | 2 | hybrid timestamp u64 of the newest token that exceeded this number |
+//! | 2 | hybrid timestamp u64 of the newest token that exceeded the limit of 4 |
 //! | 3 | expiry u64 of the last superseded sibling, unless a present sibling expires later |
 
 use coronet_probe::{Bug, seeded};
@@ -36,7 +36,7 @@ use super::object::{SiblingRef, Token};
 use crate::bytes::Reader;
 use crate::extensions::{ExtensionError, ExtensionWriter};
 
-/// Servers refuse a write this long after its first attempt. Clients stop repeating it before.
+/// Servers refuse a write this long after its first attempt. Clients stop their retries earlier.
 pub const RETRY_HORIZON_MICROS: u64 = 60_000_000;
 
 /// A token is dropped once it is this much older than the object's newest token: the retry horizon,

@@ -5,8 +5,9 @@
 //! issued, for any key: clients may have seen writes that have expired or that a power loss erased.
 //!
 //! A write is applied at most once, and not after later ones that it would undo. A client repeats a
-//! write under the same token; the object knows the tokens of its siblings and, for a while, of
-//! [superseded](super::superseded) ones. What could have been forgotten is refused.
+//! write under the same token; the object knows the tokens of its siblings and, for at least 2
+//! minutes, those of the last 4 [superseded](super::superseded) ones. What could have been
+//! forgotten is refused.
 //!
 //! Invariant: the stored object has seen all dots that this actor ever issued for the key, because
 //! adding the new dot to the version vector claims just that. A replica that lost data, or a
@@ -28,8 +29,8 @@ use super::superseded::{RETRY_HORIZON_MICROS, Superseded};
 pub const MAX_WRITE_SIBLINGS: usize = 64;
 
 /// A write that arrives this long after its first attempt is late: its client may have repeated it
-/// elsewhere, or given up and written again. Longer than a healthy node needs, and than the clocks
-/// of two nodes differ.
+/// elsewhere, or given up and written again. Exceeds both the latency of a healthy node and the
+/// clock skew between nodes.
 const LATE_WRITE_AGE_MICROS: u64 = 2_000_000;
 
 /// The age of a write, in microseconds since the Unix epoch.
@@ -39,7 +40,7 @@ pub struct Attempt {
     pub first: u64,
     /// Wall clock of the issuing replica.
     pub now: u64,
-    /// Writes until then may have been deleted and collected, together with their tokens.
+    /// Writes up to this time may have been deleted and collected, together with their tokens.
     pub stable_point: u64,
 }
 
@@ -79,6 +80,17 @@ pub struct Change<'a> {
 impl Change<'_> {
     fn has_seen(&self, dot: Dot) -> bool {
         self.context.is_some_and(|context| context.contains(dot))
+    }
+
+    /// Whether the sibling is unexpired and outside the client's context.
+    fn has_missed(&self, old: &SiblingRef<'_>, now: Hlc) -> bool {
+        !self.has_seen(old.dot) && !old.expiry.has_passed(now.micros() / 1000)
+    }
+
+    fn can_undo_later_write(&self, stored: &ObjectRef<'_>, attempt: Attempt) -> bool {
+        (self.can_replace_unseen() || stored.is_deleted())
+            && !(stored.is_deleted() && self.value.is_none())
+            && stored.current().any(|old| !self.has_seen(old.dot) && attempt.is_late_after(old.hlc))
     }
 
     /// Whether the write supersedes siblings that its client has not seen.
@@ -156,7 +168,9 @@ pub enum ChangeError {
     #[error("others have written the key since it was read: read it again")]
     Changed,
     /// The actor's counter reached its maximum, which only a corrupt dot can cause.
-    #[error("the write counter of this incarnation is exhausted")]
+    #[error(
+        "the write counter of this incarnation is exhausted at 2^64 - 1: retry on another node"
+    )]
     CounterExhausted,
     #[error("stored object: {0}")]
     Stored(#[from] ObjectError),
@@ -180,13 +194,10 @@ pub fn apply(
         return Ok(applied);
     }
     check_age(&stored, &superseded, change)?;
-    let is_unseen = |old: SiblingRef<'_>| {
-        !change.has_seen(old.dot) && !old.expiry.has_passed(now.micros() / 1000)
-    };
-    if change.if_unchanged && stored.siblings().any(is_unseen) {
+    if change.if_unchanged && stored.siblings().any(|old| change.has_missed(&old, now)) {
         return Err(ChangeError::Changed);
     }
-    let (mut context, dot) = next_context(stored.context(), change, last_dot)?;
+    let (mut context, dot) = issue_dot(stored.context(), change, last_dot)?;
     let mut siblings = Vec::with_capacity(stored.len() + 1);
     for old in stored.siblings() {
         let is_later = change.is_later_than(&old);
@@ -224,7 +235,7 @@ pub fn apply(
         context = prune_vector(&context, &siblings);
     }
     object::encode(&context, &siblings, &superseded, into)?;
-    let context = if siblings.len() == 1 { context } else { writer_context(change, [dot]) };
+    let context = if siblings.len() == 1 { context } else { build_writer_context(change, [dot]) };
     Ok(Applied {
         context: context.limit_dots(dot),
         hlc,
@@ -246,13 +257,13 @@ fn find_earlier_attempt(
     let Some(first) = same.next() else {
         // The client has not seen what superseded its write.
         let hlc = superseded.find(token)?;
-        let context = writer_context(change, []);
+        let context = build_writer_context(change, []);
         return Some(Applied { context, hlc, is_retry: true, dot: None, siblings });
     };
     let context = match stored.len() {
         1 => stored.context(),
         // Two replicas may have applied the write: the next one must supersede both siblings.
-        _ => writer_context(change, std::iter::once(first).chain(same).map(|same| same.dot)),
+        _ => build_writer_context(change, std::iter::once(first).chain(same).map(|same| same.dot)),
     };
     Some(Applied {
         context: context.limit_dots(first.dot),
@@ -277,22 +288,15 @@ fn check_age(
     // A time in the future comes from a wrong clock and proves nothing.
     let is_forgotten = attempt.is_late()
         && (attempt.first..=attempt.now).contains(&superseded.forgotten().micros());
-    let is_later =
-        |old: SiblingRef<'_>| !change.has_seen(old.dot) && attempt.is_late_after(old.hlc);
-    let undoes_later = || {
-        (change.can_replace_unseen() || stored.is_deleted())
-            && !(stored.is_deleted() && change.value.is_none())
-            && stored.current().any(is_later)
-    };
     let is_collected = (attempt.first..attempt.now).contains(&attempt.stable_point);
-    if has_expired || is_forgotten || is_collected || undoes_later() {
+    if has_expired || is_forgotten || is_collected || change.can_undo_later_write(stored, attempt) {
         return Err(ChangeError::TooOld);
     }
     Ok(())
 }
 
 /// The context of the object after the write, and the dot of the write.
-fn next_context(
+fn issue_dot(
     mut context: CausalContext,
     change: &Change<'_>,
     last_dot: Dot,
@@ -315,15 +319,15 @@ fn next_context(
 
 /// [`Bug::VectorPruned`]: drops the first vector entry whose actor has no sibling.
 fn prune_vector(context: &CausalContext, siblings: &[SiblingRef<'_>]) -> CausalContext {
-    let has_sibling = |entry: &Dot| siblings.iter().any(|s| s.dot.actor == entry.actor);
     let entries = context.vector().entries();
-    let victim = entries.iter().find(|entry| !has_sibling(entry)).copied();
+    let victim =
+        entries.iter().find(|entry| siblings.iter().all(|s| s.dot.actor != entry.actor)).copied();
     CausalContext::new(entries.iter().copied().filter(|entry| Some(*entry) != victim).collect())
 }
 
 /// What the client has seen after a write that left concurrent siblings: its own context and the
 /// dots of its write, not the siblings.
-fn writer_context(change: &Change<'_>, dots: impl IntoIterator<Item = Dot>) -> CausalContext {
+fn build_writer_context(change: &Change<'_>, dots: impl IntoIterator<Item = Dot>) -> CausalContext {
     let mut context = change.context.cloned().unwrap_or_default();
     dots.into_iter().for_each(|dot| context.observe(dot));
     context

@@ -23,7 +23,7 @@ impl VersionVector {
 
     /// The highest counter seen of an actor; 0 if none.
     pub fn get(&self, actor: Actor) -> u64 {
-        match self.find(actor) {
+        match self.find_entry(actor) {
             Ok(at) => self.entries[at].counter,
             Err(_) => 0,
         }
@@ -38,7 +38,7 @@ impl VersionVector {
         if dot.counter == 0 {
             return;
         }
-        match self.find(dot.actor) {
+        match self.find_entry(dot.actor) {
             Ok(at) => {
                 let entry = &mut self.entries[at];
                 entry.counter = entry.counter.max(dot.counter);
@@ -71,7 +71,7 @@ impl VersionVector {
         self.entries.is_empty()
     }
 
-    fn find(&self, actor: Actor) -> Result<usize, usize> {
+    fn find_entry(&self, actor: Actor) -> Result<usize, usize> {
         self.entries.binary_search_by_key(&actor, |entry| entry.actor)
     }
 }
@@ -90,18 +90,20 @@ pub(crate) mod tests {
 
     use super::*;
 
-    pub(crate) fn dots(max: usize) -> impl Strategy<Value = Vec<Dot>> {
+    pub(crate) fn generate_dots(max: usize) -> impl Strategy<Value = Vec<Dot>> {
         let dot = (0_u64..8, 1_u64..9).prop_map(|(actor, n)| Dot::new(Actor(actor), n));
         prop::collection::vec(dot, 0..=max)
     }
 
-    pub(crate) fn vector() -> impl Strategy<Value = VersionVector> {
-        dots(8).prop_map(VersionVector::from_iter)
+    pub(crate) fn generate_vector() -> impl Strategy<Value = VersionVector> {
+        generate_dots(8).prop_map(VersionVector::from_iter)
     }
 
     proptest! {
         #[test]
-        fn merge_is_a_least_upper_bound(a in vector(), b in vector(), c in vector()) {
+        fn merge_is_a_least_upper_bound(
+            a in generate_vector(), b in generate_vector(), c in generate_vector(),
+        ) {
             let merged = |x: &VersionVector, y: &VersionVector| {
                 let mut merged = x.clone();
                 merged.merge(y);
@@ -117,7 +119,7 @@ pub(crate) mod tests {
         }
 
         #[test]
-        fn entries_stay_sorted_and_positive(a in vector(), b in vector()) {
+        fn entries_stay_sorted_and_positive(a in generate_vector(), b in generate_vector()) {
             let mut merged = a;
             merged.merge(&b);
             prop_assert!(merged.entries().is_sorted_by(|x, y| x.actor < y.actor));

@@ -7,20 +7,21 @@ use coronet_probe::{Bug, seeded};
 use crate::bytes::Reader;
 use crate::{Hlc, NodeId};
 
-/// Cycles after its writing in which garbage is fetched by the other replicas, and collected.
+/// Cycles from recording garbage until the other replicas fetch it.
 const FETCH_DELAY: u64 = 2;
+/// Cycles from recording garbage until its collection; the fewest that outlast every ghost.
 const COLLECTION_DELAY: u64 = 6;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Cycle(pub u64);
 
 impl Cycle {
-    /// Whether `present` is further ahead than it can be of a node that takes part in the cycles.
+    /// Whether `present` is at least 2 cycles ahead; participating nodes differ by at most 1.
     pub fn is_outdated_in(self, present: Cycle) -> bool {
         self.0.saturating_add(1) < present.0
     }
 
-    fn minus(self, cycles: u64) -> Option<Cycle> {
+    fn checked_sub(self, cycles: u64) -> Option<Cycle> {
         self.0.checked_sub(cycles).map(Cycle)
     }
 }
@@ -60,6 +61,16 @@ pub struct Progress {
 }
 
 impl Progress {
+    fn has_finished(&self, cycle: Cycle, placed_since: u64) -> bool {
+        self.horizon.cycle == cycle && self.finished_for == placed_since
+    }
+
+    /// A node has reported all garbage of cycle `due` once it has finished the following cycle.
+    fn has_reported_garbage(&self, due: Cycle, present: Cycle) -> bool {
+        let cycle = self.horizon.cycle;
+        cycle >= present || (cycle > due && self.finished_for != 0)
+    }
+
     pub fn write(&self, into: &mut Vec<u8>) {
         self.horizon.write(into);
         for number in [self.disturbed_in.0, self.last_garbage.0, self.finished_for, self.equal_at.0]
@@ -118,24 +129,20 @@ impl Cycles {
 
     /// The cycle whose garbage the replicas fetch from each other now.
     pub fn fetchable(&self) -> Option<Cycle> {
-        self.cycle().minus(FETCH_DELAY)
+        self.cycle().checked_sub(FETCH_DELAY)
     }
 
     /// Whether `peer` may have recorded garbage in the [fetchable](Self::fetchable) cycle.
     pub fn has_garbage_to_fetch(&self, peer: NodeId) -> bool {
         let Some(due) = self.fetchable() else { return false };
-        // The garbage of a cycle is reported in full when the following one is finished.
-        let is_complete = |report: &&Progress| {
-            let cycle = report.horizon.cycle;
-            cycle >= self.cycle() || (cycle > due && report.finished_for != 0)
-        };
-        let report = self.peers.get(&peer).filter(is_complete);
+        let report =
+            self.peers.get(&peer).filter(|report| report.has_reported_garbage(due, self.cycle()));
         report.is_none_or(|report| report.last_garbage >= due)
     }
 
     /// The newest cycle whose garbage may be collected now.
     pub fn collectable(&self) -> Option<Cycle> {
-        self.cycle().minus(COLLECTION_DELAY).filter(|cycle| *cycle >= self.own.disturbed_in)
+        self.cycle().checked_sub(COLLECTION_DELAY).filter(|cycle| *cycle >= self.own.disturbed_in)
     }
 
     /// This node has done its work of the cycle for a placement.
@@ -155,10 +162,7 @@ impl Cycles {
         let mut equal_at = Vec::new();
         for node in nodes {
             let report = if *node == self.me { Some(&self.own) } else { self.peers.get(node) };
-            let has_finished = |report: &&Progress| {
-                report.horizon.cycle == self.cycle() && report.finished_for == placed_since
-            };
-            match report.filter(has_finished) {
+            match report.filter(|report| report.has_finished(self.cycle(), placed_since)) {
                 Some(report) => equal_at.push(report.equal_at),
                 None if seeded(Bug::AbsentNodeIgnored) => {}
                 None => return None,
@@ -166,7 +170,7 @@ impl Cycles {
         }
         let earliest = *equal_at.iter().min()?;
         let known = self.own.horizon.stable_point;
-        // A stable point from clocks that were all ahead would make new values look like ghosts.
+        // A stable point from clocks that were all ahead would classify new values as ghosts.
         let were_clocks_set_back = earliest > Hlc(0) && equal_at.iter().all(|at| *at < known);
         let stable_point = if were_clocks_set_back { earliest } else { known.max(earliest) };
         Some(Horizon { cycle: Cycle(self.cycle().0.saturating_add(1)), stable_point })

@@ -7,12 +7,12 @@ use crate::causality::hlc::Hlc;
 use crate::causality::object::{self, ObjectError, ObjectRef};
 use crate::causality::superseded::Superseded;
 
-/// Context entries without a sibling that an object keeps. More than a key has replicas, so that
-/// only retired actors cause a rewrite.
+/// Most context entries without a sibling that an object retains. More than a key has replicas, so
+/// that only retired actors cause a rewrite.
 const MAX_IDLE_ENTRIES: usize = 8;
 
-/// Whether the object is deleted, has many retired actors, or would outlive its expiring values
-/// because they superseded one that never expires.
+/// Whether the object is deleted, has more than 8 retired actors, or would outlive its expiring
+/// values because they superseded one that never expires.
 pub fn has_garbage(object: &ObjectRef<'_>) -> bool {
     let expires = object.siblings().all(|sibling| sibling.expiry != Expiry::NEVER);
     let entries = || object.vector_entries().chain(object.dot_entries());
@@ -30,9 +30,10 @@ pub fn strip_garbage(object: &ObjectRef<'_>) -> Result<Option<Vec<u8>>, ObjectEr
     if object.is_deleted() {
         return Ok(None);
     }
-    let is_needed = |entry: &Dot| has_sibling(object, entry);
-    let mut context = CausalContext::new(object.vector_entries().filter(is_needed).collect());
-    object.dot_entries().filter(is_needed).for_each(|dot| context.observe(dot));
+    let vector = object.vector_entries().filter(|entry| has_sibling(object, entry));
+    let mut context = CausalContext::new(vector.collect());
+    let dots = object.dot_entries().filter(|dot| has_sibling(object, dot));
+    dots.for_each(|dot| context.observe(dot));
     let siblings: Vec<_> = object.siblings().collect();
     let mut stripped = Vec::new();
     object::encode(&context, &siblings, &Superseded::default(), &mut stripped)?;
@@ -41,7 +42,11 @@ pub fn strip_garbage(object: &ObjectRef<'_>) -> Result<Option<Vec<u8>>, ObjectEr
 
 /// Whether the copy of a replica that has lost data differs from that of a complete one only by
 /// ghosts: values older than the stable point of which the complete replica has no trace.
-pub fn adds_only_ghosts(own: &ObjectRef<'_>, complete: &ObjectRef<'_>, stable_point: Hlc) -> bool {
+pub fn has_only_extra_ghosts(
+    own: &ObjectRef<'_>,
+    complete: &ObjectRef<'_>,
+    stable_point: Hlc,
+) -> bool {
     let seen = complete.context();
     let unseen = || own.siblings().filter(|sibling| !seen.contains(sibling.dot));
     unseen().any(|sibling| !sibling.tombstone)
@@ -92,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn value_that_got_an_expiry_takes_its_object_along_once_stripped() {
+    fn stripped_object_expires_with_its_value() {
         let expiring = Change { expiry: Some(Expiry(5)), ..PUT };
         assert!(!has_garbage(&decode(&apply_all(&[expiring]))));
         let stored = apply_all(&[PUT, expiring]);
@@ -105,12 +110,12 @@ mod tests {
     fn value_newer_than_the_stable_point_is_no_ghost() {
         let own = apply_all(&[PUT, Change { replace: false, ..PUT }]);
         let own = decode(&own);
-        assert!(adds_only_ghosts(&own, &ObjectRef::default(), Hlc(2)));
-        assert!(!adds_only_ghosts(&own, &ObjectRef::default(), Hlc(1)));
-        assert!(!adds_only_ghosts(&own, &own, Hlc(2)));
+        assert!(has_only_extra_ghosts(&own, &ObjectRef::default(), Hlc(2)));
+        assert!(!has_only_extra_ghosts(&own, &ObjectRef::default(), Hlc(1)));
+        assert!(!has_only_extra_ghosts(&own, &own, Hlc(2)));
     }
 
-    fn change() -> impl Strategy<Value = Change<'static>> {
+    fn generate_change() -> impl Strategy<Value = Change<'static>> {
         any::<[bool; 3]>().prop_map(|[is_put, replace, expires]| Change {
             value: PUT.value.filter(|_| is_put),
             replace,
@@ -122,7 +127,7 @@ mod tests {
     proptest! {
         #[test]
         fn stripped_object_reads_and_merges_like_the_original(
-            changes in prop::collection::vec(change(), 1..16),
+            changes in prop::collection::vec(generate_change(), 1..16),
         ) {
             let stored = apply_all(&changes);
             let stripped = strip_garbage(&decode(&stored)).unwrap();

@@ -18,11 +18,12 @@
 //! | c + 5 | the last ghosts that were read from fallbacks may arrive at replicas |
 //! | c + 6 | every replica forgets the tombstone |
 //!
-//! A *disturbance* may give a ghost a new life: a fallback serves its copy, a replica loses data,
+//! A *disturbance* may revive a ghost: a fallback serves its copy, a replica loses data,
 //! a partition moves. Nothing is collected for six cycles after one.
 //!
 //! The *stable point* is a time at which anti-entropy found all replicas equal. Only garbage older
-//! than it is collected. A replica whose disk went back in time recognizes its ghosts by that.
+//! than it is collected. A replica whose disk went back in time recognizes its ghosts by the stable
+//! point.
 //!
 //! Invariant: a complete replica never discards a value. A late message is refused, not dropped.
 

@@ -26,7 +26,7 @@ use crate::causality::object::ObjectRef;
 use crate::causality::resolve::{Conflicts, summarized_value_len, visible};
 use crate::ids::{NodeId, PartitionId};
 
-/// A chunk of 256 KiB from a cold disk takes some tens of milliseconds.
+/// Longest wait for a chunk before failover; a cold disk reads 256 KiB in under 100 ms.
 const CHUNK_TIMEOUT: Micros = 500_000;
 
 /// The current replicas of every partition.
@@ -50,7 +50,7 @@ pub struct LiveKey {
     pub key: Vec<u8>,
     /// Number of siblings.
     pub siblings: u16,
-    /// Total size of their values.
+    /// Total size of the siblings' values.
     pub bytes: u64,
     /// Time of the newest write, which may be a concurrent deletion.
     pub hlc: Hlc,
@@ -87,6 +87,16 @@ enum ReplicaState {
     Pending,
     Keys { entries: Vec<KeySummary>, complete: bool },
     Failed,
+}
+
+impl ReplicaState {
+    fn has_keys(&self) -> bool {
+        matches!(self, ReplicaState::Keys { .. })
+    }
+
+    fn is_unsent(&self) -> bool {
+        matches!(self, ReplicaState::Unsent)
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -126,7 +136,6 @@ impl ListCoordinator {
         list
     }
 
-    /// The partition that is being listed.
     pub fn partition(&self) -> PartitionId {
         PartitionId(self.position.partition as u16) // at most 2^15
     }
@@ -166,8 +175,7 @@ impl ListCoordinator {
             }
             _ => return,
         }
-        let has_keys = |state: &ReplicaState| matches!(state, ReplicaState::Keys { .. });
-        if self.replicas.iter().filter(|(_, state)| has_keys(state)).count() >= self.required {
+        if self.replicas.iter().filter(|(_, state)| state.has_keys()).count() >= self.required {
             self.merge_chunk(placement, now, effects);
         }
     }
@@ -177,7 +185,7 @@ impl ListCoordinator {
         let Some((_, state)) = self.replicas.iter_mut().find(|(peer, _)| peer.node == node) else {
             return;
         };
-        if self.done || matches!(state, ReplicaState::Keys { .. }) {
+        if self.done || state.has_keys() {
             return;
         }
         let was_pending = matches!(state, ReplicaState::Pending);
@@ -207,9 +215,9 @@ impl ListCoordinator {
         if self.position > self.request.from {
             return self.reply_page(Some(self.position.clone()), effects);
         }
-        let responses = self.count_replicas(|state| matches!(state, ReplicaState::Keys { .. }));
+        let responses = self.count_replicas(ReplicaState::has_keys);
         let required = saturate_to_u8(self.required);
-        self.fail(CoordinationError::TooFewResponses { responses, required }, effects);
+        self.fail_request(CoordinationError::TooFewResponses { responses, required }, effects);
     }
 
     pub fn next_tick(&self) -> Option<Micros> {
@@ -230,8 +238,8 @@ impl ListCoordinator {
         }
         let replicas = placement.replicas(self.partition()).replicas;
         let Some(required) = self.request.quorum.of(replicas.len()) else {
-            let error = self.request.quorum.out_of_range_error(replicas.len());
-            return self.fail(error, effects);
+            let error = self.request.quorum.to_out_of_range_error(replicas.len());
+            return self.fail_request(error, effects);
         };
         self.required = required;
         let with_state = |peer: Peer| match peer.alive {
@@ -248,8 +256,7 @@ impl ListCoordinator {
 
     /// Requests the chunk from one more replica; false if there is none.
     fn send_next(&mut self, effects: &mut Vec<Effect>) -> bool {
-        let is_unsent = |state: &ReplicaState| matches!(state, ReplicaState::Unsent);
-        let next = self.replicas.iter_mut().find(|(_, state)| is_unsent(state));
+        let next = self.replicas.iter_mut().find(|(_, state)| state.is_unsent());
         let Some((peer, state)) = next else { return false };
         *state = ReplicaState::Pending;
         let request = ReplicaRequest::List {
@@ -327,11 +334,11 @@ impl ListCoordinator {
             return self.reply_page(Some(self.position.clone()), effects);
         }
         if self.was_busy {
-            return self.fail(CoordinationError::Refused(ReplicaError::Busy), effects);
+            return self.fail_request(CoordinationError::Refused(ReplicaError::Busy), effects);
         }
         let alive = self.count_replicas(|state| !matches!(state, ReplicaState::Failed));
         let required = saturate_to_u8(self.required);
-        self.fail(CoordinationError::Unavailable { alive, required }, effects);
+        self.fail_request(CoordinationError::Unavailable { alive, required }, effects);
     }
 
     fn count_replicas(&self, is_counted: impl Fn(&ReplicaState) -> bool) -> u8 {
@@ -341,14 +348,14 @@ impl ListCoordinator {
 
     fn reply_page(&mut self, next: Option<ListPosition>, effects: &mut Vec<Effect>) {
         let keys = std::mem::take(&mut self.keys);
-        self.reply(RequestOutcome::Page(Page { keys, next }), effects);
+        self.send_reply(RequestOutcome::Page(Page { keys, next }), effects);
     }
 
-    fn fail(&mut self, error: CoordinationError, effects: &mut Vec<Effect>) {
-        self.reply(RequestOutcome::Failed(error), effects);
+    fn fail_request(&mut self, error: CoordinationError, effects: &mut Vec<Effect>) {
+        self.send_reply(RequestOutcome::Failed(error), effects);
     }
 
-    fn reply(&mut self, outcome: RequestOutcome, effects: &mut Vec<Effect>) {
+    fn send_reply(&mut self, outcome: RequestOutcome, effects: &mut Vec<Effect>) {
         self.done = true;
         effects.push(Effect::Reply(outcome));
         effects.push(Effect::Done);

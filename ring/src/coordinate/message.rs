@@ -9,7 +9,7 @@ use crate::anti_entropy::leaves::{LeafSet, LeafSums};
 use crate::causality::expiry::Expiry;
 use crate::causality::hlc::Hlc;
 use crate::causality::object::Token;
-use crate::causality::update::ChangeError;
+use crate::causality::update::{ChangeError, MAX_WRITE_SIBLINGS};
 use crate::collection::cycles::Cycle;
 use crate::hash::key_hash;
 use crate::ids::NodeId;
@@ -151,13 +151,13 @@ pub struct KeySummary {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyDigest {
     pub key: Vec<u8>,
-    /// See [`digest`](crate::anti_entropy::leaves::digest).
+    /// See [`compute_digest`](crate::anti_entropy::leaves::compute_digest).
     pub digest: u64,
     /// Size of the encoded object.
     pub bytes: u32,
 }
 
-/// Some keys of a partition, ascending.
+/// One page of the keys of a partition, ascending.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LeafKeysPage {
     pub entries: Vec<KeyDigest>,
@@ -168,7 +168,7 @@ pub struct LeafKeysPage {
 }
 
 impl LeafKeysPage {
-    /// Approximate size of the page.
+    /// Approximate encoded size: each key plus 16 bytes.
     pub fn bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.key.len() + 16).sum()
     }
@@ -209,27 +209,29 @@ pub enum ReplicaResponse {
 /// The replica refused a request. Nothing was applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ReplicaError {
-    #[error("replica is busy")]
+    #[error("replica is busy: retry after a backoff")]
     Busy,
     /// The node is not, or not yet, a replica of the partition, so it cannot report a key as
     /// absent.
-    #[error("node is not a replica of the partition")]
+    #[error("node is not a replica of the partition: retry once the topology has spread")]
     NotReplica,
-    #[error("replica's disk is full")]
+    #[error("replica's disk is full: free space or add nodes")]
     DiskFull,
-    #[error("replica is shutting down")]
+    #[error("replica is shutting down: retry on another node")]
     ShuttingDown,
     /// The stored object failed its checksum.
-    #[error("replica's copy is corrupt")]
+    #[error("replica's copy is corrupt: check its disk and run `coronet repair`")]
     Corrupt,
     /// The replica lost data and must take a new incarnation first.
-    #[error("replica is fenced until it has a new incarnation")]
+    #[error("replica is fenced until it has a new incarnation: retry")]
     Fenced,
     /// The context is corrupt or forged, or belongs to another key or cluster.
-    #[error("invalid context")]
+    #[error("invalid context: use the one returned by a read of this key")]
     BadContext,
-    /// The key has too many siblings; the client must read and resolve them.
-    #[error("the key has too many siblings")]
+    #[error(
+        "the key has too many siblings, the limit is {MAX_WRITE_SIBLINGS}: read it and write the \
+         merged value with the context of that read"
+    )]
     TooManySiblings,
     /// The values of the siblings would together exceed the limit; the client must read and resolve
     /// them.
@@ -248,18 +250,18 @@ pub enum ReplicaError {
     #[error("others have written the key since it was read: read it again")]
     Changed,
     /// A field is invalid or exceeds a limit.
-    #[error("invalid request")]
+    #[error("invalid request: check its fields against the limits of the replica")]
     Invalid,
     /// The node does not know the keyspace yet, so it cannot report a key as absent.
-    #[error("replica does not know the keyspace yet")]
+    #[error("replica does not know the keyspace yet: retry")]
     UnknownKeyspace,
     /// Reading or writing the replica's disk failed. Unlike [`ReplicaError::Corrupt`] it says
     /// nothing about the stored data.
-    #[error("replica has an I/O error")]
+    #[error("replica has an I/O error: check its log and its disk")]
     Io,
     /// The replica has lost data and is being rebuilt. It merges objects, but its copies prove
     /// nothing, and a blind write that it applied would not replace what it lacks.
-    #[error("replica is being rebuilt")]
+    #[error("replica is being rebuilt: retry later")]
     Incomplete,
     /// The request began in a cycle of garbage collection that is too far from the replica's, so
     /// that one of the two may hold a value whose tombstone is gone.

@@ -32,12 +32,31 @@ pub mod quorum;
 pub type Micros = u64;
 
 /// How long a coordinator waits for late responses after its reply. Until then it holds the
-/// request's objects, so a stuck replica must not keep it waiting until the deadline.
+/// request's objects, so a stuck replica would otherwise pin them until the deadline.
 const LATE_RESPONSE_TIMEOUT: Micros = 2_000_000;
 
 use crate::ids::NodeId;
 use message::ReplicaRequest;
 use quorum::RequestOutcome;
+
+/// Life cycle of a read or write coordinator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    AwaitingQuorum,
+    /// The client has its reply; late responses may still cause hints or read repairs.
+    Replied,
+    Done,
+}
+
+impl Phase {
+    fn has_replied(self) -> bool {
+        self != Phase::AwaitingQuorum
+    }
+
+    fn is_done(self) -> bool {
+        self == Phase::Done
+    }
+}
 
 /// What the caller of a coordinator must do.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -32,7 +32,7 @@ impl QuorumSize {
 
     /// The error if [`of`](QuorumSize::of) returns `None` for `n` replicas. With `n` = 0 the
     /// placement is not known yet, so a retry may succeed.
-    pub(super) fn out_of_range_error(self, n: usize) -> CoordinationError {
+    pub(super) fn to_out_of_range_error(self, n: usize) -> CoordinationError {
         let requested = match self {
             QuorumSize::Count(count) | QuorumSize::AtMost(count) => count,
             QuorumSize::Quorum | QuorumSize::All => saturate_to_u8(n).max(1),
@@ -87,16 +87,22 @@ pub struct MovingReplica {
 }
 
 impl ReplicaSet {
+    fn is_serving(&self, node: NodeId) -> bool {
+        self.replicas.iter().any(|replica| replica.node == node)
+    }
+
+    pub(super) fn is_moving(&self, node: NodeId) -> bool {
+        self.moving.iter().any(|moving| moving.peer.node == node)
+    }
+
     /// Reachable fallbacks that are not replicas themselves, so that no node counts twice.
     pub(super) fn usable_fallbacks(&self) -> impl Iterator<Item = Peer> {
-        let is_replica = |peer: &Peer| self.replicas.iter().any(|other| other.node == peer.node);
-        self.fallbacks.iter().filter(move |peer| peer.alive && !is_replica(peer)).copied()
+        self.fallbacks.iter().filter(move |peer| peer.alive && !self.is_serving(peer.node)).copied()
     }
 
     /// The replicas of the second set that are not in the first.
     pub(super) fn moving_only(&self) -> impl Iterator<Item = &MovingReplica> {
-        let is_replica = |node| self.replicas.iter().any(|other| other.node == node);
-        self.moving.iter().filter(move |moving| !is_replica(moving.peer.node))
+        self.moving.iter().filter(move |moving| !self.is_serving(moving.peer.node))
     }
 }
 
@@ -152,7 +158,6 @@ pub enum RequestOutcome {
         object: Option<Vec<u8>>,
         acks: AckSummary,
     },
-    /// A page of a listing.
     Page(super::list::Page),
     Failed(CoordinationError),
 }
@@ -162,8 +167,8 @@ pub enum RequestOutcome {
 pub enum CoordinationError {
     /// R or W is 0 or above the number of replicas; a retry cannot succeed.
     #[error(
-        "quorum {requested} is out of range, keys have N = {replicas} here: use one, quorum, all or a \
-         number up to N"
+        "quorum {requested} is out of range, keys have N = {replicas} here: use one, quorum, all \
+         or a number up to N"
     )]
     InvalidQuorum {
         requested: u8,
@@ -171,20 +176,31 @@ pub enum CoordinationError {
         replicas: u8,
     },
     /// The reachable replicas are on too few racks. Nothing was applied.
-    #[error("replicas on {racks} racks are reachable, {required} racks are required")]
+    #[error(
+        "replicas on {racks} racks are reachable, {required} racks are required: retry, or require \
+         fewer racks"
+    )]
     TooFewRacks { racks: u8, required: u8 },
     /// Too few replicas are reachable. Nothing was applied.
-    #[error("{alive} replicas are reachable, {required} are required")]
+    #[error(
+        "{alive} replicas are reachable, {required} are required: retry, or use a smaller quorum"
+    )]
     Unavailable { alive: u8, required: u8 },
     /// The write may or may not have been applied, and may still be.
-    #[error("{acknowledgments} of {required} required replicas acknowledged the write")]
+    #[error(
+        "{acknowledgments} of {required} required replicas acknowledged the write: read the key to \
+         learn whether it was applied"
+    )]
     InDoubt {
         /// Distinct nodes that are known to have stored it.
         acknowledgments: u8,
         required: u8,
     },
     /// Too few replicas responded to a read before its deadline.
-    #[error("{responses} of {required} required replicas responded in time")]
+    #[error(
+        "{responses} of {required} required replicas responded in time: retry, or use a longer \
+         timeout"
+    )]
     TooFewResponses { responses: u8, required: u8 },
     /// A replica refused the request for a reason that holds on every replica. Nothing was applied.
     #[error("{0}")]

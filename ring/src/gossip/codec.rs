@@ -45,7 +45,7 @@ pub enum FormatError {
     #[error("has format version {0}, this release reads version {VERSION}; upgrade coronetd")]
     Version(u8),
     /// Truncated, corrupt, or with invalid content.
-    #[error("is damaged")]
+    #[error("is damaged; restore it from a backup")]
     Damaged,
 }
 

@@ -2,14 +2,14 @@
 //!
 //! Phi is the negative decimal logarithm of the probability that a reachable node is silent for as
 //! long as this one has been, by the mean and deviation of its earlier intervals. Every message
-//! counts, not only heartbeats. Two corrections keep reachable nodes from being suspected:
+//! counts, not only heartbeats. Two corrections prevent false suspicions:
 //!
 //! * **A pause of this node.** If two ticks are more than [`MAX_TICK_GAP`] apart, this node was
 //!   paused; the gap is subtracted from the silence of every other node.
 //! * **Gossip delay.** News of a node also arrives through others. A node that received it directly
 //!   is ahead of them and receives nothing newer until the next heartbeat has spread, about
 //!   ln(nodes) / 2 rounds later. Such a long silence is too rare to show in the recent intervals,
-//!   so it is added to their mean (see `gossip_delay`).
+//!   so it is added to their mean (see `estimate_gossip_delay`).
 //!
 //! The result decides about hints and fallback replicas on this node only. No member is removed
 //! because another suspects it.
@@ -18,27 +18,26 @@ use std::collections::BTreeMap;
 
 use crate::ids::NodeId;
 
-/// By default a node is suspected from this phi on: one silence in 10^8 is that long by chance.
+/// Default phi at which a node is suspected: one silence in 10^8 is that long by chance.
 pub const PHI_SUSPECT: f64 = 8.0;
 
-/// From this phi on the caller should probe the node directly, before it is suspected.
+/// Phi at which the caller should probe the node directly, before it is suspected.
 pub const PHI_PROBE: f64 = 2.0;
 
-/// Ticks further apart are a pause of this node, microseconds.
+/// Longest gap between two ticks, in microseconds; a longer one is a pause of this node.
 pub const MAX_TICK_GAP: u64 = 1_000_000;
 
-/// Mean and deviation follow about this many recent intervals.
+/// Mean and deviation follow about the last 200 intervals.
 const SAMPLE_WINDOW: u16 = 200;
 
-/// Longer intervals count as this long, so that an outage does not make the detector slower
-/// afterwards. Microseconds.
+/// Caps a sample at 5 s, so that an outage does not slow down later detection.
 const MAX_SAMPLE_MICROS: u32 = 5_000_000;
 
 /// Lowest deviation assumed, microseconds: a short hiccup after very regular heartbeats is no
 /// failure.
 const MIN_DEVIATION_MICROS: f64 = 200_000.0;
 
-/// Up to this many nodes all heartbeats arrive directly, without a gossip delay.
+/// Largest cluster in which all heartbeats arrive directly, without a gossip delay.
 const NODES_WITHOUT_DELAY: f64 = 2.0;
 
 /// Contact statistics of one peer. Small, because every node stores one per peer.
@@ -72,7 +71,7 @@ impl FailureDetector {
         }
     }
 
-    /// Suspects nodes from another phi on than [`PHI_SUSPECT`].
+    /// Overrides [`PHI_SUSPECT`]; a higher threshold tolerates a longer silence.
     pub fn with_threshold(self, threshold: f64) -> Self {
         Self { threshold, ..self }
     }
@@ -114,12 +113,12 @@ impl FailureDetector {
 
     /// The suspicion level of a node; `None` before the first contact.
     pub fn phi(&self, node: NodeId, now: u64) -> Option<f64> {
-        let gossip_delay = self.gossip_delay();
-        self.nodes.get(&node).map(|history| history.phi(now, gossip_delay))
+        let gossip_delay = self.estimate_gossip_delay();
+        self.nodes.get(&node).map(|history| history.compute_phi(now, gossip_delay))
     }
 
     /// How long news of a node takes to reach all others, in microseconds.
-    fn gossip_delay(&self) -> f64 {
+    fn estimate_gossip_delay(&self) -> f64 {
         let nodes = (self.nodes.len() + 1) as f64;
         self.expected_interval as f64 * (nodes / NODES_WITHOUT_DELAY).max(1.0).ln() / 2.0
     }
@@ -140,7 +139,7 @@ impl History {
         self.variance = (1.0 - weight) * (self.variance + weight * difference * difference);
     }
 
-    fn phi(&self, now: u64, gossip_delay: f64) -> f64 {
+    fn compute_phi(&self, now: u64, gossip_delay: f64) -> f64 {
         let mean = self.mean + gossip_delay;
         let deviation = self.variance.sqrt().max(MIN_DEVIATION_MICROS).max(self.mean / 4.0);
         let silence = now.saturating_sub(self.last_contact) as f64;
@@ -163,7 +162,7 @@ mod tests {
     const OTHER: NodeId = NodeId(2);
 
     /// One contact per second for a minute, two ticks per second; and the time of the last contact.
-    fn steady_detector() -> (FailureDetector, u64) {
+    fn build_steady_detector() -> (FailureDetector, u64) {
         let mut detector = FailureDetector::new(SECOND);
         for half in 0..120 {
             detector.tick(half * SECOND / 2);
@@ -186,7 +185,7 @@ mod tests {
 
     #[test]
     fn silent_node_is_suspected_within_four_seconds_until_next_contact() {
-        let (mut detector, last) = steady_detector();
+        let (mut detector, last) = build_steady_detector();
         let now = advance_time(&mut detector, last, SECOND * 3 / 2);
         assert!(!detector.is_suspect(OTHER, now), "{:?}", detector.phi(OTHER, now));
         let now = advance_time(&mut detector, now, SECOND * 2);
@@ -197,7 +196,7 @@ mod tests {
 
     #[test]
     fn phi_rises_with_silence() {
-        let (detector, last) = steady_detector();
+        let (detector, last) = build_steady_detector();
         let mut before = f64::MIN;
         for step in 0..400 {
             let phi = detector.phi(OTHER, last + step * SECOND / 4).unwrap();
@@ -209,7 +208,7 @@ mod tests {
 
     #[test]
     fn own_pause_causes_no_suspicion() {
-        let (mut detector, last) = steady_detector();
+        let (mut detector, last) = build_steady_detector();
         let woke = last + 60 * SECOND;
         assert_eq!(detector.tick(woke), Some(woke - 119 * SECOND / 2));
         assert!(!detector.is_suspect(OTHER, woke));
@@ -248,7 +247,9 @@ mod tests {
     proptest! {
         #[test]
         fn mean_and_variance_are_exact_within_the_window(
-            intervals in prop::collection::vec(1_u32..MAX_SAMPLE_MICROS, 1..=usize::from(SAMPLE_WINDOW)),
+            intervals in prop::collection::vec(
+                1_u32..MAX_SAMPLE_MICROS, 1..=usize::from(SAMPLE_WINDOW),
+            ),
         ) {
             let mut history =
                 History { last_contact: 0, count: 0, mean: 0.0, variance: 0.0 };

@@ -8,7 +8,7 @@ use super::message::{Body, Delta, Digest, MAX_DIGEST_MEMBERS, Message};
 use super::state::Gossip;
 use crate::ids::NodeId;
 use crate::placement::table::MAX_NODES;
-use crate::topology::{Topology, are_different_origins};
+use crate::topology::{Topology, is_foreign_origin};
 
 /// A delta ends with the first member or keyspace that exceeds this size. The encoded
 /// topology is not included.
@@ -17,10 +17,8 @@ pub const MAX_DELTA_BYTES: usize = 48 << 10;
 /// What a message changed or revealed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum GossipEvent {
-    /// A member is new or changed its entry.
     #[error("member {0} is new or changed")]
     MemberChanged(NodeId),
-    /// A member's heartbeat advanced.
     #[error("member {0} has a new heartbeat")]
     Heartbeat(NodeId),
     #[error("keyspace {0:?} changed")]
@@ -38,9 +36,9 @@ pub enum GossipEvent {
     /// resolve it.
     #[error(
         "node {0} has a different placement of the same version and is not used; cluster.rack was \
-         probably changed on a node while the cluster was being formed; correct it, stop the node with \
-         the wrong placement, remove the files `cluster` and `topology` from its data directory and \
-         restart it"
+         probably changed on a node while the cluster was being formed; correct it, stop the node \
+         with the wrong placement, remove the files `cluster` and `topology` from its data \
+         directory and restart it"
     )]
     TopologyConflict(NodeId),
     /// Another process uses this node's id, from the given address.
@@ -132,14 +130,14 @@ impl Gossip {
     }
 
     /// All members, rotated to begin at index `start`.
-    fn members_from(&self, start: usize) -> impl Iterator<Item = &Member> {
+    fn rotate_members(&self, start: usize) -> impl Iterator<Item = &Member> {
         self.members.values().skip(start).chain(self.members.values().take(start))
     }
 
     fn build_digest(&self, random: u64) -> Digest {
         let is_complete = self.members.len() <= MAX_DIGEST_MEMBERS;
         let start = if is_complete { 0 } else { random as usize % self.members.len() };
-        let window = self.members_from(start).take(MAX_DIGEST_MEMBERS);
+        let window = self.rotate_members(start).take(MAX_DIGEST_MEMBERS);
         let mut members: Vec<_> = window.map(|member| (member.id, member.version)).collect();
         members.sort_unstable();
         Digest {
@@ -157,7 +155,7 @@ impl Gossip {
         let mut bytes = 0;
         let mut their_versions = VersionLookup { members: &digest.members, next: 0 };
         let start = random as usize % self.members.len().max(1);
-        for member in self.members_from(start) {
+        for member in self.rotate_members(start) {
             let version = member.version;
             match their_versions.get(member.id) {
                 Some(known) if known >= version => continue,
@@ -292,7 +290,7 @@ impl Gossip {
         let Ok(topology) = Topology::decode(bytes) else {
             return events.push(GossipEvent::InvalidUpdate(from));
         };
-        if are_different_origins(topology.origin(), self.topology().map_or(0, Topology::origin)) {
+        if is_foreign_origin(topology.origin(), self.topology().map_or(0, Topology::origin)) {
             return events.push(GossipEvent::ForeignCluster(from));
         }
         let version = topology.version();
@@ -302,7 +300,7 @@ impl Gossip {
     }
 }
 
-/// Looks up members of a digest in ascending order; restarts when an id is not above the last one.
+/// Finds members of a digest in ascending order; restarts when an id is not above the last one.
 /// In a digest that is not sorted, which only a faulty node sends, some members are not found; the
 /// reply then has more than necessary.
 struct VersionLookup<'a> {

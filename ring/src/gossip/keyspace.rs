@@ -111,27 +111,38 @@ impl KeyspaceDefinition {
     }
 
     pub fn validate(&self) -> Result<(), KeyspaceError> {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
-        let is_name_length = (1..=MAX_NAME_BYTES).contains(&self.name.len());
-        if !is_name_length || !self.name.bytes().all(is_allowed) {
+        if !self.has_valid_name() {
             return Err(KeyspaceError::Name);
         }
         if self.name != DEFAULT_NAME && self.id() < KeyspaceId::FIRST_NAMED {
             return Err(KeyspaceError::Reserved);
         }
-        let is_quorum = |count: u8| (1..=self.n).contains(&count);
-        if self.n > MAX_REPLICAS || !is_quorum(self.r) || !is_quorum(self.w) {
+        if self.n > MAX_REPLICAS || !self.is_valid_quorum(self.r) || !self.is_valid_quorum(self.w) {
             return Err(KeyspaceError::Quorum);
         }
-        let is_short = |text: &String| text.len() <= MAX_OPTION_BYTES;
-        let are_valid = self.options.len() <= MAX_OPTIONS
-            && self.options.iter().all(|(name, value)| is_short(name) && is_short(value))
-            && self.options.is_sorted_by(|a, b| a.0 < b.0);
-        if are_valid { Ok(()) } else { Err(KeyspaceError::Options) }
+        if self.has_valid_options() { Ok(()) } else { Err(KeyspaceError::Options) }
+    }
+
+    fn has_valid_name(&self) -> bool {
+        (1..=MAX_NAME_BYTES).contains(&self.name.len())
+            && self.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte))
+    }
+
+    fn is_valid_quorum(&self, count: u8) -> bool {
+        (1..=self.n).contains(&count)
+    }
+
+    fn has_valid_options(&self) -> bool {
+        self.options.len() <= MAX_OPTIONS
+            && self
+                .options
+                .iter()
+                .all(|(name, value)| name.len().max(value.len()) <= MAX_OPTION_BYTES)
+            && self.options.is_sorted_by(|a, b| a.0 < b.0)
     }
 
     /// Whether this definition replaces `other`, which has the same id.
-    pub fn supersedes(&self, other: &KeyspaceDefinition) -> bool {
+    pub fn is_newer_than(&self, other: &KeyspaceDefinition) -> bool {
         self.sort_key() > other.sort_key()
     }
 

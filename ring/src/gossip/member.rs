@@ -73,6 +73,6 @@ pub struct Member {
 impl Member {
     /// Whether the node has yet to finish its cleanup for the present stage.
     pub fn is_in_cleanup(&self, topology: &Topology) -> bool {
-        self.cleaned < topology.placed_since() && topology.needs_cleanup(self.id)
+        self.cleaned < topology.placed_since() && topology.is_cleanup_required(self.id)
     }
 }

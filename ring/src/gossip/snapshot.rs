@@ -19,14 +19,17 @@ pub enum SnapshotError {
     #[error("the stored cluster state {0}")]
     Format(#[from] FormatError),
     /// The snapshot has another cluster id or other bootstrap settings.
-    #[error("the stored cluster state belongs to another cluster or to other bootstrap settings")]
+    #[error(
+        "the stored cluster state belongs to another cluster or to other bootstrap settings: start \
+         with the original settings"
+    )]
     OtherCluster,
 }
 
 impl Gossip {
     /// Appends an encoded snapshot. The caller stores one after each local change, and when
     /// [`on_message`](Gossip::on_message) reports an event other than a heartbeat.
-    pub fn snapshot(&self, into: &mut Vec<u8>) {
+    pub fn encode_snapshot(&self, into: &mut Vec<u8>) {
         let topology = self.topology.as_ref().map(|topology| {
             let mut bytes = Vec::new();
             topology.encode(&mut bytes);
@@ -72,7 +75,7 @@ pub struct Snapshot {
 }
 
 /// The keyspaces of a snapshot, of any cluster, without the dropped ones.
-pub fn keyspaces(stored: &[u8]) -> Result<Vec<KeyspaceDefinition>, FormatError> {
+pub fn decode_keyspaces(stored: &[u8]) -> Result<Vec<KeyspaceDefinition>, FormatError> {
     let keyspaces = decode(stored)?.delta.keyspaces;
     Ok(keyspaces.into_iter().filter(|keyspace| !keyspace.dropped).collect())
 }

@@ -150,7 +150,7 @@ impl Gossip {
         self.update_unknown_seeds();
     }
 
-    /// Call this only while the data cores make progress: other nodes read it as a sign of life.
+    /// Call this only while the data cores make progress: other nodes read it as proof of liveness.
     pub fn advance_heartbeat(&mut self) {
         if let Some(me) = self.members.get_mut(&self.me) {
             me.version.heartbeat += 1;
@@ -192,7 +192,7 @@ impl Gossip {
     pub fn adopt_keyspace(&mut self, keyspace: KeyspaceDefinition) -> Option<KeyspaceId> {
         let id = keyspace.id();
         let is_newer = match self.keyspaces.get(&id) {
-            Some(known) => keyspace.supersedes(known),
+            Some(known) => keyspace.is_newer_than(known),
             None => self.keyspaces.len() < MAX_KEYSPACES,
         };
         if !is_newer || keyspace.validate().is_err() {

@@ -10,7 +10,7 @@
 //! | 8 | epoch |
 //! | 2 | `n`, nodes |
 //! | `n` times | id (16), weight (4), length of the rack's name (1), name (UTF-8); ascending by id |
-//! | 2 per slot | index of a node, 65535 for none (only at the end of a list) |
+//! | 2 per slot | index of a node, 65535 for none (only at the end of a preference list) |
 //! | 8 | XXH3-64 of all bytes before |
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -86,16 +86,17 @@ fn read_placement_table(reader: &mut Reader<'_>) -> Option<PlacementTable> {
     while let Some(slot) = reader.u16() {
         slots.push(slot);
     }
-    let are_valid =
-        slots.chunks(usize::from(max_replicas)).all(|list| is_valid_list(list, node_count));
+    let are_valid = slots
+        .chunks(usize::from(max_replicas))
+        .all(|list| is_valid_preference_list(list, node_count));
     are_valid.then_some(PlacementTable { epoch, max_replicas, nodes, slots })
 }
 
 /// A valid preference list has distinct, existing nodes, then empty slots.
-fn is_valid_list(list: &[u16], node_count: usize) -> bool {
+fn is_valid_preference_list(list: &[u16], node_count: usize) -> bool {
     let filled = list.iter().position(|slot| *slot == EMPTY).unwrap_or(list.len());
     let (filled, empty) = list.split_at(filled);
-    let is_valid =
-        |(at, slot): (usize, &u16)| usize::from(*slot) < node_count && !filled[..at].contains(slot);
-    empty.iter().all(|slot| *slot == EMPTY) && filled.iter().enumerate().all(is_valid)
+    empty.iter().all(|slot| *slot == EMPTY)
+        && filled.iter().all(|slot| usize::from(*slot) < node_count)
+        && filled.iter().enumerate().all(|(at, slot)| !filled[..at].contains(slot))
 }

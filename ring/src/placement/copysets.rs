@@ -19,7 +19,7 @@ pub struct Copysets {
 }
 
 impl PlacementTable {
-    pub fn copysets(&self) -> Copysets {
+    pub fn analyze_copysets(&self) -> Copysets {
         let to_set = |list: &[u16]| -> BTreeSet<usize> {
             list.iter().filter(|slot| **slot != EMPTY).map(|slot| usize::from(*slot)).collect()
         };

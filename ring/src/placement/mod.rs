@@ -4,20 +4,21 @@
 //! The top bits of a key's hash select one of 2^k partitions; their number never changes. The
 //! [`PlacementTable`](table::PlacementTable) lists the nodes of each partition explicitly, best
 //! first. A keyspace with N replicas uses the first N, its preference list, so keyspaces with
-//! different N share one table. Within a node each data core owns a contiguous range of partitions
-//! ([`partition`]).
+//! different N share one placement table. Within a node each data core owns a contiguous range of
+//! partitions ([`partition`]).
 //!
 //! [`plan`] derives the next placement table from the last one and the new set of nodes:
 //!
 //! 1. `quota` gives each node a number of replicas by weight, within what its rack may hold.
 //! 2. Replicas of removed nodes are reassigned, and replicas move from nodes above their quota to
 //!    nodes below it. No others move, so a join moves only the new node's share.
-//! 3. `order` arranges each list so that the first replicas are balanced as well, for N = 1.
+//! 3. `order` arranges each preference list so that the first replicas are balanced as well, for
+//!    N = 1.
 //!
 //! Invariants: the replicas of a partition are on distinct nodes and on as many racks as possible;
-//! a node is at most one partition away from its quota; the same nodes and the same last table give
-//! the same next table on every node. [`report`] measures balance and movement, so that an operator
-//! can preview a change.
+//! a node is at most one partition away from its quota; the same nodes and the same previous
+//! placement table give the same result on every node. [`report`] measures balance and movement, so
+//! that an operator can preview a change.
 //!
 //! Limits: 2^15 partitions, 4096 nodes, 16 replicas.
 

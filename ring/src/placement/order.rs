@@ -1,8 +1,8 @@
 //! Orders the nodes within each preference list.
 //!
-//! A keyspace with N = 1 uses only the first node of each list, so every prefix of the lists must
-//! be balanced, not only the whole lists. Nodes are exchanged only within a list, so nothing moves
-//! for keyspaces that use the whole list.
+//! A keyspace with N = 1 uses only the first node of each preference list, so every prefix of the
+//! lists must be balanced, not only the whole lists. Nodes are exchanged only within a list, so
+//! nothing moves for keyspaces that use the whole list.
 
 use std::collections::VecDeque;
 
@@ -35,7 +35,8 @@ fn spread_racks(list: &mut [u16], racks: &[u16]) {
     }
 }
 
-/// Balances the prefix that ends with one column of the lists. Earlier columns are final.
+/// Balances the prefix that ends with one column of the preference lists. Earlier columns are
+/// final.
 struct Column<'a> {
     column: usize,
     replicas: usize,
@@ -109,10 +110,14 @@ impl Column<'_> {
         found
     }
 
-    /// Whether the prefix is on no fewer racks after exchanging this column with a later one.
+    /// Whether the prefix is on at least as many racks after exchanging this column with a later
+    /// one.
     fn can_exchange(&self, list: &[u16], later: usize) -> bool {
-        let rack = |at: usize| self.racks[usize::from(list[at])];
-        let is_in_prefix = |wanted: u16| (0..self.column).any(|at| rack(at) == wanted);
-        !is_in_prefix(rack(later)) || is_in_prefix(rack(self.column))
+        !self.is_rack_in_prefix(list, later) || self.is_rack_in_prefix(list, self.column)
+    }
+
+    fn is_rack_in_prefix(&self, list: &[u16], at: usize) -> bool {
+        let rack = self.racks[usize::from(list[at])];
+        list[..self.column].iter().any(|node| self.racks[usize::from(*node)] == rack)
     }
 }

@@ -38,13 +38,12 @@ impl PartitionMap {
         Ok(Self { bits: partitions.trailing_zeros(), cores })
     }
 
-    /// Number of partitions.
     #[inline]
     pub fn partitions(&self) -> u32 {
         1 << self.bits
     }
 
-    /// Number of data cores.
+    /// Excludes the control core.
     #[inline]
     pub fn cores(&self) -> u16 {
         self.cores

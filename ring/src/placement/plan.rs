@@ -1,7 +1,7 @@
 //! Creates a placement table and derives the next one from it with few moves.
 //!
 //! A node loses only replicas above its quota, and only to nodes below theirs. Deterministic: every
-//! node computes the same table from the same nodes and the same previous table.
+//! node computes the same result from the same nodes and the same previous placement table.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use super::partition::MAX_PARTITIONS;
 use super::quota::{Quotas, compute_quotas};
 use super::table::{
     EMPTY, MAX_NODES, MAX_RACK_BYTES, MAX_REPLICAS, PlacedNode, PlacementTable,
-    PlacementTableError, scatter,
+    PlacementTableError, hash_tie_breaker,
 };
 use crate::ids::Epoch;
 
@@ -115,8 +115,8 @@ impl Plan {
         plan
     }
 
-    /// Whether `node` may join the list once `leaving` has left it: it is not in the list, and its
-    /// rack has room.
+    /// Whether `node` may join the preference list once `leaving` has left it: it is not in the
+    /// list, and its rack has room.
     fn can_join(&self, list: &[u16], leaving: Option<u16>, node: u16) -> bool {
         let rack = self.racks[usize::from(node)];
         let mut same_rack = 0;
@@ -149,7 +149,8 @@ impl Plan {
             if *deficit < best.0 || !self.can_join(list, leaving, node as u16) {
                 continue;
             }
-            let rank = (*deficit, scatter(partition as u16, self.nodes[node].id)); // at most 2^15
+            // The cast is safe: there are at most 2^15 partitions.
+            let rank = (*deficit, hash_tie_breaker(partition as u16, self.nodes[node].id));
             if rank >= best {
                 best = rank;
                 found = Some(node as u16);
@@ -194,14 +195,21 @@ impl Plan {
         }
     }
 
+    fn count_on_rack(&self, list: &[u16], rack: u16) -> usize {
+        list.iter().filter(|node| self.racks[usize::from(**node)] == rack).count()
+    }
+
+    fn is_over_quota(&self, node: usize) -> bool {
+        self.held[node] > self.quotas.of_node[node]
+    }
+
     /// Moves replicas off racks that have too many of a partition, where another rack has room.
     fn separate_racks(&mut self) {
         for partition in 0..self.lists.len() {
             for leaving in self.lists[partition].clone() {
                 let rack = self.racks[usize::from(leaving)];
-                let is_on_rack = |node: &&u16| self.racks[usize::from(**node)] == rack;
                 let list = &self.lists[partition];
-                if list.iter().filter(is_on_rack).count() <= self.quotas.per_rack {
+                if self.count_on_rack(list, rack) <= self.quotas.per_rack {
                     continue;
                 }
                 let joining = (0..self.nodes.len() as u16)
@@ -211,7 +219,10 @@ impl Plan {
                         let at = usize::from(*node);
                         let quota = self.quotas.of_node[at];
                         let held = self.held[at];
-                        (quota as i64 - held as i64, scatter(partition as u16, self.nodes[at].id))
+                        (
+                            quota as i64 - held as i64,
+                            hash_tie_breaker(partition as u16, self.nodes[at].id),
+                        )
                     });
                 if let Some(joining) = joining {
                     self.replace_node(partition, leaving, joining);
@@ -222,11 +233,10 @@ impl Plan {
 
     /// Moves replicas from nodes above their quota to nodes below it.
     fn balance_replicas(&mut self) {
-        let is_over = |plan: &Plan, node: &usize| plan.held[*node] > plan.quotas.of_node[*node];
         let mut is_stuck = vec![false; self.nodes.len()];
         loop {
             let fullest = (0..self.nodes.len())
-                .filter(|node| is_over(self, node) && !is_stuck[*node])
+                .filter(|node| self.is_over_quota(*node) && !is_stuck[*node])
                 .max_by_key(|node| self.held[*node] - self.quotas.of_node[*node]);
             let Some(giver) = fullest else { return };
             if !self.move_directly(giver as u16) && !self.move_by_chain(giver as u16) {
@@ -240,7 +250,7 @@ impl Plan {
         let id = self.nodes[usize::from(giver)].id;
         let mut partitions: Vec<usize> =
             (0..self.lists.len()).filter(|p| self.lists[*p].contains(&giver)).collect();
-        partitions.sort_unstable_by_key(|partition| scatter(*partition as u16, id));
+        partitions.sort_unstable_by_key(|partition| hash_tie_breaker(*partition as u16, id));
         for partition in partitions {
             if let Some(receiver) = self.find_receiver(partition, Some(giver)) {
                 self.replace_node(partition, giver, receiver);
@@ -280,8 +290,8 @@ impl Plan {
         false
     }
 
-    /// Makes the moves of a chain, last first. Each was checked against the original lists, so a
-    /// move is skipped if an earlier one of the same partition has made it invalid.
+    /// Makes the moves of a chain, last first. Each was checked against the original preference
+    /// lists, so a move is skipped if an earlier one of the same partition has made it invalid.
     fn apply_chain(&mut self, giver: u16, last: u16, reached_by: &[Option<(u16, usize)>]) {
         let mut to = last;
         while to != giver {

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
     use crate::NodeId;
 
-    fn cluster(nodes: &[(u8, u32)]) -> Vec<PlacedNode> {
+    fn build_nodes(nodes: &[(u8, u32)]) -> Vec<PlacedNode> {
         let node = |(id, (rack, weight)): (usize, &(u8, u32))| PlacedNode {
             id: NodeId(id as u128),
             rack: rack.to_string(),
@@ -146,7 +146,7 @@ mod tests {
     /// own.
     #[test]
     fn excess_of_a_full_node_does_not_overfill_another_rack() {
-        let nodes = cluster(&[(2, 2), (3, 3), (1, 2), (1, 1), (2, 3), (1, 2)]);
+        let nodes = build_nodes(&[(2, 2), (3, 3), (1, 2), (1, 1), (2, 3), (1, 2)]);
         let quotas = compute_quotas(&nodes, 64, 5, &[0; 6]);
         assert_eq!(quotas.of_node, [64, 64, 51, 26, 64, 51]);
     }
@@ -158,7 +158,7 @@ mod tests {
             max_replicas in 1_usize..7,
             factor in 0_usize..50,
         ) {
-            let nodes = cluster(&nodes);
+            let nodes = build_nodes(&nodes);
             let held: Vec<usize> = (0..nodes.len()).map(|node| node * factor % 17).collect();
             let quotas = compute_quotas(&nodes, 64, max_replicas, &held);
             let Quotas { replicas, per_rack, of_node } = quotas;
@@ -171,12 +171,11 @@ mod tests {
             for node in &nodes {
                 prop_assert!(on_rack(&node.rack) <= per_rack * 64);
             }
-            let is_bounded =
-                |at: usize| of_node[at] == 64 || on_rack(&nodes[at].rack) == per_rack * 64;
             for (a, b) in (0..nodes.len()).flat_map(|a| (0..nodes.len()).map(move |b| (a, b))) {
                 let heavy = nodes[a].weight as usize;
                 let light = nodes[b].weight as usize;
-                if heavy > 0 && !is_bounded(a) {
+                let is_bounded = of_node[a] == 64 || on_rack(&nodes[a].rack) == per_rack * 64;
+                if heavy > 0 && !is_bounded {
                     // Rounding changes each quota by less than one.
                     let fair = (of_node[a] + 1) * light + heavy >= of_node[b] * heavy;
                     prop_assert!(fair, "{a} {b} {of_node:?} {nodes:?}");

@@ -48,7 +48,7 @@ pub struct Moves {
 }
 
 impl PlacementTable {
-    pub fn balance(&self) -> Balance {
+    pub fn measure_balance(&self) -> Balance {
         let mut held = vec![0; self.nodes.len()];
         let mut first = vec![0; self.nodes.len()];
         for list in self.slots.chunks(usize::from(self.max_replicas)) {
@@ -91,7 +91,7 @@ impl PlacementTable {
     }
 
     /// What moves when `next` replaces `self`. Both must have the same number of partitions.
-    pub fn moves_to(&self, next: &PlacementTable) -> Moves {
+    pub fn count_moves_to(&self, next: &PlacementTable) -> Moves {
         let mut moves = Moves::default();
         let mut received = vec![0; next.nodes.len()];
         let mut given = vec![0; self.nodes.len()];

@@ -8,13 +8,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::partition::MAX_PARTITIONS;
 use crate::ids::{Epoch, NodeId, PartitionId};
 
-/// Most nodes of a cluster.
+/// Most nodes of a cluster; a node's index must fit a 16-bit slot.
 pub const MAX_NODES: usize = 4096;
 
 /// Most replicas of a partition, so the largest N of any keyspace.
 pub const MAX_REPLICAS: u8 = 16;
 
-/// Longest name of a rack.
+/// Longest rack name; its length is encoded in one byte.
 pub const MAX_RACK_BYTES: usize = 64;
 
 /// A slot without a node: there are fewer nodes than replicas.
@@ -44,7 +44,7 @@ pub enum PlacementTableError {
     #[error("rack name has {0} bytes, the limit is {MAX_RACK_BYTES}: use a shorter name")]
     Rack(usize),
     /// Truncated or corrupt bytes, or a later version.
-    #[error("placement table is damaged or has an unknown version")]
+    #[error("placement table is damaged or has an unknown version: use one release everywhere")]
     Damaged,
 }
 
@@ -63,7 +63,6 @@ impl PlacementTable {
         self.epoch
     }
 
-    /// The same placement with another epoch.
     pub fn with_epoch(&self, epoch: Epoch) -> PlacementTable {
         PlacementTable { epoch, ..self.clone() }
     }
@@ -76,7 +75,7 @@ impl PlacementTable {
         PlacementTable { epoch: self.epoch, max_replicas, nodes: self.nodes.clone(), slots }
     }
 
-    /// Number of partitions.
+    /// A power of two, at most 2^15.
     pub fn partitions(&self) -> u32 {
         (self.slots.len() / usize::from(self.max_replicas)) as u32 // at most 2^15
     }
@@ -96,15 +95,19 @@ impl PlacementTable {
         self.nodes.get(at)
     }
 
-    /// The first `n` nodes of a partition; fewer if the table has fewer.
+    /// The first `n` nodes of a partition; fewer if the placement table has fewer.
     pub fn preference_list(&self, partition: PartitionId, n: u8) -> Vec<NodeId> {
         let list = self.list(partition).take(usize::from(n));
         list.map(|node| node.id).collect()
     }
 
+    pub(crate) fn is_replica(&self, node: NodeId, partition: PartitionId, n: u8) -> bool {
+        self.preference_list(partition, n).contains(&node)
+    }
+
     /// All fallback replicas for the first `n` nodes of a partition, best first: the rest of its
-    /// list, then every other node with a weight, those on racks without a replica before the
-    /// others.
+    /// preference list, then every other node with a weight, those on racks without a replica
+    /// before the others.
     pub fn fallbacks(&self, partition: PartitionId, n: u8) -> Vec<NodeId> {
         let listed: Vec<_> = self.list(partition).collect();
         let replicas = &listed[..usize::from(n).min(listed.len())];
@@ -116,7 +119,12 @@ impl PlacementTable {
             .map(|node| {
                 let listed_at = listed.iter().position(|other| other.id == node.id);
                 let rest = listed_at.unwrap_or(usize::MAX);
-                (rest, racks.contains(node.rack.as_str()), scatter(partition.0, node.id), node.id)
+                (
+                    rest,
+                    racks.contains(node.rack.as_str()),
+                    hash_tie_breaker(partition.0, node.id),
+                    node.id,
+                )
             })
             .collect();
         others.sort_unstable();
@@ -132,9 +140,9 @@ impl PlacementTable {
     }
 }
 
-/// Tie breaker: a different but fixed order of the nodes for each partition, so that the partitions
+/// Gives a different but fixed order of the nodes for each partition, so that the partitions
 /// of one node do not all share the same other nodes.
-pub(super) fn scatter(partition: u16, id: NodeId) -> u64 {
+pub(super) fn hash_tie_breaker(partition: u16, id: NodeId) -> u64 {
     let mut bytes = [0; 18];
     bytes[..2].copy_from_slice(&partition.to_le_bytes());
     bytes[2..].copy_from_slice(&id.0.to_le_bytes());

@@ -1,13 +1,12 @@
 //! Encodings of the topology document and of commands, little endian.
 //!
 //! Document, format 1: `CRTP`, version 1, stage 1 (0 no change, 1 filling, 2 settling), origin 8,
-//! document
-//! version 8, versions 8 that changed the replicas last and before, serving placement table,
-//! removed nodes; if there is a change, the other table and the lost nodes; if filling, a count 2
-//! and for each node its id 16 and filled partitions; XXH3-64 of all bytes before.
+//! document version 8, `placed_since` 8, `compatible_since` 8, serving placement table,
+//! removed nodes; if there is a change, the second placement table and the lost nodes; if filling,
+//! a count 2 and for each node its id 16 and filled partitions; XXH3-64 of all bytes before.
 //!
-//! Command: kind 1, then for `Begin` a table and the lost nodes, else an epoch 8 and for `Filled` a
-//! node 16 and partitions.
+//! Command: kind 1, then for `Begin` a placement table and the lost nodes, else an epoch 8 and for
+//! `Filled` a node 16 and partitions.
 //!
 //! Placement tables have a length (4) before their own encoding, lists of nodes a count (4) and ids
 //! (16), lists of partitions a count (2) and ids (2), ascending.
@@ -30,7 +29,9 @@ const VERSION: u8 = 1;
 pub const MAX_TOPOLOGY_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("the topology of the cluster is damaged or has an unknown version")]
+#[error(
+    "the topology of the cluster is damaged or has an unknown version: use one release everywhere"
+)]
 pub struct TopologyFormatError;
 
 impl Topology {
@@ -47,10 +48,10 @@ impl Topology {
         into.extend_from_slice(&self.version.to_le_bytes());
         into.extend_from_slice(&self.placed_since.to_le_bytes());
         into.extend_from_slice(&self.compatible_since.to_le_bytes());
-        write_table(&self.table, into);
+        write_placement_table(&self.table, into);
         write_nodes(&self.removed, into);
         if let Some(change) = &self.change {
-            write_table(&change.other, into);
+            write_placement_table(&change.other, into);
             write_nodes(&change.lost, into);
             if let Stage::Filling { filled } = &change.stage {
                 into.extend_from_slice(&(filled.len() as u16).to_le_bytes()); // at most MAX_NODES
@@ -82,12 +83,12 @@ fn read_topology(reader: &mut Reader<'_>) -> Option<Topology> {
     let version = reader.u64()?;
     let placed_since = reader.u64()?;
     let compatible_since = reader.u64()?;
-    let table = read_table(reader)?;
+    let table = read_placement_table(reader)?;
     let removed = read_nodes(reader)?;
     let change = match stage {
         0 => None,
         1 | 2 => {
-            let other = read_table(reader)?;
+            let other = read_placement_table(reader)?;
             let lost = read_nodes(reader)?;
             let stage = match stage {
                 1 => Stage::Filling { filled: read_filled(reader)? },
@@ -119,7 +120,7 @@ impl Command {
         let (kind, epoch) = match self {
             Command::Begin { target, lost } => {
                 into.push(1);
-                write_table(target, into);
+                write_placement_table(target, into);
                 return write_nodes(lost, into);
             }
             Command::Filled { epoch, .. } => (2, epoch),
@@ -137,9 +138,10 @@ impl Command {
     pub fn decode(bytes: &[u8]) -> Option<Command> {
         let mut reader = Reader::new(bytes);
         let command = match reader.u8()? {
-            1 => {
-                Command::Begin { target: read_table(&mut reader)?, lost: read_nodes(&mut reader)? }
-            }
+            1 => Command::Begin {
+                target: read_placement_table(&mut reader)?,
+                lost: read_nodes(&mut reader)?,
+            },
             2 => Command::Filled {
                 epoch: Epoch(reader.u64()?),
                 node: NodeId(reader.u128()?),
@@ -153,14 +155,14 @@ impl Command {
     }
 }
 
-fn write_table(table: &PlacementTable, into: &mut Vec<u8>) {
+fn write_placement_table(table: &PlacementTable, into: &mut Vec<u8>) {
     let mut bytes = Vec::new();
     table.encode(&mut bytes);
     into.extend_from_slice(&(bytes.len() as u32).to_le_bytes()); // at most 2 MiB
     into.extend_from_slice(&bytes);
 }
 
-fn read_table(reader: &mut Reader<'_>) -> Option<PlacementTable> {
+fn read_placement_table(reader: &mut Reader<'_>) -> Option<PlacementTable> {
     let len = reader.u32()? as usize;
     PlacementTable::decode(reader.take(len)?).ok()
 }

@@ -2,9 +2,9 @@
 //! changes.
 //!
 //! All of it is one versioned [`document`]: the placement table that serves reads and, during a
-//! change, a second one. A few *voters* store the document in a replicated [`log`] of commands;
-//! every other node receives the newest version by gossip. The data path never waits for the log: a
-//! node serves requests with the last version that it knows.
+//! change, a second one. Up to five *voters* store the document in a replicated [`log`] of
+//! commands; every other node receives the newest version by gossip. The data path never waits for
+//! the log: a node serves requests with the last version that it knows.
 //!
 //! A change has two stages, so that coordinators that are one stage apart can work side by side:
 //!
@@ -13,8 +13,8 @@
 //! | filling | old replicas | the old and the new replicas | each new replica has fetched its data |
 //! | settling | new replicas | the old and the new replicas | every reachable node knows that the new ones serve reads, and leaving nodes have delivered their hints |
 //!
-//! A node deletes its copies that the cluster does not [need](Topology::needs_copy) before it fetches
-//! any data, and again after the change.
+//! A node deletes its copies that the cluster does not [need](Topology::is_copy_needed) before it
+//! fetches any data, and again after the change.
 //!
 //! Invariants: a removed id never returns; an epoch is used for one placement table only; the first
 //! version is a function of the bootstrap settings, so all initial nodes begin with the same one.
@@ -23,4 +23,4 @@ pub mod codec;
 pub mod document;
 pub mod log;
 
-pub use document::{Change, Command, CommandError, Stage, Topology, are_different_origins};
+pub use document::{Change, Command, CommandError, Stage, Topology, is_foreign_origin};

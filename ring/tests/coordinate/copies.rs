@@ -10,10 +10,10 @@ use coronet_ring::coordinate::quorum::{
 };
 use coronet_ring::{Actor, CausalContext, Dot, NodeId, Object};
 
-use crate::world::get_request;
+use crate::world::build_get_request;
 
-/// An object written by as many actors as a version vector has entries.
-fn object(first_actor: u64) -> Vec<u8> {
+/// An object written by 256 actors, the limit of a version vector.
+fn encode_object(first_actor: u64) -> Vec<u8> {
     let actors = first_actor..first_actor + MAX_VECTOR_ENTRIES as u64;
     let context = CausalContext::new(actors.map(|actor| Dot::new(Actor(actor), 1)).collect());
     let mut bytes = Vec::new();
@@ -21,13 +21,13 @@ fn object(first_actor: u64) -> Vec<u8> {
     bytes
 }
 
-/// The effects of a read with N = 3 and R = 2 after these copies of nodes 1, 2 and so on.
+/// The effects of a read with N = 3 and R = 2 after nodes 1, 2, … have returned `copies`.
 fn read_copies(copies: &[&[u8]]) -> Vec<Effect> {
     let peer = |n: u128| Peer { node: NodeId(n), rack: 0, alive: true };
     let replicas = ReplicaSet { replicas: (1..=3).map(peer).collect(), ..ReplicaSet::default() };
     let mut budgets = Budgets { repair: Budget::new(0, 0), hedge: Budget::new(0, 0) };
     let mut effects = Vec::new();
-    let request = get_request(QuorumSize::Count(2), QuorumMode::Strict);
+    let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
     let mut get = GetCoordinator::start(request, &replicas, &mut effects);
     for (node, copy) in (1..).zip(copies) {
         let response = ReplicaResponse::Copy(Some(copy.to_vec()));
@@ -38,7 +38,7 @@ fn read_copies(copies: &[&[u8]]) -> Vec<Effect> {
 
 #[test]
 fn read_fails_if_its_copies_cannot_be_merged() {
-    let effects = read_copies(&[&object(0), &object(1)]);
+    let effects = read_copies(&[&encode_object(0), &encode_object(1)]);
     let replies: Vec<_> = effects.iter().filter(|e| matches!(e, Effect::Reply(_))).collect();
     let [Effect::Reply(RequestOutcome::Failed(error))] = replies[..] else {
         panic!("{replies:?}");
@@ -48,10 +48,9 @@ fn read_fails_if_its_copies_cannot_be_merged() {
 
 #[test]
 fn damaged_copy_does_not_count_and_another_replica_is_read() {
-    let is_sent_to_third = |e: &Effect| matches!(e, Effect::Send { to: NodeId(3), .. });
-    let effects = read_copies(&[&object(0), b"damaged"]);
-    assert!(effects.iter().any(is_sent_to_third));
+    let effects = read_copies(&[&encode_object(0), b"damaged"]);
+    assert!(effects.iter().any(|e| matches!(e, Effect::Send { to: NodeId(3), .. })));
     assert!(!effects.iter().any(|e| matches!(e, Effect::Reply(_))));
-    let effects = read_copies(&[&object(0), b"damaged", &object(0)]);
+    let effects = read_copies(&[&encode_object(0), b"damaged", &encode_object(0)]);
     assert!(effects.iter().any(|e| matches!(e, Effect::Reply(RequestOutcome::Read { .. }))));
 }

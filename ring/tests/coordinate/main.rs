@@ -11,7 +11,7 @@ mod world;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::quorum::{CoordinationError, QuorumMode, QuorumSize, RequestOutcome};
 use proptest::prelude::*;
-use world::{NetworkConditions, World, get_request, put_request, values};
+use world::{NetworkConditions, World, build_get_request, build_put_request, decode_values};
 
 const KEY: &[u8] = b"key";
 
@@ -40,7 +40,8 @@ fn check_strict_quorum(n: usize, w: usize, r: usize, down: usize, known: bool) {
     let case = format!("strict N={n} W={w} R={r} down={down} known={known}");
     let mut world = World::new(n, n, 1);
     (1..=down).for_each(|node| world.set_down(node, true, known));
-    let outcome = world.put(KEY, put_request(b"v", QuorumSize::Count(w as u8), QuorumMode::Strict));
+    let outcome =
+        world.put(KEY, build_put_request(b"v", QuorumSize::Count(w as u8), QuorumMode::Strict));
     let stored = world.nodes.values().filter(|node| !node.store.is_empty()).count();
     match &outcome {
         RequestOutcome::Written { acks, .. } => {
@@ -62,14 +63,14 @@ fn check_strict_quorum(n: usize, w: usize, r: usize, down: usize, known: bool) {
         }
         other => panic!("{case}: {other:?}"),
     }
-    let read = world.get(KEY, get_request(QuorumSize::Count(r as u8), QuorumMode::Strict));
+    let read = world.get(KEY, build_get_request(QuorumSize::Count(r as u8), QuorumMode::Strict));
     match &read {
         RequestOutcome::Read { acks, .. } => {
             assert!(n - down >= r, "{case}");
             assert!(usize::from(acks.acknowledgments) >= r, "{case}: {acks:?}");
             if is_written(&outcome) {
                 assert_eq!(
-                    values(&read),
+                    decode_values(&read),
                     [b"v".to_vec()],
                     "{case}: every reachable replica has it"
                 );
@@ -85,9 +86,9 @@ fn check_strict_quorum(n: usize, w: usize, r: usize, down: usize, known: bool) {
     // Other replicas go down: with R + W > N an acknowledged write is still found.
     (1..=2 * n).for_each(|node| world.set_down(node, false, false));
     (1..=n - r).for_each(|node| world.set_down(node + down.min(r), true, known));
-    let read = world.get(KEY, get_request(QuorumSize::Count(r as u8), QuorumMode::Strict));
+    let read = world.get(KEY, build_get_request(QuorumSize::Count(r as u8), QuorumMode::Strict));
     if is_written(&outcome) && r + w > n {
-        assert_eq!(values(&read), [b"v".to_vec()], "{case}: {read:?}");
+        assert_eq!(decode_values(&read), [b"v".to_vec()], "{case}: {read:?}");
     }
 }
 
@@ -95,7 +96,7 @@ fn check_sloppy_quorum(n: usize, w: usize, r: usize, down: usize, known: bool) {
     let case = format!("sloppy N={n} W={w} R={r} down={down} known={known}");
     let mut world = World::new(n, n, 1);
     (1..=down).for_each(|node| world.set_down(node, true, known));
-    let mut request = put_request(b"v", QuorumSize::Count(w as u8), QuorumMode::Sloppy);
+    let mut request = build_put_request(b"v", QuorumSize::Count(w as u8), QuorumMode::Sloppy);
     request.write.token = Some([1; 16]);
     let outcome = world.put(KEY, request);
     let RequestOutcome::Written { acks, .. } = &outcome else { panic!("{case}: {outcome:?}") };
@@ -103,9 +104,9 @@ fn check_sloppy_quorum(n: usize, w: usize, r: usize, down: usize, known: bool) {
     assert!(down < n || acks.sloppy, "{case}: only fallbacks were reachable");
     let stored = world.nodes.values().filter(|node| !node.store.is_empty()).count();
     assert_eq!(stored, n, "{case}: one fallback for each replica that is down");
-    let read = world.get(KEY, get_request(QuorumSize::Count(r as u8), QuorumMode::Sloppy));
-    assert_eq!(values(&read), [b"v".to_vec()], "{case}: {read:?}");
-    world.heal();
+    let read = world.get(KEY, build_get_request(QuorumSize::Count(r as u8), QuorumMode::Sloppy));
+    assert_eq!(decode_values(&read), [b"v".to_vec()], "{case}: {read:?}");
+    world.heal_cluster();
     let stored = world.nodes.values().take(n).filter(|node| !node.store.is_empty()).count();
     assert_eq!(stored, n, "{case}: hints bring every replica up to date");
 }
@@ -120,8 +121,8 @@ fn quorum_out_of_range_is_refused() {
             let replicas = nodes as u8;
             let refused =
                 RequestOutcome::Failed(CoordinationError::InvalidQuorum { requested, replicas });
-            assert_eq!(world.put(KEY, put_request(b"v", quorum, mode)), refused);
-            assert_eq!(world.get(KEY, get_request(quorum, mode)), refused);
+            assert_eq!(world.put(KEY, build_put_request(b"v", quorum, mode)), refused);
+            assert_eq!(world.get(KEY, build_get_request(quorum, mode)), refused);
             let stored = world.nodes.values().filter(|node| !node.store.is_empty()).count();
             assert_eq!(stored, 0, "nothing was written");
         }
@@ -136,15 +137,15 @@ fn missing_placement_table_makes_requests_unavailable() {
         let mut world = World::new(0, 0, 1);
         let refused =
             RequestOutcome::Failed(CoordinationError::Unavailable { alive: 0, required: 1 });
-        assert_eq!(world.put(KEY, put_request(b"v", quorum, QuorumMode::Sloppy)), refused);
-        assert_eq!(world.get(KEY, get_request(quorum, QuorumMode::Sloppy)), refused);
+        assert_eq!(world.put(KEY, build_put_request(b"v", quorum, QuorumMode::Sloppy)), refused);
+        assert_eq!(world.get(KEY, build_get_request(quorum, QuorumMode::Sloppy)), refused);
     }
 }
 
 #[test]
 fn write_can_require_distinct_racks() {
     let mut world = World::new(3, 0, 1);
-    let mut request = put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+    let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
     request.options.min_racks = 3;
     let RequestOutcome::Written { acks, .. } = world.put(KEY, request.clone()) else { panic!() };
     assert_eq!(acks.acknowledgments, 3);
@@ -160,7 +161,7 @@ fn write_can_require_distinct_racks() {
 #[test]
 fn write_with_corrupt_context_stores_nothing() {
     let mut world = World::new(3, 0, 1);
-    let mut request = put_request(b"v", QuorumSize::Quorum, QuorumMode::Strict);
+    let mut request = build_put_request(b"v", QuorumSize::Quorum, QuorumMode::Strict);
     request.write.context = vec![1; 40];
     let refused = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::BadContext));
     assert_eq!(world.put(KEY, request), refused);
@@ -171,18 +172,18 @@ fn write_with_corrupt_context_stores_nothing() {
 fn read_repairs_stale_replicas_within_the_budget() {
     let mut world = World::new(3, 0, 1);
     world.set_down(3, true, true);
-    world.put(KEY, put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict));
+    world.put(KEY, build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict));
     world.nodes.values_mut().for_each(|node| node.hints.clear());
     world.set_down(3, false, false);
     let mut empty = coronet_ring::coordinate::budget::Budget::new(0, 0);
     std::mem::swap(&mut world.budgets.repair, &mut empty);
-    let read = world.get(KEY, get_request(QuorumSize::All, QuorumMode::Strict));
+    let read = world.get(KEY, build_get_request(QuorumSize::All, QuorumMode::Strict));
     assert!(matches!(read, RequestOutcome::Read { acks, .. } if acks.repaired));
     assert!(world.node(3).store.is_empty(), "no repair without budget");
     std::mem::swap(&mut world.budgets.repair, &mut empty);
-    world.get(KEY, get_request(QuorumSize::All, QuorumMode::Strict));
+    world.get(KEY, build_get_request(QuorumSize::All, QuorumMode::Strict));
     assert_eq!(world.node(3).store.clone(), world.node(1).store);
-    let clean = world.get(KEY, get_request(QuorumSize::All, QuorumMode::Strict));
+    let clean = world.get(KEY, build_get_request(QuorumSize::All, QuorumMode::Strict));
     assert!(matches!(clean, RequestOutcome::Read { acks, .. } if !acks.repaired));
 }
 
@@ -190,12 +191,12 @@ fn read_repairs_stale_replicas_within_the_budget() {
 fn differing_digest_fetches_the_whole_copy() {
     let mut world = World::new(3, 0, 1);
     let long = vec![7; 10_000];
-    world.put(KEY, put_request(&long, QuorumSize::All, QuorumMode::Strict));
+    world.put(KEY, build_put_request(&long, QuorumSize::All, QuorumMode::Strict));
     world.set_down(1, true, true);
-    world.put(KEY, put_request(b"short", QuorumSize::Count(2), QuorumMode::Strict));
+    world.put(KEY, build_put_request(b"short", QuorumSize::Count(2), QuorumMode::Strict));
     world.set_down(1, false, false);
-    let read = world.get(KEY, get_request(QuorumSize::All, QuorumMode::Strict));
-    assert_eq!(values(&read), [long, b"short".to_vec()]);
+    let read = world.get(KEY, build_get_request(QuorumSize::All, QuorumMode::Strict));
+    assert_eq!(decode_values(&read), [long, b"short".to_vec()]);
     assert_eq!(world.node(1).store.clone(), world.node(3).store);
 }
 
@@ -206,52 +207,52 @@ fn monotonic_read_writes_back_before_the_reply() {
     for survivor in 1..=3 {
         let mut world = World::new(3, 0, 1);
         (2..=3).for_each(|node| world.set_down(node, true, true));
-        world.put(KEY, put_request(b"v", QuorumSize::Count(1), QuorumMode::Strict));
+        world.put(KEY, build_put_request(b"v", QuorumSize::Count(1), QuorumMode::Strict));
         world.nodes.values_mut().for_each(|node| node.hints.clear());
         (2..=3).for_each(|node| world.set_down(node, false, false));
-        let mut request = get_request(QuorumSize::Count(1), QuorumMode::Strict);
+        let mut request = build_get_request(QuorumSize::Count(1), QuorumMode::Strict);
         request.monotonic = true;
-        assert_eq!(values(&world.get(KEY, request)), [b"v".to_vec()]);
+        assert_eq!(decode_values(&world.get(KEY, request)), [b"v".to_vec()]);
         let others = (1..=3).filter(|node| *node != survivor);
         others.for_each(|node| world.set_down(node, true, true));
-        let read = world.get(KEY, get_request(QuorumSize::Count(1), QuorumMode::Strict));
-        assert_eq!(values(&read), [b"v".to_vec()], "reading only {survivor}");
+        let read = world.get(KEY, build_get_request(QuorumSize::Count(1), QuorumMode::Strict));
+        assert_eq!(decode_values(&read), [b"v".to_vec()], "reading only {survivor}");
     }
 }
 
 #[test]
 fn retried_write_has_one_value() {
     let mut world = World::new(3, 0, 1);
-    let mut request = put_request(b"v", QuorumSize::Quorum, QuorumMode::Strict);
+    let mut request = build_put_request(b"v", QuorumSize::Quorum, QuorumMode::Strict);
     request.write.token = Some([9; 16]);
     for down in 1..=3 {
         world.set_down(down, true, true);
         assert!(is_written(&world.put(KEY, request.clone())));
         world.set_down(down, false, false);
     }
-    world.heal();
-    let read = world.get(KEY, get_request(QuorumSize::All, QuorumMode::Strict));
-    assert_eq!(values(&read), [b"v".to_vec()]);
+    world.heal_cluster();
+    let read = world.get(KEY, build_get_request(QuorumSize::All, QuorumMode::Strict));
+    assert_eq!(decode_values(&read), [b"v".to_vec()]);
 }
 
 #[test]
 fn delete_at_quorum_is_not_undone_by_a_stale_replica() {
     let mut world = World::new(3, 0, 1);
     let RequestOutcome::Written { context, .. } =
-        world.put(KEY, put_request(b"v", QuorumSize::All, QuorumMode::Strict))
+        world.put(KEY, build_put_request(b"v", QuorumSize::All, QuorumMode::Strict))
     else {
         panic!()
     };
     world.set_down(3, true, true);
-    let mut delete = put_request(b"", QuorumSize::Quorum, QuorumMode::Strict);
+    let mut delete = build_put_request(b"", QuorumSize::Quorum, QuorumMode::Strict);
     delete.write.value = None;
     delete.write.context = context;
     assert!(is_written(&world.put(KEY, delete)));
     world.nodes.values_mut().for_each(|node| node.hints.clear());
     world.set_down(3, false, false);
     assert!(!world.node(3).store.is_empty(), "the replica that was down still has the value");
-    let read = world.get(KEY, get_request(QuorumSize::All, QuorumMode::Strict));
-    assert_eq!(values(&read), Vec::<Vec<u8>>::new());
+    let read = world.get(KEY, build_get_request(QuorumSize::All, QuorumMode::Strict));
+    assert_eq!(decode_values(&read), Vec::<Vec<u8>>::new());
     assert_eq!(world.node(1).store.clone(), world.node(3).store);
 }
 
@@ -279,13 +280,13 @@ proptest! {
         for put in 0..puts {
             world.network = NetworkConditions { drop_percent, duplicate_percent, reorder: true };
             for node in 1..=n {
-                let down = world.rng.chance(25);
-                let known = world.rng.chance(50);
+                let down = world.rng.is_hit(25);
+                let known = world.rng.is_hit(50);
                 world.set_down(node, down, known);
             }
             let value = vec![put as u8];
-            let mut request = put_request(&value, QuorumSize::Count(w as u8), mode);
-            if world.rng.chance(50) {
+            let mut request = build_put_request(&value, QuorumSize::Count(w as u8), mode);
+            if world.rng.is_hit(50) {
                 request.write.token = Some([put as u8; 16]);
                 with_token.push(value.clone());
             }
@@ -295,17 +296,17 @@ proptest! {
             if !sloppy {
                 // Any R reachable replicas return all acknowledged writes.
                 world.network.drop_percent = 0;
-                let request = get_request(QuorumSize::Count(r as u8), QuorumMode::Strict);
+                let request = build_get_request(QuorumSize::Count(r as u8), QuorumMode::Strict);
                 let read = world.get(KEY, request);
                 if matches!(read, RequestOutcome::Read { .. }) {
-                    let shown = values(&read);
+                    let shown = decode_values(&read);
                     prop_assert!(acknowledged.iter().all(|value| shown.contains(value)));
                 }
             }
         }
-        world.heal();
-        let read = world.get(KEY, get_request(QuorumSize::All, QuorumMode::Strict));
-        let shown = values(&read);
+        world.heal_cluster();
+        let read = world.get(KEY, build_get_request(QuorumSize::All, QuorumMode::Strict));
+        let shown = decode_values(&read);
         for value in &acknowledged {
             prop_assert!(shown.contains(value), "{:?} not in {:?}", value, shown);
         }

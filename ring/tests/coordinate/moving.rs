@@ -8,7 +8,7 @@ use coronet_ring::coordinate::quorum::{
 };
 use coronet_ring::{Hlc, NodeId, Object};
 
-use crate::world::put_request;
+use crate::world::build_put_request;
 
 struct MovingWrite {
     coordinator: PutCoordinator,
@@ -40,7 +40,7 @@ impl MovingWrite {
             moving: new.iter().map(moving).collect(),
             ..ReplicaSet::default()
         };
-        let request = put_request(b"value", QuorumSize::Quorum, mode);
+        let request = build_put_request(b"value", QuorumSize::Quorum, mode);
         let mut effects = Vec::new();
         let coordinator = PutCoordinator::start(request, &replicas, 0, &mut effects);
         let mut put =
@@ -62,13 +62,13 @@ impl MovingWrite {
         }
     }
 
-    fn respond(&mut self, from: u128, response: ReplicaResponse) {
+    fn deliver_response(&mut self, from: u128, response: ReplicaResponse) {
         let mut effects = Vec::new();
         self.coordinator.on_response(NodeId(from), response, 1, &mut effects);
         self.record_effects(effects);
     }
 
-    fn respond_applied(&mut self, from: u128) {
+    fn deliver_applied(&mut self, from: u128) {
         let mut object = Vec::new();
         Object::default().encode(&mut object).unwrap();
         let applied = ReplicaResponse::Applied {
@@ -78,7 +78,7 @@ impl MovingWrite {
             siblings: 1,
             stored: true,
         };
-        self.respond(from, applied);
+        self.deliver_response(from, applied);
     }
 
     fn is_written(&self) -> bool {
@@ -90,13 +90,13 @@ impl MovingWrite {
 fn write_waits_for_a_quorum_of_both_sets() {
     let mut put = MovingWrite::start(&[1, 2, 3], &[3, 4, 5]);
     assert_eq!(put.sent, [(1, true)]);
-    put.respond_applied(1);
+    put.deliver_applied(1);
     assert_eq!(put.sent[1..], [(2, false), (3, false), (4, false), (5, false)]);
-    put.respond(2, ReplicaResponse::Stored);
+    put.deliver_response(2, ReplicaResponse::Stored);
     assert!(!put.is_written(), "two of the old replicas, none of the new ones");
-    put.respond(3, ReplicaResponse::Stored);
+    put.deliver_response(3, ReplicaResponse::Stored);
     assert!(!put.is_written(), "one of the new replicas");
-    put.respond(5, ReplicaResponse::Stored);
+    put.deliver_response(5, ReplicaResponse::Stored);
     assert!(put.is_written());
 }
 
@@ -105,7 +105,7 @@ fn sloppy_quorum_does_not_await_an_unreachable_new_replica_without_data() {
     let start =
         |is_filled, mode| MovingWrite::start_with(&[1], &[1, 2, 3], &[2, 3], is_filled, mode);
     let mut put = start(false, QuorumMode::Sloppy);
-    put.respond_applied(1);
+    put.deliver_applied(1);
     let Some(RequestOutcome::Written { acks, .. }) = &put.outcome else { panic!("refused") };
     assert!(acks.sloppy);
     assert_eq!((acks.acknowledgments, &put.hints[..]), (1, &[2, 3][..]));
@@ -119,9 +119,9 @@ fn sloppy_quorum_does_not_await_an_unreachable_new_replica_without_data() {
 #[test]
 fn quorum_grows_with_the_second_set() {
     let mut put = MovingWrite::start(&[1], &[1, 2, 3]);
-    put.respond_applied(1);
+    put.deliver_applied(1);
     assert!(!put.is_written(), "a majority of three is two");
-    put.respond(2, ReplicaResponse::Stored);
+    put.deliver_response(2, ReplicaResponse::Stored);
     assert!(put.is_written());
 }
 
@@ -130,14 +130,14 @@ fn incomplete_replica_counts_toward_the_quorum_but_applies_last() {
     let incomplete = || ReplicaResponse::Refused(ReplicaError::Incomplete);
     let start = || MovingWrite::start_with(&[1, 2, 3], &[], &[3], true, QuorumMode::Strict);
     let mut put = start();
-    put.respond(1, incomplete());
-    put.respond_applied(2);
+    put.deliver_response(1, incomplete());
+    put.deliver_applied(2);
     assert_eq!(put.sent, [(1, true), (2, true), (1, false)]);
-    put.respond(1, ReplicaResponse::Stored);
+    put.deliver_response(1, ReplicaResponse::Stored);
     assert!(put.is_written());
 
     let mut put = start();
-    put.respond(1, incomplete());
-    put.respond(2, incomplete());
+    put.deliver_response(1, incomplete());
+    put.deliver_response(2, incomplete());
     assert_eq!(put.sent, [(1, true), (2, true), (1, true)], "no complete replica is left");
 }

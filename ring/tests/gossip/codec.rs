@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn version() -> impl Strategy<Value = MemberVersion> {
+fn generate_version() -> impl Strategy<Value = MemberVersion> {
     any::<(u64, u64, u64)>().prop_map(|(generation, revision, heartbeat)| MemberVersion {
         generation,
         revision,
@@ -10,8 +10,8 @@ fn version() -> impl Strategy<Value = MemberVersion> {
     })
 }
 
-fn digest() -> impl Strategy<Value = Digest> {
-    let members = prop::collection::vec((any::<u128>().prop_map(NodeId), version()), 0..5);
+fn generate_digest() -> impl Strategy<Value = Digest> {
+    let members = prop::collection::vec((any::<u128>().prop_map(NodeId), generate_version()), 0..5);
     let keyspaces = prop::collection::vec(any::<(u32, u64, u128)>(), 0..5);
     (members, any::<bool>(), keyspaces, any::<(u64, u64)>()).prop_map(
         |(members, is_complete, k, t)| {
@@ -22,21 +22,23 @@ fn digest() -> impl Strategy<Value = Digest> {
     )
 }
 
-fn message() -> impl Strategy<Value = Message> {
+fn generate_message() -> impl Strategy<Value = Message> {
     let delta = (
-        prop::collection::vec((0_usize..9, version()), 0..4),
-        prop::collection::vec((any::<u128>().prop_map(NodeId), version()), 0..4),
+        prop::collection::vec((0_usize..9, generate_version()), 0..4),
+        prop::collection::vec((any::<u128>().prop_map(NodeId), generate_version()), 0..4),
         prop::collection::vec("[a-z]{1,9}", 0..3),
         prop::option::of(prop::collection::vec(any::<u8>(), 1..50)),
-        prop::option::of(digest()),
+        prop::option::of(generate_digest()),
     )
         .prop_map(|(members, heartbeats, names, topology, digest)| {
-            let members =
-                members.into_iter().map(|(n, version)| Member { version, ..member(n) }).collect();
-            let keyspaces = names.iter().map(|name| keyspace(name)).collect();
+            let members = members
+                .into_iter()
+                .map(|(n, version)| Member { version, ..build_member(n) })
+                .collect();
+            let keyspaces = names.iter().map(|name| build_keyspace(name)).collect();
             Body::Delta(Delta { members, heartbeats, keyspaces, topology, digest })
         });
-    let body = prop_oneof![digest().prop_map(Body::Digest), delta];
+    let body = prop_oneof![generate_digest().prop_map(Body::Digest), delta];
     (body, any::<(u128, u64, u128)>()).prop_map(|(body, (cluster_id, bootstrap_hash, from))| {
         Message {
             cluster: ClusterFingerprint { cluster_id, bootstrap_hash },
@@ -48,7 +50,9 @@ fn message() -> impl Strategy<Value = Message> {
 
 proptest! {
     #[test]
-    fn messages_round_trip_and_reject_truncation(message in message(), at: prop::sample::Index) {
+    fn messages_round_trip_and_reject_truncation(
+        message in generate_message(), at: prop::sample::Index,
+    ) {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         prop_assert_eq!(Message::decode(&bytes), Some(message));
@@ -59,7 +63,7 @@ proptest! {
 
     #[test]
     fn corrupt_and_random_bytes_never_panic(
-        message in message(),
+        message in generate_message(),
         at: prop::sample::Index,
         to: u8,
         random in prop::collection::vec(any::<u8>(), 0..200),

@@ -66,7 +66,6 @@ impl Detectors {
         suspected
     }
 
-    /// How many other nodes suspect a node.
     fn count_suspecting(&self, node: usize) -> usize {
         let id = NodeId(node as u128 + 1);
         let now = self.rounds * GOSSIP_INTERVAL;
@@ -80,7 +79,7 @@ impl Detectors {
 fn only_the_failed_node_of_250_is_suspected() {
     const COUNT: usize = 250;
     let mut cluster = Cluster::new(COUNT, 1, 17, 0);
-    cluster.converge(40);
+    cluster.await_convergence(40);
     let mut detectors = Detectors::new(COUNT);
     for _ in 0..10 {
         detectors.run_round(&mut cluster, None);

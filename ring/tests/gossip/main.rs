@@ -1,4 +1,4 @@
-//! Nodes that gossip over a lossy simulated network converge within a few rounds.
+//! Nodes that gossip over a lossy simulated network converge in about log2 N rounds.
 #![allow(clippy::unwrap_used)] // in helpers: a failure is the test's failure
 
 mod codec;
@@ -31,18 +31,18 @@ impl Rng {
     }
 }
 
-fn address(n: usize) -> String {
+fn format_address(n: usize) -> String {
     format!("10.0.0.{n}:4721")
 }
 
-fn member(n: usize) -> Member {
+fn build_member(n: usize) -> Member {
     Member {
         id: NodeId(n as u128 + 1),
         version: MemberVersion { generation: 100, revision: 1, heartbeat: 0 },
         incarnation: Incarnation(n as u64),
         status: MemberStatus::Up,
         client_address: format!("10.0.0.{n}:4720"),
-        peer_address: address(n),
+        peer_address: format_address(n),
         rack: format!("r{}", n % 3),
         weight: 1,
         cores: 4,
@@ -51,12 +51,12 @@ fn member(n: usize) -> Member {
     }
 }
 
-fn bootstrap(seeds: usize) -> BootstrapConfig {
-    let addresses = (0..seeds).map(address).collect();
+fn build_config(seeds: usize) -> BootstrapConfig {
+    let addresses = (0..seeds).map(format_address).collect();
     BootstrapConfig { cluster_id: 42, partitions: 64, max_replicas: 3, addresses, joined: None }
 }
 
-fn keyspace(name: &str) -> KeyspaceDefinition {
+fn build_keyspace(name: &str) -> KeyspaceDefinition {
     KeyspaceDefinition {
         name: name.to_owned(),
         version: 0,
@@ -70,6 +70,10 @@ fn keyspace(name: &str) -> KeyspaceDefinition {
     }
 }
 
+fn is_conflict(event: &GossipEvent) -> bool {
+    matches!(event, GossipEvent::TopologyConflict(_) | GossipEvent::ForeignCluster(_))
+}
+
 struct Cluster {
     nodes: Vec<Gossip>,
     rng: Rng,
@@ -81,7 +85,7 @@ struct Cluster {
 
 impl Cluster {
     fn new(count: usize, seeds: usize, seed: u64, drop_percent: u64) -> Self {
-        let node = |n| Gossip::new(member(n), bootstrap(seeds));
+        let node = |n| Gossip::new(build_member(n), build_config(seeds));
         let nodes = (0..count).map(node).collect();
         Self { nodes, rng: Rng(seed), drop_percent, events: Vec::new(), largest: 0 }
     }
@@ -95,7 +99,7 @@ impl Cluster {
                 let to = match target {
                     GossipTarget::Node(id) => id.0 as usize - 1,
                     GossipTarget::Seed(seed) => {
-                        (0..self.nodes.len()).find(|n| address(*n) == seed).unwrap()
+                        (0..self.nodes.len()).find(|n| format_address(*n) == seed).unwrap()
                     }
                 };
                 self.run_exchange(from, to, message);
@@ -141,7 +145,7 @@ impl Cluster {
             })
     }
 
-    fn converge(&mut self, max_rounds: usize) -> usize {
+    fn await_convergence(&mut self, max_rounds: usize) -> usize {
         for round in 0..max_rounds {
             if self.has_converged() {
                 return round;
@@ -158,12 +162,9 @@ fn cluster_converges_in_few_rounds_despite_losses() {
     for (count, drop, max_rounds) in [(1, 0, 1), (3, 0, 6), (3, 30, 15), (30, 0, 12), (100, 20, 20)]
     {
         let mut cluster = Cluster::new(count, count.min(3), 7, drop);
-        let rounds = cluster.converge(max_rounds);
+        let rounds = cluster.await_convergence(max_rounds);
         println!("{count} nodes, {drop} % lost: {rounds} rounds");
-        let conflict = |event: &GossipEvent| {
-            matches!(event, GossipEvent::TopologyConflict(_) | GossipEvent::ForeignCluster(_))
-        };
-        assert!(!cluster.events.iter().any(conflict));
+        assert!(!cluster.events.iter().any(is_conflict));
     }
 }
 
@@ -171,7 +172,7 @@ fn cluster_converges_in_few_rounds_despite_losses() {
 fn thousand_nodes_converge_within_30_rounds() {
     for (count, drop, max_rounds) in [(300, 10, 25), (1_000, 0, 30)] {
         let mut cluster = Cluster::new(count, 5, 13, drop);
-        let rounds = cluster.converge(max_rounds);
+        let rounds = cluster.await_convergence(max_rounds);
         println!("{count} nodes, {drop} % lost: {rounds} rounds");
         let nodes = cluster.nodes.iter();
         assert!(nodes.clone().all(|node| node.table() == cluster.nodes[0].table()));
@@ -182,10 +183,10 @@ fn thousand_nodes_converge_within_30_rounds() {
 #[test]
 fn changes_and_heartbeats_reach_all_nodes() {
     let mut cluster = Cluster::new(30, 3, 11, 10);
-    cluster.converge(20);
+    cluster.await_convergence(20);
     cluster.nodes[17].update_self(|me| me.weight = 5);
-    cluster.nodes[4].define_keyspace(keyspace("users")).unwrap();
-    assert!(cluster.converge(15) > 0);
+    cluster.nodes[4].define_keyspace(build_keyspace("users")).unwrap();
+    assert!(cluster.await_convergence(15) > 0);
     assert_eq!(cluster.nodes[3].member(NodeId(18)).unwrap().weight, 5);
     assert!(cluster.nodes[29].keyspace(KeyspaceId::of("users")).is_some());
     let heartbeat =
@@ -199,7 +200,7 @@ fn changes_and_heartbeats_reach_all_nodes() {
 #[test]
 fn newer_placement_table_replaces_the_first_one() {
     let mut cluster = Cluster::new(5, 3, 3, 0);
-    cluster.converge(10);
+    cluster.await_convergence(10);
     let table = cluster.nodes[4].table().unwrap().clone();
     let ids: Vec<_> = table.nodes().iter().map(|node| node.id.0).collect();
     assert_eq!(table.epoch(), Epoch(1));
@@ -207,45 +208,51 @@ fn newer_placement_table_replaces_the_first_one() {
     let next = table.rebalance(Epoch(2), table.nodes()[..2].to_vec()).unwrap();
     assert!(cluster.nodes[0].adopt_topology(Topology::first(next.clone())));
     assert!(!cluster.nodes[0].adopt_topology(Topology::first(table)));
-    cluster.converge(10);
+    cluster.await_convergence(10);
     assert!(cluster.nodes.iter().all(|node| node.table() == Some(&next)));
 }
 
 #[test]
 fn concurrent_keyspace_definitions_converge() {
     let mut cluster = Cluster::new(10, 3, 5, 20);
-    cluster.converge(20);
-    cluster.nodes[2].define_keyspace(KeyspaceDefinition { r: 1, ..keyspace("k") }).unwrap();
-    cluster.nodes[8].define_keyspace(KeyspaceDefinition { r: 3, ..keyspace("k") }).unwrap();
-    cluster.converge(20);
+    cluster.await_convergence(20);
+    cluster.nodes[2].define_keyspace(KeyspaceDefinition { r: 1, ..build_keyspace("k") }).unwrap();
+    cluster.nodes[8].define_keyspace(KeyspaceDefinition { r: 3, ..build_keyspace("k") }).unwrap();
+    cluster.await_convergence(20);
     let chosen = cluster.nodes[0].keyspace(KeyspaceId::of("k")).unwrap();
     assert_eq!(chosen.author, NodeId(9), "the author with the higher id wins");
     assert_eq!(chosen.r, 3);
     cluster.nodes[1]
-        .define_keyspace(KeyspaceDefinition { dropped: true, ..keyspace("k") })
+        .define_keyspace(KeyspaceDefinition { dropped: true, ..build_keyspace("k") })
         .unwrap();
-    cluster.converge(20);
+    cluster.await_convergence(20);
     assert_eq!(cluster.nodes[5].keyspaces().count(), 0);
 }
 
 #[test]
 fn invalid_keyspaces_are_refused() {
-    let mut node = Gossip::new(member(0), bootstrap(1));
+    let mut node = Gossip::new(build_member(0), build_config(1));
     let refused = |k: KeyspaceDefinition| k.validate().err();
-    assert_eq!(refused(keyspace("")), Some(KeyspaceError::Name));
-    assert_eq!(refused(KeyspaceDefinition { w: 4, ..keyspace("k") }), Some(KeyspaceError::Quorum));
-    assert_eq!(refused(KeyspaceDefinition { n: 17, ..keyspace("k") }), Some(KeyspaceError::Quorum));
+    assert_eq!(refused(build_keyspace("")), Some(KeyspaceError::Name));
+    assert_eq!(
+        refused(KeyspaceDefinition { w: 4, ..build_keyspace("k") }),
+        Some(KeyspaceError::Quorum)
+    );
+    assert_eq!(
+        refused(KeyspaceDefinition { n: 17, ..build_keyspace("k") }),
+        Some(KeyspaceError::Quorum)
+    );
     let unsorted = vec![("b".into(), String::new()), ("a".into(), String::new())];
     assert_eq!(
-        node.define_keyspace(KeyspaceDefinition { options: unsorted, ..keyspace("k") }),
+        node.define_keyspace(KeyspaceDefinition { options: unsorted, ..build_keyspace("k") }),
         Err(KeyspaceError::Options)
     );
 }
 
 #[test]
 fn keyspaces_can_be_altered_while_their_number_is_at_the_limit() {
-    let mut node = Gossip::new(member(0), bootstrap(1));
-    let mut define = |name: &str| node.define_keyspace(keyspace(name));
+    let mut node = Gossip::new(build_member(0), build_config(1));
+    let mut define = |name: &str| node.define_keyspace(build_keyspace(name));
     let names: Vec<String> = (1..MAX_KEYSPACES).map(|n| format!("keyspace-{n}")).collect();
     assert!(names.iter().all(|name| define(name).is_ok()));
     assert_eq!(define("one-more"), Err(KeyspaceError::TooMany(MAX_KEYSPACES - 1)));
@@ -256,10 +263,11 @@ fn keyspaces_can_be_altered_while_their_number_is_at_the_limit() {
 
 #[test]
 fn messages_of_another_cluster_or_bootstrap_are_ignored() {
-    let mut node = Gossip::new(member(0), bootstrap(2));
-    let other_cluster = Gossip::new(member(1), BootstrapConfig { cluster_id: 43, ..bootstrap(2) });
+    let mut node = Gossip::new(build_member(0), build_config(2));
+    let other_cluster =
+        Gossip::new(build_member(1), BootstrapConfig { cluster_id: 43, ..build_config(2) });
     let other_settings =
-        Gossip::new(member(2), BootstrapConfig { max_replicas: 2, ..bootstrap(2) });
+        Gossip::new(build_member(2), BootstrapConfig { max_replicas: 2, ..build_config(2) });
     for other in [other_cluster, other_settings] {
         let (_, message) = other.start_round(0).remove(0);
         let from = message.from;
@@ -273,7 +281,7 @@ fn messages_of_another_cluster_or_bootstrap_are_ignored() {
 #[test]
 fn two_topologies_of_one_version_are_a_conflict() {
     let mut cluster = Cluster::new(3, 3, 3, 0);
-    cluster.converge(10);
+    cluster.await_convergence(10);
     let table = cluster.nodes[0].table().unwrap().clone();
     for (node, keep) in [(0, 0..2), (1, 1..3)] {
         let next = table.rebalance(Epoch(2), table.nodes()[keep].to_vec()).unwrap();
@@ -286,15 +294,15 @@ fn two_topologies_of_one_version_are_a_conflict() {
 #[test]
 fn restarted_node_replaces_its_old_entry_after_its_clock_went_back() {
     let mut cluster = Cluster::new(5, 3, 9, 0);
-    cluster.converge(10);
+    cluster.await_convergence(10);
     cluster.nodes[2].update_self(|me| me.weight = 9);
-    cluster.converge(10);
+    cluster.await_convergence(10);
     let restarted = Member {
         version: MemberVersion { generation: 50, revision: 1, heartbeat: 0 },
-        ..member(2)
+        ..build_member(2)
     };
-    cluster.nodes[2] = Gossip::new(restarted, bootstrap(3));
-    cluster.converge(15);
+    cluster.nodes[2] = Gossip::new(restarted, build_config(3));
+    cluster.await_convergence(15);
     assert_eq!(cluster.nodes[0].member(NodeId(3)).unwrap().weight, 1);
 }
 
@@ -302,25 +310,26 @@ fn restarted_node_replaces_its_old_entry_after_its_clock_went_back() {
 #[test]
 fn node_restarted_after_years_of_uptime_is_accepted() {
     let mut cluster = Cluster::new(3, 3, 9, 0);
-    cluster.converge(10);
+    cluster.await_convergence(10);
     let years = 3 * 366 * 24 * 3600;
     let weight = 5;
     let version = MemberVersion { generation: 100 + years, revision: 1, heartbeat: 0 };
-    cluster.nodes[2] = Gossip::new(Member { version, weight, ..member(2) }, bootstrap(3));
-    cluster.converge(15);
+    cluster.nodes[2] = Gossip::new(Member { version, weight, ..build_member(2) }, build_config(3));
+    cluster.await_convergence(15);
     assert_eq!(cluster.nodes[0].member(NodeId(3)).unwrap().weight, weight);
 }
 
 #[test]
 fn invalid_updates_are_ignored() {
     let mut cluster = Cluster::new(2, 2, 9, 0);
-    cluster.converge(10);
+    cluster.await_convergence(10);
     let far = MemberVersion { generation: 1 << 60, revision: 1, heartbeat: 0 };
-    let corrupt = Member { version: far, weight: 77, ..member(1) };
+    let corrupt = Member { version: far, weight: 77, ..build_member(1) };
     let topology = Some(vec![1, 2, 3]);
     let delta = Delta { members: vec![corrupt], topology, ..Delta::default() };
     let from = NodeId(9);
-    let message = Message { cluster: bootstrap(2).fingerprint(), from, body: Body::Delta(delta) };
+    let message =
+        Message { cluster: build_config(2).fingerprint(), from, body: Body::Delta(delta) };
     let mut events = Vec::new();
     assert_eq!(cluster.nodes[0].on_message(message, 0, &mut events), None);
     assert_eq!(events, [GossipEvent::InvalidUpdate(from), GossipEvent::InvalidUpdate(from)]);
@@ -333,9 +342,12 @@ fn large_delta_is_split_over_several_rounds() {
     for n in 0..600 {
         let options = (0..4).map(|o| (format!("{o}"), "x".repeat(60))).collect();
         cluster.nodes[0]
-            .define_keyspace(KeyspaceDefinition { options, ..keyspace(&format!("keyspace-{n}")) })
+            .define_keyspace(KeyspaceDefinition {
+                options,
+                ..build_keyspace(&format!("keyspace-{n}"))
+            })
             .unwrap();
     }
-    assert!(cluster.converge(30) > 2, "more than one message was needed");
+    assert!(cluster.await_convergence(30) > 2, "more than one message was needed");
     assert!(cluster.largest < 2 * MAX_DELTA_BYTES, "{}", cluster.largest);
 }

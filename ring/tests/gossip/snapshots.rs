@@ -5,25 +5,25 @@ use super::*;
 #[test]
 fn whole_cluster_restarts_from_its_snapshots() {
     let mut cluster = Cluster::new(5, 3, 3, 0);
-    cluster.converge(10);
-    cluster.nodes[3].define_keyspace(keyspace("kept")).unwrap();
+    cluster.await_convergence(10);
+    cluster.nodes[3].define_keyspace(build_keyspace("kept")).unwrap();
     cluster.nodes[1]
-        .define_keyspace(KeyspaceDefinition { dropped: true, ..keyspace("gone") })
+        .define_keyspace(KeyspaceDefinition { dropped: true, ..build_keyspace("gone") })
         .unwrap();
     let table = cluster.nodes[0].table().unwrap().clone();
     let next = table.rebalance(Epoch(7), table.nodes()[..2].to_vec()).unwrap();
     cluster.nodes[0].adopt_topology(Topology::first(next));
-    cluster.converge(10);
+    cluster.await_convergence(10);
     for n in 0..5 {
         let mut stored = Vec::new();
-        cluster.nodes[n].snapshot(&mut stored);
+        cluster.nodes[n].encode_snapshot(&mut stored);
         let restarted = Member {
             version: MemberVersion { generation: 200, revision: 1, heartbeat: 0 },
-            ..member(n)
+            ..build_member(n)
         };
-        let truncated = Gossip::restore(restarted.clone(), bootstrap(3), &stored[1..]);
+        let truncated = Gossip::restore(restarted.clone(), build_config(3), &stored[1..]);
         assert_eq!(truncated.err(), Some(FormatError::Damaged.into()));
-        let node = Gossip::restore(restarted.clone(), bootstrap(3), &stored).unwrap();
+        let node = Gossip::restore(restarted.clone(), build_config(3), &stored).unwrap();
         assert_eq!(node.table().map(PlacementTable::epoch), Some(Epoch(7)));
         let version = MemberVersion { revision: 2, ..restarted.version };
         let announced = Member { version, topology: 7, ..restarted.clone() };
@@ -32,11 +32,11 @@ fn whole_cluster_restarts_from_its_snapshots() {
             Some(&announced),
             "the new entry replaces the stored one"
         );
-        let other = Gossip::restore(restarted, bootstrap(2), &stored);
+        let other = Gossip::restore(restarted, build_config(2), &stored);
         assert_eq!(other.err(), Some(SnapshotError::OtherCluster));
         cluster.nodes[n] = node;
     }
-    cluster.converge(10);
+    cluster.await_convergence(10);
     let names: Vec<_> = cluster.nodes[4].keyspaces().map(|k| k.name.as_str()).collect();
     assert_eq!(names, ["kept"]);
 }
@@ -44,11 +44,11 @@ fn whole_cluster_restarts_from_its_snapshots() {
 /// A single initial node must not compute its first placement table again after its rack changed.
 #[test]
 fn restored_placement_table_is_not_replaced_by_bootstrap() {
-    let node = Gossip::new(member(0), bootstrap(1));
+    let node = Gossip::new(build_member(0), build_config(1));
     let table = node.table().unwrap().clone();
     let mut stored = Vec::new();
-    node.snapshot(&mut stored);
-    let changed = Member { rack: "elsewhere".to_owned(), ..member(0) };
-    let node = Gossip::restore(changed, bootstrap(1), &stored).unwrap();
+    node.encode_snapshot(&mut stored);
+    let changed = Member { rack: "elsewhere".to_owned(), ..build_member(0) };
+    let node = Gossip::restore(changed, build_config(1), &stored).unwrap();
     assert_eq!(node.table(), Some(&table));
 }

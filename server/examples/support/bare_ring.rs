@@ -82,7 +82,7 @@ impl BareRing {
     }
 
     /// Adds a connected socket and sends `output`.
-    pub fn add(&mut self, socket: OwnedFd, output: Vec<u8>) {
+    pub fn add_connection(&mut self, socket: OwnedFd, output: Vec<u8>) {
         let index = self.connections.len();
         self.connections.push(Connection {
             socket,
@@ -135,7 +135,7 @@ impl BareRing {
             let socket = unsafe { OwnedFd::from_raw_fd(result) };
             let stream = std::net::TcpStream::from(socket);
             let _ = stream.set_nodelay(true);
-            self.add(OwnedFd::from(stream), Vec::new());
+            self.add_connection(OwnedFd::from(stream), Vec::new());
         }
         if !cqueue::more(flags) {
             self.submit_accept();
@@ -208,23 +208,23 @@ impl BareRing {
         let entry = opcode::Send::new(fd, rest.as_ptr(), rest.len() as u32)
             .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
             .build();
-        self.push(entry.user_data((index as u64) << 8 | SEND));
+        self.push_entry(entry.user_data((index as u64) << 8 | SEND));
     }
 
     fn submit_receive(&mut self, index: usize) {
         let fd = types::Fd(self.connections[index].socket.as_raw_fd());
         let entry = opcode::RecvMulti::new(fd, BUFFER_GROUP).build();
-        self.push(entry.user_data((index as u64) << 8 | RECEIVE));
+        self.push_entry(entry.user_data((index as u64) << 8 | RECEIVE));
     }
 
     fn submit_accept(&mut self) {
         let Some(listener) = &self.listener else { return };
         let fd = types::Fd(listener.as_raw_fd());
         let entry = opcode::AcceptMulti::new(fd).flags(libc::SOCK_CLOEXEC).build();
-        self.push(entry.user_data(ACCEPT));
+        self.push_entry(entry.user_data(ACCEPT));
     }
 
-    fn push(&mut self, entry: squeue::Entry) {
+    fn push_entry(&mut self, entry: squeue::Entry) {
         // SAFETY: entries point to buffers of connections, which are neither dropped nor changed
         // while a send is in flight.
         while unsafe { self.uring.submission().push(&entry) }.is_err() {

@@ -1,4 +1,4 @@
-//! A connection handler that answers with a [`Responder`].
+//! A connection handler that replies with a [`Responder`].
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -34,7 +34,7 @@ impl EchoHandler {
         Self { responder, state: RefCell::default() }
     }
 
-    fn update(&self, conn: ConnId, change: impl FnOnce(&mut Connection)) {
+    fn update_connection(&self, conn: ConnId, change: impl FnOnce(&mut Connection)) {
         let state = &mut *self.state.borrow_mut();
         let Some(connection) = state.connections.get_mut(&conn) else { return };
         change(connection);
@@ -54,13 +54,13 @@ impl ConnectionHandler for EchoHandler {
     }
 
     fn receive(&self, conn: ConnId, bytes: &[u8]) {
-        self.update(conn, |connection| {
+        self.update_connection(conn, |connection| {
             self.responder.respond(&mut connection.partial, bytes, &mut connection.output);
         });
     }
 
     fn end_of_input(&self, conn: ConnId) {
-        self.update(conn, |connection| connection.has_ended = true);
+        self.update_connection(conn, |connection| connection.has_ended = true);
     }
 
     fn disconnect(&self, conn: ConnId) {

@@ -9,7 +9,7 @@ pub enum Responder {
 }
 
 impl Responder {
-    /// An echo if `request` is 0.
+    /// Sizes are in bytes; a `request` of 0 selects the echo.
     pub fn new(request: usize, reply: usize) -> Self {
         match request {
             0 => Responder::Echo,
@@ -33,7 +33,7 @@ impl Responder {
     }
 }
 
-/// The n-th argument as a number.
-pub fn argument(n: usize, default: usize) -> usize {
+/// Returns `default` if argument `n` is missing or not a number.
+pub fn parse_argument(n: usize, default: usize) -> usize {
     std::env::args().nth(n).and_then(|text| text.parse().ok()).unwrap_or(default)
 }

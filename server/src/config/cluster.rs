@@ -23,7 +23,7 @@ pub struct ClusterSettings {
     pub initial_nodes: Vec<PeerAddress>,
     /// `cluster.join`: client address of any node of the cluster that this node joins when it
     /// starts with an empty data directory. Later starts do not contact it, but need the setting to
-    /// know that the node is no standalone one.
+    /// know that the node is not standalone.
     pub join: Option<String>,
     /// `cluster.replace`: with `cluster.join`, the id of a node that has lost its disk. This node
     /// takes its place and rebuilds its partitions.
@@ -50,10 +50,10 @@ pub struct ClusterSettings {
     /// `cluster.transfer_rate`: bytes per second that this node's transfers and rebuilds may read
     /// and fetch.
     pub transfer_rate: u64,
-    /// `cluster.phi_threshold`: the failure detector suspects a node from this phi on.
+    /// `cluster.phi_threshold`: the failure detector suspects a node at or above this phi.
     pub phi_threshold: u8,
     /// `cluster.context_secret`: secret that authenticates causal contexts, the same on all nodes.
-    /// Defaults to the name, which prevents accidents but no attacks.
+    /// Defaults to the name, which prevents accidents but not attacks.
     pub context_secret: Option<String>,
 }
 
@@ -95,7 +95,7 @@ impl ClusterSettings {
     }
 
     /// Warning for the operator if keys get fewer replicas than `cluster.replicas`.
-    pub fn replica_shortfall(&self) -> Option<String> {
+    pub fn find_replica_shortfall(&self) -> Option<String> {
         let configured = self.replicas;
         let n = self.effective_replicas();
         if self.initial_nodes.is_empty() || n >= configured {
@@ -110,7 +110,7 @@ impl ClusterSettings {
 
     /// Warning for the operator if nodes on other machines advertise a client address that only
     /// this machine can reach.
-    pub fn local_clients_only(&self, config: &Config) -> Option<String> {
+    pub fn find_unreachable_client_address(&self, config: &Config) -> Option<String> {
         let is_remote = !self.advertised_address(config).is_loopback();
         let is_local = self.advertised_client_address(config, config.clients).is_loopback();
         if !self.is_clustered() || !is_remote || !is_local {
@@ -124,8 +124,8 @@ impl ClusterSettings {
         ))
     }
 
-    /// What all initial nodes must agree on.
-    pub fn bootstrap_config(&self, partitions: u32) -> BootstrapConfig {
+    /// All initial nodes must arrive at the same result, or they refuse each other.
+    pub fn to_bootstrap_config(&self, partitions: u32) -> BootstrapConfig {
         if !self.is_clustered() {
             return BootstrapConfig::standalone(partitions);
         }
@@ -135,7 +135,7 @@ impl ClusterSettings {
         let most = addresses.len().max(usize::from(self.replicas));
         let max_replicas = most.clamp(1, MAX_REPLICAS) as u8; // at most 7
         BootstrapConfig {
-            cluster_id: self.cluster_id(),
+            cluster_id: self.derive_cluster_id(),
             partitions,
             max_replicas,
             addresses,
@@ -144,13 +144,13 @@ impl ClusterSettings {
     }
 
     /// Nodes with another `cluster.name` have another id.
-    pub fn cluster_id(&self) -> u128 {
+    pub fn derive_cluster_id(&self) -> u128 {
         let half = |salt: &str| u128::from(key_hash(format!("{salt}{}", self.name).as_bytes()));
         half("cluster ") << 64 | half("name ")
     }
 
-    /// Authenticates causal contexts.
-    pub fn context_key(&self) -> u64 {
+    /// The key that authenticates causal contexts; the same on all nodes.
+    pub fn derive_context_key(&self) -> u64 {
         let key = self.context_secret.as_ref().unwrap_or(&self.name);
         key_hash(format!("contexts of {key}").as_bytes())
     }
@@ -161,7 +161,7 @@ impl ClusterSettings {
             return Err(ConfigError::NotDialable { peers });
         }
         if self.join.is_some() && !self.initial_nodes.is_empty() {
-            return Err(ConfigError::JoinsAndFounds);
+            return Err(ConfigError::JoinWithInitialNodes);
         }
         if self.replace.is_some() && self.join.is_none() {
             return Err(ConfigError::ReplaceWithoutJoin);
@@ -198,7 +198,7 @@ impl ClusterSettings {
     }
 }
 
-/// An array of addresses, or a string separated by commas.
+/// Accepts an array of addresses or a comma-separated string.
 pub(super) fn read_nodes(value: &Value) -> Result<Vec<PeerAddress>, String> {
     let expected = || {
         "must be the peer addresses of all initial nodes, such as [\"10.0.0.1:4721\", \
@@ -225,14 +225,14 @@ pub(super) fn read_nodes(value: &Value) -> Result<Vec<PeerAddress>, String> {
 pub(super) fn read_node_id(value: &Value) -> Result<NodeId, String> {
     let digits = value.as_str().filter(|text| text.len() == 32);
     let id = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
-    id.map(NodeId).ok_or_else(|| "use the 32 digits of a node id from coronet status".to_owned())
+    id.map(NodeId).ok_or_else(|| "must be a 32-digit node id from coronet status".to_owned())
 }
 
 pub(super) fn read_repair_interval(value: &Value) -> Result<Duration, String> {
     let interval = super::value::read_duration(value)?;
     match interval.as_secs() {
         3..=86_400 => Ok(interval),
-        _ => Err("must be between 3 s and a day".to_owned()),
+        _ => Err("must be a duration from 3 s to 24 h".to_owned()),
     }
 }
 
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn advertised_address_must_be_in_the_node_list() {
+    fn address_missing_from_the_node_list_is_refused() {
         let here = SocketAddr::from(([127, 0, 0, 1], 4721));
         let outside = SocketAddr::from(([10, 0, 0, 1], 7000));
         let mut config = Config { peers: here, ..Config::default() };
@@ -293,10 +293,10 @@ mod tests {
             advertised(([10, 5, 0, 1], 4720)),
             SocketAddr::from(([10, 5, 0, 1], 4720)).into()
         );
-        let warning = config.cluster.local_clients_only(&config).unwrap();
+        let warning = config.cluster.find_unreachable_client_address(&config).unwrap();
         assert!(warning.contains("127.0.0.1:4720"), "{warning}");
         config.clients = any;
-        assert_eq!(config.cluster.local_clients_only(&config), None);
+        assert_eq!(config.cluster.find_unreachable_client_address(&config), None);
     }
 
     #[test]
@@ -311,14 +311,17 @@ mod tests {
         };
         let one = settings("a", &[1, 2, 3]);
         let same = ClusterSettings { rack: "other".to_owned(), ..settings("a", &[3, 2, 1]) };
-        assert_eq!(one.bootstrap_config(64).fingerprint(), same.bootstrap_config(64).fingerprint());
-        assert_ne!(
-            one.bootstrap_config(64).fingerprint(),
-            settings("b", &[1, 2, 3]).bootstrap_config(64).fingerprint()
+        assert_eq!(
+            one.to_bootstrap_config(64).fingerprint(),
+            same.to_bootstrap_config(64).fingerprint()
         );
         assert_ne!(
-            one.bootstrap_config(64).fingerprint(),
-            settings("a", &[1, 2]).bootstrap_config(64).fingerprint()
+            one.to_bootstrap_config(64).fingerprint(),
+            settings("b", &[1, 2, 3]).to_bootstrap_config(64).fingerprint()
+        );
+        assert_ne!(
+            one.to_bootstrap_config(64).fingerprint(),
+            settings("a", &[1, 2]).to_bootstrap_config(64).fingerprint()
         );
         assert_eq!((one.effective_replicas(), settings("a", &[1]).effective_replicas()), (3, 1));
     }
@@ -328,19 +331,22 @@ mod tests {
         let nodes = |count: u16| {
             (1..=count).map(|port| SocketAddr::from(([127, 0, 0, 1], port)).into()).collect()
         };
-        let of = |replicas, count| {
+        let find_shortfall = |replicas, count| {
             let nodes = nodes(count);
             ClusterSettings { replicas, initial_nodes: nodes, ..ClusterSettings::default() }
-                .replica_shortfall()
+                .find_replica_shortfall()
         };
-        assert_eq!((of(3, 3), of(1, 3), of(3, 0)), (None, None, None));
-        let text = of(5, 2).unwrap();
+        assert_eq!(
+            (find_shortfall(3, 3), find_shortfall(1, 3), find_shortfall(3, 0)),
+            (None, None, None)
+        );
+        let text = find_shortfall(5, 2).unwrap();
         assert!(
             text.starts_with("cluster.replicas is 5, but cluster.initial_nodes has only 2 nodes"),
             "{text}"
         );
         assert!(text.ends_with("or set cluster.replicas to 2"), "{text}");
         let joined = ClusterSettings { join: Some("a:1".to_owned()), ..ClusterSettings::default() };
-        assert_eq!((joined.replica_shortfall(), joined.default_replicas()), (None, 3));
+        assert_eq!((joined.find_replica_shortfall(), joined.default_replicas()), (None, 3));
     }
 }

@@ -15,7 +15,7 @@ const LIVE_SOURCE: &str = "coronet config set";
 /// A value that replaces the default of a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Override {
-    /// As written; secrets are hidden.
+    /// The value as the operator wrote it; secrets are hidden.
     value: String,
     source: String,
 }
@@ -30,7 +30,7 @@ impl Config {
     ) -> Result<(), ConfigError> {
         let setting = find_setting(name, source)?;
         (setting.set)(self, value).map_err(|expected| ConfigError::Invalid {
-            place: source.to_owned(),
+            origin: source.to_owned(),
             name: name.to_owned(),
             expected,
             found: setting.format_value(value),
@@ -40,7 +40,7 @@ impl Config {
         Ok(())
     }
 
-    /// Changes a live setting. After an error nothing has changed.
+    /// Changes a live setting. An error leaves all settings as they were.
     pub fn set_live(&mut self, name: &str, value: &str) -> Result<(), ConfigError> {
         if !find_setting(name, LIVE_SOURCE)?.is_live {
             return Err(ConfigError::NeedsRestart { change: format!("changing `{name}`") });
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_secret_is_not_repeated() {
+    fn invalid_secret_is_hidden_in_the_error() {
         let error = Config::default().apply_file("a", "cluster.context_secret = 4711").unwrap_err();
         assert!(!error.to_string().contains("4711"), "{error}");
     }

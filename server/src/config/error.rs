@@ -1,4 +1,4 @@
-//! Configuration errors; each names the place, the cause and the fix.
+//! Configuration errors; each names its origin, the cause and the fix.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,18 +14,18 @@ pub enum ConfigError {
         line: usize,
         message: String,
     },
-    #[error("{place}: unknown setting `{name}`; did you mean `{closest}`?")]
+    #[error("{origin}: unknown setting `{name}`; did you mean `{closest}`?")]
     Unknown {
         /// File, environment variable or flag.
-        place: String,
+        origin: String,
         name: String,
-        /// Closest valid name.
+        /// The valid name with the smallest edit distance.
         closest: String,
     },
-    #[error("{place}: `{name}` {expected}; it is {found}")]
+    #[error("{origin}: `{name}` {expected}; it is {found}")]
     Invalid {
         /// File, environment variable or flag.
-        place: String,
+        origin: String,
         name: String,
         expected: String,
         found: String,
@@ -51,10 +51,10 @@ pub enum ConfigError {
     )]
     NotInCluster { peers: super::PeerAddress },
     #[error(
-        "cluster.join and cluster.initial_nodes exclude each other: a node joins a running cluster, or \
-         begins a new one"
+        "cluster.join and cluster.initial_nodes exclude each other: set the first to join a \
+         running cluster, or the second to bootstrap a new one"
     )]
-    JoinsAndFounds,
+    JoinWithInitialNodes,
     #[error("cluster.replace needs cluster.join: give the client address of any running node")]
     ReplaceWithoutJoin,
     #[error(

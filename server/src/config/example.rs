@@ -13,8 +13,8 @@ const HEADER: &str = "\
 # Flags and environment variables (cluster.rack is CORONET_CLUSTER_RACK) override this file.
 ";
 
-/// Has dotted names instead of tables, so that a line means the same wherever it is added.
-pub fn example_file() -> String {
+/// The file has dotted names instead of tables, so that a line means the same wherever it is added.
+pub fn render_example_file() -> String {
     let mut file = HEADER.to_owned();
     for setting in SETTINGS {
         let mut help = setting.help.to_owned();
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
 
-    fn load(text: &str) -> Config {
+    fn load_config(text: &str) -> Config {
         let mut config = Config::default();
         config.apply_file("example", text).unwrap();
         config.overrides.clear();
@@ -60,12 +60,13 @@ mod tests {
 
     #[test]
     fn each_line_is_valid_and_defaults_are_those_of_the_code() {
-        let file = example_file();
-        assert_eq!(load(&file), Config::default());
+        let file = render_example_file();
+        assert_eq!(load_config(&file), Config::default());
         for setting in SETTINGS {
             let name = setting.name;
             assert!(setting.help.ends_with('.'), "{name} needs a sentence of help");
-            let config = load(&file.replace(&format!("\n#{name} ="), &format!("\n{name} =")));
+            let config =
+                load_config(&file.replace(&format!("\n#{name} ="), &format!("\n{name} =")));
             assert_eq!(config == Config::default(), setting.has_default, "{name}");
         }
     }

@@ -6,23 +6,24 @@ use std::path::Path;
 /// Assumed if `/proc/meminfo` cannot be read, bytes.
 const FALLBACK_MEMORY_BYTES: u64 = 2 << 30;
 
-/// Memory that this process may use, bytes.
-pub(crate) fn memory_limit() -> u64 {
-    available_memory(Path::new("/proc"), Path::new("/sys/fs/cgroup"))
+/// In bytes; the lower of the machine's memory and the cgroup limits.
+pub(crate) fn read_memory_limit() -> u64 {
+    read_available_memory(Path::new("/proc"), Path::new("/sys/fs/cgroup"))
 }
 
 /// The machine's memory or the lowest limit of the process's cgroup and its ancestors, bytes.
-fn available_memory(proc: &Path, cgroups: &Path) -> u64 {
-    let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
-    let machine = parse_mem_total(&read(&proc.join("meminfo"))).unwrap_or(FALLBACK_MEMORY_BYTES);
-    let memberships = read(&proc.join("self/cgroup"));
+fn read_available_memory(proc: &Path, cgroups: &Path) -> u64 {
+    let read_file = |path: &Path| fs::read_to_string(path).unwrap_or_default();
+    let machine =
+        parse_mem_total(&read_file(&proc.join("meminfo"))).unwrap_or(FALLBACK_MEMORY_BYTES);
+    let memberships = read_file(&proc.join("self/cgroup"));
     let limits =
         memberships.lines().filter_map(parse_membership).flat_map(|(root, group, file)| {
             let groups = Path::new(group).ancestors();
             groups.map(move |group| cgroups.join(root).join(group).join(file))
         });
     // A group without a limit has the text `max` (version 2) or a huge number (version 1).
-    limits.filter_map(|file| read(&file).trim().parse::<u64>().ok()).fold(machine, u64::min)
+    limits.filter_map(|file| read_file(&file).trim().parse::<u64>().ok()).fold(machine, u64::min)
 }
 
 /// The hierarchy's directory, the group in it and the file with its memory limit, from a line of
@@ -57,13 +58,13 @@ mod tests {
         let cgroups = dir.path().join("cgroups");
         fs::create_dir_all(proc.join("self")).unwrap();
         fs::create_dir_all(cgroups.join("a/b")).unwrap();
-        assert_eq!(available_memory(&proc, &cgroups), FALLBACK_MEMORY_BYTES);
+        assert_eq!(read_available_memory(&proc, &cgroups), FALLBACK_MEMORY_BYTES);
         fs::write(proc.join("meminfo"), "MemTotal:       16777216 kB\nMemFree: 1 kB\n").unwrap();
         fs::write(proc.join("self/cgroup"), "1:cpu:/x\n0::/a/b\n").unwrap();
         fs::write(cgroups.join("a/b/memory.max"), "max\n").unwrap();
-        assert_eq!(available_memory(&proc, &cgroups), 16 * GIB);
+        assert_eq!(read_available_memory(&proc, &cgroups), 16 * GIB);
         fs::write(cgroups.join("a/memory.max"), format!("{}\n", 4 * GIB)).unwrap();
-        assert_eq!(available_memory(&proc, &cgroups), 4 * GIB);
+        assert_eq!(read_available_memory(&proc, &cgroups), 4 * GIB);
     }
 
     /// In a container, the path of the group is that of the host, and only its limit is visible.
@@ -78,8 +79,8 @@ mod tests {
         fs::write(proc.join("self/cgroup"), "5:cpu:/docker/x\n4:memory:/docker/x\n0::/\n").unwrap();
         let limit = cgroups.join("memory/memory.limit_in_bytes");
         fs::write(&limit, "9223372036854771712\n").unwrap();
-        assert_eq!(available_memory(&proc, &cgroups), 16 * GIB);
+        assert_eq!(read_available_memory(&proc, &cgroups), 16 * GIB);
         fs::write(&limit, format!("{GIB}\n")).unwrap();
-        assert_eq!(available_memory(&proc, &cgroups), GIB);
+        assert_eq!(read_available_memory(&proc, &cgroups), GIB);
     }
 }

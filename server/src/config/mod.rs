@@ -25,7 +25,7 @@ mod value;
 pub use cluster::ClusterSettings;
 pub use effective::Override;
 pub use error::ConfigError;
-pub use example::example_file;
+pub use example::render_example_file;
 pub use peer_address::PeerAddress;
 pub use resources::Resources;
 pub use security::SecuritySettings;
@@ -189,13 +189,14 @@ impl Config {
                 message: error.message().to_owned(),
             }
         })?;
-        for (name, value) in names::flatten(&table) {
+        for (name, value) in names::flatten_table(&table) {
             self.set(&name, value, source)?;
         }
         Ok(())
     }
 
-    /// Applies all variables that name a setting; [`unknown_variables`] reports the others.
+    /// Applies all variables that name a setting; [`describe_unknown_variables`] reports the
+    /// others.
     pub fn apply_env(
         &mut self,
         env: impl IntoIterator<Item = (String, String)>,
@@ -203,7 +204,7 @@ impl Config {
         let mut variables: Vec<_> = env.into_iter().collect();
         variables.sort();
         for (variable, value) in variables {
-            if let Some(name) = names::setting_of_variable(&variable) {
+            if let Some(name) = names::find_setting_of_variable(&variable) {
                 self.set(name, &toml::Value::String(value), &variable)?;
             }
         }
@@ -243,15 +244,12 @@ impl Config {
 
 /// Warning about variables that start with [`ENV_PREFIX`] and name no setting. Kubernetes, for
 /// example, sets `CORONET_PORT` for a service called `coronet`.
-pub fn unknown_variables(env: impl IntoIterator<Item = (String, String)>) -> Option<String> {
-    let is_unknown = |name: &str| {
-        name.starts_with(ENV_PREFIX)
-            && !CLIENT_VARIABLES.contains(&name)
-            && names::setting_of_variable(name).is_none()
-    };
-    let unknown = env.into_iter().map(|(name, _)| name).filter(|name| is_unknown(name));
+pub fn describe_unknown_variables(
+    env: impl IntoIterator<Item = (String, String)>,
+) -> Option<String> {
+    let unknown = env.into_iter().map(|(name, _)| name).filter(|name| is_unknown_variable(name));
     let mut unknown: Vec<String> = unknown
-        .map(|name| match names::similar_variable(&name) {
+        .map(|name| match names::suggest_variable(&name) {
             Some(similar) => format!("{name} (did you mean {similar}?)"),
             None => name,
         })
@@ -259,14 +257,20 @@ pub fn unknown_variables(env: impl IntoIterator<Item = (String, String)>) -> Opt
     unknown.sort();
     let names = unknown.join(", ");
     (!names.is_empty())
-        .then(|| format!("ignored environment variables that name no setting: {names}"))
+        .then(|| format!("ignoring unknown environment variables; correct or unset: {names}"))
+}
+
+fn is_unknown_variable(name: &str) -> bool {
+    name.starts_with(ENV_PREFIX)
+        && !CLIENT_VARIABLES.contains(&name)
+        && names::find_setting_of_variable(name).is_none()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn load(
+    fn load_config(
         text: &str,
         env: &[(&str, &str)],
         flags: &[(&'static str, &str)],
@@ -291,7 +295,7 @@ mod tests {
             ("PATH", "/x"),
             ("CORONET_ADDR", "y"),
         ];
-        let config = load(text, &env, &[("data_dir", "/c")]).unwrap();
+        let config = load_config(text, &env, &[("data_dir", "/c")]).unwrap();
         assert_eq!(config.data_dir, Some(PathBuf::from("/c")));
         assert_eq!(config.block_cache_bytes, Some(2 << 20));
         assert_eq!(config.memtable_bytes, 32 << 20);
@@ -302,14 +306,14 @@ mod tests {
 
     #[test]
     fn unknown_setting_suggests_the_closest_name() {
-        let file = load("[memory]\nblock_cahce = 1\n", &[], &[]).unwrap_err().to_string();
+        let file = load_config("[memory]\nblock_cahce = 1\n", &[], &[]).unwrap_err().to_string();
         assert!(
             file.contains("memory.block_cahce") && file.contains("memory.block_cache"),
             "{file}"
         );
-        let top = load("dta_dir = '/x'\n", &[], &[]).unwrap_err().to_string();
+        let top = load_config("dta_dir = '/x'\n", &[], &[]).unwrap_err().to_string();
         assert!(top.contains("data_dir"), "{top}");
-        let table = load("[cores.data]\nx = 1\n", &[], &[]).unwrap_err().to_string();
+        let table = load_config("[cores.data]\nx = 1\n", &[], &[]).unwrap_err().to_string();
         assert!(table.contains("cores.data.x"), "{table}");
     }
 
@@ -322,9 +326,11 @@ mod tests {
             ("CORONET_INSECURE", "true"),
             ("PATH", "/x"),
         ];
-        assert!(load("", &variables, &[]).unwrap().insecure);
+        assert!(load_config("", &variables, &[]).unwrap().insecure);
         let warning = |variables: &[(&str, &str)]| {
-            unknown_variables(variables.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())))
+            describe_unknown_variables(
+                variables.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())),
+            )
         };
         assert_eq!(warning(&variables[2..]), None);
         let text = warning(&variables).unwrap();
@@ -335,7 +341,8 @@ mod tests {
 
     #[test]
     fn syntax_errors_name_the_line() {
-        let error = load("data_dir = '/x'\nlisten = = 3\n", &[], &[]).unwrap_err().to_string();
+        let error =
+            load_config("data_dir = '/x'\nlisten = = 3\n", &[], &[]).unwrap_err().to_string();
         assert!(error.contains("test.toml:2"), "{error}");
     }
 
@@ -354,7 +361,7 @@ mod tests {
             ("insecure = 'perhaps'", "true or false"),
             ("[listen]\nclients = 'localhost'", "address"),
         ] {
-            let error = load(text, &[], &[]).unwrap_err().to_string();
+            let error = load_config(text, &[], &[]).unwrap_err().to_string();
             assert!(error.contains(word), "`{text}` gave: {error}");
         }
     }
@@ -362,15 +369,15 @@ mod tests {
     #[test]
     fn reachable_address_requires_insecure() {
         let text = "[listen]\nclients = '0.0.0.0:4720'\n";
-        let error = load(text, &[], &[]).unwrap_err().to_string();
+        let error = load_config(text, &[], &[]).unwrap_err().to_string();
         assert!(error.contains("insecure"), "{error}");
-        assert!(load(text, &[], &[("insecure", "true")]).is_ok());
-        assert!(load("[listen]\nclients = '[::1]:1'\n", &[], &[]).is_ok());
+        assert!(load_config(text, &[], &[("insecure", "true")]).is_ok());
+        assert!(load_config("[listen]\nclients = '[::1]:1'\n", &[], &[]).is_ok());
     }
 
     #[test]
-    fn control_core_must_not_be_a_data_core() {
-        let error = load("[cores]\ndata = '0-2'\ncontrol = 1\n", &[], &[]).unwrap_err();
+    fn control_core_on_a_data_core_is_refused() {
+        let error = load_config("[cores]\ndata = '0-2'\ncontrol = 1\n", &[], &[]).unwrap_err();
         assert!(error.to_string().contains("CPU 1"), "{error}");
     }
 }

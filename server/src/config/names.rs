@@ -6,20 +6,20 @@ use super::setting::Setting;
 use super::settings::SETTINGS;
 use super::{ConfigError, ENV_PREFIX};
 
-/// Edits between a misspelled variable and the one that is suggested for it.
+/// Most edits between a misspelled variable and the one that is suggested for it.
 const MAX_TYPOS: usize = 3;
 
 /// `source` names the file, variable or command in the error.
 pub(super) fn find_setting(name: &str, source: &str) -> Result<&'static Setting, ConfigError> {
     SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| ConfigError::Unknown {
-        place: source.to_owned(),
+        origin: source.to_owned(),
         name: name.to_owned(),
         closest: find_closest_name(name, SETTINGS.iter().map(|setting| setting.name.to_owned())),
     })
 }
 
 /// All values of a file under their full names.
-pub(super) fn flatten(table: &toml::Table) -> Vec<(String, &Value)> {
+pub(super) fn flatten_table(table: &toml::Table) -> Vec<(String, &Value)> {
     let mut found = Vec::new();
     let mut open: Vec<(String, &toml::Table)> = vec![(String::new(), table)];
     while let Some((prefix, table)) = open.pop() {
@@ -35,30 +35,29 @@ pub(super) fn flatten(table: &toml::Table) -> Vec<(String, &Value)> {
     found
 }
 
-fn variable_name(name: &str) -> String {
+fn to_variable_name(name: &str) -> String {
     format!("{ENV_PREFIX}{}", name.replace('.', "_").to_uppercase())
 }
 
-/// The setting that belongs to an environment variable.
-pub(super) fn setting_of_variable(variable: &str) -> Option<&'static str> {
-    let found = SETTINGS.iter().find(|setting| variable_name(setting.name) == variable);
+pub(super) fn find_setting_of_variable(variable: &str) -> Option<&'static str> {
+    let found = SETTINGS.iter().find(|setting| to_variable_name(setting.name) == variable);
     found.map(|setting| setting.name)
 }
 
-/// The variable that was probably meant.
-pub(super) fn similar_variable(variable: &str) -> Option<String> {
+/// The closest valid variable, if it is at most 3 edits away.
+pub(super) fn suggest_variable(variable: &str) -> Option<String> {
     let closest =
-        find_closest_name(variable, SETTINGS.iter().map(|setting| variable_name(setting.name)));
-    (edit_distance(variable, &closest) <= MAX_TYPOS).then_some(closest)
+        find_closest_name(variable, SETTINGS.iter().map(|setting| to_variable_name(setting.name)));
+    (count_edits(variable, &closest) <= MAX_TYPOS).then_some(closest)
 }
 
 fn find_closest_name(name: &str, candidates: impl Iterator<Item = String>) -> String {
-    candidates.min_by_key(|known| edit_distance(name, known)).unwrap_or_default()
+    candidates.min_by_key(|known| count_edits(name, known)).unwrap_or_default()
 }
 
 /// Levenshtein distance in bytes. Only the first 64 bytes of `a` count, which bounds the cost of a
 /// hostile file.
-fn edit_distance(a: &str, b: &str) -> usize {
+fn count_edits(a: &str, b: &str) -> usize {
     let a = a.as_bytes().get(..64).unwrap_or(a.as_bytes());
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.iter().enumerate() {
@@ -79,15 +78,15 @@ mod tests {
 
     #[test]
     fn distance_counts_edits() {
-        assert_eq!(edit_distance("cache", "cache"), 0);
-        assert_eq!(edit_distance("cahce", "cache"), 2);
-        assert_eq!(edit_distance("", "abc"), 3);
+        assert_eq!(count_edits("cache", "cache"), 0);
+        assert_eq!(count_edits("cahce", "cache"), 2);
+        assert_eq!(count_edits("", "abc"), 3);
     }
 
     #[test]
     fn variable_names_are_unique() {
         let mut names: Vec<_> =
-            SETTINGS.iter().map(|setting| variable_name(setting.name)).collect();
+            SETTINGS.iter().map(|setting| to_variable_name(setting.name)).collect();
         names.sort();
         let all = names.len();
         names.dedup();

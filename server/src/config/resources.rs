@@ -19,7 +19,7 @@ const MIN_DEFAULT_CONNECTIONS: u64 = 1000;
 #[derive(Debug, Clone)]
 pub struct Resources {
     pub cpus: Vec<usize>,
-    /// Whole CPUs that the cgroup's quota can keep busy; without a quota, all of `cpus`.
+    /// Whole CPUs that the cgroup's quota can saturate; without a quota, all of `cpus`.
     pub cpu_quota: usize,
     pub memory_bytes: u64,
     /// Hard limit of descriptors.
@@ -67,7 +67,7 @@ impl Config {
     }
 
     fn count_data_cores(&self, resources: &Resources) -> u64 {
-        self.data_cores.choose(&resources.cpus, self.control_core).len().max(1) as u64
+        self.data_cores.choose_cpus(&resources.cpus, self.control_core).len().max(1) as u64
     }
 
     fn set_default(&mut self, name: &str, value: String, source: &str) -> Result<(), ConfigError> {
@@ -82,7 +82,7 @@ impl Config {
 mod tests {
     use super::*;
 
-    fn container() -> Resources {
+    fn build_container() -> Resources {
         Resources {
             cpus: (0..64).collect(),
             cpu_quota: 4,
@@ -92,7 +92,7 @@ mod tests {
         }
     }
 
-    fn fit(file: &str, resources: &Resources) -> Config {
+    fn load_fitted_config(file: &str, resources: &Resources) -> Config {
         let mut config = Config::default();
         config.apply_file("test.toml", file).unwrap();
         config.fit_to(resources).unwrap();
@@ -101,13 +101,16 @@ mod tests {
 
     #[test]
     fn defaults_shrink_in_a_small_container_on_a_large_host() {
-        let config = fit("", &container());
+        let config = load_fitted_config("", &build_container());
         assert_eq!(config.data_cores, DataCores::Count(4));
         assert_eq!(config.block_cache_bytes, Some(128 * MIB));
         assert_eq!(config.memtable_bytes, 16 * MIB);
         assert_eq!(config.max_connections, 4000);
-        assert_eq!(config.find_memory_shortfall(&container()), None);
-        assert_eq!(fit("cores.control = 9", &container()).data_cores, DataCores::Count(3));
+        assert_eq!(config.find_memory_shortfall(&build_container()), None);
+        assert_eq!(
+            load_fitted_config("cores.control = 9", &build_container()).data_cores,
+            DataCores::Count(3)
+        );
     }
 
     #[test]
@@ -116,18 +119,21 @@ mod tests {
             cpu_quota: 64,
             memory_bytes: u64::MAX,
             open_files: u64::MAX,
-            ..container()
+            ..build_container()
         };
-        let config = fit("", &machine);
+        let config = load_fitted_config("", &machine);
         assert_eq!(config.block_cache_bytes, Some(64 << 30));
         assert_eq!(config.overrides.len(), 1);
     }
 
     #[test]
     fn given_values_stay_and_excess_is_reported() {
-        let config = fit("cores.data = 'all'\nmemory.memtable = '64 MiB'", &container());
+        let config = load_fitted_config(
+            "cores.data = 'all'\nmemory.memtable = '64 MiB'",
+            &build_container(),
+        );
         assert_eq!(config.data_cores, DataCores::All);
-        let warning = config.find_memory_shortfall(&container()).unwrap();
+        let warning = config.find_memory_shortfall(&build_container()).unwrap();
         assert!(warning.contains("16512 MiB"), "{warning}");
     }
 }

@@ -1,4 +1,4 @@
-//! One setting: how it is read, and what operators are told about it.
+//! One setting: its parser, default and help text.
 
 use toml::Value;
 
@@ -35,7 +35,7 @@ impl Setting {
         }
     }
 
-    /// A test compares it with [`Config::default`].
+    /// A test checks that `sample` agrees with [`Config::default`].
     pub const fn default(self, sample: &'static str) -> Self {
         Setting { sample, has_default: true, ..self }
     }

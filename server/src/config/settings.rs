@@ -19,168 +19,177 @@ use crate::node::BlindWrites;
 #[rustfmt::skip] // one layout for all entries
 pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("data_dir",
-        |c, v| store(&mut c.data_dir, read_text(v).map(|path| Some(PathBuf::from(path)))))
+        |c, v| set_field(&mut c.data_dir, read_text(v).map(|path| Some(PathBuf::from(path)))))
         .example("/var/lib/coronet")
         .help("Everything that the node stores, on a file system with direct I/O. Required."),
-    Setting::new("insecure", |c, v| store(&mut c.insecure, read_boolean(v)))
+    Setting::new("insecure", |c, v| set_field(&mut c.insecure, read_boolean(v)))
         .default("false")
         .help("Listen on addresses that other machines can reach, even without TLS or users."),
-    Setting::new("partitions", |c, v| store(&mut c.partitions, read_partitions(v)))
+    Setting::new("partitions", |c, v| set_field(&mut c.partitions, read_partitions(v)))
         .default("1024")
         .help("A power of two from 16 to 32768, the same on all nodes. Fixed at the first start."),
-    Setting::new("listen.clients", |c, v| store(&mut c.clients, read_address(v)))
+    Setting::new("listen.clients", |c, v| set_field(&mut c.clients, read_address(v)))
         .default("127.0.0.1:4720")
         .help("Address for clients of the binary protocol."),
-    Setting::new("listen.peers", |c, v| store(&mut c.peers, read_address(v)))
+    Setting::new("listen.peers", |c, v| set_field(&mut c.peers, read_address(v)))
         .default("127.0.0.1:4721")
         .help("Address for the other nodes of a cluster."),
-    Setting::new("listen.http", |c, v| store(&mut c.http, read_address(v).map(Some)))
+    Setting::new("listen.http", |c, v| set_field(&mut c.http, read_address(v).map(Some)))
         .example("127.0.0.1:4722")
         .help("Address for HTTP and metrics; by default 2 ports above listen.clients."),
-    Setting::new("listen.resp", |c, v| store(&mut c.resp, read_address(v).map(Some)))
+    Setting::new("listen.resp", |c, v| set_field(&mut c.resp, read_address(v).map(Some)))
         .example("127.0.0.1:6379")
         .help("Address for Redis clients; not served by default."),
-    Setting::new("tls.cert", |c, v| store(&mut c.security.cert, read_path(v)))
+    Setting::new("tls.cert", |c, v| set_field(&mut c.security.cert, read_path(v)))
         .example("/etc/coronet/node.crt")
         .help("Certificate of this node, from `coronet certs create`. All ports then use TLS."),
-    Setting::new("tls.key", |c, v| store(&mut c.security.key, read_path(v)))
+    Setting::new("tls.key", |c, v| set_field(&mut c.security.key, read_path(v)))
         .example("/etc/coronet/node.key")
         .help("Private key of tls.cert."),
-    Setting::new("tls.ca", |c, v| store(&mut c.security.ca, read_path(v)))
+    Setting::new("tls.ca", |c, v| set_field(&mut c.security.ca, read_path(v)))
         .example("/etc/coronet/ca.crt")
         .help("Authorities that certify nodes and users. All three files reload when they change."),
-    Setting::new("auth.users", |c, v| store(&mut c.security.users, read_path(v)))
+    Setting::new("auth.users", |c, v| set_field(&mut c.security.users, read_path(v)))
         .example("/etc/coronet/users.toml")
         .help("Users and their rights, from `coronet user`. The file reloads when it changes."),
-    Setting::new("cores.data", |c, v| store(&mut c.data_cores, read_data_cores(v)))
+    Setting::new("cores.data", |c, v| set_field(&mut c.data_cores, read_data_cores(v)))
         .default("all")
         .help("Number of data cores, or their CPUs as in 0-3,6. A CPU quota lowers the default."),
-    Setting::new("cores.control", |c, v| store(&mut c.control_core, read_control_core(v)))
+    Setting::new("cores.control", |c, v| set_field(&mut c.control_core, read_control_core(v)))
         .default("shared")
         .help("CPU of the control core, unless it shares that of the first data core."),
-    Setting::new("cluster.name", |c, v| store(&mut c.cluster.name, read_text(v).map(str::to_owned)))
+    Setting::new("cluster.name",
+        |c, v| set_field(&mut c.cluster.name, read_text(v).map(str::to_owned)))
         .default("coronet")
         .help("Nodes with another name are refused."),
     Setting::new("cluster.initial_nodes",
-        |c, v| store(&mut c.cluster.initial_nodes, cluster::read_nodes(v)))
+        |c, v| set_field(&mut c.cluster.initial_nodes, cluster::read_nodes(v)))
         .example("10.0.0.1:4721, 10.0.0.2:4721, 10.0.0.3:4721")
-        .help("Peer addresses of the nodes that begin a cluster, the same on each of them. It \
+        .help("Peer addresses of the nodes that bootstrap a cluster, the same on each. It \
                stays as it is when nodes join or leave."),
     Setting::new("cluster.join",
-        |c, v| store(&mut c.cluster.join, read_text(v).map(|at| Some(at.to_owned()))))
+        |c, v| set_field(&mut c.cluster.join, read_text(v).map(|at| Some(at.to_owned()))))
         .example("10.0.0.1:4720")
         .help("Client address of any node of the running cluster that this node joins."),
     Setting::new("cluster.replace",
-        |c, v| store(&mut c.cluster.replace, cluster::read_node_id(v).map(Some)))
+        |c, v| set_field(&mut c.cluster.replace, cluster::read_node_id(v).map(Some)))
         .example("e2dd0fab7bf8198c77e7e1dd7f6efddb")
         .help("With cluster.join: id of a node with a lost disk, whose place this one takes."),
     Setting::new("cluster.advertise_address",
-        |c, v| store(&mut c.cluster.advertise_address, read_text(v).and_then(str::parse).map(Some)))
+        |c, v| set_field(&mut c.cluster.advertise_address,
+            read_text(v).and_then(str::parse).map(Some)))
         .example("10.0.0.1:4721")
         .help("Host name or IP address, and port, at which other nodes reach this one, \
                if not at listen.peers."),
     Setting::new("cluster.advertise_client_address", |c, v| {
-        store(&mut c.cluster.advertise_client_address, read_text(v).and_then(str::parse).map(Some))
+        set_field(&mut c.cluster.advertise_client_address,
+            read_text(v).and_then(str::parse).map(Some))
     })
         .example("db1.example:4720")
         .help("Where clients reach this node, if not at listen.clients."),
     Setting::new("cluster.replicas",
-        |c, v| store(&mut c.cluster.replicas, read_count(v, 1, 7).map(|n| n as u8)))
+        |c, v| set_field(&mut c.cluster.replicas, read_count(v, 1, 7).map(|n| n as u8)))
         .default("3")
         .help("N, the replicas of a key, for keyspaces that do not choose it: 1 to 7. The \
-               default keyspace keeps the value with which the cluster began."),
-    Setting::new("cluster.rack", |c, v| store(&mut c.cluster.rack, read_text(v).map(str::to_owned)))
+               default keyspace retains its value from the bootstrap."),
+    Setting::new("cluster.rack",
+        |c, v| set_field(&mut c.cluster.rack, read_text(v).map(str::to_owned)))
         .default("default")
         .help("Failure domain. The replicas of a key are placed on distinct racks."),
     Setting::new("cluster.quorum_mode",
-        |c, v| store(&mut c.cluster.quorum_mode, cluster::read_quorum_mode(v)))
+        |c, v| set_field(&mut c.cluster.quorum_mode, cluster::read_quorum_mode(v)))
         .default("sloppy").live()
         .help("For requests that do not choose: sloppy counts fallback replicas, strict does not."),
     Setting::new("cluster.repair_rate",
-        |c, v| store(&mut c.cluster.repair_rate, read_size_within(v, 0, 1 << 40)))
+        |c, v| set_field(&mut c.cluster.repair_rate, read_size_within(v, 0, 1 << 40)))
         .default("16 MiB").live()
         .help("Bytes per second that anti-entropy may read and send; 0 at the start turns it off."),
     Setting::new("cluster.repair_interval",
-        |c, v| store(&mut c.cluster.repair_interval, cluster::read_repair_interval(v)))
+        |c, v| set_field(&mut c.cluster.repair_interval, cluster::read_repair_interval(v)))
         .default("60 s")
         .help("Time in which anti-entropy compares all partitions. Tombstones stay for about three \
                intervals; a write that is repeated after more than one is refused."),
     Setting::new("cluster.max_hint_bytes",
-        |c, v| store(&mut c.cluster.max_hint_bytes, read_size_within(v, 0, 1 << 40)))
+        |c, v| set_field(&mut c.cluster.max_hint_bytes, read_size_within(v, 0, 1 << 40)))
         .default("1 GiB")
         .help("Size of the hints for one other node. Beyond it, this node refuses to be its \
                fallback replica, and repairs whole partitions when it is back."),
     Setting::new("cluster.transfer_rate",
-        |c, v| store(&mut c.cluster.transfer_rate, read_size_within(v, 1 << 10, 1 << 40)))
+        |c, v| set_field(&mut c.cluster.transfer_rate, read_size_within(v, 1 << 10, 1 << 40)))
         .default("256 MiB")
         .help("Bytes per second that this node may compare and fetch for partitions that it gains \
                or rebuilds. With N = 3, data arrives at a sixth of this rate."),
     Setting::new("cluster.phi_threshold",
-        |c, v| store(&mut c.cluster.phi_threshold, read_count(v, 3, 250).map(|phi| phi as u8)))
+        |c, v| set_field(&mut c.cluster.phi_threshold, read_count(v, 3, 250).map(|phi| phi as u8)))
         .default("8")
-        .help("A silent node counts as down from this phi on: 3 to 250. A higher one tolerates \
+        .help("Phi at which a silent node becomes a suspect: 3 to 250. A higher one tolerates \
                longer pauses and detects failures later."),
     Setting::new("cluster.context_secret",
-        |c, v| store(&mut c.cluster.context_secret, read_text(v).map(|secret| Some(secret.to_owned()))))
+        |c, v| set_field(&mut c.cluster.context_secret,
+            read_text(v).map(|secret| Some(secret.to_owned()))))
         .example("32 random characters").secret()
         .help("Authenticates causal contexts; the same on all nodes. By default cluster.name, \
-               which prevents accidents but no attacks."),
+               which prevents accidents but not attacks."),
     Setting::new("memory.block_cache",
-        |c, v| store(&mut c.block_cache_bytes, read_size_within(v, 1 << 20, 1 << 44).map(Some)))
+        |c, v| set_field(&mut c.block_cache_bytes, read_size_within(v, 1 << 20, 1 << 44).map(Some)))
         .example("8 GiB")
         .help("Cache of all data cores together; by default 1/8 of the available memory."),
     Setting::new("memory.memtable",
-        |c, v| store(&mut c.memtable_bytes, read_size_within(v, 1 << 20, 4 << 30)))
+        |c, v| set_field(&mut c.memtable_bytes, read_size_within(v, 1 << 20, 4 << 30)))
         .default("64 MiB")
         .help("Size at which a memtable is flushed. A data core holds up to 4 times this; the \
                default is lower with less than 1 GiB of memory per core."),
-    Setting::new("write.durability", |c, v| store(&mut c.buffered_by_default, read_buffered(v)))
+    Setting::new("write.durability", |c, v| set_field(&mut c.buffered_by_default, read_buffered(v)))
         .default("durable").live()
         .help("For writes that do not choose: durable waits for the disk, buffered does not."),
-    Setting::new("write.sync_interval", |c, v| store(&mut c.sync_interval, read_sync_interval(v)))
+    Setting::new("write.sync_interval",
+        |c, v| set_field(&mut c.sync_interval, read_sync_interval(v)))
         .default("50 ms")
         .help("Longest time until a buffered write is synced."),
-    Setting::new("write.blind", |c, v| store(&mut c.blind_writes, read_blind_writes(v)))
+    Setting::new("write.blind", |c, v| set_field(&mut c.blind_writes, read_blind_writes(v)))
         .default("replace").live()
         .help("What a write without causal context does to existing values: replace, or siblings."),
-    Setting::new("limits.key", |c, v| store(&mut c.max_key_bytes, read_size_within(v, 1, 64 << 10)))
+    Setting::new("limits.key",
+        |c, v| set_field(&mut c.max_key_bytes, read_size_within(v, 1, 64 << 10)))
         .default("64 KiB")
         .help("Largest key."),
     Setting::new("limits.value",
-        |c, v| store(&mut c.max_value_bytes, read_size_within(v, 1, MAX_VALUE_LIMIT_BYTES.into())))
+        |c, v| set_field(&mut c.max_value_bytes,
+            read_size_within(v, 1, MAX_VALUE_LIMIT_BYTES.into())))
         .default("16 MiB")
         .help("Largest value, up to 64 MiB."),
-    Setting::new("limits.in_flight", |c, v| store(&mut c.max_in_flight, read_count(v, 1, 65_536)))
+    Setting::new("limits.in_flight",
+        |c, v| set_field(&mut c.max_in_flight, read_count(v, 1, 65_536)))
         .default("1024")
         .help("Requests in flight per connection."),
     Setting::new("limits.output_buffer",
-        |c, v| store(&mut c.output_buffer_bytes, read_size_within(v, 64 << 10, 1 << 30)))
+        |c, v| set_field(&mut c.output_buffer_bytes, read_size_within(v, 64 << 10, 1 << 30)))
         .default("8 MiB")
         .help("Unsent replies of a connection above which its further requests wait."),
     Setting::new("limits.connections",
-        |c, v| store(&mut c.max_connections, read_count(v, 1, 1_000_000)))
+        |c, v| set_field(&mut c.max_connections, read_count(v, 1, 1_000_000)))
         .default("12000")
         .help("Client connections of the node. A low limit of open files lowers the default."),
-    Setting::new("limits.idle_timeout", |c, v| store(&mut c.idle_timeout, read_duration(v)))
+    Setting::new("limits.idle_timeout", |c, v| set_field(&mut c.idle_timeout, read_duration(v)))
         .default("0 s")
         .help("Closes connections without requests after this time; 0 never does."),
     Setting::new("limits.commit_timeout",
-        |c, v| store(&mut c.commit_timeout, read_commit_timeout(v)))
+        |c, v| set_field(&mut c.commit_timeout, read_commit_timeout(v)))
         .default("30 s").live()
         .help("Longest wait for the disk of a write without deadline; then it is in doubt."),
-    Setting::new("monitor.slow_request", |c, v| store(&mut c.slow_request, read_duration(v)))
+    Setting::new("monitor.slow_request", |c, v| set_field(&mut c.slow_request, read_duration(v)))
         .default("100 ms").live()
         .help("Requests that take this long are logged; 0 turns that off."),
     Setting::new("log.file",
-        |c, v| store(&mut c.log_file, read_text(v).map(|path| Some(path.into()))))
+        |c, v| set_field(&mut c.log_file, read_text(v).map(|path| Some(path.into()))))
         .example("/var/log/coronet/coronet.log")
         .help("Log to this file instead of standard error. SIGHUP reopens it."),
-    Setting::new("shutdown.delay", |c, v| store(&mut c.shutdown_delay, read_duration(v)))
+    Setting::new("shutdown.delay", |c, v| set_field(&mut c.shutdown_delay, read_duration(v)))
         .default("10 s")
         .help("How long a node behind a load balancer still serves after SIGTERM."),
 ];
 
-fn store<T>(field: &mut T, value: Result<T, String>) -> Result<(), String> {
+fn set_field<T>(field: &mut T, value: Result<T, String>) -> Result<(), String> {
     *field = value?;
     Ok(())
 }
@@ -199,7 +208,7 @@ fn read_partitions(value: &Value) -> Result<u32, String> {
     u32::try_from(number)
         .ok()
         .filter(|number| number.is_power_of_two())
-        .ok_or_else(|| "must be a power of two".to_owned())
+        .ok_or_else(|| "must be a power of two from 16 to 32768".to_owned())
 }
 
 fn read_size_within(value: &Value, low: u64, high: u64) -> Result<u64, String> {

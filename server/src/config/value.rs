@@ -25,7 +25,7 @@ impl DataCores {
     }
 
     /// Chooses CPUs out of `available`, except the control core's.
-    pub fn choose(&self, available: &[usize], control: ControlCore) -> Vec<usize> {
+    pub fn choose_cpus(&self, available: &[usize], control: ControlCore) -> Vec<usize> {
         let free = available.iter().copied().filter(|cpu| control != ControlCore::Cpu(*cpu));
         match self {
             DataCores::All => free.take(MAX_DATA_CORES).collect(),
@@ -209,9 +209,9 @@ mod tests {
     #[test]
     fn control_core_cpu_is_not_a_data_core() {
         let available = [0, 1, 2, 3];
-        assert_eq!(DataCores::All.choose(&available, ControlCore::Cpu(2)), [0, 1, 3]);
-        assert_eq!(DataCores::Count(2).choose(&available, ControlCore::Cpu(0)), [1, 2]);
-        assert_eq!(DataCores::Count(9).choose(&available, ControlCore::Shared), available);
+        assert_eq!(DataCores::All.choose_cpus(&available, ControlCore::Cpu(2)), [0, 1, 3]);
+        assert_eq!(DataCores::Count(2).choose_cpus(&available, ControlCore::Cpu(0)), [1, 2]);
+        assert_eq!(DataCores::Count(9).choose_cpus(&available, ControlCore::Shared), available);
     }
 
     #[test]

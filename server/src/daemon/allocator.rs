@@ -26,7 +26,7 @@ thread_local! {
     static COUNTER: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// Makes the allocator keep unused memory; `MIMALLOC_PURGE_DELAY` overrides it.
+/// Makes the allocator retain unused memory; `MIMALLOC_PURGE_DELAY` overrides it.
 ///
 /// Memtables, caches and buffers have fixed budgets and reuse each other's memory within moments.
 /// Memory that went back to the system would return cleared, page fault by page fault: 8 to 15 %
@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(bytes_in_use() - before, 2 * large);
         let free = move || {
             for block in blocks {
-                // SAFETY: as above.
+                // SAFETY: each block is freed once, with the layout of its allocation.
                 unsafe { Allocator.dealloc(block as *mut u8, layout(large)) };
             }
         };

@@ -52,7 +52,7 @@ pub enum Command {
     Dev(DevArgs),
     /// Check a settings file together with the environment and print the effective settings.
     CheckConfig {
-        /// Settings file (TOML).
+        /// Check this settings file (TOML).
         file: PathBuf,
     },
     /// Print a settings file that explains every setting and its default.
@@ -61,30 +61,30 @@ pub enum Command {
 
 #[derive(Debug, Args)]
 pub struct ServeArgs {
-    /// Settings file (TOML).
+    /// Read the settings from this TOML file.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Data directory.
+    /// Store all data in this directory.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// Client address, such as 127.0.0.1:4720.
+    /// Serve clients on this address, such as 127.0.0.1:4720.
     #[arg(long, value_name = "ADDR")]
     pub listen: Option<String>,
     /// Serve Redis clients on this port of the loopback interface, or on this address.
     #[arg(long, value_name = "PORT|ADDR", value_parser = parse_resp_address)]
     pub resp: Option<String>,
-    /// Number of data cores, or their CPUs as in 0-3,6.
+    /// Run N data cores, or one on each CPU of a list such as 0-3,6.
     #[arg(long, value_name = "N|LIST")]
     pub cores: Option<String>,
-    /// CPU of the control core, or "shared" to run it on the first data core.
+    /// Run the control core on this CPU, or with "shared" on the first data core.
     #[arg(long, value_name = "CPU|shared")]
     pub control_core: Option<String>,
     /// Join the running cluster of the node with this client address. Keep the flag for later
     /// starts: they do not contact the address, but without it the node would be standalone.
     #[arg(long, value_name = "HOST:PORT")]
     pub join: Option<String>,
-    /// With --join and an empty data directory: take the place of a node that has lost its disk,
-    /// and rebuild its data from the other replicas. `coronet status` shows the id.
+    /// Replace a node that has lost its disk and rebuild its data from the other replicas. Requires
+    /// --join and an empty data directory; `coronet status` shows the id.
     #[arg(long, value_name = "NODE_ID")]
     pub replace: Option<String>,
     /// Allow listening on addresses that other machines can reach. Connections are neither
@@ -104,7 +104,7 @@ fn parse_resp_address(text: &str) -> Result<String, String> {
 
 impl ServeArgs {
     /// The given flags as pairs of setting and value.
-    pub fn settings(&self) -> Vec<(&'static str, String)> {
+    pub fn to_settings(&self) -> Vec<(&'static str, String)> {
         let given = [
             ("data_dir", &self.data_dir),
             ("listen.clients", &self.listen),
@@ -127,23 +127,23 @@ impl ServeArgs {
 
 #[derive(Debug, Args)]
 pub struct DevArgs {
-    /// Data directory. Defaults to a temporary one that is removed at exit.
+    /// Use this data directory instead of a temporary one that is removed at exit.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Number of data cores, or their CPUs as in 0-3,6.
+    /// Run N data cores, or one on each CPU of a list such as 0-3,6.
     #[arg(long, value_name = "N|LIST", default_value = "1")]
     pub cores: String,
-    /// Client port of the first node. Its peer port is the next one; the ports of each further node
-    /// are 10 higher.
+    /// Serve the first node's clients on this port. Its peer port is the next one; the ports of
+    /// each further node are 10 higher.
     #[arg(long, default_value_t = 4720)]
     pub port: u16,
     /// Serve Redis clients on this port; each further node uses a port that is 10 higher.
     #[arg(long, value_name = "PORT")]
     pub resp: Option<u16>,
-    /// Number of nodes; each runs in its own process.
+    /// Start this number of nodes, each in its own process.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// Replicas of each key, limited to the number of nodes.
+    /// Store this number of replicas of each key, at most one per node.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     pub replicas: u8,
     /// Join the running cluster of the node with this client address.
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn only_given_flags_become_settings() {
         let cli = Cli::parse_from(["coronetd", "--config", "x.toml", "--cores", "0-1"]);
-        assert_eq!(cli.serve.settings(), vec![("cores.data", "0-1".to_owned())]);
+        assert_eq!(cli.serve.to_settings(), vec![("cores.data", "0-1".to_owned())]);
         assert!(cli.command.is_none());
     }
 }

@@ -37,7 +37,7 @@ pub enum DaemonError {
          them"
     )]
     ClusterView(std::io::Error),
-    #[error("{0}; check data_dir and cluster.name, which a cluster has for good")]
+    #[error("{0}; check data_dir and cluster.name, which is fixed at the bootstrap")]
     Cluster(crate::node::ClusterError),
     #[error("cannot join the cluster of {address}: {cause}")]
     Join { address: String, cause: String },
@@ -56,13 +56,16 @@ pub enum DaemonError {
          empty data directory"
     )]
     Removed,
-    #[error("cannot open the engine of {core}: {cause}")]
+    #[error("cannot open the engine of {core}: {cause}; check the disk with `coronet doctor`")]
     Engine { core: coronet_ring::CoreId, cause: OpenError },
-    #[error("cannot close the engine of {core}: {cause}; writes acknowledged as durable are safe")]
+    #[error(
+        "cannot close the engine of {core}: {cause}; writes acknowledged as durable are \
+         safe; check the disk before the next start"
+    )]
     Close { core: coronet_ring::CoreId, cause: coronet_lsm::Error },
     #[error("cannot create a temporary directory: {0}; pass --data-dir DIR")]
     TemporaryDir(String),
-    #[error("cannot start node {node}: {cause}")]
+    #[error("cannot start node {node}: {cause}; check `ulimit -n` and `ulimit -u`")]
     Node { node: u16, cause: std::io::Error },
     #[error("node {node} failed; its last lines above give the cause")]
     NodeFailed {
@@ -72,7 +75,7 @@ pub enum DaemonError {
     },
     #[error(transparent)]
     Runtime(#[from] RtError),
-    #[error("cannot install signal handlers: {0}")]
+    #[error("cannot install signal handlers: {0}; check `ulimit -n` and the seccomp profile")]
     Signals(std::io::Error),
 }
 

@@ -27,7 +27,7 @@ impl ConnectionHandler for CoreHandler {
     }
 
     fn dial_failed(&self, dial_id: u64) {
-        self.core.dial_failed(dial_id);
+        self.core.on_dial_failed(dial_id);
     }
 
     fn receive(&self, conn: ConnId, bytes: &[u8]) {
@@ -35,7 +35,7 @@ impl ConnectionHandler for CoreHandler {
     }
 
     fn end_of_input(&self, conn: ConnId) {
-        self.core.end_of_input(conn);
+        self.core.on_end_of_input(conn);
     }
 
     fn disconnect(&self, conn: ConnId) {
@@ -47,7 +47,7 @@ impl ConnectionHandler for CoreHandler {
     }
 
     fn core_message(&self, message: CoreMessage) {
-        self.core.core_message(message);
+        self.core.on_core_message(message);
     }
 
     fn next_dirty(&self) -> Option<ConnId> {

@@ -1,4 +1,4 @@
-//! `coronetd --join HOST:PORT`: a new node begins with what another node knows of the cluster.
+//! `coronetd --join HOST:PORT`: a new node starts from the cluster view of a running node.
 
 use std::path::Path;
 use std::time::Duration;
@@ -45,15 +45,15 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
     let encoded = client.cluster_view().map_err(|error| failed(error.to_string()))?;
     let decoded = snapshot::decode(&encoded);
     let decoded =
-        decoded.map_err(|error| failed(format!("what it knows of its cluster {error}")))?;
+        decoded.map_err(|error| failed(format!("its cluster view {error}; try another node")))?;
     if decoded.cluster.is_standalone() {
         return Err(failed(
-            "it is standalone; to begin a cluster, start it with cluster.initial_nodes set to its own \
-             peer address (listen.peers)"
+            "it is standalone; to bootstrap a cluster, start it with cluster.initial_nodes set to \
+             its own peer address (listen.peers)"
                 .to_owned(),
         ));
     }
-    if decoded.cluster.cluster_id != config.cluster.cluster_id() {
+    if decoded.cluster.cluster_id != config.cluster.derive_cluster_id() {
         return Err(failed(format!(
             "its cluster is not called {:?}; set cluster.name to the name of that cluster",
             config.cluster.name
@@ -65,7 +65,9 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
             let partitions = topology.table().partitions();
             Ok(Some(JoinedView { encoded, partitions }))
         }
-        None => Err(failed("its initial nodes have not all found each other yet".to_owned())),
+        None => {
+            Err(failed("it is still bootstrapping; start all initial nodes and retry".to_owned()))
+        }
     }
 }
 
@@ -82,7 +84,9 @@ fn check_replaceable(client: &blocking::Client, node: NodeId) -> Result<(), Stri
 }
 
 /// Derives the configuration of the joined cluster from the stored view.
-pub(super) fn bootstrap_config(stored: &StoredCluster) -> Result<BootstrapConfig, DaemonError> {
+pub(super) fn derive_bootstrap_config(
+    stored: &StoredCluster,
+) -> Result<BootstrapConfig, DaemonError> {
     let view = stored.view.as_deref().unwrap_or_default();
     let view = snapshot::decode(view)
         .map_err(|error| DaemonError::Cluster(ClusterError::View(error.into())))?;

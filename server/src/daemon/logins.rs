@@ -13,8 +13,8 @@ use crate::security::password::{check_digest, check_hash};
 
 /// After a restart, all clients of a user wait here until the first of them is checked.
 const MAX_WAITING_CHECKS: usize = 4096;
-/// A password that has waited this long is not hashed; its client has probably given up.
-const MAX_WAIT: Duration = Duration::from_secs(5);
+/// A password that has waited 5 s is not hashed: its client has probably timed out.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct PasswordCheck {
     user: Arc<User>,
@@ -28,14 +28,14 @@ impl PasswordCheck {
     fn send_verdict(self) {
         let verdict = match check_digest(&self.user, &self.password) {
             Some(verdict) => verdict,
-            None if self.queued_at.elapsed() > MAX_WAIT => PasswordVerdict::Busy,
+            None if self.queued_at.elapsed() > QUEUE_TIMEOUT => PasswordVerdict::Busy,
             None => check_hash(&self.user, &self.password),
         };
         self.reply_to.send(CoreMessage::PasswordChecked { conn: self.conn, verdict });
     }
 }
 
-/// A handle of the thread, which ends with the last one.
+/// The thread ends when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct LoginThread {
     users: Arc<Reloadable<Users>>,

@@ -26,7 +26,7 @@ pub use allocator::Allocator;
 pub use cli::{Cli, Command, DevArgs, ServeArgs};
 pub use dev_cluster::{DevCommand, DevCommandError};
 pub use error::DaemonError;
-pub use requirements::{detect_resources, requirements};
+pub use requirements::{derive_requirements, detect_resources};
 
 use std::io::Write;
 use std::path::Path;
@@ -34,7 +34,7 @@ use std::process::ExitCode;
 
 use coronet_net::front_end::FrontEndProtocol;
 
-use crate::config::{Config, example_file, unknown_variables};
+use crate::config::{Config, describe_unknown_variables, render_example_file};
 use crate::rt::{flush_log, install_log, log_line, log_to_file, log_to_standard_error};
 
 /// Runs `coronetd` with these arguments. Call it before other threads start, as it changes
@@ -47,7 +47,7 @@ pub fn main(cli: Cli) -> ExitCode {
         Some(Command::Dev(args)) => run_dev(&args),
         Some(Command::CheckConfig { file }) => check_config(&file),
         Some(Command::ExampleConfig) => {
-            print_line(example_file().trim_end());
+            print_line(render_example_file().trim_end());
             Ok(())
         }
     };
@@ -68,10 +68,10 @@ fn load_config(
     file: Option<&Path>,
     flags: Vec<(&'static str, String)>,
 ) -> Result<Config, DaemonError> {
-    if let Some(warning) = unknown_variables(environment()) {
+    if let Some(warning) = describe_unknown_variables(read_environment()) {
         log_line(format!("coronetd: {warning}"));
     }
-    let mut config = Config::load(file, environment(), flags)?;
+    let mut config = Config::load(file, read_environment(), flags)?;
     let resources = detect_resources();
     config.fit_to(&resources)?;
     if let Some(warning) = config.find_memory_shortfall(&resources) {
@@ -86,14 +86,14 @@ fn open_log_file(config: &Config) -> Result<(), DaemonError> {
 }
 
 /// The process's environment variables, without those whose names are not UTF-8.
-pub fn environment() -> impl Iterator<Item = (String, String)> {
+pub fn read_environment() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(name, value)| {
         Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
     })
 }
 
 fn serve(args: &ServeArgs) -> Result<(), DaemonError> {
-    let config = load_config(args.config.as_deref(), args.settings())?;
+    let config = load_config(args.config.as_deref(), args.to_settings())?;
     if config.data_dir.is_none() {
         return Err(DaemonError::NoDataDir);
     }
@@ -115,20 +115,20 @@ fn check_config(file: &Path) -> Result<(), DaemonError> {
 fn run_dev(args: &DevArgs) -> Result<(), DaemonError> {
     if args.nodes > 1 {
         return match &args.data_dir {
-            Some(dir) => dev_cluster::run(args, dir),
-            None => dev_cluster::run(args, create_temporary_dir()?.path()),
+            Some(dir) => dev_cluster::run_cluster(args, dir),
+            None => dev_cluster::run_cluster(args, create_temporary_dir()?.path()),
         };
     }
     let mut flags = vec![
         ("cores.data", args.cores.clone()),
-        ("listen.clients", dev_cluster::loopback(args.port)),
+        ("listen.clients", dev_cluster::format_loopback(args.port)),
     ];
     if let Some(address) = &args.join {
         flags.extend([
             ("cluster.join", address.clone()),
             ("cluster.rack", format!("rack-{}", args.port)),
-            ("listen.peers", dev_cluster::loopback(args.port + 1)),
-            ("listen.http", dev_cluster::loopback(args.port + 2)),
+            ("listen.peers", dev_cluster::format_loopback(args.port + 1)),
+            ("listen.http", dev_cluster::format_loopback(args.port + 2)),
         ]);
     }
     if let Some(dir) = &args.data_dir {
@@ -138,7 +138,7 @@ fn run_dev(args: &DevArgs) -> Result<(), DaemonError> {
         flags.push(("listen.resp", format!("127.0.0.1:{port}")));
     }
     let mut config = load_config(None, flags)?;
-    // Removed when this function returns.
+    // Dropping `temporary` removes the directory.
     let temporary = match config.data_dir {
         Some(_) => None,
         None => Some(create_temporary_dir()?),
@@ -147,7 +147,7 @@ fn run_dev(args: &DevArgs) -> Result<(), DaemonError> {
         config.data_dir = Some(dir.path().to_owned());
     }
     open_log_file(&config)?;
-    run::run_node(&config, |ready| print_line(&usage_hint(ready, temporary.is_some())))
+    run::run_node(&config, |ready| print_line(&format_usage_hint(ready, temporary.is_some())))
 }
 
 fn create_temporary_dir() -> Result<tempfile::TempDir, DaemonError> {
@@ -157,11 +157,11 @@ fn create_temporary_dir() -> Result<tempfile::TempDir, DaemonError> {
         .map_err(|error| DaemonError::TemporaryDir(error.to_string()))
 }
 
-fn usage_hint(ready: &run::Ready, is_temporary: bool) -> String {
+fn format_usage_hint(ready: &run::ReadyNode, is_temporary: bool) -> String {
     let lifetime = if is_temporary { "temporary, removed at exit" } else { "kept" };
     let addr = ready.client_address;
-    let is_http = |(protocol, _): &&(FrontEndProtocol, _)| *protocol == FrontEndProtocol::Http;
-    let http = ready.front_ends.iter().find(is_http).map_or(addr, |(_, address)| *address);
+    let http = ready.front_ends.iter().find(|(protocol, _)| *protocol == FrontEndProtocol::Http);
+    let http = http.map_or(addr, |(_, address)| *address);
     format!(
         "data directory {} ({lifetime})\ntry, in another terminal:\n  coronet --addr {addr} put \
          greeting 'hello world'\n  coronet --addr {addr} get greeting\n  curl \

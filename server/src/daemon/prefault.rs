@@ -10,10 +10,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::allocator::bytes_in_use;
-use crate::config::memory::memory_limit;
+use crate::config::memory::read_memory_limit;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Nothing is populated for a process that uses less: a tool, a test, a node without data.
+/// Prefaulting starts at 32 MiB in use, which spares tools, tests and empty nodes.
 const MIN_USED_BYTES: usize = 32 << 20;
 /// Populated beyond 9/8 of the memory in use. The allocator starts a segment of 32 MiB per size
 /// class, and writes at full speed take 100 MiB per second.
@@ -26,8 +26,8 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// The allocator maps arenas of at least 1 GiB; smaller mappings belong to something else.
 const MIN_ARENA_BYTES: usize = 512 << 20;
 
-/// Starts the thread. Without it, pages are populated on first touch.
-pub(super) fn start() {
+/// If the thread cannot start, pages are populated on first touch.
+pub(super) fn start_thread() {
     let mut arenas = Vec::new();
     if find_new_arenas(&mut arenas).is_some() {
         let _ = std::thread::Builder::new()
@@ -38,12 +38,12 @@ pub(super) fn start() {
 
 fn populate_ahead(mut arenas: Vec<Arena>) -> Option<()> {
     set_idle_priority();
-    let limit = usize::try_from(memory_limit()).unwrap_or(usize::MAX);
+    let limit = usize::try_from(read_memory_limit()).unwrap_or(usize::MAX);
     let mut last_used = 0;
     loop {
         std::thread::sleep(CHECK_INTERVAL);
         let used = bytes_in_use();
-        let mut missing = target_bytes(used, limit);
+        let mut missing = compute_target_bytes(used, limit);
         // The memory in use has not grown.
         if missing == 0 || used.abs_diff(last_used) < HUGE_PAGE_BYTES {
             continue;
@@ -65,12 +65,12 @@ fn find_new_arenas(arenas: &mut Vec<Arena>) -> Option<()> {
     let known = arenas.len();
     add_arenas(arenas, &maps);
     // Fails on kernels without huge pages.
-    arenas[known..].iter().for_each(|new| _ = advise(&new.range, libc::MADV_NOHUGEPAGE));
+    arenas[known..].iter().for_each(|new| _ = try_advise(&new.range, libc::MADV_NOHUGEPAGE));
     Some(())
 }
 
-/// Bytes to keep populated when `in_use` of `limit` bytes are in use.
-fn target_bytes(in_use: usize, limit: usize) -> usize {
+/// Bytes that should be populated when `in_use` of `limit` bytes are in use.
+fn compute_target_bytes(in_use: usize, limit: usize) -> usize {
     if in_use < MIN_USED_BYTES {
         return 0;
     }
@@ -91,15 +91,15 @@ impl Arena {
         let from = self.range.start + self.populated;
         let to = ((from + HUGE_PAGE_BYTES) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES).min(self.range.end);
         // Fails on kernels without huge pages; small pages are populated then.
-        let _ = advise(&(from..to), libc::MADV_HUGEPAGE);
+        let _ = try_advise(&(from..to), libc::MADV_HUGEPAGE);
         self.populated += to - from;
-        advise(&(from..to), libc::MADV_POPULATE_WRITE).then_some(to - from)
+        try_advise(&(from..to), libc::MADV_POPULATE_WRITE).then_some(to - from)
     }
 }
 
 /// Returns whether the kernel accepted the advice.
 #[allow(unsafe_code)]
-fn advise(range: &Range<usize>, advice: libc::c_int) -> bool {
+fn try_advise(range: &Range<usize>, advice: libc::c_int) -> bool {
     // SAFETY: the advice used here chooses the page size and populates pages; no byte changes. The
     // kernel refuses ranges that are not mapped.
     unsafe { libc::madvise(range.start as *mut libc::c_void, range.len(), advice) == 0 }
@@ -133,7 +133,7 @@ fn parse_arena(line: &str) -> Option<Range<usize>> {
     (private && anonymous && to.checked_sub(from)? >= MIN_ARENA_BYTES).then_some(from..to)
 }
 
-/// Gives this thread the lowest priority. If the kernel refuses, it keeps the normal one.
+/// Gives this thread the lowest priority. If the kernel refuses, the priority stays normal.
 #[allow(unsafe_code)]
 fn set_idle_priority() {
     // SAFETY: plain data, for which all zeros is valid.
@@ -148,19 +148,22 @@ mod tests {
 
     #[test]
     fn target_is_zero_below_the_minimum_and_ahead_above_it() {
-        let of = |in_use| target_bytes(in_use, 1 << 40);
-        assert_eq!((of(0), of(MIN_USED_BYTES - 1)), (0, 0));
-        assert_eq!(of(1 << 30), (1 << 30) + (1 << 27) + RESERVE_BYTES);
+        let target_for = |in_use| compute_target_bytes(in_use, 1 << 40);
+        assert_eq!((target_for(0), target_for(MIN_USED_BYTES - 1)), (0, 0));
+        assert_eq!(target_for(1 << 30), (1 << 30) + (1 << 27) + RESERVE_BYTES);
     }
 
     #[test]
     fn small_memory_limit_bounds_the_target() {
         const MIB: usize = 1 << 20;
-        let of = |in_use| target_bytes(in_use * MIB, 1024 * MIB) / MIB;
-        assert_eq!([of(64), of(512), of(960), of(1100)], [184, 576, 968, 1100]);
+        let target_for = |in_use| compute_target_bytes(in_use * MIB, 1024 * MIB) / MIB;
+        assert_eq!(
+            [target_for(64), target_for(512), target_for(960), target_for(1100)],
+            [184, 576, 968, 1100]
+        );
     }
 
-    const LINES: &str = "\
+    const SAMPLE_MAPS: &str = "\
 55a0c0000000-55a0c4000000 rw-p 00000000 00:00 0                          [heap]
 20000000000-20040000000 rw-p 00000000 00:00 0
 7f0000000000-7f0040000000 rw-p 00000000 08:01 77                         /a/file
@@ -171,10 +174,10 @@ mod tests {
     #[test]
     fn arenas_are_large_anonymous_mappings() {
         let mut arenas = Vec::new();
-        add_arenas(&mut arenas, LINES);
+        add_arenas(&mut arenas, SAMPLE_MAPS);
         assert_eq!(arenas, [Arena { range: 0x200_0000_0000..0x200_4000_0000, populated: 0 }]);
         arenas[0].populated = HUGE_PAGE_BYTES;
-        add_arenas(&mut arenas, LINES);
+        add_arenas(&mut arenas, SAMPLE_MAPS);
         assert_eq!(arenas.len(), 1);
         // Two new arenas, below and above, which the kernel shows as one mapping with the first.
         add_arenas(&mut arenas, "1ffc0000000-20080000000 rw-p 00000000 00:00 0");

@@ -4,26 +4,27 @@ use std::path::PathBuf;
 
 use coronet_net::front_end::FrontEndProtocol;
 
-use crate::config::memory::memory_limit;
+use crate::config::memory::read_memory_limit;
 use crate::config::{Config, ControlCore, Resources};
 use crate::inspect::FileKind;
 use crate::rt::executor::available_cpus;
-use crate::rt::preflight::{MIN_FREE_BYTES, Requirements, open_files_limit, required_open_files};
+use crate::rt::preflight::{
+    MIN_FREE_BYTES, Requirements, count_required_files, read_open_files_limit,
+};
 
 pub fn detect_resources() -> Resources {
     Resources {
         cpus: available_cpus(),
         // The standard library reads the quotas of cgroups of version 1 and 2.
         cpu_quota: std::thread::available_parallelism().map_or(usize::MAX, usize::from),
-        memory_bytes: memory_limit(),
-        open_files: open_files_limit(),
-        files_per_core: required_open_files(0, 1),
+        memory_bytes: read_memory_limit(),
+        open_files: read_open_files_limit(),
+        files_per_core: count_required_files(0, 1),
     }
 }
 
-/// Requirements of a node with these settings and the data directory `data_dir`.
-pub fn requirements(config: &Config, data_dir: PathBuf) -> Requirements {
-    let cpus = config.data_cores.choose(&available_cpus(), config.control_core);
+pub fn derive_requirements(config: &Config, data_dir: PathBuf) -> Requirements {
+    let cpus = config.data_cores.choose_cpus(&available_cpus(), config.control_core);
     let data_cores = cpus.len().max(config.data_cores.requested());
     Requirements {
         has_data: data_dir.join(FileKind::Identity.name()).exists(),
@@ -34,7 +35,7 @@ pub fn requirements(config: &Config, data_dir: PathBuf) -> Requirements {
             .collect(),
         peer_address: config.cluster.is_clustered().then_some(config.peers),
         cores: data_cores + usize::from(config.control_core != ControlCore::Shared),
-        open_files: required_open_files(config.max_connections, data_cores),
+        open_files: count_required_files(config.max_connections, data_cores),
         free_bytes: MIN_FREE_BYTES,
     }
 }

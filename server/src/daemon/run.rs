@@ -20,7 +20,7 @@ use super::join::{self, JoinedView};
 use super::security::Security;
 use super::service_manager::ServiceManager;
 use super::signals::{HANDLED_SIGNALS, handle_signals};
-use super::{DaemonError, prefault, requirements};
+use super::{DaemonError, derive_requirements, prefault};
 use crate::config::{Config, ControlCore};
 use crate::data_dir::{DataDir, DataDirOptions};
 use crate::node::{
@@ -28,7 +28,7 @@ use crate::node::{
     StoredCluster, read_stored_cluster, store_cluster_view,
 };
 use crate::rt::executor::available_cpus;
-use crate::rt::preflight::{Prepared, prepare};
+use crate::rt::preflight::{StartResources, prepare_start};
 use crate::rt::{self, CoreContext, CoresConfig, RtEnv, RtError, ServeOptions, log_line};
 
 /// Largest stored object. Client writes are limited by `limits.value`, but replicas that could not
@@ -37,13 +37,13 @@ use crate::rt::{self, CoreContext, CoresConfig, RtEnv, RtError, ServeOptions, lo
 const MAX_OBJECT_BYTES: usize = 4 * MAX_VALUE_LIMIT_BYTES as usize + (2 << 20);
 
 #[derive(Debug)]
-pub(super) struct Ready {
+pub(super) struct ReadyNode {
     pub client_address: SocketAddr,
     pub front_ends: Vec<(FrontEndProtocol, SocketAddr)>,
     pub data_dir: PathBuf,
 }
 
-/// What the cores' threads share.
+/// Shared by the threads of all cores.
 struct NodeSetup {
     settings: Config,
     data: DataDir,
@@ -67,25 +67,31 @@ struct NodeSetup {
 }
 
 /// Runs a node until a signal ends it. Calls `on_ready` once the node serves.
-pub(super) fn run_node(config: &Config, on_ready: impl FnOnce(&Ready)) -> Result<(), DaemonError> {
+pub(super) fn run_node(
+    config: &Config,
+    on_ready: impl FnOnce(&ReadyNode),
+) -> Result<(), DaemonError> {
     let mut config = config.clone();
     let dir = config.data_dir.clone().ok_or(DaemonError::NoDataDir)?;
-    let mut cpus = config.data_cores.choose(&available_cpus(), config.control_core);
+    let mut cpus = config.data_cores.choose_cpus(&available_cpus(), config.control_core);
     let data_cores = cpus.len().max(config.data_cores.requested());
     if let ControlCore::Cpu(cpu) = config.control_core {
         cpus.push(cpu);
     }
-    let Prepared { client_listener, front_end_listeners, peer_listener, lock } =
-        prepare(&requirements(&config, dir.clone()))?;
+    let StartResources { client_listener, front_end_listeners, peer_listener, lock } =
+        prepare_start(&derive_requirements(&config, dir.clone()))?;
     let security = Security::start(&config, &cpus)?;
     let joined_view = join::fetch_view(&config, &dir)?;
     if let Some(view) = &joined_view {
         config.partitions = view.partitions;
     }
     let config = &config;
-    let warnings = [config.cluster.replica_shortfall(), config.cluster.local_clients_only(config)];
+    let warnings = [
+        config.cluster.find_replica_shortfall(),
+        config.cluster.find_unreachable_client_address(config),
+    ];
     warnings.iter().flatten().for_each(|warning| log_line(format!("coronetd: {warning}")));
-    prefault::start();
+    prefault::start_thread();
     let data_cores = u16::try_from(data_cores).unwrap_or(u16::MAX);
     let (data, stored_cluster) = open_data_dir(config, &dir, data_cores, &cpus, joined_view)?;
     let client_address = client_listener.as_ref().and_then(|socket| socket.local_addr().ok());
@@ -98,8 +104,8 @@ pub(super) fn run_node(config: &Config, on_ready: impl FnOnce(&Ready)) -> Result
     let setup = Arc::new(NodeSetup {
         settings: config.clone(),
         service: Arc::new(ServiceManager::new(cpus.len())),
-        cluster: cluster_config(config, &data, &dir, client_address, stored_cluster)?,
-        shard: shard_config(config, &data, client_address.port()),
+        cluster: build_cluster_config(config, &data, &dir, client_address, stored_cluster)?,
+        shard: build_shard_config(config, &data, client_address.port()),
         data,
         cpus,
         data_cores,
@@ -115,7 +121,7 @@ pub(super) fn run_node(config: &Config, on_ready: impl FnOnce(&Ready)) -> Result
         drain: Arc::new(Drain::new(config.shutdown_delay)),
     });
     let result = run_cores(&setup, &ready_rx, || {
-        let ready = Ready { client_address, front_ends, data_dir: dir.clone() };
+        let ready = ReadyNode { client_address, front_ends, data_dir: dir.clone() };
         log_ready(&setup, &ready);
         setup.service.report_ready();
         on_ready(&ready);
@@ -136,7 +142,7 @@ fn open_data_dir(
     let options = DataDirOptions {
         cores,
         partitions: config.partitions,
-        engine: engine_options(config, cores),
+        engine: build_engine_options(config, cores),
     };
     let path = dir.to_owned();
     let replaced = config.cluster.replace;
@@ -164,15 +170,15 @@ fn open_data_dir(
     let stored = data.identity().partitions;
     if stored != config.partitions {
         log_line(format!(
-            "coronetd: the data directory was created with {stored} partitions and keeps them; the \
-             setting `partitions` = {} is ignored",
+            "coronetd: the data directory was created with {stored} partitions, so \
+             `partitions` = {} is ignored; set it to {stored}",
             config.partitions
         ));
     }
     Ok(opened)
 }
 
-fn cluster_config(
+fn build_cluster_config(
     config: &Config,
     data: &DataDir,
     dir: &Path,
@@ -200,8 +206,8 @@ fn cluster_config(
     };
     Ok(ClusterConfig {
         bootstrap: match settings.join {
-            Some(_) => join::bootstrap_config(&stored)?,
-            None => settings.bootstrap_config(identity.partitions),
+            Some(_) => join::derive_bootstrap_config(&stored)?,
+            None => settings.to_bootstrap_config(identity.partitions),
         },
         me,
         stored,
@@ -216,7 +222,7 @@ fn cluster_config(
 }
 
 /// Options of the engine of one data core out of `cores`.
-fn engine_options(config: &Config, cores: u16) -> Options {
+fn build_engine_options(config: &Config, cores: u16) -> Options {
     let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
     let defaults = Options::default();
     let core_cache = config.block_cache_bytes.map(|cache| cache / u64::from(cores.max(1)));
@@ -229,7 +235,7 @@ fn engine_options(config: &Config, cores: u16) -> Options {
     }
 }
 
-fn shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
+fn build_shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
     let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
     let identity = data.identity();
     let defaults = Limits::default();
@@ -246,13 +252,13 @@ fn shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
     let incarnation = identity.incarnation;
     ShardConfig {
         is_new_node: data.is_new_node,
-        context_secret: config.cluster.context_key(),
+        context_secret: config.cluster.derive_context_key(),
         replicas: config.cluster.default_replicas(),
         port,
         live: config.live_settings(),
         limits,
         max_hint_bytes: config.cluster.max_hint_bytes,
-        engine: engine_options(config, identity.cores),
+        engine: build_engine_options(config, identity.cores),
         ..ShardConfig::new(identity.cores, identity.partitions, node_id, incarnation)
     }
 }
@@ -377,7 +383,7 @@ fn build_control(setup: &NodeSetup, env: &RtEnv) -> Result<Control<RtEnv>, Daemo
     Ok(Control::new(env.clone(), setup.data_cores, cluster).with_settings(setup.settings.clone()))
 }
 
-fn log_ready(setup: &NodeSetup, ready: &Ready) {
+fn log_ready(setup: &NodeSetup, ready: &ReadyNode) {
     let mut clients = ready.client_address.to_string();
     for (protocol, address) in &ready.front_ends {
         clients.push_str(&format!(", {protocol} {address}"));

@@ -14,8 +14,8 @@ use crate::security::certificate::describe_expiry;
 use crate::security::users_file::read_users;
 use crate::security::{NodeTls, Reloadable, SECONDS_PER_DAY, TlsFiles, unix_seconds};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// From this long before its expiry, the log has a daily warning about the certificate.
+const FILE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The node logs a daily warning during the last 30 days of its certificate.
 const EXPIRY_WARNING_SECONDS: u64 = 30 * SECONDS_PER_DAY;
 
 /// The helper threads of a node with TLS or users.
@@ -92,7 +92,7 @@ fn start_logins(path: PathBuf, cpus: &[usize]) -> Result<LoginThread, DaemonErro
         let before = users.current();
         for (name, user) in &mut loaded {
             match before.get(name) {
-                // An unchanged user keeps the digest of its password.
+                // An unchanged user retains the digest of its password.
                 Some(old)
                     if old.password_hash == user.password_hash && old.grants == user.grants =>
                 {
@@ -120,7 +120,7 @@ fn poll_forever(
 ) -> Result<(), RtError> {
     let work = move || {
         loop {
-            std::thread::sleep(POLL_INTERVAL);
+            std::thread::sleep(FILE_POLL_INTERVAL);
             poll();
         }
     };
@@ -164,7 +164,10 @@ impl FileWatch {
             Err(_) if self.is_failure_logged => {}
             Err(error) => {
                 self.is_failure_logged = true;
-                log_line(format!("coronetd: {error}; the previous contents stay in use"));
+                log_line(format!(
+                    "coronetd: {error}; the previous contents stay in use; correct the \
+                     file, which then reloads"
+                ));
             }
         }
         result.ok()

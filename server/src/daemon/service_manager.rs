@@ -46,7 +46,7 @@ impl ServiceManager {
     }
 
     /// Consumes one tick of every core, or none if a core has not ticked.
-    fn take_ticks(&self) -> bool {
+    fn try_take_ticks(&self) -> bool {
         let is_complete = self.has_ticked.iter().all(|core| core.load(Ordering::Relaxed));
         if is_complete {
             self.has_ticked.iter().for_each(|core| core.store(false, Ordering::Relaxed));
@@ -57,7 +57,7 @@ impl ServiceManager {
 
 fn feed_watchdog(manager: &Weak<ServiceManager>, interval: Duration) {
     while let Some(manager) = manager.upgrade() {
-        if manager.take_ticks() {
+        if manager.try_take_ticks() {
             send_state(NotifyState::Watchdog);
         }
         thread::sleep(interval);
@@ -83,9 +83,9 @@ mod tests {
         for _ in 0..2 {
             manager.record_tick(CoreId(0));
             manager.record_tick(CoreId(0));
-            assert!(!manager.take_ticks());
+            assert!(!manager.try_take_ticks());
             manager.record_tick(CoreId(1));
-            assert!(manager.take_ticks());
+            assert!(manager.try_take_ticks());
         }
     }
 }

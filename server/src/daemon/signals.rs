@@ -20,13 +20,19 @@ pub(super) fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Dr
             continue;
         }
         if stopping {
-            log_line("coronetd: second signal: exiting without finishing requests");
+            log_line(
+                "coronetd: second signal: exiting without finishing requests; the next \
+                 start recovers from the WAL",
+            );
             flush_log();
             std::process::exit(128 + signal);
         }
         stopping = true;
         ServiceManager::report_stopping();
-        log_line("coronetd: shutting down: finishing requests in flight");
+        log_line(
+            "coronetd: shutting down: finishing requests in flight; a second signal \
+             exits at once",
+        );
         if signal == SIGTERM { drain.start() } else { stopper.stop() }
     }
 }

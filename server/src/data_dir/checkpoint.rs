@@ -26,7 +26,6 @@ pub async fn is_sealed<E: Env>(env: &E, checkpoint: &Path) -> Result<bool, DataD
     Ok(Identity::read(env, checkpoint).await?.is_some())
 }
 
-/// Creates the parent directories of `path`.
 pub async fn make_parents<E: Env>(env: &E, path: &Path) -> Result<(), DataDirError> {
     let Some(parent) = path.parent() else { return Ok(()) };
     let made = env.create_dir_all(parent).await;
@@ -60,10 +59,10 @@ pub struct CheckpointInfo {
     pub is_sealed: bool,
 }
 
-/// The checkpoints in the directory `parent`.
+/// Includes incomplete checkpoints; skips entries of `parent` with an invalid name.
 pub async fn list<E: Env>(env: &E, parent: &Path) -> Result<Vec<CheckpointInfo>, DataDirError> {
     let mut found = Vec::new();
-    for path in layout::list(env, parent).await? {
+    for path in layout::list_dir(env, parent).await? {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if is_valid_checkpoint_name(&name) {
             let is_sealed = is_sealed(env, &path).await.unwrap_or(false);

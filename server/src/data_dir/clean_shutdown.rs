@@ -23,8 +23,8 @@ use super::{DataDirError, Identity, layout};
 pub(crate) const MAGIC: &[u8; 8] = b"CORONETE";
 pub(crate) const VERSION: u32 = 1;
 const CHECKSUMMED_BYTES: usize = 32;
-/// Longer than any restart, shorter than the age of a backup.
-const MAX_AGE_MICROS: u64 = 60 * 60 * 1_000_000;
+/// One hour: longer than any restart, shorter than the age of a backup.
+const MAX_RECORD_AGE_MICROS: u64 = 60 * 60 * 1_000_000;
 
 fn path(dir: &Path) -> PathBuf {
     dir.join("clean_shutdown")
@@ -79,7 +79,7 @@ impl CleanShutdown {
 }
 
 /// Makes the record durable.
-pub(super) async fn write<E: Env>(
+pub(super) async fn write_record<E: Env>(
     env: &E,
     dir: &Path,
     incarnation: Incarnation,
@@ -96,14 +96,14 @@ pub(super) async fn write<E: Env>(
 }
 
 /// Removes the record durably, before the node writes anything. Returns whether it was valid.
-pub(super) async fn consume<E: Env>(
+pub(super) async fn consume_record<E: Env>(
     env: &E,
     dir: &Path,
     identity: &Identity,
 ) -> Result<bool, DataDirError> {
     let path = path(dir);
     let page = match env.open(&path, OpenMode::Read).await {
-        // Unreadable or too short: treated as invalid.
+        // An unreadable or truncated record counts as invalid.
         Ok(file) => file.read_at(0, PAGE).await.ok(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(DataDirError::io("open", &path, &error)),
@@ -114,9 +114,9 @@ pub(super) async fn consume<E: Env>(
         return Ok(false);
     };
     let age = env.wall_micros().checked_sub(record.at_micros);
-    let recent = age.is_some_and(|age| age <= MAX_AGE_MICROS);
-    let ours = record.incarnation == identity.incarnation;
-    Ok(recent && ours && has_engines(env, dir, identity).await?)
+    let is_recent = age.is_some_and(|age| age <= MAX_RECORD_AGE_MICROS);
+    let is_own = record.incarnation == identity.incarnation;
+    Ok(is_recent && is_own && has_engines(env, dir, identity).await?)
 }
 
 /// Whether every core has an engine. An engine writes its manifest first.
@@ -132,14 +132,15 @@ async fn has_engines<E: Env>(
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             Err(error) => return Err(DataDirError::io("list", &core_dir, &error)),
         };
-        let manifest = |path: &PathBuf| {
-            path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("MANIFEST-"))
-        };
-        if !names.iter().any(manifest) {
+        if !names.iter().any(|path| is_manifest(path)) {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+fn is_manifest(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("MANIFEST-"))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ pub struct FileError {
     pub kind: FileErrorKind,
 }
 
-/// The messages follow a file name.
+/// Each message completes a sentence that starts with a file name; the caller adds the fix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum FileErrorKind {
     #[error("is empty")]

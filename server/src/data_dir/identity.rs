@@ -141,7 +141,7 @@ fn temporary_path(dir: &Path) -> PathBuf {
 mod tests {
     use super::*;
 
-    fn identity() -> Identity {
+    fn build_identity() -> Identity {
         Identity {
             node_id: NodeId(7 << 100),
             incarnation: Incarnation(9),
@@ -153,14 +153,14 @@ mod tests {
 
     #[test]
     fn identity_survives_a_round_trip() {
-        let page = identity().encode();
+        let page = build_identity().encode();
         assert_eq!(page.len(), PAGE);
-        assert_eq!(Identity::decode(Path::new("node"), &page).unwrap(), identity());
+        assert_eq!(Identity::decode(Path::new("node"), &page).unwrap(), build_identity());
     }
 
     #[test]
     fn flipped_bit_is_detected() {
-        let page = identity().encode();
+        let page = build_identity().encode();
         for bit in 0..(CHECKSUMMED_BYTES + 4) * 8 {
             let mut bad = page.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -170,21 +170,21 @@ mod tests {
 
     #[test]
     fn errors_carry_their_offset() {
-        let page = identity().encode();
+        let page = build_identity().encode();
         let error = |bytes: &[u8]| Identity::parse(bytes).unwrap_err();
         assert_eq!(error(&page[..20]), FileError::new(20, FileErrorKind::CutOff));
         assert_eq!(error(&page[..PAGE - 1]), FileError::new(PAGE - 1, FileErrorKind::CutOff));
         assert_eq!(error(b""), FileError::new(0, FileErrorKind::Empty));
         assert_eq!(error(&[0; PAGE]), FileError::new(0, FileErrorKind::Zeros));
-        let no_generation = Identity { generation: 0, ..identity() };
+        let no_generation = Identity { generation: 0, ..build_identity() };
         assert_eq!(error(&no_generation.encode()).offset, 40);
-        let no_cores = Identity { cores: 0, ..identity() };
+        let no_cores = Identity { cores: 0, ..build_identity() };
         assert_eq!(error(&no_cores.encode()).offset, 12);
     }
 
     #[test]
     fn newer_version_is_reported() {
-        let mut page = identity().encode();
+        let mut page = build_identity().encode();
         page[8] = 3;
         let error = Identity::decode(Path::new("node"), &page).unwrap_err().to_string();
         assert!(error.contains("version 3"), "{error}");

@@ -11,17 +11,16 @@ pub fn generation_dir(dir: &Path, generation: u64) -> PathBuf {
     dir.join(format!("gen-{generation:06}"))
 }
 
-/// Directory of a data core's engine.
 pub fn core_dir(dir: &Path, generation: u64, core: u16) -> PathBuf {
     generation_dir(dir, generation).join(format!("core-{core:03}"))
 }
 
-/// Existing generations with their numbers.
-pub(super) async fn generations<E: Env>(
+/// Returns number and path of each `gen-NNNNNN` directory.
+pub(super) async fn list_generations<E: Env>(
     env: &E,
     dir: &Path,
 ) -> Result<Vec<(u64, PathBuf)>, DataDirError> {
-    let names = list(env, dir).await?;
+    let names = list_dir(env, dir).await?;
     let number =
         |path: &PathBuf| path.file_name()?.to_str()?.strip_prefix("gen-")?.parse::<u64>().ok();
     Ok(names.into_iter().filter_map(|path| number(&path).map(|n| (n, path))).collect())
@@ -34,7 +33,7 @@ pub(super) async fn remove_other_generations<E: Env>(
     dir: &Path,
     valid: u64,
 ) -> Result<(), DataDirError> {
-    for (number, path) in generations(env, dir).await? {
+    for (number, path) in list_generations(env, dir).await? {
         if number != valid {
             remove_generation(env, dir, &path).await?;
         }
@@ -48,8 +47,8 @@ async fn remove_generation<E: Env>(
     dir: &Path,
     generation: &Path,
 ) -> Result<(), DataDirError> {
-    for core in list(env, generation).await? {
-        for file in list(env, &core).await? {
+    for core in list_dir(env, generation).await? {
+        for file in list_dir(env, &core).await? {
             ignore_absent(env.remove(&file).await, "remove", &file)?;
         }
         ignore_absent(env.remove_dir(&core).await, "remove", &core)?;
@@ -58,7 +57,7 @@ async fn remove_generation<E: Env>(
     env.sync_dir(dir).await.map_err(|error| DataDirError::io("sync", dir, &error))
 }
 
-pub(super) async fn list<E: Env>(env: &E, dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
+pub(super) async fn list_dir<E: Env>(env: &E, dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
     match env.list(dir).await {
         Ok(names) => Ok(names),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),

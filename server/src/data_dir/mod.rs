@@ -75,7 +75,7 @@ impl DataDir {
             }
         };
         PartitionMap::new(identity.partitions, options.cores)?;
-        let was_clean = clean_shutdown::consume(env, dir, &identity).await?;
+        let was_clean = clean_shutdown::consume_record(env, dir, &identity).await?;
         if !is_new && !was_clean && !seeded(Bug::OldIncarnation) {
             mark(Mark::NewIncarnation);
             identity.incarnation = Incarnation(env.random().max(1));
@@ -108,7 +108,7 @@ impl DataDir {
 
     /// Call after all engines were closed, and only if no core renewed its incarnation.
     pub async fn record_clean_shutdown<E: Env>(&self, env: &E) -> Result<(), DataDirError> {
-        clean_shutdown::write(env, &self.dir, self.identity.incarnation).await
+        clean_shutdown::write_record(env, &self.dir, self.identity.incarnation).await
     }
 
     pub fn identity(&self) -> &Identity {
@@ -145,7 +145,7 @@ async fn create_identity<E: Env>(
 ) -> Result<Identity, DataDirError> {
     PartitionMap::new(options.partitions, options.cores)?;
     env.create_dir_all(dir).await.map_err(|error| DataDirError::io("create", dir, &error))?;
-    if let Some(path) = layout::generations(env, dir).await?.pop() {
+    if let Some(path) = layout::list_generations(env, dir).await?.pop() {
         return Err(DataDirError::Orphaned { path: path.1 });
     }
     let identity = Identity {

@@ -45,7 +45,7 @@ impl AdminTask {
     }
 
     /// The task of core 0 after all cores have finished this one.
-    fn follow_up(&self) -> Option<AdminTask> {
+    fn plan_follow_up(&self) -> Option<AdminTask> {
         match self {
             AdminTask::Checkpoint { name } => {
                 Some(AdminTask::SealCheckpoint { name: name.clone() })
@@ -66,7 +66,7 @@ struct AdminJob {
     task: AdminTask,
     pending_cores: u16,
     sums: BTreeMap<String, u64>,
-    /// The first failure.
+    /// The client receives only the first failure.
     error: Option<(ErrorCode, String)>,
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct AdminJobs {
 
 impl AdminJobs {
     /// Starts a job and returns the messages that distribute it.
-    pub fn start(
+    pub fn start_job(
         &mut self,
         reply_to: ReplyAddress,
         task: AdminTask,
@@ -86,7 +86,7 @@ impl AdminJobs {
     ) -> Vec<(CoreId, CoreMessage)> {
         if self.running.values().any(|job| job.task.can_damage(&task) || task.can_damage(&job.task))
         {
-            let text = "this checkpoint is being created or removed";
+            let text = "this checkpoint is being created or removed: retry when that has ended";
             return vec![(reply_to.core, reply_to.encode_error(ErrorCode::Busy, text))];
         }
         self.last_id += 1;
@@ -100,7 +100,7 @@ impl AdminJobs {
         messages
     }
 
-    /// Records a core's result. The last one returns the next task or the reply.
+    /// Records a core's result. After the last result, returns the next task or the reply.
     pub fn on_core_done(&mut self, done: CoreDone) -> Option<(CoreId, CoreMessage)> {
         let job = self.running.get_mut(&done.job)?;
         match done.result {
@@ -118,7 +118,7 @@ impl AdminJobs {
             return None;
         }
         if job.error.is_none()
-            && let Some(task) = job.task.follow_up()
+            && let Some(task) = job.task.plan_follow_up()
         {
             job.task = task.clone();
             job.pending_cores = 1;
@@ -150,7 +150,7 @@ mod tests {
     use crate::node::ConnId;
     use crate::node::message::AdminResult;
 
-    fn start(jobs: &mut AdminJobs, task: AdminTask) -> u64 {
+    fn start_job(jobs: &mut AdminJobs, task: AdminTask) -> u64 {
         let reply_to = ReplyAddress {
             core: CoreId(1),
             conn: ConnId(7),
@@ -160,7 +160,7 @@ mod tests {
             cost: 0,
             tag: Default::default(),
         };
-        let messages = jobs.start(reply_to, task, 2);
+        let messages = jobs.start_job(reply_to, task, 2);
         assert_eq!(messages.iter().map(|(core, _)| core.0).collect::<Vec<_>>(), [0, 1]);
         match messages[0].1 {
             CoreMessage::Admin { job, .. } => job,
@@ -168,19 +168,20 @@ mod tests {
         }
     }
 
-    fn done(job: u64, core: u16, result: AdminResult) -> CoreDone {
+    fn build_result(job: u64, core: u16, result: AdminResult) -> CoreDone {
         CoreDone { job, core: CoreId(core), result }
     }
 
     #[test]
     fn checkpoint_is_sealed_after_all_cores_are_done() {
         let mut jobs = AdminJobs::default();
-        let job = start(&mut jobs, AdminTask::Checkpoint { name: "a".into() });
-        assert!(jobs.on_core_done(done(job, 1, Ok(vec![("tables".into(), 2)]))).is_none());
-        let (core, next) = jobs.on_core_done(done(job, 0, Ok(vec![("tables".into(), 3)]))).unwrap();
+        let job = start_job(&mut jobs, AdminTask::Checkpoint { name: "a".into() });
+        assert!(jobs.on_core_done(build_result(job, 1, Ok(vec![("tables".into(), 2)]))).is_none());
+        let (core, next) =
+            jobs.on_core_done(build_result(job, 0, Ok(vec![("tables".into(), 3)]))).unwrap();
         assert_eq!(core, CoreId(0));
         assert!(matches!(next, CoreMessage::Admin { task: AdminTask::SealCheckpoint { .. }, .. }));
-        let (core, reply) = jobs.on_core_done(done(job, 0, Ok(Vec::new()))).unwrap();
+        let (core, reply) = jobs.on_core_done(build_result(job, 0, Ok(Vec::new()))).unwrap();
         assert_eq!(core, CoreId(1), "the core of the connection");
         let CoreMessage::Reply { to, frame } = reply else { panic!("{reply:?}") };
         assert_eq!(to.request_id, 9);
@@ -193,22 +194,25 @@ mod tests {
     #[test]
     fn checkpoint_is_not_removed_while_it_is_created() {
         let mut jobs = AdminJobs::default();
-        let job = start(&mut jobs, AdminTask::Checkpoint { name: "a".into() });
+        let job = start_job(&mut jobs, AdminTask::Checkpoint { name: "a".into() });
         let reply_to = jobs.running[&job].reply_to;
-        let refused = jobs.start(reply_to, AdminTask::RemoveCheckpoint { name: "a".into() }, 2);
+        let refused = jobs.start_job(reply_to, AdminTask::RemoveCheckpoint { name: "a".into() }, 2);
         assert!(matches!(refused[..], [(_, CoreMessage::Reply { .. })]));
-        start(&mut jobs, AdminTask::RemoveCheckpoint { name: "b".into() });
+        start_job(&mut jobs, AdminTask::RemoveCheckpoint { name: "b".into() });
     }
 
     #[test]
     fn checkpoint_is_not_sealed_after_a_failure() {
         let mut jobs = AdminJobs::default();
-        let job = start(&mut jobs, AdminTask::Checkpoint { name: "a".into() });
+        let job = start_job(&mut jobs, AdminTask::Checkpoint { name: "a".into() });
         let failure = Err((ErrorCode::Internal, "no space".to_owned()));
-        assert!(jobs.on_core_done(done(job, 0, failure)).is_none());
-        let (_, reply) = jobs.on_core_done(done(job, 1, Ok(Vec::new()))).unwrap();
+        assert!(jobs.on_core_done(build_result(job, 0, failure)).is_none());
+        let (_, reply) = jobs.on_core_done(build_result(job, 1, Ok(Vec::new()))).unwrap();
         let CoreMessage::Reply { frame, .. } = reply else { panic!("{reply:?}") };
         assert!(String::from_utf8_lossy(&frame).contains("no space"));
-        assert!(jobs.on_core_done(done(job, 1, Ok(Vec::new()))).is_none(), "the job has ended");
+        assert!(
+            jobs.on_core_done(build_result(job, 1, Ok(Vec::new()))).is_none(),
+            "the job has ended"
+        );
     }
 }

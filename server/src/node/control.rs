@@ -21,7 +21,7 @@ use super::{Cluster, ControlMessage, CoreMessage, CoreStats, NodeEnv};
 use crate::config::Config;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// A data core that answers no ping for this long counts as stuck.
+/// A data core that responds to no ping for 5 s counts as stuck.
 const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to the control core; clones share its state.
@@ -92,7 +92,7 @@ impl<E: NodeEnv> Control<E> {
 
     pub fn on_message(&self, message: ControlMessage) {
         match message {
-            ControlMessage::Coordinate(request) => self.cluster.coordinate(*request),
+            ControlMessage::Coordinate(request) => self.cluster.coordinate_request(*request),
             ControlMessage::Keyspace { reply_to, command } => {
                 self.cluster.on_keyspace_command(reply_to, &command);
             }
@@ -108,7 +108,7 @@ impl<E: NodeEnv> Control<E> {
             ControlMessage::DeliverHint(hint) => self.cluster.deliver_hint(hint),
             ControlMessage::Collected(report) => self.cluster.on_collected(report),
             ControlMessage::DeliverPartitionHint(hint) => self.cluster.deliver_partition_hint(hint),
-            ControlMessage::Rebuild(losses) => self.cluster.rebuild(&losses),
+            ControlMessage::Rebuild(losses) => self.cluster.start_rebuild(&losses),
             ControlMessage::CleanedUp { core, stage } => self.cluster.on_cleaned_up(core, stage),
             ControlMessage::Stats(reply_to) => self.state.borrow_mut().collect_stats(reply_to),
             ControlMessage::CoreStats { collection, stats, cpu_micros } => {
@@ -150,7 +150,7 @@ impl<E: NodeEnv> Control<E> {
         self.send_due_reports();
         let state = &mut *self.state.borrow_mut();
         state.ping_cores();
-        state.health.tick(self.cluster.health(), state.env.now());
+        state.health.tick(self.cluster.assess_health(), state.env.now());
     }
 
     /// From now on the node reports that it is not ready.
@@ -179,7 +179,7 @@ impl<E: NodeEnv> Control<E> {
     fn send_due_reports(&self) {
         let state = &mut *self.state.borrow_mut();
         if state.collector.is_due(state.env.now()) {
-            state.collector.reply(&state.env, &self.cluster.report(), &state.health);
+            state.collector.send_replies(&state.env, &self.cluster.build_report(), &state.health);
         }
     }
 
@@ -191,7 +191,7 @@ impl<E: NodeEnv> Control<E> {
 impl<E: NodeEnv> State<E> {
     fn start_admin_job(&mut self, reply_to: ReplyAddress, task: AdminTask) {
         let cores = u16::try_from(self.cores.len()).unwrap_or(u16::MAX);
-        for (core, message) in self.admin_jobs.start(reply_to, task, cores) {
+        for (core, message) in self.admin_jobs.start_job(reply_to, task, cores) {
             self.env.send(core, message);
         }
     }
@@ -228,7 +228,7 @@ impl<E: NodeEnv> State<E> {
             return;
         };
         let stuck = self.cores.iter().filter(|core| core.is_stuck).count();
-        let mut counters = sum.named();
+        let mut counters = sum.to_named_counters();
         counters.push(("node.data_cores".to_owned(), self.cores.len() as u64));
         counters.push(("node.stuck_cores".to_owned(), stuck as u64));
         for (core, micros) in cpu_micros {

@@ -40,32 +40,32 @@ impl<E: NodeEnv> NodeCore<E> {
         }
     }
 
-    /// See [`Cluster::dial_failed`].
-    pub fn dial_failed(&self, dial_id: u64) {
+    /// See [`Cluster::on_dial_failed`].
+    pub fn on_dial_failed(&self, dial_id: u64) {
         if let Some(cluster) = self.cluster() {
-            cluster.dial_failed(dial_id);
+            cluster.on_dial_failed(dial_id);
         }
     }
 
     /// See [`Shard::receive`] and [`Cluster::receive`].
     pub fn receive(&self, conn: ConnId, bytes: &[u8]) {
-        match self.cluster_of(conn) {
+        match self.find_link_owner(conn) {
             Some(cluster) => cluster.receive(conn, bytes),
             None => drop(self.with_shard(|shard| shard.receive(conn, bytes))),
         }
     }
 
-    /// See [`Shard::end_of_input`].
-    pub fn end_of_input(&self, conn: ConnId) {
-        match self.cluster_of(conn) {
-            Some(cluster) => cluster.end_of_input(conn),
-            None => drop(self.with_shard(|shard| shard.end_of_input(conn))),
+    /// See [`Shard::on_end_of_input`].
+    pub fn on_end_of_input(&self, conn: ConnId) {
+        match self.find_link_owner(conn) {
+            Some(cluster) => cluster.on_end_of_input(conn),
+            None => drop(self.with_shard(|shard| shard.on_end_of_input(conn))),
         }
     }
 
     /// See [`Shard::disconnect`] and [`Cluster::disconnect`].
     pub fn disconnect(&self, conn: ConnId) {
-        match self.cluster_of(conn) {
+        match self.find_link_owner(conn) {
             Some(cluster) => cluster.disconnect(conn),
             None => drop(self.with_shard(|shard| shard.disconnect(conn))),
         }
@@ -77,11 +77,11 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// A message for the shard, or for the control core that shares this executor.
-    pub fn core_message(&self, message: CoreMessage) {
+    pub fn on_core_message(&self, message: CoreMessage) {
         match (message, &self.control) {
             (CoreMessage::Control(message), Some(control)) => control.on_message(message),
             (message, _) => {
-                self.with_shard(|shard| shard.core_message(message));
+                self.with_shard(|shard| shard.on_core_message(message));
             }
         }
     }
@@ -94,7 +94,7 @@ impl<E: NodeEnv> NodeCore<E> {
 
     /// See [`Shard::take_output`]. A core without a shard closes its client connections.
     pub fn take_output(&self, conn: ConnId, into: &mut Vec<u8>) -> OutputState {
-        if let Some(cluster) = self.cluster_of(conn) {
+        if let Some(cluster) = self.find_link_owner(conn) {
             return cluster.take_output(conn, into);
         }
         let closed = OutputState { close_after: true, ..OutputState::default() };
@@ -109,7 +109,7 @@ impl<E: NodeEnv> NodeCore<E> {
         }
     }
 
-    /// The node continues to serve, but asks clients and load balancers to use another one.
+    /// The node continues to serve, but directs clients and load balancers to other nodes.
     pub fn announce_stop(&self) {
         self.with_shard(Shard::announce_stop);
         self.control.iter().for_each(Control::announce_stop);
@@ -132,7 +132,7 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// The cluster, if the connection is one of its peer links.
-    fn cluster_of(&self, conn: ConnId) -> Option<&Cluster<E>> {
+    fn find_link_owner(&self, conn: ConnId) -> Option<&Cluster<E>> {
         self.cluster().filter(|cluster| cluster.has_link(conn))
     }
 

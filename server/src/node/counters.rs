@@ -96,7 +96,7 @@ counters! {
     sloppy_requests,
     /// Reads that found different copies.
     repaired_reads,
-    /// Reads that asked a further replica because one was slow.
+    /// Reads that were sent to a further replica because one was slow.
     hedged_reads,
     protocol_errors,
     bytes_received,
@@ -167,7 +167,7 @@ impl OpLatencies {
         self.sums_micros[op.0]
     }
 
-    /// Name and latency of each operation.
+    /// Each histogram with the name of its operation in STATS.
     pub fn by_op(&self) -> impl Iterator<Item = (&'static str, &Histogram)> {
         TimedOp::all().map(TimedOp::name).zip(&self.histograms)
     }

@@ -41,7 +41,7 @@ pub trait NodeEnv: Env {
     fn output_ready(&self);
 
     /// Starts to connect to another node. After this call has returned, the shell reports the
-    /// connection as [`ConnKind::Dialed`] or calls `dial_failed`, both with this id.
+    /// connection as [`ConnKind::Dialed`] or calls `on_dial_failed`, both with this id.
     fn dial(&self, dial_id: u64, address: &str);
 
     /// CPU time of this core's thread so far, if the shell measures it.

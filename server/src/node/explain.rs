@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coronet_net::report::{Step, short_id};
+use coronet_net::report::{Step, shorten_id};
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::{CausalContext, Dot, NodeId, ObjectRef};
 
@@ -38,7 +38,7 @@ pub(super) fn describe_request(request: &ReplicaRequest) -> String {
         _ => ("list a partition", None),
     };
     match hint_for {
-        Some(node) => format!("{action} as the fallback for {}", short_id(&node.to_string())),
+        Some(node) => format!("{action} as the fallback for {}", shorten_id(&node.to_string())),
         None => action.to_owned(),
     }
 }
@@ -57,7 +57,7 @@ pub(super) fn describe_response(response: &ReplicaResponse) -> String {
     }
 }
 
-/// Marks a step as that of the key at this position of a MULTI_GET.
-pub(super) fn name_key(index: u16, detail: &str) -> String {
+/// Prefixes a step with the position of its key in a MULTI_GET.
+pub(super) fn prefix_key_index(index: u16, detail: &str) -> String {
     format!("key {index}: {detail}")
 }

@@ -11,7 +11,7 @@ pub enum BlindWrites {
     /// The write replaces all siblings: the last write wins.
     #[default]
     Replace,
-    /// Adds a sibling.
+    /// The write becomes one more sibling.
     Siblings,
 }
 
@@ -23,13 +23,13 @@ pub struct LiveSettings {
     pub blind_writes: BlindWrites,
     /// Quorum mode of requests that do not choose one.
     pub quorum_mode: QuorumMode,
-    /// Bytes per second that all cores together may read to count sums again; 0: they count none.
+    /// Bytes per second that all cores together may read to recount sums; 0 disables recounts.
     pub repair_rate: u64,
     /// Longest wait for the commit of a write without a deadline; then the client gets "in
     /// doubt". The write stays in the WAL and may still be committed: a full disk, for example,
     /// delays it until there is space.
     pub commit_timeout: Duration,
-    /// Requests that take at least this long are logged; zero: none.
+    /// Requests that take at least this long are logged; zero disables the slow log.
     pub slow_request: Duration,
 }
 

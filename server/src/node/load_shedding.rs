@@ -1,10 +1,10 @@
 //! Load shedding: refuses a request as "busy" if it would wait for too much of its deadline.
 //!
 //! Without it queues grow until every request expires half done. The core of the connection numbers
-//! the requests that it cannot answer at once. Its *queue* are those after the newest answered one,
-//! so requests that wait for a stuck replica stop counting once another overtakes them. A new
-//! request is expected to wait as long per request ahead as the recent ones did. See
-//! `docs/decisions/0038-load-shedding.md`.
+//! the requests that it cannot answer at once. Its *queue* consists of the requests after the
+//! newest answered one, so requests that wait for a stuck replica stop counting once another
+//! overtakes them. A new request is expected to wait as long per request ahead as the recent ones
+//! did. See `docs/decisions/0038-load-shedding.md`.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ const WRITE_WAIT_DIVISOR: u32 = 2;
 const READ_WAIT_DIVISOR: u32 = 4;
 /// Bounds the expected wait without a deadline. Long, because Redis clients do not retry.
 const DEFAULT_MAX_WAIT: Duration = Duration::from_secs(5);
-/// A shorter queue admits every request: its latency is that of disks and network.
+/// A queue of fewer than 64 requests admits every request: its latency is that of disks and
+/// network.
 const MIN_QUEUE_REQUESTS: u64 = 64;
 /// The expected wait is at most 4 times the measured one, because batching absorbs bursts.
 const MAX_EXTRAPOLATION: f64 = 4.0;
@@ -48,7 +49,7 @@ impl LoadShedder {
 
     /// `None` for operations whose latency depends on their size or their client.
     #[inline]
-    pub fn queue_of(&mut self, op: u8) -> Option<&mut RequestQueue> {
+    pub fn select_queue(&mut self, op: u8) -> Option<&mut RequestQueue> {
         match Op::from_u8(op)? {
             Op::Get => Some(&mut self.reads),
             Op::Put | Op::Delete => Some(&mut self.writes),
@@ -63,7 +64,7 @@ pub(crate) struct RequestQueue {
     newest_started: u64,
     newest_answered: u64,
     last_start: Nanos,
-    last_answer: Nanos,
+    last_reply: Nanos,
     mean_latency_seconds: f64,
     mean_requests_ahead: f64,
 }
@@ -87,7 +88,7 @@ impl RequestQueue {
     }
 
     fn is_estimate_stale(&self, now: Nanos) -> bool {
-        now.since(self.last_answer) > DEFAULT_MAX_WAIT
+        now.since(self.last_reply) > DEFAULT_MAX_WAIT
     }
 
     /// The request that was admitted last could not be answered at once.
@@ -97,14 +98,14 @@ impl RequestQueue {
     }
 
     /// Failed requests count too: under overload there may be no others.
-    pub fn record_answer(&mut self, position: QueuePosition, arrived: Nanos, now: Nanos) {
+    pub fn record_reply(&mut self, position: QueuePosition, arrived: Nanos, now: Nanos) {
         let weight = if self.is_estimate_stale(now) { 1.0 } else { SAMPLE_WEIGHT };
         let latency_seconds = now.since(arrived).as_secs_f64();
         let requests_ahead = position.requests_ahead.max(MIN_QUEUE_REQUESTS) as f64;
         self.mean_latency_seconds += (latency_seconds - self.mean_latency_seconds) * weight;
         self.mean_requests_ahead += (requests_ahead - self.mean_requests_ahead) * weight;
         self.newest_answered = self.newest_answered.max(position.number);
-        self.last_answer = now;
+        self.last_reply = now;
     }
 }
 
@@ -147,7 +148,7 @@ mod tests {
                 }
                 let served = self.waiting.len().min(SERVED_PER_MILLI);
                 for (position, arrived) in self.waiting.drain(..served) {
-                    self.queue.record_answer(position, arrived, self.now);
+                    self.queue.record_reply(position, arrived, self.now);
                     counts.in_time += usize::from(self.now.since(arrived) < DEADLINE);
                 }
             }
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn stuck_requests_do_not_keep_others_out() {
+    fn stuck_requests_do_not_block_admission() {
         let mut server = Server { queue: LoadShedder::new().reads, ..Server::default() };
         server.offer_load(10 * SERVED_PER_MILLI, 200);
         server.waiting.clear();

@@ -38,7 +38,7 @@ pub struct ReplyAddress {
     pub conn: ConnId,
     /// Chosen by the client, returned in the reply.
     pub request_id: u64,
-    /// Number of the operation.
+    /// Wire code of the operation.
     pub op: u8,
     /// When the request reached this node: its deadline and its latency count from here.
     pub arrived: Nanos,
@@ -112,10 +112,11 @@ pub enum CoreMessage {
     Rebuilt(Loss),
     /// A cycle of garbage collection has begun.
     Horizon(Horizon),
-    /// Answered with [`ControlMessage::Collected`].
+    /// The data core responds with [`ControlMessage::Collected`].
     CollectGarbage(CollectionTask),
-    /// Delete the leftovers of the stage that began with this version of the topology; in the settling
-    /// stage, wait until no hints are left. Answered with [`ControlMessage::CleanedUp`].
+    /// Delete the leftovers of the stage that began with this version of the topology; in the
+    /// settling stage, wait until no hints are left. The data core responds with
+    /// [`ControlMessage::CleanedUp`].
     CleanUp {
         stage: u64,
     },
@@ -127,7 +128,7 @@ pub enum CoreMessage {
         to: ReplyAddress,
         steps: Vec<Step>,
     },
-    /// Answered with [`ControlMessage::CoreReport`].
+    /// The data core responds with [`ControlMessage::CoreReport`].
     CollectReport,
     CollectStats {
         /// Returned in [`ControlMessage::CoreStats`].
@@ -138,7 +139,7 @@ pub enum CoreMessage {
         job: u64,
         task: AdminTask,
     },
-    /// Answered with [`ControlMessage::Pong`].
+    /// The data core responds with [`ControlMessage::Pong`].
     Ping,
 }
 
@@ -304,10 +305,16 @@ pub struct KeyReads {
 #[derive(Debug, Clone)]
 pub struct KeyspaceCommand {
     pub action: KeyspaceAction,
-    /// Empty: all keyspaces.
+    /// An empty name selects all keyspaces.
     pub name: String,
     /// Pairs of name and value.
     pub settings: Vec<(String, String)>,
+}
+
+impl KeyspaceCommand {
+    pub(super) fn covers(&self, name: &str) -> bool {
+        self.name.is_empty() || self.name == name
+    }
 }
 
 impl From<&KeyspaceRequest<'_>> for KeyspaceCommand {
@@ -364,7 +371,7 @@ pub enum CollectionTask {
 #[derive(Debug, Clone, Copy)]
 pub struct CollectionReport {
     pub core: CoreId,
-    /// If false, the task must be repeated.
+    /// If false, the control core repeats the task.
     pub is_done: bool,
     /// A ghost may have spread since the previous report.
     pub is_disturbed: bool,
@@ -426,7 +433,7 @@ pub enum AdminCommand {
 /// Starts a round of anti-entropy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepairCommand {
-    /// Empty: all keyspaces.
+    /// An empty name selects all keyspaces.
     pub keyspace: String,
     /// Compares each key, whatever the sums of its leaf are.
     pub is_full: bool,

@@ -56,10 +56,10 @@ pub use shard::{Limits, OpenError, OutputState, Shard, ShardConfig};
 use coronet_lsm::env::Nanos;
 
 /// Coordinators and the failure detector count in microseconds.
-fn micros(now: Nanos) -> u64 {
+fn to_micros(now: Nanos) -> u64 {
     now.0 / 1000
 }
 
-fn nanos(micros: u64) -> Nanos {
+fn to_nanos(micros: u64) -> Nanos {
     Nanos(micros.saturating_mul(1000))
 }

@@ -1,5 +1,5 @@
-//! What a client sees of a stored object. Standalone nodes and coordinators answer reads through
-//! this module, so that both give the same answer.
+//! What a client sees of a stored object. Standalone nodes and coordinators serve reads through
+//! this module, so that both return the same result.
 
 use coronet_net::codec::{GetReplyWriter, MultiGetWriter, ReplySibling};
 use coronet_net::{ErrorCode, RequestHeader, Status};
@@ -7,7 +7,7 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::{Conflicts, ObjectError, ObjectRef, visible};
 
 /// The keyspace's conflict policy applies, unless the request chooses last write wins.
-pub(super) fn effective_conflicts(header: &RequestHeader, keyspace: Conflicts) -> Conflicts {
+pub(super) fn resolve_conflict_policy(header: &RequestHeader, keyspace: Conflicts) -> Conflicts {
     if header.consistency.lww { Conflicts::LastWriteWins } else { keyspace }
 }
 
@@ -25,17 +25,17 @@ pub(super) struct ObjectView {
 impl ObjectView {
     /// Writes the body of a GET reply and returns its status. `stored` is `None` if the key was
     /// never written: its context has no entries, and a write with it supersedes nothing.
-    pub fn write(
+    pub fn write_get_reply(
         &self,
         stored: Option<&[u8]>,
         reply: GetReplyWriter<'_>,
     ) -> Result<Status, ObjectError> {
-        Ok(self.write_object(&decode(stored)?, reply))
+        Ok(self.write_object(&decode_object(stored)?, reply))
     }
 
     /// Adds the result of one key to a MULTI_GET reply.
     pub fn write_result(&self, writer: &mut MultiGetWriter<'_>, index: u16, stored: Option<&[u8]>) {
-        let Ok(object) = decode(stored) else {
+        let Ok(object) = decode_object(stored) else {
             return writer.push_error(index, ErrorCode::Corruption);
         };
         if visible(&object, self.conflicts, self.now).next().is_some() {
@@ -68,6 +68,6 @@ impl ObjectView {
     }
 }
 
-fn decode(stored: Option<&[u8]>) -> Result<ObjectRef<'_>, ObjectError> {
+fn decode_object(stored: Option<&[u8]>) -> Result<ObjectRef<'_>, ObjectError> {
     stored.map_or(Ok(ObjectRef::default()), ObjectRef::decode)
 }

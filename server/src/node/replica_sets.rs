@@ -1,7 +1,7 @@
 //! The replicas of every partition, as coordinators and data cores see them.
 //!
 //! The control core sends a [`PlacementView`] to the data cores whenever it changes. So a data core
-//! knows without asking whether it can answer a request alone, and refuses a write that cannot
+//! knows locally whether it can serve a request alone, and refuses a write that cannot
 //! succeed before it applies anything.
 
 use std::cell::RefCell;
@@ -20,7 +20,7 @@ const MAX_COMPARED_SETS: usize = 64;
 pub struct MemberView {
     pub node: NodeId,
     pub is_reachable: bool,
-    /// Lower is faster.
+    /// A lower class means a faster node.
     pub latency_class: u8,
 }
 
@@ -67,7 +67,7 @@ impl ReplicaSets {
 
     /// The epoch of the placement table; 0 before there is one.
     pub fn epoch(&self) -> Epoch {
-        self.table().map_or(Epoch(0), PlacementTable::epoch)
+        self.placement_table().map_or(Epoch(0), PlacementTable::epoch)
     }
 
     /// The version of the topology; 0 before there is one.
@@ -75,11 +75,15 @@ impl ReplicaSets {
         self.view.topology.as_ref().map_or(0, |topology| topology.version())
     }
 
-    pub fn partitions(&self) -> u32 {
-        self.table().map_or(0, PlacementTable::partitions)
+    pub fn member_count(&self) -> usize {
+        self.view.members.len()
     }
 
-    fn table(&self) -> Option<&PlacementTable> {
+    pub fn partitions(&self) -> u32 {
+        self.placement_table().map_or(0, PlacementTable::partitions)
+    }
+
+    fn placement_table(&self) -> Option<&PlacementTable> {
         self.view.topology.as_ref().map(|topology| topology.table())
     }
 
@@ -117,8 +121,8 @@ impl ReplicaSets {
         Rc::clone(&sets.distinct[at])
     }
 
-    /// Whether this node is a replica.
-    pub fn includes_me(&self, replicas: &ReplicaSet) -> bool {
+    /// Checks only the first replica, because [`Self::get`] sorts this node to the front.
+    pub fn contains_me(&self, replicas: &ReplicaSet) -> bool {
         replicas.replicas.first().is_some_and(|first| first.node == self.me)
     }
 
@@ -127,7 +131,7 @@ impl ReplicaSets {
         let table = topology.table();
         let peer = |node: NodeId| Peer {
             node,
-            rack: rack_number(table, node),
+            rack: find_rack_number(table, node),
             alive: self.is_reachable(node),
         };
         let mut replicas: Vec<Peer> =
@@ -135,12 +139,13 @@ impl ReplicaSets {
         let latency = |node| self.member(node).map_or(0, |member| member.latency_class);
         replicas.sort_by_key(|peer| (peer.node != self.me, !peer.alive, latency(peer.node)));
         let fallbacks = table.fallbacks(partition, n).into_iter().map(peer).collect();
-        let is_replica = |node: &NodeId| replicas.iter().any(|replica| replica.node == *node);
         let mut second = match topology.other_table() {
             Some(other) => other.preference_list(partition, n),
             None => Vec::new(),
         };
-        if second.len() == replicas.len() && second.iter().all(is_replica) {
+        if second.len() == replicas.len()
+            && second.iter().all(|node| contains_node(&replicas, *node))
+        {
             second.clear(); // the partition does not move
         }
         let moving = |node| MovingReplica {
@@ -151,8 +156,12 @@ impl ReplicaSets {
     }
 }
 
+fn contains_node(peers: &[Peer], node: NodeId) -> bool {
+    peers.iter().any(|peer| peer.node == node)
+}
+
 /// Numbers a rack by the index of its first node in the placement table.
-fn rack_number(table: &PlacementTable, node: NodeId) -> u16 {
+fn find_rack_number(table: &PlacementTable, node: NodeId) -> u16 {
     let Some(rack) = table.node(node).map(|placed| placed.rack.as_str()) else { return u16::MAX };
     let first = table.nodes().iter().position(|placed| placed.rack == rack);
     first.and_then(|at| u16::try_from(at).ok()).unwrap_or(u16::MAX)

@@ -28,7 +28,7 @@ impl PendingReply {
     }
 
     /// The header of a reply by the replica on this node alone.
-    pub(super) fn header(&self, status: Status) -> ReplyHeader {
+    pub(super) fn build_header(&self, status: Status) -> ReplyHeader {
         ReplyHeader {
             flags: if self.is_forwarded { ReplyFlags::FORWARDED } else { ReplyFlags::NONE },
             partition: self.partition,
@@ -41,25 +41,30 @@ impl PendingReply {
     }
 
     /// A header with the time that the server has spent on the request.
-    pub(super) fn timed_header(&self, status: Status, now: Nanos) -> ReplyHeader {
+    pub(super) fn build_timed_header(&self, status: Status, now: Nanos) -> ReplyHeader {
         let micros = now.since(self.to.arrived).as_micros();
-        ReplyHeader { server_us: u32::try_from(micros).unwrap_or(u32::MAX), ..self.header(status) }
+        ReplyHeader {
+            server_us: u32::try_from(micros).unwrap_or(u32::MAX),
+            ..self.build_header(status)
+        }
     }
 
     /// The header of a coordinated request.
-    pub(super) fn quorum_header(
+    pub(super) fn build_quorum_header(
         &self,
         status: Status,
         acks: &AckSummary,
         now: Nanos,
     ) -> ReplyHeader {
-        let mut header = self.timed_header(status, now);
-        for (is_set, flag) in [
-            (acks.sloppy, ReplyFlags::SLOPPY),
-            (acks.repaired, ReplyFlags::REPAIRED),
-            (acks.hedged, ReplyFlags::HEDGED),
-        ] {
-            header.flags = if is_set { header.flags | flag } else { header.flags };
+        let mut header = self.build_timed_header(status, now);
+        if acks.sloppy {
+            header.flags = header.flags | ReplyFlags::SLOPPY;
+        }
+        if acks.repaired {
+            header.flags = header.flags | ReplyFlags::REPAIRED;
+        }
+        if acks.hedged {
+            header.flags = header.flags | ReplyFlags::HEDGED;
         }
         ReplyHeader { acks: acks.acknowledgments, racks: acks.racks, ..header }
     }
@@ -133,7 +138,7 @@ mod tests {
             (AckSummary { repaired: true, ..plain }, ReplyFlags::REPAIRED),
             (AckSummary { hedged: true, ..plain }, ReplyFlags::HEDGED),
         ] {
-            let header = reply.quorum_header(Status::Ok, &acks, Nanos(5_000));
+            let header = reply.build_quorum_header(Status::Ok, &acks, Nanos(5_000));
             assert_eq!((header.acks, header.racks, header.flags), (3, 2, flags));
             assert_eq!((header.server_us, header.epoch, header.request_id), (5, epoch, 7));
         }

@@ -93,7 +93,7 @@ impl StateFile {
         env.sync_dir(dir).await
     }
 
-    /// The content; `None` if there is no file.
+    /// Returns `None` if the file does not exist.
     ///
     /// # Errors
     /// When the file cannot be read or is damaged: the node must not start as if there were none.
@@ -108,11 +108,11 @@ impl StateFile {
         let first = file.read_at(0, PAGE).await?;
         let (len, _) = self.parse_header(&first).map_err(damaged)?;
         let whole = file.read_at(0, (HEADER_BYTES + len).next_multiple_of(PAGE)).await?;
-        self.content(&whole).map(|content| Some(content.to_vec())).map_err(damaged)
+        self.decode_content(&whole).map(|content| Some(content.to_vec())).map_err(damaged)
     }
 
     /// Checks the bytes of a file and returns its content.
-    pub fn content<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], FileError> {
+    pub fn decode_content<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], FileError> {
         let (len, sum) = self.parse_header(bytes)?;
         let truncated = || FileError::new(bytes.len(), FileErrorKind::CutOff);
         let page =
@@ -145,8 +145,8 @@ mod tests {
     #[test]
     fn damage_is_reported_with_its_offset() {
         let file = CLUSTER_VIEW.encode(&[7; 5000]);
-        assert_eq!(CLUSTER_VIEW.content(&file), Ok(&[7; 5000][..]));
-        let error = |bytes: &[u8]| CLUSTER_VIEW.content(bytes).unwrap_err();
+        assert_eq!(CLUSTER_VIEW.decode_content(&file), Ok(&[7; 5000][..]));
+        let error = |bytes: &[u8]| CLUSTER_VIEW.decode_content(bytes).unwrap_err();
         assert_eq!(error(&file[..12]), FileError::new(12, FileErrorKind::CutOff));
         assert_eq!(error(&file[..PAGE]), FileError::new(PAGE, FileErrorKind::CutOff));
         let mut changed = file.to_vec();

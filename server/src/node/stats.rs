@@ -7,7 +7,7 @@ use coronet_lsm::stats::LEVELS;
 use super::counters::CoreStats;
 
 impl CoreStats {
-    pub fn named(&self) -> Vec<(String, u64)> {
+    pub fn to_named_counters(&self) -> Vec<(String, u64)> {
         let mut named = NamedCounters::default();
         self.node.fields().for_each(|(name, value)| named.push("node", name, value));
         for (op, latency) in self.latencies.by_op() {
@@ -34,7 +34,7 @@ impl NamedCounters {
         self.push(group, &format!("{name}_percent"), (ratio * 100.0).round() as u64);
     }
 
-    /// Count, quantiles and the buckets that are not empty.
+    /// Adds the count, three quantiles and the non-empty buckets.
     fn push_latency(&mut self, group: &str, latency: &Histogram) {
         self.push(group, "count", latency.count());
         for (quantile, per_mille) in [("p50", 500), ("p99", 990), ("p999", 999)] {
@@ -130,7 +130,7 @@ mod tests {
     use crate::node::counters::{Counters, add, count};
 
     #[test]
-    fn add_sums_node_and_engine_and_names_are_unique() {
+    fn added_stats_report_their_sums_under_unique_names() {
         let counters = Counters::default();
         count(&counters.puts);
         add(&counters.bytes_sent, 7);
@@ -138,7 +138,7 @@ mod tests {
         stats.engine.wal_bytes = 5;
         let copy = stats.clone();
         stats.add(&copy);
-        let named = stats.named();
+        let named = stats.to_named_counters();
         let get = |name: &str| named.iter().find(|(n, _)| n == name).map(|(_, value)| *value);
         assert_eq!(get("node.puts"), Some(2));
         assert_eq!(get("node.bytes_sent"), Some(14));

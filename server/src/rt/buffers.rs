@@ -81,7 +81,7 @@ impl ReceiveBuffers {
         }
     }
 
-    /// No receive may be in flight.
+    /// Unregisters the buffers. All receives must have completed.
     pub(super) fn release(&mut self, ring: &Ring) {
         if ring.with_submitter(|submitter| submitter.unregister_buf_ring(BUFFER_GROUP)).is_ok() {
             self.is_registered = false;

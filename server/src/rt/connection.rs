@@ -8,7 +8,7 @@ use io_uring::{opcode, types};
 
 use super::buffers;
 use super::core::{Core, Envelope};
-use super::ring::{OpKind, tag};
+use super::ring::{OpKind, encode_tag};
 use super::tls::TlsSession;
 use crate::node::access::ClientOrigin;
 use crate::node::{ConnId, ConnKind, CoreId};
@@ -119,7 +119,7 @@ impl Connection {
         self.receive = ReceiveState::Armed;
         let entry = opcode::RecvMulti::new(types::Fd(self.fd()), buffers::BUFFER_GROUP)
             .build()
-            .user_data(tag(OpKind::Receive, self.id.0));
+            .user_data(encode_tag(OpKind::Receive, self.id.0));
         // SAFETY: the operation has no pointers; the buffer group outlives the ring's operations.
         unsafe { core.ring.push(entry) };
     }
@@ -128,15 +128,24 @@ impl Connection {
     pub(super) fn cancel_receive(&mut self, core: &Core) {
         debug_assert_eq!(self.receive, ReceiveState::Armed);
         self.receive = ReceiveState::Canceling;
-        let entry = opcode::AsyncCancel::new(tag(OpKind::Receive, self.id.0))
+        let entry = opcode::AsyncCancel::new(encode_tag(OpKind::Receive, self.id.0))
             .build()
-            .user_data(tag(OpKind::Ignore, 0));
+            .user_data(encode_tag(OpKind::Ignore, 0));
         // SAFETY: the operation has no pointers.
         unsafe { core.ring.push(entry) };
     }
 
     pub(super) fn is_sending(&self) -> bool {
         self.sending.is_some()
+    }
+
+    pub(super) fn has_output(&self) -> bool {
+        self.is_sending() || self.output_pending
+    }
+
+    /// Whether a closing connection has passed its deadline.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        matches!(self.stage, Stage::Closing(until) | Stage::Lingering(until) if until <= now)
     }
 
     /// Whether the handler takes input now. A client that does not read its replies may send no
@@ -147,7 +156,7 @@ impl Connection {
         !self.paused && !has_unread_replies
     }
 
-    /// No other send may be in flight.
+    /// The previous send must have completed.
     pub(super) fn send(&mut self, core: &Core, output: Vec<u8>) {
         debug_assert!(self.sending.is_none());
         self.sending = Some(SendBuffer(output));
@@ -181,7 +190,7 @@ impl Connection {
         let entry = opcode::Send::new(types::Fd(self.socket.as_raw_fd()), rest.as_ptr(), len)
             .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
             .build()
-            .user_data(tag(OpKind::Send, self.id.0));
+            .user_data(encode_tag(OpKind::Send, self.id.0));
         // SAFETY: `sending` stays unchanged until the completion is reaped. If a panic drops the
         // connection earlier, the buffer leaks.
         unsafe { core.ring.push(entry) };

@@ -2,8 +2,8 @@
 //!
 //! The driver must know whether a task is runnable: if none is, it blocks in its own ring, which
 //! costs several times less than glommio's sleep. Each task therefore has a waker of ours that
-//! counts it from wake-up to poll. This also keeps glommio's waker count, which has 16 bits, at one
-//! per task.
+//! counts it from wake-up to poll. This also limits glommio's waker count, which has 16 bits, to
+//! one per task.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -16,10 +16,10 @@ use super::core::Core;
 
 /// Number of runnable tasks. Atomic only because `Waker` must be `Send`; one thread uses it.
 #[derive(Default)]
-pub(super) struct Runnable(AtomicUsize);
+pub(super) struct RunnableCount(AtomicUsize);
 
-impl Runnable {
-    pub(super) fn any(&self) -> bool {
+impl RunnableCount {
+    pub(super) fn has_tasks(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 0
     }
 
@@ -37,7 +37,7 @@ struct TaskWaker {
     /// count.
     queued: AtomicBool,
     inner: OnceLock<Waker>,
-    runnable: Arc<Runnable>,
+    runnable: Arc<RunnableCount>,
 }
 
 impl Wake for TaskWaker {
@@ -109,7 +109,7 @@ impl Drop for WakeDriverOnDrop {
 /// Wakes a parked driver if it has work or no task is runnable, because a core sleeps only in its
 /// driver.
 fn wake_driver_if_needed(core: &Core) {
-    if core.driver_waker.is_parked() && (!core.runnable.any() || core.has_driver_work()) {
+    if core.driver_waker.is_parked() && (!core.runnable.has_tasks() || core.has_driver_work()) {
         core.driver_waker.wake();
     }
 }

@@ -12,7 +12,7 @@ use std::time::Instant;
 use coronet_lsm::env::{Nanos, TaskClass};
 use glommio::TaskQueueHandle;
 
-use super::coop::Runnable;
+use super::coop::RunnableCount;
 use super::driver_waker::DriverWaker;
 use super::mesh::{Doorbell, MeshPort};
 use super::ring::Ring;
@@ -49,12 +49,12 @@ pub(super) struct ProcessState {
     pub(super) stop: AtomicBool,
     /// Wakes every core when the process stops.
     pub(super) doorbells: Vec<Arc<Doorbell>>,
-    /// By core. Holds at most one message per connection or dial.
+    /// Indexed by core; each holds at most one message per connection or dial.
     pub(super) mailboxes: Vec<Sender<Envelope>>,
 }
 
 impl ProcessState {
-    /// Sends from a thread that is no core. Drops the message if the core has ended.
+    /// Sends from a helper thread. Drops the message if the core has ended.
     pub(super) fn post(&self, to: CoreId, envelope: Envelope) {
         if self.mailboxes[to.index()].send(envelope).is_ok() {
             self.doorbells[to.index()].wake();
@@ -91,7 +91,7 @@ pub(super) struct Core {
     pub(super) ring: Rc<Ring>,
     pub(super) driver_waker: Rc<DriverWaker>,
     pub(super) queues: TaskQueues,
-    pub(super) runnable: Arc<Runnable>,
+    pub(super) runnable: Arc<RunnableCount>,
     pub(super) watchdog: Arc<WatchdogHandle>,
     pub(super) mesh: RefCell<MeshPort<Envelope>>,
     pub(super) sockets: RefCell<Sockets>,
@@ -139,7 +139,7 @@ impl Core {
 }
 
 #[allow(unsafe_code)]
-pub(super) fn random_seed() -> io::Result<u64> {
+pub(super) fn draw_random_seed() -> io::Result<u64> {
     let mut bytes = [0u8; 8];
     // SAFETY: eight writable bytes.
     let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };

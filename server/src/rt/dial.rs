@@ -32,7 +32,7 @@ impl RawSocketAddr {
     fn new(address: SocketAddr) -> Self {
         // SAFETY: plain data, for which all zeros is valid.
         let mut bytes: libc::sockaddr_storage = unsafe { std::mem::zeroed() };
-        let place = (&raw mut bytes).cast::<u8>();
+        let storage = (&raw mut bytes).cast::<u8>();
         let len = match address {
             SocketAddr::V4(v4) => {
                 let raw = libc::sockaddr_in {
@@ -42,7 +42,7 @@ impl RawSocketAddr {
                     sin_zero: [0; 8],
                 };
                 // SAFETY: the storage is large enough and aligned for every address family.
-                unsafe { place.cast::<libc::sockaddr_in>().write(raw) };
+                unsafe { storage.cast::<libc::sockaddr_in>().write(raw) };
                 size_of::<libc::sockaddr_in>()
             }
             SocketAddr::V6(v6) => {
@@ -53,8 +53,8 @@ impl RawSocketAddr {
                     sin6_addr: libc::in6_addr { s6_addr: v6.ip().octets() },
                     sin6_scope_id: v6.scope_id(),
                 };
-                // SAFETY: as above.
-                unsafe { place.cast::<libc::sockaddr_in6>().write(raw) };
+                // SAFETY: the storage is large enough and aligned for every address family.
+                unsafe { storage.cast::<libc::sockaddr_in6>().write(raw) };
                 size_of::<libc::sockaddr_in6>()
             }
         };
@@ -127,7 +127,7 @@ async fn connect(core: &Rc<Core>, address: SocketAddr) -> io::Result<OwnedFd> {
         _file: Some(Rc::clone(&socket)),
         ..OpResources::default()
     };
-    // SAFETY: the pointer is into the boxed address that `resources` keeps together with the
+    // SAFETY: the pointer is into the boxed address that `resources` owns together with the
     // socket.
     let op = unsafe { Op::submit(&core.ring, entry, resources) };
     match select(pin!(op), pin!(Sleep::new(core, DIAL_TIMEOUT))).await {

@@ -14,9 +14,9 @@ use coronet_lsm::env::Nanos;
 use io_uring::{opcode, types};
 
 use super::core::{Core, Envelope};
-use super::ring::{Completion, OpKind, tag};
+use super::ring::{Completion, OpKind, encode_tag};
 
-/// A core without work for this long reports itself idle to the watchdog.
+/// A core without work for 2 ms reports itself idle to the watchdog.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(2);
 /// Longest wait while messages wait for room in another core's queue.
 const MESH_RETRY_INTERVAL: Duration = Duration::from_micros(20);
@@ -54,7 +54,7 @@ impl Driver {
                 self.core.sockets.borrow_mut().release(&self.core.ring);
                 return Ok(());
             }
-            if !self.core.runnable.any() && !self.core.watchdog.has_pending_wake() {
+            if !self.core.runnable.has_tasks() && !self.core.watchdog.has_pending_wake() {
                 self.wait_for_events()?;
                 continue;
             }
@@ -73,7 +73,7 @@ impl Driver {
     fn run_turn(&mut self) -> bool {
         let core = &*self.core;
         core.watchdog.record_turn();
-        let mut worked = core.driver_waker.take();
+        let mut worked = core.driver_waker.take_notification();
         core.ring.reap(&mut self.completions);
         worked |= !self.completions.is_empty();
         let mut sockets = core.sockets.borrow_mut();
@@ -130,7 +130,7 @@ impl Driver {
     }
 
     fn submit(&self) -> io::Result<()> {
-        if self.core.ring.needs_enter() { self.core.ring.submit() } else { Ok(()) }
+        if self.core.ring.has_pending_work() { self.core.ring.submit() } else { Ok(()) }
     }
 
     /// Blocks the core in its ring.
@@ -189,7 +189,7 @@ fn arm_doorbell(core: &Core) {
     let doorbell = core.mesh.borrow().doorbell().as_raw_fd();
     let entry = opcode::PollAdd::new(types::Fd(doorbell), libc::POLLIN as u32).build();
     // SAFETY: the operation has no pointers.
-    unsafe { core.ring.push(entry.user_data(tag(OpKind::Doorbell, 0))) };
+    unsafe { core.ring.push(entry.user_data(encode_tag(OpKind::Doorbell, 0))) };
 }
 
 #[allow(unsafe_code)]

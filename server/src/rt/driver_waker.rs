@@ -22,9 +22,11 @@ impl DriverWaker {
 
     /// Wakes a parked driver without announcing work.
     pub(super) fn wake(&self) {
-        if self.parked.replace(false)
-            && let Some(waker) = self.waker.borrow().as_ref()
-        {
+        if !self.is_parked() {
+            return;
+        }
+        self.parked.set(false);
+        if let Some(waker) = self.waker.borrow().as_ref() {
             waker.wake_by_ref();
         }
     }
@@ -33,7 +35,7 @@ impl DriverWaker {
         self.notified.get()
     }
 
-    pub(super) fn take(&self) -> bool {
+    pub(super) fn take_notification(&self) -> bool {
         self.notified.replace(false)
     }
 

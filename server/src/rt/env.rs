@@ -52,7 +52,7 @@ impl RtEnv {
         }
         let pointers = [0, 1]
             .map(|at| resources.paths[at].as_ref().map_or(std::ptr::null(), |path| path.as_ptr()));
-        // SAFETY: the pointers are into the strings that `resources` keeps.
+        // SAFETY: the pointers are into the strings that `resources` owns.
         let op = unsafe { Op::submit(&self.core.ring, entry(pointers), resources) };
         op.await.0
     }
@@ -77,7 +77,8 @@ impl RtEnv {
         let deadline = self.now().after(LOCK_TIMEOUT);
         while !file.try_lock()? {
             if self.now() >= deadline {
-                let what = "a process that was killed still writes to it: the disk may hang";
+                let what = "a killed process still writes to it after 60 s: check whether \
+                 the disk hangs";
                 return Err(io::Error::new(io::ErrorKind::ResourceBusy, what));
             }
             self.sleep(LOCK_RETRY_INTERVAL).await;
@@ -234,7 +235,7 @@ impl NodeEnv for RtEnv {
     }
 
     fn cpu_micros(&self) -> Option<u64> {
-        // The kernel answers from memory, so the read does not block the executor.
+        // The kernel serves this file from memory, so the read does not block the executor.
         let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
         let nanos: u64 = text.split(' ').next()?.parse().ok()?;
         Some(nanos / 1000)

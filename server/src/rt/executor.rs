@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use futures_util::future::{Either, select};
 use glommio::{ExecutorJoinHandle, Latency, LocalExecutorBuilder, Placement, Shares, Task};
 
-use super::coop::{Runnable, track_runnable};
-use super::core::{Core, Envelope, ProcessState, TaskQueues, random_seed};
+use super::coop::{RunnableCount, track_runnable};
+use super::core::{Core, Envelope, ProcessState, TaskQueues, draw_random_seed};
 use super::driver::Driver;
 use super::driver_waker::DriverWaker;
 use super::env::RtEnv;
-use super::mesh::{MeshPort, mesh};
+use super::mesh::{MeshPort, create_mesh};
 use super::ring::Ring;
 use super::socket::Sockets;
 use super::timers::{Sleep, Timers};
@@ -42,15 +42,15 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum RtError {
     #[error("cannot run {0} cores: use 1 to 1024 CPUs")]
     Cores(usize),
-    #[error("cannot start the executor on CPU {cpu}: {cause}")]
+    #[error("cannot start the executor on CPU {cpu}: {cause}; run `coronet doctor`")]
     Start { cpu: usize, cause: String },
-    #[error("io_uring on CPU {cpu}: {source}")]
+    #[error("io_uring failed on CPU {cpu}: {source}; run `coronet doctor`")]
     Ring { cpu: usize, source: io::Error },
     /// The kernel refused an eventfd, a thread or random bytes.
-    #[error("cannot start the cores: {0}")]
+    #[error("cannot start the cores: {0}; check `ulimit -n` and `ulimit -u`")]
     System(#[from] io::Error),
     /// The panic message went to standard error.
-    #[error("the thread of {0} panicked")]
+    #[error("the thread of {0} panicked; restart the node and report the panic message as a bug")]
     Panicked(CoreId),
 }
 
@@ -163,7 +163,7 @@ where
     if count == 0 || count > 1024 {
         return Err(RtError::Cores(count));
     }
-    let ports = mesh::<Envelope>(count)?;
+    let ports = create_mesh::<Envelope>(count)?;
     let (mailboxes, receivers): (_, Vec<_>) = (0..count).map(|_| channel()).unzip();
     let process = Arc::new(ProcessState {
         origin: Instant::now(),
@@ -248,7 +248,7 @@ where
         ring,
         driver_waker,
         queues,
-        runnable: Arc::new(Runnable::default()),
+        runnable: Arc::new(RunnableCount::default()),
         watchdog: Arc::clone(&watchdog),
         mesh: RefCell::new(mesh),
         sockets: RefCell::new(sockets),
@@ -257,7 +257,7 @@ where
         process: slot.process,
         timers: Timers::default(),
         main_done: Cell::new(false),
-        random: Cell::new(random_seed()?),
+        random: Cell::new(draw_random_seed()?),
         last_stats: Cell::default(),
     });
 
@@ -272,14 +272,14 @@ where
     spawn_foreground(&core, wake_task).detach();
     let context = CoreContext { env: RtEnv { core: Rc::clone(&core) }, cpu };
     let main = spawn_foreground(&core, track_runnable(&core, main(context)));
-    let result = track_runnable(&core, drive(&core, main)).await;
+    let result = track_runnable(&core, run_driver(&core, main)).await;
     watchdog.finish();
     EXIT_GUARD.with_borrow(|exit| exit.iter().for_each(|exit| exit.is_clean.set(result.is_ok())));
     result.map_err(ring_error)
 }
 
 /// Runs the driver until `main` has finished and the kernel has completed all operations.
-async fn drive<T: 'static>(core: &Rc<Core>, main: Task<T>) -> io::Result<T> {
+async fn run_driver<T: 'static>(core: &Rc<Core>, main: Task<T>) -> io::Result<T> {
     let driver = spawn_foreground(core, Driver::new(Rc::clone(core)).run());
     match select(main, driver).await {
         Either::Left((result, driver)) => {

@@ -27,7 +27,7 @@ pub struct RtFile {
 /// Alignment of direct reads in the file and in memory: a power of two up to a page. A page if the
 /// kernel does not report it (before Linux 6.1).
 #[allow(unsafe_code)]
-fn direct_io_unit(fd: &OwnedFd) -> usize {
+fn query_direct_io_unit(fd: &OwnedFd) -> usize {
     // SAFETY: plain data, for which all zeros is valid.
     let mut stat: libc::statx = unsafe { std::mem::zeroed() };
     let flags = libc::AT_EMPTY_PATH;
@@ -37,11 +37,11 @@ fn direct_io_unit(fd: &OwnedFd) -> usize {
     if status != 0 || stat.stx_mask & mask == 0 {
         return PAGE;
     }
-    io_unit(stat.stx_dio_offset_align, stat.stx_dio_mem_align)
+    choose_io_unit(stat.stx_dio_offset_align, stat.stx_dio_mem_align)
 }
 
 /// The larger of both alignments. File systems without direct I/O report zeros.
-fn io_unit(on_disk: u32, in_memory: u32) -> usize {
+fn choose_io_unit(on_disk: u32, in_memory: u32) -> usize {
     let unit = on_disk.max(in_memory) as usize;
     if unit.is_power_of_two() && (MIN_IO_UNIT..PAGE).contains(&unit) { unit } else { PAGE }
 }
@@ -49,7 +49,7 @@ fn io_unit(on_disk: u32, in_memory: u32) -> usize {
 impl RtFile {
     /// `direct` is false for directories.
     pub(super) fn new(ring: Rc<Ring>, fd: OwnedFd, direct: bool) -> Self {
-        let read_unit = if direct { direct_io_unit(&fd) } else { PAGE };
+        let read_unit = if direct { query_direct_io_unit(&fd) } else { PAGE };
         Self { ring, fd: Rc::new(fd), read_unit }
     }
 
@@ -91,7 +91,7 @@ impl RtFile {
             _file: Some(Rc::clone(&self.fd)),
             ..OpResources::default()
         };
-        // SAFETY: the pointer is into the buffer that `resources` keeps.
+        // SAFETY: the pointer is into the buffer that `resources` owns.
         let (result, resources) = unsafe { Op::submit(&self.ring, entry, resources) }.await;
         (result.map(|n| n as usize), resources.buffer.unwrap_or_default())
     }
@@ -113,7 +113,7 @@ impl RtFile {
             _file: Some(Rc::clone(&self.fd)),
             ..OpResources::default()
         };
-        // SAFETY: the pointer is into the buffer that `resources` keeps.
+        // SAFETY: the pointer is into the buffer that `resources` owns.
         let (result, resources) = unsafe { Op::submit(&self.ring, entry, resources) }.await;
         (result.map(|n| n as usize), resources.buffer.unwrap_or_default())
     }
@@ -222,12 +222,12 @@ mod tests {
 
     #[test]
     fn io_unit_satisfies_both_alignments_up_to_a_page() {
-        assert_eq!(io_unit(512, 4), 512);
-        assert_eq!(io_unit(512, 512), 512);
-        assert_eq!(io_unit(512, 1024), 1024);
-        assert_eq!(io_unit(4096, 512), PAGE);
+        assert_eq!(choose_io_unit(512, 4), 512);
+        assert_eq!(choose_io_unit(512, 512), 512);
+        assert_eq!(choose_io_unit(512, 1024), 1024);
+        assert_eq!(choose_io_unit(4096, 512), PAGE);
         for odd in [(0, 0), (8, 4), (768, 4), (8192, 512)] {
-            assert_eq!(io_unit(odd.0, odd.1), PAGE, "{odd:?}");
+            assert_eq!(choose_io_unit(odd.0, odd.1), PAGE, "{odd:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Threads for work that would delay a core, and the way of their results back to the cores.
+//! Threads for work that would delay a core, and the mailbox for their results.
 
 use std::io;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use super::env::RtEnv;
 use super::executor::available_cpus;
 use crate::node::{CoreId, CoreMessage};
 
-/// A helper gets 1/4 of a CPU that it shares with a busy core. With much less, a node under full
+/// A helper gets 1/4 of a CPU that it shares with a busy core. At idle priority, a node under full
 /// load would let logins and peer links time out.
 const HELPER_NICENESS: libc::c_int = 5;
 
@@ -28,7 +28,7 @@ pub fn spawn_helper(
     thread.map(drop)
 }
 
-/// If the kernel refuses, the thread runs as it is.
+/// If the kernel refuses, the thread's affinity and priority stay unchanged.
 #[allow(unsafe_code)]
 fn avoid_cores(spare_cpus: &[usize]) {
     if spare_cpus.is_empty() {

@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering;
 use io_uring::{opcode, types};
 
 use super::core::{Core, Envelope};
-use super::ring::{Completion, OpKind, tag};
+use super::ring::{Completion, OpKind, encode_tag};
 use super::serve::NetStats;
 use crate::node::ConnKind;
 
-/// A client whose machine vanished is disconnected after 90 s of silence: the kernel probes it
+/// A client whose machine vanished is disconnected after 90 s without traffic: the kernel probes it
 /// after 60 s, then every 10 s, and gives up after 3 probes.
 const KEEPALIVE_IDLE_SECONDS: libc::c_int = 60;
 const KEEPALIVE_INTERVAL_SECONDS: libc::c_int = 10;
@@ -23,12 +23,18 @@ const UNREAD_TIMEOUT_MILLIS: libc::c_int = 90_000;
 /// Connections that the kernel completes before they are accepted, up to `net.core.somaxconn`.
 const LISTEN_BACKLOG: i32 = 65_535;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Accepting,
+    /// The process is out of descriptors or memory; the next tick retries.
+    BackingOff,
+    Closing,
+}
+
 pub(super) struct Listener {
     socket: TcpListener,
     armed: bool,
-    /// Out of descriptors or memory: accept again at the next tick.
-    backing_off: bool,
-    closing: bool,
+    phase: Phase,
     next_core: usize,
     data_cores: usize,
     limit: usize,
@@ -48,7 +54,7 @@ impl Listener {
         Self::new(socket, usize::from(data_cores.max(1)), limit, kind)
     }
 
-    /// Keeps every connection on this core. The limit does not apply, so that clients cannot cut
+    /// Serves every connection on this core. The limit does not apply, so that clients cannot cut
     /// the node off from its cluster.
     pub(super) fn peers(socket: TcpListener) -> Self {
         Self::new(socket, 1, usize::MAX, ConnKind::Peer)
@@ -62,8 +68,7 @@ impl Listener {
         Self {
             socket,
             armed: false,
-            backing_off: false,
-            closing: false,
+            phase: Phase::Accepting,
             next_core: 0,
             data_cores,
             limit,
@@ -75,32 +80,34 @@ impl Listener {
     /// Submits a multishot accept, unless one is in flight or the listener backs off or closes.
     #[allow(unsafe_code)]
     pub(super) fn arm(&mut self, core: &Core) {
-        if self.armed || self.backing_off || self.closing {
+        if self.armed || self.phase != Phase::Accepting {
             return;
         }
         self.armed = true;
         let entry = opcode::AcceptMulti::new(types::Fd(self.socket.as_raw_fd()))
             .flags(libc::SOCK_CLOEXEC)
             .build()
-            .user_data(tag(OpKind::Accept, self.index));
+            .user_data(encode_tag(OpKind::Accept, self.index));
         // SAFETY: the operation has no pointers.
         unsafe { core.ring.push(entry) };
     }
 
     pub(super) fn tick(&mut self, core: &Core) {
-        self.backing_off = false;
+        if self.phase == Phase::BackingOff {
+            self.phase = Phase::Accepting;
+        }
         self.arm(core);
     }
 
     /// Stops accepting. Drop the listener only once [`Listener::is_idle`].
     #[allow(unsafe_code)]
     pub(super) fn close(&mut self, core: &Core) {
-        if !self.closing && self.armed {
-            let entry = opcode::AsyncCancel::new(tag(OpKind::Accept, self.index)).build();
+        if self.phase != Phase::Closing && self.armed {
+            let entry = opcode::AsyncCancel::new(encode_tag(OpKind::Accept, self.index)).build();
             // SAFETY: the operation has no pointers.
-            unsafe { core.ring.push(entry.user_data(tag(OpKind::Ignore, 0))) };
+            unsafe { core.ring.push(entry.user_data(encode_tag(OpKind::Ignore, 0))) };
         }
-        self.closing = true;
+        self.phase = Phase::Closing;
     }
 
     /// Whether no accept is in flight.
@@ -121,7 +128,9 @@ impl Listener {
             local = self.assign_core(core, own_fd(completion.result), stats);
         } else if is_shortage(completion.result) {
             stats.accept_failures += 1;
-            self.backing_off = true;
+            if self.phase == Phase::Accepting {
+                self.phase = Phase::BackingOff;
+            }
         }
         self.arm(core);
         local.map(|socket| (socket, self.kind))
@@ -134,7 +143,9 @@ impl Listener {
         socket: OwnedFd,
         stats: &mut NetStats,
     ) -> Option<OwnedFd> {
-        if self.closing || core.process.connections.load(Ordering::Relaxed) >= self.limit {
+        if self.phase == Phase::Closing
+            || core.process.connections.load(Ordering::Relaxed) >= self.limit
+        {
             stats.refused += 1;
             return None; // dropping closes
         }

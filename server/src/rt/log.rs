@@ -137,7 +137,10 @@ fn write_lines(mut output: impl Write, queue: &Receiver<Entry>, dropped: &Atomic
                 write_line(&mut output, file.as_mut(), &line);
                 let count = dropped.swap(0, Ordering::Relaxed);
                 if count > 0 {
-                    let notice = format!("coronetd: {count} lines dropped: the log was blocked");
+                    let notice = format!(
+                        "coronetd: {count} lines dropped because the log was \
+                         blocked; check its reader or disk"
+                    );
                     write_line(&mut output, file.as_mut(), &notice);
                 }
             }

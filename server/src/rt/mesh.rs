@@ -103,7 +103,7 @@ pub struct MeshPort<M> {
 }
 
 /// Returns one port per core.
-pub fn mesh<M: Send>(cores: usize) -> io::Result<Vec<MeshPort<M>>> {
+pub fn create_mesh<M: Send>(cores: usize) -> io::Result<Vec<MeshPort<M>>> {
     let doorbells =
         (0..cores).map(|_| Doorbell::new().map(Arc::new)).collect::<io::Result<Vec<_>>>()?;
     let mut ports: Vec<MeshPort<M>> = doorbells
@@ -173,7 +173,8 @@ impl<M: Send> MeshPort<M> {
                     break;
                 }
             }
-            if std::mem::take(&mut outbound.needs_ring) {
+            if outbound.needs_ring {
+                outbound.needs_ring = false;
                 outbound.doorbell.ring();
             }
             self.pending |= !outbound.overflow.is_empty();
@@ -220,8 +221,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overflow_keeps_all_messages_in_order() {
-        let mut ports = mesh::<usize>(2).unwrap();
+    fn overflowing_messages_arrive_in_order() {
+        let mut ports = create_mesh::<usize>(2).unwrap();
         let mut right = ports.pop().unwrap();
         let mut left = ports.pop().unwrap();
         let total = RING_CAPACITY * 3 + 17;
@@ -244,7 +245,7 @@ mod tests {
 
     #[test]
     fn messages_to_this_core_and_to_unknown_cores_arrive() {
-        let mut ports = mesh::<u8>(2).unwrap();
+        let mut ports = create_mesh::<u8>(2).unwrap();
         ports[1].send(1, 7);
         ports[1].send(9, 8);
         ports[1].flush();
@@ -256,7 +257,7 @@ mod tests {
 
     #[test]
     fn running_core_sees_that_messages_arrived() {
-        let mut ports = mesh::<u8>(2).unwrap();
+        let mut ports = create_mesh::<u8>(2).unwrap();
         let mut right = ports.pop().unwrap();
         let mut left = ports.pop().unwrap();
         let mut got = Vec::new();

@@ -16,7 +16,7 @@ use coronet_lsm::env::AlignedBuf;
 use io_uring::squeue;
 
 use super::dial::RawSocketAddr;
-use super::ring::{OpKind, Ring, tag};
+use super::ring::{OpKind, Ring, encode_tag};
 
 /// What the kernel may access until the operation completes.
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(super) struct OpResources {
     pub(super) buffer: Option<AlignedBuf>,
     pub(super) paths: [Option<CString>; 2],
     pub(super) _address: Option<Box<RawSocketAddr>>,
-    /// Keeps the descriptor open.
+    /// Prevents reuse of the descriptor while the operation is in flight.
     pub(super) _file: Option<Rc<OwnedFd>>,
     /// The result is a new descriptor: close it if the future was dropped.
     pub(super) returns_fd: bool,
@@ -131,8 +131,8 @@ impl Op {
         resources: OpResources,
     ) -> Self {
         let slot = ring.ops.borrow_mut().insert(resources);
-        // SAFETY: the slab keeps `resources` until the completion is reaped.
-        unsafe { ring.push(entry.user_data(tag(OpKind::Op, u64::from(slot)))) };
+        // SAFETY: the slab owns `resources` until the completion is reaped.
+        unsafe { ring.push(entry.user_data(encode_tag(OpKind::Op, u64::from(slot)))) };
         ring.submit_early();
         Self { ring: Rc::clone(ring), slot: Some(slot) }
     }

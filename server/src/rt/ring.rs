@@ -52,7 +52,7 @@ const ID_BITS: u32 = 60;
 pub(super) const ID_MASK: u64 = (1 << ID_BITS) - 1;
 
 /// User data of an operation: kind and id.
-pub(super) fn tag(kind: OpKind, id: u64) -> u64 {
+pub(super) fn encode_tag(kind: OpKind, id: u64) -> u64 {
     debug_assert!(id <= ID_MASK);
     (kind as u64) << ID_BITS | (id & ID_MASK)
 }
@@ -115,7 +115,7 @@ impl Ring {
         uring.submitter().register_iowq_max_workers(&mut workers)?;
         // Pins the workers to this core's CPU. Some containers refuse this; the scheduler then
         // places the workers.
-        let _ = uring.submitter().register_iowq_aff(&cpu_set(cpu));
+        let _ = uring.submitter().register_iowq_aff(&build_cpu_set(cpu));
         Ok(Self {
             uring: RefCell::new(uring),
             backlog: RefCell::new(VecDeque::new()),
@@ -164,7 +164,7 @@ impl Ring {
     }
 
     /// Whether operations are queued or the kernel has deferred work.
-    pub(super) fn needs_enter(&self) -> bool {
+    pub(super) fn has_pending_work(&self) -> bool {
         let mut uring = self.uring.borrow_mut();
         let queue = uring.submission();
         !queue.is_empty() || queue.taskrun() || queue.cq_overflow()
@@ -247,7 +247,7 @@ fn ignore_transient(entered: io::Result<usize>) -> io::Result<()> {
 }
 
 #[allow(unsafe_code)]
-fn cpu_set(cpu: usize) -> libc::cpu_set_t {
+fn build_cpu_set(cpu: usize) -> libc::cpu_set_t {
     // SAFETY: an all-zero cpu_set_t is the empty set; CPU_SET checks the index against its size.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();

@@ -15,21 +15,20 @@ use crate::node::{ConnId, ConnKind, CoreId, CoreMessage, OutputState};
 /// Gives the bytes of connections their meaning: a node's core, or an echo in tests.
 ///
 /// The driver calls it between two system calls, never reentrantly and without holding a borrow, so
-/// the handler may use its environment freely. A turn first passes in all received bytes, then asks
-/// each connection reported by `next_dirty` once for its output: all replies of a turn leave in one
-/// send.
+/// the handler may use its environment freely. A turn first passes in all received bytes, then
+/// takes the output of each connection reported by `next_dirty` once: all replies of a turn leave
+/// in one send.
 pub trait ConnectionHandler: 'static {
     fn connect(&self, conn: ConnId, kind: ConnKind);
 
     /// Follows `connect`. Calling `origin` costs a system call.
     fn identify_client(&self, _conn: ConnId, _origin: &dyn Fn() -> ClientOrigin) {}
 
-    /// The dial with this id failed.
     fn dial_failed(&self, dial_id: u64);
 
     fn receive(&self, conn: ConnId, bytes: &[u8]);
 
-    /// The peer closed its sending side and may still read. The handler answers requests in flight
+    /// The peer closed its sending side and may still read. The handler finishes requests in flight
     /// and then sets [`OutputState::close_after`].
     fn end_of_input(&self, conn: ConnId);
 

@@ -21,14 +21,14 @@ use super::serve::{ConnectionHandler, NetStats, ServeOptions};
 use super::tls::TlsSession;
 use crate::node::{ConnId, ConnKind};
 
-/// Low bits of a connection id: its slot in the table. The bits above are a counter and never
+/// Low bits of a connection id: its slot in `connections`. The bits above are a counter and never
 /// repeat.
 const SLOT_BITS: u32 = 20;
 /// Longest wait for the peer to close after all output was sent.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for the last output of a closing connection to be sent.
 const FINAL_SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Output buffers kept for reuse, and the capacity above which one is freed instead.
+/// Output buffers pooled for reuse, and the capacity above which one is freed instead.
 const MAX_SPARE_BUFFERS: usize = 64;
 const MAX_SPARE_BUFFER_BYTES: usize = 64 * 1024;
 
@@ -136,8 +136,8 @@ impl Sockets {
     }
 
     pub(super) fn on_accept(&mut self, core: &Core, completion: Completion) {
-        let matches_tag = |listener: &&mut Listener| listener.index == completion.id();
-        let Some(listener) = self.listeners.iter_mut().find(matches_tag) else { return };
+        let listener = self.listeners.iter_mut().find(|listener| listener.index == completion.id());
+        let Some(listener) = listener else { return };
         if let Some((socket, kind)) = listener.on_accept(core, completion, &mut self.stats) {
             self.add_connection(core, socket, kind, None, &[]);
         }
@@ -193,7 +193,7 @@ impl Sockets {
 
     pub(super) fn on_receive(&mut self, core: &Core, completion: Completion) {
         let id = ConnId(completion.id());
-        let Some(connection) = find(&mut self.connections, id) else {
+        let Some(connection) = find_connection(&mut self.connections, id) else {
             // Connections outlive their operations; if one did not, its buffer would be lost.
             completion.buffer_id().into_iter().for_each(|buffer| self.buffers.recycle(buffer));
             return;
@@ -237,7 +237,7 @@ impl Sockets {
 
     /// The peer closed its sending side.
     fn on_end_of_input(&mut self, core: &Core, id: ConnId) {
-        let Some(connection) = find(&mut self.connections, id) else { return };
+        let Some(connection) = find_connection(&mut self.connections, id) else { return };
         if connection.input_ended {
             return;
         }
@@ -251,7 +251,7 @@ impl Sockets {
 
     pub(super) fn on_send(&mut self, core: &Core, completion: Completion) {
         let id = ConnId(completion.id());
-        let Some(connection) = find(&mut self.connections, id) else { return };
+        let Some(connection) = find_connection(&mut self.connections, id) else { return };
         match usize::try_from(completion.result) {
             Ok(count) => {
                 self.stats.sent += count as u64;
@@ -277,7 +277,7 @@ impl Sockets {
     pub(super) fn flush(&mut self, core: &Core) {
         let Some(handler) = self.handler.clone() else { return };
         while let Some(id) = handler.next_dirty() {
-            let Some(connection) = find(&mut self.connections, id) else { continue };
+            let Some(connection) = find_connection(&mut self.connections, id) else { continue };
             if connection.is_sending() {
                 connection.output_pending = true;
             } else {
@@ -293,7 +293,7 @@ impl Sockets {
     /// Takes the connection's output from the handler and sends it. No send may be in flight.
     fn take_output(&mut self, core: &Core, id: ConnId) {
         let Some(handler) = &self.handler else { return };
-        let Some(connection) = find(&mut self.connections, id) else { return };
+        let Some(connection) = find_connection(&mut self.connections, id) else { return };
         if !connection.is_attached {
             return;
         }
@@ -323,8 +323,8 @@ impl Sockets {
 
     /// Starts or stops operations as the connection's stage requires.
     fn reconcile(&mut self, core: &Core, id: ConnId) {
-        let Some(connection) = find(&mut self.connections, id) else { return };
-        let is_drained = !connection.is_sending() && !connection.output_pending;
+        let Some(connection) = find_connection(&mut self.connections, id) else { return };
+        let is_drained = !connection.has_output();
         let wants_input = match connection.stage {
             Stage::Open => connection.can_accept_input(),
             Stage::Moving(_) => {
@@ -354,7 +354,7 @@ impl Sockets {
 
     /// Closes the sending side and waits for the peer to close.
     fn start_lingering(&mut self, core: &Core, id: ConnId) {
-        let Some(connection) = find(&mut self.connections, id) else { return };
+        let Some(connection) = find_connection(&mut self.connections, id) else { return };
         if connection.input_ended {
             return self.abort_connection(core, id);
         }
@@ -366,17 +366,19 @@ impl Sockets {
 
     /// Reports the end of the connection to the handler, once.
     fn detach(&mut self, id: ConnId) {
-        let Some(connection) = find(&mut self.connections, id) else { return };
-        if std::mem::take(&mut connection.is_attached)
-            && let Some(handler) = &self.handler
-        {
+        let Some(connection) = find_connection(&mut self.connections, id) else { return };
+        if !connection.is_attached {
+            return;
+        }
+        connection.is_attached = false;
+        if let Some(handler) = &self.handler {
             handler.disconnect(id);
         }
     }
 
     /// Closes the connection; its slot is freed when its operations have completed.
     fn abort_connection(&mut self, core: &Core, id: ConnId) {
-        let Some(connection) = find(&mut self.connections, id) else { return };
+        let Some(connection) = find_connection(&mut self.connections, id) else { return };
         if connection.stage != Stage::Dead {
             connection.stage = Stage::Dead;
             // Completes a receive and a send in flight.
@@ -387,7 +389,7 @@ impl Sockets {
     }
 
     fn remove_connection(&mut self, core: &Core, id: ConnId) {
-        let slot = slot_of(id);
+        let slot = to_slot(id);
         self.connections[slot] = None;
         self.free.push(slot as u32);
         self.open_count -= 1;
@@ -398,8 +400,8 @@ impl Sockets {
     fn hand_over(&mut self, core: &Core, id: ConnId) {
         self.take_output(core, id);
         let Some(handler) = self.handler.clone() else { return };
-        let slot = slot_of(id);
-        let Some(connection) = find(&mut self.connections, id) else { return };
+        let slot = to_slot(id);
+        let Some(connection) = find_connection(&mut self.connections, id) else { return };
         let Stage::Moving(to) = connection.stage else { return };
         if !connection.is_idle() {
             return; // reconciled again when the send completes
@@ -418,11 +420,8 @@ impl Sockets {
             handler.tick();
         }
         let now = Instant::now();
-        let is_overdue = |c: &Connection| match c.stage {
-            Stage::Closing(until) | Stage::Lingering(until) => until <= now,
-            _ => false,
-        };
-        self.ids_where(is_overdue).into_iter().for_each(|id| self.abort_connection(core, id));
+        let overdue = self.collect_ids(|connection| connection.is_overdue(now));
+        overdue.into_iter().for_each(|id| self.abort_connection(core, id));
     }
 
     /// Advances the shutdown; called every turn once the process is stopping.
@@ -438,14 +437,10 @@ impl Sockets {
             }
             Phase::Draining(until) => {
                 let busy = self.handler.as_ref().is_some_and(|handler| handler.in_flight() > 0)
-                    || self
-                        .connections
-                        .iter()
-                        .flatten()
-                        .any(|c| c.is_sending() || c.output_pending);
+                    || self.connections.iter().flatten().any(Connection::has_output);
                 if !busy || Instant::now() >= until {
                     self.phase = Phase::Closing;
-                    self.ids_where(|_| true)
+                    self.collect_ids(|_| true)
                         .into_iter()
                         .for_each(|id| self.abort_connection(core, id));
                 }
@@ -464,12 +459,12 @@ impl Sockets {
         }
     }
 
-    fn ids_where(&self, pick: impl Fn(&Connection) -> bool) -> Vec<ConnId> {
+    fn collect_ids(&self, pick: impl Fn(&Connection) -> bool) -> Vec<ConnId> {
         self.connections.iter().flatten().filter(|c| pick(c)).map(|c| c.id).collect()
     }
 }
 
-/// Keeps an output buffer for reuse.
+/// Pools up to 64 buffers of at most 64 KiB and frees the others.
 fn recycle_output(spare: &mut Vec<Vec<u8>>, mut output: Vec<u8>) {
     if spare.len() < MAX_SPARE_BUFFERS && output.capacity() <= MAX_SPARE_BUFFER_BYTES {
         output.clear();
@@ -477,11 +472,11 @@ fn recycle_output(spare: &mut Vec<Vec<u8>>, mut output: Vec<u8>) {
     }
 }
 
-fn slot_of(id: ConnId) -> usize {
+fn to_slot(id: ConnId) -> usize {
     (id.0 & ((1 << SLOT_BITS) - 1)) as usize
 }
 
 /// `None` if the connection is closed, even if its slot is in use again.
-fn find(connections: &mut [Option<Connection>], id: ConnId) -> Option<&mut Connection> {
-    connections.get_mut(slot_of(id))?.as_mut().filter(|connection| connection.id == id)
+fn find_connection(connections: &mut [Option<Connection>], id: ConnId) -> Option<&mut Connection> {
+    connections.get_mut(to_slot(id))?.as_mut().filter(|connection| connection.id == id)
 }

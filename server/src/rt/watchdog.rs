@@ -51,7 +51,7 @@ impl WatchdogHandle {
         self.turns.store(self.turns.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
     }
 
-    /// The core is working, or depends on glommio to be scheduled.
+    /// Called while the core works or depends on glommio to be scheduled.
     pub(super) fn set_active(&self) {
         if !self.active.load(Ordering::Relaxed) {
             self.active.store(true, Ordering::Release);
@@ -61,7 +61,7 @@ impl WatchdogHandle {
         }
     }
 
-    /// The core blocks in its own ring and none of its tasks is runnable.
+    /// Called when the core blocks in its own ring and none of its tasks is runnable.
     pub(super) fn set_idle(&self) {
         if self.active.load(Ordering::Relaxed) {
             self.active.store(false, Ordering::Release);
@@ -73,7 +73,7 @@ impl WatchdogHandle {
         self.pending.load(Ordering::Relaxed)
     }
 
-    /// The core takes its last step.
+    /// Called at the core's last step; checks continue for 5 s.
     pub(super) fn finish(&self) {
         self.set_active();
         self.ended.store(true, Ordering::Release);
@@ -83,7 +83,7 @@ impl WatchdogHandle {
     /// Must be the core's first step.
     pub(super) async fn register(&self) {
         poll_fn(|cx| {
-            *lock(&self.waker) = Some(cx.waker().clone());
+            *lock_waker(&self.waker) = Some(cx.waker().clone());
             Poll::Ready(())
         })
         .await;
@@ -93,7 +93,7 @@ impl WatchdogHandle {
     pub(super) async fn run_wake_task(self: Arc<Self>, on_wake: impl Fn()) {
         poll_fn(|cx| {
             self.pending.store(false, Ordering::Relaxed);
-            *lock(&self.waker) = Some(cx.waker().clone());
+            *lock_waker(&self.waker) = Some(cx.waker().clone());
             on_wake();
             Poll::<()>::Pending
         })
@@ -102,13 +102,13 @@ impl WatchdogHandle {
 
     fn wake(&self) {
         self.pending.store(true, Ordering::Relaxed);
-        if let Some(waker) = lock(&self.waker).as_ref() {
+        if let Some(waker) = lock_waker(&self.waker).as_ref() {
             waker.wake_by_ref();
         }
     }
 }
 
-fn lock(waker: &Mutex<Option<Waker>>) -> MutexGuard<'_, Option<Waker>> {
+fn lock_waker(waker: &Mutex<Option<Waker>>) -> MutexGuard<'_, Option<Waker>> {
     waker.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -127,7 +127,7 @@ impl Watchdog {
         let stop = Arc::new(AtomicBool::new(false));
         let watched = handles.clone();
         let stopped = Arc::clone(&stop);
-        let thread = thread::Builder::new().name("heartbeat".into()).spawn(move || {
+        let thread = thread::Builder::new().name("watchdog".into()).spawn(move || {
             run_checks(&watched, &stopped);
         })?;
         let _ = thread_slot.set(thread.thread().clone());

@@ -26,9 +26,9 @@ impl CertificateInfo {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         let subject = certificate.subject();
         Some(CertificateInfo {
-            cluster: read_only_value(subject.iter_organization()),
-            unit: read_only_value(subject.iter_organizational_unit()),
-            name: read_only_value(subject.iter_common_name()),
+            cluster: read_single_value(subject.iter_organization()),
+            unit: read_single_value(subject.iter_organizational_unit()),
+            name: read_single_value(subject.iter_common_name()),
             expires_at: u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0),
         })
     }
@@ -40,7 +40,7 @@ impl CertificateInfo {
     }
 
     /// `None` if the certificate was issued for another cluster or another purpose.
-    pub fn principal_in(&self, cluster: &str) -> Option<Principal> {
+    pub fn find_principal(&self, cluster: &str) -> Option<Principal> {
         match self.unit.as_str() {
             _ if self.cluster != cluster => None,
             NODE_UNIT => Some(Principal::Node(self.name.clone())),
@@ -50,7 +50,7 @@ impl CertificateInfo {
     }
 }
 
-/// Such as "expires in 30 days".
+/// Returns a phrase such as "expires in 30 days".
 pub fn describe_expiry(expires_at: u64) -> String {
     match expires_at.saturating_sub(unix_seconds()) {
         0 => "has expired".to_owned(),
@@ -59,7 +59,9 @@ pub fn describe_expiry(expires_at: u64) -> String {
 }
 
 /// Empty if the attribute is missing or repeated: an authority may have checked only one value.
-fn read_only_value<'a>(mut values: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> String {
+fn read_single_value<'a>(
+    mut values: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>,
+) -> String {
     match (values.next(), values.next()) {
         (Some(value), None) => value.as_str().unwrap_or_default().to_owned(),
         _ => String::new(),

@@ -39,7 +39,7 @@ impl NodeTls {
     pub fn load(files: &TlsFiles, cluster: &str) -> Result<Self, TlsFileError> {
         let chain = CertificateInfo::read_all(&files.cert)?;
         let own = &chain[0];
-        if !matches!(own.principal_in(cluster), Some(Principal::Node(_))) {
+        if !matches!(own.find_principal(cluster), Some(Principal::Node(_))) {
             let cause = format!(
                 "its subject has O={}, OU={}, but this node needs O={cluster} (cluster.name), \
                  OU={NODE_UNIT}",

@@ -16,11 +16,17 @@ pub fn hash_password(password: &[u8]) -> Result<String, argon2::password_hash::E
 
 pub(super) fn is_valid_hash(text: &str) -> bool {
     let Ok(hash) = PasswordHash::new(text) else { return false };
-    let is_bounded =
-        |params: Params| params.m_cost() <= MAX_MEMORY_KIB && params.t_cost() <= MAX_PASSES;
     hash.algorithm == Algorithm::Argon2id.ident()
         && hash.hash.is_some()
-        && Params::try_from(&hash).is_ok_and(is_bounded)
+        && Params::try_from(&hash).is_ok_and(|params| has_bounded_cost(&params))
+}
+
+fn has_bounded_cost(params: &Params) -> bool {
+    params.m_cost() <= MAX_MEMORY_KIB && params.t_cost() <= MAX_PASSES
+}
+
+fn matches_hash(password: &[u8], hash: &PasswordHash) -> bool {
+    Argon2::default().verify_password(password, hash).is_ok()
 }
 
 /// Takes about a microsecond. `None` before the user's first login.
@@ -34,8 +40,7 @@ pub fn check_digest(user: &User, password: &[u8]) -> Option<PasswordVerdict> {
 /// Takes tens of milliseconds. After a success, [`check_digest`] has the verdicts for this user.
 pub fn check_hash(user: &User, password: &[u8]) -> PasswordVerdict {
     let Some(text) = &user.password_hash else { return PasswordVerdict::Wrong };
-    let is_match = |hash: PasswordHash| Argon2::default().verify_password(password, &hash).is_ok();
-    if !PasswordHash::new(text).is_ok_and(is_match) {
+    if !PasswordHash::new(text).is_ok_and(|hash| matches_hash(password, &hash)) {
         return PasswordVerdict::Wrong;
     }
     if let Some(digest) = compute_digest(text, password) {

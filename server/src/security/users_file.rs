@@ -28,7 +28,7 @@ pub fn read_users(path: &Path) -> Result<Users, UsersFileError> {
 pub fn parse_users(text: &str) -> Result<Users, String> {
     let table: Table = text.parse().map_err(|error: toml::de::Error| error.message().to_owned())?;
     if table.is_empty() {
-        return Err("it has no users".to_owned());
+        return Err("it has no users, at least 1 is required".to_owned());
     }
     let mut users = Users::new();
     for (name, entry) in table {
@@ -40,11 +40,14 @@ pub fn parse_users(text: &str) -> Result<Users, String> {
 
 /// Names become parts of file names, and HTTP ends them at a colon.
 pub fn parse_name(name: &str) -> Result<String, String> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
-    if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed) {
+    if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_name_byte) {
         return Ok(name.to_owned());
     }
     Err(format!("use a name of 1 to {MAX_NAME_BYTES} letters, digits and . _ - @"))
+}
+
+fn is_name_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"._-@".contains(&byte)
 }
 
 fn parse_user(name: &str, entry: &Value) -> Result<User, String> {
@@ -74,7 +77,7 @@ fn parse_user(name: &str, entry: &Value) -> Result<User, String> {
 }
 
 fn parse_grant(value: &Value) -> Result<Grant, String> {
-    let text = value.as_str().ok_or("grants must be strings")?;
+    let text = value.as_str().ok_or("grants must be strings: put each in quotes")?;
     text.parse::<Grant>().map_err(|error| error.to_string())
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{TestNode, config};
+use crate::support::{TestNode, build_config};
 use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
@@ -15,7 +15,7 @@ use coronet_server::node::{CoreMessage, ShardRequest};
 const ACTOR: Actor = Actor(77);
 
 fn start_node(cores: u16) -> TestNode {
-    TestNode::with(config(cores))
+    TestNode::with(build_config(cores))
 }
 
 fn send_request(node: &TestNode, key: &[u8], request: ReplicaRequest) -> Vec<ReplicaResponse> {
@@ -76,7 +76,7 @@ fn merge_object(node: &TestNode, key: &[u8], object: &[u8]) {
     assert_eq!(send_request(node, key, request), [ReplicaResponse::Stored]);
 }
 
-fn dots(object: &[u8]) -> Vec<Dot> {
+fn decode_dots(object: &[u8]) -> Vec<Dot> {
     ObjectRef::decode(object).unwrap().siblings().map(|sibling| sibling.dot).collect()
 }
 
@@ -88,7 +88,7 @@ fn merge_values(a: &[u8], b: &[u8]) -> Vec<Vec<u8>> {
     object.values().map(|sibling| sibling.value.to_vec()).collect()
 }
 
-fn incarnation_renewals(node: &TestNode) -> u64 {
+fn count_renewals(node: &TestNode) -> u64 {
     node.cores.iter().map(|core| core.shard().unwrap().stats().node.incarnation_renewals).sum()
 }
 
@@ -99,23 +99,23 @@ fn undetected_amnesia_issues_a_dot_twice() {
     let after = start_node(1);
     let (old, _) = apply_write(&before, b"k", b"old", b"");
     let (new, _) = apply_write(&after, b"k", b"new", b"");
-    assert_eq!((dots(&old), merge_values(&old, &new).len()), (dots(&new), 1));
+    assert_eq!((decode_dots(&old), merge_values(&old, &new).len()), (decode_dots(&new), 1));
 }
 
 #[test]
 fn merged_object_reveals_amnesia() {
     let before = start_node(2);
     let after = start_node(2);
-    let one = before.key_of(0, 1);
-    let two = before.key_of(1, 1);
+    let one = before.find_key(0, 1);
+    let two = before.find_key(1, 1);
     let (old, _) = apply_write(&before, &two, b"old", b"");
     let (other, _) = apply_write(&before, &one, b"other", b"");
     // One merged object suffices for all keys, also those of the other core.
     merge_object(&after, &one, &other);
     let (new, _) = apply_write(&after, &two, b"new", b"");
-    assert!(dots(&new).iter().all(|dot| dot.actor != ACTOR), "{:?}", dots(&new));
+    assert!(decode_dots(&new).iter().all(|dot| dot.actor != ACTOR), "{:?}", decode_dots(&new));
     assert_eq!(merge_values(&old, &new).len(), 2, "the writes are siblings");
-    assert_eq!(incarnation_renewals(&after), 2, "once per core");
+    assert_eq!(count_renewals(&after), 2, "once per core");
     assert!(after.cores.iter().all(|core| !core.shard().unwrap().has_initial_incarnation()));
 }
 
@@ -126,9 +126,9 @@ fn causal_context_reveals_amnesia() {
     apply_write(&before, b"k", b"older", b"");
     let (old, context) = apply_write(&before, b"k", b"old", b"");
     let (new, _) = apply_write(&after, b"k", b"new", &context);
-    assert!(dots(&new).iter().all(|dot| dot.actor != ACTOR));
+    assert!(decode_dots(&new).iter().all(|dot| dot.actor != ACTOR));
     assert!(merge_values(&old, &new).contains(&b"new".to_vec()));
-    assert_eq!(incarnation_renewals(&after), 1);
+    assert_eq!(count_renewals(&after), 1);
 }
 
 /// The engine's counters are above the old dot; only this key's object is stale.
@@ -139,38 +139,38 @@ fn stale_copy_of_one_key_reveals_amnesia() {
     let (old, _) = apply_write(&before, b"k", b"old", b"");
     (0..50).for_each(|n| drop(apply_write(&after, format!("k{n}").as_bytes(), b"v", b"")));
     merge_object(&after, b"k", &old);
-    assert_eq!(incarnation_renewals(&after), 1);
+    assert_eq!(count_renewals(&after), 1);
     let (new, _) = apply_write(&after, b"k", b"new", b"");
-    assert!(dots(&new).contains(&dots(&old)[0]), "nothing of the old write is lost");
-    assert_eq!(dots(&new).len(), 2);
+    assert!(decode_dots(&new).contains(&decode_dots(&old)[0]), "nothing of the old write is lost");
+    assert_eq!(decode_dots(&new).len(), 2);
 }
 
 /// Read repairs, hints and contexts contain only dots that this node knows.
 #[test]
-fn node_without_amnesia_keeps_its_incarnation() {
+fn node_without_amnesia_preserves_its_incarnation() {
     let node = start_node(2);
     for core in 0..2 {
-        let key = node.key_of(core, 7);
+        let key = node.find_key(core, 7);
         let (first, context) = apply_write(&node, &key, b"first", b"");
         let (second, later) = apply_write(&node, &key, b"second", &context);
         merge_object(&node, &key, &first);
         merge_object(&node, &key, &second);
         let (third, _) = apply_write(&node, &key, b"third", &later);
-        assert!(dots(&third).iter().all(|dot| dot.actor == ACTOR));
+        assert!(decode_dots(&third).iter().all(|dot| dot.actor == ACTOR));
     }
-    assert_eq!(incarnation_renewals(&node), 0);
+    assert_eq!(count_renewals(&node), 0);
     let node = node.restart();
-    let key = node.key_of(0, 7);
+    let key = node.find_key(0, 7);
     let (fourth, _) = apply_write(&node, &key, b"fourth", b"");
     merge_object(&node, &key, &fourth);
-    assert_eq!(incarnation_renewals(&node), 0, "after a restart without losses");
+    assert_eq!(count_renewals(&node), 0, "after a restart without losses");
 }
 
 /// Two replicas of a partitioned cluster may each accept a value of the maximum size.
 #[test]
 fn merge_is_not_limited_by_the_size_of_a_value() {
     let one = start_node(1);
-    let mut other = config(1);
+    let mut other = build_config(1);
     other.incarnation = coronet_ring::Incarnation(78);
     let other = TestNode::with(other);
     let (theirs, _) = apply_write(&other, b"k", &[2; 16 << 10], b"");
@@ -201,7 +201,7 @@ fn define_keyspace(node: &TestNode, options: &[(&str, &str)]) -> KeyspaceId {
         options: options.collect(),
     };
     let id = definition.id();
-    node.cores[0].core_message(CoreMessage::DefineKeyspace(Box::new(definition)));
+    node.cores[0].on_core_message(CoreMessage::DefineKeyspace(Box::new(definition)));
     node.settle();
     id
 }
@@ -228,6 +228,6 @@ fn object_dropped_by_age_is_no_lost_write() {
             ReplicaRequest::Merge { object: old, durability: Durability::Buffered, hint_for: None };
         // The keyspace has no copy of the key, as if the engine had dropped it.
         send_request_in(&node, keyspace, b"k", request);
-        assert_eq!(incarnation_renewals(&node), renewals, "{options:?}");
+        assert_eq!(count_renewals(&node), renewals, "{options:?}");
     }
 }

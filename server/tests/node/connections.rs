@@ -2,21 +2,17 @@
 
 use std::time::Duration;
 
-use crate::support::{Conn, Reply, TestNode, config, replies, values};
+use crate::support::{Conn, Reply, TestNode, build_config, decode_values, parse_replies};
 use coronet_net::codec::{ErrorReply, Hello, HelloReply, KeyListBuf, PutBody, Request};
-use coronet_net::{ErrorCode, Op, ReplyFlags, RequestHeader, Status};
+use coronet_net::{ErrorCode, Op, RequestHeader, Status};
 use coronet_ring::CoreId;
-
-fn error(code: ErrorCode) -> Status {
-    Status::Error(code)
-}
 
 #[test]
 fn hello_is_required_and_returns_the_layout() {
     let node = TestNode::new(2);
     let conn = node.connect(1);
     assert_eq!(conn.call(&Request::Ping(b"x")).body, b"x");
-    assert_eq!(conn.get(b"k").status(), error(ErrorCode::HelloRequired));
+    assert_eq!(conn.get(b"k").status(), Status::Error(ErrorCode::HelloRequired));
     let reply = conn.call(&Request::Hello(Hello::new(CoreId::ANY, "t")));
     let hello = HelloReply::decode(&reply.body).unwrap();
     assert_eq!((hello.core, hello.partitions, hello.ports.len()), (CoreId(1), 64, 2));
@@ -26,7 +22,7 @@ fn hello_is_required_and_returns_the_layout() {
 /// A value stays readable after `limits.value` was lowered.
 #[test]
 fn reply_limit_fits_the_largest_stored_object() {
-    let mut config = config(1);
+    let mut config = build_config(1);
     config.engine.max_value_bytes = 1 << 20;
     config.limits.max_value_bytes = 16;
     let reply =
@@ -43,8 +39,8 @@ fn unsupported_version_closes_the_connection() {
     let hello = Hello { min_version: 7, max_version: 9, ..Hello::new(CoreId::ANY, "t") };
     conn.send(&conn.header(), &Request::Hello(hello));
     let (bytes, _) = conn.take();
-    let reply = replies(&bytes).remove(0);
-    assert_eq!(reply.status(), error(ErrorCode::UnsupportedVersion));
+    let reply = parse_replies(&bytes).remove(0);
+    assert_eq!(reply.status(), Status::Error(ErrorCode::UnsupportedVersion));
     assert!(ErrorReply::decode(&reply.body).unwrap().text.contains("versions 1 to 1"));
     assert!(conn.take().1.close_after);
 }
@@ -52,7 +48,7 @@ fn unsupported_version_closes_the_connection() {
 #[test]
 fn frames_may_be_split_and_pipelined() {
     let node = TestNode::new(1);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     let mut bytes = Vec::new();
     for n in 0..5_u8 {
         Request::Ping(&[n]).encode(&conn.header(), None, &mut bytes);
@@ -61,14 +57,14 @@ fn frames_may_be_split_and_pipelined() {
         conn.send_bytes(&[*byte]);
     }
     conn.send_bytes(&bytes[60..]);
-    let bodies: Vec<_> = conn.replies().into_iter().map(|reply| reply.body).collect();
+    let bodies: Vec<_> = conn.take_replies().into_iter().map(|reply| reply.body).collect();
     assert_eq!(bodies, [[0], [1], [2], [3], [4]]);
 }
 
 #[test]
 fn invalid_request_is_refused_and_the_connection_stays_open() {
     let node = TestNode::new(1);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     let mut ping = Vec::new();
     Request::Ping(b"p").encode(&conn.header(), None, &mut ping);
     let rewritten = |at: usize, to: u8| {
@@ -87,13 +83,13 @@ fn invalid_request_is_refused_and_the_connection_stays_open() {
     );
     conn.send(&conn.header(), &Request::Get { key: b"" });
     conn.send_bytes(&ping);
-    let statuses: Vec<_> = conn.replies().iter().map(crate::support::Reply::status).collect();
+    let statuses: Vec<_> = conn.take_replies().iter().map(Reply::status).collect();
     let expected = [
-        error(ErrorCode::UnsupportedVersion),
-        error(ErrorCode::UnknownOp),
-        error(ErrorCode::KeyTooLarge),
-        error(ErrorCode::ValueTooLarge),
-        error(ErrorCode::InvalidArgument),
+        Status::Error(ErrorCode::UnsupportedVersion),
+        Status::Error(ErrorCode::UnknownOp),
+        Status::Error(ErrorCode::KeyTooLarge),
+        Status::Error(ErrorCode::ValueTooLarge),
+        Status::Error(ErrorCode::InvalidArgument),
         Status::Ok,
     ];
     assert_eq!(statuses, expected);
@@ -116,15 +112,15 @@ fn invalid_framing_closes_the_connection() {
             ErrorCode::BadFrame,
         ),
     ] {
-        let conn = node.client(0);
+        let conn = node.connect_client(0);
         conn.send_bytes(&bytes);
         let (out, _) = conn.take();
-        assert_eq!(replies(&out)[0].status(), error(code));
+        assert_eq!(parse_replies(&out)[0].status(), Status::Error(code));
         conn.send_bytes(b"ignored");
         let (out, state) = conn.take();
         assert!(out.is_empty() && state.close_after);
     }
-    assert_eq!(node.client(0).get(b"k").status(), Status::NotFound, "others are served");
+    assert_eq!(node.connect_client(0).get(b"k").status(), Status::NotFound, "others are served");
 }
 
 #[test]
@@ -133,14 +129,14 @@ fn large_frame_before_hello_is_refused() {
     let conn = node.connect(0);
     conn.send_bytes(&(17_u32 << 10).to_le_bytes());
     conn.send_bytes(&[0; 100]);
-    assert_eq!(conn.replies()[0].status(), error(ErrorCode::FrameTooLarge));
+    assert_eq!(conn.take_replies()[0].status(), Status::Error(ErrorCode::FrameTooLarge));
     assert!(conn.take().1.close_after);
 }
 
 #[test]
 fn random_bytes_do_not_affect_other_connections() {
     let node = TestNode::new(2);
-    let witness = node.client(0);
+    let witness = node.connect_client(0);
     witness.put(b"k", b"v");
     let mut rng = node.sim.rng();
     for _ in 0..300 {
@@ -157,32 +153,32 @@ fn random_bytes_do_not_affect_other_connections() {
         conn.take();
         conn.core().disconnect(conn.id);
     }
-    assert_eq!(values(&witness.get(b"k")), [b"v"]);
+    assert_eq!(decode_values(&witness.get(b"k")), [b"v"]);
 }
 
 #[test]
 fn silent_and_stalled_connections_time_out() {
     let node = TestNode::new(1);
     let silent = node.connect(0);
-    let stalled = node.client(0);
-    let healthy = node.client(0);
+    let stalled = node.connect_client(0);
+    let healthy = node.connect_client(0);
     stalled.send_bytes(&[100, 0]);
     node.tick_after(Duration::from_secs(11));
-    assert_eq!(silent.replies()[0].status(), error(ErrorCode::HelloRequired));
+    assert_eq!(silent.take_replies()[0].status(), Status::Error(ErrorCode::HelloRequired));
     assert!(silent.take().1.close_after);
     assert!(!stalled.take().1.close_after);
     node.tick_after(Duration::from_secs(20));
-    assert_eq!(stalled.replies()[0].status(), error(ErrorCode::BadFrame));
+    assert_eq!(stalled.take_replies()[0].status(), Status::Error(ErrorCode::BadFrame));
     assert!(stalled.take().1.close_after);
     assert!(healthy.take().0.is_empty() && !healthy.take().1.close_after);
 }
 
 #[test]
 fn unread_replies_pause_a_connection_until_they_are_read() {
-    let mut config = config(1);
+    let mut config = build_config(1);
     config.limits.max_output_bytes = 10_000;
     let node = TestNode::with(config);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     conn.put(b"k", &[7; 4000]);
     let mut bytes = Vec::new();
     for _ in 0..50 {
@@ -197,7 +193,7 @@ fn unread_replies_pause_a_connection_until_they_are_read() {
         assert!(out.len() < 20_000, "{} bytes waited", out.len());
         assert!(!out.is_empty(), "stuck after {got} replies");
         paused += usize::from(state.paused);
-        got += replies(&out).len();
+        got += parse_replies(&out).len();
     }
     assert!(paused > 5);
     assert!(!conn.take().1.paused);
@@ -205,11 +201,11 @@ fn unread_replies_pause_a_connection_until_they_are_read() {
 
 #[test]
 fn requests_in_flight_are_bounded() {
-    let mut config = config(2);
+    let mut config = build_config(2);
     config.limits.max_in_flight = 4;
     let node = TestNode::with(config);
-    let conn = node.client(0);
-    let key = node.key_of(1, 0);
+    let conn = node.connect_client(0);
+    let key = node.find_key(1, 0);
     for _ in 0..10 {
         conn.send(&conn.header(), &Request::Get { key: &key });
     }
@@ -218,49 +214,48 @@ fn requests_in_flight_are_bounded() {
     let mut got = 0;
     while got < 10 {
         node.settle();
-        let replies = conn.replies();
+        let replies = conn.take_replies();
         assert!(!replies.is_empty() && replies.len() <= 4);
         got += replies.len();
     }
     assert!(!conn.take().1.paused);
 }
 
-/// Sends requests while the connection accepts them, then runs the node until all are answered.
+/// Sends requests while the connection accepts them, then runs the node until all have replies.
 fn read_all(node: &TestNode, conn: &Conn<'_>, request: &Request<'_>, count: usize) -> usize {
     (0..count).for_each(|_| conn.send(&conn.header(), request));
     let mut most_in_flight = 0;
-    let mut answered = 0;
-    while answered < count {
+    let mut completed = 0;
+    while completed < count {
         most_in_flight = most_in_flight.max(conn.core().in_flight());
         node.settle();
-        let replies = conn.replies();
-        assert!(!replies.is_empty(), "stuck after {answered} replies");
+        let replies = conn.take_replies();
+        assert!(!replies.is_empty(), "stuck after {completed} replies");
         assert!(replies.iter().all(|reply| reply.status() == Status::Ok));
-        let is_last = |reply: &&Reply| !reply.header.flags.contains(ReplyFlags::MORE);
-        answered += replies.iter().filter(is_last).count();
+        completed += replies.iter().filter(|reply| !reply.header.has_more()).count();
     }
     most_in_flight
 }
 
 #[test]
 fn multi_gets_in_flight_are_bounded_by_their_replies() {
-    let mut config = config(2);
+    let mut config = build_config(2);
     config.limits.max_in_flight_bytes = 8 << 20;
     let node = TestNode::with(config);
     let mut keys = KeyListBuf::new();
-    assert!(keys.push(&node.key_of(1, 0)));
-    let most = read_all(&node, &node.client(0), &Request::MultiGet(keys.as_list()), 10);
+    assert!(keys.push(&node.find_key(1, 0)));
+    let most = read_all(&node, &node.connect_client(0), &Request::MultiGet(keys.as_list()), 10);
     assert_eq!(most, 2, "each may read 4 MiB at once");
 }
 
 #[test]
 fn reads_in_flight_are_bounded_by_their_replies() {
-    let mut config = config(2);
+    let mut config = build_config(2);
     config.limits.max_in_flight_bytes = 100_000;
     let node = TestNode::with(config);
-    let conn = node.client(0);
-    let small = node.key_of(1, 0);
-    let large = node.key_of(1, 1);
+    let conn = node.connect_client(0);
+    let small = node.find_key(1, 0);
+    let large = node.find_key(1, 1);
     conn.put(&small, b"v");
     conn.put(&large, &[7; 16_000]);
     read_all(&node, &conn, &Request::Get { key: &small }, 300);
@@ -272,13 +267,13 @@ fn reads_in_flight_are_bounded_by_their_replies() {
 
 #[test]
 fn value_without_room_among_unread_replies_is_busy() {
-    let mut config = config(2);
+    let mut config = build_config(2);
     config.limits.max_in_flight_bytes = 100_000;
     config.limits.max_output_bytes = 20_000;
     let node = TestNode::with(config);
-    let conn = node.client(0);
-    let small = node.key_of(1, 0);
-    let large = node.key_of(1, 1);
+    let conn = node.connect_client(0);
+    let small = node.find_key(1, 0);
+    let large = node.find_key(1, 1);
     conn.put(&small, b"v");
     conn.put(&large, &[7; 16_000]);
     read_all(&node, &conn, &Request::Get { key: &small }, 300);
@@ -287,10 +282,11 @@ fn value_without_room_among_unread_replies_is_busy() {
     node.settle();
     let (bytes, _) = conn.take();
     assert!(bytes.len() < 130_000, "{} bytes waited", bytes.len());
-    let replies = replies(&bytes);
+    let replies = parse_replies(&bytes);
     let ok = replies.iter().filter(|reply| reply.status() == Status::Ok).count();
     assert_eq!(ok, 7);
-    let busy: Vec<_> = replies.iter().filter(|r| r.status() == error(ErrorCode::Busy)).collect();
+    let busy: Vec<_> =
+        replies.iter().filter(|r| r.status() == Status::Error(ErrorCode::Busy)).collect();
     assert_eq!(busy.len(), replies.len() - ok);
     assert!(ErrorReply::decode(&busy[0].body).unwrap().retry_after_ms > 0);
 }
@@ -310,7 +306,7 @@ fn connection_moves_to_the_requested_core_with_its_input() {
     let unread = conn.core().release(conn.id);
     let moved = node.connect(1);
     moved.send_bytes(&unread);
-    let replies = moved.replies();
+    let replies = moved.take_replies();
     assert_eq!(HelloReply::decode(&replies[0].body).unwrap().core, CoreId(1));
     assert_eq!(replies[1].body, b"early");
 }
@@ -318,24 +314,24 @@ fn connection_moves_to_the_requested_core_with_its_input() {
 #[test]
 fn half_closed_connection_gets_pending_replies() {
     let node = TestNode::new(2);
-    let conn = node.client(0);
-    conn.send(&conn.header(), &Request::Get { key: &node.key_of(1, 0) });
-    conn.core().end_of_input(conn.id);
+    let conn = node.connect_client(0);
+    conn.send(&conn.header(), &Request::Get { key: &node.find_key(1, 0) });
+    conn.core().on_end_of_input(conn.id);
     assert!(!conn.take().1.close_after);
     node.settle();
     let (out, state) = conn.take();
-    assert_eq!(replies(&out)[0].status(), Status::NotFound);
+    assert_eq!(parse_replies(&out)[0].status(), Status::NotFound);
     assert!(state.close_after);
 }
 
 #[test]
 fn replies_to_a_closed_connection_are_dropped() {
     let node = TestNode::new(2);
-    let conn = node.client(0);
-    conn.send(&conn.header(), &Request::Get { key: &node.key_of(1, 0) });
+    let conn = node.connect_client(0);
+    conn.send(&conn.header(), &Request::Get { key: &node.find_key(1, 0) });
     conn.send(&conn.header(), &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
     conn.core().disconnect(conn.id);
     assert_eq!(conn.core().in_flight(), 0);
     node.settle();
-    assert_eq!(values(&node.client(0).get(b"k")), [b"v"]);
+    assert_eq!(decode_values(&node.connect_client(0).get(b"k")), [b"v"]);
 }

@@ -13,15 +13,15 @@ const DIR: &str = "/data";
 const PARTITIONS: u32 = 16;
 const KEYS: u32 = 200;
 
-fn options(cores: u16) -> DataDirOptions {
+fn build_options(cores: u16) -> DataDirOptions {
     DataDirOptions { cores, partitions: PARTITIONS, engine: Options::tiny() }
 }
 
-async fn open(env: &SimEnv, cores: u16) -> Result<DataDir, DataDirError> {
-    DataDir::open(env, Path::new(DIR), &options(cores)).await
+async fn open_data_dir(env: &SimEnv, cores: u16) -> Result<DataDir, DataDirError> {
+    DataDir::open(env, Path::new(DIR), &build_options(cores)).await
 }
 
-fn engine_key(n: u32) -> (Vec<u8>, Vec<u8>) {
+fn encode_engine_key(n: u32) -> (Vec<u8>, Vec<u8>) {
     let key = format!("key-{n}").into_bytes();
     let map = PartitionMap::new(PARTITIONS, 1).unwrap();
     let mut full = map.partition_of(&key).0.to_be_bytes().to_vec();
@@ -42,7 +42,7 @@ async fn write_keys(env: &SimEnv, data: &DataDir, from: u32, to: u32) {
     let map = PartitionMap::new(PARTITIONS, data.identity().cores).unwrap();
     let engines = open_engines(env, data).await;
     for n in from..to {
-        let (key, full) = engine_key(n);
+        let (key, full) = encode_engine_key(n);
         let mut batch = WriteBatch::new();
         batch.put(&full, &n.to_le_bytes());
         let engine = &engines[map.core_of_key(&key).index()];
@@ -67,7 +67,7 @@ async fn check_keys(env: &SimEnv, data: &DataDir, keys: u32) {
     let map = PartitionMap::new(PARTITIONS, data.identity().cores).unwrap();
     let engines = open_engines(env, data).await;
     for n in 0..keys {
-        let (key, full) = engine_key(n);
+        let (key, full) = encode_engine_key(n);
         for (core, engine) in engines.iter().enumerate() {
             let owner = map.core_of_key(&key).index() == core;
             let expected = owner.then(|| n.to_le_bytes().to_vec());
@@ -84,13 +84,13 @@ fn identity_and_partitions_stay_after_creation() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let first = open(&env, 2).await.unwrap();
-        let again = open(&env, 2).await.unwrap();
+        let first = open_data_dir(&env, 2).await.unwrap();
+        let again = open_data_dir(&env, 2).await.unwrap();
         assert_eq!(first.identity().node_id, again.identity().node_id);
-        let other = DataDirOptions { partitions: 64, ..options(2) };
+        let other = DataDirOptions { partitions: 64, ..build_options(2) };
         let reopened = DataDir::open(&env, Path::new(DIR), &other).await.unwrap();
         assert_eq!(reopened.identity().partitions, PARTITIONS);
-        assert!(matches!(open(&env, 17).await, Err(DataDirError::Placement(_))));
+        assert!(matches!(open_data_dir(&env, 17).await, Err(DataDirError::Placement(_))));
     });
 }
 
@@ -99,15 +99,15 @@ fn missing_or_damaged_identity_is_refused() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");
     sim.block_on(async {
-        open(&env, 1).await.unwrap();
+        open_data_dir(&env, 1).await.unwrap();
         let identity = Path::new("/data/node");
         env.disk().flip(identity, 20, 1).unwrap();
-        let error = open(&env, 1).await.unwrap_err().to_string();
+        let error = open_data_dir(&env, 1).await.unwrap_err().to_string();
         assert!(error.contains("/data/node") && error.contains("checksum"), "{error}");
         env.disk().flip(identity, 20, 1).unwrap();
-        open(&env, 1).await.unwrap();
+        open_data_dir(&env, 1).await.unwrap();
         env.remove(identity).await.unwrap();
-        assert!(matches!(open(&env, 1).await, Err(DataDirError::Orphaned { .. })));
+        assert!(matches!(open_data_dir(&env, 1).await, Err(DataDirError::Orphaned { .. })));
     });
 }
 
@@ -119,7 +119,7 @@ fn number_of_cores_can_grow_and_shrink() {
         let mut keys = 0;
         let mut incarnation = None;
         for cores in [1, 3, 2, 5, 1, 4] {
-            let data = open(&env, cores).await.unwrap();
+            let data = open_data_dir(&env, cores).await.unwrap();
             let issued = *incarnation.get_or_insert(data.identity().incarnation);
             assert_eq!(data.identity().incarnation, issued);
             check_keys(&env, &data, keys).await;
@@ -143,14 +143,14 @@ fn crash_during_a_change_of_cores_loses_nothing() {
         let mut env = sim.node_env("a");
         let before = 1 + rng.below(4) as u16;
         sim.block_on(async {
-            let data = open(&env, before).await.unwrap();
+            let data = open_data_dir(&env, before).await.unwrap();
             write_keys(&env, &data, 0, KEYS).await;
         });
         for _ in 0..3 {
             let cores = 1 + rng.below(4) as u16;
             let task = {
                 let env = env.clone();
-                async move { drop(open(&env, cores).await) }
+                async move { drop(open_data_dir(&env, cores).await) }
             };
             env.spawn(coronet_lsm::env::TaskClass::Foreground, task);
             sim.run_events(rng.below(1500));
@@ -158,7 +158,7 @@ fn crash_during_a_change_of_cores_loses_nothing() {
         }
         let after = 1 + rng.below(4) as u16;
         sim.block_on(async {
-            let data = open(&env, after).await.unwrap();
+            let data = open_data_dir(&env, after).await.unwrap();
             assert_eq!(data.identity().cores, after);
             check_keys(&env, &data, KEYS).await;
         });
@@ -177,7 +177,7 @@ impl TestDir {
     }
 
     fn open(&self, cores: u16) -> DataDir {
-        let options = options(cores);
+        let options = build_options(cores);
         let env = &self.env;
         self.sim.block_on(async move {
             let data = DataDir::open(env, Path::new(DIR), &options).await.unwrap();
@@ -190,7 +190,7 @@ impl TestDir {
         self.sim.block_on(data.record_clean_shutdown(&self.env)).unwrap();
     }
 
-    fn wait(&self, time: Duration) {
+    fn advance_time(&self, time: Duration) {
         self.sim.block_on(self.env.sleep(time));
     }
 }
@@ -208,7 +208,7 @@ fn unclean_shutdown_renews_the_incarnation() {
 }
 
 #[test]
-fn change_of_cores_keeps_the_incarnation_after_a_clean_shutdown() {
+fn change_of_cores_preserves_the_incarnation_after_a_clean_shutdown() {
     let dir = TestDir::new();
     let first = dir.open(1);
     dir.shut_down(&first);
@@ -228,7 +228,7 @@ fn restored_backup_renews_the_incarnation() {
     let copy = dir.env.disk().image();
     let second = dir.open(1);
     assert_eq!(second.identity().incarnation, first.identity().incarnation);
-    dir.wait(Duration::from_secs(3_601));
+    dir.advance_time(Duration::from_secs(3_601));
     dir.env.disk().restore(&copy);
     let restored = dir.open(1);
     assert_ne!(restored.identity().incarnation, first.identity().incarnation);
@@ -242,7 +242,7 @@ fn clean_shutdown_without_engines_is_invalid() {
     dir.shut_down(&first);
     let identity = Path::new("/data/node");
     let record = Path::new("/data/clean_shutdown");
-    dir.env.disk().keep_only(&[identity, record]);
+    dir.env.disk().retain_files(&[identity, record]);
     let wiped = dir.open(2);
     assert_ne!(wiped.identity().incarnation, first.identity().incarnation);
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{TestNode, config};
+use crate::support::{TestNode, build_config};
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
@@ -10,7 +10,7 @@ use coronet_ring::{Cycle, KeyspaceId, NodeId};
 use coronet_server::node::{CoreMessage, ShardRequest};
 
 /// Returns whether the node has stored 1000 bytes in place of `target`.
-fn write_as_fallback(node: &TestNode, n: u32, target: NodeId) -> bool {
+fn try_write_as_fallback(node: &TestNode, n: u32, target: NodeId) -> bool {
     let key = n.to_le_bytes().to_vec();
     let write = ClientWrite { value: Some(vec![0; 1000]), ..ClientWrite::default() };
     let request = ShardRequest {
@@ -35,20 +35,20 @@ fn write_as_fallback(node: &TestNode, n: u32, target: NodeId) -> bool {
 
 #[test]
 fn fallback_at_the_limit_refuses_writes_for_that_target() {
-    let mut config = config(1);
+    let mut config = build_config(1);
     config.max_hint_bytes = 5000;
     let node = TestNode::with(config);
-    // With N = 1, this node is no replica of two thirds of the keys.
+    // With N = 1, this node is not a replica of two thirds of the keys.
     node.pretend_replicas();
-    let refused = (0..30).find(|n| !write_as_fallback(&node, *n, NodeId(101))).unwrap();
+    let refused = (0..30).find(|n| !try_write_as_fallback(&node, *n, NodeId(101))).unwrap();
     assert!(refused >= 4);
     let stats = node.cores[0].shard().unwrap().stats().node;
     assert_eq!((stats.fallback_writes_refused, stats.hint_overflows), (1, 0));
-    assert!(write_as_fallback(&node, refused, NodeId(102)));
+    assert!(try_write_as_fallback(&node, refused, NodeId(102)));
 
     let node = node.restart();
     node.pretend_replicas();
-    node.cores[0].core_message(CoreMessage::Ping);
+    node.cores[0].on_core_message(CoreMessage::Ping);
     node.advance(Duration::from_millis(100));
-    assert!(!write_as_fallback(&node, refused, NodeId(101)));
+    assert!(!try_write_as_fallback(&node, refused, NodeId(101)));
 }

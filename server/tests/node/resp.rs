@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{TestNode, context, values};
+use crate::support::{TestNode, decode_context, decode_values};
 use coronet_lsm::env::Env;
 use coronet_net::RequestHeader;
 use coronet_net::codec::{PutBody, Request};
@@ -12,7 +12,7 @@ use coronet_server::node::ConnKind;
 
 const RESP: ConnKind = ConnKind::FrontEnd(FrontEndProtocol::Resp);
 
-fn encode(command: &str) -> String {
+fn encode_command(command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
     let bulk = |word: &&str| format!("${}\r\n{word}\r\n", word.len());
     format!("*{}\r\n{}", words.len(), words.iter().map(bulk).collect::<String>())
@@ -22,7 +22,7 @@ fn encode(command: &str) -> String {
 fn commands_reach_keys_of_all_cores() {
     let node = TestNode::new(3);
     let conn = node.connect_as(1, RESP);
-    let keys = [0, 1, 2].map(|core| String::from_utf8(node.key_of(core, 1)).unwrap());
+    let keys = [0, 1, 2].map(|core| String::from_utf8(node.find_key(core, 1)).unwrap());
     let [a, b, c] = &keys;
     for (command, reply) in [
         (format!("MSET {a} 1 {b} 2 {c} 3"), "+OK\r\n".to_owned()),
@@ -31,11 +31,12 @@ fn commands_reach_keys_of_all_cores() {
         (format!("DEL {a} {b} missing"), ":2\r\n".to_owned()),
         ("SCAN 0 COUNT 100".to_owned(), format!("*2\r\n$1\r\n0\r\n*1\r\n${}\r\n{c}\r\n", c.len())),
     ] {
-        assert_eq!(conn.exchange(encode(&command)), reply, "{command}");
+        assert_eq!(conn.exchange(encode_command(&command)), reply, "{command}");
     }
     let pipeline: String = (0..50)
         .map(|n| {
-            encode(&format!("SET {} {n}", keys[n % 3])) + &encode(&format!("GET {}", keys[n % 3]))
+            encode_command(&format!("SET {} {n}", keys[n % 3]))
+                + &encode_command(&format!("GET {}", keys[n % 3]))
         })
         .collect();
     let expected: String =
@@ -43,7 +44,7 @@ fn commands_reach_keys_of_all_cores() {
     assert_eq!(conn.exchange(pipeline), expected);
     for key in &keys {
         let commands = [format!("DEL {key}"), format!("SET {key} 2"), format!("GET {key}")];
-        let bytes: String = commands.iter().map(|command| encode(command)).collect();
+        let bytes: String = commands.iter().map(|command| encode_command(command)).collect();
         assert_eq!(conn.exchange(bytes), ":1\r\n+OK\r\n$1\r\n2\r\n");
     }
 }
@@ -53,34 +54,34 @@ fn value_with_a_ttl_expires_unless_persisted() {
     let node = TestNode::new(2);
     let conn = node.connect_as(0, RESP);
     for key in ["a", "b", "c"] {
-        assert_eq!(conn.exchange(encode(&format!("SET {key} v EX 600"))), "+OK\r\n");
+        assert_eq!(conn.exchange(encode_command(&format!("SET {key} v EX 600"))), "+OK\r\n");
     }
-    assert_eq!(conn.exchange(encode("PERSIST b")), ":1\r\n");
-    assert_eq!(conn.exchange(encode("SET c w KEEPTTL")), "+OK\r\n");
+    assert_eq!(conn.exchange(encode_command("PERSIST b")), ":1\r\n");
+    assert_eq!(conn.exchange(encode_command("SET c w KEEPTTL")), "+OK\r\n");
     // Each exchange takes some seconds of the node's time.
-    let left = conn.exchange(encode("TTL c"));
+    let left = conn.exchange(encode_command("TTL c"));
     let seconds: u64 = left[1..].trim().parse().unwrap();
     assert!((500..600).contains(&seconds), "{left}");
     node.advance(Duration::from_secs(601));
-    assert_eq!(conn.exchange(encode("EXISTS a b c")), ":1\r\n");
-    assert_eq!(conn.exchange(encode("TTL b")), ":-1\r\n");
+    assert_eq!(conn.exchange(encode_command("EXISTS a b c")), ":1\r\n");
+    assert_eq!(conn.exchange(encode_command("TTL b")), ":-1\r\n");
 }
 
 /// The engine drops expired values. A context that covers one does not mean that writes were lost.
 #[test]
 fn context_of_an_expired_value_renews_no_incarnation() {
     let node = TestNode::new(1);
-    let conn = node.client(0);
-    let expiry = Some(Expiry(node.machine().wall_micros() / 1000 + 1000));
+    let conn = node.connect_client(0);
+    let expiry = Some(Expiry(node.env().wall_micros() / 1000 + 1000));
     let header = RequestHeader { expiry, ..conn.header() };
     let put = |value, context| Request::Put(PutBody { key: b"k", context, value });
     conn.call_with(&header, &put(b"old", b""));
-    let seen = context(&conn.get(b"k"));
+    let seen = decode_context(&conn.get(b"k"));
     node.advance(Duration::from_secs(2));
     let node = node.restart();
-    let conn = node.client(0);
-    assert!(values(&conn.get(b"k")).is_empty());
+    let conn = node.connect_client(0);
+    assert!(decode_values(&conn.get(b"k")).is_empty());
     conn.call(&put(b"new", &seen));
-    assert_eq!(values(&conn.get(b"k")), [b"new".to_vec()]);
+    assert_eq!(decode_values(&conn.get(b"k")), [b"new".to_vec()]);
     assert!(node.cores[0].shard().unwrap().has_initial_incarnation());
 }

@@ -56,8 +56,8 @@ impl NodeEnv for CoreEnv {
     }
 }
 
-/// Small limits and engines.
-pub fn config(cores: u16) -> ShardConfig {
+/// Keys up to 1 KiB, values up to 16 KiB and tiny engines, so that tests reach the limits.
+pub fn build_config(cores: u16) -> ShardConfig {
     let engine = Options { max_value_bytes: 64 << 10, ..Options::tiny() };
     let mut config = ShardConfig::new(cores, 64, NodeId(9), Incarnation(77));
     config.limits.max_key_bytes = 1024;
@@ -65,7 +65,7 @@ pub fn config(cores: u16) -> ShardConfig {
     ShardConfig { engine, context_secret: 5, ..config }
 }
 
-fn cluster_config(config: &ShardConfig, stored: StoredCluster) -> ClusterConfig {
+fn build_cluster_config(config: &ShardConfig, stored: StoredCluster) -> ClusterConfig {
     let me = Member {
         id: config.node_id,
         version: MemberVersion { generation: 1, ..MemberVersion::default() },
@@ -119,7 +119,7 @@ impl Reply {
 
 impl TestNode {
     pub fn new(cores: u16) -> Self {
-        Self::with(config(cores))
+        Self::with(build_config(cores))
     }
 
     /// The control core shares core 0.
@@ -150,7 +150,7 @@ impl TestNode {
             let control = (core == 0).then(|| {
                 let stored = sim.block_on(read_stored_cluster(&env, "/data".as_ref())).unwrap();
                 let map = PartitionMap::new(config.partitions, count).unwrap();
-                let cluster = Cluster::new(env.clone(), cluster_config(&config, stored), map);
+                let cluster = Cluster::new(env.clone(), build_cluster_config(&config, stored), map);
                 Control::new(env, count, cluster.unwrap())
             });
             NodeCore::new(Some(shard), control)
@@ -161,7 +161,7 @@ impl TestNode {
         let stuck_core = std::cell::Cell::new(None);
         let node = TestNode { cores, map, stuck_core, base, config, messages, next_conn, sim };
         // The data cores learn the placement.
-        while node.deliver() {}
+        while node.deliver_messages() {}
         node
     }
 
@@ -178,7 +178,7 @@ impl TestNode {
             ..PlacementView::default()
         };
         for core in &self.cores {
-            core.core_message(CoreMessage::Placement(view.clone()));
+            core.on_core_message(CoreMessage::Placement(view.clone()));
         }
     }
 
@@ -196,14 +196,14 @@ impl TestNode {
         taken
     }
 
-    pub fn machine(&self) -> &SimEnv {
+    pub fn env(&self) -> &SimEnv {
         &self.base
     }
 
     /// Sends a request to a data core as the control core does; returns the responses.
     pub fn send_shard_request(&self, core: u16, request: ShardRequest) -> Vec<ReplicaResponse> {
         let rpc_id = request.rpc_id;
-        self.cores[usize::from(core)].core_message(CoreMessage::ShardRequest(request));
+        self.cores[usize::from(core)].on_core_message(CoreMessage::ShardRequest(request));
         let mut responses = Vec::new();
         for _ in 0..20 {
             let queued: Vec<_> = self.messages.borrow_mut().drain(..).collect();
@@ -215,7 +215,7 @@ impl TestNode {
                         responses.push(response);
                     }
                     other if to.index() < self.cores.len() => {
-                        self.cores[to.index()].core_message(other);
+                        self.cores[to.index()].on_core_message(other);
                     }
                     _ => {}
                 }
@@ -225,7 +225,7 @@ impl TestNode {
         responses
     }
 
-    pub fn key_of(&self, core: u16, salt: u32) -> Vec<u8> {
+    pub fn find_key(&self, core: u16, salt: u32) -> Vec<u8> {
         (0_u32..)
             .map(|n| format!("key-{salt}-{n}").into_bytes())
             .find(|key| self.map.core_of_key(key) == CoreId(core))
@@ -244,8 +244,8 @@ impl TestNode {
         conn
     }
 
-    /// A connection after HELLO.
-    pub fn client(&self, core: u16) -> Conn<'_> {
+    /// Also completes the HELLO exchange.
+    pub fn connect_client(&self, core: u16) -> Conn<'_> {
         let conn = self.connect(core);
         let hello = Request::Hello(Hello::new(CoreId::ANY, "test"));
         assert_eq!(conn.call(&hello).status(), Status::Ok);
@@ -253,13 +253,13 @@ impl TestNode {
     }
 
     /// Delivers queued messages once; returns whether there were any.
-    pub fn deliver(&self) -> bool {
+    pub fn deliver_messages(&self) -> bool {
         let queued: Vec<_> = self.messages.borrow_mut().drain(..).collect();
         let any = !queued.is_empty();
         for (to, message) in queued {
             let to = if to.index() < self.cores.len() { to.index() } else { 0 };
             if self.stuck_core.get() != Some(to) {
-                self.cores[to].core_message(message);
+                self.cores[to].on_core_message(message);
             }
         }
         any
@@ -268,10 +268,10 @@ impl TestNode {
     /// Runs disks, tasks and messages until all are idle.
     pub fn settle(&self) {
         for _ in 0..4 {
-            while self.deliver() {}
+            while self.deliver_messages() {}
             self.advance(Duration::from_millis(200));
         }
-        while self.deliver() {}
+        while self.deliver_messages() {}
     }
 
     /// Advances time without delivering messages between cores.
@@ -324,7 +324,7 @@ impl Conn<'_> {
         self.send_bytes(&bytes);
     }
 
-    /// Takes the connection's output.
+    /// Takes the connection's output and empties the core's list of dirty connections.
     pub fn take(&self) -> (Vec<u8>, OutputState) {
         while self.core().next_dirty().is_some() {}
         let mut out = Vec::new();
@@ -348,16 +348,16 @@ impl Conn<'_> {
     }
 
     /// Takes the connection's output, which must be whole replies.
-    pub fn replies(&self) -> Vec<Reply> {
+    pub fn take_replies(&self) -> Vec<Reply> {
         let (bytes, _) = self.take();
-        replies(&bytes)
+        parse_replies(&bytes)
     }
 
     /// Sends a request, runs the node until it is idle and returns the last reply.
     pub fn call_with(&self, header: &RequestHeader, request: &Request<'_>) -> Reply {
         self.send(header, request);
         self.node.settle();
-        self.replies().pop().expect("a reply")
+        self.take_replies().pop().expect("a reply")
     }
 
     pub fn call(&self, request: &Request<'_>) -> Reply {
@@ -377,7 +377,7 @@ impl Conn<'_> {
     }
 }
 
-pub fn replies(mut bytes: &[u8]) -> Vec<Reply> {
+pub fn parse_replies(mut bytes: &[u8]) -> Vec<Reply> {
     let mut found = Vec::new();
     while !bytes.is_empty() {
         match ReplyFrame::parse(bytes, u32::MAX).expect("well-formed reply") {
@@ -391,11 +391,11 @@ pub fn replies(mut bytes: &[u8]) -> Vec<Reply> {
     found
 }
 
-pub fn values(reply: &Reply) -> Vec<Vec<u8>> {
-    let versions = coronet_net::codec::GetReply::decode(&reply.body).expect("versions");
-    versions.iter().map(|version| version.value.to_vec()).collect()
+pub fn decode_values(reply: &Reply) -> Vec<Vec<u8>> {
+    let siblings = coronet_net::codec::GetReply::decode(&reply.body).expect("siblings");
+    siblings.iter().map(|sibling| sibling.value.to_vec()).collect()
 }
 
-pub fn context(reply: &Reply) -> Vec<u8> {
-    coronet_net::codec::GetReply::decode(&reply.body).expect("versions").context().to_vec()
+pub fn decode_context(reply: &Reply) -> Vec<u8> {
+    coronet_net::codec::GetReply::decode(&reply.body).expect("siblings").context().to_vec()
 }

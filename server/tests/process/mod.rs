@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use coronet_net::client::blocking::Client;
 
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub fn command() -> Command {
+pub fn build_command() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_coronetd"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CORONET_") {
@@ -25,7 +25,7 @@ pub fn command() -> Command {
 }
 
 /// A port that is unused at the moment, below those that the kernel gives to outgoing connections.
-pub fn free_port() -> u16 {
+pub fn reserve_port() -> u16 {
     reserve_ports(3)
 }
 
@@ -56,11 +56,11 @@ impl Node {
     }
 
     pub fn start_dev(args: &[&str]) -> Node {
-        Node::start_on(free_port(), args)
+        Node::start_on(reserve_port(), args)
     }
 
     pub fn start_on(port: u16, args: &[&str]) -> Node {
-        Node::start_with(&mut command(), port, args)
+        Node::start_with(&mut build_command(), port, args)
     }
 
     /// Runs `coronetd dev` with the environment and streams of `command`.
@@ -79,11 +79,11 @@ impl Node {
         Node { child, addr: SocketAddr::from(([127, 0, 0, 1], port)), usage_hint }
     }
 
-    pub fn client(&self) -> Client {
+    pub fn connect_client(&self) -> Client {
         Client::connect(self.addr.to_string()).unwrap()
     }
 
-    pub fn signal(&self, name: &str) {
+    pub fn send_signal(&self, name: &str) {
         let done = Command::new("kill").args([name, &self.child.id().to_string()]).status();
         assert!(done.unwrap().success());
     }
@@ -94,13 +94,13 @@ impl Node {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status;
             }
-            assert!(started.elapsed() < TIMEOUT, "the node does not end");
+            assert!(started.elapsed() < PROCESS_TIMEOUT, "the node does not end");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
     pub fn stop(mut self) {
-        self.signal("-TERM");
+        self.send_signal("-TERM");
         assert_eq!(self.wait().code(), Some(0));
     }
 }
@@ -117,13 +117,13 @@ pub fn create_dir() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-/// First client port of a cluster of three nodes with three free ports each.
-pub fn free_ports() -> u16 {
+/// Returns the first of 60 ports: enough for six nodes, 10 ports apart.
+pub fn reserve_cluster_ports() -> u16 {
     reserve_ports(60)
 }
 
-/// Pids of the child processes.
-pub fn children(id: u32) -> Vec<String> {
+/// Returns the pids that the main thread of process `id` has started.
+pub fn list_children(id: u32) -> Vec<String> {
     let list = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap();
     list.split_whitespace().map(str::to_owned).collect()
 }
@@ -133,9 +133,9 @@ pub fn run_to_end(command: &mut Command) -> Output {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let started = Instant::now();
     while child.try_wait().unwrap().is_none() {
-        if started.elapsed() > TIMEOUT {
+        if started.elapsed() > PROCESS_TIMEOUT {
             let _ = child.kill();
-            panic!("{command:?} started");
+            panic!("{command:?} still runs after {PROCESS_TIMEOUT:?}");
         }
         std::thread::sleep(Duration::from_millis(5));
     }

@@ -24,10 +24,10 @@ use coronet_server::rt::{
     ConnectionHandler, Cores, CoresConfig, NetStats, RtEnv, RtError, ServeOptions, executor,
 };
 use echo_handler::EchoHandler;
-use responder::{Responder, argument};
+use responder::{Responder, parse_argument};
 
 /// Starts a server with one handler per core and returns its address.
-fn serve<H: ConnectionHandler>(
+fn start_server<H: ConnectionHandler>(
     cores: usize,
     limit: usize,
     make: impl Fn(RtEnv) -> H + Clone + Send + 'static,
@@ -57,7 +57,7 @@ fn serve<H: ConnectionHandler>(
     (address, running)
 }
 
-fn finish(cores: Cores<NetStats>) -> NetStats {
+fn stop_server(cores: Cores<NetStats>) -> NetStats {
     cores.stopper().stop();
     let mut total = NetStats::default();
     for stats in cores.join() {
@@ -77,7 +77,7 @@ fn connect(address: SocketAddr) -> TcpStream {
     stream
 }
 
-fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
+fn generate_bytes(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed | 1;
     let step = |state: &mut u64| {
         *state ^= *state << 13;
@@ -90,13 +90,13 @@ fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
 
 #[test]
 fn each_connection_gets_its_own_bytes_back() {
-    assert_eq!(argument(usize::MAX, 5), 5);
-    let (address, cores) = serve(2, 1000, |_| EchoHandler::new(Responder::new(0, 0)));
+    assert_eq!(parse_argument(usize::MAX, 5), 5);
+    let (address, cores) = start_server(2, 1000, |_| EchoHandler::new(Responder::new(0, 0)));
     let clients: Vec<_> = (0..100u64)
         .map(|client| {
             thread::spawn(move || {
                 let mut stream = connect(address);
-                let data = random_bytes(client + 1, 20_000 + client as usize * 137);
+                let data = generate_bytes(client + 1, 20_000 + client as usize * 137);
                 let mut at = 0;
                 while at < data.len() {
                     let chunk = (usize::from(data[at]) * 37 + 1).min(data.len() - at);
@@ -111,16 +111,16 @@ fn each_connection_gets_its_own_bytes_back() {
         })
         .collect();
     let bytes: u64 = clients.into_iter().map(|client| client.join().unwrap()).sum();
-    let stats = finish(cores);
+    let stats = stop_server(cores);
     assert_eq!((stats.accepted, stats.received, stats.sent), (100, bytes, bytes));
 }
 
 #[test]
 fn half_closed_connection_gets_all_output() {
-    let (address, cores) = serve(1, 10, |_| EchoHandler::new(Responder::new(0, 0)));
+    let (address, cores) = start_server(1, 10, |_| EchoHandler::new(Responder::new(0, 0)));
     for round in 0..20 {
         let mut stream = connect(address);
-        let data = random_bytes(round, 100_000);
+        let data = generate_bytes(round, 100_000);
         // The client reads only after it closed its sending side.
         let sent = data.clone();
         let mut writer = stream.try_clone().unwrap();
@@ -133,16 +133,16 @@ fn half_closed_connection_gets_all_output() {
         writing.join().unwrap();
         assert_eq!(back, data);
     }
-    finish(cores);
+    stop_server(cores);
 }
 
 #[test]
 fn resets_and_idle_connections_do_not_affect_others() {
-    let (address, cores) = serve(1, 300, |_| EchoHandler::new(Responder::new(0, 0)));
+    let (address, cores) = start_server(1, 300, |_| EchoHandler::new(Responder::new(0, 0)));
     let silent: Vec<_> = (0..200).map(|_| connect(address)).collect();
     for round in 0..100 {
         let mut stream = connect(address);
-        stream.write_all(&random_bytes(round, 5000)).unwrap();
+        stream.write_all(&generate_bytes(round, 5000)).unwrap();
         drop(stream); // unread replies turn this into a reset
     }
     let mut stream = connect(address);
@@ -151,20 +151,21 @@ fn resets_and_idle_connections_do_not_affect_others() {
     stream.read_exact(&mut back).unwrap();
     assert_eq!(&back, b"alive");
     drop(silent);
-    assert_eq!(finish(cores).accepted, 301);
+    assert_eq!(stop_server(cores).accepted, 301);
 }
 
 #[test]
 fn slow_reader_gets_large_replies() {
-    const LEN: usize = 16 << 20;
-    let (address, cores) = serve(1, 10, |_| EchoHandler::new(Responder::new(4, LEN)));
+    const REPLY_BYTES: usize = 16 << 20;
+    let (address, cores) =
+        start_server(1, 10, |_| EchoHandler::new(Responder::new(4, REPLY_BYTES)));
     let mut stream = connect(address);
     for _ in 0..3 {
         stream.write_all(b"more").unwrap();
     }
     let mut total = 0;
     let mut buf = vec![0; 300_000];
-    while total < 3 * LEN {
+    while total < 3 * REPLY_BYTES {
         let count = stream.read(&mut buf).unwrap();
         assert!(count > 0 && buf[..count].iter().all(|byte| *byte == 7));
         total += count;
@@ -173,12 +174,12 @@ fn slow_reader_gets_large_replies() {
     stream.write_all(b"more").unwrap();
     stream.read_exact(&mut buf).unwrap();
     drop(stream);
-    finish(cores);
+    stop_server(cores);
 }
 
 #[test]
 fn input_pauses_while_output_is_unread() {
-    let (address, cores) = serve(1, 10, |_| EchoHandler::new(Responder::new(0, 0)));
+    let (address, cores) = start_server(1, 10, |_| EchoHandler::new(Responder::new(0, 0)));
     let mut stream = connect(address);
     stream.set_nonblocking(true).unwrap();
     let chunk = vec![1; 1 << 20];
@@ -208,36 +209,36 @@ fn input_pauses_while_output_is_unread() {
     });
     stream.shutdown(Shutdown::Write).unwrap();
     assert_eq!(reading.join().unwrap(), sent);
-    finish(cores);
+    stop_server(cores);
 }
 
 #[test]
 fn connection_above_the_limit_is_closed() {
-    let (address, cores) = serve(2, 5, |_| EchoHandler::new(Responder::new(0, 0)));
-    let mut kept: Vec<_> = (0..5).map(|_| connect(address)).collect();
-    for stream in &mut kept {
+    let (address, cores) = start_server(2, 5, |_| EchoHandler::new(Responder::new(0, 0)));
+    let mut accepted: Vec<_> = (0..5).map(|_| connect(address)).collect();
+    for stream in &mut accepted {
         stream.write_all(b"x").unwrap();
         stream.read_exact(&mut [0]).unwrap();
     }
     let mut refused = connect(address);
     assert!(matches!(refused.read(&mut [0]), Ok(0) | Err(_)));
-    kept.pop();
+    accepted.pop();
     // A new client is accepted once the server has seen the disconnect.
     let mut served = false;
     while !served {
         let mut stream = connect(address);
         served = stream.write_all(b"y").is_ok() && matches!(stream.read(&mut [0]), Ok(1));
     }
-    assert!(finish(cores).refused >= 1);
+    assert!(stop_server(cores).refused >= 1);
 }
 
 #[test]
 fn stopped_server_releases_its_port() {
-    let (address, cores) = serve(1, 10, |_| EchoHandler::new(Responder::new(0, 0)));
+    let (address, cores) = start_server(1, 10, |_| EchoHandler::new(Responder::new(0, 0)));
     let mut stream = connect(address);
     stream.write_all(b"x").unwrap();
     stream.read_exact(&mut [0]).unwrap();
-    finish(cores);
+    stop_server(cores);
     assert!(matches!(stream.read(&mut [0]), Ok(0) | Err(_)));
     assert!(TcpStream::connect(address).is_err());
     TcpListener::bind(address).unwrap();

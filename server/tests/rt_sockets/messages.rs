@@ -44,18 +44,14 @@ impl ConnectionHandler for PingPong {
     }
 }
 
-fn message() -> CoreMessage {
-    CoreMessage::Ping
-}
-
 #[test]
 fn messages_wake_sleeping_cores() {
     const ROUND_TRIPS: u64 = 50_000; // each way
     let received = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&received);
-    let (_, cores) = serve(2, 10, move |env| {
+    let (_, cores) = start_server(2, 10, move |env| {
         if env.core() == CoreId(0) {
-            env.send(CoreId(1), message());
+            env.send(CoreId(1), CoreMessage::Ping);
         }
         PingPong { env, left: Cell::new(ROUND_TRIPS), received: Arc::clone(&counter) }
     });
@@ -63,7 +59,7 @@ fn messages_wake_sleeping_cores() {
     while received.load(Ordering::Relaxed) < 2 * ROUND_TRIPS {
         thread::sleep(Duration::from_millis(5));
     }
-    finish(cores);
+    stop_server(cores);
 }
 
 #[test]
@@ -71,15 +67,15 @@ fn flood_of_messages_overflows_without_loss() {
     const FLOOD_MESSAGES: u64 = 100_000;
     let received = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&received);
-    let (_, cores) = serve(2, 10, move |env| {
+    let (_, cores) = start_server(2, 10, move |env| {
         for _ in 0..if env.core() == CoreId(0) { FLOOD_MESSAGES } else { 0 } {
-            env.send(CoreId(1), message());
+            env.send(CoreId(1), CoreMessage::Ping);
         }
         PingPong { env, left: Cell::new(0), received: Arc::clone(&counter) }
     });
     while received.load(Ordering::Relaxed) < FLOOD_MESSAGES {
         thread::sleep(Duration::from_millis(5));
     }
-    finish(cores);
+    stop_server(cores);
     assert_eq!(received.load(Ordering::Relaxed), FLOOD_MESSAGES);
 }

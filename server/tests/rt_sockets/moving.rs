@@ -81,8 +81,8 @@ impl ConnectionHandler for MovingHandler {
 }
 
 #[test]
-fn moving_between_cores_keeps_all_input() {
-    let (address, cores) = serve(3, 100, MovingHandler::new);
+fn moving_between_cores_preserves_all_input() {
+    let (address, cores) = start_server(3, 100, MovingHandler::new);
     let mut stream = connect(address);
     let mut expected = Vec::new();
     let mut sent = Vec::new();
@@ -104,5 +104,5 @@ fn moving_between_cores_keeps_all_input() {
     writing.join().unwrap();
     assert!(got == expected, "bytes lost or reordered");
     drop(stream);
-    finish(cores);
+    stop_server(cores);
 }

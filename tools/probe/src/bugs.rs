@@ -27,7 +27,7 @@ crate::named_enum! {
         ListShowsDeleted = "list-shows-deleted",
         /// Merging two copies drops a sibling.
         MergeDropsSibling = "merge-drops-sibling",
-        /// Merging two copies keeps a version that the other copy has replaced.
+        /// Merging two copies retains a sibling that the other copy has replaced.
         MergeKeepsReplaced = "merge-keeps-replaced",
         /// A write removes an entry of the key's version vector.
         VectorPruned = "vector-pruned",
@@ -35,13 +35,13 @@ crate::named_enum! {
         ContextDropped = "context-dropped",
         /// A read that finds no value returns no causal context.
         AbsentWithoutContext = "absent-without-context",
-        /// A blind write keeps the siblings that it should replace.
+        /// A blind write retains the siblings that it should replace.
         BlindWriteKeepsSiblings = "blind-write-keeps-siblings",
         /// A read with last write wins returns a value although a deletion is newer.
         LastWriteIgnoresDelete = "last-write-ignores-delete",
         /// The causal context of one key is accepted for another.
         ContextOfAnyKey = "context-of-any-key",
-        /// A deletion removes versions that its causal context does not cover.
+        /// A deletion removes siblings that its causal context does not cover.
         DeleteIgnoresContext = "delete-ignores-context",
         /// A write retried through another coordinator leaves two siblings.
         RetryShownTwice = "retry-shown-twice",
@@ -51,9 +51,10 @@ crate::named_enum! {
         ExpirySkipped = "expiry-skipped",
         /// A node issues dots a second time after values have expired.
         DotsReissuedAfterExpiry = "dots-reissued-after-expiry",
-        /// A node takes values that FIFO compaction dropped for lost, and renews its incarnation.
+        /// A node mistakes values that FIFO compaction dropped for lost ones and renews its
+        /// incarnation.
         DropTakenForLoss = "drop-taken-for-loss",
-        /// A node keeps its incarnation after a crash and issues dots a second time.
+        /// A node retains its incarnation after a crash and issues dots a second time.
         OldIncarnation = "old-incarnation",
         /// A replica overwrites its copy instead of merging.
         MergeOverwrites = "merge-overwrites",
@@ -71,7 +72,7 @@ crate::named_enum! {
         LeafNotCompared = "leaf-not-compared",
         /// Anti-entropy repairs the other replica, but not the one that compares.
         RepairOneWay = "repair-one-way",
-        /// A replica on a replaced disk answers reads before it is rebuilt.
+        /// A replica on a replaced disk serves reads before it is rebuilt.
         EmptyReplicaAnswers = "empty-replica-answers",
         /// A partition counts as rebuilt without a copy from the other replicas.
         RebuildCopiesNothing = "rebuild-copies-nothing",
@@ -89,7 +90,7 @@ crate::named_enum! {
         GarbageKept = "garbage-kept",
         /// A key is collected although it was written again.
         RewrittenKeyCollected = "rewritten-key-collected",
-        /// A node on a restored disk keeps values whose tombstones were collected.
+        /// A node on a restored disk retains values whose tombstones were collected.
         GhostsKept = "ghosts-kept",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
@@ -105,7 +106,7 @@ crate::named_enum! {
         ManifestInParts = "manifest-in-parts",
         /// The version edit of a flush lacks what the memtable adds to the sums.
         FlushLosesSums = "flush-loses-sums",
-        /// A flush keeps the oldest version of a key instead of the newest.
+        /// A flush writes the oldest version of a key instead of the newest.
         FlushKeepsOldest = "flush-keeps-oldest",
         /// Reads search the sorted runs of a level from oldest to newest.
         OldestTableFirst = "oldest-table-first",
@@ -113,7 +114,7 @@ crate::named_enum! {
         FilterDenies = "filter-denies",
         /// A filter excludes key prefixes that are in its SSTable.
         FilterDeniesPrefix = "filter-denies-prefix",
-        /// A compaction keeps the older of two versions.
+        /// A compaction retains the older of two versions.
         CompactionKeepsOlder = "compaction-keeps-older",
     }
 }

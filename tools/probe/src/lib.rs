@@ -46,7 +46,7 @@ macro_rules! named_enum {
                 }
             }
 
-            pub fn by_name(name: &str) -> Option<$kind> {
+            pub fn from_name(name: &str) -> Option<$kind> {
                 $kind::ALL.iter().copied().find(|known| known.name() == name)
             }
         }

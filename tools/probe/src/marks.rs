@@ -9,7 +9,7 @@ crate::named_enum! {
         FallbackReads = "fallback-reads",
         /// A write is refused because too few replicas are reachable.
         TooFewReplicas = "too-few-replicas",
-        /// A write is answered "in doubt".
+        /// The coordinator reports a write as "in doubt".
         InDoubt = "in-doubt",
         /// A write is sent to a second replica because the first has not applied it in time.
         ApplyRetried = "apply-retried",
@@ -73,7 +73,7 @@ crate::named_enum! {
         Flush = "flush",
         /// A compaction has made a step and is not done yet.
         CompactionStep = "compaction-step",
-        /// A compaction is done.
+        /// A compaction has finished its last step.
         CompactionDone = "compaction-done",
         /// A compaction drops a tombstone.
         TombstoneDropped = "tombstone-dropped",

@@ -11,7 +11,7 @@ pub const AVAILABLE: bool = cfg!(debug_assertions);
 /// Enables a seeded bug and counts marks on this thread until it is dropped.
 #[derive(Debug)]
 pub struct Watch {
-    /// Keeps the watch on the thread whose state it controls.
+    /// Pins the watch to the thread whose state it controls.
     _not_send: std::marker::PhantomData<*const ()>,
 }
 
@@ -106,14 +106,14 @@ mod tests {
     }
 
     #[test]
-    fn by_name_finds_every_bug_and_mark() {
+    fn from_name_finds_every_bug_and_mark() {
         for bug in Bug::ALL {
-            assert_eq!(Bug::by_name(bug.name()), Some(*bug));
+            assert_eq!(Bug::from_name(bug.name()), Some(*bug));
             assert!(bug.text().ends_with('.'));
         }
         for mark in Mark::ALL {
-            assert_eq!(Mark::by_name(mark.name()), Some(*mark));
+            assert_eq!(Mark::from_name(mark.name()), Some(*mark));
         }
-        assert_eq!(Bug::by_name("none"), None);
+        assert_eq!(Bug::from_name("none"), None);
     }
 }

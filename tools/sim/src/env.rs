@@ -23,7 +23,7 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_micros(500);
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Granularity of reads, bytes: half of the disks have sectors of 512 bytes.
-fn read_unit(seed: u64, node: u32) -> usize {
+fn choose_read_unit(seed: u64, node: u32) -> usize {
     if (seed ^ u64::from(node)).is_multiple_of(2) { 512 } else { PAGE }
 }
 
@@ -45,7 +45,7 @@ impl NodeState {
         NodeState {
             id,
             name: name.to_owned(),
-            disk: Disk::new(executor.fork_rng(), read_unit(executor.seed(), id)),
+            disk: Disk::new(executor.fork_rng(), choose_read_unit(executor.seed(), id)),
             rng: RefCell::new(executor.fork_rng()),
             wall_offset: Cell::new(0),
             drift: Cell::new((0, 0)),
@@ -62,7 +62,7 @@ impl NodeState {
     }
 
     /// Microseconds by which the wall clock is ahead of virtual time.
-    fn clock_offset(&self, now: u64) -> i64 {
+    fn compute_clock_offset(&self, now: u64) -> i64 {
         let (ppm, since) = self.drift.get();
         let passed = i64::try_from(now.saturating_sub(since) / 1000).unwrap_or(i64::MAX);
         let drifted = passed.saturating_mul(ppm) / 1_000_000;
@@ -95,7 +95,6 @@ impl SimEnv {
         &self.node.disk
     }
 
-    /// Whether the process still runs.
     pub fn is_alive(&self) -> bool {
         self.executor.is_alive(self.owner)
     }
@@ -118,7 +117,7 @@ impl SimEnv {
 
     /// Makes the node's wall clock run `ppm` parts per million fast, or slow if negative.
     pub fn set_wall_drift(&self, ppm: i64) {
-        self.node.wall_offset.set(self.node.clock_offset(self.executor.now()));
+        self.node.wall_offset.set(self.node.compute_clock_offset(self.executor.now()));
         self.node.drift.set((ppm, self.executor.now()));
     }
 
@@ -142,7 +141,7 @@ impl SimEnv {
         complete: impl FnOnce(&Disk) -> T + 'static,
     ) -> io::Result<T> {
         if !self.is_alive() {
-            return Err(crash_error());
+            return Err(build_crash_error());
         }
         let at = self.now().after(self.node.disk.draw_latency(op));
         let at = at.max(self.node.disk_hangs_until.get()).0;
@@ -152,8 +151,8 @@ impl SimEnv {
         let out = Rc::clone(&completion);
         let action = move || {
             let result = complete(&node.disk);
-            for (tag, a, b) in node.disk.drain_notes() {
-                executor.note(tag, a, b);
+            for (tag, a, b) in node.disk.drain_events() {
+                executor.record_event(tag, a, b);
             }
             out.complete(result);
         };
@@ -168,17 +167,17 @@ impl SimEnv {
         change: impl FnOnce(&Disk) -> io::Result<T>,
     ) -> io::Result<T> {
         if !self.is_alive() {
-            return Err(crash_error());
+            return Err(build_crash_error());
         }
         let result = change(&self.node.disk);
-        self.executor.note(Tag::Directory, u64::from(self.node.id), u64::from(result.is_ok()));
+        self.executor.record_event(Tag::Directory, self.node.id.into(), result.is_ok().into());
         self.run_disk_op(Op::Directory, |_| ()).await?;
         result
     }
 }
 
-fn crash_error() -> io::Error {
-    io::Error::other("the simulated node has crashed")
+fn build_crash_error() -> io::Error {
+    io::Error::other("the simulated node has crashed: continue with `SimEnv::restart`")
 }
 
 /// Cancels its timer when dropped.
@@ -202,7 +201,7 @@ impl Env for SimEnv {
 
     fn wall_micros(&self) -> u64 {
         let virtual_micros = i64::try_from(self.executor.now() / 1000).unwrap_or(i64::MAX);
-        let clock_offset = self.node.clock_offset(self.executor.now());
+        let clock_offset = self.node.compute_clock_offset(self.executor.now());
         let wall = WALL_START_MICROS.saturating_add(virtual_micros).saturating_add(clock_offset);
         u64::try_from(wall).unwrap_or(0)
     }
@@ -238,7 +237,7 @@ impl Env for SimEnv {
     }
 
     async fn open(&self, path: &Path, mode: OpenMode) -> io::Result<SimFile> {
-        let give_up_at = self.now().after(LOCK_TIMEOUT);
+        let deadline = self.now().after(LOCK_TIMEOUT);
         loop {
             let handle = self.run_directory_op(|disk| {
                 let ino = disk.open(path, mode)?;
@@ -251,7 +250,7 @@ impl Env for SimEnv {
             });
             match handle.await {
                 Err(error)
-                    if error.kind() == io::ErrorKind::WouldBlock && self.now() < give_up_at =>
+                    if error.kind() == io::ErrorKind::WouldBlock && self.now() < deadline =>
                 {
                     self.sleep(LOCK_RETRY_INTERVAL).await;
                 }
@@ -297,11 +296,17 @@ struct Handle {
     is_writable: bool,
 }
 
+impl Handle {
+    fn disk(&self) -> &Disk {
+        self.env.disk()
+    }
+}
+
 impl Drop for Handle {
     fn drop(&mut self) {
         // The end of the process has closed all its files.
         if self.env.is_alive() {
-            self.env.node.disk.close(self.ino, self.is_writable);
+            self.disk().close(self.ino, self.is_writable);
         }
     }
 }
@@ -314,30 +319,34 @@ pub struct SimFile {
 impl SimFile {
     fn check_alignment(&self, unit: usize, offset: u64, len: usize) {
         let path = self.handle.path.display();
-        assert!(offset.is_multiple_of(unit as u64), "direct I/O at offset {offset} of {path}");
-        assert!(len.is_multiple_of(unit), "direct I/O of {len} bytes in {path}");
+        assert!(
+            offset.is_multiple_of(unit as u64) && len.is_multiple_of(unit),
+            "direct I/O of {len} bytes at offset {offset} of {path}: use multiples of {unit}"
+        );
     }
 
     fn check_writable(&self) -> io::Result<()> {
         if self.handle.is_writable {
             return Ok(());
         }
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, "file was opened for reading only"))
+        let path = self.handle.path.display();
+        let message = format!("{path} is open for reading only: open it with `ReadWrite`");
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
     }
 }
 
 impl File for SimFile {
     fn read_unit(&self) -> usize {
-        self.handle.env.node.disk.read_unit()
+        self.handle.disk().read_unit()
     }
 
     async fn read_at(&self, offset: u64, len: usize) -> io::Result<AlignedBuf> {
         self.check_alignment(self.read_unit(), offset, len);
         if !self.handle.env.is_alive() {
-            return Err(crash_error());
+            return Err(build_crash_error());
         }
         let handle = Rc::clone(&self.handle);
-        handle.env.node.disk.begin_read();
+        handle.disk().begin_read();
         self.handle
             .env
             .run_disk_op(Op::Read, move |disk| disk.read(handle.ino, &handle.path, offset, len))
@@ -350,10 +359,10 @@ impl File for SimFile {
             return (Err(error), buf);
         }
         if !self.handle.env.is_alive() {
-            return (Err(crash_error()), buf);
+            return (Err(build_crash_error()), buf);
         }
         let handle = Rc::clone(&self.handle);
-        let id = handle.env.node.disk.begin_write(handle.ino, offset, buf);
+        let id = handle.disk().begin_write(handle.ino, offset, buf);
         let done = self
             .handle
             .env
@@ -367,10 +376,10 @@ impl File for SimFile {
 
     async fn sync(&self) -> io::Result<()> {
         if !self.handle.env.is_alive() {
-            return Err(crash_error());
+            return Err(build_crash_error());
         }
         let handle = Rc::clone(&self.handle);
-        let point = handle.env.node.disk.begin_sync(handle.ino);
+        let point = handle.disk().begin_sync(handle.ino);
         self.handle
             .env
             .run_disk_op(Op::Sync, move |disk| disk.finish_sync(handle.ino, &handle.path, point))

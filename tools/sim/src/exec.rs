@@ -113,8 +113,8 @@ impl Executor {
         self.state.borrow_mut().rng.fork()
     }
 
-    pub(crate) fn note(&self, tag: Tag, a: u64, b: u64) {
-        self.state.borrow_mut().trace.note(tag, a, b);
+    pub(crate) fn record_event(&self, tag: Tag, a: u64, b: u64) {
+        self.state.borrow_mut().trace.record_event(tag, a, b);
     }
 
     pub(crate) fn trace_hash(&self) -> u64 {
@@ -148,7 +148,7 @@ impl Executor {
             let number = state.processes.entry(node).or_insert(0);
             *number += 1;
             let next = ProcessId { node, number: *number };
-            state.trace.note(Tag::Crash, u64::from(node), u64::from(next.number));
+            state.trace.record_event(Tag::Crash, u64::from(node), u64::from(next.number));
             let dead_tasks: Vec<Task> = state
                 .tasks
                 .extract_if(.., |_, task| task.owner.node == node)
@@ -171,28 +171,29 @@ impl Executor {
     /// Defers a node's tasks and timers until [`Executor::resume`].
     pub(crate) fn pause(&self, node: u32) {
         let mut state = self.state.borrow_mut();
-        state.trace.note(Tag::Pause, u64::from(node), 0);
+        state.trace.record_event(Tag::Pause, u64::from(node), 0);
         state.paused.entry(node).or_default();
     }
 
     /// Makes the deferred work of a paused node due now.
     pub(crate) fn resume(&self, node: u32) {
         let mut state = self.state.borrow_mut();
-        state.trace.note(Tag::Pause, u64::from(node), 1);
+        state.trace.record_event(Tag::Pause, u64::from(node), 1);
         let Some(deferred) = state.paused.remove(&node) else { return };
         for timer in deferred.timers {
             let key = (state.now, state.next_id);
             state.next_id += 1;
             state.timers.insert(key, timer);
         }
-        self.ready.with(|ready| ready.extend(deferred.tasks));
+        self.ready.with_tasks(|ready| ready.extend(deferred.tasks));
     }
 
     pub(crate) fn is_paused(&self, node: u32) -> bool {
         self.state.borrow().paused.contains_key(&node)
     }
 
-    /// Drops all tasks and timers: those that hold an environment would keep the executor alive.
+    /// Drops all tasks and timers: those that hold an environment form a reference cycle with the
+    /// executor.
     pub(crate) fn close(&self) {
         let (tasks, timers) = {
             let mut state = self.state.borrow_mut();
@@ -216,7 +217,7 @@ impl Executor {
             let waker = TaskWaker::new(id, &self.ready);
             let task = Task { owner, class, future: Some(future), waker: Arc::clone(&waker) };
             state.tasks.insert(id, task);
-            state.trace.note(Tag::Spawn, id, class as u64);
+            state.trace.record_event(Tag::Spawn, id, class as u64);
             waker
         };
         waker.wake();
@@ -250,7 +251,7 @@ impl Executor {
             return self.fire_timer(state, key);
         }
         let rng = &mut state.rng;
-        let picked = self.ready.with(|ready| {
+        let picked = self.ready.with_tasks(|ready| {
             (!ready.is_empty()).then(|| {
                 let at = rng.index(ready.len());
                 ready.swap_remove(at)
@@ -286,7 +287,7 @@ impl Executor {
 
     fn fire_timer(&self, mut state: std::cell::RefMut<'_, State>, key: TimerKey) -> StepResult {
         let timer = state.timers.remove(&key);
-        state.trace.note(Tag::Timer, key.0, key.1);
+        state.trace.record_event(Tag::Timer, key.0, key.1);
         if let Some(timer) = timer {
             if let Some(deferred) = state.paused.get_mut(&timer.owner.node) {
                 deferred.timers.push(timer);
@@ -306,11 +307,11 @@ impl Executor {
                 deferred.tasks.push(id); // stays marked as queued, so wakers do not queue it again
                 return;
             }
-            // Each poll costs some time, so that a loop of yields cannot stop the clock.
+            // Each poll costs 0.1 to 2.1 µs, so that a loop of yields cannot stop the clock.
             let cost = 100 + state.rng.below(2_000);
             state.now += cost;
             let now = state.now;
-            state.trace.note(Tag::Poll, id, now);
+            state.trace.record_event(Tag::Poll, id, now);
             state.tasks.get_mut(&id).and_then(|task| {
                 task.waker.start_poll();
                 let future = task.future.take()?;
@@ -348,10 +349,10 @@ impl Executor {
                 }
                 StepResult::Root => {
                     root.start_poll();
-                    self.note(Tag::Poll, ROOT_TASK_ID, self.now());
+                    self.record_event(Tag::Poll, ROOT_TASK_ID, self.now());
                     if let Poll::Ready(out) = future.as_mut().poll(&mut Context::from_waker(&waker))
                     {
-                        self.ready.with(|ready| ready.retain(|id| *id != ROOT_TASK_ID));
+                        self.ready.with_tasks(|ready| ready.retain(|id| *id != ROOT_TASK_ID));
                         return out;
                     }
                 }

@@ -8,7 +8,7 @@
 //! [`SimEnv`] implements the engine's [`Env`](coronet_lsm::env::Env) for one process of one node. A
 //! crash drops the tasks and timers of the process and fails its handles; the node's disk survives.
 //!
-//! [`Disk`] keeps un-synced changes apart: bytes per 512-byte sector, names per directory.
+//! [`Disk`] tracks unsynced changes: bytes per 512-byte sector, names per directory.
 //! * [`Sim::crash`] is a power failure. Synced data survives; of the rest a random part does, with
 //!   torn writes, and per directory a prefix of the operations.
 //! * [`Sim::kill`] ends the process only. Completed writes survive; some that were in flight land

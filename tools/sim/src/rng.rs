@@ -9,7 +9,7 @@ pub struct Rng {
     state: [u64; 4],
 }
 
-fn splitmix(state: &mut u64) -> u64 {
+fn advance_splitmix(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut z = *state;
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -20,7 +20,7 @@ fn splitmix(state: &mut u64) -> u64 {
 impl Rng {
     pub fn new(seed: u64) -> Self {
         let mut mix = seed;
-        Rng { state: std::array::from_fn(|_| splitmix(&mut mix)) }
+        Rng { state: std::array::from_fn(|_| advance_splitmix(&mut mix)) }
     }
 
     /// Splits off an independent generator; drawing from it does not advance this one.
@@ -28,7 +28,6 @@ impl Rng {
         Rng::new(self.next_u64())
     }
 
-    /// The next 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         let s = &mut self.state;
         let result = s[1].wrapping_mul(5).rotate_left(7).wrapping_mul(9);
@@ -65,7 +64,6 @@ impl Rng {
         per_million > 0 && self.below(1_000_000) < u64::from(per_million)
     }
 
-    /// Fills a slice with random bytes.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             let word = self.next_u64().to_le_bytes();

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seed_and_range_are_parsed() {
+    fn only_number_or_range_is_accepted() {
         assert_eq!(parse_seeds("7"), Some(7..8));
         assert_eq!(parse_seeds(" 10..20\n"), Some(10..20));
         assert_eq!(parse_seeds("x"), None);

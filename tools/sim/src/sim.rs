@@ -68,7 +68,7 @@ impl Sim {
         (0..events).find(|_| self.executor.step(None) == StepResult::Idle).unwrap_or(events)
     }
 
-    /// Cuts a node's power: its process ends, and a random part of the un-synced changes survives.
+    /// Cuts a node's power: its process ends, and a random part of the unsynced changes survives.
     /// Returns the environment of the next process. Environments, files and engines of the old one
     /// fail from now on.
     pub fn crash(&self, env: &SimEnv) -> SimEnv {
@@ -87,7 +87,7 @@ impl Sim {
             let executor = Rc::clone(&self.executor);
             let complete = move || {
                 node.disk().complete_late_write(id);
-                executor.note(Tag::Write, id, at);
+                executor.record_event(Tag::Write, id, at);
             };
             self.executor.schedule(KERNEL, at, Box::new(complete));
         }
@@ -109,11 +109,11 @@ impl Sim {
     }
 
     /// Folds an observation of the test into the trace hash.
-    pub fn note(&self, a: u64, b: u64) {
-        self.executor.note(Tag::Note, a, b);
+    pub fn record_event(&self, a: u64, b: u64) {
+        self.executor.record_event(Tag::Observation, a, b);
     }
 
-    /// Hash over each scheduling decision, I/O completion, fault and note.
+    /// Hash over each scheduling decision, I/O completion, fault and observation.
     pub fn trace_hash(&self) -> u64 {
         self.executor.trace_hash()
     }

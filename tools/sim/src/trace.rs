@@ -14,7 +14,7 @@ pub(crate) enum Tag {
     Sync = 7,
     Directory = 8,
     Fault = 9,
-    Note = 10,
+    Observation = 10,
     Pause = 11,
 }
 
@@ -28,7 +28,7 @@ impl Trace {
         Trace { hash: Xxh3::new(), events: 0 }
     }
 
-    pub(crate) fn note(&mut self, tag: Tag, a: u64, b: u64) {
+    pub(crate) fn record_event(&mut self, tag: Tag, a: u64, b: u64) {
         let mut record = [0u8; 17];
         record[0] = tag as u8;
         record[1..9].copy_from_slice(&a.to_le_bytes());

@@ -10,7 +10,7 @@ use std::task::Wake;
 pub(crate) struct ReadyQueue(Mutex<Vec<u64>>);
 
 impl ReadyQueue {
-    pub(crate) fn with<R>(&self, f: impl FnOnce(&mut Vec<u64>) -> R) -> R {
+    pub(crate) fn with_tasks<R>(&self, f: impl FnOnce(&mut Vec<u64>) -> R) -> R {
         f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -39,7 +39,7 @@ impl Wake for TaskWaker {
 
     fn wake_by_ref(self: &Arc<Self>) {
         if !self.is_queued.swap(true, Ordering::Relaxed) {
-            self.ready.with(|ready| ready.push(self.id));
+            self.ready.with_tasks(|ready| ready.push(self.id));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Guarantees of the simulator: one seed gives one history, crashes lose only un-synced data,
+//! Guarantees of the simulator: one seed gives one history, crashes lose only unsynced data,
 //! faults are reported.
 #![allow(clippy::unwrap_used)] // the lint exempts only #[test] functions, not helpers
 
@@ -12,7 +12,7 @@ use std::time::Duration;
 use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE, TaskClass};
 use coronet_sim::{Faults, Sim, SimEnv, SimFile};
 
-fn page(byte: u8) -> AlignedBuf {
+fn build_page(byte: u8) -> AlignedBuf {
     let mut buf = AlignedBuf::zeroed(PAGE);
     buf.fill(byte);
     buf
@@ -35,7 +35,7 @@ fn run_history(seed: u64) -> (u64, Vec<u64>) {
             for _ in 0..5 {
                 env.sleep(Duration::from_micros(env.random() % 100)).await;
                 env.coop().await;
-                file.write_at(0, page(1)).await.0.unwrap();
+                file.write_at(0, build_page(1)).await.0.unwrap();
                 order.borrow_mut().push(task);
             }
             file.sync().await.unwrap();
@@ -43,7 +43,7 @@ fn run_history(seed: u64) -> (u64, Vec<u64>) {
     }
     sim.run_for(Duration::from_millis(1));
     let env = sim.crash(&env);
-    sim.note(env.disk().files().len() as u64, 0);
+    sim.record_event(env.disk().files().len() as u64, 0);
     let order = order.borrow().clone();
     (sim.trace_hash(), order)
 }
@@ -156,23 +156,23 @@ fn power_failure_may_lose_only_unsynced_bytes_and_names() {
         let env = sim.node_env("a");
         sim.block_on(async {
             let synced = create_file(&env, "/synced").await;
-            synced.write_at(0, page(1)).await.0.unwrap();
+            synced.write_at(0, build_page(1)).await.0.unwrap();
             synced.sync().await.unwrap();
             env.sync_dir(Path::new("/")).await.unwrap();
-            synced.write_at(PAGE as u64, page(2)).await.0.unwrap();
+            synced.write_at(PAGE as u64, build_page(2)).await.0.unwrap();
             let nameless = create_file(&env, "/nameless").await;
-            nameless.write_at(0, page(3)).await.0.unwrap();
+            nameless.write_at(0, build_page(3)).await.0.unwrap();
             nameless.sync().await.unwrap();
         });
         let env = sim.crash(&env);
         let bytes = env.disk().read_raw(Path::new("/synced")).unwrap();
-        assert_eq!(bytes[..PAGE], page(1)[..], "seed={seed}");
+        assert_eq!(bytes[..PAGE], build_page(1)[..], "seed={seed}");
         let rest = &bytes[PAGE..];
         assert!(rest.iter().all(|b| *b == 0 || *b == 2), "seed={seed}");
         let data_kept = rest.len() == PAGE && rest.iter().all(|b| *b == 2);
         let named = env.disk().read_raw(Path::new("/nameless"));
         if let Ok(bytes) = &named {
-            assert_eq!(bytes[..], page(3)[..], "data was synced, only its name was not");
+            assert_eq!(bytes[..], build_page(3)[..], "data was synced, only its name was not");
         }
         data_lost |= !data_kept;
         name_lost |= named.is_err();
@@ -191,9 +191,9 @@ fn killed_process_loses_no_completed_write() {
         let node = env.clone();
         env.spawn(TaskClass::Foreground, async move {
             let file = create_file(&node, "/f").await;
-            file.write_at(0, page(1)).await.0.unwrap();
+            file.write_at(0, build_page(1)).await.0.unwrap();
             node.spawn(TaskClass::Foreground, async move {
-                drop(file.write_at(PAGE as u64, page(2)).await);
+                drop(file.write_at(PAGE as u64, build_page(2)).await);
             });
             std::future::pending::<()>().await;
         });
@@ -203,7 +203,7 @@ fn killed_process_loses_no_completed_write() {
         sim.run_events(2);
         let env = sim.kill(&env);
         let bytes = env.disk().read_raw(Path::new("/f")).unwrap();
-        assert_eq!(bytes[..PAGE], page(1)[..]);
+        assert_eq!(bytes[..PAGE], build_page(1)[..]);
         assert!(bytes[PAGE..].iter().all(|b| *b == 2));
     }
 }
@@ -218,8 +218,8 @@ fn write_of_killed_process_lands_late_but_before_the_file_is_opened_for_writing(
         let node = env.clone();
         env.spawn(TaskClass::Foreground, async move {
             let file = create_file(&node, "/f").await;
-            file.write_at(0, page(1)).await.0.unwrap();
-            file.write_at(0, page(2)).await.0.unwrap();
+            file.write_at(0, build_page(1)).await.0.unwrap();
+            file.write_at(0, build_page(2)).await.0.unwrap();
         });
         while env.disk().stats().writes == 0 {
             sim.run_events(1);
@@ -243,12 +243,12 @@ fn hard_link_shares_bytes_and_outlives_first_name() {
     sim.block_on(async {
         let file = create_file(&env, "/one").await;
         env.link(Path::new("/one"), Path::new("/two")).await.unwrap();
-        file.write_at(0, page(9)).await.0.unwrap();
+        file.write_at(0, build_page(9)).await.0.unwrap();
         drop(file);
         env.remove(Path::new("/one")).await.unwrap();
         let two = env.open(Path::new("/two"), OpenMode::Read).await.unwrap();
-        assert_eq!(two.read_at(0, PAGE).await.unwrap()[..], page(9)[..]);
-        let denied = two.write_at(0, page(1)).await.0.unwrap_err();
+        assert_eq!(two.read_at(0, PAGE).await.unwrap()[..], build_page(9)[..]);
+        let denied = two.write_at(0, build_page(1)).await.0.unwrap_err();
         assert_eq!(denied.kind(), io::ErrorKind::PermissionDenied);
     });
     assert_eq!(env.disk().files().len(), 1);
@@ -284,7 +284,7 @@ fn faults_are_reported_and_counted() {
     let env = sim.node_env("a");
     sim.block_on(async {
         let file = create_file(&env, "/f").await;
-        file.write_at(0, page(1)).await.0.unwrap();
+        file.write_at(0, build_page(1)).await.0.unwrap();
         let always = 1_000_000;
         env.disk().set_faults(Faults {
             read_error: always,
@@ -293,11 +293,11 @@ fn faults_are_reported_and_counted() {
             ..Faults::none()
         });
         assert!(file.read_at(0, PAGE).await.is_err());
-        assert!(file.write_at(0, page(2)).await.0.is_err());
+        assert!(file.write_at(0, build_page(2)).await.0.is_err());
         assert!(file.sync().await.is_err());
         assert!(env.sync_dir(Path::new("/")).await.is_err());
         env.disk().set_faults(Faults { bit_flip: always, ..Faults::none() });
-        file.write_at(0, page(0)).await.0.unwrap();
+        file.write_at(0, build_page(0)).await.0.unwrap();
         let ones: u32 = file.read_at(0, PAGE).await.unwrap().iter().map(|b| b.count_ones()).sum();
         assert_eq!(ones, 1);
         let only = Some("/other".to_owned());
@@ -316,15 +316,15 @@ fn full_disk_refuses_only_growth_until_space_is_freed() {
         env.disk().set_faults(Faults { capacity, ..Faults::none() });
         let a = create_file(&env, "/a").await;
         let b = create_file(&env, "/b").await;
-        a.write_at(0, page(1)).await.0.unwrap();
-        b.write_at(0, page(1)).await.0.unwrap();
-        let full = b.write_at(PAGE as u64, page(1)).await.0.unwrap_err();
+        a.write_at(0, build_page(1)).await.0.unwrap();
+        b.write_at(0, build_page(1)).await.0.unwrap();
+        let full = b.write_at(PAGE as u64, build_page(1)).await.0.unwrap_err();
         assert_eq!(full.kind(), io::ErrorKind::StorageFull);
         assert_eq!(b.len().await.unwrap(), PAGE as u64);
-        b.write_at(0, page(2)).await.0.unwrap();
+        b.write_at(0, build_page(2)).await.0.unwrap();
         drop(a);
         env.remove(Path::new("/a")).await.unwrap();
-        b.write_at(PAGE as u64, page(1)).await.0.unwrap();
+        b.write_at(PAGE as u64, build_page(1)).await.0.unwrap();
     });
     assert_eq!(env.disk().used(), 2 * PAGE as u64);
 }
@@ -336,7 +336,7 @@ fn image_restores_flipped_and_overwritten_bytes() {
     let path = Path::new("/f");
     sim.block_on(async {
         let file = create_file(&env, "/f").await;
-        file.write_at(0, page(1)).await.0.unwrap();
+        file.write_at(0, build_page(1)).await.0.unwrap();
         file.sync().await.unwrap();
         env.sync_dir(Path::new("/")).await.unwrap();
     });
@@ -347,7 +347,7 @@ fn image_restores_flipped_and_overwritten_bytes() {
     env.disk().write_raw(path, vec![5; 3]).unwrap();
     assert_eq!(env.disk().read_raw(path).unwrap(), [5; 3]);
     env.disk().restore(&image);
-    assert_eq!(env.disk().read_raw(path).unwrap()[..], page(1)[..]);
+    assert_eq!(env.disk().read_raw(path).unwrap()[..], build_page(1)[..]);
 }
 
 #[test]

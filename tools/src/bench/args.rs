@@ -15,7 +15,7 @@ use super::workload::{Mix, Workload};
 use crate::cli::exit::CliError;
 use crate::cli::options::{DurabilityArg, parse_quorum, parse_size};
 
-/// Limit of the time series of one measurement; a longer run has longer intervals.
+/// A measurement that would exceed this number gets longer intervals.
 const MAX_INTERVALS: f64 = 3600.0;
 
 #[derive(Debug, clap::Args)]
@@ -45,7 +45,8 @@ pub struct CompareArgs {
     pub a: PathBuf,
     /// Output of `coronet bench --json` for the candidate.
     pub b: PathBuf,
-    /// Ignore changes below this. Defaults to 3, or to 10 if a side has fewer than three runs.
+    /// Ignore changes below this percentage. Defaults to 3, or to 10 if a side has fewer than three
+    /// runs.
     #[arg(long, value_name = "PERCENT", value_parser = parse_not_negative)]
     pub threshold: Option<f64>,
     /// Also write the comparison as an HTML page.
@@ -64,72 +65,72 @@ pub struct RunArgs {
     /// Measure a server of fixed-size frames at this address instead; reads only.
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["resp", "load", "load_only"])]
     pub raw: Option<String>,
-    /// Request size for --raw, in bytes.
+    /// Set the request size for --raw, in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 68, requires = "raw")]
     pub raw_request: u32,
-    /// Reply size for --raw, in bytes.
+    /// Set the reply size for --raw, in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 1126, requires = "raw")]
     pub raw_reply: u32,
-    /// Number of connections, spread evenly over the data cores of all nodes.
+    /// Open this many connections, spread evenly over the data cores of all nodes.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub connections: u32,
-    /// Requests in flight on each connection.
+    /// Allow this many requests in flight on each connection.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub depth: u32,
-    /// Number of generator processes; they share connections, rate and requests.
+    /// Start this many generator processes; they share connections, rate and requests.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub processes: u32,
     /// Run a YCSB workload, a to f, or a workload file. The next six options override it.
     #[arg(long, value_name = "NAME|FILE")]
     pub workload: Option<String>,
-    /// Number of keys [default: 100000].
+    /// Use this many keys [default: 100000].
     #[arg(long)]
     pub keys: Option<u64>,
-    /// Value size, as in 100 or 4KiB. Values are incompressible and identify their key [default:
-    /// 1024].
+    /// Set the value size, as in 100 or 4KiB. Values are incompressible and identify their key
+    /// [default: 1024].
     #[arg(long, value_parser = parse_size::<u32>)]
     pub value_size: Option<u32>,
-    /// Key size in bytes [default: 24].
+    /// Set the key size in bytes [default: 24].
     #[arg(long)]
     pub key_size: Option<u32>,
-    /// Percentage of reads; the rest are updates, or inserts with the latest distribution
+    /// Set the percentage of reads; the rest are updates, or inserts with the latest distribution
     /// [default: 90].
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub read_percent: Option<u32>,
-    /// Distribution of the keys [default: uniform].
+    /// Draw keys from this distribution [default: uniform].
     #[arg(long, value_enum)]
     pub distribution: Option<Distribution>,
-    /// Exponent of the zipfian and latest distributions [default: 0.99].
+    /// Set the exponent of the zipfian and latest distributions [default: 0.99].
     #[arg(long)]
     pub zipf: Option<f64>,
-    /// Prefix of every key.
+    /// Start every key with this prefix.
     #[arg(long, default_value = "bench:")]
     pub prefix: String,
-    /// Duration of each measurement in seconds. Defaults to 10 without --requests, 3 with --p99.
+    /// Measure for this many seconds. Defaults to 10 without --requests, 3 with --p99.
     #[arg(long, value_parser = parse_positive)]
     pub seconds: Option<f64>,
     /// Stop after this many requests.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub requests: Option<u64>,
-    /// Duration of the warm-up before each measurement, in seconds.
+    /// Warm up for this many seconds before each measurement.
     #[arg(long, default_value_t = 0.0, value_parser = parse_not_negative)]
     pub warmup: f64,
     /// Send this many requests per second at fixed times (open loop).
     #[arg(long, value_parser = parse_positive)]
     pub rate: Option<f64>,
-    /// Search for the highest rate at which every operation keeps this p99, as in 2ms or 500us.
+    /// Search for the highest rate at which every operation meets this p99, as in 2ms or 500us.
     #[arg(long, value_name = "TIME", value_parser = parse_micros, conflicts_with_all = ["rate", "requests"])]
     pub p99: Option<f64>,
     /// Repeat the measurement, so that `compare` can estimate its noise.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub rounds: u32,
-    /// Resolution of the time series, in seconds; at least 0.1.
+    /// Set the resolution of the time series, in seconds; at least 0.1.
     #[arg(long, default_value_t = 1.0, value_parser = parse_positive)]
     pub interval: f64,
     /// Fail the requests of a connection and reconnect if a reply takes longer, in seconds.
     #[arg(long, default_value_t = 15.0, value_parser = parse_positive)]
     pub timeout: f64,
-    /// Let the server fail requests that it cannot answer within this time, as in 200ms.
+    /// Let the server fail requests that it cannot complete within this time, as in 200ms.
     #[arg(long, value_name = "TIME", value_parser = parse_deadline, conflicts_with_all = ["resp", "raw"])]
     pub deadline: Option<u32>,
     /// Store every key once before the measurement.
@@ -138,13 +139,15 @@ pub struct RunArgs {
     /// Store every key once, without a measurement.
     #[arg(long, conflicts_with_all = ["load", "seconds", "requests", "rate", "p99", "rounds", "quorums"])]
     pub load_only: bool,
-    /// When replicas acknowledge a write.
+    /// Choose when replicas acknowledge a write.
     #[arg(long, value_enum, default_value_t = DurabilityArg::Durable)]
     pub durability: DurabilityArg,
-    /// Replicas that must respond to a read: a number, quorum or all (0: default of the keyspace).
+    /// Set how many replicas must respond to a read: a number, quorum or all (0: default of the
+    /// keyspace).
     #[arg(long, value_name = "N|quorum|all", default_value = "0", value_parser = parse_quorum)]
     pub r: Quorum,
-    /// Replicas that must store a write: a number, quorum or all (0: default of the keyspace).
+    /// Set how many replicas must store a write: a number, quorum or all (0: default of the
+    /// keyspace).
     #[arg(long, value_name = "N|quorum|all", default_value = "0", value_parser = parse_quorum)]
     pub w: Quorum,
     /// Measure each of these pairs of R and W in turn, as in 1/1,2/2,1/all.
@@ -164,7 +167,7 @@ pub struct RunArgs {
     /// Report the CPU time of these server processes.
     #[arg(long, value_name = "PID,..", value_delimiter = ',')]
     pub server_pid: Vec<u32>,
-    /// Seed of the random keys.
+    /// Seed the random keys with this number.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Suppress the progress line of every interval.
@@ -180,7 +183,7 @@ pub struct RunArgs {
 
 impl RunArgs {
     /// Only Coronet servers use `addr` and `keyspace`.
-    pub fn job(&self, addr: &str, keyspace: &str) -> Result<Job, CliError> {
+    pub fn build_job(&self, addr: &str, keyspace: &str) -> Result<Job, CliError> {
         let workload = self.resolve_workload()?;
         let (addr, protocol) = match (&self.resp, &self.raw) {
             (Some(_), _) if workload.mix.scan > 0 => {
@@ -251,7 +254,7 @@ impl RunArgs {
         Ok(workload)
     }
 
-    pub fn fill_plan(&self) -> Plan {
+    pub fn plan_fill(&self) -> Plan {
         Plan {
             is_fill: true,
             quorums: Quorums { r: self.r.0, w: self.w.0 },
@@ -261,8 +264,8 @@ impl RunArgs {
     }
 
     /// The measurements in order. The pairs of R and W take turns, so that drift affects all.
-    pub fn plans(&self) -> Vec<Plan> {
-        let fill = self.fill_plan();
+    pub fn plan_measurements(&self) -> Vec<Plan> {
+        let fill = self.plan_fill();
         if self.load_only {
             return vec![fill];
         }
@@ -282,7 +285,7 @@ impl RunArgs {
     }
 }
 
-/// The upper limit keeps seconds within the range of nanoseconds in a u64.
+/// The maximum is 1e9, because that many seconds still fit into a u64 of nanoseconds.
 fn parse_at_least(text: &str, min: f64) -> Result<f64, String> {
     let number = text.parse().ok().filter(|number| (min..=1e9).contains(number));
     number.ok_or_else(|| format!("use a number from {min} to 1e9"))

@@ -8,12 +8,12 @@ use super::series::Sample;
 use super::statistics::Ratio;
 use crate::html::{Table, format_number};
 
-/// With fewer runs on a side, slices of the runs are the samples.
+/// A side with fewer than 3 runs is sampled by slices of its runs.
 const MIN_RUNS: usize = 3;
 const SLICES_PER_RUN: usize = 5;
-const THRESHOLD_PERCENT: f64 = 3.0;
-/// Exceeds [`THRESHOLD_PERCENT`], because slices do not show what varies from run to run.
-const SLICE_THRESHOLD_PERCENT: f64 = 10.0;
+const MIN_CHANGE_PERCENT: f64 = 3.0;
+/// Exceeds [`MIN_CHANGE_PERCENT`], because slices do not show what varies from run to run.
+const MIN_SLICE_CHANGE_PERCENT: f64 = 10.0;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
@@ -45,7 +45,7 @@ impl From<Verdict> for &str {
 }
 
 impl Verdict {
-    fn and(self, other: Verdict) -> Verdict {
+    fn combine_with(self, other: Verdict) -> Verdict {
         match (self, other) {
             (Verdict::NoDifference, verdict) | (verdict, Verdict::NoDifference) => verdict,
             _ if self == other => self,
@@ -83,7 +83,6 @@ impl Metric {
         }
     }
 
-    /// The mean over the intervals.
     fn average_slice(self, slice: &[Sample]) -> Option<f64> {
         let values = slice.iter().filter_map(|sample| match self {
             Metric::Throughput => Some(sample.throughput),
@@ -135,13 +134,13 @@ pub struct Comparison {
 }
 
 /// The pairs of R and W that occur, in order.
-pub fn distinct_quorums<'a>(runs: impl IntoIterator<Item = &'a Report>) -> Vec<&'a str> {
+pub fn list_distinct_quorums<'a>(runs: impl IntoIterator<Item = &'a Report>) -> Vec<&'a str> {
     let mut seen = std::collections::BTreeSet::new();
     runs.into_iter().map(|run| run.quorums.as_str()).filter(|pair| seen.insert(*pair)).collect()
 }
 
 /// Compares runs with equal R and W; if each side has only one pair, compares these.
-pub fn compare(
+pub fn compare_runs(
     a: &[Report],
     b: &[Report],
     threshold: Option<f64>,
@@ -151,19 +150,26 @@ pub fn compare(
     if let Some(other) = loads.find(|other| *other != load) {
         return Err(CompareError::DifferentLoads(load, other));
     }
-    let has_one_pair = distinct_quorums(a).len() == 1 && distinct_quorums(b).len() == 1;
+    let has_one_pair = list_distinct_quorums(a).len() == 1 && list_distinct_quorums(b).len() == 1;
     let mut comparison = Comparison { verdict: Verdict::NoDifference, rows: vec![], notes: vec![] };
-    for quorums in if has_one_pair { vec![""] } else { distinct_quorums(a.iter().chain(b)) } {
-        let is_selected = |run: &&Report| has_one_pair || run.quorums == quorums;
-        let [a, b] = [a, b].map(|side| side.iter().filter(is_selected).collect::<Vec<_>>());
+    for quorums in if has_one_pair { vec![""] } else { list_distinct_quorums(a.iter().chain(b)) } {
+        let a: Vec<_> = a.iter().filter(|run| has_one_pair || run.quorums == quorums).collect();
+        let b: Vec<_> = b.iter().filter(|run| has_one_pair || run.quorums == quorums).collect();
         if a.is_empty() || b.is_empty() {
             return Err(CompareError::Unmatched(quorums.to_owned()));
         }
         comparison.compare_metrics(quorums, &a, &b, threshold)?;
         comparison.compare_failures(&a, &b);
     }
-    a.iter().chain(b).flat_map(Report::warnings).for_each(|warning| comparison.add_note(warning));
+    a.iter()
+        .chain(b)
+        .flat_map(Report::collect_warnings)
+        .for_each(|warning| comparison.add_note(warning));
     Ok(comparison)
+}
+
+fn can_slice(run: &Report) -> bool {
+    run.series.len() >= SLICES_PER_RUN && run.search.is_none()
 }
 
 impl Comparison {
@@ -175,11 +181,10 @@ impl Comparison {
         threshold: Option<f64>,
     ) -> Result<(), CompareError> {
         let uses_slices = a.len().min(b.len()) < MIN_RUNS;
-        let has_slices = |run: &&Report| run.series.len() >= SLICES_PER_RUN && run.search.is_none();
-        if uses_slices && !a.iter().chain(b).all(has_slices) {
+        if uses_slices && !a.iter().chain(b).all(|run| can_slice(run)) {
             return Err(CompareError::TooFewSamples);
         }
-        let default = if uses_slices { SLICE_THRESHOLD_PERCENT } else { THRESHOLD_PERCENT };
+        let default = if uses_slices { MIN_SLICE_CHANGE_PERCENT } else { MIN_CHANGE_PERCENT };
         let threshold = threshold.unwrap_or(default);
         self.add_note(format!("a change counts if its whole interval lies beyond {threshold} %"));
         if uses_slices {
@@ -190,10 +195,11 @@ impl Comparison {
         }
         let latencies = Op::ALL.into_iter().flat_map(|op| [Metric::P50(op), Metric::P99(op)]);
         for metric in [Metric::Throughput].into_iter().chain(latencies).chain([Metric::ServerCpu]) {
-            let [a, b] = [a, b].map(|runs| metric.collect_samples(runs, uses_slices));
+            let a = metric.collect_samples(a, uses_slices);
+            let b = metric.collect_samples(b, uses_slices);
             let Some(ratio) = Ratio::estimate(&a, &b) else { continue };
             let verdict = metric.judge_ratio(&ratio, threshold);
-            self.verdict = self.verdict.and(verdict);
+            self.verdict = self.verdict.combine_with(verdict);
             let quorums = quorums.to_owned();
             self.rows.push(Row { quorums, metric: metric.name(), ratio, verdict });
         }
@@ -206,12 +212,14 @@ impl Comparison {
             let idle = run.series.iter().filter(|sample| sample.throughput == 0.0).count();
             run.failed_share().max(idle as f64 / run.series.len().max(1) as f64) * 100.0
         };
-        let [a, b] = [a, b].map(|runs| runs.iter().map(failed).sum::<f64>() / runs.len() as f64);
+        let a = a.iter().map(failed).sum::<f64>() / a.len() as f64;
+        let b = b.iter().map(failed).sum::<f64>() / b.len() as f64;
         if a > 0.0 || b > 0.0 {
             self.add_note(format!("failed requests or intervals: {a:.2} % in A, {b:.2} % in B"));
         }
         if a.max(b) > 2.0 * a.min(b) + 0.1 {
-            self.verdict = self.verdict.and(if b > a { Verdict::Worse } else { Verdict::Better });
+            self.verdict =
+                self.verdict.combine_with(if b > a { Verdict::Worse } else { Verdict::Better });
         }
     }
 
@@ -221,7 +229,7 @@ impl Comparison {
         }
     }
 
-    pub fn headline(&self) -> &'static str {
+    pub fn describe_verdict(&self) -> &'static str {
         match self.verdict {
             Verdict::NoDifference => "no difference",
             Verdict::Better => "B is better",
@@ -230,11 +238,11 @@ impl Comparison {
         }
     }
 
-    pub fn table(&self) -> Table {
+    pub fn build_table(&self) -> Table {
         let percent = |ratio: f64| format!("{:+.1} %", (ratio - 1.0) * 100.0);
         let mut table = Table::new(&["", "A", "B", "change", "99 % interval", "verdict"]);
         for Row { quorums, metric, ratio, verdict } in &self.rows {
-            table.row([
+            table.add_row([
                 format!("{quorums} {metric}").trim_start().to_owned(),
                 format_number(ratio.a),
                 format_number(ratio.b),
@@ -247,9 +255,9 @@ impl Comparison {
         table
     }
 
-    pub fn text(&self) -> String {
+    pub fn format_text(&self) -> String {
         let notes: String = self.notes.iter().map(|note| format!("note: {note}\n")).collect();
-        format!("{}{notes}verdict: {}\n", self.table().text(), self.headline())
+        format!("{}{notes}verdict: {}\n", self.build_table().format_text(), self.describe_verdict())
     }
 }
 
@@ -257,21 +265,24 @@ impl Comparison {
 mod tests {
     use super::*;
 
-    fn runs(rates: &[f64]) -> Vec<Report> {
+    fn build_runs(rates: &[f64]) -> Vec<Report> {
         rates.iter().map(|&throughput| Report { throughput, ..Report::default() }).collect()
     }
 
-    fn verdict(a: &[Report], b: &[Report]) -> Verdict {
-        compare(a, b, None).unwrap().verdict
+    fn judge_runs(a: &[Report], b: &[Report]) -> Verdict {
+        compare_runs(a, b, None).unwrap().verdict
     }
 
     #[test]
     fn change_counts_only_beyond_noise_and_threshold() {
-        let base = runs(&[99.0, 100.0, 101.0]);
-        assert_eq!(verdict(&base, &runs(&[119.0, 120.0, 121.0])), Verdict::Better);
-        assert_eq!(verdict(&base, &runs(&[79.0, 80.0, 81.0])), Verdict::Worse);
-        assert_eq!(verdict(&base, &runs(&[60.0, 80.0, 100.0])), Verdict::NoDifference);
-        assert_eq!(verdict(&runs(&[100.0; 3]), &runs(&[102.0; 3])), Verdict::NoDifference);
+        let base = build_runs(&[99.0, 100.0, 101.0]);
+        assert_eq!(judge_runs(&base, &build_runs(&[119.0, 120.0, 121.0])), Verdict::Better);
+        assert_eq!(judge_runs(&base, &build_runs(&[79.0, 80.0, 81.0])), Verdict::Worse);
+        assert_eq!(judge_runs(&base, &build_runs(&[60.0, 80.0, 100.0])), Verdict::NoDifference);
+        assert_eq!(
+            judge_runs(&build_runs(&[100.0; 3]), &build_runs(&[102.0; 3])),
+            Verdict::NoDifference
+        );
     }
 
     #[test]
@@ -281,19 +292,22 @@ mod tests {
             [Report { series, ..Report::default() }]
         };
         let base = run([100.0; 5]);
-        assert_eq!(verdict(&base, &run([93.0; 5])), Verdict::NoDifference);
-        assert_eq!(verdict(&base, &run([80.0; 5])), Verdict::Worse);
-        assert_eq!(verdict(&base, &run([100.0, 100.0, 0.0, 0.0, 0.0])), Verdict::Worse);
-        assert!(matches!(compare(&base, &runs(&[1.0]), None), Err(CompareError::TooFewSamples)));
+        assert_eq!(judge_runs(&base, &run([93.0; 5])), Verdict::NoDifference);
+        assert_eq!(judge_runs(&base, &run([80.0; 5])), Verdict::Worse);
+        assert_eq!(judge_runs(&base, &run([100.0, 100.0, 0.0, 0.0, 0.0])), Verdict::Worse);
+        assert!(matches!(
+            compare_runs(&base, &build_runs(&[1.0]), None),
+            Err(CompareError::TooFewSamples)
+        ));
     }
 
     #[test]
     fn failures_spoil_a_win_and_other_loads_are_refused() {
-        let base = runs(&[100.0; 3]);
-        let mut fast = runs(&[200.0; 3]);
+        let base = build_runs(&[100.0; 3]);
+        let mut fast = build_runs(&[200.0; 3]);
         fast[0].errors.insert("busy".to_owned(), 5);
-        assert_eq!(verdict(&base, &fast), Verdict::Mixed);
+        assert_eq!(judge_runs(&base, &fast), Verdict::Mixed);
         fast[0].depth = 2;
-        assert!(matches!(compare(&base, &fast, None), Err(CompareError::DifferentLoads(..))));
+        assert!(matches!(compare_runs(&base, &fast, None), Err(CompareError::DifferentLoads(..))));
     }
 }

@@ -21,7 +21,7 @@ pub struct Request {
 }
 
 /// Size of one read, and the minimum capacity of `Connection::partial`.
-pub const READ_BYTES: usize = 256 * 1024;
+pub const READ_BUFFER_BYTES: usize = 256 * 1024;
 
 pub struct Connection {
     /// `None` from a failure until the replacement.
@@ -67,7 +67,7 @@ impl Connection {
     }
 
     /// Requires that no request is in flight.
-    pub fn attach(&mut self, stream: Stream<TcpStream>, node: usize) {
+    pub fn attach_stream(&mut self, stream: Stream<TcpStream>, node: usize) {
         self.stream = Some(stream);
         self.node = node;
         self.accepts_requests = true;
@@ -95,7 +95,7 @@ impl Connection {
 
     /// Appends a request to the output buffer; requires fewer than `depth` in flight.
     #[inline]
-    pub fn enqueue<D: Driver>(
+    pub fn enqueue_request<D: Driver>(
         &mut self,
         driver: &mut D,
         request: Request,
@@ -113,7 +113,7 @@ impl Connection {
         let Some(stream) = &mut self.stream else { return Ok(()) };
         while self.written < self.output.len() {
             match stream.write(&self.output[self.written..]) {
-                Ok(0) => return Err(connection_closed()),
+                Ok(0) => return Err(build_closed_error()),
                 Ok(written) => self.written += written,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
@@ -132,8 +132,8 @@ impl Connection {
     }
 
     /// Reads until the socket is empty and passes request, outcome and reply to `complete`. All
-    /// connections share `scratch`, which keeps it in the CPU cache.
-    pub fn receive<D: Driver>(
+    /// connections share `scratch`, so that it stays in the CPU cache.
+    pub fn receive_replies<D: Driver>(
         &mut self,
         driver: &mut D,
         scratch: &mut [u8],
@@ -147,7 +147,7 @@ impl Connection {
                 if use_scratch { &mut *scratch } else { &mut self.partial[self.partial_len..] };
             let capacity = target.len();
             let read = match stream.read(target) {
-                Ok(0) => return Err(connection_closed()),
+                Ok(0) => return Err(build_closed_error()),
                 Ok(read) => read,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,
@@ -224,14 +224,14 @@ impl Connection {
     /// Makes room in `partial` for a reply of `need` bytes, and for at least a quarter of a read
     /// behind the bytes it holds.
     fn reserve_partial(&mut self, need: usize) {
-        let len = need.max(self.partial_len).max(READ_BYTES) + READ_BYTES / 4;
+        let len = need.max(self.partial_len).max(READ_BUFFER_BYTES) + READ_BUFFER_BYTES / 4;
         if self.partial_len > 0 || need > 0 {
             self.partial.resize(len.max(self.partial.len()), 0);
         }
     }
 }
 
-fn connection_closed() -> BenchError {
+fn build_closed_error() -> BenchError {
     BenchError::io(
         "a connection was closed by the server",
         std::io::Error::from(ErrorKind::ConnectionReset),

@@ -74,7 +74,8 @@ impl CoronetDriver {
         depth: usize,
         timeout: Duration,
     ) -> Result<Self, BenchError> {
-        let mut connected = Err(BenchError::Refused("no address is given".to_owned()));
+        let mut connected =
+            Err(BenchError::Refused("no address is given: use --addr HOST:PORT".to_owned()));
         for addr in addr.split(',') {
             connected =
                 connect(addr, CoreId::ANY, timeout).map(|(stream, hello)| (addr, stream, hello));
@@ -103,7 +104,11 @@ impl CoronetDriver {
             }
         };
         if partition_cores.len() != partition_map.partitions() as usize {
-            return Err(BenchError::Protocol("HELLO and TOPOLOGY differ in partitions".into()));
+            return Err(BenchError::Protocol(format!(
+                "HELLO reports {} partitions, TOPOLOGY {}",
+                hello.partitions,
+                partition_cores.len()
+            )));
         }
         let mode = settings.is_strict.then_some(QuorumMode::Strict);
         let mut get_header = RequestHeader::new(Op::Get, 0);
@@ -157,7 +162,7 @@ fn fetch_topology(
 fn assign_partitions(topology: &TopologyReply) -> Result<(Vec<Target>, Vec<usize>), BenchError> {
     let table = PlacementTable::decode(&topology.table).map_err(|_| {
         BenchError::Refused(
-            "the cluster is not bootstrapped yet: not all initial nodes have joined".to_owned(),
+            "the cluster is not bootstrapped yet: start all of its initial nodes".to_owned(),
         )
     })?;
     let mut targets: BTreeMap<NodeId, Target> = BTreeMap::new();
@@ -171,7 +176,9 @@ fn assign_partitions(topology: &TopologyReply) -> Result<(Vec<Target>, Vec<usize
     let core_of = |partition| {
         let list = table.preference_list(partition, topology.replicas);
         let target = list.iter().find_map(|id| targets.get(id)).or(targets.values().next());
-        let target = target.ok_or_else(|| BenchError::Refused("no node is alive".to_owned()))?;
+        let target = target.ok_or_else(|| {
+            BenchError::Refused("no node is alive: see `coronet status`".to_owned())
+        })?;
         let map = PartitionMap::new(table.partitions(), target.cores)
             .map_err(|e| BenchError::Protocol(e.to_string()))?;
         Ok(target.first_core + usize::from(map.core_of(partition).0))
@@ -199,7 +206,6 @@ fn connect(
     Ok((stream, reply))
 }
 
-/// Returns the counters of one node.
 pub fn fetch_counters(addr: &str, timeout: Duration) -> Result<Counters, BenchError> {
     let (mut stream, hello) = connect(addr, CoreId::ANY, timeout)?;
     send_request(&mut stream, &Request::Stats, hello.limits.max_reply, |header, body| {
@@ -248,10 +254,10 @@ fn parse_frame(input: &[u8], max_reply: u32) -> Result<Parsed<ReplyFrame<'_>>, B
 
 fn check_status(header: &ReplyHeader) -> Result<(), BenchError> {
     match header.status {
-        Status::Error(code) => {
-            Err(BenchError::Refused(format!("the server refused the request: {code}")))
-        }
-        _ => Ok(()),
+        Status::Error(code) => Err(BenchError::Refused(format!(
+            "the server refused the request: {code}; check the login and the node's log"
+        ))),
+        Status::Ok | Status::NotFound => Ok(()),
     }
 }
 

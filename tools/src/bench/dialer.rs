@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::driver::Driver;
 use super::stream::Stream;
 
-/// Pause between attempts to reach a node.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -34,7 +33,7 @@ impl Dialer {
         Dialer { lost, dialed }
     }
 
-    pub fn replace(&self, number: usize) {
+    pub fn request_replacement(&self, number: usize) {
         // The thread outlives the sender.
         let _ = self.lost.send(number);
     }

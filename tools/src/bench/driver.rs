@@ -51,7 +51,6 @@ impl std::fmt::Display for Quorums {
     }
 }
 
-/// One request about a key.
 #[derive(Clone, Copy)]
 pub enum WireRequest<'a> {
     Get,
@@ -60,14 +59,13 @@ pub enum WireRequest<'a> {
         context: &'a [u8],
     },
     Delete,
-    /// Lists up to `limit` keys with the prefix that follow the key.
+    /// Lists up to `limit` keys that have `prefix` and follow the request's key.
     Scan {
         prefix: &'a [u8],
         limit: u32,
     },
 }
 
-/// Result of one request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome<'a> {
     Value(&'a [u8]),

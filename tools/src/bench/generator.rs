@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use mio::{Events, Token};
 use serde::{Deserialize, Serialize};
 
-use super::connection::{READ_BYTES, Request};
+use super::connection::{READ_BUFFER_BYTES, Request};
 use super::driver::{BenchError, Driver, Op, Outcome, WireRequest};
 use super::keys::{KeyFormat, Values};
 use super::phase::{Part, Phase, PhaseResult, Plan};
@@ -15,14 +15,15 @@ use super::record::Interval;
 use super::source::KeySource;
 use super::workload::Workload;
 
-/// Timeouts and replaced connections are noticed at most this late.
+/// Timeouts and replaced connections are noticed at most 20 ms late.
 const UPKEEP_INTERVAL_NANOS: u64 = 20_000_000;
 /// The loop spins instead of sleeping for the last 2 ms before a scheduled send, because epoll
 /// sleeps in whole milliseconds.
 const SPIN_NANOS: u64 = 2_000_000;
-/// A core that owns hardly any of the drawn keys gets a foreign one after this many draws per core.
+/// A core that owns hardly any of the drawn keys gets a foreign one after 32 draws per core.
 const MAX_DRAWS_PER_CORE: usize = 32;
-/// With fewer keys one source serves all connections, and the server forwards requests.
+/// With fewer than 256 keys per core, one source serves all connections, and the server forwards
+/// requests.
 const MIN_KEYS_PER_CORE: u64 = 256;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,7 +60,6 @@ pub struct Generator<D> {
 }
 
 impl<D: Driver> Generator<D> {
-    /// Opens the connections.
     pub fn open(driver: D, setup: Setup) -> Result<Generator<D>, BenchError> {
         let mut pool = Pool::open(&driver, &setup)?;
         let workload = &setup.workload;
@@ -79,7 +79,7 @@ impl<D: Driver> Generator<D> {
             format: KeyFormat::new(&setup.prefix, workload.key_size as usize),
             values: Values::new(workload.value_size as usize),
             start: Instant::now(),
-            scratch: vec![0; READ_BYTES],
+            scratch: vec![0; READ_BUFFER_BYTES],
             key: Vec::new(),
             value: Vec::new(),
             next_connection: 0,
@@ -117,7 +117,7 @@ impl<D: Driver> Generator<D> {
                 }
             }
             if phase.is_stopping && phase.in_flight == 0 {
-                return Ok(self.finish(phase.result));
+                return Ok(self.finish_phase(phase.result));
             }
             self.process_events(&mut events, now, &mut phase)?;
         }
@@ -128,7 +128,7 @@ impl<D: Driver> Generator<D> {
         self.start.elapsed().as_nanos() as u64
     }
 
-    fn finish(&mut self, mut result: PhaseResult) -> PhaseResult {
+    fn finish_phase(&mut self, mut result: PhaseResult) -> PhaseResult {
         for connection in &mut self.pool.connections {
             result.sent_bytes += std::mem::take(&mut connection.sent_bytes);
             result.received_bytes += std::mem::take(&mut connection.received_bytes);
@@ -138,10 +138,13 @@ impl<D: Driver> Generator<D> {
     }
 
     fn is_window_over(&self, now: u64, phase: &Phase) -> bool {
-        let is_filled = || phase.plan.is_fill && self.sources.iter().all(KeySource::is_filled);
         phase.result.ended_early.is_some()
             || phase.plan.time.is_some_and(|time| phase.elapsed(now) >= time)
-            || phase.in_flight == 0 && (!phase.can_issue() || is_filled())
+            || phase.in_flight == 0 && (!phase.can_issue() || self.is_fill_complete(phase))
+    }
+
+    fn is_fill_complete(&self, phase: &Phase) -> bool {
+        phase.plan.is_fill && self.sources.iter().all(KeySource::is_filled)
     }
 
     /// A phase without a time limit would wait forever for a server that stays down.
@@ -159,7 +162,7 @@ impl<D: Driver> Generator<D> {
     }
 
     fn maintain_connections(&mut self, now: u64, phase: &mut Phase) -> Result<(), BenchError> {
-        self.pool.adopt_dialed(phase.elapsed(now))?;
+        self.pool.adopt_replacements(phase.elapsed(now))?;
         let timeout = self.setup.timeout.as_nanos() as u64;
         for index in 0..self.pool.connections.len() {
             let oldest = self.pool.connections[index].oldest_request();
@@ -200,11 +203,12 @@ impl<D: Driver> Generator<D> {
         for event in &*events {
             let Token(index) = event.token();
             let is_closed = event.is_read_closed() || event.is_error();
-            let received = if event.is_readable() { self.receive(index, phase) } else { Ok(()) };
+            let received =
+                if event.is_readable() { self.receive_replies(index, phase) } else { Ok(()) };
             match received {
                 Ok(()) if !is_closed => self.refill_connection(index, phase),
                 Err(error @ BenchError::Protocol(_)) => return Err(error),
-                _ => self.fail_connection(index, "connection-lost", phase),
+                Ok(()) | Err(_) => self.fail_connection(index, "connection-lost", phase),
             }
         }
         Ok(())
@@ -268,7 +272,7 @@ impl<D: Driver> Generator<D> {
             },
         };
         let request = Request { op, key, scheduled, sent: now };
-        self.pool.connections[index].enqueue(&mut self.driver, request, &self.key, wire);
+        self.pool.connections[index].enqueue_request(&mut self.driver, request, &self.key, wire);
         phase.issued += 1;
         phase.in_flight += 1;
         true
@@ -281,7 +285,8 @@ impl<D: Driver> Generator<D> {
         let source = &mut self.sources[core];
         let mut draws_left = if is_fill { usize::MAX } else { MAX_DRAWS_PER_CORE * cores };
         loop {
-            let (op, key) = if is_fill { (Op::Put, source.next_to_fill()?) } else { source.draw() };
+            let (op, key) =
+                if is_fill { (Op::Put, source.next_to_fill()?) } else { source.draw_operation() };
             self.format.write(key, &mut self.key);
             draws_left -= 1;
             if cores == 1 || draws_left == 0 || self.driver.owner(&self.key) == core {
@@ -290,14 +295,14 @@ impl<D: Driver> Generator<D> {
         }
     }
 
-    fn receive(&mut self, index: usize, phase: &mut Phase) -> Result<(), BenchError> {
+    fn receive_replies(&mut self, index: usize, phase: &mut Phase) -> Result<(), BenchError> {
         // Replies of one read arrived together, so they share a clock reading.
         let now = self.now();
         let Generator { driver, scratch, values, setup, .. } = self;
         let connection = &mut self.pool.connections[index];
         let retry = &mut self.sources[connection.core].retry;
         let mut write_backs = Vec::new();
-        let received = connection.receive(driver, scratch, |request, outcome, reply| {
+        let received = connection.receive_replies(driver, scratch, |request, outcome, reply| {
             match find_reply_error(&request, &outcome, values, setup.checks_content)? {
                 None if request.op == Op::Rmw && outcome != Outcome::Stored => {
                     write_backs.push((request, D::causal_context(reply).to_vec()));
@@ -317,7 +322,7 @@ impl<D: Driver> Generator<D> {
             self.format.write(request.key, &mut self.key);
             values.write(request.key, &mut self.value);
             let put = WireRequest::Put { value: &self.value, context: &context };
-            connection.enqueue(driver, request, &self.key, put);
+            connection.enqueue_request(driver, request, &self.key, put);
         }
         received
     }
@@ -345,7 +350,9 @@ fn find_reply_error<'a>(
         | (Op::Get | Op::Rmw | Op::Scan, Outcome::Missing)
         | (Op::Scan, Outcome::Listed) => Ok(None),
         (_, Outcome::Failed(kind)) => Ok(Some(kind.as_ref())),
-        _ => Err(BenchError::Protocol("a reply of the wrong kind".into())),
+        (op, Outcome::Value(_) | Outcome::Missing | Outcome::Stored | Outcome::Listed) => {
+            Err(BenchError::Protocol(format!("a reply of the wrong kind to a {op}")))
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 type Store = Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>;
 
 /// Serves PING, GET and SET; the first `refuse` writes fail.
-fn serve(stream: TcpStream, store: &Store, refuse: &Mutex<u32>) -> std::io::Result<()> {
+fn serve_resp(stream: TcpStream, store: &Store, refuse: &Mutex<u32>) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let mut writer = stream.try_clone()?;
     let mut reader = BufReader::new(stream);
@@ -68,7 +68,7 @@ fn start_server(refuse: u32) -> (String, Store) {
         for stream in listener.incoming() {
             let store = shared.clone();
             let refuse = refuse.clone();
-            std::thread::spawn(move || serve(stream.unwrap(), &store, &refuse));
+            std::thread::spawn(move || serve_resp(stream.unwrap(), &store, &refuse));
         }
     });
     (addr, store)
@@ -77,7 +77,7 @@ fn start_server(refuse: u32) -> (String, Store) {
 const READS: Mix =
     Mix { read: 100, update: 0, insert: 0, scan: 0, read_modify_write: 0, delete: 0 };
 
-fn setup(keys: u64, value_size: usize) -> Setup {
+fn build_setup(keys: u64, value_size: usize) -> Setup {
     Setup {
         part: Part { index: 0, count: 1 },
         connections: 3,
@@ -96,13 +96,13 @@ fn setup(keys: u64, value_size: usize) -> Setup {
     }
 }
 
-fn run(addr: &str, setup: Setup, plan: Plan) -> PhaseResult {
+fn run_plan(addr: &str, setup: Setup, plan: Plan) -> PhaseResult {
     let mut generator = Generator::open(RespDriver::new(addr), setup).unwrap();
     let plan = Plan { interval: Duration::from_secs(1), ..plan };
     generator.run(plan, &AtomicBool::new(false), drop).unwrap()
 }
 
-fn fill_plan() -> Plan {
+fn plan_fill() -> Plan {
     Plan { is_fill: true, ..Plan::default() }
 }
 
@@ -113,27 +113,30 @@ fn plan_requests(count: u64) -> Plan {
 #[test]
 fn fill_repeats_refused_writes() {
     let (addr, store) = start_server(7);
-    let filled = run(&addr, setup(500, 100), fill_plan());
+    let filled = run_plan(&addr, build_setup(500, 100), plan_fill());
     assert_eq!(store.lock().unwrap().len(), 500);
     assert_eq!(filled.window.successes, 500);
     assert_eq!(filled.recorder.errors["BUSY"], 7);
-    let get = run(&addr, setup(500, 100), plan_requests(2000)).recorder.figures(Op::Get).unwrap();
+    let get = run_plan(&addr, build_setup(500, 100), plan_requests(2000))
+        .recorder
+        .summarize_op(Op::Get)
+        .unwrap();
     assert_eq!((get.count, get.missing), (2000, 0));
 }
 
 #[test]
 fn reply_larger_than_read_buffer_is_reassembled() {
     let (addr, _store) = start_server(0);
-    let setup = setup(6, 3 * READ_BYTES + 17);
-    run(&addr, setup.clone(), fill_plan());
-    assert_eq!(run(&addr, setup, plan_requests(60)).window.successes, 60);
+    let setup = build_setup(6, 3 * READ_BUFFER_BYTES + 17);
+    run_plan(&addr, setup.clone(), plan_fill());
+    assert_eq!(run_plan(&addr, setup, plan_requests(60)).window.successes, 60);
 }
 
 #[test]
 fn missing_and_wrong_values_are_counted_separately() {
     let (addr, store) = start_server(0);
-    let read = || run(&addr, setup(1, 20), plan_requests(1)).recorder;
-    assert_eq!(read().figures(Op::Get).unwrap().missing, 1);
+    let read = || run_plan(&addr, build_setup(1, 20), plan_requests(1)).recorder;
+    assert_eq!(read().summarize_op(Op::Get).unwrap().missing, 1);
     store.lock().unwrap().insert(b"k:000000000000".to_vec(), vec![0; 20]);
     assert_eq!(read().errors["wrong-content"], 1);
     store.lock().unwrap().insert(b"k:000000000000".to_vec(), vec![0; 21]);
@@ -143,19 +146,23 @@ fn missing_and_wrong_values_are_counted_separately() {
 #[test]
 fn open_loop_sends_at_the_fixed_rate() {
     let (addr, _store) = start_server(0);
-    let result = run(&addr, setup(10, 10), Plan { rate: Some(5_000.0), ..plan_requests(500) });
+    let result =
+        run_plan(&addr, build_setup(10, 10), Plan { rate: Some(5_000.0), ..plan_requests(500) });
     assert_eq!(result.window.successes, 500);
     // The last of 500 requests is due 99.8 ms after the first.
     assert!(result.window.length >= Duration::from_micros(99_800), "{:?}", result.window);
-    assert!(result.recorder.figures(Op::Get).unwrap().response_us.is_some());
+    assert!(result.recorder.summarize_op(Op::Get).unwrap().response_us.is_some());
 }
 
 #[test]
 fn read_modify_write_writes_and_counts_once() {
     let (addr, store) = start_server(0);
-    let mut setup = setup(1, 10);
+    let mut setup = build_setup(1, 10);
     setup.workload.mix = Mix { read_modify_write: 100, ..Mix::default() };
-    assert_eq!(run(&addr, setup, plan_requests(20)).recorder.figures(Op::Rmw).unwrap().count, 20);
+    assert_eq!(
+        run_plan(&addr, setup, plan_requests(20)).recorder.summarize_op(Op::Rmw).unwrap().count,
+        20
+    );
     assert_eq!(store.lock().unwrap().len(), 1);
 }
 
@@ -170,7 +177,7 @@ fn start_failing_server(closes: bool) -> (String, Store) {
         first.read_exact(&mut [0; 6])?;
         first.write_all(b"+PONG\r\n")?;
         let _open = (!closes).then_some(first);
-        serve(listener.accept()?.0, &shared, &Mutex::new(0))
+        serve_resp(listener.accept()?.0, &shared, &Mutex::new(0))
     });
     (addr, store)
 }
@@ -178,7 +185,7 @@ fn start_failing_server(closes: bool) -> (String, Store) {
 #[test]
 fn lost_connection_is_reported_and_replaced() {
     let (addr, store) = start_failing_server(true);
-    let result = run(&addr, Setup { connections: 1, ..setup(10, 10) }, fill_plan());
+    let result = run_plan(&addr, Setup { connections: 1, ..build_setup(10, 10) }, plan_fill());
     assert_eq!(result.recorder.errors["connection-lost"], 4);
     let events: Vec<_> = result.events.iter().map(|event| &event.what).collect();
     assert_eq!(events, ["connection-lost", "reconnected"]);
@@ -188,7 +195,7 @@ fn lost_connection_is_reported_and_replaced() {
 #[test]
 fn run_against_silent_or_refusing_server_ends() {
     let open = |addr: &str| {
-        let setup = Setup { connections: 1, ..setup(10, 10) };
+        let setup = Setup { connections: 1, ..build_setup(10, 10) };
         let mut generator = Generator::open(RespDriver::new(addr), setup).unwrap();
         generator.setup.timeout = Duration::from_millis(50);
         generator
@@ -196,6 +203,6 @@ fn run_against_silent_or_refusing_server_ends() {
     let stop = AtomicBool::new(false);
     let silent = open(&start_failing_server(false).0).run(plan_requests(4), &stop, drop).unwrap();
     assert_eq!(silent.recorder.errors["timeout"], 4);
-    let refused = open(&start_server(u32::MAX).0).run(fill_plan(), &stop, drop).unwrap();
+    let refused = open(&start_server(u32::MAX).0).run(plan_fill(), &stop, drop).unwrap();
     assert!(refused.ended_early.unwrap().contains("no request has succeeded"));
 }

@@ -3,7 +3,7 @@
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// 10 minutes; longer latencies are recorded as this.
+/// Longer latencies are recorded as 10 minutes.
 const MAX_LATENCY_NANOS: u64 = 600 * 1_000_000_000;
 /// Buckets in a report are up to 3 % wide.
 const BUCKET_GROWTH: f64 = 1.03;
@@ -44,7 +44,7 @@ impl<const DIGITS: u8> Latencies<DIGITS> {
     }
 
     /// Highest latency in microseconds and count of each bucket that is not empty.
-    pub fn buckets(&self) -> Vec<(f64, u64)> {
+    pub fn collect_buckets(&self) -> Vec<(f64, u64)> {
         let mut buckets: Vec<(f64, u64)> = Vec::new();
         let mut limit = 0.0;
         for (nanos, count) in self.counts() {
@@ -107,7 +107,7 @@ impl Percentiles {
     }
 }
 
-/// Formats a latency with a suitable unit.
+/// Uses the largest of us, ms and s in which the latency is at least 1.
 pub fn format_micros(micros: f64) -> String {
     match micros {
         ..10.0 => format!("{micros:.2} us"),
@@ -123,18 +123,20 @@ mod tests {
 
     #[test]
     fn sum_of_transferred_parts_equals_the_whole() {
-        let [mut whole, mut fast, mut slow]: [Latencies<3>; 3] = Default::default();
+        let mut whole = Latencies::<3>::default();
+        let mut fast = Latencies::<3>::default();
+        let mut slow = Latencies::<3>::default();
         for nanos in (1..2000).map(|n| n * n * n).chain([u64::MAX]) {
             whole.record(nanos);
             if nanos < 1_000_000 { fast.record(nanos) } else { slow.record(nanos) }
         }
         fast.add(&serde_json::from_str(&serde_json::to_string(&slow).unwrap()).unwrap());
         assert_eq!(fast.percentiles(), whole.percentiles());
-        assert_eq!(fast.buckets().iter().map(|bucket| bucket.1).sum::<u64>(), 2000);
+        assert_eq!(fast.collect_buckets().iter().map(|bucket| bucket.1).sum::<u64>(), 2000);
     }
 
     #[test]
-    fn latencies_have_a_suitable_unit() {
+    fn longer_latency_gets_a_larger_unit() {
         let texts = [0.95, 95.0, 95e3, 95e6].map(format_micros);
         assert_eq!(texts, ["0.95 us", "95.0 us", "95.00 ms", "95.00 s"]);
     }

@@ -19,7 +19,6 @@ pub enum Distribution {
 
 /// A prime above [`MAX_KEYS`], so it is coprime to every allowed number of keys.
 const SCATTER_PRIME: u64 = 2_654_435_761;
-/// Maximum number of keys of a run.
 pub const MAX_KEYS: u64 = 2_000_000_000;
 
 /// Draws key numbers; equal seeds give equal sequences.
@@ -37,7 +36,10 @@ pub struct KeyPicker {
 impl KeyPicker {
     /// Draws from `0..keys`; inserts continue after the last key.
     pub fn new(distribution: Distribution, keys: u64, exponent: f64, seed: u64) -> KeyPicker {
-        assert!((1..=MAX_KEYS).contains(&keys), "the number of keys is out of range");
+        assert!(
+            (1..=MAX_KEYS).contains(&keys),
+            "{keys} keys are out of range: use 1 to {MAX_KEYS}"
+        );
         KeyPicker {
             distribution,
             keys,
@@ -52,9 +54,9 @@ impl KeyPicker {
     #[inline]
     pub fn next_read(&mut self) -> u64 {
         match self.distribution {
-            Distribution::Uniform => self.random.below(self.keys),
+            Distribution::Uniform => self.random.draw_below(self.keys),
             Distribution::Zipfian => self.draw_scattered(),
-            Distribution::Latest => self.next_insert - 1 - self.zipf.sample(&mut self.random),
+            Distribution::Latest => self.next_insert - 1 - self.zipf.draw_rank(&mut self.random),
             Distribution::Sequential => advance_counter(&mut self.next_read, self.keys),
         }
     }
@@ -76,7 +78,7 @@ impl KeyPicker {
     /// Maps a zipfian rank one to one to a key number, so that hot keys are not adjacent.
     #[inline]
     fn draw_scattered(&mut self) -> u64 {
-        let rank = self.zipf.sample(&mut self.random);
+        let rank = self.zipf.draw_rank(&mut self.random);
         (u128::from(rank) * u128::from(SCATTER_PRIME) % u128::from(self.keys)) as u64
     }
 }
@@ -152,7 +154,7 @@ impl Values {
     /// Returns the key number, how many bytes of it the value starts with, and the rest of the
     /// value.
     #[inline]
-    pub fn parts(&self, number: u64) -> ([u8; STAMP_BYTES], usize, &[u8]) {
+    pub fn derive_parts(&self, number: u64) -> ([u8; STAMP_BYTES], usize, &[u8]) {
         let stamp = STAMP_BYTES.min(self.size);
         // The top bits of the product spread adjacent keys over the whole pattern.
         let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -163,7 +165,7 @@ impl Values {
     /// Replaces the content of `value`.
     #[inline]
     pub fn write(&self, number: u64, value: &mut Vec<u8>) {
-        let (number, stamp, body) = self.parts(number);
+        let (number, stamp, body) = self.derive_parts(number);
         value.clear();
         value.extend_from_slice(&number[..stamp]);
         value.extend_from_slice(body);
@@ -171,7 +173,7 @@ impl Values {
 
     /// Whether `value` is the value of key `number`.
     pub fn matches(&self, number: u64, value: &[u8]) -> bool {
-        let (number, stamp, body) = self.parts(number);
+        let (number, stamp, body) = self.derive_parts(number);
         value.len() == self.size && value[..stamp] == number[..stamp] && value[stamp..] == *body
     }
 }
@@ -181,14 +183,14 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    fn gcd(a: u64, b: u64) -> u64 {
-        if b == 0 { a } else { gcd(b, a % b) }
+    fn compute_gcd(a: u64, b: u64) -> u64 {
+        if b == 0 { a } else { compute_gcd(b, a % b) }
     }
 
     #[test]
     fn values_of_adjacent_keys_do_not_overlap() {
         let values = Values::new(1024);
-        let start = |number| values.parts(number).2.as_ptr() as usize;
+        let start = |number| values.derive_parts(number).2.as_ptr() as usize;
         for first in [0u64, 1_000, 123_456_789] {
             let mut all: Vec<usize> = (first..first + 64).map(start).collect();
             all.sort_unstable();
@@ -199,7 +201,7 @@ mod tests {
     #[test]
     fn scatter_is_one_to_one() {
         for keys in [1u64, 2, 10, 1000, 4096, 1_000_000, MAX_KEYS] {
-            assert_eq!(gcd(SCATTER_PRIME, keys), 1);
+            assert_eq!(compute_gcd(SCATTER_PRIME, keys), 1);
         }
         let hit: BTreeSet<u64> = (0..1000u64).map(|rank| rank * SCATTER_PRIME % 1000).collect();
         assert_eq!(hit.len(), 1000);

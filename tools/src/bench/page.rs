@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::compare::{Comparison, distinct_quorums};
+use super::compare::{Comparison, list_distinct_quorums};
 use super::driver::Op;
 use super::histogram::format_micros;
 use super::report::Report;
@@ -20,19 +20,19 @@ pub fn render_runs(runs: &[Report]) -> String {
     let mut page = Page::new("Coronet benchmark");
     let loads = runs.iter().map(|run| format!("{}: {}", run.workload.name, run.describe_load()));
     for load in BTreeSet::from_iter(loads) {
-        page.paragraph(&load);
+        page.add_paragraph(&load);
     }
     for command in BTreeSet::from_iter(runs.iter().map(|run| &run.command)) {
-        page.code(command);
+        page.add_code(command);
     }
-    for warning in BTreeSet::from_iter(runs.iter().flat_map(Report::warnings)) {
-        page.callout(&warning);
+    for warning in BTreeSet::from_iter(runs.iter().flat_map(Report::collect_warnings)) {
+        page.add_callout(&warning);
     }
     if let [run] = runs {
         add_headline(&mut page, run);
     }
     add_searches(&mut page, runs);
-    page.heading("Latency").table(&build_latency_table(runs));
+    page.add_heading("Latency").add_table(&build_latency_table(runs));
     add_distributions(&mut page, &group_by_quorums("", runs));
     add_client_series(&mut page, runs);
     add_failures(&mut page, runs);
@@ -43,27 +43,28 @@ pub fn render_runs(runs: &[Report]) -> String {
 
 pub fn render_comparison(comparison: &Comparison, a: &[Report], b: &[Report]) -> String {
     let mut page = Page::new("Coronet benchmark: B against A");
-    page.callout(&format!("Verdict: {}", comparison.headline())).table(&comparison.table());
+    page.add_callout(&format!("Verdict: {}", comparison.describe_verdict()))
+        .add_table(&comparison.build_table());
     for note in &comparison.notes {
-        page.paragraph(&format!("Note: {note}."));
+        page.add_paragraph(&format!("Note: {note}."));
     }
     let mut throughput = build_time_chart("Throughput", Axis::linear("requests/s"), &[]);
     let mut groups = Vec::new();
     for (name, runs) in [("A", a), ("B", b)] {
         let command = runs.first().map_or("", |run| &run.command);
-        page.code(&format!("{name} ({} x): {command}", runs.len()));
+        page.add_code(&format!("{name} ({} x): {command}", runs.len()));
         throughput
             .add(Series::line(name, collect_client_points(runs, |sample| Some(sample.throughput))));
         groups.extend(group_by_quorums(name, runs));
     }
-    page.chart(&throughput);
+    page.add_chart(&throughput);
     add_distributions(&mut page, &groups);
     page.render()
 }
 
 fn group_by_quorums<'a>(side: &str, runs: &'a [Report]) -> Vec<Group<'a>> {
     let select = |pair| runs.iter().filter(|run| run.quorums == pair).collect();
-    distinct_quorums(runs)
+    list_distinct_quorums(runs)
         .into_iter()
         .map(|pair| (format!("{side} {pair}"), select(pair)))
         .collect()
@@ -78,14 +79,14 @@ fn add_headline(page: &mut Page, run: &Report) {
     let mut figures = vec![("requests/s", format_number(run.throughput))];
     figures.extend(p99.iter().map(|(name, micros)| (name.as_str(), format_micros(*micros))));
     figures.push(("failed requests", run.failed().to_string()));
-    page.figures(&figures);
+    page.add_figures(&figures);
 }
 
 fn add_searches(page: &mut Page, runs: &[Report]) {
     for (name, run) in name_runs(runs) {
         let Some(search) = &run.search else { continue };
         let mut chart = Chart::new("Trials", Axis::linear("requests/s"), Axis::log("p99, ms"));
-        for (name, passed) in [("kept", true), ("missed", false)] {
+        for (name, passed) in [("met", true), ("missed", false)] {
             let trials = search.trials.iter().filter(|trial| trial.passed == passed);
             let points = trials.filter_map(|trial| Some((trial.rate, trial.p99_us? / 1e3)));
             chart.add(Series::scatter(name, points));
@@ -93,7 +94,9 @@ fn add_searches(page: &mut Page, runs: &[Report]) {
         let highest = search.trials.iter().map(|trial| trial.rate).fold(0.0, f64::max);
         let objective = [0.0, highest].map(|rate| (rate, search.objective_us / 1e3));
         chart.add(Series::dashed("objective", objective));
-        page.heading(&format!("Search {name}")).callout(&search.verdict()).chart(&chart);
+        page.add_heading(&format!("Search {name}"))
+            .add_callout(&search.format_verdict())
+            .add_chart(&chart);
     }
 }
 
@@ -107,16 +110,19 @@ fn build_latency_table(runs: &[Report]) -> Table {
             let counts = [name.clone(), op.to_string(), rate, figures.failed.to_string()];
             let p = figures.latency();
             let times = [p.p50, p.p90, p.p99, p.p999, p.p9999, p.max].map(format_micros);
-            table.row(counts.into_iter().chain(times));
+            table.add_row(counts.into_iter().chain(times));
         }
     }
     table
 }
 
-/// One chart per operation, with a line per group.
+fn has_figures(groups: &[Group<'_>], op: Op) -> bool {
+    groups.iter().flat_map(|(_, runs)| runs).any(|run| run.figures(op).is_some())
+}
+
+/// Adds one chart per operation, with a line per group.
 fn add_distributions(page: &mut Page, groups: &[Group<'_>]) {
-    let has_op = |op: &Op| groups.iter().flat_map(|g| &g.1).any(|run| run.figures(*op).is_some());
-    for op in Op::ALL.into_iter().filter(has_op) {
+    for op in Op::ALL.into_iter().filter(|&op| has_figures(groups, op)) {
         let ticks = [
             (2.0, "50"),
             (10.0, "90"),
@@ -130,14 +136,14 @@ fn add_distributions(page: &mut Page, groups: &[Group<'_>]) {
         for (name, runs) in groups {
             let figures = runs.iter().filter_map(|run| run.figures(op));
             let buckets = figures.flat_map(|figures| figures.histogram_us.iter().copied());
-            chart.add(Series::line(name, tail_curve(buckets.collect())));
+            chart.add(Series::line(name, build_tail_curve(buckets.collect())));
         }
-        page.chart(&chart);
+        page.add_chart(&chart);
     }
 }
 
 /// Points (n, milliseconds): one request in n took this long or longer.
-fn tail_curve(mut buckets: Vec<(f64, u64)>) -> Vec<(f64, f64)> {
+fn build_tail_curve(mut buckets: Vec<(f64, u64)>) -> Vec<(f64, f64)> {
     buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
     let total: f64 = buckets.iter().map(|bucket| bucket.1 as f64).sum();
     let mut slower = total;
@@ -163,10 +169,10 @@ fn build_time_chart(title: &str, y: Axis, runs: &[Report]) -> Chart {
     let mut chart = Chart::new(title, Axis::linear("seconds"), y);
     for (start, run) in pair_with_start_times(runs) {
         for event in &run.events {
-            chart.mark(start + event.at, &event.what);
+            chart.add_mark(start + event.at, &event.what);
         }
-        if distinct_quorums(runs).len() > 1 {
-            chart.mark(start, &run.quorums);
+        if list_distinct_quorums(runs).len() > 1 {
+            chart.add_mark(start, &run.quorums);
         }
     }
     chart
@@ -213,7 +219,7 @@ fn add_client_series(page: &mut Page, runs: &[Report]) {
         latency.add(Series::line(&format!("{op} p99"), p99).with_color(op as usize));
         latency.add(Series::dashed(&format!("{op} p50"), p50).with_color(op as usize));
     }
-    page.heading("Over time").chart(&throughput).chart(&latency);
+    page.add_heading("Over time").add_chart(&throughput).add_chart(&latency);
 }
 
 fn add_failures(page: &mut Page, runs: &[Report]) {
@@ -224,13 +230,13 @@ fn add_failures(page: &mut Page, runs: &[Report]) {
     for (name, run) in name_runs(runs) {
         for event in &run.events {
             let detail = format!("{} at {:.1} s", event.node, event.at);
-            table.row([name.clone(), event.what.clone(), detail]);
+            table.add_row([name.clone(), event.what.clone(), detail]);
         }
         for (kind, count) in &run.errors {
-            table.row([name.clone(), kind.clone(), format!("{count} requests failed")]);
+            table.add_row([name.clone(), kind.clone(), format!("{count} requests failed")]);
         }
     }
-    page.heading("Failures").table(&table);
+    page.add_heading("Failures").add_table(&table);
 }
 
 fn build_server_table(runs: &[Report]) -> Table {
@@ -255,14 +261,16 @@ fn build_server_table(runs: &[Report]) -> Table {
             storage.map(|storage| storage.write_delay_ms),
             storage.map(|storage| storage.write_stall_ms),
         ];
-        table.row([name].into_iter().chain(figures.map(|n| format_number(n.unwrap_or(f64::NAN)))));
+        table.add_row(
+            [name].into_iter().chain(figures.map(|n| format_number(n.unwrap_or(f64::NAN)))),
+        );
     }
     table
 }
 
 fn add_servers(page: &mut Page, runs: &[Report]) {
     if runs.iter().any(|run| run.server.is_some() || run.storage.is_some()) {
-        page.heading("Work of the servers").table(&build_server_table(runs));
+        page.add_heading("Work of the servers").add_table(&build_server_table(runs));
     }
     let nodes = || runs.iter().flat_map(|run| &run.nodes);
     if nodes().next().is_none() {
@@ -287,7 +295,7 @@ fn add_servers(page: &mut Page, runs: &[Report]) {
             collect_node_points(runs, addr, |s| Some(s.compaction_debt_mib)),
         ));
     }
-    page.chart(&cpu).chart(&disk).chart(&debt);
+    page.add_chart(&cpu).add_chart(&disk).add_chart(&debt);
 }
 
 fn add_overhead(page: &mut Page, runs: &[Report]) {
@@ -295,7 +303,7 @@ fn add_overhead(page: &mut Page, runs: &[Report]) {
         ["run", "processes", "CPU, % of a core", "CPU per request", "send lag p99", "unsent"];
     let mut table = Table::new(&header);
     for (name, run) in name_runs(runs) {
-        table.row([
+        table.add_row([
             name,
             run.processes.to_string(),
             format!("{:.0}", run.generator.percent),
@@ -304,7 +312,7 @@ fn add_overhead(page: &mut Page, runs: &[Report]) {
             run.unsent.to_string(),
         ]);
     }
-    page.heading("Overhead of the generator").table(&table).paragraph(
+    page.add_heading("Overhead of the generator").add_table(&table).add_paragraph(
         "An open loop spins until a request is due, so its CPU time is mostly waiting. Its send \
          lag, the time from due to sent, is part of the latencies above.",
     );
@@ -316,7 +324,7 @@ mod tests {
 
     #[test]
     fn tail_curve_places_each_bucket_at_its_percentile() {
-        let curve = tail_curve(vec![(5000.0, 10), (1000.0, 900), (2000.0, 90)]);
+        let curve = build_tail_curve(vec![(5000.0, 10), (1000.0, 900), (2000.0, 90)]);
         assert_eq!(curve, [(1.0, 1.0), (10.0, 2.0), (100.0, 5.0), (1000.0, 5.0)]);
     }
 }

@@ -54,6 +54,13 @@ pub struct Event {
     pub what: String,
 }
 
+impl Event {
+    /// Every process reports the same failure; reports less than 1 s apart count as one.
+    fn is_duplicate_of(&self, other: &Event) -> bool {
+        self.node == other.node && self.what == other.what && (self.at - other.at).abs() < 1.0
+    }
+}
+
 /// The measured span: from the first request to the time limit, or else to the last reply.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Window {
@@ -91,11 +98,7 @@ impl PhaseResult {
         self.ended_early = self.ended_early.take().or(other.ended_early);
         let known = self.events.len();
         for event in other.events {
-            // Every process notices the same failure.
-            let is_same = |old: &Event| {
-                old.node == event.node && old.what == event.what && (old.at - event.at).abs() < 1.0
-            };
-            if !self.events[..known].iter().any(is_same) {
+            if !self.events[..known].iter().any(|old| event.is_duplicate_of(old)) {
                 self.events.push(event);
             }
         }
@@ -177,7 +180,8 @@ impl Phase {
         })
     }
 
-    /// Returns the rest of the time series, unless it is too short for a meaningful rate.
+    /// Returns the rest of the time series, unless it follows a full interval and is shorter than
+    /// 1/4 of one.
     pub fn end_window(&mut self, now: u64) -> Option<Interval> {
         self.is_stopping = true;
         let length = self.elapsed(now);

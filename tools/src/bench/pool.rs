@@ -11,8 +11,8 @@ use super::driver::{BenchError, Driver};
 use super::generator::Setup;
 use super::phase::Event;
 
-/// Limit of the reported events of one phase.
-const MAX_EVENTS: usize = 200;
+/// A phase reports its first 200 events and drops the rest.
+const MAX_EVENTS_PER_PHASE: usize = 200;
 
 pub struct Pool {
     pub poll: Poll,
@@ -44,7 +44,7 @@ impl Pool {
             let node = driver.preferred_node(number);
             pool.connections.push(Connection::new(node, number % driver.cores(), setup.depth));
             match driver.connect(number, node, setup.timeout) {
-                Ok(stream) => pool.attach(DialedConnection { number, node, stream })?,
+                Ok(stream) => pool.attach_stream(DialedConnection { number, node, stream })?,
                 // The cluster may not have noticed yet that the node is down.
                 Err(BenchError::Connect { source, .. })
                     if pool.nodes.len() > 1
@@ -58,18 +58,18 @@ impl Pool {
         Ok(pool)
     }
 
-    /// Closes a connection, orders a new one and returns the requests that were in flight.
+    /// Closes a connection, requests a replacement and returns the requests that were in flight.
     pub fn close(&mut self, index: usize, reason: &str, at: Duration) -> Vec<Request> {
         let node = self.connections[index].node;
         if self.lost_nodes.insert(node) {
             self.record_event(node, reason, at);
         }
-        self.dialer.replace(self.first_number + index);
+        self.dialer.request_replacement(self.first_number + index);
         self.connections[index].close()
     }
 
     /// Attaches the sockets that the dialer has opened.
-    pub fn adopt_dialed(&mut self, at: Duration) -> Result<(), BenchError> {
+    pub fn adopt_replacements(&mut self, at: Duration) -> Result<(), BenchError> {
         while let Some(dialed) = self.dialer.next_dialed() {
             if self.lost_nodes.remove(&dialed.node) {
                 self.record_event(dialed.node, "reconnected", at);
@@ -78,7 +78,7 @@ impl Pool {
         }
         for (index, dialed) in std::mem::take(&mut self.replacements) {
             if self.connections[index].oldest_request().is_none() {
-                self.attach(dialed)?;
+                self.attach_stream(dialed)?;
             } else {
                 self.connections[index].accepts_requests = false;
                 self.replacements.insert(index, dialed);
@@ -87,7 +87,7 @@ impl Pool {
         Ok(())
     }
 
-    fn attach(
+    fn attach_stream(
         &mut self,
         DialedConnection { number, node, stream }: DialedConnection,
     ) -> Result<(), BenchError> {
@@ -99,12 +99,12 @@ impl Pool {
             .registry()
             .register(&mut stream.socket, Token(index), interest)
             .map_err(failed)?;
-        self.connections[index].attach(stream, node);
+        self.connections[index].attach_stream(stream, node);
         Ok(())
     }
 
     fn record_event(&mut self, node: usize, what: &str, at: Duration) {
-        if self.events.len() < MAX_EVENTS {
+        if self.events.len() < MAX_EVENTS_PER_PHASE {
             let node = self.nodes[node].clone();
             self.events.push(Event { at: at.as_secs_f64(), node, what: what.to_owned() });
         }

@@ -9,10 +9,10 @@ use super::driver::BenchError;
 pub fn read_cpu_micros(pid: u32) -> Result<u64, BenchError> {
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path)
-        .map_err(|e| BenchError::io(format!("cannot read {path} (is the process running?)"), e))?;
+        .map_err(|e| BenchError::io(format!("cannot read {path} (check --server-pid)"), e))?;
     parse_cpu_ticks(&text)
         .map(|cpu_ticks| cpu_ticks * 1_000_000 / rustix::param::clock_ticks_per_second().max(1))
-        .ok_or_else(|| BenchError::Refused(format!("{path} has an unknown format")))
+        .ok_or_else(|| BenchError::Refused(format!("{path} has an unknown format: run on Linux")))
 }
 
 /// User plus system ticks. The command name may contain spaces and parentheses, so fields are

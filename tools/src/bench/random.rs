@@ -35,13 +35,13 @@ impl Random {
 
     /// Uniform in `0..bound` (`bound` > 0), by multiplication: the bias is below `bound / 2^64`.
     #[inline]
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub fn draw_below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 
     /// Uniform in `[0, 1)` with 53 bits.
     #[inline]
-    pub fn unit(&mut self) -> f64 {
+    pub fn draw_fraction(&mut self) -> f64 {
         (self.next_u64() >> 11) as f64 * (1.0 / (1u64 << 53) as f64)
     }
 
@@ -70,24 +70,27 @@ impl Zipf {
     /// Requires `n` >= 1 and `exponent` > 0.
     pub fn new(n: u64, exponent: f64) -> Zipf {
         assert!(n >= 1, "a distribution needs at least one rank");
-        assert!(exponent > 0.0 && exponent.is_finite(), "the exponent must be positive");
+        assert!(exponent > 0.0 && exponent.is_finite(), "exponent {exponent} must be positive");
         let n = n as f64;
-        let h_x1 = h_integral(1.5, exponent) - 1.0;
-        let h_n = h_integral(n + 0.5, exponent);
-        let shortcut =
-            2.0 - h_integral_inverse(h_integral(2.5, exponent) - h(2.0, exponent), exponent);
+        let h_x1 = integrate_hat(1.5, exponent) - 1.0;
+        let h_n = integrate_hat(n + 0.5, exponent);
+        let shortcut = 2.0
+            - invert_hat_integral(
+                integrate_hat(2.5, exponent) - compute_hat(2.0, exponent),
+                exponent,
+            );
         Zipf { n, exponent, h_x1, h_n, shortcut }
     }
 
-    /// Draws a rank; 0 is the most frequent.
+    /// Rank 0 is the most frequent.
     #[inline]
-    pub fn sample(&self, random: &mut Random) -> u64 {
+    pub fn draw_rank(&self, random: &mut Random) -> u64 {
         loop {
-            let u = self.h_n + random.unit() * (self.h_x1 - self.h_n);
-            let x = h_integral_inverse(u, self.exponent);
+            let u = self.h_n + random.draw_fraction() * (self.h_x1 - self.h_n);
+            let x = invert_hat_integral(u, self.exponent);
             let k = x.round().clamp(1.0, self.n);
             if k - x <= self.shortcut
-                || u >= h_integral(k + 0.5, self.exponent) - h(k, self.exponent)
+                || u >= integrate_hat(k + 0.5, self.exponent) - compute_hat(k, self.exponent)
             {
                 return k as u64 - 1;
             }
@@ -95,28 +98,29 @@ impl Zipf {
     }
 }
 
-fn h(x: f64, exponent: f64) -> f64 {
+fn compute_hat(x: f64, exponent: f64) -> f64 {
     (-exponent * x.ln()).exp()
 }
 
-/// Integral of `h`, shifted so that it works for exponents around 1.
-fn h_integral(x: f64, exponent: f64) -> f64 {
+/// The integral of the hat function `x^-exponent` is shifted so that it works for exponents around
+/// 1.
+fn integrate_hat(x: f64, exponent: f64) -> f64 {
     let log_x = x.ln();
-    expm1_over((1.0 - exponent) * log_x) * log_x
+    compute_expm1_ratio((1.0 - exponent) * log_x) * log_x
 }
 
-fn h_integral_inverse(x: f64, exponent: f64) -> f64 {
+fn invert_hat_integral(x: f64, exponent: f64) -> f64 {
     let t = (x * (1.0 - exponent)).max(-1.0);
-    (ln1p_over(t) * x).exp()
+    (compute_ln1p_ratio(t) * x).exp()
 }
 
 /// `ln(1 + x) / x`, continued through 0.
-fn ln1p_over(x: f64) -> f64 {
+fn compute_ln1p_ratio(x: f64) -> f64 {
     if x.abs() > 1e-8 { x.ln_1p() / x } else { 1.0 - x * (0.5 - x / 3.0) }
 }
 
 /// `(e^x - 1) / x`, continued through 0.
-fn expm1_over(x: f64) -> f64 {
+fn compute_expm1_ratio(x: f64) -> f64 {
     if x.abs() > 1e-8 { x.exp_m1() / x } else { 1.0 + x * 0.5 * (1.0 + x / 3.0) }
 }
 
@@ -135,11 +139,11 @@ mod tests {
     }
 
     #[test]
-    fn below_is_uniform() {
+    fn bounded_draws_are_uniform() {
         let mut random = Random::new(1);
         let mut seen = [0u32; 10];
         for _ in 0..10_000 {
-            seen[random.below(10) as usize] += 1;
+            seen[random.draw_below(10) as usize] += 1;
         }
         assert!(seen.iter().all(|&count| (800..1200).contains(&count)), "{seen:?}");
     }
@@ -154,7 +158,7 @@ mod tests {
             let samples = 400_000u32;
             let mut counts = vec![0u32; n as usize];
             for _ in 0..samples {
-                counts[zipf.sample(&mut random) as usize] += 1;
+                counts[zipf.draw_rank(&mut random) as usize] += 1;
             }
             let weight = |rank: u64| ((rank + 1) as f64).powf(-exponent);
             let total: f64 = (0..n).map(weight).sum();
@@ -175,7 +179,7 @@ mod tests {
     fn zipf_of_one_rank_returns_zero() {
         let zipf = Zipf::new(1, 0.99);
         let mut random = Random::new(3);
-        assert!((0..1000).all(|_| zipf.sample(&mut random) == 0));
+        assert!((0..1000).all(|_| zipf.draw_rank(&mut random) == 0));
     }
 
     #[test]
@@ -183,6 +187,6 @@ mod tests {
         let n = 2_000_000_000;
         let zipf = Zipf::new(n, 0.99);
         let mut random = Random::new(5);
-        assert!((0..100_000).all(|_| zipf.sample(&mut random) < n));
+        assert!((0..100_000).all(|_| zipf.draw_rank(&mut random) < n));
     }
 }

@@ -25,7 +25,7 @@ impl RawDriver {
         if request_bytes == 0 || reply_bytes < value_bytes.max(1) {
             return Err(BenchError::Refused(format!(
                 "replies of {reply_bytes} bytes cannot hold values of {value_bytes} bytes: raise \
-                 --raw-reply"
+                 --raw-reply to at least that size"
             )));
         }
         let request = vec![0x5A; request_bytes];

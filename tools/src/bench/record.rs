@@ -114,7 +114,7 @@ impl Recorder {
     }
 
     /// Returns `None` if no request of this kind succeeded.
-    pub fn figures(&self, op: Op) -> Option<OpFigures> {
+    pub fn summarize_op(&self, op: Op) -> Option<OpFigures> {
         let OpRecord { missing, failed, service, response } = &self.ops[op as usize];
         Some(OpFigures {
             count: service.count(),
@@ -123,7 +123,7 @@ impl Recorder {
             service_us: service.percentiles()?,
             response_us: response.percentiles(),
             median_second_p99_us: None,
-            histogram_us: if response.count() > 0 { response } else { service }.buckets(),
+            histogram_us: if response.count() > 0 { response } else { service }.collect_buckets(),
         })
     }
 }
@@ -166,13 +166,13 @@ mod tests {
         }
         recorder.record_error(Op::Get, "busy");
         recorder.record_error(Op::Put, "busy");
-        let get = recorder.figures(Op::Get).unwrap();
+        let get = recorder.summarize_op(Op::Get).unwrap();
         assert_eq!((get.count, get.missing, get.failed), (1000, 100, 1));
         assert!((get.service_us.p50 - 500.0).abs() < 1.0, "{:?}", get.service_us);
         assert!((get.service_us.p99 - 990.0).abs() < 1.5);
         assert!((get.latency().p50 - 1500.0).abs() < 2.0, "{:?}", get.response_us);
         assert!((recorder.send_lag.micros_at(0.5) - 1000.0).abs() < 10.0);
-        assert!(recorder.figures(Op::Put).is_none());
+        assert!(recorder.summarize_op(Op::Put).is_none());
         assert_eq!(recorder.errors["busy"], 2);
     }
 
@@ -180,6 +180,6 @@ mod tests {
     fn closed_loop_has_no_response_time() {
         let mut recorder = Recorder::new(false);
         recorder.record_success(Op::Put, false, 1000, 1000);
-        assert!(recorder.figures(Op::Put).unwrap().response_us.is_none());
+        assert!(recorder.summarize_op(Op::Put).unwrap().response_us.is_none());
     }
 }

@@ -123,7 +123,7 @@ impl Report {
     }
 
     /// Reasons to distrust the figures.
-    pub fn warnings(&self) -> Vec<String> {
+    pub fn collect_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         warnings.extend(self.ended_early.iter().map(|why| format!("the run ended early: {why}")));
         if self.rate.is_none() && self.generator.percent > SATURATED_PERCENT * self.processes as f64
@@ -144,13 +144,12 @@ impl Report {
     }
 
     /// Number of reads that returned another value than the one written.
-    pub fn wrong(&self) -> u64 {
+    pub fn count_wrong_reads(&self) -> u64 {
         let count = |kind: &str| self.errors.get(kind).copied().unwrap_or(0);
         count("wrong-length") + count("wrong-content")
     }
 
-    /// Formats the report for a terminal.
-    pub fn text(&self) -> String {
+    pub fn format_text(&self) -> String {
         let mut out = String::new();
         // Writing to a String cannot fail.
         let _ = self.write_text(&mut out);
@@ -167,7 +166,7 @@ impl Report {
             writeln!(out, "quorums     {}", self.quorums)?;
         }
         if let Some(search) = &self.search {
-            writeln!(out, "search      {}", search.verdict())?;
+            writeln!(out, "search      {}", search.format_verdict())?;
         }
         writeln!(
             out,
@@ -190,7 +189,9 @@ impl Report {
             writeln!(out, "event       {at:.1} s  {node}  {what}")?;
         }
         self.write_work(out)?;
-        self.warnings().iter().try_for_each(|warning| writeln!(out, "warning     {warning}"))
+        self.collect_warnings()
+            .iter()
+            .try_for_each(|warning| writeln!(out, "warning     {warning}"))
     }
 
     fn write_work(&self, out: &mut String) -> std::fmt::Result {

@@ -67,7 +67,9 @@ fn parse_bulk_length(digits: &[u8]) -> Result<Option<usize>, BenchError> {
     let text = std::str::from_utf8(digits).unwrap_or_default();
     match text.parse::<usize>() {
         Ok(length) if length <= MAX_BULK_BYTES => Ok(Some(length)),
-        _ => Err(BenchError::Protocol(format!("bulk length {text:?}"))),
+        Ok(_) | Err(_) => Err(BenchError::Protocol(format!(
+            "bulk length {text:?} is outside -1 to {MAX_BULK_BYTES}"
+        ))),
     }
 }
 
@@ -85,7 +87,8 @@ impl Driver for RespDriver {
             .map_err(|e| BenchError::io("waiting for the reply to PING", e))?;
         if &reply != b"+PONG\r\n" {
             return Err(BenchError::Refused(format!(
-                "{} is not a RESP server without a password; it replies to PING with {:?}",
+                "{} is not a RESP server without a password; it replies to PING with \
+                 {:?}: check --resp",
                 self.addr,
                 String::from_utf8_lossy(&reply)
             )));
@@ -99,7 +102,9 @@ impl Driver for RespDriver {
             WireRequest::Get => b"*2\r\n$3\r\nGET\r\n",
             WireRequest::Put { .. } => b"*3\r\n$3\r\nSET\r\n",
             WireRequest::Delete => b"*2\r\n$3\r\nDEL\r\n",
-            WireRequest::Scan { .. } => unreachable!("`RunArgs::job` refuses scans over RESP"),
+            WireRequest::Scan { .. } => {
+                unreachable!("`RunArgs::build_job` refuses scans over RESP")
+            }
         });
         write_bulk(out, key);
         if let WireRequest::Put { value, .. } = request {
@@ -148,7 +153,7 @@ impl Driver for RespDriver {
 mod tests {
     use super::*;
 
-    fn reply(consumed: usize, outcome: Outcome<'_>) -> ParsedReply<'_> {
+    fn build_reply(consumed: usize, outcome: Outcome<'_>) -> ParsedReply<'_> {
         ParsedReply::Reply { consumed, id: None, outcome }
     }
 
@@ -166,12 +171,15 @@ mod tests {
     #[test]
     fn each_reply_type_is_parsed() {
         let mut driver = RespDriver::new("unused");
-        assert_eq!(driver.parse(b"+OK\r\n+OK\r\n").unwrap(), reply(5, Outcome::Stored));
-        assert_eq!(driver.parse(b"$-1\r\n").unwrap(), reply(5, Outcome::Missing));
-        assert_eq!(driver.parse(b"$3\r\nabc\r\nrest").unwrap(), reply(9, Outcome::Value(b"abc")));
+        assert_eq!(driver.parse(b"+OK\r\n+OK\r\n").unwrap(), build_reply(5, Outcome::Stored));
+        assert_eq!(driver.parse(b"$-1\r\n").unwrap(), build_reply(5, Outcome::Missing));
+        assert_eq!(
+            driver.parse(b"$3\r\nabc\r\nrest").unwrap(),
+            build_reply(9, Outcome::Value(b"abc"))
+        );
         assert_eq!(
             driver.parse(b"-OOM command not allowed\r\n").unwrap(),
-            reply(26, Outcome::Failed("OOM".into()))
+            build_reply(26, Outcome::Failed("OOM".into()))
         );
     }
 

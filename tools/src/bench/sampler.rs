@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::coronet::fetch_counters;
 use super::series::MAX_SAMPLES;
-use super::server_side::{Counters, mib};
+use super::server_side::{Counters, to_mib};
 
 const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -44,7 +44,7 @@ pub struct NodeSample {
     pub compaction_debt_mib: f64,
 }
 
-fn cpu_percent(growth: &Counters, seconds: f64) -> BTreeMap<String, f64> {
+fn compute_cpu_percent(growth: &Counters, seconds: f64) -> BTreeMap<String, f64> {
     let percent = |micros: u64| micros as f64 / 1e4 / seconds.max(1e-9);
     growth.cpu_by_core().map(|(core, micros)| (core.to_owned(), percent(micros))).collect()
 }
@@ -89,7 +89,7 @@ impl Sampler {
         let mut total = Counters::default();
         for readings in samplers.into_iter().filter_map(|sampler| sampler.thread.join().ok()) {
             total.add(&readings.total);
-            let cpu_percent = cpu_percent(&readings.total, readings.seconds);
+            let cpu_percent = compute_cpu_percent(&readings.total, readings.seconds);
             nodes.push(NodeWork { addr: readings.addr, cpu_percent, series: readings.series });
         }
         (nodes, total)
@@ -126,10 +126,10 @@ impl Readings {
         growth.add_growth(&before, &after);
         self.series.push(Some(NodeSample {
             at: (now - self.started).as_secs_f64(),
-            cpu_percent: cpu_percent(&growth, seconds),
-            written_mib_per_second: mib(growth.get("engine.device_bytes")) / seconds,
-            read_mib_per_second: mib(growth.get("engine.device_read_bytes")) / seconds,
-            compaction_debt_mib: mib(after.get("engine.compaction_debt_bytes")),
+            cpu_percent: compute_cpu_percent(&growth, seconds),
+            written_mib_per_second: to_mib(growth.get("engine.device_bytes")) / seconds,
+            read_mib_per_second: to_mib(growth.get("engine.device_read_bytes")) / seconds,
+            compaction_debt_mib: to_mib(after.get("engine.compaction_debt_bytes")),
         }));
     }
 }

@@ -8,7 +8,7 @@ use super::report::Report;
 
 /// The search ends when the best rate is within 5 % of one that failed.
 const RATE_PRECISION: f64 = 1.05;
-/// The search ends below this share of the peak throughput.
+/// The search ends below 0.2 % of the peak throughput.
 const MIN_SHARE_OF_PEAK: f64 = 0.002;
 const MAX_FAILED_SHARE: f64 = 0.001;
 const MAX_UNSENT_SHARE: f64 = 0.01;
@@ -30,15 +30,15 @@ pub struct Trial {
 }
 
 impl Search {
-    pub fn verdict(&self) -> String {
+    pub fn format_verdict(&self) -> String {
         let objective = format_micros(self.objective_us);
         match self.best_rate {
-            Some(rate) => format!("{rate:.0}/s is the highest rate that kept a p99 of {objective}"),
-            None => format!("no rate that was tried kept a p99 of {objective}: raise --p99"),
+            Some(rate) => format!("{rate:.0}/s is the highest rate that met a p99 of {objective}"),
+            None => format!("no rate that was tried met a p99 of {objective}: raise --p99"),
         }
     }
 
-    /// Records a trial and returns whether it passed.
+    /// Returns whether the trial met the objective.
     fn record_trial(&mut self, rate: f64, report: &Report) -> bool {
         let p99_us = report.ops().map(|(_, figures)| figures.latency().p99).reduce(f64::max);
         let passed = p99_us.is_some_and(|p99| p99 <= self.objective_us)
@@ -91,7 +91,7 @@ mod tests {
     use crate::bench::record::OpFigures;
 
     /// A queue that serves 10,000 requests per second; its p99 is 400 us at 7,500.
-    fn queue(rate: Option<f64>) -> Report {
+    fn simulate_queue(rate: Option<f64>) -> Report {
         let throughput = rate.unwrap_or(1e4);
         let mut get = OpFigures { count: 100, ..OpFigures::default() };
         get.service_us.p99 = 100.0 / (1.0 - throughput / 1e4).max(1e-6);
@@ -103,7 +103,7 @@ mod tests {
         let mut calls = 0;
         let report = find_highest_rate(400.0, |rate| {
             calls += 1;
-            Ok(queue(rate.filter(|_| calls != 2)))
+            Ok(simulate_queue(rate.filter(|_| calls != 2)))
         });
         let report = report.unwrap();
         assert!((7_500.0 / RATE_PRECISION..=7_500.0).contains(&report.rate.unwrap()), "{report:?}");
@@ -114,7 +114,7 @@ mod tests {
     fn slow_failed_or_unsent_requests_fail_a_trial() {
         let best = |objective, errors, unsent| {
             let errors = || [("busy".to_owned(), errors)].into();
-            let measure = |rate| Ok(Report { errors: errors(), unsent, ..queue(rate) });
+            let measure = |rate| Ok(Report { errors: errors(), unsent, ..simulate_queue(rate) });
             find_highest_rate(objective, measure).unwrap().search.unwrap().best_rate
         };
         assert_eq!([best(99.0, 0, 0), best(400.0, 1, 0), best(400.0, 0, 2)], [None; 3]);

@@ -48,7 +48,7 @@ impl Sample {
         sample
     }
 
-    pub fn progress_line(&self) -> String {
+    pub fn format_progress(&self) -> String {
         let mut line = format!("{:>6.1}s {:>9.0}/s", self.at, self.throughput);
         for (op, figures) in &self.ops {
             line += &format!("  {op} p99 {:>9}", format_micros(figures.p99_us));
@@ -58,7 +58,7 @@ impl Sample {
 }
 
 /// Skips intervals without a reply to `op`.
-pub fn median_p99(series: &[Sample], op: Op) -> Option<f64> {
+pub fn compute_median_p99(series: &[Sample], op: Op) -> Option<f64> {
     let mut all: Vec<f64> = series.iter().filter_map(|s| Some(s.ops.get(&op)?.p99_us)).collect();
     all.sort_by(f64::total_cmp);
     all.get(all.len().saturating_sub(1) / 2).copied()
@@ -77,8 +77,8 @@ mod tests {
             recorder.record_success(Op::Get, false, 1000, millis * 1_000_000);
             series.push(Sample::new(0.0, &recorder.take_interval(0.5)));
         }
-        assert!(series[3].progress_line().contains(" 2/s  get p99   1.00 ms"));
-        assert!((median_p99(&series, Op::Get).unwrap() - 3000.0).abs() < 30.0);
-        assert_eq!(median_p99(&series, Op::Put), None);
+        assert!(series[3].format_progress().contains(" 2/s  get p99   1.00 ms"));
+        assert!((compute_median_p99(&series, Op::Get).unwrap() - 3000.0).abs() < 30.0);
+        assert_eq!(compute_median_p99(&series, Op::Put), None);
     }
 }

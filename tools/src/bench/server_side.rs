@@ -90,7 +90,7 @@ pub struct Storage {
     pub device_read_bytes: u64,
     /// SSTables probed per point read.
     pub read_amplification: Option<f64>,
-    /// Size of all SSTables at the end.
+    /// Size of all SSTables at the end of the measurement.
     pub table_bytes: u64,
     /// `table_bytes` per byte in the last levels.
     pub space_amplification: Option<f64>,
@@ -105,7 +105,7 @@ pub struct Storage {
     pub write_stall_ms: f64,
     /// Time that compactions paused to protect foreground latency.
     pub compaction_paced_ms: f64,
-    /// Compaction debt at the end.
+    /// A gauge, read at the end of the measurement.
     pub compaction_debt_bytes: u64,
     /// Latencies of the operations that occurred, by name.
     pub latency: BTreeMap<String, ServerLatency>,
@@ -126,7 +126,7 @@ impl CounterDelta<'_> {
     }
 
     /// Rebuilds the histogram of one operation from its buckets, `{group}.upto_{n}_micros`.
-    fn latency(&self, group: &str) -> Option<ServerLatency> {
+    fn compute_latency(&self, group: &str) -> Option<ServerLatency> {
         let mut histogram = Histogram::default();
         let prefix = format!("{group}.upto_");
         let buckets = self.after.0.range(prefix.clone()..);
@@ -145,7 +145,7 @@ impl CounterDelta<'_> {
     }
 }
 
-fn ratio(part: u64, of: u64) -> Option<f64> {
+fn compute_ratio(part: u64, of: u64) -> Option<f64> {
     (of > 0).then(|| part as f64 / of as f64)
 }
 
@@ -176,9 +176,9 @@ impl Storage {
         let scan_probes = engine("scan_filter_probes");
         let levels = (0..).map(|n| format!("engine.level{n}_written_bytes"));
         let levels = levels.take_while(|name| after.0.contains_key(name));
-        let latency = ["get", "put", "delete", "multi_get", "list"]
-            .into_iter()
-            .filter_map(|op| Some((op.to_owned(), delta.latency(&format!("latency.{op}"))?)));
+        let latency = ["get", "put", "delete", "multi_get", "list"].into_iter().filter_map(|op| {
+            Some((op.to_owned(), delta.compute_latency(&format!("latency.{op}"))?))
+        });
         Some(Storage {
             user_bytes,
             wal_bytes,
@@ -187,7 +187,7 @@ impl Storage {
             compaction_bytes,
             manifest_bytes,
             device_bytes,
-            write_amplification: ratio(device_bytes, user_bytes),
+            write_amplification: compute_ratio(device_bytes, user_bytes),
             level_written_bytes: levels.map(|name| delta.get(&name)).collect(),
             block_read_bytes,
             scan_read_bytes,
@@ -197,12 +197,12 @@ impl Storage {
                 + scan_read_bytes
                 + compaction_read_bytes
                 + scrub_bytes,
-            read_amplification: ratio(probes, engine("gets")),
+            read_amplification: compute_ratio(probes, engine("gets")),
             table_bytes: end("table_bytes"),
-            space_amplification: ratio(end("table_bytes"), end("last_level_bytes")),
-            cache_hit_rate: ratio(hits, hits + misses),
-            filter_skip_rate: ratio(skips, skips + probes),
-            scan_filter_skip_rate: ratio(scan_skips, scan_skips + scan_probes),
+            space_amplification: compute_ratio(end("table_bytes"), end("last_level_bytes")),
+            cache_hit_rate: compute_ratio(hits, hits + misses),
+            filter_skip_rate: compute_ratio(skips, skips + probes),
+            scan_filter_skip_rate: compute_ratio(scan_skips, scan_skips + scan_probes),
             write_delay_ms: delta.millis("engine.write_delay_micros"),
             write_stall_ms: delta.millis("engine.write_stall_micros"),
             compaction_paced_ms: delta.millis("engine.compaction_paced_micros"),
@@ -217,32 +217,32 @@ impl Storage {
             out,
             "storage     {:.1} MiB from users, {:.1} MiB written (WAL {:.1}, preallocation {:.1}, \
              flush {:.1}, compaction {:.1}, manifest {:.1})",
-            mib(self.user_bytes),
-            mib(self.device_bytes),
-            mib(self.wal_bytes),
-            mib(self.wal_preallocated_bytes),
-            mib(self.flush_bytes),
-            mib(self.compaction_bytes),
-            mib(self.manifest_bytes),
+            to_mib(self.user_bytes),
+            to_mib(self.device_bytes),
+            to_mib(self.wal_bytes),
+            to_mib(self.wal_preallocated_bytes),
+            to_mib(self.flush_bytes),
+            to_mib(self.compaction_bytes),
+            to_mib(self.manifest_bytes),
         )?;
         write_ratio(out, ", write amplification", self.write_amplification)?;
         write!(
             out,
             "\n  read      {:.1} MiB (point reads {:.1}, scans {:.1}, compaction {:.1}, scrub \
              {:.1})",
-            mib(self.device_read_bytes),
-            mib(self.block_read_bytes),
-            mib(self.scan_read_bytes),
-            mib(self.compaction_read_bytes),
-            mib(self.scrub_bytes),
+            to_mib(self.device_read_bytes),
+            to_mib(self.block_read_bytes),
+            to_mib(self.scan_read_bytes),
+            to_mib(self.compaction_read_bytes),
+            to_mib(self.scrub_bytes),
         )?;
-        write_ratio(out, ", tables per read", self.read_amplification)?;
+        write_ratio(out, ", SSTables per read", self.read_amplification)?;
         let percent = |rate: f64| rate * 100.0;
         write_ratio(out, ", cache hits %", self.cache_hit_rate.map(percent))?;
         write_ratio(out, ", filtered %", self.filter_skip_rate.map(percent))?;
         let scans = self.scan_filter_skip_rate.map(percent);
         write_ratio(out, ", filtered in scans %", scans)?;
-        write!(out, "\n  space     {:.1} MiB of tables", mib(self.table_bytes))?;
+        write!(out, "\n  space     {:.1} MiB of SSTables", to_mib(self.table_bytes))?;
         write_ratio(out, ", space amplification", self.space_amplification)?;
         writeln!(
             out,
@@ -251,7 +251,7 @@ impl Storage {
             self.write_delay_ms,
             self.write_stall_ms,
             self.compaction_paced_ms,
-            mib(self.compaction_debt_bytes),
+            to_mib(self.compaction_debt_bytes),
         )?;
         for (op, latency) in &self.latency {
             let ServerLatency { count, p50_us, p99_us, p999_us } = latency;
@@ -264,7 +264,7 @@ impl Storage {
     }
 }
 
-pub fn mib(bytes: u64) -> f64 {
+pub fn to_mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
@@ -276,20 +276,20 @@ fn write_ratio(out: &mut String, name: &str, ratio: Option<f64>) -> std::fmt::Re
 mod tests {
     use super::*;
 
-    fn counters(pairs: &[(&str, u64)]) -> Counters {
+    fn build_counters(pairs: &[(&str, u64)]) -> Counters {
         Counters::new(pairs.iter().map(|(name, value)| ((*name).to_owned(), *value)))
     }
 
     #[test]
     fn storage_reports_the_difference_of_two_snapshots() {
-        let before = counters(&[
+        let before = build_counters(&[
             ("engine.user_bytes", 1000),
             ("engine.wal_bytes", 500),
             ("engine.level0_written_bytes", 7),
             ("latency.get.upto_15_micros", 90),
             ("latency.get.p50_micros", 15),
         ]);
-        let after = counters(&[
+        let after = build_counters(&[
             ("engine.user_bytes", 3000),
             ("engine.wal_bytes", 3500),
             ("engine.flush_bytes", 2000),
@@ -335,7 +335,8 @@ mod tests {
 
     #[test]
     fn growth_continues_across_a_restart() {
-        let reading = |sent, size| counters(&[("node.bytes_sent", sent), (SIZE_GAUGES[0], size)]);
+        let reading =
+            |sent, size| build_counters(&[("node.bytes_sent", sent), (SIZE_GAUGES[0], size)]);
         let mut total = Counters::default();
         total.add_growth(&reading(100, 9), &reading(150, 8));
         total.add_growth(&reading(150, 8), &reading(20, 7));
@@ -344,12 +345,12 @@ mod tests {
 
     #[test]
     fn storage_is_none_without_engine_counters() {
-        let other = counters(&[("something", 1)]);
+        let other = build_counters(&[("something", 1)]);
         assert!(Storage::between(&other, &other).is_none());
-        let mut both = counters(&[("a", 1)]);
-        both.add(&counters(&[("a", 2), ("b", 5)]));
-        assert_eq!(both, counters(&[("a", 3), ("b", 5)]));
-        let idle = counters(&[("engine.user_bytes", 0)]);
+        let mut both = build_counters(&[("a", 1)]);
+        both.add(&build_counters(&[("a", 2), ("b", 5)]));
+        assert_eq!(both, build_counters(&[("a", 3), ("b", 5)]));
+        let idle = build_counters(&[("engine.user_bytes", 0)]);
         let storage = Storage::between(&idle, &idle).unwrap();
         assert_eq!(storage.write_amplification, None);
         assert_eq!(storage.latency.len(), 0);

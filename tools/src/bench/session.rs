@@ -10,7 +10,7 @@ use super::record::OpFigures;
 use super::report::{Cpu, Fill, Report};
 use super::sampler::Sampler;
 use super::search::find_highest_rate;
-use super::series::{MAX_SAMPLES, Sample, median_p99};
+use super::series::{MAX_SAMPLES, Sample, compute_median_p99};
 use super::server_side::{Counters, Storage};
 use super::worker::{Job, Protocol};
 use super::workers::Workers;
@@ -28,26 +28,28 @@ impl Session<'_> {
         Ok(Session { args, workers: Workers::start(&job, &args.pin)?, job, needs_fill: args.load })
     }
 
-    /// One measurement or search, after the fill if that is still due. If the fill ends early, the
-    /// report is that of the fill.
+    /// Runs one measurement or search, after the fill if that is still due. If the fill ends early,
+    /// the report is that of the fill.
     pub fn run(&mut self, plan: Plan) -> Result<Report, BenchError> {
         let mut fill = None;
         if self.needs_fill {
             self.needs_fill = false;
-            let report = self.measure(self.args.fill_plan())?;
+            let report = self.measure_phase(self.args.plan_fill())?;
             if report.ended_early.is_some() {
                 return Ok(report);
             }
             fill = Some(Fill { seconds: report.seconds, keys: report.keys });
         }
         let report = match self.args.p99 {
-            Some(micros) => find_highest_rate(micros, |rate| self.measure(Plan { rate, ..plan }))?,
-            None => self.measure(plan)?,
+            Some(micros) => {
+                find_highest_rate(micros, |rate| self.measure_phase(Plan { rate, ..plan }))?
+            }
+            None => self.measure_phase(plan)?,
         };
         Ok(Report { fill, ..report })
     }
 
-    fn measure(&mut self, plan: Plan) -> Result<Report, BenchError> {
+    fn measure_phase(&mut self, plan: Plan) -> Result<Report, BenchError> {
         let mut earlier_events = Vec::new();
         if self.args.warmup > 0.0 && !plan.is_fill {
             let time = Some(Duration::from_secs_f64(self.args.warmup));
@@ -97,7 +99,7 @@ impl Session<'_> {
         name: &str,
         plan: Plan,
     ) -> Result<(PhaseResult, Vec<Sample>), BenchError> {
-        let total = if plan.is_fill { Some(self.job.setup.workload.keys) } else { plan.requests };
+        let total = if plan.is_fill { Some(self.job.key_count()) } else { plan.requests };
         let mut series = Vec::new();
         let mut at = 0.0;
         let mut done = 0.0;
@@ -108,7 +110,7 @@ impl Session<'_> {
             if !self.args.quiet {
                 let by_time = plan.time.map_or(0.0, |time| at / time.as_secs_f64());
                 let share = total.map_or(0.0, |total| done / total as f64).max(by_time).min(1.0);
-                eprintln!("{name:<7} {:>3.0} % {}", share * 100.0, sample.progress_line());
+                eprintln!("{name:<7} {:>3.0} % {}", share * 100.0, sample.format_progress());
             }
             if series.len() < MAX_SAMPLES {
                 series.push(sample);
@@ -117,7 +119,7 @@ impl Session<'_> {
         Ok((result, series))
     }
 
-    /// A report with the settings only.
+    /// Leaves the figures at their defaults; `add_results` sets them.
     fn describe_settings(&self, plan: Plan) -> Report {
         let setup = &self.job.setup;
         let target = match self.job.protocol {
@@ -146,9 +148,9 @@ impl Session<'_> {
 }
 
 fn add_results(settings: Report, result: PhaseResult, series: Vec<Sample>) -> Report {
-    let figures = |op| {
-        let median_second_p99_us = median_p99(&series, op);
-        Some(OpFigures { median_second_p99_us, ..result.recorder.figures(op)? })
+    let summarize_op = |op| {
+        let median_second_p99_us = compute_median_p99(&series, op);
+        Some(OpFigures { median_second_p99_us, ..result.recorder.summarize_op(op)? })
     };
     let seconds = result.window.length.as_secs_f64();
     Report {
@@ -156,11 +158,11 @@ fn add_results(settings: Report, result: PhaseResult, series: Vec<Sample>) -> Re
         requests: result.window.successes + result.window.errors,
         throughput: result.window.successes as f64 / seconds.max(1e-9),
         unsent: result.window.unsent,
-        get: figures(Op::Get),
-        put: figures(Op::Put),
-        scan: figures(Op::Scan),
-        rmw: figures(Op::Rmw),
-        delete: figures(Op::Delete),
+        get: summarize_op(Op::Get),
+        put: summarize_op(Op::Put),
+        scan: summarize_op(Op::Scan),
+        rmw: summarize_op(Op::Rmw),
+        delete: summarize_op(Op::Delete),
         send_lag_us: result.recorder.send_lag.percentiles(),
         errors: result.recorder.errors,
         events: result.events,

@@ -18,7 +18,7 @@ pub struct KeySource {
 impl KeySource {
     pub fn new(workload: &Workload, part: Part, seed: u64) -> KeySource {
         KeySource {
-            operations: workload.operations(seed),
+            operations: workload.generate_operations(seed),
             keys: workload.keys,
             part,
             unfilled: part.range(workload.keys),
@@ -35,8 +35,8 @@ impl KeySource {
     }
 
     #[inline]
-    pub fn draw(&mut self) -> (Op, u64) {
-        let (operation, key) = self.operations.draw();
+    pub fn draw_operation(&mut self) -> (Op, u64) {
+        let (operation, key) = self.operations.draw_operation();
         let op = match operation {
             Operation::Read => Op::Get,
             Operation::Update | Operation::Insert => Op::Put,

@@ -66,7 +66,9 @@ mod tests {
     fn interval_misses_the_true_ratio_at_most_once_in_a_hundred() {
         let mut random = Random::new(1);
         let mut samples = |scale: f64| -> [f64; 5] {
-            std::array::from_fn(|_| scale * (0..12).map(|_| random.unit()).sum::<f64>().exp())
+            std::array::from_fn(|_| {
+                scale * (0..12).map(|_| random.draw_fraction()).sum::<f64>().exp()
+            })
         };
         let ratios = (0..5000).map(|_| Ratio::estimate(&samples(1.0), &samples(2.0)).unwrap());
         let misses = ratios.filter(|ratio| !(ratio.low..ratio.high).contains(&2.0)).count();

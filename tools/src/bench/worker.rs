@@ -31,6 +31,12 @@ pub struct Job {
     pub cpu: Option<usize>,
 }
 
+impl Job {
+    pub fn key_count(&self) -> u64 {
+        self.setup.workload.keys
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 pub enum WorkerCommand {
     Open(Box<Job>),
@@ -49,7 +55,7 @@ pub enum Update {
 
 static STOP: AtomicBool = AtomicBool::new(false);
 
-pub fn serve() {
+pub fn serve_commands() {
     let (sender, commands) = channel();
     std::thread::spawn(move || read_commands(&sender));
     if let Ok(WorkerCommand::Open(job)) = commands.recv()
@@ -124,8 +130,8 @@ pub fn write_line(out: &mut impl Write, value: &impl Serialize) -> std::io::Resu
     out.write_all(&line)
 }
 
-/// Raises the limit of open files to `needed` if possible. If not, opening a connection fails
-/// later.
+/// Raises the limit of open files to `needed` if possible. A limit that stays too low shows up
+/// later, as a failed connection.
 fn raise_open_file_limit(needed: u64) {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);

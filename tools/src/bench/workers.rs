@@ -39,9 +39,9 @@ impl Worker {
         Ok(Worker { child, updates })
     }
 
-    fn send(&mut self, command: &WorkerCommand) {
+    fn send_command(&mut self, command: &WorkerCommand) {
         if let Some(input) = &mut self.child.stdin {
-            // `receive` reports a dead worker when its output closes.
+            // `receive_update` reports a dead worker when its output closes.
             let _ = write_line(input, command);
         }
     }
@@ -71,11 +71,11 @@ impl Workers {
             job.cpu = cpus.next().map(|&cpu| cpu.into());
             let mut worker =
                 Worker::spawn().map_err(|e| BenchError::io("starting a generator process", e))?;
-            worker.send(&WorkerCommand::Open(Box::new(job)));
+            worker.send_command(&WorkerCommand::Open(Box::new(job)));
             all.workers.push(worker);
         }
         for index in 0..all.workers.len() {
-            if let Update::Opened { nodes } = all.receive(index)? {
+            if let Update::Opened { nodes } = all.receive_update(index)? {
                 all.nodes = nodes;
             }
         }
@@ -87,19 +87,21 @@ impl Workers {
         plan: Plan,
         mut on_interval: impl FnMut(&Interval),
     ) -> Result<PhaseResult, BenchError> {
-        self.workers.iter_mut().for_each(|worker| worker.send(&WorkerCommand::Run(plan)));
+        self.workers.iter_mut().for_each(|worker| worker.send_command(&WorkerCommand::Run(plan)));
         let mut total = PhaseResult::default();
         let mut running: Vec<usize> = (0..self.workers.len()).collect();
         loop {
             let mut sum = Interval::default();
             for index in std::mem::take(&mut running) {
-                match self.receive(index)? {
+                match self.receive_update(index)? {
                     Update::Interval(interval) => {
                         sum.add(&interval);
                         running.push(index);
                     }
                     Update::Done(result) => total.add(*result),
-                    _ => return Err(BenchError::WorkerLost),
+                    Update::Opened { .. } | Update::Failed { .. } => {
+                        return Err(BenchError::WorkerLost);
+                    }
                 }
             }
             if running.is_empty() {
@@ -109,10 +111,12 @@ impl Workers {
         }
     }
 
-    fn receive(&mut self, index: usize) -> Result<Update, BenchError> {
+    fn receive_update(&mut self, index: usize) -> Result<Update, BenchError> {
         let line = loop {
             if interrupt::is_requested() {
-                self.workers.iter_mut().for_each(|worker| worker.send(&WorkerCommand::Stop));
+                self.workers
+                    .iter_mut()
+                    .for_each(|worker| worker.send_command(&WorkerCommand::Stop));
             }
             match self.workers[index].updates.recv_timeout(INTERRUPT_POLL_INTERVAL) {
                 Ok(line) => break line,

@@ -68,7 +68,7 @@ pub struct Workload {
     pub distribution: Distribution,
     /// Exponent of the zipfian and latest distributions.
     pub zipf: f64,
-    /// The length of a scan is uniform from 1 to this.
+    /// The length of a scan is uniform from 1 to this bound, inclusive.
     pub max_scan_length: u32,
     pub mix: Mix,
 }
@@ -156,7 +156,7 @@ impl Workload {
     }
 
     /// Requires a valid workload. Equal seeds give equal streams.
-    pub fn operations(&self, seed: u64) -> Operations {
+    pub fn generate_operations(&self, seed: u64) -> Operations {
         let shares = self.mix.shares().into_iter();
         let mut all = shares.flat_map(|(op, _, percent)| std::iter::repeat_n(op, percent as usize));
         Operations {
@@ -180,8 +180,8 @@ pub struct Operations {
 impl Operations {
     /// Returns the next operation and the number of its key.
     #[inline]
-    pub fn draw(&mut self) -> (Operation, u64) {
-        let operation = self.by_percent[self.random.below(100) as usize];
+    pub fn draw_operation(&mut self) -> (Operation, u64) {
+        let operation = self.by_percent[self.random.draw_below(100) as usize];
         let key = match operation {
             Operation::Read | Operation::Scan => self.picker.next_read(),
             Operation::Insert => self.picker.next_insert(),
@@ -193,7 +193,7 @@ impl Operations {
     }
 
     pub fn draw_scan_length(&mut self) -> u32 {
-        1 + self.random.below(self.max_scan_length.into()) as u32
+        1 + self.random.draw_below(self.max_scan_length.into()) as u32
     }
 }
 
@@ -206,8 +206,8 @@ mod tests {
         for name in ["a", "B", "ycsb-c", "d", "e", "f"] {
             let workload = Workload::load(name).unwrap();
             workload.validate().unwrap();
-            let mut operations = workload.operations(1);
-            let drawn: Vec<_> = (0..10_000).map(|_| operations.draw()).collect();
+            let mut operations = workload.generate_operations(1);
+            let drawn: Vec<_> = (0..10_000).map(|_| operations.draw_operation()).collect();
             for (operation, _, percent) in workload.mix.shares() {
                 let count = drawn.iter().filter(|drawn| drawn.0 == operation).count();
                 assert!(count.abs_diff(percent as usize * 100) < 200, "{name} {operation:?}");

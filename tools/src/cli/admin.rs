@@ -50,7 +50,7 @@ fn parse_rate(text: &str) -> Result<u64, String> {
     parse_size(text.strip_suffix("/s").unwrap_or(text))
 }
 
-pub(super) async fn send(
+pub(super) async fn send_admin_request(
     client: &Client,
     action: AdminRequest<'_>,
 ) -> Result<StatsReply, CliError> {
@@ -66,9 +66,9 @@ pub(super) fn print_reply(reply: &StatsReply, json: bool, text: String) -> Resul
     print(text.as_bytes())
 }
 
-pub async fn scrub(client: &Client, args: &ScrubArgs) -> Result<Exit, CliError> {
+pub async fn control_scrub(client: &Client, args: &ScrubArgs) -> Result<Exit, CliError> {
     if let Some(rate) = args.rate {
-        let reply = send(client, AdminRequest::ScrubRate(rate)).await?;
+        let reply = send_admin_request(client, AdminRequest::ScrubRate(rate)).await?;
         let set = reply.get("scrub_bytes_per_second").unwrap_or(0);
         print_reply(&reply, args.json, format!("the scrub reads {set} bytes per second\n"))?;
     }
@@ -76,7 +76,7 @@ pub async fn scrub(client: &Client, args: &ScrubArgs) -> Result<Exit, CliError> 
         return Ok(Exit::Ok);
     }
     let before = client.stats().await?.get("engine.scrub_passes").unwrap_or(0);
-    let reply = send(client, AdminRequest::ScrubNow).await?;
+    let reply = send_admin_request(client, AdminRequest::ScrubNow).await?;
     print_reply(&reply, args.json, "started a pass over all SSTables\n".to_owned())?;
     if !args.wait {
         return Ok(Exit::Ok);
@@ -102,7 +102,7 @@ pub async fn scrub(client: &Client, args: &ScrubArgs) -> Result<Exit, CliError> 
 }
 
 pub async fn accept_loss(client: &Client, args: &AcceptLossArgs) -> Result<Exit, CliError> {
-    let reply = send(client, AdminRequest::AcceptLoss).await?;
+    let reply = send_admin_request(client, AdminRequest::AcceptLoss).await?;
     let ranges = reply.get("accepted_ranges").unwrap_or(0);
     print_reply(&reply, args.json, format!("accepted the loss of {ranges} key ranges\n"))?;
     Ok(Exit::Ok)
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_accept_units() {
+    fn rate_with_unit_parses_to_bytes_per_second() {
         assert_eq!(parse_rate("0"), Ok(0));
         assert_eq!(parse_rate("1000B/s"), Ok(1000));
         assert_eq!(parse_rate("10MiB/s"), Ok(10 << 20));

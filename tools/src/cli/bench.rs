@@ -5,7 +5,7 @@ use std::path::Path;
 use super::exit::{CliError, Exit};
 use super::{print, print_json};
 use crate::bench::args::{BenchArgs, BenchCommand, CompareArgs, RunArgs};
-use crate::bench::compare::{Verdict, compare};
+use crate::bench::compare::{Verdict, compare_runs};
 use crate::bench::driver::BenchError;
 use crate::bench::report::Report;
 use crate::bench::session::Session;
@@ -14,29 +14,29 @@ use crate::interrupt;
 
 pub fn run(addr: &str, keyspace: &str, args: &BenchArgs) -> Result<Exit, CliError> {
     match &args.command {
-        None => return measure(addr, keyspace, &args.run),
+        None => return run_measurements(addr, keyspace, &args.run),
         Some(BenchCommand::Compare(args)) => return compare_files(args),
         Some(BenchCommand::Page { runs }) => {
             print(page::render_runs(&read_runs(runs)?).as_bytes())?
         }
-        Some(BenchCommand::Worker) => worker::serve(),
+        Some(BenchCommand::Worker) => worker::serve_commands(),
     }
     Ok(Exit::Ok)
 }
 
-fn measure(addr: &str, keyspace: &str, args: &RunArgs) -> Result<Exit, CliError> {
-    let mut session = Session::open(args.job(addr, keyspace)?, args)?;
+fn run_measurements(addr: &str, keyspace: &str, args: &RunArgs) -> Result<Exit, CliError> {
+    let mut session = Session::open(args.build_job(addr, keyspace)?, args)?;
     let mut runs = Vec::new();
     // Reports a wrong path before the run starts.
     write_page(args.html.as_deref(), || page::render_runs(&runs))?;
-    interrupt::defer();
-    for plan in args.plans() {
+    interrupt::defer_signals();
+    for plan in args.plan_measurements() {
         let report = session.run(plan)?;
         if args.json {
             print_json(&report)?;
         } else {
             let separator = if runs.is_empty() { "" } else { "\n" };
-            print(format!("{separator}{}", report.text()).as_bytes())?;
+            print(format!("{separator}{}", report.format_text()).as_bytes())?;
         }
         let is_last = report.ended_early.is_some() || interrupt::is_requested();
         runs.push(report);
@@ -51,7 +51,9 @@ fn measure(addr: &str, keyspace: &str, args: &RunArgs) -> Result<Exit, CliError>
 fn to_exit(run: &Report) -> Exit {
     if interrupt::is_requested() {
         Exit::Interrupted
-    } else if run.wrong() > 0 || run.search.as_ref().is_some_and(|s| s.best_rate.is_none()) {
+    } else if run.count_wrong_reads() > 0
+        || run.search.as_ref().is_some_and(|s| s.best_rate.is_none())
+    {
         Exit::Data
     } else if run.ended_early.is_some() || run.ops().next().is_none() {
         Exit::Unavailable
@@ -63,11 +65,11 @@ fn to_exit(run: &Report) -> Exit {
 fn compare_files(args: &CompareArgs) -> Result<Exit, CliError> {
     let a = read_runs(&args.a)?;
     let b = read_runs(&args.b)?;
-    let comparison = compare(&a, &b, args.threshold).map_err(CliError::usage)?;
+    let comparison = compare_runs(&a, &b, args.threshold).map_err(CliError::usage)?;
     if args.json {
         print_json(&comparison)?;
     } else {
-        print(comparison.text().as_bytes())?;
+        print(comparison.format_text().as_bytes())?;
     }
     write_page(args.html.as_deref(), || page::render_comparison(&comparison, &a, &b))?;
     Ok(match comparison.verdict {
@@ -97,9 +99,12 @@ fn write_page(path: Option<&Path>, render: impl FnOnce() -> String) -> Result<()
 impl From<BenchError> for CliError {
     fn from(error: BenchError) -> CliError {
         let exit = match error {
-            _ if error.is_unavailable() => Exit::Unavailable,
+            BenchError::Connect { .. } | BenchError::Unavailable(_) => Exit::Unavailable,
+            BenchError::Io { .. } if error.is_unavailable() => Exit::Unavailable,
             BenchError::Io { .. } => Exit::Data,
-            _ => Exit::Failed,
+            BenchError::Protocol(_) | BenchError::Refused(_) | BenchError::WorkerLost => {
+                Exit::Failed
+            }
         };
         CliError::new(exit, error.to_string())
     }

@@ -21,10 +21,11 @@ use super::exit::{CliError, Exit};
 use super::print;
 use super::replace_file::{PUBLIC_MODE, SECRET_MODE, replace_file};
 
-const AUTHORITY_DAYS: u64 = 3650;
-/// Every TLS library has it, and it signs faster than the larger curves.
+const AUTHORITY_VALIDITY_DAYS: u64 = 3650;
+/// Every TLS library supports P-256, and it signs faster than the larger curves.
 const KEY_ALGORITHM: &SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
-/// In every node certificate, so that commands on the node's machine work with the default address.
+/// Every node certificate names these hosts, so that commands on the node's machine work with the
+/// default address.
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 #[derive(Debug, Subcommand)]
@@ -42,7 +43,8 @@ pub enum CertsCommand {
 pub struct CreateArgs {
     /// Directory of the authority and the new files.
     dir: PathBuf,
-    /// The setting cluster.name. Defaults to that of the authority, or to the setting's default.
+    /// Certify for this cluster.name. Defaults to that of the authority, or to the setting's
+    /// default.
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
     /// Certify a node for all IP addresses and host names that nodes and clients dial. Can be
@@ -53,13 +55,14 @@ pub struct CreateArgs {
     #[arg(long, value_name = "USER", value_parser = parse_name)]
     client: Vec<String>,
     /// Let the certificates expire after this many days.
-    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u64).range(..=AUTHORITY_DAYS))]
+    #[arg(long, default_value_t = 365)]
+    #[arg(value_parser = clap::value_parser!(u64).range(..=AUTHORITY_VALIDITY_DAYS))]
     days: u64,
 }
 
 fn parse_hosts(text: &str) -> Result<String, String> {
     if let Some(host) = text.split(',').find(|host| ServerName::try_from(*host).is_err()) {
-        return Err(format!("{host:?} is no IP address or host name; leave out the port"));
+        return Err(format!("{host:?} is not an IP address or host name: leave out the port"));
     }
     Ok(text.to_owned())
 }
@@ -133,9 +136,9 @@ fn create_authority(args: &CreateArgs, path: &Path) -> Result<(), CliError> {
     let info = CertificateInfo {
         cluster: args.cluster.clone().unwrap_or_else(|| ClusterSettings::default().name),
         unit: "authority".to_owned(),
-        // Distinguishes it from the authority that it replaces.
+        // The timestamp distinguishes a new authority from the one it replaces.
         name: format!("ca-{}", unix_seconds()),
-        expires_at: unix_seconds() + AUTHORITY_DAYS * SECONDS_PER_DAY,
+        expires_at: unix_seconds() + AUTHORITY_VALIDITY_DAYS * SECONDS_PER_DAY,
     };
     let mut params = build_params(&info, Vec::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

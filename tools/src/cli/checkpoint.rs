@@ -5,7 +5,7 @@ use coronet_net::client::Client;
 use coronet_net::codec::AdminRequest;
 use indicatif::HumanBytes;
 
-use super::admin::{print_reply, send};
+use super::admin::{print_reply, send_admin_request};
 use super::exit::{CliError, Exit};
 use super::{print, print_json};
 use crate::html::Table;
@@ -15,7 +15,7 @@ use crate::html::Table;
 pub struct CheckpointArgs {
     #[command(subcommand)]
     command: Option<CheckpointCommand>,
-    /// Short for `create NAME`.
+    /// Create this checkpoint; short for `create NAME`.
     #[arg(value_parser = parse_name)]
     name: Option<String>,
     /// Print JSON.
@@ -57,16 +57,18 @@ pub async fn run(client: &Client, args: &CheckpointArgs) -> Result<Exit, CliErro
         }
         (Some(CheckpointCommand::Ls), None) => list_checkpoints(client, args.json).await?,
         (Some(CheckpointCommand::Rm(NameArg { name })), None) => {
-            let reply = send(client, AdminRequest::RemoveCheckpoint { name }).await?;
+            let reply = send_admin_request(client, AdminRequest::RemoveCheckpoint { name }).await?;
             print_reply(&reply, args.json, format!("removed checkpoints/{name}\n"))?;
         }
-        _ => return Err(CliError::usage("use `checkpoint create NAME`, `ls` or `rm NAME`")),
+        (None, None) | (Some(_), Some(_)) => {
+            return Err(CliError::usage("use `checkpoint create NAME`, `ls` or `rm NAME`"));
+        }
     }
     Ok(Exit::Ok)
 }
 
 async fn create_checkpoint(client: &Client, name: &str, json: bool) -> Result<(), CliError> {
-    let reply = send(client, AdminRequest::Checkpoint { name }).await?;
+    let reply = send_admin_request(client, AdminRequest::Checkpoint { name }).await?;
     let get = |name: &str| reply.get(name).unwrap_or(0);
     let text = format!(
         "created checkpoints/{name}: {} SSTables ({} bytes, hard links) and {} bytes of WAL\n",
@@ -78,7 +80,7 @@ async fn create_checkpoint(client: &Client, name: &str, json: bool) -> Result<()
 }
 
 async fn list_checkpoints(client: &Client, json: bool) -> Result<(), CliError> {
-    let reply = send(client, AdminRequest::ListCheckpoints).await?;
+    let reply = send_admin_request(client, AdminRequest::ListCheckpoints).await?;
     let mut table = Table::new(&["name", "size", "state"]);
     for (counter, bytes) in &reply.counters {
         let Some(name) = counter.strip_prefix("bytes.") else { continue };
@@ -89,7 +91,7 @@ async fn list_checkpoints(client: &Client, json: bool) -> Result<(), CliError> {
             )?;
         }
         let state = if is_complete { "complete" } else { "incomplete" };
-        table.row([name.to_owned(), HumanBytes(*bytes).to_string(), state.to_owned()]);
+        table.add_row([name.to_owned(), HumanBytes(*bytes).to_string(), state.to_owned()]);
     }
-    if json { Ok(()) } else { print(table.text().as_bytes()) }
+    if json { Ok(()) } else { print(table.format_text().as_bytes()) }
 }

@@ -11,6 +11,7 @@ use crate::login::Login;
 use crate::transfer::Store;
 
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_ADVICE: &str = "try again; `coronet top` shows the node's load";
 const CHECK_TLS_ADVICE: &str = "check that the node uses TLS, that --ca is its authority, and that its \
                          certificate names this address";
 const CHECK_PORT_ADVICE: &str = "check that --addr is the client port of a Coronet node (4720 by default), \
@@ -20,7 +21,8 @@ const CHECK_PORT_ADVICE: &str = "check that --addr is the client port of a Coron
 pub async fn connect_for(addr: &str, request: &RequestArgs) -> Result<Client, CliError> {
     let deadline = Duration::from_millis(request.deadline_ms.into());
     let share = deadline / addr.split(',').count() as u32;
-    let connecting = builder().connect_timeout(share.min(MAX_CONNECT_TIMEOUT)).connect(addr);
+    let connecting =
+        configure_client().connect_timeout(share.min(MAX_CONNECT_TIMEOUT)).connect(addr);
     let connected = tokio::time::timeout(deadline, connecting).await.map_err(|_| {
         let text = format!(
             "{addr} did not reply in {deadline:?}: raise --deadline-ms, or {CHECK_PORT_ADVICE}"
@@ -31,16 +33,16 @@ pub async fn connect_for(addr: &str, request: &RequestArgs) -> Result<Client, Cl
 }
 
 pub async fn connect(addr: &str) -> Result<Client, CliError> {
-    Ok(builder().connect(addr).await?)
+    Ok(configure_client().connect(addr).await?)
 }
 
 /// Connects to the node at `addr` only, for commands that concern this node or its view of the
 /// cluster.
 pub async fn connect_pinned(addr: &str) -> Result<Client, CliError> {
-    Ok(builder().pinned().connect(addr).await?)
+    Ok(configure_client().pinned().connect(addr).await?)
 }
 
-fn builder() -> ClientBuilder {
+fn configure_client() -> ClientBuilder {
     Login::current().client_builder().name(concat!("coronet/", env!("CARGO_PKG_VERSION")))
 }
 
@@ -80,15 +82,27 @@ fn suggest_fix_for_code(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::BadContext | ErrorCode::Changed => "`get --json` prints the key's context",
         ErrorCode::Denied => return None,
         ErrorCode::Unauthenticated => "check --ca, and --cert or --user (docs/SECURITY.md)",
-        ErrorCode::BadCursor => "copy all of what `ls --limit` prints, and keep the prefix",
+        ErrorCode::BadCursor => "copy all of what `ls --limit` prints, and use the same prefix",
         ErrorCode::DeadlineExceeded => "raise --deadline-ms, or see `coronet status`",
         ErrorCode::NotEnoughReplicas => "see `coronet status` for nodes that are down",
         ErrorCode::UnknownKeyspace => "`coronet keyspace ls` shows the keyspaces",
         ErrorCode::DiskFull => "free space on the node; see `coronet checkpoint ls`",
         ErrorCode::Corruption => "docs/DAMAGE.md says how to restore the key",
         ErrorCode::ShuttingDown => "name another node with --addr",
-        code if code.is_retryable() => "try again; `coronet top` shows the node's load",
-        _ => "use the same version of coronet and coronetd, and check the node's log",
+        ErrorCode::Busy | ErrorCode::TooManyInFlight => RETRY_ADVICE,
+        ErrorCode::Unknown(_) if code.is_retryable() => RETRY_ADVICE,
+        ErrorCode::BadFrame
+        | ErrorCode::UnsupportedVersion
+        | ErrorCode::UnknownOp
+        | ErrorCode::HelloRequired
+        | ErrorCode::FrameTooLarge
+        | ErrorCode::Unsupported
+        | ErrorCode::InDoubt
+        | ErrorCode::Internal
+        | ErrorCode::TooOld
+        | ErrorCode::Unknown(_) => {
+            "use the same version of coronet and coronetd, and check the node's log"
+        }
     })
 }
 
@@ -99,27 +113,43 @@ fn to_exit(error: &ClientError) -> Exit {
         ClientError::Timeout { .. } => Exit::InDoubt,
         _ if error.possibly_applied() => Exit::InDoubt,
         ClientError::Connect { .. } | ClientError::ConnectionLost { .. } => Exit::Unavailable,
-        ClientError::Server { code, .. } => code_to_exit(*code),
+        ClientError::Server { code, .. } => map_code_to_exit(*code),
     }
 }
 
-fn code_to_exit(code: ErrorCode) -> Exit {
+fn map_code_to_exit(code: ErrorCode) -> Exit {
     match code {
         ErrorCode::InvalidArgument
         | ErrorCode::KeyTooLarge
         | ErrorCode::ValueTooLarge
         | ErrorCode::BadContext
         | ErrorCode::BadCursor => Exit::Usage,
-        ErrorCode::DiskFull => Exit::Unavailable,
+        ErrorCode::Busy
+        | ErrorCode::TooManyInFlight
+        | ErrorCode::DeadlineExceeded
+        | ErrorCode::ShuttingDown
+        | ErrorCode::NotEnoughReplicas
+        | ErrorCode::UnknownKeyspace
+        | ErrorCode::DiskFull => Exit::Unavailable,
         ErrorCode::Unauthenticated | ErrorCode::Denied => Exit::Denied,
         ErrorCode::Corruption => Exit::Data,
-        code if code.is_retryable() => Exit::Unavailable,
-        _ => Exit::Failed,
+        ErrorCode::Unknown(_) if code.is_retryable() => Exit::Unavailable,
+        ErrorCode::BadFrame
+        | ErrorCode::UnsupportedVersion
+        | ErrorCode::UnknownOp
+        | ErrorCode::HelloRequired
+        | ErrorCode::FrameTooLarge
+        | ErrorCode::Unsupported
+        | ErrorCode::InDoubt
+        | ErrorCode::Internal
+        | ErrorCode::TooOld
+        | ErrorCode::Changed
+        | ErrorCode::Unknown(_) => Exit::Failed,
     }
 }
 
 impl RequestArgs {
-    pub fn options(&self) -> RequestOptions {
+    pub fn to_options(&self) -> RequestOptions {
         let mut options = RequestOptions::new()
             .timeout(Duration::from_millis(u64::from(self.deadline_ms)))
             .last_write_wins(self.lww);
@@ -159,14 +189,14 @@ fn format_reply_info(info: &ReplyInfo) -> String {
 }
 
 impl ReadArgs {
-    pub fn options(&self) -> RequestOptions {
-        self.request.options().r(self.r).monotonic(self.monotonic)
+    pub fn to_options(&self) -> RequestOptions {
+        self.request.to_options().r(self.r).monotonic(self.monotonic)
     }
 }
 
 impl WriteArgs {
-    pub fn options(&self) -> RequestOptions {
-        let options = self.request.options().w(self.w).durability(self.durability.into());
+    pub fn to_options(&self) -> RequestOptions {
+        let options = self.request.to_options().w(self.w).durability(self.durability.into());
         match &self.context {
             Some(context) => options.context(context.0.clone()),
             None => options,
@@ -182,7 +212,7 @@ pub struct Connected {
 
 impl Connected {
     pub fn new(client: Client, request: &RequestArgs, durability: DurabilityArg) -> Connected {
-        let options = request.options().durability(durability.into());
+        let options = request.to_options().durability(durability.into());
         Connected { client, options }
     }
 
@@ -208,15 +238,15 @@ impl Store for Connected {
 mod tests {
     use super::*;
 
-    fn server(code: ErrorCode, possibly_applied: bool) -> ClientError {
+    fn build_server_error(code: ErrorCode, possibly_applied: bool) -> ClientError {
         ClientError::Server { code, text: String::new(), possibly_applied }
     }
 
     #[test]
     fn possibly_applied_errors_exit_in_doubt() {
-        assert_eq!(to_exit(&server(ErrorCode::Busy, false)), Exit::Unavailable);
-        assert_eq!(to_exit(&server(ErrorCode::Busy, true)), Exit::InDoubt);
-        assert_eq!(to_exit(&server(ErrorCode::InDoubt, true)), Exit::InDoubt);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::Busy, false)), Exit::Unavailable);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::Busy, true)), Exit::InDoubt);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::InDoubt, true)), Exit::InDoubt);
         assert_eq!(to_exit(&ClientError::ConnectionLost { possibly_applied: true }), Exit::InDoubt);
         assert_eq!(
             to_exit(&ClientError::ConnectionLost { possibly_applied: false }),
@@ -254,9 +284,9 @@ mod tests {
 
     #[test]
     fn server_errors_map_to_exit_codes() {
-        assert_eq!(to_exit(&server(ErrorCode::DiskFull, false)), Exit::Unavailable);
-        assert_eq!(to_exit(&server(ErrorCode::BadContext, false)), Exit::Usage);
-        assert_eq!(to_exit(&server(ErrorCode::Corruption, false)), Exit::Data);
-        assert_eq!(to_exit(&server(ErrorCode::Unsupported, false)), Exit::Failed);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::DiskFull, false)), Exit::Unavailable);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::BadContext, false)), Exit::Usage);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::Corruption, false)), Exit::Data);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::Unsupported, false)), Exit::Failed);
     }
 }

@@ -52,8 +52,8 @@ impl NodeJson {
     }
 }
 
-pub async fn status(client: &Client, args: &StatusArgs) -> Result<Exit, CliError> {
-    let topology = client.topology().await?.unwrap_or_else(|| standalone_topology(client));
+pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, CliError> {
+    let topology = client.topology().await?.unwrap_or_else(|| build_standalone_topology(client));
     let configured = fetch_configured_replicas(client, &topology).await;
     let replica_status = match topology.replicas {
         1 => ReplicaStatus::default(),
@@ -73,7 +73,7 @@ pub async fn status(client: &Client, args: &StatusArgs) -> Result<Exit, CliError
     } else {
         let mut text = format_status(&topology, count_partitions(client, &topology));
         if topology.replicas > 1 && topology.table.is_some() {
-            text.push_str(&replica_status.text());
+            text.push_str(&replica_status.format_text());
         }
         print((text + &format_replica_shortfall(&topology, configured)).as_bytes())?;
     }
@@ -96,12 +96,12 @@ fn format_replica_shortfall(topology: &Topology, configured: u8) -> String {
     }
     format!(
         "replicas: {configured} are configured, but the cluster has only {replicas} nodes: keys have \
-         {replicas} replicas and requests for more are refused\n"
+         {replicas} replicas and requests for more are refused; add nodes\n"
     )
 }
 
 /// A standalone node as a cluster of one.
-fn standalone_topology(client: &Client) -> Topology {
+fn build_standalone_topology(client: &Client) -> Topology {
     let layout = client.layout();
     let node = TopologyNode {
         id: layout.node_id(),
@@ -150,7 +150,7 @@ fn format_status(topology: &Topology, partitions: u32) -> String {
         );
     }
     if topology.table.is_some() {
-        text.push_str(&Health::of(topology).text());
+        text.push_str(&Health::of(topology).format_text());
     }
     text
 }
@@ -197,11 +197,11 @@ struct ReplicaJson {
     core: u16,
 }
 
-pub async fn ring(client: &Client, args: &RingArgs) -> Result<Exit, CliError> {
+pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliError> {
     let Some(topology) = client.topology().await? else {
         return Err(CliError::new(
             Exit::Failed,
-            "this node is standalone and stores all partitions",
+            "this node is standalone and stores all partitions: name a cluster node with --addr",
         ));
     };
     let Some(table) = &topology.table else {
@@ -210,7 +210,7 @@ pub async fn ring(client: &Client, args: &RingArgs) -> Result<Exit, CliError> {
             "the cluster is not bootstrapped yet: start all of its initial nodes",
         ));
     };
-    let balance = table.balance();
+    let balance = table.measure_balance();
     let configured = fetch_configured_replicas(client, &topology).await;
     let plan = RingPlan::from_args(&topology, table, args)?;
     let key = args.key.as_ref().map(|key| parse_key(key, args.escaped)).transpose()?;
@@ -218,7 +218,7 @@ pub async fn ring(client: &Client, args: &RingArgs) -> Result<Exit, CliError> {
     if args.json {
         let share = |share: &NodeShare| ShareJson {
             id: share.id.to_string(),
-            address: address(&topology, share.id).to_owned(),
+            address: find_address(&topology, share.id).to_owned(),
             rack: share.rack.clone(),
             weight: share.weight,
             partitions: share.partitions,
@@ -245,21 +245,21 @@ pub async fn ring(client: &Client, args: &RingArgs) -> Result<Exit, CliError> {
             text.push_str(&format_key(key));
         }
         if let Some(plan) = &plan {
-            text.push_str(&plan.text("would move"));
+            text.push_str(&plan.format_text("would move"));
         }
         print(text.as_bytes())?;
     }
     Ok(if balance.racks_violated > 0 { Exit::Data } else { Exit::Ok })
 }
 
-/// Sorted by address, because ids are random.
+/// Node ids are random, so their order would mean nothing to the reader.
 fn sort_by_address<T>(items: &[T], address: impl Fn(&T) -> String) -> Vec<&T> {
     let mut sorted: Vec<&T> = items.iter().collect();
     sorted.sort_by_cached_key(|item| address(item));
     sorted
 }
 
-fn address(topology: &Topology, id: NodeId) -> &str {
+fn find_address(topology: &Topology, id: NodeId) -> &str {
     topology.node(id).map_or("-", |node| node.address.as_str())
 }
 
@@ -284,18 +284,20 @@ fn format_ring(topology: &Topology, partitions: u32, balance: &Balance) -> Strin
         topology.epoch(),
     );
     let max = balance.nodes.iter().map(|share| share.partitions).max().unwrap_or(0).max(1);
-    let address_len = |share: &NodeShare| address(topology, share.id).len();
+    let address_len = |share: &NodeShare| find_address(topology, share.id).len();
     let width = balance.nodes.iter().map(address_len).max().unwrap_or(0).max(7);
     let rack = balance.nodes.iter().map(|share| share.rack.len()).max().unwrap_or(0).max(4);
     // Writing to a String cannot fail.
     let _ = writeln!(text, "{:<width$}  {:<rack$}  partitions  first", "address", "rack");
-    for share in sort_by_address(&balance.nodes, |share| address(topology, share.id).to_owned()) {
+    for share in
+        sort_by_address(&balance.nodes, |share| find_address(topology, share.id).to_owned())
+    {
         let bar = "#".repeat((share.partitions * MAX_BAR_CHARS).div_ceil(max));
         let is_down = topology.node(share.id).is_some_and(|node| !node.alive);
         let _ = writeln!(
             text,
             "{:<width$}  {:<rack$}  {:>10}  {:>5}  {bar}{}",
-            address(topology, share.id),
+            find_address(topology, share.id),
             share.rack,
             share.partitions,
             share.first,
@@ -311,20 +313,21 @@ fn format_ring(topology: &Topology, partitions: u32, balance: &Balance) -> Strin
         (0, 0) => writeln!(text, "racks: all replicas of each partition are on different racks"),
         (0, shared) => writeln!(
             text,
-            "racks: {shared} partitions have several replicas on one rack, because there are too few racks"
+            "racks: {shared} partitions have several replicas on one rack, because there \
+             are too few racks; add racks"
         ),
         (violated, _) => writeln!(
             text,
-            "racks: VIOLATED, {violated} partitions have several replicas on one rack although there are \
-             enough racks"
+            "racks: VIOLATED, {violated} partitions have several replicas on one rack \
+             although there are enough racks; see `coronet cluster plan`"
         ),
     };
-    text.push_str(&Health::of(topology).text());
+    text.push_str(&Health::of(topology).format_text());
     if balance.under_replicated > 0 {
         let short = balance.under_replicated;
         let _ = writeln!(
             text,
-            "replicas: {short} partitions have too few, because there are too few nodes"
+            "replicas: {short} partitions have too few, because there are too few nodes; add nodes"
         );
     }
     text
@@ -352,7 +355,7 @@ pub(super) mod tests {
     use super::*;
     use coronet_ring::{Epoch, PlacedNode, PlacementTable};
 
-    pub fn topology() -> Topology {
+    pub fn build_topology() -> Topology {
         let node = |id: u128| TopologyNode {
             id: NodeId(id),
             alive: id != 2,
@@ -369,7 +372,7 @@ pub(super) mod tests {
 
     #[test]
     fn status_marks_the_node_that_is_down() {
-        let text = format_status(&topology(), 64);
+        let text = format_status(&build_topology(), 64);
         assert!(text.starts_with("2 of 3 nodes alive, 2 replicas of each key, 64 partitions"));
         assert!(text.contains("placement of epoch 7"), "{text}");
         let down: Vec<_> = text.lines().filter(|line| line.starts_with("DOWN")).collect();
@@ -381,14 +384,17 @@ pub(super) mod tests {
 
     #[test]
     fn missing_replicas_are_reported() {
-        assert_eq!(format_replica_shortfall(&topology(), 2), "");
-        assert!(format_replica_shortfall(&topology(), 3).starts_with("replicas: 3 are configured"));
+        assert_eq!(format_replica_shortfall(&build_topology(), 2), "");
+        assert!(
+            format_replica_shortfall(&build_topology(), 3)
+                .starts_with("replicas: 3 are configured")
+        );
     }
 
     #[test]
     fn ring_shows_a_bar_per_node_and_the_replicas_of_a_key() {
-        let topology = topology();
-        let balance = topology.table.as_ref().unwrap().balance();
+        let topology = build_topology();
+        let balance = topology.table.as_ref().unwrap().measure_balance();
         let text = format_ring(&topology, 64, &balance);
         let bars: Vec<_> = text.lines().filter(|line| line.contains("###")).collect();
         assert_eq!(bars.len(), 3, "{text}");

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use coronet_net::client::Client;
 use coronet_net::codec::AdminRequest;
 
-use super::admin::send;
+use super::admin::send_admin_request;
 use super::exit::{CliError, Exit};
 use super::{print, print_json};
 
@@ -67,8 +67,10 @@ async fn change_setting(client: &Client, name: &str, value: &str) -> Result<Exit
         let text = format!("an argument has {bytes} bytes: use at most {MAX_ARGUMENT_BYTES}");
         return Err(CliError::usage(text));
     }
-    send(client, AdminRequest::Set { name, value }).await?;
+    send_admin_request(client, AdminRequest::Set { name, value }).await?;
     let node = client.layout().node_id();
-    eprintln!("changed on node {node} until it restarts; to keep it, edit its settings file, too");
+    eprintln!(
+        "changed on node {node} until it restarts; to make it permanent, edit its settings file"
+    );
     Ok(Exit::Ok)
 }

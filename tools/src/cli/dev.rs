@@ -14,7 +14,7 @@ use super::print;
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// `addr`: begins with the address of the cluster's first node, which need not run.
+/// `addr` begins with the address of the cluster's first node, which need not run.
 pub async fn run(addr: &str, command: DevCommand) -> Result<Exit, CliError> {
     let port = addr.split(',').next().and_then(|first| first.rsplit_once(':')?.1.parse().ok());
     let node = command.send(port.unwrap_or(coronet_net::DEFAULT_PORT)).map_err(|error| {
@@ -30,7 +30,7 @@ pub async fn run(addr: &str, command: DevCommand) -> Result<Exit, CliError> {
         return Ok(Exit::Ok);
     }
     let client = connect_pinned(&node).await?;
-    // With a node down the change begins all the same, and the plan says what it waits for.
+    // With a node down the change still begins, and the plan says what it waits for.
     let wait = wait_for_links(&client).await?;
     let commit = ClusterCommand::Commit(CommitArgs { change: ChangeArgs::default(), wait });
     cluster_change::run(&client, &commit).await

@@ -10,7 +10,7 @@ use coronet_net::client::tls::TLS_ALERT;
 use coronet_net::codec::Request;
 use coronet_net::{Op, Parsed, ReplyFrame, RequestHeader};
 use coronet_server::config::{Config, DataCores};
-use coronet_server::daemon::{detect_resources, environment, requirements};
+use coronet_server::daemon::{derive_requirements, detect_resources, read_environment};
 use coronet_server::rt::preflight::{Finding, StartError, check_all};
 
 use super::exit::{CliError, Exit};
@@ -21,14 +21,14 @@ const PING_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_REPLY_BYTES: u32 = 4096;
 
 /// Returns the exit code of the first failed check, as `coronetd` would (70 to 79).
-pub fn doctor(args: &DoctorArgs) -> Result<ExitCode, CliError> {
+pub fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     // The default is on the file system that `coronetd dev` would use.
     let temporary = tempfile::tempdir()
         .map_err(|e| CliError::local("cannot create a temporary directory", &e))?;
     let mut config = build_config(args)?;
     config.fit_to(&detect_resources()).map_err(CliError::usage)?;
     let data_dir = config.data_dir.clone().unwrap_or_else(|| temporary.path().to_owned());
-    let mut findings = check_all(&requirements(&config, data_dir));
+    let mut findings = check_all(&derive_requirements(&config, data_dir));
     accept_running_node(&mut findings, config.clients);
     super::print(format_findings(&findings).as_bytes())?;
     Ok(find_first_failure(&findings).map_or(ExitCode::from(Exit::Ok), ExitCode::from))
@@ -36,7 +36,7 @@ pub fn doctor(args: &DoctorArgs) -> Result<ExitCode, CliError> {
 
 fn build_config(args: &DoctorArgs) -> Result<Config, CliError> {
     if let Some(file) = &args.config {
-        let loaded = Config::load(Some(file), environment(), []);
+        let loaded = Config::load(Some(file), read_environment(), []);
         return loaded.map_err(|error| CliError::new(Exit::Usage, error.to_string()));
     }
     let data_cores = DataCores::Count(args.cores);
@@ -60,7 +60,8 @@ fn accept_running_node(findings: &mut [Finding], clients: SocketAddr) {
     }
 }
 
-/// Whether a Coronet node replies at `address`. One with TLS or users answers with a refusal.
+/// Whether a Coronet node replies at `address`. A refusal for lack of TLS or a login counts as a
+/// reply.
 fn is_coronet_node(address: SocketAddr) -> io::Result<bool> {
     let mut stream = TcpStream::connect_timeout(&address, PING_TIMEOUT)?;
     stream.set_read_timeout(Some(PING_TIMEOUT))?;
@@ -99,7 +100,7 @@ mod tests {
         assert_eq!(find_first_failure(&[fine(), fine()]), None);
         let findings = [
             fine(),
-            bad(StartError::Cores { asked: 9, have: 1 }),
+            bad(StartError::Cores { configured: 9, have: 1 }),
             bad(StartError::Kernel { found: "4.4".into() }),
         ];
         assert_eq!(find_first_failure(&findings), Some(79));

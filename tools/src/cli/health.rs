@@ -23,11 +23,10 @@ impl Health {
     pub(super) fn of(topology: &Topology) -> Health {
         let mut health = Health::default();
         let Some(table) = &topology.table else { return health };
-        let alive = |id: &NodeId| topology.node(*id).is_some_and(|node| node.alive);
         for partition in 0..table.partitions() {
             let partition = PartitionId(partition as u16); // at most 2^15
             let replicas = table.preference_list(partition, topology.replicas);
-            let living = replicas.iter().filter(|id| alive(id)).count();
+            let living = replicas.iter().filter(|id| is_alive(topology, **id)).count();
             match living {
                 0 => health.without_replica += 1,
                 _ if living == replicas.len() => health.complete += 1,
@@ -38,7 +37,7 @@ impl Health {
         health
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(super) fn format_text(&self) -> String {
         let Health { complete, degraded, without_majority, without_replica } = self;
         let mut text = format!("partitions: {complete} with all replicas");
         for (count, what) in [
@@ -56,29 +55,33 @@ impl Health {
     }
 }
 
+fn is_alive(topology: &Topology, id: NodeId) -> bool {
+    topology.node(id).is_some_and(|node| node.alive)
+}
+
 #[cfg(test)]
 mod tests {
     use coronet_ring::{Epoch, PlacedNode, PlacementTable};
 
     use super::*;
-    use crate::cli::cluster::tests::topology;
+    use crate::cli::cluster::tests::build_topology;
 
     #[test]
     fn partitions_are_counted_by_live_replicas() {
-        let mut topology = topology();
+        let mut topology = build_topology();
         let alive = |topology: &mut Topology, alive: [bool; 3]| {
             topology.nodes.iter_mut().zip(alive).for_each(|(node, alive)| node.alive = alive);
             Health::of(topology)
         };
         let all = alive(&mut topology, [true; 3]);
         assert_eq!(all, Health { complete: 64, ..Health::default() });
-        assert_eq!(all.text(), "partitions: 64 with all replicas\n");
+        assert_eq!(all.format_text(), "partitions: 64 with all replicas\n");
         // Two of three nodes hold each partition, so a third of them does not need the dead node.
         let one = alive(&mut topology, [true, false, true]);
         assert!((20..=23).contains(&one.complete), "{one:?}");
         assert_eq!(one.degraded, 0, "{one:?}");
         assert_eq!(one.complete + one.without_majority, 64);
-        assert!(one.text().contains("WITHOUT a majority"), "{}", one.text());
+        assert!(one.format_text().contains("WITHOUT a majority"), "{}", one.format_text());
         let two = alive(&mut topology, [false, false, true]);
         assert!((20..=23).contains(&two.without_replica), "{two:?}");
         assert_eq!(two.complete, 0, "{two:?}");
@@ -93,6 +96,6 @@ mod tests {
         };
         let degraded = alive(&mut topology, [true, true, false]);
         assert_eq!(degraded, Health { degraded: 64, ..Health::default() });
-        assert_eq!(degraded.text(), "partitions: 0 with all replicas, 64 with a majority\n");
+        assert_eq!(degraded.format_text(), "partitions: 0 with all replicas, 64 with a majority\n");
     }
 }

@@ -17,7 +17,7 @@ pub struct KeyArg {
 }
 
 impl KeyArg {
-    pub fn bytes(&self) -> Result<Vec<u8>, CliError> {
+    pub fn to_bytes(&self) -> Result<Vec<u8>, CliError> {
         parse_key(&self.key, self.escaped)
     }
 }

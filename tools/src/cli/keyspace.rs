@@ -35,7 +35,8 @@ pub enum KeyspaceCommand {
 pub struct CreateArgs {
     /// Name of the keyspace.
     pub name: String,
-    /// Replicas of each key; cannot be changed later. Defaults to `cluster.replicas`.
+    /// Store this many replicas of each key; cannot be changed later. Defaults to
+    /// `cluster.replicas`.
     #[arg(long, value_name = "NUMBER")]
     pub n: Option<u8>,
     #[command(flatten)]
@@ -59,30 +60,30 @@ pub struct ListArgs {
 
 #[derive(Debug, Args)]
 pub struct SettingArgs {
-    /// Replicas that must respond to a read by default: a number, one, quorum or all.
+    /// Set how many replicas must respond to a read by default: a number, one, quorum or all.
     #[arg(long, value_name = "N|quorum|all")]
     pub r: Option<String>,
-    /// Replicas that must store a write by default: a number, one, quorum or all.
+    /// Set how many replicas must store a write by default: a number, one, quorum or all.
     #[arg(long, value_name = "N|quorum|all")]
     pub w: Option<String>,
-    /// Let the last write win instead of keeping siblings.
+    /// Let the last write win instead of storing siblings.
     #[arg(long, conflicts_with = "siblings")]
     pub lww: bool,
-    /// Keep concurrent versions as siblings.
+    /// Store concurrent versions as siblings.
     #[arg(long)]
     pub siblings: bool,
-    /// Compaction policy: leveled, tiered, lazy_leveled, tree or fifo, with parameters as in
-    /// `tiered(fanout=6)`. Existing SSTables are compacted step by step.
+    /// Choose the compaction policy: leveled, tiered, lazy_leveled, tree or fifo, with parameters
+    /// as in `tiered(fanout=6)`. Existing SSTables are compacted step by step.
     #[arg(long, value_name = "POLICY")]
     pub compaction: Option<String>,
-    /// Size at which each core flushes the memtable, from 64KiB; `memory.memtable` of the node is
+    /// Flush the memtable of each core at this size, from 64KiB; `memory.memtable` of the node is
     /// the upper limit. Empty restores the default.
     #[arg(long, value_name = "SIZE")]
     pub memtable: Option<String>,
-    /// Size of the filters of new SSTables, 1 to 32 bits per key. Empty restores the default, 10.
+    /// Size the filters of new SSTables, 1 to 32 bits per key. Empty restores the default, 10.
     #[arg(long, value_name = "BITS")]
     pub filter_bits: Option<String>,
-    /// Compression of new SSTables: none, lz4 or zstd, or one per level as in `none/lz4/zstd`.
+    /// Compress new SSTables with none, lz4 or zstd, or one per level as in `none/lz4/zstd`.
     /// Empty restores the default.
     #[arg(long, value_name = "CODECS")]
     pub compression: Option<String>,
@@ -90,12 +91,12 @@ pub struct SettingArgs {
     /// size such as 4KiB, or off. Empty restores the default, 16KiB.
     #[arg(long, value_name = "SIZE")]
     pub blob_threshold: Option<String>,
-    /// Length of the key prefixes that filters of new SSTables contain, 0 (off) to 256 bytes.
-    /// Listings with a prefix of at least this length skip SSTables without it. Empty restores the
-    /// default.
+    /// Set the length of the key prefixes that filters of new SSTables contain, 0 (off) to 256
+    /// bytes. Listings with a prefix of at least this length skip SSTables without it. Empty
+    /// restores the default.
     #[arg(long, value_name = "BYTES")]
     pub filter_prefix: Option<String>,
-    /// Time to live of a key after its last write, such as 90s, 12h or 30d. Empty disables it.
+    /// Let a key expire this long after its last write, such as 90s, 12h or 30d. Empty disables it.
     #[arg(long, value_name = "TIME")]
     pub ttl: Option<String>,
     /// Print the keyspace as JSON.
@@ -104,7 +105,7 @@ pub struct SettingArgs {
 }
 
 impl SettingArgs {
-    fn settings(&self) -> Vec<(&str, &str)> {
+    fn collect_settings(&self) -> Vec<(&str, &str)> {
         let conflicts = match (self.lww, self.siblings) {
             (true, _) => Some("lww"),
             (_, true) => Some("siblings"),
@@ -130,13 +131,13 @@ pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, Cli
     let (keyspaces, json) = match command {
         KeyspaceCommand::Create(args) => {
             let n = args.n.map(|n| n.to_string());
-            let mut settings = args.settings.settings();
+            let mut settings = args.settings.collect_settings();
             settings.extend(n.as_deref().map(|n| ("n", n)));
             let created = client.create_keyspace(&args.name, &settings).await?;
             (vec![created], args.settings.json)
         }
         KeyspaceCommand::Set(args) => {
-            let settings = args.settings.settings();
+            let settings = args.settings.collect_settings();
             if settings.is_empty() {
                 return Err(CliError::new(
                     Exit::Usage,
@@ -154,7 +155,8 @@ pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, Cli
         KeyspaceCommand::Drop { name, yes: true } => {
             client.drop_keyspace(name).await?;
             print(
-                format!("dropped {name}; nodes that are down follow at their return\n").as_bytes(),
+                format!("dropped {name}; nodes that are down drop it when they return\n")
+                    .as_bytes(),
             )?;
             return Ok(Exit::Ok);
         }
@@ -163,7 +165,7 @@ pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, Cli
     if json {
         keyspaces.iter().try_for_each(|keyspace| print_json(&KeyspaceJson::of(keyspace)))?;
     } else {
-        print(format_table(&keyspaces).as_bytes())?;
+        print(format_keyspaces(&keyspaces).as_bytes())?;
     }
     Ok(Exit::Ok)
 }
@@ -189,7 +191,7 @@ impl<'a> KeyspaceJson<'a> {
 }
 
 /// One line per keyspace.
-fn format_table(keyspaces: &[KeyspaceInfo]) -> String {
+fn format_keyspaces(keyspaces: &[KeyspaceInfo]) -> String {
     let width = keyspaces.iter().map(|keyspace| keyspace.name.len()).max().unwrap_or(0);
     let mut table = String::new();
     for keyspace in keyspaces {
@@ -218,7 +220,7 @@ mod tests {
             name: name.to_owned(),
             settings: vec![pair("n", "3"), pair("compaction", "tiered(fanout=6)")],
         };
-        let table = format_table(&[keyspace("default"), keyspace("x")]);
+        let table = format_keyspaces(&[keyspace("default"), keyspace("x")]);
         let rest = "  n=3  compaction=tiered(fanout=6)\n";
         assert_eq!(table, format!("default{rest}x      {rest}"));
     }

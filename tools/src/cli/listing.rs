@@ -24,9 +24,9 @@ struct CursorJson {
     cursor: String,
 }
 
-pub async fn ls(client: &Client, args: &LsArgs) -> Result<Exit, CliError> {
+pub async fn list_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError> {
     let prefix = &parse_key(&args.prefix, args.escaped)?[..];
-    let mut options = ListOptions::new().request(args.read.options());
+    let mut options = ListOptions::new().request(args.read.to_options());
     if let Some(cursor) = &args.cursor {
         let position = Position::from_bytes(&cursor.0)
             // The node checks what follows the partition; only the start has nothing there.
@@ -124,8 +124,9 @@ impl Output {
                 siblings: listed.siblings,
                 hlc: listed.hlc.0,
             };
-            serde_json::to_writer(&mut self.buffer, &line)
-                .map_err(|e| CliError::new(Exit::Failed, format!("cannot encode JSON: {e}")))?;
+            serde_json::to_writer(&mut self.buffer, &line).map_err(|e| {
+                CliError::new(Exit::Failed, format!("cannot encode JSON: {e}; report this bug"))
+            })?;
         } else if self.is_escaped {
             escape_key(&listed.key, &mut self.buffer);
         } else if listed.key.iter().any(u8::is_ascii_control) {

@@ -8,14 +8,14 @@ use super::exit::{CliError, Exit};
 use super::options::CliArgs;
 use super::print;
 
-pub fn completions(shell: clap_complete::Shell) -> Result<Exit, CliError> {
+pub fn print_completions(shell: clap_complete::Shell) -> Result<Exit, CliError> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut CliArgs::command(), "coronet", &mut script);
     print(&script)?;
     Ok(Exit::Ok)
 }
 
-pub fn man(dir: &Path) -> Result<Exit, CliError> {
+pub fn write_man_pages(dir: &Path) -> Result<Exit, CliError> {
     std::fs::create_dir_all(dir)
         .and_then(|()| clap_mangen::generate_to(CliArgs::command(), dir))
         .map_err(|e| CliError::local(format!("cannot write to {}", dir.display()), &e))?;

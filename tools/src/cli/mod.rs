@@ -43,9 +43,9 @@ use serde::Serialize;
 use crate::interrupt;
 use crate::lab;
 use crate::offline;
-use crate::transfer::load::{ensure_dir_readable, load};
+use crate::transfer::load::{ensure_dir_readable, load_tree};
 use crate::transfer::summary::Summary;
-use crate::transfer::verify::verify;
+use crate::transfer::verify::verify_tree;
 use client::Connected;
 use exit::{CliError, Exit};
 use options::{CliArgs, Command};
@@ -61,17 +61,17 @@ pub fn main() -> ExitCode {
 }
 
 fn run(options: &CliArgs) -> Result<ExitCode, CliError> {
-    // These create the files that the variables for logging in may name already.
+    // `certs` and `user` create the login files, which the environment may already name.
     if !matches!(options.command, Command::Certs(_) | Command::User(_)) {
         options.login.install()?;
     }
     match &options.command {
         Command::Certs(command) => certs::run(command).map(ExitCode::from),
         Command::User(args) => user::run(args).map(ExitCode::from),
-        Command::Doctor(args) => doctor::doctor(args),
+        Command::Doctor(args) => doctor::run(args),
         Command::Shell => shell::run(&options.addr, &options.keyspace),
-        Command::Completions { shell } => manuals::completions(*shell).map(ExitCode::from),
-        Command::Man { dir } => manuals::man(dir).map(ExitCode::from),
+        Command::Completions { shell } => manuals::print_completions(*shell).map(ExitCode::from),
+        Command::Man { dir } => manuals::write_man_pages(dir).map(ExitCode::from),
         Command::Lab(args) => {
             let verdict = lab::run(&options.addr, &options.keyspace, args)?;
             print(verdict.text.as_bytes())?;
@@ -89,7 +89,12 @@ fn run(options: &CliArgs) -> Result<ExitCode, CliError> {
         _ => tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|e| CliError::new(Exit::Failed, format!("cannot start the runtime: {e}")))?
+            .map_err(|e| {
+                CliError::new(
+                    Exit::Failed,
+                    format!("cannot start the runtime: {e}; check `ulimit -n`"),
+                )
+            })?
             .block_on(run_client(options))
             .map(ExitCode::from),
     }
@@ -102,21 +107,29 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         Ok::<_, CliError>(client::connect_for(addr, request).await?.keyspace(&options.keyspace))
     };
     match &options.command {
-        Command::Put(args) => verbs::put(&in_keyspace(&args.write.request).await?, args).await,
-        Command::Get(args) => verbs::get(&in_keyspace(&args.read.request).await?, args).await,
-        Command::Delete(args) => {
-            verbs::delete(&in_keyspace(&args.write.request).await?, args).await
+        Command::Put(args) => {
+            verbs::put_value(&in_keyspace(&args.write.request).await?, args).await
         }
-        Command::Ls(args) => listing::ls(&in_keyspace(&args.read.request).await?, args).await,
-        Command::Status(args) => cluster::status(&client::connect_pinned(addr).await?, args).await,
+        Command::Get(args) => verbs::get_value(&in_keyspace(&args.read.request).await?, args).await,
+        Command::Delete(args) => {
+            verbs::delete_key(&in_keyspace(&args.write.request).await?, args).await
+        }
+        Command::Ls(args) => {
+            listing::list_keys(&in_keyspace(&args.read.request).await?, args).await
+        }
+        Command::Status(args) => {
+            cluster::print_status(&client::connect_pinned(addr).await?, args).await
+        }
         Command::Cluster(command) => {
             cluster_change::run(&client::connect_pinned(addr).await?, command).await
         }
         Command::Dev(command) => dev::run(addr, *command).await,
-        Command::Ring(args) => cluster::ring(&client::connect(addr).await?, args).await,
-        Command::Stats(args) => stats::stats(&client::connect(addr).await?, args).await,
-        Command::Top(args) => top::top(&client::connect_pinned(addr).await?, args).await,
-        Command::Scrub(args) => admin::scrub(&client::connect_pinned(addr).await?, args).await,
+        Command::Ring(args) => cluster::print_ring(&client::connect(addr).await?, args).await,
+        Command::Stats(args) => stats::print_stats(&client::connect(addr).await?, args).await,
+        Command::Top(args) => top::watch_node(&client::connect_pinned(addr).await?, args).await,
+        Command::Scrub(args) => {
+            admin::control_scrub(&client::connect_pinned(addr).await?, args).await
+        }
         Command::AcceptLoss(args) => {
             admin::accept_loss(&client::connect_pinned(addr).await?, args).await
         }
@@ -127,14 +140,14 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
             config::run(&client::connect_pinned(addr).await?, command).await
         }
         Command::Debug(command) => debug::run(addr, command).await,
-        Command::Repair(args) => repair::repair(&client::connect(addr).await?, args).await,
-        Command::Route(args) => verbs::route(&client::connect(addr).await?, args).await,
+        Command::Repair(args) => repair::repair_replicas(&client::connect(addr).await?, args).await,
+        Command::Route(args) => verbs::print_route(&client::connect(addr).await?, args).await,
         Command::Keyspace(command) => keyspace::run(&client::connect(addr).await?, command).await,
         Command::Trace(command) => {
             print(lab::trace::run(addr, &options.keyspace, command).await?.as_bytes())?;
             Ok(Exit::Ok)
         }
-        Command::Ping => verbs::ping(&client::connect(addr).await?).await,
+        Command::Ping => verbs::ping_cores(&client::connect(addr).await?).await,
         Command::Load(args) => {
             ensure_dir_readable(&args.tree.dir)?;
             let store = Connected::new(
@@ -142,8 +155,8 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
                 &args.tree.request,
                 args.durability,
             );
-            interrupt::defer();
-            let summary = load(&store, args, store.max_value(args.tree.max_value)).await?;
+            interrupt::defer_signals();
+            let summary = load_tree(&store, args, store.max_value(args.tree.max_value)).await?;
             print_summary(&summary, "stored", args.tree.json)
         }
         Command::Verify(args) => {
@@ -153,8 +166,8 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
                 &args.tree.request,
                 options::DurabilityArg::Durable,
             );
-            interrupt::defer();
-            let summary = verify(&store, args, store.max_value(args.tree.max_value)).await?;
+            interrupt::defer_signals();
+            let summary = verify_tree(&store, args, store.max_value(args.tree.max_value)).await?;
             print_summary(&summary, "verified", args.tree.json)
         }
         Command::Bench(_)
@@ -178,7 +191,7 @@ fn print_summary(summary: &Summary, verb: &str, json: bool) -> Result<Exit, CliE
     if json {
         print_json(summary)?;
     } else {
-        print(format!("{}\n", summary.text(verb)).as_bytes())?;
+        print(format!("{}\n", summary.format_text(verb)).as_bytes())?;
     }
     if interrupt::is_requested() {
         return Err(CliError::new(Exit::Interrupted, "interrupted: repeat it to cover all files"));
@@ -197,8 +210,9 @@ fn print(bytes: &[u8]) -> Result<(), CliError> {
 
 /// Prints a JSON value on one line.
 fn print_json(value: &impl Serialize) -> Result<(), CliError> {
-    let mut text = serde_json::to_vec(value)
-        .map_err(|e| CliError::new(Exit::Failed, format!("cannot encode JSON: {e}")))?;
+    let mut text = serde_json::to_vec(value).map_err(|e| {
+        CliError::new(Exit::Failed, format!("cannot encode JSON: {e}; report this bug"))
+    })?;
     text.push(b'\n');
     print(&text)
 }

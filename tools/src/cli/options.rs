@@ -34,7 +34,7 @@ use crate::transfer::verify::VerifyArgs;
 #[derive(Debug, Parser)]
 #[command(name = "coronet", version, after_help = exit::HELP, max_term_width = 100)]
 pub struct CliArgs {
-    /// Server address. Separate several nodes of a cluster with commas, in case one is down.
+    /// Connect to this node. Separate several nodes of a cluster with commas, in case one is down.
     #[arg(
         long,
         value_name = "HOST:PORT,..",
@@ -43,7 +43,7 @@ pub struct CliArgs {
         global = true
     )]
     pub addr: String,
-    /// Keyspace of the keys.
+    /// Use this keyspace.
     #[arg(
         long = "keyspace",
         id = "in_keyspace",
@@ -152,7 +152,7 @@ pub enum Command {
     Sim(SimArgs),
     /// Measure throughput and latency of a Coronet or RESP server.
     ///
-    /// By default every connection keeps --depth requests in flight (closed loop). With --rate,
+    /// By default every connection has --depth requests in flight (closed loop). With --rate,
     /// requests are due at fixed times and their response time counts from then (open loop).
     Bench(Box<BenchArgs>),
 }
@@ -167,7 +167,7 @@ pub enum DurabilityArg {
 
 #[derive(Debug, Default, Args)]
 pub struct RequestArgs {
-    /// Time limit of connecting and of each request, in milliseconds.
+    /// Limit connecting and each request to this many milliseconds.
     #[arg(long, value_name = "MS", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub deadline_ms: u32,
     /// Count only replicas of the key toward the quorum; fail at once if too few are reachable.
@@ -186,7 +186,7 @@ pub struct RequestArgs {
 
 #[derive(Debug, Args)]
 pub struct ReadArgs {
-    /// Replicas that must respond: a number, quorum or all (0: default of the keyspace).
+    /// Set how many replicas must respond: a number, quorum or all (0: default of the keyspace).
     #[arg(long, value_name = "N|quorum|all", default_value = "0", value_parser = parse_quorum)]
     pub r: Quorum,
     /// Write the result back to a quorum before returning it, so that later reads with the same R
@@ -197,14 +197,14 @@ pub struct ReadArgs {
     pub request: RequestArgs,
 }
 
-/// Parses a number of bytes.
 pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     let bytes = coronet_server::config::parse_size(text);
     let bytes = bytes.ok_or("use a whole number of bytes, or with a unit as in 64KiB or 1GB")?;
-    T::try_from(bytes).map_err(|_| "use a smaller size".to_owned())
+    T::try_from(bytes).map_err(|_| {
+        format!("{bytes} bytes do not fit into {} bits: use a smaller size", 8 * size_of::<T>())
+    })
 }
 
-/// Parses a number of replicas.
 pub fn parse_quorum(text: &str) -> Result<Quorum, String> {
     match text {
         "quorum" | "majority" => Ok(Quorum::MAJORITY),
@@ -212,20 +212,21 @@ pub fn parse_quorum(text: &str) -> Result<Quorum, String> {
         "all" => Ok(Quorum::ALL),
         number => match number.parse() {
             Ok(number @ 0..=253) => Ok(Quorum(number)),
-            _ => Err("use a number up to 253, quorum or all".to_owned()),
+            Ok(254..) | Err(_) => Err("use a number up to 253, quorum or all".to_owned()),
         },
     }
 }
 
 #[derive(Debug, Args)]
 pub struct WriteArgs {
-    /// Replicas that must store the write: a number, quorum or all (0: default of the keyspace).
+    /// Set how many replicas must store the write: a number, quorum or all (0: default of the
+    /// keyspace).
     #[arg(long, value_name = "N|quorum|all", default_value = "0", value_parser = parse_quorum)]
     pub w: Quorum,
-    /// Causal context of the versions to replace, as printed by `get --json`.
+    /// Replace the siblings that this causal context covers, as printed by `get --json`.
     #[arg(long, value_name = "BASE64URL", allow_hyphen_values = true)]
     pub context: Option<Token>,
-    /// When replicas acknowledge the write.
+    /// Choose when replicas acknowledge the write.
     #[arg(long, value_enum, default_value_t = DurabilityArg::Durable)]
     pub durability: DurabilityArg,
     /// Print the coordinator, acknowledgments and server time to standard error.
@@ -349,17 +350,17 @@ pub struct RouteArgs {
 
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
-    /// Settings file to check. The environment variables `CORONET_*` apply, as they do for the
+    /// Check this settings file. The environment variables `CORONET_*` apply, as they do for the
     /// server.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["data_dir", "listen", "cores"])]
     pub config: Option<PathBuf>,
-    /// Data directory to check. Defaults to a temporary one.
+    /// Check this data directory. Defaults to a temporary one.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Client address to check.
+    /// Check this client address.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4720")]
     pub listen: SocketAddr,
-    /// Number of data cores to check for.
+    /// Check for this many data cores.
     #[arg(long, default_value_t = 1)]
     pub cores: usize,
 }

@@ -21,7 +21,7 @@ impl Encoded {
     }
 
     /// The bytes on one line; all but printable ASCII is escaped.
-    pub fn shown(&self) -> String {
+    pub fn to_escaped(&self) -> String {
         let bytes = match self.encoding {
             "base64" => STANDARD.decode(&self.value).unwrap_or_default(),
             _ => self.value.clone().into_bytes(),
@@ -44,7 +44,7 @@ impl std::str::FromStr for Token {
 
     fn from_str(text: &str) -> Result<Token, String> {
         let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('='));
-        bytes.map(Token).map_err(|e| format!("not base64url: {e}"))
+        bytes.map(Token).map_err(|e| format!("not base64url: {e}; copy the whole token"))
     }
 }
 
@@ -58,12 +58,12 @@ mod tests {
         let binary = Encoded::of(b"\xff\x00");
         assert_eq!(binary.value.as_str(), "/wA=");
         assert_eq!(binary.encoding, "base64");
-        assert_eq!(binary.shown(), r"\xff\x00");
-        assert_eq!(Encoded::of(b"a\n").shown(), r"a\n");
+        assert_eq!(binary.to_escaped(), r"\xff\x00");
+        assert_eq!(Encoded::of(b"a\n").to_escaped(), r"a\n");
     }
 
     #[test]
-    fn tokens_round_trip() {
+    fn encoded_token_parses_to_the_same_bytes() {
         for bytes in [&b""[..], b"\xff\xfe\xfd", b"a"] {
             assert_eq!(encode_token(bytes).parse(), Ok(Token(bytes.to_vec())));
         }

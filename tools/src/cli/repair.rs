@@ -1,4 +1,4 @@
-//! `coronet repair`, and what `coronet status` knows about the equality of replicas.
+//! `coronet repair`: runs a round of anti-entropy on every live node.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub struct RepairArgs {
-    /// Keyspace to repair; without it, all of them.
+    /// Repair only this keyspace. Defaults to all.
     #[arg(value_name = "KEYSPACE")]
     pub name: Option<String>,
     /// Compare every key, instead of those whose checksums differ. Finds expiring values that a
@@ -53,7 +53,7 @@ impl RepairingNode {
         self.now.get("cluster.repair_round").unwrap_or(0) >= self.round
     }
 
-    fn counter_growth(&self, name: &str) -> u64 {
+    fn compute_growth(&self, name: &str) -> u64 {
         let get = |stats: &StatsReply| stats.get(&format!("cluster.{name}")).unwrap_or(0);
         get(&self.now).saturating_sub(get(&self.before))
     }
@@ -72,7 +72,7 @@ struct Summary {
 }
 
 impl Summary {
-    fn text(&self) -> String {
+    fn format_text(&self) -> String {
         let Summary { nodes, nodes_down, keys_repaired, keys_failed, comparisons_failed, bytes } =
             self;
         let mut text = format!(
@@ -99,7 +99,7 @@ impl Summary {
         text
     }
 
-    fn exit(&self) -> Exit {
+    fn to_exit(&self) -> Exit {
         match self {
             Summary { nodes_down: 1.., .. } | Summary { comparisons_failed: 1.., .. } => {
                 Exit::Unavailable
@@ -111,9 +111,12 @@ impl Summary {
 }
 
 /// Runs a round on every live node, because only one replica of each pair starts their comparison.
-pub async fn repair(client: &Client, args: &RepairArgs) -> Result<Exit, CliError> {
+pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit, CliError> {
     let Some(topology) = client.topology().await? else {
-        return Err(CliError::new(Exit::Failed, "this node is standalone: no replica to compare"));
+        return Err(CliError::new(
+            Exit::Failed,
+            "this node is standalone: no replica to compare; name a cluster node with --addr",
+        ));
     };
     let (alive, down): (Vec<_>, Vec<_>) = topology.nodes.iter().partition(|node| node.alive);
     let mut nodes = Vec::new();
@@ -125,21 +128,24 @@ pub async fn repair(client: &Client, args: &RepairArgs) -> Result<Exit, CliError
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         for node in nodes.iter_mut().filter(|node| !node.has_finished()) {
             node.now = node.client.stats().await.map_err(|error| {
-                let text = format!("{} no longer runs its round: {error}", node.address);
+                let text = format!(
+                    "{} no longer runs its round: {error}; repair again once it is back",
+                    node.address
+                );
                 CliError::new(Exit::Unavailable, text)
             })?;
         }
         if shows_progress {
             let running = nodes.iter().filter(|node| !node.has_finished()).count();
             let repaired: u64 =
-                nodes.iter().map(|node| node.counter_growth("repair_keys_repaired")).sum();
+                nodes.iter().map(|node| node.compute_growth("repair_keys_repaired")).sum();
             eprint!("\r{running} nodes compare, {repaired} keys repaired  ");
         }
     }
     if shows_progress {
         eprintln!();
     }
-    let sum = |name: &str| nodes.iter().map(|node| node.counter_growth(name)).sum::<u64>();
+    let sum = |name: &str| nodes.iter().map(|node| node.compute_growth(name)).sum::<u64>();
     let summary = Summary {
         nodes: nodes.len(),
         nodes_down: down.len() + topology.missing.len(),
@@ -151,9 +157,9 @@ pub async fn repair(client: &Client, args: &RepairArgs) -> Result<Exit, CliError
     if args.json {
         print_json(&summary)?;
     } else {
-        print(summary.text().as_bytes())?;
+        print(summary.format_text().as_bytes())?;
     }
-    Ok(summary.exit())
+    Ok(summary.to_exit())
 }
 
 #[cfg(test)]
@@ -165,12 +171,12 @@ mod tests {
         let clean = Summary { nodes: 3, keys_repaired: 7, bytes: 90, ..Summary::default() };
         let text = "compared the replicas on 3 nodes: repaired 7 keys, 90 bytes listed, read and \
                     sent\n";
-        assert_eq!(clean.text(), text);
-        assert_eq!(clean.exit(), Exit::Ok);
+        assert_eq!(clean.format_text(), text);
+        assert_eq!(clean.to_exit(), Exit::Ok);
         let aborted = Summary { comparisons_failed: 3, ..clean };
-        assert!(aborted.text().contains("3 comparisons of a partition failed"));
-        assert_eq!(aborted.exit(), Exit::Unavailable);
-        let text = Summary { nodes_down: 1, keys_failed: 2, ..clean }.text();
+        assert!(aborted.format_text().contains("3 comparisons of a partition failed"));
+        assert_eq!(aborted.to_exit(), Exit::Unavailable);
+        let text = Summary { nodes_down: 1, keys_failed: 2, ..clean }.format_text();
         assert!(
             text.contains("2 keys still differ") && text.contains("1 nodes are down"),
             "{text}"

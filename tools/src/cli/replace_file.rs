@@ -12,7 +12,7 @@ use super::exit::CliError;
 pub const SECRET_MODE: u32 = 0o600;
 pub const PUBLIC_MODE: u32 = 0o644;
 
-/// Atomic. An existing file keeps its owner and mode; a new one gets `mode`.
+/// The replacement is atomic. An existing file retains its owner and mode; a new one gets `mode`.
 pub fn replace_file(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
     write_and_rename(path, text, mode)
         .map_err(|error| CliError::local(format!("cannot write {}", path.display()), &error))

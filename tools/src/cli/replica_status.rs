@@ -15,7 +15,7 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct ReplicaStatus {
     /// Time since all replicas were last equal; `None` unless every node reports such a time.
     seconds_since_equal: Option<u64>,
-    /// Newer tombstones are not collected; `None` until the cluster has a stable point.
+    /// Only tombstones older than this are collected; `None` until the cluster has a stable point.
     stable_point_age_seconds: Option<u64>,
     /// Partitions that are left to rebuild, by the address of their node.
     incomplete_partitions: BTreeMap<String, u64>,
@@ -51,7 +51,7 @@ impl ReplicaStatus {
         self.incomplete_partitions.is_empty()
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(super) fn format_text(&self) -> String {
         let mut text = match self.seconds_since_equal {
             Some(seconds) => format!("replicas: all equal as of {seconds} s ago\n"),
             None => {

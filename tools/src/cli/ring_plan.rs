@@ -48,7 +48,9 @@ impl RingPlan {
             let leaving = topology.nodes.iter().find(|node| node.address == *address);
             let at = leaving.and_then(|node| nodes.iter().position(|placed| placed.id == node.id));
             let at = at.ok_or_else(|| {
-                usage(format!("no node of the placement has the address {address}"))
+                usage(format!(
+                    "no node of the placement has the address {address}: see `coronet ring`"
+                ))
             })?;
             nodes.remove(at);
         }
@@ -66,7 +68,7 @@ impl RingPlan {
             Some(at) => format!("new node {} on {}", at + 1, new_nodes[at].1),
             None => topology.node(id).map_or_else(|| id.to_string(), |node| node.address.clone()),
         };
-        Ok(Some(RingPlan::new(table.moves_to(&next), &next.balance(), name)))
+        Ok(Some(RingPlan::new(table.count_moves_to(&next), &next.measure_balance(), name)))
     }
 
     pub(super) fn new(moves: Moves, after: &Balance, name: impl Fn(NodeId) -> String) -> RingPlan {
@@ -90,7 +92,7 @@ impl RingPlan {
     }
 
     /// `verb` is "would move" for a plan and "moves" for a commit.
-    pub(super) fn text(&self, verb: &str) -> String {
+    pub(super) fn format_text(&self, verb: &str) -> String {
         let RingPlan { replicas, moved, first_moved, .. } = self;
         let share = *moved as f64 * 100.0 / (*replicas).max(1) as f64;
         let mut text = format!(
@@ -116,13 +118,13 @@ impl RingPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::cluster::tests::topology;
+    use crate::cli::cluster::tests::build_topology;
 
-    fn plan(join: &[&str], leave: &[&str]) -> Result<Option<RingPlan>, CliError> {
+    fn plan_change(join: &[&str], leave: &[&str]) -> Result<Option<RingPlan>, CliError> {
         let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
         let join = owned(join);
         let leave = owned(leave);
-        let topology = topology();
+        let topology = build_topology();
         let table = topology.table.clone().unwrap();
         RingPlan::from_args(
             &topology,
@@ -133,8 +135,8 @@ mod tests {
 
     #[test]
     fn joining_node_receives_its_quota() {
-        assert!(plan(&[], &[]).unwrap().is_none());
-        let change = plan(&["rack-4"], &[]).unwrap().unwrap();
+        assert!(plan_change(&[], &[]).unwrap().is_none());
+        let change = plan_change(&["rack-4"], &[]).unwrap().unwrap();
         // 64 partitions, two replicas each, a quarter of them for the fourth node.
         assert_eq!(change.replicas, 128);
         assert_eq!(change.moved, 32);
@@ -143,27 +145,27 @@ mod tests {
         assert_eq!(change.give.iter().map(|part| part.partitions).sum::<usize>(), 32);
         assert_eq!(change.racks_violated, 0);
         assert_eq!(change.under_replicated, 0);
-        let text = change.text("would move");
+        let text = change.format_text("would move");
         assert!(text.starts_with("the change would move 32 of 128 replicas (25.0 %)"), "{text}");
         assert!(text.contains("receives 32"), "{text}");
     }
 
     #[test]
     fn leaving_node_gives_up_all_its_replicas() {
-        let change = plan(&[], &["10.0.0.2:4720"]).unwrap().unwrap();
+        let change = plan_change(&[], &["10.0.0.2:4720"]).unwrap().unwrap();
         let given: Vec<_> = change.give.iter().map(|p| (&p.node[..], p.partitions)).collect();
         assert!(matches!(given[..], [("10.0.0.2:4720", 42 | 43)]), "{given:?}");
         assert_eq!(change.moved, given[0].1);
-        let replaced = plan(&["rack-2"], &["10.0.0.2:4720"]).unwrap().unwrap();
+        let replaced = plan_change(&["rack-2"], &["10.0.0.2:4720"]).unwrap().unwrap();
         let new_node = replaced.receive.iter().find(|part| part.node == "new node 1 on rack-2");
         assert!(new_node.is_some_and(|part| matches!(part.partitions, 42 | 43)), "{replaced:?}");
     }
 
     #[test]
     fn impossible_changes_are_refused() {
-        assert_eq!(plan(&[], &["10.9.9.9:1"]).unwrap_err().exit, Exit::Usage);
+        assert_eq!(plan_change(&[], &["10.9.9.9:1"]).unwrap_err().exit, Exit::Usage);
         let all = ["10.0.0.1:4720", "10.0.0.2:4720", "10.0.0.3:4720"];
-        assert_eq!(plan(&[], &all).unwrap_err().exit, Exit::Usage);
-        assert!(plan(&[&"r".repeat(2000)], &[]).is_err());
+        assert_eq!(plan_change(&[], &all).unwrap_err().exit, Exit::Usage);
+        assert!(plan_change(&[&"r".repeat(2000)], &[]).is_err());
     }
 }

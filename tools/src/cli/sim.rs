@@ -1,4 +1,4 @@
-//! `coronet sim`: runs simulated clusters, one per seed, until too many fail or the time is up.
+//! `coronet sim`: runs simulated clusters, one per seed, until 20 fail or the time is up.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -22,7 +22,6 @@ const MAX_FAILED_SEEDS: usize = 20;
 const MAX_BUG_SEEDS: u64 = 300;
 /// Reads needed for a meaningful rate of stale reads.
 const MIN_STALENESS_READS: u64 = 50;
-/// Runs to minimize one failure.
 const MAX_MINIMIZE_RUNS: u64 = 500;
 
 /// Sums over all seeds.
@@ -58,7 +57,7 @@ impl Totals {
         }
     }
 
-    fn text(&self) -> String {
+    fn format_text(&self) -> String {
         let hours = self.simulated.as_secs_f64() / 3600.0;
         let cpu = read_cpu_micros(std::process::id()).unwrap_or(0).max(1) as f64 / 3.6e9;
         format!(
@@ -77,8 +76,8 @@ impl Totals {
 fn find_all_bugs() -> Result<Exit, CliError> {
     print_line("| name | bug | found with | by the checker |\n|---|---|---|---|")?;
     let mut exit = Exit::Ok;
-    for bug in cluster::seeded::cluster_bugs() {
-        let row = cluster::seeded::table_row(bug, MAX_BUG_SEEDS);
+    for bug in cluster::seeded::list_cluster_bugs() {
+        let row = cluster::seeded::build_report_row(bug, MAX_BUG_SEEDS);
         if row.is_err() {
             exit = Exit::Data;
         }
@@ -96,9 +95,9 @@ pub fn run(args: &SimArgs) -> Result<Exit, CliError> {
         return run_gossip_only(args, usize::from(nodes));
     }
     let seeds = args.seeds();
-    let options = args.options();
+    let options = args.to_options();
     let began = Instant::now();
-    let limit = args.limit();
+    let limit = args.time_limit();
     let mut totals = Totals::default();
     let mut last_progress = began;
     // A panic of a simulated node is reported as a violation.
@@ -117,7 +116,7 @@ pub fn run(args: &SimArgs) -> Result<Exit, CliError> {
         }
         if last_progress.elapsed() >= PROGRESS_INTERVAL {
             last_progress = Instant::now();
-            eprintln!("{}", totals.text());
+            eprintln!("{}", totals.format_text());
         }
     }
     std::panic::set_hook(hook);
@@ -127,29 +126,37 @@ pub fn run(args: &SimArgs) -> Result<Exit, CliError> {
         print_line(&format!("marks not reached: {unreached:?}"))?;
     }
     plot_staleness(args, &totals.staleness)?;
-    totals.staleness.table(MIN_STALENESS_READS).iter().try_for_each(|row| print_line(row))?;
     totals
         .staleness
-        .divergence()
+        .format_table(MIN_STALENESS_READS)
+        .iter()
+        .try_for_each(|row| print_line(row))?;
+    totals
+        .staleness
+        .find_divergence()
         .iter()
         .try_for_each(|text| print_line(&format!("staleness: {text}")))?;
     let passed = totals.failed.is_empty();
     let verdict = if passed { "passed".to_owned() } else { format!("FAILED {:?}", totals.failed) };
-    print_line(&format!("{verdict}: {}; trace {:016x}", totals.text(), totals.hash))?;
+    print_line(&format!("{verdict}: {}; trace {:016x}", totals.format_text(), totals.hash))?;
     Ok(if passed { Exit::Ok } else { Exit::Data })
 }
 
-/// Default time with faults: shorter for many nodes, because the cost grows with their square.
-const FEW_NODES_MILLIS: u64 = 30_000;
-const MANY_NODES_MILLIS: u64 = 10_000;
-const MAX_FEW_NODES: usize = 300;
+/// Default time with faults: shorter above 300 nodes, because the cost grows quadratically.
+const SMALL_CLUSTER_FAULT_MILLIS: u64 = 30_000;
+const LARGE_CLUSTER_FAULT_MILLIS: u64 = 10_000;
+const MAX_SMALL_CLUSTER_NODES: usize = 300;
 
 fn run_gossip_only(args: &SimArgs, nodes: usize) -> Result<Exit, CliError> {
-    let default = if nodes > MAX_FEW_NODES { MANY_NODES_MILLIS } else { FEW_NODES_MILLIS };
+    let default = if nodes > MAX_SMALL_CLUSTER_NODES {
+        LARGE_CLUSTER_FAULT_MILLIS
+    } else {
+        SMALL_CLUSTER_FAULT_MILLIS
+    };
     let millis = args.seconds.unwrap_or(default);
     let options = gossip_only::Options { nodes, seconds: millis.div_ceil(1_000) };
     let began = Instant::now();
-    let limit = args.limit();
+    let limit = args.time_limit();
     let mut failed = Vec::new();
     let mut simulated = Duration::ZERO;
     let mut runs = 0_u64;
@@ -222,10 +229,10 @@ fn examine_run(args: &SimArgs, options: &Options, report: Report) -> Result<(), 
     };
     let title = format!("Seed {seed}: {failures}");
     let about = format!("{}. {}", recorded.setting, format_command(seed, &options));
-    let page = timeline::page(&title, &about, &recorded.events);
+    let page = timeline::render_page(&title, &about, &recorded.events);
     let failed = |e: std::io::Error| CliError::local("cannot write the events", &e);
     std::fs::create_dir_all(dir).map_err(failed)?;
-    for (end, text) in [("txt", record::lines(&recorded.events)), ("html", page)] {
+    for (end, text) in [("txt", record::format_events(&recorded.events)), ("html", page)] {
         let path = dir.join(format!("seed-{seed}.{end}"));
         std::fs::write(&path, text).map_err(failed)?;
         print_line(&format!("wrote {}", path.display()))?;
@@ -237,7 +244,7 @@ fn print_report(args: &SimArgs, report: &Report) -> Result<(), CliError> {
     let Report { seed, setting, hash, acknowledged, reads, faults, .. } = report;
     if let Some(first) = report.violations.first() {
         let more = report.violations.len() - 1;
-        let repeat = format_command(*seed, &args.options());
+        let repeat = format_command(*seed, &args.to_options());
         print_line(&format!("seed {seed} FAILED: {first} (and {more} more); {repeat}"))?;
     }
     if args.verbose || args.seed.is_some() {
@@ -253,7 +260,7 @@ fn print_report(args: &SimArgs, report: &Report) -> Result<(), CliError> {
 
 /// Plots the rate of stale reads if there is an output directory.
 fn plot_staleness(args: &SimArgs, staleness: &Staleness) -> Result<(), CliError> {
-    let picture = plot::svg(staleness, MIN_STALENESS_READS);
+    let picture = plot::render_svg(staleness, MIN_STALENESS_READS);
     let Some((dir, picture)) = args.out.as_ref().zip(picture) else { return Ok(()) };
     let path = dir.join("staleness.svg");
     let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&path, picture));

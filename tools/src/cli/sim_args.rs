@@ -23,7 +23,7 @@ pub struct SimArgs {
     /// Stop after this many minutes.
     #[arg(long, value_name = "M")]
     pub minutes: Option<f64>,
-    /// Number of nodes, 1 to 9. Defaults to a random number per seed.
+    /// Simulate this many nodes, 1 to 9. Defaults to a random number per seed.
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=9))]
     pub nodes: Option<u8>,
     /// Inject exactly these kinds of faults, separated by commas. Defaults to a random choice per
@@ -33,13 +33,14 @@ pub struct SimArgs {
     /// Inject only the planned faults with these ids.
     #[arg(long, value_name = "LIST", value_delimiter = ',', num_args = 0..)]
     pub fault_ids: Option<Vec<u64>>,
-    /// Number of clients. Defaults to a random number per seed.
+    /// Simulate this many clients. Defaults to a random number per seed.
     #[arg(long, value_name = "K")]
     pub clients: Option<u64>,
-    /// Largest number of keys.
+    /// Use at most this many keys.
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u64).range(1..))]
     pub keys: Option<u64>,
-    /// Simulated seconds with faults, such as 8 or 1.25. Defaults to a random time per seed.
+    /// Inject faults for this many simulated seconds, such as 8 or 1.25. Defaults to a random time
+    /// per seed.
     #[arg(long, value_name = "S", value_parser = parse_millis)]
     pub seconds: Option<u64>,
     /// Run only these steps of the clients: 1.4,2.7-9 are step 4 of client 1 and steps 7 to 9 of
@@ -50,7 +51,7 @@ pub struct SimArgs {
     #[arg(long)]
     pub without_anti_entropy: bool,
     /// Use the cluster as a queue, with long outages and restored disks; check that deleted keys
-    /// vanish for good.
+    /// never return.
     #[arg(long, conflicts_with = "without_anti_entropy")]
     pub queue: bool,
     /// Set `cluster.repair_interval` of the nodes.
@@ -88,7 +89,9 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 
 /// Parses seconds, returns milliseconds.
 fn parse_millis(text: &str) -> Result<u64, String> {
-    let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is not a number of seconds"))?;
+    let seconds: f64 = text
+        .parse()
+        .map_err(|_| format!("{text:?} is not a number of seconds: use one such as 1.25"))?;
     let millis = Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())?;
     u64::try_from(millis.as_millis()).map_err(|error| error.to_string())
 }
@@ -96,7 +99,7 @@ fn parse_millis(text: &str) -> Result<u64, String> {
 #[cfg(debug_assertions)]
 fn parse_bug(name: &str) -> Result<Bug, String> {
     let known = || Bug::ALL.iter().map(|bug| bug.name()).collect::<Vec<_>>().join(", ");
-    Bug::by_name(name).ok_or_else(|| format!("unknown bug, use one of {}", known()))
+    Bug::from_name(name).ok_or_else(|| format!("unknown bug {name:?}: use one of {}", known()))
 }
 
 impl SimArgs {
@@ -107,9 +110,7 @@ impl SimArgs {
         #[cfg(not(debug_assertions))]
         None
     }
-}
 
-impl SimArgs {
     pub(super) fn seeds(&self) -> Range<u64> {
         match (self.seed, &self.seeds) {
             (Some(seed), _) => seed..seed.saturating_add(1),
@@ -118,11 +119,11 @@ impl SimArgs {
         }
     }
 
-    pub(super) fn limit(&self) -> Option<Duration> {
+    pub(super) fn time_limit(&self) -> Option<Duration> {
         self.minutes.map(|minutes| Duration::from_secs_f64(minutes.max(0.0) * 60.0))
     }
 
-    pub(super) fn options(&self) -> Options {
+    pub(super) fn to_options(&self) -> Options {
         Options {
             nodes: self.nodes.map(usize::from),
             faults: self.faults.clone(),
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_parsed() {
+    fn range_parses_only_with_two_numbers() {
         assert_eq!(parse_range("10..20"), Ok(10..20));
         assert!(parse_range("10").is_err());
         assert!(parse_range("a..b").is_err());

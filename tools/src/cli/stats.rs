@@ -11,7 +11,7 @@ use super::options::StatsArgs;
 use super::{print, print_json};
 use crate::bench::server_side::{Counters, Storage};
 
-pub async fn stats(client: &Client, args: &StatsArgs) -> Result<Exit, CliError> {
+pub async fn print_stats(client: &Client, args: &StatsArgs) -> Result<Exit, CliError> {
     let stats = client.stats().await?;
     if args.json {
         let counters: BTreeMap<_, _> =
@@ -24,7 +24,7 @@ pub async fn stats(client: &Client, args: &StatsArgs) -> Result<Exit, CliError> 
         let names = keyspaces.into_iter().map(|keyspace| (keyspace.id.0, keyspace.name)).collect();
         let mut out = String::new();
         // Writing to a String cannot fail.
-        let _ = Page { stats: &stats, names: &names, out: &mut out }.write();
+        let _ = Page { stats: &stats, names: &names, out: &mut out }.write_page();
         print(out.as_bytes())?;
     }
     Ok(Exit::Ok)
@@ -46,7 +46,7 @@ const HINTS_KEYSPACE: u32 = 1;
 
 /// Column title and counter.
 const LEVEL_COLUMNS: [(&str, &str); 7] = [
-    ("tables", "tables"),
+    ("SSTables", "tables"),
     ("runs", "runs"),
     ("MiB", "bytes"),
     ("MiB written", "written_bytes"),
@@ -64,7 +64,7 @@ const KEYSPACE_COLUMNS: [(&str, &str); 8] = [
     ("write amp", "table_write_amplification_percent"),
     ("MiB", "table_bytes"),
     ("space amp", "space_amplification_percent"),
-    ("tables/read", "read_amplification_percent"),
+    ("SSTables/read", "read_amplification_percent"),
 ];
 
 struct Page<'a> {
@@ -79,7 +79,7 @@ impl Page<'_> {
         self.stats.get(name).unwrap_or(0)
     }
 
-    fn write(mut self) -> std::fmt::Result {
+    fn write_page(mut self) -> std::fmt::Result {
         let node = ["connections", "requests", "puts", "gets", "deletes", "multi_gets", "lists"];
         let counts: Vec<_> = node
             .iter()
@@ -110,41 +110,39 @@ impl Page<'_> {
         })?;
         let keyspaces =
             self.list_numbers("keyspace.", |rest| rest.split_once('.').map(|(id, _)| id));
-        let keyspaces: Vec<_> = keyspaces.into_iter().map(|id| (id, self.name_of(id))).collect();
+        let keyspaces: Vec<_> =
+            keyspaces.into_iter().map(|id| (id, self.label_keyspace(id))).collect();
         self.write_table("keyspace", &keyspaces, &KEYSPACE_COLUMNS, |id, name| {
             format!("keyspace.{id}.{name}")
         })
     }
 
     fn write_damage(&mut self) -> std::fmt::Result {
-        let names = ["quarantined_ranges", "damaged_blocks", "damaged_tables", "scrub_passes"];
-        let [quarantined, blocks, tables, passes] =
-            names.map(|name| self.get(&format!("engine.{name}")));
-        let names = [
-            "unreadable_blocks",
-            "rewritten_tables",
-            "unreadable_tables",
-            "unreadable_blocks_quarantined",
-        ];
-        let [unreadable, rewritten, skipped, quarantined_blocks] =
-            names.map(|name| self.get(&format!("engine.{name}")));
+        let quarantined = self.get("engine.quarantined_ranges");
+        let blocks = self.get("engine.damaged_blocks");
+        let tables = self.get("engine.damaged_tables");
+        let passes = self.get("engine.scrub_passes");
+        let unreadable = self.get("engine.unreadable_blocks");
+        let rewritten = self.get("engine.rewritten_tables");
+        let skipped = self.get("engine.unreadable_tables");
+        let quarantined_blocks = self.get("engine.unreadable_blocks_quarantined");
         let read = format_mebibytes(self.get("engine.scrub_bytes"));
         let left = format_mebibytes(self.get("engine.scrub_remaining_bytes"));
         writeln!(
             self.out,
-            "damage      {quarantined} key ranges quarantined; {blocks} blocks and {tables} tables \
-             found damaged; {rewritten} tables rewritten"
+            "damage      {quarantined} key ranges quarantined; {blocks} blocks and \
+             {tables} SSTables found damaged; {rewritten} SSTables rewritten"
         )?;
         writeln!(
             self.out,
-            "unreadable  {unreadable} blocks found by the scrub; {skipped} tables skipped by \
+            "unreadable  {unreadable} blocks found by the scrub; {skipped} SSTables skipped by \
              compaction, {quarantined_blocks} blocks quarantined"
         )?;
         writeln!(self.out, "scrub       {passes} passes, {read} MiB read, {left} MiB left")
     }
 
     /// Internal keyspaces have no name.
-    fn name_of(&self, id: u32) -> String {
+    fn label_keyspace(&self, id: u32) -> String {
         self.names.get(&id).cloned().unwrap_or_else(|| match id {
             HINTS_KEYSPACE => "(hints)".to_owned(),
             id => id.to_string(),
@@ -199,14 +197,14 @@ fn format_mebibytes(bytes: u64) -> String {
 mod tests {
     use super::*;
 
-    fn reply(counters: &[(&str, u64)]) -> StatsReply {
+    fn build_reply(counters: &[(&str, u64)]) -> StatsReply {
         let counters = counters.iter().map(|(name, value)| ((*name).to_owned(), *value));
         StatsReply { counters: counters.collect() }
     }
 
     #[test]
     fn all_prints_one_line_per_counter() {
-        let table = format_counters(&reply(&[("a", 1), ("long.name", u64::MAX)]));
+        let table = format_counters(&build_reply(&[("a", 1), ("long.name", u64::MAX)]));
         let lines: Vec<Vec<&str>> =
             table.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines, [vec!["a", "1"], vec!["long.name", "18446744073709551615"]]);
@@ -214,7 +212,7 @@ mod tests {
 
     #[test]
     fn page_shows_levels_in_use_and_every_keyspace() {
-        let stats = reply(&[
+        let stats = build_reply(&[
             ("node.puts", 12),
             ("engine.user_bytes", 1 << 20),
             ("engine.wal_bytes", 3 << 20),
@@ -229,7 +227,7 @@ mod tests {
         ]);
         let mut out = String::new();
         let names = BTreeMap::from([(0, "default".to_owned())]);
-        Page { stats: &stats, names: &names, out: &mut out }.write().unwrap();
+        Page { stats: &stats, names: &names, out: &mut out }.write_page().unwrap();
         let rows: Vec<Vec<&str>> =
             out.lines().map(|line| line.split_whitespace().collect()).collect();
         assert!(rows.contains(&vec!["1", "4", "0", "0.0", "2.0", "0.0", "0", "0"]), "{out}");

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use clap::Args;
 use coronet_net::client::Client;
-use coronet_net::report::{HEALTHY, NodeStatus, short_id};
+use coronet_net::report::{HEALTHY, NodeStatus, shorten_id};
 use indicatif::HumanBytes;
 
 use super::exit::{CliError, Exit};
 use super::{print, print_json};
 
-/// Goes to the top left, erases the screen, and cuts long lines instead of wrapping them.
+/// Moves the cursor to the top left, erases the screen, and cuts long lines instead of wrapping
+/// them.
 const START_SCREEN: &str = "\x1b[H\x1b[J\x1b[?7l";
 const END_SCREEN: &str = "\x1b[?7h";
 
@@ -31,7 +32,7 @@ pub struct TopArgs {
     pub json: bool,
 }
 
-pub async fn top(client: &Client, args: &TopArgs) -> Result<Exit, CliError> {
+pub async fn watch_node(client: &Client, args: &TopArgs) -> Result<Exit, CliError> {
     if args.json {
         return print_json(&client.node_status().await?).map(|()| Exit::Ok);
     }
@@ -67,7 +68,7 @@ fn format_summary(status: &NodeStatus) -> String {
         "node    {}, {}, up {} s, data cores {}, connections {}\n\
          ring    {} partitions, {} moving, N = {}, epoch {}\n\
          repair  {equal}, round at {} %, {} keys repaired, {}\n",
-        short_id(&status.node),
+        shorten_id(&status.node),
         if status.readiness == HEALTHY { "ready" } else { &status.readiness },
         status.uptime_seconds,
         status.data_cores,
@@ -86,7 +87,7 @@ fn format_members(status: &NodeStatus) -> String {
     let members = status.members.iter().map(|member| {
         let hints = status.hints.iter().find(|hints| hints.target == member.node);
         [
-            format!("{} {}", short_id(&member.node), member.address),
+            format!("{} {}", shorten_id(&member.node), member.address),
             member.rack.clone(),
             if member.reachable { "up" } else { "unreachable" }.to_owned(),
             member.partitions.to_string(),

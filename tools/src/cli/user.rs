@@ -24,7 +24,7 @@ Examples: all   monitor   admin:carts   read,write:carts/eu-   'read:*/public/'"
 #[derive(Debug, Args)]
 #[command(after_help = GRANTS_HELP)]
 pub struct UserArgs {
-    /// The file of users. Every node needs a copy, named by its setting auth.users.
+    /// Edit this file of users. Every node needs a copy, named by its setting auth.users.
     #[arg(long, env = "CORONET_AUTH_USERS", default_value = "users.toml", global = true)]
     file: PathBuf,
     #[command(subcommand)]
@@ -38,10 +38,11 @@ enum UserCommand {
     Add {
         #[arg(value_parser = parse_name)]
         name: String,
-        /// Give it these rights. Can be repeated.
+        /// Give the user these rights. Can be repeated.
         #[arg(long = "grant", value_name = "GRANT")]
         grants: Vec<Grant>,
-        /// Let it log in with a certificate from `coronet certs create --client`, not a password.
+        /// Let the user log in with a certificate from `coronet certs create --client`, not a
+        /// password.
         #[arg(long, conflicts_with = "password_stdin")]
         certificate: bool,
         #[command(flatten)]
@@ -87,7 +88,7 @@ pub fn run(args: &UserArgs) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-/// Keeps concurrent commands from undoing each other. A lock on the file would not outlast its
+/// Prevents concurrent commands from undoing each other. A lock on the file would not outlast its
 /// replacement.
 fn lock_directory(file: &Path) -> io::Result<File> {
     let dir = File::open(file.with_file_name("."))?;
@@ -163,8 +164,9 @@ fn set_password(user: &mut User, source: &PasswordSource) -> Result<String, CliE
             password.len()
         )));
     }
-    let hash = hash_password(password.as_bytes())
-        .map_err(|e| CliError::new(Exit::Failed, format!("cannot hash the password: {e}")))?;
+    let hash = hash_password(password.as_bytes()).map_err(|e| {
+        CliError::new(Exit::Failed, format!("cannot hash the password: {e}; try again"))
+    })?;
     user.password_hash = Some(hash);
     Ok(if source.password_stdin { String::new() } else { password + "\n" })
 }

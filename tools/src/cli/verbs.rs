@@ -16,20 +16,21 @@ use super::options::{DeleteArgs, GetArgs, PutArgs, RouteArgs};
 use super::render::{Encoded, encode_token};
 use super::{print, print_json};
 
-pub async fn put(client: &Client, args: &PutArgs) -> Result<Exit, CliError> {
-    let mut options = args.write.options();
+pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError> {
+    let mut options = args.write.to_options();
     if let Some(seconds) = args.ttl {
         options = options.ttl(Duration::from_secs(seconds));
     }
     let value = read_value(args.value.as_deref(), client.layout().limits().max_value.into())?;
-    let stored = client.put_with(&args.key.bytes()?, &value, &options).await?;
+    let stored = client.put_with(&args.key.to_bytes()?, &value, &options).await?;
     if args.write.verbose {
         print_reply_info(&stored.info);
     }
     print_write(&args.key, &stored, args.json)
 }
 
-/// A missing value must not empty the key: it may be an unset variable, or look like an option.
+/// A missing value must not empty the key: it may be an unset variable, or have been parsed as an
+/// option.
 fn read_value(argument: Option<&OsStr>, limit: u64) -> Result<Vec<u8>, CliError> {
     let piped = match argument {
         Some(value) if value == "-" => return read_standard_input(limit),
@@ -61,8 +62,8 @@ fn read_standard_input(limit: u64) -> Result<Vec<u8>, CliError> {
     Ok(value)
 }
 
-pub async fn delete(client: &Client, args: &DeleteArgs) -> Result<Exit, CliError> {
-    let stored = client.delete_with(&args.key.bytes()?, &args.write.options()).await?;
+pub async fn delete_key(client: &Client, args: &DeleteArgs) -> Result<Exit, CliError> {
+    let stored = client.delete_with(&args.key.to_bytes()?, &args.write.to_options()).await?;
     if args.write.verbose {
         print_reply_info(&stored.info);
     }
@@ -79,7 +80,7 @@ struct WriteJson {
 fn print_write(key: &KeyArg, stored: &PutResponse, json: bool) -> Result<Exit, CliError> {
     if json {
         print_json(&WriteJson {
-            key: Encoded::of(&key.bytes()?),
+            key: Encoded::of(&key.to_bytes()?),
             hlc: stored.hlc.0,
             context: encode_token(&stored.context),
         })?;
@@ -102,9 +103,9 @@ struct SiblingJson {
     deleted: bool,
 }
 
-pub async fn get(client: &Client, args: &GetArgs) -> Result<Exit, CliError> {
-    let options = args.read.options();
-    let mut found = client.get_with(&args.key.bytes()?, &options).await?;
+pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError> {
+    let options = args.read.to_options();
+    let mut found = client.get_with(&args.key.to_bytes()?, &options).await?;
     if args.verbose {
         print_reply_info(&found.info);
     }
@@ -122,7 +123,7 @@ pub async fn get(client: &Client, args: &GetArgs) -> Result<Exit, CliError> {
             deleted: sibling.tombstone,
         });
         print_json(&GetJson {
-            key: Encoded::of(&args.key.bytes()?),
+            key: Encoded::of(&args.key.to_bytes()?),
             siblings: siblings.collect(),
             context: encode_token(&found.context),
         })?;
@@ -149,14 +150,14 @@ struct RouteJson {
     node: String,
 }
 
-pub async fn route(client: &Client, args: &RouteArgs) -> Result<Exit, CliError> {
-    let route = client.route(&args.key.bytes()?).await?;
+pub async fn print_route(client: &Client, args: &RouteArgs) -> Result<Exit, CliError> {
+    let route = client.route(&args.key.to_bytes()?).await?;
     let node = format!("{:032x}", route.node_id.0);
     let partition = route.partition.0;
     let core = route.core.0;
     let epoch = route.epoch.0;
     if args.json {
-        let key = Encoded::of(&args.key.bytes()?);
+        let key = Encoded::of(&args.key.to_bytes()?);
         print_json(&RouteJson { key, partition, core, epoch, node })?;
     } else {
         let line = format!("partition {partition}, core {core} of node {node}, epoch {epoch}\n");
@@ -165,7 +166,7 @@ pub async fn route(client: &Client, args: &RouteArgs) -> Result<Exit, CliError> 
     Ok(Exit::Ok)
 }
 
-pub async fn ping(client: &Client) -> Result<Exit, CliError> {
+pub async fn ping_cores(client: &Client) -> Result<Exit, CliError> {
     for core in 0..client.layout().cores() {
         let time = client.ping(CoreId(core), b"coronet").await?;
         print(format!("core {core}: {:.1} us\n", time.as_secs_f64() * 1e6).as_bytes())?;

@@ -29,7 +29,7 @@ impl Axis {
     }
 
     /// Chooses a range with round ends for values that the axis can show.
-    pub(super) fn fit(&self, values: impl Iterator<Item = f64>) -> Scale {
+    pub(super) fn fit_scale(&self, values: impl Iterator<Item = f64>) -> Scale {
         let ranges = values.map(|value| (value, value));
         let (min, max) = ranges.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1))).unwrap_or((1.0, 1.0));
         let round = match self.is_log {
@@ -56,7 +56,7 @@ pub(super) struct Scale {
 
 impl Scale {
     /// 0 at the low end of the axis, 1 at the high end.
-    pub fn position(&self, value: f64) -> f64 {
+    pub fn locate_value(&self, value: f64) -> f64 {
         match self.is_log {
             true => (value / self.low).ln() / (self.high / self.low).ln(),
             false => (value - self.low) / (self.high - self.low),
@@ -96,10 +96,11 @@ mod tests {
         #[test]
         fn every_value_lies_on_the_axis(low in -9.0..9.0f64, span in 0.0..2.0f64, is_log: bool) {
             let values = [10f64.powf(low), 10f64.powf(low + span * span)];
-            let scale = Axis { is_log, ..Axis::linear("") }.fit(values.into_iter());
+            let scale = Axis { is_log, ..Axis::linear("") }.fit_scale(values.into_iter());
             assert!((2..=12).contains(&scale.ticks.len()), "{:?}", scale.ticks);
             for value in values {
-                assert!((-1e-9..1.000_001).contains(&scale.position(value)), "{:?}", scale.ticks);
+                let position = scale.locate_value(value);
+                assert!((-1e-9..1.000_001).contains(&position), "{:?}", scale.ticks);
             }
         }
     }

@@ -3,15 +3,15 @@
 use std::fmt::{self, Write};
 
 use super::axis::{Axis, Scale};
-use super::{escape, format_number};
+use super::{escape_html, format_number};
 
-const WIDTH: f64 = 560.0;
-const HEIGHT: f64 = 330.0;
-/// Edges of the plot area.
-const LEFT: f64 = 60.0;
-const RIGHT: f64 = WIDTH - 22.0;
-const TOP: f64 = 16.0;
-const BOTTOM: f64 = HEIGHT - 44.0;
+/// All lengths are SVG user units, measured from the top left corner.
+const CHART_WIDTH: f64 = 560.0;
+const CHART_HEIGHT: f64 = 330.0;
+const PLOT_LEFT: f64 = 60.0;
+const PLOT_RIGHT: f64 = CHART_WIDTH - 22.0;
+const PLOT_TOP: f64 = 16.0;
+const PLOT_BOTTOM: f64 = CHART_HEIGHT - 44.0;
 /// Upper estimate of the width of one character of a label.
 const CHAR_WIDTH: f64 = 6.4;
 const LINE_HEIGHT: f64 = 13.0;
@@ -79,7 +79,7 @@ impl Chart {
     }
 
     /// Draws a vertical line, for an event or a limit.
-    pub fn mark(&mut self, x: f64, label: &str) -> &mut Chart {
+    pub fn add_mark(&mut self, x: f64, label: &str) -> &mut Chart {
         if self.x.can_show(x) {
             self.marks.push((x, label.to_owned()));
         }
@@ -92,13 +92,13 @@ impl Chart {
         let marks = self.marks.iter().map(|mark| mark.0);
         let mut canvas = Canvas {
             chart: self,
-            x: self.x.fit(points.clone().map(|point| point.0).chain(marks)),
-            y: self.y.fit(points.map(|point| point.1)),
+            x: self.x.fit_scale(points.clone().map(|point| point.0).chain(marks)),
+            y: self.y.fit_scale(points.map(|point| point.1)),
             labels: Vec::new(),
             out: String::new(),
         };
         // Writing to a String cannot fail.
-        let _ = canvas.draw();
+        let _ = canvas.draw_figure();
         canvas.out
     }
 
@@ -121,7 +121,9 @@ impl LabelBox {
     }
 
     fn is_inside(&self) -> bool {
-        self.left >= LEFT && self.left + self.width <= WIDTH && self.baseline < BOTTOM
+        self.left >= PLOT_LEFT
+            && self.left + self.width <= CHART_WIDTH
+            && self.baseline < PLOT_BOTTOM
     }
 }
 
@@ -134,18 +136,18 @@ struct Canvas<'a> {
 }
 
 impl Canvas<'_> {
-    fn draw(&mut self) -> fmt::Result {
-        let title = escape(&self.chart.title);
+    fn draw_figure(&mut self) -> fmt::Result {
+        let title = escape_html(&self.chart.title);
         write!(
             self.out,
             "<figure><figcaption>{title}</figcaption>\
-             <svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{title}\">"
+             <svg viewBox=\"0 0 {CHART_WIDTH} {CHART_HEIGHT}\" role=\"img\" aria-label=\"{title}\">"
         )?;
         self.draw_axes()?;
         for (value, label) in &self.chart.marks {
-            let x = self.pixel_x(*value);
-            write!(self.out, r#"<path class="mark" d="M{x:.1} {TOP}V{BOTTOM}"/>"#)?;
-            self.draw_label(x, TOP, label)?;
+            let x = self.to_pixel_x(*value);
+            write!(self.out, r#"<path class="mark" d="M{x:.1} {PLOT_TOP}V{PLOT_BOTTOM}"/>"#)?;
+            self.draw_label(x, PLOT_TOP, label)?;
         }
         let mut legend = String::new();
         for (index, series) in self.chart.series.iter().enumerate() {
@@ -159,37 +161,44 @@ impl Canvas<'_> {
             self.draw_series(series)?;
             self.out.push_str("</g>");
             if !series.name.is_empty() {
-                write!(legend, r#"<li><i class="{class}"></i>{}</li>"#, escape(&series.name))?;
+                write!(legend, r#"<li><i class="{class}"></i>{}</li>"#, escape_html(&series.name))?;
             }
         }
         write!(self.out, "</svg><ul>{legend}</ul></figure>")
     }
 
-    fn pixel_x(&self, value: f64) -> f64 {
-        LEFT + self.x.position(value) * (RIGHT - LEFT)
+    fn to_pixel_x(&self, value: f64) -> f64 {
+        PLOT_LEFT + self.x.locate_value(value) * (PLOT_RIGHT - PLOT_LEFT)
     }
 
-    fn pixel_y(&self, value: f64) -> f64 {
-        BOTTOM - self.y.position(value) * (BOTTOM - TOP)
+    fn to_pixel_y(&self, value: f64) -> f64 {
+        PLOT_BOTTOM - self.y.locate_value(value) * (PLOT_BOTTOM - PLOT_TOP)
     }
 
     fn draw_axes(&mut self) -> fmt::Result {
         for (value, label) in &self.x.ticks {
-            let x = self.pixel_x(*value);
-            write!(self.out, r#"<path class="grid" d="M{x:.1} {TOP}V{BOTTOM}"/>"#)?;
-            write!(self.out, r#"<text x="{x:.1}" y="{BOTTOM}" dy="17">{}</text>"#, escape(label))?;
+            let x = self.to_pixel_x(*value);
+            write!(self.out, r#"<path class="grid" d="M{x:.1} {PLOT_TOP}V{PLOT_BOTTOM}"/>"#)?;
+            write!(
+                self.out,
+                r#"<text x="{x:.1}" y="{PLOT_BOTTOM}" dy="17">{}</text>"#,
+                escape_html(label)
+            )?;
         }
         for (value, label) in &self.y.ticks {
-            let y = self.pixel_y(*value);
-            let label = escape(label);
-            write!(self.out, r#"<path class="grid" d="M{LEFT} {y:.1}H{RIGHT}"/>"#)?;
-            write!(self.out, r#"<text class="y" x="{LEFT}" y="{y:.1}" dx="-6">{label}</text>"#)?;
+            let y = self.to_pixel_y(*value);
+            let label = escape_html(label);
+            write!(self.out, r#"<path class="grid" d="M{PLOT_LEFT} {y:.1}H{PLOT_RIGHT}"/>"#)?;
+            write!(
+                self.out,
+                r#"<text class="y" x="{PLOT_LEFT}" y="{y:.1}" dx="-6">{label}</text>"#
+            )?;
         }
-        let title = escape(&self.chart.x.title);
-        let x = (LEFT + RIGHT) / 2.0;
-        write!(self.out, r#"<text x="{x}" y="{HEIGHT}" dy="-7">{title}</text>"#)?;
-        let title = escape(&self.chart.y.title);
-        let y = (TOP + BOTTOM) / 2.0;
+        let title = escape_html(&self.chart.x.title);
+        let x = (PLOT_LEFT + PLOT_RIGHT) / 2.0;
+        write!(self.out, r#"<text x="{x}" y="{CHART_HEIGHT}" dy="-7">{title}</text>"#)?;
+        let title = escape_html(&self.chart.y.title);
+        let y = (PLOT_TOP + PLOT_BOTTOM) / 2.0;
         write!(self.out, r#"<text transform="translate(12 {y}) rotate(-90)">{title}</text>"#)
     }
 
@@ -201,8 +210,8 @@ impl Canvas<'_> {
                 is_after_gap = true;
                 continue;
             }
-            let x = self.pixel_x(point.0);
-            let y = self.pixel_y(point.1);
+            let x = self.to_pixel_x(point.0);
+            let y = self.to_pixel_y(point.1);
             if is_after_gap {
                 write!(path, "M{x:.1} {y:.1}")?;
             }
@@ -212,7 +221,7 @@ impl Canvas<'_> {
             let label = series.labels.get(index).map_or("", String::as_str);
             if series.style == Style::Scatter || !label.is_empty() {
                 let at = format!("{}, {}", format_number(point.0), format_number(point.1));
-                let tooltip = escape(&format!("{} {label} ({at})", series.name));
+                let tooltip = escape_html(&format!("{} {label} ({at})", series.name));
                 write!(self.out, r#"<circle cx="{x:.1}" cy="{y:.1}" r="4">"#)?;
                 write!(self.out, "<title>{tooltip}</title></circle>")?;
                 self.draw_label(x, y, label)?;
@@ -236,7 +245,11 @@ impl Canvas<'_> {
         let (side, x) = if label.left < x { ("left", x - 6.0) } else { ("right", x + 6.0) };
         let y = label.baseline;
         self.labels.push(label);
-        write!(self.out, r#"<text class="{side}" x="{x:.1}" y="{y:.1}">{}</text>"#, escape(text))
+        write!(
+            self.out,
+            r#"<text class="{side}" x="{x:.1}" y="{y:.1}">{}</text>"#,
+            escape_html(text)
+        )
     }
 }
 
@@ -244,21 +257,22 @@ impl Canvas<'_> {
 mod tests {
     use super::*;
 
-    fn render(series: Series) -> String {
+    fn render_series(series: Series) -> String {
         Chart::new("", Axis::linear(""), Axis::log("")).add(series).render()
     }
 
     #[test]
     fn point_that_cannot_be_shown_leaves_a_gap() {
-        let svg = render(Series::line("", [(0.0, 1.0), (0.3, 0.0), (0.6, f64::NAN), (1.0, 10.0)]));
+        let svg =
+            render_series(Series::line("", [(0.0, 1.0), (0.3, 0.0), (0.6, f64::NAN), (1.0, 10.0)]));
         assert!(svg.contains("M60.0 286.0L60.0 286.0M538.0 16.0L"), "{svg}");
-        assert!(!render(Series::line("", [])).contains("NaN"));
+        assert!(!render_series(Series::line("", [])).contains("NaN"));
     }
 
     #[test]
     fn label_without_room_is_only_a_tooltip() {
         let series = Series::scatter("", [(1.0, 1.0); 6]).with_labels(vec!["x".to_owned(); 6]);
-        let svg = render(series);
+        let svg = render_series(series);
         assert_eq!(svg.matches(">x</text>").count(), 4);
         assert_eq!(svg.matches("<title>").count(), 6);
     }

@@ -19,50 +19,57 @@ pub struct Page {
 
 impl Page {
     pub fn new(title: &str) -> Page {
-        Page { title: escape(title), body: String::new() }
+        Page { title: escape_html(title), body: String::new() }
     }
 
-    pub fn heading(&mut self, text: &str) -> &mut Page {
-        self.push(&format!("<h2>{}</h2>", escape(text)))
+    pub fn add_heading(&mut self, text: &str) -> &mut Page {
+        self.push_html(&format!("<h2>{}</h2>", escape_html(text)))
     }
 
-    pub fn paragraph(&mut self, text: &str) -> &mut Page {
-        self.push(&format!("<p>{}</p>", escape(text)))
+    pub fn add_paragraph(&mut self, text: &str) -> &mut Page {
+        self.push_html(&format!("<p>{}</p>", escape_html(text)))
     }
 
-    /// A paragraph that stands out: a verdict or a warning.
-    pub fn callout(&mut self, text: &str) -> &mut Page {
-        self.push(&format!("<p class=\"callout\">{}</p>", escape(text)))
+    /// A callout is a paragraph that stands out: a verdict or a warning.
+    pub fn add_callout(&mut self, text: &str) -> &mut Page {
+        self.push_html(&format!("<p class=\"callout\">{}</p>", escape_html(text)))
     }
 
-    /// A command or other preformatted text.
-    pub fn code(&mut self, text: &str) -> &mut Page {
-        self.push(&format!("<pre>{}</pre>", escape(text)))
+    /// Preserves whitespace, so that a command can be copied.
+    pub fn add_code(&mut self, text: &str) -> &mut Page {
+        self.push_html(&format!("<pre>{}</pre>", escape_html(text)))
     }
 
-    /// A row of headline figures, each a name and a value.
-    pub fn figures(&mut self, figures: &[(&str, String)]) -> &mut Page {
-        self.push("<dl>");
+    /// Adds a row of headline figures, each a name and a value.
+    pub fn add_figures(&mut self, figures: &[(&str, String)]) -> &mut Page {
+        self.push_html("<dl>");
         for (name, value) in figures {
-            self.push(&format!("<div><dt>{}</dt><dd>{}</dd></div>", escape(name), escape(value)));
+            self.push_html(&format!(
+                "<div><dt>{}</dt><dd>{}</dd></div>",
+                escape_html(name),
+                escape_html(value)
+            ));
         }
-        self.push("</dl>")
+        self.push_html("</dl>")
     }
 
-    pub fn table(&mut self, table: &Table) -> &mut Page {
+    pub fn add_table(&mut self, table: &Table) -> &mut Page {
         let cells = |tag: &str, cells: &[String]| -> String {
-            cells.iter().map(|cell| format!("<{tag}>{}</{tag}>", escape(cell))).collect()
+            cells.iter().map(|cell| format!("<{tag}>{}</{tag}>", escape_html(cell))).collect()
         };
-        self.push(&format!("<div class=\"table\"><table><tr>{}</tr>", cells("th", &table.header)));
+        self.push_html(&format!(
+            "<div class=\"table\"><table><tr>{}</tr>",
+            cells("th", &table.header)
+        ));
         for row in &table.rows {
             let class = if row.is_highlighted { " class=\"highlight\"" } else { "" };
-            self.push(&format!("<tr{class}>{}</tr>", cells("td", &row.cells)));
+            self.push_html(&format!("<tr{class}>{}</tr>", cells("td", &row.cells)));
         }
-        self.push("</table></div>")
+        self.push_html("</table></div>")
     }
 
-    pub fn chart(&mut self, chart: &Chart) -> &mut Page {
-        self.push(&chart.render())
+    pub fn add_chart(&mut self, chart: &Chart) -> &mut Page {
+        self.push_html(&chart.render())
     }
 
     /// Returns the whole document.
@@ -77,7 +84,7 @@ impl Page {
         )
     }
 
-    fn push(&mut self, html: &str) -> &mut Page {
+    fn push_html(&mut self, html: &str) -> &mut Page {
         self.body.push_str(html);
         self.body.push('\n');
         self
@@ -100,7 +107,7 @@ impl Table {
         Table { header: header.iter().map(|&name| name.to_owned()).collect(), rows: Vec::new() }
     }
 
-    pub fn row(&mut self, cells: impl IntoIterator<Item = String>) -> &mut Table {
+    pub fn add_row(&mut self, cells: impl IntoIterator<Item = String>) -> &mut Table {
         self.rows.push(Row { cells: cells.into_iter().collect(), is_highlighted: false });
         self
     }
@@ -113,7 +120,7 @@ impl Table {
     }
 
     /// Formats the table for a terminal.
-    pub fn text(&self) -> String {
+    pub fn format_text(&self) -> String {
         let lines = || std::iter::once(&self.header).chain(self.rows.iter().map(|row| &row.cells));
         let width = |column: usize| {
             lines().filter_map(|cells| Some(cells.get(column)?.chars().count())).max().unwrap_or(0)
@@ -150,7 +157,7 @@ pub fn format_number(value: f64) -> String {
     format!("{text}{suffix}")
 }
 
-fn escape(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
@@ -159,17 +166,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_text_is_escaped() {
+    fn markup_in_any_text_is_escaped() {
         let evil = "<script>";
         let mut table = Table::new(&[evil]);
-        table.row([evil.to_owned()]);
+        table.add_row([evil.to_owned()]);
         let x = Axis::linear(evil).with_ticks([(1.0, evil.to_owned())]);
         let mut chart = Chart::new(evil, x, Axis::log(evil));
         chart.add(Series::scatter(evil, [(1.0, 1.0)]).with_labels([evil.to_owned()]));
-        chart.mark(1.0, evil);
+        chart.add_mark(1.0, evil);
         let mut page = Page::new(evil);
-        page.heading(evil).paragraph(evil).callout(evil).code(evil).table(&table).chart(&chart);
-        page.figures(&[(evil, evil.to_owned())]);
+        page.add_heading(evil)
+            .add_paragraph(evil)
+            .add_callout(evil)
+            .add_code(evil)
+            .add_table(&table)
+            .add_chart(&chart);
+        page.add_figures(&[(evil, evil.to_owned())]);
         assert!(!page.render().contains(evil));
     }
 
@@ -182,7 +194,7 @@ mod tests {
     #[test]
     fn text_table_aligns_its_columns() {
         let mut table = Table::new(&["name", "n"]);
-        table.row(["a", "100"].map(String::from));
-        assert_eq!(table.text(), "name    n\na     100\n");
+        table.add_row(["a", "100"].map(String::from));
+        assert_eq!(table.format_text(), "name    n\na     100\n");
     }
 }

@@ -8,7 +8,7 @@ use coronet_server::config::parse_size;
 use super::grid::{MIN_MEMTABLE_BYTES, Strategy, format_size};
 use super::objective::Objective;
 
-const DEFAULT_OUT: &str = "lab-results";
+const DEFAULT_RESULTS_DIR: &str = "lab-results";
 
 #[derive(Debug, Args)]
 pub struct LabArgs {
@@ -27,10 +27,10 @@ pub enum LabCommand {
 
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// Directory with the results of the lab.
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_OUT)]
+    /// Read the lab's results from this directory.
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_RESULTS_DIR)]
     pub out: PathBuf,
-    /// Largest deviation from the prediction.
+    /// Accept this deviation from the prediction.
     #[arg(long, value_name = "PERCENT", default_value_t = 20)]
     pub tolerance: u32,
     /// Measure this many times and compare the medians.
@@ -43,14 +43,14 @@ pub struct RunArgs {
     /// Run a small grid over little data, in about four minutes.
     #[arg(long)]
     pub quick: bool,
-    /// Directory for the results and the page, on the device to measure. Runs that it already has
-    /// are not repeated.
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_OUT)]
+    /// Write the results and the page to this directory, on the device to measure. Runs that it
+    /// already has are not repeated.
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_RESULTS_DIR)]
     pub out: PathBuf,
     /// Run each configuration this many times and report the medians.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..))]
     pub rounds: u8,
-    /// First of the three loopback ports of the lab's node; 0 takes any free ones.
+    /// Give the lab's node this loopback port and the next two; 0 takes any free ones.
     #[arg(long, default_value_t = 0, value_parser = value_parser!(u16).range(..65_534))]
     pub port: u16,
     #[command(flatten, next_help_heading = "Objective")]
@@ -63,61 +63,61 @@ pub struct RunArgs {
 
 #[derive(Debug, Args)]
 pub struct ExperimentArgs {
-    /// YCSB workload (a to f) or workload file. Defaults to 75 % overwrites and 25 % reads of
-    /// uniform keys with values of 2 KiB.
+    /// Run a YCSB workload (a to f) or a workload file. Defaults to 75 % overwrites and 25 % reads
+    /// of uniform keys with values of 2 KiB.
     #[arg(long, value_name = "NAME|FILE")]
     pub workload: Option<String>,
     /// Take the requests from a file of `coronet trace record`.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["workload", "keys"])]
     pub trace: Option<PathBuf>,
-    /// Number of keys. Defaults to that of the workload; --quick limits it to 10000 keys and 20
-    /// MiB.
+    /// Use this many keys. Defaults to the number in the workload; --quick limits it to 10000 keys
+    /// and 20 MiB.
     #[arg(long)]
     pub keys: Option<u64>,
-    /// Measured requests of each run. Defaults to four per key.
+    /// Measure this many requests in each run. Defaults to four per key.
     #[arg(long, value_parser = value_parser!(u64).range(100..=1_000_000_000))]
     pub requests: Option<u64>,
-    /// Requests per second. Defaults to 4000, or fewer for large values and scans.
+    /// Send this many requests per second. Defaults to 4000, or fewer for large values and scans.
     #[arg(long, value_parser = value_parser!(u64).range(1..=10_000_000))]
     pub rate: Option<u64>,
-    /// Share of each value that compression can remove.
+    /// Make this percentage of each value compressible.
     #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = value_parser!(u8).range(..=100))]
     pub compressible: u8,
-    /// Block cache of the node. Defaults to 1/8 of the data.
+    /// Give the node a block cache of this size. Defaults to 1/8 of the data.
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| parse_bytes(text, 1 << 20, 1 << 40))]
     pub cache: Option<u64>,
     /// Acknowledge writes after their sync, not from memory.
     #[arg(long)]
     pub durable: bool,
-    /// Seed of the workload's requests.
+    /// Seed the workload's requests with this number.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
 }
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub struct GridArgs {
-    /// Compaction strategies. Defaults to all three without --runs.
+    /// Try these compaction strategies. Defaults to all three without --runs.
     #[arg(long, value_enum, value_delimiter = ',')]
     pub strategy: Vec<Strategy>,
     /// Add strategies between leveled and tiered, with this many sorted runs per level.
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..=99))]
     pub runs: Vec<u32>,
-    /// Ratios of the sizes of neighboring levels. Defaults to 4.
+    /// Try these size ratios of neighboring levels. Defaults to 4.
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(2..=100))]
     pub fanout: Vec<u32>,
-    /// Sizes of the filters, in bits per key. Defaults to 10.
+    /// Try these filter sizes, in bits per key. Defaults to 10.
     #[arg(long, value_name = "BITS", value_delimiter = ',', value_parser = value_parser!(u32).range(1..=32))]
     pub filter_bits: Vec<u32>,
-    /// Sizes of the memtable. Defaults to 1/72 of the data, at most 64MiB.
+    /// Try these memtable sizes. Defaults to 1/72 of the data, at most 64MiB.
     #[arg(long, value_name = "SIZE", value_delimiter = ',', value_parser = parse_file_bytes)]
     pub memtable: Vec<u64>,
-    /// Sizes of SSTables. Defaults to 1/18 of the data, at most 64MiB.
+    /// Try these SSTable sizes. Defaults to 1/18 of the data, at most 64MiB.
     #[arg(long, value_name = "SIZE", value_delimiter = ',', value_parser = parse_file_bytes)]
     pub table: Vec<u64>,
-    /// Codecs. Defaults to none.
+    /// Try these codecs. Defaults to none.
     #[arg(long, value_name = "CODEC", value_delimiter = ',', value_parser = ["none", "lz4", "zstd"])]
     pub compression: Vec<String>,
-    /// Sizes from which values are stored in blob files, or off. Defaults to off.
+    /// Try these sizes from which values are stored in blob files, or off. Defaults to off.
     #[arg(long, value_name = "SIZE", value_delimiter = ',', value_parser = parse_blob_threshold)]
     pub blob_threshold: Vec<u64>,
 }

@@ -10,7 +10,12 @@ use crate::html::{Axis, Chart, Series};
 const OTHER_STRATEGY_COLOR: usize = 4;
 const FRONTIER_COLOR: usize = 7;
 
-pub fn trade_off(title: &str, axes: [Metric; 2], rows: &[Row], data_bytes: u64) -> Chart {
+pub fn build_trade_off_chart(
+    title: &str,
+    axes: [Metric; 2],
+    rows: &[Row],
+    data_bytes: u64,
+) -> Chart {
     let [x, y] = axes;
     let point = |figures: &Figures| (figures.get(x), figures.get(y));
     let base = Tuning::base(data_bytes);
@@ -24,8 +29,8 @@ pub fn trade_off(title: &str, axes: [Metric; 2], rows: &[Row], data_bytes: u64) 
     let memtables = data_bytes as f64 / base.memtable_bytes as f64;
     let max_fanout = rows.iter().map(|row| row.configuration.fanout).fold(10, u32::max);
     for (color, strategy) in Strategy::NAMED.into_iter().enumerate() {
-        let curve =
-            (2..=max_fanout).map(|fanout| point(&theory::predict(strategy, fanout, memtables)));
+        let curve = (2..=max_fanout)
+            .map(|fanout| point(&theory::predict_figures(strategy, fanout, memtables)));
         chart.add(Series::dashed("", curve).with_color(color));
     }
 
@@ -48,6 +53,6 @@ pub fn trade_off(title: &str, axes: [Metric; 2], rows: &[Row], data_bytes: u64) 
 
 fn format_label(Row { configuration, .. }: &Row, base: &Tuning) -> String {
     let mut parts = vec![format!("T={}", configuration.fanout)];
-    parts.extend(configuration.tuning.differences(base));
+    parts.extend(configuration.tuning.list_differences(base));
     parts.join(" ")
 }

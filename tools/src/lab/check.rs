@@ -9,7 +9,7 @@ use crate::html::Table;
 
 pub fn run(target: Target<'_>, args: &CheckArgs) -> Result<Verdict, LabError> {
     let results = Results::read(&args.out)?.ok_or(LabError::NoRuns)?;
-    let predicted = results.rows(results.chosen.as_slice()).pop().ok_or(LabError::NoRuns)?;
+    let predicted = results.build_rows(results.chosen.as_slice()).pop().ok_or(LabError::NoRuns)?;
     let source = results.experiment.open_source()?;
     eprintln!("{}\nprediction: {}", results.experiment, predicted.configuration.name);
     let mut runs = Vec::new();
@@ -31,7 +31,7 @@ fn compare_figures(predicted: &Figures, measured: &Figures, tolerance: u32) -> V
         let percent = 100.0 * difference / predicted.get(metric).max(1e-3);
         let is_within = percent.abs() <= f64::from(tolerance);
         is_positive &= is_within;
-        table.row([
+        table.add_row([
             metric.title().to_owned(),
             predicted.format(metric),
             measured.format(metric),
@@ -45,7 +45,7 @@ fn compare_figures(predicted: &Figures, measured: &Figures, tolerance: u32) -> V
         "The prediction does not hold for every figure. Amplification depends on the settings \
          (`coronet keyspace ls`); latency and throughput also on cache, device and other programs."
     };
-    Verdict { text: format!("{}{conclusion}\n", table.text()), is_positive }
+    Verdict { text: format!("{}{conclusion}\n", table.format_text()), is_positive }
 }
 
 #[cfg(test)]

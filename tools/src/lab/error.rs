@@ -10,7 +10,7 @@ use crate::cli::exit::{CliError, Exit};
 
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {
-    #[error("{path}: {source}")]
+    #[error("{path}: {source}; check the path, its permissions and free space")]
     File { path: PathBuf, source: io::Error },
     #[error("{path} is unusable: {reason}")]
     Unusable { path: PathBuf, reason: String },
@@ -38,7 +38,7 @@ pub enum LabError {
     Unsettled(u64),
     #[error("interrupted: the same command continues after the last finished run")]
     Interrupted,
-    #[error("the load generator failed: {0}")]
+    #[error("the load generator failed: {0}; repeat the command")]
     Generator(#[source] io::Error),
     #[error(transparent)]
     Client(#[from] ClientError),

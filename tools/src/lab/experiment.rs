@@ -18,10 +18,10 @@ use crate::bench::workload::{Mix, Workload};
 
 /// The generator stores 4 bytes per key.
 const MAX_KEYS: u64 = 200_000_000;
-const FULL_KEYS: u64 = 64_000;
-const QUICK_KEYS: u64 = 10_000;
-const QUICK_DATA_BYTES: u64 = 20 << 20;
-const QUICK_SECONDS: u64 = 10;
+const DEFAULT_KEYS: u64 = 64_000;
+const MAX_QUICK_KEYS: u64 = 10_000;
+const MAX_QUICK_DATA_BYTES: u64 = 20 << 20;
+const MAX_QUICK_SECONDS: u64 = 10;
 const REQUESTS_PER_KEY: u64 = 4;
 /// Leaves a slow virtual core the time to compact ten times what is written.
 const MAX_DEFAULT_RATE: u64 = 4_000;
@@ -30,7 +30,7 @@ const MAX_DEFAULT_RATE: u64 = 4_000;
 const MAX_DEFAULT_WRITE_RATE: u64 = 6 << 20;
 /// Bytes per second.
 const MAX_DEFAULT_READ_RATE: u64 = 40 << 20;
-/// The default rate is derived from this many requests.
+/// The default rate is derived from the first 100,000 requests.
 const SAMPLED_REQUESTS: u64 = 100_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -69,17 +69,22 @@ impl Experiment {
                 (Origin::Workload(workload.clone()), Source::Generated(workload))
             }
         };
-        let keys = source.initial_data().count() as u64;
-        let data_bytes: u64 = source.initial_data().map(|put| u64::from(entry_bytes(&put))).sum();
-        let sample = source.requests(args.seed);
+        let keys = source.generate_initial_data().count() as u64;
+        let data_bytes: u64 =
+            source.generate_initial_data().map(|put| u64::from(entry_bytes(&put))).sum();
+        let sample = source.stream_requests(args.seed);
         let usual_rate = choose_default_rate(sample, data_bytes / keys.max(1));
         let rate = args.rate.unwrap_or(usual_rate);
         let recorded = match &source {
             Source::Recorded(trace) => trace.records.len() as u64,
             Source::Generated(_) => 0,
         };
-        let wanted = (keys * REQUESTS_PER_KEY).max(recorded).max(rate);
-        let requests = if is_quick { wanted.min(usual_rate * QUICK_SECONDS) } else { wanted };
+        let full_requests = (keys * REQUESTS_PER_KEY).max(recorded).max(rate);
+        let requests = if is_quick {
+            full_requests.min(usual_rate * MAX_QUICK_SECONDS)
+        } else {
+            full_requests
+        };
         let experiment = Experiment {
             origin,
             seed: args.seed,
@@ -129,15 +134,15 @@ fn choose_workload(args: &ExperimentArgs, is_quick: bool) -> Result<Workload, La
         Some(name) => Workload::load(name)?,
         None => Workload {
             name: "overwrite".to_owned(),
-            keys: FULL_KEYS,
+            keys: DEFAULT_KEYS,
             value_size: 2048,
             mix: Mix { read: 25, update: 75, ..Mix::default() },
             ..Workload::default()
         },
     };
     if is_quick {
-        let fitting = QUICK_DATA_BYTES / u64::from(workload.key_size + workload.value_size);
-        workload.keys = workload.keys.min(fitting).min(QUICK_KEYS);
+        let fitting = MAX_QUICK_DATA_BYTES / u64::from(workload.key_size + workload.value_size);
+        workload.keys = workload.keys.min(fitting).min(MAX_QUICK_KEYS);
     }
     workload.keys = args.keys.unwrap_or(workload.keys);
     validate_workload(&workload)?;

@@ -86,7 +86,7 @@ impl Tuning {
     }
 
     /// Each variant differs from `self` in one parameter.
-    fn variants(&self, is_quick: bool) -> Vec<Tuning> {
+    fn build_variants(&self, is_quick: bool) -> Vec<Tuning> {
         let mut variants = vec![
             Tuning { filter_bits: 4, ..self.clone() },
             Tuning { memtable_bytes: self.memtable_bytes * 4, ..self.clone() },
@@ -109,7 +109,7 @@ impl Tuning {
         if self.blob_threshold == 0 { "off".to_owned() } else { format_size(self.blob_threshold) }
     }
 
-    pub fn differences(&self, base: &Tuning) -> Vec<String> {
+    pub fn list_differences(&self, base: &Tuning) -> Vec<String> {
         let labels = |tuning: &Tuning| {
             [
                 format!("memtable {}", format_size(tuning.memtable_bytes)),
@@ -127,12 +127,12 @@ impl Tuning {
 impl Configuration {
     pub fn new(strategy: Strategy, fanout: u32, tuning: &Tuning, base: &Tuning) -> Configuration {
         let mut parts = vec![format!("{} T={fanout}", strategy.name())];
-        parts.extend(tuning.differences(base));
+        parts.extend(tuning.list_differences(base));
         Configuration { name: parts.join(", "), strategy, fanout, tuning: tuning.clone() }
     }
 
     /// Levels have the same capacities under all strategies, as theory assumes.
-    fn policy(&self) -> CompactionPolicy {
+    fn to_policy(&self) -> CompactionPolicy {
         let (runs, last_runs) = self.strategy.max_runs(self.fanout);
         let batch_bytes = self.tuning.memtable_bytes * u64::from(LEVEL0_RUNS);
         CompactionPolicy::Tree(TreePolicy {
@@ -144,9 +144,9 @@ impl Configuration {
         })
     }
 
-    pub fn settings(&self) -> Vec<(&'static str, String)> {
+    pub fn to_settings(&self) -> Vec<(&'static str, String)> {
         vec![
-            ("compaction", self.policy().to_string()),
+            ("compaction", self.to_policy().to_string()),
             ("memtable", format_size(self.tuning.memtable_bytes)),
             ("filter_bits", self.tuning.filter_bits.to_string()),
             ("compression", self.tuning.compression.clone()),
@@ -154,16 +154,20 @@ impl Configuration {
         ]
     }
 
-    pub fn command(&self, keyspace: &str) -> String {
+    pub fn format_command(&self, keyspace: &str) -> String {
         let flag = |(name, value): (&str, String)| {
-            format!(" --{} {}", name.replace('_', "-"), quote(&value))
+            format!(" --{} {}", name.replace('_', "-"), quote_word(&value))
         };
-        let flags: String = self.settings().into_iter().map(flag).collect();
-        format!("coronet keyspace set {}{flags}", quote(keyspace))
+        let flags: String = self.to_settings().into_iter().map(flag).collect();
+        format!("coronet keyspace set {}{flags}", quote_word(keyspace))
+    }
+
+    pub fn has_blobs(&self) -> bool {
+        self.tuning.blob_threshold > 0
     }
 
     /// The same shape with the default sizes of a node.
-    pub fn at_full_size(&self) -> Configuration {
+    pub fn to_full_size(&self) -> Configuration {
         let mut scaled = self.clone();
         scaled.tuning.memtable_bytes = FULL_SIZE_BYTES;
         scaled.tuning.table_bytes = FULL_SIZE_BYTES;
@@ -171,7 +175,7 @@ impl Configuration {
     }
 }
 
-pub fn build(
+pub fn build_grid(
     args: &GridArgs,
     data_bytes: u64,
     is_quick: bool,
@@ -193,7 +197,7 @@ fn build_preset(base: &Tuning, is_quick: bool) -> Vec<Configuration> {
         grid.extend(Strategy::NAMED.map(|named| Configuration::new(named, fanout, base, base)));
     }
     grid.extend(runs.iter().map(|&runs| Configuration::new(Strategy::Runs(runs), 8, base, base)));
-    for tuning in base.variants(is_quick) {
+    for tuning in base.build_variants(is_quick) {
         grid.extend(tuned.iter().map(|&strategy| Configuration::new(strategy, 4, &tuning, base)));
     }
     grid
@@ -248,10 +252,13 @@ pub fn format_size(bytes: u64) -> String {
     }
 }
 
-/// Quotes a word for a shell, if it needs that.
-pub fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./,:=".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
+fn is_shell_safe(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "-_./,:=".contains(c)
+}
+
+/// Adds quotes only if a shell would interpret the word.
+pub fn quote_word(word: &str) -> String {
+    if !word.is_empty() && word.chars().all(is_shell_safe) {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))
@@ -267,10 +274,10 @@ mod tests {
     #[test]
     fn command_of_every_preset_is_valid_at_any_scale() {
         for data_bytes in [1, 32 << 20, 1 << 40] {
-            for configuration in build(&GridArgs::default(), data_bytes, false).unwrap() {
-                let command = configuration.command("carts").replace('\'', "");
+            for configuration in build_grid(&GridArgs::default(), data_bytes, false).unwrap() {
+                let command = configuration.format_command("carts").replace('\'', "");
                 CliArgs::try_parse_from(command.split(' ')).unwrap();
-                assert_eq!(configuration.settings()[0].1.parse(), Ok(configuration.policy()));
+                assert_eq!(configuration.to_settings()[0].1.parse(), Ok(configuration.to_policy()));
             }
         }
     }
@@ -280,10 +287,11 @@ mod tests {
         let fanout = vec![4, 6, 4];
         let args =
             GridArgs { runs: vec![2], fanout, filter_bits: vec![10, 5], ..Default::default() };
-        let names: Vec<_> = build(&args, 1, false).unwrap().into_iter().map(|c| c.name).collect();
+        let names: Vec<_> =
+            build_grid(&args, 1, false).unwrap().into_iter().map(|c| c.name).collect();
         let ends = ["4", "6", "4, 5 filter bits", "6, 5 filter bits"];
         assert_eq!(names, ends.map(|end| format!("2 runs per level T={end}")));
         let huge = GridArgs { runs: (1..50).collect(), fanout: (2..50).collect(), ..args };
-        assert!(build(&huge, 1, false).is_err());
+        assert!(build_grid(&huge, 1, false).is_err());
     }
 }

@@ -73,7 +73,7 @@ async fn prepare_keyspace(
             return Err(LabError::ForeignKeys);
         }
     }
-    if let Some(settings) = configuration.map(Configuration::settings) {
+    if let Some(settings) = configuration.map(Configuration::to_settings) {
         let settings: Vec<_> = settings.iter().map(|(name, value)| (*name, &**value)).collect();
         client.alter_keyspace(target.keyspace, &settings).await?;
     }
@@ -87,18 +87,18 @@ async fn run_phases(
 ) -> Result<Figures, LabError> {
     let sender =
         Sender::new(client.clone(), experiment.is_durable, experiment.compressible_percent);
-    sender.send(source.initial_data(), Pace::Unlimited).await?;
+    sender.send_requests(source.generate_initial_data(), Pace::Unlimited).await?;
     wait_for_compaction(client).await?;
 
-    let requests = &mut source.requests(experiment.seed);
+    let requests = &mut source.stream_requests(experiment.seed);
     let pace = Pace::Rate(experiment.rate);
-    sender.send(requests.take(experiment.warmup_requests() as usize), pace).await?;
+    sender.send_requests(requests.take(experiment.warmup_requests() as usize), pace).await?;
     let measured = requests.take(experiment.requests as usize);
     let mut figures = measure_steady(client, &sender, measured, pace).await?;
 
     let before = Snapshot::take(client).await?;
     let burst = requests.take(experiment.burst_requests() as usize);
-    let burst = sender.send(burst, Pace::Unlimited).await?;
+    let burst = sender.send_requests(burst, Pace::Unlimited).await?;
     let after = Snapshot::take(client).await?;
     figures.0.insert(Metric::Throughput, burst.rate());
     figures.0.insert(Metric::BurstStalls, after.stall_millis - before.stall_millis);
@@ -128,7 +128,7 @@ async fn measure_steady(
     let mut samples = TreeSamples::default();
     let before = Snapshot::take(client).await?;
     let sent = tokio::select! {
-        sent = sender.send(requests, pace) => sent?,
+        sent = sender.send_requests(requests, pace) => sent?,
         Err(error) = samples.collect(client, sender) => return Err(error),
     };
     let after = Snapshot::take(client).await?;
@@ -137,14 +137,17 @@ async fn measure_steady(
     let user_bytes = sent.written_bytes as f64;
     let requests = sent.rate() * sent.elapsed.as_secs_f64();
     let figures = [
-        (Metric::Writes, ratio(after.written_bytes - before.written_bytes, user_bytes)),
+        (Metric::Writes, compute_ratio(after.written_bytes - before.written_bytes, user_bytes)),
         (Metric::Reads, samples.runs / samples.count),
         (Metric::Space, samples.space / samples.count),
         (Metric::PeakSpace, samples.peak_space),
-        (Metric::Probes, ratio(after.probes - before.probes, after.lookups - before.lookups)),
-        (Metric::DiskReads, ratio(after.read_bytes - before.read_bytes, requests) / 1024.0),
+        (
+            Metric::Probes,
+            compute_ratio(after.probes - before.probes, after.lookups - before.lookups),
+        ),
+        (Metric::DiskReads, compute_ratio(after.read_bytes - before.read_bytes, requests) / 1024.0),
         (Metric::Levels, after.last_level),
-        (Metric::Turnover, ratio(user_bytes, sender.live_bytes() as f64)),
+        (Metric::Turnover, compute_ratio(user_bytes, sender.live_bytes() as f64)),
         (Metric::Rate, sent.rate()),
         (Metric::Stalls, after.stall_millis - before.stall_millis),
     ];
@@ -152,7 +155,7 @@ async fn measure_steady(
     Ok(Figures(figures.into_iter().chain(latencies).collect()))
 }
 
-fn ratio(part: f64, total: f64) -> f64 {
+fn compute_ratio(part: f64, total: f64) -> f64 {
     if total > 0.0 { part / total } else { 0.0 }
 }
 
@@ -174,7 +177,7 @@ impl TreeSamples {
     }
 
     fn add(&mut self, snapshot: &Snapshot, sender: &Sender) {
-        let space = ratio(snapshot.stored_bytes, sender.live_bytes() as f64);
+        let space = compute_ratio(snapshot.stored_bytes, sender.live_bytes() as f64);
         self.count += 1.0;
         self.runs += snapshot.runs;
         self.space += space;

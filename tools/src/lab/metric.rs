@@ -33,7 +33,7 @@ pub enum Metric {
     P9999,
     /// Milliseconds of write delay and write stall.
     Stalls,
-    /// Requests per second of the burst.
+    /// Requests per second of the unpaced burst that follows the measured phase.
     Throughput,
     BurstStalls,
 }
@@ -104,7 +104,7 @@ impl Figures {
     }
 
     /// Whether the node served at least 95 % of the requested rate.
-    pub fn has_kept_rate(&self, rate: u64) -> bool {
+    pub fn has_sustained_rate(&self, rate: u64) -> bool {
         self.get(Metric::Rate) >= rate as f64 * 0.95
     }
 }

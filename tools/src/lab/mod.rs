@@ -64,7 +64,7 @@ pub fn run(addr: &str, keyspace: &str, args: &LabArgs) -> Result<Verdict, LabErr
         }
         None => {
             // Lets the lab stop its node and delete the node's data before it exits.
-            interrupt::defer();
+            interrupt::defer_signals();
             // Ctrl-C also stops the node, which the lab may notice first.
             run_grid(keyspace, &args.run).map_err(|error| {
                 if interrupt::is_requested() { LabError::Interrupted } else { error }
@@ -75,31 +75,33 @@ pub fn run(addr: &str, keyspace: &str, args: &LabArgs) -> Result<Verdict, LabErr
 
 fn run_grid(keyspace: &str, args: &RunArgs) -> Result<Verdict, LabError> {
     let (experiment, source) = Experiment::plan(&args.load, args.quick)?;
-    let grid = grid::build(&args.grid, experiment.data_bytes, args.quick)?;
+    let grid = grid::build_grid(&args.grid, experiment.data_bytes, args.quick)?;
     let machine = Machine::describe(&node::find_server()?)?;
     let dir = ResultsDir::lock(&args.out)?;
-    let mut results = dir.resume(experiment, machine)?;
+    let mut results = dir.resume_experiment(experiment, machine)?;
     eprintln!("{}", results.experiment);
     let runner = Runner { args, source, dir: &dir };
     let stored_runs = results.runs.len();
     runner.run_missing(&grid, args.rounds.into(), &mut results)?;
     // The best of several runs is probably also a lucky one.
     if results.runs.len() > stored_runs + 1
-        && let Some(best) = args.objective.choose(&results.rows(&grid), results.experiment.rate)
+        && let Some(best) =
+            args.objective.choose_row(&results.build_rows(&grid), results.experiment.rate)
     {
         eprintln!("confirming the best configuration");
         let best = std::slice::from_ref(&best.row.configuration);
         runner.run_missing(best, CONFIRMING_ROUNDS, &mut results)?;
     }
 
-    let rows = results.rows(&grid);
-    let choice = args.objective.choose(&rows, results.experiment.rate).ok_or(LabError::NoRuns)?;
+    let rows = results.build_rows(&grid);
+    let choice =
+        args.objective.choose_row(&rows, results.experiment.rate).ok_or(LabError::NoRuns)?;
     results.chosen = Some(choice.row.configuration.clone());
-    dir.store(&results)?;
+    dir.store_results(&results)?;
     let report =
         Report { results: &results, rows: &rows, objective: &args.objective, choice, keyspace };
-    let path = dir.store_page(&report.html())?;
-    let text = format!("{}\npage: {}\n", report.text(), path.display());
+    let path = dir.store_page(&report.render_html())?;
+    let text = format!("{}\npage: {}\n", report.format_text(), path.display());
     Ok(Verdict { text, is_positive: report.choice.missed.is_empty() })
 }
 
@@ -120,7 +122,9 @@ impl Runner<'_> {
         let Runner { args, source, dir } = self;
         let mut missing = Vec::new();
         for round in 0..rounds {
-            missing.extend(grid.iter().filter(|wanted| results.runs_of(wanted).count() <= round));
+            missing.extend(
+                grid.iter().filter(|candidate| results.runs_of(candidate).count() <= round),
+            );
         }
         let total = grid.len() * rounds;
         let stored = total - missing.len();
@@ -141,7 +145,7 @@ impl Runner<'_> {
             drop(node);
             eprintln!("    {}", figures.describe(&Metric::HEADLINE));
             results.runs.push(Run { configuration: (*configuration).clone(), figures, was_quiet });
-            dir.store(results)?;
+            dir.store_results(results)?;
         }
         Ok(())
     }

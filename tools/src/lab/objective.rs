@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::grid::Configuration;
 use super::metric::Metric;
 use super::results::Row;
 
@@ -17,7 +18,7 @@ enum Goal {
 
 #[derive(Debug, Default, clap::Args)]
 pub struct Objective {
-    /// Recommend the configuration with the least of this among those within the limits.
+    /// Recommend the configuration that minimizes this metric among those within the limits.
     #[arg(long, value_enum, default_value_t)]
     minimize: Goal,
     /// Limit the 99th percentile of latency, as in 2ms or 500us.
@@ -51,6 +52,12 @@ pub struct Choice<'a> {
     pub missed: Vec<Metric>,
 }
 
+impl Choice<'_> {
+    pub fn configuration(&self) -> &Configuration {
+        &self.row.configuration
+    }
+}
+
 impl Objective {
     fn goal(&self) -> Metric {
         match self.minimize {
@@ -72,11 +79,11 @@ impl Objective {
         limits.into_iter().filter_map(|(metric, limit)| Some((metric, limit?)))
     }
 
-    /// The limits that a row exceeds, each with the factor. Keeping the rate is always required.
+    /// The limits that a row exceeds, each with the factor. Sustaining the rate is always required.
     fn find_excesses(&self, Row { figures, .. }: &Row, rate: u64) -> Vec<(Metric, f64)> {
         let factors = self.limits().map(|(metric, limit)| (metric, figures.get(metric) / limit));
         let mut excesses: Vec<_> = factors.filter(|(_, factor)| *factor > 1.0).collect();
-        if !figures.has_kept_rate(rate) {
+        if !figures.has_sustained_rate(rate) {
             excesses.push((Metric::Rate, rate as f64 / figures.get(Metric::Rate)));
         }
         excesses
@@ -87,7 +94,7 @@ impl Objective {
     }
 
     /// `None` without rows.
-    pub fn choose<'a>(&self, rows: &'a [Row], rate: u64) -> Option<Choice<'a>> {
+    pub fn choose_row<'a>(&self, rows: &'a [Row], rate: u64) -> Option<Choice<'a>> {
         let excess = |row| self.find_excesses(row, rate).iter().map(|(_, by)| by).product::<f64>();
         let goal = |row: &Row| row.figures.get(self.goal());
         let row = rows
@@ -118,7 +125,7 @@ mod tests {
     use super::*;
     use crate::lab::grid::Strategy;
 
-    fn rows() -> [Row; 4] {
+    fn build_rows() -> [Row; 4] {
         [
             Row::example(Strategy::Leveled, [9.0, 3.0, 1.1]),
             Row::example(Strategy::LazyLeveled, [6.0, 5.0, 1.2]),
@@ -127,28 +134,29 @@ mod tests {
         ]
     }
 
-    fn choose(rows: &[Row], space: Option<f64>) -> (Strategy, Vec<Metric>) {
-        let choice = Objective { space, ..Objective::default() }.choose(rows, 100).unwrap();
+    fn choose_row(rows: &[Row], space: Option<f64>) -> (Strategy, Vec<Metric>) {
+        let choice = Objective { space, ..Objective::default() }.choose_row(rows, 100).unwrap();
         (choice.row.configuration.strategy, choice.missed)
     }
 
     #[test]
     fn best_within_the_limits_is_chosen_or_else_the_closest() {
-        assert_eq!(choose(&rows(), None), (Strategy::Tiered, vec![]));
-        assert_eq!(choose(&rows(), Some(1.3)), (Strategy::LazyLeveled, vec![]));
-        assert_eq!(choose(&rows(), Some(1.0)), (Strategy::Leveled, vec![Metric::Space]));
+        assert_eq!(choose_row(&build_rows(), None), (Strategy::Tiered, vec![]));
+        assert_eq!(choose_row(&build_rows(), Some(1.3)), (Strategy::LazyLeveled, vec![]));
+        assert_eq!(choose_row(&build_rows(), Some(1.0)), (Strategy::Leveled, vec![Metric::Space]));
     }
 
     #[test]
     fn configuration_that_falls_behind_the_rate_is_not_chosen() {
-        let mut rows = rows();
+        let mut rows = build_rows();
         rows[2].figures.0.insert(Metric::Rate, 80.0);
-        assert_eq!(choose(&rows, None), (Strategy::LazyLeveled, vec![]));
+        assert_eq!(choose_row(&rows, None), (Strategy::LazyLeveled, vec![]));
     }
 
     #[test]
     fn dominated_row_is_off_the_frontier() {
-        let on = rows().map(|row| is_on_frontier(&row, &rows(), &Metric::AMPLIFICATIONS));
+        let on =
+            build_rows().map(|row| is_on_frontier(&row, &build_rows(), &Metric::AMPLIFICATIONS));
         assert_eq!(on, [true, true, true, false]);
     }
 

@@ -2,8 +2,9 @@
 
 use indicatif::HumanBytes;
 
-use super::charts::trade_off;
-use super::grid::{FULL_SIZE_BYTES, Tuning, format_size, quote};
+use super::charts::build_trade_off_chart;
+use super::experiment::Experiment;
+use super::grid::{FULL_SIZE_BYTES, Tuning, format_size, quote_word};
 use super::metric::Metric;
 use super::objective::{Choice, Objective, is_on_frontier};
 use super::results::{Results, Row};
@@ -20,27 +21,31 @@ pub struct Report<'a> {
 }
 
 impl Report<'_> {
-    pub fn text(&self) -> String {
-        let mut lines = vec![self.table(&Metric::HEADLINE).text()];
+    pub fn format_text(&self) -> String {
+        let mut lines = vec![self.build_table(&Metric::HEADLINE).format_text()];
         lines.extend(self.compare_with_theory());
         lines.extend(self.collect_warnings());
         lines.push(format!("\n{}", self.format_verdict()));
-        lines.push(format!("  {}", self.choice.row.configuration.command(self.keyspace)));
+        lines.push(format!("  {}", self.choice.configuration().format_command(self.keyspace)));
         if let Some((note, command)) = self.scale_to_full_size() {
             lines.push(format!("{note}\n  {command}"));
         }
         lines.join("\n")
     }
 
-    pub fn html(&self) -> String {
+    pub fn render_html(&self) -> String {
         let mut page = Page::new("Coronet compaction lab");
-        page.paragraph(&self.results.experiment.to_string());
+        page.add_paragraph(&self.results.experiment.to_string());
         self.add_recommendation(&mut page);
         self.add_frontier(&mut page);
         self.add_latency(&mut page);
         self.add_theory(&mut page);
         self.add_method(&mut page);
         page.render()
+    }
+
+    fn experiment(&self) -> &Experiment {
+        &self.results.experiment
     }
 
     fn format_verdict(&self) -> String {
@@ -52,29 +57,29 @@ impl Report<'_> {
         format!(
             "No configuration fits ({}, at {} requests/s). Closest is {name}, with {}.",
             self.objective,
-            self.results.experiment.rate,
+            self.experiment().rate,
             row.figures.describe(missed)
         )
     }
 
     /// A note and a command, if the lab's tree is a scale model.
     fn scale_to_full_size(&self) -> Option<(String, String)> {
-        let chosen = &self.choice.row.configuration;
+        let chosen = self.choice.configuration();
         let factor = FULL_SIZE_BYTES as f64 / chosen.tuning.memtable_bytes as f64;
-        let data_bytes = self.results.experiment.data_bytes;
+        let data_bytes = self.experiment().data_bytes;
         let note = format!(
             "These sizes suit {} per core. The same tree for {} per core (scaled, not measured):",
             HumanBytes(data_bytes),
             HumanBytes((data_bytes as f64 * factor) as u64)
         );
-        (factor > 1.0).then(|| (note, chosen.at_full_size().command(self.keyspace)))
+        (factor > 1.0).then(|| (note, chosen.to_full_size().format_command(self.keyspace)))
     }
 
     fn collect_warnings(&self) -> Vec<String> {
         let Row { configuration, figures } = self.choice.row;
-        let rate = self.results.experiment.rate;
+        let rate = self.experiment().rate;
         let mut warnings = Vec::new();
-        let slow = self.rows.iter().filter(|row| !row.figures.has_kept_rate(rate)).count();
+        let slow = self.rows.iter().filter(|row| !row.figures.has_sustained_rate(rate)).count();
         if slow > 0 {
             warnings.push(format!(
                 "{slow} of the configurations fell behind {rate} requests/s, so their figures are \
@@ -86,7 +91,7 @@ impl Report<'_> {
         if disturbed > 0 {
             warnings.push(format!(
                 "Before {disturbed} of the runs the device was busy, or had no statistics: other \
-                 programs may have affected the latencies."
+                 programs may have affected the latencies. Repeat the lab on a quiet machine."
             ));
         }
         if figures.get(Metric::Turnover) < MIN_TURNOVER {
@@ -97,7 +102,8 @@ impl Report<'_> {
             ));
         }
         if configuration.tuning.compression != "none" {
-            warnings.push("The lab makes up its values: set --compressible to match yours.".into());
+            warnings
+                .push("The lab generates its values: set --compressible to match yours.".into());
         }
         if configuration.tuning.memtable_bytes > FULL_SIZE_BYTES {
             warnings.push("This memtable needs a `memory.memtable` of at least its size.".into());
@@ -106,7 +112,7 @@ impl Report<'_> {
     }
 
     fn compare_with_theory(&self) -> Vec<String> {
-        let comparisons = theory::compare(self.rows);
+        let comparisons = theory::compare_strategies(self.rows);
         if comparisons.is_empty() {
             return Vec::new();
         }
@@ -120,7 +126,7 @@ impl Report<'_> {
         lines
     }
 
-    fn table(&self, metrics: &[Metric]) -> Table {
+    fn build_table(&self, metrics: &[Metric]) -> Table {
         let mut header = vec!["configuration", "frontier", "fits"];
         header.extend(metrics.iter().map(|metric| metric.title()));
         let mut table = Table::new(&header);
@@ -129,42 +135,47 @@ impl Report<'_> {
             let mut cells = vec![
                 row.configuration.name.clone(),
                 mark(is_on_frontier(row, self.rows, &Metric::AMPLIFICATIONS)),
-                mark(self.objective.is_met(row, self.results.experiment.rate)),
+                mark(self.objective.is_met(row, self.experiment().rate)),
             ];
             cells.extend(metrics.iter().map(|metric| row.figures.format(*metric)));
-            table.row(cells).highlight_if(row == self.choice.row);
+            table.add_row(cells).highlight_if(row == self.choice.row);
         }
         table
     }
 
     fn add_recommendation(&self, page: &mut Page) {
         let Row { configuration, figures } = self.choice.row;
-        page.callout(&self.format_verdict());
-        page.figures(&Metric::HEADLINE.map(|metric| (metric.title(), figures.format(metric))));
-        page.code(&configuration.command(self.keyspace));
+        page.add_callout(&self.format_verdict());
+        page.add_figures(&Metric::HEADLINE.map(|metric| (metric.title(), figures.format(metric))));
+        page.add_code(&configuration.format_command(self.keyspace));
         if let Some((note, command)) = self.scale_to_full_size() {
-            page.paragraph(&note).code(&command);
+            page.add_paragraph(&note).add_code(&command);
         }
         for warning in self.collect_warnings() {
-            page.callout(&warning);
+            page.add_callout(&warning);
         }
     }
 
     fn add_frontier(&self, page: &mut Page) {
-        page.heading("The trade-off").paragraph(
+        page.add_heading("The trade-off").add_paragraph(
             "Lower left is better; T is the fanout. Dashed curves are theory, from T=2, where the \
              strategies meet. The gray line joins the best of each chart. In the tables, a \
              configuration is on the frontier if no other beats it in write, read and space \
              amplification at once.",
         );
         // Compression or more memory beat any strategy, and would hide how the strategies compare.
-        let data_bytes = self.results.experiment.data_bytes;
+        let data_bytes = self.experiment().data_bytes;
         let mut shapes = self.rows.to_vec();
         shapes.retain(|row| row.configuration.tuning == Tuning::base(data_bytes));
         if (2..self.rows.len()).contains(&shapes.len()) {
             for (name, metric) in [("reads", Metric::Reads), ("space", Metric::Space)] {
                 let title = format!("Strategies alone: {name} against writes");
-                page.chart(&trade_off(&title, [Metric::Writes, metric], &shapes, data_bytes));
+                page.add_chart(&build_trade_off_chart(
+                    &title,
+                    [Metric::Writes, metric],
+                    &shapes,
+                    data_bytes,
+                ));
             }
         }
         for (title, axes) in [
@@ -173,42 +184,43 @@ impl Report<'_> {
             ("Space against reads", [Metric::Reads, Metric::Space]),
             ("Tail latency against writes", [Metric::Writes, Metric::P99]),
         ] {
-            page.chart(&trade_off(title, axes, self.rows, data_bytes));
+            page.add_chart(&build_trade_off_chart(title, axes, self.rows, data_bytes));
         }
         let details = [Metric::PeakSpace, Metric::Probes, Metric::DiskReads, Metric::Levels];
-        page.table(&self.table(&[&Metric::AMPLIFICATIONS[..], &details].concat()));
+        page.add_table(&self.build_table(&[&Metric::AMPLIFICATIONS[..], &details].concat()));
     }
 
     fn add_latency(&self, page: &mut Page) {
         let mut metrics = vec![Metric::Rate];
         metrics.extend(Metric::PERCENTILES.map(|(metric, _)| metric));
         metrics.extend([Metric::Stalls, Metric::Throughput, Metric::BurstStalls]);
-        page.heading("Latency, stalls and throughput").paragraph(
+        page.add_heading("Latency, stalls and throughput").add_paragraph(
             "Latency counts from when a request was due. The burst follows the measured phase, \
              with 64 requests in flight. Stalls are the time in which the engine slowed writers.",
         );
-        page.table(&self.table(&metrics));
+        page.add_table(&self.build_table(&metrics));
     }
 
     fn add_theory(&self, page: &mut Page) {
-        page.heading("Theory").paragraph(
+        page.add_heading("Theory").add_paragraph(
             "At equal fanout, tiered should write least, leveled should have the fewest sorted \
              runs, lazy-leveled should lie between them in both, and tiered should need most space.",
         );
         for line in self.compare_with_theory() {
-            page.callout(&line);
+            page.add_callout(&line);
         }
         let mut header = vec!["configuration"];
         header.extend(Metric::AMPLIFICATIONS.iter().flat_map(|metric| [metric.title(), "theory"]));
         let mut table = Table::new(&header);
-        let data_bytes = self.results.experiment.data_bytes as f64;
+        let data_bytes = self.experiment().data_bytes as f64;
         for Row { configuration, figures } in self.rows {
             let memtables = data_bytes / configuration.tuning.memtable_bytes as f64;
-            let model = theory::predict(configuration.strategy, configuration.fanout, memtables);
+            let model =
+                theory::predict_figures(configuration.strategy, configuration.fanout, memtables);
             let pairs = Metric::AMPLIFICATIONS.map(|m| [figures.format(m), model.format(m)]);
-            table.row(std::iter::once(configuration.name.clone()).chain(pairs.concat()));
+            table.add_row(std::iter::once(configuration.name.clone()).chain(pairs.concat()));
         }
-        page.table(&table).paragraph(
+        page.add_table(&table).add_paragraph(
             "The model assumes uniform overwrites, a full last level, compactions that take no \
              time, and SSTables that hold exactly the keys and values. A real tree has more runs \
              and needs more space: runs wait for their compaction, entries have metadata, and with \
@@ -220,7 +232,7 @@ impl Report<'_> {
     fn add_method(&self, page: &mut Page) {
         let Results { experiment, machine, .. } = self.results;
         let base = Tuning::base(experiment.data_bytes);
-        page.heading("Method").paragraph(&format!(
+        page.add_heading("Method").add_paragraph(&format!(
             "Each run starts an empty node, loads the data, waits for compaction, warms up with {} \
              requests and measures {}. Unless its name says otherwise, a configuration has a \
              memtable of {}, SSTables of {}, {} filter bits, no compression and no blobs. Write \
@@ -234,8 +246,8 @@ impl Report<'_> {
             format_size(base.table_bytes),
             base.filter_bits,
         ));
-        let words = std::env::args_os().skip(1).map(|word| quote(&word.to_string_lossy()));
-        page.paragraph(&format!("{}; {}. To repeat:", machine.hardware, machine.server));
-        page.code(&format!("coronet {}", words.collect::<Vec<_>>().join(" ")));
+        let words = std::env::args_os().skip(1).map(|word| quote_word(&word.to_string_lossy()));
+        page.add_paragraph(&format!("{}; {}. To repeat:", machine.hardware, machine.server));
+        page.add_code(&format!("coronet {}", words.collect::<Vec<_>>().join(" ")));
     }
 }

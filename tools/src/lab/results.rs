@@ -53,7 +53,7 @@ impl Results {
         self.runs.iter().filter(move |run| run.configuration == *configuration)
     }
 
-    pub fn rows(&self, grid: &[Configuration]) -> Vec<Row> {
+    pub fn build_rows(&self, grid: &[Configuration]) -> Vec<Row> {
         let row = |configuration: &Configuration| {
             let figures = Figures::median(self.runs_of(configuration).map(|run| &run.figures))?;
             Some(Row { configuration: configuration.clone(), figures })
@@ -86,7 +86,11 @@ impl ResultsDir {
     }
 
     /// Refuses stored runs that cannot be compared with new ones.
-    pub fn resume(&self, experiment: Experiment, machine: Machine) -> Result<Results, LabError> {
+    pub fn resume_experiment(
+        &self,
+        experiment: Experiment,
+        machine: Machine,
+    ) -> Result<Results, LabError> {
         let other = |what| LabError::OtherResults { path: self.path.join(RESULTS_FILE), what };
         match Results::read(&self.path)? {
             None => Ok(Results { experiment, machine, chosen: None, runs: Vec::new() }),
@@ -97,7 +101,7 @@ impl ResultsDir {
     }
 
     /// An interruption leaves the old file or the new one.
-    pub fn store(&self, results: &Results) -> Result<(), LabError> {
+    pub fn store_results(&self, results: &Results) -> Result<(), LabError> {
         let path = self.path.join(RESULTS_FILE);
         let temporary = path.with_extension("tmp");
         let replace = || {

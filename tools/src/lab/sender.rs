@@ -36,7 +36,7 @@ pub enum Pace {
 
 impl Pace {
     /// Rounds to whole milliseconds, so that the generator can sleep between requests.
-    fn due_after(self, index: u64, request: &TraceRecord) -> Option<Duration> {
+    fn compute_due_time(self, index: u64, request: &TraceRecord) -> Option<Duration> {
         let millis = match self {
             Pace::Unlimited => return None,
             Pace::Rate(rate) => index * 1000 / rate.max(1),
@@ -63,7 +63,7 @@ impl SendSummary {
         self.latencies.value_at_percentile(percentile) as f64 / 1e3
     }
 
-    fn record(
+    fn record_latency(
         &mut self,
         joined: Result<Result<Duration, ClientError>, JoinError>,
     ) -> Result<(), LabError> {
@@ -111,7 +111,7 @@ impl Sender {
     }
 
     /// Returns after the last reply, or at the first request that fails.
-    pub async fn send(
+    pub async fn send_requests(
         &self,
         requests: impl Iterator<Item = TraceRecord>,
         pace: Pace,
@@ -127,7 +127,7 @@ impl Sender {
         let mut tasks = JoinSet::new();
         let started = Instant::now();
         for (index, request) in (0..).zip(requests) {
-            let due = pace.due_after(index, &request).map(|offset| started + offset);
+            let due = pace.compute_due_time(index, &request).map(|offset| started + offset);
             if let Some(due) = due {
                 sleep_until(due).await;
             }
@@ -137,16 +137,16 @@ impl Sender {
             let executor = Arc::clone(&self.executor);
             tasks.spawn(async move {
                 let due = due.unwrap_or_else(Instant::now);
-                executor.execute(&request).await?;
+                executor.execute_request(&request).await?;
                 drop(permit);
                 Ok(due.elapsed())
             });
             while let Some(joined) = tasks.try_join_next() {
-                summary.record(joined)?;
+                summary.record_latency(joined)?;
             }
         }
         while let Some(joined) = tasks.join_next().await {
-            summary.record(joined)?;
+            summary.record_latency(joined)?;
         }
         summary.elapsed = started.elapsed();
         Ok(summary)
@@ -186,7 +186,7 @@ struct Executor {
 }
 
 impl Executor {
-    async fn execute(&self, request: &TraceRecord) -> Result<(), ClientError> {
+    async fn execute_request(&self, request: &TraceRecord) -> Result<(), ClientError> {
         let Executor { client, options, .. } = self;
         let key = make_key(request);
         match request.op {
@@ -203,7 +203,7 @@ impl Executor {
         let mut random = Random::new(request.key_id);
         let mut value = Vec::with_capacity(size);
         while value.len() < size {
-            let rest = &self.values[random.below(VALUE_POOL_BYTES as u64) as usize..];
+            let rest = &self.values[random.draw_below(VALUE_POOL_BYTES as u64) as usize..];
             value.extend_from_slice(&rest[..rest.len().min(size - value.len())]);
         }
         value

@@ -14,17 +14,17 @@ pub type Requests<'a> = Box<dyn Iterator<Item = TraceRecord> + 'a>;
 
 impl Source {
     /// One PUT for each key that exists at the start.
-    pub fn initial_data(&self) -> Requests<'_> {
+    pub fn generate_initial_data(&self) -> Requests<'_> {
         match self {
             Source::Generated(workload) => {
                 Box::new((0..workload.keys).map(|key| build_put(workload, key)))
             }
-            Source::Recorded(trace) => Box::new(trace.initial_data().into_iter()),
+            Source::Recorded(trace) => Box::new(trace.generate_initial_data().into_iter()),
         }
     }
 
     /// The iterator never ends: a trace repeats.
-    pub fn requests(&self, seed: u64) -> Requests<'_> {
+    pub fn stream_requests(&self, seed: u64) -> Requests<'_> {
         match self {
             Source::Generated(workload) => generate_requests(workload, seed),
             Source::Recorded(trace) => Box::new(trace.records.iter().copied().cycle()),
@@ -38,9 +38,9 @@ fn build_put(workload: &Workload, key_id: u64) -> TraceRecord {
 }
 
 fn generate_requests(workload: &Workload, seed: u64) -> Requests<'_> {
-    let mut operations = workload.operations(seed);
+    let mut operations = workload.generate_operations(seed);
     let next = move || {
-        let (operation, key) = operations.draw();
+        let (operation, key) = operations.draw_operation();
         let put = build_put(workload, key);
         let other = |op, size| Some(TraceRecord { op, size, ..put });
         match operation {

@@ -16,12 +16,13 @@ const EXPECTED_ORDER: [(Metric, Strategy, Strategy); 6] = [
     (Metric::Space, Strategy::Leveled, Strategy::Tiered),
     (Metric::Space, Strategy::LazyLeveled, Strategy::Tiered),
 ];
-/// With fewer overwrites of all data, the last level may not complete a cycle of compactions.
+/// With fewer than 2 overwrites of all data, the last level may not complete a cycle of
+/// compactions.
 pub const MIN_TURNOVER: f64 = 2.0;
 
-/// Averages over time, for data of the size of this many memtables. The number of levels is not
+/// Averages over time, for data that would fill `memtables` memtables. The number of levels is not
 /// rounded, so the last level is always full.
-pub fn predict(strategy: Strategy, fanout: u32, memtables: f64) -> Figures {
+pub fn predict_figures(strategy: Strategy, fanout: u32, memtables: f64) -> Figures {
     let (upper_runs, last_runs) = strategy.max_runs(fanout);
     let t = f64::from(fanout);
     let k = f64::from(upper_runs).min(t - 1.0);
@@ -43,7 +44,7 @@ pub struct Comparison<'a> {
     higher: &'a Row,
 }
 
-pub fn compare(rows: &[Row]) -> Vec<Comparison<'_>> {
+pub fn compare_strategies(rows: &[Row]) -> Vec<Comparison<'_>> {
     // At a fanout of 2 all strategies are the same.
     let rows_of = |strategy| {
         rows.iter()
@@ -79,22 +80,25 @@ impl Comparison<'_> {
         )
     }
 
+    fn has_run(&self, matches: impl Fn(&Figures) -> bool) -> bool {
+        matches(&self.lower.figures) || matches(&self.higher.figures)
+    }
+
     /// The first assumption of the model that these runs violate.
     fn find_cause(&self, experiment: &Experiment) -> &'static str {
-        let any = |test: &dyn Fn(&Figures) -> bool| {
-            test(&self.lower.figures) || test(&self.higher.figures)
-        };
         let is_uniform = matches!(&experiment.origin, Origin::Workload(workload)
             if workload.distribution == Distribution::Uniform);
-        if any(&|run| !run.has_kept_rate(experiment.rate) || run.get(Metric::Stalls) > 0.0) {
+        if self.has_run(|run| {
+            !run.has_sustained_rate(experiment.rate) || run.get(Metric::Stalls) > 0.0
+        }) {
             "The node fell behind, so level 0 collected runs and was compacted in larger batches \
              than the strategy says: lower --rate, or use a quiet machine."
-        } else if any(&|run| run.get(Metric::Turnover) < MIN_TURNOVER) {
+        } else if self.has_run(|run| run.get(Metric::Turnover) < MIN_TURNOVER) {
             "The requests overwrote the data less than twice, too little for a steady state: raise \
              --requests."
-        } else if any(&|run| run.get(Metric::Levels) < 2.0) {
+        } else if self.has_run(|run| run.get(Metric::Levels) < 2.0) {
             "The data fits into level 1, so there is no upper level to differ in: raise --keys."
-        } else if self.lower.configuration.tuning.blob_threshold > 0 {
+        } else if self.lower.configuration.has_blobs() {
             "With blobs, writes and space depend more on their garbage collection than on the tree."
         } else if !is_uniform {
             "Theory assumes uniform keys. Overwrites of hot keys vanish in the upper levels, which \
@@ -104,7 +108,7 @@ impl Comparison<'_> {
             "They differ by less than 5 %, as two runs of one configuration can: raise --rounds."
         } else {
             "Theory assumes a full last level. Real trees have a whole number of levels, and the \
-             engine keeps a last level with much room in one run, whatever the strategy. Change \
+             engine stores a last level with much room in one run, whatever the strategy. Change \
              --memtable to see whether this is the cause."
         }
     }
@@ -117,14 +121,14 @@ mod tests {
     #[test]
     fn formulas_give_the_expected_order_and_meet_at_fanout_2() {
         for (metric, low, high) in EXPECTED_ORDER {
-            assert_eq!(predict(low, 2, 72.0), predict(high, 2, 72.0));
+            assert_eq!(predict_figures(low, 2, 72.0), predict_figures(high, 2, 72.0));
             for fanout in 3..=12 {
-                let value = |strategy| predict(strategy, fanout, 72.0).get(metric);
+                let value = |strategy| predict_figures(strategy, fanout, 72.0).get(metric);
                 assert!(value(low) < value(high), "{metric:?} of {low:?} at {fanout}");
             }
         }
         // The flush, two tiered levels, and a last level that is four times what arrives.
-        assert_eq!(predict(Strategy::LazyLeveled, 4, 128.0).format(Metric::Writes), "7");
+        assert_eq!(predict_figures(Strategy::LazyLeveled, 4, 128.0).format(Metric::Writes), "7");
     }
 
     #[test]
@@ -134,7 +138,8 @@ mod tests {
             Row::example(Strategy::LazyLeveled, [6.0, 7.0, 1.2]),
             Row::example(Strategy::Tiered, [4.0, 6.0, 1.9]),
         ];
-        let expected: Vec<_> = compare(&rows).iter().map(Comparison::is_as_expected).collect();
+        let expected: Vec<_> =
+            compare_strategies(&rows).iter().map(Comparison::is_as_expected).collect();
         assert_eq!(expected, [true, true, true, false, true, true]);
     }
 }

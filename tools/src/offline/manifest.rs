@@ -126,7 +126,7 @@ impl Item {
         }
     }
 
-    fn text(&self) -> String {
+    fn format_text(&self) -> String {
         match self {
             Item::Record { record, last_seq, wal_floor } => {
                 format!(
@@ -139,17 +139,18 @@ impl Item {
                 format!("  keyspace {flushed_keyspace} flushed through {through}")
             }
             Item::Added { added, keyspace, level, run, uid, first, last } => format!(
-                "  + table {added} ({uid}) of keyspace {keyspace} on level {level}, run {run}: {} to {}",
-                first.shown(),
-                last.shown()
+                "  + SSTable {added} ({uid}) of keyspace {keyspace} on level {level}, run \
+                 {run}: {} to {}",
+                first.to_escaped(),
+                last.to_escaped()
             ),
-            Item::Removed { removed } => format!("  - table {removed}"),
+            Item::Removed { removed } => format!("  - SSTable {removed}"),
             Item::Quarantined { quarantined_in, offset, start, end } => {
-                let place = offset.map_or("the whole table".into(), |at| format!("offset {at}"));
+                let place = offset.map_or("the whole SSTable".into(), |at| format!("offset {at}"));
                 format!(
                     "  ! {quarantined_in}, {place}: keys from {} to before {} quarantined",
-                    start.shown(),
-                    end.shown()
+                    start.to_escaped(),
+                    end.to_escaped()
                 )
             }
             Item::Sums { sums_of_partition, keyspace, slots, delta } => format!(
@@ -161,11 +162,12 @@ impl Item {
             }
             Item::LossAccepted { loss_accepted_in, start, end } => format!(
                 "  ! loss accepted of the quarantined keys of keyspace {loss_accepted_in} from {} to {}",
-                start.shown(),
-                end.as_ref().map_or("the end".into(), |end| format!("before {}", end.shown()))
+                start.to_escaped(),
+                end.as_ref().map_or("the end".into(), |end| format!("before {}", end.to_escaped()))
             ),
             Item::BlockLossAccepted { accepted_loss_of, keyspace, offset } => format!(
-                "  ! block at {offset} of table {accepted_loss_of} of keyspace {keyspace}: loss accepted"
+                "  ! block at {offset} of SSTable {accepted_loss_of} of keyspace \
+                 {keyspace}: loss accepted"
             ),
             Item::Manifest { file, records, tables, quarantined_ranges, end, torn_tail } => {
                 let tail = if *torn_tail { ", with an incomplete record" } else { "" };
@@ -182,7 +184,7 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
     check_files(args, |file, bytes, out| {
         let report = check_manifest(bytes, parse_manifest_number(file), |item| {
             let item = Item::of(&item);
-            out.print(&item, || item.text());
+            out.print(&item, || item.format_text());
         });
         let item = Item::Manifest {
             file: file.display().to_string(),
@@ -192,7 +194,7 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
             end: report.end,
             torn_tail: report.has_torn_tail,
         };
-        out.print(&item, || item.text());
+        out.print(&item, || item.format_text());
         report.findings
     })
 }

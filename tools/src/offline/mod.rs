@@ -60,14 +60,14 @@ impl Output {
     }
 
     /// Prints `item` as JSON with `--json`, otherwise its text.
-    pub fn print(&mut self, item: &impl Serialize, text: impl FnOnce() -> String) {
+    pub fn print(&mut self, item: &impl Serialize, format_text: impl FnOnce() -> String) {
         if self.failed.is_some() {
             return;
         }
         let written = if self.is_json {
             serde_json::to_writer(&mut self.out, item).map_err(Into::into)
         } else {
-            self.out.write_all(text().as_bytes())
+            self.out.write_all(format_text().as_bytes())
         };
         self.failed = written.and_then(|()| self.out.write_all(b"\n")).err();
     }
@@ -107,7 +107,9 @@ pub fn check_files(
         let bytes = match std::fs::read(&file) {
             Ok(bytes) => bytes,
             Err(error) => {
-                eprintln!("coronet: {name}: {error}");
+                eprintln!(
+                    "coronet: {name}: {error}; skipped it, check the path and its permissions"
+                );
                 exit = Exit::Data;
                 continue;
             }

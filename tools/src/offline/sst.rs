@@ -19,7 +19,7 @@ pub fn run(command: &SstCommand) -> Result<Exit, CliError> {
                 let item = EntryJson {
                     key: Encoded::of(entry.key),
                     seq: entry.seq.0,
-                    kind: kind_name(entry.kind),
+                    kind: describe_kind(entry.kind),
                     value: has_value.then(|| Encoded::of(entry.value)),
                     blob,
                     block,
@@ -50,14 +50,14 @@ pub fn run(command: &SstCommand) -> Result<Exit, CliError> {
         SstCommand::Stats(args) => check_files(args, |file, bytes, out| {
             let report = check_table(bytes, |_, _| {});
             if let Some(stats) = Stats::of(file, &report) {
-                out.print(&stats, || stats.text());
+                out.print(&stats, || stats.format_text());
             }
             report.findings
         }),
     }
 }
 
-pub fn kind_name(kind: EntryKind) -> &'static str {
+pub fn describe_kind(kind: EntryKind) -> &'static str {
     match kind {
         EntryKind::Put => "put",
         EntryKind::Delete => "delete",
@@ -164,10 +164,10 @@ impl Stats {
         })
     }
 
-    fn text(&self) -> String {
+    fn format_text(&self) -> String {
         let ratio = |bytes: u64, n: u64| bytes as f64 / n.max(1) as f64;
         format!(
-            "{}: format {}, table {}\n\x20 {} bytes: data {}, index {}, filter {}, leaf maps {}\n\
+            "{}: format {}, SSTable {}\n\x20 {} bytes: data {}, index {}, filter {}, leaf maps {}\n\
              \x20 {} blocks: {} none, {} lz4, {} zstd; {} bytes uncompressed, ratio {:.2}\n\
              \x20 {} entries, {} \
              deletes, {:.1} bytes of file each, {:.1} filter bits each\n\x20 {} prefixes of {} \
@@ -194,8 +194,8 @@ impl Stats {
             self.filter_prefix_bytes,
             self.min_seq,
             self.max_seq,
-            self.smallest.shown(),
-            self.largest.shown(),
+            self.smallest.to_escaped(),
+            self.largest.to_escaped(),
         )
     }
 }

@@ -4,7 +4,7 @@ use coronet_lsm::EntryKind;
 use coronet_lsm::inspect::{WalItem, check_segment};
 use serde::Serialize;
 
-use super::sst::kind_name;
+use super::sst::describe_kind;
 use super::{DumpCommand, check_files};
 use crate::cli::exit::{CliError, Exit};
 use crate::cli::render::Encoded;
@@ -61,7 +61,7 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
                 let item = Item::Record {
                     keyspace: keyspace.0,
                     seq: seq.0,
-                    kind: kind_name(kind),
+                    kind: describe_kind(kind),
                     key: Encoded::of(key),
                     value: (kind != EntryKind::Delete).then(|| Encoded::of(value)),
                 };
@@ -70,7 +70,7 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
                         "{}\t{}\t{}\t{}",
                         key.escape_ascii(),
                         seq.0,
-                        kind_name(kind),
+                        describe_kind(kind),
                         value.escape_ascii()
                     )
                 });

@@ -9,7 +9,7 @@ const MAX_DESCRIBED_MESSAGES: usize = 6;
 
 /// Returns the description and whether a client's request is concerned: gossip, handshakes and
 /// credit do not count.
-pub fn caption(mut bytes: &[u8]) -> (String, bool) {
+pub fn describe_frames(mut bytes: &[u8]) -> (String, bool) {
     let mut parts = Vec::new();
     let mut concerns_clients = false;
     let mut omitted = 0;
@@ -96,7 +96,7 @@ mod tests {
 
     use super::*;
 
-    fn batch(messages: &[PeerMessage]) -> Vec<u8> {
+    fn encode_batch(messages: &[PeerMessage]) -> Vec<u8> {
         let mut bytes = Vec::new();
         let at = begin_batch(&mut bytes);
         messages.iter().for_each(|m| Batch::push(&mut bytes, |into| m.write(into)));
@@ -105,23 +105,23 @@ mod tests {
     }
 
     #[test]
-    fn batches_are_described() {
+    fn caption_lists_six_messages_and_counts_the_rest() {
         let stored = PeerMessage::Response { rpc_id: 7, response: ReplicaResponse::Stored };
         let gossip = PeerMessage::Gossip(vec![1]);
-        let mut bytes = batch(std::slice::from_ref(&gossip));
-        assert_eq!(caption(&bytes), ("gossip".to_owned(), false));
-        bytes.extend(batch(&[stored.clone(), gossip]));
+        let mut bytes = encode_batch(std::slice::from_ref(&gossip));
+        assert_eq!(describe_frames(&bytes), ("gossip".to_owned(), false));
+        bytes.extend(encode_batch(&[stored.clone(), gossip]));
         assert_eq!(
-            caption(&bytes),
+            describe_frames(&bytes),
             ("gossip, stored (response to RPC 7), gossip".to_owned(), true)
         );
         bytes.pop();
-        assert_eq!(caption(&bytes), ("gossip, part of a frame".to_owned(), true));
-        let many = batch(&vec![stored; 9]);
+        assert_eq!(describe_frames(&bytes), ("gossip, part of a frame".to_owned(), true));
+        let many = encode_batch(&vec![stored; 9]);
         assert!(
-            caption(&many).0.ends_with("stored (response to RPC 7), 3 more"),
+            describe_frames(&many).0.ends_with("stored (response to RPC 7), 3 more"),
             "{}",
-            caption(&many).0
+            describe_frames(&many).0
         );
     }
 }

@@ -34,7 +34,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects without sending HELLO; see [`Client::hello`].
+    /// Connects without sending HELLO; see [`Client::send_hello`].
     pub fn connect(network: &Rc<NodeTransport>) -> Rc<Self> {
         let client = Rc::new_cyclic(|this| Client {
             network: Rc::clone(network),
@@ -67,13 +67,13 @@ impl Client {
     ///
     /// # Panics
     /// If the node responds with anything but a well-formed HELLO reply.
-    pub async fn hello(&self, core: CoreId) -> Option<HelloReply> {
+    pub async fn send_hello(&self, core: CoreId) -> Option<HelloReply> {
         let hello = Request::Hello(Hello::new(core, "simulated"));
         let reply = self.call(&hello, &RequestHeader::new(Op::Hello, 0), None).await?;
         assert_eq!(reply.header.status, Status::Ok, "HELLO refused");
         let hello = match HelloReply::decode(&reply.body) {
             Ok(hello) => hello,
-            Err(error) => panic!("HELLO reply: {error}"),
+            Err(error) => panic!("cannot decode the reply to HELLO: {error}"),
         };
         if core != CoreId::ANY {
             assert_eq!(hello.core, core, "connected to the wrong core");
@@ -162,7 +162,7 @@ impl Client {
             // An error about the connection itself carries no request id.
             None => assert!(
                 matches!(reply.header.status, Status::Error(_)),
-                "reply to request {id}, which was never sent or is already answered"
+                "reply to request {id}, which was never sent or is already complete"
             ),
         }
         if !more {

@@ -38,7 +38,9 @@ impl NodeEnv for SimNodeEnv {
     }
 
     fn dial(&self, dial_id: u64, address: &str) {
-        let Ok(address) = address.parse() else { unreachable!("simulated hosts have no names") };
+        let Ok(address) = address.parse() else {
+            unreachable!("cannot resolve {address} in a simulation: use an IP address and a port")
+        };
         self.network.dial(dial_id, address);
     }
 

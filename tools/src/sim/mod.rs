@@ -20,7 +20,7 @@
 //!
 //! To add
 //! * a fault: a variant in `cluster/fault.rs` and in its `ALL` (which changes what every seed
-//!   draws), what it disturbs in `Fault::disturbs`, its effect in `Nemesis::inject`, its end as a
+//!   draws), what it disturbs in `Fault::to_scope`, its effect in `Nemesis::inject`, its end as a
 //!   `Recovery`;
 //! * a checker: a function of client operations and their results in [`checkers`], called by
 //!   `cluster/history/checks.rs` or, for the healed cluster, by `cluster/check.rs`; the prefix of

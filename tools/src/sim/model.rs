@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How the only writer of a key writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteMode {
-    /// Last write wins: each write replaces all versions.
+    /// Last write wins: each write replaces all siblings.
     Replace,
     /// Each write carries the causal context of the last response.
     Context,
-    /// Writes carry no context: all versions remain.
+    /// Writes carry no context: all siblings remain.
     Blind,
 }
 
@@ -39,7 +39,7 @@ pub struct KeyModel {
     pub mode: WriteMode,
     /// Causal context of the last response; empty if there is none.
     pub context: Vec<u8>,
-    /// Versions found when this process started.
+    /// Siblings found when this process started.
     base: BTreeSet<Vec<u8>>,
     attempts: Vec<Attempt>,
 }
@@ -56,7 +56,7 @@ impl Model {
     pub fn key(&mut self, key: &[u8]) -> &mut KeyModel {
         match self.keys.get_mut(key) {
             Some(model) => model,
-            None => panic!("{} was never written", String::from_utf8_lossy(key)),
+            None => panic!("unknown key {}: add it first", String::from_utf8_lossy(key)),
         }
     }
 
@@ -68,7 +68,7 @@ impl Model {
     }
 
     /// Returns an id for a new attempt, unique in the simulation.
-    pub fn next_attempt(&mut self) -> u64 {
+    pub fn issue_attempt_id(&mut self) -> u64 {
         self.next += 1;
         self.next
     }
@@ -109,7 +109,7 @@ impl KeyModel {
         !deleted && (!self.base.is_empty() || self.attempts.iter().any(|attempt| attempt.is_acked))
     }
 
-    /// Checks the versions in a response.
+    /// Checks the siblings in a response.
     ///
     /// # Panics
     /// If no outcome of the attempts explains them.
@@ -129,27 +129,14 @@ impl KeyModel {
             fail("the same write is returned twice");
         }
         let last = self.attempts.iter().rposition(|attempt| attempt.is_acked);
-        // Only the last acknowledged write of a writer is visible.
-        let is_superseded = |value: &Vec<u8>| {
-            let at = self.attempts.iter().position(|a| a.value.as_ref() == Some(value));
-            match (at, self.mode) {
-                (_, WriteMode::Blind) => false,
-                (Some(at), _) => self.attempts[at].is_acked && Some(at) != last,
-                (None, _) => last.is_some(),
-            }
-        };
-        let is_known = |value: &Vec<u8>| {
-            self.base.contains(value)
-                || self.attempts.iter().any(|a| a.value.as_ref() == Some(value))
-        };
-        if !distinct.iter().all(is_known) {
+        if !distinct.iter().all(|value| self.is_known(value)) {
             fail("a returned value was never written");
         }
-        if distinct.iter().any(is_superseded) {
+        if distinct.iter().any(|value| self.is_superseded(value, last)) {
             fail("a replaced value is returned");
         }
         if self.mode == WriteMode::Replace && distinct.len() > 1 {
-            // An attempt in doubt replaces all versions, so it never adds a second one.
+            // An attempt in doubt replaces all siblings, so it never adds a second one.
             if !distinct.iter().all(|value| self.base.contains(value)) {
                 fail("several siblings although each write replaces all");
             }
@@ -159,8 +146,28 @@ impl KeyModel {
         }
     }
 
+    fn find_attempt(&self, value: &[u8]) -> Option<usize> {
+        self.attempts.iter().position(|attempt| attempt.value.as_deref() == Some(value))
+    }
+
+    fn is_known(&self, value: &[u8]) -> bool {
+        self.base.contains(value) || self.find_attempt(value).is_some()
+    }
+
+    /// Unless writes are blind, each acknowledged write hides the earlier acknowledged ones.
+    fn is_superseded(&self, value: &[u8], last_acked: Option<usize>) -> bool {
+        match (self.find_attempt(value), self.mode) {
+            (_, WriteMode::Blind) => false,
+            (Some(at), _) => self.attempts[at].is_acked && Some(at) != last_acked,
+            (None, _) => last_acked.is_some(),
+        }
+    }
+
+    fn attempts_in_doubt(&self) -> impl Iterator<Item = &Attempt> {
+        self.attempts.iter().filter(|attempt| !attempt.is_acked)
+    }
+
     fn is_write_missing(&self, shown: &BTreeSet<Vec<u8>>, last: Option<usize>) -> bool {
-        let is_in_doubt = |attempt: &&Attempt| !attempt.is_acked;
         if self.mode == WriteMode::Blind {
             let acked = self.attempts.iter().filter(|attempt| attempt.is_acked);
             let must = self.base.iter().chain(acked.filter_map(|a| a.value.as_ref()));
@@ -175,11 +182,9 @@ impl KeyModel {
         }
         // An attempt in doubt may have replaced the missing value: any deletion, or a write that is
         // visible now.
-        let deleted = self.attempts.iter().filter(is_in_doubt).any(|a| a.value.is_none());
+        let deleted = self.attempts_in_doubt().any(|a| a.value.is_none());
         let replaced = self
-            .attempts
-            .iter()
-            .filter(is_in_doubt)
+            .attempts_in_doubt()
             .any(|a| a.value.as_ref().is_some_and(|value| shown.contains(value)));
         !(deleted || replaced)
     }
@@ -217,7 +222,7 @@ fn format_values<'a>(values: impl Iterator<Item = &'a Vec<u8>>) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn key(mode: WriteMode, attempts: &[(&str, bool)]) -> KeyModel {
+    fn build_model(mode: WriteMode, attempts: &[(&str, bool)]) -> KeyModel {
         let mut model = Model::default();
         model.add(b"k".to_vec(), mode);
         let mut key = model.keys.remove(&b"k"[..]).unwrap();
@@ -239,24 +244,24 @@ mod tests {
 
     #[test]
     fn last_write_wins_returns_last_acknowledged_or_doubtful_value() {
-        let history = key(WriteMode::Replace, &[("a", true), ("b", true), ("c", false)]);
+        let history = build_model(WriteMode::Replace, &[("a", true), ("b", true), ("c", false)]);
         assert!(is_accepted(&history, &["b"]));
         assert!(is_accepted(&history, &["c"]));
         assert!(!is_accepted(&history, &["a"]));
         assert!(!is_accepted(&history, &[]));
         assert!(!is_accepted(&history, &["b", "c"]));
         assert!(!is_accepted(&history, &["x"]));
-        let deleted = key(WriteMode::Replace, &[("a", true), ("", false)]);
+        let deleted = build_model(WriteMode::Replace, &[("a", true), ("", false)]);
         assert!(is_accepted(&deleted, &["a"]));
         assert!(is_accepted(&deleted, &[]));
-        let gone = key(WriteMode::Replace, &[("a", true), ("", true)]);
+        let gone = build_model(WriteMode::Replace, &[("a", true), ("", true)]);
         assert!(!is_accepted(&gone, &["a"]));
         assert!(is_accepted(&gone, &[]));
     }
 
     #[test]
     fn doubtful_write_may_stay_as_sibling_of_last_acknowledged() {
-        let history = key(WriteMode::Context, &[("a", true), ("b", false), ("c", true)]);
+        let history = build_model(WriteMode::Context, &[("a", true), ("b", false), ("c", true)]);
         assert!(is_accepted(&history, &["c"]));
         assert!(is_accepted(&history, &["b", "c"]));
         assert!(!is_accepted(&history, &["a", "c"]));
@@ -265,7 +270,7 @@ mod tests {
 
     #[test]
     fn blind_writes_all_remain_once() {
-        let history = key(WriteMode::Blind, &[("a", true), ("b", false), ("c", true)]);
+        let history = build_model(WriteMode::Blind, &[("a", true), ("b", false), ("c", true)]);
         assert!(is_accepted(&history, &["a", "c"]));
         assert!(is_accepted(&history, &["a", "b", "c"]));
         assert!(!is_accepted(&history, &["a"]));
@@ -276,7 +281,7 @@ mod tests {
     fn power_failure_puts_buffered_writes_in_doubt() {
         let mut model = Model::default();
         model.add(b"k".to_vec(), WriteMode::Replace);
-        let number = model.next_attempt();
+        let number = model.issue_attempt_id();
         model.key(b"k").record_attempt(number, Some(b"a".to_vec()), false);
         model.key(b"k").record_ack(number);
         model.on_stop(StopKind::ProcessExit);

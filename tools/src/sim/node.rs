@@ -83,8 +83,8 @@ impl SimNode {
         let map = PartitionMap::new(config.partitions, config.cores).map_err(OpenError::from)?;
         let address = membership.address.to_string();
         let settings = &membership.settings;
-        let mut cluster =
-            build_cluster_config(settings, &address, data_dir.identity(), dir, view, &env);
+        let me = build_member(settings, &address, data_dir.identity(), &env);
+        let mut cluster = build_cluster_config(settings, me, data_dir.identity(), dir, view);
         if membership.joined_view.is_some() {
             cluster.bootstrap.joined = Some(cluster.bootstrap.fingerprint());
         }
@@ -92,7 +92,7 @@ impl SimNode {
         let cluster = Cluster::new(control_env.clone(), cluster, map)?;
         let control = Control::new(control_env, options.cores, cluster);
         node.open_cores(&env, &data_dir, &config, &control).await?;
-        membership.peer_network.host_up(membership.host, &env, &network);
+        membership.peer_network.on_host_up(membership.host, &env, &network);
         Ok(node)
     }
 
@@ -112,8 +112,8 @@ impl SimNode {
         let map = PartitionMap::new(config.partitions, config.cores).map_err(OpenError::from)?;
         let view = read_stored_cluster(&env, dir).await.map_err(StartError::View)?;
         let address = BootstrapConfig::STANDALONE;
-        let cluster =
-            build_cluster_config(&settings, address, data_dir.identity(), dir, view, &env);
+        let me = build_member(&settings, address, data_dir.identity(), &env);
+        let cluster = build_cluster_config(&settings, me, data_dir.identity(), dir, view);
         let control_env = SimNodeEnv::new(env.clone(), CoreId(options.cores), Rc::clone(&network));
         let cluster = Cluster::new(control_env.clone(), cluster, map)?;
         let control = Control::new(control_env, options.cores, cluster);
@@ -172,7 +172,7 @@ impl SimNode {
             loop {
                 clock.sleep(Duration::from_millis(50)).await;
                 let Some(network) = network.upgrade() else { break };
-                if network.stall_left(core).is_none() {
+                if network.remaining_stall(core).is_none() {
                     node.tick();
                     network.schedule_pump(core);
                 }
@@ -187,7 +187,7 @@ fn build_shard_config(
     settings: &ClusterSettings,
 ) -> ShardConfig {
     ShardConfig {
-        context_secret: settings.context_key(),
+        context_secret: settings.derive_context_key(),
         replicas: settings.default_replicas(),
         max_hint_bytes: settings.max_hint_bytes,
         live: LiveSettings {
@@ -212,17 +212,14 @@ impl Membership {
     }
 }
 
-/// What production derives from its settings and the data directory.
-fn build_cluster_config(
+fn build_member(
     settings: &ClusterSettings,
     address: &str,
     identity: &Identity,
-    dir: &Path,
-    stored: StoredCluster,
     env: &SimEnv,
-) -> ClusterConfig {
+) -> Member {
     let generation = (env.wall_micros() / 1_000_000).max(1);
-    let me = Member {
+    Member {
         id: identity.node_id,
         version: MemberVersion { generation, ..MemberVersion::default() },
         incarnation: identity.incarnation,
@@ -234,9 +231,19 @@ fn build_cluster_config(
         cores: identity.cores,
         topology: 0,
         cleaned: 0,
-    };
+    }
+}
+
+/// Mirrors what production derives from its settings and the data directory.
+fn build_cluster_config(
+    settings: &ClusterSettings,
+    me: Member,
+    identity: &Identity,
+    dir: &Path,
+    stored: StoredCluster,
+) -> ClusterConfig {
     ClusterConfig {
-        bootstrap: settings.bootstrap_config(identity.partitions),
+        bootstrap: settings.to_bootstrap_config(identity.partitions),
         me,
         stored,
         replicas: settings.default_replicas(),

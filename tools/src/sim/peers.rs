@@ -1,4 +1,4 @@
-//! The part of [`NodeTransport`] that talks to other nodes, and probes of single replicas.
+//! The part of [`NodeTransport`] that connects to other nodes, and probes of single replicas.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ impl NodeTransport {
     pub(super) fn connect_node(self: &Rc<Self>, kind: ConnKind, pipe: PipeEnd) -> Option<ConnId> {
         let core = self.control_core();
         let node = self.node_core(core)?;
-        let conn = self.new_conn();
+        let conn = self.issue_conn_id();
         let connection = Connection::new(core, RemoteEnd::Peer(pipe), self.env().now());
         self.connections.borrow_mut().insert(conn, connection);
         node.connect(conn, kind);
@@ -32,10 +32,10 @@ impl NodeTransport {
         Some(conn)
     }
 
-    pub(super) fn dial_failed(self: &Rc<Self>, dial_id: u64) {
+    pub(super) fn on_dial_failed(self: &Rc<Self>, dial_id: u64) {
         let core = self.control_core();
         if let Some(node) = self.node_core(core) {
-            node.dial_failed(dial_id);
+            node.on_dial_failed(dial_id);
             self.schedule_pump(core);
         }
     }
@@ -59,7 +59,7 @@ impl NodeTransport {
 
     /// Reads this replica's copy of a key without a coordinator. The outer `None` means no
     /// response.
-    pub async fn probe(
+    pub async fn fetch_copy(
         self: &Rc<Self>,
         partitions: u32,
         keyspace: KeyspaceId,
@@ -74,7 +74,7 @@ impl NodeTransport {
     }
 
     /// Returns the sums by which anti-entropy compares a partition. `None`: no response.
-    pub async fn leaf_sums(
+    pub async fn fetch_leaf_sums(
         self: &Rc<Self>,
         partitions: u32,
         keyspace: KeyspaceId,
@@ -96,10 +96,10 @@ impl NodeTransport {
     ) -> Option<ReplicaResponse> {
         let core = PartitionMap::new(partitions, self.data_cores()).ok()?.core_of(partition);
         let node = self.node_core(core)?;
-        let rpc_id = FIRST_PROBE_ID + self.new_conn().0;
+        let rpc_id = FIRST_PROBE_ID + self.issue_conn_id().0;
         let (sender, response) = tokio::sync::oneshot::channel();
         self.probes.borrow_mut().insert(rpc_id, sender);
-        node.core_message(CoreMessage::ShardRequest(ShardRequest {
+        node.on_core_message(CoreMessage::ShardRequest(ShardRequest {
             cycle: Cycle(u64::MAX), // never outdated
             rpc_id,
             keyspace,

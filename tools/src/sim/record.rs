@@ -10,7 +10,7 @@ use std::time::Duration;
 use coronet_lsm::env::{Env, Nanos};
 use coronet_sim::SimEnv;
 
-use super::caption::caption;
+use super::caption::describe_frames;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EventKind {
@@ -43,6 +43,12 @@ pub struct Event {
     /// The receiving host of a message.
     pub to: Option<usize>,
     pub text: String,
+}
+
+impl Event {
+    pub fn is_message(&self) -> bool {
+        matches!(self.kind, EventKind::Message | EventKind::Chatter)
+    }
 }
 
 pub struct Recorder {
@@ -80,7 +86,7 @@ impl Recorder {
     pub(super) fn record_message(&self, (from, to): (usize, usize), arrives: Nanos, bytes: &[u8]) {
         if self.is_recording() {
             let times = (self.clock.now(), arrives);
-            let (words, concerns_clients) = caption(bytes);
+            let (words, concerns_clients) = describe_frames(bytes);
             let kind = if concerns_clients { EventKind::Message } else { EventKind::Chatter };
             let text = || format!("{words}: {} bytes", bytes.len());
             self.add_event(kind, Lane::Host(from), Some(to), times, text);
@@ -123,7 +129,7 @@ impl std::fmt::Display for Lane {
 }
 
 /// One line per event: time in seconds, host or client, text, duration.
-pub fn lines(events: &[Event]) -> String {
+pub fn format_events(events: &[Event]) -> String {
     let mut text = String::new();
     for event in events {
         let at = event.from as f64 / 1e9;
@@ -151,7 +157,7 @@ mod tests {
             let recorder = Recorder::new(sim.node_env("clock"), enabled);
             recorder.record_message((0, 2), Nanos(5_000_000), b"part");
             recorder.record_instant(EventKind::Fault, Lane::Host(1), || "killed".to_owned());
-            let text = lines(&recorder.events());
+            let text = format_events(&recorder.events());
             assert_eq!(
                 text.contains("Message node-1 -> node-3 part of a frame: 4 bytes"),
                 enabled,

@@ -1,24 +1,23 @@
 //! A run as one self-contained HTML page: a lane per node and client; messages, faults, operations
 //! and failures on a time axis.
 
-use super::record::{Event, EventKind, Lane};
+use super::record::{Event, Lane};
 
-/// The page draws only the last messages, which are nearest to the failure.
+/// The page draws only the last 100,000 messages, which are nearest to the failure.
 const MAX_MESSAGES: usize = 100_000;
 
 /// Renders the page; `about` is a line below the title.
-pub fn page(title: &str, about: &str, events: &[Event]) -> String {
+pub fn render_page(title: &str, about: &str, events: &[Event]) -> String {
     let mut lanes: Vec<Lane> = events.iter().map(|event| event.lane).collect();
     lanes.extend(events.iter().filter_map(|event| event.to.map(Lane::Host)));
     lanes.sort();
     lanes.dedup();
     let lane_index = |lane: Lane| lanes.binary_search(&lane).unwrap_or(0);
-    let is_message = |event: &Event| matches!(event.kind, EventKind::Message | EventKind::Chatter);
-    let messages = events.iter().filter(|event| is_message(event)).count();
+    let messages = events.iter().filter(|event| event.is_message()).count();
     let mut skip = messages.saturating_sub(MAX_MESSAGES);
     let mut rows = Vec::new();
     for event in events {
-        if is_message(event) && skip > 0 {
+        if event.is_message() && skip > 0 {
             skip -= 1;
             continue;
         }
@@ -34,13 +33,13 @@ pub fn page(title: &str, about: &str, events: &[Event]) -> String {
     }
     let names: Vec<String> = lanes.iter().map(Lane::to_string).collect();
     include_str!("timeline.html")
-        .replace("@title@", &escape(title))
-        .replace("@about@", &escape(about))
+        .replace("@title@", &escape_html(title))
+        .replace("@about@", &escape_html(about))
         .replace("@lanes@", &escape_script_json(&serde_json::json!(names)))
         .replace("@events@", &escape_script_json(&serde_json::Value::Array(rows)))
 }
 
-fn escape(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
@@ -52,6 +51,7 @@ fn escape_script_json(value: &serde_json::Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sim::record::EventKind;
 
     #[test]
     fn page_is_self_contained_and_escaped() {
@@ -67,7 +67,7 @@ mod tests {
             event(EventKind::Message, Lane::Host(0), Some(1), "12 bytes"),
             event(EventKind::Failure, Lane::Client(0), None, "lost </script>"),
         ];
-        let page = page("seed 7 <b>", "three nodes", &events);
+        let page = render_page("seed 7 <b>", "three nodes", &events);
         assert!(page.contains(r#"["node-1","node-2","client-1"]"#), "{page}");
         assert!(page.contains(r#"[0,0,1,1,3,"12 bytes"]"#), "{page}");
         assert!(page.contains("seed 7 &lt;b&gt;"));

@@ -4,7 +4,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 #[derive(Clone, Debug)]
 pub struct ByteBudget {
-    shared: Arc<(Mutex<BudgetState>, Condvar)>,
+    shared: Arc<SharedBudget>,
+}
+
+#[derive(Debug)]
+struct SharedBudget {
+    state: Mutex<BudgetState>,
+    changed: Condvar,
 }
 
 #[derive(Debug)]
@@ -24,17 +30,18 @@ pub struct ReservedBytes {
 impl ByteBudget {
     pub fn new(total: usize) -> ByteBudget {
         let state = BudgetState { free: total, total, is_closed: false };
-        ByteBudget { shared: Arc::new((Mutex::new(state), Condvar::new())) }
+        ByteBudget {
+            shared: Arc::new(SharedBudget { state: Mutex::new(state), changed: Condvar::new() }),
+        }
     }
 
     /// Blocks until `bytes` are free, or the whole budget if that is less. Returns `None` if the
     /// budget is closed.
-    pub fn reserve(&self, bytes: usize) -> Option<ReservedBytes> {
-        let (_, freed) = &*self.shared;
+    pub fn reserve_bytes(&self, bytes: usize) -> Option<ReservedBytes> {
         let mut state = self.lock();
         let bytes = bytes.min(state.total);
         while state.free < bytes && !state.is_closed {
-            state = freed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.shared.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         if state.is_closed {
             return None;
@@ -43,22 +50,26 @@ impl ByteBudget {
         Some(ReservedBytes { budget: self.clone(), bytes })
     }
 
-    /// Makes all waiting and future calls of `reserve` return `None`.
+    /// Makes all waiting and future calls of `reserve_bytes` return `None`.
     pub fn close(&self) {
         self.lock().is_closed = true;
-        self.shared.1.notify_all();
+        self.shared.changed.notify_all();
+    }
+
+    fn release_bytes(&self, bytes: usize) {
+        self.lock().free += bytes;
+        self.shared.changed.notify_all();
     }
 
     // Poisoning is ignored: no panic can occur while the state is being changed.
     fn lock(&self) -> MutexGuard<'_, BudgetState> {
-        self.shared.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for ReservedBytes {
     fn drop(&mut self) {
-        self.budget.lock().free += self.bytes;
-        self.budget.shared.1.notify_all();
+        self.budget.release_bytes(self.bytes);
     }
 }
 
@@ -69,9 +80,10 @@ mod tests {
     #[test]
     fn reserve_blocks_until_bytes_are_released() {
         let budget = ByteBudget::new(10);
-        let first = budget.reserve(8).unwrap();
+        let first = budget.reserve_bytes(8).unwrap();
         let waiter = budget.clone();
-        let thread = std::thread::spawn(move || waiter.reserve(5).map(|reserved| reserved.bytes));
+        let thread =
+            std::thread::spawn(move || waiter.reserve_bytes(5).map(|reserved| reserved.bytes));
         drop(first);
         assert_eq!(thread.join().unwrap(), Some(5));
     }
@@ -79,16 +91,16 @@ mod tests {
     #[test]
     fn request_above_total_reserves_the_whole_budget() {
         let budget = ByteBudget::new(10);
-        assert_eq!(budget.reserve(1000).unwrap().bytes, 10);
-        assert_eq!(budget.reserve(10).unwrap().bytes, 10);
+        assert_eq!(budget.reserve_bytes(1000).unwrap().bytes, 10);
+        assert_eq!(budget.reserve_bytes(10).unwrap().bytes, 10);
     }
 
     #[test]
     fn close_wakes_waiters() {
         let budget = ByteBudget::new(10);
-        let _all = budget.reserve(10).unwrap();
+        let _all = budget.reserve_bytes(10).unwrap();
         let waiter = budget.clone();
-        let thread = std::thread::spawn(move || waiter.reserve(1).is_none());
+        let thread = std::thread::spawn(move || waiter.reserve_bytes(1).is_none());
         budget.close();
         assert!(thread.join().unwrap());
     }

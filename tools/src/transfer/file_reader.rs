@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 
 use super::budget::{ByteBudget, ReservedBytes};
-use super::walk::{SkipReason, TreeFile, walk};
+use super::walk::{SkipReason, TreeFile, walk_tree};
 
 const MAX_QUEUED_FILES: usize = 64;
 /// Limit for the contents of all files that are queued or in flight.
@@ -55,7 +55,7 @@ impl FileReader {
                 }
             };
             match source {
-                Source::Tree => walk(&root, &mut send),
+                Source::Tree => walk_tree(&root, &mut send),
                 Source::Paths(paths) => {
                     for relative in paths {
                         let path = root.join(Path::new(std::ffi::OsStr::from_bytes(&relative)));
@@ -95,7 +95,7 @@ fn read_file(
     if length > max_bytes {
         return Err(SkipReason::TooLarge(file.path, length));
     }
-    let Some(reserved) = budget.reserve(length as usize) else { return Ok(None) };
+    let Some(reserved) = budget.reserve_bytes(length as usize) else { return Ok(None) };
     let mut content = Vec::with_capacity(length as usize);
     // The file may have grown since its length was read.
     let read = handle.take(max_bytes + 1).read_to_end(&mut content);

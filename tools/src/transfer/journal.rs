@@ -17,17 +17,19 @@ impl Journal {
     }
 
     /// The record survives a crash of this process, but not of the machine: the file is not synced.
-    pub fn record(&mut self, key: &[u8]) -> io::Result<()> {
+    pub fn record_key(&mut self, key: &[u8]) -> io::Result<()> {
         let mut line = encode(key);
         line.push(b'\n');
         self.file.write_all(&line)
     }
 }
 
-/// Returns the keys of a journal file.
 pub fn read(path: &Path) -> io::Result<Vec<Vec<u8>>> {
     parse(&std::fs::read(path)?).map_err(|number| {
-        let message = format!("{}:{number}: not a journal line", path.display());
+        let message = format!(
+            "{}:{number}: not a journal line; use a file that `load --acked` wrote",
+            path.display()
+        );
         io::Error::new(io::ErrorKind::InvalidData, message)
     })
 }
@@ -85,7 +87,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoding_is_reversible(key: Vec<u8>) {
+        fn encoded_key_decodes_to_itself(key: Vec<u8>) {
             let line = encode(&key);
             prop_assert!(line.iter().all(|byte| (b'!'..=b'~').contains(byte)));
             prop_assert_eq!(decode(&line), Some(key));
@@ -99,7 +101,7 @@ mod tests {
         let keys = [&b"plain"[..], b"new\nline", b"100%", b"\xff\x00"];
         let mut journal = Journal::append_to(&path).unwrap();
         for key in keys {
-            journal.record(key).unwrap();
+            journal.record_key(key).unwrap();
         }
         let mut file = File::options().append(true).open(&path).unwrap();
         file.write_all(b"tor").unwrap();

@@ -13,7 +13,7 @@ use crate::cli::exit::CliError;
 use crate::cli::options::DurabilityArg;
 use crate::interrupt;
 
-/// Stores every file of a tree under PREFIX and its relative path. Links and special files are
+/// Store every file of a tree under PREFIX and its relative path. Links and special files are
 /// not stored; files over the limit of a value are reported and skipped.
 #[derive(Debug, clap::Args)]
 pub struct LoadArgs {
@@ -22,14 +22,14 @@ pub struct LoadArgs {
     /// Append every acknowledged key to this journal, percent-encoded, one per line.
     #[arg(long, value_name = "FILE")]
     pub acked: Option<PathBuf>,
-    /// When replicas acknowledge a write.
+    /// Choose when replicas acknowledge a write.
     #[arg(long, value_enum, default_value_t = DurabilityArg::Durable)]
     pub durability: DurabilityArg,
 }
 
 /// Skips files larger than `max_value`. After a write has failed, `load` starts no further writes,
 /// completes those in flight, records them in the journal and returns the first error.
-pub async fn load<S: Store>(
+pub async fn load_tree<S: Store>(
     store: &S,
     args: &LoadArgs,
     max_value: u64,
@@ -49,7 +49,7 @@ pub async fn load<S: Store>(
     let mut failure = None;
     let mut has_more = true;
     while has_more || !writes.is_empty() {
-        let may_read = has_more && writes.len() < usize::from(args.tree.in_flight);
+        let can_read = has_more && writes.len() < usize::from(args.tree.in_flight);
         tokio::select! {
             biased;
             Some(write) = writes.next(), if !writes.is_empty() => {
@@ -59,10 +59,10 @@ pub async fn load<S: Store>(
                     has_more = false;
                 }
             }
-            read = reader.next(), if may_read => match read {
+            read = reader.next(), if can_read => match read {
                 _ if interrupt::is_requested() => has_more = false,
                 Some(Ok(file)) => writes.push(write_file(store, &args.tree.prefix, file)),
-                Some(Err(reason)) => summary.skipped.count(&reason, &progress),
+                Some(Err(reason)) => summary.skipped.count_entry(&reason, &progress),
                 None => has_more = false,
             },
         }
@@ -98,10 +98,12 @@ fn record_write(
     progress: &mut Progress,
 ) -> Result<(), CliError> {
     write.result.map_err(|e| {
-        CliError::new(e.exit, format!("{}: {}", super::summary::display_key(&write.key), e.message))
+        CliError::new(e.exit, format!("{}: {}", super::summary::format_key(&write.key), e.message))
     })?;
     if let Some(journal) = journal {
-        journal.record(&write.key).map_err(|e| CliError::local("cannot write the journal", &e))?;
+        journal
+            .record_key(&write.key)
+            .map_err(|e| CliError::local("cannot write the journal", &e))?;
     }
     summary.files += 1;
     summary.bytes += write.bytes;

@@ -25,10 +25,10 @@ use crate::cli::options::{RequestArgs, parse_size};
 pub struct TreeArgs {
     /// Root of the directory tree.
     pub dir: PathBuf,
-    /// Prefix of every key.
+    /// Start every key with this prefix.
     #[arg(long, default_value = "")]
     pub prefix: String,
-    /// Number of requests in flight.
+    /// Allow this many requests in flight.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub in_flight: u16,
     /// Skip files larger than this many bytes, or than the limit of the server.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 
-use super::walk::walk;
+use super::walk::walk_tree;
 
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -48,7 +48,6 @@ impl Progress {
         Progress { verb, bar, started: now, last_line, files: 0, bytes: 0 }
     }
 
-    /// Counts a transferred file.
     pub fn add_file(&mut self, bytes: u64) {
         self.files += 1;
         self.bytes += bytes;
@@ -62,7 +61,7 @@ impl Progress {
     }
 
     /// Prints a line above the bar.
-    pub fn note(&self, line: &str) {
+    pub fn print_note(&self, line: &str) {
         match &self.bar {
             Some(bar) => bar.suspend(|| eprintln!("{line}")),
             None => eprintln!("{line}"),
@@ -112,7 +111,7 @@ fn show_total(bar: &ProgressBar, files: u64) {
 /// Returns `None` if `is_needed` returned false before the end.
 fn count_files(root: &Path, is_needed: impl Fn() -> bool) -> Option<u64> {
     let mut files = 0;
-    walk(root, &mut |file| {
+    walk_tree(root, &mut |file| {
         files += u64::from(file.is_ok());
         is_needed()
     });

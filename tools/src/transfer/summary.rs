@@ -19,22 +19,27 @@ pub struct Skipped {
 }
 
 impl Skipped {
-    /// Counts and reports a skipped entry. Links are only counted: a tree may contain very many.
-    pub fn count(&mut self, reason: &SkipReason, progress: &Progress) {
+    /// Counts and reports a skipped entry. Links are only counted: a tree may contain thousands.
+    pub fn count_entry(&mut self, reason: &SkipReason, progress: &Progress) {
         match reason {
             SkipReason::Link => self.links += 1,
             SkipReason::Special(path) => {
                 self.special += 1;
-                progress.note(&format!("skipped {}: not a regular file", path.display()));
+                progress.print_note(&format!("skipped {}: not a regular file", path.display()));
             }
             SkipReason::Unreadable(path, cause) => {
                 self.unreadable += 1;
-                progress.note(&format!("skipped {}: {cause}", path.display()));
+                progress.print_note(&format!(
+                    "skipped {}: {cause}; make it readable and repeat",
+                    path.display()
+                ));
             }
             SkipReason::TooLarge(path, bytes) => {
                 self.too_large += 1;
                 let path = path.display();
-                progress.note(&format!("skipped {path}: its {bytes} bytes exceed the limit"));
+                progress.print_note(&format!(
+                    "skipped {path}: its {bytes} bytes exceed the limit of a value; split the file"
+                ));
             }
         }
     }
@@ -59,7 +64,7 @@ impl Summary {
     }
 
     /// Formats the summary; it starts with `verb`, for example "stored".
-    pub fn text(&self, verb: &str) -> String {
+    pub fn format_text(&self, verb: &str) -> String {
         let rate = self.bytes as f64 / self.seconds.max(1e-3) / f64::from(1 << 20);
         let mut text = format!(
             "{verb} {} files, {} bytes in {:.1} s ({rate:.1} MiB/s)",
@@ -88,7 +93,7 @@ impl Summary {
 }
 
 /// Shows printable UTF-8 as it is, other keys percent-encoded.
-pub fn display_key(key: &[u8]) -> String {
+pub fn format_key(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
         _ => String::from_utf8_lossy(&journal::encode(key)).into_owned(),
@@ -102,19 +107,19 @@ mod tests {
     #[test]
     fn summary_omits_zero_counts() {
         let mut summary = Summary { files: 2, bytes: 1 << 20, seconds: 0.5, ..Summary::default() };
-        let text = summary.text("stored");
+        let text = summary.format_text("stored");
         assert_eq!(text, "stored 2 files, 1048576 bytes in 0.5 s (2.0 MiB/s)");
         summary.skipped.links = 3;
         summary.missing = 1;
-        let text = summary.text("compared");
+        let text = summary.format_text("compared");
         assert!(text.ends_with("; skipped: 3 links; 1 missing, 0 different"), "{text}");
         assert!(!summary.is_clean());
     }
 
     #[test]
     fn unprintable_keys_are_percent_encoded() {
-        assert_eq!(display_key("docs/ä b".as_bytes()), "docs/ä b");
-        assert_eq!(display_key(b"a\nb"), "a%0ab");
-        assert_eq!(display_key(b"\xff"), "%ff");
+        assert_eq!(format_key("docs/ä b".as_bytes()), "docs/ä b");
+        assert_eq!(format_key(b"a\nb"), "a%0ab");
+        assert_eq!(format_key(b"\xff"), "%ff");
     }
 }

@@ -8,12 +8,12 @@ use super::file_reader::{FileContent, FileReader, Source};
 use super::journal;
 use super::load::ensure_dir_readable;
 use super::progress::{Progress, Total};
-use super::summary::{Summary, display_key};
+use super::summary::{Summary, format_key};
 use super::{Store, TreeArgs};
 use crate::cli::exit::{CliError, Exit};
 use crate::interrupt;
 
-/// Reads back what `load` stored and compares every byte. Ends with code 8 when a key is missing
+/// Read back what `load` stored and compare every byte. Exits with code 8 when a key is missing
 /// or different.
 #[derive(Debug, clap::Args)]
 pub struct VerifyArgs {
@@ -25,7 +25,7 @@ pub struct VerifyArgs {
 }
 
 /// Reports each missing or different value and counts it in the summary.
-pub async fn verify<S: Store>(
+pub async fn verify_tree<S: Store>(
     store: &S,
     args: &VerifyArgs,
     max_value: u64,
@@ -45,16 +45,16 @@ pub async fn verify<S: Store>(
     let mut reads = FuturesUnordered::new();
     let mut has_more = true;
     while has_more || !reads.is_empty() {
-        let may_read = has_more && reads.len() < usize::from(args.tree.in_flight);
+        let can_read = has_more && reads.len() < usize::from(args.tree.in_flight);
         tokio::select! {
             biased;
             Some(comparison) = reads.next(), if !reads.is_empty() => {
                 record_comparison(&comparison?, &mut summary, &mut progress);
             }
-            read = reader.next(), if may_read => match read {
+            read = reader.next(), if can_read => match read {
                 _ if interrupt::is_requested() => has_more = false,
                 Some(Ok(file)) => reads.push(compare_file(store, &args.tree.prefix, file)),
-                Some(Err(reason)) => summary.skipped.count(&reason, &progress),
+                Some(Err(reason)) => summary.skipped.count_entry(&reason, &progress),
                 None => has_more = false,
             },
         }
@@ -73,7 +73,7 @@ fn read_journal(path: &Path, prefix: &[u8]) -> Result<Vec<Vec<u8>>, CliError> {
             None => {
                 let message = format!(
                     "{} in the journal does not have the prefix: use the --prefix of the load",
-                    display_key(&key)
+                    format_key(&key)
                 );
                 Err(CliError::new(Exit::Usage, message))
             }
@@ -103,7 +103,7 @@ async fn compare_file<S: Store>(
     let stored = store
         .get(&key)
         .await
-        .map_err(|e| CliError::new(e.exit, format!("{}: {}", display_key(&key), e.message)))?;
+        .map_err(|e| CliError::new(e.exit, format!("{}: {}", format_key(&key), e.message)))?;
     let verdict = compare_bytes(&file.content, stored.as_deref());
     Ok(Comparison { key, bytes: file.content.len() as u64, verdict })
 }
@@ -128,13 +128,13 @@ fn record_comparison(comparison: &Comparison, summary: &mut Summary, progress: &
         }
         Verdict::Missing => {
             summary.missing += 1;
-            progress.note(&format!("missing: {}", display_key(&comparison.key)));
+            progress.print_note(&format!("missing: {}", format_key(&comparison.key)));
         }
         Verdict::Different { offset, stored_bytes } => {
             summary.different += 1;
-            progress.note(&format!(
+            progress.print_note(&format!(
                 "different: {} from byte {offset} on ({} bytes in the file, {stored_bytes} stored)",
-                display_key(&comparison.key),
+                format_key(&comparison.key),
                 comparison.bytes
             ));
         }
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
     use crate::cli::options::RequestArgs;
     use crate::transfer::file_reader::block_on;
-    use crate::transfer::load::{LoadArgs, load};
+    use crate::transfer::load::{LoadArgs, load_tree};
     use std::cell::{Cell, RefCell};
     use std::collections::BTreeMap;
     use std::fs;
@@ -174,7 +174,7 @@ mod tests {
         }
     }
 
-    fn tree(files: usize) -> tempfile::TempDir {
+    fn create_tree(files: usize) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("sub")).unwrap();
         for number in 0..files {
@@ -184,7 +184,7 @@ mod tests {
         root
     }
 
-    fn tree_args(root: &Path) -> TreeArgs {
+    fn build_tree_args(root: &Path) -> TreeArgs {
         TreeArgs {
             dir: root.to_owned(),
             prefix: "p/".into(),
@@ -196,29 +196,32 @@ mod tests {
         }
     }
 
-    fn load_args(root: &Path, acked: Option<PathBuf>) -> LoadArgs {
+    fn build_load_args(root: &Path, acked: Option<PathBuf>) -> LoadArgs {
         let durability = crate::cli::options::DurabilityArg::Durable;
-        LoadArgs { tree: tree_args(root), acked, durability }
+        LoadArgs { tree: build_tree_args(root), acked, durability }
     }
 
-    fn verify_args(root: &Path, acked: Option<PathBuf>) -> VerifyArgs {
-        VerifyArgs { tree: tree_args(root), acked }
+    fn build_verify_args(root: &Path, acked: Option<PathBuf>) -> VerifyArgs {
+        VerifyArgs { tree: build_tree_args(root), acked }
     }
 
     #[test]
     fn missing_and_changed_values_are_found() {
-        let root = tree(100);
+        let root = create_tree(100);
         let store = MapStore::default();
         block_on(async {
-            let loaded = load(&store, &load_args(root.path(), None), 1 << 20).await.unwrap();
+            let loaded =
+                load_tree(&store, &build_load_args(root.path(), None), 1 << 20).await.unwrap();
             assert_eq!(loaded.files, 100);
-            let clean = verify(&store, &verify_args(root.path(), None), 1 << 20).await.unwrap();
+            let clean =
+                verify_tree(&store, &build_verify_args(root.path(), None), 1 << 20).await.unwrap();
             assert_eq!(clean.files, 100);
             assert_eq!(clean.bytes, loaded.bytes);
             assert!(clean.is_clean());
             store.values.borrow_mut().remove(&b"p/sub/0007"[..]);
             store.values.borrow_mut().get_mut(&b"p/sub/0050"[..]).unwrap()[99] ^= 1;
-            let dirty = verify(&store, &verify_args(root.path(), None), 1 << 20).await.unwrap();
+            let dirty =
+                verify_tree(&store, &build_verify_args(root.path(), None), 1 << 20).await.unwrap();
             assert_eq!(dirty.files, 98);
             assert_eq!(dirty.missing, 1);
             assert_eq!(dirty.different, 1);
@@ -227,19 +230,23 @@ mod tests {
 
     #[test]
     fn journal_has_exactly_the_acknowledged_keys_after_failed_load() {
-        let root = tree(60);
+        let root = create_tree(60);
         let journal_dir = tempfile::tempdir().unwrap();
         let acked = journal_dir.path().join("acked");
         let store = MapStore::default();
         store.max_keys.set(Some(25));
         block_on(async {
-            let failed = load(&store, &load_args(root.path(), Some(acked.clone())), 1 << 20).await;
+            let failed =
+                load_tree(&store, &build_load_args(root.path(), Some(acked.clone())), 1 << 20)
+                    .await;
             assert_eq!(failed.unwrap_err().exit, Exit::Unavailable);
             let keys = journal::read(&acked).unwrap();
             assert_eq!(keys.len(), 25);
             assert!(keys.iter().all(|key| store.values.borrow().contains_key(key)));
             let checked =
-                verify(&store, &verify_args(root.path(), Some(acked)), 1 << 20).await.unwrap();
+                verify_tree(&store, &build_verify_args(root.path(), Some(acked)), 1 << 20)
+                    .await
+                    .unwrap();
             assert_eq!(checked.files, 25);
             assert!(checked.is_clean());
         });
@@ -250,13 +257,14 @@ mod tests {
         block_on(async {
             let store = MapStore::default();
             let missing = Path::new("/nonexistent/tree");
-            let error = load(&store, &load_args(missing, None), 1 << 20).await.unwrap_err();
+            let error =
+                load_tree(&store, &build_load_args(missing, None), 1 << 20).await.unwrap_err();
             assert_eq!(error.exit, Exit::Data);
         });
     }
 
     #[test]
-    fn first_difference_is_found() {
+    fn different_values_report_the_first_differing_offset() {
         let different = |offset, stored_bytes| Verdict::Different { offset, stored_bytes };
         assert_eq!(compare_bytes(b"abc", Some(b"abd")), different(2, 3));
         assert_eq!(compare_bytes(b"abc", Some(b"ab")), different(2, 2));

@@ -26,7 +26,7 @@ pub enum SkipReason {
 
 /// Calls `visit` for each entry that is not a directory, depth first, names in byte order, until it
 /// returns false.
-pub fn walk(root: &Path, visit: &mut dyn FnMut(Result<TreeFile, SkipReason>) -> bool) {
+pub fn walk_tree(root: &Path, visit: &mut dyn FnMut(Result<TreeFile, SkipReason>) -> bool) {
     walk_dir(root, &mut Vec::new(), visit);
 }
 
@@ -82,7 +82,7 @@ mod tests {
         let _socket = std::os::unix::net::UnixListener::bind(at("socket")).unwrap();
         let mut found = Vec::new();
         let mut skipped = Vec::new();
-        walk(root.path(), &mut |item| {
+        walk_tree(root.path(), &mut |item| {
             match item {
                 Ok(file) => found.push(String::from_utf8(file.relative).unwrap()),
                 Err(skip) => skipped.push(skip),
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn missing_root_is_reported() {
         let mut skipped = 0;
-        walk(Path::new("/nonexistent/tree"), &mut |item| {
+        walk_tree(Path::new("/nonexistent/tree"), &mut |item| {
             skipped += usize::from(matches!(item, Err(SkipReason::Unreadable(..))));
             true
         });
@@ -110,7 +110,7 @@ mod tests {
             fs::write(root.path().join(name), "").unwrap();
         }
         let mut seen = 0;
-        walk(root.path(), &mut |_| {
+        walk_tree(root.path(), &mut |_| {
             seen += 1;
             seen < 2
         });

@@ -1,4 +1,4 @@
-//! The command line, and what replies and logs report.
+//! The command line on a cluster, and what replies and logs report about replication.
 
 use super::*;
 
@@ -6,23 +6,23 @@ use super::*;
 fn too_few_nodes_for_n_are_reported_in_log_status_and_errors() {
     let cluster = Cluster::start::<2>(3);
     let addresses = cluster.addresses().join(",");
-    let log = cluster.log(0);
+    let log = cluster.read_log(0);
     assert!(
         log.contains("cluster.replicas is 3, but cluster.initial_nodes has only 2 nodes"),
         "{log}"
     );
     for command in ["status", "ring"] {
-        let text = String::from_utf8(support::run_ok(&addresses, &[command])).unwrap();
+        let text = String::from_utf8(support::expect_success(&addresses, &[command])).unwrap();
         let shortfall = "replicas: 3 are configured, but the cluster has only 2 nodes";
         assert!(text.contains(shortfall), "{command}: {text}");
-        let json = support::run_ok(&addresses, &[command, "--json"]);
+        let json = support::expect_success(&addresses, &[command, "--json"]);
         let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
         assert_eq!(json["replicas"], 2);
         assert_eq!(json["replicas_configured"], 3);
     }
     // A quorum that can never be reached is an invalid argument, and nothing is written.
-    let client = cluster.client(0);
-    for options in [strict(), RequestOptions::default()] {
+    let client = cluster.connect_client(0);
+    for options in [with_strict_quorum(), RequestOptions::default()] {
         let put = client.put_with(b"k", b"v", &options.clone().w(Quorum(3))).unwrap_err();
         assert_eq!(put.code(), Some(ErrorCode::InvalidArgument));
         let text = put.to_string();
@@ -39,25 +39,25 @@ fn commands_work_on_a_cluster_and_report_a_killed_node() {
     let mut cluster = Cluster::start::<3>(3);
     let addresses = cluster.addresses().join(",");
     let json = |bytes: &[u8]| -> serde_json::Value { serde_json::from_slice(bytes).unwrap() };
-    let status = json(&support::run_ok(&addresses, &["status", "--json"]));
+    let status = json(&support::expect_success(&addresses, &["status", "--json"]));
     assert_eq!(status["epoch"], 1);
     assert_eq!(status["replicas"], 3);
     assert_eq!(status["nodes"].as_array().unwrap().len(), 3);
-    let ring = json(&support::run_ok(&addresses, &["ring", "--json", "--key", "some key"]));
+    let ring = json(&support::expect_success(&addresses, &["ring", "--json", "--key", "some key"]));
     assert_eq!(ring["racks_violated"], 0);
     let nodes = ring["nodes"].as_array().unwrap().iter();
     let replicas: u64 = nodes.flat_map(|node| node["partitions"].as_u64()).sum();
     assert_eq!(replicas, 3 * ring["partitions"].as_u64().unwrap());
     assert_eq!(ring["key"]["replicas"].as_array().unwrap().len(), 3);
-    assert!(!support::run_ok(&addresses, &["ring"]).is_empty());
+    assert!(!support::expect_success(&addresses, &["ring"]).is_empty());
 
-    let put = support::run(&addresses, &["put", "some key", "x", "--w", "all", "-v"]);
+    let put = support::run_coronet(&addresses, &["put", "some key", "x", "--w", "all", "-v"]);
     assert!(put.status.success());
     let stderr = String::from_utf8_lossy(&put.stderr).into_owned();
     assert!(stderr.contains("3 acknowledgments from 3 racks"), "{stderr}");
     let get = ["get", "some key", "--r", "quorum", "--strict"];
-    assert_eq!(support::run_ok(&addresses, &get), b"x");
-    let bench = json(&support::run_ok(
+    assert_eq!(support::expect_success(&addresses, &get), b"x");
+    let bench = json(&support::expect_success(
         &addresses,
         &[
             "bench",
@@ -85,44 +85,44 @@ fn commands_work_on_a_cluster_and_report_a_killed_node() {
     assert_eq!(bench["errors"], serde_json::json!({}));
 
     // `status` queries the first node that responds.
-    cluster.kill(0);
-    wait("the killed node is detected", || {
-        let status = support::run(&addresses, &["status"]);
+    cluster.kill_node(0);
+    wait_until("the killed node is detected", || {
+        let status = support::run_coronet(&addresses, &["status"]);
         let text = String::from_utf8_lossy(&status.stdout).into_owned();
         status.status.code() == Some(5) && text.starts_with("2 of 3 nodes alive")
     });
-    let refused = support::run(&addresses, &["get", "some key", "--r", "all", "--strict"]);
+    let refused = support::run_coronet(&addresses, &["get", "some key", "--r", "all", "--strict"]);
     assert_eq!(refused.status.code(), Some(5));
-    assert_eq!(support::run_ok(&addresses, &["get", "some key"]), b"x");
+    assert_eq!(support::expect_success(&addresses, &["get", "some key"]), b"x");
 }
 
-fn key_with_first_replicas(client: &Client, first: NodeId, second: NodeId) -> Vec<u8> {
+fn find_key_with_first_replicas(client: &Client, first: NodeId, second: NodeId) -> Vec<u8> {
     let topology = client.topology().unwrap().expect("a cluster");
-    let fits = |key: &Vec<u8>| {
-        let partition = topology.partition_of(key).expect("a placement");
+    let found = (0..).map(make_key).find(|key| {
+        let partition = topology.partition_of(key).expect("a placement table");
         topology.replicas_of(partition)[..2] == [first, second]
-    };
-    (0..).map(key).find(fits).expect("every pair comes first somewhere")
+    });
+    found.expect("every pair of nodes leads some preference list")
 }
 
 #[test]
 fn replies_report_acks_hedging_and_read_repair() {
     let mut cluster = Cluster::start::<3>(3);
-    let client = cluster.client(0);
-    let node = |index: usize| cluster.client(index).get(b"who").unwrap().info.node;
-    let key = key_with_first_replicas(&client, node(0), node(1));
+    let client = cluster.connect_client(0);
+    let node = |index: usize| cluster.connect_client(index).get(b"who").unwrap().info.node;
+    let key = find_key_with_first_replicas(&client, node(0), node(1));
     let key_text = String::from_utf8(key.clone()).unwrap();
-    let stderr_of = |address: &str, args: &[&str]| {
-        let output = support::run(address, args);
+    let capture_stderr = |address: &str, args: &[&str]| {
+        let output = support::run_coronet(address, args);
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
-    let two = strict().r(Quorum(2)).w(Quorum(2));
-    client.put_with(&key, b"v", &strict().w(Quorum(3))).unwrap();
+    let two = with_strict_quorum().r(Quorum(2)).w(Quorum(2));
+    client.put_with(&key, b"v", &with_strict_quorum().w(Quorum(3))).unwrap();
     let read = client.get_with(&key, &two).unwrap().info;
     assert_eq!(read.acks, 2);
     assert_eq!(read.racks, 2);
-    // On a busy machine a read may be hedged without a paused replica.
+    // On a busy host a read may be hedged without a paused replica.
     assert_eq!(read.flags.without(ReplyFlags::HEDGED), ReplyFlags::NONE);
 
     // A read is hedged long before the failure detector suspects the paused replica.
@@ -138,23 +138,24 @@ fn replies_report_acks_hedging_and_read_repair() {
     cluster.wait_until_connected(1);
 
     // Read repair finds what a node missed while the node with its hints is down.
-    cluster.kill(2);
+    cluster.kill_node(2);
     for n in 0..2 {
         client.put_with(format!("missed/{n}").as_bytes(), b"v", &two).unwrap();
     }
     drop(client);
-    cluster.stop(0);
-    cluster.restart(2);
-    let client = cluster.client(1);
-    wait("two nodes connect", || client.get_with(b"other", &two).is_ok());
+    cluster.stop_node(0);
+    cluster.restart_node(2);
+    let client = cluster.connect_client(1);
+    wait_until("two nodes connect", || client.get_with(b"other", &two).is_ok());
     let repaired = client.get_with(b"missed/0", &two).unwrap();
     assert_eq!(repaired.value(), Some(&b"v"[..]));
     assert_eq!(repaired.info.acks, 2);
     assert!(repaired.info.flags.contains(ReplyFlags::REPAIRED), "{:?}", repaired.info);
-    let stderr = stderr_of(&cluster.addresses().join(","), &["get", "missed/1", "--r", "2", "-v"]);
+    let stderr =
+        capture_stderr(&cluster.addresses().join(","), &["get", "missed/1", "--r", "2", "-v"]);
     assert!(stderr.contains("2 acknowledgments from 2 racks"), "{stderr}");
     assert!(stderr.contains(", repaired"), "{stderr}");
     let stderr =
-        stderr_of(&cluster.addresses().join(","), &["put", &key_text, "x", "--w", "2", "-v"]);
+        capture_stderr(&cluster.addresses().join(","), &["put", &key_text, "x", "--w", "2", "-v"]);
     assert!(!stderr.contains("sloppy"), "{stderr}");
 }

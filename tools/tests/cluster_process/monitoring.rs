@@ -9,15 +9,16 @@ use coronet_net::client::{Client, RequestOptions};
 use coronet_net::report::NodeStatus;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::cluster::{Cluster, wait};
-use super::support::{Server, free_addresses, run, run_ok};
+use super::cluster::{Cluster, wait_until};
+use super::support::{Server, expect_success, find_free_addresses, run_coronet};
 
 fn fetch_status(addr: &str) -> NodeStatus {
-    serde_json::from_slice(&run_ok(addr, &["top", "--json"])).expect("a status")
+    serde_json::from_slice(&expect_success(addr, &["top", "--json"])).expect("a status")
 }
 
 fn explain_request(addr: &str, args: &[&str]) -> String {
-    String::from_utf8_lossy(&run(addr, &[args, &["--explain"]].concat()).stderr).into_owned()
+    String::from_utf8_lossy(&run_coronet(addr, &[args, &["--explain"]].concat()).stderr)
+        .into_owned()
 }
 
 #[test]
@@ -32,7 +33,7 @@ fn explain_and_top_show_a_node_that_is_down_and_its_hints() {
     for (r, events) in [(Quorum(1), &["local"][..]), (Quorum::ALL, &["request", "response"])] {
         let (sender, explanations) = std::sync::mpsc::channel();
         let options = RequestOptions::default().r(r).explain(move |found| drop(sender.send(found)));
-        cluster.client(0).multi_get_with(&["key"], &options);
+        cluster.connect_client(0).multi_get_with(&["key"], &options);
         let steps: Vec<_> = explanations.try_iter().flat_map(|found| found.steps).collect();
         assert!(
             events.iter().all(|event| steps.iter().any(|step| step.event == *event)),
@@ -41,41 +42,45 @@ fn explain_and_top_show_a_node_that_is_down_and_its_hints() {
         assert!(steps.iter().all(|step| step.detail.starts_with("key 0: ")), "{steps:?}");
     }
 
-    cluster.kill(2);
-    let refused = || explain_request(addr, &["get", "key", "--r", "all", "--strict"]);
-    wait("a failed read is explained", || refused().contains("replica, unreachable"));
-    let client = cluster.client(0);
+    cluster.kill_node(2);
+    let explain_strict_read = || explain_request(addr, &["get", "key", "--r", "all", "--strict"]);
+    wait_until("a failed read is explained", || {
+        explain_strict_read().contains("replica, unreachable")
+    });
+    let client = cluster.connect_client(0);
     for key in [b"a", b"b", b"a"] {
         client.put(key, b"value").expect("two replicas are left");
     }
-    wait("hints are counted", || fetch_status(addr).hints.iter().map(|of| of.hints).eq([2]));
-    let top = String::from_utf8_lossy(&run_ok(addr, &["top"])).into_owned();
+    wait_until("hints are counted", || {
+        fetch_status(addr).hints.iter().map(|target| target.hints).eq([2])
+    });
+    let top = String::from_utf8_lossy(&expect_success(addr, &["top"])).into_owned();
     assert!(
         top.lines().any(|line| line.contains("unreachable") && line.contains(" 2 for ")),
         "{top}"
     );
-    cluster.restart(2);
-    wait("hints are delivered", || fetch_status(addr).hints.is_empty());
+    cluster.restart_node(2);
+    wait_until("hints are delivered", || fetch_status(addr).hints.is_empty());
 }
 
 #[test]
 fn node_behind_a_load_balancer_serves_after_sigterm() {
     let dir = tempfile::tempdir().unwrap();
-    let [http] = free_addresses();
+    let [http] = find_free_addresses();
     let settings = [("CORONET_LISTEN_HTTP", http.as_str()), ("CORONET_SHUTDOWN_DELAY", "1h")];
     assert!(Server::start_with(dir.path(), &settings[1..]).stop().success(), "no load balancer");
     let server = Server::start_with(dir.path(), &settings);
-    let readiness = || {
+    let fetch_readiness = || {
         let mut socket = TcpStream::connect(&http).unwrap();
         let mut response = String::new();
         socket.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
         socket.read_to_string(&mut response).unwrap();
         response
     };
-    wait("the node is ready", || readiness().starts_with("HTTP/1.1 200"));
+    wait_until("the node is ready", || fetch_readiness().starts_with("HTTP/1.1 200"));
     kill_process(Pid::from_raw(server.pid() as i32).unwrap(), Signal::TERM).unwrap();
-    wait("the node drains", || readiness().contains("shutting down"));
-    run_ok(&server.addr, &["put", "key", "value"]);
+    wait_until("the node drains", || fetch_readiness().contains("shutting down"));
+    expect_success(&server.addr, &["put", "key", "value"]);
 }
 
 #[tokio::test]

@@ -1,11 +1,13 @@
+//! `coronet bench`: workloads, saved runs, and runs that lose a node.
+
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use coronet_tools::bench::driver::Op;
 use coronet_tools::bench::report::Report;
 
-use crate::cluster::{Cluster, wait};
-use crate::{press_ctrl_c, run_line, start_node, support, words};
+use crate::cluster::{Cluster, wait_until};
+use crate::{press_ctrl_c, run_line, split_words, start_node, support};
 
 const SMALL_BENCH: &str =
     "bench --json --check --keys 1000 --value-size 20 --connections 6 --depth 1";
@@ -25,9 +27,9 @@ fn ycsb_workloads_run_their_operations() {
         ("f", &[Op::Get, Op::Rmw]),
     ] {
         let report = run_bench(&server.addr, &format!("--workload {name} --requests 200"));
-        assert_eq!((report.requests, report.failed()), (200, 0), "{}", report.text());
+        assert_eq!((report.requests, report.failed()), (200, 0), "{}", report.format_text());
         assert_eq!(report.ops().map(|(op, _)| op).collect::<Vec<_>>(), ops);
-        assert!(report.ops().all(|(_, op)| op.missing < op.count), "{}", report.text());
+        assert!(report.ops().all(|(_, op)| op.missing < op.count), "{}", report.format_text());
         assert!(report.nodes[0].cpu_percent["0"] > 0.0);
         assert!(report.storage.unwrap().user_bytes > 0);
     }
@@ -71,15 +73,15 @@ fn run_outlives_a_killed_node_and_reports_after_ctrl_c() {
     let mut cluster = Cluster::start::<3>(3);
     let addresses = cluster.addresses();
     let line = format!("{SMALL_BENCH} --seconds 120 --interval 0.2 --processes 2");
-    let mut command = support::coronet(&addresses[0], &words(&line));
+    let mut command = support::build_command(&addresses[0], &split_words(&line));
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut progress = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
     progress.next().unwrap();
-    cluster.kill(1);
+    cluster.kill_node(1);
     progress.find(|line| !line.ends_with("errors 0")).unwrap();
     progress.find(|line| line.contains("put p99") && line.ends_with("errors 0")).unwrap();
-    cluster.restart(1);
-    wait("the load returns to the node", || {
+    cluster.restart_node(1);
+    wait_until("the load returns to the node", || {
         let stats = run_line(&addresses[1], "stats --json");
         serde_json::from_str::<serde_json::Value>(&stats).unwrap()["latency.get.count"] != 0
     });
@@ -87,7 +89,15 @@ fn run_outlives_a_killed_node_and_reports_after_ctrl_c() {
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130));
     let report: Report = serde_json::from_slice(&output.stdout).unwrap();
-    assert!(report.errors["connection-lost"] > 0 && report.wrong() == 0, "{}", report.text());
-    assert!(report.events.iter().all(|event| event.node == addresses[1]), "{}", report.text());
+    assert!(
+        report.errors["connection-lost"] > 0 && report.count_wrong_reads() == 0,
+        "{}",
+        report.format_text()
+    );
+    assert!(
+        report.events.iter().all(|event| event.node == addresses[1]),
+        "{}",
+        report.format_text()
+    );
     assert_eq!(report.events.last().unwrap().what, "reconnected");
 }

@@ -18,18 +18,18 @@ use std::process::Child;
 use rustix::process::{Pid, Signal, kill_process};
 use support::Server;
 
-fn words(line: &str) -> Vec<&str> {
+fn split_words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
 /// Returns the output of a command that must succeed.
 fn run_line(addr: &str, line: &str) -> String {
-    String::from_utf8(support::run_ok(addr, &words(line))).unwrap()
+    String::from_utf8(support::expect_success(addr, &split_words(line))).unwrap()
 }
 
 /// Checks the exit code of a command and a part of its message.
-fn assert_fails(addr: &str, line: &str, code: i32, message: &str) {
-    let output = support::run(addr, &words(line));
+fn expect_failure(addr: &str, line: &str, code: i32, message: &str) {
+    let output = support::run_coronet(addr, &split_words(line));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(code) && stderr.contains(message), "{line}: {output:?}");
 }

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::support::{Server, free_addresses};
-use crate::{assert_fails, run_line, start_node};
+use crate::support::{Server, find_free_addresses};
+use crate::{expect_failure, run_line, start_node};
 
 #[test]
 fn live_setting_applies_to_the_next_request_and_ends_with_the_process() {
@@ -14,7 +14,7 @@ fn live_setting_applies_to_the_next_request_and_ends_with_the_process() {
     run_line(addr, "get k --fail-on-siblings");
     run_line(addr, "config set write.blind siblings");
     run_line(addr, "put k 3");
-    assert_fails(addr, "get k --fail-on-siblings", 4, "");
+    expect_failure(addr, "get k --fail-on-siblings", 4, "");
     assert!(run_line(addr, "config get write").contains("coronet config set"));
     server.stop();
     let server = Server::start(&scratch.path().join("data"));
@@ -26,12 +26,12 @@ fn refused_change_names_the_fix_and_has_no_effect() {
     let (_scratch, server) = start_node();
     let addr = &server.addr;
     let before = run_line(addr, "config get --json");
-    assert_fails(addr, "config set write.blnd siblings", 2, "did you mean `write.blind`");
-    assert_fails(addr, "config set write.blind never", 2, "\"replace\" or \"siblings\"");
-    assert_fails(addr, "config set partitions 64", 2, "needs a restart");
-    assert_fails(addr, "config set cluster.repair_rate 0", 2, "needs a restart");
-    assert_fails(addr, "config get nothing", 2, "no setting or group");
-    assert_fails(addr, "config get listen.resp", 3, "");
+    expect_failure(addr, "config set write.blnd siblings", 2, "did you mean `write.blind`");
+    expect_failure(addr, "config set write.blind never", 2, "\"replace\" or \"siblings\"");
+    expect_failure(addr, "config set partitions 64", 2, "needs a restart");
+    expect_failure(addr, "config set cluster.repair_rate 0", 2, "needs a restart");
+    expect_failure(addr, "config get nothing", 2, "no setting or group");
+    expect_failure(addr, "config get listen.resp", 3, "");
     assert_eq!(run_line(addr, "config get --json"), before);
 }
 
@@ -47,7 +47,7 @@ fn bundle_has_no_keys_values_or_secrets() {
     run_line(&server.addr, &format!("put hush-key {}", "hush-value".repeat(10_000)));
     run_line(&server.addr, "get hush-key");
     assert!(run_line(&server.addr, "top --json").contains("hush-key"));
-    fs::write(dir.join("log"), server.log() + "slow request: get \"hush-key\" took long\n")
+    fs::write(dir.join("log"), server.read_log() + "slow request: get \"hush-key\" took long\n")
         .unwrap();
     let command = format!("debug bundle --out {0}/b.tar --log {0}/log", dir.display());
     run_line(&server.addr, &command);
@@ -56,7 +56,7 @@ fn bundle_has_no_keys_values_or_secrets() {
         assert!(bundle.contains(part), "{part} is missing");
     }
     assert_eq!(bundle.lines().find(|line| line.contains("hush-")), None);
-    assert_fails(&server.addr, &command, 8, "name a new file");
+    expect_failure(&server.addr, &command, 8, "name a new file");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn bundle_without_a_running_node_describes_the_machine() {
 #[test]
 fn clients_learn_the_advertised_address() {
     let scratch = tempfile::tempdir().unwrap();
-    let [clients, peers] = free_addresses();
+    let [clients, peers] = find_free_addresses();
     let advertised = clients.replace("127.0.0.1", "localhost");
     let settings = [
         ("CORONET_LISTEN_PEERS", peers.as_str()),

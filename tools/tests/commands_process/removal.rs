@@ -1,40 +1,45 @@
+//! Removal of keyspaces and checkpoints.
+
 use coronet_ring::KeyspaceId;
 
-use crate::cluster::{Cluster, wait};
-use crate::{assert_fails, run_line, start_node};
+use crate::cluster::{Cluster, wait_until};
+use crate::{expect_failure, run_line, start_node};
+
+fn has_carts_tree(addr: &str) -> bool {
+    let prefix = format!("keyspace.{}.", KeyspaceId::of("carts").0);
+    run_line(addr, "stats --all").contains(&prefix)
+}
 
 #[test]
 fn drop_reaches_a_node_that_was_down_and_has_altered_the_keyspace_since() {
     let mut cluster = Cluster::start::<3>(3);
     let nodes = cluster.addresses();
-    let tree = format!("keyspace.{}.", KeyspaceId::of("carts").0);
-    let has_tree = |addr: &str| run_line(addr, "stats --all").contains(&tree);
     run_line(&nodes[0], "keyspace create carts");
     run_line(&nodes[0], "put k old --keyspace carts --w all");
     run_line(&nodes[0], "put k kept --w all");
-    assert!(has_tree(&nodes[2]));
-    cluster.kill(2);
+    assert!(has_carts_tree(&nodes[2]));
+    cluster.kill_node(2);
     run_line(&nodes[0], "put k hinted --keyspace carts");
-    assert_fails(&nodes[0], "keyspace drop carts", 2, "--yes");
-    assert_fails(&nodes[0], "keyspace drop default --yes", 2, "cannot be dropped");
-    assert_fails(&nodes[0], "keyspace drop crats --yes", 5, "keyspace ls");
+    expect_failure(&nodes[0], "keyspace drop carts", 2, "--yes");
+    expect_failure(&nodes[0], "keyspace drop default --yes", 2, "cannot be dropped");
+    expect_failure(&nodes[0], "keyspace drop crats --yes", 5, "keyspace ls");
     run_line(&nodes[0], "keyspace drop carts --yes");
     run_line(&nodes[0], "keyspace drop carts --yes");
-    assert!(!has_tree(&nodes[0]));
-    cluster.kill(0);
-    cluster.kill(1);
-    cluster.restart(2);
+    assert!(!has_carts_tree(&nodes[0]));
+    cluster.kill_node(0);
+    cluster.kill_node(1);
+    cluster.restart_node(2);
     run_line(&nodes[2], "keyspace set carts --lww");
-    cluster.restart(0);
-    cluster.restart(1);
+    cluster.restart_node(0);
+    cluster.restart_node(1);
     for (index, addr) in nodes.iter().enumerate() {
         cluster.wait_until_connected(index);
-        wait("the data is gone", || {
-            !has_tree(addr) && !run_line(addr, "keyspace ls").contains("carts")
+        wait_until("the data is gone", || {
+            !has_carts_tree(addr) && !run_line(addr, "keyspace ls").contains("carts")
         });
     }
-    assert_fails(&nodes[2], "get k --keyspace carts", 5, "unknown keyspace");
-    assert_fails(&nodes[2], "keyspace create carts", 2, "use another name");
+    expect_failure(&nodes[2], "get k --keyspace carts", 5, "unknown keyspace");
+    expect_failure(&nodes[2], "keyspace create carts", 2, "use another name");
     assert_eq!(run_line(&nodes[2], "get k"), "kept");
 }
 
@@ -58,7 +63,7 @@ fn checkpoints_are_listed_and_removed_without_following_links() {
     for name in ["a", "b", "c"] {
         run_line(addr, &format!("checkpoint rm {name}"));
     }
-    assert_fails(addr, "checkpoint rm a", 2, "checkpoint ls");
+    expect_failure(addr, "checkpoint rm a", 2, "checkpoint ls");
     assert_eq!(std::fs::read_dir(data.join("checkpoints")).unwrap().count(), 0);
     assert!(data.join("node").exists());
     assert_eq!(run_line(addr, "get k"), "v");

@@ -1,12 +1,14 @@
+//! Argument handling and error messages of the everyday commands, and the shell.
+
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::process::{Output, Stdio};
 
-use crate::cluster::wait;
-use crate::{assert_fails, press_ctrl_c, run_line, start_node, support, words};
+use crate::cluster::wait_until;
+use crate::{expect_failure, press_ctrl_c, run_line, split_words, start_node, support};
 
-fn pipe_into(addr: &str, line: &str, input: &str) -> Output {
-    let mut command = support::coronet(addr, &words(line));
+fn pipe_input(addr: &str, line: &str, input: &str) -> Output {
+    let mut command = support::build_command(addr, &split_words(line));
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     child.wait_with_output().unwrap()
@@ -17,11 +19,11 @@ fn put_stores_only_what_was_meant_as_a_value() {
     let (_scratch, server) = start_node();
     let addr = &server.addr;
     run_line(addr, "set k -5");
-    assert_fails(addr, "put k --verbose", 2, "no value is given");
-    assert_fails(addr, "put k", 2, "no value is given");
+    expect_failure(addr, "put k --verbose", 2, "no value is given");
+    expect_failure(addr, "put k", 2, "no value is given");
     assert_eq!(run_line(addr, "get k"), "-5");
     for (line, value) in [("put k -", "piped"), ("put k", "-"), ("put k -", "")] {
-        assert!(pipe_into(addr, line, value).status.success());
+        assert!(pipe_input(addr, line, value).status.success());
         assert_eq!(run_line(addr, "get k"), value);
     }
 }
@@ -33,21 +35,21 @@ fn listed_lines_never_name_other_keys() {
     for key in ["victim", "p/plain", "p/%0avictim", "p/%00%ff%20%5c%25"] {
         run_line(addr, &format!("put --escaped {key} v"));
     }
-    assert_eq!(support::run(addr, &["ls", "p/"]).stdout, b"p/plain\n");
-    assert_fails(addr, "ls p/", 8, "left out 2 keys");
+    assert_eq!(support::run_coronet(addr, &["ls", "p/"]).stdout, b"p/plain\n");
+    expect_failure(addr, "ls p/", 8, "left out 2 keys");
     for key in run_line(addr, "ls -e p%2f").lines() {
         run_line(addr, &format!("del -e {key}"));
     }
     assert_eq!(run_line(addr, "list"), "victim\n");
-    assert_fails(addr, "get -e 100%", 2, "%25");
-    assert_fails(addr, "ls --cursor abc", 2, "invalid cursor");
-    assert_fails(addr, "ls --cursor -bcdabcd", 2, "invalid cursor");
+    expect_failure(addr, "get -e 100%", 2, "%25");
+    expect_failure(addr, "ls --cursor abc", 2, "invalid cursor");
+    expect_failure(addr, "ls --cursor -bcdabcd", 2, "invalid cursor");
 }
 
 #[test]
 fn wrong_address_is_explained() {
-    let [unused] = support::free_addresses();
-    assert_fails(&unused, "get k", 5, "coronetd dev");
+    let [unused] = support::find_free_addresses();
+    expect_failure(&unused, "get k", 5, "coronetd dev");
     for (reply, options, code, message) in [
         ("HTTP/1.1 400 Bad Request\r\n\r\n", "", 1, "speaks HTTP"),
         ("-ERR unknown command\r\n", "", 1, "speaks RESP"),
@@ -61,7 +63,7 @@ fn wrong_address_is_explained() {
                 let _ = stream.read_to_end(&mut Vec::new());
             }
         });
-        assert_fails(&addr, &format!("get k{options}"), code, message);
+        expect_failure(&addr, &format!("get k{options}"), code, message);
     }
 }
 
@@ -70,15 +72,16 @@ fn interrupted_load_prints_its_summary() {
     let (scratch, server) = start_node();
     let tree = scratch.path().join("tree");
     std::fs::create_dir(&tree).unwrap();
-    // The load cannot finish before the test reads its notes on skipped files from the full pipe.
+    // The load cannot finish before the test reads its warnings about skipped files from the full
+    // pipe.
     for number in 0..1000 {
         std::fs::write(tree.join(format!("{number:0200}")), [0; 1001]).unwrap();
     }
     let journal = scratch.path().join("journal");
     let line = format!("load {} --max-value 1KB --acked {}", tree.display(), journal.display());
-    let mut command = support::coronet(&server.addr, &words(&line));
+    let mut command = support::build_command(&server.addr, &split_words(&line));
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    wait("the load starts", || journal.exists());
+    wait_until("the load starts", || journal.exists());
     press_ctrl_c(&child);
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130));
@@ -87,11 +90,11 @@ fn interrupted_load_prints_its_summary() {
 }
 
 #[test]
-fn shell_script_keeps_its_keyspace_and_ends_at_a_failure() {
+fn shell_script_remembers_its_keyspace_and_ends_at_a_failure() {
     let (_scratch, server) = start_node();
     run_line(&server.addr, "keyspace create carts --compaction fifo(max=1GB)");
     let script = "use carts\n# note\nput 'a b' \"c d\"\nget a\\ b\nuse default\nget 'a b'\nping\n";
-    let output = pipe_into(&server.addr, "shell", script);
+    let output = pipe_input(&server.addr, "shell", script);
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(3), &b"c d"[..]));
 }
 

@@ -15,20 +15,22 @@ fn created_keyspace_is_listed_and_isolates_its_keys() {
     let dir = tempfile::tempdir().unwrap();
     let server = support::Server::start_with(dir.path(), &[]);
     let run = |args: &[&str]| run_coronet(&server.addr, args);
-    let text = |output: Output| {
+    let expect_stdout = |output: Output| {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    let made = run(&["keyspace", "create", "docs", "--lww", "--compaction", "tiered(fanout=6)"]);
-    assert!(text(made).starts_with("docs  n=1  r=1  w=1  conflicts=lww  compaction=tiered"));
-    text(run(&["put", "--keyspace", "docs", "a", "1"]));
-    text(run(&["put", "b", "2"]));
-    assert_eq!(text(run(&["get", "--keyspace", "docs", "a"])), "1");
+    let created = run(&["keyspace", "create", "docs", "--lww", "--compaction", "tiered(fanout=6)"]);
+    assert!(
+        expect_stdout(created).starts_with("docs  n=1  r=1  w=1  conflicts=lww  compaction=tiered")
+    );
+    expect_stdout(run(&["put", "--keyspace", "docs", "a", "1"]));
+    expect_stdout(run(&["put", "b", "2"]));
+    assert_eq!(expect_stdout(run(&["get", "--keyspace", "docs", "a"])), "1");
     assert_eq!(run(&["get", "a"]).status.code(), Some(3));
-    assert_eq!(text(run(&["ls", "--keyspace", "docs"])), "a\n");
-    assert_eq!(text(run(&["ls"])), "b\n");
-    text(run(&["keyspace", "set", "default", "--compaction", "lazy_leveled"]));
-    let listed = text(run(&["keyspace", "ls"]));
+    assert_eq!(expect_stdout(run(&["ls", "--keyspace", "docs"])), "a\n");
+    assert_eq!(expect_stdout(run(&["ls"])), "b\n");
+    expect_stdout(run(&["keyspace", "set", "default", "--compaction", "lazy_leveled"]));
+    let listed = expect_stdout(run(&["keyspace", "ls"]));
     let lines: Vec<&str> = listed.lines().collect();
     assert_eq!(lines.len(), 2, "{listed}");
     assert!(lines[0].starts_with("default"));
@@ -36,9 +38,9 @@ fn created_keyspace_is_listed_and_isolates_its_keys() {
     assert_eq!(run(&["keyspace", "create", "docs", "--siblings"]).status.code(), Some(2));
     assert_eq!(run(&["keyspace", "set", "docs"]).status.code(), Some(2));
     let bench = ["bench", "--keyspace", "docs", "--requests", "200", "--load", "--keys", "20"];
-    text(run(&[&bench[..], &["--connections", "2", "--check", "--quiet"]].concat()));
-    assert_eq!(text(run(&["ls", "--keyspace", "docs"])).lines().count(), 21);
-    text(run(&["delete", "--keyspace", "docs", "a"]));
+    expect_stdout(run(&[&bench[..], &["--connections", "2", "--check", "--quiet"]].concat()));
+    assert_eq!(expect_stdout(run(&["ls", "--keyspace", "docs"])).lines().count(), 21);
+    expect_stdout(run(&["delete", "--keyspace", "docs", "a"]));
     assert_eq!(run(&["get", "--keyspace", "docs", "a"]).status.code(), Some(3));
     assert_eq!(run(&["get", "--keyspace", "nowhere", "a"]).status.code(), Some(5));
 }
@@ -62,7 +64,7 @@ fn unknown_keyspace_is_named_in_the_error() {
 }
 
 /// Returns the prefix lengths in the filters of all SSTables of a checkpoint.
-fn filter_prefix_lengths(checkpoint: &Path) -> BTreeSet<u64> {
+fn read_prefix_lengths(checkpoint: &Path) -> BTreeSet<u64> {
     let tables = |core: std::fs::DirEntry| std::fs::read_dir(core.path()).unwrap().flatten();
     let cores = std::fs::read_dir(checkpoint.join("gen-000001")).unwrap().flatten();
     let paths = cores.flat_map(tables).map(|file| file.path());
@@ -89,7 +91,7 @@ fn filter_prefix_setting_applies_to_new_sstables() {
     let small = [("CORONET_MEMORY_MEMTABLE", "1 MiB")];
     let server = support::Server::start_with(dir.path(), &small);
     let run = |args: &[&str]| run_coronet(&server.addr, args);
-    let text = |args: &[&str]| {
+    let expect_stdout = |args: &[&str]| {
         let output = run(args);
         assert!(output.status.success(), "{args:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
@@ -99,24 +101,24 @@ fn filter_prefix_setting_applies_to_new_sstables() {
         let refused = run(&["keyspace", "create", "docs", &flag]);
         assert_eq!(refused.status.code(), Some(2), "{wrong}: {refused:?}");
     }
-    let made = text(&["keyspace", "create", "docs", "--filter-prefix", "8"]);
-    assert!(made.starts_with("docs"), "{made}");
-    assert!(made.contains("filter_prefix=8"), "{made}");
+    let created = expect_stdout(&["keyspace", "create", "docs", "--filter-prefix", "8"]);
+    assert!(created.starts_with("docs"), "{created}");
+    assert!(created.contains("filter_prefix=8"), "{created}");
 
     let client = Client::connect(server.addr.as_str()).unwrap();
     let docs = client.keyspace("docs");
     let fill = |round: u8| {
         for n in 0..80 {
-            docs.put(&key(n), &vec![round; 64 << 10]).unwrap();
+            docs.put(&make_key(n), &vec![round; 64 << 10]).unwrap();
         }
     };
     fill(1);
-    text(&["checkpoint", "with"]);
-    let with = filter_prefix_lengths(&dir.path().join("checkpoints/with"));
+    expect_stdout(&["checkpoint", "with"]);
+    let with = read_prefix_lengths(&dir.path().join("checkpoints/with"));
     assert_eq!(with, BTreeSet::from([PARTITION_BYTES + 8]));
-    let all: Vec<String> = (0..80).map(|n| String::from_utf8(key(n)).unwrap()).collect();
+    let all: Vec<String> = (0..80).map(|n| String::from_utf8(make_key(n)).unwrap()).collect();
     let listed = |prefix: &str| -> Vec<String> {
-        let keys = text(&["ls", "--keyspace", "docs", prefix]);
+        let keys = expect_stdout(&["ls", "--keyspace", "docs", prefix]);
         let mut keys: Vec<String> = keys.lines().map(str::to_owned).collect();
         keys.sort_unstable();
         keys
@@ -127,14 +129,16 @@ fn filter_prefix_setting_applies_to_new_sstables() {
     assert_eq!(listed("key/00012"), all[12..13]);
     assert_eq!(listed("key/9999"), all[..0]);
 
-    let changed = text(&["keyspace", "set", "docs", "--filter-prefix", "5"]);
+    let changed = expect_stdout(&["keyspace", "set", "docs", "--filter-prefix", "5"]);
     assert!(changed.contains("filter_prefix=5"), "{changed}");
-    assert!(text(&["keyspace", "ls"]).contains("filter_prefix=5"));
+    assert!(expect_stdout(&["keyspace", "ls"]).contains("filter_prefix=5"));
     fill(2);
-    text(&["checkpoint", "other"]);
-    let other = filter_prefix_lengths(&dir.path().join("checkpoints/other"));
+    expect_stdout(&["checkpoint", "other"]);
+    let other = read_prefix_lengths(&dir.path().join("checkpoints/other"));
     assert!(other.contains(&(PARTITION_BYTES + 5)), "no table has the new length: {other:?}");
     assert_eq!(listed("key/0000"), all[..10]);
-    assert!(!text(&["keyspace", "set", "docs", "--filter-prefix="]).contains("filter_prefix"));
+    assert!(
+        !expect_stdout(&["keyspace", "set", "docs", "--filter-prefix="]).contains("filter_prefix")
+    );
     assert_eq!(listed("key/0000"), all[..10]);
 }

@@ -1,5 +1,5 @@
 //! Keyspaces on clusters of processes: created on one node, used on others, received by nodes that
-//! were down, and kept across restarts.
+//! were down, and preserved across restarts.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -16,13 +16,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use cluster::{Cluster, strict, wait};
+use cluster::{Cluster, wait_until, with_strict_quorum};
 use coronet_net::ErrorCode;
 use coronet_net::Quorum;
 use coronet_net::client::RequestOptions;
 use coronet_net::client::blocking::Client;
 
-fn key(n: u32) -> Vec<u8> {
+fn make_key(n: u32) -> Vec<u8> {
     format!("key/{n:05}").into_bytes()
 }
 
@@ -34,11 +34,13 @@ fn has_keyspace(client: &Client, name: &str) -> bool {
 /// Waits until the client's node can read from `replicas` replicas in the client's keyspace.
 fn wait_until_served(client: &Client, replicas: u8) {
     let all = match replicas {
-        3 => strict().r(Quorum::ALL),
-        fewer => strict().r(Quorum(fewer)),
+        3 => with_strict_quorum().r(Quorum::ALL),
+        fewer => with_strict_quorum().r(Quorum(fewer)),
     };
     // 64 keys cover all cores of all replicas.
-    wait("the keyspace is served", || (0..64).all(|n| client.get_with(&key(n), &all).is_ok()));
+    wait_until("the keyspace is served", || {
+        (0..64).all(|n| client.get_with(&make_key(n), &all).is_ok())
+    });
 }
 
 fn list_keys(client: &Client) -> BTreeSet<Vec<u8>> {
@@ -48,7 +50,7 @@ fn list_keys(client: &Client) -> BTreeSet<Vec<u8>> {
 #[test]
 fn keyspace_is_usable_on_all_nodes_with_its_own_settings() {
     let cluster = Cluster::start::<3>(3);
-    let [first, second, third] = [0, 1, 2].map(|index| cluster.client(index));
+    let [first, second, third] = [0, 1, 2].map(|index| cluster.connect_client(index));
     let unknown = third.keyspace("carts").put(b"k", b"v").unwrap_err();
     assert_eq!(unknown.code(), Some(ErrorCode::UnknownKeyspace));
     assert!(!unknown.possibly_applied());
@@ -62,9 +64,11 @@ fn keyspace_is_usable_on_all_nodes_with_its_own_settings() {
     for name in ["carts", "latest", "single"] {
         // All nodes serve a keyspace as soon as `create_keyspace` returns.
         for client in [&third, &second, &first] {
-            let everywhere = strict().r(Quorum::ALL);
+            let everywhere = with_strict_quorum().r(Quorum::ALL);
             for n in 0..64 {
-                assert!(!client.keyspace(name).get_with(&key(n), &everywhere).unwrap().exists());
+                assert!(
+                    !client.keyspace(name).get_with(&make_key(n), &everywhere).unwrap().exists()
+                );
             }
         }
         first.keyspace(name).put(b"warm", b"up").unwrap();
@@ -72,40 +76,40 @@ fn keyspace_is_usable_on_all_nodes_with_its_own_settings() {
 
     // Equal keys in different keyspaces are independent.
     for n in 0..60 {
-        third.keyspace("carts").put(&key(n), b"cart").unwrap();
-        third.keyspace("single").put(&key(n), b"single").unwrap();
+        third.keyspace("carts").put(&make_key(n), b"cart").unwrap();
+        third.keyspace("single").put(&make_key(n), b"single").unwrap();
     }
     for n in 0..60 {
-        assert_eq!(second.keyspace("carts").get(&key(n)).unwrap().value(), Some(&b"cart"[..]));
-        let found = first.keyspace("single").get(&key(n)).unwrap();
+        assert_eq!(second.keyspace("carts").get(&make_key(n)).unwrap().value(), Some(&b"cart"[..]));
+        let found = first.keyspace("single").get(&make_key(n)).unwrap();
         assert_eq!(found.value(), Some(&b"single"[..]));
-        assert!(!second.get(&key(n)).unwrap().exists(), "key {n} is in the default keyspace");
+        assert!(!second.get(&make_key(n)).unwrap().exists(), "key {n} is in the default keyspace");
     }
-    third.keyspace("carts").delete(&key(7)).unwrap();
-    assert_eq!(first.keyspace("single").get(&key(7)).unwrap().value(), Some(&b"single"[..]));
+    third.keyspace("carts").delete(&make_key(7)).unwrap();
+    assert_eq!(first.keyspace("single").get(&make_key(7)).unwrap().value(), Some(&b"single"[..]));
     third.put(b"default only", b"v").unwrap();
-    let expected: BTreeSet<_> = (0..60).map(key).chain([b"warm".to_vec()]).collect();
+    let expected: BTreeSet<_> = (0..60).map(make_key).chain([b"warm".to_vec()]).collect();
     assert_eq!(list_keys(&second.keyspace("single")), expected);
-    let expected: BTreeSet<_> = expected.into_iter().filter(|name| *name != key(7)).collect();
+    let expected: BTreeSet<_> = expected.into_iter().filter(|name| *name != make_key(7)).collect();
     assert_eq!(list_keys(&second.keyspace("carts")), expected);
     assert_eq!(list_keys(&first), BTreeSet::from([b"default only".to_vec()]));
 
     // Concurrent writes become siblings, or the last one wins, depending on the keyspace.
-    for (name, versions) in [("carts", 2), ("latest", 1)] {
+    for (name, siblings) in [("carts", 2), ("latest", 1)] {
         let a = first.keyspace(name);
         let b = third.keyspace(name);
-        let seen = a.put(b"both", b"0").unwrap().context;
-        let after = RequestOptions::new().context(seen);
+        let context = a.put(b"both", b"0").unwrap().context;
+        let after = RequestOptions::new().context(context);
         a.put_with(b"both", b"1", &after).unwrap();
         b.put_with(b"both", b"2", &after).unwrap();
-        let found = b.get_with(b"both", &strict().r(Quorum(3))).unwrap();
-        assert_eq!(found.siblings.len(), versions, "{name}");
+        let found = b.get_with(b"both", &with_strict_quorum().r(Quorum(3))).unwrap();
+        assert_eq!(found.siblings.len(), siblings, "{name}");
         assert_eq!(found.value(), Some(&b"2"[..]), "{name}");
     }
     // A causal context is valid only in its keyspace.
-    let seen = first.keyspace("carts").get(b"warm").unwrap().context;
+    let context = first.keyspace("carts").get(b"warm").unwrap().context;
     let foreign =
-        first.keyspace("latest").put_with(b"warm", b"x", &RequestOptions::new().context(seen));
+        first.keyspace("latest").put_with(b"warm", b"x", &RequestOptions::new().context(context));
     assert_eq!(foreign.unwrap_err().code(), Some(ErrorCode::BadContext));
 }
 
@@ -137,7 +141,7 @@ fn count_copies(cluster: &Cluster, marker: &str) -> Vec<usize> {
 #[test]
 fn keyspace_with_one_replica_is_unavailable_without_its_node() {
     let mut cluster = Cluster::start::<3>(3);
-    let client = cluster.client(0);
+    let client = cluster.connect_client(0);
     client.create_keyspace("single", &[("n", "1")]).unwrap();
     client.create_keyspace("pairs", &[("n", "2"), ("w", "all")]).unwrap();
     let single = client.keyspace("single");
@@ -145,78 +149,82 @@ fn keyspace_with_one_replica_is_unavailable_without_its_node() {
     for n in 0..60 {
         let acks = |client: &Client, value: &str| {
             let value = format!("{value}-{n:04}");
-            client.put_with(&key(n), value.as_bytes(), &strict()).unwrap().info.acks
+            client
+                .put_with(&make_key(n), value.as_bytes(), &with_strict_quorum())
+                .unwrap()
+                .info
+                .acks
         };
         assert_eq!(acks(&single, "alone"), 1);
         assert_eq!(acks(&pairs, "both"), 2);
     }
     assert_eq!(count_copies(&cluster, "alone-"), [1; 60]);
     assert_eq!(count_copies(&cluster, "both-"), [2; 60]);
-    let two = single.put_with(b"k", b"v", &strict().w(Quorum(2))).unwrap_err();
+    let two = single.put_with(b"k", b"v", &with_strict_quorum().w(Quorum(2))).unwrap_err();
     assert_eq!(two.code(), Some(ErrorCode::InvalidArgument));
 
     let topology = client.topology().unwrap().expect("a cluster");
-    let dead = cluster.client(2).get(b"who").unwrap().info.node;
-    cluster.kill(2);
-    let one = strict().r(Quorum(1));
-    wait("the killed node is detected", || {
-        (0..60).any(|n| single.get_with(&key(n), &one).is_err())
+    let killed = cluster.connect_client(2).get(b"who").unwrap().info.node;
+    cluster.kill_node(2);
+    let one = with_strict_quorum().r(Quorum(1));
+    wait_until("the killed node is detected", || {
+        (0..60).any(|n| single.get_with(&make_key(n), &one).is_err())
     });
     for n in 0..60 {
-        let replica = topology.replicas_of(topology.partition_of(&key(n)).unwrap())[0];
-        match single.get_with(&key(n), &one) {
-            Ok(found) => assert!(found.exists() && replica != dead, "key {n}"),
+        let replica = topology.replicas_of(topology.partition_of(&make_key(n)).unwrap())[0];
+        match single.get_with(&make_key(n), &one) {
+            Ok(found) => assert!(found.exists() && replica != killed, "key {n}"),
             Err(error) => {
                 assert_eq!(error.code(), Some(ErrorCode::NotEnoughReplicas), "key {n}");
-                assert_eq!(replica, dead, "key {n}");
+                assert_eq!(replica, killed, "key {n}");
             }
         }
-        assert!(pairs.get_with(&key(n), &one).unwrap().exists(), "key {n}");
+        assert!(pairs.get_with(&make_key(n), &one).unwrap().exists(), "key {n}");
     }
 }
 
 #[test]
 fn restarted_node_receives_keyspaces_and_hints() {
     let mut cluster = Cluster::start::<3>(3);
-    cluster.kill(2);
-    let client = cluster.client(0);
-    let made = client.create_keyspace("later", &[("r", "1"), ("w", "2")]).unwrap();
+    cluster.kill_node(2);
+    let client = cluster.connect_client(0);
+    let created = client.create_keyspace("later", &[("r", "1"), ("w", "2")]).unwrap();
     let later = client.keyspace("later");
     wait_until_served(&later, 2);
     for n in 0..100 {
         // The third replica is down, so a hint is stored, which must contain the keyspace.
-        later.put(&key(n), b"kept").unwrap();
+        later.put(&make_key(n), b"kept").unwrap();
     }
-    cluster.restart(2);
+    cluster.restart_node(2);
     cluster.wait_until_connected(2);
-    let back = cluster.client(2);
-    wait("the definition arrives", || back.keyspaces().unwrap().contains(&made));
-    let own = strict().r(Quorum(1));
-    wait("hints arrive", || {
+    let restarted = cluster.connect_client(2);
+    wait_until("the definition arrives", || restarted.keyspaces().unwrap().contains(&created));
+    let own = with_strict_quorum().r(Quorum(1));
+    wait_until("hints arrive", || {
         (0..100).all(|n| {
-            let found = back.keyspace("later").get_with(&key(n), &own);
+            let found = restarted.keyspace("later").get_with(&make_key(n), &own);
             found.is_ok_and(|found| found.value() == Some(b"kept"))
         })
     });
-    assert!(list_keys(&back).is_empty(), "a hint was applied to the default keyspace");
+    assert!(list_keys(&restarted).is_empty(), "a hint was applied to the default keyspace");
 
     // Definitions survive the loss of all nodes, and changes reach all of them.
-    drop((client, later, back));
-    (0..3).for_each(|index| cluster.kill(index));
-    (0..3).for_each(|index| cluster.restart(index));
+    drop((client, later, restarted));
+    (0..3).for_each(|index| cluster.kill_node(index));
+    (0..3).for_each(|index| cluster.restart_node(index));
     (0..3).for_each(|index| cluster.wait_until_connected(index));
-    let clients = [0, 1, 2].map(|index| cluster.client(index));
+    let clients = [0, 1, 2].map(|index| cluster.connect_client(index));
     for client in &clients {
         assert!(has_keyspace(client, "later"));
         wait_until_served(&client.keyspace("later"), 3);
-        let found = client.keyspace("later").get(&key(3)).unwrap();
+        let found = client.keyspace("later").get(&make_key(3)).unwrap();
         assert_eq!(found.value(), Some(&b"kept"[..]));
     }
     let policy = ("compaction", "lazy_leveled");
     let altered = clients[1].alter_keyspace("later", &[policy]).unwrap();
     let default = clients[2].alter_keyspace("default", &[policy]).unwrap();
     for client in &clients {
-        wait("the changes arrive", || {
+        wait_until("the changes arrive", || {
             let known = client.keyspaces().unwrap();
             known.contains(&altered) && known.contains(&default)
         });
@@ -226,9 +234,9 @@ fn restarted_node_receives_keyspaces_and_hints() {
 }
 
 #[test]
-fn node_keeps_keyspaces_when_it_joins_or_leaves_a_cluster() {
+fn node_retains_keyspaces_when_it_joins_or_leaves_a_cluster() {
     let dir = tempfile::tempdir().unwrap();
-    let [peers] = support::free_addresses::<1>();
+    let [peers] = support::find_free_addresses::<1>();
     let member = [
         ("CORONET_LISTEN_PEERS", peers.as_str()),
         ("CORONET_CLUSTER_INITIAL_NODES", peers.as_str()),
@@ -244,9 +252,9 @@ fn node_keeps_keyspaces_when_it_joins_or_leaves_a_cluster() {
     };
     let check = |client: &Client, names: &[&str]| {
         for name in names {
-            let space = client.keyspace(name);
-            wait("the keyspace is served", || space.get(b"k").is_ok());
-            assert_eq!(space.get(b"k").unwrap().value(), Some(name.as_bytes()), "{name}");
+            let keyspace = client.keyspace(name);
+            wait_until("the keyspace is served", || keyspace.get(b"k").is_ok());
+            assert_eq!(keyspace.get(b"k").unwrap().value(), Some(name.as_bytes()), "{name}");
             assert!(has_keyspace(client, name), "{name}");
         }
     };

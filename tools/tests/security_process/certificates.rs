@@ -3,14 +3,25 @@
 use coronet_server::config::Config;
 use coronet_server::security::{NodeTls, TlsFiles};
 
-use super::cluster::wait;
-use super::support::free_addresses;
+use super::cluster::wait_until;
+use super::support::find_free_addresses;
 use super::{ADMIN, Site, wait_for_log};
+
+fn is_refused(site: &Site, cert: &str) -> bool {
+    !site.run_command(&format!("ping --ca ca.crt --cert {cert}")).status.success()
+}
+
+/// Whether a node may listen on all interfaces with only the settings `names`.
+fn is_valid(names: &[&'static str]) -> bool {
+    let exposed = ("listen.clients", "0.0.0.0:4720".to_owned());
+    let flags = names.iter().map(|name| (*name, "true".to_owned())).chain([exposed]);
+    Config::load(None, [], flags).is_ok()
+}
 
 #[test]
 fn only_nodes_of_the_cluster_link_and_join() {
     let site = Site::create();
-    let [second, third, peers @ ..] = free_addresses::<4>();
+    let [second, third, peers @ ..] = find_free_addresses::<4>();
     let initial = peers.join(",");
     let start = |addr, peer| {
         let initial = ("CORONET_CLUSTER_INITIAL_NODES", initial.as_str());
@@ -18,28 +29,29 @@ fn only_nodes_of_the_cluster_link_and_join() {
     };
     let node = start(&site.addr, &peers[0]);
     let _second = start(&second, &peers[1]);
-    wait("both replicas store", || {
-        site.run(&format!("put a 1 --w 2 --strict {ADMIN}")).status.success()
+    wait_until("both replicas store", || {
+        site.run_command(&format!("put a 1 --w 2 --strict {ADMIN}")).status.success()
     });
     let third_node = site.start_node(&third, &[("CORONET_CLUSTER_JOIN", &site.addr)]);
-    wait("the third node is a member", || {
-        String::from_utf8_lossy(&site.run(&format!("status {ADMIN}")).stdout).contains(&third)
+    wait_until("the third node is a member", || {
+        String::from_utf8_lossy(&site.run_command(&format!("status {ADMIN}")).stdout)
+            .contains(&third)
     });
     assert!(third_node.stop().success());
 
-    site.run_ok("certs create . --cluster other --node 127.0.0.2");
-    site.run_ok("certs create foreign --node 127.0.0.1");
+    site.expect_success("certs create . --cluster other --node 127.0.0.2");
+    site.expect_success("certs create foreign --node 127.0.0.1");
     for (cert, cause) in [
         (None, "no certificates"),
         (Some("foreign/node-127.0.0.1.crt"), "invalid peer certificate"),
         (Some("user-admin.crt"), "not that of a node"),
         (Some("node-127.0.0.2.crt"), "not that of a node"),
     ] {
-        let before = node.log().matches(cause).count();
-        // Repeated, because the log limits the rate of such lines.
-        wait(cause, || {
-            assert_eq!(site.exchange(&peers[0], cert, "x"), "");
-            node.log().matches(cause).count() > before
+        let before = node.read_log().matches(cause).count();
+        // The test connects repeatedly, because the node rate-limits its log of rejections.
+        wait_until(cause, || {
+            assert_eq!(site.exchange_bytes(&peers[0], cert, "x"), "");
+            node.read_log().matches(cause).count() > before
         });
     }
 }
@@ -48,49 +60,42 @@ fn only_nodes_of_the_cluster_link_and_join() {
 fn only_valid_certificates_of_listed_users_log_in() {
     let site = Site::create();
     let _node = site.start_node(&site.addr, &[]);
-    let is_refused =
-        |cert: &str| !site.run(&format!("ping --ca ca.crt --cert {cert}")).status.success();
-    assert!(!is_refused("user-admin.crt"));
-    site.run_ok("certs create foreign --client admin");
-    site.assert_fails("ping --ca foreign/ca.crt", 5, "invalid peer certificate");
-    assert!(is_refused("foreign/user-admin.crt"));
-    site.run_ok("certs create . --client shop --client stranger");
-    assert!(is_refused("user-shop.crt") && is_refused("user-stranger.crt"));
-    site.run_ok("certs create . --client admin --cluster other");
-    assert!(is_refused("user-admin.crt"));
-    site.run_ok("certs create . --client admin --days 0");
-    wait("the certificate expires", || is_refused("user-admin.crt"));
-    site.assert_fails("certs show user-admin.crt", 8, "");
+    assert!(!is_refused(&site, "user-admin.crt"));
+    site.expect_success("certs create foreign --client admin");
+    site.expect_failure("ping --ca foreign/ca.crt", 5, "invalid peer certificate");
+    assert!(is_refused(&site, "foreign/user-admin.crt"));
+    site.expect_success("certs create . --client shop --client stranger");
+    assert!(is_refused(&site, "user-shop.crt") && is_refused(&site, "user-stranger.crt"));
+    site.expect_success("certs create . --client admin --cluster other");
+    assert!(is_refused(&site, "user-admin.crt"));
+    site.expect_success("certs create . --client admin --days 0");
+    wait_until("the certificate expires", || is_refused(&site, "user-admin.crt"));
+    site.expect_failure("certs show user-admin.crt", 8, "");
 }
 
 #[test]
 fn new_certificates_apply_without_closing_connections() {
     let site = Site::create();
     let node = site.start_node(&site.addr, &[]);
-    // Trusts only the old authority, so it could not reconnect.
+    // The client trusts only the old authority, so it could not reconnect.
     let client = site.connect_shop();
     client.put(b"shop/a", b"1").unwrap();
     std::fs::remove_file(site.path("ca.crt")).unwrap();
     std::fs::remove_file(site.path("ca.key")).unwrap();
-    site.run_ok("certs create . --node 127.0.0.1 --client admin --days 3");
+    site.expect_success("certs create . --node 127.0.0.1 --client admin --days 3");
     wait_for_log(&node, "renew it");
-    site.run_ok(&format!("get shop/a {ADMIN}"));
+    site.expect_success(&format!("get shop/a {ADMIN}"));
     client.get(b"shop/a").unwrap();
 }
 
 #[test]
 fn incomplete_or_mismatched_settings_are_refused() {
-    let is_valid = |names: &[&'static str]| {
-        let exposed = ("listen.clients", "0.0.0.0:4720".to_owned());
-        let flags = names.iter().map(|name| (*name, "true".to_owned())).chain([exposed]);
-        Config::load(None, [], flags).is_ok()
-    };
     assert!(is_valid(&["tls.cert", "tls.key", "tls.ca", "auth.users"]));
     assert!(!is_valid(&["tls.cert", "tls.key", "tls.ca"]) && !is_valid(&["auth.users"]));
     assert!(!is_valid(&["tls.cert", "tls.key", "insecure"]));
 
     let site = Site::create();
-    site.run_ok("certs create foreign");
+    site.expect_success("certs create foreign");
     for (key, ca, cluster, cause) in [
         ("node-127.0.0.1.key", "ca.crt", "other", "cluster.name"),
         ("node-127.0.0.1.key", "foreign/ca.crt", "coronet", "tls.ca"),

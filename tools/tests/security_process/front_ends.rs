@@ -4,22 +4,23 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::Site;
-use super::support::free_addresses;
+use super::support::find_free_addresses;
 
 #[test]
 fn each_http_request_needs_its_own_credentials() {
     let site = Site::create();
-    let viewer = site.run_ok("user add viewer --grant monitor");
-    let [http] = free_addresses();
+    let viewer = site.expect_success("user add viewer --grant monitor");
+    let [http] = find_free_addresses();
     let _node = site.start_node(&site.addr, &[("CORONET_LISTEN_HTTP", &http)]);
-    let basic = |pair: String| format!("Authorization: Basic {}\r\n", STANDARD.encode(pair));
-    let shop = basic(format!("shop:{}", site.password));
-    let viewer = basic(format!("viewer:{}", viewer.trim()));
+    let encode_basic_auth =
+        |pair: String| format!("Authorization: Basic {}\r\n", STANDARD.encode(pair));
+    let shop = encode_basic_auth(format!("shop:{}", site.password));
+    let viewer = encode_basic_auth(format!("viewer:{}", viewer.trim()));
     let get = |path: &str, headers: &str| {
         format!("GET {path} HTTP/1.1\r\nHost: db.example\r\n{headers}\r\n")
     };
-    let statuses = |requests: &[String]| {
-        let replies = site.exchange(&http, None, requests.concat());
+    let fetch_statuses = |requests: &[String]| {
+        let replies = site.exchange_bytes(&http, None, requests.concat());
         replies.split("HTTP/1.1 ").skip(1).map(|reply| &reply[..3]).collect::<Vec<_>>().join(" ")
     };
     let put = |headers: &str| {
@@ -37,38 +38,43 @@ fn each_http_request_needs_its_own_credentials() {
         get("/kv/shop/a", ""),
         get("/kv/shop/a", &shop),
     ];
-    assert_eq!(statuses(&pipeline), "200 200 403 200 403 200 401");
-    let wrong = get("/kv/shop/a", &basic("shop:wrong".to_owned()));
-    assert_eq!(statuses(&[get("/kv/shop/a", &shop), wrong.repeat(2)]), "200 401");
-    assert_eq!(statuses(&[put("")]), "401");
-    assert_eq!(statuses(&[get("/livez", "").repeat(2)]), "200");
-    assert_eq!(statuses(&[format!("GET /{}", "a".repeat(16 << 10))]), "431");
-    assert!(site.exchange(&http, None, get("/", "")).contains("WWW-Authenticate: Basic"));
-    let metrics = site.exchange(&http, Some("user-admin.crt"), "GET /metrics HTTP/1.0\r\n\r\n");
+    assert_eq!(fetch_statuses(&pipeline), "200 200 403 200 403 200 401");
+    let wrong = get("/kv/shop/a", &encode_basic_auth("shop:wrong".to_owned()));
+    assert_eq!(fetch_statuses(&[get("/kv/shop/a", &shop), wrong.repeat(2)]), "200 401");
+    assert_eq!(fetch_statuses(&[put("")]), "401");
+    assert_eq!(fetch_statuses(&[get("/livez", "").repeat(2)]), "200");
+    assert_eq!(fetch_statuses(&[format!("GET /{}", "a".repeat(16 << 10))]), "431");
+    assert!(site.exchange_bytes(&http, None, get("/", "")).contains("WWW-Authenticate: Basic"));
+    let metrics =
+        site.exchange_bytes(&http, Some("user-admin.crt"), "GET /metrics HTTP/1.0\r\n\r\n");
     assert!(metrics.contains("\ncoronet_certificate_expiry_timestamp_seconds "), "{metrics}");
 }
 
 #[test]
-fn redis_commands_need_auth() {
+fn redis_command_without_a_login_is_rejected() {
     let site = Site::create();
-    let [resp] = free_addresses();
+    let [resp] = find_free_addresses();
     let _node = site.start_node(&site.addr, &[("CORONET_LISTEN_RESP", &resp)]);
-    let first_words = |cert, commands: &str| {
+    let fetch_first_words = |cert, commands: &str| {
         let commands = commands.replace("SECRET", &site.password).replace(';', "\r\n");
-        let replies = site.exchange(&resp, cert, commands);
+        let replies = site.exchange_bytes(&resp, cert, commands);
         replies.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(
-        first_words(
+        fetch_first_words(
             None,
             "INFO;AUTH shop SECRET;SET shop/a 1;MGET shop/a b;DBSIZE;RESET;GET shop/a;QUIT;"
         ),
         "-NOAUTH +OK +OK -NOPERM -NOPERM +RESET -NOAUTH +OK"
     );
-    let greeted = first_words(None, "HELLO 3 AUTH shop SECRET SETNAME a;GET shop/a;QUIT;");
-    assert!(greeted.starts_with("%7") && greeted.ends_with("$1 1 +OK"), "{greeted}");
-    assert_eq!(first_words(None, "AUTH shop SECRET;AUTH admin x;GET shop/a;"), "+OK -WRONGPASS");
-    assert_eq!(first_words(Some("user-admin.crt"), "DBSIZE;QUIT;"), ":1 +OK");
-    assert_eq!(first_words(None, &"PING;".repeat(100)), "-NOAUTH ".repeat(16) + "-ERR");
-    assert_eq!(first_words(None, &format!("*1;$99999;{}", "a".repeat(16 << 10))), "-ERR");
+    let hello_reply =
+        fetch_first_words(None, "HELLO 3 AUTH shop SECRET SETNAME a;GET shop/a;QUIT;");
+    assert!(hello_reply.starts_with("%7") && hello_reply.ends_with("$1 1 +OK"), "{hello_reply}");
+    assert_eq!(
+        fetch_first_words(None, "AUTH shop SECRET;AUTH admin x;GET shop/a;"),
+        "+OK -WRONGPASS"
+    );
+    assert_eq!(fetch_first_words(Some("user-admin.crt"), "DBSIZE;QUIT;"), ":1 +OK");
+    assert_eq!(fetch_first_words(None, &"PING;".repeat(100)), "-NOAUTH ".repeat(16) + "-ERR");
+    assert_eq!(fetch_first_words(None, &format!("*1;$99999;{}", "a".repeat(16 << 10))), "-ERR");
 }

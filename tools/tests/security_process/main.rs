@@ -21,7 +21,7 @@ use std::time::Duration;
 use coronet_net::client::tls::{load_config, load_mutual_config};
 use coronet_net::client::{Client, blocking};
 use rustls::{ClientConnection, StreamOwned};
-use support::{Server, free_addresses};
+use support::{Server, find_free_addresses};
 use tempfile::TempDir;
 
 const ADMIN: &str = "--ca ca.crt --cert user-admin.crt";
@@ -33,17 +33,17 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 struct Site {
     dir: TempDir,
     password: String,
-    /// Where commands connect.
+    /// Client address of the node to which commands connect.
     addr: String,
 }
 
 impl Site {
     fn create() -> Site {
-        let [addr] = free_addresses();
+        let [addr] = find_free_addresses();
         let mut site = Site { dir: tempfile::tempdir().unwrap(), password: String::new(), addr };
-        site.run_ok("certs create . --node 127.0.0.1 --client admin");
-        site.run_ok("user add admin --certificate --grant all");
-        let line = site.run_ok("user add shop --grant read,write,list:default/shop/");
+        site.expect_success("certs create . --node 127.0.0.1 --client admin");
+        site.expect_success("user add admin --certificate --grant all");
+        let line = site.expect_success("user add shop --grant read,write,list:default/shop/");
         std::fs::write(site.path("password"), &line).unwrap();
         site.password = line.trim().to_owned();
         site
@@ -69,19 +69,19 @@ impl Site {
         node
     }
 
-    fn run(&self, line: &str) -> Output {
+    fn run_command(&self, line: &str) -> Output {
         let words: Vec<_> = line.split(' ').collect();
-        support::coronet(&self.addr, &words).current_dir(&self.dir).output().unwrap()
+        support::build_command(&self.addr, &words).current_dir(&self.dir).output().unwrap()
     }
 
-    fn run_ok(&self, line: &str) -> String {
-        let output = self.run(line);
+    fn expect_success(&self, line: &str) -> String {
+        let output = self.run_command(line);
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
-    fn assert_fails(&self, line: &str, code: i32, message: &str) {
-        let output = self.run(line);
+    fn expect_failure(&self, line: &str, code: i32, message: &str) {
+        let output = self.run_command(line);
         let has_message = String::from_utf8_lossy(&output.stderr).contains(message);
         assert!(output.status.code() == Some(code) && has_message, "{line}: {output:?}");
     }
@@ -96,7 +96,7 @@ impl Site {
     }
 
     /// Sends bytes over TLS, and returns all that arrives until the node closes the connection.
-    fn exchange(&self, addr: &str, cert: Option<&str>, request: impl AsRef<[u8]>) -> String {
+    fn exchange_bytes(&self, addr: &str, cert: Option<&str>, request: impl AsRef<[u8]>) -> String {
         let ca = self.path("ca.crt");
         let config = match cert.map(|cert| self.path(cert)) {
             Some(cert) => load_mutual_config(&ca, &cert, &cert.with_extension("key")),
@@ -106,7 +106,7 @@ impl Site {
         let socket = TcpStream::connect(addr).unwrap();
         socket.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
         let mut stream = StreamOwned::new(tls, socket);
-        // A node that refuses may close first.
+        // The write may fail: a node that rejects the client closes the connection.
         let _ = stream.write_all(request.as_ref());
         let mut reply = Vec::new();
         let error = stream.read_to_end(&mut reply).err().map(|error| error.kind());
@@ -117,5 +117,5 @@ impl Site {
 }
 
 fn wait_for_log(node: &Server, text: &str) {
-    cluster::wait(text, || node.log().contains(text));
+    cluster::wait_until(text, || node.read_log().contains(text));
 }

@@ -6,7 +6,7 @@ use coronet_ring::KeyspaceId;
 use coronet_server::node::access::{Grant, User};
 use coronet_server::security::users_file::parse_users;
 
-use super::cluster::wait;
+use super::cluster::wait_until;
 use super::support::Random;
 use super::{ADMIN, SHOP, Site, wait_for_log};
 
@@ -19,43 +19,46 @@ fn client_without_a_login_gets_one_error() {
     for _ in 0..2 {
         for user in ["shop", "admin", "stranger"] {
             let line = format!("ping --ca ca.crt --user {user} --password-file wrong");
-            site.assert_fails(&line, 7, "wrong user or password");
+            site.expect_failure(&line, 7, "wrong user or password");
         }
-        site.run_ok(&format!("ping {SHOP}"));
+        site.expect_success(&format!("ping {SHOP}"));
     }
-    site.assert_fails("ping", 7, "requires TLS");
-    site.assert_fails("ping --ca ca.crt", 7, "log in");
+    site.expect_failure("ping", 7, "requires TLS");
+    site.expect_failure("ping --ca ca.crt", 7, "log in");
     for (request, error) in [(Request::Ping(b""), "log in"), (Request::Stats, "must be HELLO")] {
         let mut frame = Vec::new();
         request.encode(&RequestHeader::new(request.op(), 1), None, &mut frame);
-        assert_eq!(site.exchange(&site.addr, None, frame.repeat(3)).matches(error).count(), 1);
+        assert_eq!(
+            site.exchange_bytes(&site.addr, None, frame.repeat(3)).matches(error).count(),
+            1
+        );
     }
     wait_for_log(&node, "user=\"stranger\"");
-    assert!(!node.log().contains("not the password"));
+    assert!(!node.read_log().contains("not the password"));
 }
 
 #[test]
 fn user_reaches_only_what_is_granted() {
     let site = Site::create();
     let node = site.start_node(&site.addr, &[]);
-    site.run_ok(&format!("keyspace create carts {ADMIN}"));
-    site.run_ok(&format!("put shop/a 1 {SHOP}"));
-    assert_eq!(site.run_ok(&format!("ls shop/ {SHOP}")), "shop/a\n");
+    site.expect_success(&format!("keyspace create carts {ADMIN}"));
+    site.expect_success(&format!("put shop/a 1 {SHOP}"));
+    assert_eq!(site.expect_success(&format!("ls shop/ {SHOP}")), "shop/a\n");
     let on_keys = ["get a", "put a secret", "delete a", "ls shop", "get shop/a --keyspace carts"];
     for line in on_keys.into_iter().chain(["stats", "checkpoint ls", "keyspace create other"]) {
-        site.assert_fails(&format!("{line} {SHOP}"), 7, "lacks the right");
+        site.expect_failure(&format!("{line} {SHOP}"), 7, "lacks the right");
     }
     wait_for_log(&node, "user=\"admin\" detail=\"KEYSPACE Create carts");
     wait_for_log(&node, "user=\"shop\" detail=\"PUT a in");
-    assert!(!node.log().contains("secret"));
+    assert!(!node.read_log().contains("secret"));
 
-    // Values of many TLS records, through the library and through the benchmark.
+    // Library and benchmark must handle values that span TLS records: 3 MiB and 100 KiB.
     let client = site.connect_shop();
-    let value = Random(1).bytes(3 << 20);
+    let value = Random(1).draw_bytes(3 << 20);
     client.put(b"shop/large", &value).unwrap();
     assert!(client.get(b"shop/large").unwrap().value() == Some(&value[..]));
     let load = "--keys 8 --value-size 100KiB --connections 2 --requests 50 --load --check";
-    site.run_ok(&format!("bench {load} --prefix shop/ {SHOP}"));
+    site.expect_success(&format!("bench {load} --prefix shop/ {SHOP}"));
 }
 
 #[test]
@@ -65,19 +68,19 @@ fn changed_users_apply_to_open_connections() {
     let client = site.connect_shop();
     let read = || client.get(b"a").err().map(|error| error.code());
     assert_eq!(read(), Some(Some(ErrorCode::Denied)));
-    site.run_ok("user grant shop read");
-    wait("the grant applies", || read().is_none());
-    site.run_ok("user revoke shop read");
-    wait("the grant ends", || read() == Some(Some(ErrorCode::Denied)));
-    site.run_ok("user passwd shop");
-    wait("the old password ends", || read() == Some(Some(ErrorCode::Unauthenticated)));
+    site.expect_success("user grant shop read");
+    wait_until("the grant applies", || read().is_none());
+    site.expect_success("user revoke shop read");
+    wait_until("the grant ends", || read() == Some(Some(ErrorCode::Denied)));
+    site.expect_success("user passwd shop");
+    wait_until("the old password ends", || read() == Some(Some(ErrorCode::Unauthenticated)));
     std::fs::write(site.path("users.toml"), "").unwrap();
     wait_for_log(&node, "the previous contents stay in use");
-    site.run_ok(&format!("ping {ADMIN}"));
+    site.expect_success(&format!("ping {ADMIN}"));
 }
 
 #[test]
-fn grants_end_at_their_scope() {
+fn request_outside_the_scope_of_a_grant_is_denied() {
     let mut keys = KeyListBuf::new();
     assert!(keys.push(b"eu-1") && keys.push(b"us-1"));
     let repair = |keyspace| Request::Admin(AdminRequest::Repair { keyspace, is_full: false });

@@ -11,9 +11,9 @@ use coronet_net::{Quorum, QuorumMode};
 use tempfile::TempDir;
 
 use super::proxies::Proxies;
-use super::support::{Server, free_addresses};
+use super::support::{Server, find_free_addresses};
 
-/// Generous, because the machine may run other tests.
+/// Longest wait for a condition; 90 s allow for a host that runs other tests.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 type Settings = &'static [(&'static str, &'static str)];
@@ -21,7 +21,7 @@ type Settings = &'static [(&'static str, &'static str)];
 pub struct Cluster {
     dir: TempDir,
     peer_addresses: Vec<String>,
-    /// Unchanged by restarts.
+    /// A restarted node listens on the same address.
     client_addresses: Vec<String>,
     replicas: u8,
     /// Further environment variables, for the nodes that start from now on.
@@ -41,22 +41,22 @@ impl Cluster {
     }
 
     pub fn start_with<const N: usize>(replicas: u8, settings: Settings) -> Cluster {
-        Cluster::launch_all(replicas, free_addresses::<N>().to_vec(), None, settings)
+        Cluster::launch_nodes(replicas, find_free_addresses::<N>().to_vec(), None, settings)
     }
 
     /// Like [`Cluster::start`], on a network that can be partitioned.
     pub fn start_partitionable<const N: usize>(replicas: u8) -> Cluster {
-        let peers = free_addresses::<N>().to_vec();
+        let peers = find_free_addresses::<N>().to_vec();
         let proxies = Proxies::new(&peers);
-        let cluster = Cluster::launch_all(replicas, peers, Some(proxies), &[]);
-        let node = |index| cluster.client(index).get(b"who").expect("a reply").info.node;
+        let cluster = Cluster::launch_nodes(replicas, peers, Some(proxies), &[]);
+        let node = |index| cluster.connect_client(index).get(b"who").expect("a reply").info.node;
         if let Some(proxies) = &cluster.proxies {
             proxies.set_nodes((0..N).map(node));
         }
         cluster
     }
 
-    fn launch_all(
+    fn launch_nodes(
         replicas: u8,
         peers: Vec<String>,
         proxies: Option<Proxies>,
@@ -75,9 +75,10 @@ impl Cluster {
             nodes: Vec::new(),
         };
         for index in 0..count {
-            // Chosen just before use: outgoing peer connections take ports from the same range.
-            cluster.client_addresses.push(free_addresses::<1>().concat());
-            let node = cluster.launch(index);
+            // Choose the port just before use: outgoing peer connections take ports from the same
+            // range.
+            cluster.client_addresses.push(find_free_addresses::<1>().concat());
+            let node = cluster.launch_node(index);
             cluster.nodes.push(Some(node));
         }
         for index in 0..count {
@@ -86,13 +87,13 @@ impl Cluster {
         cluster
     }
 
-    fn launch(&self, index: usize) -> Server {
+    fn launch_node(&self, index: usize) -> Server {
         let dialed = self.proxies.as_ref().map_or(&self.peer_addresses[..], Proxies::addresses);
         let nodes = dialed.join(",");
         let replicas = self.replicas.to_string();
         let rack = format!("rack-{index}");
         let mut settings = vec![
-            // Small, so that a few MiB create SSTables.
+            // With memtables of 1 MiB, 2 MiB of test data create SSTables.
             ("CORONET_MEMORY_MEMTABLE", "1 MiB"),
             ("CORONET_LISTEN_PEERS", &self.peer_addresses[index]),
             ("CORONET_CLUSTER_ADVERTISE_ADDRESS", &dialed[index]),
@@ -114,12 +115,12 @@ impl Cluster {
         Path::new(self.dir.path()).join(format!("node-{index}"))
     }
 
-    pub fn log(&self, index: usize) -> String {
-        self.nodes[index].as_ref().expect("the node runs").log()
+    pub fn read_log(&self, index: usize) -> String {
+        self.nodes[index].as_ref().expect("the node runs").read_log()
     }
 
     /// Connects a client that sends all requests to one node.
-    pub fn client(&self, index: usize) -> Client {
+    pub fn connect_client(&self, index: usize) -> Client {
         let node = self.nodes[index].as_ref().expect("the node runs");
         let pinned = coronet_net::client::Client::builder().pinned();
         Client::connect_with(pinned, node.addr.as_str()).expect("connect")
@@ -131,58 +132,58 @@ impl Cluster {
     }
 
     /// Waits until a node can read from all running replicas, which requires peer links and a
-    /// placement.
+    /// placement table.
     pub fn wait_until_connected(&self, index: usize) {
         let alive = self.nodes.iter().flatten().count() as u8;
-        let client = self.client(index);
-        let all = strict().r(Quorum(alive.min(self.replicas)));
-        wait("the nodes connect", || {
+        let client = self.connect_client(index);
+        let all = with_strict_quorum().r(Quorum(alive.min(self.replicas)));
+        wait_until("the nodes connect", || {
             // 64 keys cover many partitions; the replicas of one may not include all nodes.
             (0..64_u32).all(|n| client.get_with(&n.to_le_bytes(), &all).is_ok())
         });
     }
 
     /// Ends the node with SIGKILL.
-    pub fn kill(&mut self, index: usize) {
+    pub fn kill_node(&mut self, index: usize) {
         self.nodes[index].take().expect("the node runs").kill9();
     }
 
     /// Sends SIGTERM; the node must exit with success.
-    pub fn stop(&mut self, index: usize) {
+    pub fn stop_node(&mut self, index: usize) {
         assert!(self.nodes[index].take().expect("the node runs").stop().success());
     }
 
     /// Kills a node, removes its data directory and lets it join again through the node `contact`.
-    pub fn replace(&mut self, index: usize, contact: usize) {
-        let client = self.client(contact);
+    pub fn replace_node(&mut self, index: usize, contact: usize) {
+        let client = self.connect_client(contact);
         let address = self.client_addresses[index].clone();
         let member = || {
             let nodes = client.topology().expect("a reply").expect("a cluster").nodes;
             nodes.into_iter().find(|node| node.address == address).expect("a member")
         };
-        self.kill(index);
+        self.kill_node(index);
         std::fs::remove_dir_all(self.data_dir(index)).expect("remove the data directory");
-        wait("the node counts as down", || !member().alive);
+        wait_until("the node counts as down", || !member().alive);
         self.replaced
             .insert(index, (self.client_addresses[contact].clone(), member().id.to_string()));
-        self.restart(index);
+        self.restart_node(index);
     }
 
-    pub fn restart(&mut self, index: usize) {
-        self.nodes[index] = Some(self.launch(index));
+    pub fn restart_node(&mut self, index: usize) {
+        self.nodes[index] = Some(self.launch_node(index));
     }
 }
 
 /// Options with a strict quorum: fallback replicas do not count.
-pub fn strict() -> RequestOptions {
+pub fn with_strict_quorum() -> RequestOptions {
     RequestOptions::new().quorum_mode(QuorumMode::Strict)
 }
 
 /// Polls `done`; fails after [`WAIT_TIMEOUT`].
-pub fn wait(what: &str, mut done: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !done() {
-        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out: {what}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out after {WAIT_TIMEOUT:?}: {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use tempfile::NamedTempFile;
 
-/// Longest wait for a server to start or stop. Generous, because the machine may run other tests.
+/// Longest wait for a server to start or stop; 60 s allow for a host that runs other tests.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns `CORONETD` if it is set, otherwise the binary next to `coronet`. Cargo builds only the
 /// latter for these tests, so the former is checked to be up to date.
-pub fn coronetd() -> &'static Path {
+pub fn locate_coronetd() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
         if let Some(path) = std::env::var_os("CORONETD") {
@@ -43,20 +43,20 @@ fn is_up_to_date(binary: &Path) -> bool {
 }
 
 /// Returns a `coronet` command that has not been started.
-pub fn coronet(addr: &str, args: &[&str]) -> Command {
+pub fn build_command(addr: &str, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_coronet"));
     command.env("CORONET_ADDR", addr).args(args).stdin(Stdio::null());
     command
 }
 
 /// Runs `coronet` and waits for it.
-pub fn run(addr: &str, args: &[&str]) -> Output {
-    coronet(addr, args).output().expect("run coronet")
+pub fn run_coronet(addr: &str, args: &[&str]) -> Output {
+    build_command(addr, args).output().expect("run coronet")
 }
 
 /// Runs `coronet`, asserts success and returns its standard output.
-pub fn run_ok(addr: &str, args: &[&str]) -> Vec<u8> {
-    let output = run(addr, args);
+pub fn expect_success(addr: &str, args: &[&str]) -> Vec<u8> {
+    let output = run_coronet(addr, args);
     assert!(
         output.status.success(),
         "coronet {args:?} ended with {:?}: {}",
@@ -81,7 +81,7 @@ impl Server {
 
     /// `settings` are environment variables.
     pub fn start_with(dir: &Path, settings: &[(&str, &str)]) -> Server {
-        let [clients] = free_addresses();
+        let [clients] = find_free_addresses();
         Server::start_at(&clients, dir, settings)
     }
 
@@ -101,10 +101,10 @@ impl Server {
         while TcpListener::bind(clients).is_err() && started.elapsed() < SERVER_TIMEOUT {
             std::thread::sleep(Duration::from_millis(10));
         }
-        let [peers, http] = free_addresses();
+        let [peers, http] = find_free_addresses();
         let log = NamedTempFile::new().expect("server log");
         let output = log.reopen().expect("log handle");
-        let mut command = Command::new(coronetd());
+        let mut command = Command::new(locate_coronetd());
         // The server rejects unknown variables, such as those that configure the tests.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("CORONET_") {
@@ -132,18 +132,18 @@ impl Server {
         let started = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().expect("wait") {
-                panic!("coronetd ended with {status} at start:\n{}", self.log());
+                panic!("coronetd ended with {status} at start:\n{}", self.read_log());
             }
-            // A node with TLS or users answers with a refusal, exit code 7.
+            // A node with TLS or users rejects the ping, which then exits with code 7.
             if TcpStream::connect(&self.addr).is_ok()
-                && matches!(run(&self.addr, &["ping"]).status.code(), Some(0 | 7))
+                && matches!(run_coronet(&self.addr, &["ping"]).status.code(), Some(0 | 7))
             {
                 return;
             }
             assert!(
                 started.elapsed() < SERVER_TIMEOUT,
-                "coronetd does not respond:\n{}",
-                self.log()
+                "coronetd did not respond within {SERVER_TIMEOUT:?}:\n{}",
+                self.read_log()
             );
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -154,7 +154,7 @@ impl Server {
     }
 
     /// Returns the output of the server so far.
-    pub fn log(&self) -> String {
+    pub fn read_log(&self) -> String {
         fs::read_to_string(self.log.path()).unwrap_or_default()
     }
 
@@ -165,17 +165,15 @@ impl Server {
     /// Sends SIGSTOP and returns when all threads have stopped; connections stay open.
     pub fn pause(&self) {
         self.send_signal(rustix::process::Signal::STOP);
-        let is_stopped =
-            |stat: String| stat.rsplit(')').next().is_some_and(|s| s.starts_with(" T"));
-        let all_stopped = || {
-            let threads = fs::read_dir(format!("/proc/{}/task", self.pid())).expect("threads");
-            let stats =
-                threads.flatten().map(|thread| fs::read_to_string(thread.path().join("stat")));
-            stats.flatten().all(is_stopped)
-        };
-        while !all_stopped() {
+        while !self.is_paused() {
             std::thread::sleep(Duration::from_millis(1));
         }
+    }
+
+    fn is_paused(&self) -> bool {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid())).expect("threads");
+        let stats = threads.flatten().map(|thread| fs::read_to_string(thread.path().join("stat")));
+        stats.flatten().all(|stat| is_thread_stopped(&stat))
     }
 
     /// Sends SIGCONT.
@@ -202,7 +200,11 @@ impl Server {
             if let Some(status) = self.child.try_wait().expect("wait") {
                 return status;
             }
-            assert!(started.elapsed() < SERVER_TIMEOUT, "coronetd does not exit:\n{}", self.log());
+            assert!(
+                started.elapsed() < SERVER_TIMEOUT,
+                "coronetd did not exit within {SERVER_TIMEOUT:?}:\n{}",
+                self.read_log()
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -213,14 +215,19 @@ impl Drop for Server {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
-            eprintln!("--- coronetd printed ---\n{}", self.log());
+            eprintln!("--- coronetd printed ---\n{}", self.read_log());
         }
     }
 }
 
+/// In a `stat` file of `/proc`, the state follows the thread's name in parentheses.
+fn is_thread_stopped(stat: &str) -> bool {
+    stat.rsplit(')').next().is_some_and(|fields| fields.starts_with(" T"))
+}
+
 /// Returns distinct loopback addresses that are unused at the moment. Their ports lie below those
 /// that the kernel gives to outgoing connections, which could take them before a server does.
-pub fn free_addresses<const N: usize>() -> [String; N] {
+pub fn find_free_addresses<const N: usize>() -> [String; N] {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     // Test programs that run at the same time start at different ports.
     let start = std::process::id().wrapping_mul(97);
@@ -236,7 +243,7 @@ pub fn free_addresses<const N: usize>() -> [String; N] {
     })
 }
 
-/// splitmix64.
+/// A SplitMix64 generator: the same seed yields the same test data.
 pub struct Random(pub u64);
 
 impl Random {
@@ -248,11 +255,11 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub fn draw_below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
-    pub fn bytes(&mut self, length: usize) -> Vec<u8> {
+    pub fn draw_bytes(&mut self, length: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(length + 8);
         while bytes.len() < length {
             bytes.extend_from_slice(&self.next().to_le_bytes());

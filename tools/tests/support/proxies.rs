@@ -1,8 +1,8 @@
 //! TCP proxies between the nodes of a test cluster, to simulate network partitions.
 //!
 //! Nodes dial each other through a proxy per node. During a partition the proxies discard bytes and
-//! keep connections open, as a broken network does. Healing closes the connections that lost bytes,
-//! so that nodes reconnect.
+//! leave connections open, as a broken network does. Healing closes the connections that lost
+//! bytes, so that nodes reconnect.
 #![allow(dead_code)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,12 +74,12 @@ impl Proxies {
     /// Sets the id of each node, by index. A partition cuts all connections of unknown nodes.
     pub fn set_nodes(&self, nodes: impl IntoIterator<Item = NodeId>) {
         let indexes = nodes.into_iter().enumerate().map(|(index, node)| (node, index));
-        lock(&self.state).indexes = indexes.collect();
+        lock_state(&self.state).indexes = indexes.collect();
     }
 
     /// Discards all bytes between the nodes in `island` and the others.
-    pub fn isolate(&self, island: &[usize]) {
-        let mut state = lock(&self.state);
+    pub fn isolate_nodes(&self, island: &[usize]) {
+        let mut state = lock_state(&self.state);
         state.island = island.iter().copied().collect();
         for connection in &state.connections {
             if state.is_cut(connection.from, connection.to) {
@@ -89,25 +89,25 @@ impl Proxies {
     }
 
     /// Ends the partition and closes the connections that lost bytes.
-    pub fn heal(&self) {
-        let mut state = lock(&self.state);
+    pub fn heal_partition(&self) {
+        let mut state = lock_state(&self.state);
         state.island.clear();
         state.connections.retain(|connection| {
             let is_cut = connection.is_cut.load(Ordering::SeqCst);
             if is_cut {
-                connection.sockets.iter().for_each(close);
+                connection.sockets.iter().for_each(close_socket);
             }
             !is_cut
         });
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock_state(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn close(stream: &TcpStream) {
-    // Fails if the other side has already closed the connection.
+fn close_socket(stream: &TcpStream) {
+    // The shutdown fails if the other side has already closed the connection.
     let _ = stream.shutdown(Shutdown::Both);
 }
 
@@ -123,7 +123,7 @@ fn accept_connections(
             if forward_connection(stream.try_clone().expect("handle"), index, target, &state)
                 .is_none()
             {
-                close(&stream);
+                close_socket(&stream);
             }
         });
     }
@@ -140,9 +140,9 @@ fn forward_connection(
     let is_cut = Arc::new(AtomicBool::new(false));
     let mut sockets = vec![dialer.try_clone().ok()?];
     {
-        let mut state = lock(state);
+        let mut state = lock_state(state);
         if state.is_cut(from, index) {
-            // Stays open without a response until the network heals.
+            // The connection stays open without a response until the network heals.
             is_cut.store(true, Ordering::SeqCst);
             state.connections.push(Connection { from, to: index, sockets, is_cut });
             return Some(());
@@ -156,7 +156,7 @@ fn forward_connection(
         (node, dialer, Arc::clone(&is_cut)),
     ];
     {
-        let mut state = lock(state);
+        let mut state = lock_state(state);
         is_cut.store(state.is_cut(from, index), Ordering::SeqCst);
         state.connections.push(Connection { from, to: index, sockets, is_cut });
     }
@@ -180,7 +180,7 @@ fn read_handshake(dialer: &mut TcpStream) -> Option<(Vec<u8>, NodeId)> {
                 dialer.read_exact(&mut byte).ok()?;
                 bytes.push(byte[0]);
             }
-            _ => return None,
+            Ok(Parsed::Frame { .. }) | Err(_) => return None,
         }
     }
 }
@@ -197,12 +197,12 @@ fn copy_bytes(mut source: TcpStream, mut destination: TcpStream, is_cut: &Atomic
                     break;
                 }
             }
-            _ => break,
+            Ok(_) | Err(_) => break,
         }
     }
     // During a partition the other side must not notice that the connection ended.
     if !is_cut.load(Ordering::SeqCst) {
-        close(&source);
-        close(&destination);
+        close_socket(&source);
+        close_socket(&destination);
     }
 }

@@ -5,17 +5,13 @@ use std::collections::BTreeMap;
 
 const BUDGET_BYTES: usize = 1 << 20;
 
-fn offer_row(
-    rows: &mut RowCache,
-    namespace: RowNamespace,
-    key: &[u8],
-    value: &[u8],
-    seq: u64,
-    max_bytes: usize,
-) {
-    let entry = EntryRef { key, seq: Seq(seq), kind: EntryKind::Put, value };
-    let hash = key_hash(key);
-    if rows.admits(namespace, hash, &entry) {
+fn build_put<'a>(key: &'a [u8], value: &'a [u8], seq: u64) -> EntryRef<'a> {
+    EntryRef { key, seq: Seq(seq), kind: EntryKind::Put, value }
+}
+
+fn offer_row(rows: &mut RowCache, namespace: RowNamespace, entry: EntryRef<'_>, max_bytes: usize) {
+    let hash = key_hash(entry.key);
+    if rows.try_admit(namespace, hash, &entry) {
         rows.insert(namespace, hash, &entry, max_bytes);
     }
 }
@@ -27,9 +23,9 @@ fn get_row(rows: &RowCache, namespace: RowNamespace, key: &[u8]) -> Option<(u64,
 #[test]
 fn row_is_cached_from_the_second_read_until_removed() {
     let mut rows = RowCache::new(BUDGET_BYTES);
-    offer_row(&mut rows, RowNamespace(1), b"k", b"v", 7, BUDGET_BYTES);
+    offer_row(&mut rows, RowNamespace(1), build_put(b"k", b"v", 7), BUDGET_BYTES);
     assert_eq!(get_row(&rows, RowNamespace(1), b"k"), None, "read once");
-    offer_row(&mut rows, RowNamespace(1), b"k", b"v", 7, BUDGET_BYTES);
+    offer_row(&mut rows, RowNamespace(1), build_put(b"k", b"v", 7), BUDGET_BYTES);
     assert_eq!(get_row(&rows, RowNamespace(1), b"k"), Some((7, b"v".to_vec())));
     assert_eq!(get_row(&rows, RowNamespace(2), b"k"), None, "another namespace");
     rows.remove(RowNamespace(2), b"k", key_hash(b"k"));
@@ -46,13 +42,13 @@ fn large_rows_and_tombstones_are_not_admitted() {
     let hash = key_hash(b"k");
     for (kind, value) in [(EntryKind::Put, &large[..]), (EntryKind::Delete, &b""[..])] {
         let entry = EntryRef { key: b"k", seq: Seq(1), kind, value };
-        assert!(!rows.admits(RowNamespace(1), hash, &entry), "first read");
-        assert!(!rows.admits(RowNamespace(1), hash, &entry), "second read");
+        assert!(!rows.try_admit(RowNamespace(1), hash, &entry), "first read");
+        assert!(!rows.try_admit(RowNamespace(1), hash, &entry), "second read");
     }
     let mut too_small = RowCache::new(4096);
     let entry = EntryRef { key: b"k", seq: Seq(1), kind: EntryKind::Put, value: b"v" };
-    assert!(!too_small.admits(RowNamespace(1), hash, &entry), "first read");
-    assert!(!too_small.admits(RowNamespace(1), hash, &entry), "second read");
+    assert!(!too_small.try_admit(RowNamespace(1), hash, &entry), "first read");
+    assert!(!too_small.try_admit(RowNamespace(1), hash, &entry), "second read");
     assert_eq!(too_small.bytes(), 0);
 }
 
@@ -63,13 +59,13 @@ fn hot_rows_survive_a_flood_within_the_limit() {
     let hot = |n: u32| format!("hot{n}").into_bytes();
     for n in 0..2 {
         (0..50).for_each(|key| {
-            offer_row(&mut rows, RowNamespace(1), &hot(key), &[3; 100], n, max_bytes)
+            offer_row(&mut rows, RowNamespace(1), build_put(&hot(key), &[3; 100], n), max_bytes)
         });
     }
     for n in 0..20_000u32 {
         let key = format!("flood{n}").into_bytes();
-        offer_row(&mut rows, RowNamespace(1), &key, &[4; 100], 1, max_bytes);
-        offer_row(&mut rows, RowNamespace(1), &key, &[4; 100], 1, max_bytes);
+        offer_row(&mut rows, RowNamespace(1), build_put(&key, &[4; 100], 1), max_bytes);
+        offer_row(&mut rows, RowNamespace(1), build_put(&key, &[4; 100], 1), max_bytes);
         get_row(&rows, RowNamespace(1), &hot(n % 50));
         assert!(rows.bytes() <= max_bytes, "{} bytes after {n}", rows.bytes());
     }
@@ -92,7 +88,6 @@ proptest! {
             let id = (namespace, key.clone());
             match op {
                 0 => {
-                    // A write.
                     rows.remove(RowNamespace(namespace), &key, key_hash(&key));
                     newest.insert(id, (seq as u64, vec![seq as u8; len]));
                 }
@@ -103,7 +98,8 @@ proptest! {
                     Some(found) => prop_assert_eq!(Some(&found), newest.get(&id)),
                     None => {
                         if let Some((seq, value)) = newest.get(&id) {
-                            offer_row(&mut rows, RowNamespace(namespace), &key, value, *seq, 64 << 10);
+                            let entry = build_put(&key, value, *seq);
+                            offer_row(&mut rows, RowNamespace(namespace), entry, 64 << 10);
                         }
                     }
                 },
@@ -120,7 +116,7 @@ fn used_rows_of_an_evicted_chunk_leave_room_for_the_new_row() {
     let mut inserted = 0;
     for key in (0..2000_u32).map(u32::to_le_bytes) {
         for _ in 0..2 {
-            offer_row(&mut rows, RowNamespace(1), &key, &value, 1, BUDGET_BYTES);
+            offer_row(&mut rows, RowNamespace(1), build_put(&key, &value, 1), BUDGET_BYTES);
         }
         inserted += usize::from(get_row(&rows, RowNamespace(1), &key).is_some());
     }

@@ -2,7 +2,7 @@ use super::*;
 use crate::TableUid;
 use proptest::prelude::*;
 
-fn key(n: u64) -> BlockKey {
+fn build_key(n: u64) -> BlockKey {
     BlockKey { uid: TableUid(n % 7), offset: n / 7 * 4096 }
 }
 
@@ -32,10 +32,10 @@ proptest! {
         let mut cache = S3Fifo::new(budget);
         for (n, bytes, slot_hint, action) in steps {
             let slot_hint = Cell::new(slot_hint);
-            match cache.get(key(n), &slot_hint).map(|(block, _)| *block) {
+            match cache.get(build_key(n), &slot_hint).map(|(block, _)| *block) {
                 Some(_) if action == 4 => {
-                    cache.remove(key(n));
-                    prop_assert_eq!(cache.peek(key(n), &slot_hint), None);
+                    cache.remove(build_key(n));
+                    prop_assert_eq!(cache.peek(build_key(n), &slot_hint), None);
                 }
                 Some(found) => {
                     prop_assert_eq!(found, n);
@@ -43,11 +43,11 @@ proptest! {
                 }
                 None if action < 2 => {
                     match action {
-                        0 => cache.insert(key(n), n, bytes),
-                        _ => cache.insert_warm(key(n), n, bytes),
+                        0 => cache.insert(build_key(n), n, bytes),
+                        _ => cache.insert_warm(build_key(n), n, bytes),
                     }
-                    let fits = bytes as u64 + SLOT_OVERHEAD <= budget;
-                    prop_assert_eq!(cache.peek(key(n), &slot_hint).is_some(), fits);
+                    let fits = bytes as u64 + SLOT_OVERHEAD_BYTES <= budget;
+                    prop_assert_eq!(cache.peek(build_key(n), &slot_hint).is_some(), fits);
                 }
                 None => {}
             }
@@ -60,17 +60,17 @@ proptest! {
 fn slots_of_removed_blocks_are_reused() {
     let mut cache = S3Fifo::new(1 << 30);
     for n in 0..100_000 {
-        cache.insert(key(n), n, 1000);
-        check_sometimes(&cache, n);
+        cache.insert(build_key(n), n, 1000);
+        sample_invariants(&cache, n);
         if n >= 10 {
-            cache.remove(key(n - 10));
+            cache.remove(build_key(n - 10));
         }
     }
     assert_eq!(cache.by_key.len(), 10);
     assert!(cache.slots.len() < 1000, "{} slots for ten blocks", cache.slots.len());
 }
 
-fn check_sometimes(cache: &S3Fifo<u64>, n: u64) {
+fn sample_invariants(cache: &S3Fifo<u64>, n: u64) {
     if n.is_multiple_of(997) {
         check_invariants(cache);
     }
@@ -78,30 +78,30 @@ fn check_sometimes(cache: &S3Fifo<u64>, n: u64) {
 
 #[test]
 fn scan_evicts_no_used_block() {
-    let mut cache = S3Fifo::new(100 * (1000 + SLOT_OVERHEAD));
+    let mut cache = S3Fifo::new(100 * (1000 + SLOT_OVERHEAD_BYTES));
     let slot_hint = Cell::new(0);
     for round in 0..3 {
         for n in 0..50 {
-            if cache.get(key(n), &slot_hint).is_none() {
+            if cache.get(build_key(n), &slot_hint).is_none() {
                 assert_eq!(round, 0, "block {n} is gone");
-                cache.insert(key(n), n, 1000);
+                cache.insert(build_key(n), n, 1000);
             }
         }
     }
     for n in 1000..2000 {
-        cache.insert(key(n), n, 1000);
+        cache.insert(build_key(n), n, 1000);
     }
-    assert!((0..50).all(|n| cache.peek(key(n), &slot_hint) == Some(&n)));
+    assert!((0..50).all(|n| cache.peek(build_key(n), &slot_hint) == Some(&n)));
     check_invariants(&cache);
 }
 
 /// A cache of 100 blocks whose main queue is full of blocks that are no longer used.
 fn build_settled_cache() -> (S3Fifo<u64>, Cell<u32>) {
-    let mut cache = S3Fifo::new(100 * (1000 + SLOT_OVERHEAD));
+    let mut cache = S3Fifo::new(100 * (1000 + SLOT_OVERHEAD_BYTES));
     let slot_hint = Cell::new(0);
     for n in 0..300 {
-        cache.insert(key(n), n, 1000);
-        cache.get(key(n), &slot_hint);
+        cache.insert(build_key(n), n, 1000);
+        cache.get(build_key(n), &slot_hint);
     }
     (cache, slot_hint)
 }
@@ -111,9 +111,9 @@ fn warm_blocks_survive_while_they_are_read() {
     let (mut cache, slot_hint) = build_settled_cache();
     // Half of the budget, five times the small queue.
     for n in 1000..1050 {
-        cache.insert_warm(key(n), n, 1000);
+        cache.insert_warm(build_key(n), n, 1000);
     }
-    assert!((1000..1050).all(|n| cache.get(key(n), &slot_hint).is_some()));
+    assert!((1000..1050).all(|n| cache.get(build_key(n), &slot_hint).is_some()));
     check_invariants(&cache);
 }
 
@@ -121,8 +121,8 @@ fn warm_blocks_survive_while_they_are_read() {
 fn offer_warm(cache: &mut S3Fifo<u64>, keys: std::ops::Range<u64>) -> Vec<u64> {
     let mut admitted = Vec::new();
     for n in keys {
-        if cache.admits_warm() {
-            cache.insert_warm(key(n), n, 1000);
+        if cache.try_admit_warm() {
+            cache.insert_warm(build_key(n), n, 1000);
             admitted.push(n);
         }
     }
@@ -138,7 +138,7 @@ fn unread_warm_blocks_are_sampled_until_read_again() {
     // From here on every admitted block is read.
     for first in (6000..40_000).step_by(10) {
         for n in offer_warm(&mut cache, first..first + 10) {
-            cache.get(key(n), &slot_hint);
+            cache.get(build_key(n), &slot_hint);
         }
     }
     assert_eq!(offer_warm(&mut cache, 50_000..50_100).len(), 100, "all are admitted again");
@@ -150,12 +150,12 @@ fn unread_warm_blocks_evict_no_used_block() {
     let (mut cache, slot_hint) = build_settled_cache();
     let mut lost = 0;
     for written in 1000..5000 {
-        cache.insert_warm(key(written), written, 1000);
+        cache.insert_warm(build_key(written), written, 1000);
         // Rarer than one round of the main queue if all warm blocks entered it.
         for n in (500..530).filter(|_| written % 150 == 0) {
-            if cache.get(key(n), &slot_hint).is_none() {
-                cache.insert(key(n), n, 1000);
-                cache.get(key(n), &slot_hint);
+            if cache.get(build_key(n), &slot_hint).is_none() {
+                cache.insert(build_key(n), n, 1000);
+                cache.get(build_key(n), &slot_hint);
                 lost += usize::from(written > 3000);
             }
         }
@@ -166,22 +166,22 @@ fn unread_warm_blocks_evict_no_used_block() {
 
 #[test]
 fn block_that_returns_soon_enters_the_main_queue() {
-    let mut cache = S3Fifo::new(20 * (1000 + SLOT_OVERHEAD));
+    let mut cache = S3Fifo::new(20 * (1000 + SLOT_OVERHEAD_BYTES));
     let slot_hint = Cell::new(0);
     // The ghost queue is as long as the main queue.
     for n in 0..10 {
-        cache.insert(key(n), n, 1000);
-        cache.get(key(n), &slot_hint);
+        cache.insert(build_key(n), n, 1000);
+        cache.get(build_key(n), &slot_hint);
     }
     for n in 100..120 {
-        cache.insert(key(n), n, 1000);
+        cache.insert(build_key(n), n, 1000);
     }
-    let evicted = (100..120).find(|n| cache.peek(key(*n), &slot_hint).is_none()).unwrap();
-    cache.insert(key(evicted), evicted, 1000);
+    let evicted = (100..120).find(|n| cache.peek(build_key(*n), &slot_hint).is_none()).unwrap();
+    cache.insert(build_key(evicted), evicted, 1000);
     for n in 200..230 {
-        cache.insert(key(n), n, 1000);
+        cache.insert(build_key(n), n, 1000);
     }
-    assert_eq!(cache.peek(key(evicted), &slot_hint), Some(&evicted));
+    assert_eq!(cache.peek(build_key(evicted), &slot_hint), Some(&evicted));
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn follower_is_woken_once() {
     let loads = SingleFlight::default();
     let leader = join_as_leader(&loads);
     let follower = join_as_follower(&loads);
-    let (waker, woken) = counting_waker();
+    let (waker, woken) = build_counting_waker();
     let mut waits = Box::pin(follower.wait());
     let mut cx = std::task::Context::from_waker(&waker);
     // Repeated polls register one waker.
@@ -77,7 +77,7 @@ impl std::task::Wake for WakeCounter {
     }
 }
 
-fn counting_waker() -> (Waker, std::sync::Arc<WakeCounter>) {
+fn build_counting_waker() -> (Waker, std::sync::Arc<WakeCounter>) {
     let woken = std::sync::Arc::<WakeCounter>::default();
     (Waker::from(woken.clone()), woken)
 }

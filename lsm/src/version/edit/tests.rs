@@ -4,13 +4,13 @@ use proptest::prelude::*;
 use std::path::Path;
 use std::time::Duration;
 
-fn keyspace() -> impl Strategy<Value = KeyspaceId> {
+fn generate_keyspace() -> impl Strategy<Value = KeyspaceId> {
     prop_oneof![Just(KeyspaceId::DEFAULT), any::<u32>().prop_map(KeyspaceId)]
 }
 
-fn table() -> impl Strategy<Value = TableMeta> {
+fn generate_table() -> impl Strategy<Value = TableMeta> {
     let key = || proptest::collection::vec(any::<u8>(), 0..40);
-    (keyspace(), 0..LEVELS as u8, any::<[u64; 7]>(), key(), key()).prop_map(
+    (generate_keyspace(), 0..LEVELS as u8, any::<[u64; 7]>(), key(), key()).prop_map(
         |(keyspace, level, [run, id, uid, oldest, newest, all, half], first, last)| TableMeta {
             keyspace,
             level,
@@ -33,22 +33,22 @@ fn table() -> impl Strategy<Value = TableMeta> {
     )
 }
 
-fn accepted_loss() -> impl Strategy<Value = AcceptedLoss> {
-    (keyspace(), any::<u64>().prop_map(TableId), any::<u64>())
+fn generate_accepted_loss() -> impl Strategy<Value = AcceptedLoss> {
+    (generate_keyspace(), any::<u64>().prop_map(TableId), any::<u64>())
         .prop_map(|(keyspace, table, offset)| AcceptedLoss { keyspace, table, offset })
 }
 
-fn sums() -> impl Strategy<Value = Rc<Sums>> {
+fn generate_sums() -> impl Strategy<Value = Rc<Sums>> {
     let sum = (0u16..600, any::<u8>(), 1..=u64::MAX);
-    proptest::collection::vec(sum, 1..9).prop_map(|sums| sums_of(&sums))
+    proptest::collection::vec(sum, 1..9).prop_map(|sums| build_sums(&sums))
 }
 
-fn range() -> impl Strategy<Value = ScanRange> {
+fn generate_range() -> impl Strategy<Value = ScanRange> {
     let key = |min| proptest::collection::vec(any::<u8>(), min..9);
     (key(0), proptest::option::of(key(1))).prop_map(|(start, end)| ScanRange { start, end })
 }
 
-fn options() -> impl Strategy<Value = KeyspaceOptions> {
+fn generate_options() -> impl Strategy<Value = KeyspaceOptions> {
     proptest::option::of(0u64..1000).prop_map(|ttl| KeyspaceOptions {
         default_ttl: ttl.map(Duration::from_secs),
         ..KeyspaceOptions::default()
@@ -58,16 +58,18 @@ fn options() -> impl Strategy<Value = KeyspaceOptions> {
 proptest! {
     #[test]
     fn edit_round_trips_and_truncation_is_detected(
-        added in proptest::collection::vec(table(), 0..8),
+        added in proptest::collection::vec(generate_table(), 0..8),
         removed in proptest::collection::vec(any::<u64>().prop_map(TableId), 0..8),
-        dropped in proptest::collection::vec(keyspace(), 0..3),
-        defined in proptest::collection::vec((keyspace(), options()), 0..3),
-        policies in proptest::collection::vec((keyspace(), "\\PC{0,20}"), 0..3),
-        flushed in proptest::collection::vec((keyspace(), any::<u64>().prop_map(Seq)), 0..3),
-        sums in proptest::collection::btree_map(keyspace(), sums(), 0..3),
-        damaged in proptest::collection::vec(table(), 0..4),
-        accepted in proptest::collection::vec((keyspace(), range()), 0..2),
-        accepted_losses in proptest::collection::vec(accepted_loss(), 0..3),
+        dropped in proptest::collection::vec(generate_keyspace(), 0..3),
+        defined in proptest::collection::vec((generate_keyspace(), generate_options()), 0..3),
+        policies in proptest::collection::vec((generate_keyspace(), "\\PC{0,20}"), 0..3),
+        flushed in proptest::collection::vec(
+            (generate_keyspace(), any::<u64>().prop_map(Seq)), 0..3,
+        ),
+        sums in proptest::collection::btree_map(generate_keyspace(), generate_sums(), 0..3),
+        damaged in proptest::collection::vec(generate_table(), 0..4),
+        accepted in proptest::collection::vec((generate_keyspace(), generate_range()), 0..2),
+        accepted_losses in proptest::collection::vec(generate_accepted_loss(), 0..3),
         numbers in any::<(u64, u64, u64)>(),
         cut in any::<proptest::sample::Index>(),
     ) {
@@ -94,7 +96,7 @@ proptest! {
 }
 
 /// Sums by group and slot.
-fn sums_of(sums: &[(u16, u8, u64)]) -> Rc<Sums> {
+fn build_sums(sums: &[(u16, u8, u64)]) -> Rc<Sums> {
     let mut all = Sums::default();
     sums.iter().for_each(|(group, slot, delta)| {
         all.add(Addition { group: *group, slot: *slot, delta: *delta });
@@ -102,7 +104,7 @@ fn sums_of(sums: &[(u16, u8, u64)]) -> Rc<Sums> {
     Rc::new(all)
 }
 
-fn meta() -> TableMeta {
+fn build_meta() -> TableMeta {
     TableMeta {
         keyspace: KeyspaceId::DEFAULT,
         level: 0,
@@ -126,10 +128,10 @@ fn contradictory_edits_are_rejected_with_the_reason() {
     let mut state = ManifestState::default();
     let edit = VersionEdit { removed: vec![TableId(3)], ..VersionEdit::default() };
     assert!(state.apply(&edit).unwrap_err().contains("table 3"));
-    let add = VersionEdit { added: vec![meta()], ..VersionEdit::default() };
+    let add = VersionEdit { added: vec![build_meta()], ..VersionEdit::default() };
     state.apply(&add).unwrap();
     assert!(state.apply(&add).unwrap_err().contains("twice"));
-    let moved = TableMeta { level: 1, ..meta() };
+    let moved = TableMeta { level: 1, ..build_meta() };
     let edit = VersionEdit {
         added: vec![moved.clone()],
         removed: vec![TableId(1)],
@@ -137,7 +139,7 @@ fn contradictory_edits_are_rejected_with_the_reason() {
     };
     state.apply(&edit).unwrap();
     assert_eq!(as_edit(&state).added, vec![moved]);
-    let stray = TableMeta { keyspace: KeyspaceId(7), id: TableId(2), ..meta() };
+    let stray = TableMeta { keyspace: KeyspaceId(7), id: TableId(2), ..build_meta() };
     let edit = VersionEdit { added: vec![stray], ..VersionEdit::default() };
     assert!(state.apply(&edit).unwrap_err().contains("unknown keyspace 7"));
     let edit = VersionEdit { flushed: vec![(KeyspaceId(7), Seq(1))], ..VersionEdit::default() };
@@ -157,7 +159,7 @@ fn edit_that_makes_a_run_overlap_is_rejected() {
         run,
         first: first.into(),
         last: last.into(),
-        ..meta()
+        ..build_meta()
     };
     let add = |added| VersionEdit { added, ..VersionEdit::default() };
     let disjoint = vec![table(1, 1, b"a", b"c"), table(2, 1, b"d", b"f"), table(3, 2, b"b", b"e")];
@@ -175,17 +177,17 @@ fn edit_that_makes_a_run_overlap_is_rejected() {
 fn recreated_keyspace_starts_without_its_old_tables() {
     let id = KeyspaceId(7);
     let mut state = ManifestState::default();
-    let own = TableMeta { keyspace: id, id: TableId(2), ..meta() };
+    let own = TableMeta { keyspace: id, id: TableId(2), ..build_meta() };
     let define = (id, KeyspaceOptions::default());
     let edit = VersionEdit {
         defined: vec![define.clone()],
-        added: vec![meta(), own],
+        added: vec![build_meta(), own],
         flushed: vec![(id, Seq(5))],
         ..VersionEdit::default()
     };
     state.apply(&edit).unwrap();
-    assert!(state.must_replay(id, Seq(6)));
-    assert!(!state.must_replay(id, Seq(5)));
+    assert!(state.is_unflushed(id, Seq(6)));
+    assert!(!state.is_unflushed(id, Seq(5)));
     assert_eq!(state.min_flushed(), Seq(0));
     assert_eq!(state.max_flushed(), Seq(5));
     let rebuilt = VersionEdit::decode(&as_edit(&state).encode()).unwrap();
@@ -194,40 +196,43 @@ fn recreated_keyspace_starts_without_its_old_tables() {
     assert_eq!(copy, state);
     state.apply(&VersionEdit { dropped: vec![id], ..VersionEdit::default() }).unwrap();
     assert_eq!(state.tables.iter().map(|table| table.id).collect::<Vec<_>>(), [TableId(1)]);
-    assert!(!state.must_replay(id, Seq(6)));
+    assert!(!state.is_unflushed(id, Seq(6)));
     let recreated = VersionEdit {
         defined: vec![define],
         flushed: vec![(id, Seq(9))],
         ..VersionEdit::default()
     };
     state.apply(&recreated).unwrap();
-    assert!(state.must_replay(id, Seq(10)));
-    assert!(!state.must_replay(id, Seq(9)));
+    assert!(state.is_unflushed(id, Seq(10)));
+    assert!(!state.is_unflushed(id, Seq(9)));
 }
 
 #[test]
 fn accepted_loss_is_kept_while_its_table_is_live() {
     let block = DamagedRange {
         offset: 4096,
-        ..DamagedRange::whole_table(&meta(), "1.sst".as_ref(), Seq(6))
+        ..DamagedRange::whole_table(&build_meta(), "1.sst".as_ref(), Seq(6))
     };
-    let whole = DamagedRange::whole_table(&meta(), "1.sst".as_ref(), Seq(6));
+    let whole = DamagedRange::whole_table(&build_meta(), "1.sst".as_ref(), Seq(6));
     let mut state = ManifestState::default();
-    let found =
-        VersionEdit { added: vec![meta()], damaged: vec![block, whole], ..VersionEdit::default() };
+    let found = VersionEdit {
+        added: vec![build_meta()],
+        damaged: vec![block, whole],
+        ..VersionEdit::default()
+    };
     state.apply(&found).unwrap();
     let accepted = VersionEdit {
         accepted: vec![(KeyspaceId::DEFAULT, ScanRange::default())],
         ..VersionEdit::default()
     };
     state.apply(&accepted).unwrap();
-    let loss = AcceptedLoss { keyspace: KeyspaceId::DEFAULT, table: meta().id, offset: 4096 };
+    let loss = AcceptedLoss { keyspace: KeyspaceId::DEFAULT, table: build_meta().id, offset: 4096 };
     assert_eq!(state.accepted_losses, [loss]);
     assert_eq!(state.damaged, []);
     let mut copy = ManifestState::default();
     copy.apply(&VersionEdit::decode(&as_edit(&state).encode()).unwrap()).unwrap();
     assert_eq!(copy, state);
-    let moved = TableMeta { level: 1, ..meta() };
+    let moved = TableMeta { level: 1, ..build_meta() };
     let edit =
         VersionEdit { removed: vec![TableId(1)], added: vec![moved], ..VersionEdit::default() };
     state.apply(&edit).unwrap();
@@ -240,14 +245,14 @@ fn accepted_loss_is_kept_while_its_table_is_live() {
 fn sums_are_added_and_end_with_their_keyspace() {
     let id = KeyspaceId(7);
     let mut state = ManifestState::default();
-    let add = VersionEdit { sums: vec![(id, sums_of(&[(1, 2, 3)]))], ..VersionEdit::default() };
+    let add = VersionEdit { sums: vec![(id, build_sums(&[(1, 2, 3)]))], ..VersionEdit::default() };
     assert!(state.apply(&add).unwrap_err().contains("unknown keyspace 7"));
     let define =
         VersionEdit { defined: vec![(id, KeyspaceOptions::default())], ..VersionEdit::default() };
     state.apply(&define).unwrap();
     state.apply(&add).unwrap();
     state.apply(&add).unwrap();
-    assert_eq!(state.keyspaces[&id].sums, sums_of(&[(1, 2, 6)]));
+    assert_eq!(state.keyspaces[&id].sums, build_sums(&[(1, 2, 6)]));
     let mut copy = ManifestState::default();
     copy.apply(&VersionEdit::decode(&as_edit(&state).encode()).unwrap()).unwrap();
     assert_eq!(copy, state);
@@ -261,18 +266,18 @@ fn sums_are_added_and_end_with_their_keyspace() {
 fn encoding_matches_the_documented_bytes() {
     let id = KeyspaceId(258);
     let options = KeyspaceOptions { memtable_percent: Some(25), ..KeyspaceOptions::default() };
-    let damaged = TableMeta { keyspace: id, ..meta() };
+    let damaged = TableMeta { keyspace: id, ..build_meta() };
     let edit = VersionEdit {
         removed: vec![TableId(3)],
         dropped: vec![KeyspaceId(1)],
         defined: vec![(id, options)],
         policies: vec![(id, "t".into())],
-        added: vec![TableMeta { keyspace: id, level: 2, id: TableId(4), ..meta() }],
+        added: vec![TableMeta { keyspace: id, level: 2, id: TableId(4), ..build_meta() }],
         accepted: vec![(id, ScanRange { start: b"s".to_vec(), end: Some(b"t".to_vec()) })],
         damaged: vec![DamagedRange::whole_table(&damaged, "4.sst".as_ref(), Seq(6))],
         accepted_losses: vec![AcceptedLoss { keyspace: id, table: TableId(9), offset: 4096 }],
         flushed: vec![(id, Seq(50))],
-        sums: vec![(id, sums_of(&[(513, 9, 3), (513, 255, 4)]))],
+        sums: vec![(id, build_sums(&[(513, 9, 3), (513, 255, 4)]))],
         counters: ManifestCounters { next_table: 5, last_seq: Seq(100), wal_floor: 7 },
     };
     let golden = b"\x02\x03\0\0\0\0\0\0\0\

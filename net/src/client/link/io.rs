@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::{Reply, Shared};
+use super::{LinkInner, Reply};
 use crate::client::ClientError;
 use crate::client::tls::TLS_ALERT;
 use crate::codec::{ErrorReply, Hello, HelloReply, Request};
@@ -81,12 +81,15 @@ fn decode_hello_reply(frame: &ReplyFrame<'_>) -> Result<HelloReply, ClientError>
             let text = ErrorReply::decode(frame.body).unwrap_or_default().text.to_owned();
             Err(ClientError::Server { code, text, possibly_applied: false })
         }
-        _ => Err(ClientError::Protocol("the first reply is not a HELLO reply".to_owned())),
+        Status::Ok | Status::NotFound => Err(ClientError::Protocol(format!(
+            "the first reply has operation {}, expected HELLO",
+            frame.header.op
+        ))),
     }
 }
 
 /// Closes the link when the task ends, even if it panics or is aborted.
-struct CloseOnDrop(Arc<Shared>);
+struct CloseOnDrop(Arc<LinkInner>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
@@ -99,18 +102,18 @@ impl Drop for CloseOnDrop {
 pub(super) async fn run_connection(
     stream: impl AsyncRead + AsyncWrite,
     surplus: Vec<u8>,
-    shared: Arc<Shared>,
+    shared: Arc<LinkInner>,
 ) {
     let guard = CloseOnDrop(shared);
     let (read, write) = tokio::io::split(stream);
-    // The cause makes no difference to pending requests.
+    // Pending requests fail with `LinkLost` whatever the error, so the results are dropped.
     tokio::select! {
         _ = read_replies(read, surplus, &guard.0) => {}
         _ = write_requests(write, &guard.0) => {}
     }
 }
 
-async fn write_requests(mut socket: impl AsyncWrite + Unpin, shared: &Shared) -> io::Result<()> {
+async fn write_requests(mut socket: impl AsyncWrite + Unpin, shared: &LinkInner) -> io::Result<()> {
     let mut batch = Vec::new();
     loop {
         shared.output_ready.notified().await;
@@ -130,7 +133,7 @@ async fn write_requests(mut socket: impl AsyncWrite + Unpin, shared: &Shared) ->
 async fn read_replies(
     mut socket: impl AsyncRead + Unpin,
     mut input: Vec<u8>,
-    shared: &Shared,
+    shared: &LinkInner,
 ) -> io::Result<()> {
     loop {
         let need = deliver_replies(&mut input, shared)?;
@@ -146,7 +149,7 @@ async fn read_replies(
 }
 
 /// Delivers all complete frames. Returns the input length that the next frame needs.
-fn deliver_replies(input: &mut Vec<u8>, shared: &Shared) -> io::Result<usize> {
+fn deliver_replies(input: &mut Vec<u8>, shared: &LinkInner) -> io::Result<usize> {
     let mut consumed_total = 0;
     loop {
         match ReplyFrame::parse(&input[consumed_total..], shared.max_reply) {

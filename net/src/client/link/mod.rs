@@ -10,13 +10,14 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use coronet_ring::NodeId;
+use coronet_ring::{Epoch, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::codec::{Hello, HelloReply};
+use crate::error::Status;
 use crate::frame::ReplyHeader;
 
 use super::clock::ClockReading;
@@ -43,6 +44,14 @@ pub(super) struct Replies {
 }
 
 impl Replies {
+    pub fn status(&self) -> Status {
+        self.last.header.status
+    }
+
+    pub fn epoch(&self) -> Epoch {
+        self.last.header.epoch
+    }
+
     pub fn frames(&self) -> impl Iterator<Item = &Reply> {
         self.earlier.iter().chain(std::iter::once(&self.last))
     }
@@ -82,9 +91,16 @@ struct State {
     last_received: Option<Instant>,
 }
 
+impl State {
+    fn is_stalled(&self, timeout: Duration) -> bool {
+        self.last_received.is_none_or(|at| at.elapsed() >= timeout)
+            && self.pending.values().any(|pending| pending.queued_at.elapsed() >= timeout)
+    }
+}
+
 /// State shared by the handle and the connection's task.
 #[derive(Debug)]
-struct Shared {
+struct LinkInner {
     node: NodeId,
     state: Mutex<State>,
     /// Notified when there is output or the link was closed.
@@ -98,7 +114,7 @@ struct Shared {
 /// Handle of a connection. Dropping it closes the connection.
 #[derive(Debug)]
 pub(super) struct Link {
-    shared: Arc<Shared>,
+    shared: Arc<LinkInner>,
     task: AbortHandle,
     pub clock: ClockReading,
 }
@@ -112,7 +128,7 @@ impl Link {
     ) -> Result<(Self, HelloReply), ClientError> {
         let (reply, surplus) = io::exchange_hello(&mut stream, hello).await?;
         let permits = max_in_flight.min(reply.in_flight).max(1);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LinkInner {
             node: reply.node_id,
             state: Mutex::new(State { next_id: 1, ..State::default() }),
             output_ready: Notify::new(),
@@ -148,13 +164,7 @@ impl Link {
     /// Closes the connection if nothing arrived for `timeout` while a request was pending for as
     /// long.
     pub fn close_if_stalled(&self, timeout: Duration) {
-        let is_stalled = {
-            let state = lock(&self.shared.state);
-            let now = Instant::now();
-            let is_overdue = |since: Instant| now.duration_since(since) >= timeout;
-            state.last_received.is_none_or(is_overdue)
-                && state.pending.values().any(|pending| is_overdue(pending.queued_at))
-        };
+        let is_stalled = lock(&self.shared.state).is_stalled(timeout);
         if is_stalled {
             self.disconnect();
         }
@@ -188,7 +198,7 @@ impl Drop for Link {
     }
 }
 
-impl Shared {
+impl LinkInner {
     fn enqueue_request(
         &self,
         permit: OwnedSemaphorePermit,
@@ -254,12 +264,12 @@ impl Shared {
 
     /// Closes the link and fails all pending requests.
     fn close(&self) {
-        let (taken_bytes, pending) = {
-            let mut state = lock(&self.state);
-            state.is_closed = true;
-            state.output = Vec::new();
-            (state.taken_bytes, std::mem::take(&mut state.pending))
-        };
+        let mut state = lock(&self.state);
+        state.is_closed = true;
+        state.output = Vec::new();
+        let taken_bytes = state.taken_bytes;
+        let pending = std::mem::take(&mut state.pending);
+        drop(state);
         self.in_flight.close();
         self.output_ready.notify_one();
         self.output_taken.notify_waiters();

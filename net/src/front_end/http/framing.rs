@@ -12,7 +12,7 @@ use httparse::Status;
 use super::refusal::Refusal;
 
 const MAX_HEADERS: usize = 64;
-/// Longest line with the size of a chunk, and longest trailer section.
+/// Includes the chunk's size, its extension and the line ending.
 const MAX_CHUNK_LINE_BYTES: usize = 256;
 const MAX_TRAILER_BYTES: usize = 4 << 10;
 
@@ -132,7 +132,7 @@ impl Framing {
         };
         check_head_length(head_len, limits)?;
         let after_head = &input[head_len..];
-        let (body, body_len) = match head.body_length()? {
+        let (body, body_len) = match head.parse_body_length()? {
             BodyLength::Bytes(len) if len > limits.body => return Err(Refusal::body(limits.body)),
             BodyLength::Bytes(len) => match after_head.get(..len) {
                 Some(body) => (Cow::Borrowed(body), len),
@@ -153,7 +153,8 @@ impl Framing {
         Ok(Framed::Message(Message { head, body, consumed: head_len + body_len }))
     }
 
-    /// Like [`Self::parse`], but does not wait for the body. One `Framing` serves only one of them.
+    /// Like [`Self::parse`], but does not wait for the body.
+    /// Use either this method or `parse` on one `Framing`: both advance `searched`.
     pub(super) fn parse_head<'a>(
         &mut self,
         input: &'a [u8],
@@ -177,7 +178,7 @@ impl Framing {
     fn wait_for_body<'a>(&mut self, head: &Head<'a>) -> Result<Framed<'a>, Refusal> {
         let expects = head.get(Field::Expect).filter(|_| head.is_1_1);
         if expects.is_some_and(|value| !value.eq_ignore_ascii_case("100-continue")) {
-            return Err(Refusal::fatal(417, "the only supported expectation is 100-continue"));
+            return Err(Refusal::fatal(417, "header Expect is unsupported: use 100-continue"));
         }
         let wants_continue = expects.is_some() && !self.has_continued;
         self.has_continued |= wants_continue;
@@ -195,11 +196,23 @@ impl Framing {
     }
 }
 
+/// Index of a header in [`FIELDS`].
+fn find_field(name: &str) -> Option<usize> {
+    FIELDS.iter().position(|(known, _)| name.eq_ignore_ascii_case(known))
+}
+
+fn has_option(options: &str, name: &str) -> bool {
+    options.split(',').any(|option| option.trim().eq_ignore_ascii_case(name))
+}
+
 fn check_head_length(len: usize, limits: MessageLimits) -> Result<(), Refusal> {
     if len <= limits.head {
         return Ok(());
     }
-    let text = format!("the request line and headers exceed {} bytes", limits.head);
+    let text = format!(
+        "the request head has {len} bytes, the limit is {}: send fewer headers",
+        limits.head
+    );
     Err(Refusal::fatal(431, text))
 }
 
@@ -220,16 +233,21 @@ impl<'a> Head<'a> {
             fields: [None; FIELDS.len()],
         };
         for header in request.headers.iter() {
-            let matches_name = |(name, _): &(&str, Field)| header.name.eq_ignore_ascii_case(name);
-            let Some(index) = FIELDS.iter().position(matches_name) else { continue };
+            let Some(index) = find_field(header.name) else { continue };
             let Ok(value) = std::str::from_utf8(header.value) else {
-                return Err(Refusal::fatal(400, format!("header {}: not UTF-8", header.name)));
+                return Err(Refusal::fatal(
+                    400,
+                    format!("header {}: invalid text, use UTF-8", header.name),
+                ));
             };
             let field = &mut head.fields[index];
             match FIELDS[index].1 {
                 Field::Accept if field.is_some() => {}
                 _ if field.is_some() => {
-                    return Err(Refusal::fatal(400, format!("header {}: repeated", header.name)));
+                    return Err(Refusal::fatal(
+                        400,
+                        format!("header {}: repeated, send it once", header.name),
+                    ));
                 }
                 // Trim only what proxies trim, so that both agree on the body length.
                 _ => *field = Some(value.trim_matches([' ', '\t'])),
@@ -249,13 +267,11 @@ impl<'a> Head<'a> {
     /// Whether further requests may follow.
     pub(super) fn is_keep_alive(&self) -> bool {
         let Some(options) = self.get(Field::Connection) else { return self.is_1_1 };
-        let has =
-            |name: &str| options.split(',').any(|option| option.trim().eq_ignore_ascii_case(name));
-        if self.is_1_1 { !has("close") } else { has("keep-alive") }
+        if self.is_1_1 { !has_option(options, "close") } else { has_option(options, "keep-alive") }
     }
 
     /// The value of `Connection` in the response, if it needs one.
-    pub(super) fn connection_header(&self) -> Option<&'static str> {
+    pub(super) fn choose_connection_header(&self) -> Option<&'static str> {
         match (self.is_keep_alive(), self.is_1_1) {
             (false, _) => Some("close"),
             (true, false) => Some("keep-alive"),
@@ -263,7 +279,7 @@ impl<'a> Head<'a> {
         }
     }
 
-    fn body_length(&self) -> Result<BodyLength, Refusal> {
+    fn parse_body_length(&self) -> Result<BodyLength, Refusal> {
         match (self.get(Field::ContentLength), self.get(Field::TransferEncoding)) {
             (None, None) => Ok(BodyLength::Bytes(0)),
             (Some(len), None) => {
@@ -271,18 +287,22 @@ impl<'a> Head<'a> {
                 let len = if is_number {
                     len.parse().unwrap_or(usize::MAX)
                 } else {
-                    return Err(Refusal::fatal(400, "header Content-Length: not a number"));
+                    return Err(Refusal::fatal(
+                        400,
+                        format!("header Content-Length is {len:?}: use a decimal number"),
+                    ));
                 };
                 Ok(BodyLength::Bytes(len))
             }
             (None, Some(coding)) if self.is_1_1 && coding.eq_ignore_ascii_case("chunked") => {
                 Ok(BodyLength::Chunked)
             }
-            (None, Some(_)) => {
-                Err(Refusal::fatal(501, "the only supported transfer coding is chunked"))
-            }
+            (None, Some(coding)) => Err(Refusal::fatal(
+                501,
+                format!("transfer coding {coding:?} is unsupported: use chunked and HTTP/1.1"),
+            )),
             (Some(_), Some(_)) => {
-                let text = "Content-Length and Transfer-Encoding exclude each other";
+                let text = "Content-Length and Transfer-Encoding exclude each other: send only one";
                 Err(Refusal::fatal(400, text))
             }
         }
@@ -304,7 +324,7 @@ impl ChunkScan {
         while let Some(rest) = body.get(self.at..) {
             let Some((line, size)) = parse_chunk_line(rest)? else { return Ok(None) };
             if size == 0 {
-                return Ok(trailer_len(&rest[line..])?.map(|trailer| self.at + line + trailer));
+                return Ok(measure_trailers(&rest[line..])?.map(|trailer| self.at + line + trailer));
             }
             // One-byte chunks need six bytes on the wire.
             if size > limit - self.decoded || self.at > limit.saturating_mul(2) + (64 << 10) {
@@ -313,7 +333,12 @@ impl ChunkScan {
             let end = line + size;
             match rest.get(end..end + 2) {
                 Some(b"\r\n") => {}
-                Some(_) => return Err(Refusal::fatal(400, "a chunk does not end with its length")),
+                Some(_) => {
+                    return Err(Refusal::fatal(
+                        400,
+                        format!("no CRLF after a chunk of {size} bytes: correct its length"),
+                    ));
+                }
                 None => return Ok(None),
             }
             self.at += end + 2;
@@ -326,7 +351,7 @@ impl ChunkScan {
 /// Length of the line with the size of a chunk, and that size: hex digits, an extension that is
 /// ignored, CRLF. `httparse` takes a line without digits for the last chunk.
 fn parse_chunk_line(bytes: &[u8]) -> Result<Option<(usize, usize)>, Refusal> {
-    let invalid = || Refusal::fatal(400, "invalid length of a chunk");
+    let invalid = || Refusal::fatal(400, "invalid length of a chunk: send hex digits and CRLF");
     let bytes = &bytes[..bytes.len().min(MAX_CHUNK_LINE_BYTES)];
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else {
         return if bytes.len() < MAX_CHUNK_LINE_BYTES { Ok(None) } else { Err(invalid()) };
@@ -344,7 +369,7 @@ fn parse_chunk_line(bytes: &[u8]) -> Result<Option<(usize, usize)>, Refusal> {
 }
 
 /// Length of the trailer section, which ends with an empty line. Trailers have no meaning here.
-fn trailer_len(bytes: &[u8]) -> Result<Option<usize>, Refusal> {
+fn measure_trailers(bytes: &[u8]) -> Result<Option<usize>, Refusal> {
     let bytes = &bytes[..bytes.len().min(MAX_TRAILER_BYTES)];
     let mut at = 0;
     while let Some(len) = bytes[at..].iter().position(|byte| *byte == b'\n') {

@@ -11,7 +11,7 @@ use crate::{Limits, RequestHeader};
 
 /// Longer requests are always parsed; bounds what an idle connection holds.
 const MAX_TEMPLATE_BYTES: usize = 1 << 10;
-const METHOD: &[u8] = b"GET ";
+const GET_PREFIX: &[u8] = b"GET ";
 
 #[derive(Debug, Default)]
 pub(super) struct GetTemplate {
@@ -30,13 +30,13 @@ impl GetTemplate {
     pub(super) fn record_request(&mut self, input: &[u8], message: &Message<'_>, call: &Call<'_>) {
         // A borrowed key is the end of the target.
         let Action::Get { key: Cow::Borrowed(key) } = call.action else { return };
-        if !input.starts_with(METHOD)
+        if !input.starts_with(GET_PREFIX)
             || message.consumed > MAX_TEMPLATE_BYTES
-            || message.head.connection_header().is_some()
+            || message.head.choose_connection_header().is_some()
         {
             return;
         }
-        let key_end = METHOD.len() + message.head.target.len();
+        let key_end = GET_PREFIX.len() + message.head.target.len();
         input[..key_end - key.len()].clone_into(&mut self.before_key);
         input[key_end..message.consumed].clone_into(&mut self.after_key);
         self.header = Some(call.header);
@@ -52,8 +52,7 @@ impl GetTemplate {
     ) -> Option<(Call<'a>, usize)> {
         let header = self.header?;
         let rest = input.strip_prefix(self.before_key.as_slice())?;
-        let is_literal = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'%' | b'?');
-        let key_len = rest.iter().position(|byte| !is_literal(byte))?;
+        let key_len = rest.iter().position(|byte| !is_literal(*byte))?;
         let (key, rest) = rest.split_at(key_len);
         if key.is_empty() || key_len > limits.max_key as usize {
             return None;
@@ -62,4 +61,10 @@ impl GetTemplate {
         let action = Action::Get { key: key.into() };
         Some((Call { header, token: None, action, is_raw: self.is_raw }, input.len() - rest.len()))
     }
+}
+
+/// Whether a byte of a key stands for itself in the request target.
+#[inline]
+fn is_literal(byte: u8) -> bool {
+    byte.is_ascii_graphic() && !matches!(byte, b'%' | b'?')
 }

@@ -6,9 +6,13 @@ use super::framing::{Field, Head};
 use super::refusal::Refusal;
 
 pub(super) fn check_host(head: &Head<'_>) -> Result<(), Refusal> {
-    if !head.get(Field::Host).is_none_or(is_private_host) {
-        let text = "this host name could belong to a web page that attacks the node: use an IP \
-                    address or a private name (docs/HTTP.md)";
+    if let Some(host) = head.get(Field::Host)
+        && !is_private_host(host)
+    {
+        let text = format!(
+            "host name {host:?} could belong to a web page that attacks the node: use an IP \
+             address or a private name (docs/HTTP.md)"
+        );
         return Err(Refusal::new(400, text));
     }
     Ok(())
@@ -17,7 +21,7 @@ pub(super) fn check_host(head: &Head<'_>) -> Result<(), Refusal> {
 /// Whether `Host` is an IP address or a name that cannot be registered publicly. The owner of a
 /// public name can point it at this node, and browsers then let that site's pages use the node.
 fn is_private_host(host: &str) -> bool {
-    // The usual case; no top-level domain is a number.
+    // Fast path for IPv4 addresses: no top-level domain is a number.
     if host.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b':')) {
         return true;
     }

@@ -12,17 +12,17 @@ use crate::limits::PRE_HELLO_MAX_FRAME_BYTES;
 
 const ANONYMOUS_LIMITS: MessageLimits =
     MessageLimits { head: PRE_HELLO_MAX_FRAME_BYTES as usize, body: 0 };
-const USE_BASIC: &str =
+const LOGIN_REQUIRED_ERROR: &str =
     "authentication required: send a user and password (Basic), or a client certificate";
 
 /// What has to happen to the next request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Admission<'a> {
-    /// Its head is incomplete.
+    /// The end of the request's head has not arrived.
     Incomplete,
-    /// It comes from the user of the connection.
+    /// The request comes from the user of the connection.
     User,
-    /// It is a health check without a user, and ends the connection.
+    /// An anonymous health check; the connection closes after the response.
     Probe,
     /// The node must first accept this value of `Authorization`.
     Login(&'a str),
@@ -58,7 +58,7 @@ impl HttpLogin {
             Some(value) => Ok(Admission::Login(value)),
             None if self.has_certificate => Ok(Admission::User),
             None if is_probe(&head) => Ok(Admission::Probe),
-            None => Err(Refusal::fatal(401, USE_BASIC)),
+            None => Err(Refusal::fatal(401, LOGIN_REQUIRED_ERROR)),
         }
     }
 
@@ -77,7 +77,7 @@ impl HttpLogin {
         request_id: u64,
         frames: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        let malformed = || Refusal::fatal(401, USE_BASIC);
+        let malformed = || Refusal::fatal(401, LOGIN_REQUIRED_ERROR);
         let (scheme, encoded) = value.split_once(' ').ok_or_else(malformed)?;
         if !scheme.eq_ignore_ascii_case("basic") {
             return Err(malformed());

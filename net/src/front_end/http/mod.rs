@@ -22,7 +22,7 @@ use super::queue::{KeyUse, KeysInUse, ReplyQueue};
 use super::{Consumed, ReadContext, TokenSource};
 use crate::codec::{ListBody, ListPage, Request};
 use crate::report::ReportKind;
-use crate::{Limits, Op, ReplyFlags, ReplyFrame, RequestHeader, Status};
+use crate::{Limits, Op, ReplyFrame, RequestHeader, Status};
 use framing::{Field, Framed, Framing, MessageLimits};
 use get_template::GetTemplate;
 use login::{Admission, HttpLogin};
@@ -177,7 +177,11 @@ impl HttpConnection {
         let is_last = self.is_next_request_last || !message.head.is_keep_alive();
         let options = ResponseOptions {
             is_head: message.head.method == "HEAD",
-            connection: if is_last { Some("close") } else { message.head.connection_header() },
+            connection: if is_last {
+                Some("close")
+            } else {
+                message.head.choose_connection_header()
+            },
             ..ResponseOptions::default()
         };
         match monitoring::decode_resource(&message.head) {
@@ -240,7 +244,7 @@ impl HttpConnection {
                 header.first_attempt = call.token.is_none().then_some(context.now);
             }
         }
-        call.request().encode(&header, token.as_ref(), frames);
+        call.to_request().encode(&header, token.as_ref(), frames);
         true
     }
 
@@ -298,13 +302,13 @@ impl HttpConnection {
         let id = reply.header.request_id;
         if reply.header.op == Op::Hello.to_u8() {
             if reply.header.status == Status::Ok {
-                // The request with these credentials is read next.
+                // The request that carried the credentials is still in the input and is read next.
                 return self.queue.finish(id, output, |_, _| {});
             }
             self.is_closed = true;
         }
         let Some(exchange) = self.queue.get_mut(id) else { return };
-        if reply.header.flags.contains(ReplyFlags::EXPLANATION) {
+        if reply.header.is_explanation() {
             exchange.explanation = reply.body.to_vec();
             return;
         }
@@ -326,7 +330,7 @@ impl HttpConnection {
             });
         };
         listing.keys.add_page(&page);
-        // The cast is safe: a page has few keys.
+        // The cast is safe: a page has at most 10,000 keys.
         listing.remaining = listing.remaining.saturating_sub(page.len() as u32);
         let cursor = page.cursor();
         if !cursor.is_empty() && listing.remaining > 0 && listing.keys.len() < MAX_LISTING_BYTES {
@@ -345,7 +349,7 @@ impl HttpConnection {
     }
 
     pub(super) fn on_timeout(&mut self, output: &mut Vec<u8>) {
-        let text = "the rest of the request did not arrive in time";
+        let text = "the rest of the request did not arrive in time: reconnect and send it again";
         self.refuse_request(&Refusal::fatal(408, text), ResponseOptions::default(), output);
     }
 }

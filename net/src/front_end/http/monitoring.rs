@@ -4,7 +4,7 @@ use super::framing::Head;
 use super::host::check_host;
 use super::refusal::Refusal;
 use super::request::split_target;
-use super::response::{JSON, ResponseOptions, ResponseWriter};
+use super::response::{JSON_CONTENT_TYPE, ResponseOptions, ResponseWriter};
 use crate::report::{HEALTHY, ReportKind};
 
 const PAGE: &str = include_str!("page.html");
@@ -45,7 +45,7 @@ pub(super) fn decode_resource(head: &Head<'_>) -> Result<Option<Resource>, Refus
 
 pub(super) fn write_page(out: &mut Vec<u8>, options: ResponseOptions<'_>) {
     let mut response = ResponseWriter::start(out, 200, "text/html; charset=utf-8", options);
-    response.header("Content-Security-Policy").extend_from_slice(PAGE_POLICY.as_bytes());
+    response.start_header("Content-Security-Policy").extend_from_slice(PAGE_POLICY.as_bytes());
     response.finish(|body| body.extend_from_slice(PAGE.as_bytes()));
 }
 
@@ -60,11 +60,11 @@ pub(super) fn write_report(
             (200, TEXT_CONTENT_TYPE)
         }
         ReportKind::Liveness | ReportKind::Readiness => (503, TEXT_CONTENT_TYPE),
-        ReportKind::Status | ReportKind::Settings => (200, JSON),
+        ReportKind::Status | ReportKind::Settings => (200, JSON_CONTENT_TYPE),
         ReportKind::Metrics => (200, PROMETHEUS_CONTENT_TYPE),
     };
     let mut response = ResponseWriter::start(out, status, content_type, options);
-    response.header("Cache-Control").extend_from_slice(b"no-store");
+    response.start_header("Cache-Control").extend_from_slice(b"no-store");
     response.finish(|body| {
         body.extend_from_slice(report);
         if !report.ends_with(b"\n") {

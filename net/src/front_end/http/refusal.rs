@@ -4,14 +4,14 @@ use std::borrow::Cow;
 
 use crate::ErrorCode;
 
-/// The request was not executed.
+/// An error response that the front end sends without passing the request to the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) status: u16,
     pub(super) text: Cow<'static, str>,
     /// Value of the `Allow` header in a 405 response.
     pub(super) allow: Option<&'static str>,
-    /// The next request cannot be found or is not wanted: the connection closes.
+    /// The connection closes after the response, for example because the framing is lost.
     pub(super) is_fatal: bool,
 }
 
@@ -36,7 +36,7 @@ impl Refusal {
 }
 
 /// The HTTP status of an error. Never 404, which always means that the key has no value.
-pub(super) fn status_of(code: ErrorCode) -> u16 {
+pub(super) fn to_http_status(code: ErrorCode) -> u16 {
     match code {
         ErrorCode::KeyTooLarge | ErrorCode::ValueTooLarge | ErrorCode::FrameTooLarge => 413,
         ErrorCode::Busy | ErrorCode::TooManyInFlight => 429,
@@ -60,7 +60,7 @@ pub(super) fn status_of(code: ErrorCode) -> u16 {
     }
 }
 
-pub(super) fn reason(status: u16) -> &'static str {
+pub(super) fn describe_status(status: u16) -> &'static str {
     match status {
         200 => "OK",
         300 => "Multiple Choices",

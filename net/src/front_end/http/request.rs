@@ -15,12 +15,12 @@ use crate::codec::{DeleteBody, ListBody, PutBody, Request};
 use crate::front_end::queue::KeyUse;
 use crate::front_end::text::{decode_opaque, parse_quorum};
 use crate::limits::{Limits, MAX_LIST_PAGE_ENTRIES};
-use crate::{Durability, Op, QuorumMode, RequestFlags, RequestHeader};
+use crate::{Durability, Op, Quorum, QuorumMode, RequestFlags, RequestHeader};
 
 const DEFAULT_LIST_LIMIT: u32 = 1000;
 const RAW_CONTENT_TYPE: &str = "application/octet-stream";
-const UNKNOWN_RESOURCE_ERROR: &str = "no such resource: use /kv/{key}, /kv?prefix=, /ks/{keyspace}/kv/{key}, \
-                         /status, /metrics, /livez or /readyz";
+const UNKNOWN_RESOURCE_ERROR: &str = "no such resource: use /kv/{key}, /kv?prefix=, \
+    /ks/{keyspace}/kv/{key}, /status, /metrics, /livez or /readyz";
 
 /// A request for the node, with its decoded fields.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ pub(super) enum Action<'a> {
 }
 
 impl Call<'_> {
-    pub(super) fn request(&self) -> Request<'_> {
+    pub(super) fn to_request(&self) -> Request<'_> {
         match &self.action {
             Action::Get { key } => Request::Get { key },
             Action::Put { key, context, value } => Request::Put(PutBody { key, context, value }),
@@ -126,7 +126,7 @@ pub(super) fn decode<'a>(
         let ttl = ttl.and_then(|ttl| u64::try_from(ttl.as_millis()).ok());
         let at = ttl.and_then(|ttl| ttl.checked_add(now / 1000)).filter(|at| *at < Expiry::NEVER.0);
         header.expiry = Some(at.map(Expiry).ok_or_else(|| {
-            Refusal::new(400, "header TTL: must be a time such as 30s, 5min or 7d")
+            Refusal::new(400, format!("header TTL is {text:?}: use a time such as 30s, 5min or 7d"))
         })?);
     }
     // An explanation is a field of the JSON body.
@@ -154,7 +154,10 @@ fn decode_key<'a>(text: &'a str, limits: &Limits) -> Result<Cow<'a, [u8]>, Refus
     if key.len() > limits.max_key as usize {
         let len = key.len();
         let limit = limits.max_key;
-        return Err(Refusal::new(413, format!("the key has {len} bytes, the limit is {limit}")));
+        return Err(Refusal::new(
+            413,
+            format!("the key has {len} bytes, the limit is {limit}: use a shorter key"),
+        ));
     }
     Ok(key)
 }
@@ -170,7 +173,10 @@ fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, Refusal> {
         let digits = part.get(..2).filter(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()));
         let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
         let Some(byte) = byte else {
-            return Err(Refusal::new(400, "a '%' in the URL is not followed by two hex digits"));
+            return Err(Refusal::new(
+                400,
+                "a '%' in the URL is not followed by two hex digits: write it as %25",
+            ));
         };
         decoded.push(byte);
         decoded.extend_from_slice(&part.as_bytes()[2..]);
@@ -198,7 +204,7 @@ fn decode_list(query: &str, limits: &Limits) -> Result<Action<'static>, Refusal>
                 let number = value.parse().ok();
                 let valid = number.filter(|limit| (1..=MAX_LIST_PAGE_ENTRIES).contains(limit));
                 limit = valid.ok_or_else(|| {
-                    let text = format!("limit must be from 1 to {MAX_LIST_PAGE_ENTRIES}");
+                    let text = format!("limit is {value:?}: use 1 to {MAX_LIST_PAGE_ENTRIES}");
                     Refusal::new(400, text)
                 })?;
             }
@@ -238,7 +244,12 @@ fn decode_put<'a>(
     if value.len() > limits.max_value as usize {
         let len = value.len();
         let limit = limits.max_value;
-        return Err(Refusal::new(413, format!("the value has {len} bytes, the limit is {limit}")));
+        return Err(Refusal::new(
+            413,
+            format!(
+                "the value has {len} bytes, the limit is {limit}: split it or raise limits.value"
+            ),
+        ));
     }
     Ok((Action::Put { key, context, value }, is_raw))
 }
@@ -248,8 +259,9 @@ fn decode_json_value<'a>(message: &Message<'a>) -> Result<(Cow<'a, [u8]>, Vec<u8
         Cow::Borrowed(bytes) => parse_json(bytes)?,
         // The strings cannot be borrowed from a body that was joined from chunks.
         Cow::Owned(bytes) => {
-            let JsonBody { value, encoding, context } = parse_json(bytes)?;
-            JsonBody { value: value.map(|v| Cow::Owned(v.into_owned())), encoding, context }
+            let body = parse_json(bytes)?;
+            let value = body.value.map(|value| Cow::Owned(value.into_owned()));
+            JsonBody { value, encoding: body.encoding, context: body.context }
         }
     };
     let context = decode_context(&message.head, body.context.as_deref())?;
@@ -264,8 +276,11 @@ fn decode_json_value<'a>(message: &Message<'a>) -> Result<(Cow<'a, [u8]>, Vec<u8
                 .decode(text.as_bytes())
                 .map_err(|error| Refusal::new(400, format!("\"value\" is not base64: {error}")))?,
         ),
-        (Some(_), _) => {
-            return Err(Refusal::new(400, "\"encoding\" must be \"base64\" or absent"));
+        (Some(encoding), _) => {
+            return Err(Refusal::new(
+                400,
+                format!("encoding {encoding:?} is unknown: use base64 or omit it"),
+            ));
         }
     };
     Ok((value, context))
@@ -286,8 +301,8 @@ fn decode_json_context(message: &Message<'_>) -> Result<Vec<u8>, Refusal> {
 fn parse_json(bytes: &[u8]) -> Result<JsonBody<'_>, Refusal> {
     serde_json::from_slice(bytes).map_err(|error| {
         let text = format!(
-            "the body must be {{\"value\": \"text\", \"context\": \"...\"}}: {error}; to send a value \
-             as it is, use Content-Type: {RAW_CONTENT_TYPE}"
+            "the body must be {{\"value\": \"text\", \"context\": \"...\"}}: {error}; to send a \
+             value as it is, use Content-Type: {RAW_CONTENT_TYPE}"
         );
         Refusal::new(400, text)
     })
@@ -299,7 +314,7 @@ fn decode_context(head: &Head<'_>, in_body: Option<&str>) -> Result<Vec<u8>, Ref
         (Some(_), Some(_)) => {
             return Err(Refusal::new(
                 400,
-                "the context is given twice: in the header and the body",
+                "the context is given twice: send it in either the header or the body",
             ));
         }
         (header, body) => header.or(body).unwrap_or_default(),
@@ -308,37 +323,41 @@ fn decode_context(head: &Head<'_>, in_body: Option<&str>) -> Result<Vec<u8>, Ref
     decode_opaque(text).ok_or_else(damaged)
 }
 
+fn refuse_header(name: &str, value: &str, allowed: &str) -> Refusal {
+    Refusal::new(400, format!("header {name} is {value:?}: use {allowed}"))
+}
+
+fn decode_quorum(head: &Head<'_>, field: Field) -> Result<Quorum, Refusal> {
+    let Some(text) = head.get(field) else { return Ok(Quorum::DEFAULT) };
+    parse_quorum(text)
+        .ok_or_else(|| refuse_header(&format!("{field:?}"), text, "one, quorum, all or a number"))
+}
+
 fn decode_options(head: &Head<'_>, header: &mut RequestHeader) -> Result<(), Refusal> {
-    for (field, quorum) in [(Field::R, &mut header.r), (Field::W, &mut header.w)] {
-        if let Some(text) = head.get(field) {
-            *quorum = parse_quorum(text).ok_or_else(|| {
-                let text = format!("header {field:?}: must be one, quorum, all or a number");
-                Refusal::new(400, text)
-            })?;
-        }
-    }
+    header.r = decode_quorum(head, Field::R)?;
+    header.w = decode_quorum(head, Field::W)?;
     match head.get(Field::Explain) {
         None | Some("false") => {}
         Some("true") => header.flags = header.flags | RequestFlags::EXPLAIN,
-        Some(_) => return Err(Refusal::new(400, "header Explain: must be true or false")),
+        Some(other) => return Err(refuse_header("Explain", other, "true or false")),
     }
     let consistency = &mut header.consistency;
     consistency.mode = match head.get(Field::QuorumMode) {
         None => None,
         Some("sloppy") => Some(QuorumMode::Sloppy),
         Some("strict") => Some(QuorumMode::Strict),
-        Some(_) => return Err(Refusal::new(400, "header Quorum-Mode: must be sloppy or strict")),
+        Some(other) => return Err(refuse_header("Quorum-Mode", other, "sloppy or strict")),
     };
     consistency.durability = match head.get(Field::Durability) {
         None => None,
         Some("durable") => Some(Durability::Durable),
         Some("buffered") => Some(Durability::Buffered),
-        Some(_) => return Err(Refusal::new(400, "header Durability: must be durable or buffered")),
+        Some(other) => return Err(refuse_header("Durability", other, "durable or buffered")),
     };
     if let Some(text) = head.get(Field::Deadline) {
         let micros = parse_duration(text).and_then(|time| u32::try_from(time.as_micros()).ok());
         header.deadline_us = micros.filter(|micros| *micros > 0).ok_or_else(|| {
-            Refusal::new(400, "header Deadline: must be a time such as 500ms or 2s, up to 1h")
+            refuse_header("Deadline", text, "a time such as 500ms or 2s, up to 1h")
         })?;
     }
     Ok(())
@@ -373,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_need_a_unit() {
+    fn duration_without_a_known_unit_is_refused() {
         assert_eq!(parse_duration("250ms"), Some(Duration::from_millis(250)));
         assert_eq!(parse_duration("2 h"), Some(Duration::from_secs(7200)));
         for text in ["", "5", "ms", "-1s", "1 week", "99999999999999999999s"] {
@@ -382,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_decoded_once() {
+    fn valid_escapes_are_decoded_once_and_others_are_refused() {
         assert_eq!(percent_decode("a%2Fb%25c").unwrap().as_ref(), b"a/b%c");
         for text in ["%", "%1", "%zz", "%+1", "%\u{e9}"] {
             assert!(percent_decode(text).is_err(), "{text}");

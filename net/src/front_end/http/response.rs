@@ -5,15 +5,15 @@ use std::io::Write;
 use base64::display::Base64Display;
 
 use super::BASE64;
-use super::refusal::{Refusal, reason, status_of};
+use super::refusal::{Refusal, describe_status, to_http_status};
 use crate::codec::{ErrorReply, GetReply, ListPage, PutReply};
 use crate::front_end::text::{encode_opaque, write_decimal, write_opaque};
 use crate::{ErrorCode, Op, ReplyFlags, ReplyFrame, Status};
 
 /// Digits reserved for `Content-Length`, which is known only once the body is written.
 const LENGTH_DIGITS: usize = 10;
-pub(super) const JSON: &str = "application/json";
-const UNAUTHORIZED: &[u8] =
+pub(super) const JSON_CONTENT_TYPE: &str = "application/json";
+const UNAUTHORIZED_HEAD: &[u8] =
     b"HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"coronet\"";
 const RAW_CONTENT_TYPE: &str = "application/octet-stream";
 
@@ -45,9 +45,9 @@ impl<'a> ResponseWriter<'a> {
     ) -> Self {
         match status {
             200 => out.extend_from_slice(b"HTTP/1.1 200 OK"),
-            401 => out.extend_from_slice(UNAUTHORIZED),
-            // Writing to a `Vec` cannot fail, here and below.
-            _ => drop(write!(out, "HTTP/1.1 {status} {}", reason(status))),
+            401 => out.extend_from_slice(UNAUTHORIZED_HEAD),
+            // Writing to a `Vec` cannot fail.
+            _ => drop(write!(out, "HTTP/1.1 {status} {}", describe_status(status))),
         }
         out.extend_from_slice(b"\r\nContent-Type: ");
         out.extend_from_slice(content_type.as_bytes());
@@ -56,14 +56,14 @@ impl<'a> ResponseWriter<'a> {
         out.extend_from_slice(&[b' '; LENGTH_DIGITS]);
         let mut writer = ResponseWriter { out, options, length_at };
         if let Some(connection) = options.connection {
-            writer.header("Connection").extend_from_slice(connection.as_bytes());
+            writer.start_header("Connection").extend_from_slice(connection.as_bytes());
         }
         writer
     }
 
     /// Starts a header; the caller appends its value.
     #[inline]
-    pub(super) fn header(&mut self, name: &str) -> &mut Vec<u8> {
+    pub(super) fn start_header(&mut self, name: &str) -> &mut Vec<u8> {
         self.out.extend_from_slice(b"\r\n");
         self.out.extend_from_slice(name.as_bytes());
         self.out.extend_from_slice(b": ");
@@ -96,9 +96,9 @@ impl<'a> ResponseWriter<'a> {
 }
 
 pub(super) fn write_refusal(out: &mut Vec<u8>, refusal: &Refusal, options: ResponseOptions<'_>) {
-    let mut response = ResponseWriter::start(out, refusal.status, JSON, options);
+    let mut response = ResponseWriter::start(out, refusal.status, JSON_CONTENT_TYPE, options);
     if let Some(methods) = refusal.allow {
-        response.header("Allow").extend_from_slice(methods.as_bytes());
+        response.start_header("Allow").extend_from_slice(methods.as_bytes());
     }
     response.finish(|body| write_error_body(body, &refusal.text));
 }
@@ -134,10 +134,10 @@ fn write_get(
     let first = values.next();
     let is_single = reply.len() == 1;
     let (status, content_type) = match first {
-        None => (404, JSON),
-        Some(_) if !is_single => (300, JSON),
+        None => (404, JSON_CONTENT_TYPE),
+        Some(_) if !is_single => (300, JSON_CONTENT_TYPE),
         Some(_) if options.is_raw => (200, RAW_CONTENT_TYPE),
-        Some(_) => (200, JSON),
+        Some(_) => (200, JSON_CONTENT_TYPE),
     };
     let mut response = ResponseWriter::start(out, status, content_type, options);
     write_headers(&mut response, frame, reply.context());
@@ -176,7 +176,7 @@ fn write_put(
     options: ResponseOptions<'_>,
 ) -> Option<()> {
     let reply = PutReply::decode(frame.body).ok()?;
-    let mut response = ResponseWriter::start(out, 200, JSON, options);
+    let mut response = ResponseWriter::start(out, 200, JSON_CONTENT_TYPE, options);
     write_headers(&mut response, frame, reply.context);
     response.finish(|body| {
         body.push(b'{');
@@ -187,22 +187,22 @@ fn write_put(
 }
 
 fn write_headers(response: &mut ResponseWriter<'_>, frame: &ReplyFrame<'_>, context: &[u8]) {
-    write_decimal(response.header("Acks"), frame.header.acks.into());
+    write_decimal(response.start_header("Acks"), frame.header.acks.into());
     if frame.header.flags.contains(ReplyFlags::SLOPPY) {
-        response.header("Sloppy").extend_from_slice(b"true");
+        response.start_header("Sloppy").extend_from_slice(b"true");
     }
     if response.options.is_raw {
-        write_opaque(response.header("Context"), context);
+        write_opaque(response.start_header("Context"), context);
     }
 }
 
 fn write_node_error(out: &mut Vec<u8>, code: ErrorCode, body: &[u8], options: ResponseOptions<'_>) {
     let error = ErrorReply::decode(body).unwrap_or(ErrorReply { retry_after_ms: 0, text: "" });
-    let status = status_of(code);
-    let mut response = ResponseWriter::start(out, status, JSON, options);
+    let status = to_http_status(code);
+    let mut response = ResponseWriter::start(out, status, JSON_CONTENT_TYPE, options);
     if matches!(status, 429 | 503) {
         let seconds = error.retry_after_ms.div_ceil(1000).max(1);
-        write_decimal(response.header("Retry-After"), seconds as usize);
+        write_decimal(response.start_header("Retry-After"), seconds as usize);
     }
     let prefix = if status == 504 { "may have been applied: " } else { "" };
     response.finish(|body| write_error_body(body, &format!("{prefix}{code}: {}", error.text)));
@@ -233,7 +233,7 @@ impl KeysJson {
 
     /// Writes the response. `cursor` is where the listing continues; empty at its end.
     pub(super) fn write(&self, out: &mut Vec<u8>, cursor: &[u8], options: ResponseOptions<'_>) {
-        ResponseWriter::start(out, 200, JSON, options).finish(|body| {
+        ResponseWriter::start(out, 200, JSON_CONTENT_TYPE, options).finish(|body| {
             body.extend_from_slice(b"{\"keys\":[");
             body.extend_from_slice(&self.0);
             body.push(b']');
@@ -279,9 +279,12 @@ fn write_string(body: &mut Vec<u8>, text: &str) {
 /// Whether the bytes are ASCII that JSON need not escape. Without an early exit the compiler checks
 /// 16 at once; `serde_json` takes them singly.
 fn is_plain_text(bytes: &[u8]) -> bool {
-    // As signed numbers, the bytes beyond ASCII are negative.
-    let is_special = |byte: u8| (byte.cast_signed() < 0x20) | (byte == b'"') | (byte == b'\\');
     bytes.iter().fold(0, |found, byte| found | u8::from(is_special(*byte))) == 0
+}
+
+fn is_special(byte: u8) -> bool {
+    // As signed numbers, non-ASCII bytes are negative.
+    (byte.cast_signed() < 0x20) | (byte == b'"') | (byte == b'\\')
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use coronet_ring::Expiry;
 
-use super::table::{COMMANDS, CommandSpec, describe_refusal};
+use super::table::{COMMANDS, describe_refusal};
 use crate::Quorum;
 use crate::front_end::text::{decode_opaque, parse_quorum};
 
@@ -14,6 +14,7 @@ const MAX_COMMAND_KEYS: usize = 16_384;
 const MAX_PATTERN_BYTES: usize = 1024;
 const DEFAULT_SCAN_COUNT: u32 = 10;
 const MAX_SCAN_COUNT: u32 = 10_000;
+/// The exact text of Redis, because clients may match on it.
 const SYNTAX_ERROR: &str = "ERR syntax error";
 
 /// The arguments of a command, its name included, borrowed from the input.
@@ -33,17 +34,21 @@ impl<'a> Arguments<'a> {
         self.ranges.get(index).and_then(|range| self.input.get(range.clone())).unwrap_or_default()
     }
 
+    pub(super) fn is_command(&self, name: &str) -> bool {
+        self.get(0).eq_ignore_ascii_case(name.as_bytes())
+    }
+
     /// The first 32 bytes of an argument in upper case, to match command names and options.
-    pub(super) fn word(&self, index: usize) -> String {
+    pub(super) fn read_keyword(&self, index: usize) -> String {
         let bytes = self.get(index);
         String::from_utf8_lossy(&bytes[..bytes.len().min(32)]).to_uppercase()
     }
 
-    fn from(self, index: usize) -> impl Iterator<Item = &'a [u8]> {
+    fn iter_from(self, index: usize) -> impl Iterator<Item = &'a [u8]> {
         (index..self.len()).map(move |index| self.get(index))
     }
 
-    pub(super) fn number(&self, index: usize) -> Result<i64, String> {
+    pub(super) fn decode_number(&self, index: usize) -> Result<i64, String> {
         let number = std::str::from_utf8(self.get(index)).ok().and_then(|text| text.parse().ok());
         number.ok_or_else(|| "ERR value is not an integer or out of range".to_owned())
     }
@@ -51,7 +56,12 @@ impl<'a> Arguments<'a> {
     fn decode_quorum(&self, index: usize) -> Result<Quorum, String> {
         let text = std::str::from_utf8(self.get(index)).ok();
         let quorum = text.and_then(parse_quorum);
-        quorum.ok_or_else(|| "ERR R and W must be one, quorum, all or a number".to_owned())
+        quorum.ok_or_else(|| {
+            format!(
+                "ERR invalid quorum '{}': use one, quorum, all or a number",
+                self.read_keyword(index)
+            )
+        })
     }
 }
 
@@ -84,7 +94,7 @@ pub(super) enum UpdateReply {
     IsChanged,
 }
 
-/// Reads a key and writes it again, unless others have written it in between.
+/// Reads a key and writes it again, unless another client has written it in between.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Update {
     /// `None` rewrites the current value, and does nothing if there is none.
@@ -144,15 +154,14 @@ pub(super) enum Command<'a> {
 
 /// Decodes a command; the error is the text of the reply. `now`: milliseconds since the Unix epoch.
 pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> {
-    let is_named = |spec: &&CommandSpec| args.get(0).eq_ignore_ascii_case(spec.name.as_bytes());
-    let Some(spec) = COMMANDS.iter().find(is_named) else {
-        return Err(describe_refusal(&args.word(0)));
+    let Some(spec) = COMMANDS.iter().find(|spec| args.is_command(spec.name)) else {
+        return Err(describe_refusal(&args.read_keyword(0)));
     };
     let name = spec.name;
     let read = |reply| Ok(Command::Read { key: args.get(1), reply, r: Quorum::DEFAULT });
     let wrong_count =
         || Err(format!("ERR wrong number of arguments for '{}' command", name.to_lowercase()));
-    let count = args.len() as i64; // bounded by the parser
+    let count = args.len() as i64; // at most 65,536
     if (spec.arity >= 0 && count != spec.arity) || count < -spec.arity {
         return wrong_count();
     }
@@ -165,7 +174,7 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         "SET" => decode_set(args, now),
         "SETEX" | "PSETEX" => {
             let unit = if name == "SETEX" { 1000 } else { 1 };
-            let expiry = Some(expiry_after(args, 2, now, unit)?);
+            let expiry = Some(add_positive_time(args, 2, now, unit)?);
             Ok(Command::Write { key: args.get(1), value: args.get(3), expiry })
         }
         "GETEX" => decode_getex(args, now),
@@ -180,11 +189,11 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         }
         "DEL" | "UNLINK" => {
             let mut seen = BTreeSet::new();
-            let keys = args.from(1).filter(|key| seen.insert(*key)).collect();
+            let keys = args.iter_from(1).filter(|key| seen.insert(*key)).collect();
             build_multi_key_command(keys, ManyKeys::Delete)
         }
-        "EXISTS" => build_multi_key_command(args.from(1).collect(), ManyKeys::Count),
-        "MGET" => build_multi_key_command(args.from(1).collect(), ManyKeys::Values),
+        "EXISTS" => build_multi_key_command(args.iter_from(1).collect(), ManyKeys::Count),
+        "MGET" => build_multi_key_command(args.iter_from(1).collect(), ManyKeys::Values),
         "MSET" if count % 2 == 0 => wrong_count(),
         "MSET" => {
             // If a key is repeated, its last value wins.
@@ -197,7 +206,7 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         }
         "SCAN" => decode_scan(args),
         "DBSIZE" => Ok(Command::CountKeys),
-        "CORONET.GET" => match (args.len(), args.word(2).as_str()) {
+        "CORONET.GET" => match (args.len(), args.read_keyword(2).as_str()) {
             (2, _) => read(ReadReply::Siblings),
             (4, "R") => {
                 let key = args.get(1);
@@ -225,19 +234,29 @@ fn check_key_count(count: usize) -> Result<(), String> {
     ))
 }
 
-fn invalid_expiry(args: Arguments<'_>) -> String {
-    format!("ERR invalid expire time in '{}' command", args.word(0).to_lowercase())
+fn describe_invalid_expiry(args: Arguments<'_>) -> String {
+    format!("ERR invalid expire time in '{}' command", args.read_keyword(0).to_lowercase())
 }
 
 /// The argument `at` in units of `unit` milliseconds after `base`; it may be negative.
 fn add_time(args: Arguments<'_>, at: usize, base: u64, unit: i64) -> Result<Expiry, String> {
-    let time = args.number(at)?.checked_mul(unit).and_then(|time| time.checked_add_unsigned(base));
-    time.map(|time| Expiry(time.max(1).unsigned_abs())).ok_or_else(|| invalid_expiry(args))
+    let time =
+        args.decode_number(at)?.checked_mul(unit).and_then(|time| time.checked_add_unsigned(base));
+    time.map(|time| Expiry(time.max(1).unsigned_abs())).ok_or_else(|| describe_invalid_expiry(args))
 }
 
 /// Like [`add_time`], for an argument that must be positive.
-fn expiry_after(args: Arguments<'_>, at: usize, base: u64, unit: i64) -> Result<Expiry, String> {
-    if args.number(at)? > 0 { add_time(args, at, base, unit) } else { Err(invalid_expiry(args)) }
+fn add_positive_time(
+    args: Arguments<'_>,
+    at: usize,
+    base: u64,
+    unit: i64,
+) -> Result<Expiry, String> {
+    if args.decode_number(at)? > 0 {
+        add_time(args, at, base, unit)
+    } else {
+        Err(describe_invalid_expiry(args))
+    }
 }
 
 /// EXPIRE and its variants. A time in the past deletes the key.
@@ -246,7 +265,7 @@ fn decode_expire(args: Arguments<'_>, base: u64, unit: i64) -> Result<Command<'_
         return Err(format!(
             "ERR the options of {} are not supported: two replicas could find their condition true \
              at the same time",
-            args.word(0)
+            args.read_keyword(0)
         ));
     }
     let expiry = NewExpiry::At(add_time(args, 2, base, unit)?);
@@ -256,7 +275,7 @@ fn decode_expire(args: Arguments<'_>, base: u64, unit: i64) -> Result<Command<'_
 
 /// The expiry set by an option such as `EX 10`; `None` for any other option.
 fn decode_expiry(args: Arguments<'_>, at: usize, now: u64) -> Result<Option<Expiry>, String> {
-    let (now, unit) = match args.word(at).as_str() {
+    let (now, unit) = match args.read_keyword(at).as_str() {
         "EX" => (now, 1000),
         "PX" => (now, 1),
         "EXAT" => (0, 1000),
@@ -266,7 +285,7 @@ fn decode_expiry(args: Arguments<'_>, at: usize, now: u64) -> Result<Option<Expi
     if at + 1 >= args.len() {
         return Err(SYNTAX_ERROR.to_owned());
     }
-    expiry_after(args, at + 1, now, unit).map(Some)
+    add_positive_time(args, at + 1, now, unit).map(Some)
 }
 
 fn decode_set<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> {
@@ -276,7 +295,7 @@ fn decode_set<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> 
     let mut returns_old = false;
     let mut at = 3;
     while at < args.len() {
-        let option = args.word(at);
+        let option = args.read_keyword(at);
         let time = decode_expiry(args, at, now)?;
         match (option.as_str(), time) {
             (_, Some(time)) if expiry == NewExpiry::Default => {
@@ -306,7 +325,7 @@ fn decode_set<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> 
 
 fn decode_getex<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> {
     let key = args.get(1);
-    let expiry = match (args.len(), args.word(2).as_str()) {
+    let expiry = match (args.len(), args.read_keyword(2).as_str()) {
         (2, _) => {
             let reply = ReadReply::Value;
             let r = Quorum::DEFAULT;
@@ -330,7 +349,7 @@ fn decode_scan<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {
         return Err(SYNTAX_ERROR.to_owned());
     }
     for at in (2..args.len()).step_by(2) {
-        match args.word(at).as_str() {
+        match args.read_keyword(at).as_str() {
             "MATCH" if args.get(at + 1).len() > MAX_PATTERN_BYTES => {
                 return Err(format!(
                     "ERR the pattern exceeds {MAX_PATTERN_BYTES} bytes: shorten it"
@@ -338,11 +357,12 @@ fn decode_scan<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {
             }
             "MATCH" => pattern = args.get(at + 1).to_vec(),
             "COUNT" => {
-                let number = u32::try_from(args.number(at + 1)?).ok().filter(|count| *count > 0);
+                let number =
+                    u32::try_from(args.decode_number(at + 1)?).ok().filter(|count| *count > 0);
                 count = number.ok_or(SYNTAX_ERROR)?.min(MAX_SCAN_COUNT);
             }
-            "TYPE" if args.word(at + 1) == "STRING" => {}
-            "TYPE" => return Err("ERR all values are of type string".to_owned()),
+            "TYPE" if args.read_keyword(at + 1) == "STRING" => {}
+            "TYPE" => return Err("ERR all values are of type string: omit TYPE".to_owned()),
             _ => return Err(SYNTAX_ERROR.to_owned()),
         }
     }
@@ -359,7 +379,7 @@ fn decode_put<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {
         return Err(usage.to_owned());
     }
     for at in (3..args.len()).step_by(2) {
-        match args.word(at).as_str() {
+        match args.read_keyword(at).as_str() {
             "CONTEXT" => {
                 context = decode_opaque(args.get(at + 1))
                     .ok_or("ERR invalid context: use one that CORONET.GET or PUT has returned")?;

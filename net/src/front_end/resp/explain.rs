@@ -9,7 +9,7 @@ const MAX_EXPLANATION_BYTES: usize = 16 << 10;
 
 /// The command to run, and whether it is to be explained.
 pub(super) fn strip_prefix(args: Arguments<'_>) -> (Arguments<'_>, bool) {
-    match args.len() > 1 && args.get(0).eq_ignore_ascii_case(b"CORONET.EXPLAIN") {
+    match args.len() > 1 && args.is_command("CORONET.EXPLAIN") {
         true => (Arguments { ranges: &args.ranges[1..], ..args }, true),
         false => (args, false),
     }

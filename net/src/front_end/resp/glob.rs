@@ -10,7 +10,7 @@ pub(super) fn is_match(pattern: &[u8], text: &[u8]) -> bool {
         if pattern.get(p) == Some(&b'*') {
             star = Some((p + 1, t));
             p += 1;
-        } else if let Some(next) = match_one(&pattern[p..], text[t]) {
+        } else if let Some(next) = match_byte(&pattern[p..], text[t]) {
             p += next;
             t += 1;
         } else if let Some((after, swallowed)) = star {
@@ -25,7 +25,7 @@ pub(super) fn is_match(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// Matches one byte with the front of a pattern. Returns the length of that front.
-fn match_one(pattern: &[u8], byte: u8) -> Option<usize> {
+fn match_byte(pattern: &[u8], byte: u8) -> Option<usize> {
     match *pattern {
         [] => None,
         [b'?', ..] => Some(1),
@@ -65,9 +65,8 @@ fn match_set(set: &[u8], byte: u8) -> Option<usize> {
 }
 
 /// The start that all matches have in common.
-pub(super) fn literal_prefix(pattern: &[u8]) -> &[u8] {
-    let is_special = |byte: &u8| b"*?[\\".contains(byte);
-    let end = pattern.iter().position(is_special).unwrap_or(pattern.len());
+pub(super) fn find_literal_prefix(pattern: &[u8]) -> &[u8] {
+    let end = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
     &pattern[..end]
 }
 
@@ -91,7 +90,7 @@ mod tests {
             assert!(is_match(pattern.as_bytes(), yes.as_bytes()), "{pattern} {yes}");
             assert!(!is_match(pattern.as_bytes(), no.as_bytes()), "{pattern} {no}");
         }
-        assert_eq!(literal_prefix(b"user:4?*"), b"user:4");
+        assert_eq!(find_literal_prefix(b"user:4?*"), b"user:4");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use super::command::Arguments;
 use crate::codec::Credentials;
 use crate::limits::PRE_HELLO_MAX_FRAME_BYTES;
 
-/// Commands before a login. Clients try a few, such as HELLO and CLIENT SETINFO.
+/// Leaves room for the commands that clients send before AUTH, such as HELLO and CLIENT SETINFO.
 const MAX_ANONYMOUS_COMMANDS: u32 = 16;
 /// The user of `AUTH password`, as in Redis.
 const DEFAULT_USER: &[u8] = b"default";
@@ -53,23 +53,22 @@ impl RespLogin {
             self.refused_commands = 0;
             return Admission::Execute;
         }
-        let is_named = |name: &[u8]| args.get(0).eq_ignore_ascii_case(name);
-        if is_named(b"AUTH") {
+        if args.is_command("AUTH") {
             return match args.len() {
                 2 => self.admit_login(DEFAULT_USER, args.get(1)),
                 3 => self.admit_login(args.get(1), args.get(2)),
                 _ => self.refuse_command("ERR wrong number of arguments for 'auth' command"),
             };
         }
-        if is_named(b"HELLO")
-            && let Some(at) = (2..args.len()).step_by(2).find(|at| args.word(*at) == "AUTH")
+        if args.is_command("HELLO")
+            && let Some(at) = (2..args.len()).step_by(2).find(|at| args.read_keyword(*at) == "AUTH")
         {
             return self.admit_login(args.get(at + 1), args.get(at + 2));
         }
-        if self.phase == Phase::Anonymous && !is_named(b"QUIT") {
+        if self.phase == Phase::Anonymous && !args.is_command("QUIT") {
             return self.refuse_command("NOAUTH Authentication required.");
         }
-        if self.phase == Phase::Password && is_named(b"RESET") {
+        if self.phase == Phase::Password && args.is_command("RESET") {
             self.phase = Phase::Anonymous;
         }
         Admission::Execute
@@ -83,7 +82,8 @@ impl RespLogin {
     fn admit_login<'a>(&mut self, user: &'a [u8], password: &'a [u8]) -> Admission<'a> {
         match Credentials::new(user, password) {
             Ok(credentials) => Admission::Login(credentials),
-            Err(_) => self.refuse_command("WRONGPASS users and passwords have at most 255 bytes"),
+            Err(_) => self
+                .refuse_command("WRONGPASS invalid user or password: use at most 255 bytes each"),
         }
     }
 

@@ -21,7 +21,7 @@ use coronet_ring::key_hash;
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
 use super::{Consumed, FrontEndConfig, ReadContext, TokenSource, write_login};
 use crate::codec::PutBody;
-use crate::{Limits, ReplyFlags, ReplyFrame, Status};
+use crate::{Limits, ReplyFrame, Status};
 use command::{Arguments, Command, ManyKeys};
 use explain::Explanations;
 use login::{Admission, RespLogin};
@@ -142,7 +142,7 @@ impl RespConnection {
         if let (Some(login), Ok(length)) = (&self.session.login, &parsed)
             && login.is_over_limit(length.unwrap_or(input.len()))
         {
-            parsed = Err("too much input before AUTH".to_owned());
+            parsed = Err("too much input before AUTH: log in first".to_owned());
         }
         let length = match parsed {
             Ok(Some(length)) => length,
@@ -174,7 +174,7 @@ impl RespConnection {
         let name = args.get(0);
         if name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:") {
             // A web page makes a browser send HTTP here, with commands in the body.
-            self.refuse_command("ERR this is not an HTTP port", output);
+            self.refuse_command("ERR this is not an HTTP port: use a Redis client", output);
             self.is_closed = true;
             return true;
         }
@@ -208,7 +208,7 @@ impl RespConnection {
             }
             Ok(Command::Session) => {
                 let session = &mut self.session;
-                self.queue.push_reply(output, |out| session.reply(args, out));
+                self.queue.push_reply(output, |out| session.execute_command(args, out));
                 self.is_closed = self.session.has_quit;
                 return true;
             }
@@ -224,9 +224,8 @@ impl RespConnection {
         }
         let key_hashes = KeyHashes::of(&command);
         let key_use = command.key_use();
-        let has_conflict =
-            |hash: &u64| self.keys.has_conflict(*hash, key_use, context.writes_are_ordered);
-        if key_hashes.iter().any(has_conflict) {
+        let is_ordered = context.writes_are_ordered;
+        if key_hashes.iter().any(|hash| self.keys.has_conflict(*hash, key_use, is_ordered)) {
             return false;
         }
         let Some(task) = self.start_task(command, is_explained, context.now, frames) else {
@@ -256,33 +255,33 @@ impl RespConnection {
         let first_id = self.queue.next_id() * MAX_COMMAND_REQUESTS;
         let task = match command {
             Command::Read { key, reply, r } => {
-                requests.read(first_id, key, r);
+                requests.send_get(first_id, key, r);
                 Task::Read(reply)
             }
             Command::Write { key, value, expiry } => {
                 let options = WriteOptions { expiry, ..WriteOptions::default() };
-                requests.put(first_id, PutBody { key, context: &[], value }, options);
+                requests.send_put(first_id, PutBody { key, context: &[], value }, options);
                 Task::Write
             }
             Command::Put { key, value, context, w } => {
                 let options = WriteOptions { w, ..WriteOptions::default() };
-                requests.put(first_id, PutBody { key, context: &context, value }, options);
+                requests.send_put(first_id, PutBody { key, context: &context, value }, options);
                 Task::Put
             }
             Command::Update { key, update } => {
-                requests.read(first_id, key, crate::Quorum::DEFAULT);
+                requests.send_get(first_id, key, crate::Quorum::DEFAULT);
                 Task::Update(Box::new(UpdateTask::new(key, update)))
             }
             Command::Many { keys, kind } => {
                 for (id, key) in (first_id..).zip(&keys) {
-                    requests.read(id, key, crate::Quorum::DEFAULT);
+                    requests.send_get(id, key, crate::Quorum::DEFAULT);
                 }
                 Task::Many(Box::new(ManyTask::read(kind, &keys)))
             }
             Command::WriteMany(writes) => {
                 for (id, (key, value)) in (first_id..).zip(&writes) {
                     let put = PutBody { key, context: &[], value };
-                    requests.put(id, put, WriteOptions::default());
+                    requests.send_put(id, put, WriteOptions::default());
                 }
                 Task::Many(Box::new(ManyTask::write(writes.len())))
             }
@@ -308,15 +307,19 @@ impl RespConnection {
         let mut result = Ok(());
         command.for_each_key(|key| {
             if key.is_empty() {
-                result = Err("ERR keys have at least one byte".to_owned());
+                result = Err("ERR the key is empty: use at least 1 byte".to_owned());
             } else if key.len() > max_key {
-                result =
-                    Err(format!("ERR the key has {} bytes, the limit is {max_key}", key.len()));
+                result = Err(format!(
+                    "ERR the key has {} bytes, the limit is {max_key}: shorten it",
+                    key.len()
+                ));
             }
         });
-        let largest = command.largest_value();
+        let largest = command.measure_largest_value();
         if largest > max_value {
-            result = Err(format!("ERR the value has {largest} bytes, the limit is {max_value}"));
+            result = Err(format!(
+                "ERR the value has {largest} bytes, the limit is {max_value}: split it"
+            ));
         }
         result
     }
@@ -337,7 +340,7 @@ impl RespConnection {
         let entry = id / MAX_COMMAND_REQUESTS;
         let part = (id % MAX_COMMAND_REQUESTS) as usize;
         let Some(pending) = self.queue.get_mut(entry) else { return };
-        if reply.header.flags.contains(ReplyFlags::EXPLANATION) {
+        if reply.header.is_explanation() {
             return pending.explanations.iter_mut().for_each(|all| all.add(reply.body));
         }
         self.is_closed |= matches!(pending.task, Task::Login) && reply.header.status != Status::Ok;
@@ -362,7 +365,10 @@ impl RespConnection {
     }
 
     pub(super) fn on_timeout(&mut self, output: &mut Vec<u8>) {
-        self.refuse_command("ERR the rest of the command did not arrive in time", output);
+        self.refuse_command(
+            "ERR the rest of the command did not arrive in time: reconnect and send it again",
+            output,
+        );
         self.is_closed = true;
     }
 }
@@ -389,7 +395,7 @@ impl Command<'_> {
         }
     }
 
-    fn largest_value(&self) -> usize {
+    fn measure_largest_value(&self) -> usize {
         match self {
             Command::Write { value, .. } | Command::Put { value, .. } => value.len(),
             Command::Update { update, .. } => update.value.as_ref().map_or(0, Vec::len),

@@ -44,8 +44,10 @@ impl CommandParser {
             match input[line.clone()].split_first() {
                 Some((b'*', length)) => {
                     let count = parse_length(length).filter(|n| *n <= MAX_ARGUMENTS as i64);
-                    let count = count.ok_or("invalid multibulk length")?;
-                    // Redis ignores negative lengths, too.
+                    let count = count.ok_or_else(|| {
+                        format!("invalid multibulk length: send at most {MAX_ARGUMENTS} arguments")
+                    })?;
+                    // As in Redis, a negative length is an empty command.
                     self.remaining = Some(usize::try_from(count).unwrap_or(0));
                 }
                 _ => {
@@ -68,7 +70,7 @@ impl CommandParser {
             let length = length.and_then(|length| usize::try_from(length).ok());
             let length = length.filter(|length| *length <= limits.argument);
             let length = length.ok_or_else(|| {
-                format!("invalid bulk length: an argument may have {} bytes", limits.argument)
+                format!("invalid bulk length: send at most {} bytes per argument", limits.argument)
             })?;
             let end = self.at + length;
             if end > limits.command {
@@ -106,14 +108,18 @@ impl CommandParser {
         let Some(newline) = unsearched.iter().position(|byte| *byte == b'\n') else {
             self.searched = input.len();
             if input.len() - self.at > MAX_LINE_BYTES {
-                return Err("too big inline request or length".to_owned());
+                return Err(format!(
+                    "too big inline request or length: send at most {MAX_LINE_BYTES} bytes"
+                ));
             }
             return Ok(None);
         };
         let start = self.at;
         let end = self.searched + newline;
         if end - start > MAX_LINE_BYTES {
-            return Err("too big inline request or length".to_owned());
+            return Err(format!(
+                "too big inline request or length: send at most {MAX_LINE_BYTES} bytes"
+            ));
         }
         self.at = end + 1;
         self.searched = self.at;
@@ -173,7 +179,7 @@ mod tests {
 
     const LIMITS: CommandLimits = CommandLimits { argument: 10, command: 60 };
 
-    fn parse(input: &[u8]) -> Result<Option<(usize, Vec<String>)>, String> {
+    fn parse_command(input: &[u8]) -> Result<Option<(usize, Vec<String>)>, String> {
         let mut parser = CommandParser::default();
         let length = parser.parse(input, LIMITS)?;
         let text = |range: &Range<usize>| input[range.clone()].escape_ascii().to_string();
@@ -181,16 +187,19 @@ mod tests {
     }
 
     #[test]
-    fn arrays_and_lines_are_commands() {
+    fn complete_array_or_line_yields_its_arguments() {
         let words = |length, words: &[&str]| {
             Ok(Some((length, words.iter().map(|word| (*word).to_owned()).collect())))
         };
-        assert_eq!(parse(b"*2\r\n$3\r\nGET\r\n$2\r\n\r\n\r\nrest"), words(21, &["GET", "\\r\\n"]));
-        assert_eq!(parse(b"PING \r\n"), words(7, &["PING"]));
-        assert_eq!(parse(b"SET 'a b' \"\"\n"), words(13, &["SET", "a b", ""]));
-        assert_eq!(parse(b"\r\nPING\r\n"), words(2, &[]));
-        assert_eq!(parse(b"*-10\r\nPING\r\n"), words(6, &[]));
-        assert_eq!(parse(b"*1\r\n$4\r\nPIN"), Ok(None));
+        assert_eq!(
+            parse_command(b"*2\r\n$3\r\nGET\r\n$2\r\n\r\n\r\nrest"),
+            words(21, &["GET", "\\r\\n"])
+        );
+        assert_eq!(parse_command(b"PING \r\n"), words(7, &["PING"]));
+        assert_eq!(parse_command(b"SET 'a b' \"\"\n"), words(13, &["SET", "a b", ""]));
+        assert_eq!(parse_command(b"\r\nPING\r\n"), words(2, &[]));
+        assert_eq!(parse_command(b"*-10\r\nPING\r\n"), words(6, &[]));
+        assert_eq!(parse_command(b"*1\r\n$4\r\nPIN"), Ok(None));
     }
 
     #[test]
@@ -205,7 +214,7 @@ mod tests {
             (b"SET 'a\r\n", "unbalanced"),
             (&[b'x'; MAX_LINE_BYTES + 1], "too big"),
         ] {
-            let error = parse(input).unwrap_err();
+            let error = parse_command(input).unwrap_err();
             assert!(error.contains(reason), "{}: {error}", input.escape_ascii());
         }
     }

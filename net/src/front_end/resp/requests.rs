@@ -17,23 +17,23 @@ pub(super) struct Requests<'a> {
 }
 
 impl Requests<'_> {
-    fn header(&self, op: Op, id: u64) -> RequestHeader {
+    fn build_header(&self, op: Op, id: u64) -> RequestHeader {
         let flags = if self.is_explained { RequestFlags::EXPLAIN } else { RequestFlags::NONE };
         RequestHeader { flags, ..RequestHeader::new(op, id) }
     }
 
-    pub(super) fn send(&mut self, id: u64, request: &Request<'_>) {
-        request.encode(&self.header(request.op(), id), None, self.frames);
+    pub(super) fn send_request(&mut self, id: u64, request: &Request<'_>) {
+        request.encode(&self.build_header(request.op(), id), None, self.frames);
     }
 
     /// Reads the siblings that the keyspace's policy makes visible.
-    pub(super) fn read(&mut self, id: u64, key: &[u8], r: Quorum) {
+    pub(super) fn send_get(&mut self, id: u64, key: &[u8], r: Quorum) {
         let request = Request::Get { key };
-        let header = RequestHeader { r, ..self.header(request.op(), id) };
+        let header = RequestHeader { r, ..self.build_header(request.op(), id) };
         request.encode(&header, None, self.frames);
     }
 
-    pub(super) fn delete(&mut self, id: u64, key: &[u8]) {
+    pub(super) fn send_delete(&mut self, id: u64, key: &[u8]) {
         self.send_write(
             id,
             &Request::Delete(DeleteBody { key, context: &[] }),
@@ -41,12 +41,12 @@ impl Requests<'_> {
         );
     }
 
-    pub(super) fn put(&mut self, id: u64, put: PutBody<'_>, options: WriteOptions) {
+    pub(super) fn send_put(&mut self, id: u64, put: PutBody<'_>, options: WriteOptions) {
         self.send_write(id, &Request::Put(put), options);
     }
 
     fn send_write(&mut self, id: u64, request: &Request<'_>, options: WriteOptions) {
-        let mut header = self.header(request.op(), id);
+        let mut header = self.build_header(request.op(), id);
         header.w = options.w;
         header.expiry = options.expiry;
         header.first_attempt = Some(self.now);
@@ -62,6 +62,6 @@ pub(super) struct WriteOptions {
     pub(super) w: Quorum,
     /// `None` applies the keyspace's time to live.
     pub(super) expiry: Option<Expiry>,
-    /// Refuse the write if others have written the key since the context was read.
+    /// Refuse the write if another client has written the key since the context was read.
     pub(super) if_unchanged: bool,
 }

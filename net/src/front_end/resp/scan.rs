@@ -103,7 +103,7 @@ impl Scan {
     }
 
     fn prefix(&self) -> &[u8] {
-        glob::literal_prefix(&self.pattern)
+        glob::find_literal_prefix(&self.pattern)
     }
 
     fn request_page(&self, id: u64, cursor: &[u8], requests: &mut Requests<'_>) {
@@ -113,7 +113,7 @@ impl Scan {
             _ => MAX_PAGE_KEYS,
         };
         let list = ListBody { page_limit, credit: 1, prefix: self.prefix(), cursor };
-        requests.send(id, &Request::List(list));
+        requests.send_request(id, &Request::List(list));
     }
 
     /// Adds a page; true if the reply is complete.
@@ -127,13 +127,13 @@ impl Scan {
             let hash = key_hash(entry.key);
             if self.start.has_hash(hash) {
                 let key = glob::is_match(&self.pattern, entry.key).then(|| entry.key.to_vec());
-                let partition = partition_of(hash, self.partitions);
+                let partition = compute_partition(hash, self.partitions);
                 self.keys.push(ListedKey { partition, hash, key });
             }
         }
         let next =
             Cursor::decode(page.cursor(), KeyspaceId::DEFAULT, self.prefix(), self.partitions);
-        // Partitions before this one are complete.
+        // Partitions before `reached` are complete.
         let reached = next.map_or(self.partitions, |cursor| u32::from(cursor.partition.0));
         self.next = self.find_end(reached);
         if self.next.is_none() {
@@ -179,8 +179,8 @@ impl Scan {
     }
 }
 
-/// The top bits of the hash.
-fn partition_of(hash: u64, partitions: u32) -> u32 {
+/// Uses the top bits of the hash, as the node's partition map does.
+fn compute_partition(hash: u64, partitions: u32) -> u32 {
     ((u128::from(hash) * u128::from(partitions)) >> 64) as u32 // less than `partitions`
 }
 
@@ -199,7 +199,8 @@ impl KeyCount {
     pub(super) fn request_page(&self, id: u64, cursor: &[u8], requests: &mut Requests<'_>) {
         let page_limit = MAX_PAGE_KEYS;
         let prefix = &[][..];
-        requests.send(id, &Request::List(ListBody { page_limit, credit: 1, prefix, cursor }));
+        requests
+            .send_request(id, &Request::List(ListBody { page_limit, credit: 1, prefix, cursor }));
     }
 
     /// Adds a page; true if the count is complete.

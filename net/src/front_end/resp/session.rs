@@ -30,15 +30,15 @@ impl Session {
     }
 
     /// Appends the reply to a command without keys.
-    pub(super) fn reply(&mut self, args: Arguments<'_>, out: &mut Vec<u8>) {
-        if args.word(0) == "HELLO" {
+    pub(super) fn execute_command(&mut self, args: Arguments<'_>, out: &mut Vec<u8>) {
+        if args.read_keyword(0) == "HELLO" {
             // The reply already uses the negotiated protocol.
             if let Err(error) = self.apply_hello(args) {
-                return self.encoder(out).write_error(&error);
+                return self.new_encoder(out).write_error(&error);
             }
         }
-        let mut encoder = self.encoder(out);
-        match (args.word(0).as_str(), args.word(1).as_str()) {
+        let mut encoder = self.new_encoder(out);
+        match (args.read_keyword(0).as_str(), args.read_keyword(1).as_str()) {
             ("HELLO", _) => write_hello_reply(&mut encoder, self.client_id),
             ("PING", _) if args.len() == 1 => encoder.write_simple("PONG"),
             ("PING", _) if args.len() > 2 => {
@@ -56,7 +56,7 @@ impl Session {
             ("RESET", _) => {
                 self.is_resp3 = false;
                 self.name = Vec::new();
-                self.encoder(out).write_simple("RESET");
+                self.new_encoder(out).write_simple("RESET");
             }
             ("INFO", _) => encoder.write_bulk(format_info().as_bytes()),
             ("CONFIG", "GET") => write_config(&mut encoder, args),
@@ -65,23 +65,24 @@ impl Session {
                     "ERR CONFIG SET is not supported: change the settings of coronetd",
                 );
             }
-            ("COMMAND", "COUNT") => encoder.write_integer(COMMANDS.len() as i64), // some dozens
+            ("COMMAND", "COUNT") => encoder.write_integer(COMMANDS.len() as i64),
             ("COMMAND", "DOCS") => encoder.write_map(0),
             ("COMMAND", "") => write_commands(&mut encoder, COMMANDS.iter().map(Some)),
             ("COMMAND", "INFO") => {
                 let find = |index| {
-                    let name: String = args.word(index);
+                    let name: String = args.read_keyword(index);
                     COMMANDS.iter().find(|spec| spec.name == name)
                 };
                 let found: Vec<_> = (2..args.len()).map(find).collect();
                 write_commands(&mut encoder, found.into_iter());
             }
-            ("CLIENT", _) => self.reply_client(args, out),
-            _ => encoder.write_error("ERR this form of the command is not supported"),
+            ("CLIENT", _) => self.execute_client_command(args, out),
+            _ => encoder
+                .write_error("ERR this form of the command is not supported: see docs/REDIS.md"),
         }
     }
 
-    fn encoder<'a>(&self, out: &'a mut Vec<u8>) -> Encoder<'a> {
+    fn new_encoder<'a>(&self, out: &'a mut Vec<u8>) -> Encoder<'a> {
         Encoder { out, is_resp3: self.is_resp3 }
     }
 
@@ -95,13 +96,17 @@ impl Session {
         };
         let mut at = 2;
         while at < args.len() {
-            match args.word(at).as_str() {
+            match args.read_keyword(at).as_str() {
                 "AUTH" if self.login.is_some() => at += 1,
                 "AUTH" => {
                     return Err("ERR this node has no users: use HELLO without AUTH".to_owned());
                 }
                 "SETNAME" if at + 1 < args.len() => self.set_name(args.get(at + 1))?,
-                _ => return Err("ERR syntax error in HELLO".to_owned()),
+                _ => {
+                    return Err(
+                        "ERR syntax error in HELLO: its options are AUTH and SETNAME".to_owned()
+                    );
+                }
             }
             at += 2;
         }
@@ -111,25 +116,29 @@ impl Session {
 
     fn set_name(&mut self, name: &[u8]) -> Result<(), String> {
         if name.len() > MAX_NAME_BYTES || !name.iter().all(u8::is_ascii_graphic) {
-            return Err("ERR client names cannot contain spaces or special characters".to_owned());
+            return Err(format!(
+                "ERR client names cannot contain spaces or special characters: use at most \
+                 {MAX_NAME_BYTES} visible ASCII characters"
+            ));
         }
         self.name = name.to_vec();
         Ok(())
     }
 
-    fn reply_client(&mut self, args: Arguments<'_>, out: &mut Vec<u8>) {
-        let is_valid_name = match args.word(1).as_str() {
+    fn execute_client_command(&mut self, args: Arguments<'_>, out: &mut Vec<u8>) {
+        let is_valid_name = match args.read_keyword(1).as_str() {
             "SETNAME" => self.set_name(args.get(2)),
             _ => Ok(()),
         };
-        let mut encoder = self.encoder(out);
-        match (args.word(1).as_str(), is_valid_name) {
+        let mut encoder = self.new_encoder(out);
+        match (args.read_keyword(1).as_str(), is_valid_name) {
             (_, Err(error)) => encoder.write_error(&error),
             ("SETNAME" | "SETINFO" | "NO-EVICT" | "NO-TOUCH", _) => encoder.write_simple("OK"),
             ("ID", _) => encoder.write_integer(self.client_id),
             ("GETNAME", _) if self.name.is_empty() => encoder.write_null(),
             ("GETNAME", _) => encoder.write_bulk(&self.name),
-            (other, _) => encoder.write_error(&format!("ERR CLIENT {other} is not supported")),
+            (other, _) => encoder
+                .write_error(&format!("ERR CLIENT {other} is not supported: see docs/REDIS.md")),
         }
     }
 }
@@ -161,23 +170,24 @@ fn format_info() -> String {
     )
 }
 
-/// Replies to CONFIG GET with the few settings that tools such as `redis-benchmark` read.
+/// Replies to CONFIG GET with the three settings that tools such as `redis-benchmark` read.
 fn write_config(encoder: &mut Encoder<'_>, args: Arguments<'_>) {
-    let is_requested = |(name, _): &(&str, &str)| {
-        (2..args.len()).any(|at| {
-            let pattern = args.word(at).to_lowercase();
-            glob::is_match(pattern.as_bytes(), name.as_bytes())
-        })
-    };
     let found: Vec<_> = [("save", ""), ("appendonly", "yes"), ("databases", "1")]
         .into_iter()
-        .filter(is_requested)
+        .filter(|(name, _)| is_setting_requested(args, name))
         .collect();
     encoder.write_map(found.len());
     for (name, value) in found {
         encoder.write_bulk(name.as_bytes());
         encoder.write_bulk(value.as_bytes());
     }
+}
+
+fn is_setting_requested(args: Arguments<'_>, name: &str) -> bool {
+    (2..args.len()).any(|at| {
+        let pattern = args.read_keyword(at).to_lowercase();
+        glob::is_match(pattern.as_bytes(), name.as_bytes())
+    })
 }
 
 fn write_commands<'a>(
@@ -196,7 +206,9 @@ fn write_commands<'a>(
         encoder.write_array(1);
         encoder.write_simple(if spec.is_write { "write" } else { "readonly" });
         let (first, last, step) = spec.keys;
-        [first, last, step].into_iter().for_each(|number| encoder.write_integer(number));
+        encoder.write_integer(first);
+        encoder.write_integer(last);
+        encoder.write_integer(step);
         encoder.write_array(0); // ACL categories, which clients of RESP3 expect
     }
 }

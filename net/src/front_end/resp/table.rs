@@ -4,14 +4,14 @@
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CommandSpec {
     pub(super) name: &'static str,
-    /// Number of arguments, the name included; negative: at least as many.
+    /// Number of arguments, the name included; `-n` means at least `n`.
     pub(super) arity: i64,
     pub(super) is_write: bool,
     /// Positions of the first and last key and their distance; 0: none.
     pub(super) keys: (i64, i64, i64),
 }
 
-const fn spec(
+const fn define_command(
     name: &'static str,
     arity: i64,
     is_write: bool,
@@ -22,41 +22,41 @@ const fn spec(
 
 /// The supported commands, most frequent first because the lookup is linear.
 pub(super) const COMMANDS: &[CommandSpec] = &[
-    spec("GET", 2, false, (1, 1, 1)),
-    spec("SET", -3, true, (1, 1, 1)),
-    spec("MGET", -2, false, (1, -1, 1)),
-    spec("MSET", -3, true, (1, -1, 2)),
-    spec("DEL", -2, true, (1, -1, 1)),
-    spec("PING", -1, false, (0, 0, 0)),
-    spec("EXISTS", -2, false, (1, -1, 1)),
-    spec("EXPIRE", -3, true, (1, 1, 1)),
-    spec("SETEX", 4, true, (1, 1, 1)),
-    spec("GETEX", -2, true, (1, 1, 1)),
-    spec("TTL", 2, false, (1, 1, 1)),
-    spec("PTTL", 2, false, (1, 1, 1)),
-    spec("PEXPIRE", -3, true, (1, 1, 1)),
-    spec("EXPIREAT", -3, true, (1, 1, 1)),
-    spec("PEXPIREAT", -3, true, (1, 1, 1)),
-    spec("PERSIST", 2, true, (1, 1, 1)),
-    spec("PSETEX", 4, true, (1, 1, 1)),
-    spec("STRLEN", 2, false, (1, 1, 1)),
-    spec("TYPE", 2, false, (1, 1, 1)),
-    spec("UNLINK", -2, true, (1, -1, 1)),
-    spec("SCAN", -2, false, (0, 0, 0)),
-    spec("DBSIZE", 1, false, (0, 0, 0)),
-    spec("CORONET.GET", -2, false, (1, 1, 1)),
-    spec("CORONET.PUT", -3, true, (1, 1, 1)),
-    spec("CORONET.EXPLAIN", -2, true, (0, 0, 0)),
-    spec("AUTH", -2, false, (0, 0, 0)),
-    spec("CLIENT", -2, false, (0, 0, 0)),
-    spec("COMMAND", -1, false, (0, 0, 0)),
-    spec("CONFIG", -2, false, (0, 0, 0)),
-    spec("ECHO", 2, false, (0, 0, 0)),
-    spec("HELLO", -1, false, (0, 0, 0)),
-    spec("INFO", -1, false, (0, 0, 0)),
-    spec("QUIT", -1, false, (0, 0, 0)),
-    spec("RESET", 1, false, (0, 0, 0)),
-    spec("SELECT", 2, false, (0, 0, 0)),
+    define_command("GET", 2, false, (1, 1, 1)),
+    define_command("SET", -3, true, (1, 1, 1)),
+    define_command("MGET", -2, false, (1, -1, 1)),
+    define_command("MSET", -3, true, (1, -1, 2)),
+    define_command("DEL", -2, true, (1, -1, 1)),
+    define_command("PING", -1, false, (0, 0, 0)),
+    define_command("EXISTS", -2, false, (1, -1, 1)),
+    define_command("EXPIRE", -3, true, (1, 1, 1)),
+    define_command("SETEX", 4, true, (1, 1, 1)),
+    define_command("GETEX", -2, true, (1, 1, 1)),
+    define_command("TTL", 2, false, (1, 1, 1)),
+    define_command("PTTL", 2, false, (1, 1, 1)),
+    define_command("PEXPIRE", -3, true, (1, 1, 1)),
+    define_command("EXPIREAT", -3, true, (1, 1, 1)),
+    define_command("PEXPIREAT", -3, true, (1, 1, 1)),
+    define_command("PERSIST", 2, true, (1, 1, 1)),
+    define_command("PSETEX", 4, true, (1, 1, 1)),
+    define_command("STRLEN", 2, false, (1, 1, 1)),
+    define_command("TYPE", 2, false, (1, 1, 1)),
+    define_command("UNLINK", -2, true, (1, -1, 1)),
+    define_command("SCAN", -2, false, (0, 0, 0)),
+    define_command("DBSIZE", 1, false, (0, 0, 0)),
+    define_command("CORONET.GET", -2, false, (1, 1, 1)),
+    define_command("CORONET.PUT", -3, true, (1, 1, 1)),
+    define_command("CORONET.EXPLAIN", -2, true, (0, 0, 0)),
+    define_command("AUTH", -2, false, (0, 0, 0)),
+    define_command("CLIENT", -2, false, (0, 0, 0)),
+    define_command("COMMAND", -1, false, (0, 0, 0)),
+    define_command("CONFIG", -2, false, (0, 0, 0)),
+    define_command("ECHO", 2, false, (0, 0, 0)),
+    define_command("HELLO", -1, false, (0, 0, 0)),
+    define_command("INFO", -1, false, (0, 0, 0)),
+    define_command("QUIT", -1, false, (0, 0, 0)),
+    define_command("RESET", 1, false, (0, 0, 0)),
+    define_command("SELECT", 2, false, (0, 0, 0)),
 ];
 
 const REFUSED_COMMANDS: &[(&[&str], &str)] = &[
@@ -98,8 +98,8 @@ pub(super) fn describe_refusal(name: &str) -> String {
     match REFUSED_COMMANDS.iter().find(|(names, _)| names.contains(&name)) {
         Some((_, reason)) => format!("ERR {name} is not supported: {reason}"),
         None => format!(
-            "ERR unknown command '{name}': there are strings, but no data structures; COMMAND lists \
-             what is supported"
+            "ERR unknown command '{name}': there are strings, but no data structures; COMMAND \
+             lists what is supported"
         ),
     }
 }

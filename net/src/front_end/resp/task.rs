@@ -15,6 +15,13 @@ const MAX_UPDATE_ATTEMPTS: u32 = 10;
 /// Most bytes of values that one MGET collects.
 const MAX_COLLECTED_BYTES: usize = 64 << 20;
 
+/// Errors for which Redis has a prefix of its own; all others begin with `ERR`.
+const ERROR_KINDS: [(ErrorCode, &str); 3] = [
+    (ErrorCode::NotEnoughReplicas, "NOREPLICAS"),
+    (ErrorCode::Unauthenticated, "WRONGPASS"),
+    (ErrorCode::Denied, "NOPERM"),
+];
+
 /// A command in progress.
 #[derive(Debug)]
 pub(super) enum Task {
@@ -72,10 +79,10 @@ impl UpdateTask {
         let id = reply.header.request_id;
         self.result = match (reply.header.status, GetReply::decode(reply.body)) {
             (Status::Error(ErrorCode::Changed), _) if self.attempts < MAX_UPDATE_ATTEMPTS => {
-                requests.read(id, &self.key, Quorum::DEFAULT);
+                requests.send_get(id, &self.key, Quorum::DEFAULT);
                 None
             }
-            (Status::Error(code), _) => Some(Err(error_text(code, reply.body))),
+            (Status::Error(code), _) => Some(Err(format_error(code, reply.body))),
             (_, Ok(found)) if reply.header.op == crate::Op::Get.to_u8() => {
                 self.send_update(id, &found, requests).err().map(Ok)
             }
@@ -87,14 +94,14 @@ impl UpdateTask {
     /// Sends the conditional write that updates the value in `found`.
     ///
     /// # Errors
-    /// There is nothing to write.
+    /// `false`, for "unchanged", if the key has no value to rewrite or is already persistent.
     fn send_update(
         &mut self,
         id: u64,
         found: &GetReply<'_>,
         requests: &mut Requests<'_>,
     ) -> Result<(), bool> {
-        let sibling = find_newest(found);
+        let sibling = find_newest_sibling(found);
         self.old = sibling.map(|sibling| sibling.value.to_vec());
         let old_expiry = sibling.map_or(Expiry::NEVER, |sibling| sibling.expiry);
         let expiry = match self.update.expiry {
@@ -112,7 +119,7 @@ impl UpdateTask {
         self.attempts += 1;
         let put = PutBody { key: &self.key, context: found.context(), value };
         let options = WriteOptions { expiry, if_unchanged: true, ..WriteOptions::default() };
-        requests.put(id, put, options);
+        requests.send_put(id, put, options);
         Ok(())
     }
 
@@ -153,10 +160,11 @@ impl ManyTask {
     ) -> bool {
         self.missing -= 1;
         if let Status::Error(code) = reply.header.status {
-            self.error.get_or_insert_with(|| error_text(code, reply.body));
+            self.error.get_or_insert_with(|| format_error(code, reply.body));
         }
         let found = GetReply::decode(reply.body).ok();
-        let value = found.and_then(|found| find_newest(&found)).map(|sibling| sibling.value);
+        let value =
+            found.and_then(|found| find_newest_sibling(&found)).map(|sibling| sibling.value);
         match (&mut self.kind, value) {
             (ManyKind::Values(values), Some(value)) if self.error.is_none() => {
                 self.collected_bytes += value.len();
@@ -186,7 +194,7 @@ impl ManyTask {
             let existing = keys.iter().filter(|(_, exists)| *exists);
             let first_id = reply.header.request_id - part as u64;
             for (part, (key, _)) in existing.clone().enumerate() {
-                requests.delete(first_id + part as u64, key);
+                requests.send_delete(first_id + part as u64, key);
             }
             self.missing = existing.count();
             self.kind = ManyKind::Deleting(self.missing);
@@ -246,10 +254,12 @@ impl Task {
         match (self, last.header.status) {
             (Task::Update(update), _) => update.write_reply(encoder),
             (Task::Many(many), _) => many.write_reply(encoder),
-            (_, Status::Error(code)) => encoder.write_error(&error_text(code, last.body)),
+            (_, Status::Error(code)) => encoder.write_error(&format_error(code, last.body)),
             (Task::Read(reply), _) => match GetReply::decode(last.body) {
                 Ok(found) => write_value(*reply, &found, now, encoder),
-                Err(error) => encoder.write_error(&format!("ERR reply of the node: {error}")),
+                Err(error) => {
+                    encoder.write_error(&format!("ERR invalid reply: {error}; report this bug"))
+                }
             },
             (Task::Login, _) => {}
             (Task::Write, _) => encoder.write_simple("OK"),
@@ -265,11 +275,11 @@ impl Task {
 }
 
 fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut Encoder<'_>) {
-    let newest = find_newest(found);
+    let newest = find_newest_sibling(found);
     match (reply, newest) {
         (ReadReply::Value, newest) => encoder.write_optional(newest.map(|sibling| sibling.value)),
         (ReadReply::Length, newest) => {
-            // The cast is safe: a value is small.
+            // The cast is safe: a value has at most 64 MiB.
             encoder.write_integer(newest.map_or(0, |sibling| sibling.value.len()) as i64);
         }
         (ReadReply::Type, newest) => {
@@ -291,19 +301,15 @@ fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut E
     }
 }
 
-fn error_text(code: ErrorCode, body: &[u8]) -> String {
-    let kind = match code {
-        ErrorCode::NotEnoughReplicas => "NOREPLICAS",
-        ErrorCode::Unauthenticated => "WRONGPASS",
-        ErrorCode::Denied => "NOPERM",
-        _ => "ERR",
-    };
+fn format_error(code: ErrorCode, body: &[u8]) -> String {
+    let kind =
+        ERROR_KINDS.iter().find(|(known, _)| *known == code).map_or("ERR", |(_, kind)| *kind);
     let text = ErrorReply::decode(body).map(|error| error.text).unwrap_or_default();
     format!("{kind} {code}: {text}")
 }
 
 /// The sibling for commands that know only one value. Siblings ascend by dot, so ties end as under
 /// last write wins.
-fn find_newest<'a>(found: &GetReply<'a>) -> Option<ReplySibling<'a>> {
+fn find_newest_sibling<'a>(found: &GetReply<'a>) -> Option<ReplySibling<'a>> {
     found.iter().max_by_key(|sibling| sibling.hlc)
 }

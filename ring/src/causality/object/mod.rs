@@ -65,20 +65,23 @@ pub type Token = [u8; 16];
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ObjectError {
     /// Truncated, or with trailing bytes.
-    #[error("stored object has a wrong length")]
+    #[error("stored object has a wrong length: restore the key from a replica or a backup")]
     Length,
     /// Written by a later release.
-    #[error("stored object has format version {0}, this release reads version {VERSION}")]
+    #[error(
+        "stored object has format version {0}, this release reads version {VERSION}: upgrade \
+         coronetd"
+    )]
     Version(u8),
     /// Unknown flags, a vector out of order, a counter of 0, or counts out of bounds.
-    #[error("stored object is malformed")]
+    #[error("stored object is malformed: restore the key from a replica or a backup")]
     Malformed,
     #[error("stored object: {0}")]
     Extension(#[from] ExtensionError),
-    /// Exceeds a limit of the format.
     #[error(
-        "object exceeds a limit of its format: {siblings} siblings, {vector} vector entries, \
-         {dots} dots beyond the vector, largest value {value} bytes"
+        "object exceeds a limit of its format: {siblings} of {MAX_SIBLINGS} siblings, {vector} of \
+         {MAX_VECTOR_ENTRIES} vector entries, {dots} of {MAX_SINGLE_DOTS} dots beyond the vector, \
+         largest value {value} bytes of 4 GiB; resolve the siblings of the key"
     )]
     TooLarge {
         siblings: usize,
@@ -130,14 +133,10 @@ impl<'a> SiblingRef<'a> {
         into.extend_from_slice(&self.hlc.0.to_le_bytes());
         let expires = self.expiry != Expiry::NEVER;
         let mut flags = 0;
-        for (is_set, flag) in [
-            (self.tombstone, FLAG_TOMBSTONE),
-            (self.token.is_some(), FLAG_TOKEN),
-            (expires, FLAG_EXPIRY),
-            (self.repeated, FLAG_REPEATED),
-        ] {
-            flags |= if is_set { flag } else { 0 };
-        }
+        flags |= if self.tombstone { FLAG_TOMBSTONE } else { 0 };
+        flags |= if self.token.is_some() { FLAG_TOKEN } else { 0 };
+        flags |= if expires { FLAG_EXPIRY } else { 0 };
+        flags |= if self.repeated { FLAG_REPEATED } else { 0 };
         into.push(flags);
         into.extend_from_slice(&(self.value.len() as u32).to_le_bytes()); // bounded by `encode`
         if let Some(token) = self.token {
@@ -225,19 +224,19 @@ impl<'a> ObjectRef<'a> {
         Siblings { reader: Reader::new(self.siblings), left: self.count }
     }
 
-    /// The siblings without the repeated ones, but never none: if writes superseded each other in a
-    /// circle, all are repeated, and all count.
+    /// Skips repeated siblings. If writes superseded each other in a circle, all siblings are
+    /// repeated, and all are returned.
     pub fn current(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
         let shows_repeated = self.siblings().all(|sibling| sibling.repeated);
         self.siblings().filter(move |sibling| shows_repeated || !sibling.repeated)
     }
 
-    /// The current siblings that are not tombstones.
+    /// The current siblings that have a value.
     pub fn values(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
         self.current().filter(|sibling| !sibling.tombstone)
     }
 
-    /// Whether no current sibling has a value.
+    /// Whether every current sibling is a tombstone; true for an empty object.
     pub fn is_deleted(&self) -> bool {
         self.values().next().is_none()
     }

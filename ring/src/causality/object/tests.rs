@@ -1,10 +1,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::causality::context::tests::context;
+use crate::causality::context::tests::generate_context;
 use crate::ids::Actor;
 
-fn sibling() -> impl Strategy<Value = Sibling> {
+fn generate_sibling() -> impl Strategy<Value = Sibling> {
     let value = prop::collection::vec(any::<u8>(), 0..40);
     let expiry = prop_oneof![Just(Expiry::NEVER), any::<u64>().prop_map(Expiry)];
     let dot = (0_u64..5, 1_u64..9).prop_map(|(actor, counter)| Dot::new(Actor(actor), counter));
@@ -16,9 +16,9 @@ fn sibling() -> impl Strategy<Value = Sibling> {
     })
 }
 
-fn object() -> impl Strategy<Value = Object> {
-    let siblings = || prop::collection::vec(sibling(), 0..4);
-    (context(), siblings(), siblings()).prop_map(|(context, mut siblings, old)| {
+fn generate_object() -> impl Strategy<Value = Object> {
+    let siblings = || prop::collection::vec(generate_sibling(), 0..4);
+    (generate_context(), siblings(), siblings()).prop_map(|(context, mut siblings, old)| {
         siblings.sort_by_key(|sibling| sibling.dot);
         let mut superseded = Superseded::default();
         old.iter().for_each(|old| superseded.add(&old.borrow(), old.tombstone));
@@ -27,7 +27,7 @@ fn object() -> impl Strategy<Value = Object> {
     })
 }
 
-fn encoded(object: &Object) -> Vec<u8> {
+fn encode_object(object: &Object) -> Vec<u8> {
     let mut bytes = Vec::new();
     object.encode(&mut bytes).unwrap();
     bytes
@@ -35,8 +35,8 @@ fn encoded(object: &Object) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn encoded_object_decodes_unchanged(object in object()) {
-        let bytes = encoded(&object);
+    fn encoded_object_decodes_unchanged(object in generate_object()) {
+        let bytes = encode_object(&object);
         let view = ObjectRef::decode(&bytes).unwrap();
         prop_assert_eq!(view.len(), object.siblings.len());
         prop_assert_eq!(view.siblings().len(), object.siblings.len());
@@ -45,8 +45,10 @@ proptest! {
     }
 
     #[test]
-    fn truncated_or_extended_bytes_are_refused(object in object(), at: prop::sample::Index) {
-        let mut bytes = encoded(&object);
+    fn truncated_or_extended_bytes_are_refused(
+        object in generate_object(), at: prop::sample::Index,
+    ) {
+        let mut bytes = encode_object(&object);
         prop_assert!(ObjectRef::decode(&bytes[..at.index(bytes.len())]).is_err());
         bytes.push(0);
         prop_assert_eq!(ObjectRef::decode(&bytes).err(), Some(ObjectError::Length));
@@ -60,13 +62,13 @@ proptest! {
         if let Ok(view) = ObjectRef::decode(&bytes) {
             let object = view.to_owned();
             let is_known = view.extension_count == 0 && object.siblings.is_sorted_by_key(|s| s.dot);
-            prop_assert!(!is_known || encoded(&object) == bytes);
+            prop_assert!(!is_known || encode_object(&object) == bytes);
         }
     }
 
     #[test]
-    fn changed_byte_never_panics(object in object(), at: prop::sample::Index, to: u8) {
-        let mut bytes = encoded(&object);
+    fn changed_byte_never_panics(object in generate_object(), at: prop::sample::Index, to: u8) {
+        let mut bytes = encode_object(&object);
         let at = at.index(bytes.len());
         bytes[at] = to;
         if let Ok(view) = ObjectRef::decode(&bytes) {
@@ -75,7 +77,7 @@ proptest! {
     }
 }
 
-fn value(value: &[u8]) -> Sibling {
+fn build_sibling(value: &[u8]) -> Sibling {
     Sibling {
         dot: Dot::new(Actor(7), 2),
         hlc: Hlc(0x0102),
@@ -93,10 +95,10 @@ fn repeated_siblings_count_only_if_there_are_no_others() {
         dot: Dot::new(Actor(7), counter),
         tombstone: !repeated,
         repeated,
-        ..value(b"")
+        ..build_sibling(b"")
     };
     let shown = |siblings: &[Sibling]| {
-        let bytes = encoded(&Object { siblings: siblings.to_vec(), ..Object::default() });
+        let bytes = encode_object(&Object { siblings: siblings.to_vec(), ..Object::default() });
         let object = ObjectRef::decode(&bytes).unwrap();
         let counters: Vec<_> = object.current().map(|sibling| sibling.dot.counter).collect();
         (counters, object.is_deleted())
@@ -119,7 +121,8 @@ fn unknown_version_is_refused() {
 
 #[test]
 fn limits_apply_to_encode_and_decode() {
-    let object = Object { siblings: vec![value(b""); MAX_SIBLINGS + 1], ..Object::default() };
+    let object =
+        Object { siblings: vec![build_sibling(b""); MAX_SIBLINGS + 1], ..Object::default() };
     assert!(matches!(object.encode(&mut Vec::new()), Err(ObjectError::TooLarge { .. })));
     let huge_counts = [VERSION, 0, 0xff, 0xff, 0, 0, 0, 0];
     assert_eq!(ObjectRef::decode(&huge_counts).err(), Some(ObjectError::Malformed));
@@ -128,7 +131,7 @@ fn limits_apply_to_encode_and_decode() {
 #[test]
 fn encoding_of_one_value_is_stable() {
     let context = CausalContext::new([Dot::new(Actor(7), 2)].into_iter().collect());
-    let object = Object { context, siblings: vec![value(b"hi")], ..Object::default() };
+    let object = Object { context, siblings: vec![build_sibling(b"hi")], ..Object::default() };
     let expected = [
         &[3, 0, 1, 0, 1, 0, 0, 0][..],
         &[7, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0],
@@ -137,7 +140,7 @@ fn encoding_of_one_value_is_stable() {
         b"hi",
     ]
     .concat();
-    assert_eq!(encoded(&object), expected);
+    assert_eq!(encode_object(&object), expected);
 }
 
 #[test]
@@ -145,9 +148,9 @@ fn encoding_of_optional_parts_is_stable() {
     let mut context = CausalContext::new([Dot::new(Actor(7), 2)].into_iter().collect());
     context.observe(Dot::new(Actor(9), 5));
     let token = Some([8; 16]);
-    let sibling = Sibling { token, repeated: true, expiry: Expiry(0x0304), ..value(b"") };
+    let sibling = Sibling { token, repeated: true, expiry: Expiry(0x0304), ..build_sibling(b"") };
     let mut superseded = Superseded::default();
-    let old = Sibling { token: Some([6; 16]), expiry: Expiry(0x0506), ..value(b"old") };
+    let old = Sibling { token: Some([6; 16]), expiry: Expiry(0x0506), ..build_sibling(b"old") };
     superseded.add(&old.borrow(), true);
     superseded.limit(&[sibling.borrow()]);
     let object = Object { context, siblings: vec![sibling], superseded };
@@ -165,7 +168,7 @@ fn encoding_of_optional_parts_is_stable() {
         &[3, 8, 0, 0, 0, 6, 5, 0, 0, 0, 0, 0, 0],
     ]
     .concat();
-    assert_eq!(encoded(&object), expected);
+    assert_eq!(encode_object(&object), expected);
     let covered = [&[3, 0, 0, 0, 1, 0, 1, 0], &expected[8..24], &expected[8..24]].concat();
     assert_eq!(ObjectRef::decode(&covered).err(), Some(ObjectError::Malformed));
 }

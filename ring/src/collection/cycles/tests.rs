@@ -4,11 +4,11 @@ use super::*;
 
 const PLACEMENT: u64 = 1;
 
-fn nodes() -> BTreeSet<NodeId> {
+fn list_nodes() -> BTreeSet<NodeId> {
     [NodeId(1), NodeId(2)].into()
 }
 
-fn start_in(cycle: u64, stable_point: u64) -> [Cycles; 2] {
+fn start_cluster(cycle: u64, stable_point: u64) -> [Cycles; 2] {
     let horizon = Horizon { cycle: Cycle(cycle), stable_point: Hlc(stable_point) };
     [1, 2].map(|id| Cycles::new(NodeId(id), horizon))
 }
@@ -17,7 +17,7 @@ fn run_cycle([a, b]: &mut [Cycles; 2], equal_at: [u64; 2]) -> Horizon {
     a.finish_cycle(PLACEMENT, Hlc(equal_at[0]));
     b.finish_cycle(PLACEMENT, Hlc(equal_at[1]));
     a.on_progress(b.me, b.progress());
-    a.enter_cycle(a.next_horizon(&nodes(), PLACEMENT).unwrap());
+    a.enter_cycle(a.next_horizon(&list_nodes(), PLACEMENT).unwrap());
     b.on_progress(a.me, a.progress());
     b.enter_cycle(b.horizon_ahead().unwrap());
     b.progress().horizon
@@ -25,19 +25,19 @@ fn run_cycle([a, b]: &mut [Cycles; 2], equal_at: [u64; 2]) -> Horizon {
 
 #[test]
 fn cycle_ends_when_all_nodes_have_finished_for_one_placement() {
-    let [mut a, mut b] = start_in(0, 0);
+    let [mut a, mut b] = start_cluster(0, 0);
     a.finish_cycle(2, Hlc(0));
-    assert_eq!(a.next_horizon(&nodes(), 2), None);
+    assert_eq!(a.next_horizon(&list_nodes(), 2), None);
     for placement in 0..=2 {
         b.finish_cycle(placement, Hlc(0));
         a.on_progress(b.me, b.progress());
-        assert_eq!(a.next_horizon(&nodes(), 2).is_some(), placement == 2);
+        assert_eq!(a.next_horizon(&list_nodes(), 2).is_some(), placement == 2);
     }
 }
 
 #[test]
 fn disturbance_on_one_node_delays_collection_on_all() {
-    let mut cluster = start_in(10, 0);
+    let mut cluster = start_cluster(10, 0);
     for cycle in 11..30 {
         run_cycle(&mut cluster, [0, 0]);
         let is_quiet = (16..=18).contains(&cycle) || cycle >= 24;
@@ -50,7 +50,7 @@ fn disturbance_on_one_node_delays_collection_on_all() {
 
 #[test]
 fn stable_point_moves_back_only_with_all_clocks() {
-    let mut cluster = start_in(0, 50);
+    let mut cluster = start_cluster(0, 50);
     for (equal_at, expected) in [([60, 900], 60), ([0, 0], 60), ([5, 70], 60), ([6, 7], 6)] {
         assert_eq!(run_cycle(&mut cluster, equal_at).stable_point, Hlc(expected));
     }
@@ -58,7 +58,7 @@ fn stable_point_moves_back_only_with_all_clocks() {
 
 #[test]
 fn garbage_is_fetched_unless_the_peer_reports_none() {
-    let mut cluster = start_in(10, 0);
+    let mut cluster = start_cluster(10, 0);
     assert!(cluster[0].has_garbage_to_fetch(NodeId(2)));
     for expected in [true, true, false] {
         run_cycle(&mut cluster, [0, 0]);
@@ -84,6 +84,10 @@ struct Model {
 }
 
 impl Model {
+    fn has_finished(&self, node: usize, cycle: u64) -> bool {
+        self.cycle[node] + u64::from(self.is_finished[node]) > cycle
+    }
+
     fn finish_cycle(&mut self, node: usize, collection_delay: u64) {
         let cycle = self.cycle[node];
         if node >= 2 && self.has_ghost[node] {
@@ -105,13 +109,14 @@ impl Model {
         self.is_finished[node] = true;
     }
 
-    fn successors(&self, node: usize, collection_delay: u64) -> [Model; 3] {
-        let [mut advanced, mut read, mut delivered] = [(); 3].map(|()| self.clone());
+    fn list_successors(&self, node: usize, collection_delay: u64) -> [Model; 3] {
+        let mut advanced = self.clone();
+        let mut read = self.clone();
+        let mut delivered = self.clone();
         let cycle = self.cycle[node];
-        let has_finished = |at: usize| self.cycle[at] + u64::from(self.is_finished[at]) > cycle;
         if !self.is_finished[node] {
             advanced.finish_cycle(node, collection_delay);
-        } else if (0..4).all(has_finished) && cycle < 10 {
+        } else if (0..4).all(|at| self.has_finished(at, cycle)) && cycle < 10 {
             advanced.cycle[node] += 1;
             advanced.is_finished[node] = false;
         }
@@ -136,7 +141,7 @@ fn can_resurrect(collection_delay: u64) -> bool {
         if model.has_collected && model.has_ghost[..2].contains(&true) {
             return true;
         }
-        let next = (0..4).flat_map(|node| model.successors(node, collection_delay));
+        let next = (0..4).flat_map(|node| model.list_successors(node, collection_delay));
         pending.extend(next.filter(|next| seen.insert(next.clone())));
     }
     false

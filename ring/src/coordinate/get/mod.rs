@@ -1,6 +1,6 @@
 //! Coordinates a read.
 //!
-//! The first replica sends its whole copy. The others send theirs only if it is short, otherwise a
+//! The first replica sends its whole copy. The others send theirs only up to 512 bytes, otherwise a
 //! digest: a short copy costs no more than the message that carries it, long copies would cost R
 //! times the bandwidth and rarely differ. A digest that matches no copy is followed by a request
 //! for the whole copy.
@@ -24,7 +24,7 @@ use super::quorum::{
     AckSummary, CoordinationError, QuorumMode, QuorumSize, ReplicaSet, RequestOutcome,
     saturate_to_u8,
 };
-use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros};
+use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::object::ObjectRef;
 use crate::ids::NodeId;
 use slots::{ReadSlot, ReadSlots, SlotState, WriteBackState};
@@ -62,8 +62,7 @@ pub struct GetCoordinator {
     refusal: Option<ReplicaError>,
     repaired: bool,
     write_back: Option<WriteBack>,
-    replied: bool,
-    done: bool,
+    phase: Phase,
 }
 
 impl GetCoordinator {
@@ -110,17 +109,16 @@ impl GetCoordinator {
             refusal: None,
             repaired: false,
             write_back: None,
-            replied: false,
-            done: false,
+            phase: Phase::AwaitingQuorum,
             request,
         };
         let alive = get.slots.count_alive();
         if required.is_none() {
-            get.fail(get.request.quorum.out_of_range_error(replica_count), effects);
+            get.fail_request(get.request.quorum.to_out_of_range_error(replica_count), effects);
         } else if alive < get.required {
             let alive = saturate_to_u8(alive);
             let required = saturate_to_u8(get.required);
-            get.fail(CoordinationError::Unavailable { alive, required }, effects);
+            get.fail_request(CoordinationError::Unavailable { alive, required }, effects);
         } else {
             if has_first && replica_count > 0 {
                 get.slots[0].state = SlotState::Pending;
@@ -149,7 +147,7 @@ impl GetCoordinator {
         let Some(at) = self.slots.find(from) else {
             return;
         };
-        if self.done {
+        if self.phase.is_done() {
             return;
         }
         let slot = &mut self.slots[at];
@@ -179,7 +177,7 @@ impl GetCoordinator {
             }
             _ => {}
         }
-        self.advance(now, budgets, effects);
+        self.advance_request(now, budgets, effects);
     }
 
     /// Handles a node that became unreachable.
@@ -191,29 +189,29 @@ impl GetCoordinator {
         effects: &mut Vec<Effect>,
     ) {
         if let Some(at) = self.slots.find(node)
-            && !self.done
+            && !self.phase.is_done()
         {
             self.fail_slot(at, effects);
-            self.advance(now, budgets, effects);
+            self.advance_request(now, budgets, effects);
         }
     }
 
     /// Hedges, fails over or times out; due at [`next_tick`](GetCoordinator::next_tick).
     pub fn tick(&mut self, now: Micros, budgets: &mut Budgets, effects: &mut Vec<Effect>) {
-        if self.done {
+        if self.phase.is_done() {
             return;
         }
         if now >= self.request.deadline {
-            if !self.replied {
+            if !self.phase.has_replied() {
                 return self.fail_too_few_responses(effects);
             }
-            return self.finish(now, budgets, effects);
+            return self.finish_request(now, budgets, effects);
         }
-        if self.replied {
+        if self.phase.has_replied() {
             return;
         }
         if now >= self.request.hedge_at && !self.hedged {
-            let has_unsent = self.slots.next_unsent().is_some();
+            let has_unsent = self.slots.find_unsent().is_some();
             // At most one hedge per read, so that hedges do not load a cluster that is slow as a
             // whole.
             self.hedged = has_unsent && budgets.hedge.try_withdraw(now);
@@ -233,13 +231,13 @@ impl GetCoordinator {
 
     pub fn next_tick(&self) -> Option<Micros> {
         let mut next = self.request.deadline;
-        if !self.replied {
+        if !self.phase.has_replied() {
             next = next.min(self.request.hedge_at);
             if !self.failed_over {
                 next = next.min(self.request.failover_at);
             }
         }
-        (!self.done).then_some(next)
+        (!self.phase.is_done()).then_some(next)
     }
 
     /// Requests whole copies from the replicas that have not received the read: each of the pending
@@ -255,13 +253,13 @@ impl GetCoordinator {
     }
 
     fn read_next(&mut self, effects: &mut Vec<Effect>) {
-        if let Some(at) = self.slots.next_unsent() {
+        if let Some(at) = self.slots.find_unsent() {
             self.send_read(at, effects);
         }
     }
 
     fn read_next_fallback(&mut self, effects: &mut Vec<Effect>) {
-        if let Some(at) = self.slots.next_unsent_fallback() {
+        if let Some(at) = self.slots.find_unsent_fallback() {
             mark(Mark::FallbackReads);
             self.send_read(at, effects);
         }
@@ -285,7 +283,7 @@ impl GetCoordinator {
         }
         let was_awaited = matches!(slot.state, SlotState::Pending | SlotState::Digest(_));
         slot.state = SlotState::Failed;
-        if was_awaited && !self.replied {
+        if was_awaited && !self.phase.has_replied() {
             self.full_copy_requested = self.slots.has_pending();
             self.read_next(effects);
         }
@@ -298,36 +296,36 @@ impl GetCoordinator {
     }
 
     /// Takes the next steps after a response or a failure.
-    fn advance(&mut self, now: Micros, budgets: &mut Budgets, effects: &mut Vec<Effect>) {
-        if self.done {
+    fn advance_request(&mut self, now: Micros, budgets: &mut Budgets, effects: &mut Vec<Effect>) {
+        if self.phase.is_done() {
             return;
         }
         self.fetch_differing_copies(effects);
         let was_pending = self.slots.has_pending();
-        let was_replied = self.replied;
-        if !self.replied && self.write_back.is_none() {
+        let was_replied = self.phase.has_replied();
+        if !self.phase.has_replied() && self.write_back.is_none() {
             let is_quorum = usize::from(self.count_acks().acknowledgments) >= self.required;
             if is_quorum && self.request.monotonic && !seeded(Bug::WriteBackSkipped) {
                 self.start_write_back(effects);
             } else if is_quorum {
                 match self.slots.merge_copies() {
-                    Ok(object) => self.reply(object.map(Cow::into_owned), effects),
-                    Err(error) => self.fail(CoordinationError::Unmergeable(error), effects),
+                    Ok(object) => self.send_reply(object.map(Cow::into_owned), effects),
+                    Err(error) => self.fail_request(CoordinationError::Unmergeable(error), effects),
                 }
             } else if !was_pending {
-                match self.slots.next_unsent().is_some() {
+                match self.slots.find_unsent().is_some() {
                     true => self.read_next(effects),
                     false => self.fail_too_few_responses(effects),
                 }
             }
         }
         self.check_write_back(effects);
-        if self.replied && !was_replied {
+        if self.phase.has_replied() && !was_replied {
             let latest = now.saturating_add(LATE_RESPONSE_TIMEOUT);
             self.request.deadline = self.request.deadline.min(latest);
         }
-        if self.replied && !self.done && !self.slots.has_pending() {
-            self.finish(now, budgets, effects);
+        if self.phase.has_replied() && !self.phase.is_done() && !self.slots.has_pending() {
+            self.finish_request(now, budgets, effects);
         }
     }
 
@@ -349,27 +347,27 @@ impl GetCoordinator {
         }
     }
 
-    fn reply(&mut self, object: Option<Vec<u8>>, effects: &mut Vec<Effect>) {
+    fn send_reply(&mut self, object: Option<Vec<u8>>, effects: &mut Vec<Effect>) {
         let mut acks = match &self.write_back {
             Some(write_back) => AckSummary { hedged: self.hedged, ..write_back.acks },
             None => self.count_acks(),
         };
         let has_stale_replica = object.as_deref().is_some_and(|merged| {
-            self.slots.counted().any(|slot| !slot.is_fallback && !slot.has(merged))
+            self.slots.counted().any(|slot| !slot.is_fallback && !slot.has_object(merged))
         });
         self.repaired |= has_stale_replica;
         acks.repaired = self.repaired;
         effects.push(Effect::Reply(RequestOutcome::Read { object, acks }));
-        self.replied = true;
+        self.phase = Phase::Replied;
     }
 
     /// Repairs the replicas that returned a stale copy, within the budget.
-    fn finish(&mut self, now: Micros, budgets: &mut Budgets, effects: &mut Vec<Effect>) {
+    fn finish_request(&mut self, now: Micros, budgets: &mut Budgets, effects: &mut Vec<Effect>) {
         if let Ok(Some(merged)) = self.slots.merge_copies() {
             for slot in self.slots.replicas() {
                 let has_responded = matches!(slot.state, SlotState::Copy(_) | SlotState::Digest(_));
                 let is_stale = has_responded
-                    && !slot.has(&merged)
+                    && !slot.has_object(&merged)
                     && slot.write_back == WriteBackState::Unsent;
                 if is_stale && !seeded(Bug::RepairSkipped) && budgets.repair.try_withdraw(now) {
                     mark(Mark::ReadRepair);
@@ -377,25 +375,24 @@ impl GetCoordinator {
                 }
             }
         }
-        self.done = true;
+        self.phase = Phase::Done;
         effects.push(Effect::Done);
     }
 
     fn fail_too_few_responses(&mut self, effects: &mut Vec<Effect>) {
         if let Some(error) = self.refusal {
-            return self.fail(CoordinationError::Refused(error), effects);
+            return self.fail_request(CoordinationError::Refused(error), effects);
         }
         let responses = self.count_acks().acknowledgments;
         let required = saturate_to_u8(self.required);
-        self.fail(CoordinationError::TooFewResponses { responses, required }, effects);
+        self.fail_request(CoordinationError::TooFewResponses { responses, required }, effects);
     }
 
-    fn fail(&mut self, error: CoordinationError, effects: &mut Vec<Effect>) {
-        if !self.replied {
+    fn fail_request(&mut self, error: CoordinationError, effects: &mut Vec<Effect>) {
+        if !self.phase.has_replied() {
             effects.push(Effect::Reply(RequestOutcome::Failed(error)));
         }
-        self.replied = true;
-        self.done = true;
+        self.phase = Phase::Done;
         effects.push(Effect::Done);
     }
 }

@@ -37,8 +37,11 @@ pub(super) struct ReadSlot {
 }
 
 impl ReadSlot {
-    /// Whether the node has the merged object.
-    pub(super) fn has(&self, merged: &[u8]) -> bool {
+    fn is_unsent_fallback(&self) -> bool {
+        self.state == SlotState::Unsent && self.is_fallback
+    }
+
+    pub(super) fn has_object(&self, merged: &[u8]) -> bool {
         match &self.state {
             SlotState::Copy(Some(copy)) => copy == merged,
             SlotState::Digest(other) => *other == digest(merged),
@@ -95,16 +98,15 @@ impl ReadSlots {
         self.slots.iter().position(|slot| slot.peer.node == node)
     }
 
-    pub(super) fn next_unsent(&self) -> Option<usize> {
+    pub(super) fn find_unsent(&self) -> Option<usize> {
         self.slots.iter().position(|slot| slot.state == SlotState::Unsent)
     }
 
-    pub(super) fn next_unsent_fallback(&self) -> Option<usize> {
-        let is_unsent = |slot: &ReadSlot| slot.state == SlotState::Unsent && slot.is_fallback;
-        self.slots.iter().position(is_unsent)
+    pub(super) fn find_unsent_fallback(&self) -> Option<usize> {
+        self.slots.iter().position(ReadSlot::is_unsent_fallback)
     }
 
-    /// Nodes that have not failed.
+    /// Includes fallback replicas.
     pub(super) fn count_alive(&self) -> usize {
         self.slots.iter().filter(|slot| slot.state != SlotState::Failed).count()
     }
@@ -117,9 +119,9 @@ impl ReadSlots {
         self.slots.iter().any(|slot| matches!(slot.state, SlotState::Copy(_)))
     }
 
-    pub(super) fn has_copy_with(&self, wanted: u64) -> bool {
+    pub(super) fn has_copy_with(&self, expected: u64) -> bool {
         self.slots.iter().any(|slot| match &slot.state {
-            SlotState::Copy(Some(copy)) => digest(copy) == wanted,
+            SlotState::Copy(Some(copy)) => digest(copy) == expected,
             _ => false,
         })
     }

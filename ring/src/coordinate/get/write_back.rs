@@ -23,12 +23,12 @@ impl GetCoordinator {
         mark(Mark::WriteBack);
         let merged = match self.slots.merge_copies() {
             Ok(merged) => merged.map(Cow::into_owned),
-            Err(error) => return self.fail(CoordinationError::Unmergeable(error), effects),
+            Err(error) => return self.fail_request(CoordinationError::Unmergeable(error), effects),
         };
         if let Some(object) = &merged {
             for at in 0..self.slots.replica_count() {
                 let slot = &self.slots[at];
-                if slot.has(object) {
+                if slot.has_object(object) {
                     self.slots[at].write_back = WriteBackState::Stored;
                 } else if slot.state != SlotState::Failed {
                     self.repaired |= matches!(slot.state, SlotState::Copy(_));
@@ -48,7 +48,7 @@ impl GetCoordinator {
     /// Replies to a monotonic read once N + 1 - R replicas have the merged object.
     pub(super) fn check_write_back(&mut self, effects: &mut Vec<Effect>) {
         let Some(write_back) = &self.write_back else { return };
-        if self.replied {
+        if self.phase.has_replied() {
             return;
         }
         let replicas = self.slots.replicas();
@@ -58,11 +58,11 @@ impl GetCoordinator {
         let required = (self.slots.replica_count() + 1).saturating_sub(self.required);
         if write_back.merged.is_none() || stored >= required {
             let merged = write_back.merged.clone();
-            self.reply(merged, effects);
+            self.send_reply(merged, effects);
         } else if stored + sent < required {
             let responses = saturate_to_u8(stored);
             let required = saturate_to_u8(required);
-            self.fail(CoordinationError::TooFewResponses { responses, required }, effects);
+            self.fail_request(CoordinationError::TooFewResponses { responses, required }, effects);
         }
     }
 }

@@ -6,7 +6,8 @@
 //! other replicas at once; they merge it, so repeated messages do no harm. A coordinator may also
 //! start with a write that its own node has applied already ([`PutCoordinator::start_applied`]).
 //!
-//! A busy replica gets the object again after a pause while the quorum needs it, otherwise a hint.
+//! A busy replica gets the object again after a backoff while the quorum needs it, otherwise a
+//! hint.
 //!
 //! While a partition moves it has two sets of replicas. The write goes to all of them and needs W
 //! acknowledgments from each set, so that it survives whichever set serves reads next.
@@ -23,14 +24,13 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::message::{ClientWrite, ReplicaError, ReplicaRequest, ReplicaResponse};
 use super::quorum::{CoordinationError, RequestOutcome, saturate_to_u8};
-use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros};
+use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::hlc::Hlc;
 use crate::ids::NodeId;
 use slots::{SlotState, WriteSlots};
 
-/// Pause before a busy replica gets the object again. Engines report "busy" for some milliseconds.
-/// Doubles with each attempt, up to 64 times.
-const BUSY_RETRY_DELAY: Micros = 10_000;
+/// Initial backoff before a busy replica gets the object again; doubles per attempt, up to 640 ms.
+const MIN_BUSY_BACKOFF: Micros = 10_000;
 
 /// The issuing replica's response.
 #[derive(Debug, Clone)]
@@ -64,8 +64,7 @@ pub struct PutCoordinator {
     was_full: bool,
     /// An apply request timed out or its node failed: the write may have been applied there.
     maybe_applied: bool,
-    replied: bool,
-    done: bool,
+    phase: Phase,
 }
 
 impl PutCoordinator {
@@ -79,7 +78,7 @@ impl PutCoordinator {
         let Some(at) = self.slots.find(from) else {
             return;
         };
-        if self.done {
+        if self.phase.is_done() {
             return;
         }
         match response {
@@ -94,18 +93,18 @@ impl PutCoordinator {
             }
             ReplicaResponse::Refused(error) if self.applied.is_none() && error.is_final() => {
                 let error = match self.maybe_applied {
-                    true => self.in_doubt_error(),
+                    true => self.build_in_doubt_error(),
                     false => CoordinationError::Refused(error),
                 };
-                self.fail(error, effects);
-                return self.finish(effects);
+                self.fail_request(error, effects);
+                return self.finish_request(effects);
             }
             ReplicaResponse::Refused(ReplicaError::Busy)
-                if self.applied.is_some() && !self.replied =>
+                if self.applied.is_some() && !self.phase.has_replied() =>
             {
                 if self.slots[at].state == SlotState::Pending {
                     self.slots[at].state = SlotState::Busy;
-                    let delay = BUSY_RETRY_DELAY << self.busy_retries.min(6);
+                    let delay = MIN_BUSY_BACKOFF << self.busy_retries.min(6);
                     self.busy_retry_at = now.saturating_add(delay);
                 }
             }
@@ -129,29 +128,29 @@ impl PutCoordinator {
             | ReplicaResponse::LeafSums(_)
             | ReplicaResponse::LeafKeys(_) => {}
         }
-        self.advance(now, effects);
+        self.advance_request(now, effects);
     }
 
     /// Handles a node that became unreachable.
     pub fn on_failed(&mut self, node: NodeId, now: Micros, effects: &mut Vec<Effect>) {
         self.slots.remove_fallback(node);
         if let Some(at) = self.slots.find(node)
-            && !self.done
+            && !self.phase.is_done()
         {
             self.replace_node(at, true, now, effects);
-            self.advance(now, effects);
+            self.advance_request(now, effects);
         }
     }
 
     /// Retries or times out; due at [`next_tick`](PutCoordinator::next_tick).
     pub fn tick(&mut self, now: Micros, effects: &mut Vec<Effect>) {
-        if self.done {
+        if self.phase.is_done() {
             return;
         }
         if now >= self.options.deadline {
-            if !self.replied {
-                let error = self.in_doubt_error();
-                self.fail(error, effects);
+            if !self.phase.has_replied() {
+                let error = self.build_in_doubt_error();
+                self.fail_request(error, effects);
             }
             for at in 0..self.slots.len() {
                 if self.slots[at].state.is_open() {
@@ -159,7 +158,7 @@ impl PutCoordinator {
                     self.send_hint(at, effects);
                 }
             }
-            return self.finish(effects);
+            return self.finish_request(effects);
         }
         if self.can_retry_apply() && now >= self.apply_deadline {
             // The slow replica may still respond: its slot stays pending.
@@ -167,10 +166,10 @@ impl PutCoordinator {
             mark(Mark::ApplyRetried);
             self.send_apply(now, effects);
         }
-        if now >= self.busy_retry_at && self.slots.any(|state| state == SlotState::Busy) {
+        if now >= self.busy_retry_at && self.slots.has_state(|state| state == SlotState::Busy) {
             self.busy_retries += 1;
             self.retry_busy_replicas(effects);
-            self.advance(now, effects);
+            self.advance_request(now, effects);
         }
     }
 
@@ -179,10 +178,10 @@ impl PutCoordinator {
         if self.can_retry_apply() {
             next = next.min(self.apply_deadline);
         }
-        if self.slots.any(|state| state == SlotState::Busy) {
+        if self.slots.has_state(|state| state == SlotState::Busy) {
             next = next.min(self.busy_retry_at);
         }
-        (!self.done).then_some(next)
+        (!self.phase.is_done()).then_some(next)
     }
 
     fn can_retry_apply(&self) -> bool {
@@ -199,7 +198,7 @@ impl PutCoordinator {
             if self.slots[at].state != SlotState::Busy {
                 continue;
             }
-            if self.replied {
+            if self.phase.has_replied() {
                 self.slots[at].state = SlotState::Failed;
                 self.send_hint(at, effects);
             } else {
@@ -212,7 +211,7 @@ impl PutCoordinator {
     /// fallbacks.
     fn send_apply(&mut self, now: Micros, effects: &mut Vec<Effect>) {
         let Some(write) = self.write.clone() else { return };
-        let Some(at) = self.slots.next_unsent() else {
+        let Some(at) = self.slots.find_unsent() else {
             self.apply_deadline = self.options.deadline;
             return;
         };
@@ -301,9 +300,9 @@ impl PutCoordinator {
                 self.send_apply(now, effects);
             }
         } else if had_apply {
-            let error = self.in_doubt_error();
-            self.fail(error, effects);
-            self.finish(effects);
+            let error = self.build_in_doubt_error();
+            self.fail_request(error, effects);
+            self.finish_request(effects);
         }
     }
 
@@ -315,41 +314,41 @@ impl PutCoordinator {
     }
 
     /// Replies once the outcome is known, and finishes once no response is pending.
-    fn advance(&mut self, now: Micros, effects: &mut Vec<Effect>) {
-        if self.done {
+    fn advance_request(&mut self, now: Micros, effects: &mut Vec<Effect>) {
+        if self.phase.is_done() {
             return;
         }
-        if !self.replied {
+        if !self.phase.has_replied() {
             let is_possible = self.is_quorum(|state| state != SlotState::Failed);
             match &self.applied {
                 Some(applied) if self.is_quorum(|state| state == SlotState::Stored) => {
-                    let acks = self.slots.summarize();
+                    let acks = self.slots.summarize_acks();
                     effects.push(Effect::Reply(RequestOutcome::Written {
                         context: applied.context.clone(),
                         hlc: applied.hlc,
                         siblings: applied.siblings,
                         acks,
                     }));
-                    self.replied = true;
+                    self.phase = Phase::Replied;
                 }
                 None if !is_possible && !self.maybe_applied && !self.is_apply_pending() => {
                     // Every replica that received the write refused it.
                     self.fail_unavailable(effects);
-                    return self.finish(effects);
+                    return self.finish_request(effects);
                 }
                 _ if !is_possible => {
-                    let error = self.in_doubt_error();
-                    self.fail(error, effects);
+                    let error = self.build_in_doubt_error();
+                    self.fail_request(error, effects);
                 }
                 _ => {}
             }
-            if self.replied {
+            if self.phase.has_replied() {
                 let latest = now.saturating_add(LATE_RESPONSE_TIMEOUT);
                 self.options.deadline = self.options.deadline.min(latest);
             }
         }
-        if !self.slots.any(SlotState::is_open) {
-            self.finish(effects);
+        if !self.slots.has_state(SlotState::is_open) {
+            self.finish_request(effects);
         }
     }
 
@@ -367,7 +366,7 @@ impl PutCoordinator {
     }
 
     fn is_apply_pending(&self) -> bool {
-        self.applied.is_none() && self.slots.any(|state| state == SlotState::Pending)
+        self.applied.is_none() && self.slots.has_state(|state| state == SlotState::Pending)
     }
 
     fn fail_unavailable(&mut self, effects: &mut Vec<Effect>) {
@@ -389,10 +388,10 @@ impl PutCoordinator {
             let required = self.options.min_racks;
             CoordinationError::TooFewRacks { racks: usable.racks, required }
         };
-        self.fail(error, effects);
+        self.fail_request(error, effects);
     }
 
-    fn in_doubt_error(&self) -> CoordinationError {
+    fn build_in_doubt_error(&self) -> CoordinationError {
         let acks = self.slots.count(|state| state == SlotState::Stored);
         let acknowledgments = acks.acknowledgments;
         let required = saturate_to_u8(self.required);
@@ -403,16 +402,16 @@ impl PutCoordinator {
         CoordinationError::InDoubt { acknowledgments, required }
     }
 
-    fn fail(&mut self, error: CoordinationError, effects: &mut Vec<Effect>) {
-        if !self.replied {
+    fn fail_request(&mut self, error: CoordinationError, effects: &mut Vec<Effect>) {
+        if !self.phase.has_replied() {
             effects.push(Effect::Reply(RequestOutcome::Failed(error)));
-            self.replied = true;
+            self.phase = Phase::Replied;
         }
     }
 
-    fn finish(&mut self, effects: &mut Vec<Effect>) {
-        if !self.done {
-            self.done = true;
+    fn finish_request(&mut self, effects: &mut Vec<Effect>) {
+        if !self.phase.is_done() {
+            self.phase = Phase::Done;
             effects.push(Effect::Done);
         }
     }

@@ -19,6 +19,10 @@ pub(super) enum SlotState {
 }
 
 impl SlotState {
+    fn is_stored(self) -> bool {
+        self == SlotState::Stored
+    }
+
     /// The node may still store the write.
     pub(super) fn is_open(self) -> bool {
         matches!(self, SlotState::Unsent | SlotState::Pending | SlotState::Busy)
@@ -43,6 +47,18 @@ pub(super) struct ReplicaSlot {
 }
 
 impl ReplicaSlot {
+    fn is_serving_replica(&self) -> bool {
+        self.is_serving && self.hint_for().is_none()
+    }
+
+    fn is_stored_on_replica(&self) -> bool {
+        self.state.is_stored() && self.hint_for().is_none()
+    }
+
+    fn can_fetch_later(&self, mode: QuorumMode) -> bool {
+        mode == QuorumMode::Sloppy && !self.is_filled && self.state == SlotState::Failed
+    }
+
     /// The replica that a fallback must store a hint for.
     pub(super) fn hint_for(&self) -> Option<NodeId> {
         (self.assigned.node != self.replica.node).then_some(self.replica.node)
@@ -62,21 +78,23 @@ pub(super) struct WriteSlots {
 impl WriteSlots {
     /// Assigns a node to each copy.
     pub(super) fn new(replicas: &ReplicaSet, mode: QuorumMode) -> WriteSlots {
-        let is_moving = |node| replicas.moving.iter().any(|moving| moving.peer.node == node);
         let slot = |replica: Peer, is_serving, is_filled| ReplicaSlot {
             replica,
             assigned: replica,
             state: SlotState::Unsent,
             is_incomplete: false,
             is_serving,
-            is_moving: is_moving(replica.node),
+            is_moving: replicas.is_moving(replica.node),
             is_filled,
         };
         let serving = replicas.replicas.iter().map(|replica| slot(*replica, true, true));
         let moving = replicas.moving_only().map(|new| slot(new.peer, false, new.is_filled));
         let mut slots = WriteSlots {
             slots: serving.chain(moving).collect(),
-            fallbacks: replicas.usable_fallbacks().filter(|peer| !is_moving(peer.node)).collect(),
+            fallbacks: replicas
+                .usable_fallbacks()
+                .filter(|peer| !replicas.is_moving(peer.node))
+                .collect(),
             mode,
         };
         for at in 0..slots.len() {
@@ -98,13 +116,12 @@ impl WriteSlots {
 
     /// The first node that has not received the write: complete replicas, then incomplete ones,
     /// then fallbacks.
-    pub(super) fn next_unsent(&self) -> Option<usize> {
-        let is_replica = |slot: &ReplicaSlot| slot.is_serving && slot.hint_for().is_none();
+    pub(super) fn find_unsent(&self) -> Option<usize> {
         let unsent = (0..self.len()).filter(|at| self[*at].state == SlotState::Unsent);
-        unsent.min_by_key(|at| (!is_replica(&self[*at]), self[*at].is_incomplete))
+        unsent.min_by_key(|at| (!self[*at].is_serving_replica(), self[*at].is_incomplete))
     }
 
-    pub(super) fn any(&self, matches: impl Fn(SlotState) -> bool) -> bool {
+    pub(super) fn has_state(&self, matches: impl Fn(SlotState) -> bool) -> bool {
         self.slots.iter().any(|slot| matches(slot.state))
     }
 
@@ -117,26 +134,19 @@ impl WriteSlots {
     /// Counts the second set of a partition that moves. In a sloppy quorum, an unreachable replica
     /// that has yet to fetch its data counts, too: a hint waits for it.
     pub(super) fn count_moving(&self, is_counted: impl Fn(SlotState) -> bool) -> usize {
-        let is_enough = |slot: &&ReplicaSlot| {
-            let will_fetch = self.mode == QuorumMode::Sloppy
-                && !slot.is_filled
-                && slot.state == SlotState::Failed;
-            slot.is_moving && (will_fetch || is_counted(slot.state))
-        };
-        self.slots.iter().filter(is_enough).count()
+        let moving = self.slots.iter().filter(|slot| slot.is_moving);
+        moving.filter(|slot| slot.can_fetch_later(self.mode) || is_counted(slot.state)).count()
     }
 
     /// Counts the stored copies; for a moving partition, the lower count of its two replica sets.
-    pub(super) fn summarize(&self) -> AckSummary {
-        let is_stored = |state| state == SlotState::Stored;
-        let serving = self.count(is_stored);
+    pub(super) fn summarize_acks(&self) -> AckSummary {
+        let serving = self.count(SlotState::is_stored);
         let moving = || self.slots.iter().filter(|slot| slot.is_moving);
         if moving().next().is_none() {
             return serving;
         }
-        let is_own_copy = |slot: &&ReplicaSlot| is_stored(slot.state) && slot.hint_for().is_none();
-        let all = self.count_moving(is_stored);
-        let own = moving().filter(is_own_copy).count();
+        let all = self.count_moving(SlotState::is_stored);
+        let own = moving().filter(|slot| slot.is_stored_on_replica()).count();
         AckSummary {
             acknowledgments: serving.acknowledgments.min(saturate_to_u8(all)),
             sloppy: serving.sloppy || own < all,

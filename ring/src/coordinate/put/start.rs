@@ -4,7 +4,7 @@ use super::PutCoordinator;
 use super::slots::{SlotState, WriteSlots};
 use crate::coordinate::message::{ClientWrite, Durability, ReplicaResponse};
 use crate::coordinate::quorum::{QuorumMode, QuorumSize, ReplicaSet};
-use crate::coordinate::{Effect, Micros};
+use crate::coordinate::{Effect, Micros, Phase};
 use crate::ids::NodeId;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,14 +56,14 @@ impl PutCoordinator {
         let mut put = PutCoordinator::new(options, Some(write), replicas, now);
         let n = replicas.replicas.len();
         let Some(required) = put.options.quorum.of(n) else {
-            put.fail(put.options.quorum.out_of_range_error(n), effects);
-            put.finish(effects);
+            put.fail_request(put.options.quorum.to_out_of_range_error(n), effects);
+            put.finish_request(effects);
             return put;
         };
         put.required = required;
         if !put.has_enough_nodes() {
             put.fail_unavailable(effects);
-            put.finish(effects);
+            put.finish_request(effects);
             return put;
         }
         put.send_apply(now, effects);
@@ -92,9 +92,9 @@ impl PutCoordinator {
             }
             // The placement table changed after the issuer applied the write.
             None => {
-                let error = put.in_doubt_error();
-                put.fail(error, effects);
-                put.finish(effects);
+                let error = put.build_in_doubt_error();
+                put.fail_request(error, effects);
+                put.finish_request(effects);
             }
         }
         put
@@ -121,8 +121,7 @@ impl PutCoordinator {
             was_busy: false,
             was_full: false,
             maybe_applied: false,
-            replied: false,
-            done: false,
+            phase: Phase::AwaitingQuorum,
             options,
         }
     }

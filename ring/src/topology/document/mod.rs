@@ -12,6 +12,9 @@ use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId, PartitionId};
 use crate::placement::table::{MAX_NODES, PlacementTable, PlacementTableError};
 
+/// Most ids of present, lost and removed nodes together; bounds the size of the document.
+const MAX_NODE_IDS: usize = MAX_NODES * 4;
+
 /// What all nodes agree on. Immutable: a [`Command`] makes the next version of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
@@ -79,9 +82,15 @@ pub enum CommandError {
     Removed(NodeId),
     #[error("a node declared lost cannot receive data: remove it from the new placement")]
     LostNodeKept,
-    #[error("the new placement has another number of partitions or replicas than the cluster")]
+    #[error(
+        "the new placement has another number of partitions or replicas than the cluster: make a \
+         new plan"
+    )]
     OtherShape,
-    #[error("nodes were removed {MAX_NODES} times, the limit")]
+    #[error(
+        "present and removed nodes exceed the limit of {MAX_NODE_IDS}: move the data to a new \
+         cluster"
+    )]
     TooManyRemoved,
     #[error(transparent)]
     Placement(#[from] PlacementTableError),
@@ -91,16 +100,14 @@ impl Topology {
     /// The first version. All initial nodes compute the same one.
     pub fn first(table: PlacementTable) -> Topology {
         let version = table.epoch().0;
-        let change = None;
-        let removed = BTreeSet::new();
         Topology {
             origin: 0,
             version,
             placed_since: version,
             compatible_since: version,
             table,
-            change,
-            removed,
+            change: None,
+            removed: BTreeSet::new(),
         }
     }
 
@@ -178,14 +185,14 @@ impl Topology {
     /// Nodes that stay after the change.
     pub fn lasting_nodes(&self) -> impl Iterator<Item = NodeId> {
         let target = self.target();
-        let stays = move |id: &NodeId| target.is_none_or(|target| target.node(*id).is_some());
-        self.table.nodes().iter().map(|node| node.id).filter(stays)
+        let ids = self.table.nodes().iter().map(|node| node.id);
+        ids.filter(move |id| target.is_none_or(|target| target.node(*id).is_some()))
     }
 
     /// Partitions that a node still has to fetch, for keyspaces with some N.
     pub fn unfilled(&self, node: NodeId) -> BTreeSet<PartitionId> {
         let Some((target, filled)) = self.filling() else { return BTreeSet::new() };
-        let mut gained = gained_partitions(&self.table, target, node);
+        let mut gained = find_gained_partitions(&self.table, target, node);
         if let Some(filled) = filled.get(&node) {
             gained.retain(|partition| !filled.contains(partition));
         }
@@ -205,16 +212,15 @@ impl Topology {
     }
 
     /// Whether a command has changed this version or an earlier one.
-    pub fn shows_effect_of(&self, command: &Command) -> bool {
-        let serves_since = |epoch: &Epoch| self.table.epoch() >= *epoch;
+    pub fn has_applied(&self, command: &Command) -> bool {
         match command {
             Command::Begin { target, .. } => {
-                self.target() == Some(target) || serves_since(&target.epoch())
+                self.target() == Some(target) || self.has_reached(target.epoch())
             }
             Command::Filled { epoch, node, partitions } => {
-                serves_since(epoch) || self.unfilled(*node).is_disjoint(partitions)
+                self.has_reached(*epoch) || self.unfilled(*node).is_disjoint(partitions)
             }
-            Command::Finish { epoch } => serves_since(epoch) && self.change.is_none(),
+            Command::Finish { epoch } => self.has_reached(*epoch) && self.change.is_none(),
             Command::Cancel { epoch } => self.table.epoch() > *epoch,
         }
     }
@@ -235,11 +241,15 @@ impl Topology {
                 }
                 next.change = None;
                 next.begin_stage();
-                // The epoch of the canceled table is never used again.
+                // The epoch of the canceled placement table is never used again.
                 next.table = next.table.with_epoch(Epoch(epoch.0 + 1));
             }
         }
         Ok(next)
+    }
+
+    fn has_reached(&self, epoch: Epoch) -> bool {
+        self.table.epoch() >= epoch
     }
 
     fn begin_stage(&mut self) {
@@ -265,7 +275,7 @@ impl Topology {
         if let Some(node) = target.nodes().iter().find(|node| self.removed.contains(&node.id)) {
             return Err(CommandError::Removed(node.id));
         }
-        if self.removed.len() + self.table.nodes().len() + lost.len() > MAX_NODES * 4 {
+        if self.removed.len() + self.table.nodes().len() + lost.len() > MAX_NODE_IDS {
             return Err(CommandError::TooManyRemoved);
         }
         if lost.iter().any(|node| target.node(*node).is_some()) {
@@ -330,7 +340,7 @@ impl Topology {
 }
 
 /// Whether two [origins](Topology::origin) are known to be those of different clusters.
-pub fn are_different_origins(one: u64, other: u64) -> bool {
+pub fn is_foreign_origin(one: u64, other: u64) -> bool {
     one != other && one != 0 && other != 0
 }
 
@@ -350,7 +360,7 @@ fn is_gaining(
     }
 }
 
-fn gained_partitions(
+fn find_gained_partitions(
     old: &PlacementTable,
     new: &PlacementTable,
     node: NodeId,

@@ -36,9 +36,10 @@ impl Topology {
         old.node(node).is_some() && new.node(node).is_none() && !self.is_lost(node)
     }
 
-    /// Whether a node must delete its leftovers in this stage or, while settling, deliver its hints.
-    /// A removed node deletes nothing: if it was declared lost, it may have the only copy of a write.
-    pub fn needs_cleanup(&self, node: NodeId) -> bool {
+    /// Whether a node must delete its leftovers in this stage or, while settling, deliver its
+    /// hints. A removed node deletes nothing: if it was declared lost, it may have the only copy of
+    /// a write.
+    pub fn is_cleanup_required(&self, node: NodeId) -> bool {
         match self.is_settling() {
             true => self.is_leaving(node),
             false => self.version > 1 && !self.is_removed(node),
@@ -47,11 +48,10 @@ impl Topology {
 
     /// Whether the cluster relies on a node's copy of a partition, in a keyspace with `n` replicas:
     /// the copy serves reads, or may do so without a further transfer.
-    pub fn needs_copy(&self, node: NodeId, partition: PartitionId, n: u8) -> bool {
-        let is_listed =
-            |table: &PlacementTable| table.preference_list(partition, n).contains(&node);
-        is_listed(&self.table)
-            || self.other_table().is_some_and(is_listed) && self.is_filled(node, partition)
+    pub fn is_copy_needed(&self, node: NodeId, partition: PartitionId, n: u8) -> bool {
+        self.table.is_replica(node, partition, n)
+            || self.other_table().is_some_and(|other| other.is_replica(node, partition, n))
+                && self.is_filled(node, partition)
     }
 
     /// The replica that takes the place of `node`, if the change under way takes the partition from

@@ -1,35 +1,35 @@
 use super::*;
 use crate::placement::table::PlacedNode;
 
-fn table(epoch: u64, nodes: &[u128]) -> PlacementTable {
+fn build_placement_table(epoch: u64, nodes: &[u128]) -> PlacementTable {
     let placed = |id: &u128| PlacedNode { id: NodeId(*id), rack: id.to_string(), weight: 1 };
     PlacementTable::create(Epoch(epoch), 16, 3, nodes.iter().map(placed).collect()).unwrap()
 }
 
-fn begin(topology: &Topology, nodes: &[u128]) -> Command {
+fn plan_change(topology: &Topology, nodes: &[u128]) -> Command {
     let placed = |id: &u128| PlacedNode { id: NodeId(*id), rack: id.to_string(), weight: 1 };
     let epoch = Epoch(topology.table().epoch().0 + 1);
     let target = topology.table().rebalance(epoch, nodes.iter().map(placed).collect()).unwrap();
     Command::Begin { target, lost: BTreeSet::new() }
 }
 
-fn fill(topology: &Topology, node: u128) -> Command {
+fn report_filled(topology: &Topology, node: u128) -> Command {
     let epoch = topology.target().unwrap().epoch();
     let node = NodeId(node);
     Command::Filled { epoch, node, partitions: topology.unfilled(node) }
 }
 
 #[test]
-fn new_table_serves_reads_once_every_new_replica_is_filled() {
-    let first = Topology::first(table(1, &[1]));
-    let filling = first.apply(&begin(&first, &[1, 2, 3])).unwrap();
+fn new_placement_table_serves_reads_once_every_new_replica_is_filled() {
+    let first = Topology::first(build_placement_table(1, &[1]));
+    let filling = first.apply(&plan_change(&first, &[1, 2, 3])).unwrap();
     assert_eq!(filling.table(), first.table());
     assert!(filling.unfilled(NodeId(1)).is_empty());
     assert_eq!((filling.unfilled(NodeId(2)).len(), filling.unfilled(NodeId(3)).len()), (16, 16));
-    let half = filling.apply(&fill(&filling, 2)).unwrap();
+    let half = filling.apply(&report_filled(&filling, 2)).unwrap();
     assert_eq!((half.table().epoch(), half.filled_count(NodeId(2))), (Epoch(1), 16));
-    assert_eq!(half.apply(&fill(&filling, 2)), Err(CommandError::Outdated), "repeated");
-    let settling = half.apply(&fill(&half, 3)).unwrap();
+    assert_eq!(half.apply(&report_filled(&filling, 2)), Err(CommandError::Outdated), "repeated");
+    let settling = half.apply(&report_filled(&half, 3)).unwrap();
     assert_eq!(settling.table().epoch(), Epoch(2));
     assert_eq!(settling.other_table(), Some(first.table()));
     let last = settling.apply(&Command::Finish { epoch: Epoch(2) }).unwrap();
@@ -39,35 +39,35 @@ fn new_table_serves_reads_once_every_new_replica_is_filled() {
 
 #[test]
 fn removed_node_never_returns() {
-    let first = Topology::first(table(1, &[1, 2]));
-    let leaving = first.apply(&begin(&first, &[1])).unwrap();
+    let first = Topology::first(build_placement_table(1, &[1, 2]));
+    let leaving = first.apply(&plan_change(&first, &[1])).unwrap();
     assert_eq!(leaving.lasting_nodes().collect::<Vec<_>>(), [NodeId(1)]);
     // Node 1 is now the first replica of every partition, which concerns keyspaces with N = 1.
-    let settling = leaving.apply(&fill(&leaving, 1)).unwrap();
+    let settling = leaving.apply(&report_filled(&leaving, 1)).unwrap();
     let gone = settling.apply(&Command::Finish { epoch: Epoch(2) }).unwrap();
     assert!(gone.is_removed(NodeId(2)) && !gone.is_removed(NodeId(1)));
-    assert_eq!(gone.apply(&begin(&gone, &[1, 2])), Err(CommandError::Removed(NodeId(2))));
+    assert_eq!(gone.apply(&plan_change(&gone, &[1, 2])), Err(CommandError::Removed(NodeId(2))));
 }
 
 #[test]
 fn canceled_change_can_be_replaced_and_its_epoch_is_not_used_again() {
-    let first = Topology::first(table(1, &[1]));
-    let change = begin(&first, &[1, 2]);
+    let first = Topology::first(build_placement_table(1, &[1]));
+    let change = plan_change(&first, &[1, 2]);
     let filling = first.apply(&change).unwrap();
     assert_eq!(filling.apply(&change), Err(CommandError::ChangeUnderWay));
     let canceled = filling.apply(&Command::Cancel { epoch: Epoch(2) }).unwrap();
     assert_eq!(canceled.table().epoch(), Epoch(3));
     assert_eq!(canceled.table().preference_list(PartitionId(0), 3), [NodeId(1)]);
     assert_eq!(canceled.apply(&change), Err(CommandError::Outdated));
-    assert!(canceled.apply(&begin(&canceled, &[1, 2])).is_ok());
-    assert!(canceled.shows_effect_of(&Command::Cancel { epoch: Epoch(2) }));
+    assert!(canceled.apply(&plan_change(&canceled, &[1, 2])).is_ok());
+    assert!(canceled.has_applied(&Command::Cancel { epoch: Epoch(2) }));
 }
 
 #[test]
 fn encoded_topologies_and_commands_round_trip() {
-    let mut topology = Topology::first(table(1, &[1, 2, 3]));
+    let mut topology = Topology::first(build_placement_table(1, &[1, 2, 3]));
     for nodes in [&[2, 3, 4][..], &[2, 3, 4, 5]] {
-        let commands = [begin(&topology, nodes)].into_iter().chain((2..=5).map(|node| {
+        let commands = [plan_change(&topology, nodes)].into_iter().chain((2..=5).map(|node| {
             let partitions = (0..16).map(PartitionId).collect();
             Command::Filled { epoch: Epoch(nodes.len() as u64 - 1), node: NodeId(node), partitions }
         }));
@@ -89,17 +89,17 @@ fn encoded_topologies_and_commands_round_trip() {
 #[test]
 fn copy_is_needed_from_its_transfer_until_its_successor_alone_serves() {
     let needed = |topology: &Topology| {
-        [1, 2].map(|node| topology.needs_copy(NodeId(node), PartitionId(0), 1))
+        [1, 2].map(|node| topology.is_copy_needed(NodeId(node), PartitionId(0), 1))
     };
-    let first = Topology::first(table(1, &[1]));
-    let filling = first.apply(&begin(&first, &[2])).unwrap();
+    let first = Topology::first(build_placement_table(1, &[1]));
+    let filling = first.apply(&plan_change(&first, &[2])).unwrap();
     assert_eq!(needed(&filling), [true, false]);
     let partitions = BTreeSet::from([PartitionId(0)]);
     let filled = Command::Filled { epoch: Epoch(2), node: NodeId(2), partitions };
     let half = filling.apply(&filled).unwrap();
     assert_eq!(needed(&half), [true, true]);
     assert_eq!(needed(&half.apply(&Command::Cancel { epoch: Epoch(2) }).unwrap()), [true, false]);
-    let settling = half.apply(&fill(&half, 2)).unwrap();
+    let settling = half.apply(&report_filled(&half, 2)).unwrap();
     assert_eq!(needed(&settling), [true, true]);
     for stage in [&half, &settling] {
         assert_eq!(stage.changing_since(), Some(filling.version()));

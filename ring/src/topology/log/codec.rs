@@ -13,8 +13,8 @@
 //! | 7 take over | |
 //!
 //! The sender is that of the enclosing message. Stored state, format 1: version 1, node 16,
-//! forgotten 1, term 8, vote (0, or 1 and an id 8), position, voters and entries of the log,
-//! topology at the position (0, or 1 and the document).
+//! forgotten 1, term 8, vote (0, or 1 and an id 8), voters and entries of the topology log,
+//! topology before the first entry (0, or 1 and the document).
 //!
 //! Position: term 8, index 8. Voters: present and next ones and listeners, each a count 1 and ids
 //! 8. Entries: position before them, count 2, and for each a kind 1 with a term 8 (1), voters (2),
@@ -29,7 +29,7 @@ use crate::bytes::Reader;
 use crate::ids::NodeId;
 
 const STATE_VERSION: u8 = 1;
-/// Above every real term or index; keeps sums of damaged numbers from overflowing.
+/// Above every real term or index; prevents sums of damaged numbers from overflowing.
 const MAX_TERM_OR_INDEX: u64 = 1 << 48;
 /// Most ids in each set of a configuration: voters, next voters and listeners.
 const MAX_VOTERS: usize = 64;

@@ -1,12 +1,12 @@
-//! Restores the log of a node that has lost its disk and returns under its old id.
+//! Restores the topology log of a node that has lost its disk and returns under its old id.
 
 use noraft::Message;
 
 use super::TopologyLog;
 
 impl TopologyLog {
-    /// `noraft` takes a reply that is behind an earlier one for a late duplicate, and would send its
-    /// sender nothing for the rest of the term. After a real duplicate this sends one needless
+    /// `noraft` takes a reply that is behind an earlier one for a late duplicate, and would send
+    /// its sender nothing for the rest of the term. After a real duplicate this sends one needless
     /// message.
     pub(super) fn resend_lost_entries(&mut self, reply: &Message) {
         let Message::AppendEntriesReply { from, term, last_position } = *reply else { return };

@@ -1,17 +1,18 @@
-//! The topology log: a few voters agree on the order of commands, and so on every version of the
-//! topology.
+//! The topology log: up to five voters agree on the order of commands, and so on every version of
+//! the topology.
 //!
 //! The agreement is Raft. `noraft` decides what must be stored and sent; this module adds the
 //! commands themselves (the crate knows only their positions), snapshots, elections and the choice
 //! of voters. It has no clock, disk or network: each call returns an [`Output`] that the caller
-//! carries out in order, first `save`, durably, then the rest. A later output may be carried out
+//! executes in order, first `save`, durably, then the rest. A later output may be executed
 //! only after an earlier one.
 //!
 //! * **Voters** are one node, three or five, chosen by the leader among the members that stay. A
 //!   cluster of one node is its own majority. A leader that leaves first hands over to another
 //!   voter.
-//! * **Elections** begin only if the failure detector suspects the leader, or the leader is silent,
-//!   and a majority of the voters is reachable. So a node that was cut off deposes no leader.
+//! * **Elections** begin only if the failure detector suspects the leader, or the leader is silent
+//!   for 8 s, and a majority of the voters is reachable. So a node that was cut off deposes no
+//!   leader.
 //! * **Ids**: a node's id in the log comes from its [`NodeId`], which is drawn with the data
 //!   directory. A node that lost its disk returns as another node, or under its old id without a
 //!   vote until it has the log again (`lost_log`). A removed node does not return.
@@ -32,7 +33,7 @@ use super::document::{Command, CommandError, Topology};
 use crate::coordinate::Micros;
 use crate::ids::NodeId;
 use codec::{Payloads, WireMessage};
-use voters::voter_count;
+use voters::choose_voter_count;
 
 const HEARTBEAT_INTERVAL: Micros = 1_000_000;
 /// A leader that is silent for this long is replaced even if it is reachable.
@@ -40,20 +41,23 @@ const LEADER_TIMEOUT: Micros = 8_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum LogError {
-    #[error("the stored topology log is damaged or has an unknown version")]
+    #[error(
+        "the stored topology log is damaged or has an unknown version: upgrade coronetd or replace \
+         this node"
+    )]
     Damaged,
-    #[error("the stored topology log belongs to node {0}")]
+    #[error("the stored topology log belongs to node {0}: use this node's own data directory")]
     OtherNode(NodeId),
     /// Impossible unless a voter lost synced data.
     #[error(
-        "the topology log of this node contradicts that of the other nodes; it takes no further part \
-         in changes of the cluster; replace this node"
+        "the topology log of this node contradicts that of the other nodes; it takes no further \
+         part in changes of the cluster; replace this node"
     )]
     Contradiction,
 }
 
 /// The node that saved this state; `None` if the bytes cannot be decoded.
-pub fn owner_of_state(stored: &[u8]) -> Option<NodeId> {
+pub fn decode_state_owner(stored: &[u8]) -> Option<NodeId> {
     codec::decode_state(stored).map(|state| state.node)
 }
 
@@ -88,7 +92,7 @@ pub struct TopologyLog {
     /// `None` until this node becomes a voter.
     documents: Option<Documents>,
     /// Nodes by their id in the log.
-    names: BTreeMap<noraft::NodeId, NodeId>,
+    node_ids: BTreeMap<noraft::NodeId, NodeId>,
     /// The node that last appended entries to this log.
     leader: Option<noraft::NodeId>,
     next_heartbeat: Micros,
@@ -101,22 +105,22 @@ pub struct TopologyLog {
     successor: Option<NodeId>,
 }
 
-fn log_id(node: NodeId) -> noraft::NodeId {
+fn to_raft_id(node: NodeId) -> noraft::NodeId {
     noraft::NodeId::new(node.0 as u64 ^ (node.0 >> 64) as u64) // folded: both halves are random
 }
 
 /// Records the nodes of a `Begin` command: they may become voters before this node learns that the
 /// command is committed.
-fn learn_names_in(command: &[u8], names: &mut BTreeMap<noraft::NodeId, NodeId>) {
+fn record_target_ids(command: &[u8], node_ids: &mut BTreeMap<noraft::NodeId, NodeId>) {
     if let Some(Command::Begin { target, .. }) = Command::decode(command) {
-        names.extend(target.nodes().iter().map(|node| (log_id(node.id), node.id)));
+        node_ids.extend(target.nodes().iter().map(|node| (to_raft_id(node.id), node.id)));
     }
 }
 
 impl TopologyLog {
     /// Creates the empty log of a node that was never a voter.
     pub fn new(me: NodeId) -> TopologyLog {
-        let mut log = Self::with_raft(me, Node::start(log_id(me)));
+        let mut log = Self::with_raft(me, Node::start(to_raft_id(me)));
         log.needs_save = true;
         log
     }
@@ -129,11 +133,14 @@ impl TopologyLog {
 
     /// Bootstraps the log of a new cluster. Every initial node calls this with the same topology,
     /// so all voters begin with the same log.
-    pub fn found(me: NodeId, first: Topology) -> TopologyLog {
+    pub fn bootstrap(me: NodeId, first: Topology) -> TopologyLog {
         let nodes: Vec<NodeId> = first.lasting_nodes().collect();
-        let voters: BTreeSet<_> =
-            nodes.iter().take(voter_count(nodes.len())).map(|node| log_id(*node)).collect();
-        if !voters.contains(&log_id(me)) {
+        let voters: BTreeSet<_> = nodes
+            .iter()
+            .take(choose_voter_count(nodes.len()))
+            .map(|node| to_raft_id(*node))
+            .collect();
+        if !voters.contains(&to_raft_id(me)) {
             return Self::new(me);
         }
         let config = ClusterConfig { voters, ..ClusterConfig::new() };
@@ -141,7 +148,7 @@ impl TopologyLog {
         let start = LogPosition::new(Term::ZERO, LogIndex::new(1));
         let log = Log::new(config, LogEntries::new(start));
         let mut bootstrapped =
-            Self::with_raft(me, Node::restart(log_id(me), Term::ZERO, None, log));
+            Self::with_raft(me, Node::restart(to_raft_id(me), Term::ZERO, None, log));
         bootstrapped.set_documents(first, 1);
         bootstrapped.needs_save = true;
         bootstrapped
@@ -157,10 +164,10 @@ impl TopologyLog {
             return Err(LogError::OtherNode(stored.node));
         }
         let start = stored.log.snapshot_position().index.get();
-        let raft = Node::restart(log_id(me), stored.term, stored.voted_for, stored.log);
+        let raft = Node::restart(to_raft_id(me), stored.term, stored.voted_for, stored.log);
         let mut restored = Self::with_raft(me, raft);
         let commands = stored.commands.values();
-        commands.for_each(|command| learn_names_in(command, &mut restored.names));
+        commands.for_each(|command| record_target_ids(command, &mut restored.node_ids));
         restored.commands = stored.commands;
         restored.has_forgotten = stored.has_forgotten;
         if let Some(snapshot) = stored.snapshot {
@@ -175,7 +182,7 @@ impl TopologyLog {
             raft,
             commands: Payloads::new(),
             documents: None,
-            names: BTreeMap::new(),
+            node_ids: BTreeMap::new(),
             leader: None,
             next_heartbeat: 0,
             election_at: None,
@@ -186,12 +193,12 @@ impl TopologyLog {
     }
 
     fn set_documents(&mut self, snapshot: Topology, applied: u64) {
-        self.learn_names(&snapshot);
+        self.record_node_ids(&snapshot);
         self.documents = Some(Documents { current: snapshot.clone(), snapshot, applied });
     }
 
-    fn learn_names(&mut self, topology: &Topology) {
-        self.names.extend(topology.nodes().into_iter().map(|node| (log_id(node), node)));
+    fn record_node_ids(&mut self, topology: &Topology) {
+        self.node_ids.extend(topology.nodes().into_iter().map(|node| (to_raft_id(node), node)));
     }
 
     pub fn is_leader(&self) -> bool {
@@ -207,7 +214,7 @@ impl TopologyLog {
     pub fn voters(&self) -> Vec<NodeId> {
         let config = self.raft.config();
         let ids = config.voters.union(&config.new_voters);
-        let mut nodes: Vec<_> = ids.filter_map(|id| self.names.get(id).copied()).collect();
+        let mut nodes: Vec<_> = ids.filter_map(|id| self.node_ids.get(id).copied()).collect();
         nodes.sort_unstable();
         nodes
     }
@@ -235,11 +242,11 @@ impl TopologyLog {
         let mut bytes = Vec::new();
         command.encode(&mut bytes);
         if self.is_leader() {
-            self.append(command, bytes);
+            self.append_command(command, bytes);
             return Ok(self.take_output());
         }
         let message = WireMessage::Propose(bytes).encode();
-        let leader = self.leader.and_then(|leader| self.names.get(&leader).copied());
+        let leader = self.leader.and_then(|leader| self.node_ids.get(&leader).copied());
         let targets = match leader {
             Some(leader) => vec![leader],
             None => known.nodes().into_iter().filter(|node| *node != self.me).collect(),
@@ -248,7 +255,7 @@ impl TopologyLog {
         Ok(Output { send, ..Output::default() })
     }
 
-    fn append(&mut self, command: &Command, bytes: Vec<u8>) {
+    fn append_command(&mut self, command: &Command, bytes: Vec<u8>) {
         // A node that has left may be shut down, so it must not vote any more.
         if matches!(command, Command::Finish { .. }) && !self.has_only_lasting_voters() {
             return;
@@ -261,7 +268,7 @@ impl TopologyLog {
 
     fn has_only_lasting_voters(&self) -> bool {
         let Some(topology) = self.topology() else { return false };
-        let lasting: BTreeSet<_> = topology.lasting_nodes().map(log_id).collect();
+        let lasting: BTreeSet<_> = topology.lasting_nodes().map(to_raft_id).collect();
         let config = self.raft.config();
         config.voters.union(&config.new_voters).all(|id| lasting.contains(id))
     }
@@ -271,18 +278,19 @@ impl TopologyLog {
     /// # Errors
     /// When this node must take no further part.
     pub fn receive(&mut self, from: NodeId, bytes: &[u8], now: Micros) -> Result<Output, LogError> {
-        let Some(message) = WireMessage::decode(bytes, log_id(from)) else {
+        let Some(message) = WireMessage::decode(bytes, to_raft_id(from)) else {
             return Ok(Output::default());
         };
         let is_removed = self.topology().is_some_and(|topology| topology.is_removed(from));
-        if is_removed && !self.raft.config().contains(log_id(from)) {
+        if is_removed && !self.raft.config().contains(to_raft_id(from)) {
             return Ok(Output::default());
         }
-        self.names.insert(log_id(from), from);
+        self.node_ids.insert(to_raft_id(from), from);
         match message {
             WireMessage::Propose(command) => self.on_proposal(command),
             WireMessage::TakeOver => {
-                if self.leader == Some(log_id(from)) && !self.is_leader() && !self.has_forgotten {
+                if self.leader == Some(to_raft_id(from)) && !self.is_leader() && !self.has_forgotten
+                {
                     self.raft.handle_election_timeout();
                 }
             }
@@ -292,7 +300,7 @@ impl TopologyLog {
                 if matches!(message, noraft::Message::AppendEntriesCall { .. })
                     && message.term() >= self.raft.current_term()
                 {
-                    self.leader = Some(log_id(from));
+                    self.leader = Some(to_raft_id(from));
                     self.election_at = Some(now.saturating_add(LEADER_TIMEOUT));
                 }
                 self.raft.handle_message(&message).map_err(|_| LogError::Contradiction)?;
@@ -318,7 +326,7 @@ impl TopologyLog {
         let Some(decoded) = Command::decode(&command) else { return };
         let is_effective = self.topology().is_some_and(|known| known.apply(&decoded).is_ok());
         if self.is_leader() && is_effective {
-            self.append(&decoded, command);
+            self.append_command(&decoded, command);
         }
     }
 
@@ -335,7 +343,7 @@ impl TopologyLog {
             if entry == LogEntry::Command
                 && let Some(command) = payloads.remove(&index)
             {
-                learn_names_in(&command, &mut self.names);
+                record_target_ids(&command, &mut self.node_ids);
                 self.commands.insert(index, command);
             }
         }

@@ -6,7 +6,8 @@ use super::codec::{self, Payloads, WireMessage};
 use super::{Output, TopologyLog};
 use crate::topology::document::{Command, Topology};
 
-/// Committed commands that stay in the log, for voters that are a little behind.
+/// Committed commands that stay in the log, so that a voter up to 8 entries behind needs no
+/// snapshot.
 const RETAINED_COMMANDS: u64 = 8;
 /// Entries of the log after which older ones are replaced by a snapshot.
 const MAX_LOG_ENTRIES: usize = 32;
@@ -24,12 +25,12 @@ impl TopologyLog {
         let mut send = Vec::new();
         for (peer, message) in to_all.chain(to_one) {
             let encoded = codec::encode_raft(message, &self.commands, MAX_MESSAGE_BYTES);
-            if let (Some(node), Some(bytes)) = (self.names.get(&peer), encoded) {
+            if let (Some(node), Some(bytes)) = (self.node_ids.get(&peer), encoded) {
                 send.push((*node, bytes));
             }
         }
         for peer in &actions.install_snapshots {
-            if let (Some(node), Some(bytes)) = (self.names.get(peer), self.encode_snapshot()) {
+            if let (Some(node), Some(bytes)) = (self.node_ids.get(peer), self.encode_snapshot()) {
                 send.push((*node, bytes));
             }
         }
@@ -40,7 +41,8 @@ impl TopologyLog {
         let has_changed = actions.save_current_term
             || actions.save_voted_for
             || actions.append_log_entries.is_some();
-        let needs_save = std::mem::take(&mut self.needs_save) || has_changed;
+        let needs_save = self.needs_save || has_changed;
+        self.needs_save = false;
         Output { save: needs_save.then(|| self.encode_state()), topology, send }
     }
 
@@ -51,11 +53,11 @@ impl TopologyLog {
         apply_commands(&mut documents.current, &self.commands, documents.applied, commit);
         documents.applied = documents.applied.max(commit);
         let current = documents.current.clone();
-        self.learn_names(&current);
+        self.record_node_ids(&current);
         (current.version() != before).then_some(current)
     }
 
-    /// Moves the snapshot forward once the log is long.
+    /// Moves the snapshot forward once the topology log has 32 entries.
     fn discard_old_entries(&mut self) {
         let Some(documents) = &mut self.documents else { return };
         if self.raft.log().entries().len() < MAX_LOG_ENTRIES {

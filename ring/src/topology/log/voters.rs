@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use noraft::{ClusterConfig, Log, LogEntry, LogIndex, Node};
 
-use super::{LEADER_TIMEOUT, TopologyLog, log_id};
+use super::{LEADER_TIMEOUT, TopologyLog, to_raft_id};
 use crate::coordinate::Micros;
 use crate::ids::NodeId;
 
@@ -14,7 +14,7 @@ const MAX_ELECTION_DELAY: Micros = 2_000_000;
 const MAX_LISTENERS: usize = 16;
 
 /// The number of voters in a cluster: odd, because an even number tolerates no more failures.
-pub(super) fn voter_count(nodes: usize) -> usize {
+pub(super) fn choose_voter_count(nodes: usize) -> usize {
     match nodes {
         0..=2 => 1,
         3 | 4 => 3,
@@ -22,14 +22,40 @@ pub(super) fn voter_count(nodes: usize) -> usize {
     }
 }
 
+fn is_config(entry: &LogEntry) -> bool {
+    matches!(entry, LogEntry::ClusterConfig(_))
+}
+
+fn is_voter_in(config: &ClusterConfig, node: NodeId) -> bool {
+    config.voters.contains(&to_raft_id(node))
+}
+
 impl TopologyLog {
+    fn can_reach(&self, id: noraft::NodeId, is_reachable: &dyn Fn(NodeId) -> bool) -> bool {
+        id == self.raft.id() || self.node_ids.get(&id).is_some_and(|node| is_reachable(*node))
+    }
+
+    fn can_reach_majority(
+        &self,
+        voters: &BTreeSet<noraft::NodeId>,
+        is_reachable: &dyn Fn(NodeId) -> bool,
+    ) -> bool {
+        let reachable = voters.iter().filter(|id| self.can_reach(**id, is_reachable));
+        voters.is_empty() || reachable.count() > voters.len() / 2
+    }
+
+    fn is_up_to_date(&self, node: NodeId) -> bool {
+        let last = self.raft.log().last_position().index;
+        self.raft.follower_match_index(to_raft_id(node)) == Some(last)
+    }
+
     /// A leader that has replaced the voters, but not itself among them, may have stopped before
     /// the new ones had stored that. It is still needed to elect a leader then, but `noraft` lets
     /// only voters of the newest configuration take part. So this node drops that configuration and
     /// what follows. Its own copy of those entries counts for no majority, and if they were
     /// committed, the new voters elect no node that lacks them.
     pub(super) fn return_to_voters(&mut self, now: Micros, is_reachable: &dyn Fn(NodeId) -> bool) {
-        let leader = self.leader.and_then(|leader| self.names.get(&leader).copied());
+        let leader = self.leader.and_then(|leader| self.node_ids.get(&leader).copied());
         let is_led = leader.is_some_and(is_reachable);
         let due = self.election_at.get_or_insert(now.saturating_add(LEADER_TIMEOUT));
         if is_led || now < *due {
@@ -38,7 +64,6 @@ impl TopologyLog {
         let log = self.raft.log();
         let commit_index = self.raft.commit_index();
         let mut entries = log.entries().clone();
-        let is_config = |entry: &LogEntry| matches!(entry, LogEntry::ClusterConfig(_));
         let configs = entries.iter_with_positions().filter(|(_, entry)| is_config(entry));
         let Some(newest) = configs.last().map(|(position, _)| position.index) else { return };
         let before = log.get_position_and_config(LogIndex::new(newest.get() - 1));
@@ -64,20 +89,17 @@ impl TopologyLog {
         is_reachable: &dyn Fn(NodeId) -> bool,
     ) {
         let config = self.raft.config().clone();
-        let can_reach = |id: &noraft::NodeId| {
-            *id == self.raft.id() || self.names.get(id).is_some_and(|node| is_reachable(*node))
-        };
-        let is_alone = config.voters.len() == 1 && config.new_voters.is_empty();
-        let delay = if is_alone { 0 } else { random % MAX_ELECTION_DELAY };
-        let has_leader = self.leader.is_some_and(|leader| can_reach(&leader));
+        let is_sole_voter = config.voters.len() == 1 && config.new_voters.is_empty();
+        let delay = if is_sole_voter { 0 } else { random % MAX_ELECTION_DELAY };
+        let has_leader = self.leader.is_some_and(|leader| self.can_reach(leader, is_reachable));
         let latest = if has_leader { LEADER_TIMEOUT } else { MAX_ELECTION_DELAY * 2 };
         let planned = self.election_at.filter(|at| *at <= now.saturating_add(latest));
         let election_at = planned.unwrap_or(now.saturating_add(delay));
         self.election_at = Some(election_at);
-        let has_majority = |voters: &BTreeSet<noraft::NodeId>| {
-            voters.is_empty() || voters.iter().filter(|id| can_reach(id)).count() > voters.len() / 2
-        };
-        if now >= election_at && has_majority(&config.voters) && has_majority(&config.new_voters) {
+        if now >= election_at
+            && self.can_reach_majority(&config.voters, is_reachable)
+            && self.can_reach_majority(&config.new_voters, is_reachable)
+        {
             self.leader = None;
             self.election_at = Some(now.saturating_add(MAX_ELECTION_DELAY / 2 + delay));
             self.raft.handle_election_timeout();
@@ -89,14 +111,15 @@ impl TopologyLog {
         let config = self.raft.config().clone();
         let Some(topology) = self.topology().filter(|_| self.is_settled()) else { return };
         let members: Vec<NodeId> = topology.lasting_nodes().collect();
-        let count = voter_count(members.len());
-        let is_voter = |node: &&NodeId| config.voters.contains(&log_id(**node));
-        let mut present: Vec<NodeId> = members.iter().filter(is_voter).copied().collect();
+        let count = choose_voter_count(members.len());
+        let mut present: Vec<NodeId> =
+            members.iter().filter(|node| is_voter_in(&config, **node)).copied().collect();
         // This node first: a leader that stays saves an election.
         present.sort_by_key(|node| (*node != self.me, !is_reachable(*node)));
-        let others = members.iter().filter(|node| !is_voter(node) && is_reachable(**node));
+        let others =
+            members.iter().filter(|node| !is_voter_in(&config, **node) && is_reachable(**node));
         let chosen: Vec<NodeId> = present.iter().chain(others).take(count).copied().collect();
-        let mut voters: BTreeSet<_> = chosen.iter().map(|node| log_id(*node)).collect();
+        let mut voters: BTreeSet<_> = chosen.iter().map(|node| to_raft_id(*node)).collect();
         if !members.contains(&self.me) {
             if voters.is_subset(&config.voters) {
                 return self.choose_successor(present, is_reachable);
@@ -104,7 +127,7 @@ impl TopologyLog {
             // A leader that removed itself could be needed for an election, but not take part.
             voters.insert(self.raft.id());
         }
-        let member_ids: BTreeSet<_> = members.iter().map(|node| log_id(*node)).collect();
+        let member_ids: BTreeSet<_> = members.iter().map(|node| to_raft_id(*node)).collect();
         let has_left = !config.voters.is_subset(&member_ids);
         if voters != config.voters && (chosen.len() == count || has_left) && !chosen.is_empty() {
             let added: Vec<_> = voters.difference(&config.voters).copied().collect();
@@ -121,10 +144,7 @@ impl TopologyLog {
 
     /// Chooses a reachable, up-to-date voter as the next leader.
     fn choose_successor(&mut self, voters: Vec<NodeId>, is_reachable: &dyn Fn(NodeId) -> bool) {
-        let last = self.raft.log().last_position().index;
-        let is_ready = |node: &NodeId| {
-            is_reachable(*node) && self.raft.follower_match_index(log_id(*node)) == Some(last)
-        };
-        self.successor = voters.into_iter().find(is_ready);
+        self.successor =
+            voters.into_iter().find(|node| is_reachable(*node) && self.is_up_to_date(*node));
     }
 }

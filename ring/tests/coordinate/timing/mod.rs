@@ -14,9 +14,9 @@ use coronet_ring::coordinate::quorum::{
 };
 use coronet_ring::{Actor, CausalContext, Dot, Expiry, Hlc, NodeId, Object, PartitionId, Sibling};
 
-use crate::world::{DEADLINE, get_request, put_request};
+use crate::world::{DEADLINE, build_get_request, build_put_request};
 
-fn replicas(replicas: u128, fallbacks: u128) -> ReplicaSet {
+fn build_replica_set(replicas: u128, fallbacks: u128) -> ReplicaSet {
     let peer = |n: u128| Peer { node: NodeId(n), rack: n as u16, alive: true };
     ReplicaSet {
         replicas: (1..=replicas).map(peer).collect(),
@@ -25,24 +25,26 @@ fn replicas(replicas: u128, fallbacks: u128) -> ReplicaSet {
     }
 }
 
-fn object(counter: u64) -> Vec<u8> {
+fn encode_object(counter: u64) -> Vec<u8> {
     let dot = Dot::new(Actor(1), counter);
     let context = CausalContext::new([dot].into_iter().collect());
-    let value = vec![counter as u8];
-    let token = None;
-    let expiry = Expiry::NEVER;
-    let hlc = Hlc(1);
-    let tombstone = false;
-    let repeated = false;
-    let sibling = Sibling { dot, hlc, tombstone, repeated, token, expiry, value };
+    let sibling = Sibling {
+        dot,
+        hlc: Hlc(1),
+        tombstone: false,
+        repeated: false,
+        token: None,
+        expiry: Expiry::NEVER,
+        value: vec![counter as u8],
+    };
     let mut bytes = Vec::new();
     Object { context, siblings: vec![sibling], ..Object::default() }.encode(&mut bytes).unwrap();
     bytes
 }
 
-fn applied(stored: bool) -> ReplicaResponse {
+fn build_applied(stored: bool) -> ReplicaResponse {
     ReplicaResponse::Applied {
-        object: object(1),
+        object: encode_object(1),
         context: vec![1],
         hlc: Hlc(1),
         siblings: 1,
@@ -64,31 +66,31 @@ fn take_sent(effects: &mut Vec<Effect>) -> (Vec<u128>, Option<RequestOutcome>) {
     (sent, reply)
 }
 
-fn budgets(tokens: u32) -> Budgets {
+fn build_budgets(tokens: u32) -> Budgets {
     Budgets { repair: Budget::new(0, tokens), hedge: Budget::new(0, tokens) }
 }
 
 #[test]
 fn write_that_its_coordinator_has_applied_only_needs_the_others() {
-    let options = put_request(b"v", QuorumSize::Quorum, QuorumMode::Strict).options;
+    let options = build_put_request(b"v", QuorumSize::Quorum, QuorumMode::Strict).options;
     let mut effects = Vec::new();
     let start = |replicas: &ReplicaSet, effects: &mut Vec<Effect>| {
         PutCoordinator::start_applied(
             options.clone(),
             NodeId(1),
-            applied(false),
+            build_applied(false),
             replicas,
             0,
             effects,
         )
     };
-    let mut put = start(&replicas(3, 0), &mut effects);
+    let mut put = start(&build_replica_set(3, 0), &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![2, 3], None));
     put.on_response(NodeId(1), ReplicaResponse::Stored, 1, &mut effects);
     put.on_response(NodeId(3), ReplicaResponse::Stored, 2, &mut effects);
     assert!(matches!(take_sent(&mut effects).1, Some(RequestOutcome::Written { .. })));
     // If the other replicas fail after the apply, the outcome is "in doubt", never "not applied".
-    let mut cut_off = replicas(3, 0);
+    let mut cut_off = build_replica_set(3, 0);
     cut_off.replicas[1..].iter_mut().for_each(|peer| peer.alive = false);
     assert!(!PutCoordinator::can_succeed(&options, &cut_off));
     start(&cut_off, &mut effects);
@@ -104,10 +106,10 @@ fn write_that_its_coordinator_has_applied_only_needs_the_others() {
 #[test]
 fn put_replies_at_w_and_late_replicas_get_hints() {
     let mut effects = Vec::new();
-    let request = put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &replicas(3, 0), 0, &mut effects);
+    let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1], None), "one replica applies the write");
-    put.on_response(NodeId(1), applied(false), 1, &mut effects);
+    put.on_response(NodeId(1), build_applied(false), 1, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![2, 3], None), "the others merge it at once");
     put.on_response(NodeId(2), ReplicaResponse::Stored, 2, &mut effects);
     assert_eq!(take_sent(&mut effects).1, None);
@@ -120,7 +122,7 @@ fn put_replies_at_w_and_late_replicas_get_hints() {
     );
     assert_eq!(put.next_tick(), Some(DEADLINE));
     put.tick(DEADLINE, &mut effects);
-    let hint = Effect::Hint { target: NodeId(3), object: object(1) };
+    let hint = Effect::Hint { target: NodeId(3), object: encode_object(1) };
     assert_eq!(effects, [hint, Effect::Done]);
     assert_eq!(put.next_tick(), None);
 }
@@ -128,9 +130,9 @@ fn put_replies_at_w_and_late_replicas_get_hints() {
 #[test]
 fn put_is_in_doubt_at_its_deadline() {
     let mut effects = Vec::new();
-    let request = put_request(b"v", QuorumSize::All, QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &replicas(3, 0), 0, &mut effects);
-    put.on_response(NodeId(1), applied(true), 1, &mut effects);
+    let request = build_put_request(b"v", QuorumSize::All, QuorumMode::Strict);
+    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+    put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
     put.tick(DEADLINE, &mut effects);
     let doubt = CoordinationError::InDoubt { acknowledgments: 1, required: 3 };
     assert_eq!(take_sent(&mut effects).1, Some(RequestOutcome::Failed(doubt)));
@@ -141,13 +143,13 @@ fn put_is_in_doubt_at_its_deadline() {
 fn put_is_in_doubt_if_replicas_fail_while_the_apply_is_pending() {
     for token in [None, Some([7; 16])] {
         let mut effects = Vec::new();
-        let mut request = put_request(b"v", QuorumSize::All, QuorumMode::Strict);
+        let mut request = build_put_request(b"v", QuorumSize::All, QuorumMode::Strict);
         request.write.token = token;
-        let mut put = PutCoordinator::start(request, &replicas(3, 0), 0, &mut effects);
+        let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
         put.on_failed(NodeId(2), 1, &mut effects);
         let doubt = CoordinationError::InDoubt { acknowledgments: 0, required: 3 };
         assert_eq!(take_sent(&mut effects).1, Some(RequestOutcome::Failed(doubt)));
-        put.on_response(NodeId(1), applied(true), 2, &mut effects);
+        put.on_response(NodeId(1), build_applied(true), 2, &mut effects);
         assert!(!take_sent(&mut effects).0.is_empty(), "the other replicas still get the write");
     }
 }
@@ -156,23 +158,23 @@ fn put_is_in_doubt_if_replicas_fail_while_the_apply_is_pending() {
 fn apply_timeout_retries_only_a_write_with_a_token() {
     for token in [None, Some([1; 16])] {
         let mut effects = Vec::new();
-        let mut request = put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+        let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
         request.write.token = token;
         request.options.apply_timeout = 100;
-        let mut put = PutCoordinator::start(request, &replicas(3, 0), 0, &mut effects);
+        let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
         take_sent(&mut effects);
         put.tick(100, &mut effects);
         let (sent, reply) = take_sent(&mut effects);
         assert_eq!(sent, token.map(|_| vec![2]).unwrap_or_default());
         assert_eq!(reply, None);
         if token.is_some() {
-            put.on_response(NodeId(2), applied(true), 101, &mut effects);
+            put.on_response(NodeId(2), build_applied(true), 101, &mut effects);
             assert_eq!(
                 take_sent(&mut effects).0,
                 [1, 3],
                 "the slow replica merges like the others"
             );
-            put.on_response(NodeId(1), applied(true), 102, &mut effects);
+            put.on_response(NodeId(1), build_applied(true), 102, &mut effects);
             assert_eq!(take_sent(&mut effects).1, None, "its own dot of the write does not count");
         }
         put.on_failed(NodeId(1), 103, &mut effects);
@@ -186,8 +188,8 @@ fn apply_timeout_retries_only_a_write_with_a_token() {
 #[test]
 fn refused_apply_moves_to_the_next_replica_until_too_few_are_left() {
     let mut effects = Vec::new();
-    let request = put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &replicas(3, 0), 0, &mut effects);
+    let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
     put.on_response(NodeId(1), ReplicaResponse::Refused(ReplicaError::Busy), 1, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1, 2], None));
     put.on_response(NodeId(2), ReplicaResponse::Refused(ReplicaError::Busy), 1, &mut effects);
@@ -198,9 +200,9 @@ fn refused_apply_moves_to_the_next_replica_until_too_few_are_left() {
 #[test]
 fn busy_replicas_get_the_object_again_while_the_quorum_needs_them() {
     let mut effects = Vec::new();
-    let request = put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &replicas(3, 0), 0, &mut effects);
-    put.on_response(NodeId(1), applied(true), 1, &mut effects);
+    let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+    put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
     take_sent(&mut effects);
     let busy = || ReplicaResponse::Refused(ReplicaError::Busy);
     put.on_response(NodeId(2), busy(), 1, &mut effects);
@@ -215,16 +217,16 @@ fn busy_replicas_get_the_object_again_while_the_quorum_needs_them() {
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Written { .. })), "{reply:?}");
     put.tick(put.next_tick().unwrap(), &mut effects);
-    let hint = Effect::Hint { target: NodeId(3), object: object(1) };
+    let hint = Effect::Hint { target: NodeId(3), object: encode_object(1) };
     assert_eq!(effects, [hint, Effect::Done], "the client has its reply, so a hint is enough");
 }
 
 #[test]
 fn busy_replica_is_retried_with_doubling_backoff() {
     let mut effects = Vec::new();
-    let request = put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &replicas(2, 0), 0, &mut effects);
-    put.on_response(NodeId(1), applied(true), 0, &mut effects);
+    let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+    let mut put = PutCoordinator::start(request, &build_replica_set(2, 0), 0, &mut effects);
+    put.on_response(NodeId(1), build_applied(true), 0, &mut effects);
     let mut now = 0;
     for delay in [10_000, 20_000, 40_000] {
         let busy = ReplicaResponse::Refused(ReplicaError::Busy);
@@ -238,28 +240,28 @@ fn busy_replica_is_retried_with_doubling_backoff() {
 #[test]
 fn late_responses_are_awaited_for_two_seconds() {
     let mut effects = Vec::new();
-    let mut budgets = budgets(5);
+    let mut budgets = build_budgets(5);
     let quorum = QuorumSize::Count(2);
     let mode = QuorumMode::Strict;
     let minute = 60_000_000;
-    let mut request = put_request(b"v", quorum, mode);
+    let mut request = build_put_request(b"v", quorum, mode);
     request.options.deadline = minute;
-    let mut put = PutCoordinator::start(request, &replicas(3, 0), 0, &mut effects);
-    put.on_response(NodeId(1), applied(true), 1, &mut effects);
+    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+    put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
     assert_eq!(put.next_tick(), Some(minute));
     put.on_response(NodeId(2), ReplicaResponse::Stored, 5, &mut effects);
     assert_eq!(put.next_tick(), Some(2_000_005));
     effects.clear();
     put.tick(2_000_005, &mut effects);
-    let hint = Effect::Hint { target: NodeId(3), object: object(1) };
+    let hint = Effect::Hint { target: NodeId(3), object: encode_object(1) };
     assert_eq!(effects, [hint, Effect::Done]);
 
-    let request = GetRequest { deadline: minute, ..get_request(quorum, mode) };
+    let request = GetRequest { deadline: minute, ..build_get_request(quorum, mode) };
     let hedge_at = request.hedge_at;
-    let mut get = GetCoordinator::start(request, &replicas(3, 0), &mut effects);
+    let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
     get.tick(hedge_at, &mut budgets, &mut effects);
     for node in [2, 3] {
-        let copy = ReplicaResponse::Copy(Some(object(1)));
+        let copy = ReplicaResponse::Copy(Some(encode_object(1)));
         get.on_response(NodeId(node), copy, hedge_at, &mut budgets, &mut effects);
     }
     assert_eq!(get.next_tick(), Some(hedge_at + 2_000_000));
@@ -270,9 +272,9 @@ fn late_responses_are_awaited_for_two_seconds() {
 #[test]
 fn fallback_replaces_a_replica_that_fails_during_a_write() {
     let mut effects = Vec::new();
-    let request = put_request(b"v", QuorumSize::All, QuorumMode::Sloppy);
-    let mut put = PutCoordinator::start(request, &replicas(3, 1), 0, &mut effects);
-    put.on_response(NodeId(1), applied(true), 1, &mut effects);
+    let request = build_put_request(b"v", QuorumSize::All, QuorumMode::Sloppy);
+    let mut put = PutCoordinator::start(request, &build_replica_set(3, 1), 0, &mut effects);
+    put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
     take_sent(&mut effects);
     put.on_failed(NodeId(3), 1, &mut effects);
     let Some(Effect::Send { to: NodeId(4), request: ReplicaRequest::Merge { hint_for, .. } }) =

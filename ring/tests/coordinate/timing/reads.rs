@@ -5,13 +5,13 @@ use super::*;
 #[test]
 fn own_copy_counts_toward_r() {
     let mut effects = Vec::new();
-    let mut budgets = budgets(5);
-    let own = Some(object(1));
-    let other = digest(&object(1));
-    let request = get_request(QuorumSize::Quorum, QuorumMode::Strict);
+    let mut budgets = build_budgets(5);
+    let own = Some(encode_object(1));
+    let other = digest(&encode_object(1));
+    let request = build_get_request(QuorumSize::Quorum, QuorumMode::Strict);
     let mut get = GetCoordinator::start_with_copy(
         request,
-        &replicas(3, 0),
+        &build_replica_set(3, 0),
         own.clone(),
         0,
         &mut budgets,
@@ -21,9 +21,9 @@ fn own_copy_counts_toward_r() {
     get.on_response(NodeId(2), ReplicaResponse::Digest(other), 1, &mut budgets, &mut effects);
     assert!(matches!(take_sent(&mut effects).1, Some(RequestOutcome::Read { .. })));
     // The copy alone is enough, and no other replica is left.
-    let mut alone = replicas(2, 0);
+    let mut alone = build_replica_set(2, 0);
     alone.replicas[1].alive = false;
-    let request = get_request(QuorumSize::Count(1), QuorumMode::Sloppy);
+    let request = build_get_request(QuorumSize::Count(1), QuorumMode::Sloppy);
     GetCoordinator::start_with_copy(request, &alone, own, 0, &mut budgets, &mut effects);
     assert!(matches!(take_sent(&mut effects).1, Some(RequestOutcome::Read { .. })));
 }
@@ -32,10 +32,10 @@ fn own_copy_counts_toward_r() {
 fn slow_read_is_hedged_once_within_the_budget() {
     for tokens in [0, 5] {
         let mut effects = Vec::new();
-        let mut budgets = budgets(tokens);
-        let request = get_request(QuorumSize::Count(2), QuorumMode::Strict);
+        let mut budgets = build_budgets(tokens);
+        let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
         let hedge_at = request.hedge_at;
-        let mut get = GetCoordinator::start(request, &replicas(3, 0), &mut effects);
+        let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
         assert_eq!(take_sent(&mut effects).0, [1, 2]);
         assert_eq!(get.next_tick(), Some(hedge_at));
         get.tick(hedge_at, &mut budgets, &mut effects);
@@ -45,7 +45,7 @@ fn slow_read_is_hedged_once_within_the_budget() {
         get.on_response(NodeId(2), ReplicaResponse::Copy(None), 3, &mut budgets, &mut effects);
         get.on_response(
             NodeId(3),
-            ReplicaResponse::Copy(Some(object(1))),
+            ReplicaResponse::Copy(Some(encode_object(1))),
             3,
             &mut budgets,
             &mut effects,
@@ -61,10 +61,10 @@ fn slow_read_is_hedged_once_within_the_budget() {
 fn read_of_a_stuck_replica_goes_to_the_others_without_budget() {
     for r in [1, 2] {
         let mut effects = Vec::new();
-        let mut budgets = budgets(0);
-        let request = get_request(QuorumSize::Count(r), QuorumMode::Strict);
+        let mut budgets = build_budgets(0);
+        let request = build_get_request(QuorumSize::Count(r), QuorumMode::Strict);
         let failover_at = request.failover_at;
-        let mut get = GetCoordinator::start(request, &replicas(3, 0), &mut effects);
+        let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
         take_sent(&mut effects);
         get.tick(failover_at - 1, &mut budgets, &mut effects);
         assert!(effects.is_empty(), "{effects:?}");
@@ -76,7 +76,7 @@ fn read_of_a_stuck_replica_goes_to_the_others_without_budget() {
         effects.clear();
         assert_eq!(get.next_tick(), Some(DEADLINE));
         for node in [2, 3] {
-            let copy = ReplicaResponse::Copy(Some(object(1)));
+            let copy = ReplicaResponse::Copy(Some(encode_object(1)));
             get.on_response(NodeId(node), copy, failover_at, &mut budgets, &mut effects);
         }
         let (_, reply) = take_sent(&mut effects);
@@ -92,7 +92,7 @@ impl ReplicaLookup for OnePartition {
     }
 
     fn replicas(&self, _: PartitionId) -> ReplicaSet {
-        replicas(3, 0)
+        build_replica_set(3, 0)
     }
 }
 
@@ -127,9 +127,9 @@ fn listing_of_a_stuck_replica_continues_with_the_others() {
 #[test]
 fn read_that_all_replicas_refuse_as_busy_is_busy() {
     let mut effects = Vec::new();
-    let mut budgets = budgets(0);
-    let request = get_request(QuorumSize::Count(1), QuorumMode::Strict);
-    let mut get = GetCoordinator::start(request, &replicas(2, 0), &mut effects);
+    let mut budgets = build_budgets(0);
+    let request = build_get_request(QuorumSize::Count(1), QuorumMode::Strict);
+    let mut get = GetCoordinator::start(request, &build_replica_set(2, 0), &mut effects);
     for node in [1, 2] {
         let busy = ReplicaResponse::Refused(ReplicaError::Busy);
         get.on_response(NodeId(node), busy, 1, &mut budgets, &mut effects);
@@ -141,21 +141,21 @@ fn read_that_all_replicas_refuse_as_busy_is_busy() {
 #[test]
 fn stale_copy_that_arrives_after_the_reply_is_repaired() {
     let mut effects = Vec::new();
-    let mut budgets = budgets(5);
-    let request = get_request(QuorumSize::Count(2), QuorumMode::Strict);
+    let mut budgets = build_budgets(5);
+    let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
     let hedge_at = request.hedge_at;
-    let mut get = GetCoordinator::start(request, &replicas(3, 0), &mut effects);
+    let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
     get.tick(hedge_at, &mut budgets, &mut effects);
     get.on_response(
         NodeId(2),
-        ReplicaResponse::Copy(Some(object(2))),
+        ReplicaResponse::Copy(Some(encode_object(2))),
         3,
         &mut budgets,
         &mut effects,
     );
     get.on_response(
         NodeId(3),
-        ReplicaResponse::Copy(Some(object(2))),
+        ReplicaResponse::Copy(Some(encode_object(2))),
         3,
         &mut budgets,
         &mut effects,
@@ -163,18 +163,18 @@ fn stale_copy_that_arrives_after_the_reply_is_repaired() {
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Read { acks, .. }) if !acks.repaired));
     get.on_response(NodeId(1), ReplicaResponse::Copy(None), 4, &mut budgets, &mut effects);
-    let repair = Effect::Repair { to: NodeId(1), object: object(2) };
+    let repair = Effect::Repair { to: NodeId(1), object: encode_object(2) };
     assert_eq!(effects, [repair, Effect::Done]);
 }
 
 #[test]
 fn empty_fallback_does_not_count_while_a_replica_can_respond() {
     let mut effects = Vec::new();
-    let mut budgets = budgets(5);
-    let mut replicas = replicas(3, 1);
+    let mut budgets = build_budgets(5);
+    let mut replicas = build_replica_set(3, 1);
     replicas.replicas[0].alive = false;
     let mut get = GetCoordinator::start(
-        get_request(QuorumSize::Count(1), QuorumMode::Sloppy),
+        build_get_request(QuorumSize::Count(1), QuorumMode::Sloppy),
         &replicas,
         &mut effects,
     );
@@ -183,7 +183,7 @@ fn empty_fallback_does_not_count_while_a_replica_can_respond() {
     assert_eq!(take_sent(&mut effects).1, None);
     get.on_response(
         NodeId(2),
-        ReplicaResponse::Copy(Some(object(1))),
+        ReplicaResponse::Copy(Some(encode_object(1))),
         2,
         &mut budgets,
         &mut effects,
@@ -195,9 +195,9 @@ fn empty_fallback_does_not_count_while_a_replica_can_respond() {
 #[test]
 fn read_fails_at_its_deadline_with_the_number_of_responses() {
     let mut effects = Vec::new();
-    let mut budgets = budgets(0);
-    let request = get_request(QuorumSize::Count(2), QuorumMode::Strict);
-    let mut get = GetCoordinator::start(request, &replicas(3, 0), &mut effects);
+    let mut budgets = build_budgets(0);
+    let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
+    let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
     get.on_response(NodeId(1), ReplicaResponse::Copy(None), 1, &mut budgets, &mut effects);
     get.tick(DEADLINE, &mut budgets, &mut effects);
     let few = CoordinationError::TooFewResponses { responses: 1, required: 2 };

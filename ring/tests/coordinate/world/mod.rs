@@ -24,6 +24,7 @@ use coronet_ring::{
     Actor, CausalContext, Conflicts, Dot, Hlc, Merged, NodeId, ObjectRef, PartitionId, merge,
 };
 
+/// Deadline of every request, in microseconds; requests start at 0.
 pub const DEADLINE: u64 = 1_000_000;
 const SECRET: u64 = 7;
 
@@ -31,7 +32,7 @@ const SECRET: u64 = 7;
 pub struct Rng(pub u64);
 
 impl Rng {
-    pub fn next(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -39,12 +40,12 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    pub fn below(&mut self, n: usize) -> usize {
-        (self.next() % n as u64) as usize
+    pub fn draw_below(&mut self, n: usize) -> usize {
+        (self.next_u64() % n as u64) as usize
     }
 
-    pub fn chance(&mut self, percent: u64) -> bool {
-        self.next() % 100 < percent
+    pub fn is_hit(&mut self, percent: u64) -> bool {
+        self.next_u64() % 100 < percent
     }
 }
 
@@ -104,7 +105,7 @@ impl World {
         node.is_down_known = is_known;
     }
 
-    fn peers(&self) -> Vec<Peer> {
+    fn list_peers(&self) -> Vec<Peer> {
         let peer = |(id, node): (&NodeId, &Node)| Peer {
             node: *id,
             rack: (id.0 % 3) as u16,
@@ -196,7 +197,7 @@ impl World {
                 }
                 continue;
             }
-            let at = if self.network.reorder { self.rng.below(queue.len()) } else { 0 };
+            let at = if self.network.reorder { self.rng.draw_below(queue.len()) } else { 0 };
             match queue.remove(at) {
                 Message::Request(to, request) => {
                     let node = self.nodes.get_mut(&to).unwrap();
@@ -211,7 +212,7 @@ impl World {
                 Message::Repair(to, object) => {
                     let node = self.nodes.get_mut(&to).unwrap();
                     if !node.is_down {
-                        node.merge(key, &object);
+                        node.merge_object(key, &object);
                     }
                 }
                 Message::Response(from, response) => match &mut coordinator {
@@ -236,10 +237,10 @@ impl World {
     }
 
     fn send_message(&mut self, message: Message, queue: &mut Vec<Message>) {
-        if self.rng.chance(self.network.drop_percent) {
+        if self.rng.is_hit(self.network.drop_percent) {
             return;
         }
-        if self.rng.chance(self.network.duplicate_percent) {
+        if self.rng.is_hit(self.network.duplicate_percent) {
             let copy = match &message {
                 Message::Request(to, request) => Message::Request(*to, request.clone()),
                 Message::Response(from, response) => Message::Response(*from, response.clone()),
@@ -252,7 +253,7 @@ impl World {
     }
 
     /// Starts all nodes, ends network faults and delivers all hints.
-    pub fn heal(&mut self) {
+    pub fn heal_cluster(&mut self) {
         self.network = NetworkConditions::default();
         let mut hints = Vec::new();
         for node in self.nodes.values_mut() {
@@ -262,11 +263,11 @@ impl World {
         }
         for (target, hints) in hints {
             let node = self.nodes.get_mut(&target).unwrap();
-            hints.iter().for_each(|(key, object)| node.merge(key, object));
+            hints.iter().for_each(|(key, object)| node.merge_object(key, object));
         }
     }
 
-    /// All pages of a listing.
+    /// Panics if a page fails.
     pub fn list_all(&mut self, limit: u32, quorum: QuorumSize) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
         let mut from = Some(ListPosition::default());
@@ -289,20 +290,20 @@ impl ReplicaLookup for World {
     }
 
     fn replicas(&self, _: PartitionId) -> ReplicaSet {
-        let mut replicas = self.peers();
+        let mut replicas = self.list_peers();
         let fallbacks = replicas.split_off(self.replica_count);
         ReplicaSet { replicas, fallbacks, ..ReplicaSet::default() }
     }
 }
 
-pub fn write(value: &[u8]) -> ClientWrite {
+pub fn build_write(value: &[u8]) -> ClientWrite {
     let value = Some(value.to_vec());
     ClientWrite { value, ..ClientWrite::default() }
 }
 
-pub fn put_request(value: &[u8], quorum: QuorumSize, mode: QuorumMode) -> PutRequest {
+pub fn build_put_request(value: &[u8], quorum: QuorumSize, mode: QuorumMode) -> PutRequest {
     PutRequest {
-        write: write(value),
+        write: build_write(value),
         options: PutOptions {
             quorum,
             min_racks: 0,
@@ -314,7 +315,7 @@ pub fn put_request(value: &[u8], quorum: QuorumSize, mode: QuorumMode) -> PutReq
     }
 }
 
-pub fn get_request(quorum: QuorumSize, mode: QuorumMode) -> GetRequest {
+pub fn build_get_request(quorum: QuorumSize, mode: QuorumMode) -> GetRequest {
     GetRequest {
         quorum,
         mode,
@@ -326,7 +327,7 @@ pub fn get_request(quorum: QuorumSize, mode: QuorumMode) -> GetRequest {
 }
 
 /// The values of a read, sorted.
-pub fn values(outcome: &RequestOutcome) -> Vec<Vec<u8>> {
+pub fn decode_values(outcome: &RequestOutcome) -> Vec<Vec<u8>> {
     let RequestOutcome::Read { object: Some(object), .. } = outcome else { return Vec::new() };
     let object = ObjectRef::decode(object).unwrap();
     let shown = coronet_ring::visible(&object, Conflicts::Siblings, 0);

@@ -17,7 +17,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn merge(&mut self, key: &[u8], object: &[u8]) {
+    pub fn merge_object(&mut self, key: &[u8], object: &[u8]) {
         let mut bytes = Vec::new();
         let merged = merge(self.store.get(key).map(Vec::as_slice), object, &mut bytes).unwrap();
         if merged != Merged::Unchanged {
@@ -36,7 +36,7 @@ impl Node {
                 self.apply_write(me, key, &write, hint_for)
             }
             ReplicaRequest::Merge { object, hint_for, .. } => {
-                self.merge(key, &object);
+                self.merge_object(key, &object);
                 self.store_hint(key, hint_for);
                 vec![ReplicaResponse::Stored]
             }
@@ -113,9 +113,10 @@ impl Node {
     }
 
     fn list_keys(&self, prefix: &[u8], after: Option<Vec<u8>>, limit: u32) -> ReplicaResponse {
-        let is_after = |key: &Vec<u8>| after.as_ref().is_none_or(|after| key > after);
-        let mut rest =
-            self.store.iter().filter(|(key, _)| key.starts_with(prefix) && is_after(key));
+        let mut rest = self
+            .store
+            .iter()
+            .filter(|(key, _)| key.starts_with(prefix) && Some(*key) > after.as_ref());
         let entries = rest.by_ref().take(limit as usize).map(|(key, object)| KeySummary {
             key: key.clone(),
             object: summarize(&ObjectRef::decode(object).unwrap()).unwrap(),

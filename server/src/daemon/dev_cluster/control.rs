@@ -13,16 +13,16 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::Subcommand)]
 pub enum DevCommand {
-    /// Start one more node and move its share of the data to it.
+    /// Start one more node and rebalance the partitions onto it.
     Add,
     /// End a node with SIGKILL.
     Kill {
-        /// Number of the node, from 1.
+        /// Select the node by its number, from 1.
         node: u16,
     },
     /// Start a node again, with its data.
     Start {
-        /// Number of the node, from 1.
+        /// Select the node by its number, from 1.
         node: u16,
     },
 }
@@ -43,7 +43,7 @@ impl DevCommand {
     /// address of the node that it has started or killed.
     pub fn send(self, port: u16) -> Result<String, DevCommandError> {
         let exchange = || {
-            let mut stream = UnixStream::connect_addr(&socket_address(port)?)?;
+            let mut stream = UnixStream::connect_addr(&to_socket_address(port)?)?;
             match self {
                 DevCommand::Add => writeln!(stream, "add")?,
                 DevCommand::Kill { node } => writeln!(stream, "kill {node}")?,
@@ -70,19 +70,19 @@ impl DevCommand {
     }
 }
 
-pub(super) fn listen(port: u16) -> io::Result<UnixListener> {
-    UnixListener::bind_addr(&socket_address(port)?)
+pub(super) fn bind_socket(port: u16) -> io::Result<UnixListener> {
+    UnixListener::bind_addr(&to_socket_address(port)?)
 }
 
 pub(super) fn send_reply(mut stream: UnixStream, result: Result<String, String>) {
-    // The caller may have been interrupted.
+    // The write fails if `coronet dev` was interrupted.
     let _ = match result {
         Ok(address) => writeln!(stream, "ok {address}"),
         Err(text) => writeln!(stream, "error {text}"),
     };
 }
 
-fn socket_address(port: u16) -> io::Result<SocketAddr> {
+fn to_socket_address(port: u16) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("coronet-dev-{port}"))
 }
 

@@ -11,7 +11,7 @@ mod control;
 mod process;
 
 pub use control::{DevCommand, DevCommandError};
-pub(super) use process::loopback;
+pub(super) use process::format_loopback;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
@@ -30,7 +30,7 @@ use crate::inspect::FileKind;
 use crate::node::ALL_REACHED;
 use crate::rt::log_line;
 use control::send_reply;
-use process::{client_port, node_dir, spawn_node, terminate};
+use process::{compute_client_port, node_dir, spawn_node, terminate_node};
 
 /// Most nodes, added ones included.
 const MAX_NODES: u16 = 16;
@@ -65,7 +65,7 @@ struct DevCluster<'a> {
 }
 
 /// Runs the nodes until all have ended. Each has a data directory under `dir`.
-pub(super) fn run(args: &DevArgs, dir: &Path) -> Result<(), DaemonError> {
+pub(super) fn run_cluster(args: &DevArgs, dir: &Path) -> Result<(), DaemonError> {
     let (events, received) = mpsc::channel();
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP]).map_err(DaemonError::Signals)?;
     let sender = events.clone();
@@ -73,16 +73,16 @@ pub(super) fn run(args: &DevArgs, dir: &Path) -> Result<(), DaemonError> {
         signals.forever().try_for_each(|signal| sender.send(Event::Signal(signal)))
     });
     let sender = events.clone();
-    match control::listen(args.port) {
+    match control::bind_socket(args.port) {
         Ok(listener) => drop(thread::spawn(move || forward_commands(&listener, &sender))),
-        Err(error) => {
-            log_line(format!("coronetd: `coronet dev` cannot reach this cluster: {error}"))
-        }
+        Err(error) => log_line(format!(
+            "coronetd: `coronet dev` cannot reach this cluster: {error}; the nodes \
+             start without it; to use it, choose another --port"
+        )),
     }
     // An earlier run may have added nodes.
-    let is_absent =
-        |index: &u16| !node_dir(dir, *index).join(FileKind::ClusterView.name()).exists();
-    let node_count = (args.nodes..MAX_NODES).find(is_absent).unwrap_or(MAX_NODES);
+    let node_count =
+        (args.nodes..MAX_NODES).find(|index| !has_cluster_view(dir, *index)).unwrap_or(MAX_NODES);
     let mut cluster = DevCluster {
         args,
         dir,
@@ -138,21 +138,25 @@ impl DevCluster<'_> {
     /// A second call ends the nodes without finishing requests.
     fn stop_nodes(&mut self) {
         self.is_stopping = true;
-        self.running.values().for_each(|node| terminate(&node.child));
+        self.running.values().for_each(|node| terminate_node(&node.child));
     }
 
     /// Returns the node whose start or end completes the command.
     fn run_command(&mut self, command: DevCommand) -> Result<u16, String> {
         if self.is_stopping || !self.starting.is_empty() {
             return Err(
-                "the cluster is starting or stopping: see the output of coronetd".to_owned()
+                "the cluster is starting or stopping: retry once coronetd reports that it serves"
+                    .to_owned(),
             );
         }
         let count = self.node_count;
         let number = match command {
             DevCommand::Add if count < MAX_NODES => count + 1,
             DevCommand::Add => {
-                return Err(format!("there are {MAX_NODES} nodes, which is the limit"));
+                return Err(format!(
+                    "there are {MAX_NODES} nodes, which is the limit: restart one with \
+                     `coronet dev start`"
+                ));
             }
             DevCommand::Kill { node } | DevCommand::Start { node }
                 if (1..=count).contains(&node) =>
@@ -167,14 +171,16 @@ impl DevCluster<'_> {
         match (command, self.running.get_mut(&index)) {
             (DevCommand::Kill { .. }, Some(node)) => {
                 node.is_end_expected = true;
-                node.child.kill().map_err(|error| format!("cannot kill node {number}: {error}"))?;
+                node.child.kill().map_err(|error| {
+                    format!("cannot kill node {number}: {error}; use `kill -9`")
+                })?;
             }
             (DevCommand::Kill { .. }, None) => {
                 return Err(format!(
                     "node {number} is down: `coronet dev start {number}` starts it"
                 ));
             }
-            (_, Some(_)) => return Err(format!("node {number} runs already")),
+            (_, Some(_)) => return Err(format!("node {number} is already running: kill it first")),
             (_, None) => self.start_node(index).map_err(|error| error.to_string())?,
         }
         self.node_count = count.max(number);
@@ -187,7 +193,7 @@ impl DevCluster<'_> {
         if line.contains(" ready: ")
             && let Some(caller) = node.caller.take()
         {
-            send_reply(caller, Ok(loopback(client_port(self.args, index))));
+            send_reply(caller, Ok(format_loopback(compute_client_port(self.args, index))));
         }
         let has_left = line.contains(&DaemonError::Removed.to_string());
         node.is_end_expected |= has_left;
@@ -195,7 +201,7 @@ impl DevCluster<'_> {
             && self.starting.remove(&index)
             && self.starting.is_empty()
         {
-            print_line(&self.usage_hint());
+            print_line(&self.format_usage_hint());
         }
     }
 
@@ -209,21 +215,24 @@ impl DevCluster<'_> {
         let code = status.code().and_then(|code| u8::try_from(code).ok());
         // A node that SIGTERM ended while it was starting has not failed.
         if !status.success() && status.signal() != Some(SIGTERM) && !ended.is_end_expected {
-            log_line(format!("node {node} exited: {status}"));
+            log_line(format!(
+                "node {node} exited: {status}; it stays down; its last lines above \
+                 give the cause"
+            ));
             self.first_failure.get_or_insert(DaemonError::NodeFailed { node, code });
         }
         if let Some(caller) = ended.caller {
             let result = match ended.is_end_expected && code.is_none() {
-                true => Ok(loopback(client_port(self.args, index))),
+                true => Ok(format_loopback(compute_client_port(self.args, index))),
                 false => Err(format!("node {node} has exited: see the output of coronetd")),
             };
             send_reply(caller, result);
         }
     }
 
-    fn usage_hint(&self) -> String {
-        let first = loopback(self.args.port);
-        let last = loopback(client_port(self.args, self.node_count - 1));
+    fn format_usage_hint(&self) -> String {
+        let first = format_loopback(self.args.port);
+        let last = format_loopback(compute_client_port(self.args, self.node_count - 1));
         format!(
             "{} nodes serve, data directories under {}; node 1 is at {first}\ntry, in another \
              terminal:\n  coronet --addr {first} put greeting 'hello world'\n  coronet --addr {last} \
@@ -233,6 +242,10 @@ impl DevCluster<'_> {
             self.dir.display(),
         )
     }
+}
+
+fn has_cluster_view(dir: &Path, index: u16) -> bool {
+    node_dir(dir, index).join(FileKind::ClusterView.name()).exists()
 }
 
 fn forward_commands(listener: &UnixListener, events: &Sender<Event>) {

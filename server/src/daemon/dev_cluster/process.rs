@@ -13,11 +13,11 @@ use crate::rt::executor::available_cpus;
 /// Distance of two nodes' client ports.
 const PORT_STRIDE: u16 = 10;
 
-pub(super) fn client_port(args: &DevArgs, index: u16) -> u16 {
+pub(super) fn compute_client_port(args: &DevArgs, index: u16) -> u16 {
     args.port.saturating_add(index * PORT_STRIDE)
 }
 
-pub(in crate::daemon) fn loopback(port: u16) -> String {
+pub(in crate::daemon) fn format_loopback(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
@@ -32,14 +32,15 @@ pub(super) fn spawn_node(
     index: u16,
     contact: u16,
 ) -> std::io::Result<Child> {
-    let port = client_port(args, index);
-    let peers: Vec<String> =
-        (0..args.nodes).map(|other| loopback(client_port(args, other) + 1)).collect();
+    let port = compute_client_port(args, index);
+    let peers: Vec<String> = (0..args.nodes)
+        .map(|other| format_loopback(compute_client_port(args, other) + 1))
+        .collect();
     let mut command = Command::new(std::env::current_exe()?);
     end_with_parent(&mut command);
     match index < args.nodes {
         true => command.env("CORONET_CLUSTER_INITIAL_NODES", peers.join(",")),
-        false => command.args(["--join", &loopback(client_port(args, contact))]),
+        false => command.args(["--join", &format_loopback(compute_client_port(args, contact))]),
     };
     if let Some(first) = args.resp {
         command.args(["--resp", &first.saturating_add(index * PORT_STRIDE).to_string()]);
@@ -47,10 +48,10 @@ pub(super) fn spawn_node(
     command
         .arg("--data-dir")
         .arg(node_dir(dir, index))
-        .args(["--listen", &loopback(port)])
+        .args(["--listen", &format_loopback(port)])
         .args(["--cores", &choose_data_cores(&args.cores, index, &available_cpus())])
-        .env("CORONET_LISTEN_PEERS", loopback(port + 1))
-        .env("CORONET_LISTEN_HTTP", loopback(port + 2))
+        .env("CORONET_LISTEN_PEERS", format_loopback(port + 1))
+        .env("CORONET_LISTEN_HTTP", format_loopback(port + 2))
         .env("CORONET_CLUSTER_REPLICAS", args.replicas.to_string())
         .env("CORONET_CLUSTER_RACK", format!("rack-{}", index + 1))
         // Ctrl-C at the terminal must reach only the parent, which forwards it once.
@@ -95,7 +96,7 @@ fn choose_data_cores(cores: &str, index: u16, cpus: &[usize]) -> String {
 
 /// Sends SIGTERM to a child that is not reaped yet, so that its pid is still its own.
 #[allow(unsafe_code)]
-pub(super) fn terminate(child: &Child) {
+pub(super) fn terminate_node(child: &Child) {
     if let Ok(pid) = libc::pid_t::try_from(child.id()) {
         // SAFETY: no memory is passed.
         unsafe { libc::kill(pid, SIGTERM) };
@@ -109,11 +110,14 @@ mod tests {
     #[test]
     fn nodes_share_cpus_only_once_all_are_in_use() {
         let cpus = [2, 3, 5];
-        let of = |cores, index| choose_data_cores(cores, index, &cpus);
-        assert_eq!([of("1", 0), of("1", 1), of("1", 2), of("1", 3)], ["2-2", "3-3", "5-5", "2-2"]);
-        assert_eq!([of("2", 0), of("2", 1)], ["2-2,3-3", "2-2,5-5"]);
+        let choose = |cores, index| choose_data_cores(cores, index, &cpus);
+        assert_eq!(
+            [choose("1", 0), choose("1", 1), choose("1", 2), choose("1", 3)],
+            ["2-2", "3-3", "5-5", "2-2"]
+        );
+        assert_eq!([choose("2", 0), choose("2", 1)], ["2-2,3-3", "2-2,5-5"]);
         // The node itself refuses values that are not valid.
-        assert_eq!([of("0-1", 1), of("all", 1), of("9", 1)], ["0-1", "all", "9"]);
+        assert_eq!([choose("0-1", 1), choose("all", 1), choose("9", 1)], ["0-1", "all", "9"]);
         assert_eq!(choose_data_cores("1", 0, &[]), "1");
     }
 }

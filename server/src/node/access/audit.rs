@@ -26,7 +26,7 @@ impl RefusalLog {
         self.refusals <= MAX_REFUSALS_PER_SECOND
     }
 
-    /// Call it at least once per second. Returns a line if refusals were left out.
+    /// Returns a line if refusals were omitted from the log. Must run at least once per second.
     pub fn advance_time(&mut self, unix_seconds: u64) -> Option<String> {
         if unix_seconds == self.second {
             return None;
@@ -62,7 +62,7 @@ pub fn is_audited(request: &Request<'_>) -> bool {
 
 pub fn describe_request(keyspace: KeyspaceId, request: &Request<'_>) -> String {
     let op = request.op();
-    let on_key = |key: &[u8]| {
+    let describe_key = |key: &[u8]| {
         let start = key[..key.len().min(MAX_KEY_BYTES)].escape_ascii();
         format!("{op} {start} in keyspace {keyspace}")
     };
@@ -82,7 +82,7 @@ pub fn describe_request(keyspace: KeyspaceId, request: &Request<'_>) -> String {
             let settings = request.settings.iter().map(|(name, value)| format!(" {name}={value}"));
             format!("{op} {:?} {}{}", request.action, request.name, settings.collect::<String>())
         }
-        Request::List(list) => on_key(list.prefix),
-        _ => request.key().map_or_else(|| op.to_string(), on_key),
+        Request::List(list) => describe_key(list.prefix),
+        _ => request.key().map_or_else(|| op.to_string(), describe_key),
     }
 }

@@ -18,6 +18,14 @@ pub enum Right {
 impl Right {
     const ALL: [Right; 5] = [Right::Read, Right::Write, Right::List, Right::Monitor, Right::Admin];
 
+    fn can_apply_to(self, keyspace: Option<KeyspaceId>, prefix: &str) -> bool {
+        match self {
+            Right::Read | Right::Write | Right::List => true,
+            Right::Admin => prefix.is_empty(),
+            Right::Monitor => prefix.is_empty() && keyspace.is_none(),
+        }
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Right::Read => "read",
@@ -54,13 +62,14 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// `right` on everything.
+    /// Grants `right` on the node and on all keyspaces.
     pub(super) fn unlimited(right: Right) -> Self {
         let text = right.name().to_owned();
         Grant { rights: vec![right], keyspace: None, prefix: Vec::new(), text }
     }
 
-    /// Whether it gives `right` on all keys that begin with `key`. Without a keyspace: on the node.
+    /// Whether the grant gives `right` on all keys that begin with `key`, or on the node if
+    /// `keyspace` is `None`.
     pub(super) fn has_right(&self, right: Right, keyspace: Option<KeyspaceId>, key: &[u8]) -> bool {
         self.rights.contains(&right)
             && (self.keyspace.is_none() || self.keyspace == keyspace)
@@ -79,17 +88,14 @@ impl FromStr for Grant {
             "*" => None,
             name => Some(KeyspaceId::of(name)),
         };
-        let fits_scope = |right: &Right| match right {
-            Right::Read | Right::Write | Right::List => true,
-            Right::Admin => prefix.is_empty(),
-            Right::Monitor => prefix.is_empty() && keyspace.is_none(),
-        };
         let mut rights = Vec::new();
         for name in names.split(',') {
             match Right::ALL.into_iter().find(|right| right.name() == name) {
-                Some(right) if fits_scope(&right) => rights.push(right),
+                Some(right) if right.can_apply_to(keyspace, prefix) => rights.push(right),
                 Some(_) => return Err(GrantError::ScopeTooNarrow),
-                None if name == "all" => rights.extend(Right::ALL.into_iter().filter(fits_scope)),
+                None if name == "all" => rights.extend(
+                    Right::ALL.into_iter().filter(|right| right.can_apply_to(keyspace, prefix)),
+                ),
                 None => return Err(GrantError::UnknownRight(name.to_owned())),
             }
         }

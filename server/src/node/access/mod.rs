@@ -1,9 +1,9 @@
 //! Users and their rights; `docs/SECURITY.md` describes them for operators.
 //!
 //! A connection gets its [`User`] from a client certificate or from the password in a HELLO; front
-//! ends translate their logins to HELLO, too. The core of the connection checks each request against
-//! the user's [`Grant`]s before it executes or forwards it (`shard/access.rs`). Other cores and
-//! other nodes trust that check.
+//! ends translate their logins to HELLO, too. The core of the connection checks each request
+//! against the user's [`Grant`]s before it executes or forwards it (`shard/access.rs`). Other cores
+//! and other nodes trust that check.
 //!
 //! This module is plain data and logic. Files, threads and password hashing are behind
 //! [`UserDirectory`], which the shell provides. A node without one permits everything.
@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use super::ConnId;
 
-/// The holder of a verified certificate of this cluster.
+/// The node or user that a verified certificate of this cluster names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Principal {
     Node(String),

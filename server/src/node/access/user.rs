@@ -9,7 +9,7 @@ use coronet_ring::KeyspaceId;
 
 use super::{Grant, Right};
 
-/// By name.
+/// Keyed by user name.
 pub type Users = BTreeMap<String, Arc<User>>;
 
 #[derive(Debug, Clone, Default)]
@@ -23,13 +23,13 @@ pub struct User {
 }
 
 impl User {
-    /// Another node as a client, which it is while it joins. No listed user has a colon in its name.
+    /// The user as which a joining node connects. No listed user has a colon in its name.
     pub fn for_node(name: &str) -> Self {
         let grants = vec![Grant::unlimited(Right::Admin)];
         User { name: format!("node:{name}"), grants, ..User::default() }
     }
 
-    /// `keyspace`: that of the request's header. The error is the right that the user lacks.
+    /// `keyspace` comes from the request's header. The error is the right that the user lacks.
     pub fn check_request(&self, keyspace: KeyspaceId, request: &Request<'_>) -> Result<(), Right> {
         let on_key = |right, key| self.require_right(right, Some(keyspace), key);
         let on_keyspace = |name| self.require_right(Right::Admin, Some(KeyspaceId::of(name)), b"");

@@ -23,15 +23,15 @@ use super::pending_rpc::{BACKGROUND_RPC_TIMEOUT, RpcPurpose};
 use super::rpc::OutgoingRequest;
 use crate::node::keyspaces::EngineSettings;
 use crate::node::message::{RepairCommand, ReplyAddress};
-use crate::node::{NodeEnv, PartitionHint, micros};
+use crate::node::{NodeEnv, PartitionHint, to_micros};
 
-/// Sessions that run at once, without those that pause. Each holds up to two pages of keys and 32
+/// Bounds the sessions that are not paused. Each holds up to two pages of keys and 32
 /// keys in repair.
 const MAX_ACTIVE_SESSIONS: usize = 32;
 const MAX_SESSIONS: usize = 1024;
 /// Partitions to check before other work of the control core gets a turn; most have no session to
 /// start on the node with the highest id.
-const STEPS_PER_TURN: usize = 1000;
+const MAX_STEPS_PER_TURN: usize = 1000;
 /// In one of 8 rounds, sessions also list the leaves that are written all the time.
 const ROUNDS_PER_THOROUGH_ROUND: u64 = 8;
 
@@ -53,7 +53,7 @@ struct RunningSession {
 }
 
 impl RunningSession {
-    fn needs(&self, node: NodeId) -> bool {
+    fn has_participant(&self, node: NodeId) -> bool {
         self.session.peer() == node
             || matches!(self.purpose, SessionPurpose::Directed(hint) if hint.target == node)
     }
@@ -132,20 +132,20 @@ impl AntiEntropy {
         self.counters.equal_at * 1_000_000
     }
 
-    fn active_sessions(&self) -> usize {
+    fn count_active_sessions(&self) -> usize {
         let sessions = self.sessions.values();
         sessions.filter(|running| running.session.paused_until().is_none()).count()
     }
 
     fn has_room(&self) -> bool {
-        self.sessions.len() < MAX_SESSIONS && self.active_sessions() < MAX_ACTIVE_SESSIONS
+        self.sessions.len() < MAX_SESSIONS && self.count_active_sessions() < MAX_ACTIVE_SESSIONS
     }
 
     /// The sessions to tick: the active ones, and those whose pause has ended, as far as there is
     /// room.
-    fn due_sessions(&self, now: Micros) -> Vec<u64> {
-        let mut room = MAX_ACTIVE_SESSIONS.saturating_sub(self.active_sessions());
-        let is_due = |(id, running): (&u64, &RunningSession)| {
+    fn find_due_sessions(&self, now: Micros) -> Vec<u64> {
+        let mut room = MAX_ACTIVE_SESSIONS.saturating_sub(self.count_active_sessions());
+        let admit_session = |(id, running): (&u64, &RunningSession)| {
             if let Some(until) = running.session.paused_until() {
                 if until > now || room == 0 {
                     return None;
@@ -154,7 +154,7 @@ impl AntiEntropy {
             }
             Some(*id)
         };
-        self.sessions.iter().filter_map(is_due).collect()
+        self.sessions.iter().filter_map(admit_session).collect()
     }
 
     fn record_session(&mut self, session: &RunningSession, report: &SessionReport) {
@@ -205,7 +205,7 @@ pub(super) fn is_comparable(keyspace: &KeyspaceDefinition) -> bool {
 
 impl<E: NodeEnv> ClusterState<E> {
     /// All keyspaces that can be compared.
-    fn repair_scope(&self) -> RoundScope {
+    fn build_repair_scope(&self) -> RoundScope {
         let defined = self.members.gossip.keyspaces().filter(|keyspace| is_comparable(keyspace));
         let mut keyspaces: Vec<_> = defined.map(|keyspace| (keyspace.id(), keyspace.n)).collect();
         if self.members.gossip.keyspace(KeyspaceId::DEFAULT).is_none() {
@@ -217,11 +217,11 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Called about every 50 ms.
     pub(super) fn tick_anti_entropy(&mut self) {
-        let now = micros(self.env.now());
-        for id in self.anti_entropy.due_sessions(now) {
+        let now = to_micros(self.env.now());
+        for id in self.anti_entropy.find_due_sessions(now) {
             self.drive_session(id, Session::tick);
         }
-        let has_placement = self.members.gossip.table().is_some();
+        let has_placement = self.members.placement_table().is_some();
         if self.anti_entropy.throttle.is_none() || !has_placement {
             return;
         }
@@ -230,7 +230,7 @@ impl<E: NodeEnv> ClusterState<E> {
             None => Some(false), // the first round
         };
         if let Some(is_equal) = result {
-            let scope = self.repair_scope();
+            let scope = self.build_repair_scope();
             self.anti_entropy.finish_round(is_equal, &scope);
             let duration = self.config.repair_interval.as_micros() as u64; // at most a day
             self.anti_entropy.start_round(scope, now, self.env.wall_micros(), duration);
@@ -252,16 +252,16 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Starts the sessions that are due. Client requests come first: none start while this node is
     /// overloaded.
     fn start_sessions(&mut self) {
-        let now = micros(self.env.now());
-        let me = self.config.me.id;
-        for _ in 0..STEPS_PER_TURN {
+        let now = to_micros(self.env.now());
+        let me = self.config.node_id();
+        for _ in 0..MAX_STEPS_PER_TURN {
             if !self.anti_entropy.has_room() || !self.requests.has_room_for(0) {
                 break;
             }
             let step = self.anti_entropy.round.as_mut().and_then(|round| round.next_step(now));
             let Some(step) = step else { break };
             let replicas = self.members.replicas(step.partition, step.n);
-            if !self.members.includes_me(&replicas) {
+            if !self.members.contains_me(&replicas) {
                 continue;
             }
             for peer in replicas.replicas.iter().filter(|peer| peer.node > me) {
@@ -276,7 +276,7 @@ impl<E: NodeEnv> ClusterState<E> {
     fn start_session(&mut self, step: &RoundStep, peer: NodeId) {
         let Some(round) = &mut self.anti_entropy.round else { return };
         round.begin_session();
-        let me = self.config.me.id;
+        let me = self.config.node_id();
         let mut effects = Vec::new();
         let is_thorough = round.is_urgent() || round.number % ROUNDS_PER_THOROUGH_ROUND == 1;
         let session = match round.scope().is_full {
@@ -304,7 +304,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Fetches everything that the source has of a partition of a keyspace.
     pub(super) fn copy_partition(&mut self, copy: PartitionCopy, pull: Pull) {
-        let session = Session::start_pull(self.config.me.id, copy.source, pull);
+        let session = Session::start_pull(self.config.node_id(), copy.source, pull);
         let purpose = SessionPurpose::Pull(pull);
         let running = RunningSession {
             session,
@@ -343,7 +343,7 @@ impl<E: NodeEnv> ClusterState<E> {
         };
         let source = ended.session.peer();
         let copy = PartitionCopy { partition: ended.partition, keyspace: ended.keyspace, source };
-        copies.finish(copy, report.is_equal(), self.env.now());
+        copies.finish_copy(copy, report.is_equal(), self.env.now());
     }
 
     /// Passes an input to a session and carries out its effects.
@@ -352,16 +352,16 @@ impl<E: NodeEnv> ClusterState<E> {
         id: u64,
         input: impl FnOnce(&mut Session, Micros, &mut Throttle, &mut Vec<SessionEffect>),
     ) {
-        let effects = self.next_session_effects(id, input);
+        let effects = self.step_session(id, input);
         self.run_session_effects(id, effects);
     }
 
-    fn next_session_effects(
+    fn step_session(
         &mut self,
         id: u64,
         input: impl FnOnce(&mut Session, Micros, &mut Throttle, &mut Vec<SessionEffect>),
     ) -> Vec<SessionEffect> {
-        let now = micros(self.env.now());
+        let now = to_micros(self.env.now());
         let mut effects = Vec::new();
         let AntiEntropy { sessions, throttle, transfer_throttle, .. } = &mut self.anti_entropy;
         let Some(running) = sessions.get_mut(&id) else { return effects };
@@ -398,12 +398,9 @@ impl<E: NodeEnv> ClusterState<E> {
                     let purpose = RpcPurpose::AntiEntropy { session: id, key: key.clone(), cycle };
                     if let Err(error) = self.send_request(to, request, purpose) {
                         let refused = ReplicaResponse::Refused(error);
-                        queue.extend(self.next_session_effects(
-                            id,
-                            |session, now, throttle, more| {
-                                session.on_response(to, &key, refused, now, throttle, more);
-                            },
-                        ));
+                        queue.extend(self.step_session(id, |session, now, throttle, more| {
+                            session.on_response(to, &key, refused, now, throttle, more);
+                        }));
                     }
                 }
                 SessionEffect::Done(report) => self.end_session(id, &report),
@@ -426,7 +423,7 @@ impl<E: NodeEnv> ClusterState<E> {
         if matches!(
             purpose,
             Some(SessionPurpose::Pull(Pull::Transfer | Pull::Rebuild | Pull::TakeOver))
-        ) && from != self.config.me.id
+        ) && from != self.config.node_id()
             && let ReplicaResponse::Copy(Some(object)) = &response
         {
             self.transfer.fetched_bytes += object.len() as u64;
@@ -445,15 +442,15 @@ impl<E: NodeEnv> ClusterState<E> {
 
     pub(super) fn abort_sessions_with(&mut self, node: NodeId) {
         let sessions = self.anti_entropy.sessions.iter();
-        let with_node = sessions.filter(|(_, running)| running.needs(node));
+        let with_node = sessions.filter(|(_, running)| running.has_participant(node));
         let ids: Vec<u64> = with_node.map(|(id, _)| *id).collect();
         for id in ids {
             self.drive_session(id, |session, _, _, effects| session.abort(effects));
         }
     }
 
-    /// Starts a round at once. The reply names it; `cluster.repair_round` reaches that number when
-    /// the round has ended.
+    /// Starts a round at once. The reply contains its number; `cluster.repair_round` reaches that
+    /// number when the round has ended.
     pub(super) fn on_repair_command(&mut self, reply_to: ReplyAddress, command: &RepairCommand) {
         match self.start_urgent_round(command) {
             Ok(round) => {
@@ -469,7 +466,7 @@ impl<E: NodeEnv> ClusterState<E> {
             let text = "anti-entropy is off: set cluster.repair_rate and restart the node";
             return Err((ErrorCode::InvalidArgument, text.to_owned()));
         }
-        let mut scope = self.repair_scope();
+        let mut scope = self.build_repair_scope();
         scope.is_full = command.is_full;
         if !command.keyspace.is_empty() {
             let id = KeyspaceId::of(&command.keyspace);
@@ -491,7 +488,7 @@ impl<E: NodeEnv> ClusterState<E> {
             scope.keyspaces.sort_unstable();
             scope.keyspaces.dedup();
         }
-        let now = micros(self.env.now());
+        let now = to_micros(self.env.now());
         self.anti_entropy.start_round(scope, now, self.env.wall_micros(), 0);
         self.start_sessions();
         Ok(self.anti_entropy.last_round)

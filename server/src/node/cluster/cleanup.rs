@@ -7,7 +7,8 @@
 //! | no change | deletes after 10 s | nothing |
 //!
 //! The last completed stage is part of this node's member entry, and so is stored in one file with
-//! the topology. A restart repeats an unfinished cleanup, but never one that a transfer has followed.
+//! the topology. A restart repeats an unfinished cleanup, but never one that a transfer has
+//! followed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,9 +20,9 @@ use coronet_ring::{CoreId, NodeId, Topology};
 use crate::node::keyspaces::SaveTracker;
 use crate::node::{CoreMessage, NodeEnv};
 
-/// Time for requests to end that chose their replicas before the change was finished.
+/// Grace period for requests that chose their replicas before the change finished.
 const DELETION_DELAY: Duration = Duration::from_secs(10);
-/// Pause before data cores are asked again, or a save is repeated.
+/// Pause before the control core repeats a request to the data cores, or a save.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 enum Phase {
@@ -76,14 +77,14 @@ impl Cleanup {
         match &self.phase {
             Phase::Running(cores) if cores.is_empty() => {
                 gossip.update_self(|me| me.cleaned = stage);
-                self.phase = Phase::Saving(saves.request());
+                self.phase = Phase::Saving(saves.request_save());
             }
             Phase::Running(cores) if now >= self.next_attempt => {
                 cores.iter().for_each(|core| env.send(*core, CoreMessage::CleanUp { stage }));
             }
             Phase::Saving(save) if saves.last_durable() >= *save => self.phase = Phase::Done,
             Phase::Saving(_) if now >= self.next_attempt => {
-                saves.request();
+                saves.request_save();
             }
             Phase::Running(_) | Phase::Saving(_) | Phase::Done => return,
         }
@@ -92,7 +93,7 @@ impl Cleanup {
 
     fn begin_stage(&mut self, topology: &Topology, now: Nanos) {
         self.stage = topology.placed_since();
-        self.phase = match topology.needs_cleanup(self.me) {
+        self.phase = match topology.is_cleanup_required(self.me) {
             true => Phase::Running((0..self.cores).map(CoreId).collect()),
             false => Phase::Done,
         };

@@ -11,29 +11,29 @@ use super::ClusterState;
 use super::explain::ExplainedTurn;
 use super::members::KeyspacePlacement;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
-use super::requests::{Coordinator, RequestInfo, object_bytes};
+use super::requests::{Coordinator, RequestInfo, count_object_bytes};
 use crate::node::message::{CoordinatedRequest, Operation, ReplyAddress};
-use crate::node::{NodeEnv, micros};
+use crate::node::{NodeEnv, to_micros};
 
 impl Operation {
     /// Approximate size of the values that the operation carries.
-    fn bytes(&self) -> usize {
+    fn estimate_bytes(&self) -> usize {
         match self {
             Operation::Get { own_copy, .. } => {
                 own_copy.iter().flatten().map(Vec::len).sum::<usize>()
             }
             Operation::Put(put) => put.write.value.as_ref().map_or(0, Vec::len),
-            Operation::PutApplied { applied, .. } => object_bytes(applied),
+            Operation::PutApplied { applied, .. } => count_object_bytes(applied),
             Operation::List(_) => 0,
         }
     }
 }
 
 impl<E: NodeEnv> ClusterState<E> {
-    pub(super) fn coordinate(&mut self, request: CoordinatedRequest) {
+    pub(super) fn coordinate_request(&mut self, request: CoordinatedRequest) {
         let CoordinatedRequest { reply_to, keyspace, n, partition, key, operation, cycle } =
             request;
-        let bytes = key.len() + operation.bytes();
+        let bytes = key.len() + operation.estimate_bytes();
         let is_applied = matches!(operation, Operation::PutApplied { .. });
         if !is_applied && !self.requests.has_room_for(bytes) {
             let outcome = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
@@ -48,15 +48,15 @@ impl<E: NodeEnv> ClusterState<E> {
         let id = self.requests.next_request_id();
         let info =
             RequestInfo { reply_to: Some(reply_to), keyspace, n, partition, key, deadline, cycle };
-        let now = micros(self.env.now());
+        let now = to_micros(self.env.now());
         let mut effects = Vec::new();
         let replicas = self.members.replicas(partition, n);
         let turn = ExplainedTurn::new(&self.env, &info);
-        let turn = turn.map(|turn| turn.with_start(self.config.me.id, &operation));
+        let turn = turn.map(|turn| turn.with_start(self.config.node_id(), &operation));
         let mut commit_rpc = None;
         let coordinator = match operation {
             Operation::Get { request, own_copy: Some(copy) }
-                if self.members.includes_me(&replicas) =>
+                if self.members.contains_me(&replicas) =>
             {
                 let budgets = self.requests.budgets();
                 Coordinator::Get(GetCoordinator::start_with_copy(
@@ -76,7 +76,7 @@ impl<E: NodeEnv> ClusterState<E> {
             }
             Operation::PutApplied { options, applied, rpc_id } => {
                 commit_rpc = Some(rpc_id);
-                let me = self.config.me.id;
+                let me = self.config.node_id();
                 let put = PutCoordinator::start_applied(
                     options,
                     me,
@@ -94,20 +94,20 @@ impl<E: NodeEnv> ClusterState<E> {
         };
         self.requests.insert(id, info, coordinator, bytes);
         if let Some(rpc_id) = commit_rpc {
-            let node = self.config.me.id;
+            let node = self.config.node_id();
             let sent_at = self.env.now();
             let purpose = RpcPurpose::Request { id, partition };
             self.requests.add_rpc_as(rpc_id, PendingRpc { node, purpose, sent_at });
         }
         if let Some(turn) = turn {
-            turn.send(&self.env, &effects);
+            turn.send_steps(&self.env, &effects);
         }
         self.run_effects(id, effects);
     }
 
     pub(super) fn reply_topology(&self, reply_to: ReplyAddress) {
         let mut table = Vec::new();
-        if let Some(known) = self.members.gossip.table() {
+        if let Some(known) = self.members.placement_table() {
             known.encode(&mut table);
         }
         let nodes = self.members.gossip.members().map(|member| TopologyNode {
@@ -119,7 +119,7 @@ impl<E: NodeEnv> ClusterState<E> {
         });
         let body = TopologyReply {
             replicas: self.effective_replicas(),
-            is_standalone: self.config.bootstrap.fingerprint().is_standalone(),
+            is_standalone: self.config.is_standalone(),
             nodes: nodes.collect(),
             table,
             missing: self.members.gossip.missing_nodes().to_vec(),

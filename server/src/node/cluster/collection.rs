@@ -19,6 +19,7 @@ use coronet_ring::collection::cycles::Cycles;
 use coronet_ring::{CoreId, Cycle, Hlc, Horizon, NodeId, PartitionId};
 
 use super::copies::{Copies, PartitionCopy};
+use super::members::Members;
 use super::{ClusterConfig, ClusterState};
 use crate::node::message::{CollectionReport, CollectionTask};
 use crate::node::state_file::{HORIZON, encode_horizon};
@@ -157,8 +158,8 @@ impl<E: NodeEnv> Collection<E> {
             let written = HORIZON.write(&env, &dir, &encode_horizon(horizon)).await;
             if let Err(error) = &written {
                 env.log(&format!(
-                    "cannot store the cycle of garbage collection: {error}; retrying, until then \
-                     all nodes keep their tombstones; check the disk"
+                    "cannot store the cycle of garbage collection: {error}; retrying; until then \
+                     all nodes retain their tombstones; check the disk"
                 ));
             }
             is_stored.set(Some(written.is_ok()));
@@ -193,6 +194,12 @@ impl<E: NodeEnv> Collection<E> {
     }
 }
 
+fn is_garbage_source(cycles: &Cycles, members: &Members, node: NodeId) -> bool {
+    let is_ignored = seeded(Bug::GarbageNotFetched)
+        || (seeded(Bug::AbsentNodeIgnored) && !members.is_reachable(node));
+    cycles.has_garbage_to_fetch(node) && !is_ignored
+}
+
 impl<E: NodeEnv> ClusterState<E> {
     /// Called about every 50 ms, and when a task or a session has ended.
     pub(super) fn continue_collection(&mut self) {
@@ -212,7 +219,7 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     fn advance_cycle(&mut self) {
-        let Some(topology) = self.members.gossip.topology() else { return };
+        let Some(topology) = self.members.topology() else { return };
         let collection = &mut self.collection;
         let placed_since = topology.placed_since();
         if collection.placed_since != placed_since {
@@ -225,8 +232,9 @@ impl<E: NodeEnv> ClusterState<E> {
             return;
         }
         let nodes = topology.nodes();
-        let is_present = |node: &NodeId| self.members.is_reachable(*node);
-        if !nodes.iter().all(is_present) && !seeded(Bug::AbsentNodeIgnored) {
+        if !nodes.iter().all(|node| self.members.is_reachable(*node))
+            && !seeded(Bug::AbsentNodeIgnored)
+        {
             return;
         }
         match collection.phase {
@@ -253,24 +261,22 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     fn fetch_garbage(&mut self) {
-        let keyspaces = self.keyspace_replicas();
+        let keyspaces = self.list_keyspace_replicas();
         let Collection { phase, copies, cycles, .. } = &mut self.collection;
         let Phase::Fetching(unplanned) = phase else { return };
         copies.take_copied();
-        let is_source = |node: &NodeId| {
-            let is_ignored = seeded(Bug::GarbageNotFetched)
-                || (seeded(Bug::AbsentNodeIgnored) && !self.members.is_reachable(*node));
-            cycles.has_garbage_to_fetch(*node) && !is_ignored
-        };
-        while copies.room(|_| true) > 0
+        while copies.count_free_slots(|_| true) > 0
             && let Some(partition) = unplanned.next()
         {
             let partition = PartitionId(partition as u16); // at most 2^15
             let mut planned = Vec::new();
             for &(keyspace, n) in &keyspaces {
                 let set = self.members.replicas(partition, n);
-                if self.members.includes_me(&set) {
-                    let sources = set.replicas[1..].iter().map(|peer| peer.node).filter(is_source);
+                if self.members.contains_me(&set) {
+                    let sources = set.replicas[1..]
+                        .iter()
+                        .map(|peer| peer.node)
+                        .filter(|node| is_garbage_source(cycles, &self.members, *node));
                     planned.extend(sources.map(|source| PartitionCopy {
                         partition,
                         keyspace,
@@ -285,7 +291,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let Some(cycle) = cycles.fetchable().filter(|_| !copies.is_empty()) else {
             return self.collection.start_phase(Phase::Collecting, Duration::ZERO);
         };
-        for copy in copies.start(self.env.now(), |_| true) {
+        for copy in copies.start_due_copies(self.env.now(), |_| true) {
             self.copy_partition(copy, Pull::Garbage(cycle));
         }
     }

@@ -33,11 +33,10 @@ pub(super) struct Copies {
 impl Copies {
     /// How many further partitions may begin. Partitions that wait for an unreachable source do not
     /// count.
-    pub(super) fn room(&self, is_reachable: impl Fn(NodeId) -> bool) -> usize {
-        let can_continue =
-            |copies: &&Vec<PartitionCopy>| copies.iter().any(|copy| is_reachable(copy.source));
-        MAX_CONCURRENT_PARTITIONS
-            .saturating_sub(self.remaining.values().filter(can_continue).count())
+    pub(super) fn count_free_slots(&self, is_reachable: impl Fn(NodeId) -> bool) -> usize {
+        let runnable =
+            self.remaining.values().filter_map(|copies| find_reachable_copy(copies, &is_reachable));
+        MAX_CONCURRENT_PARTITIONS.saturating_sub(runnable.count())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -62,7 +61,7 @@ impl Copies {
     }
 
     /// The copies that the caller must start now. Copies from an unreachable source wait.
-    pub(super) fn start(
+    pub(super) fn start_due_copies(
         &mut self,
         now: Nanos,
         is_reachable: impl Fn(NodeId) -> bool,
@@ -70,15 +69,13 @@ impl Copies {
         if now < self.retry_at {
             return Vec::new();
         }
-        let first_reachable = |copies: &Vec<PartitionCopy>| {
-            copies.iter().copied().find(|copy| is_reachable(copy.source))
-        };
-        let next = self.remaining.values().filter_map(first_reachable);
+        let next =
+            self.remaining.values().filter_map(|copies| find_reachable_copy(copies, &is_reachable));
         let room = MAX_CONCURRENT_PARTITIONS.saturating_sub(self.running.len());
         next.filter(|copy| self.running.insert(copy.partition)).take(room).collect()
     }
 
-    pub(super) fn finish(&mut self, copy: PartitionCopy, is_success: bool, now: Nanos) {
+    pub(super) fn finish_copy(&mut self, copy: PartitionCopy, is_success: bool, now: Nanos) {
         self.running.remove(&copy.partition);
         if self.canceled.remove(&copy.partition) {
             return;
@@ -97,13 +94,20 @@ impl Copies {
     }
 }
 
+fn find_reachable_copy(
+    copies: &[PartitionCopy],
+    is_reachable: &impl Fn(NodeId) -> bool,
+) -> Option<PartitionCopy> {
+    copies.iter().copied().find(|copy| is_reachable(copy.source))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const PARTITION: PartitionId = PartitionId(3);
 
-    fn from(source: u128) -> PartitionCopy {
+    fn copy_from(source: u128) -> PartitionCopy {
         PartitionCopy {
             partition: PARTITION,
             keyspace: KeyspaceId::DEFAULT,
@@ -114,35 +118,35 @@ mod tests {
     #[test]
     fn partition_is_copied_once_every_source_has_succeeded() {
         let mut copies = Copies::default();
-        copies.insert(PARTITION, vec![from(1), from(2)]);
-        assert_eq!(copies.start(Nanos(0), |node| node == NodeId(2)), [from(2)]);
-        assert_eq!(copies.start(Nanos(0), |_| true), [], "one at a time");
-        copies.finish(from(2), true, Nanos(0));
+        copies.insert(PARTITION, vec![copy_from(1), copy_from(2)]);
+        assert_eq!(copies.start_due_copies(Nanos(0), |node| node == NodeId(2)), [copy_from(2)]);
+        assert_eq!(copies.start_due_copies(Nanos(0), |_| true), [], "one at a time");
+        copies.finish_copy(copy_from(2), true, Nanos(0));
         assert_eq!(
-            copies.room(|node| node == NodeId(2)),
+            copies.count_free_slots(|node| node == NodeId(2)),
             MAX_CONCURRENT_PARTITIONS,
             "it only waits"
         );
-        assert_eq!(copies.room(|_| true), MAX_CONCURRENT_PARTITIONS - 1);
-        assert_eq!(copies.start(Nanos(0), |_| true), [from(1)]);
-        copies.finish(from(1), false, Nanos(0));
+        assert_eq!(copies.count_free_slots(|_| true), MAX_CONCURRENT_PARTITIONS - 1);
+        assert_eq!(copies.start_due_copies(Nanos(0), |_| true), [copy_from(1)]);
+        copies.finish_copy(copy_from(1), false, Nanos(0));
         assert_eq!(copies.take_copied(), []);
-        assert_eq!(copies.start(Nanos(0), |_| true), []);
+        assert_eq!(copies.start_due_copies(Nanos(0), |_| true), []);
         let later = Nanos(0).after(RETRY_DELAY);
-        assert_eq!(copies.start(later, |_| true), [from(1)]);
-        copies.finish(from(1), true, later);
+        assert_eq!(copies.start_due_copies(later, |_| true), [copy_from(1)]);
+        copies.finish_copy(copy_from(1), true, later);
         assert_eq!(copies.take_copied(), [PARTITION]);
     }
 
     #[test]
     fn copy_of_a_canceled_plan_does_not_count_for_the_next() {
         let mut copies = Copies::default();
-        copies.insert(PARTITION, vec![from(1)]);
-        copies.start(Nanos(0), |_| true);
+        copies.insert(PARTITION, vec![copy_from(1)]);
+        copies.start_due_copies(Nanos(0), |_| true);
         copies.cancel_all();
-        copies.insert(PARTITION, vec![from(1)]);
-        copies.finish(from(1), true, Nanos(0));
+        copies.insert(PARTITION, vec![copy_from(1)]);
+        copies.finish_copy(copy_from(1), true, Nanos(0));
         assert_eq!(copies.take_copied(), []);
-        assert_eq!(copies.start(Nanos(0), |_| true), [from(1)]);
+        assert_eq!(copies.start_due_copies(Nanos(0), |_| true), [copy_from(1)]);
     }
 }

@@ -12,7 +12,7 @@ use crate::node::ConnId;
 /// Pause between two attempts to dial an address. Doubles with each attempt.
 pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(50);
 pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(3);
-/// After this time the operator learns of an address that was never reached.
+/// The node logs an address that it has not reached within 5 s of the first attempt.
 const UNREACHED_NOTICE_AFTER: Duration = Duration::from_secs(5);
 
 /// An address to which this node maintains a link.
@@ -99,7 +99,7 @@ impl PeerLinks {
         dials
     }
 
-    pub(super) fn dial_failed(&mut self, dial_id: u64) {
+    pub(super) fn on_dial_failed(&mut self, dial_id: u64) {
         let address = self.dials.remove(&dial_id);
         if let Some(target) = address.and_then(|address| self.targets.get_mut(&address)) {
             target.is_dialing = false;

@@ -1,6 +1,6 @@
 //! Delivers partition hints: their target fetches what it lacks from every other replica.
 //!
-//! This node runs the sessions, although it may be no replica of the partition.
+//! This node runs the sessions, even if it is not a replica of the partition.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,9 +11,9 @@ use coronet_ring::NodeId;
 use super::ClusterState;
 use crate::node::{CoreMessage, NodeEnv, PartitionHint};
 
-const MAX_RUNNING: usize = 8;
+const MAX_RUNNING_REPAIRS: usize = 8;
 /// Waiting repairs that are checked before other work of the control core gets a turn.
-const CHECKS_PER_TURN: usize = 64;
+const MAX_CHECKS_PER_TURN: usize = 64;
 /// Pause after a failed session. Doubles with each failure, because a session lists the partition.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
@@ -54,19 +54,19 @@ impl DirectedRepairs {
         self.waiting.push_front((hint, progress));
     }
 
-    /// `None` if enough sessions are running.
+    /// Returns `None` while 8 repairs are running.
     fn pop_waiting(&mut self) -> Option<(PartitionHint, Progress)> {
-        if self.running.len() < MAX_RUNNING { self.waiting.pop_front() } else { None }
+        if self.running.len() < MAX_RUNNING_REPAIRS { self.waiting.pop_front() } else { None }
     }
 }
 
 impl<E: NodeEnv> ClusterState<E> {
     /// Called about every 50 ms, and when a session has ended.
     pub(super) fn continue_directed_repairs(&mut self) {
-        if self.members.gossip.table().is_none() {
+        if self.members.placement_table().is_none() {
             return;
         }
-        for _ in 0..self.directed_repairs.waiting.len().min(CHECKS_PER_TURN) {
+        for _ in 0..self.directed_repairs.waiting.len().min(MAX_CHECKS_PER_TURN) {
             let Some((hint, progress)) = self.directed_repairs.pop_waiting() else { break };
             self.continue_directed_repair(hint, progress);
         }
@@ -90,11 +90,12 @@ impl<E: NodeEnv> ClusterState<E> {
         }
     }
 
-    /// The other replicas. Empty if the keyspace was dropped, or if the target is no replica any
-    /// more: its successor has copied the partition from all of them.
+    /// The other replicas. Empty if the keyspace was dropped, or if the target is no longer a
+    /// replica: its successor has copied the partition from all of them.
     fn find_repair_sources(&self, hint: PartitionHint) -> Vec<NodeId> {
-        let keyspace = self.keyspace_replicas().into_iter().find(|(id, _)| *id == hint.keyspace);
-        let Some(((_, n), topology)) = keyspace.zip(self.members.gossip.topology()) else {
+        let keyspace =
+            self.list_keyspace_replicas().into_iter().find(|(id, _)| *id == hint.keyspace);
+        let Some(((_, n), topology)) = keyspace.zip(self.members.topology()) else {
             return Vec::new();
         };
         let tables = std::iter::once(topology.table()).chain(topology.other_table());

@@ -13,23 +13,23 @@ use super::pending_rpc::RpcPurpose;
 use super::requests::Input;
 use super::rpc::OutgoingRequest;
 use crate::node::message::ReplyTo;
-use crate::node::{CoreMessage, NodeEnv, nanos};
+use crate::node::{CoreMessage, NodeEnv, to_nanos};
 
 impl<E: NodeEnv> ClusterState<E> {
     pub(super) fn handle_input(&mut self, id: u64, input: Input) {
-        let effects = self.next_effects(id, input);
+        let effects = self.step_coordinator(id, input);
         self.run_effects(id, effects);
     }
 
-    fn next_effects(&mut self, id: u64, input: Input) -> Vec<Effect> {
+    fn step_coordinator(&mut self, id: u64, input: Input) -> Vec<Effect> {
         let now = self.env.now();
         let mut effects = Vec::new();
         if let Some(info) = self.requests.get(id) {
             let placement = KeyspacePlacement { members: &self.members, n: info.n };
             let turn = ExplainedTurn::new(&self.env, info).map(|turn| turn.with_input(&input));
-            self.requests.handle(id, input, &placement, now, &mut effects);
+            self.requests.handle_input(id, input, &placement, now, &mut effects);
             if let Some(turn) = turn {
-                turn.send(&self.env, &effects);
+                turn.send_steps(&self.env, &effects);
             }
         }
         effects
@@ -48,21 +48,21 @@ impl<E: NodeEnv> ClusterState<E> {
                         partition,
                         key: info.key.clone(),
                         cycle: info.cycle,
-                        deadline: Some(nanos(info.deadline)),
+                        deadline: Some(to_nanos(info.deadline)),
                         request,
                     };
                     let purpose = RpcPurpose::Request { id, partition };
                     if let Err(error) = self.send_request(to, request, purpose) {
                         let response = ReplicaResponse::Refused(error);
                         let input = Input::Response { from: to, partition, response };
-                        queue.extend(self.next_effects(id, input));
+                        queue.extend(self.step_coordinator(id, input));
                     }
                 }
-                Effect::Reply(outcome) => self.reply(id, outcome),
+                Effect::Reply(outcome) => self.reply_to_client(id, outcome),
                 Effect::Repair { to, object } => {
                     let Some(info) = self.requests.get(id) else { continue };
-                    let request = OutgoingRequest::merge(info, object, None);
-                    // If this fails, the next read repairs the replica.
+                    let request = OutgoingRequest::for_merge(info, object, None);
+                    // If the send fails, the next read repairs the replica.
                     let _ = self.send_request(to, request, RpcPurpose::FireAndForget);
                 }
                 Effect::Hint { target, .. } if self.members.is_replaced(target) => {}
@@ -72,11 +72,11 @@ impl<E: NodeEnv> ClusterState<E> {
                 Effect::Hint { target, object } => {
                     let Some(info) = self.requests.get(id) else { continue };
                     // If this node itself has missed the object, it needs no hint to merge it.
-                    let hint_for = (target != self.config.me.id).then_some(target);
-                    self.store_hint(OutgoingRequest::merge(info, object, hint_for));
+                    let hint_for = (target != self.config.node_id()).then_some(target);
+                    self.store_hint(OutgoingRequest::for_merge(info, object, hint_for));
                 }
                 Effect::Done => {
-                    for rpc in self.requests.finish(id) {
+                    for rpc in self.requests.finish_request(id) {
                         self.record_latency(rpc.node, rpc.sent_at);
                     }
                 }
@@ -85,12 +85,12 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     fn is_placed(&self) -> bool {
-        let Some(topology) = self.members.gossip.topology() else { return false };
+        let Some(topology) = self.members.topology() else { return false };
         let mut tables = std::iter::once(topology.table()).chain(topology.other_table());
-        tables.any(|table| table.node(self.config.me.id).is_some())
+        tables.any(|table| table.node(self.config.node_id()).is_some())
     }
 
-    fn reply(&mut self, id: u64, outcome: RequestOutcome) {
+    fn reply_to_client(&mut self, id: u64, outcome: RequestOutcome) {
         if let Some(reply_to) = self.requests.take_reply_address(id) {
             self.send_outcome(reply_to, outcome);
         }
@@ -102,7 +102,7 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     pub(super) fn tick_requests(&mut self) {
-        for id in self.requests.due(self.env.now()) {
+        for id in self.requests.find_due_requests(self.env.now()) {
             self.handle_input(id, Input::Tick);
         }
     }

@@ -9,7 +9,7 @@ use coronet_ring::coordinate::message::ReplicaRequest;
 
 use super::requests::{Input, RequestInfo};
 use crate::node::explain::{
-    describe_object, describe_request, describe_response, name_key, new_step,
+    describe_object, describe_request, describe_response, new_step, prefix_key_index,
 };
 use crate::node::{CoreMessage, NodeEnv, Operation, ReplyAddress, ReplyTo};
 
@@ -68,7 +68,7 @@ impl ExplainedTurn {
     }
 
     /// Call before the effects are carried out, so that the steps arrive ahead of the outcome.
-    pub(super) fn send(mut self, env: &impl NodeEnv, effects: &[Effect]) {
+    pub(super) fn send_steps(mut self, env: &impl NodeEnv, effects: &[Effect]) {
         for effect in effects {
             match effect {
                 Effect::Send { to, request: ReplicaRequest::Read { .. } } if self.is_tick => {
@@ -90,7 +90,7 @@ impl ExplainedTurn {
     }
 
     fn add_step(&mut self, event: &str, node: NodeId, detail: String) {
-        let detail = self.key_index.map(|index| name_key(index, &detail)).unwrap_or(detail);
+        let detail = self.key_index.map(|index| prefix_key_index(index, &detail)).unwrap_or(detail);
         self.steps.push(new_step(self.elapsed, event, node, detail));
     }
 }

@@ -20,10 +20,10 @@ impl<E: NodeEnv> ClusterState<E> {
             match &event {
                 GossipEvent::TopologyAdopted(_) => {
                     self.publish_default_keyspace();
-                    self.saves.request();
+                    self.saves.request_save();
                     self.refresh_placement();
                     self.report_placement();
-                    if let Some(topology) = self.members.gossip.topology() {
+                    if let Some(topology) = self.members.topology() {
                         self.links.follow_topology(topology);
                     }
                 }
@@ -31,10 +31,10 @@ impl<E: NodeEnv> ClusterState<E> {
                     self.members.record_contact(*node, self.env.now());
                 }
                 GossipEvent::MemberChanged(_) => {
-                    self.saves.request();
+                    self.saves.request_save();
                 }
                 GossipEvent::KeyspaceChanged(id) => {
-                    self.saves.request();
+                    self.saves.request_save();
                     self.deploy_keyspace(*id);
                 }
                 GossipEvent::TopologyConflict(node) => {
@@ -58,7 +58,7 @@ impl<E: NodeEnv> ClusterState<E> {
     pub(super) fn run_gossip_round(&mut self, now: Nanos) {
         let round = self.members.tick(now, self.env.random());
         if !round.is_empty() {
-            let silent = self.members.silent_nodes(&self.links, now);
+            let silent = self.members.find_silent_nodes(&self.links, now);
             if !silent.is_empty() {
                 self.gossip_with(silent);
             }
@@ -71,7 +71,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
     }
 
-    /// Reports a new placement table once.
+    /// Logs each epoch of the placement table once.
     pub(super) fn report_placement(&mut self) {
         let epoch = self.members.epoch();
         if epoch != self.reported_epoch {
@@ -81,9 +81,9 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     pub(super) fn report_all_reached(&mut self) {
-        let nodes = self.members.gossip.table().map_or(&[][..], |table| table.nodes());
+        let nodes = self.members.placement_table().map_or(&[][..], |table| table.nodes());
         if !self.has_reached_all
-            && !self.config.bootstrap.fingerprint().is_standalone()
+            && !self.config.is_standalone()
             && !nodes.is_empty()
             && nodes.iter().all(|node| self.members.is_reachable(node.id))
         {

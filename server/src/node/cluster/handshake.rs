@@ -1,4 +1,4 @@
-//! The handshake of a peer link: both sides introduce themselves and check that they can talk.
+//! The handshake of a peer link: both sides introduce themselves and check compatibility.
 
 use coronet_net::peer::{FrameKind, HandshakeError, PeerHandshake};
 use coronet_ring::{Epoch, NodeId, Topology, key_hash};
@@ -37,7 +37,7 @@ impl PeerLinks {
                 link.node = Some(peer.node);
                 link.write_frame(FrameKind::Handshake, |into| self.handshake.write(into));
                 self.mark_dirty(conn);
-                // An older link of the node is a leftover: responses on it may be lost.
+                // An older link of the node is stale: responses on it may be lost.
                 if let Some(old) = self.inbound.insert(peer.node, conn) {
                     self.close(old);
                     self.events.push_back(LinkEvent::InboundDown(peer.node));
@@ -109,7 +109,7 @@ impl PeerLinks {
         if !target.duplicate_reported {
             target.duplicate_reported = true;
             let text = format!(
-                "node {node} answers at both {old_address} and {address}; unless its address has \
+                "node {node} responds at both {old_address} and {address}; unless its address has \
                  just changed, one of the processes runs on a copy of the other's data directory \
                  and must be stopped"
             );
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
     use crate::node::ConnKind;
 
-    fn links(cluster: u64, node: u128) -> PeerLinks {
+    fn new_links(cluster: u64, node: u128) -> PeerLinks {
         PeerLinks::new(PeerHandshake::new(cluster, NodeId(node), Incarnation(1), Epoch(1)))
     }
 
@@ -173,15 +173,15 @@ mod tests {
 
     #[test]
     fn failed_handshake_is_reported_with_address_and_cause() {
-        let mut here = links(7, 1);
-        let notices = run_handshake(&mut here, &mut links(8, 2), 1, "127.0.0.1:2");
+        let mut here = new_links(7, 1);
+        let notices = run_handshake(&mut here, &mut new_links(8, 2), 1, "127.0.0.1:2");
         assert!(notices[0].contains("127.0.0.1:2"), "{notices:?}");
         assert!(notices[0].contains("cluster.initial_nodes"), "{notices:?}");
-        let notices = run_handshake(&mut here, &mut links(7, 1), 2, "127.0.0.1:3");
+        let notices = run_handshake(&mut here, &mut new_links(7, 1), 2, "127.0.0.1:3");
         assert!(notices[0].contains("127.0.0.1:3"), "{notices:?}");
         assert!(notices[0].contains("data directory"), "{notices:?}");
-        assert!(run_handshake(&mut here, &mut links(7, 4), 3, "127.0.0.1:4").is_empty());
-        let notices = run_handshake(&mut here, &mut links(7, 4), 4, "127.0.0.1:5");
+        assert!(run_handshake(&mut here, &mut new_links(7, 4), 3, "127.0.0.1:4").is_empty());
+        let notices = run_handshake(&mut here, &mut new_links(7, 4), 4, "127.0.0.1:5");
         assert!(notices[0].contains("127.0.0.1:4 and 127.0.0.1:5"), "{notices:?}");
         // The old link closes, and its address is not dialed again at once.
         here.disconnect(ConnId(3));
@@ -191,13 +191,13 @@ mod tests {
 
     #[test]
     fn unreachable_address_is_reported_once() {
-        let mut here = links(7, 1);
+        let mut here = new_links(7, 1);
         let mut now = Nanos(1);
         here.add_target("127.0.0.1:9", now);
         let mut all = Vec::new();
         for _ in 0..400 {
             now = now.after(Duration::from_millis(50));
-            here.tick(now, 0).into_iter().for_each(|dial| here.dial_failed(dial.id));
+            here.tick(now, 0).into_iter().for_each(|dial| here.on_dial_failed(dial.id));
             all.extend(take_notices(&mut here));
         }
         assert_eq!(all.len(), 1, "{all:?}");

@@ -1,8 +1,8 @@
 //! Requests of other nodes that wait until there is room for their responses.
 //!
-//! Responses are never dropped, so this node must not start more requests than it can answer: it
-//! pauses those of a node while 32 MiB are on their way to it, or while it cannot send to it. The
-//! waiting requests are bounded, because their credit is returned only once they are processed.
+//! Responses are never dropped, so this node must not start more requests than it can respond to:
+//! it pauses those of a node while 32 MiB are on their way to it, or while it cannot send to it.
+//! The waiting requests are bounded, because their credit is returned only once they are processed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +14,7 @@ use crate::node::expected_size::ExpectedSize;
 
 /// Bounds the responses to one node, both undelivered and expected of running requests.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
-const MAX_RUNNING_PER_NODE: usize = 1024;
+const MAX_RUNNING_REQUESTS_PER_NODE: usize = 1024;
 /// Header fields, ids and timestamps of a response.
 const RESPONSE_OVERHEAD_BYTES: usize = 64;
 
@@ -38,7 +38,7 @@ impl NodeRequests {
         let expected = (self.running + 1).saturating_mul(self.response.bytes());
         // A response larger than the limit is sent alone.
         (self.running == 0 && undelivered < MAX_RESPONSE_BYTES)
-            || (self.running < MAX_RUNNING_PER_NODE
+            || (self.running < MAX_RUNNING_REQUESTS_PER_NODE
                 && undelivered.saturating_add(expected) <= MAX_RESPONSE_BYTES)
     }
 }
@@ -46,7 +46,7 @@ impl NodeRequests {
 #[derive(Default)]
 pub(super) struct InboundRequests {
     nodes: BTreeMap<NodeId, NodeRequests>,
-    /// Sum over all nodes.
+    /// Waiting requests of all nodes, so that an idle turn visits no node.
     waiting: usize,
 }
 
@@ -61,9 +61,9 @@ impl InboundRequests {
         self.waiting += 1;
     }
 
-    /// Takes the next request that can start. `undelivered_bytes`: on their way to a node; `None`
-    /// if this node cannot send to it.
-    pub(super) fn next(
+    /// Takes the next request that can start. `undelivered_bytes` returns the bytes in transit to a
+    /// node, or `None` if this node cannot send to it.
+    pub(super) fn start_next_request(
         &mut self,
         undelivered_bytes: impl Fn(NodeId) -> Option<u64>,
     ) -> Option<(NodeId, InboundRequest)> {
@@ -83,7 +83,7 @@ impl InboundRequests {
         None
     }
 
-    /// A response of this size was sent.
+    /// Updates the expected size of the next response to this node.
     pub(super) fn record_response(&mut self, to: NodeId, bytes: usize) {
         if let Some(node) = self.nodes.get_mut(&to) {
             node.response.record(bytes + RESPONSE_OVERHEAD_BYTES);
@@ -91,7 +91,7 @@ impl InboundRequests {
     }
 
     /// Ends a request after its last response, or when no response will follow.
-    pub(super) fn finish(&mut self, from: NodeId) {
+    pub(super) fn finish_request(&mut self, from: NodeId) {
         if let Some(node) = self.nodes.get_mut(&from) {
             node.running = node.running.saturating_sub(1);
         }
@@ -111,7 +111,7 @@ mod tests {
 
     const PEER: NodeId = NodeId(2);
 
-    fn push(requests: &mut InboundRequests, count: usize) {
+    fn push_requests(requests: &mut InboundRequests, count: usize) {
         for _ in 0..count {
             let message = PeerMessage::Gossip(Vec::new());
             requests.push(PEER, InboundRequest { message, bytes: 10, arrived: Nanos(0) });
@@ -119,45 +119,45 @@ mod tests {
     }
 
     fn start_all(requests: &mut InboundRequests, undelivered: u64) -> usize {
-        std::iter::from_fn(|| requests.next(|_| Some(undelivered))).count()
+        std::iter::from_fn(|| requests.start_next_request(|_| Some(undelivered))).count()
     }
 
     #[test]
     fn requests_wait_for_room_for_their_responses() {
         let mut requests = InboundRequests::default();
-        push(&mut requests, 300);
-        assert!(requests.next(|_| None).is_none(), "no link for responses");
+        push_requests(&mut requests, 300);
+        assert!(requests.start_next_request(|_| None).is_none(), "no link for responses");
         let full = MAX_RESPONSE_BYTES as u64;
         assert_eq!(start_all(&mut requests, full), 0);
         let running = start_all(&mut requests, full / 2);
         assert_eq!(running, 16, "responses of 1 MiB are expected");
         for _ in 0..running {
             requests.record_response(PEER, 4 << 20);
-            requests.finish(PEER);
+            requests.finish_request(PEER);
         }
         assert_eq!(start_all(&mut requests, 0), 7);
-        (0..7).for_each(|_| requests.finish(PEER));
+        (0..7).for_each(|_| requests.finish_request(PEER));
         (0..300).for_each(|_| requests.record_response(PEER, 100));
         assert_eq!(start_all(&mut requests, 0), 300 - 16 - 7, "small responses need little room");
-        push(&mut requests, MAX_RUNNING_PER_NODE);
-        assert_eq!(start_all(&mut requests, 0), MAX_RUNNING_PER_NODE - (300 - 16 - 7));
+        push_requests(&mut requests, MAX_RUNNING_REQUESTS_PER_NODE);
+        assert_eq!(start_all(&mut requests, 0), MAX_RUNNING_REQUESTS_PER_NODE - (300 - 16 - 7));
     }
 
     #[test]
     fn response_above_the_limit_is_sent_alone() {
         let mut requests = InboundRequests::default();
-        push(&mut requests, 2);
+        push_requests(&mut requests, 2);
         requests.record_response(PEER, MAX_RESPONSE_BYTES * 2);
         assert_eq!(start_all(&mut requests, 0), 1);
-        requests.finish(PEER);
+        requests.finish_request(PEER);
         assert_eq!(start_all(&mut requests, 0), 1);
     }
 
     #[test]
     fn lost_link_forgets_requests_and_returns_their_size() {
         let mut requests = InboundRequests::default();
-        push(&mut requests, 3);
-        assert!(requests.next(|_| Some(0)).is_some());
+        push_requests(&mut requests, 3);
+        assert!(requests.start_next_request(|_| Some(0)).is_some());
         assert_eq!(requests.remove(PEER), 20);
         assert_eq!((requests.remove(PEER), start_all(&mut requests, 0)), (0, 0));
     }

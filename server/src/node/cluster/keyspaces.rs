@@ -8,19 +8,19 @@ use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
 use super::ClusterState;
 use crate::node::NodeEnv;
 use crate::node::keyspaces::{
-    alter_definition, create_definition, default_keyspace, has_same_settings, keyspace_info,
-    reply_keyspaces,
+    alter_definition, create_definition, default_keyspace, has_same_settings, reply_keyspaces,
+    to_keyspace_info,
 };
 use crate::node::message::{KeyspaceCommand, ReplyAddress};
 
-/// Above every version from a wall clock, so that no concurrent change undoes a drop.
+/// Exceeds every version taken from a wall clock, so that no concurrent change undoes a drop.
 const DROPPED_VERSION: u64 = 1 << 62;
 
 impl<E: NodeEnv> ClusterState<E> {
     /// Sends the current definition to the data cores.
     pub(super) fn deploy_keyspace(&mut self, id: KeyspaceId) {
         if let Some(keyspace) = self.members.gossip.definitions().get(&id) {
-            self.rollout.deploy(keyspace.clone());
+            self.rollout.deploy_definition(keyspace.clone());
             if keyspace.dropped {
                 // Copies of a dropped keyspace would fail forever; the next tick plans the others
                 // again.
@@ -39,21 +39,21 @@ impl<E: NodeEnv> ClusterState<E> {
             let is_undefined = self.members.gossip.keyspace(KeyspaceId::DEFAULT).is_none();
             let default = is_undefined.then(|| self.default_keyspace());
             let all = default.iter().chain(self.members.gossip.keyspaces());
-            let is_requested = |keyspace: &&KeyspaceDefinition| {
-                request.name.is_empty() || request.name == keyspace.name
-            };
-            let keyspaces = all.filter(is_requested).map(keyspace_info).collect();
+            let keyspaces = all
+                .filter(|keyspace| request.covers(&keyspace.name))
+                .map(to_keyspace_info)
+                .collect();
             return reply_keyspaces(&self.env, reply_to, keyspaces);
         }
         match self.define_keyspace(request) {
             // A CREATE of the default keyspace with its default settings defines nothing.
             Ok(id) if !self.members.gossip.definitions().contains_key(&id) => {
-                let keyspaces = vec![keyspace_info(&self.default_keyspace())];
+                let keyspaces = vec![to_keyspace_info(&self.default_keyspace())];
                 reply_keyspaces(&self.env, reply_to, keyspaces);
             }
             Ok(id) => {
                 self.deploy_keyspace(id);
-                let save = self.saves.request();
+                let save = self.saves.request_save();
                 self.announce_keyspace(id);
                 match request.action {
                     KeyspaceAction::Create => self.reply_when_agreed(reply_to, id, save),
@@ -73,10 +73,11 @@ impl<E: NodeEnv> ClusterState<E> {
     /// wrong partitions.
     pub(super) fn publish_default_keyspace(&mut self) {
         let gossip = &self.members.gossip;
-        let is_placed = gossip.table().is_some_and(|table| table.node(self.config.me.id).is_some());
+        let is_placed =
+            gossip.table().is_some_and(|table| table.node(self.config.node_id()).is_some());
         if !is_placed
             || gossip.keyspace(KeyspaceId::DEFAULT).is_some()
-            || self.config.bootstrap.fingerprint().is_standalone()
+            || self.config.is_standalone()
         {
             return;
         }
@@ -92,9 +93,9 @@ impl<E: NodeEnv> ClusterState<E> {
         request: &KeyspaceCommand,
     ) -> Result<KeyspaceId, (ErrorCode, String)> {
         let invalid = |text: String| (ErrorCode::InvalidArgument, text);
-        let Some(table) = self.members.gossip.table() else {
-            let text = "the cluster is not bootstrapped yet: not all initial nodes have \
-                        joined"
+        let Some(table) = self.members.placement_table() else {
+            let text = "the cluster is not bootstrapped yet: not all initial nodes have joined; \
+                        start the missing nodes"
                 .to_owned();
             return Err((ErrorCode::NotEnoughReplicas, text));
         };

@@ -19,16 +19,17 @@ struct NodeLatency {
 
 impl NodeLatency {
     /// The class falls only once the average is below half of its lower bound: near a bound, noise
-    /// and [`Latencies::decay`] would change the order of replicas every second.
+    /// and [`Latencies::decay_averages`] would change the order of replicas every second.
     fn set_average(&mut self, micros: u64) {
         self.average = micros;
-        self.class = class(micros).max(self.class.min(class(micros.saturating_mul(2))));
+        self.class = classify_latency(micros)
+            .max(self.class.min(classify_latency(micros.saturating_mul(2))));
     }
 }
 
 /// Each class is 16 times as slow as the one before, so that the order of replicas changes only for
 /// a reason: a pause or a distant node, not the usual noise.
-fn class(micros: u64) -> u8 {
+fn classify_latency(micros: u64) -> u8 {
     (micros / 1000).checked_ilog2().map_or(0, |log| 1 + (log / 4) as u8) // at most 14
 }
 
@@ -42,13 +43,13 @@ impl Latencies {
         );
     }
 
-    /// Halves the averages, so that a node that was slow is tried again after some seconds. Call
+    /// Halves the averages, so that a node that was slow is eventually tried again. Call
     /// once per second.
-    pub(super) fn decay(&mut self) {
+    pub(super) fn decay_averages(&mut self) {
         self.0.values_mut().for_each(|latency| latency.set_average(latency.average / 2));
     }
 
-    /// Lower is faster.
+    /// A lower class means a faster node; unmeasured nodes have class 0.
     pub(super) fn class(&self, node: NodeId) -> u8 {
         self.0.get(&node).map_or(0, |latency| latency.class)
     }
@@ -70,7 +71,7 @@ mod tests {
         assert_eq!(latencies.class(fast), latencies.class(slow));
         latencies.record(slow, 100_000);
         assert!(latencies.class(slow) > latencies.class(fast));
-        (0..5).for_each(|_| latencies.decay());
+        (0..5).for_each(|_| latencies.decay_averages());
         assert_eq!(latencies.class(fast), latencies.class(slow));
     }
 
@@ -82,7 +83,7 @@ mod tests {
         for n in 0..1_000 {
             latencies.record(node, if n % 2 == 0 { 1_500 } else { 700 });
             if n % 50 == 49 {
-                latencies.decay();
+                latencies.decay_averages();
             }
             classes.push(latencies.class(node));
         }

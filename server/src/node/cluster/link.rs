@@ -1,6 +1,7 @@
 //! One connection of a peer link: batching, credit and progress.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::{Batch, Credit, Frame, FrameKind, PeerMessage, begin_batch, finish_frame};
@@ -10,6 +11,7 @@ use coronet_ring::NodeId;
 pub(super) const WINDOW_BYTES: u64 = 16 << 20;
 /// A batch ends once it exceeds this size.
 const MAX_BATCH_BYTES: usize = 1 << 20;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) enum LinkDirection {
     /// This node has dialed the address and sends.
@@ -19,7 +21,7 @@ pub(super) enum LinkDirection {
 }
 
 /// The timeout of a request that is sent now; at least 1, because 0 means no limit.
-pub(super) fn remaining_micros(deadline: Nanos, now: Nanos) -> u32 {
+pub(super) fn compute_timeout_micros(deadline: Nanos, now: Nanos) -> u32 {
     u32::try_from(deadline.since(now).as_micros().max(1)).unwrap_or(u32::MAX)
 }
 
@@ -28,6 +30,12 @@ struct QueuedRequest {
     message: Vec<u8>,
     /// The coordinator's deadline, at which the request is dropped.
     deadline: Option<Nanos>,
+}
+
+impl QueuedRequest {
+    fn is_expired(&self, now: Nanos) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= now)
+    }
 }
 
 pub(super) struct PeerLink {
@@ -86,6 +94,10 @@ impl PeerLink {
         }
     }
 
+    pub(super) fn is_handshake_overdue(&self, now: Nanos) -> bool {
+        self.node.is_none() && now.since(self.opened) > HANDSHAKE_TIMEOUT
+    }
+
     fn has_credit(&self) -> bool {
         self.requested - self.confirmed.processed < WINDOW_BYTES
     }
@@ -108,7 +120,7 @@ impl PeerLink {
             && self.consumed != self.reported
     }
 
-    /// Whether the sender may soon have to wait for a report.
+    /// Whether more than 1/4 of the window is unreported, so that the sender may soon have to wait.
     pub(super) fn owes_much_credit(&self) -> bool {
         let processed = self.consumed.processed - self.reported.processed;
         let received = self.consumed.received - self.reported.received;
@@ -133,7 +145,10 @@ impl PeerLink {
             let Some(mut request) = self.queue.pop_front() else { break };
             self.queued_bytes -= request.message.len();
             if let Some(deadline) = request.deadline {
-                PeerMessage::set_timeout(&mut request.message, remaining_micros(deadline, now));
+                PeerMessage::set_timeout(
+                    &mut request.message,
+                    compute_timeout_micros(deadline, now),
+                );
             }
             self.append_request(|into| into.extend_from_slice(&request.message));
             self.drop_expired(now);
@@ -141,8 +156,8 @@ impl PeerLink {
     }
 
     /// Sends a message other than a request.
-    pub(super) fn send(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
-        self.append(write);
+    pub(super) fn send_message(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        self.append_message(write);
     }
 
     /// Sends a request, or queues it until there is credit.
@@ -162,15 +177,14 @@ impl PeerLink {
 
     /// Drops the requests at the head of the queue whose coordinators have given up.
     pub(super) fn drop_expired(&mut self, now: Nanos) {
-        let is_expired = |request: &mut QueuedRequest| request.deadline.is_some_and(|at| at <= now);
-        while let Some(request) = self.queue.pop_front_if(is_expired) {
+        while let Some(request) = self.queue.pop_front_if(|request| request.is_expired(now)) {
             self.queued_bytes -= request.message.len();
         }
     }
 
     fn append_request(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = 0;
-        self.append(|into| {
+        self.append_message(|into| {
             let start = into.len();
             write(into);
             bytes = into.len() - start;
@@ -179,7 +193,7 @@ impl PeerLink {
     }
 
     /// Adds a message to the current batch.
-    fn append(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+    fn append_message(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         if self.batch_start.is_some_and(|start| self.output.len() - start > MAX_BATCH_BYTES) {
             self.finish_batch();
         }
@@ -227,7 +241,7 @@ mod tests {
     }
 
     /// A link whose window is used up.
-    fn full_link() -> PeerLink {
+    fn build_full_link() -> PeerLink {
         let mut link = PeerLink::new(LinkDirection::Outbound("a:1".to_owned()), NOW);
         link.send_request(|into| into.extend(vec![0; WINDOW_BYTES as usize]), None);
         assert!(!is_empty(&mut link));
@@ -236,10 +250,10 @@ mod tests {
 
     #[test]
     fn request_waits_for_credit_and_other_messages_pass_it() {
-        let mut link = full_link();
+        let mut link = build_full_link();
         link.send_request(|into| into.extend(vec![0; 100]), None);
         assert_eq!((is_empty(&mut link), link.queued_bytes()), (true, 100));
-        link.send(|into| into.extend_from_slice(b"response"));
+        link.send_message(|into| into.extend_from_slice(b"response"));
         assert!(!is_empty(&mut link), "responses and gossip need no credit");
         link.on_credit(Credit { processed: 1, received: 0 }, NOW);
         assert_eq!((is_empty(&mut link), link.queued_bytes()), (false, 0));
@@ -262,7 +276,7 @@ mod tests {
             message.write(&mut encoded);
             encoded
         };
-        let mut link = full_link();
+        let mut link = build_full_link();
         link.send_request(|into| into.extend(request(10)), Some(Nanos(10_000)));
         link.on_credit(Credit { processed: 1, received: 0 }, Nanos(7_000));
         let mut output = Vec::new();
@@ -273,7 +287,7 @@ mod tests {
 
     #[test]
     fn queued_request_is_dropped_at_its_deadline() {
-        let mut link = full_link();
+        let mut link = build_full_link();
         link.send_request(|into| into.extend(vec![0; 100]), Some(Nanos(5)));
         link.send_request(|into| into.extend(vec![0; 30]), None);
         link.drop_expired(Nanos(4));

@@ -16,7 +16,8 @@ use crate::node::ConnId;
 
 /// Time without progress before the link is closed, so that its requests fail over.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// A longer gap between two ticks means that this node was suspended: the gap does not count.
+/// A gap of more than 500 ms between two ticks means that this node was suspended: the gap does not
+/// count.
 const MAX_TICK_GAP: Duration = Duration::from_millis(500);
 
 impl PeerLinks {
@@ -44,20 +45,20 @@ impl PeerLinks {
                  requests fail over; check its load and network"
             );
             self.events.push_back(LinkEvent::OperatorNotice(text));
-            self.abandon(node);
+            self.abandon_link(node);
         }
     }
 
     /// Closes the link to a node, which is then dialed again.
-    pub(super) fn reset(&mut self, node: NodeId) {
+    pub(super) fn reset_link(&mut self, node: NodeId) {
         if let Some(conn) = self.outbound.get(&node).copied() {
             self.close(conn);
         }
     }
 
-    /// Like [`Self::reset`], but dials again without waiting for the connection to close: its
+    /// Like [`Self::reset_link`], but dials again without waiting for the connection to close: its
     /// output may never leave.
-    fn abandon(&mut self, node: NodeId) {
+    fn abandon_link(&mut self, node: NodeId) {
         let Some(conn) = self.outbound.remove(&node) else { return };
         self.events.push_back(LinkEvent::Down(node));
         self.release_target(conn);
@@ -99,7 +100,7 @@ mod tests {
         dials: Vec<Dial>,
     }
 
-    fn links(node: NodeId) -> PeerLinks {
+    fn new_links(node: NodeId) -> PeerLinks {
         PeerLinks::new(PeerHandshake::new(7, node, Incarnation(1), Epoch(1)))
     }
 
@@ -107,8 +108,8 @@ mod tests {
         fn new() -> Self {
             let now = Nanos(1);
             let conn = ConnId(0);
-            let here = links(HERE);
-            let there = links(THERE);
+            let here = new_links(HERE);
+            let there = new_links(THERE);
             let mut pair = Pair { now, here, there, conn, dials: Vec::new() };
             pair.here.add_target("127.0.0.1:1", now);
             pair.dials = pair.here.tick(now, 0);
@@ -122,12 +123,12 @@ mod tests {
             self.conn = ConnId(self.conn.0 + 1);
             self.there.connect(self.conn, ConnKind::Peer, self.now);
             self.here.connect(self.conn, ConnKind::Dialed(dial.id), self.now);
-            self.transfer();
+            self.transfer_output();
             assert!(matches!(self.here.events.pop_front(), Some(LinkEvent::Up(THERE))));
         }
 
         /// Transfers all output in both directions.
-        fn transfer(&mut self) {
+        fn transfer_output(&mut self) {
             for _ in 0..4 {
                 let mut bytes = Vec::new();
                 self.here.take_output(self.conn, &mut bytes);
@@ -138,19 +139,19 @@ mod tests {
             }
         }
 
-        fn send(&mut self) {
+        fn send_gossip(&mut self) {
             self.here.send(THERE, &PeerMessage::Gossip(vec![0; 100]));
         }
 
         /// Ticks for `time`; returns the events on this side.
-        fn advance(&mut self, time: Duration, transfers: bool) -> Vec<LinkEvent> {
+        fn advance_time(&mut self, time: Duration, transfers: bool) -> Vec<LinkEvent> {
             let end = self.now.after(time);
             while self.now < end {
                 self.now = self.now.after(TICK);
                 self.dials.extend(self.here.tick(self.now, 0));
                 self.there.tick(self.now, 0);
                 if transfers {
-                    self.transfer();
+                    self.transfer_output();
                 }
             }
             self.here.events.drain(..).collect()
@@ -164,23 +165,23 @@ mod tests {
     #[test]
     fn stalled_link_is_closed_and_dialed_again() {
         let mut pair = Pair::new();
-        pair.send();
-        assert!(!is_down(&pair.advance(STALL_TIMEOUT - TICK * 2, false)), "closed too early");
-        assert!(is_down(&pair.advance(TICK * 4, false)));
+        pair.send_gossip();
+        assert!(!is_down(&pair.advance_time(STALL_TIMEOUT - TICK * 2, false)), "closed too early");
+        assert!(is_down(&pair.advance_time(TICK * 4, false)));
         assert!(!pair.here.can_send_to(THERE));
         // A new connection works while the old one is still open.
         let old = pair.conn;
         pair.connect();
         pair.here.disconnect(old);
         assert!(pair.here.can_send_to(THERE), "the old connection does not close the new link");
-        pair.send();
-        assert!(!is_down(&pair.advance(STALL_TIMEOUT * 2, true)));
+        pair.send_gossip();
+        assert!(!is_down(&pair.advance_time(STALL_TIMEOUT * 2, true)));
     }
 
     #[test]
     fn idle_link_and_slow_requests_do_not_time_out() {
         let mut pair = Pair::new();
-        assert!(pair.advance(STALL_TIMEOUT * 3, true).is_empty(), "nothing was sent");
+        assert!(pair.advance_time(STALL_TIMEOUT * 3, true).is_empty(), "nothing was sent");
         // The request is received, but never processed.
         let message = PeerMessage::Request {
             rpc_id: 1,
@@ -193,19 +194,19 @@ mod tests {
             request: ReplicaRequest::Read { max_inline_bytes: 0 },
         };
         assert_eq!(pair.here.send_request(THERE, &message, None), Ok(()));
-        assert!(pair.advance(STALL_TIMEOUT * 3, true).is_empty());
+        assert!(pair.advance_time(STALL_TIMEOUT * 3, true).is_empty());
     }
 
     /// On a slow network a message may take far longer than the timeout.
     #[test]
-    fn message_that_arrives_slowly_keeps_its_link() {
+    fn slowly_arriving_message_does_not_close_its_link() {
         let mut pair = Pair::new();
         pair.here.send(THERE, &PeerMessage::Gossip(vec![0; 1000]));
         let mut message = Vec::new();
         pair.here.take_output(pair.conn, &mut message);
         for bytes in message.chunks(100) {
             pair.there.receive(pair.conn, bytes);
-            let events = pair.advance(STALL_TIMEOUT / 2, true);
+            let events = pair.advance_time(STALL_TIMEOUT / 2, true);
             assert!(events.is_empty(), "{events:?}");
         }
         let arrived = pair.there.events.pop_back();
@@ -215,10 +216,10 @@ mod tests {
     #[test]
     fn time_while_this_node_is_suspended_does_not_count() {
         let mut pair = Pair::new();
-        pair.send();
-        pair.advance(TICK, false);
+        pair.send_gossip();
+        pair.advance_time(TICK, false);
         pair.now = pair.now.after(STALL_TIMEOUT * 4);
-        assert!(!is_down(&pair.advance(TICK, false)));
-        assert!(!is_down(&pair.advance(TICK, true)));
+        assert!(!is_down(&pair.advance_time(TICK, false)));
+        assert!(!is_down(&pair.advance_time(TICK, true)));
     }
 }

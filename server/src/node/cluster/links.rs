@@ -16,7 +16,6 @@
 //! is not used.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::Parsed;
@@ -39,10 +38,9 @@ const MAX_QUEUED_BYTES: usize = 2 * MAX_UNANSWERED_BYTES;
 /// A frame holds at least the largest object. Independent of this node's `limits.value`, because
 /// other nodes may have a higher one. An object may have several siblings.
 const MAX_FRAME_BYTES: u32 = 4 * MAX_VALUE_LIMIT_BYTES + (4 << 20);
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant)] // nearly all are messages
+#[allow(clippy::large_enum_variant)] // boxing would cost an allocation per message
 pub(super) enum LinkEvent {
     /// This node can now send to the other one.
     Up(NodeId),
@@ -110,7 +108,7 @@ impl PeerLinks {
         self.outbound.keys().copied()
     }
 
-    pub(super) fn has(&self, conn: ConnId) -> bool {
+    pub(super) fn contains(&self, conn: ConnId) -> bool {
         self.links.contains_key(&conn)
     }
 
@@ -129,7 +127,7 @@ impl PeerLinks {
     /// the link is down and does not wait for it.
     pub(super) fn send(&mut self, to: NodeId, message: &PeerMessage) {
         let Some((conn, link)) = self.outbound_link(to) else { return };
-        link.send(|into| message.write(into));
+        link.send_message(|into| message.write(into));
         self.mark_dirty(conn);
     }
 
@@ -180,9 +178,7 @@ impl PeerLinks {
     /// Closes late and stalled links, returns credit, and returns the addresses to dial. `jitter`
     /// spreads the next attempts.
     pub(super) fn tick(&mut self, now: Nanos, jitter: u64) -> Vec<Dial> {
-        let is_late =
-            |link: &PeerLink| link.node.is_none() && now.since(link.opened) > HANDSHAKE_TIMEOUT;
-        for conn in self.find_links(is_late) {
+        for conn in self.find_links(|link| link.is_handshake_overdue(now)) {
             self.close(conn);
         }
         self.close_stalled(now);
@@ -268,7 +264,7 @@ impl PeerLinks {
                 }
                 Ok(Parsed::Incomplete { .. }) => break,
                 Err(error) => {
-                    self.close_with_notice(conn, format!("a peer's link: {error}"));
+                    self.close_with_notice(conn, format!("a peer sent an invalid frame: {error}"));
                     break;
                 }
             }
@@ -305,8 +301,7 @@ impl PeerLinks {
                 }
             }
             _ => {
-                let text =
-                    format!("a peer sent an unexpected {:?} frame; reconnecting", frame.kind);
+                let text = format!("a peer sent an unexpected {:?} frame", frame.kind);
                 self.close_with_notice(conn, text);
             }
         }
@@ -321,14 +316,13 @@ impl PeerLinks {
                     self.events.push_back(LinkEvent::Message { from, message, bytes });
                 }
                 Err(error) => {
-                    let text =
-                        format!("node {from} sent an invalid message: {error}; reconnecting");
+                    let text = format!("node {from} sent an invalid message: {error}");
                     return self.close_with_notice(conn, text);
                 }
             }
         }
         if !batch.is_empty() {
-            let text = format!("node {from} sent a truncated batch; reconnecting");
+            let text = format!("node {from} sent a truncated batch");
             self.close_with_notice(conn, text);
         }
     }
@@ -341,7 +335,10 @@ impl PeerLinks {
         }
     }
 
-    fn close_with_notice(&mut self, conn: ConnId, text: String) {
+    fn close_with_notice(&mut self, conn: ConnId, cause: String) {
+        let text = format!(
+            "{cause}; reconnecting; if this repeats, check the peer's release and the network"
+        );
         self.events.push_back(LinkEvent::OperatorNotice(text));
         self.close(conn);
     }
@@ -387,7 +384,7 @@ mod tests {
 
     use super::*;
 
-    fn write(bytes: usize) -> PeerMessage {
+    fn build_write(bytes: usize) -> PeerMessage {
         let object = vec![0; bytes];
         let durability = Durability::Durable;
         PeerMessage::Request {
@@ -407,7 +404,7 @@ mod tests {
         let node = NodeId(2);
         let conn = ConnId(1);
         let mut links = PeerLinks::new(PeerHandshake::new(7, NodeId(1), Incarnation(1), Epoch(1)));
-        let write = write(16 << 20);
+        let write = build_write(16 << 20);
         assert_eq!(links.send_request(node, &write, None), Err(ReplicaError::ShuttingDown));
         let link = PeerLink::new(LinkDirection::Outbound("127.0.0.1:2".to_owned()), Nanos(1));
         links.links.insert(conn, link);
@@ -423,7 +420,7 @@ mod tests {
     #[test]
     fn frame_holds_the_largest_object_that_can_be_configured() {
         let mut message = Vec::new();
-        write(MAX_VALUE_LIMIT_BYTES as usize + (1 << 20)).write(&mut message);
+        build_write(MAX_VALUE_LIMIT_BYTES as usize + (1 << 20)).write(&mut message);
         assert!(message.len() < MAX_FRAME_BYTES as usize / 2);
     }
 }

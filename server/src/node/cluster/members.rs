@@ -20,11 +20,11 @@ use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Topology};
 use super::ClusterConfig;
 use super::latency::Latencies;
 use super::links::PeerLinks;
-use crate::node::micros;
 use crate::node::replica_sets::{MemberView, PlacementView, ReplicaSets};
+use crate::node::to_micros;
 
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(300);
-/// Every exchange of gossip with a node in conflict confirms the conflict.
+/// A conflict expires after 30 s, unless an exchange of gossip with the node confirms it.
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Members {
@@ -35,7 +35,7 @@ pub(super) struct Members {
     pub(super) latencies: Latencies,
     /// Nodes with another placement, and when that was last noticed.
     conflicts: BTreeMap<NodeId, Nanos>,
-    /// As of the last [`refresh`](Members::refresh).
+    /// Placement and reachability as of the last [`Members::refresh_view`].
     replica_sets: ReplicaSets,
 }
 
@@ -70,35 +70,40 @@ impl Members {
 
     /// Any message from a node, or news of its heartbeat, shows that it is alive.
     pub(super) fn record_contact(&mut self, node: NodeId, now: Nanos) {
-        self.detector.record_contact(node, micros(now));
+        self.detector.record_contact(node, to_micros(now));
     }
 
-    fn others(&self) -> impl Iterator<Item = NodeId> {
+    fn other_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.gossip.members().map(|member| member.id).filter(|id| *id != self.me)
     }
 
     /// Connected nodes that have been silent for longer than usual, but are not suspects yet.
     /// Gossip picks its targets at random and news of a node may come through others: if those are
     /// cut off, a healthy node can stay silent for seconds unless this node contacts it.
-    pub(super) fn silent_nodes(&self, links: &PeerLinks, now: Nanos) -> Vec<NodeId> {
-        let is_silent = |phi: f64| (PHI_PROBE..self.detector.threshold()).contains(&phi);
-        self.others()
+    pub(super) fn find_silent_nodes(&self, links: &PeerLinks, now: Nanos) -> Vec<NodeId> {
+        self.other_nodes()
             .filter(|id| links.can_send_to(*id))
-            .filter(|id| self.detector.phi(*id, micros(now)).is_some_and(is_silent))
+            .filter(|id| self.is_silent(*id, now))
             .collect()
     }
 
     /// Connected nodes that the failure detector considers unreachable.
-    pub(super) fn connected_suspects(&self, links: &PeerLinks, now: Nanos) -> Vec<NodeId> {
-        self.others()
-            .filter(|id| links.can_send_to(*id) && self.detector.is_suspect(*id, micros(now)))
+    pub(super) fn find_connected_suspects(&self, links: &PeerLinks, now: Nanos) -> Vec<NodeId> {
+        self.other_nodes()
+            .filter(|id| links.can_send_to(*id) && self.detector.is_suspect(*id, to_micros(now)))
             .collect()
     }
 
+    fn is_silent(&self, node: NodeId, now: Nanos) -> bool {
+        let phi = self.detector.phi(node, to_micros(now));
+        phi.is_some_and(|phi| (PHI_PROBE..self.detector.threshold()).contains(&phi))
+    }
+
     pub(super) fn is_alive(&self, node: NodeId, links: &PeerLinks, now: Nanos) -> bool {
-        let is_suspect = || self.detector.is_suspect(node, micros(now));
         node == self.me
-            || (links.is_connected(node) && !self.has_conflict(node, now) && !is_suspect())
+            || (links.is_connected(node)
+                && !self.has_conflict(node, now)
+                && !self.detector.is_suspect(node, to_micros(now)))
     }
 
     /// Records that a node uses another placement table of the same epoch: it would read and write
@@ -113,7 +118,7 @@ impl Members {
 
     /// Returns the messages of a gossip round if one is due.
     pub(super) fn tick(&mut self, now: Nanos, random: u64) -> Vec<(GossipTarget, Message)> {
-        self.detector.tick(micros(now));
+        self.detector.tick(to_micros(now));
         if now < self.next_round {
             return Vec::new();
         }
@@ -121,7 +126,7 @@ impl Members {
         self.gossip.start_round(random)
     }
 
-    /// Returns the response.
+    /// Returns the gossip to send back, if any. Ignores a malformed message.
     pub(super) fn on_gossip(
         &mut self,
         bytes: &[u8],
@@ -129,6 +134,14 @@ impl Members {
         events: &mut Vec<GossipEvent>,
     ) -> Option<Message> {
         self.gossip.on_message(Message::decode(bytes)?, random, events)
+    }
+
+    pub(super) fn topology(&self) -> Option<&Topology> {
+        self.gossip.topology()
+    }
+
+    pub(super) fn placement_table(&self) -> Option<&PlacementTable> {
+        self.gossip.table()
     }
 
     /// The epoch of the placement table; 0 before there is one.
@@ -143,7 +156,12 @@ impl Members {
 
     /// Updates what coordinators know of reachability and placement; false if nothing has changed.
     /// Call with every tick, and when a link or the placement table has changed.
-    pub(super) fn refresh(&mut self, links: &PeerLinks, now: Nanos, is_overloaded: bool) -> bool {
+    pub(super) fn refresh_view(
+        &mut self,
+        links: &PeerLinks,
+        now: Nanos,
+        is_overloaded: bool,
+    ) -> bool {
         let describe = |member: &Member| MemberView {
             node: member.id,
             is_reachable: self.is_alive(member.id, links, now),
@@ -174,13 +192,13 @@ impl Members {
         self.replica_sets.view()
     }
 
-    /// Whether a node was alive at the last [`refresh`](Members::refresh).
+    /// Whether a node was alive at the last [`Members::refresh_view`].
     pub(super) fn is_reachable(&self, node: NodeId) -> bool {
         self.replica_sets.is_reachable(node)
     }
 
-    /// Whether a transfer may copy from a node: it is reachable, and passes later writes on to the new
-    /// replicas.
+    /// Whether a transfer may copy from a node: it is reachable, and passes later writes on to the
+    /// new replicas.
     pub(super) fn can_be_source(&self, node: NodeId) -> bool {
         let stage = self.gossip.topology().map_or(0, Topology::placed_since);
         self.is_reachable(node)
@@ -192,9 +210,8 @@ impl Members {
         self.gossip.topology().is_some_and(|known| known.is_settling() && known.is_lost(node))
     }
 
-    /// Whether this node is a replica.
-    pub(super) fn includes_me(&self, replicas: &ReplicaSet) -> bool {
-        self.replica_sets.includes_me(replicas)
+    pub(super) fn contains_me(&self, replicas: &ReplicaSet) -> bool {
+        self.replica_sets.contains_me(replicas)
     }
 
     /// See [`ReplicaSets::get`].

@@ -7,9 +7,10 @@
 //! done. [`client_requests`] starts a coordinator, whose effects [`effects`] carries out: requests
 //! to replicas, on this node's data cores or over a peer link ([`rpc`]), read repairs, hints, and
 //! the outcome, which the core of the connection encodes. [`requests`] holds the running
-//! coordinators, their timers and pending RPCs, and bounds them: a request that exceeds 100,000 or
-//! 512 MiB, or 64 MiB without a reply, is answered "busy", and so is a read whose copies exceed the
-//! 512 MiB. [`inbound`] holds the requests of other nodes until there is room for their responses.
+//! coordinators, their timers and pending RPCs, and bounds them: beyond 100,000 requests, 512 MiB
+//! in total or 64 MiB without a reply, a request is refused as "busy", and so is a read whose
+//! copies exceed the 512 MiB. [`inbound`] holds the requests of other nodes until there is room for
+//! their responses.
 //!
 //! [`anti_entropy`] compares the replicas of all partitions in the background and repairs them.
 //! [`members`] and [`gossip`] exchange gossip every 300 ms and decide which nodes coordinators can
@@ -73,7 +74,7 @@ use super::message::{
 };
 use super::shard::OutputState;
 use super::state_file::CLUSTER_VIEW;
-use super::{ConnId, ConnKind, CoreMessage, HintDelivery, NodeEnv, PartitionHint, nanos};
+use super::{ConnId, ConnKind, CoreMessage, HintDelivery, NodeEnv, PartitionHint, to_nanos};
 use anti_entropy::AntiEntropy;
 use cleanup::Cleanup;
 use collection::Collection;
@@ -101,9 +102,9 @@ const MAX_TIMER_SLEEP: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Clone)]
 pub struct ClusterConfig {
-    /// The same on all nodes of the bootstrap.
+    /// Must be equal on all initial nodes.
     pub bootstrap: BootstrapConfig,
-    /// This node.
+    /// The member entry that this node gossips about itself.
     pub me: Member,
     pub stored: StoredCluster,
     /// N of keyspaces that do not choose it. May exceed the number of nodes.
@@ -118,6 +119,16 @@ pub struct ClusterConfig {
     pub transfer_rate: u64,
     /// The phi from which a node is a suspect.
     pub phi_threshold: u8,
+}
+
+impl ClusterConfig {
+    fn node_id(&self) -> NodeId {
+        self.me.id
+    }
+
+    fn is_standalone(&self) -> bool {
+        self.bootstrap.fingerprint().is_standalone()
+    }
 }
 
 /// A handle; clones share its state.
@@ -218,13 +229,13 @@ impl<E: NodeEnv> Cluster<E> {
             partition_map,
             config,
         };
-        state.saves.request();
+        state.saves.request_save();
         // Data cores serve requests once they know the placement; by then they need the
         // definitions.
         for keyspace in state.members.gossip.definitions().values() {
-            state.rollout.deploy(keyspace.clone());
+            state.rollout.deploy_definition(keyspace.clone());
         }
-        if let Some(topology) = state.members.gossip.topology() {
+        if let Some(topology) = state.members.topology() {
             state.links.follow_topology(topology);
         }
         state.publish_default_keyspace();
@@ -238,27 +249,27 @@ impl<E: NodeEnv> Cluster<E> {
         Ok(Cluster { inner: Rc::new(inner) })
     }
 
-    pub fn coordinate(&self, request: CoordinatedRequest) {
-        self.update(|state| state.coordinate(request));
+    pub fn coordinate_request(&self, request: CoordinatedRequest) {
+        self.update_state(|state| state.coordinate_request(request));
     }
 
     pub(super) fn on_keyspace_command(&self, reply_to: ReplyAddress, command: &KeyspaceCommand) {
-        self.update(|state| state.on_keyspace_command(reply_to, command));
+        self.update_state(|state| state.on_keyspace_command(reply_to, command));
     }
 
     pub(super) fn on_cluster_command(&self, reply_to: ReplyAddress, command: &ClusterCommand) {
-        self.update(|state| state.on_cluster_command(reply_to, command));
+        self.update_state(|state| state.on_cluster_command(reply_to, command));
     }
 
     pub(super) fn on_repair_command(&self, reply_to: ReplyAddress, command: &RepairCommand) {
-        self.update(|state| state.on_repair_command(reply_to, command));
+        self.update_state(|state| state.on_repair_command(reply_to, command));
     }
 
     pub(super) fn reply_topology(&self, reply_to: ReplyAddress) {
         self.inner.state.borrow().reply_topology(reply_to);
     }
 
-    /// Name and value of the cluster counters.
+    /// The counters that STATS reports under `cluster.`.
     pub fn counters(&self) -> Vec<(String, u64)> {
         let state = self.inner.state.borrow();
         let config = &state.config;
@@ -278,7 +289,7 @@ impl<E: NodeEnv> Cluster<E> {
 
     /// A response from a data core of this node.
     pub fn on_response(&self, rpc_id: u64, response: ReplicaResponse) {
-        self.update(|state| state.on_response(state.config.me.id, rpc_id, response));
+        self.update_state(|state| state.on_response(state.config.node_id(), rpc_id, response));
     }
 
     pub(super) fn set_repair_rate(&self, bytes_per_second: u64) {
@@ -287,52 +298,52 @@ impl<E: NodeEnv> Cluster<E> {
 
     /// A data core will not respond: the request may or may not have been applied.
     pub fn on_response_lost(&self, rpc_id: u64) {
-        self.update(|state| state.on_response_lost(rpc_id));
+        self.update_state(|state| state.on_response_lost(rpc_id));
     }
 
     pub(super) fn on_keyspace_defined(&self, result: DefinitionResult) {
-        self.update(|state| state.rollout.on_keyspace_defined(result));
+        self.update_state(|state| state.rollout.on_keyspace_defined(result));
     }
 
-    pub(super) fn rebuild(&self, losses: &[Loss]) {
-        self.update(|state| state.start_rebuild(losses));
+    pub(super) fn start_rebuild(&self, losses: &[Loss]) {
+        self.update_state(|state| state.start_rebuild(losses));
     }
 
     pub(super) fn on_cleaned_up(&self, core: CoreId, stage: u64) {
-        self.update(|state| state.cleanup.on_core_done(core, stage));
+        self.update_state(|state| state.cleanup.on_core_done(core, stage));
     }
 
     pub(super) fn on_collected(&self, report: CollectionReport) {
-        self.update(|state| {
+        self.update_state(|state| {
             state.collection.on_report(report);
             state.continue_collection();
         });
     }
 
     pub fn deliver_hint(&self, delivery: HintDelivery) {
-        self.update(|state| state.deliver_hint(delivery));
+        self.update_state(|state| state.deliver_hint(delivery));
     }
 
     pub fn deliver_partition_hint(&self, hint: PartitionHint) {
-        self.update(|state| state.directed_repairs.push(hint));
+        self.update_state(|state| state.directed_repairs.push(hint));
     }
 
     /// Whether the connection is a peer link.
     pub fn has_link(&self, conn: ConnId) -> bool {
-        self.inner.state.borrow().links.has(conn)
+        self.inner.state.borrow().links.contains(conn)
     }
 
     /// A connection from or to another node.
     pub fn connect(&self, conn: ConnId, kind: ConnKind) {
-        self.update(|state| state.links.connect(conn, kind, state.env.now()));
+        self.update_state(|state| state.links.connect(conn, kind, state.env.now()));
     }
 
-    pub fn dial_failed(&self, dial_id: u64) {
-        self.update(|state| state.links.dial_failed(dial_id));
+    pub fn on_dial_failed(&self, dial_id: u64) {
+        self.update_state(|state| state.links.on_dial_failed(dial_id));
     }
 
     pub fn receive(&self, conn: ConnId, bytes: &[u8]) {
-        self.update(|state| {
+        self.update_state(|state| {
             // Part of a message shows that its sender is alive, too: on a slow network a large one
             // takes longer than the failure detector waits.
             if let Some(node) = state.links.sender(conn) {
@@ -343,12 +354,12 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     /// The other node has closed its sending side, which makes the link useless.
-    pub fn end_of_input(&self, conn: ConnId) {
-        self.update(|state| state.links.close(conn));
+    pub fn on_end_of_input(&self, conn: ConnId) {
+        self.update_state(|state| state.links.close(conn));
     }
 
     pub fn disconnect(&self, conn: ConnId) {
-        self.update(|state| state.links.disconnect(conn));
+        self.update_state(|state| state.links.disconnect(conn));
     }
 
     /// The next link with output.
@@ -364,7 +375,7 @@ impl<E: NodeEnv> Cluster<E> {
     /// Called about every 50 ms. `is_healthy`: all data cores make progress; otherwise the
     /// heartbeat stands still.
     pub fn tick(&self, is_healthy: bool) {
-        self.update(|state| state.tick(is_healthy));
+        self.update_state(|state| state.tick(is_healthy));
     }
 
     /// Running requests, including those that were answered and finish in the background.
@@ -373,7 +384,7 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     /// Runs `action`, then handles what follows from it: link events, output and timers.
-    fn update(&self, action: impl FnOnce(&mut ClusterState<E>)) {
+    fn update_state(&self, action: impl FnOnce(&mut ClusterState<E>)) {
         let mut state = self.inner.state.borrow_mut();
         action(&mut state);
         state.handle_link_events();
@@ -407,9 +418,9 @@ impl<E: NodeEnv> Cluster<E> {
         loop {
             let next_tick = self.inner.state.borrow().requests.next_tick();
             let Some(next_tick) = next_tick else { break };
-            let sleep = nanos(next_tick).since(self.inner.env.now());
+            let sleep = to_nanos(next_tick).since(self.inner.env.now());
             self.inner.env.sleep(sleep.clamp(MIN_TIMER_SLEEP, MAX_TIMER_SLEEP)).await;
-            self.update(ClusterState::tick_requests);
+            self.update_state(ClusterState::tick_requests);
         }
         self.inner.has_timer_task.set(false);
     }
@@ -428,7 +439,10 @@ impl<E: NodeEnv> ClusterState<E> {
                     self.env.log(&format!("connected to node {node}"));
                 }
                 LinkEvent::Down(node) => {
-                    self.env.log(&format!("lost the connection to node {node}; reconnecting"));
+                    self.env.log(&format!(
+                        "lost the connection to node {node}; reconnecting, its pending requests \
+                         fail over; if this repeats, check that node and the network"
+                    ));
                     // The node has noticed, too, and does not wait for responses.
                     let bytes = self.drop_inbound_requests(node);
                     self.links.record_consumed(node, bytes);
@@ -487,8 +501,8 @@ impl<E: NodeEnv> ClusterState<E> {
         self.update_dial_targets(now);
         // The link to a suspect may be cut: a new connection gets through sooner than the old one
         // recovers.
-        for node in self.members.connected_suspects(&self.links, now) {
-            self.links.reset(node);
+        for node in self.members.find_connected_suspects(&self.links, now) {
+            self.links.reset_link(node);
         }
         self.refresh_placement();
         self.gossip_with_strangers();
@@ -498,7 +512,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         if now >= self.next_hint_replay {
             self.next_hint_replay = now.after(HINT_REPLAY_INTERVAL);
-            self.members.latencies.decay();
+            self.members.latencies.decay_averages();
             self.expire_rpcs(now);
             self.store_refused_hints();
             self.replay_hints(now);
@@ -511,7 +525,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// N, limited to the number of nodes with data.
     fn effective_replicas(&self) -> u8 {
-        let nodes = self.members.gossip.table().map_or(1, |table| table.nodes().len());
+        let nodes = self.members.placement_table().map_or(1, |table| table.nodes().len());
         self.replica_count(KeyspaceId::DEFAULT).min(u8::try_from(nodes).unwrap_or(u8::MAX))
     }
 
@@ -519,7 +533,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// cores.
     fn refresh_placement(&mut self) {
         let is_overloaded = !self.requests.has_room_for(0);
-        if self.members.refresh(&self.links, self.env.now(), is_overloaded) {
+        if self.members.refresh_view(&self.links, self.env.now(), is_overloaded) {
             let view = self.members.placement_view();
             for core in (0..self.partition_map.cores()).map(CoreId) {
                 self.env.send(core, CoreMessage::Placement(view.clone()));
@@ -533,18 +547,18 @@ impl<E: NodeEnv> ClusterState<E> {
         if self.collection.is_saving() {
             return;
         }
-        let Some(save) = self.saves.start() else { return };
+        let Some(save) = self.saves.start_save() else { return };
         let env = self.env.clone();
         let dir = self.config.data_dir.clone();
         let mut view = Vec::new();
-        self.members.gossip.snapshot(&mut view);
+        self.members.gossip.encode_snapshot(&mut view);
         self.env.spawn(TaskClass::Background, async move {
             let written = CLUSTER_VIEW.write(&env, &dir, &view).await;
             if let Err(error) = &written {
                 // Not fatal: after a restart gossip brings the view again.
                 env.log(&format!(
                     "cannot store the cluster state: {error}; retrying; after a restart this \
-                     node learns it from the others"
+                     node learns it from the others; check the disk"
                 ));
             }
             save.finish(written.is_ok());

@@ -8,10 +8,10 @@ use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId};
 use super::rpc::OutgoingRequest;
 use crate::node::HintDelivery;
 
-/// Longest wait for the response to a repair, a hint or a keyspace check, beyond the time that its
-/// object takes on a slow network.
+/// Longest wait for the response to a read repair, an anti-entropy request, a hint or a keyspace
+/// check, beyond the time that its object takes on a slow network.
 pub(super) const BACKGROUND_RPC_TIMEOUT: Duration = Duration::from_secs(30);
-/// 1 Mbit/s.
+/// At 1 Mbit/s, each MiB of a hinted object extends the timeout by 8 s.
 const SLOWEST_NETWORK_BYTES_PER_SECOND: usize = 128 << 10;
 /// How long after its deadline a request of another node counts as processed, so that a stuck data
 /// core does not block requests to the other cores.
@@ -66,6 +66,14 @@ impl PendingRpc {
 
     pub(super) fn is_inbound(&self) -> bool {
         matches!(self.purpose, RpcPurpose::Inbound { .. })
+    }
+
+    pub(super) fn is_inbound_from(&self, node: NodeId) -> bool {
+        self.node == node && self.is_inbound()
+    }
+
+    pub(super) fn is_hint_delivery_to(&self, node: NodeId) -> bool {
+        self.node == node && matches!(self.purpose, RpcPurpose::HintDelivery(_))
     }
 
     pub(super) fn is_expired(&self, now: Nanos) -> bool {

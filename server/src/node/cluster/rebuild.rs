@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coronet_probe::{Bug, seeded};
+use coronet_ring::PartitionId;
 use coronet_ring::anti_entropy::session::Pull;
-use coronet_ring::{NodeId, PartitionId};
 
 use super::ClusterState;
 use super::anti_entropy::is_comparable;
@@ -33,8 +33,8 @@ impl Rebuild {
 impl<E: NodeEnv> ClusterState<E> {
     pub(super) fn start_rebuild(&mut self, losses: &[Loss]) {
         self.env.log(&format!(
-            "{} partitions may have lost data; rebuilding them from their other replicas, which must \
-             be up and serve the reads meanwhile; coronet status shows the progress",
+            "{} partitions may have lost data; rebuilding them from their other replicas, which \
+             must be up and serve the reads meanwhile; coronet status shows the progress",
             losses.len()
         ));
         for loss in losses {
@@ -47,7 +47,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Called about every 50 ms, and when a copy has ended.
     pub(super) fn continue_rebuild(&mut self) {
-        let Some(topology) = self.members.gossip.topology() else { return };
+        let Some(topology) = self.members.topology() else { return };
         if self.rebuild.losses.is_empty() {
             return;
         }
@@ -56,30 +56,33 @@ impl<E: NodeEnv> ClusterState<E> {
             self.rebuild.copies.cancel_all();
         }
         self.report_rebuilt_partitions();
-        let is_reachable = |node| self.members.is_reachable(node);
         let Rebuild { losses, copies, .. } = &self.rebuild;
         let unplanned = losses.keys().copied().filter(|partition| !copies.contains(*partition));
-        for partition in unplanned.take(copies.room(is_reachable)).collect::<Vec<_>>() {
+        let free_slots = copies.count_free_slots(|node| self.members.is_reachable(node));
+        for partition in unplanned.take(free_slots).collect::<Vec<_>>() {
             let copies = self.plan_rebuild(partition);
             self.rebuild.copies.insert(partition, copies);
         }
-        for copy in self.rebuild.copies.start(self.env.now(), is_reachable) {
+        let copies = &mut self.rebuild.copies;
+        for copy in copies.start_due_copies(self.env.now(), |node| self.members.is_reachable(node))
+        {
             self.copy_partition(copy, self.choose_pull(copy));
         }
     }
 
-    /// Only the first source reveals ghosts: what it merely lacks, the later ones bring back.
+    /// Only the first source reveals ghosts: later sources restore any object that the first one
+    /// merely lacks.
     fn choose_pull(&self, copy: PartitionCopy) -> Pull {
         let set = self.members.replicas(copy.partition, self.replica_count(copy.keyspace));
         let mut serving = set.replicas.iter().skip(1).map(|peer| peer.node);
-        let is_remaining =
-            |source| self.rebuild.copies.is_remaining(&PartitionCopy { source, ..copy });
         let plan = self.plan_rebuild(copy.partition);
-        let is_planned =
-            |source: &NodeId| plan.contains(&PartitionCopy { source: *source, ..copy });
-        let is_first = serving.clone().filter(is_planned).all(is_remaining);
+        let is_first = serving
+            .clone()
+            .map(|source| PartitionCopy { source, ..copy })
+            .filter(|other| plan.contains(other))
+            .all(|other| self.rebuild.copies.is_remaining(&other));
         let do_both_serve =
-            self.members.includes_me(&set) && serving.any(|node| node == copy.source);
+            self.members.contains_me(&set) && serving.any(|node| node == copy.source);
         let has_same_keys = self.members.gossip.keyspace(copy.keyspace).is_none_or(is_comparable);
         if is_first && do_both_serve && has_same_keys { Pull::TakeOver } else { Pull::Rebuild }
     }
@@ -97,17 +100,15 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// While the partition moves, its old and new replicas are sources.
     fn plan_rebuild(&self, partition: PartitionId) -> Vec<PartitionCopy> {
-        let Some(topology) = self.members.gossip.topology() else { return Vec::new() };
-        let is_lost =
-            |node: &NodeId| topology.change().is_some_and(|change| change.lost.contains(node));
-        let me = self.config.me.id;
+        let Some(topology) = self.members.topology() else { return Vec::new() };
+        let me = self.config.node_id();
         let mut copies = Vec::new();
-        for (keyspace, n) in self.keyspace_replicas() {
+        for (keyspace, n) in self.list_keyspace_replicas() {
             let tables = std::iter::once(topology.table()).chain(topology.other_table());
             let mut sources: BTreeSet<_> =
                 tables.flat_map(|table| table.preference_list(partition, n)).collect();
             if sources.remove(&me) && !seeded(Bug::RebuildCopiesNothing) {
-                let sources = sources.into_iter().filter(|node| !is_lost(node));
+                let sources = sources.into_iter().filter(|node| !topology.is_lost(*node));
                 copies.extend(sources.map(|source| PartitionCopy { partition, keyspace, source }));
             }
         }

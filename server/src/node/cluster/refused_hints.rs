@@ -11,8 +11,8 @@ use coronet_ring::coordinate::message::ReplicaRequest;
 use super::rpc::OutgoingRequest;
 use crate::node::PartitionHint;
 
-/// Further hints are replaced by partition hints.
-const MAX_BYTES: usize = 32 << 20;
+/// Beyond 32 MiB, partition hints replace the hints for single keys.
+const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
 #[derive(Default)]
 pub(super) struct RefusedHints {
@@ -30,7 +30,7 @@ impl RefusedHints {
     /// A request without a target is a write that this node, `me`, has missed itself.
     pub(super) fn push(&mut self, hint: OutgoingRequest, me: NodeId) {
         let has_key = !hint.key.is_empty();
-        if has_key && self.bytes + hint.size() <= MAX_BYTES {
+        if has_key && self.bytes + hint.size() <= MAX_BUFFERED_BYTES {
             self.bytes += hint.size();
             return self.hints.push(hint);
         }
@@ -46,7 +46,8 @@ impl RefusedHints {
         });
     }
 
-    /// Removes the hints. Also returns the number of those replaced since the last call.
+    /// Removes the hints. Also returns how many hints were replaced by partition hints since the
+    /// last call.
     pub(super) fn take(&mut self) -> (Vec<OutgoingRequest>, usize) {
         let taken = std::mem::take(self);
         let partitions = taken.partitions.into_iter().map(OutgoingRequest::for_partition);
@@ -76,7 +77,9 @@ mod tests {
             },
         };
         let mut refused = RefusedHints::default();
-        let mut hints = Vec::from([MAX_BYTES / 2, MAX_BYTES, MAX_BYTES, 10].map(hint));
+        let mut hints = Vec::from(
+            [MAX_BUFFERED_BYTES / 2, MAX_BUFFERED_BYTES, MAX_BUFFERED_BYTES, 10].map(hint),
+        );
         for expected in [2, 0] {
             hints.into_iter().for_each(|hint| refused.push(hint, NodeId(1)));
             let (taken, replaced) = refused.take();

@@ -11,7 +11,7 @@ use crate::node::NodeEnv;
 use crate::node::monitor::{ClusterHealth, ClusterReport};
 
 impl<E: NodeEnv> Cluster<E> {
-    pub(in crate::node) fn health(&self) -> ClusterHealth {
+    pub(in crate::node) fn assess_health(&self) -> ClusterHealth {
         let state = self.inner.state.borrow();
         let members = &state.members;
         let Some(topology) = members.gossip.topology() else { return ClusterHealth::default() };
@@ -23,7 +23,7 @@ impl<E: NodeEnv> Cluster<E> {
             topology_version: topology.version(),
             has_converged: !behind.any(|member| members.is_reachable(member.id)),
             is_rebuilding: state.rebuild.is_running(),
-            is_removed: topology.is_removed(state.config.me.id),
+            is_removed: topology.is_removed(state.config.node_id()),
             nodes: topology.table().nodes().len(),
             reachable_nodes: reachable
                 .filter_map(|member| topology.table().node(member.node))
@@ -32,15 +32,16 @@ impl<E: NodeEnv> Cluster<E> {
         }
     }
 
-    pub(in crate::node) fn report(&self) -> ClusterReport {
+    pub(in crate::node) fn build_report(&self) -> ClusterReport {
         let state = self.inner.state.borrow();
         let gossip = &state.members.gossip;
         let topology = gossip.topology();
         let counted = topology
             .map(|topology| count_partitions(topology, state.replica_count(KeyspaceId::DEFAULT)));
         let (partitions, moving_partitions) = counted.unwrap_or_default();
-        let is_present = |node| topology.is_none_or(|topology| !topology.is_removed(node));
-        let members = gossip.members().filter(|member| is_present(member.id));
+        let members = gossip
+            .members()
+            .filter(|member| topology.is_none_or(|known| !known.is_removed(member.id)));
         let mut members: Vec<_> = members
             .map(|member| MemberStatus {
                 node: member.id.to_string(),
@@ -55,7 +56,7 @@ impl<E: NodeEnv> Cluster<E> {
         let defined = gossip.keyspaces().filter(|keyspace| !keyspace.dropped);
         keyspaces.extend(defined.map(|keyspace| (keyspace.id(), keyspace.name.clone())));
         ClusterReport {
-            me: state.config.me.id,
+            me: state.config.node_id(),
             ring: RingStatus {
                 epoch: state.members.epoch().0,
                 partitions: state.partition_map.partitions().into(),

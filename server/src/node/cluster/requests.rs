@@ -15,7 +15,7 @@ use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use crate::node::map::{Map, new_map};
 use crate::node::message::ReplyTo;
-use crate::node::micros;
+use crate::node::to_micros;
 
 const READ_REPAIRS_PER_SECOND: u32 = 2_000;
 const READ_REPAIR_BURST: u32 = 200;
@@ -23,13 +23,14 @@ const HEDGE_BURST: u32 = 50;
 /// Each request earns 0.05 hedges, so at most 5 % of the requests are hedged.
 const HEDGE_MILLIS_PER_REQUEST: u32 = 50;
 
-/// Further requests are answered "busy".
+/// With 100,000 requests running, the coordinator refuses new ones as "busy".
 const MAX_REQUESTS: usize = 100_000;
 /// Bounds the running requests and their responses. New requests, and reads whose responses do not
 /// fit, are refused as "busy".
 const MAX_RUNNING_BYTES: usize = 512 << 20;
-/// Bytes of client requests without a reply; beyond, further requests are answered "busy". All of
-/// them fit into the queue of each peer link, so a write that was accepted reaches its replicas.
+/// Bytes of client requests without a reply; beyond 64 MiB, new requests are refused as "busy". The
+/// accepted requests fit into the queue of each peer link, so a write that was accepted reaches its
+/// replicas.
 pub(super) const MAX_UNANSWERED_BYTES: usize = 64 << 20;
 
 pub(super) enum Coordinator {
@@ -68,7 +69,7 @@ struct RunningRequest {
 
 pub(super) struct Requests {
     running: Map<u64, Box<RunningRequest>>,
-    /// Sum over the running requests.
+    /// Total size of the running requests.
     bytes: usize,
     unanswered_bytes: usize,
     timers: BTreeSet<(Micros, u64)>,
@@ -170,7 +171,7 @@ impl Requests {
     }
 
     /// Removes a request. Returns its RPCs without a response.
-    pub(super) fn finish(&mut self, id: u64) -> Vec<PendingRpc> {
+    pub(super) fn finish_request(&mut self, id: u64) -> Vec<PendingRpc> {
         self.take_reply_address(id);
         let Some(request) = self.running.remove(&id) else { return Vec::new() };
         self.bytes -= request.bytes;
@@ -228,7 +229,7 @@ impl Requests {
 
     /// Whether `from` may respond to this RPC: only the node that got the request, and this node to
     /// requests of others. Counts the rest, which are mostly responses after the end of a request.
-    pub(super) fn accepts_response(&mut self, rpc_id: u64, from: NodeId, me: NodeId) -> bool {
+    pub(super) fn admit_response(&mut self, rpc_id: u64, from: NodeId, me: NodeId) -> bool {
         let is_expected = self
             .rpcs
             .get(&rpc_id)
@@ -245,8 +246,8 @@ impl Requests {
         ]
     }
 
-    /// Removes RPCs that will get no response. The next read repeats a repair, the next replay a
-    /// hint; the requests of other nodes have ended there.
+    /// Removes RPCs that will get no response. The next read repeats a read repair, the next replay
+    /// a hint; the requests of other nodes have ended there.
     pub(super) fn take_expired_rpcs(&mut self, now: Nanos) -> Vec<PendingRpc> {
         let mut expired: Vec<_> = self.rpcs.extract_if(|_, rpc| rpc.is_expired(now)).collect();
         expired.sort_unstable_by_key(|(rpc_id, _)| *rpc_id);
@@ -254,14 +255,12 @@ impl Requests {
     }
 
     pub(super) fn is_delivering_hints_to(&self, node: NodeId) -> bool {
-        let is_hint = |rpc: &PendingRpc| matches!(rpc.purpose, RpcPurpose::HintDelivery(_));
-        self.rpcs.values().any(|rpc| rpc.node == node && is_hint(rpc))
+        self.rpcs.values().any(|rpc| rpc.is_hint_delivery_to(node))
     }
 
     /// Forgets the requests of a node; returns their size.
     pub(super) fn drop_inbound_rpcs(&mut self, from: NodeId) -> u64 {
-        let is_from = |_: &u64, rpc: &mut PendingRpc| rpc.node == from && rpc.is_inbound();
-        let dropped = self.rpcs.extract_if(is_from);
+        let dropped = self.rpcs.extract_if(|_, rpc| rpc.is_inbound_from(from));
         dropped.map(|(_, rpc)| rpc.inbound_bytes()).sum()
     }
 
@@ -286,8 +285,8 @@ impl Requests {
     }
 
     /// Requests whose timer has expired.
-    pub(super) fn due(&self, now: Nanos) -> Vec<u64> {
-        let now = micros(now);
+    pub(super) fn find_due_requests(&self, now: Nanos) -> Vec<u64> {
+        let now = to_micros(now);
         self.timers.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| *id).collect()
     }
 
@@ -296,7 +295,7 @@ impl Requests {
     }
 
     /// Passes an input to the coordinator of a request.
-    pub(super) fn handle(
+    pub(super) fn handle_input(
         &mut self,
         id: u64,
         input: Input,
@@ -304,11 +303,11 @@ impl Requests {
         now: Nanos,
         effects: &mut Vec<Effect>,
     ) {
-        let now = micros(now);
+        let now = to_micros(now);
         let budgets = &mut self.budgets;
         let Some(request) = self.running.get_mut(&id) else { return };
         if let Input::Response { response, .. } = &input {
-            let bytes = object_bytes(response);
+            let bytes = count_object_bytes(response);
             let is_write = matches!(request.coordinator, Coordinator::Put(_));
             if !is_write && bytes > 0 && self.bytes.saturating_add(bytes) > MAX_RUNNING_BYTES {
                 let error = CoordinationError::Refused(ReplicaError::Busy);
@@ -361,7 +360,7 @@ impl Requests {
 }
 
 /// Bytes of the objects in a response.
-pub(super) fn object_bytes(response: &ReplicaResponse) -> usize {
+pub(super) fn count_object_bytes(response: &ReplicaResponse) -> usize {
     match response {
         ReplicaResponse::Applied { object, .. } | ReplicaResponse::Copy(Some(object)) => {
             object.len()

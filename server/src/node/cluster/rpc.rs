@@ -14,9 +14,9 @@ use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Topology, key_hash};
 
 use super::ClusterState;
 use super::inbound::InboundRequest;
-use super::link::remaining_micros;
+use super::link::compute_timeout_micros;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
-use super::requests::{Input, RequestInfo, object_bytes};
+use super::requests::{Input, RequestInfo, count_object_bytes};
 use crate::node::{CoreMessage, HintDelivery, NodeEnv, PartitionHint, ShardRequest};
 
 #[derive(Clone)]
@@ -32,14 +32,14 @@ pub(super) struct OutgoingRequest {
 
 impl OutgoingRequest {
     /// Merges an object into the copy of a replica, or into that of this node with a hint.
-    pub(super) fn merge(info: &RequestInfo, object: Vec<u8>, hint_for: Option<NodeId>) -> Self {
+    pub(super) fn for_merge(info: &RequestInfo, object: Vec<u8>, hint_for: Option<NodeId>) -> Self {
         OutgoingRequest {
             keyspace: info.keyspace,
             partition: info.partition,
             key: info.key.clone(),
             cycle: info.cycle,
             deadline: None,
-            request: merge_request(object, hint_for),
+            request: build_merge_request(object, hint_for),
         }
     }
 
@@ -51,7 +51,7 @@ impl OutgoingRequest {
             key: Vec::new(),
             cycle: Cycle(u64::MAX), // without an object it is never outdated
             deadline: None,
-            request: merge_request(Vec::new(), Some(hint.target)),
+            request: build_merge_request(Vec::new(), Some(hint.target)),
         }
     }
 
@@ -77,7 +77,7 @@ impl OutgoingRequest {
     }
 }
 
-fn merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> ReplicaRequest {
+fn build_merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> ReplicaRequest {
     ReplicaRequest::Merge { object, durability: Durability::Durable, hint_for }
 }
 
@@ -92,12 +92,12 @@ impl<E: NodeEnv> ClusterState<E> {
     ) -> Result<(), ReplicaError> {
         let now = self.env.now();
         let rpc_id = self.requests.add_rpc(PendingRpc { node: to, purpose, sent_at: now });
-        if to == self.config.me.id {
+        if to == self.config.node_id() {
             self.send_to_shard(request.into_shard_request(rpc_id));
             return Ok(());
         }
         let deadline = request.deadline;
-        let timeout_us = deadline.map_or(0, |deadline| remaining_micros(deadline, now));
+        let timeout_us = deadline.map_or(0, |deadline| compute_timeout_micros(deadline, now));
         let message = PeerMessage::Request {
             rpc_id,
             topology: self.members.topology_version(),
@@ -123,7 +123,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Starts the requests of other nodes for whose responses there is room.
     pub(super) fn start_inbound_requests(&mut self) {
         while let Some((from, request)) =
-            self.inbound.next(|node| self.links.undelivered_bytes(node))
+            self.inbound.start_next_request(|node| self.links.undelivered_bytes(node))
         {
             self.start_inbound_request(from, request);
         }
@@ -169,11 +169,12 @@ impl<E: NodeEnv> ClusterState<E> {
             return self.finish_inbound_request(from, bytes);
         }
         // A coordinator that does not know of the change leaves out the new replicas.
-        if Some(topology) < self.members.gossip.topology().and_then(Topology::changing_since)
+        if Some(topology) < self.members.topology().and_then(Topology::changing_since)
             && let ReplicaRequest::Apply { hint_for, .. } | ReplicaRequest::Merge { hint_for, .. } =
                 &mut request
         {
-            *hint_for = hint_for.or(self.successor(self.config.me.id, keyspace, partition));
+            *hint_for =
+                hint_for.or(self.find_successor(self.config.node_id(), keyspace, partition));
         }
         let purpose = RpcPurpose::Inbound { rpc_id, bytes, deadline };
         let rpc_id = self.requests.add_rpc(PendingRpc { node: from, purpose, sent_at: now });
@@ -197,14 +198,17 @@ impl<E: NodeEnv> ClusterState<E> {
         partition: PartitionId,
         request: &ReplicaRequest,
     ) -> Result<(), ReplicaError> {
-        let known = self.members.gossip.topology();
+        let known = self.members.topology();
         let is_recent = known.is_none_or(|known| topology >= known.compatible_since());
         let is_fallback = matches!(
             request,
             ReplicaRequest::Apply { hint_for: Some(_), .. }
                 | ReplicaRequest::Merge { hint_for: Some(_), .. }
         );
-        match is_recent || is_fallback || self.is_replica(self.config.me.id, keyspace, partition) {
+        match is_recent
+            || is_fallback
+            || self.is_replica(self.config.node_id(), keyspace, partition)
+        {
             true => Ok(()),
             false => Err(ReplicaError::NotReplica),
         }
@@ -212,33 +216,33 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Whether writes go to a node, by the topology that this node knows.
     fn is_replica(&self, node: NodeId, keyspace: KeyspaceId, partition: PartitionId) -> bool {
-        let replicas = self.replicas_of(keyspace, partition);
+        let replicas = self.find_replicas(keyspace, partition);
         replicas.replicas.iter().any(|peer| peer.node == node)
             || replicas.moving.iter().any(|moving| moving.peer.node == node)
     }
 
-    fn replicas_of(&self, keyspace: KeyspaceId, partition: PartitionId) -> Rc<ReplicaSet> {
+    fn find_replicas(&self, keyspace: KeyspaceId, partition: PartitionId) -> Rc<ReplicaSet> {
         self.members.replicas(partition, self.replica_count(keyspace))
     }
 
-    /// N of a keyspace.
+    /// N of a keyspace; `cluster.replicas` if it has no definition.
     pub(super) fn replica_count(&self, keyspace: KeyspaceId) -> u8 {
         self.members.gossip.keyspace(keyspace).map_or(self.config.replicas, |defined| defined.n)
     }
 
-    fn successor(
+    fn find_successor(
         &self,
         node: NodeId,
         keyspace: KeyspaceId,
         partition: PartitionId,
     ) -> Option<NodeId> {
-        self.members.gossip.topology()?.successor(node, partition, self.replica_count(keyspace))
+        self.members.topology()?.successor(node, partition, self.replica_count(keyspace))
     }
 
     /// `bytes`: size of the request, returned as credit.
     fn finish_inbound_request(&mut self, from: NodeId, bytes: u64) {
         self.links.record_consumed(from, bytes);
-        self.inbound.finish(from);
+        self.inbound.finish_request(from);
     }
 
     /// Drops the requests of a node that no longer waits for their responses; returns their size.
@@ -261,14 +265,14 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// A response from another node, or from a data core of this one (`from` is this node).
     pub(super) fn on_response(&mut self, from: NodeId, rpc_id: u64, response: ReplicaResponse) {
-        if !self.requests.accepts_response(rpc_id, from, self.config.me.id) {
+        if !self.requests.admit_response(rpc_id, from, self.config.node_id()) {
             return;
         }
         let is_last = !matches!(response, ReplicaResponse::Applied { stored: false, .. });
         let Some(rpc) = self.requests.on_response(rpc_id, is_last) else { return };
         match rpc.purpose {
             RpcPurpose::Inbound { rpc_id, bytes, .. } => {
-                self.inbound.record_response(rpc.node, object_bytes(&response));
+                self.inbound.record_response(rpc.node, count_object_bytes(&response));
                 self.links.send(rpc.node, &PeerMessage::Response { rpc_id, response });
                 if is_last {
                     self.finish_inbound_request(rpc.node, bytes);
@@ -292,7 +296,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 if let ReplicaResponse::Refused(ReplicaError::Busy | ReplicaError::DiskFull) =
                     response
                 {
-                    self.refused_hints.push(*hint, self.config.me.id);
+                    self.refused_hints.push(*hint, self.config.node_id());
                 }
             }
             RpcPurpose::FireAndForget => {}
@@ -301,7 +305,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Records the time until a node responded, or until the coordinator stopped waiting.
     pub(super) fn record_latency(&mut self, node: NodeId, sent_at: Nanos) {
-        if node != self.config.me.id {
+        if node != self.config.node_id() {
             let elapsed = self.env.now().since(sent_at).as_micros();
             self.members.latencies.record(node, u64::try_from(elapsed).unwrap_or(u64::MAX));
         }
@@ -333,7 +337,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Stores a hint on this node.
     pub(super) fn store_hint(&mut self, hint: OutgoingRequest) {
         let purpose = RpcPurpose::StoreHint(Box::new(hint.clone()));
-        let rpc = PendingRpc { node: self.config.me.id, purpose, sent_at: self.env.now() };
+        let rpc = PendingRpc { node: self.config.node_id(), purpose, sent_at: self.env.now() };
         let request = hint.into_shard_request(self.requests.add_rpc(rpc));
         self.env
             .send(self.partition_map.core_of(request.partition), CoreMessage::StoreHint(request));
@@ -352,26 +356,26 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// The target of a hint, or a reachable replica if the target is no longer a replica.
-    fn hint_receiver(&self, delivery: &HintDelivery) -> NodeId {
+    fn choose_hint_receiver(&self, delivery: &HintDelivery) -> NodeId {
         let keyspace = delivery.keyspace;
         let partition = delivery.partition;
-        if self.members.gossip.topology().is_some_and(Topology::is_settling)
-            && let Some(successor) = self.successor(delivery.target, keyspace, partition)
+        if self.members.topology().is_some_and(Topology::is_settling)
+            && let Some(successor) = self.find_successor(delivery.target, keyspace, partition)
         {
             return successor;
         }
         if self.is_replica(delivery.target, keyspace, partition) {
             return delivery.target;
         }
-        let replicas = self.replicas_of(keyspace, partition);
+        let replicas = self.find_replicas(keyspace, partition);
         let mut reachable = replicas.replicas.iter().filter(|peer| peer.alive);
         reachable.next().map_or(delivery.target, |peer| peer.node)
     }
 
     pub(super) fn deliver_hint(&mut self, delivery: HintDelivery) {
-        let target = self.hint_receiver(&delivery);
+        let target = self.choose_hint_receiver(&delivery);
         // The target's successor may have copied the partition already.
-        let hint_for = self.successor(target, delivery.keyspace, delivery.partition);
+        let hint_for = self.find_successor(target, delivery.keyspace, delivery.partition);
         let core = delivery.core;
         let request = OutgoingRequest {
             keyspace: delivery.keyspace,
@@ -379,13 +383,13 @@ impl<E: NodeEnv> ClusterState<E> {
             key: delivery.key.clone(),
             cycle: delivery.cycle,
             deadline: None,
-            request: merge_request(delivery.object.clone(), hint_for),
+            request: build_merge_request(delivery.object.clone(), hint_for),
         };
         let delivery = Box::new(delivery);
         if seeded(Bug::HintDeletedWhenSent) {
             let _ = self.send_request(target, request, RpcPurpose::FireAndForget);
-            let answered = CoreMessage::HintResponse { delivery, is_stored: true };
-            return self.env.send(core, answered);
+            let response = CoreMessage::HintResponse { delivery, is_stored: true };
+            return self.env.send(core, response);
         }
         // After a failure the next replay sends the hint again.
         let _ = self.send_request(target, request, RpcPurpose::HintDelivery(delivery));

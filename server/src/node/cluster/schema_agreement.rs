@@ -18,7 +18,7 @@ use super::rpc::OutgoingRequest;
 use crate::node::NodeEnv;
 use crate::node::message::ReplyAddress;
 
-/// After this time the client gets its reply without agreement; the remaining nodes receive the
+/// After 2 s the client gets its reply without agreement; the remaining nodes receive the
 /// definition later.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let now = self.env.now();
         let first_check = now.after(CHECK_INTERVAL / 2);
         let others = self.members.gossip.members().filter(|member| {
-            member.id != self.config.me.id && self.members.is_reachable(member.id)
+            member.id != self.config.node_id() && self.members.is_reachable(member.id)
         });
         let cores = others.flat_map(|member| {
             (0..member.cores).map(|core| ((member.id, CoreId(core)), first_check))
@@ -92,7 +92,7 @@ impl<E: NodeEnv> ClusterState<E> {
             deadline: Some(self.env.now().after(AGREEMENT_TIMEOUT)),
             request: ReplicaRequest::SumLeaves { known_total: Some(0) },
         };
-        // After a failure the next check follows soon.
+        // After a failure the next check follows in 100 ms.
         let _ = self.send_request(node, request, RpcPurpose::KeyspaceCheck { keyspace, core });
     }
 

@@ -70,7 +70,7 @@ pub(super) struct StoredView {
 }
 
 impl StoredView {
-    /// A node that was standalone and is now in a cluster, or the other way round, keeps its
+    /// A node that was standalone and is now in a cluster, or the other way around, retains its
     /// keyspaces, but not its view of members and placement. `n`: replicas of a keyspace that was
     /// created on a standalone node.
     ///
@@ -98,10 +98,12 @@ impl StoredView {
             return Err(SnapshotError::OtherCluster.into());
         }
         let was_standalone = cluster.is_standalone();
-        let keyspaces =
-            snapshot::keyspaces(&bytes).map_err(SnapshotError::from)?.into_iter().map(|keyspace| {
-                // A standalone node limits N to 1. The older version lets the cluster's own definition
-                // win.
+        let keyspaces = snapshot::decode_keyspaces(&bytes)
+            .map_err(SnapshotError::from)?
+            .into_iter()
+            .map(|keyspace| {
+                // A standalone node limits N to 1. The older version lets the cluster's own
+                // definition win.
                 let is_limited = was_standalone && keyspace.n == 1;
                 let version = keyspace.version.saturating_sub(1);
                 match is_limited {

@@ -16,7 +16,7 @@ use coronet_ring::{NodeId, Topology};
 
 use super::{Cluster, ClusterState};
 use crate::node::state_file::TOPOLOGY_LOG;
-use crate::node::{NodeEnv, micros};
+use crate::node::{NodeEnv, to_micros};
 
 /// Outputs that wait for the disk; further inputs are dropped.
 const MAX_PENDING_OUTPUTS: usize = 64;
@@ -64,7 +64,7 @@ impl<E: NodeEnv> Cluster<E> {
             if let Some(state) = &output.save {
                 self.save_topology_log(state).await;
             }
-            self.update(|state| state.on_topology_output(output));
+            self.update_state(|state| state.on_topology_output(output));
         }
         self.inner.has_topology_task.set(false);
     }
@@ -78,8 +78,8 @@ impl<E: NodeEnv> Cluster<E> {
             if !is_reported {
                 is_reported = true;
                 env.log(&format!(
-                    "cannot store the topology log: {error}; retrying; until then this node takes no \
-                     part in changes of the cluster"
+                    "cannot store the topology log: {error}; retrying; until then this node \
+                     takes no part in changes of the cluster; check the disk"
                 ));
             }
             env.sleep(WRITE_RETRY_DELAY).await;
@@ -105,7 +105,7 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     pub(super) fn on_topology_message(&mut self, from: NodeId, message: &[u8]) {
-        let now = micros(self.env.now());
+        let now = to_micros(self.env.now());
         self.open_topology_log();
         let driver = &mut self.topology;
         let Some(log) = driver.log.as_mut().filter(|_| driver.outputs.len() < MAX_PENDING_OUTPUTS)
@@ -125,15 +125,15 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Initial nodes bootstrap the log with the first topology; nodes that join begin with an empty
     /// log.
     fn open_topology_log(&mut self) {
-        let is_standalone = self.config.bootstrap.fingerprint().is_standalone();
+        let is_standalone = self.config.is_standalone();
         if self.topology.log.is_some() || self.has_failed_topology_log || is_standalone {
             return;
         }
-        let Some(topology) = self.members.gossip.topology() else { return };
-        let me = self.config.me.id;
+        let Some(topology) = self.members.topology() else { return };
+        let me = self.config.node_id();
         let is_bootstrapping = self.config.bootstrap.joined.is_none() && topology.version() == 1;
         self.topology.log = Some(match topology.table().node(me) {
-            _ if is_bootstrapping => TopologyLog::found(me, topology.clone()),
+            _ if is_bootstrapping => TopologyLog::bootstrap(me, topology.clone()),
             // A node in the placement table has stored a log before, so that log is lost.
             Some(_) => TopologyLog::forgotten(me),
             None => TopologyLog::new(me),
@@ -149,8 +149,8 @@ impl<E: NodeEnv> ClusterState<E> {
         if let Some(log) = &mut self.topology.log
             && self.topology.outputs.len() < MAX_PENDING_OUTPUTS
         {
-            let is_alive = |node| members.is_alive(node, links, now);
-            let output = log.tick(micros(now), random, is_alive);
+            let output =
+                log.tick(to_micros(now), random, |node| members.is_alive(node, links, now));
             self.topology.push(output);
         }
         if now >= self.topology.next_proposal {
@@ -167,7 +167,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Ends the second stage of a change once every reachable node reads from the new replicas,
     /// and no leaving node has hints.
     fn finish_change(&mut self) {
-        let Some(topology) = self.members.gossip.topology() else { return };
+        let Some(topology) = self.members.topology() else { return };
         let has_hints = self.members.gossip.members_in_cleanup().next().is_some();
         if topology.is_settling()
             && !has_hints
@@ -175,14 +175,14 @@ impl<E: NodeEnv> ClusterState<E> {
             && self.is_placement_known()
         {
             let epoch = topology.table().epoch();
-            // Repeated until the topology shows its effect.
-            let _ = self.propose(&Command::Finish { epoch });
+            // The leader repeats the proposal until the topology shows its effect.
+            let _ = self.propose_command(&Command::Finish { epoch });
         }
     }
 
     /// Whether all reachable members choose replicas as this node does.
     pub(super) fn is_placement_known(&self) -> bool {
-        let Some(topology) = self.members.gossip.topology() else { return false };
+        let Some(topology) = self.members.topology() else { return false };
         let since = topology.placed_since();
         let now = self.env.now();
         self.members.gossip.members().all(|member| {
@@ -194,8 +194,8 @@ impl<E: NodeEnv> ClusterState<E> {
     ///
     /// # Errors
     /// When the command would not change the topology.
-    pub(super) fn propose(&mut self, command: &Command) -> Result<(), CommandError> {
-        let Some(known) = self.members.gossip.topology() else {
+    pub(super) fn propose_command(&mut self, command: &Command) -> Result<(), CommandError> {
+        let Some(known) = self.members.topology() else {
             return Err(CommandError::Outdated);
         };
         if let Some(log) = &mut self.topology.log {

@@ -27,7 +27,7 @@ impl<E: NodeEnv> ClusterState<E> {
         match command {
             ClusterCommand::View => {
                 let mut view = Vec::new();
-                self.members.gossip.snapshot(&mut view);
+                self.members.gossip.encode_snapshot(&mut view);
                 reply_to.send_ok(&self.env, |body| body.extend_from_slice(&view));
             }
             ClusterCommand::Change(encoded) => match Command::decode(encoded) {
@@ -42,7 +42,7 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     fn start_change(&mut self, reply_to: ReplyAddress, command: Command) {
-        if self.config.bootstrap.fingerprint().is_standalone() {
+        if self.config.is_standalone() {
             let text = "this node is standalone and no other can join it: to begin a cluster, set \
                         cluster.initial_nodes to its peer address";
             return reply_to.send_error(&self.env, ErrorCode::InvalidArgument, text);
@@ -51,7 +51,7 @@ impl<E: NodeEnv> ClusterState<E> {
             let text = format!("{MAX_PENDING_CHANGES} changes are already pending: retry later");
             return reply_to.send_error(&self.env, ErrorCode::Busy, &text);
         }
-        match self.propose(&command) {
+        match self.propose_command(&command) {
             Ok(()) => {
                 let deadline = self.env.now().after(CHANGE_TIMEOUT);
                 self.pending_changes.push(PendingChange { reply_to, command, deadline });
@@ -66,10 +66,10 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Replies to operators whose change has begun.
     pub(super) fn reply_to_changes(&mut self) {
-        let Some(topology) = self.members.gossip.topology() else { return };
+        let Some(topology) = self.members.topology() else { return };
         let env = &self.env;
         self.pending_changes.retain(|change| {
-            let has_begun = topology.shows_effect_of(&change.command);
+            let has_begun = topology.has_applied(&change.command);
             if has_begun {
                 change.reply_to.send_ok(env, |_| {});
             }
@@ -80,11 +80,11 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Proposes the pending changes again, because a proposal may be lost.
     pub(super) fn repeat_changes(&mut self) {
         for change in std::mem::take(&mut self.pending_changes) {
-            if let Err(error) = self.propose(&change.command) {
+            if let Err(error) = self.propose_command(&change.command) {
                 self.refuse_change(change.reply_to, &error);
             } else if self.env.now() >= change.deadline {
-                let text = "the change may still begin: a majority of the nodes that vote on changes \
-                            does not answer; see `coronet cluster status`";
+                let text = "the change may still begin: a majority of the nodes that vote on \
+                            changes does not respond; see `coronet cluster status`";
                 change.reply_to.send_error(&self.env, ErrorCode::InDoubt, text);
             } else {
                 self.pending_changes.push(change);

@@ -20,7 +20,7 @@ use super::ClusterState;
 use super::copies::{Copies, PartitionCopy};
 use crate::node::NodeEnv;
 
-/// Time for writes to arrive that were in flight when the last node learned of the new replicas.
+/// Grace period for writes that were in flight when the last node learned of the new replicas.
 const START_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -52,7 +52,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Called about every 50 ms.
     pub(super) fn tick_transfer(&mut self) {
         let now = self.env.now();
-        let Some(topology) = self.members.gossip.topology() else { return };
+        let Some(topology) = self.members.topology() else { return };
         let Some(epoch) = topology.target().map(|target| target.epoch()) else {
             self.transfer.remaining = 0;
             return self.transfer.copies.cancel_all();
@@ -64,7 +64,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.transfer.fetched_bytes = 0;
             self.transfer.copies.cancel_all();
         }
-        let unfilled = topology.unfilled(self.config.me.id);
+        let unfilled = topology.unfilled(self.config.node_id());
         self.transfer.remaining = unfilled.difference(&self.transfer.filled).count();
         if unfilled.is_empty() || !self.cleanup.is_done(topology) {
             return;
@@ -76,7 +76,7 @@ impl<E: NodeEnv> ClusterState<E> {
             return;
         }
         let Transfer { filled, copies, .. } = &self.transfer;
-        let room = copies.room(|node| self.members.can_be_source(node));
+        let room = copies.count_free_slots(|node| self.members.can_be_source(node));
         let unplanned =
             unfilled.difference(filled).copied().filter(|partition| !copies.contains(*partition));
         for partition in unplanned.take(room).collect::<Vec<_>>() {
@@ -89,10 +89,10 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Plans one copy from every old replica, for each keyspace in which this node gains the
     /// partition. A single source may lack writes that others have acknowledged.
     fn plan_copies(&self, partition: PartitionId) -> Vec<PartitionCopy> {
-        let Some(topology) = self.members.gossip.topology() else { return Vec::new() };
-        let me = self.config.me.id;
+        let Some(topology) = self.members.topology() else { return Vec::new() };
+        let me = self.config.node_id();
         let mut copies = Vec::new();
-        for (keyspace, n) in self.keyspace_replicas() {
+        for (keyspace, n) in self.list_keyspace_replicas() {
             for source in find_sources(topology, partition, n, me) {
                 copies.push(PartitionCopy { partition, keyspace, source });
             }
@@ -101,7 +101,7 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// All keyspaces with their N.
-    pub(super) fn keyspace_replicas(&self) -> Vec<(KeyspaceId, u8)> {
+    pub(super) fn list_keyspace_replicas(&self) -> Vec<(KeyspaceId, u8)> {
         let defined = self.members.gossip.keyspaces();
         let mut keyspaces: Vec<_> = defined.map(|keyspace| (keyspace.id(), keyspace.n)).collect();
         if self.members.gossip.keyspace(KeyspaceId::DEFAULT).is_none() {
@@ -114,23 +114,24 @@ impl<E: NodeEnv> ClusterState<E> {
     /// replica, unless the operator declares it lost.
     pub(super) fn continue_transfer(&mut self) {
         self.transfer.filled.extend(self.transfer.copies.take_copied());
-        let is_reachable = |node| self.members.can_be_source(node);
-        for copy in self.transfer.copies.start(self.env.now(), is_reachable) {
+        let copies = &mut self.transfer.copies;
+        for copy in copies.start_due_copies(self.env.now(), |node| self.members.can_be_source(node))
+        {
             self.copy_partition(copy, Pull::Transfer);
         }
     }
 
     /// Proposes the copied partitions to the topology log until the topology shows them as filled.
     pub(super) fn report_filled_partitions(&mut self) {
-        let Some(topology) = self.members.gossip.topology() else { return };
-        let node = self.config.me.id;
+        let Some(topology) = self.members.topology() else { return };
+        let node = self.config.node_id();
         let epoch = self.transfer.epoch;
         let unfilled = topology.unfilled(node);
         let partitions: BTreeSet<_> =
             self.transfer.filled.intersection(&unfilled).copied().collect();
         if !partitions.is_empty() {
             // An error means that the change has been canceled.
-            let _ = self.propose(&Command::Filled { epoch, node, partitions });
+            let _ = self.propose_command(&Command::Filled { epoch, node, partitions });
         }
     }
 }

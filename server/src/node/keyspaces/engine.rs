@@ -26,7 +26,7 @@ const MIN_MEMTABLE_BYTES: usize = 64 << 10;
 const TTL: &str = "ttl";
 /// Option: length of the key prefixes that are added to the filters, in bytes.
 const FILTER_PREFIX: &str = "filter_prefix";
-const MAX_FILTER_PREFIX: u32 = 256;
+const MAX_USER_PREFIX_BYTES: u32 = 256;
 /// Engine keys begin with the partition.
 const PARTITION_BYTES: u32 = 2;
 
@@ -47,7 +47,7 @@ pub struct EngineSettings {
     pub memtable_bytes: Option<usize>,
     /// Lifetime of a key after its newest write.
     pub ttl: Option<Duration>,
-    /// Prefix length in the filters, in bytes of the user key; 0 turns them off.
+    /// Prefix length in the filters, in bytes of the user key; 0 turns prefix filters off.
     pub filter_prefix: Option<u32>,
 }
 
@@ -126,15 +126,17 @@ fn parse_blob_threshold(text: &str) -> Result<usize, String> {
 }
 
 fn parse_prefix_bytes(text: &str) -> Result<u32, String> {
-    let bytes = text.parse().ok().filter(|bytes| *bytes <= MAX_FILTER_PREFIX);
+    let bytes = text.parse().ok().filter(|bytes| *bytes <= MAX_USER_PREFIX_BYTES);
     bytes.ok_or_else(|| {
         format!(
-            "{FILTER_PREFIX} is `{text}`, use a number of bytes from 0 (off) to {MAX_FILTER_PREFIX}"
+            "{FILTER_PREFIX} is `{text}`, use a number of bytes from 0 (off) to \
+             {MAX_USER_PREFIX_BYTES}"
         )
     })
 }
 
-const _: () = assert!(MAX_FILTER_PREFIX + PARTITION_BYTES <= coronet_lsm::MAX_FILTER_PREFIX_BYTES);
+const _: () =
+    assert!(MAX_USER_PREFIX_BYTES + PARTITION_BYTES <= coronet_lsm::MAX_FILTER_PREFIX_BYTES);
 
 fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("{TTL} is `{text}`, use a number above 0 with ms, s, m, h or d");
@@ -150,25 +152,25 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 mod tests {
     use super::*;
 
-    fn parse(name: &str, value: &str) -> Result<EngineSettings, String> {
+    fn parse_option(name: &str, value: &str) -> Result<EngineSettings, String> {
         EngineSettings::parse(&[(name.to_owned(), value.to_owned())])
     }
 
     #[test]
     fn valid_options_parse_and_invalid_ones_fail() {
-        let policy = parse("compaction", "tiered(fanout=6)").unwrap().policy.unwrap();
+        let policy = parse_option("compaction", "tiered(fanout=6)").unwrap().policy.unwrap();
         assert!(policy.to_string().starts_with("tiered(fanout=6"), "{policy}");
-        let codecs = parse("compression", "none/lz4/zstd").unwrap().compression.unwrap();
+        let codecs = parse_option("compression", "none/lz4/zstd").unwrap().compression.unwrap();
         assert_eq!(codecs[..3], [Codec::None, Codec::Lz4, Codec::Zstd]);
         assert!(codecs[3..].iter().all(|codec| *codec == Codec::Zstd));
-        assert_eq!(parse("filter_bits", "16").unwrap().filter_bits, Some(16));
-        assert_eq!(parse("memtable", "2MiB").unwrap().memtable_bytes, Some(2 << 20));
+        assert_eq!(parse_option("filter_bits", "16").unwrap().filter_bits, Some(16));
+        assert_eq!(parse_option("memtable", "2MiB").unwrap().memtable_bytes, Some(2 << 20));
         for (text, seconds) in [("90s", 90), ("2m", 120), ("1h", 3600), ("1d", 86_400)] {
-            assert_eq!(parse("ttl", text).unwrap().ttl, Some(Duration::from_secs(seconds)));
+            assert_eq!(parse_option("ttl", text).unwrap().ttl, Some(Duration::from_secs(seconds)));
         }
-        assert_eq!(parse("ttl", "5ms").unwrap().ttl, Some(Duration::from_millis(5)));
+        assert_eq!(parse_option("ttl", "5ms").unwrap().ttl, Some(Duration::from_millis(5)));
         for (text, bytes) in [("off", 0), ("0", 0), ("512", 512), ("4KiB", 4096)] {
-            assert_eq!(parse("blob_threshold", text).unwrap().blob_threshold, Some(bytes));
+            assert_eq!(parse_option("blob_threshold", text).unwrap().blob_threshold, Some(bytes));
         }
         for (name, value) in [
             ("compaction", ""),
@@ -190,11 +192,11 @@ mod tests {
             ("filter_prefix", "x"),
             ("tll", "5s"),
         ] {
-            let error = parse(name, value).unwrap_err();
+            let error = parse_option(name, value).unwrap_err();
             assert!(!error.is_empty(), "{name}={value}");
         }
         for (text, engine, can_filter) in [("0", 0, false), ("4", 6, true), ("256", 258, false)] {
-            let settings = parse("filter_prefix", text).unwrap();
+            let settings = parse_option("filter_prefix", text).unwrap();
             assert_eq!(settings.filter_prefix_bytes(), Some(engine));
             assert_eq!(settings.can_filter(b"user/"), can_filter);
             assert!(!settings.can_filter(b"usr"));

@@ -11,7 +11,7 @@ use coronet_net::codec::{KeyspaceInfo, KeyspaceReply};
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{CoreId, KeyspaceId};
 
-use super::settings::keyspace_info;
+use super::settings::to_keyspace_info;
 use crate::node::message::{DefinitionResult, ReplyAddress};
 use crate::node::{CoreMessage, NodeEnv};
 
@@ -41,14 +41,14 @@ struct SaveState {
 
 impl SaveTracker {
     /// Requests a save and returns its number.
-    pub fn request(&mut self) -> u64 {
+    pub fn request_save(&mut self) -> u64 {
         self.has_changes = true;
         self.last_started + 1
     }
 
     /// Starts a save, unless there is nothing to save or another save is in progress. The caller
     /// reports its end to [`Save::finish`].
-    pub fn start(&mut self) -> Option<Save> {
+    pub fn start_save(&mut self) -> Option<Save> {
         let state = self.state.get();
         if !self.has_changes || state.is_in_progress {
             return None;
@@ -114,11 +114,11 @@ impl<E: NodeEnv> Rollout<E> {
         }
     }
 
-    /// Sends a definition to all data cores.
-    pub fn deploy(&mut self, definition: KeyspaceDefinition) {
+    /// Sends a definition to all data cores, and again every second until they serve it.
+    pub fn deploy_definition(&mut self, definition: KeyspaceDefinition) {
         let pending_cores: BTreeSet<CoreId> = (0..self.cores).map(CoreId).collect();
         let deployment = Deployment { definition, pending_cores, error: None };
-        deployment.send(&self.env);
+        deployment.send_definition(&self.env);
         self.deployments.insert(deployment.definition.id(), deployment);
     }
 
@@ -137,7 +137,8 @@ impl<E: NodeEnv> Rollout<E> {
                 if deployment.error.as_ref() != Some(&error) {
                     self.env.log(&format!(
                         "{core} cannot serve keyspace {name}: {error}; retrying; clients cannot \
-                         use the keyspace on this core until then"
+                         use the keyspace on this core until then; check the disk and the \
+                         keyspace's settings"
                     ));
                 }
                 deployment.error = Some(error);
@@ -155,22 +156,22 @@ impl<E: NodeEnv> Rollout<E> {
         let now = self.env.now();
         if now >= self.next_resend {
             self.next_resend = now.after(RESEND_INTERVAL);
-            self.deployments.values().for_each(|deployment| deployment.send(&self.env));
+            self.deployments.values().for_each(|deployment| deployment.send_definition(&self.env));
         }
         let env = &self.env;
         let deployments = &self.deployments;
         self.clients.retain(|client| {
             let Some(deployment) = deployments.get(&client.keyspace) else { return false };
             if deployment.pending_cores.is_empty() && client.save <= saves.last_durable() {
-                let keyspaces = vec![keyspace_info(&deployment.definition)];
+                let keyspaces = vec![to_keyspace_info(&deployment.definition)];
                 reply_keyspaces(env, client.reply_to, keyspaces);
                 return false;
             }
             if now < client.deadline {
                 return true;
             }
-            let timeout = "a core or the disk did not finish in time; the change is still being \
-                           applied";
+            let timeout = "a core or the disk did not finish within 8 s; the change is still \
+                           being applied: repeat the request";
             let error = deployment.error.as_deref().unwrap_or(timeout);
             client.reply_to.send_error(env, ErrorCode::Internal, error);
             false
@@ -179,7 +180,7 @@ impl<E: NodeEnv> Rollout<E> {
 }
 
 impl Deployment {
-    fn send<E: NodeEnv>(&self, env: &E) {
+    fn send_definition<E: NodeEnv>(&self, env: &E) {
         for core in &self.pending_cores {
             env.send(*core, CoreMessage::DefineKeyspace(Box::new(self.definition.clone())));
         }

@@ -56,7 +56,10 @@ pub fn alter_definition(
 ) -> Result<KeyspaceDefinition, String> {
     for (_, value) in request.settings.iter().filter(|(name, _)| name == "n") {
         if parse_number("n", value)? != present.n {
-            return Err(format!("n is {} and cannot be changed", present.n));
+            return Err(format!(
+                "n is {} and cannot be changed: create another keyspace",
+                present.n
+            ));
         }
     }
     let mut keyspace = present.clone();
@@ -133,7 +136,7 @@ pub fn has_same_settings(a: &KeyspaceDefinition, b: &KeyspaceDefinition) -> bool
     (a.n, a.r, a.w, a.conflicts, &a.options) == (b.n, b.r, b.w, b.conflicts, &b.options)
 }
 
-pub fn keyspace_info(keyspace: &KeyspaceDefinition) -> KeyspaceInfo {
+pub fn to_keyspace_info(keyspace: &KeyspaceDefinition) -> KeyspaceInfo {
     let conflicts = match keyspace.conflicts {
         Conflicts::Siblings => SIBLINGS,
         Conflicts::LastWriteWins => LAST_WRITE_WINS,
@@ -160,48 +163,55 @@ mod tests {
 
     use super::*;
 
-    fn command(action: KeyspaceAction, name: &str, settings: &[(&str, &str)]) -> KeyspaceCommand {
+    fn build_command(
+        action: KeyspaceAction,
+        name: &str,
+        settings: &[(&str, &str)],
+    ) -> KeyspaceCommand {
         let settings = settings.iter().map(|(name, value)| ((*name).into(), (*value).into()));
         KeyspaceCommand { action, name: name.to_owned(), settings: settings.collect() }
     }
 
-    fn create(name: &str, settings: &[(&str, &str)]) -> Result<KeyspaceDefinition, String> {
-        create_definition(&command(KeyspaceAction::Create, name, settings), 3, 5)
+    fn create_keyspace(
+        name: &str,
+        settings: &[(&str, &str)],
+    ) -> Result<KeyspaceDefinition, String> {
+        create_definition(&build_command(KeyspaceAction::Create, name, settings), 3, 5)
     }
 
-    fn alter(
+    fn alter_keyspace(
         present: &KeyspaceDefinition,
         settings: &[(&str, &str)],
     ) -> Result<KeyspaceDefinition, String> {
-        alter_definition(&command(KeyspaceAction::Alter, &present.name, settings), present)
+        alter_definition(&build_command(KeyspaceAction::Alter, &present.name, settings), present)
     }
 
     #[test]
-    fn settings_round_trip() {
-        let plain = create("carts", &[]).unwrap();
+    fn listed_settings_recreate_the_same_keyspace() {
+        let plain = create_keyspace("carts", &[]).unwrap();
         assert_eq!(plain.n, 3);
         assert_eq!(plain.r, 2);
         assert_eq!(plain.w, 2);
         let requested =
             [("n", "5"), ("r", "one"), ("w", "all"), ("conflicts", "lww"), ("ttl", "1h")];
-        let keyspace = create("carts", &requested).unwrap();
-        let listed = keyspace_info(&keyspace);
+        let keyspace = create_keyspace("carts", &requested).unwrap();
+        let listed = to_keyspace_info(&keyspace);
         let listed: Vec<_> =
             listed.settings.iter().map(|(a, b)| (a.as_str(), b.as_str())).collect();
         let expected = [("n", "5"), ("r", "1"), ("w", "5"), ("conflicts", "lww"), ("ttl", "1h")];
         assert_eq!(listed, expected);
-        assert!(has_same_settings(&create("carts", &listed).unwrap(), &keyspace));
+        assert!(has_same_settings(&create_keyspace("carts", &listed).unwrap(), &keyspace));
     }
 
     #[test]
-    fn alter_keeps_other_settings_and_empty_value_restores_default() {
-        let present = create("carts", &[("ttl", "1h"), ("r", "1")]).unwrap();
-        let now = alter(&present, &[("compaction", "tiered"), ("ttl", "")]).unwrap();
+    fn alter_preserves_other_settings_and_empty_value_restores_default() {
+        let present = create_keyspace("carts", &[("ttl", "1h"), ("r", "1")]).unwrap();
+        let now = alter_keyspace(&present, &[("compaction", "tiered"), ("ttl", "")]).unwrap();
         assert_eq!(now.r, 1);
         assert_eq!(now.options.len(), 1);
         assert_eq!(now.options[0].0, "compaction");
-        assert_eq!(alter(&present, &[("n", "3"), ("r", "")]).unwrap().r, 2);
-        assert!(alter(&present, &[("n", "2")]).unwrap_err().contains("n is 3 and cannot"));
+        assert_eq!(alter_keyspace(&present, &[("n", "3"), ("r", "")]).unwrap().r, 2);
+        assert!(alter_keyspace(&present, &[("n", "2")]).unwrap_err().contains("n is 3 and cannot"));
     }
 
     #[test]
@@ -218,10 +228,10 @@ mod tests {
             [("compaction", "best")],
             [("color", "red")],
         ] {
-            assert!(create("carts", &settings).is_err(), "{settings:?}");
+            assert!(create_keyspace("carts", &settings).is_err(), "{settings:?}");
         }
         for name in ["", "a b", "käse"] {
-            assert!(create(name, &[]).is_err(), "{name:?}");
+            assert!(create_keyspace(name, &[]).is_err(), "{name:?}");
         }
     }
 }

@@ -77,15 +77,22 @@ impl Collector {
         !self.waiting.is_empty() && (self.pending_cores.is_empty() || now >= self.deadline)
     }
 
-    pub fn reply(&mut self, env: &impl NodeEnv, cluster: &ClusterReport, health: &Health) {
+    pub fn send_replies(&mut self, env: &impl NodeEnv, cluster: &ClusterReport, health: &Health) {
         let mut cores = std::mem::take(&mut self.reports);
         cores.sort_by_key(|report| report.core);
-        let status = status::summarize(&cores, cluster, health);
+        let status = status::summarize_reports(&cores, cluster, health);
         let mut metrics = None;
         for (reply_to, kind) in self.waiting.drain(..) {
             if kind == ReportKind::Metrics {
-                let render =
-                    || metrics::render(&cores, cluster, health, &status, env.certificate_expiry());
+                let render = || {
+                    metrics::render_metrics(
+                        &cores,
+                        cluster,
+                        health,
+                        &status,
+                        env.certificate_expiry(),
+                    )
+                };
                 send_text(env, &reply_to, metrics.get_or_insert_with(render));
             } else {
                 send_text(env, &reply_to, &status.to_json());

@@ -17,21 +17,21 @@ pub(super) struct Exposition {
     family: String,
 }
 
-pub(super) fn seconds(micros: u64) -> f64 {
+pub(super) fn to_seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }
 
 // Writing to a `String` cannot fail.
 impl Exposition {
-    pub fn counter(&mut self, name: &str, help: &str) -> &mut Self {
+    pub fn start_counter(&mut self, name: &str, help: &str) -> &mut Self {
         self.start_family(format!("coronet_{name}_total"), "counter", help)
     }
 
-    pub fn gauge(&mut self, name: &str, help: &str) -> &mut Self {
+    pub fn start_gauge(&mut self, name: &str, help: &str) -> &mut Self {
         self.start_family(format!("coronet_{name}"), "gauge", help)
     }
 
-    pub fn histogram(&mut self, name: &str, help: &str) -> &mut Self {
+    pub fn start_histogram(&mut self, name: &str, help: &str) -> &mut Self {
         self.start_family(format!("coronet_{name}"), "histogram", help)
     }
 
@@ -42,11 +42,11 @@ impl Exposition {
     }
 
     /// Writes the only sample of the current family.
-    pub fn set(&mut self, value: impl Display) {
-        self.add(&[], value);
+    pub fn set_value(&mut self, value: impl Display) {
+        self.add_sample(&[], value);
     }
 
-    pub fn add(&mut self, labels: &Labels<'_>, value: impl Display) {
+    pub fn add_sample(&mut self, labels: &Labels<'_>, value: impl Display) {
         self.write_sample("", labels, value);
     }
 
@@ -54,11 +54,11 @@ impl Exposition {
         for bound in BUCKET_EXPONENTS.map(|exponent| 1 << exponent) {
             let below = latency.buckets().take_while(|(last, _)| *last < bound);
             let count: u64 = below.map(|(_, count)| count).sum();
-            let bound = seconds(bound).to_string();
+            let bound = to_seconds(bound).to_string();
             self.write_sample("_bucket", &[labels, &[("le", &bound)]].concat(), count);
         }
         self.write_sample("_bucket", &[labels, &[("le", "+Inf")]].concat(), latency.count());
-        self.write_sample("_sum", labels, seconds(sum_micros));
+        self.write_sample("_sum", labels, to_seconds(sum_micros));
         self.write_sample("_count", labels, latency.count());
     }
 
@@ -78,7 +78,7 @@ impl Exposition {
         let _ = writeln!(self.text, "{} {value}", if labels.is_empty() { "" } else { "}" });
     }
 
-    pub fn finish(self) -> String {
+    pub fn into_text(self) -> String {
         self.text
     }
 }

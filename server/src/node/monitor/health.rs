@@ -11,7 +11,7 @@ use super::report::ClusterHealth;
 /// How long a node that starts waits for links to all others. Without this wait, a rolling restart
 /// could stop the only node that it has reached.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A load balancer checks readiness more often than this.
+/// A load balancer checks readiness at least once per minute.
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The state of a data core, the worst last.
@@ -107,7 +107,7 @@ impl Health {
         self.last_probe.is_some_and(|last| now.since(last) < MAX_PROBE_INTERVAL)
     }
 
-    /// Fails only for what a restart may cure.
+    /// Reports only failures that a restart may cure.
     pub fn liveness(&self) -> &'static str {
         match self.cores.iter().max() {
             Some(CoreCondition::Stuck) => "a data core makes no progress: check its CPU and disk",
@@ -144,7 +144,7 @@ impl Health {
 mod tests {
     use super::*;
 
-    fn cluster(reachable_nodes: usize) -> ClusterHealth {
+    fn build_cluster_health(reachable_nodes: usize) -> ClusterHealth {
         let empty = ClusterHealth::default();
         ClusterHealth { topology_version: 1, nodes: 3, reachable_nodes, replicas: 3, ..empty }
     }
@@ -154,13 +154,13 @@ mod tests {
         let mut health = Health::new(1, Nanos(0));
         health.set_condition(CoreId(0), CoreCondition::Serving);
         for (reachable, expected) in [(2, "starting"), (3, HEALTHY), (2, HEALTHY), (1, "too few")] {
-            health.tick(cluster(reachable), Nanos(0));
+            health.tick(build_cluster_health(reachable), Nanos(0));
             assert!(health.readiness().starts_with(expected), "{}", health.readiness());
             assert_eq!(health.liveness(), HEALTHY);
         }
         let mut health = Health::new(1, Nanos(0));
         health.set_condition(CoreId(0), CoreCondition::Serving);
-        health.tick(cluster(2), Nanos(0).after(CONNECT_TIMEOUT));
+        health.tick(build_cluster_health(2), Nanos(0).after(CONNECT_TIMEOUT));
         assert_eq!(health.readiness(), HEALTHY);
     }
 
@@ -175,7 +175,8 @@ mod tests {
             (3, false, HEALTHY),
             (3, true, HEALTHY),
         ] {
-            health.tick(ClusterHealth { is_rebuilding, ..cluster(reachable) }, Nanos(0));
+            health
+                .tick(ClusterHealth { is_rebuilding, ..build_cluster_health(reachable) }, Nanos(0));
             assert!(health.readiness().starts_with(expected), "{}", health.readiness());
         }
     }
@@ -186,8 +187,10 @@ mod tests {
         for (now, topology_version, has_converged) in
             [(1, 1, true), (10, 2, false), (17, 2, true), (99, 2, true)]
         {
-            health
-                .tick(ClusterHealth { topology_version, has_converged, ..cluster(3) }, Nanos(now));
+            health.tick(
+                ClusterHealth { topology_version, has_converged, ..build_cluster_health(3) },
+                Nanos(now),
+            );
         }
         assert_eq!((health.convergence.as_nanos(), health.topology_changes), (7, 1));
     }

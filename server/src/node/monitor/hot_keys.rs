@@ -12,10 +12,10 @@ use coronet_ring::{KeyspaceId, key_hash};
 const MAX_COUNTED_KEYS: usize = 128;
 pub(super) const MAX_REPORTED_KEYS: usize = 10;
 const MAX_NAME_BYTES: usize = 128;
-/// Above this number of samples in a tick of 50 ms, the sampler takes half as many.
+/// After 64 samples in a tick of 50 ms, the sampler halves its rate.
 const MAX_SAMPLES_PER_TICK: u32 = 64;
 const MAX_SAMPLE_INTERVAL: u32 = 1 << 16;
-/// A key that was sampled less often may have been sampled by chance.
+/// A key with fewer than 3 samples may have been sampled by chance.
 const MIN_SAMPLES: u64 = 3;
 const LARGE_VALUE_LIFETIME: Duration = Duration::from_secs(3600);
 
@@ -41,7 +41,7 @@ impl Default for Sampler {
 impl Sampler {
     /// The weight of the next request, if it is in the sample.
     #[inline]
-    pub fn sample(&mut self) -> Option<u32> {
+    pub fn sample_request(&mut self) -> Option<u32> {
         self.remaining -= 1;
         if self.remaining > 0 {
             return None;
@@ -110,6 +110,12 @@ pub(crate) struct CountedKey {
     pub latency: Histogram,
 }
 
+impl CountedKey {
+    fn is_significant(&self) -> bool {
+        self.samples >= MIN_SAMPLES.min(self.requests)
+    }
+}
+
 /// The Space-Saving algorithm: a new key replaces the one with the lowest rank, and inherits it.
 #[derive(Debug, Default)]
 struct Window {
@@ -119,11 +125,11 @@ struct Window {
 }
 
 impl Window {
-    fn find(&self, id: NonZeroU64) -> Option<usize> {
+    fn find_key(&self, id: NonZeroU64) -> Option<usize> {
         self.ranks.iter().position(|(known, _)| *known == id)
     }
 
-    fn admit(&mut self, name: KeyName) -> usize {
+    fn admit_key(&mut self, name: KeyName) -> usize {
         let key = CountedKey { name, requests: 0, samples: 0, latency: Histogram::default() };
         if self.keys.len() < MAX_COUNTED_KEYS {
             self.ranks.push((name.id, 0));
@@ -146,7 +152,7 @@ impl HotKeys {
     pub fn record(&mut self, keyspace: KeyspaceId, key: &[u8], weight: u32) -> NonZeroU64 {
         let name = KeyName::new(keyspace, key);
         let window = &mut self.0[0];
-        let at = window.find(name.id).unwrap_or_else(|| window.admit(name));
+        let at = window.find_key(name.id).unwrap_or_else(|| window.admit_key(name));
         window.ranks[at].1 += u64::from(weight);
         window.keys[at].requests += u64::from(weight);
         window.keys[at].samples += 1;
@@ -155,7 +161,7 @@ impl HotKeys {
 
     pub fn record_latency(&mut self, id: NonZeroU64, micros: u64) {
         for window in &mut self.0 {
-            if let Some(at) = window.find(id) {
+            if let Some(at) = window.find_key(id) {
                 return window.keys[at].latency.record(micros);
             }
         }
@@ -168,11 +174,10 @@ impl HotKeys {
     }
 
     /// The most requested keys of each window; a key may appear twice.
-    pub fn candidates(&self) -> Vec<CountedKey> {
-        let is_known = |key: &&CountedKey| key.samples >= MIN_SAMPLES.min(key.requests);
+    pub fn list_candidates(&self) -> Vec<CountedKey> {
         let mut found = Vec::new();
         for window in &self.0 {
-            let mut keys: Vec<_> = window.keys.iter().filter(is_known).collect();
+            let mut keys: Vec<_> = window.keys.iter().filter(|key| key.is_significant()).collect();
             keys.sort_by_key(|key| std::cmp::Reverse(key.requests));
             found.extend(keys.into_iter().take(2 * MAX_REPORTED_KEYS).cloned());
         }
@@ -224,7 +229,7 @@ mod tests {
         let mut hot = HotKeys::default();
         let mut samples = 0;
         for n in 0..1_000_000_u32 {
-            if let Some(weight) = sampler.sample() {
+            if let Some(weight) = sampler.sample_request() {
                 let key = if n % 16 == 5 { *b"hot!" } else { n.to_le_bytes() };
                 hot.record(KeyspaceId::DEFAULT, &key, weight);
                 samples += 1;
@@ -236,13 +241,13 @@ mod tests {
         assert!(samples < 7000, "{samples}");
         assert_eq!(hot.0[0].keys.len(), MAX_COUNTED_KEYS);
         hot.start_window();
-        let found = &hot.candidates()[0];
+        let found = &hot.list_candidates()[0];
         assert_eq!(found.name.to_string(), "hot!");
         assert!((50_000..75_000).contains(&found.requests), "{}", found.requests);
         hot.start_window();
-        assert!(hot.candidates().is_empty());
+        assert!(hot.list_candidates().is_empty());
         (0..20).for_each(|_| sampler.tick());
-        assert_eq!(sampler.sample(), Some(1), "a quiet core counts every request");
+        assert_eq!(sampler.sample_request(), Some(1), "a quiet core counts every request");
     }
 
     #[test]

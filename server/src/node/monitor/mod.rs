@@ -11,8 +11,8 @@
 //! that are stuck, because that is when operators need the others most.
 //!
 //! Invariants: memory is bounded whatever keys, keyspaces and quorums clients name. Observing draws
-//! no randomness from the environment and sends no message unless asked, so it does not change a
-//! simulated history.
+//! no randomness from the environment and sends no message unless a client requests a report, so it
+//! does not change a simulated history.
 
 mod collector;
 mod exposition;

@@ -10,7 +10,7 @@ use coronet_ring::{CoreId, KeyspaceId, NodeId};
 use super::hot_keys::{CountedKey, LargestValues};
 use super::requests::RequestStats;
 use super::slow_log::SlowLog;
-use crate::node::counters::CoreStats;
+use crate::node::counters::{CoreStats, NodeStats};
 
 #[derive(Debug)]
 pub struct CoreReport {
@@ -24,6 +24,12 @@ pub struct CoreReport {
     pub(crate) largest: LargestValues,
     pub(crate) slow_log: SlowLog,
     pub(crate) hints: BTreeMap<NodeId, HintBacklog>,
+}
+
+impl CoreReport {
+    pub(super) fn node_stats(&self) -> &NodeStats {
+        &self.stats.node
+    }
 }
 
 /// The hints of one core for one target.
@@ -40,7 +46,7 @@ pub(crate) struct HintBacklog {
 pub(crate) struct ClusterHealth {
     /// 0 before the cluster is bootstrapped.
     pub topology_version: u64,
-    /// All reachable members have announced that they use this version.
+    /// All reachable members have announced that they use `topology_version`.
     pub has_converged: bool,
     pub is_removed: bool,
     /// This node restores lost data from other replicas.
@@ -68,8 +74,10 @@ pub(crate) struct ClusterReport {
 
 impl ClusterReport {
     pub fn counter(&self, name: &str) -> u64 {
-        let is_named = |(known, _): &&(String, u64)| known.strip_prefix("cluster.") == Some(name);
-        self.counters.iter().find(is_named).map_or(0, |(_, value)| *value)
+        self.counters
+            .iter()
+            .find(|(known, _)| known.strip_prefix("cluster.") == Some(name))
+            .map_or(0, |(_, value)| *value)
     }
 
     pub fn keyspace_name(&self, id: KeyspaceId) -> String {

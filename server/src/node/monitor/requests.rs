@@ -18,7 +18,7 @@ pub(super) struct RequestKind {
 }
 
 impl RequestKind {
-    pub fn quorum_name(&self) -> String {
+    pub fn format_quorum(&self) -> String {
         match Quorum(self.quorum) {
             Quorum::DEFAULT => "default".to_owned(),
             Quorum::MAJORITY => "quorum".to_owned(),
@@ -63,7 +63,7 @@ impl RequestStats {
     }
 
     /// Sums the latencies of all keyspaces since the node started.
-    pub fn latencies(&self) -> OpLatencies {
+    pub fn sum_latencies(&self) -> OpLatencies {
         let mut sum = OpLatencies::default();
         self.keyspaces.values().for_each(|keyspace| sum.add(&keyspace.latencies));
         sum

@@ -48,8 +48,8 @@ impl SlowLog {
             id => format!(" in keyspace {id}"),
         };
         Some(format!(
-            "slow request: {} \"{}\"{keyspace} took {} ms, result {}; {} slow requests on this core \
-             since the last such line; see coronet top, or repeat it with --explain",
+            "slow request: {} \"{}\"{keyspace} took {} ms, result {}; {} slow requests on this \
+             core since the last such line; see coronet top, or repeat it with --explain",
             op.name(),
             requests.tag.key,
             now.since(requests.arrived).as_millis(),

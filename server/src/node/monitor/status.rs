@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use coronet_lsm::EngineStats;
 use coronet_lsm::histogram::Histogram;
-use coronet_lsm::{self as lsm, EngineStats};
 use coronet_net::report::{
     HintStatus, HotKey, KeyspaceStatus, LargeValue, NodeStatus, OpStatus, RepairStatus, SlowRequest,
 };
@@ -12,9 +12,9 @@ use super::hot_keys::{CountedKey, MAX_REPORTED_KEYS};
 use super::slow_log::{MAX_SLOW_REQUESTS, SlowEntry};
 use super::{ClusterReport, CoreReport, Health, LargestValues, RequestResult};
 use crate::node::counters::TimedOp;
-use crate::node::micros;
+use crate::node::to_micros;
 
-pub(super) fn summarize(
+pub(super) fn summarize_reports(
     cores: &[CoreReport],
     cluster: &ClusterReport,
     health: &Health,
@@ -26,7 +26,7 @@ pub(super) fn summarize(
         uptime_seconds: cluster.now.since(health.started).as_secs(),
         readiness: health.readiness().to_owned(),
         data_cores: health.cores.len() as u64,
-        connections: cores.iter().map(|core| core.stats.node.connections).sum(),
+        connections: cores.iter().map(|core| core.node_stats().connections).sum(),
         ring: cluster.ring.clone(),
         members: cluster.members.clone(),
         requests: TimedOp::all().map(|op| sum_requests(cores, op)).collect(),
@@ -38,14 +38,14 @@ pub(super) fn summarize(
             bytes: cluster.counter("repair_bytes"),
             incomplete_partitions: cores
                 .iter()
-                .map(|core| core.stats.node.incomplete_partitions)
+                .map(|core| core.node_stats().incomplete_partitions)
                 .sum(),
         },
         keyspaces: sum_keyspaces(cores, cluster),
-        most_read: merge_hot_keys(cores, cluster, |core| &core.most_read),
-        most_written: merge_hot_keys(cores, cluster, |core| &core.most_written),
-        largest_values: merge_largest_values(cores, cluster),
-        slow_requests: merge_slow_logs(cores, cluster),
+        most_read: combine_hot_keys(cores, cluster, |core| &core.most_read),
+        most_written: combine_hot_keys(cores, cluster, |core| &core.most_written),
+        largest_values: combine_largest_values(cores, cluster),
+        slow_requests: combine_slow_logs(cores, cluster),
     }
 }
 
@@ -81,8 +81,9 @@ fn sum_hints(cores: &[CoreReport]) -> Vec<HintStatus> {
 fn sum_keyspaces(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<KeyspaceStatus> {
     let keyspaces = cluster.keyspaces.iter().map(|(id, name)| {
         let mut sum = EngineStats::default();
-        let parts =
-            cores.iter().filter_map(|core| core.stats.keyspaces.get(&lsm::KeyspaceId(id.0)));
+        let parts = cores
+            .iter()
+            .filter_map(|core| core.stats.keyspaces.get(&coronet_lsm::KeyspaceId(id.0)));
         parts.for_each(|part| sum.add(part));
         KeyspaceStatus {
             name: name.clone(),
@@ -95,24 +96,24 @@ fn sum_keyspaces(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<KeyspaceS
     keyspaces.collect()
 }
 
-fn merge_hot_keys(
+fn combine_hot_keys(
     cores: &[CoreReport],
     cluster: &ClusterReport,
     keys_of: fn(&CoreReport) -> &Vec<CountedKey>,
 ) -> Vec<HotKey> {
-    let mut merged = BTreeMap::new();
+    let mut combined = BTreeMap::new();
     for core in cores {
         for key in keys_of(core) {
             let first = || (0.0, key.name, Box::<Histogram>::default());
-            let (per_second, _, latency) = merged.entry(key.name.id).or_insert_with(first);
+            let (per_second, _, latency) = combined.entry(key.name.id).or_insert_with(first);
             *per_second += key.requests as f64 / core.window.as_secs_f64();
             latency.add(&key.latency);
         }
     }
-    let mut merged: Vec<_> = merged.into_values().collect();
-    merged.sort_by(|a, b| f64::total_cmp(&b.0, &a.0));
-    merged.truncate(MAX_REPORTED_KEYS);
-    let keys = merged.into_iter().map(|(per_second, name, latency)| HotKey {
+    let mut combined: Vec<_> = combined.into_values().collect();
+    combined.sort_by(|a, b| f64::total_cmp(&b.0, &a.0));
+    combined.truncate(MAX_REPORTED_KEYS);
+    let keys = combined.into_iter().map(|(per_second, name, latency)| HotKey {
         keyspace: cluster.keyspace_name(name.keyspace),
         key: name.to_string(),
         per_second,
@@ -121,10 +122,10 @@ fn merge_hot_keys(
     keys.collect()
 }
 
-fn merge_largest_values(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<LargeValue> {
-    let mut merged = LargestValues::default();
-    cores.iter().flat_map(|core| &core.largest.0).for_each(|value| merged.insert(*value));
-    let values = merged.0.iter().map(|value| LargeValue {
+fn combine_largest_values(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<LargeValue> {
+    let mut combined = LargestValues::default();
+    cores.iter().flat_map(|core| &core.largest.0).for_each(|value| combined.insert(*value));
+    let values = combined.0.iter().map(|value| LargeValue {
         keyspace: cluster.keyspace_name(value.name.keyspace),
         key: value.name.to_string(),
         bytes: value.bytes as u64,
@@ -132,7 +133,7 @@ fn merge_largest_values(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<La
     values.collect()
 }
 
-fn merge_slow_logs(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<SlowRequest> {
+fn combine_slow_logs(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<SlowRequest> {
     let mut entries: Vec<_> = cores.iter().flat_map(|core| &core.slow_log.entries).collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.answered));
     let describe = |SlowEntry { op, requests, answered }: &SlowEntry| SlowRequest {
@@ -141,7 +142,7 @@ fn merge_slow_logs(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<SlowReq
         keyspace: cluster.keyspace_name(requests.tag.keyspace),
         key: requests.tag.key.to_string(),
         result: requests.result.name().to_owned(),
-        micros: micros(*answered).saturating_sub(micros(requests.arrived)),
+        micros: to_micros(*answered).saturating_sub(to_micros(requests.arrived)),
         requests: requests.count.into(),
     };
     entries.into_iter().take(MAX_SLOW_REQUESTS).map(describe).collect()

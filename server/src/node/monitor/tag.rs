@@ -124,8 +124,12 @@ pub(crate) struct AnsweredRequests {
 impl AnsweredRequests {
     #[inline]
     pub fn can_include(&self, next: &AnsweredRequests) -> bool {
-        let kind =
-            |of: &Self| (of.op, of.arrived, of.tag.keyspace, of.tag.quorum, of.result, of.flags);
-        kind(self) == kind(next) && next.tag.sample.is_none()
+        self.op == next.op
+            && self.arrived == next.arrived
+            && self.tag.keyspace == next.tag.keyspace
+            && self.tag.quorum == next.tag.quorum
+            && self.result == next.result
+            && self.flags == next.flags
+            && next.tag.sample.is_none()
     }
 }

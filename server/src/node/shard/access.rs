@@ -19,11 +19,11 @@ use crate::node::access::{
 };
 use crate::node::{ConnId, NodeEnv, PendingReply};
 
-/// A failed login is answered this long after it arrived. That exceeds the time to hash a password,
+/// A failed login gets its reply 250 ms after it arrived. That exceeds the time to hash a password,
 /// so the time of the reply does not show whether the user exists.
 const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(250);
 
-/// Who uses a connection.
+/// The origin of a connection, and its user after the login.
 #[derive(Debug)]
 pub(super) struct ClientSession {
     origin: ClientOrigin,
@@ -141,7 +141,7 @@ impl<E: NodeEnv> AccessControl<E> {
         self.env.output_ready();
     }
 
-    /// Answers the pending login if it has succeeded; otherwise [`answer_failed_login`] does.
+    /// Answers the pending login if it has succeeded; otherwise [`reject_failed_login`] does.
     fn finish_login(&self, conn: &mut Connection, verdict: PasswordVerdict) {
         let Some(mut login) = conn.pending_login.take() else { return };
         // The users may have changed while the password was hashed.
@@ -154,7 +154,9 @@ impl<E: NodeEnv> AccessControl<E> {
             (PasswordVerdict::Busy, ..) => {
                 RequestError::new(ErrorCode::Busy, "too many logins wait: connect again later")
             }
-            _ => RequestError::new(ErrorCode::Unauthenticated, "wrong user or password"),
+            (PasswordVerdict::Correct | PasswordVerdict::Wrong, ..) => {
+                RequestError::new(ErrorCode::Unauthenticated, "wrong user or password")
+            }
         };
         self.log_refusal(conn, "login-failed", &login.user_name, &error.text);
         login.failure = Some(error);
@@ -234,7 +236,7 @@ impl<E: NodeEnv> AccessControl<E> {
 
 /// Answers a failed login once its delay has passed, and closes the connection. Returns whether it
 /// did.
-pub(super) fn answer_failed_login(conn: &mut Connection, now: Nanos) -> bool {
+pub(super) fn reject_failed_login(conn: &mut Connection, now: Nanos) -> bool {
     let Some(login) = conn.pending_login.as_ref().filter(|login| now >= login.fails_at) else {
         return false;
     };

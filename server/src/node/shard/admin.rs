@@ -5,7 +5,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use coronet_lsm as lsm;
 use coronet_lsm::env::TaskClass;
 use coronet_net::ErrorCode;
 
@@ -49,7 +48,7 @@ impl<E: NodeEnv> ShardInner<E> {
             },
             AdminTask::AcceptLoss => {
                 let ranges = self.engine.stats().quarantined_ranges;
-                self.drop_damaged_keys(|_, _, _| true).await.map_err(engine_error)?;
+                self.drop_damaged_keys(|_, _, _| true).await.map_err(to_admin_error)?;
                 Ok(vec![("accepted_ranges".into(), ranges)])
             }
             AdminTask::Checkpoint { name } => self.create_checkpoint(name).await,
@@ -58,37 +57,41 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             AdminTask::ListCheckpoints => self.list_checkpoints().await,
             AdminTask::RemoveCheckpoint { name } => {
-                let (_, target) = self.checkpoint_dirs(name)?;
-                if checkpoint::remove(&self.env, &target).await.map_err(internal_error)? {
+                let (_, target) = self.resolve_checkpoint_dirs(name)?;
+                if checkpoint::remove(&self.env, &target).await.map_err(to_internal_error)? {
                     return Ok(Vec::new());
                 }
                 let text = format!("this node has no checkpoint {name}: see coronet checkpoint ls");
                 Err((ErrorCode::InvalidArgument, text))
             }
             AdminTask::SealCheckpoint { name } => {
-                let (data_dir, target) = self.checkpoint_dirs(name)?;
-                CLUSTER_VIEW.copy(&self.env, &data_dir, &target).await.map_err(internal_error)?;
-                checkpoint::seal(&self.env, &data_dir, &target).await.map_err(internal_error)?;
+                let (data_dir, target) = self.resolve_checkpoint_dirs(name)?;
+                CLUSTER_VIEW
+                    .copy(&self.env, &data_dir, &target)
+                    .await
+                    .map_err(to_internal_error)?;
+                checkpoint::seal(&self.env, &data_dir, &target).await.map_err(to_internal_error)?;
                 Ok(Vec::new())
             }
         }
     }
 
     async fn create_checkpoint(&self, name: &str) -> AdminResult {
-        let (data_dir, target) = self.checkpoint_dirs(name)?;
-        // The engine has the same place in the checkpoint as in the data directory.
+        let (data_dir, target) = self.resolve_checkpoint_dirs(name)?;
+        // The engine has the same relative path in the checkpoint as in the data directory.
         let target = match self.engine_dir.strip_prefix(&data_dir) {
             Ok(relative) => target.join(relative),
             Err(_) => target,
         };
-        checkpoint::make_parents(&self.env, &target).await.map_err(internal_error)?;
-        // Copied first, because a horizon that is newer than the data would hide its ghosts.
+        checkpoint::make_parents(&self.env, &target).await.map_err(to_internal_error)?;
+        // Core 0 copies the horizon first, because a horizon that is newer than the data would hide
+        // its ghosts.
         if self.me.0 == 0 {
-            let (_, root) = self.checkpoint_dirs(name)?;
-            if HORIZON.read(&self.env, &root).await.map_err(internal_error)?.is_none()
-                && !checkpoint::is_sealed(&self.env, &root).await.map_err(internal_error)?
+            let (_, root) = self.resolve_checkpoint_dirs(name)?;
+            if HORIZON.read(&self.env, &root).await.map_err(to_internal_error)?.is_none()
+                && !checkpoint::is_sealed(&self.env, &root).await.map_err(to_internal_error)?
             {
-                HORIZON.copy(&self.env, &data_dir, &root).await.map_err(internal_error)?;
+                HORIZON.copy(&self.env, &data_dir, &root).await.map_err(to_internal_error)?;
             }
         }
         match self.engine.checkpoint(&target).await {
@@ -97,17 +100,17 @@ impl<E: NodeEnv> ShardInner<E> {
                 ("linked_bytes".into(), checkpoint.linked_bytes),
                 ("copied_bytes".into(), checkpoint.copied_bytes),
             ]),
-            Err(lsm::Error::Io { kind: io::ErrorKind::AlreadyExists, .. }) => {
+            Err(coronet_lsm::Error::Io { kind: io::ErrorKind::AlreadyExists, .. }) => {
                 Err(self.describe_existing_checkpoint(name).await)
             }
-            Err(error) => Err(engine_error(error)),
+            Err(error) => Err(to_admin_error(error)),
         }
     }
 
     async fn list_checkpoints(&self) -> AdminResult {
-        let (_, parent) = self.checkpoint_dirs("")?;
+        let (_, parent) = self.resolve_checkpoint_dirs("")?;
         let mut counters = Vec::new();
-        for found in checkpoint::list(&self.env, &parent).await.map_err(internal_error)? {
+        for found in checkpoint::list(&self.env, &parent).await.map_err(to_internal_error)? {
             counters.push((format!("bytes.{}", found.name), found.bytes));
             counters.push((format!("complete.{}", found.name), found.is_sealed.into()));
         }
@@ -117,7 +120,7 @@ impl<E: NodeEnv> ShardInner<E> {
     /// A client that repeats a request after a lost reply has to learn whether the first one
     /// succeeded.
     async fn describe_existing_checkpoint(&self, name: &str) -> AdminError {
-        let is_whole = match self.checkpoint_dirs(name) {
+        let is_whole = match self.resolve_checkpoint_dirs(name) {
             Ok((_, target)) => checkpoint::is_sealed(&self.env, &target).await.unwrap_or(false),
             Err(_) => false,
         };
@@ -133,20 +136,23 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// The data directory and the checkpoint's directory. The engine is in `DIR/gen-N/core-N`.
-    fn checkpoint_dirs(&self, name: &str) -> Result<(PathBuf, PathBuf), AdminError> {
+    fn resolve_checkpoint_dirs(&self, name: &str) -> Result<(PathBuf, PathBuf), AdminError> {
         let data_dir = self.engine_dir.parent().and_then(Path::parent).ok_or_else(|| {
             let dir = self.engine_dir.display();
-            (ErrorCode::Internal, format!("{dir} is not in the data directory of a node"))
+            (
+                ErrorCode::Internal,
+                format!("{dir} is not in the data directory of a node: report this as a bug"),
+            )
         })?;
         Ok((data_dir.to_owned(), checkpoint::dir(data_dir, name)))
     }
 }
 
-fn engine_error(error: lsm::Error) -> AdminError {
+fn to_admin_error(error: coronet_lsm::Error) -> AdminError {
     let error = RequestError::from(error);
     (error.code, error.text)
 }
 
-fn internal_error(error: impl Display) -> AdminError {
+fn to_internal_error(error: impl Display) -> AdminError {
     (ErrorCode::Internal, error.to_string())
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{LeafMask, Millis, ScanOptions, ScanRange, WriteBatch};
 use coronet_ring::anti_entropy::leaves::{
-    LEAVES, LeafSet, LeafSums, contribution, digest, leaf_of,
+    LEAVES, LeafSet, LeafSums, compute_contribution, compute_digest, leaf_of,
 };
 use coronet_ring::collection::garbage::has_garbage;
 use coronet_ring::coordinate::message::{
@@ -14,28 +14,28 @@ use coronet_ring::coordinate::message::{
 use coronet_ring::{Expiry, ObjectRef, PartitionId, key_hash};
 
 use super::keyspaces::OpenKeyspace;
-use super::list::{ENTRIES_PER_YIELD, scan_options};
-use super::reply::replica_error;
-use super::{ShardInner, user_key};
+use super::list::{ENTRIES_PER_YIELD, build_scan_options};
+use super::reply::to_replica_error;
+use super::{ShardInner, to_user_key};
 use crate::node::NodeEnv;
 
-/// A page ends once its entries reach this size.
-const PAGE_BYTES: usize = 64 << 10;
-/// A page ends once this much was read for it, so that the throttle of the session that requests
+/// A page ends once its entries reach 64 KiB.
+const MAX_PAGE_BYTES: usize = 64 << 10;
+/// A page ends once 1 MiB was read for it, so that the throttle of the session that requests
 /// the pages can limit the load on the disk.
-const PAGE_READ_BYTES: u64 = 1 << 20;
+const MAX_PAGE_READ_BYTES: u64 = 1 << 20;
 
 /// What the stored object of a key adds to the sum of its leaf. The next write of the key replaces
 /// it, see [`ShardInner::stage_object`].
-pub(super) fn stored_sum(engine_key: &[u8], stored: Option<&[u8]>) -> u64 {
-    contribution(key_hash(user_key(engine_key)), stored)
+pub(super) fn compute_stored_sum(engine_key: &[u8], stored: Option<&[u8]>) -> u64 {
+    compute_contribution(key_hash(to_user_key(engine_key)), stored)
 }
 
 /// Adds the difference that an object makes to the batch that stores it.
 fn update_sum(batch: &mut WriteBatch, engine_key: &[u8], object: &[u8], stored_sum: u64) {
     let Some((partition, key)) = engine_key.split_first_chunk::<2>() else { return };
     let hash = key_hash(key);
-    let difference = contribution(hash, Some(object)).wrapping_sub(stored_sum);
+    let difference = compute_contribution(hash, Some(object)).wrapping_sub(stored_sum);
     if difference != 0 {
         batch.add(u16::from_be_bytes(*partition), leaf_of(hash), difference);
     }
@@ -49,7 +49,7 @@ impl<E: NodeEnv> OpenKeyspace<E> {
 
 impl<E: NodeEnv> ShardInner<E> {
     /// Adds an object to a batch, with its part of the sums and its candidate for collection. An
-    /// empty object deletes the key. `stored_sum`: see [`stored_sum`].
+    /// empty object deletes the key. `stored_sum`: see [`compute_stored_sum`].
     ///
     /// Returns the expiry. It depends on the object, not on this node's clock or settings, so all
     /// replicas drop the object at the same time, and none restores it on another one.
@@ -71,11 +71,11 @@ impl<E: NodeEnv> ShardInner<E> {
             None => batch.put(key, bytes),
         }
         if expiry.is_some() && keyspace.settings.ttl.is_none() {
-            self.expiring.record(batch, keyspace.id, key);
+            self.expiring.record_write(batch, keyspace.id, key);
         }
         if !bytes.is_empty() && has_garbage(&object) {
             let digest = message::digest(bytes);
-            self.garbage.record(batch, (keyspace.id, key), digest, object.latest_hlc());
+            self.garbage.record_candidate(batch, (keyspace.id, key), digest, object.latest_hlc());
         }
         if object.is_deleted() {
             batch.accept_when_full();
@@ -105,7 +105,7 @@ impl<E: NodeEnv> ShardInner<E> {
         self.env.spawn(TaskClass::Background, async move {
             let page = shard.read_leaf_keys(&keyspace, partition, &leaves, after.as_deref()).await;
             let response = page.map_or_else(ReplicaResponse::Refused, ReplicaResponse::LeafKeys);
-            shard.respond(rpc_id, response);
+            shard.send_response(rpc_id, response);
         });
     }
 
@@ -125,7 +125,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut range = ScanRange::prefix(&partition.0.to_be_bytes());
         if let Some(after) = after {
             range.start.extend_from_slice(after);
-            range.start.push(0); // the smallest key behind it
+            range.start.push(0); // the smallest greater key
         }
         let now = self.engine.wall_micros() / 1000;
         // Damaged keys must not block the repair of other keys. But a partition's only replica must
@@ -133,23 +133,23 @@ impl<E: NodeEnv> ShardInner<E> {
         let include_quarantined =
             self.replica_sets.borrow().get(partition, keyspace.n).replicas.len() != 1;
         let leaves = to_leaf_mask(leaves);
-        let options = ScanOptions { include_quarantined, leaves, ..scan_options(range) };
+        let options = ScanOptions { include_quarantined, leaves, ..build_scan_options(range) };
         let scan = keyspace.tree.scan(options).await;
-        let mut scan = scan.map_err(|error| replica_error(&error))?;
+        let mut scan = scan.map_err(|error| to_replica_error(&error))?;
         let mut page = LeafKeysPage::default();
         let mut entry_bytes = 0;
         let mut entries_read = 0_u32;
         while let Some((engine_key, object)) = scan.entry() {
-            let key = user_key(engine_key);
+            let key = to_user_key(engine_key);
             page.read_bytes += (key.len() + object.len()) as u64;
-            let digest = digest(key_hash(key), object, now);
+            let digest = compute_digest(key_hash(key), object, now);
             if digest != 0 {
                 let bytes = u32::try_from(object.len()).unwrap_or(u32::MAX);
                 entry_bytes += key.len() + size_of::<KeyDigest>();
                 page.entries.push(KeyDigest { key: key.to_vec(), digest, bytes });
             }
-            if entry_bytes >= PAGE_BYTES
-                || page.read_bytes + scan.excluded_bytes() >= PAGE_READ_BYTES
+            if entry_bytes >= MAX_PAGE_BYTES
+                || page.read_bytes + scan.excluded_bytes() >= MAX_PAGE_READ_BYTES
             {
                 page.next = Some(key.to_vec());
                 break;
@@ -158,7 +158,7 @@ impl<E: NodeEnv> ShardInner<E> {
             if entries_read.is_multiple_of(ENTRIES_PER_YIELD) {
                 self.env.coop().await;
             }
-            scan.advance().await.map_err(|error| replica_error(&error))?;
+            scan.advance().await.map_err(|error| to_replica_error(&error))?;
         }
         page.read_bytes += scan.excluded_bytes();
         Ok(page)
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn engine_and_sums_agree_on_the_leaf_of_a_key() {
         for engine_key in (0..1000_u32).map(|n| (n * 70_001).to_be_bytes()) {
-            let leaf = leaf_of(key_hash(user_key(&engine_key)));
+            let leaf = leaf_of(key_hash(to_user_key(&engine_key)));
             assert_eq!(coronet_lsm::leaf_of_key(&engine_key), leaf);
         }
     }

@@ -39,7 +39,7 @@ impl<T, C> Default for CommitQueue<T, C> {
 }
 
 impl<T, C: Future<Output = Result<Seq>> + Unpin> CommitQueue<T, C> {
-    /// Adds the write applied last.
+    /// Callers push writes in the order in which the engine applied them.
     pub(super) fn push(&self, commit: C, deadline: Nanos, waiter: T) {
         let waiter = Some(waiter);
         self.pending.borrow_mut().push_back(PendingCommit { commit, deadline, waiter });
@@ -60,7 +60,7 @@ impl<T, C: Future<Output = Result<Seq>> + Unpin> CommitQueue<T, C> {
 
     /// Calls `on_timeout` for each write whose deadline has passed. The write stays in the queue;
     /// what `on_timeout` returns waits for its commit without a deadline.
-    pub(super) fn expire(&self, now: Nanos, mut on_timeout: impl FnMut(T) -> Option<T>) {
+    pub(super) fn expire_waiters(&self, now: Nanos, mut on_timeout: impl FnMut(T) -> Option<T>) {
         let mut expired = Vec::new();
         for (at, write) in self.pending.borrow_mut().iter_mut().enumerate() {
             if write.deadline <= now {
@@ -144,7 +144,7 @@ mod tests {
         queue.push(commit.clone(), Nanos(11), "in time");
         let mut expired = Vec::new();
         for now in [9, 10, 10] {
-            queue.expire(Nanos(now), |waiter| {
+            queue.expire_waiters(Nanos(now), |waiter| {
                 expired.push(waiter);
                 (waiter == "replica").then_some("hint")
             });
@@ -156,12 +156,12 @@ mod tests {
     }
 
     #[test]
-    fn push_during_expire_keeps_the_order() {
+    fn push_during_expiry_preserves_the_order() {
         let queue = CommitQueue::<_, Ready<Result<Seq>>>::default();
         let commit = || std::future::ready(Ok(Seq(1)));
         queue.push(commit(), Nanos(10), 0);
         queue.push(commit(), Nanos(10), 1);
-        queue.expire(Nanos(10), |waiter| {
+        queue.expire_waiters(Nanos(10), |waiter| {
             queue.push(commit(), Nanos(20), 5);
             (waiter == 1).then_some(2)
         });

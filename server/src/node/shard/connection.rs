@@ -22,9 +22,9 @@ pub struct Limits {
     /// Bytes of requests in flight (forwarded, coordinated or waiting for the disk), and those
     /// expected of their replies.
     pub max_in_flight_bytes: usize,
-    /// Unsent replies from which no further request is accepted.
+    /// The connection accepts no requests while its unsent replies reach this size.
     pub max_output_bytes: usize,
-    /// From connecting to a complete HELLO.
+    /// Longest time from connecting to a complete HELLO.
     pub hello_timeout: Duration,
     /// Longest time a frame may stay incomplete, besides 1 s per 32 KiB received.
     pub frame_timeout: Duration,
@@ -55,14 +55,14 @@ pub(super) enum Timeout {
     Idle,
 }
 
-/// Larger buffers are freed once they are empty, so that an idle connection does not hold the
+/// Buffers above 64 KiB are freed once they are empty, so that an idle connection does not hold the
 /// memory of its largest value.
 const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
 
 /// Fits the metrics of a node with many cores and keyspaces.
 const EXPECTED_REPORT_BYTES: usize = 2 << 20;
 
-/// A client may send a large frame this slowly.
+/// Each 32 KiB received extends the timeout of an incomplete frame by 1 s.
 const MIN_BYTES_PER_SECOND: usize = 32 << 10;
 
 #[derive(Debug)]
@@ -180,10 +180,9 @@ impl Connection {
     /// Whether the requests that the front end has translated may be executed. Replies to later
     /// requests may wait for them: then they are executed although the output is full.
     pub(super) fn can_accept_translated(&self, limits: &Limits) -> bool {
-        let waits_for_requests = |front_end: &FrontEnd| !front_end.has_output();
         self.can_accept_input(limits)
             || (self.can_accept_requests(limits)
-                && self.front_end.as_deref().is_some_and(waits_for_requests))
+                && self.front_end.as_deref().is_some_and(|front_end| !front_end.has_output()))
     }
 
     /// Whether the output has room for its last reply, which starts at `start`. There is room for
@@ -197,7 +196,7 @@ impl Connection {
     pub(super) fn estimate_cost(&self, op: Op, frame_bytes: usize) -> usize {
         let reply_bytes = match op {
             Op::Get | Op::List => self.expected_reply.bytes(),
-            Op::MultiGet => multi::BATCH_BYTES,
+            Op::MultiGet => multi::MAX_BATCH_BYTES,
             Op::Report => EXPECTED_REPORT_BYTES,
             _ => 0,
         };
@@ -211,7 +210,7 @@ impl Connection {
             && !self.is_full(limits)
     }
 
-    /// Deadlines count from here, or from the arrival of older input that still waits.
+    /// Deadlines count from `now`, or from the arrival of older input that still waits.
     pub(super) fn record_arrival(&mut self, now: Nanos) {
         if self.input.is_empty() {
             self.arrived = now;
@@ -287,7 +286,7 @@ impl Connection {
     /// The latency of a request ends when the shell takes the output: replies that leave together
     /// share one reading of the clock.
     #[inline]
-    pub(super) fn record_answer(&mut self, answered: AnsweredRequests) {
+    pub(super) fn record_reply(&mut self, answered: AnsweredRequests) {
         match self.answered.last_mut() {
             Some(last) if last.can_include(&answered) => last.count += 1,
             _ => self.answered.push(answered),
@@ -340,7 +339,7 @@ impl Connection {
     }
 
     /// The timeout that the client has exceeded. Time that it waits for this node does not count.
-    pub(super) fn timed_out(&self, limits: &Limits, now: Nanos) -> Option<Timeout> {
+    pub(super) fn check_timeouts(&self, limits: &Limits, now: Nanos) -> Option<Timeout> {
         if self.is_closing || self.hand_over.is_some() {
             return None;
         }

@@ -30,25 +30,27 @@ impl<E: NodeEnv> ShardInner<E> {
         {
             return;
         }
-        let has_damage =
-            |keyspace: &Rc<OpenKeyspace<E>>| !keyspace.tree.quarantined_ranges(1).is_empty();
-        if !self.keyspaces.all().iter().any(has_damage) && self.damaged_indexes().is_empty() {
+        if !self.keyspaces.all().iter().any(|keyspace| has_damage(&keyspace.tree))
+            && self.find_damaged_indexes().is_empty()
+        {
             return;
         }
         self.is_repairing_damage.set(true);
         let shard = Rc::clone(self);
         self.env.spawn(TaskClass::Background, async move {
             if let Err(error) = shard.drop_damaged_keys(Self::can_restore).await {
-                shard.env.log(&format!("cannot repair damaged keys: {error}; retrying in 10 s"));
+                shard.env.log(&format!(
+                    "cannot repair damaged keys: {error}; retrying in 10 s; check the disk"
+                ));
             }
             shard.env.sleep(REPAIR_INTERVAL).await;
             shard.is_repairing_damage.set(false);
         });
     }
 
-    fn damaged_indexes(&self) -> Vec<Keyspace<E>> {
+    fn find_damaged_indexes(&self) -> Vec<Keyspace<E>> {
         let trees = [HINTS, CANDIDATES].into_iter().filter_map(|id| self.engine.keyspace(id).ok());
-        trees.filter(|tree| !tree.quarantined_ranges(1).is_empty()).collect()
+        trees.filter(has_damage).collect()
     }
 
     /// A rebuild needs all other replicas. Without them the quarantine stays: it costs a few keys,
@@ -66,19 +68,22 @@ impl<E: NodeEnv> ShardInner<E> {
         for keyspace in self.keyspaces.all() {
             let mut ranges = keyspace.tree.quarantined_ranges(usize::MAX);
             ranges.retain(|range| {
-                self.partitions_in(range).all(|partition| is_selected(self, &keyspace, partition))
+                self.list_own_partitions(range)
+                    .all(|partition| is_selected(self, &keyspace, partition))
             });
             if !ranges.is_empty() {
                 let dropped = self.drop_ranges(&keyspace, ranges).await;
-                // Also after an error, which may have left partitions incomplete.
+                // Even a failed drop may have left partitions incomplete.
                 self.request_rebuild();
                 dropped?;
             }
         }
-        for tree in self.damaged_indexes() {
+        for tree in self.find_damaged_indexes() {
             for range in tree.quarantined_ranges(usize::MAX) {
                 // Anti-entropy makes up for lost hints, but not for lost candidates.
-                for partition in self.partitions_in(&range).filter(|_| tree.id() == CANDIDATES) {
+                for partition in
+                    self.list_own_partitions(&range).filter(|_| tree.id() == CANDIDATES)
+                {
                     reindex_partition(self, partition).await?;
                 }
                 tree.accept_loss(range).await?;
@@ -89,7 +94,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     async fn drop_ranges(&self, keyspace: &OpenKeyspace<E>, ranges: Vec<ScanRange>) -> Result<()> {
         let partitions: BTreeSet<_> =
-            ranges.iter().flat_map(|range| self.partitions_in(range)).collect();
+            ranges.iter().flat_map(|range| self.list_own_partitions(range)).collect();
         self.garbage.record_disturbance();
         self.incomplete.insert(partitions.iter().copied()).await?;
         // Other nodes and clients may know dots of the lost writes.
@@ -107,13 +112,17 @@ impl<E: NodeEnv> ShardInner<E> {
         Ok(())
     }
 
-    fn partitions_in(&self, range: &ScanRange) -> impl Iterator<Item = PartitionId> + use<E> {
-        partitions_of(range, &self.partition_map.range_of(self.me)).map(PartitionId)
+    fn list_own_partitions(&self, range: &ScanRange) -> impl Iterator<Item = PartitionId> + use<E> {
+        find_touched_partitions(range, &self.partition_map.range_of(self.me)).map(PartitionId)
     }
 }
 
+fn has_damage<E: NodeEnv>(tree: &Keyspace<E>) -> bool {
+    !tree.quarantined_ranges(1).is_empty()
+}
+
 /// The partitions of `own` that a range of engine keys touches.
-fn partitions_of(range: &ScanRange, own: &Range<u16>) -> Range<u16> {
+fn find_touched_partitions(range: &ScanRange, own: &Range<u16>) -> Range<u16> {
     let partition = |key: &[u8]| key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
     let end = range.end.as_deref().map_or(own.end, |end| partition(end).saturating_add(1));
     partition(&range.start).max(own.start)..end.min(own.end)
@@ -129,7 +138,7 @@ mod tests {
             start: start.to_vec(),
             end: end.map(<[u8]>::to_vec),
         };
-        let touched = |range| partitions_of(&range, &(4..8));
+        let touched = |range| find_touched_partitions(&range, &(4..8));
         assert_eq!(touched(range(&[0, 5, 9], Some(&[0, 6, 1]))), 5..7);
         assert_eq!(touched(range(&[], None)), 4..8);
         assert!(touched(range(&[0, 9], Some(&[0, 10]))).is_empty());

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::{Request, RouteReply};
+use coronet_net::codec::{DeleteBody, PutBody, Request, RouteReply};
 use coronet_net::{ErrorCode, FrameWriter, RequestHeader, Status};
 use coronet_ring::{PartitionId, Token, key_hash};
 
@@ -13,7 +13,7 @@ use super::reply::RequestError;
 use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, CoordinatedRequest, Operation, ReplyTo};
-use crate::node::object_view::effective_conflicts;
+use crate::node::object_view::resolve_conflict_policy;
 use crate::node::{ControlMessage, CoreMessage, NodeEnv};
 
 #[derive(Debug)]
@@ -36,16 +36,6 @@ pub(super) struct HashedKey<'a> {
     pub partition: PartitionId,
 }
 
-/// Executes a request for one key on the core that owns it.
-type Handler<E> = fn(
-    &Rc<ShardInner<E>>,
-    &DecodedRequest<'_>,
-    &Rc<OpenKeyspace<E>>,
-    HashedKey<'_>,
-    &PendingReply,
-    &mut Vec<u8>,
-) -> Result<ReplyState, RequestError>;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplyState {
     /// The reply is written.
@@ -57,52 +47,53 @@ pub(super) enum ReplyState {
 impl<E: NodeEnv> ShardInner<E> {
     /// Executes a request or sends it to the core that does. Writes the reply to `out` if the
     /// request finishes at once.
-    pub(super) fn execute(
+    pub(super) fn execute_request(
         self: &Rc<Self>,
         request: &DecodedRequest<'_>,
         reply: &mut PendingReply,
         out: &mut Vec<u8>,
     ) -> ReplyState {
-        let state = self.dispatch(request, reply, out).unwrap_or_else(|error| {
+        let state = self.dispatch_request(request, reply, out).unwrap_or_else(|error| {
             reply.write_error(&error, out);
             ReplyState::Answered
         });
         if state == ReplyState::Pending
             && !reply.is_forwarded
-            && let Some(queue) = self.shedder.borrow_mut().queue_of(reply.to.op)
+            && let Some(queue) = self.shedder.borrow_mut().select_queue(reply.to.op)
         {
             queue.record_start(request.now);
         }
         state
     }
 
-    fn dispatch(
+    fn dispatch_request(
         self: &Rc<Self>,
         request: &DecodedRequest<'_>,
         reply: &mut PendingReply,
         out: &mut Vec<u8>,
     ) -> Result<ReplyState, RequestError> {
         if let Request::Ping(bytes) = request.body {
-            let mut frame = FrameWriter::reply(out, &reply.header(Status::Ok));
+            let mut frame = FrameWriter::reply(out, &reply.build_header(Status::Ok));
             frame.body().extend_from_slice(bytes);
             frame.finish();
             return Ok(ReplyState::Answered);
         }
         self.admit_request(request, reply)?;
-        let keyspace = self.keyspaces.require(request.header.effective_keyspace())?;
-        self.tracer.observe(request, reply);
+        let keyspace = self.keyspaces.require_keyspace(request.header.effective_keyspace())?;
+        self.tracer.observe_request(request, reply);
         match &request.body {
-            Request::Get { key } => {
-                self.run_on_owner(request, &keyspace, reply, out, key, Self::get)
+            Request::Get { key } => match self.route_key(&keyspace, key, reply) {
+                Some(key) => self.execute_get(request, &keyspace, key, reply, out),
+                None => self.forward_request(request, reply),
+            },
+            Request::Put(PutBody { key, .. }) | Request::Delete(DeleteBody { key, .. }) => {
+                match self.route_key(&keyspace, key, reply) {
+                    Some(key) => self.execute_write(request, &keyspace, key, reply),
+                    None => self.forward_request(request, reply),
+                }
             }
-            Request::Put(put) => {
-                self.run_on_owner(request, &keyspace, reply, out, put.key, Self::write)
-            }
-            Request::Delete(delete) => {
-                self.run_on_owner(request, &keyspace, reply, out, delete.key, Self::write)
-            }
-            Request::MultiGet(keys) => Ok(self.multi_get(request, keyspace, keys, reply)),
-            Request::List(list) => self.list(request, &keyspace, list, reply),
+            Request::MultiGet(keys) => Ok(self.execute_multi_get(request, keyspace, keys, reply)),
+            Request::List(list) => self.execute_list(request, &keyspace, list, reply),
             Request::Route { key } => {
                 self.write_route_reply(key, reply, out);
                 Ok(ReplyState::Answered)
@@ -140,12 +131,12 @@ impl<E: NodeEnv> ShardInner<E> {
             // The intake answers HELLO; a forwarded HELLO is an error.
             Request::Hello(_) | Request::Ping(_) => Err(RequestError::new(
                 ErrorCode::InvalidArgument,
-                "the request cannot be forwarded",
+                "the request cannot be forwarded: report this as a bug",
             )),
         }
     }
 
-    /// Checks that apply to every operation.
+    /// Refuses a request whose deadline has passed, or if this core is draining or overloaded.
     fn admit_request(
         &self,
         request: &DecodedRequest<'_>,
@@ -159,7 +150,7 @@ impl<E: NodeEnv> ShardInner<E> {
             return Err(RequestError::shutting_down());
         }
         if !reply.is_forwarded
-            && let Some(queue) = self.shedder.borrow_mut().queue_of(reply.to.op)
+            && let Some(queue) = self.shedder.borrow_mut().select_queue(reply.to.op)
         {
             let Some(position) = queue.admit_request(reply.deadline, request.now) else {
                 count(&self.counters.requests_shed);
@@ -170,36 +161,34 @@ impl<E: NodeEnv> ShardInner<E> {
         Ok(())
     }
 
-    /// Runs a handler on the core that owns the key.
-    fn run_on_owner(
-        self: &Rc<Self>,
-        request: &DecodedRequest<'_>,
-        keyspace: &Rc<OpenKeyspace<E>>,
+    /// Records the key's partition and owner in `reply`. Returns `None` if another core owns it.
+    fn route_key<'a>(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        key: &'a [u8],
         reply: &mut PendingReply,
-        out: &mut Vec<u8>,
-        key: &[u8],
-        handler: Handler<E>,
-    ) -> Result<ReplyState, RequestError> {
+    ) -> Option<HashedKey<'a>> {
         let key_hash = key_hash(key);
         let partition = self.partition_map.partition_of_hash(key_hash);
         reply.partition = partition;
         reply.owner = self.partition_map.core_of(partition);
         if reply.owner != self.me {
-            return self.forward(request, reply);
+            return None;
         }
         let hash = keyspace.id.bind_hash(key_hash);
-        handler(self, request, keyspace, HashedKey { key, hash, partition }, reply, out)
+        Some(HashedKey { key, hash, partition })
     }
 
     /// Sends a request to the core `reply.owner`.
-    pub(super) fn forward(
+    pub(super) fn forward_request(
         &self,
         request: &DecodedRequest<'_>,
         reply: &PendingReply,
     ) -> Result<ReplyState, RequestError> {
         if reply.is_forwarded {
-            // Impossible while all cores have the same partition map.
-            let text = "the request was forwarded to a core that does not own its key";
+            // A second hop is impossible while all cores have the same partition map.
+            let text = "the request was forwarded to a core that does not own its key: report \
+                        this as a bug";
             return Err(RequestError::new(ErrorCode::Internal, text));
         }
         count(&self.counters.forwarded);
@@ -213,14 +202,14 @@ impl<E: NodeEnv> ShardInner<E> {
         let core = self.partition_map.core_of(partition);
         reply.partition = partition;
         reply.owner = core;
-        let mut frame = FrameWriter::reply(out, &reply.header(Status::Ok));
+        let mut frame = FrameWriter::reply(out, &reply.build_header(Status::Ok));
         let node_id = self.config.node_id;
         RouteReply { partition, core, epoch: reply.epoch, node_id }.write(frame.body());
         frame.finish();
     }
 
     /// Passes a client request, local or forwarded, to the control core.
-    pub(super) fn coordinate(
+    pub(super) fn start_coordinator(
         &self,
         reply_to: ReplyTo,
         keyspace: &OpenKeyspace<E>,
@@ -247,7 +236,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
 impl DecodedRequest<'_> {
     /// `hash` covers key and keyspace.
-    pub(super) fn client_reply<E: NodeEnv>(
+    pub(super) fn build_client_reply<E: NodeEnv>(
         &self,
         keyspace: &OpenKeyspace<E>,
         hash: u64,
@@ -257,7 +246,7 @@ impl DecodedRequest<'_> {
             reply: reply.clone(),
             keyspace: keyspace.id,
             hash,
-            conflicts: effective_conflicts(self.header, keyspace.conflicts),
+            conflicts: resolve_conflict_policy(self.header, keyspace.conflicts),
             prefix: match &self.body {
                 Request::List(list) => list.prefix.to_vec(),
                 _ => Vec::new(),

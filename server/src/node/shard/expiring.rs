@@ -23,7 +23,12 @@ impl ExpiringKeyspaces {
 
     /// Adds a marker to the batch of the first write that expires. The marker takes the partition
     /// of the write's `engine_key`, so it follows that partition when the number of cores changes.
-    pub(super) fn record(&self, batch: &mut WriteBatch, keyspace: KeyspaceId, engine_key: &[u8]) {
+    pub(super) fn record_write(
+        &self,
+        batch: &mut WriteBatch,
+        keyspace: KeyspaceId,
+        engine_key: &[u8],
+    ) {
         if self.0.borrow_mut().insert(keyspace) {
             let partition = &engine_key[..engine_key.len().min(2)];
             batch.in_keyspace(HINTS);
@@ -32,7 +37,7 @@ impl ExpiringKeyspaces {
     }
 
     /// Records the keyspace if `key`, from the hint keyspace, is a marker; hints have longer keys.
-    pub(super) fn load(&self, key: &[u8]) {
+    pub(super) fn load_marker(&self, key: &[u8]) {
         if let Some((_, keyspace)) = key.split_first_chunk::<2>()
             && let Ok(keyspace) = <[u8; 4]>::try_from(keyspace)
         {

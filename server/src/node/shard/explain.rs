@@ -13,10 +13,10 @@ use super::ShardInner;
 use super::connection::Connection;
 use super::dispatch::{DecodedRequest, ReplyState};
 use super::keyspaces::OpenKeyspace;
-use crate::node::explain::{describe_clock, describe_object, name_key, new_step};
-use crate::node::{CoreMessage, NodeEnv, ReplyAddress, ReplyTo, micros};
+use crate::node::explain::{describe_clock, describe_object, new_step, prefix_key_index};
+use crate::node::{CoreMessage, NodeEnv, ReplyAddress, ReplyTo, to_micros};
 
-/// A listing has two steps per replica and partition.
+/// Bounds the steps of one explanation, because a listing has two per replica and partition.
 const MAX_STEPS: usize = 64;
 /// Keys of a MULTI_GET whose replicas and steps are listed.
 pub(super) const MAX_EXPLAINED_KEYS: usize = 8;
@@ -64,10 +64,10 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     fn describe_quorum(&self, header: &RequestHeader, keyspace: &OpenKeyspace<E>) -> String {
-        let options = self.put_options(header, keyspace, self.env.now());
+        let options = self.build_put_options(header, keyspace, self.env.now());
         let (name, quorum) = match header.op.is_write() {
             true => ("W", options.quorum),
-            false => ("R", self.read_quorum(header, keyspace)),
+            false => ("R", self.resolve_read_quorum(header, keyspace)),
         };
         let sets = self.replica_sets.borrow();
         let topology = sets.view().topology.as_ref();
@@ -110,7 +110,7 @@ impl<E: NodeEnv> ShardInner<E> {
     /// Adds the step of a key of a MULTI_GET that this core has read without a coordinator.
     pub(super) fn explain_own_copy(&self, reply_to: &ReplyTo, object: Option<&[u8]>) {
         let ReplyTo::MultiGet { index, explained: Some(to), .. } = reply_to else { return };
-        let detail = name_key(*index, &describe_object(object));
+        let detail = prefix_key_index(*index, &describe_object(object));
         let elapsed = self.env.now().since(to.arrived);
         let steps = vec![new_step(elapsed, "local", self.config.node_id, detail)];
         match to.core == self.me {
@@ -146,7 +146,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let PendingExplanation { hash, mut explanation, .. } = conn.explanations.swap_remove(at);
         let Some((reply, _)) = ReplyFrame::split_own(&conn.output[start..]) else { return };
         let now = self.env.now();
-        if let Some(context) = hash.and_then(|hash| self.context_of(&reply, hash)) {
+        if let Some(context) = hash.and_then(|hash| self.decode_reply_context(&reply, hash)) {
             explanation.clock = describe_clock(&context);
             if explanation.steps.iter().all(|step| step.event == "forward") {
                 let detail = describe_local(&reply.header, state).to_owned();
@@ -158,7 +158,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let listed = explanation.steps.len().min(MAX_STEPS);
         explanation.steps[..listed].sort_by_key(|step| step.micros);
         explanation.result = describe_result(&reply.header);
-        explanation.micros = micros(now).saturating_sub(micros(to.arrived));
+        explanation.micros = to_micros(now).saturating_sub(to_micros(to.arrived));
         let flags = ReplyFlags::MORE | ReplyFlags::EXPLANATION;
         let header = ReplyHeader { flags, status: Status::Ok, ..reply.header };
         let mut reply = conn.output.split_off(start);
@@ -168,7 +168,7 @@ impl<E: NodeEnv> ShardInner<E> {
         conn.output.append(&mut reply);
     }
 
-    fn context_of(&self, reply: &ReplyFrame<'_>, hash: u64) -> Option<CausalContext> {
+    fn decode_reply_context(&self, reply: &ReplyFrame<'_>, hash: u64) -> Option<CausalContext> {
         let decode = |bytes| CausalContext::decode(bytes, hash, self.config.context_secret).ok();
         match (reply.header.status, Op::from_u8(reply.header.op)?) {
             (Status::Error(_), _) => None,
@@ -197,12 +197,14 @@ fn describe_result(header: &ReplyHeader) -> String {
     if header.acks > 0 {
         text.push_str(&format!(", acks {}", header.acks));
     }
-    for (flag, name) in [
-        (ReplyFlags::SLOPPY, ", sloppy"),
-        (ReplyFlags::REPAIRED, ", repaired"),
-        (ReplyFlags::HEDGED, ", hedged"),
-    ] {
-        text.push_str(if header.flags.contains(flag) { name } else { "" });
+    if header.flags.contains(ReplyFlags::SLOPPY) {
+        text.push_str(", sloppy");
+    }
+    if header.flags.contains(ReplyFlags::REPAIRED) {
+        text.push_str(", repaired");
+    }
+    if header.flags.contains(ReplyFlags::HEDGED) {
+        text.push_str(", hedged");
     }
     text
 }

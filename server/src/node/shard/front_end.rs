@@ -16,8 +16,8 @@ impl<E: NodeEnv> ShardInner<E> {
         FrontEnd::new(protocol, config, [self.env.random(), self.env.random()])
     }
 
-    /// Executes whole requests from the front of `bytes`, and requests that earlier replies gave
-    /// rise to. Returns how many bytes were used.
+    /// Executes whole requests from the front of `bytes`, and requests triggered by earlier
+    /// replies. Returns how many bytes were used.
     pub(super) fn execute_translated(
         self: &Rc<Self>,
         conn: &mut Connection,
@@ -35,7 +35,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
                 let context = ReadContext {
                     now: self.engine.wall_micros(),
-                    writes_are_ordered: self.replica_sets.borrow().view().members.len() == 1,
+                    writes_are_ordered: self.replica_sets.borrow().member_count() == 1,
                 };
                 let used = front_end.read_requests(&bytes[at..], context);
                 at += used;

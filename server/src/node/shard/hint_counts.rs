@@ -37,7 +37,7 @@ pub(super) struct HintCounts {
 }
 
 impl HintCounts {
-    pub(super) fn backlogs(&self, wall_micros: u64) -> BTreeMap<NodeId, HintBacklog> {
+    pub(super) fn list_backlogs(&self, wall_micros: u64) -> BTreeMap<NodeId, HintBacklog> {
         let backlog = |count: &HintCount| HintBacklog {
             hints: count.hints,
             bytes: count.bytes,
@@ -57,7 +57,11 @@ impl HintCounts {
     }
 
     /// `included`: what `added_bytes` was when the count began.
-    fn update(&self, mut counts: BTreeMap<NodeId, HintCount>, included: &BTreeMap<NodeId, u64>) {
+    fn replace_counts(
+        &self,
+        mut counts: BTreeMap<NodeId, HintCount>,
+        included: &BTreeMap<NodeId, u64>,
+    ) {
         // A key that is written again must not make the backlog younger.
         for (target, earlier) in self.counted.take() {
             counts.entry(target).and_modify(|count| count.since = count.since.min(earlier.since));
@@ -81,7 +85,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let included = counts.added_bytes.borrow().clone();
         if self.hints.is_drained() {
             counts.next_count.set(started);
-            return counts.update(BTreeMap::new(), &included);
+            return counts.replace_counts(BTreeMap::new(), &included);
         }
         if started < counts.next_count.get() {
             return;
@@ -91,7 +95,7 @@ impl<E: NodeEnv> ShardInner<E> {
         self.env.spawn(TaskClass::Background, async move {
             // The replay of the hints reports errors.
             if let Ok(counts) = shard.count_hints().await {
-                shard.hint_counts.update(counts, &included);
+                shard.hint_counts.replace_counts(counts, &included);
             }
             let now = shard.env.now();
             shard.hint_counts.next_count.set(now.after(now.since(started) * PAUSE_FACTOR));

@@ -2,7 +2,7 @@
 
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
-const FORMAT: u8 = 3;
+const FORMAT_VERSION: u8 = 3;
 const VALUE_BYTES: usize = 9;
 /// What the key of a hint has beyond the engine key of its object: target and keyspace.
 const KEY_OVERHEAD_BYTES: usize = 20;
@@ -15,7 +15,7 @@ pub(super) struct HintLocation {
 }
 
 impl HintLocation {
-    pub(super) fn key_prefix(self) -> Vec<u8> {
+    pub(super) fn encode_key_prefix(self) -> Vec<u8> {
         [&self.partition.0.to_be_bytes()[..], &self.target.0.to_be_bytes()].concat()
     }
 
@@ -29,7 +29,7 @@ impl HintLocation {
     }
 }
 
-pub(super) fn hint_key(target: NodeId, keyspace: KeyspaceId, engine_key: &[u8]) -> Vec<u8> {
+pub(super) fn encode_hint_key(target: NodeId, keyspace: KeyspaceId, engine_key: &[u8]) -> Vec<u8> {
     let (partition, key) = engine_key.split_at(engine_key.len().min(2));
     [partition, &target.0.to_be_bytes(), &keyspace.0.to_be_bytes(), key].concat()
 }
@@ -61,14 +61,14 @@ impl HintValue {
     }
 
     pub(super) fn encode(self) -> [u8; VALUE_BYTES] {
-        let mut value = [FORMAT; VALUE_BYTES];
+        let mut value = [FORMAT_VERSION; VALUE_BYTES];
         value[1..5].copy_from_slice(&self.bytes.to_le_bytes());
         value[5..].copy_from_slice(&self.written_at.to_le_bytes());
         value
     }
 
     pub(super) fn decode(value: &[u8]) -> Option<Self> {
-        let (bytes, written_at) = value.strip_prefix(&[FORMAT])?.split_first_chunk()?;
+        let (bytes, written_at) = value.strip_prefix(&[FORMAT_VERSION])?.split_first_chunk()?;
         Some(HintValue {
             bytes: u32::from_le_bytes(*bytes),
             written_at: u32::from_le_bytes(written_at.try_into().ok()?),
@@ -83,20 +83,20 @@ mod tests {
     const VALUE: &[u8] = &[3, 134, 0, 0, 0, 7, 0, 0, 0];
 
     #[test]
-    fn hint_value_round_trips() {
+    fn encoded_hint_value_decodes_unchanged() {
         let value = HintValue::new(b"\x01\x02key", 100, 7_000_000);
         assert_eq!(value.encode(), VALUE);
         assert_eq!(HintValue::decode(VALUE), Some(value));
     }
 
     #[test]
-    fn hint_key_round_trips() {
-        let key = hint_key(NodeId(7), KeyspaceId(99), b"\x01\x02key");
+    fn encoded_hint_key_decodes_unchanged() {
+        let key = encode_hint_key(NodeId(7), KeyspaceId(99), b"\x01\x02key");
         let location = HintLocation { target: NodeId(7), partition: PartitionId(0x0102) };
         assert_eq!(HintLocation::parse(&key).unwrap().0, location);
         assert_eq!(decode_hint(&key, VALUE), Some((KeyspaceId(99), &b"key"[..])));
         assert!(key.starts_with(b"\x01\x02"), "sorted by partition like its object");
-        assert!(key.starts_with(&location.key_prefix()));
+        assert!(key.starts_with(&location.encode_key_prefix()));
         assert_eq!((HintLocation::parse(&key[..17]), decode_hint(&key[..19], VALUE)), (None, None));
         assert_eq!(decode_hint(&key, &[2]), None, "an unknown format");
     }
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn hint_of_the_longest_key_fits_the_engine() {
         let engine_key = vec![0; 2 + coronet_net::Limits::default().max_key as usize];
-        let key = hint_key(NodeId(7), KeyspaceId(99), &engine_key);
+        let key = encode_hint_key(NodeId(7), KeyspaceId(99), &engine_key);
         assert!(key.len() <= coronet_lsm::Options::default().max_key_bytes);
     }
 }

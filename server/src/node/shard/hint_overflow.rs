@@ -1,6 +1,7 @@
 //! Hints beyond `cluster.max_hint_bytes`: refused, or replaced by a hint for their whole partition.
 //!
-//! Invariant: a copy that counts toward a quorum is never acknowledged without the hint for its key.
+//! Invariant: a copy that counts toward a quorum is never acknowledged without the hint for its
+//! key.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -13,15 +14,15 @@ use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 use coronet_ring::{NodeId, PartitionId};
 
 use super::ShardInner;
-use super::hint_format::{HintValue, hint_key};
+use super::hint_format::{HintValue, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
 use super::replica::ReplicaWrite;
-use super::reply::replica_error;
+use super::reply::to_replica_error;
 use super::write::CommitWaiter;
 use crate::node::counters::count;
 use crate::node::{ControlMessage, NodeEnv, PartitionHint, ShardRequest};
 
-/// A core logs an overflow at most this often.
+/// A core logs an overflow at most once in 10 minutes.
 const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Both maps have at most one entry per stored partition hint.
@@ -35,7 +36,7 @@ pub(super) struct PartitionHints {
 }
 
 impl PartitionHints {
-    /// Returns false if the hint is in delivery already.
+    /// Returns false if the hint is already being delivered.
     fn start_delivery(&self, hint: PartitionHint, committed: Seq) -> bool {
         let mut in_delivery = self.in_delivery.borrow_mut();
         let is_new = !in_delivery.contains_key(&hint);
@@ -63,7 +64,7 @@ fn find_hint_target(request: &ShardRequest) -> Option<NodeId> {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
-    fn receives_writes(&self, keyspace: &OpenKeyspace<E>, partition: PartitionId) -> bool {
+    fn is_write_target(&self, keyspace: &OpenKeyspace<E>, partition: PartitionId) -> bool {
         let set = self.replica_sets.borrow().get(partition, keyspace.n);
         let mut peers = set.replicas.iter().chain(set.moving.iter().map(|moving| &moving.peer));
         peers.any(|peer| peer.node == self.config.node_id)
@@ -78,7 +79,7 @@ impl<E: NodeEnv> ShardInner<E> {
         object: &[u8],
     ) -> HintValue {
         let partition = engine_key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
-        let copy_bytes = match self.receives_writes(keyspace, PartitionId(partition)) {
+        let copy_bytes = match self.is_write_target(keyspace, PartitionId(partition)) {
             true => 0,
             false => engine_key.len() + object.len(),
         };
@@ -92,17 +93,17 @@ impl<E: NodeEnv> ShardInner<E> {
         self.hint_counts.estimate_bytes(target) >= limit
     }
 
-    /// Executes a request whose sender relies on the response, unless this node is a fallback replica
-    /// without room for the hint.
+    /// Executes a request whose sender relies on the response, unless this node is a fallback
+    /// replica without room for the hint.
     pub(super) fn admit_replica_request(self: &Rc<Self>, request: ShardRequest) {
         if let Some(target) = find_hint_target(&request)
             && self.is_at_hint_limit(target)
             && let Some(keyspace) = self.keyspaces.get(request.keyspace)
-            && !self.receives_writes(&keyspace, request.partition)
+            && !self.is_write_target(&keyspace, request.partition)
         {
             self.log_hint_overflow(target);
             count(&self.counters.fallback_writes_refused);
-            return self.refuse(request.rpc_id, ReplicaError::DiskFull);
+            return self.refuse_rpc(request.rpc_id, ReplicaError::DiskFull);
         }
         self.execute_replica_request(request);
     }
@@ -117,7 +118,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         match self.put_partition_hint(request.rpc_id, hint) {
             Ok(()) => count(&self.counters.hint_overflows),
-            Err(error) => self.refuse(request.rpc_id, replica_error(&error)),
+            Err(error) => self.refuse_rpc(request.rpc_id, to_replica_error(&error)),
         }
     }
 
@@ -152,7 +153,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let engine_key = hint.partition.0.to_be_bytes();
         let value = HintValue::new(&engine_key, 0, self.env.wall_micros());
         let mut batch = WriteBatch::new();
-        let key = hint_key(hint.target, hint.keyspace, &engine_key);
+        let key = encode_hint_key(hint.target, hint.keyspace, &engine_key);
         let location = self.hints.put(&mut batch, &key, value, None);
         let commit = self.engine.write(&batch, SyncMode::Durable)?;
         self.partition_hints.written.borrow_mut().insert(hint, self.engine.last_seq());
@@ -172,7 +173,7 @@ impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn on_partition_hint_delivered(&self, hint: PartitionHint) {
         count(&self.counters.directed_repairs);
         if self.partition_hints.finish_delivery(hint) {
-            self.hints.delete(&hint_key(
+            self.hints.delete(&encode_hint_key(
                 hint.target,
                 hint.keyspace,
                 &hint.partition.0.to_be_bytes(),

@@ -13,7 +13,7 @@ const MAX_IN_FLIGHT_BYTES: usize = 1 << 20;
 /// Pause before a refused hint is sent again. Doubles with each refusal.
 const MIN_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
-/// Further refused hints are sent again in the next pass.
+/// Refused hints beyond 10,000 get no backoff and are sent again in the next pass.
 const MAX_BACKED_OFF_HINTS: usize = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Default for HintReplay {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NextRead {
-    /// Continue behind the hint with this key.
+    /// The read continues after the hint with this key.
     pub after: Option<Vec<u8>>,
     pub max_bytes: usize,
 }
@@ -65,8 +65,8 @@ impl HintReplay {
         }
     }
 
-    /// `None` if enough hints are on their way, or none are left. Call
-    /// [`finish_read`](Self::finish_read) after the read.
+    /// Returns `None` during a read, with more than 512 KiB in flight, or if no hints are left.
+    /// Call [`finish_read`](Self::finish_read) after the read.
     pub(super) fn start_read(&mut self) -> Option<NextRead> {
         if self.is_reading || self.in_flight_bytes > MAX_IN_FLIGHT_BYTES / 2 {
             return None;

@@ -12,7 +12,6 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use coronet_lsm as lsm;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{
     Engine, KeyspaceOptions, Millis, Result, ScanOptions, ScanRange, SyncMode, WriteBatch,
@@ -22,12 +21,12 @@ use coronet_ring::{Hlc, KeyspaceId, NodeId, ObjectRef, PartitionId};
 
 use super::ShardInner;
 use super::expiring::ExpiringKeyspaces;
-use super::hint_format::{HintLocation, HintValue, decode_hint, hint_key};
+use super::hint_format::{HintLocation, HintValue, decode_hint, encode_hint_key};
 use super::hint_replay::{HintReplay, NextRead};
 use crate::node::{ControlMessage, HintDelivery, NodeEnv, PartitionHint};
 
-pub(super) const HINTS: lsm::KeyspaceId = lsm::KeyspaceId(1);
-/// Counted per hint, beyond its key and object.
+pub(super) const HINTS: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(1);
+/// Each hint in flight counts as its key and object plus 64 bytes.
 const HINT_OVERHEAD_BYTES: usize = 64;
 /// Hints read before other tasks of the core may run.
 const HINTS_PER_YIELD: usize = 64;
@@ -48,7 +47,7 @@ struct HintBatch {
     last_key: Option<Vec<u8>>,
 }
 
-fn delivery_bytes(delivery: &HintDelivery) -> usize {
+fn estimate_delivery_bytes(delivery: &HintDelivery) -> usize {
     delivery.key.len() + delivery.object.len() + HINT_OVERHEAD_BYTES
 }
 
@@ -85,14 +84,14 @@ impl<E: NodeEnv> HintStore<E> {
         let mut scan = self.engine.keyspace(HINTS)?.scan(all).await?;
         while let Some((key, _)) = scan.next().await? {
             let Some((location, _)) = HintLocation::parse(&key) else {
-                expiring.load(&key);
+                expiring.load_marker(&key);
                 continue;
             };
             mark(Mark::HintsFound);
-            self.mark(location);
+            self.mark_location(location);
             // One hint is enough: skip the others of this location.
-            let mut next = location.key_prefix();
-            if !increment(&mut next) {
+            let mut next = location.encode_key_prefix();
+            if !increment_bytes(&mut next) {
                 break;
             }
             scan.seek(&next).await?;
@@ -101,7 +100,7 @@ impl<E: NodeEnv> HintStore<E> {
     }
 
     /// Adds a hint to the batch that stores the object; both expire together. The caller
-    /// [marks](Self::mark) the location again after the commit.
+    /// [marks](Self::mark_location) the location again after the commit.
     pub(super) fn put(
         &self,
         batch: &mut WriteBatch,
@@ -119,18 +118,18 @@ impl<E: NodeEnv> HintStore<E> {
             None => batch.put(key, &value.encode()),
         }
         let (location, _) = HintLocation::parse(key)?;
-        self.mark(location);
+        self.mark_location(location);
         Some(location)
     }
 
     /// Makes the next replay check this location. A replay between write and commit does not see
     /// the hint and unmarks the location, so it has to be marked again after the commit.
-    pub(super) fn mark(&self, location: HintLocation) {
+    pub(super) fn mark_location(&self, location: HintLocation) {
         let mut partitions = self.partitions.borrow_mut();
         partitions.entry(location.target).or_default().insert(location.partition);
     }
 
-    fn unmark(&self, location: HintLocation) {
+    fn unmark_location(&self, location: HintLocation) {
         let mut targets = self.partitions.borrow_mut();
         let Some(partitions) = targets.get_mut(&location.target) else { return };
         partitions.remove(&location.partition);
@@ -146,7 +145,7 @@ impl<E: NodeEnv> HintStore<E> {
     }
 
     /// The engine keys that have no committed hint.
-    pub(super) async fn without_hinted(
+    pub(super) async fn remove_hinted_keys(
         &self,
         keyspace: KeyspaceId,
         mut keys: Vec<Vec<u8>>,
@@ -155,7 +154,8 @@ impl<E: NodeEnv> HintStore<E> {
         targets.extend(self.partitions.borrow().keys());
         let tree = self.engine.keyspace(HINTS)?;
         for target in targets {
-            let hints: Vec<_> = keys.iter().map(|key| hint_key(target, keyspace, key)).collect();
+            let hints: Vec<_> =
+                keys.iter().map(|key| encode_hint_key(target, keyspace, key)).collect();
             let mut found = tree.multi_get(&hints).await?.into_iter();
             keys.retain(|_| found.next().flatten().is_none());
         }
@@ -166,7 +166,11 @@ impl<E: NodeEnv> HintStore<E> {
         self.partitions.borrow().contains_key(&target)
     }
 
-    fn next_partition(&self, target: NodeId, after: Option<PartitionId>) -> Option<PartitionId> {
+    fn find_next_partition(
+        &self,
+        target: NodeId,
+        after: Option<PartitionId>,
+    ) -> Option<PartitionId> {
         let targets = self.partitions.borrow();
         let partitions = targets.get(&target)?;
         partitions.iter().copied().find(|partition| after.is_none_or(|after| *partition > after))
@@ -186,8 +190,8 @@ impl<E: NodeEnv> HintStore<E> {
     }
 }
 
-/// The next byte string of the same length; `false` if there is none.
-fn increment(bytes: &mut [u8]) -> bool {
+/// Adds 1 to a big-endian number; returns `false` on overflow.
+fn increment_bytes(bytes: &mut [u8]) -> bool {
     for byte in bytes.iter_mut().rev() {
         *byte = byte.wrapping_add(1);
         if *byte != 0 {
@@ -195,6 +199,10 @@ fn increment(bytes: &mut [u8]) -> bool {
         }
     }
     false
+}
+
+fn is_stable(object: &[u8], stable_point: Hlc) -> bool {
+    ObjectRef::decode(object).is_ok_and(|object| object.latest_hlc() <= stable_point)
 }
 
 impl<E: NodeEnv> ShardInner<E> {
@@ -207,7 +215,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    /// Sends further hints to the control core if few are on their way.
+    /// Sends further hints to the control core if at most 512 KiB are in flight.
     fn send_hints(self: &Rc<Self>, target: NodeId) {
         let Some(next) = self.hints.with_replay(target, HintReplay::start_read) else { return };
         let shard = Rc::clone(self);
@@ -217,7 +225,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 Err(error) => {
                     shard.env.log(&format!(
                         "cannot read the hints for node {target}: {error}; retrying, their \
-                         delivery is delayed"
+                         delivery is delayed; check the disk"
                     ));
                     HintBatch::default()
                 }
@@ -239,7 +247,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut after = next.after;
         let mut partition = match after.as_deref().and_then(HintLocation::parse) {
             Some((location, _)) => Some(location.partition),
-            None => self.hints.next_partition(target, None),
+            None => self.hints.find_next_partition(target, None),
         };
         while let Some(current) = partition {
             let location = HintLocation { target, partition: current };
@@ -247,13 +255,13 @@ impl<E: NodeEnv> ShardInner<E> {
             if batch.bytes >= next.max_bytes {
                 return Ok(batch);
             }
-            partition = self.hints.next_partition(target, Some(current));
+            partition = self.hints.find_next_partition(target, Some(current));
         }
         batch.last_key = None;
         Ok(batch)
     }
 
-    /// Reads the hints of one partition, behind the one with the key `after`.
+    /// Reads the hints of one partition, starting after the key `after`.
     async fn read_hints_at(
         &self,
         location: HintLocation,
@@ -264,11 +272,11 @@ impl<E: NodeEnv> ShardInner<E> {
         // Unmark before the read: a hint that commits during the read marks the location again. The
         // location stays unmarked only if the read finds no hints.
         if after.is_none() {
-            self.hints.unmark(location);
+            self.hints.unmark_location(location);
         }
         let found = self.scan_hints(location, after, max_bytes, batch).await;
         if !matches!(found, Ok(0)) {
-            self.hints.mark(location);
+            self.hints.mark_location(location);
         }
         found.map(|_| ())
     }
@@ -282,9 +290,9 @@ impl<E: NodeEnv> ShardInner<E> {
         batch: &mut HintBatch,
     ) -> Result<usize> {
         let HintLocation { target, partition } = location;
-        let mut range = ScanRange::prefix(&location.key_prefix());
+        let mut range = ScanRange::prefix(&location.encode_key_prefix());
         if let Some(after) = after {
-            range.start = [&after[..], &[0]].concat(); // the smallest key behind it
+            range.start = [&after[..], &[0]].concat(); // the smallest greater key
         }
         let mut scan = self.hints.engine.keyspace(HINTS)?.scan(range).await?;
         let mut found = 0;
@@ -317,11 +325,11 @@ impl<E: NodeEnv> ShardInner<E> {
             let cycle = self.garbage.horizon().cycle;
             let object = match keyspace.tree.get(&engine_key).await {
                 Ok(object) => object.unwrap_or_default(),
-                Err(lsm::Error::Closed) => return Err(lsm::Error::Closed),
+                Err(coronet_lsm::Error::Closed) => return Err(coronet_lsm::Error::Closed),
                 Err(error) => {
                     self.env.log(&format!(
                         "cannot read an object that node {target} has missed: {error}; trying \
-                         again later, its other hints are delivered"
+                         again later, its other hints are delivered; check the disk"
                     ));
                     self.hints
                         .with_replay(target, |replay| replay.record_refused(hint_key, 0, now));
@@ -332,7 +340,7 @@ impl<E: NodeEnv> ShardInner<E> {
             let key = key.to_vec();
             let delivery =
                 HintDelivery { target, core, keyspace: id, partition, key, object, cycle };
-            batch.bytes += delivery_bytes(&delivery);
+            batch.bytes += estimate_delivery_bytes(&delivery);
             batch.deliveries.push(delivery);
         }
         Ok(found)
@@ -341,10 +349,10 @@ impl<E: NodeEnv> ShardInner<E> {
     /// The target has stored or refused the object.
     pub(super) fn on_hint_response(self: &Rc<Self>, delivery: HintDelivery, is_stored: bool) {
         let target = delivery.target;
-        let bytes = delivery_bytes(&delivery);
+        let bytes = estimate_delivery_bytes(&delivery);
         let mut engine_key = Vec::new();
         Self::write_engine_key(delivery.partition, &delivery.key, &mut engine_key);
-        let hint_key = hint_key(target, delivery.keyspace, &engine_key);
+        let hint_key = encode_hint_key(target, delivery.keyspace, &engine_key);
         if is_stored {
             self.hints.with_replay(target, |replay| replay.record_stored(&hint_key, bytes));
             self.delete_delivered_hint(delivery, engine_key);
@@ -362,12 +370,9 @@ impl<E: NodeEnv> ShardInner<E> {
         while let Some((hint_key, value)) = scan.next().await? {
             let Some((id, key)) = decode_hint(&hint_key, &value) else { continue };
             let Some(keyspace) = self.keyspaces.get(id) else { continue };
-            let is_old = |bytes: Vec<u8>| {
-                ObjectRef::decode(&bytes).is_ok_and(|object| object.latest_hlc() <= stable_point)
-            };
             let is_obsolete = match keyspace.tree.get(&[&hint_key[..2], key].concat()).await {
-                Err(lsm::Error::Corruption { .. }) => true,
-                stored => stored?.is_some_and(is_old),
+                Err(coronet_lsm::Error::Corruption { .. }) => true,
+                stored => stored?.is_some_and(|bytes| is_stable(&bytes, stable_point)),
             };
             if is_obsolete {
                 drop(self.engine.keyspace(HINTS)?.delete(&hint_key)?);
@@ -387,7 +392,7 @@ impl<E: NodeEnv> ShardInner<E> {
             Box::new(move |shard, key, stored| {
                 if stored.is_ok_and(|stored| stored.unwrap_or_default() == delivery.object) {
                     mark(Mark::HintDelivered);
-                    shard.hints.delete(&hint_key(delivery.target, delivery.keyspace, key));
+                    shard.hints.delete(&encode_hint_key(delivery.target, delivery.keyspace, key));
                 } else {
                     mark(Mark::HintOutdated);
                 }
@@ -402,9 +407,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn increment_carries_and_reports_the_end() {
+    fn incrementing_a_full_byte_carries_or_reports_overflow() {
         let mut bytes = [1, 0xFF];
-        assert!(increment(&mut bytes) && bytes == [2, 0]);
-        assert!(!increment(&mut [0xFF, 0xFF]));
+        assert!(increment_bytes(&mut bytes) && bytes == [2, 0]);
+        assert!(!increment_bytes(&mut [0xFF, 0xFF]));
     }
 }

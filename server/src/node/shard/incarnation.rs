@@ -3,8 +3,8 @@
 //! A causal context or an object from another replica can cover dots of this node that its own copy
 //! lacks: the data directory was restored from a backup, engine files are missing, or the operator
 //! accepted the loss of a range. Those dots must not be issued again, so all cores continue under a
-//! new incarnation. An object that expired, was collected or dropped by FIFO compaction is
-//! no lost write.
+//! new incarnation. An object that expired, was collected or dropped by FIFO compaction is not a
+//! lost write.
 //!
 //! The new incarnation need not be durable: the data directory is not marked as cleanly shut down,
 //! so the next start draws another one.
@@ -40,8 +40,8 @@ impl<E: NodeEnv> ShardInner<E> {
         match amnesia::detect(me, self.engine.last_seq().0, stored.as_ref(), seen) {
             Ok(()) => {}
             Err(Amnesia::Forgotten { dot, .. })
-                if keyspace.may_have_dropped(expiry_of(dot, incoming), self.wall_millis())
-                    || self.garbage.may_have_forgotten(dot.counter)
+                if keyspace.can_have_dropped(find_expiry(dot, incoming), self.wall_millis())
+                    || self.garbage.can_have_forgotten(dot.counter)
                     || self.expiring.contains(keyspace.id) => {}
             Err(lost) => {
                 self.env.log(&format!(
@@ -78,7 +78,7 @@ impl<E: NodeEnv> ShardInner<E> {
 }
 
 /// The expiry of the write, if the object still has it as a sibling.
-fn expiry_of(dot: Dot, object: Option<&ObjectRef<'_>>) -> Option<Expiry> {
+fn find_expiry(dot: Dot, object: Option<&ObjectRef<'_>>) -> Option<Expiry> {
     let sibling = object?.siblings().find(|sibling| sibling.dot == dot)?;
     Some(sibling.expiry)
 }

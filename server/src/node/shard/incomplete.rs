@@ -11,7 +11,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use coronet_lsm as lsm;
 use coronet_lsm::{Engine, KeyspaceOptions, Result, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::PartitionId;
@@ -21,7 +20,7 @@ use super::keyspaces::OpenKeyspace;
 use crate::node::message::Loss;
 use crate::node::{ControlMessage, NodeEnv};
 
-const MARKER_KEYSPACE: lsm::KeyspaceId = lsm::KeyspaceId(2);
+const MARKER_KEYSPACE: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(2);
 
 pub(super) struct IncompletePartitions<E: NodeEnv> {
     engine: Engine<E>,
@@ -42,7 +41,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         match incomplete.load_markers().await {
             Ok(()) if !is_engine_lost => {}
             // Any marker may have been in a damaged block.
-            Ok(()) | Err(lsm::Error::Corruption { .. }) => {
+            Ok(()) | Err(coronet_lsm::Error::Corruption { .. }) => {
                 incomplete.insert(own.map(PartitionId)).await?;
                 incomplete
                     .engine

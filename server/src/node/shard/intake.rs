@@ -4,15 +4,15 @@ use std::rc::Rc;
 
 use coronet_lsm::PrefetchedGroup;
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::{Hello, HelloReply, Request, negotiate};
+use coronet_net::codec::{Hello, HelloReply, Request, negotiate_version};
 use coronet_net::limits::PRE_HELLO_MAX_FRAME_BYTES;
 use coronet_net::{
     ErrorCode, FrameError, FrameWriter, Limits, Op, Parsed, ReplyHeader, RequestFrame, Status,
 };
 use coronet_ring::{KeyspaceId, key_hash};
 
-use super::access::answer_failed_login;
-use super::connection::{Connection, Timeout};
+use super::access::reject_failed_login;
+use super::connection::Connection;
 use super::dispatch::{DecodedRequest, ReplyState};
 use super::reply::{RequestError, write_error};
 use super::{OutputState, ShardInner};
@@ -97,12 +97,12 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut partial = false;
         while conn.can_accept_requests(&self.config.limits) && at < bytes.len() && !partial {
             let group = self.parse_group(conn, &bytes[at..]);
-            let prefetched = (group.frames.len() > 1).then(|| self.prefetch(&group.frames));
+            let prefetched = (group.frames.len() > 1).then(|| self.prefetch_group(&group.frames));
             for (n, (frame, consumed)) in group.frames.iter().enumerate() {
                 if !conn.can_accept_requests(&self.config.limits) {
                     break;
                 }
-                if let Some(core) = self.core_to_move_to(conn, frame) {
+                if let Some(core) = self.find_requested_core(conn, frame) {
                     // The HELLO stays in the input: the other core answers it.
                     conn.hand_over = Some(core);
                     break;
@@ -155,12 +155,12 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// Prefetches memory for the single-key requests of a group in the default keyspace.
-    fn prefetch(&self, frames: &[(RequestFrame<'_>, usize)]) -> PrefetchedGroup {
+    fn prefetch_group(&self, frames: &[(RequestFrame<'_>, usize)]) -> PrefetchedGroup {
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
         let mut ends = [0; MAX_GROUP_REQUESTS];
         for ((frame, _), end) in frames.iter().zip(&mut ends) {
-            if let Some(key) = self.key_to_prefetch(frame) {
+            if let Some(key) = self.find_prefetch_key(frame) {
                 let partition = self.partition_map.partition_of_hash(key_hash(key));
                 if self.partition_map.core_of(partition) == self.me {
                     Self::write_engine_key(partition, key, &mut scratch.key);
@@ -178,7 +178,7 @@ impl<E: NodeEnv> ShardInner<E> {
         self.engine.prefetch(&keys)
     }
 
-    fn key_to_prefetch<'a>(&self, frame: &RequestFrame<'a>) -> Option<&'a [u8]> {
+    fn find_prefetch_key<'a>(&self, frame: &RequestFrame<'a>) -> Option<&'a [u8]> {
         let has_one_key = matches!(frame.header.op, Op::Get | Op::Put | Op::Delete);
         if !has_one_key || frame.header.keyspace != KeyspaceId::DEFAULT {
             return None;
@@ -201,13 +201,13 @@ impl<E: NodeEnv> ShardInner<E> {
         consumed
     }
 
-    /// The core that the first HELLO asks for, unless it is this one.
-    fn core_to_move_to(&self, conn: &Connection, frame: &RequestFrame<'_>) -> Option<CoreId> {
+    /// The core that the first HELLO requests, unless it is this one.
+    fn find_requested_core(&self, conn: &Connection, frame: &RequestFrame<'_>) -> Option<CoreId> {
         if conn.has_greeted || frame.header.op != Op::Hello {
             return None;
         }
-        let wanted = Hello::decode(frame.body).ok()?.wanted_core;
-        (wanted != self.me && wanted.0 < self.config.cores).then_some(wanted)
+        let requested = Hello::decode(frame.body).ok()?.wanted_core;
+        (requested != self.me && requested.0 < self.config.cores).then_some(requested)
     }
 
     fn execute_frame(
@@ -255,7 +255,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 let request = DecodedRequest { header, token, body, frame: frame_bytes, now };
                 reply.to.tag = self.observe_request(conn, &request);
                 let start = conn.output.len();
-                match self.execute(&request, &mut reply, &mut conn.output) {
+                match self.execute_request(&request, &mut reply, &mut conn.output) {
                     ReplyState::Answered => {
                         self.observe_reply(conn, &reply.to, start, ReplyState::Answered)
                     }
@@ -266,12 +266,13 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     fn reply_to_hello(&self, conn: &mut Connection, reply: &PendingReply, hello: &Hello<'_>) {
-        let Some(version) = negotiate(hello.min_version, hello.max_version) else {
+        let Some(version) = negotiate_version(hello.min_version, hello.max_version) else {
             count(&self.counters.protocol_errors);
             let low = coronet_net::MIN_VERSION;
             let high = coronet_net::VERSION;
             let text = format!(
-                "this node supports protocol versions {low} to {high}, the client {} to {}",
+                "this node supports protocol versions {low} to {high}, the client {} to {}: \
+                 upgrade the older one",
                 hello.min_version, hello.max_version
             );
             let error = RequestError::new(ErrorCode::UnsupportedVersion, text);
@@ -293,7 +294,7 @@ impl<E: NodeEnv> ShardInner<E> {
             wall_micros: self.engine.wall_micros(),
         };
         let mut welcome = Vec::new();
-        let mut frame = FrameWriter::reply(&mut welcome, &reply.header(Status::Ok));
+        let mut frame = FrameWriter::reply(&mut welcome, &reply.build_header(Status::Ok));
         body.write(frame.body());
         frame.finish();
         match self.access.get() {
@@ -329,7 +330,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 let token = frame.token;
                 let now = self.env.now();
                 let request = DecodedRequest { header, token, body, frame: bytes, now };
-                self.execute(&request, &mut reply, &mut output)
+                self.execute_request(&request, &mut reply, &mut output)
             }
             Err(error) => {
                 let error = RequestError::new(error.code(), error.to_string());
@@ -346,7 +347,7 @@ impl<E: NodeEnv> ShardInner<E> {
         PendingReply::new(to, deadline_us, self.me, self.replica_sets.borrow().epoch())
     }
 
-    pub(super) fn end_of_input(&self, id: ConnId) {
+    pub(super) fn on_end_of_input(&self, id: ConnId) {
         if let Some(mut conn) = self.connections.get(id) {
             conn.has_ended = true;
             self.connections.mark_dirty(&mut conn, id);
@@ -356,7 +357,7 @@ impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn disconnect(&self, id: ConnId) -> Option<Connection> {
         let conn = self.connections.remove(id)?;
         if conn.in_flight() > 0 {
-            self.multi_gets.forget(id);
+            self.multi_gets.drop_batches(id);
         }
         Some(conn)
     }
@@ -371,7 +372,7 @@ impl<E: NodeEnv> ShardInner<E> {
         conn.drain_output(into);
         add(&self.counters.bytes_sent, (into.len() - before) as u64);
         let now = self.env.now();
-        self.record_answered(&mut conn, now);
+        self.record_sent_replies(&mut conn, now);
         // There is room again: execute buffered requests. Their replies go out next time.
         self.execute_buffered(&mut conn, id, now);
         if conn.has_output() {
@@ -388,39 +389,32 @@ impl<E: NodeEnv> ShardInner<E> {
 
     pub(super) fn tick(&self) {
         let now = self.env.now();
-        // Times how long a step of the wall clock lasts, also while no request needs the time.
+        // The engine measures how long a step of the wall clock lasts, even while no request needs
+        // the time.
         self.engine.wall_micros();
         for line in self.engine.take_incidents() {
             self.env.log(&line);
         }
         for queue in [&self.durable_commits, &self.buffered_commits] {
-            queue.expire(now, |waiter| self.expire_write(waiter));
+            queue.expire_waiters(now, |waiter| self.expire_write(waiter));
         }
-        self.multi_gets.expire(now);
+        self.multi_gets.expire_batches(now);
         self.monitor.borrow_mut().tick(now);
         if let Some(access) = self.access.get() {
             access.tick(&self.connections);
         }
         self.connections.for_each(|id, conn| {
-            if answer_failed_login(conn, now) {
+            if reject_failed_login(conn, now) {
                 return self.connections.mark_dirty(conn, id);
             }
-            let Some(timeout) = conn.timed_out(&self.config.limits, now) else { return };
+            let Some(timeout) = conn.check_timeouts(&self.config.limits, now) else { return };
             count(&self.counters.connections_timed_out);
             if conn.end_front_end(timeout) {
                 return self.connections.mark_dirty(conn, id);
             }
-            let (code, text) = match timeout {
-                Timeout::Hello => (ErrorCode::HelloRequired, "no HELLO received in time"),
-                Timeout::PartialFrame => {
-                    (ErrorCode::BadFrame, "the rest of the frame did not arrive in time")
-                }
-                Timeout::Idle => {
-                    (ErrorCode::DeadlineExceeded, "the connection was idle for too long")
-                }
-            };
-            let header = ReplyHeader::new(0, 0, code.into());
-            write_error(&mut conn.output, &header, &RequestError::new(code, text));
+            let error = RequestError::from_timeout(timeout, &self.config.limits);
+            let header = ReplyHeader::new(0, 0, error.code.into());
+            write_error(&mut conn.output, &header, &error);
             conn.is_closing = true;
             self.connections.mark_dirty(conn, id);
         });

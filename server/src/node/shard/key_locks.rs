@@ -41,7 +41,7 @@ impl<E: NodeEnv> KeyLocks<E> {
     }
 
     /// Queues an update of a locked key; returns it if the key is not locked.
-    pub(super) fn enqueue(
+    pub(super) fn enqueue_update(
         &self,
         keyspace: KeyspaceId,
         key: &[u8],
@@ -61,11 +61,11 @@ impl<E: NodeEnv> KeyLocks<E> {
         }
     }
 
-    fn lock(&self, key: LockKey, first: KeyUpdate<E>) {
+    fn lock_key(&self, key: LockKey, first: KeyUpdate<E>) {
         self.queues.borrow_mut().insert(key, VecDeque::from([first]));
     }
 
-    fn unlock(&self, key: &LockKey) -> VecDeque<KeyUpdate<E>> {
+    fn unlock_key(&self, key: &LockKey) -> VecDeque<KeyUpdate<E>> {
         self.queues.borrow_mut().remove(key).unwrap_or_default()
     }
 }
@@ -78,7 +78,7 @@ impl<E: NodeEnv> ShardInner<E> {
         key: Vec<u8>,
         update: KeyUpdate<E>,
     ) {
-        let Err(update) = self.key_locks.enqueue(keyspace.id, &key, update) else { return };
+        let Err(update) = self.key_locks.enqueue_update(keyspace.id, &key, update) else { return };
         let read = keyspace.tree.get_latest_cached(&key, |stored| stored.map(<[u8]>::to_vec));
         match read {
             Ok(CachedRead::Done(stored)) => {
@@ -98,7 +98,7 @@ impl<E: NodeEnv> ShardInner<E> {
         key: &[u8],
         update: KeyUpdate<E>,
     ) {
-        if let Err(update) = self.key_locks.enqueue(keyspace.id, key, update) {
+        if let Err(update) = self.key_locks.enqueue_update(keyspace.id, key, update) {
             self.lock_and_read(keyspace, key.to_vec(), update);
         }
     }
@@ -111,13 +111,14 @@ impl<E: NodeEnv> ShardInner<E> {
         first: KeyUpdate<E>,
     ) {
         let lock_key = (keyspace.id, key);
-        self.key_locks.lock(lock_key.clone(), first);
+        self.key_locks.lock_key(lock_key.clone(), first);
         let shard = Rc::clone(self);
         let tree = keyspace.tree.clone();
         self.env.spawn(TaskClass::Foreground, async move {
             let read = tree.get_latest(&lock_key.1).await;
-            // No await from here on: nothing else can write the key while the queue runs.
-            let queue = shard.key_locks.unlock(&lock_key);
+            // The rest of the task does not await, so nothing else can write the key while the
+            // queue runs.
+            let queue = shard.key_locks.unlock_key(&lock_key);
             let (_, key) = lock_key;
             match read {
                 Ok(mut stored) => {

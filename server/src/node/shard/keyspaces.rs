@@ -1,13 +1,12 @@
 //! The keyspaces that this core serves.
 //!
 //! Definitions come from the control core. Until a definition has arrived, the core refuses
-//! requests for the keyspace, because it cannot tell whether a key exists.
+//! requests for the keyspace, because it cannot determine whether a key exists.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use coronet_lsm as lsm;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CompactionPolicy, Engine, Keyspace, KeyspaceOptions, Millis};
 use coronet_net::ErrorCode;
@@ -36,20 +35,20 @@ pub(super) struct OpenKeyspace<E: NodeEnv> {
 
 impl<E: NodeEnv> OpenKeyspace<E> {
     /// Whether the engine may have dropped an object by its age, or by the size of the keyspace.
-    /// `expiry`: that of a sibling of the object, if known.
-    pub(super) fn may_have_dropped(&self, expiry: Option<Expiry>, now: Millis) -> bool {
+    /// `expiry` is the expiry of a sibling of the object, if known.
+    pub(super) fn can_have_dropped(&self, expiry: Option<Expiry>, now: Millis) -> bool {
         matches!(self.tree.policy(), CompactionPolicy::Fifo(_)) && !seeded(Bug::DropTakenForLoss)
             || expiry.map_or(self.settings.ttl.is_some(), |expiry| expiry.has_passed(now.0))
     }
 }
 
-fn engine_id(id: KeyspaceId) -> lsm::KeyspaceId {
-    lsm::KeyspaceId(id.0)
+fn to_engine_id(id: KeyspaceId) -> coronet_lsm::KeyspaceId {
+    coronet_lsm::KeyspaceId(id.0)
 }
 
 pub(super) struct Keyspaces<E: NodeEnv> {
     engine: Engine<E>,
-    /// Always open, and looked up without hashing.
+    /// The default keyspace is always open, and its requests need no hash lookup.
     default: RefCell<Rc<OpenKeyspace<E>>>,
     others: RefCell<Map<u32, Rc<OpenKeyspace<E>>>>,
     dropped: RefCell<BTreeSet<KeyspaceId>>,
@@ -61,9 +60,9 @@ pub(super) struct Keyspaces<E: NodeEnv> {
 impl<E: NodeEnv> Keyspaces<E> {
     /// Opens the default keyspace, which has `n` replicas until it is defined; the others follow
     /// with their definitions.
-    pub(super) fn new(engine: Engine<E>, n: u8) -> lsm::Result<Self> {
+    pub(super) fn new(engine: Engine<E>, n: u8) -> coronet_lsm::Result<Self> {
         let id = KeyspaceId::DEFAULT;
-        let tree = engine.keyspace(engine_id(id))?;
+        let tree = engine.keyspace(to_engine_id(id))?;
         let conflicts = Conflicts::default();
         let settings = EngineSettings::default();
         let default = OpenKeyspace { id, tree, n, quorums: None, conflicts, settings };
@@ -84,7 +83,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             return;
         }
         let Ok(EngineSettings { ttl, .. }) = EngineSettings::parse(&definition.options) else {
-            return; // `apply` reports the error
+            return; // `apply_definition` reports the error
         };
         let mut default = self.default.borrow_mut();
         *default = Rc::new(OpenKeyspace {
@@ -115,10 +114,13 @@ impl<E: NodeEnv> Keyspaces<E> {
         all
     }
 
-    pub(super) fn require(&self, id: KeyspaceId) -> Result<Rc<OpenKeyspace<E>>, RequestError> {
+    pub(super) fn require_keyspace(
+        &self,
+        id: KeyspaceId,
+    ) -> Result<Rc<OpenKeyspace<E>>, RequestError> {
         self.get(id).ok_or_else(|| {
             let text = match self.is_dropped(id) {
-                true => "the keyspace was dropped".to_owned(),
+                true => format!("the keyspace was dropped (id {id}): use another keyspace"),
                 false => format!(
                     "this node has no keyspace with id {id}: create it, or retry if it is new"
                 ),
@@ -132,23 +134,23 @@ impl<E: NodeEnv> Keyspaces<E> {
     }
 
     /// Stops serving the keyspace, then deletes its data.
-    async fn remove(&self, id: KeyspaceId) -> lsm::Result<()> {
+    async fn remove(&self, id: KeyspaceId) -> coronet_lsm::Result<()> {
         self.others.borrow_mut().remove(&id.0);
         self.dropped.borrow_mut().insert(id);
-        if self.engine.keyspaces().await.iter().any(|(known, _)| *known == engine_id(id)) {
-            self.engine.drop_keyspace(engine_id(id)).await?;
+        if self.engine.keyspaces().await.iter().any(|(known, _)| *known == to_engine_id(id)) {
+            self.engine.drop_keyspace(to_engine_id(id)).await?;
         }
         Ok(())
     }
 
     /// Creates or alters the keyspace in the engine and serves it, or drops it. Idempotent.
-    async fn apply(&self, definition: &KeyspaceDefinition) -> Result<(), String> {
+    async fn apply_definition(&self, definition: &KeyspaceDefinition) -> Result<(), String> {
         if definition.dropped {
             return self.remove(definition.id()).await.map_err(|error| error.to_string());
         }
         let settings = EngineSettings::parse(&definition.options)?;
-        let text = |error: lsm::Error| error.to_string();
-        let id = engine_id(definition.id());
+        let text = |error: coronet_lsm::Error| error.to_string();
+        let id = to_engine_id(definition.id());
         let present = self.engine.keyspaces().await.into_iter().find(|(known, _)| *known == id);
         let with_settings = |options: KeyspaceOptions| KeyspaceOptions {
             max_memtable_bytes: settings.memtable_bytes,
@@ -206,7 +208,7 @@ impl<E: NodeEnv> ShardInner<E> {
             loop {
                 let next = shard.keyspaces.queue.borrow_mut().pop_front();
                 let Some(definition) = next else { break };
-                let error = shard.keyspaces.apply(&definition).await.err();
+                let error = shard.keyspaces.apply_definition(&definition).await.err();
                 shard.send_to_control(ControlMessage::KeyspaceDefined(DefinitionResult {
                     core: shard.me,
                     keyspace: definition.id(),

@@ -1,31 +1,30 @@
 //! Deletes leftovers: objects of partitions that this node does not serve.
 //!
-//! An object with a hint stays, because it may be the only copy of a write. The control core decides
-//! when to delete, and remembers that it was done (`cluster::cleanup`).
+//! An object with a hint stays, because it may be the only copy of a write. The control core
+//! decides when to delete, and remembers that it was done (`cluster::cleanup`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm as lsm;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Commit, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::anti_entropy::leaves::leaf_of;
-use coronet_ring::{KeyspaceId, ObjectRef, PartitionId, Topology, key_hash};
+use coronet_ring::{Actor, KeyspaceId, ObjectRef, PartitionId, Topology, key_hash};
 
-use super::anti_entropy::stored_sum;
+use super::anti_entropy::compute_stored_sum;
 use super::keyspaces::OpenKeyspace;
-use super::list::scan_options;
-use super::{ShardInner, user_key};
+use super::list::build_scan_options;
+use super::{ShardInner, to_user_key};
 use crate::node::counters::count;
 use crate::node::{ControlMessage, NodeEnv};
 
-/// A page of keys is deleted at once. It ends at either limit.
+/// A sweep deletes one page at a time, which ends at 256 keys or 1 MiB.
 const MAX_PAGE_KEYS: usize = 256;
 const MAX_PAGE_BYTES: usize = 1 << 20;
-/// Least time per page, which limits a core to 64,000 deletions per second.
+/// Minimum time per page, which limits a core to 64,000 deletions per second.
 const PAGE_INTERVAL: Duration = Duration::from_millis(4);
 const BUSY_BACKOFF: Duration = Duration::from_millis(100);
 const ERROR_BACKOFF: Duration = Duration::from_secs(10);
@@ -42,13 +41,13 @@ struct Page {
     partition: PartitionId,
     /// Engine keys that got a hint since the page began.
     spared: BTreeSet<Vec<u8>>,
-    /// One per key that is done; `None` if nothing was deleted.
-    results: Vec<lsm::Result<Option<Commit>>>,
+    /// One result per processed key; `None` if nothing was deleted.
+    results: Vec<coronet_lsm::Result<Option<Commit>>>,
 }
 
 impl Leftovers {
     /// Protects an object that is being written with a hint.
-    pub(super) fn spare(&self, keyspace: KeyspaceId, engine_key: &[u8]) {
+    pub(super) fn spare_object(&self, keyspace: KeyspaceId, engine_key: &[u8]) {
         if let Some(page) = &mut *self.page.borrow_mut()
             && page.keyspace == keyspace
             && engine_key.starts_with(&page.partition.0.to_be_bytes())
@@ -62,8 +61,8 @@ impl Leftovers {
     }
 }
 
-/// Starts this core's cleanup for a stage of the topology. Reports its end to the control core, which
-/// repeats the request until then.
+/// Starts this core's cleanup for a stage of the topology. Reports its end to the control core,
+/// which repeats the request until then.
 pub(super) fn start_cleanup<E: NodeEnv>(shard: &Rc<ShardInner<E>>, stage: u64) {
     let topology = shard.replica_sets.borrow().view().topology.clone();
     let Some(topology) = topology.filter(|topology| topology.placed_since() == stage) else {
@@ -90,8 +89,9 @@ pub(super) fn start_cleanup<E: NodeEnv>(shard: &Rc<ShardInner<E>>, stage: u64) {
 /// Deletes the fallback copies whose hints are delivered. Returns whether none is left.
 pub(super) async fn delete_fallback_copies<E: NodeEnv>(shard: &Rc<ShardInner<E>>) -> bool {
     let topology = shard.replica_sets.borrow().view().topology.clone();
-    let is_settled = |topology: &&Topology| topology.change().is_none();
-    let Some(topology) = topology.as_deref().filter(is_settled) else { return false };
+    let Some(topology) = topology.as_deref().filter(|known| known.change().is_none()) else {
+        return false;
+    };
     if shard.leftovers.is_running.get() {
         return false;
     }
@@ -126,14 +126,15 @@ impl<E: NodeEnv> Sweep<E> {
         let shard = &self.shard;
         for keyspace in shard.keyspaces.all() {
             for partition in shard.partition_map.range_of(shard.me).map(PartitionId) {
-                let is_needed = topology.needs_copy(shard.config.node_id, partition, keyspace.n);
+                let is_needed =
+                    topology.is_copy_needed(shard.config.node_id, partition, keyspace.n);
                 if is_needed || seeded(Bug::LeftoversKept) {
                     continue;
                 }
                 if let Err(error) = self.delete_partition(&keyspace, partition).await {
                     shard.env.log(&format!(
                         "cannot delete {partition}, which this node does not serve: {error}; \
-                         retrying; until then this node fetches no partitions"
+                         retrying; until then this node fetches no partitions; check the disk"
                     ));
                     shard.env.sleep(ERROR_BACKOFF).await;
                     return false;
@@ -148,17 +149,17 @@ impl<E: NodeEnv> Sweep<E> {
         &self,
         keyspace: &Rc<OpenKeyspace<E>>,
         partition: PartitionId,
-    ) -> lsm::Result<()> {
+    ) -> coronet_lsm::Result<()> {
         let mut range = ScanRange::prefix(&partition.0.to_be_bytes());
         while self.is_current() {
             let keys = read_page(keyspace, range.clone()).await?;
             let Some(last) = keys.last() else { break };
-            let next = [&last[..], &[0]].concat(); // the smallest key behind it
+            let next = [&last[..], &[0]].concat(); // the smallest greater key
             let deleted = self.delete_page(keyspace, partition, keys).await;
             self.shard.leftovers.page.take();
             match deleted {
                 Ok(true) => range.start = next,
-                Ok(false) | Err(lsm::Error::Busy { .. }) => {
+                Ok(false) | Err(coronet_lsm::Error::Busy { .. }) => {
                     self.shard.env.sleep(BUSY_BACKOFF).await
                 }
                 Err(error) => return Err(error),
@@ -173,7 +174,7 @@ impl<E: NodeEnv> Sweep<E> {
         keyspace: &Rc<OpenKeyspace<E>>,
         partition: PartitionId,
         keys: Vec<Vec<u8>>,
-    ) -> lsm::Result<bool> {
+    ) -> coronet_lsm::Result<bool> {
         let shard = &self.shard;
         let page =
             Page { keyspace: keyspace.id, partition, spared: BTreeSet::new(), results: Vec::new() };
@@ -183,7 +184,7 @@ impl<E: NodeEnv> Sweep<E> {
             return Ok(false);
         }
         let listed = keys.len();
-        let keys = shard.hints.without_hinted(keyspace.id, keys).await?;
+        let keys = shard.hints.remove_hinted_keys(keyspace.id, keys).await?;
         let key_count = keys.len();
         keys.into_iter().for_each(|key| self.start_deletion(keyspace, key));
         shard.env.sleep(PAGE_INTERVAL).await;
@@ -230,8 +231,8 @@ impl<E: NodeEnv> Sweep<E> {
 async fn read_page<E: NodeEnv>(
     keyspace: &OpenKeyspace<E>,
     range: ScanRange,
-) -> lsm::Result<Vec<Vec<u8>>> {
-    let options = ScanOptions { include_quarantined: true, ..scan_options(range) };
+) -> coronet_lsm::Result<Vec<Vec<u8>>> {
+    let options = ScanOptions { include_quarantined: true, ..build_scan_options(range) };
     let mut scan = keyspace.tree.scan(options).await?;
     let mut keys = Vec::new();
     let mut bytes = 0;
@@ -246,24 +247,27 @@ async fn read_page<E: NodeEnv>(
     Ok(keys)
 }
 
+fn has_dot_of(object: &[u8], actor: Actor) -> bool {
+    ObjectRef::decode(object).is_ok_and(|object| object.context().highest(actor) > 0)
+}
+
 fn delete_object<E: NodeEnv>(
     shard: &ShardInner<E>,
-    tree: &lsm::Keyspace<E>,
+    tree: &coronet_lsm::Keyspace<E>,
     partition: PartitionId,
     key: &[u8],
     object: &[u8],
-) -> lsm::Result<Commit> {
+) -> coronet_lsm::Result<Commit> {
     // The next dot of an actor covers its earlier ones, so it would replace the forgotten writes.
-    let has_own_dot = |object: ObjectRef<'_>| object.context().highest(shard.actor.get()) > 0;
-    if ObjectRef::decode(object).is_ok_and(has_own_dot) {
+    if has_dot_of(object, shard.actor.get()) {
         shard.replace_actor();
     }
     let mut batch = WriteBatch::new();
     batch.in_keyspace(tree.id());
     batch.accept_when_full();
     batch.delete(key);
-    let leaf = leaf_of(key_hash(user_key(key)));
-    batch.add(partition.0, leaf, stored_sum(key, Some(object)).wrapping_neg());
+    let leaf = leaf_of(key_hash(to_user_key(key)));
+    batch.add(partition.0, leaf, compute_stored_sum(key, Some(object)).wrapping_neg());
     let commit = tree.write(&batch, SyncMode::Durable)?;
     mark(Mark::LeftoverDeleted);
     count(&shard.counters.leftovers_deleted);

@@ -2,7 +2,7 @@
 //!
 //! Keys are ordered by partition. If this node has the only copies, a core lists the partitions it
 //! owns; the cursor of its last page points to the next core's first partition, where the client
-//! continues. Otherwise the control core merges the listings of R replicas. The server keeps no
+//! continues. Otherwise the control core merges the listings of R replicas. The server stores no
 //! state between requests.
 
 use std::future::poll_fn;
@@ -20,16 +20,16 @@ use coronet_ring::{Conflicts, CoreId, Hlc, KeyspaceId, ObjectRef, PartitionId, v
 use super::ShardInner;
 use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
 use super::keyspaces::OpenKeyspace;
-use super::quorums::deadline;
+use super::quorums::compute_deadline;
 use super::reply::RequestError;
 use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::Operation;
-use crate::node::object_view::effective_conflicts;
-use crate::node::{NodeEnv, nanos};
+use crate::node::object_view::resolve_conflict_policy;
+use crate::node::{NodeEnv, to_nanos};
 
-/// A page ends once it reaches this size, so it exceeds it by at most one entry.
-const PAGE_BYTES: usize = 256 << 10;
+/// A page ends once it reaches 256 KiB, so it exceeds the limit by at most one entry.
+const MAX_PAGE_BYTES: usize = 256 << 10;
 /// Entries read before other tasks get a turn.
 pub(super) const ENTRIES_PER_YIELD: u32 = 32;
 
@@ -66,7 +66,7 @@ enum PageEnd {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
-    pub(super) fn list(
+    pub(super) fn execute_list(
         self: &Rc<Self>,
         request: &DecodedRequest<'_>,
         keyspace: &OpenKeyspace<E>,
@@ -82,7 +82,7 @@ impl<E: NodeEnv> ShardInner<E> {
         };
         reply.partition = start.partition;
         reply.owner = self.partition_map.core_of(start.partition);
-        self.replicas(start.partition, keyspace)?;
+        self.require_replicas(start.partition, keyspace)?;
         if !self.has_only_copies(keyspace, reply.owner) {
             count(&self.counters.lists);
             let operation = Operation::List(ListRequest {
@@ -92,30 +92,30 @@ impl<E: NodeEnv> ShardInner<E> {
                     after: (!start.last_key.is_empty()).then(|| start.last_key.to_vec()),
                 },
                 limit: list.page_limit,
-                quorum: self.read_quorum(request.header, keyspace),
-                conflicts: effective_conflicts(request.header, keyspace.conflicts),
+                quorum: self.resolve_read_quorum(request.header, keyspace),
+                conflicts: resolve_conflict_policy(request.header, keyspace.conflicts),
                 wall_millis: self.engine.wall_micros() / 1000,
-                deadline: deadline(request.header, reply.to.arrived),
+                deadline: compute_deadline(request.header, reply.to.arrived),
             });
             reply.partition = PartitionId::NONE;
             reply.owner = CoreId::ANY;
             let key = HashedKey { key: &[], hash: 0, partition: PartitionId::NONE };
-            let client = request.client_reply(keyspace, key.hash, reply);
-            self.coordinate(client.into(), keyspace, key, operation);
+            let client = request.build_client_reply(keyspace, key.hash, reply);
+            self.start_coordinator(client.into(), keyspace, key, operation);
             return Ok(ReplyState::Pending);
         }
         if reply.owner != self.me {
-            return self.forward(request, reply);
+            return self.forward_request(request, reply);
         }
         count(&self.counters.lists);
         let arrived = reply.to.arrived;
-        let timeout = nanos(deadline(request.header, arrived)).since(arrived);
+        let timeout = to_nanos(compute_deadline(request.header, arrived)).since(arrived);
         let listing = Listing {
             end_at: arrived.after(timeout / 2),
             reply: reply.clone(),
             keyspace: keyspace.id,
             tree: keyspace.tree.clone(),
-            conflicts: effective_conflicts(request.header, keyspace.conflicts),
+            conflicts: resolve_conflict_policy(request.header, keyspace.conflicts),
             prefix: list.prefix.to_vec(),
             page_limit: list.page_limit,
             // Only the core of the connection knows whether its output has room for more pages.
@@ -136,15 +136,16 @@ impl<E: NodeEnv> ShardInner<E> {
         let sets = self.replica_sets.borrow();
         self.partition_map.range_of(core).all(|partition| {
             let replicas = sets.get(PartitionId(partition), keyspace.n);
-            sets.includes_me(&replicas) && replicas.replicas.len() == 1
+            sets.contains_me(&replicas) && replicas.replicas.len() == 1
         })
     }
 
     async fn run_listing(&self, mut listing: Listing<E>) {
-        let mut scan = match listing.tree.scan(scan_options(listing.remaining_range())).await {
-            Ok(scan) => scan,
-            Err(error) => return self.send_error(&listing.reply, &error.into()),
-        };
+        let mut scan =
+            match listing.tree.scan(build_scan_options(listing.build_remaining_range())).await {
+                Ok(scan) => scan,
+                Err(error) => return self.send_error(&listing.reply, &error.into()),
+            };
         if let Err(error) = self.send_pages(&mut listing, &mut scan).await {
             self.send_error(&listing.reply, &error);
         }
@@ -183,7 +184,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut page = ListPageWriter::new(&mut listing.page);
         let mut entries_read = 0_u32;
         let end = loop {
-            if page.count() >= listing.page_limit || page.len() >= PAGE_BYTES {
+            if page.count() >= listing.page_limit || page.len() >= MAX_PAGE_BYTES {
                 break PageEnd::Full;
             }
             entries_read = entries_read.wrapping_add(1);
@@ -195,8 +196,8 @@ impl<E: NodeEnv> ShardInner<E> {
                     break PageEnd::CoreDone;
                 }
                 listing.partition += 1;
-                let range = partition_range(listing.partition, &listing.prefix);
-                *scan = listing.tree.scan(scan_options(range)).await?;
+                let range = build_partition_range(listing.partition, &listing.prefix);
+                *scan = listing.tree.scan(build_scan_options(range)).await?;
                 continue;
             };
             let Some((partition, key)) = engine_key.split_first_chunk::<2>() else { continue };
@@ -213,12 +214,11 @@ impl<E: NodeEnv> ShardInner<E> {
                 scan.seek(&target).await?;
                 continue;
             }
-            let object = ObjectRef::decode(&stored).map_err(|error| {
-                RequestError::new(ErrorCode::Corruption, format!("stored object: {error}"))
-            })?;
+            let object = ObjectRef::decode(&stored)
+                .map_err(|error| RequestError::from_damaged_object(&error))?;
             let now = self.env.now();
             let wall_millis = self.engine.wall_micros_at(now) / 1000;
-            if let Some(entry) = list_entry(key, &object, listing.conflicts, wall_millis) {
+            if let Some(entry) = to_list_entry(key, &object, listing.conflicts, wall_millis) {
                 page.push(entry);
             }
             listing.position = (PartitionId(partition), key.to_vec());
@@ -249,7 +249,7 @@ impl<E: NodeEnv> ShardInner<E> {
     fn send_page(&self, listing: &Listing<E>) -> bool {
         let id = listing.reply.to.conn;
         let Some(mut conn) = self.connections.get(id) else { return false };
-        let mut header = listing.reply.header(Status::Ok);
+        let mut header = listing.reply.build_header(Status::Ok);
         header.flags = header.flags | ReplyFlags::MORE;
         let mut frame = FrameWriter::reply(&mut conn.output, &header);
         frame.body().extend_from_slice(&listing.page);
@@ -265,12 +265,10 @@ impl<E: NodeEnv> ShardInner<E> {
             PageEnd::Full => listing.position.0,
             PageEnd::CoreDone => PartitionId(listing.partitions.end),
         };
-        let mut header = listing.reply.timed_header(Status::Ok, self.env.now());
-        (header.partition, header.owner) = if u32::from(next.0) < self.partition_map.partitions() {
-            (next, self.partition_map.core_of(next))
-        } else {
-            (PartitionId::NONE, CoreId::ANY)
-        };
+        let mut header = listing.reply.build_timed_header(Status::Ok, self.env.now());
+        let has_next = u32::from(next.0) < self.partition_map.partitions();
+        header.partition = if has_next { next } else { PartitionId::NONE };
+        header.owner = if has_next { self.partition_map.core_of(next) } else { CoreId::ANY };
         self.send_reply(&listing.reply, |out| {
             let mut frame = FrameWriter::reply(out, &header);
             frame.body().extend_from_slice(&listing.page);
@@ -296,17 +294,17 @@ impl<E: NodeEnv> ShardInner<E> {
 
 impl<E: NodeEnv> Listing<E> {
     /// The keys from the position to the end of the partition, or of all partitions of this core.
-    fn remaining_range(&self) -> ScanRange {
+    fn build_remaining_range(&self) -> ScanRange {
         let (partition, last_key) = &self.position;
         let mut start = partition.0.to_be_bytes().to_vec();
         if last_key.is_empty() {
             start.extend_from_slice(&self.prefix);
         } else {
             start.extend_from_slice(last_key);
-            start.push(0); // the smallest key after it
+            start.push(0); // the smallest greater key
         }
         let end = match self.one_by_one {
-            true => partition_range(partition.0, &self.prefix).end,
+            true => build_partition_range(partition.0, &self.prefix).end,
             false => Some(self.partitions.end.to_be_bytes().to_vec()),
         };
         ScanRange { start, end }
@@ -314,17 +312,17 @@ impl<E: NodeEnv> Listing<E> {
 }
 
 /// Listings skip expired objects themselves, so that a page can end among them.
-pub(super) fn scan_options(range: ScanRange) -> ScanOptions {
+pub(super) fn build_scan_options(range: ScanRange) -> ScanOptions {
     ScanOptions { range, include_expired: true, ..ScanOptions::default() }
 }
 
 /// The keys of a partition that start with `prefix`.
-fn partition_range(partition: u16, prefix: &[u8]) -> ScanRange {
+fn build_partition_range(partition: u16, prefix: &[u8]) -> ScanRange {
     ScanRange::prefix(&[&partition.to_be_bytes(), prefix].concat())
 }
 
 /// `None` if a read of the key would find no value.
-fn list_entry<'a>(
+fn to_list_entry<'a>(
     key: &'a [u8],
     object: &ObjectRef<'_>,
     conflicts: Conflicts,

@@ -310,7 +310,8 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.access.get_or_init(|| AccessControl::new(self.inner.env.clone(), directory));
     }
 
-    /// Says who has connected, before any input. Without this call, the client cannot log in.
+    /// Records the origin of a connection, before any input. Without this call, the client cannot
+    /// log in.
     pub fn identify_client(&self, conn: ConnId, origin: &dyn Fn() -> ClientOrigin) {
         if let Some(access) = self.inner.access.get()
             && let Some(mut conn) = self.inner.connections.get(conn)
@@ -342,8 +343,8 @@ impl<E: NodeEnv> Shard<E> {
 
     /// The client has closed its sending side and may still read: the connection closes once its
     /// requests are answered.
-    pub fn end_of_input(&self, conn: ConnId) {
-        self.inner.end_of_input(conn);
+    pub fn on_end_of_input(&self, conn: ConnId) {
+        self.inner.on_end_of_input(conn);
     }
 
     /// The connection has closed; replies to its requests in flight are dropped.
@@ -357,7 +358,7 @@ impl<E: NodeEnv> Shard<E> {
     }
 
     /// A message from another core of this node.
-    pub fn core_message(&self, message: CoreMessage) {
+    pub fn on_core_message(&self, message: CoreMessage) {
         let inner = &self.inner;
         match message {
             CoreMessage::Request { .. } | CoreMessage::ReadKeys(_) if !inner.has_placement() => {
@@ -378,7 +379,7 @@ impl<E: NodeEnv> Shard<E> {
                 }
                 inner.replica_sets.borrow_mut().update(view);
                 let early = inner.early_messages.take();
-                early.into_iter().for_each(|message| self.core_message(message));
+                early.into_iter().for_each(|message| self.on_core_message(message));
             }
             CoreMessage::CollectStats { collection } => {
                 let stats = Box::new(self.stats());
@@ -390,7 +391,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::ExplainedSteps { to, steps } => inner.add_explained_steps(&to, steps),
             CoreMessage::Ping => {
                 inner.refresh_hint_counts();
-                let condition = inner.condition();
+                let condition = inner.assess_condition();
                 inner.send_to_control(ControlMessage::Pong { core: inner.me, condition });
             }
             CoreMessage::ShardRequest(request) => inner.admit_replica_request(request),
@@ -406,7 +407,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::HintResponse { delivery, is_stored } => {
                 inner.on_hint_response(*delivery, is_stored);
             }
-            // `NodeCore` passes these to the control core.
+            // `NodeCore` passes control messages to the control core.
             CoreMessage::Control(_) => {}
         }
     }
@@ -454,7 +455,7 @@ impl<E: NodeEnv> Shard<E> {
         node.connections = self.inner.connections.len() as u64;
         node.incomplete_partitions = self.incomplete_partitions() as u64;
         let keyspaces = self.inner.engine.keyspace_stats().into_iter().collect();
-        let latencies = self.inner.monitor.borrow().latencies();
+        let latencies = self.inner.monitor.borrow().sum_latencies();
         CoreStats { node, engine: self.inner.engine.stats(), keyspaces, latencies }
     }
 
@@ -493,7 +494,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// Whether the control core has sent a placement view, even one without a placement table.
     fn has_placement(&self) -> bool {
-        !self.replica_sets.borrow().view().members.is_empty()
+        self.replica_sets.borrow().member_count() > 0
     }
 
     fn send_to_control(&self, message: ControlMessage) {
@@ -509,6 +510,6 @@ impl<E: NodeEnv> ShardInner<E> {
 }
 
 /// The part of an engine key after the partition.
-fn user_key(engine_key: &[u8]) -> &[u8] {
+fn to_user_key(engine_key: &[u8]) -> &[u8] {
     &engine_key[2..]
 }

@@ -40,8 +40,8 @@ struct SampledKeys {
 
 impl SampledKeys {
     #[inline]
-    fn sample(&mut self, keyspace: KeyspaceId, key: &[u8]) -> Option<NonZeroU64> {
-        let weight = self.sampler.sample()?;
+    fn sample_request(&mut self, keyspace: KeyspaceId, key: &[u8]) -> Option<NonZeroU64> {
+        let weight = self.sampler.sample_request()?;
         Some(self.keys.record(keyspace, key, weight))
     }
 }
@@ -64,8 +64,8 @@ impl CoreMonitor {
         }
     }
 
-    pub(super) fn latencies(&self) -> OpLatencies {
-        self.requests.latencies()
+    pub(super) fn sum_latencies(&self) -> OpLatencies {
+        self.requests.sum_latencies()
     }
 }
 
@@ -80,15 +80,17 @@ impl<E: NodeEnv> ShardInner<E> {
         let keyspace = header.keyspace;
         let monitor = &mut *self.monitor.borrow_mut();
         let (key, sample) = match &request.body {
-            Request::Get { key } => (*key, monitor.reads.sample(keyspace, key)),
+            Request::Get { key } => (*key, monitor.reads.sample_request(keyspace, key)),
             Request::Put(put) => {
                 monitor.largest.record(keyspace, put.key, put.value.len(), request.now);
-                (put.key, monitor.writes.sample(keyspace, put.key))
+                (put.key, monitor.writes.sample_request(keyspace, put.key))
             }
-            Request::Delete(delete) => (delete.key, monitor.writes.sample(keyspace, delete.key)),
+            Request::Delete(delete) => {
+                (delete.key, monitor.writes.sample_request(keyspace, delete.key))
+            }
             Request::MultiGet(keys) => {
                 for key in keys.iter() {
-                    monitor.reads.sample(keyspace, key);
+                    monitor.reads.sample_request(keyspace, key);
                 }
                 (keys.iter().next().unwrap_or_default(), None)
             }
@@ -123,7 +125,7 @@ impl<E: NodeEnv> ShardInner<E> {
         state: ReplyState,
     ) {
         let Some((reply, _)) = ReplyFrame::split_own(&conn.output[start..]) else { return };
-        conn.record_answer(AnsweredRequests {
+        conn.record_reply(AnsweredRequests {
             op: to.op,
             arrived: to.arrived,
             tag: to.tag,
@@ -137,13 +139,13 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// Records result and latency of the replies that leave a connection at `now`.
-    pub(super) fn record_answered(&self, conn: &mut Connection, now: Nanos) {
+    pub(super) fn record_sent_replies(&self, conn: &mut Connection, now: Nanos) {
         let monitor = &mut *self.monitor.borrow_mut();
         let slow_request = self.live.get().slow_request;
         for mut answered in conn.take_answered() {
             let Some(op) = TimedOp::of(answered.op) else { continue };
             if self.keyspaces.get(answered.tag.keyspace).is_none() {
-                answered.tag.keyspace = KeyspaceId::DEFAULT; // clients can name any number of them
+                answered.tag.keyspace = KeyspaceId::DEFAULT; // bounds memory for unknown ids
             }
             let latency = now.since(answered.arrived);
             let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
@@ -166,14 +168,15 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     fn count_flags(&self, answered: &AnsweredRequests) {
-        for (flag, counter) in [
-            (ReplyFlags::SLOPPY, &self.counters.sloppy_requests),
-            (ReplyFlags::REPAIRED, &self.counters.repaired_reads),
-            (ReplyFlags::HEDGED, &self.counters.hedged_reads),
-        ] {
-            if answered.flags.contains(flag) {
-                add(counter, answered.count.into());
-            }
+        let requests = u64::from(answered.count);
+        if answered.flags.contains(ReplyFlags::SLOPPY) {
+            add(&self.counters.sloppy_requests, requests);
+        }
+        if answered.flags.contains(ReplyFlags::REPAIRED) {
+            add(&self.counters.repaired_reads, requests);
+        }
+        if answered.flags.contains(ReplyFlags::HEDGED) {
+            add(&self.counters.hedged_reads, requests);
         }
     }
 
@@ -185,15 +188,15 @@ impl<E: NodeEnv> ShardInner<E> {
             stats,
             requests: monitor.requests.clone(),
             window: window.max(Duration::from_secs(1)),
-            most_read: monitor.reads.keys.candidates(),
-            most_written: monitor.writes.keys.candidates(),
+            most_read: monitor.reads.keys.list_candidates(),
+            most_written: monitor.writes.keys.list_candidates(),
             largest: monitor.largest.clone(),
             slow_log: monitor.slow_log.clone(),
-            hints: self.hint_counts.backlogs(self.env.wall_micros()),
+            hints: self.hint_counts.list_backlogs(self.env.wall_micros()),
         })));
     }
 
-    pub(super) fn condition(&self) -> CoreCondition {
+    pub(super) fn assess_condition(&self) -> CoreCondition {
         match self.engine.check_writable() {
             Err(error) if error.is_disk_full() => CoreCondition::DiskFull,
             Err(_) => CoreCondition::Failed,

@@ -2,7 +2,7 @@
 //!
 //! The core of the connection reads [`MAX_BATCH_KEYS`] keys at a time. It sends each key to the
 //! core that owns it, which reads it alone or passes it to a coordinator. Once a batch has
-//! [`BATCH_BYTES`], the remaining keys move to the next batch. The next batch is sized for the
+//! [`MAX_BATCH_BYTES`], the remaining keys move to the next batch. The next batch is sized for the
 //! largest object of the previous one, and waits until the client has read most of the reply.
 
 use std::cell::RefCell;
@@ -24,18 +24,18 @@ use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
 use super::explain::MAX_EXPLAINED_KEYS;
 use super::keyspaces::OpenKeyspace;
 use super::quorums::{DEFAULT_REQUEST_TIMEOUT, HEDGE_DELAY, READ_FAILOVER_DELAY, ReadPath};
-use super::reply::{RequestError, replica_error};
+use super::reply::{RequestError, to_replica_error};
 use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::{KeyReads, Operation, ReplyTo};
-use crate::node::object_view::effective_conflicts;
-use crate::node::{ConnId, CoreMessage, NodeEnv, micros, nanos};
+use crate::node::object_view::resolve_conflict_policy;
+use crate::node::{ConnId, CoreMessage, NodeEnv, to_micros, to_nanos};
 
-/// A frame ends once its body reaches this size.
-const FRAME_BYTES: usize = 256 << 10;
+/// A frame ends once its body reaches 256 KiB.
+const MAX_FRAME_BODY_BYTES: usize = 256 << 10;
 const MAX_BATCH_KEYS: usize = 256;
 /// Bounds the objects of a batch; the last object may exceed the limit.
-pub(super) const BATCH_BYTES: usize = 4 << 20;
+pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
 /// Keys in one read of the engine.
 const MAX_DISK_READ_KEYS: usize = 32;
 
@@ -52,7 +52,7 @@ struct KeyBatch {
     /// Total size of the objects in `results`.
     bytes: usize,
     largest: usize,
-    /// The minimum over all keys that were read.
+    /// The fewest acknowledgments and racks of any key that was read.
     acks: Option<AckSummary>,
     deadline: Nanos,
     task: Option<Waker>,
@@ -69,7 +69,7 @@ struct Running {
 pub(super) struct MultiGets(RefCell<Running>);
 
 impl MultiGets {
-    fn start(&self, batch: KeyBatch) -> u64 {
+    fn start_batch(&self, batch: KeyBatch) -> u64 {
         let running = &mut *self.0.borrow_mut();
         running.last_id += 1;
         running.batches.insert(running.last_id, batch);
@@ -77,14 +77,14 @@ impl MultiGets {
     }
 
     /// Drops the batches of a closed connection and wakes their tasks.
-    pub(super) fn forget(&self, closed: ConnId) {
-        let forgotten = |_: &u64, batch: &mut KeyBatch| batch.conn == closed;
-        let closed: Vec<_> = self.0.borrow_mut().batches.extract_if(.., forgotten).collect();
+    pub(super) fn drop_batches(&self, closed: ConnId) {
+        let closed: Vec<_> =
+            self.0.borrow_mut().batches.extract_if(.., |_, batch| batch.conn == closed).collect();
         closed.into_iter().filter_map(|(_, batch)| batch.task).for_each(Waker::wake);
     }
 
     /// Wakes requests whose deadline has passed.
-    pub(super) fn expire(&self, now: Nanos) {
+    pub(super) fn expire_batches(&self, now: Nanos) {
         let running = self.0.borrow();
         let late = running.batches.values().filter(|batch| batch.deadline <= now);
         late.filter_map(|batch| batch.task.as_ref()).for_each(Waker::wake_by_ref);
@@ -99,7 +99,7 @@ impl MultiGets {
             return;
         }
         let len = result.as_ref().map_or(0, |object| object.as_ref().map_or(0, Vec::len));
-        let is_full = len > 0 && batch.bytes >= BATCH_BYTES;
+        let is_full = len > 0 && batch.bytes >= MAX_BATCH_BYTES;
         *slot = Some(if is_full { Err(ErrorCode::Busy) } else { result });
         batch.largest = batch.largest.max(len);
         batch.bytes += if is_full { 0 } else { len };
@@ -130,7 +130,7 @@ struct MultiGet<E: NodeEnv> {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
-    pub(super) fn multi_get(
+    pub(super) fn execute_multi_get(
         self: &Rc<Self>,
         request: &DecodedRequest<'_>,
         keyspace: Rc<OpenKeyspace<E>>,
@@ -142,10 +142,10 @@ impl<E: NodeEnv> ShardInner<E> {
         let arrived = reply.to.arrived;
         let multi_get = MultiGet {
             reply: reply.clone(),
-            request: self.get_request(header, &keyspace, arrived, request.now),
-            conflicts: effective_conflicts(header, keyspace.conflicts),
+            request: self.build_get_request(header, &keyspace, arrived, request.now),
+            conflicts: resolve_conflict_policy(header, keyspace.conflicts),
             keyspace,
-            remaining: (0..keys.len() as u16).collect(), // the codec accepts fewer
+            remaining: (0..keys.len() as u16).collect(), // the codec's limit fits a u16
             batch_keys: MAX_BATCH_KEYS,
             keys: keys.iter().map(<[u8]>::to_vec).collect(),
             acks: None,
@@ -158,8 +158,9 @@ impl<E: NodeEnv> ShardInner<E> {
     async fn run_multi_get(self: &Rc<Self>, mut multi_get: MultiGet<E>) {
         while !multi_get.remaining.is_empty() {
             let Some(mut batch) = self.read_batch(&mut multi_get).await else { return };
-            multi_get.batch_keys = (BATCH_BYTES / batch.largest.max(1)).clamp(1, MAX_BATCH_KEYS);
-            multi_get.postpone_busy(&mut batch);
+            multi_get.batch_keys =
+                (MAX_BATCH_BYTES / batch.largest.max(1)).clamp(1, MAX_BATCH_KEYS);
+            multi_get.postpone_busy_keys(&mut batch);
             if !self.send_results(&multi_get, &batch) || !self.wait_for_room(&multi_get.reply).await
             {
                 return; // the connection has closed
@@ -167,7 +168,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         let reply = &multi_get.reply;
         let acks = multi_get.acks.unwrap_or_default();
-        let header = reply.quorum_header(Status::Ok, &acks, self.env.now());
+        let header = reply.build_quorum_header(Status::Ok, &acks, self.env.now());
         self.send_reply(reply, |out| {
             let mut frame = FrameWriter::reply(out, &header);
             MultiGetWriter::new(frame.body()).finish();
@@ -182,12 +183,12 @@ impl<E: NodeEnv> ShardInner<E> {
         let indexes: Vec<u16> = multi_get.remaining.drain(..count).collect();
         let now = self.env.now();
         let request = GetRequest {
-            hedge_at: micros(now.after(HEDGE_DELAY)),
-            failover_at: micros(now.after(READ_FAILOVER_DELAY)),
+            hedge_at: to_micros(now.after(HEDGE_DELAY)),
+            failover_at: to_micros(now.after(READ_FAILOVER_DELAY)),
             deadline: match multi_get.reply.deadline {
                 Some(_) => multi_get.request.deadline,
                 // Each batch gets the full timeout: the client may read earlier ones slowly.
-                None => micros(now.after(DEFAULT_REQUEST_TIMEOUT)),
+                None => to_micros(now.after(DEFAULT_REQUEST_TIMEOUT)),
             },
             ..multi_get.request.clone()
         };
@@ -197,8 +198,8 @@ impl<E: NodeEnv> ShardInner<E> {
             let core = self.partition_map.core_of_key(key);
             by_core.entry(core).or_default().push((*index, key.clone()));
         }
-        let deadline = nanos(request.deadline);
-        let id = self.multi_gets.start(KeyBatch {
+        let deadline = to_nanos(request.deadline);
+        let id = self.multi_gets.start_batch(KeyBatch {
             conn: multi_get.reply.to.conn,
             results: indexes.iter().map(|_| None).collect(),
             missing: count,
@@ -250,7 +251,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut disk_reads = Vec::new();
         for (index, key) in keys {
             let reply_to = address_key(index);
-            if bytes >= BATCH_BYTES {
+            if bytes >= MAX_BATCH_BYTES {
                 self.refuse_key(reply_to, ReplicaError::Busy);
                 continue;
             }
@@ -259,11 +260,11 @@ impl<E: NodeEnv> ShardInner<E> {
             let replicas = self.replica_sets.borrow().get(partition, keyspace.n);
             let path = match self.is_incomplete(partition, &keyspace) {
                 true => ReadPath::Remote,
-                false => self.read_path(&request, &replicas),
+                false => self.choose_read_path(&request, &replicas),
             };
             let own_copy = match path {
                 ReadPath::Remote => None,
-                _ => self.cached_copy(&keyspace, HashedKey { key: &key, hash, partition }),
+                _ => self.read_cached_copy(&keyspace, HashedKey { key: &key, hash, partition }),
             };
             bytes += own_copy.iter().flatten().map(Vec::len).sum::<usize>();
             match (path, own_copy) {
@@ -276,7 +277,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 (_, own_copy) => {
                     let operation = Operation::Get { request: request.clone(), own_copy };
                     let key = HashedKey { key: &key, hash, partition };
-                    self.coordinate(reply_to, &keyspace, key, operation);
+                    self.start_coordinator(reply_to, &keyspace, key, operation);
                 }
             }
         }
@@ -296,7 +297,7 @@ impl<E: NodeEnv> ShardInner<E> {
         mut bytes: usize,
     ) {
         let mut count = 4; // until the size of the objects is known
-        while !reads.is_empty() && bytes < BATCH_BYTES {
+        while !reads.is_empty() && bytes < MAX_BATCH_BYTES {
             let (reply_to, keys): (Vec<_>, Vec<_>) = reads.drain(..count.min(reads.len())).unzip();
             let found = keyspace.tree.multi_get(&keys).await;
             let mut largest = 1;
@@ -309,10 +310,10 @@ impl<E: NodeEnv> ShardInner<E> {
                         largest = largest.max(len);
                         self.send_own_copy(reply_to, object);
                     }
-                    Err(error) => self.refuse_key(reply_to, replica_error(error)),
+                    Err(error) => self.refuse_key(reply_to, to_replica_error(error)),
                 }
             }
-            count = (BATCH_BYTES / largest).clamp(1, MAX_DISK_READ_KEYS);
+            count = (MAX_BATCH_BYTES / largest).clamp(1, MAX_DISK_READ_KEYS);
         }
         reads.into_iter().for_each(|(to, _)| self.refuse_key(to, ReplicaError::Busy));
     }
@@ -355,20 +356,21 @@ impl<E: NodeEnv> ShardInner<E> {
         let conn_id = multi_get.reply.to.conn;
         let Some(mut conn) = self.connections.get(conn_id) else { return false };
         let acks = batch.acks.unwrap_or_default();
-        let mut header = multi_get.reply.quorum_header(Status::Ok, &acks, self.env.now());
+        let mut header = multi_get.reply.build_quorum_header(Status::Ok, &acks, self.env.now());
         header.flags = header.flags | ReplyFlags::MORE;
         let mut results = batch.indexes.iter().zip(&batch.results).peekable();
         while results.peek().is_some() {
             let mut frame = FrameWriter::reply(&mut conn.output, &header);
             let mut writer = MultiGetWriter::new(frame.body());
-            while writer.len() < FRAME_BYTES
+            while writer.len() < MAX_FRAME_BODY_BYTES
                 && let Some((index, result)) = results.next()
             {
                 match result {
                     Some(Ok(object)) => {
                         let key = &multi_get.keys[usize::from(*index)];
                         let hash = multi_get.keyspace.id.bind_hash(key_hash(key));
-                        let view = self.object_view(hash, multi_get.conflicts, self.env.now());
+                        let view =
+                            self.build_object_view(hash, multi_get.conflicts, self.env.now());
                         view.write_result(&mut writer, *index, object.as_deref());
                     }
                     Some(Err(code)) => writer.push_error(*index, *code),
@@ -386,12 +388,11 @@ impl<E: NodeEnv> ShardInner<E> {
 
 impl<E: NodeEnv> MultiGet<E> {
     /// Moves keys that were refused as busy to the next batch, as long as others are answered.
-    fn postpone_busy(&mut self, batch: &mut KeyBatch) {
+    fn postpone_busy_keys(&mut self, batch: &mut KeyBatch) {
         self.acks = match (self.acks, batch.acks) {
             (Some(all), Some(acks)) => Some(combine_acks(all, acks)),
             (all, acks) => all.or(acks),
         };
-        let is_busy = |result: &Option<KeyResult>| matches!(result, Some(Err(ErrorCode::Busy)));
         if batch.results.iter().all(is_busy) {
             return;
         }
@@ -403,6 +404,10 @@ impl<E: NodeEnv> MultiGet<E> {
         (batch.indexes, batch.results) = answered.into_iter().unzip();
         busy.into_iter().rev().for_each(|(index, _)| self.remaining.push_front(index));
     }
+}
+
+fn is_busy(result: &Option<KeyResult>) -> bool {
+    matches!(result, Some(Err(ErrorCode::Busy)))
 }
 
 fn combine_acks(a: AckSummary, b: AckSummary) -> AckSummary {

@@ -1,7 +1,7 @@
 //! Replies to requests that the control core has coordinated.
 
 use coronet_net::codec::{Cursor, GetReplyWriter, ListEntry, ListPageWriter, PutReply};
-use coronet_net::{ErrorCode, FrameWriter, Status};
+use coronet_net::{FrameWriter, Status};
 use coronet_ring::PartitionId;
 use coronet_ring::coordinate::list::Page;
 use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError, RequestOutcome};
@@ -28,7 +28,8 @@ impl<E: NodeEnv> ShardInner<E> {
 
     fn write_outcome(&self, client: &ClientReply, outcome: &RequestOutcome, out: &mut Vec<u8>) {
         let now = self.env.now();
-        let header = |status, acks: &AckSummary| client.reply.quorum_header(status, acks, now);
+        let header =
+            |status, acks: &AckSummary| client.reply.build_quorum_header(status, acks, now);
         let write_failure = |error: &RequestError, acks: &AckSummary, out: &mut Vec<u8>| {
             write_error(out, &header(error.code.into(), acks), error);
         };
@@ -40,17 +41,15 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             RequestOutcome::Read { object, acks } => {
                 let mut frame = FrameWriter::reply(out, &header(Status::Ok, acks));
-                let view = self.object_view(client.hash, client.conflicts, now);
-                match view.write(object.as_deref(), GetReplyWriter::new(frame.body())) {
+                let view = self.build_object_view(client.hash, client.conflicts, now);
+                match view.write_get_reply(object.as_deref(), GetReplyWriter::new(frame.body())) {
                     Ok(status) => {
                         frame.set_reply_header(&header(status, acks));
                         frame.finish();
                     }
                     Err(error) => {
                         drop(frame);
-                        let text = format!("stored object: {error}");
-                        let error = RequestError::new(ErrorCode::Corruption, text);
-                        write_failure(&error, acks, out);
+                        write_failure(&RequestError::from_damaged_object(&error), acks, out);
                     }
                 }
             }
@@ -61,18 +60,22 @@ impl<E: NodeEnv> ShardInner<E> {
                 frame.finish();
             }
             RequestOutcome::Failed(error) => {
-                write_failure(&RequestError::from(error), &known_acks(error), out);
+                write_failure(&RequestError::from(error), &count_known_acks(error), out);
             }
         }
     }
 }
 
 /// The acknowledgments that are known in spite of the error.
-fn known_acks(error: &CoordinationError) -> AckSummary {
+fn count_known_acks(error: &CoordinationError) -> AckSummary {
     let acknowledgments = match error {
         CoordinationError::InDoubt { acknowledgments, .. } => *acknowledgments,
         CoordinationError::TooFewResponses { responses, .. } => *responses,
-        _ => 0,
+        CoordinationError::InvalidQuorum { .. }
+        | CoordinationError::TooFewRacks { .. }
+        | CoordinationError::Unavailable { .. }
+        | CoordinationError::Refused(_)
+        | CoordinationError::Unmergeable(_) => 0,
     };
     AckSummary { acknowledgments, ..AckSummary::default() }
 }
@@ -80,10 +83,12 @@ fn known_acks(error: &CoordinationError) -> AckSummary {
 fn write_page(body: &mut Vec<u8>, page: &Page, client: &ClientReply, partitions: u32) {
     let mut writer = ListPageWriter::new(body);
     for live in &page.keys {
-        let siblings = live.siblings;
-        let bytes = live.bytes;
-        let hlc = live.hlc;
-        writer.push(ListEntry { key: &live.key, siblings, bytes, hlc });
+        writer.push(ListEntry {
+            key: &live.key,
+            siblings: live.siblings,
+            bytes: live.bytes,
+            hlc: live.hlc,
+        });
     }
     writer.finish(|into| {
         if let Some(next) = &page.next

@@ -13,7 +13,7 @@ use coronet_ring::coordinate::quorum::{QuorumMode, QuorumSize, ReplicaSet};
 use super::ShardInner;
 use super::keyspaces::OpenKeyspace;
 use super::reply::RequestError;
-use crate::node::{NodeEnv, micros};
+use crate::node::{NodeEnv, to_micros};
 
 /// Applies to requests without a deadline.
 pub(super) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,7 +48,7 @@ pub(super) enum WritePath {
 }
 
 /// `default` is R or W of the keyspace, `n` its N.
-fn quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
+fn to_quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
     // A majority remains a majority with fewer than N nodes: 3 of 5 must not become 3 of 3.
     let default = default.filter(|count| *count != n / 2 + 1);
     match quorum {
@@ -64,25 +64,25 @@ fn describe_missing_nodes(missing: &[String]) -> String {
     format!("the cluster is not bootstrapped yet: waiting for the initial nodes {missing}")
 }
 
-/// When the coordinator gives up.
-pub(super) fn deadline(header: &RequestHeader, arrived: Nanos) -> u64 {
+/// When the coordinator gives up, in microseconds on the node's monotonic clock.
+pub(super) fn compute_deadline(header: &RequestHeader, arrived: Nanos) -> u64 {
     let timeout = match header.deadline_us {
         0 => DEFAULT_REQUEST_TIMEOUT,
         micros => Duration::from_micros(u64::from(micros)),
     };
-    micros(arrived.after(timeout))
+    to_micros(arrived.after(timeout))
 }
 
 impl<E: NodeEnv> ShardInner<E> {
-    pub(super) fn read_quorum(
+    pub(super) fn resolve_read_quorum(
         &self,
         header: &RequestHeader,
         keyspace: &OpenKeyspace<E>,
     ) -> QuorumSize {
-        quorum_size(header.r, keyspace.quorums.map(|(r, _)| r), keyspace.n)
+        to_quorum_size(header.r, keyspace.quorums.map(|(r, _)| r), keyspace.n)
     }
 
-    pub(super) fn get_request(
+    pub(super) fn build_get_request(
         &self,
         header: &RequestHeader,
         keyspace: &OpenKeyspace<E>,
@@ -90,33 +90,33 @@ impl<E: NodeEnv> ShardInner<E> {
         now: Nanos,
     ) -> GetRequest {
         GetRequest {
-            quorum: self.read_quorum(header, keyspace),
+            quorum: self.resolve_read_quorum(header, keyspace),
             mode: header.consistency.mode.unwrap_or(self.live.get().quorum_mode),
             monotonic: header.consistency.monotonic,
-            deadline: deadline(header, arrived),
-            hedge_at: micros(now.after(HEDGE_DELAY)),
-            failover_at: micros(now.after(READ_FAILOVER_DELAY)),
+            deadline: compute_deadline(header, arrived),
+            hedge_at: to_micros(now.after(HEDGE_DELAY)),
+            failover_at: to_micros(now.after(READ_FAILOVER_DELAY)),
         }
     }
 
-    pub(super) fn put_options(
+    pub(super) fn build_put_options(
         &self,
         header: &RequestHeader,
         keyspace: &OpenKeyspace<E>,
         arrived: Nanos,
     ) -> PutOptions {
         PutOptions {
-            quorum: quorum_size(header.w, keyspace.quorums.map(|(_, w)| w), keyspace.n),
+            quorum: to_quorum_size(header.w, keyspace.quorums.map(|(_, w)| w), keyspace.n),
             min_racks: header.consistency.racks,
             mode: header.consistency.mode.unwrap_or(self.live.get().quorum_mode),
             durability: header.consistency.durability.unwrap_or(self.live.get().durability),
-            deadline: deadline(header, arrived),
+            deadline: compute_deadline(header, arrived),
             apply_timeout: u64::try_from(APPLY_TIMEOUT.as_micros()).unwrap_or(u64::MAX),
         }
     }
 
     /// The replicas of a partition. Fails until this node knows the placement.
-    pub(super) fn replicas(
+    pub(super) fn require_replicas(
         &self,
         partition: PartitionId,
         keyspace: &OpenKeyspace<E>,
@@ -131,12 +131,12 @@ impl<E: NodeEnv> ShardInner<E> {
 
     pub(super) fn is_replica(&self, partition: PartitionId, keyspace: &OpenKeyspace<E>) -> bool {
         let sets = self.replica_sets.borrow();
-        sets.includes_me(&sets.get(partition, keyspace.n))
+        sets.contains_me(&sets.get(partition, keyspace.n))
     }
 
-    pub(super) fn read_path(&self, request: &GetRequest, replicas: &ReplicaSet) -> ReadPath {
+    pub(super) fn choose_read_path(&self, request: &GetRequest, replicas: &ReplicaSet) -> ReadPath {
         let nodes = &replicas.replicas;
-        if !self.replica_sets.borrow().includes_me(replicas) {
+        if !self.replica_sets.borrow().contains_me(replicas) {
             return ReadPath::Remote;
         }
         // A sloppy read also goes to the fallbacks of unreachable replicas.
@@ -148,9 +148,13 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    pub(super) fn write_path(&self, options: &PutOptions, replicas: &ReplicaSet) -> WritePath {
+    pub(super) fn choose_write_path(
+        &self,
+        options: &PutOptions,
+        replicas: &ReplicaSet,
+    ) -> WritePath {
         let sets = self.replica_sets.borrow();
-        if !sets.includes_me(replicas) || !PutCoordinator::can_succeed(options, replicas) {
+        if !sets.contains_me(replicas) || !PutCoordinator::can_succeed(options, replicas) {
             return WritePath::Remote;
         }
         match replicas.replicas.len() {
@@ -168,7 +172,7 @@ mod tests {
 
     #[test]
     fn default_majority_tolerates_a_failure_with_fewer_nodes_than_replicas() {
-        let of_three_nodes = |default| quorum_size(Quorum::DEFAULT, Some(default), 5).of(3);
+        let of_three_nodes = |default| to_quorum_size(Quorum::DEFAULT, Some(default), 5).of(3);
         assert_eq!([1, 3, 5].map(of_three_nodes), [Some(1), Some(2), Some(3)]);
     }
 }

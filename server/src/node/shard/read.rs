@@ -5,7 +5,7 @@ use std::rc::Rc;
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::codec::GetReplyWriter;
-use coronet_net::{ErrorCode, FrameWriter, Status};
+use coronet_net::{FrameWriter, Status};
 use coronet_ring::Conflicts;
 use coronet_ring::coordinate::get::GetRequest;
 use futures_util::future::{Either, select};
@@ -18,8 +18,8 @@ use super::reply::RequestError;
 use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, Operation};
-use crate::node::object_view::{ObjectView, effective_conflicts};
-use crate::node::{NodeEnv, nanos};
+use crate::node::object_view::{ObjectView, resolve_conflict_policy};
+use crate::node::{NodeEnv, to_nanos};
 
 /// A read that this core can answer alone, once the disk has delivered the object.
 struct DiskRead<E: NodeEnv> {
@@ -32,12 +32,17 @@ struct DiskRead<E: NodeEnv> {
 
 impl<E: NodeEnv> ShardInner<E> {
     /// `hash` covers key and keyspace.
-    pub(super) fn object_view(&self, hash: u64, conflicts: Conflicts, now: Nanos) -> ObjectView {
+    pub(super) fn build_object_view(
+        &self,
+        hash: u64,
+        conflicts: Conflicts,
+        now: Nanos,
+    ) -> ObjectView {
         let now = self.engine.wall_micros_at(now) / 1000;
         ObjectView { hash, context_secret: self.config.context_secret, conflicts, now }
     }
 
-    pub(super) fn get(
+    pub(super) fn execute_get(
         self: &Rc<Self>,
         request: &DecodedRequest<'_>,
         keyspace: &Rc<OpenKeyspace<E>>,
@@ -46,24 +51,24 @@ impl<E: NodeEnv> ShardInner<E> {
         out: &mut Vec<u8>,
     ) -> Result<ReplyState, RequestError> {
         count(&self.counters.gets);
-        let replicas = self.replicas(key.partition, keyspace)?;
-        let get = self.get_request(request.header, keyspace, reply.to.arrived, request.now);
+        let replicas = self.require_replicas(key.partition, keyspace)?;
+        let get = self.build_get_request(request.header, keyspace, reply.to.arrived, request.now);
         let path = match self.is_incomplete(key.partition, keyspace) {
             true => ReadPath::Remote,
-            false => self.read_path(&get, &replicas),
+            false => self.choose_read_path(&get, &replicas),
         };
         if path != ReadPath::Alone {
             let own_copy = match path {
-                ReadPath::First => self.cached_copy(keyspace, key),
+                ReadPath::First => self.read_cached_copy(keyspace, key),
                 ReadPath::Alone | ReadPath::Remote => None,
             };
             let operation = Operation::Get { request: get, own_copy };
-            let client = request.client_reply(keyspace, key.hash, reply);
-            self.coordinate(client.into(), keyspace, key, operation);
+            let client = request.build_client_reply(keyspace, key.hash, reply);
+            self.start_coordinator(client.into(), keyspace, key, operation);
             return Ok(ReplyState::Pending);
         }
-        let conflicts = effective_conflicts(request.header, keyspace.conflicts);
-        let view = self.object_view(key.hash, conflicts, request.now);
+        let conflicts = resolve_conflict_policy(request.header, keyspace.conflicts);
+        let view = self.build_object_view(key.hash, conflicts, request.now);
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
         Self::write_engine_key(key.partition, key.key, &mut scratch.key);
@@ -79,7 +84,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 let read = DiskRead {
                     keyspace: Rc::clone(keyspace),
                     engine_key: std::mem::take(&mut scratch.key),
-                    client: request.client_reply(keyspace, key.hash, reply),
+                    client: request.build_client_reply(keyspace, key.hash, reply),
                     request: has_others.then_some(get),
                 };
                 let shard = Rc::clone(self);
@@ -92,7 +97,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// This node's copy of a key, if it is in memory.
-    pub(super) fn cached_copy(
+    pub(super) fn read_cached_copy(
         &self,
         keyspace: &OpenKeyspace<E>,
         key: HashedKey<'_>,
@@ -116,7 +121,7 @@ impl<E: NodeEnv> ShardInner<E> {
             None => keyspace.tree.get(&engine_key).await,
             Some(request) => {
                 let from_disk = std::pin::pin!(keyspace.tree.get(&engine_key));
-                let time_left = nanos(request.deadline).since(self.env.now());
+                let time_left = to_nanos(request.deadline).since(self.env.now());
                 let delay = READ_FAILOVER_DELAY.min(time_left / 4);
                 let timeout = std::pin::pin!(self.env.sleep(delay));
                 match select(from_disk, timeout).await {
@@ -127,12 +132,12 @@ impl<E: NodeEnv> ShardInner<E> {
                     }
                     Either::Left(_) | Either::Right(_) => {
                         let key = HashedKey {
-                            key: super::user_key(&engine_key),
+                            key: super::to_user_key(&engine_key),
                             hash: client.hash,
                             partition: reply.partition,
                         };
                         let get = Operation::Get { request, own_copy: None };
-                        return self.coordinate(client.into(), &keyspace, key, get);
+                        return self.start_coordinator(client.into(), &keyspace, key, get);
                     }
                 }
             }
@@ -141,7 +146,7 @@ impl<E: NodeEnv> ShardInner<E> {
             count(&self.counters.deadline_exceeded);
             return self.send_error(reply, &RequestError::deadline_exceeded());
         }
-        let view = self.object_view(client.hash, client.conflicts, self.env.now());
+        let view = self.build_object_view(client.hash, client.conflicts, self.env.now());
         self.send_reply(reply, |out| {
             let written = stored
                 .map_err(RequestError::from)
@@ -160,11 +165,11 @@ fn write_reply(
     stored: Option<&[u8]>,
     out: &mut Vec<u8>,
 ) -> Result<(), RequestError> {
-    let mut frame = FrameWriter::reply(out, &reply.header(Status::Ok));
-    match view.write(stored, GetReplyWriter::new(frame.body())) {
+    let mut frame = FrameWriter::reply(out, &reply.build_header(Status::Ok));
+    match view.write_get_reply(stored, GetReplyWriter::new(frame.body())) {
         Ok(status) => {
             if status != Status::Ok {
-                frame.set_reply_header(&reply.header(status));
+                frame.set_reply_header(&reply.build_header(status));
             }
             match reply.to.tag.is_translated {
                 true => frame.finish_without_checksum(),
@@ -172,8 +177,6 @@ fn write_reply(
             };
             Ok(())
         }
-        Err(error) => {
-            Err(RequestError::new(ErrorCode::Corruption, format!("stored object: {error}")))
-        }
+        Err(error) => Err(RequestError::from_damaged_object(&error)),
     }
 }

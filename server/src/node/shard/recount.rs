@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm as lsm;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSums, leaf_of};
@@ -16,20 +15,20 @@ use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::{KeyspaceId, PartitionId, key_hash};
 
-use super::anti_entropy::stored_sum;
+use super::anti_entropy::compute_stored_sum;
 use super::keyspaces::OpenKeyspace;
 use super::list::ENTRIES_PER_YIELD;
-use super::{ShardInner, user_key};
+use super::{ShardInner, to_user_key};
 use crate::node::counters::count;
-use crate::node::{NodeEnv, micros};
+use crate::node::{NodeEnv, to_micros};
 
 /// Time for the writes in flight to become visible.
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// A partition that is written without a pause for this many polls, or whose writes do not commit,
-/// is left for the next round.
+/// A partition that is written without a pause for 5,000 polls (at least 5 s), or whose writes do
+/// not commit, is left for the next round.
 const MAX_COMMIT_POLLS: usize = 5000;
 const THROTTLE_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Further partitions are left for the next round.
+/// Beyond 4,096 queued partitions, a recount is left for the next round of anti-entropy.
 const MAX_QUEUED_PARTITIONS: usize = 4096;
 
 /// The partitions to count. The first one is being counted, and stays until that is done: two
@@ -46,17 +45,18 @@ impl<E: NodeEnv> ShardInner<E> {
     ) {
         let queued = self.recounts.borrow().len();
         if queued >= MAX_QUEUED_PARTITIONS || self.live.get().repair_rate == 0 {
-            return self.refuse(rpc_id, ReplicaError::Busy);
+            return self.refuse_rpc(rpc_id, ReplicaError::Busy);
         }
         self.recounts.borrow_mut().insert((keyspace, partition));
-        self.respond(rpc_id, ReplicaResponse::Stored);
+        self.send_response(rpc_id, ReplicaResponse::Stored);
         if queued == 0 {
             let shard = Rc::clone(self);
             self.env.spawn(TaskClass::Background, async move { shard.run_recounts().await });
         }
     }
 
-    /// Waits until reads see all writes so far. Returns false if these do not commit soon.
+    /// Waits until reads see all writes so far. Returns false if they do not commit within about 5
+    /// s.
     pub(super) async fn wait_for_commits(&self) -> bool {
         let written = self.engine.last_seq();
         for _ in 0..MAX_COMMIT_POLLS {
@@ -77,7 +77,10 @@ impl<E: NodeEnv> ShardInner<E> {
             if let Some(keyspace) = self.keyspaces.get(id)
                 && let Err(error) = self.correct_sums(&keyspace, partition, &mut throttle).await
             {
-                self.env.log(&format!("cannot count the sums of {partition} again: {error}"));
+                self.env.log(&format!(
+                    "cannot count the sums of {partition} again: {error}; they may stay wrong \
+                     until the next recount; check the disk"
+                ));
             }
             self.recounts.borrow_mut().remove(&(id, partition));
         }
@@ -90,7 +93,7 @@ impl<E: NodeEnv> ShardInner<E> {
         keyspace: &OpenKeyspace<E>,
         partition: PartitionId,
         throttle: &mut Throttle,
-    ) -> lsm::Result<()> {
+    ) -> coronet_lsm::Result<()> {
         let Some(stored) = self.wait_for_settled_sums(keyspace, partition).await else {
             return Ok(());
         };
@@ -101,14 +104,14 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut counted: LeafSums = [0; LEAVES];
         let mut entries_read = 0_u32;
         while let Some((engine_key, object)) = scan.entry() {
-            let leaf = leaf_of(key_hash(user_key(engine_key)));
+            let leaf = leaf_of(key_hash(to_user_key(engine_key)));
             let sum = &mut counted[usize::from(leaf)];
-            *sum = sum.wrapping_add(stored_sum(engine_key, Some(object)));
-            throttle.spend((engine_key.len() + object.len()) as u64, micros(self.env.now()));
+            *sum = sum.wrapping_add(compute_stored_sum(engine_key, Some(object)));
+            throttle.spend((engine_key.len() + object.len()) as u64, to_micros(self.env.now()));
             entries_read = entries_read.wrapping_add(1);
             if entries_read.is_multiple_of(ENTRIES_PER_YIELD) {
                 self.env.coop().await;
-                while !throttle.is_open(micros(self.env.now())) {
+                while !throttle.is_open(to_micros(self.env.now())) {
                     if self.is_draining.get() {
                         return Ok(());
                     }
@@ -137,7 +140,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// The sums at a moment at which all writes that they include are visible to scans. `None` if
-    /// there is no such moment soon.
+    /// there is no such moment within about 5 s.
     async fn wait_for_settled_sums(
         &self,
         keyspace: &OpenKeyspace<E>,

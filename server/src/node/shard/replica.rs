@@ -11,24 +11,24 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::causality::resolve::summarize;
 use coronet_ring::causality::update::Change;
-use coronet_ring::collection::garbage::adds_only_ghosts;
+use coronet_ring::collection::garbage::has_only_extra_ghosts;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse, digest,
 };
 use coronet_ring::{CausalContext, Cycle, Merged, NodeId, PartitionId, key_hash, merge};
 
-use super::anti_entropy::stored_sum;
-use super::hint_format::{HintLocation, hint_key};
+use super::anti_entropy::compute_stored_sum;
+use super::hint_format::{HintLocation, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
-use super::list::{ENTRIES_PER_YIELD, scan_options};
-use super::reply::replica_error;
-use super::write::{CommitWaiter, sync_mode};
-use super::{ShardInner, user_key};
+use super::list::{ENTRIES_PER_YIELD, build_scan_options};
+use super::reply::to_replica_error;
+use super::write::{CommitWaiter, to_sync_mode};
+use super::{ShardInner, to_user_key};
 use crate::node::counters::count;
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
 
-/// A `Keys` response ends once its keys and summaries reach this size.
-const LIST_RESPONSE_BYTES: usize = 256 << 10;
+/// A `Keys` response ends once its keys and summaries reach 256 KiB.
+const MAX_LIST_RESPONSE_BYTES: usize = 256 << 10;
 
 /// A write that waits for its commit.
 #[derive(Debug)]
@@ -58,19 +58,19 @@ impl<E: NodeEnv> ShardInner<E> {
         // A draining core still stores hints, because no other node has them.
         let is_hint = matches!(request.request, ReplicaRequest::Merge { hint_for: Some(_), .. });
         if self.is_draining.get() && !is_hint {
-            return self.refuse(rpc_id, ReplicaError::ShuttingDown);
+            return self.refuse_rpc(rpc_id, ReplicaError::ShuttingDown);
         }
         if self.partition_map.core_of(partition) != self.me {
-            return self.refuse(rpc_id, ReplicaError::NotReplica);
+            return self.refuse_rpc(rpc_id, ReplicaError::NotReplica);
         }
         let Some(keyspace) = self.keyspaces.get(request.keyspace) else {
-            return self.refuse(rpc_id, ReplicaError::UnknownKeyspace);
+            return self.refuse_rpc(rpc_id, ReplicaError::UnknownKeyspace);
         };
         if request.request.is_refused_if_incomplete() && self.is_incomplete(partition, &keyspace) {
-            return self.refuse(rpc_id, ReplicaError::Incomplete);
+            return self.refuse_rpc(rpc_id, ReplicaError::Incomplete);
         }
         if let Err(error) = self.check_cycle(cycle) {
-            return self.refuse(rpc_id, error);
+            return self.refuse_rpc(rpc_id, error);
         }
         let reveals_copy =
             matches!(request.request, ReplicaRequest::Apply { .. } | ReplicaRequest::Read { .. });
@@ -113,17 +113,17 @@ impl<E: NodeEnv> ShardInner<E> {
                 let durability = Durability::Durable;
                 let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for: None };
                 self.update_replica(engine_key, options, move |shard, options, key, stored| {
-                    shard.take_over(options, key, stored, copy)
+                    shard.take_over_copy(options, key, stored, copy)
                 });
             }
-            ReplicaRequest::TakeOver { .. } => self.refuse(rpc_id, ReplicaError::Invalid),
+            ReplicaRequest::TakeOver { .. } => self.refuse_rpc(rpc_id, ReplicaError::Invalid),
             ReplicaRequest::ListGarbage { cycle, after } => {
                 let shard = Rc::clone(self);
                 self.env.spawn(TaskClass::Background, async move {
                     match shard.garbage.list_candidates(keyspace.id, partition, cycle, after).await
                     {
-                        Ok(page) => shard.respond(rpc_id, ReplicaResponse::LeafKeys(page)),
-                        Err(error) => shard.refuse(rpc_id, replica_error(&error)),
+                        Ok(page) => shard.send_response(rpc_id, ReplicaResponse::LeafKeys(page)),
+                        Err(error) => shard.refuse_rpc(rpc_id, to_replica_error(&error)),
                     }
                 });
             }
@@ -132,7 +132,7 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             ReplicaRequest::Fetch => self.read_copy(rpc_id, &keyspace, engine_key, u32::MAX),
             ReplicaRequest::SumLeaves { known_total } => {
-                self.respond(rpc_id, Self::sum_leaves(&keyspace, partition, known_total));
+                self.send_response(rpc_id, Self::sum_leaves(&keyspace, partition, known_total));
             }
             ReplicaRequest::RecountLeaves => self.recount_leaves(rpc_id, keyspace.id, partition),
             ReplicaRequest::ListLeaves { leaves, after } => {
@@ -144,7 +144,7 @@ impl<E: NodeEnv> ShardInner<E> {
                     let keys = shard
                         .list_partition(&keyspace, partition, &prefix, after.as_deref(), limit)
                         .await;
-                    shard.respond(rpc_id, keys.unwrap_or_else(ReplicaResponse::Refused));
+                    shard.send_response(rpc_id, keys.unwrap_or_else(ReplicaResponse::Refused));
                 });
             }
         }
@@ -169,9 +169,9 @@ impl<E: NodeEnv> ShardInner<E> {
             engine_key,
             Box::new(move |shard, key, stored| {
                 // Cycles may have passed while the object was read.
-                let stored = shard.check_cycle(options.cycle).and(stored.map_err(replica_error));
+                let stored = shard.check_cycle(options.cycle).and(stored.map_err(to_replica_error));
                 let written = stored.and_then(|stored| update(shard, &options, key, stored));
-                written.map_err(|error| shard.refuse(options.rpc_id, error)).ok()
+                written.map_err(|error| shard.refuse_rpc(options.rpc_id, error)).ok()
             }),
         );
     }
@@ -185,7 +185,7 @@ impl<E: NodeEnv> ShardInner<E> {
         stored: Option<&[u8]>,
         write: &ClientWrite,
     ) -> Result<Vec<u8>, ReplicaError> {
-        let hash = options.keyspace.id.bind_hash(key_hash(user_key(key)));
+        let hash = options.keyspace.id.bind_hash(key_hash(to_user_key(key)));
         let secret = self.config.context_secret;
         let client_context = match write.context.as_slice() {
             [] => None,
@@ -198,20 +198,20 @@ impl<E: NodeEnv> ShardInner<E> {
             context: client_context.as_ref(),
             replace: write.replace,
             token: write.token.as_ref(),
-            attempt: self.attempt(write.first_attempt),
+            attempt: self.build_attempt(write.first_attempt),
             ttl: options.keyspace.settings.ttl,
             expiry: write.expiry,
             if_unchanged: write.if_unchanged,
         };
         let mut object = Vec::new();
-        let applied = self.apply(&options.keyspace, stored, &change, &mut object)?;
+        let applied = self.apply_change(&options.keyspace, stored, &change, &mut object)?;
         let mut context = Vec::new();
         applied
             .context
             .encode(hash, secret, &mut context)
             .map_err(|_| ReplicaError::TooManySiblings)?;
-        self.put_object(options, key, &object, stored_sum(key, stored))?;
-        self.respond(
+        self.put_object(options, key, &object, compute_stored_sum(key, stored))?;
+        self.send_response(
             options.rpc_id,
             ReplicaResponse::Applied {
                 object: object.clone(),
@@ -255,12 +255,12 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         let is_forgotten = seeded(Bug::SumsIgnoreMerges);
         let replaced = if is_forgotten { Some(&object[..]) } else { stored };
-        self.put_object(options, key, &object, stored_sum(key, replaced))?;
+        self.put_object(options, key, &object, compute_stored_sum(key, replaced))?;
         Ok(object)
     }
 
-    /// Merges the copy of a complete replica, or replaces the own one if that adds only ghosts.
-    fn take_over(
+    /// Merges the copy of a complete replica, or replaces this node's copy if it adds only ghosts.
+    fn take_over_copy(
         &self,
         options: &WriteOptions<E>,
         key: &[u8],
@@ -270,14 +270,15 @@ impl<E: NodeEnv> ShardInner<E> {
         let decode = |bytes| Option::map_or(bytes, Ok(ObjectRef::default()), ObjectRef::decode);
         let own = decode(stored).map_err(|_| ReplicaError::Corrupt)?;
         let complete = decode(copy.as_deref()).map_err(|_| ReplicaError::Invalid)?;
-        let has_ghosts = adds_only_ghosts(&own, &complete, self.garbage.horizon().stable_point);
+        let has_ghosts =
+            has_only_extra_ghosts(&own, &complete, self.garbage.horizon().stable_point);
         if has_ghosts && !seeded(Bug::GhostsKept) {
             count(&self.counters.ghosts_dropped);
         } else if let Some(incoming) = copy.as_deref().or(stored) {
             return self.merge_object(options, key, stored, incoming);
         }
         let object = copy.unwrap_or_default();
-        self.put_object(options, key, &object, stored_sum(key, stored))?;
+        self.put_object(options, key, &object, compute_stored_sum(key, stored))?;
         Ok(object)
     }
 
@@ -294,14 +295,14 @@ impl<E: NodeEnv> ShardInner<E> {
         let expiry = self.stage_object(batch, keyspace, (key, object), stored_sum);
         let hint = options.hint_for.and_then(|target| {
             let value = self.charge_hint(target, keyspace, key, object);
-            self.hints.put(batch, &hint_key(target, keyspace.id, key), value, expiry)
+            self.hints.put(batch, &encode_hint_key(target, keyspace.id, key), value, expiry)
         });
         if hint.is_some() {
-            self.leftovers.spare(keyspace.id, key);
+            self.leftovers.spare_object(keyspace.id, key);
         }
-        let sync_mode = sync_mode(options.durability);
+        let sync_mode = to_sync_mode(options.durability);
         let commit =
-            keyspace.tree.write(batch, sync_mode).map_err(|error| replica_error(&error))?;
+            keyspace.tree.write(batch, sync_mode).map_err(|error| to_replica_error(&error))?;
         let deadline = self.env.now().after(self.live.get().commit_timeout);
         let waiter = CommitWaiter::Replica(ReplicaWrite { rpc_id: options.rpc_id, hint });
         self.commit_queue(sync_mode).push(commit, deadline, waiter);
@@ -313,10 +314,10 @@ impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn complete_replica_write(&self, write: &ReplicaWrite, committed: bool) {
         let rpc_id = write.rpc_id;
         if let Some(location) = write.hint {
-            self.hints.mark(location);
+            self.hints.mark_location(location);
         }
         if committed {
-            self.respond(rpc_id, ReplicaResponse::Stored);
+            self.send_response(rpc_id, ReplicaResponse::Stored);
         } else {
             self.send_to_control(ControlMessage::ResponseLost { rpc_id });
         }
@@ -336,18 +337,18 @@ impl<E: NodeEnv> ShardInner<E> {
             stored => ReplicaResponse::Copy(stored.map(<[u8]>::to_vec)),
         };
         match keyspace.tree.get_cached(&key, to_response) {
-            Ok(CachedRead::Done(response)) => self.respond(rpc_id, response),
+            Ok(CachedRead::Done(response)) => self.send_response(rpc_id, response),
             Ok(CachedRead::NeedsIo(to_response)) => {
                 let shard = Rc::clone(self);
                 let tree = keyspace.tree.clone();
                 self.env.spawn(TaskClass::Foreground, async move {
                     match tree.get(&key).await {
-                        Ok(stored) => shard.respond(rpc_id, to_response(stored.as_deref())),
-                        Err(error) => shard.refuse(rpc_id, replica_error(&error)),
+                        Ok(stored) => shard.send_response(rpc_id, to_response(stored.as_deref())),
+                        Err(error) => shard.refuse_rpc(rpc_id, to_replica_error(&error)),
                     }
                 });
             }
-            Err(error) => self.refuse(rpc_id, replica_error(&error)),
+            Err(error) => self.refuse_rpc(rpc_id, to_replica_error(&error)),
         }
     }
 
@@ -363,29 +364,29 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut start = partition.0.to_be_bytes().to_vec();
         start.extend_from_slice(after.unwrap_or(prefix));
         if after.is_some() {
-            start.push(0); // the smallest key after it
+            start.push(0); // the smallest greater key
         }
-        // The range ends with the prefix: filters exclude tables only if all keys of the range
+        // The range ends with the prefix: filters exclude SSTables only if all keys of the range
         // share it.
         let mut engine_prefix = Vec::new();
         Self::write_engine_key(partition, prefix, &mut engine_prefix);
         let range = ScanRange { start, ..ScanRange::prefix(&engine_prefix) };
-        let scan = keyspace.tree.scan(scan_options(range)).await;
-        let mut scan = scan.map_err(|error| replica_error(&error))?;
+        let scan = keyspace.tree.scan(build_scan_options(range)).await;
+        let mut scan = scan.map_err(|error| to_replica_error(&error))?;
         let mut entries = Vec::new();
         let mut bytes = 0;
         let mut entries_read = 0_u32;
         let complete = loop {
-            if entries.len() >= limit as usize || bytes >= LIST_RESPONSE_BYTES {
+            if entries.len() >= limit as usize || bytes >= MAX_LIST_RESPONSE_BYTES {
                 break false;
             }
             entries_read = entries_read.wrapping_add(1);
             if entries_read.is_multiple_of(ENTRIES_PER_YIELD) {
                 self.env.coop().await;
             }
-            let next = scan.next().await.map_err(|error| replica_error(&error))?;
+            let next = scan.next().await.map_err(|error| to_replica_error(&error))?;
             let Some((engine_key, stored)) = next else { break true };
-            let key = user_key(&engine_key);
+            let key = to_user_key(&engine_key);
             if !key.starts_with(prefix) {
                 break true;
             }
@@ -397,11 +398,11 @@ impl<E: NodeEnv> ShardInner<E> {
         Ok(ReplicaResponse::Keys { entries, complete })
     }
 
-    pub(super) fn respond(&self, rpc_id: u64, response: ReplicaResponse) {
+    pub(super) fn send_response(&self, rpc_id: u64, response: ReplicaResponse) {
         self.send_to_control(ControlMessage::Response { rpc_id, response });
     }
 
-    pub(super) fn refuse(&self, rpc_id: u64, error: ReplicaError) {
-        self.respond(rpc_id, ReplicaResponse::Refused(error));
+    pub(super) fn refuse_rpc(&self, rpc_id: u64, error: ReplicaError) {
+        self.send_response(rpc_id, ReplicaResponse::Refused(error));
     }
 }

@@ -2,14 +2,15 @@
 
 use std::io::ErrorKind;
 
-use coronet_lsm as lsm;
 use coronet_net::codec::ErrorReply;
 use coronet_net::{ErrorCode, FrameWriter, Op, ReplyFlags, ReplyHeader};
+use coronet_ring::ObjectError;
 use coronet_ring::causality::update::ChangeError;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::quorum::CoordinationError;
 
 use super::ShardInner;
+use super::connection::{Limits, Timeout};
 use super::dispatch::ReplyState;
 use crate::node::PendingReply;
 use crate::node::message::ReplyAddress;
@@ -20,7 +21,7 @@ const BUSY_RETRY_MS: u32 = 10;
 
 impl PendingReply {
     pub(super) fn write_error(&self, error: &RequestError, out: &mut Vec<u8>) {
-        let header = ReplyHeader { acks: 0, racks: 0, ..self.header(error.code.into()) };
+        let header = ReplyHeader { acks: 0, racks: 0, ..self.build_header(error.code.into()) };
         write_error(out, &header, error);
     }
 }
@@ -42,8 +43,8 @@ impl<E: NodeEnv> ShardInner<E> {
     /// Writes a reply to a connection of this core. If earlier replies were larger than expected
     /// and the output has no room for a value, the client gets "busy" instead.
     pub(super) fn finish_request(&self, to: &ReplyAddress, write: impl FnOnce(&mut Vec<u8>)) {
-        if let Some(queue) = self.shedder.borrow_mut().queue_of(to.op) {
-            queue.record_answer(to.tag.position, to.arrived, self.env.now());
+        if let Some(queue) = self.shedder.borrow_mut().select_queue(to.op) {
+            queue.record_reply(to.tag.position, to.arrived, self.env.now());
         }
         let Some(mut conn) = self.connections.get(to.conn) else { return };
         let start = conn.output.len();
@@ -95,12 +96,40 @@ impl RequestError {
     pub(super) fn deadline_exceeded() -> Self {
         Self::new(
             ErrorCode::DeadlineExceeded,
-            "the deadline passed before the request was processed",
+            "the deadline passed before the request was processed: retry with a longer timeout",
         )
     }
 
+    pub(super) fn from_timeout(timeout: Timeout, limits: &Limits) -> Self {
+        match timeout {
+            Timeout::Hello => {
+                let limit = limits.hello_timeout;
+                let text = format!("no HELLO received within {limit:?}: send it after connecting");
+                Self::new(ErrorCode::HelloRequired, text)
+            }
+            Timeout::PartialFrame => {
+                let limit = limits.frame_timeout;
+                let text = format!("the frame was incomplete after {limit:?}: check the network");
+                Self::new(ErrorCode::BadFrame, text)
+            }
+            Timeout::Idle => {
+                let limit = limits.idle_timeout;
+                let text = format!("the connection was idle for {limit:?}: connect again");
+                Self::new(ErrorCode::DeadlineExceeded, text)
+            }
+        }
+    }
+
+    pub(super) fn from_damaged_object(error: &ObjectError) -> Self {
+        let text = format!("stored object: {error}; check the disks of the key's replicas");
+        Self::new(ErrorCode::Corruption, text)
+    }
+
     pub(super) fn shutting_down() -> Self {
-        Self::new(ErrorCode::ShuttingDown, "the node is shutting down, the request was not applied")
+        Self::new(
+            ErrorCode::ShuttingDown,
+            "the node is shutting down, the request was not applied: use another node",
+        )
     }
 
     pub(super) fn overloaded() -> Self {
@@ -110,8 +139,7 @@ impl RequestError {
 
     fn too_many_unread_bytes(bytes: usize) -> Self {
         let text = format!(
-            "{bytes} bytes of replies wait on this connection: read them, or keep fewer reads in \
-             flight"
+            "{bytes} bytes of replies wait on this connection: read them, or pipeline fewer reads"
         );
         RequestError { code: ErrorCode::Busy, retry_after_ms: BUSY_RETRY_MS, text }
     }
@@ -122,32 +150,45 @@ impl RequestError {
     }
 
     /// The write was applied, but its commit failed: it may or may not survive a restart.
-    pub(super) fn failed_commit(error: &lsm::Error) -> Self {
+    pub(super) fn failed_commit(error: &coronet_lsm::Error) -> Self {
         Self::new(ErrorCode::InDoubt, format!("the write may or may not be durable: {error}"))
     }
 }
 
 /// Maps errors of reads, and of writes that the engine rejected before it applied anything.
-impl From<&lsm::Error> for RequestError {
-    fn from(error: &lsm::Error) -> Self {
+impl From<&coronet_lsm::Error> for RequestError {
+    fn from(error: &coronet_lsm::Error) -> Self {
         match error {
-            lsm::Error::Busy { retry_after_ms } => {
+            coronet_lsm::Error::Busy { retry_after_ms } => {
                 let retry_after_ms = (*retry_after_ms).max(1);
                 // Shorter than the engine's text, because the code implies "busy, not applied".
-                let text = format!("the engine accepts no writes for {retry_after_ms} ms");
+                let text =
+                    format!("the engine accepts no writes for {retry_after_ms} ms: retry then");
                 RequestError { code: ErrorCode::Busy, retry_after_ms, text }
             }
-            lsm::Error::TooLarge { what: "key", .. } => {
+            coronet_lsm::Error::TooLarge { what: "key", .. } => {
                 Self::new(ErrorCode::KeyTooLarge, error.to_string())
             }
-            lsm::Error::TooLarge { .. } => Self::new(ErrorCode::ValueTooLarge, error.to_string()),
-            _ => Self::new(error_code(replica_error(error)), error.to_string()),
+            coronet_lsm::Error::TooLarge { .. } => {
+                Self::new(ErrorCode::ValueTooLarge, error.to_string())
+            }
+            coronet_lsm::Error::DiskFull
+            | coronet_lsm::Error::Closed
+            | coronet_lsm::Error::Corruption { .. }
+            | coronet_lsm::Error::Io { .. }
+            | coronet_lsm::Error::WalFailed(_)
+            | coronet_lsm::Error::UnknownVersion { .. }
+            | coronet_lsm::Error::Policy(_)
+            | coronet_lsm::Error::Keyspace { .. }
+            | coronet_lsm::Error::BadOptions(_) => {
+                Self::new(to_error_code(to_replica_error(error)), error.to_string())
+            }
         }
     }
 }
 
-impl From<lsm::Error> for RequestError {
-    fn from(error: lsm::Error) -> Self {
+impl From<coronet_lsm::Error> for RequestError {
+    fn from(error: coronet_lsm::Error) -> Self {
         RequestError::from(&error)
     }
 }
@@ -155,7 +196,7 @@ impl From<lsm::Error> for RequestError {
 impl From<ChangeError> for RequestError {
     fn from(error: ChangeError) -> Self {
         let text = error.to_string();
-        RequestError::new(error_code(error.into()), text)
+        RequestError::new(to_error_code(error.into()), text)
     }
 }
 
@@ -168,7 +209,7 @@ impl From<&CoordinationError> for RequestError {
             }
             CoordinationError::InDoubt { .. } => ErrorCode::InDoubt,
             CoordinationError::TooFewResponses { .. } => ErrorCode::DeadlineExceeded,
-            CoordinationError::Refused(error) => error_code(*error),
+            CoordinationError::Refused(error) => to_error_code(*error),
             CoordinationError::Unmergeable(_) => ErrorCode::Corruption,
         };
         let retry_after_ms = if code == ErrorCode::Busy { BUSY_RETRY_MS } else { 0 };
@@ -177,7 +218,7 @@ impl From<&CoordinationError> for RequestError {
 }
 
 /// The code that a client receives for a replica's error.
-fn error_code(error: ReplicaError) -> ErrorCode {
+fn to_error_code(error: ReplicaError) -> ErrorCode {
     match error {
         ReplicaError::Busy => ErrorCode::Busy,
         ReplicaError::NotReplica
@@ -199,23 +240,23 @@ fn error_code(error: ReplicaError) -> ErrorCode {
 }
 
 /// Maps the error of a request that the engine rejected before it applied anything.
-pub(super) fn replica_error(error: &lsm::Error) -> ReplicaError {
+pub(super) fn to_replica_error(error: &coronet_lsm::Error) -> ReplicaError {
     match error {
-        lsm::Error::Busy { .. } => ReplicaError::Busy,
-        lsm::Error::DiskFull
-        | lsm::Error::Io { kind: ErrorKind::StorageFull | ErrorKind::QuotaExceeded, .. } => {
-            ReplicaError::DiskFull
-        }
-        lsm::Error::Closed => ReplicaError::ShuttingDown,
-        lsm::Error::TooLarge { .. } => ReplicaError::Invalid,
-        lsm::Error::Corruption { .. } => ReplicaError::Corrupt,
+        coronet_lsm::Error::Busy { .. } => ReplicaError::Busy,
+        coronet_lsm::Error::DiskFull
+        | coronet_lsm::Error::Io {
+            kind: ErrorKind::StorageFull | ErrorKind::QuotaExceeded, ..
+        } => ReplicaError::DiskFull,
+        coronet_lsm::Error::Closed => ReplicaError::ShuttingDown,
+        coronet_lsm::Error::TooLarge { .. } => ReplicaError::Invalid,
+        coronet_lsm::Error::Corruption { .. } => ReplicaError::Corrupt,
         // Nothing is known to be wrong with the stored data.
-        lsm::Error::Io { .. }
-        | lsm::Error::WalFailed(_)
-        | lsm::Error::UnknownVersion { .. }
-        | lsm::Error::Policy(_)
-        | lsm::Error::Keyspace { .. }
-        | lsm::Error::BadOptions(_) => ReplicaError::Io,
+        coronet_lsm::Error::Io { .. }
+        | coronet_lsm::Error::WalFailed(_)
+        | coronet_lsm::Error::UnknownVersion { .. }
+        | coronet_lsm::Error::Policy(_)
+        | coronet_lsm::Error::Keyspace { .. }
+        | coronet_lsm::Error::BadOptions(_) => ReplicaError::Io,
     }
 }
 
@@ -228,9 +269,10 @@ mod tests {
 
     #[test]
     fn io_error_is_not_reported_as_corruption() {
-        let io = |kind| lsm::Error::io("read", Path::new("000001.sst"), &io::Error::from(kind));
-        let failed_wal = lsm::Error::WalFailed("sync".to_owned());
-        let damaged = lsm::Error::corruption(Path::new("000001.sst"), 0, "checksum");
+        let io =
+            |kind| coronet_lsm::Error::io("read", Path::new("000001.sst"), &io::Error::from(kind));
+        let failed_wal = coronet_lsm::Error::WalFailed("sync".to_owned());
+        let damaged = coronet_lsm::Error::corruption(Path::new("000001.sst"), 0, "checksum");
         for (error, expected, code) in [
             (io(ErrorKind::Other), ReplicaError::Io, ErrorCode::Internal),
             (io(ErrorKind::StorageFull), ReplicaError::DiskFull, ErrorCode::DiskFull),
@@ -238,7 +280,7 @@ mod tests {
             (failed_wal, ReplicaError::Io, ErrorCode::Internal),
             (damaged, ReplicaError::Corrupt, ErrorCode::Corruption),
         ] {
-            assert_eq!(replica_error(&error), expected, "{error}");
+            assert_eq!(to_replica_error(&error), expected, "{error}");
             assert_eq!(RequestError::from(&error).code, code, "{error}");
         }
     }

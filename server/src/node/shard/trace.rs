@@ -14,11 +14,11 @@ use super::dispatch::{DecodedRequest, ReplyState};
 use super::reply::RequestError;
 use crate::node::PendingReply;
 
-/// 2 MiB. Further requests are only counted.
+/// Limits the buffer to 2 MiB; requests that do not fit are only counted.
 const MAX_BUFFERED_RECORDS: usize = 1 << 16;
 /// Fits 64 KiB, the lowest limit of replies that a node can have.
 const MAX_REPLY_RECORDS: usize = 2_500;
-/// A recording ends if its client does not read it for this long.
+/// A recording ends if its client does not read it for 10 s.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -36,14 +36,14 @@ struct Recording {
 impl Tracer {
     /// A forwarded request was recorded by the core that received it.
     #[inline]
-    pub(super) fn observe(&self, request: &DecodedRequest<'_>, reply: &PendingReply) {
+    pub(super) fn observe_request(&self, request: &DecodedRequest<'_>, reply: &PendingReply) {
         if self.0.borrow().is_some() && !reply.is_forwarded {
-            self.record(&request.body, request.header.keyspace, request.now);
+            self.record_request(&request.body, request.header.keyspace, request.now);
         }
     }
 
     #[cold]
-    fn record(&self, request: &Request<'_>, keyspace: KeyspaceId, now: Nanos) {
+    fn record_request(&self, request: &Request<'_>, keyspace: KeyspaceId, now: Nanos) {
         let mut slot = self.0.borrow_mut();
         slot.take_if(|recording| recording.is_abandoned(now));
         let Some(recording) = slot.as_mut().filter(|recording| recording.keyspace == keyspace)
@@ -72,15 +72,15 @@ impl Tracer {
         reply: &PendingReply,
         out: &mut Vec<u8>,
     ) -> Result<ReplyState, RequestError> {
-        let batch = self.execute(trace, request.header.keyspace, request.now);
+        let batch = self.execute_action(trace, request.header.keyspace, request.now);
         let batch = batch.map_err(|text| RequestError::new(ErrorCode::InvalidArgument, text))?;
-        let mut frame = FrameWriter::reply(out, &reply.header(Status::Ok));
+        let mut frame = FrameWriter::reply(out, &reply.build_header(Status::Ok));
         batch.write(frame.body());
         frame.finish();
         Ok(ReplyState::Answered)
     }
 
-    fn execute(
+    fn execute_action(
         &self,
         trace: TraceRequest,
         keyspace: KeyspaceId,
@@ -145,19 +145,19 @@ mod tests {
     const GET: Request<'static> = Request::Get { key: b"key" };
     const KEYSPACE: KeyspaceId = KeyspaceId(7);
 
-    fn send(tracer: &Tracer, action: TraceAction, session: u64) -> Option<TraceBatch> {
-        tracer.execute(TraceRequest { action, session }, KEYSPACE, Nanos(0)).ok()
+    fn send_action(tracer: &Tracer, action: TraceAction, session: u64) -> Option<TraceBatch> {
+        tracer.execute_action(TraceRequest { action, session }, KEYSPACE, Nanos(0)).ok()
     }
 
     #[test]
     fn requests_beyond_the_buffer_are_counted_and_other_keyspaces_ignored() {
         let tracer = Tracer::default();
-        send(&tracer, TraceAction::Start, 1).unwrap();
-        tracer.record(&GET, KeyspaceId::DEFAULT, Nanos(0));
-        (0..MAX_BUFFERED_RECORDS + 3).for_each(|_| tracer.record(&GET, KEYSPACE, Nanos(0)));
-        let first = send(&tracer, TraceAction::Read, 1).unwrap();
+        send_action(&tracer, TraceAction::Start, 1).unwrap();
+        tracer.record_request(&GET, KeyspaceId::DEFAULT, Nanos(0));
+        (0..MAX_BUFFERED_RECORDS + 3).for_each(|_| tracer.record_request(&GET, KEYSPACE, Nanos(0)));
+        let first = send_action(&tracer, TraceAction::Read, 1).unwrap();
         assert_eq!((first.records.len(), first.dropped), (MAX_REPLY_RECORDS, 3));
-        let last = send(&tracer, TraceAction::Stop, 1).unwrap();
+        let last = send_action(&tracer, TraceAction::Stop, 1).unwrap();
         assert_eq!(last.dropped as usize, MAX_BUFFERED_RECORDS - 2 * MAX_REPLY_RECORDS);
         assert!(tracer.0.borrow().is_none());
     }
@@ -165,11 +165,11 @@ mod tests {
     #[test]
     fn recording_excludes_others_until_it_is_abandoned() {
         let tracer = Tracer::default();
-        send(&tracer, TraceAction::Start, 1).unwrap();
-        assert_eq!(send(&tracer, TraceAction::Start, 2), None);
-        assert_eq!(send(&tracer, TraceAction::Stop, 2), None);
-        tracer.record(&GET, KEYSPACE, Nanos(1).after(READ_TIMEOUT));
-        assert_eq!(send(&tracer, TraceAction::Read, 1), None);
-        assert!(send(&tracer, TraceAction::Start, 2).is_some());
+        send_action(&tracer, TraceAction::Start, 1).unwrap();
+        assert_eq!(send_action(&tracer, TraceAction::Start, 2), None);
+        assert_eq!(send_action(&tracer, TraceAction::Stop, 2), None);
+        tracer.record_request(&GET, KEYSPACE, Nanos(1).after(READ_TIMEOUT));
+        assert_eq!(send_action(&tracer, TraceAction::Read, 1), None);
+        assert!(send_action(&tracer, TraceAction::Start, 2).is_some());
     }
 }

@@ -1,8 +1,8 @@
 //! PUT and DELETE: apply the change to the stored object, write it, reply on commit.
 //!
-//! Every write of this node gets its dot in [`ShardInner::apply`], whether a client of this core or
-//! the coordinator of another node has sent it. If the partition has other replicas, the control
-//! core gets the new object and collects the rest of the quorum.
+//! Every write of this node gets its dot in [`ShardInner::apply_change`], whether a client of this
+//! core or the coordinator of another node has sent it. If the partition has other replicas, the
+//! control core gets the new object and collects the rest of the quorum.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use super::{Scratch, ShardInner, anti_entropy};
 use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::Operation;
-use crate::node::object_view::effective_conflicts;
+use crate::node::object_view::resolve_conflict_policy;
 use crate::node::{BlindWrites, NodeEnv};
 
 /// What waits for a commit.
@@ -47,7 +47,7 @@ pub(super) struct ClientAck {
     encoded_context: Vec<u8>,
 }
 
-pub(super) fn sync_mode(durability: Durability) -> SyncMode {
+pub(super) fn to_sync_mode(durability: Durability) -> SyncMode {
     match durability {
         Durability::Durable => SyncMode::Durable,
         Durability::Buffered => SyncMode::Buffered,
@@ -72,8 +72,16 @@ struct ParsedWrite {
     hash: u64,
 }
 
+/// A write to the only copy that waits for the lock of its key.
+struct QueuedWrite<E: NodeEnv> {
+    keyspace: Rc<OpenKeyspace<E>>,
+    reply: PendingReply,
+    write: ParsedWrite,
+    value: Option<Vec<u8>>,
+}
+
 impl ParsedWrite {
-    fn change<'a>(&'a self, value: Option<&'a [u8]>) -> Change<'a> {
+    fn to_change<'a>(&'a self, value: Option<&'a [u8]>) -> Change<'a> {
         let context = self.context.as_ref();
         let token = self.token.as_ref();
         Change {
@@ -90,33 +98,41 @@ impl ParsedWrite {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
-    pub(super) fn write(
+    pub(super) fn execute_write(
         self: &Rc<Self>,
         request: &DecodedRequest<'_>,
         keyspace: &Rc<OpenKeyspace<E>>,
         key: HashedKey<'_>,
         reply: &PendingReply,
-        _: &mut Vec<u8>,
     ) -> Result<ReplyState, RequestError> {
         let (context, value) = match &request.body {
             Request::Put(put) => (put.context, Some(put.value)),
             Request::Delete(delete) => (delete.context, None),
-            _ => return Err(RequestError::new(ErrorCode::Internal, "the request is not a write")),
+            _ => {
+                return Err(RequestError::new(
+                    ErrorCode::Internal,
+                    "the request is not a write: report this as a bug",
+                ));
+            }
         };
         let write = self.parse_write(request, keyspace, key.hash, context, reply)?;
         self.count_write(&write, value);
-        let replicas = self.replicas(key.partition, keyspace)?;
-        let path = self.write_path(&write.options, &replicas);
+        let replicas = self.require_replicas(key.partition, keyspace)?;
+        let path = self.choose_write_path(&write.options, &replicas);
         let mut scratch = self.scratch.borrow_mut();
         scratch.key.clear();
         Self::write_engine_key(key.partition, key.key, &mut scratch.key);
         let operation = match path {
             WritePath::Alone => {
-                match self.apply_alone(&mut scratch, keyspace, &write, value, reply) {
+                match self.apply_to_only_copy(&mut scratch, keyspace, &write, value, reply) {
                     Ok(true) => return Ok(ReplyState::Pending),
                     Ok(false) => {
-                        let update =
-                            Self::build_queued_write(keyspace, reply.clone(), write, value);
+                        let update = Self::build_key_update(QueuedWrite {
+                            keyspace: Rc::clone(keyspace),
+                            reply: reply.clone(),
+                            write,
+                            value: value.map(<[u8]>::to_vec),
+                        });
                         self.update_after_read(keyspace, &scratch.key, update);
                         return Ok(ReplyState::Pending);
                     }
@@ -128,7 +144,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
             }
             WritePath::First if self.is_incomplete(key.partition, keyspace) => None,
-            WritePath::First => self.apply_first(&mut scratch, keyspace, &write, value)?,
+            WritePath::First => self.apply_as_issuer(&mut scratch, keyspace, &write, value)?,
             WritePath::Remote => None,
         };
         // If this core has not applied the write, the coordinator chooses the issuing replica.
@@ -147,8 +163,8 @@ impl<E: NodeEnv> ShardInner<E> {
                 options: write.options,
             })
         });
-        let client = request.client_reply(keyspace, key.hash, reply);
-        self.coordinate(client.into(), keyspace, key, operation);
+        let client = request.build_client_reply(keyspace, key.hash, reply);
+        self.start_coordinator(client.into(), keyspace, key, operation);
         Ok(ReplyState::Pending)
     }
 
@@ -171,23 +187,23 @@ impl<E: NodeEnv> ShardInner<E> {
         };
         let blind_replace =
             context.is_none() && self.live.get().blind_writes == BlindWrites::Replace;
-        let conflicts = effective_conflicts(request.header, keyspace.conflicts);
+        let conflicts = resolve_conflict_policy(request.header, keyspace.conflicts);
         Ok(ParsedWrite {
             context,
             token: request.token.copied(),
             first_attempt: request.header.first_attempt,
-            attempt: self.attempt(request.header.first_attempt),
+            attempt: self.build_attempt(request.header.first_attempt),
             ttl: keyspace.settings.ttl,
             expiry: request.header.expiry,
             if_unchanged: request.header.flags.contains(RequestFlags::IF_UNCHANGED),
             replace: conflicts == Conflicts::LastWriteWins || blind_replace,
-            options: self.put_options(request.header, keyspace, reply.to.arrived),
+            options: self.build_put_options(request.header, keyspace, reply.to.arrived),
             hash,
         })
     }
 
     /// The age of a write, if its client has sent the time of its first attempt.
-    pub(super) fn attempt(&self, first: Option<u64>) -> Option<Attempt> {
+    pub(super) fn build_attempt(&self, first: Option<u64>) -> Option<Attempt> {
         let stable_point = self.garbage.horizon().stable_point.micros();
         first.map(|first| Attempt { first, now: self.engine.wall_micros(), stable_point })
     }
@@ -204,7 +220,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// Applies a client write to this node's copy, which gives it its dot. Appends the new object
     /// to `into`; the caller stores it.
-    pub(super) fn apply(
+    pub(super) fn apply_change(
         &self,
         keyspace: &OpenKeyspace<E>,
         stored: Option<&[u8]>,
@@ -239,7 +255,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// Applies a write to the only copy; the reply follows at the commit. Returns false if the key
     /// is locked or its object is not in memory.
-    fn apply_alone(
+    fn apply_to_only_copy(
         &self,
         scratch: &mut Scratch,
         keyspace: &OpenKeyspace<E>,
@@ -247,15 +263,15 @@ impl<E: NodeEnv> ShardInner<E> {
         value: Option<&[u8]>,
         reply: &PendingReply,
     ) -> Result<bool, RequestError> {
-        let Some(applied) = self.apply_cached(scratch, keyspace, write, value)? else {
+        let Some(applied) = self.apply_to_cached_copy(scratch, keyspace, write, value)? else {
             return Ok(false);
         };
-        self.store_alone(scratch, keyspace, write, &applied?, reply)?;
+        self.store_only_copy(scratch, keyspace, write, &applied?, reply)?;
         Ok(true)
     }
 
     /// Applies a write to the copy in memory, if there is one and the key is not locked.
-    fn apply_cached(
+    fn apply_to_cached_copy(
         &self,
         Scratch { key, object, stored_sum, .. }: &mut Scratch,
         keyspace: &OpenKeyspace<E>,
@@ -267,8 +283,8 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         object.clear();
         let read = keyspace.tree.get_latest_cached(key, |stored| {
-            *stored_sum = anti_entropy::stored_sum(key, stored);
-            self.apply(keyspace, stored, &write.change(value), object)
+            *stored_sum = anti_entropy::compute_stored_sum(key, stored);
+            self.apply_change(keyspace, stored, &write.to_change(value), object)
         })?;
         Ok(match read {
             CachedRead::Done(applied) => Some(applied),
@@ -278,19 +294,19 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// Applies a write to the first of several copies. `None` if that takes disk reads, or if the
     /// engine refuses it: another replica may be faster.
-    fn apply_first(
+    fn apply_as_issuer(
         &self,
         scratch: &mut Scratch,
         keyspace: &OpenKeyspace<E>,
         write: &ParsedWrite,
         value: Option<&[u8]>,
     ) -> Result<Option<Operation>, RequestError> {
-        let applied = match self.apply_cached(scratch, keyspace, write, value) {
+        let applied = match self.apply_to_cached_copy(scratch, keyspace, write, value) {
             Ok(Some(Err(ChangeError::Stored(_))) | None) | Err(_) => return Ok(None),
             Ok(Some(applied)) => applied?,
         };
         let context = self.encode_context(write.hash, &applied)?;
-        let sync_mode = sync_mode(write.options.durability);
+        let sync_mode = to_sync_mode(write.options.durability);
         let Ok(commit) = self.write_object(scratch, keyspace, sync_mode) else {
             return Ok(None);
         };
@@ -310,7 +326,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// Writes the object in `scratch`, the only copy, and queues the reply for the commit.
-    fn store_alone(
+    fn store_only_copy(
         &self,
         scratch: &mut Scratch,
         keyspace: &OpenKeyspace<E>,
@@ -319,7 +335,7 @@ impl<E: NodeEnv> ShardInner<E> {
         reply: &PendingReply,
     ) -> Result<(), RequestError> {
         let encoded_context = self.encode_context(write.hash, applied)?;
-        let sync_mode = sync_mode(write.options.durability);
+        let sync_mode = to_sync_mode(write.options.durability);
         let commit = self.write_object(scratch, keyspace, sync_mode)?;
         let ack = ClientAck { reply: reply.clone(), hlc: applied.hlc, encoded_context };
         let timeout = || reply.to.arrived.after(self.live.get().commit_timeout);
@@ -339,47 +355,37 @@ impl<E: NodeEnv> ShardInner<E> {
         keyspace.tree.write(batch, sync_mode)
     }
 
-    /// A write of the only replica that waits for the lock of its key.
-    fn build_queued_write(
-        keyspace: &Rc<OpenKeyspace<E>>,
-        reply: PendingReply,
-        write: ParsedWrite,
-        value: Option<&[u8]>,
-    ) -> KeyUpdate<E> {
-        let keyspace = Rc::clone(keyspace);
-        let value = value.map(<[u8]>::to_vec);
+    fn build_key_update(queued: QueuedWrite<E>) -> KeyUpdate<E> {
         Box::new(move |shard, key, stored| {
             let applied = match stored {
-                Ok(stored) => {
-                    shard.apply_queued(&keyspace, key, stored, &write, value.as_deref(), &reply)
-                }
+                Ok(stored) => shard.apply_queued_write(&queued, key, stored),
                 Err(error) => Err(error.into()),
             };
-            applied.map_err(|error| shard.send_error(&reply, &error)).ok()
+            applied.map_err(|error| shard.send_error(&queued.reply, &error)).ok()
         })
     }
 
     /// Applies a queued write to `stored` and returns the new object.
-    fn apply_queued(
+    fn apply_queued_write(
         &self,
-        keyspace: &OpenKeyspace<E>,
+        queued: &QueuedWrite<E>,
         engine_key: &[u8],
         stored: Option<&[u8]>,
-        write: &ParsedWrite,
-        value: Option<&[u8]>,
-        reply: &PendingReply,
     ) -> Result<Vec<u8>, RequestError> {
+        let QueuedWrite { keyspace, reply, write, value } = queued;
+        let value = value.as_deref();
         if reply.is_expired(self.env.now()) {
             count(&self.counters.deadline_exceeded);
             return Err(RequestError::deadline_exceeded());
         }
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.object.clear();
-        scratch.stored_sum = anti_entropy::stored_sum(engine_key, stored);
-        let applied = self.apply(keyspace, stored, &write.change(value), &mut scratch.object)?;
+        scratch.stored_sum = anti_entropy::compute_stored_sum(engine_key, stored);
+        let applied =
+            self.apply_change(keyspace, stored, &write.to_change(value), &mut scratch.object)?;
         scratch.key.clear();
         scratch.key.extend_from_slice(engine_key);
-        self.store_alone(scratch, keyspace, write, &applied, reply)?;
+        self.store_only_copy(scratch, keyspace, write, &applied, reply)?;
         Ok(scratch.object.clone())
     }
 
@@ -389,11 +395,11 @@ impl<E: NodeEnv> ShardInner<E> {
             CommitWaiter::Replica(write) => {
                 return self.complete_replica_write(&write, result.is_ok());
             }
-            CommitWaiter::Hint(location) => return self.hints.mark(location),
+            CommitWaiter::Hint(location) => return self.hints.mark_location(location),
         };
         match result {
             Ok(_) => self.send_reply(&ack.reply, |out| {
-                let mut frame = FrameWriter::reply(out, &ack.reply.header(Status::Ok));
+                let mut frame = FrameWriter::reply(out, &ack.reply.build_header(Status::Ok));
                 let write_context = |into: &mut Vec<u8>| {
                     into.extend_from_slice(&ack.encoded_context);
                 };
@@ -412,7 +418,8 @@ impl<E: NodeEnv> ShardInner<E> {
         match waiter {
             CommitWaiter::Client(ack) => {
                 count(&self.counters.in_doubt);
-                let text = "the deadline passed before the write was durable";
+                let text =
+                    "the deadline passed before the write was durable: retry with the same token";
                 self.send_error(&ack.reply, &RequestError::new(ErrorCode::InDoubt, text));
                 None
             }

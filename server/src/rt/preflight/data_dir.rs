@@ -25,18 +25,23 @@ pub(super) fn check_data_dir(path: &Path) -> Result<DirLock, StartError> {
         .truncate(false)
         .open(path.join(LOCK_FILE))
         .map_err(broken)?;
-    let is_same_file = || {
-        let held = file.metadata()?;
-        let found = fs::metadata(path.join(LOCK_FILE))?;
-        io::Result::Ok(held.ino() == found.ino())
-    };
     match file.try_lock() {
-        Ok(()) if is_same_file().map_err(broken)? => Ok(DirLock { _file: file }),
+        Ok(()) if is_same_file(&file, &path.join(LOCK_FILE)).map_err(broken)? => {
+            Ok(DirLock { _file: file })
+        }
         // `check_all` in another process removed the lock file after it was opened.
         Ok(()) => Err(StartError::InUse { path: path.to_owned() }),
         Err(TryLockError::WouldBlock) => Err(StartError::InUse { path: path.to_owned() }),
         Err(TryLockError::Error(cause)) => Err(broken(cause)),
     }
+}
+
+fn is_same_file(file: &File, path: &Path) -> io::Result<bool> {
+    Ok(file.metadata()?.ino() == fs::metadata(path)?.ino())
+}
+
+fn is_missing(path: &Path) -> bool {
+    !path.as_os_str().is_empty() && !path.exists()
 }
 
 /// Paths that the check of the data directory creates.
@@ -48,8 +53,8 @@ pub(super) struct CreatedPaths {
 
 impl CreatedPaths {
     pub(super) fn before(dir: &Path) -> CreatedPaths {
-        let is_new = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
-        let dirs = dir.ancestors().take_while(is_new).map(Path::to_owned).collect();
+        let dirs =
+            dir.ancestors().take_while(|path| is_missing(path)).map(Path::to_owned).collect();
         let lock = dir.join(LOCK_FILE);
         CreatedPaths { dirs, lock: (!lock.exists()).then_some(lock) }
     }
@@ -91,8 +96,8 @@ fn is_disk_full(cause: &io::Error) -> bool {
 }
 
 pub(super) fn check_space(path: &Path, required: u64) -> Result<String, StartError> {
-    let have =
-        free_bytes(path).map_err(|cause| StartError::DataDir { path: path.to_owned(), cause })?;
+    let have = read_free_bytes(path)
+        .map_err(|cause| StartError::DataDir { path: path.to_owned(), cause })?;
     if have >= required {
         Ok(format!("{have} bytes free, {required} needed"))
     } else {
@@ -101,7 +106,7 @@ pub(super) fn check_space(path: &Path, required: u64) -> Result<String, StartErr
 }
 
 #[allow(unsafe_code)]
-fn free_bytes(path: &Path) -> io::Result<u64> {
+fn read_free_bytes(path: &Path) -> io::Result<u64> {
     use std::os::unix::ffi::OsStrExt;
     let path = std::ffi::CString::new(path.as_os_str().as_bytes())?;
     // SAFETY: plain data, for which all zeros is valid.

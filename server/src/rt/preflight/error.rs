@@ -57,11 +57,11 @@ pub enum StartError {
     #[error("cannot listen on {address} ({cause}); fix: {fix}")]
     Port { address: SocketAddr, cause: io::Error, fix: &'static str },
     #[error(
-        "{asked} cores are configured, this process may use {have}; fix: configure at most {have}, \
-         or widen the CPU set of the process"
+        "{configured} cores are configured, this process may use {have}; fix: configure at most \
+         {have}, or widen the CPU set of the process"
     )]
     Cores {
-        asked: usize,
+        configured: usize,
         /// CPUs that the process may use.
         have: usize,
     },

@@ -74,13 +74,13 @@ impl Requirements {
 }
 
 /// Descriptors that a node with `connections` clients needs.
-pub fn required_open_files(connections: u64, data_cores: usize) -> u64 {
+pub fn count_required_files(connections: u64, data_cores: usize) -> u64 {
     connections.saturating_add(FILES_PER_CORE.saturating_mul(data_cores as u64))
 }
 
 /// The hard limit of descriptors, to which a starting node raises its soft limit.
-pub fn open_files_limit() -> u64 {
-    resource_limit(libc::RLIMIT_NOFILE).1
+pub fn read_open_files_limit() -> u64 {
+    read_resource_limit(libc::RLIMIT_NOFILE).1
 }
 
 /// One line of the report of `coronet doctor`.
@@ -101,7 +101,7 @@ impl fmt::Display for Finding {
 
 /// Resources that successful checks acquired for the node.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct StartResources {
     pub client_listener: Option<TcpListener>,
     pub front_end_listeners: Vec<(FrontEndProtocol, TcpListener)>,
     pub peer_listener: Option<TcpListener>,
@@ -112,7 +112,7 @@ pub struct Prepared {
 ///
 /// # Errors
 /// The first check that fails.
-pub fn prepare(requirements: &Requirements) -> Result<Prepared, StartError> {
+pub fn prepare_start(requirements: &Requirements) -> Result<StartResources, StartError> {
     check_kernel()?;
     check_cores(requirements.cores)?;
     check_locked_memory(requirements.cores)?;
@@ -132,7 +132,7 @@ pub fn prepare(requirements: &Requirements) -> Result<Prepared, StartError> {
         .map(|(protocol, address)| Ok((*protocol, bind_with_retry(*address)?)))
         .collect::<Result<_, _>>()?;
     let peer_listener = requirements.peer_address.map(bind_with_retry).transpose()?;
-    Ok(Prepared { client_listener, front_end_listeners, peer_listener, lock })
+    Ok(StartResources { client_listener, front_end_listeners, peer_listener, lock })
 }
 
 /// Runs all checks, also after a failure, and leaves nothing behind.
@@ -192,17 +192,17 @@ fn parse_version(release: &str) -> Option<(u32, u32)> {
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
-fn check_cores(asked: usize) -> Result<String, StartError> {
+fn check_cores(configured: usize) -> Result<String, StartError> {
     let have = available_cpus().len();
-    if (1..=have).contains(&asked) {
-        Ok(format!("{asked} of {have}"))
+    if (1..=have).contains(&configured) {
+        Ok(format!("{configured} of {have}"))
     } else {
-        Err(StartError::Cores { asked, have })
+        Err(StartError::Cores { configured, have })
     }
 }
 
 fn check_locked_memory(cores: usize) -> Result<String, StartError> {
-    let have = resource_limit(libc::RLIMIT_MEMLOCK).0;
+    let have = read_resource_limit(libc::RLIMIT_MEMLOCK).0;
     let need = LOCKED_BYTES_PER_CORE * cores as u64;
     if have == libc::RLIM_INFINITY {
         Ok("unlimited".to_owned())
@@ -262,8 +262,8 @@ fn check_io_uring() -> Result<String, StartError> {
 
 /// Raises the soft limit to the hard one.
 fn check_open_files(need: u64) -> Result<String, StartError> {
-    let (soft, hard) = resource_limit(libc::RLIMIT_NOFILE);
-    let have = if soft == hard || raise_open_files(hard) { hard } else { soft };
+    let (soft, hard) = read_resource_limit(libc::RLIMIT_NOFILE);
+    let have = if soft == hard || try_raise_open_files(hard) { hard } else { soft };
     if have < need {
         return Err(StartError::OpenFiles { have, need });
     }
@@ -304,7 +304,7 @@ fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
 
 /// Soft and hard limit.
 #[allow(unsafe_code)]
-fn resource_limit(resource: libc::__rlimit_resource_t) -> (u64, u64) {
+fn read_resource_limit(resource: libc::__rlimit_resource_t) -> (u64, u64) {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: one writable rlimit. It cannot fail for a known resource.
     unsafe { libc::getrlimit(resource, &raw mut limit) };
@@ -312,7 +312,7 @@ fn resource_limit(resource: libc::__rlimit_resource_t) -> (u64, u64) {
 }
 
 #[allow(unsafe_code)]
-fn raise_open_files(to: u64) -> bool {
+fn try_raise_open_files(to: u64) -> bool {
     let limit = libc::rlimit { rlim_cur: to, rlim_max: to };
     // SAFETY: one readable rlimit.
     unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) == 0 }

@@ -1,6 +1,10 @@
 use super::data_dir::LOCK_FILE;
 use super::*;
 
+fn has_passed(findings: &[Finding]) -> bool {
+    findings.iter().all(|found| found.result.is_ok())
+}
+
 #[test]
 fn kernel_releases_compare_as_numbers() {
     assert_eq!(parse_version("6.18.44-fc"), Some((6, 18)));
@@ -23,12 +27,12 @@ fn directory_and_port_in_use_have_own_exit_codes() {
         free_bytes: 1,
         has_data: false,
     };
-    let first = prepare(&requirements).unwrap();
-    let again = prepare(&requirements).unwrap_err();
+    let first = prepare_start(&requirements).unwrap();
+    let again = prepare_start(&requirements).unwrap_err();
     assert_eq!(again.exit_code(), 77, "{again}");
     drop(first);
     requirements.client_address = Some(taken.local_addr().unwrap());
-    let port = prepare(&requirements).unwrap_err();
+    let port = prepare_start(&requirements).unwrap_err();
     assert_eq!(port.exit_code(), 78, "{port}");
 }
 
@@ -45,23 +49,22 @@ fn check_all_leaves_no_files_behind() {
         free_bytes: 1,
         has_data: false,
     };
-    let fine = |findings: Vec<Finding>| findings.iter().all(|found| found.result.is_ok());
-    assert!(fine(check_all(&requirements)));
+    assert!(has_passed(&check_all(&requirements)));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     fs::create_dir_all(&requirements.data_dir).unwrap();
-    drop(prepare(&requirements).unwrap());
-    assert!(fine(check_all(&requirements)));
+    drop(prepare_start(&requirements).unwrap());
+    assert!(has_passed(&check_all(&requirements)));
     assert!(requirements.data_dir.join(LOCK_FILE).exists(), "the lock of a node that was there");
     // The last ancestor of a relative path is the working directory, which must stay.
     requirements.data_dir = PathBuf::from("relative-data-dir");
-    assert!(fine(check_all(&requirements)));
+    assert!(has_passed(&check_all(&requirements)));
     assert!(!requirements.data_dir.exists());
 }
 
 #[test]
 fn open_files_cover_connections_and_engines() {
-    assert_eq!(required_open_files(12_000, 2), 12_000 + 2 * FILES_PER_CORE);
-    assert_eq!(required_open_files(u64::MAX, 1), u64::MAX);
+    assert_eq!(count_required_files(12_000, 2), 12_000 + 2 * FILES_PER_CORE);
+    assert_eq!(count_required_files(u64::MAX, 1), u64::MAX);
     // Besides SSTables, an engine has some 100 WAL segments, checkpoints and compactions open.
     let tables = coronet_lsm::Options::default().max_open_tables as u64;
     assert!(tables + 200 <= FILES_PER_CORE, "{tables} SSTables");
@@ -70,7 +73,7 @@ fn open_files_cover_connections_and_engines() {
 #[test]
 fn soft_limit_of_open_files_is_raised_to_the_hard_limit() {
     check_open_files(1).unwrap();
-    let (soft, hard) = resource_limit(libc::RLIMIT_NOFILE);
+    let (soft, hard) = read_resource_limit(libc::RLIMIT_NOFILE);
     assert_eq!(soft, hard);
 }
 
@@ -87,9 +90,9 @@ fn full_disk_prevents_only_the_first_start() {
         free_bytes: u64::MAX,
         has_data: false,
     };
-    assert_eq!(prepare(&requirements).unwrap_err().exit_code(), 76);
+    assert_eq!(prepare_start(&requirements).unwrap_err().exit_code(), 76);
     requirements.has_data = true;
-    drop(prepare(&requirements).unwrap());
+    drop(prepare_start(&requirements).unwrap());
     let space = check_all(&requirements).into_iter().find(|found| found.name == "space").unwrap();
     assert!(space.result.unwrap().contains("free space there"));
 }

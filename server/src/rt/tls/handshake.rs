@@ -32,7 +32,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Where the connections of a listener go.
 pub(super) struct Port {
     pub kind: ConnKind,
-    /// Take turns.
+    /// Receive the connections round-robin.
     pub cores: Vec<CoreId>,
     pub connection_limit: usize,
     pub process: Arc<ProcessState>,
@@ -43,6 +43,14 @@ impl Port {
         match self.kind.is_client() {
             true => self.process.connections.load(Ordering::Relaxed) < self.connection_limit,
             false => handshakes < MAX_PEER_HANDSHAKES,
+        }
+    }
+
+    fn describe_limit(&self) -> String {
+        let limit = self.connection_limit;
+        match self.kind.is_client() {
+            true => format!("too many connections, the limit is {limit}; raise limits.connections"),
+            false => format!("{MAX_PEER_HANDSHAKES} handshakes are pending; firewall listen.peers"),
         }
     }
 }
@@ -62,7 +70,10 @@ impl Handshaker {
         let listener = match socket.set_nonblocking(true).and_then(|()| socket.try_into()) {
             Ok(listener) => listener,
             Err(error) => {
-                log_line(format!("coronetd: cannot accept connections: {error}; stopping"));
+                log_line(format!(
+                    "coronetd: cannot accept connections: {error}; the node stops; \
+                     run `coronet doctor` and restart it"
+                ));
                 return port.process.stop_all();
             }
         };
@@ -74,7 +85,7 @@ impl Handshaker {
             };
             while handshakes.try_join_next().is_some() {}
             if !port.has_room(handshakes.len()) {
-                self.log_failure(address, &io::Error::other("too many connections"));
+                self.log_failure(address, &io::Error::other(port.describe_limit()));
                 continue;
             }
             port.process.connections.fetch_add(1, Ordering::Relaxed);
@@ -168,9 +179,13 @@ fn admit_connection(
     cluster: &str,
 ) -> io::Result<Envelope> {
     let certificate = connection.peer_certificates().and_then(<[_]>::first);
-    let principal = certificate.and_then(|der| CertificateInfo::parse(der)?.principal_in(cluster));
+    let principal =
+        certificate.and_then(|der| CertificateInfo::parse(der)?.find_principal(cluster));
     if !kind.is_client() && !matches!(principal, Some(Principal::Node(_))) {
-        let text = format!("the certificate is not that of a node of the cluster {cluster}");
+        let text = format!(
+            "the certificate is not that of a node of the cluster {cluster}; issue \
+             one with `coronet certs create`"
+        );
         return Err(io::Error::other(text));
     }
     let stream = stream.into_std()?;

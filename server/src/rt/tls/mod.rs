@@ -40,7 +40,7 @@ pub struct TlsThread {
 }
 
 impl TlsThread {
-    /// Call it on the main thread. New connections use the `settings` of their moment.
+    /// Call it on the main thread. Each handshake uses the `settings` current at its start.
     pub fn start(settings: Arc<Reloadable<NodeTls>>, core_cpus: &[usize]) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handshaker = Arc::new(Handshaker::new(settings));

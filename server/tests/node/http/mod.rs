@@ -4,22 +4,22 @@ mod monitoring;
 
 use std::time::Duration;
 
-use crate::support::{Conn, TestNode, config};
+use crate::support::{Conn, TestNode, build_config};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_server::node::ConnKind;
 
 const HTTP: ConnKind = ConnKind::FrontEnd(FrontEndProtocol::Http);
 
-fn put(key: &str, value: &str, context: &str) -> String {
+fn format_put(key: &str, value: &str, context: &str) -> String {
     let body = format!(r#"{{"value":"{value}","context":"{context}"}}"#);
     format!("PUT /kv/{key} HTTP/1.1\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
-fn get(key: &str) -> String {
+fn format_get(key: &str) -> String {
     format!("GET /kv/{key} HTTP/1.1\r\n\r\n")
 }
 
-fn delete(key: &str) -> String {
+fn format_delete(key: &str) -> String {
     format!("DELETE /kv/{key} HTTP/1.1\r\n\r\n")
 }
 
@@ -36,12 +36,12 @@ fn parse_responses(mut text: &str) -> Vec<(u16, String)> {
     found
 }
 
-fn context(body: &str) -> &str {
+fn extract_context(body: &str) -> &str {
     body.split_once(r#""context":""#).unwrap().1.split('"').next().unwrap()
 }
 
-/// Sends one request and returns its response.
-fn call(conn: &Conn<'_>, request: String) -> (u16, String) {
+/// Returns status and body of the only response.
+fn send_request(conn: &Conn<'_>, request: String) -> (u16, String) {
     let mut responses = parse_responses(&conn.exchange(request));
     assert_eq!(responses.len(), 1);
     responses.remove(0)
@@ -52,37 +52,40 @@ fn one_connection_serves_keys_of_all_cores() {
     let node = TestNode::new(3);
     let conn = node.connect_as(1, HTTP);
     for owner in 0..3 {
-        let key = String::from_utf8(node.key_of(owner, 1)).unwrap();
-        let (status, none) = call(&conn, get(&key));
+        let key = String::from_utf8(node.find_key(owner, 1)).unwrap();
+        let (status, none) = send_request(&conn, format_get(&key));
         assert_eq!(status, 404);
-        let (status, written) = call(&conn, put(&key, "a", context(&none)));
+        let (status, written) = send_request(&conn, format_put(&key, "a", extract_context(&none)));
         assert_eq!(status, 200);
-        let (status, found) = call(&conn, get(&key));
+        let (status, found) = send_request(&conn, format_get(&key));
         assert!(status == 200 && found.contains(r#""value":"a""#), "{found}");
-        assert_eq!(context(&found), context(&written));
+        assert_eq!(extract_context(&found), extract_context(&written));
     }
-    let (status, page) = call(&conn, "GET /kv?prefix=key-1 HTTP/1.1\r\n\r\n".to_owned());
+    let (status, page) = send_request(&conn, "GET /kv?prefix=key-1 HTTP/1.1\r\n\r\n".to_owned());
     assert_eq!((status, page.matches(r#""key":"#).count()), (200, 3), "{page}");
     assert!(!page.contains("cursor"), "{page}");
-    let key = String::from_utf8(node.key_of(0, 1)).unwrap();
-    assert_eq!(call(&conn, delete(&key)).0, 200);
-    assert_eq!(call(&conn, get(&key)).0, 404);
+    let key = String::from_utf8(node.find_key(0, 1)).unwrap();
+    assert_eq!(send_request(&conn, format_delete(&key)).0, 200);
+    assert_eq!(send_request(&conn, format_get(&key)).0, 404);
 }
 
 #[test]
 fn concurrent_writes_are_returned_with_one_context() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, HTTP);
-    let none = call(&conn, get("cart")).1;
+    let none = send_request(&conn, format_get("cart")).1;
     for value in ["milk", "eggs"] {
-        assert_eq!(call(&conn, put("cart", value, context(&none))).0, 200);
+        assert_eq!(send_request(&conn, format_put("cart", value, extract_context(&none))).0, 200);
     }
-    let (status, both) = call(&conn, get("cart"));
+    let (status, both) = send_request(&conn, format_get("cart"));
     assert!(status == 300 && both.contains("milk") && both.contains("eggs"), "{both}");
-    assert_eq!(call(&conn, put("cart", "milk, eggs", context(&both))).0, 200);
-    let (status, merged) = call(&conn, get("cart"));
+    assert_eq!(
+        send_request(&conn, format_put("cart", "milk, eggs", extract_context(&both))).0,
+        200
+    );
+    let (status, merged) = send_request(&conn, format_get("cart"));
     assert!(status == 200 && merged.contains("milk, eggs"), "{merged}");
-    assert_eq!(call(&conn, put("another", "x", context(&both))).0, 400);
+    assert_eq!(send_request(&conn, format_put("another", "x", extract_context(&both))).0, 400);
 }
 
 #[test]
@@ -91,10 +94,10 @@ fn pipelined_requests_take_effect_in_their_order() {
     let conn = node.connect_as(0, HTTP);
     let mut requests = String::new();
     for n in 0..40 {
-        let key = String::from_utf8(node.key_of(n % 3, 1)).unwrap();
-        requests += &put(&key, &format!("value {n}"), "");
-        requests += &get(&key);
-        requests += &get("missing");
+        let key = String::from_utf8(node.find_key(n % 3, 1)).unwrap();
+        requests += &format_put(&key, &format!("value {n}"), "");
+        requests += &format_get(&key);
+        requests += &format_get("missing");
     }
     let responses = parse_responses(&conn.exchange(requests));
     assert_eq!(responses.len(), 120);
@@ -109,9 +112,9 @@ fn pipelined_requests_take_effect_in_their_order() {
 fn reply_that_waits_for_an_earlier_one_leaves_the_core_idle() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, HTTP);
-    conn.send_bytes((put("a", "1", "") + &get("b")).as_bytes());
+    conn.send_bytes((format_put("a", "1", "") + &format_get("b")).as_bytes());
     let mut output = Vec::new();
-    // The write is not durable yet. A shell takes output until no connection has any.
+    // The write is not durable yet. The runtime takes output until no connection has any.
     let takes = std::iter::from_fn(|| conn.core().next_dirty()).take(10);
     let takes = takes.map(|id| conn.core().take_output(id, &mut output)).count();
     assert!(takes < 10 && output.is_empty(), "{takes}");
@@ -122,7 +125,7 @@ fn reply_that_waits_for_an_earlier_one_leaves_the_core_idle() {
 fn input_is_paused_while_a_request_waits_for_its_key() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, HTTP);
-    conn.send_bytes((put("a", "1", "") + &get("a")).as_bytes());
+    conn.send_bytes((format_put("a", "1", "") + &format_get("a")).as_bytes());
     assert!(conn.take().1.paused, "the write is not durable yet");
     assert_eq!(parse_responses(&conn.exchange("")).len(), 2);
     assert!(!conn.take().1.paused);
@@ -130,12 +133,12 @@ fn input_is_paused_while_a_request_waits_for_its_key() {
 
 #[test]
 fn client_that_reads_nothing_is_stopped() {
-    let mut config = config(1);
+    let mut config = build_config(1);
     config.limits.max_output_bytes = 20_000;
     let node = TestNode::with(config);
     let conn = node.connect_as(0, HTTP);
-    assert_eq!(call(&conn, put("large", &"v".repeat(9_000), "")).0, 200);
-    conn.send_bytes(get("large").repeat(20).as_bytes());
+    assert_eq!(send_request(&conn, format_put("large", &"v".repeat(9_000), "")).0, 200);
+    conn.send_bytes(format_get("large").repeat(20).as_bytes());
     let (first, state) = conn.take();
     assert!(first.len() < 40_000 && state.paused, "{} bytes", first.len());
     assert_eq!(
@@ -156,8 +159,8 @@ fn slow_request_times_out_and_last_response_closes_the_connection() {
     assert!(output.starts_with(b"HTTP/1.1 408 "), "{}", String::from_utf8_lossy(&output));
     assert!(conn.take().1.close_after);
     let conn = node.connect_as(0, HTTP);
-    let last = put("a", "1", "").replace("\r\n\r\n", "\r\nConnection: close\r\n\r\n");
-    conn.send_bytes((last + &get("a")).as_bytes());
+    let last = format_put("a", "1", "").replace("\r\n\r\n", "\r\nConnection: close\r\n\r\n");
+    conn.send_bytes((last + &format_get("a")).as_bytes());
     assert!(!conn.take().1.close_after, "the write is not durable yet");
     node.settle();
     assert_eq!(parse_responses(&String::from_utf8(conn.take().0).unwrap()).len(), 1);
@@ -169,7 +172,7 @@ fn stopping_node_refuses_with_503() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, HTTP);
     conn.core().drain();
-    assert_eq!(call(&conn, get("a")).0, 503);
+    assert_eq!(send_request(&conn, format_get("a")).0, 503);
 }
 
 #[test]
@@ -177,13 +180,17 @@ fn redis_client_gets_the_newest_of_the_values_that_http_shows() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, HTTP);
     let redis = node.connect_as(0, ConnKind::FrontEnd(FrontEndProtocol::Resp));
-    let (_, none) = call(&conn, get("k"));
-    let delete = format!("DELETE /kv/k HTTP/1.1\r\nContext: {}\r\n\r\n", context(&none));
-    for concurrent in [put("k", "old", context(&none)), put("k", "new", context(&none)), delete] {
-        assert_eq!(call(&conn, concurrent).0, 200);
+    let (_, none) = send_request(&conn, format_get("k"));
+    let delete = format!("DELETE /kv/k HTTP/1.1\r\nContext: {}\r\n\r\n", extract_context(&none));
+    for concurrent in [
+        format_put("k", "old", extract_context(&none)),
+        format_put("k", "new", extract_context(&none)),
+        delete,
+    ] {
+        assert_eq!(send_request(&conn, concurrent).0, 200);
     }
     assert_eq!(redis.exchange("GET k\r\nMGET k\r\n"), "$3\r\nnew\r\n*1\r\n$3\r\nnew\r\n");
-    assert_eq!(call(&conn, get("k")).0, 300);
+    assert_eq!(send_request(&conn, format_get("k")).0, 300);
     assert_eq!(redis.exchange("EXPIRE k 100\r\nGET k\r\n"), ":1\r\n$3\r\nnew\r\n");
 }
 
@@ -192,8 +199,8 @@ fn writes_that_would_wait_too_long_for_their_deadline_are_refused() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, HTTP);
     let count_refused = |headers: &str| {
-        let write = |n| put(&format!("k{n}"), "a", "").replacen("\r\n", headers, 1);
-        node.machine().hang_disk(Duration::from_secs(1));
+        let write = |n| format_put(&format!("k{n}"), "a", "").replacen("\r\n", headers, 1);
+        node.env().hang_disk(Duration::from_secs(1));
         conn.send_bytes((0..200).map(write).collect::<String>().as_bytes());
         node.advance(Duration::from_millis(1100));
         let responses = parse_responses(&conn.exchange(""));

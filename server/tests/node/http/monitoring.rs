@@ -8,15 +8,15 @@ use coronet_net::report::NodeStatus;
 use coronet_server::node::ConnKind;
 use serde_json::Value;
 
-use super::{HTTP, call, get, parse_responses, put};
-use crate::support::{Conn, TestNode, config};
+use super::{HTTP, format_get, format_put, parse_responses, send_request};
+use crate::support::{Conn, TestNode, build_config};
 
-fn fetch(conn: &Conn<'_>, path: &str) -> (u16, String) {
-    call(conn, format!("GET {path} HTTP/1.1\r\n\r\n"))
+fn fetch_path(conn: &Conn<'_>, path: &str) -> (u16, String) {
+    send_request(conn, format!("GET {path} HTTP/1.1\r\n\r\n"))
 }
 
-fn status(conn: &Conn<'_>) -> NodeStatus {
-    serde_json::from_str(&fetch(conn, "/status").1).unwrap()
+fn fetch_status(conn: &Conn<'_>) -> NodeStatus {
+    serde_json::from_str(&fetch_path(conn, "/status").1).unwrap()
 }
 
 #[test]
@@ -24,19 +24,19 @@ fn status_and_metrics_sum_the_requests_of_all_cores() {
     let node = TestNode::new(2);
     let conns = [node.connect_as(0, HTTP), node.connect_as(1, HTTP)];
     for conn in &conns {
-        conn.exchange(put("large", &"x".repeat(900), "") + &put("small", "x", ""));
+        conn.exchange(format_put("large", &"x".repeat(900), "") + &format_put("small", "x", ""));
         let refused = "GET /kv/cold HTTP/1.1\r\nR: 2\r\n\r\nGET /ks/none/kv/a HTTP/1.1\r\n\r\n";
-        conn.send_bytes((get("h%22o%0At").repeat(100) + refused).as_bytes());
-        while node.deliver() || !conn.take().0.is_empty() {}
+        conn.send_bytes((format_get("h%22o%0At").repeat(100) + refused).as_bytes());
+        while node.deliver_messages() || !conn.take().0.is_empty() {}
     }
-    let status = status(&conns[0]);
+    let status = fetch_status(&conns[0]);
     assert_eq!((status.requests[0].total, status.requests[0].errors), (204, 4));
     assert_eq!(status.most_read[0].key, r#"h\"o\nt"#);
     assert_eq!(status.most_written.len(), 2);
     let largest = status.largest_values.iter().map(|value| (value.key.as_str(), value.bytes));
     assert!(largest.eq([("large", 900), ("small", 1)]));
     assert_eq!(status.members[0].partitions, 64);
-    let (_, metrics) = fetch(&conns[1], "/metrics");
+    let (_, metrics) = fetch_path(&conns[1], "/metrics");
     for line in [
         r#"requests_total{core="1",keyspace="default",op="get",quorum="default",result="ok"} 100"#,
         r#"requests_total{core="0",keyspace="default",op="get",quorum="2",result="invalid"} 1"#,
@@ -50,18 +50,21 @@ fn status_and_metrics_sum_the_requests_of_all_cores() {
     }
 }
 
+/// A word that ends with '_' is only the start of a pattern.
+fn is_metric_name(word: &str) -> bool {
+    word.starts_with("coronet_") && !word.ends_with('_')
+}
+
 #[test]
 fn dashboard_alerts_and_manual_name_only_metrics_that_exist() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, HTTP);
-    call(&conn, get("a"));
+    send_request(&conn, format_get("a"));
     let names = |text: &str| -> BTreeSet<String> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        // A name that ends with '_' is the start of a pattern.
-        let is_name = |word: &&str| word.starts_with("coronet_") && !word.ends_with('_');
-        words.filter(is_name).map(str::to_owned).collect()
+        words.filter(|word| is_metric_name(word)).map(str::to_owned).collect()
     };
-    let exported = names(&fetch(&conn, "/metrics").1);
+    let exported = names(&fetch_path(&conn, "/metrics").1);
     for text in [
         include_str!("../../../../tools/deploy/dashboard.json"),
         include_str!("../../../../tools/deploy/alerts.yml"),
@@ -76,13 +79,13 @@ fn dashboard_alerts_and_manual_name_only_metrics_that_exist() {
 fn node_is_not_ready_while_it_starts_or_drains_but_serves() {
     let node = TestNode::new(2);
     let conn = node.connect_as(1, HTTP);
-    let health = || ["/livez", "/readyz"].map(|path| fetch(&node.connect_as(0, HTTP), path).0);
+    let health = || ["/livez", "/readyz"].map(|path| fetch_path(&node.connect_as(0, HTTP), path).0);
     assert_eq!(health(), [200, 503]);
     node.settle_and_tick();
     assert_eq!(health(), [200, 200]);
     node.cores.iter().for_each(|core| core.announce_stop());
     assert_eq!(health(), [200, 503]);
-    let response = conn.exchange(put("a", "b", ""));
+    let response = conn.exchange(format_put("a", "b", ""));
     assert!(response.starts_with("HTTP/1.1 200") && response.contains("Connection: close"));
     assert!(conn.take().1.close_after);
 }
@@ -90,21 +93,21 @@ fn node_is_not_ready_while_it_starts_or_drains_but_serves() {
 #[test]
 fn node_with_a_full_disk_is_live_and_ready_again_without_a_write() {
     let node = TestNode::new(1);
-    let disk = node.machine().disk();
+    let disk = node.env().disk();
     let healthy = disk.faults();
     let mut full = disk.faults();
     full.capacity = Some(disk.used());
     disk.set_faults(full);
     let value = "x".repeat(8000);
-    let write = |n: u32| node.connect_as(0, HTTP).exchange(put(&n.to_string(), &value, ""));
+    let write = |n: u32| node.connect_as(0, HTTP).exchange(format_put(&n.to_string(), &value, ""));
     assert!((0..200).any(|n| write(n).starts_with("HTTP/1.1 507")));
     node.settle_and_tick();
     let conn = node.connect_as(0, HTTP);
-    assert!(fetch(&conn, "/readyz").1.contains("disk is full"));
-    assert_eq!(fetch(&conn, "/livez").0, 200);
+    assert!(fetch_path(&conn, "/readyz").1.contains("disk is full"));
+    assert_eq!(fetch_path(&conn, "/livez").0, 200);
     disk.set_faults(healthy);
     node.settle_and_tick();
-    assert_eq!(fetch(&conn, "/readyz"), (200, "ok\n".to_owned()));
+    assert_eq!(fetch_path(&conn, "/readyz"), (200, "ok\n".to_owned()));
 }
 
 #[test]
@@ -113,7 +116,7 @@ fn stuck_core_fails_liveness_but_not_the_metrics() {
     node.stuck_core.set(Some(1));
     let conn = node.connect_as(0, HTTP);
     (0..2).for_each(|_| node.settle_and_tick());
-    assert_eq!(fetch(&conn, "/livez").0, 503);
+    assert_eq!(fetch_path(&conn, "/livez").0, 503);
     conn.send_bytes(b"GET /metrics HTTP/1.1\r\n\r\n");
     node.settle_and_tick();
     let (_, metrics) = parse_responses(&conn.exchange("")).remove(0);
@@ -123,16 +126,16 @@ fn stuck_core_fails_liveness_but_not_the_metrics() {
 
 #[test]
 fn only_slow_requests_are_in_the_slow_log() {
-    let mut config = config(1);
+    let mut config = build_config(1);
     config.live.slow_request = Duration::from_secs(5);
     let node = TestNode::with(config);
     let conn = node.connect_as(0, HTTP);
-    call(&conn, put("fast", "a", ""));
-    node.machine().hang_disk(Duration::from_secs(6));
-    conn.send_bytes(put("slow", "a", "").as_bytes());
+    send_request(&conn, format_put("fast", "a", ""));
+    node.env().hang_disk(Duration::from_secs(6));
+    conn.send_bytes(format_put("slow", "a", "").as_bytes());
     node.advance(Duration::from_secs(7));
     conn.take();
-    let slow = status(&conn).slow_requests;
+    let slow = fetch_status(&conn).slow_requests;
     assert!(slow.iter().map(|slow| (&*slow.op, &*slow.key)).eq([("put", "slow")]), "{slow:?}");
 }
 
@@ -142,11 +145,11 @@ fn requests_of_both_front_ends_are_explained() {
     let conn = node.connect_as(0, HTTP);
     let explain = |request: String| -> Value {
         let request = request.replacen("\r\n", "\r\nExplain: true\r\n", 1);
-        serde_json::from_str(&call(&conn, request).1).unwrap()
+        serde_json::from_str(&send_request(&conn, request).1).unwrap()
     };
-    let key = String::from_utf8(node.key_of(1, 1)).unwrap();
-    let written = explain(put(&key, "a", ""));
-    let read = explain(get(&key));
+    let key = String::from_utf8(node.find_key(1, 1)).unwrap();
+    let written = explain(format_put(&key, "a", ""));
+    let read = explain(format_get(&key));
     assert_eq!(read["value"], "a");
     assert!(read["explain"]["clock"][0].is_string());
     assert_eq!(read["explain"]["clock"], written["explain"]["clock"]);
@@ -166,8 +169,8 @@ fn public_host_names_get_health_checks_but_no_keys() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, HTTP);
     for (path, expected) in [("/livez", 200), ("/", 400), ("/status", 400), ("/metrics", 400)] {
-        assert_eq!(fetch(&conn, path).0, 200);
+        assert_eq!(fetch_path(&conn, path).0, 200);
         let request = format!("GET {path} HTTP/1.1\r\nHost: evil.example\r\n\r\n");
-        assert_eq!(call(&conn, request).0, expected, "{path}");
+        assert_eq!(send_request(&conn, request).0, expected, "{path}");
     }
 }

@@ -5,7 +5,7 @@ use super::*;
 /// Lists all keys with a prefix, starting at core 0 and following cursors from core to core.
 fn list_all(node: &TestNode, prefix: &[u8], page_limit: u32, credit: u16) -> Vec<Vec<u8>> {
     let clients: Vec<Conn<'_>> =
-        (0..node.cores.len()).map(|core| node.client(core as u16)).collect();
+        (0..node.cores.len()).map(|core| node.connect_client(core as u16)).collect();
     let mut keys = Vec::new();
     let mut cursor = Vec::new();
     let mut core = 0;
@@ -14,7 +14,7 @@ fn list_all(node: &TestNode, prefix: &[u8], page_limit: u32, credit: u16) -> Vec
         let list = ListBody { page_limit, credit, prefix, cursor: &cursor };
         conn.send(&conn.header(), &Request::List(list));
         node.settle();
-        let pages = conn.replies();
+        let pages = conn.take_replies();
         assert!(!pages.is_empty() && pages.len() <= usize::from(credit));
         for (at, reply) in pages.iter().enumerate() {
             assert_eq!(reply.status(), Status::Ok);
@@ -38,7 +38,7 @@ fn list_all(node: &TestNode, prefix: &[u8], page_limit: u32, credit: u16) -> Vec
 #[test]
 fn listing_returns_every_key_once_over_pages_and_cores() {
     let node = TestNode::new(3);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     let mut expected = BTreeSet::new();
     for n in 0..60_u32 {
         let key = format!("a/{n}").into_bytes();
@@ -60,22 +60,22 @@ fn listing_returns_every_key_once_over_pages_and_cores() {
 #[test]
 fn listing_at_the_wrong_core_is_forwarded_and_invalid_cursors_are_refused() {
     let node = TestNode::new(2);
-    node.client(0).put(b"x", b"v");
-    let conn = node.client(1);
+    node.connect_client(0).put(b"x", b"v");
+    let conn = node.connect_client(1);
     let list = ListBody { page_limit: 10, credit: 5, prefix: b"", cursor: b"" };
     let reply = conn.call(&Request::List(list));
     assert!(reply.header.flags.contains(ReplyFlags::FORWARDED), "partition 0 is on core 0");
     let page = ListPage::decode(&reply.body).unwrap();
     let list = ListBody { prefix: b"other", cursor: page.cursor(), ..list };
-    assert_eq!(conn.call(&Request::List(list)).status(), error(ErrorCode::BadCursor));
+    assert_eq!(conn.call(&Request::List(list)).status(), Status::Error(ErrorCode::BadCursor));
     let list = ListBody { prefix: b"", cursor: &[9; 30], ..list };
-    assert_eq!(conn.call(&Request::List(list)).status(), error(ErrorCode::BadCursor));
+    assert_eq!(conn.call(&Request::List(list)).status(), Status::Error(ErrorCode::BadCursor));
 }
 
 #[test]
 fn multi_get_reads_keys_of_all_cores() {
     let node = TestNode::new(3);
-    let conn = node.client(1);
+    let conn = node.connect_client(1);
     let mut keys = KeyListBuf::new();
     for n in 0..30_u32 {
         let key = format!("k{n}").into_bytes();
@@ -86,7 +86,7 @@ fn multi_get_reads_keys_of_all_cores() {
     }
     conn.send(&conn.header(), &Request::MultiGet(keys.as_list()));
     node.settle();
-    let frames = conn.replies();
+    let frames = conn.take_replies();
     let mut seen = [false; 30];
     for (at, frame) in frames.iter().enumerate() {
         assert_eq!(frame.header.has_more(), at + 1 < frames.len());
@@ -94,7 +94,7 @@ fn multi_get_reads_keys_of_all_cores() {
             let entry = entry.unwrap();
             let found = entry.result.unwrap();
             let n = u32::from(entry.index);
-            let value = found.iter().next().map(|version| version.value.to_vec());
+            let value = found.iter().next().map(|sibling| sibling.value.to_vec());
             assert_eq!(value, (n % 3 != 0).then(|| n.to_le_bytes().to_vec()));
             assert!(!seen[n as usize], "{n} twice");
             seen[n as usize] = true;

@@ -6,7 +6,7 @@ mod time;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::support::{Conn, Reply, TestNode, config, context, values};
+use crate::support::{Conn, Reply, TestNode, build_config, decode_context, decode_values};
 use coronet_net::codec::{
     DeleteBody, KeyListBuf, ListBody, ListPage, MultiGetResults, PutBody, PutReply, Request,
     RouteReply, StatsReply,
@@ -15,17 +15,13 @@ use coronet_net::{Consistency, ErrorCode, Quorum, ReplyFlags, RequestHeader, Sta
 use coronet_ring::{CoreId, PartitionId};
 use coronet_server::node::BlindWrites;
 
-fn error(code: ErrorCode) -> Status {
-    Status::Error(code)
-}
-
-fn written_context(reply: &Reply) -> Vec<u8> {
+fn decode_put_context(reply: &Reply) -> Vec<u8> {
     assert_eq!(reply.status(), Status::Ok);
     PutReply::decode(&reply.body).unwrap().context.to_vec()
 }
 
-fn node_with_siblings() -> TestNode {
-    let mut config = config(1);
+fn start_node_with_siblings() -> TestNode {
+    let mut config = build_config(1);
     config.live.blind_writes = BlindWrites::Siblings;
     TestNode::with(config)
 }
@@ -33,92 +29,98 @@ fn node_with_siblings() -> TestNode {
 #[test]
 fn put_get_and_delete_round_trip() {
     let node = TestNode::new(1);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     assert_eq!(conn.get(b"k").status(), Status::NotFound);
-    let first = written_context(&conn.put(b"k", b"one"));
-    let second = written_context(&conn.put_with(b"k", b"two", &first));
+    let first = decode_put_context(&conn.put(b"k", b"one"));
+    let second = decode_put_context(&conn.put_with(b"k", b"two", &first));
     let found = conn.get(b"k");
-    assert_eq!((values(&found), context(&found)), (vec![b"two".to_vec()], second.clone()));
+    assert_eq!(
+        (decode_values(&found), decode_context(&found)),
+        (vec![b"two".to_vec()], second.clone())
+    );
     let delete = Request::Delete(DeleteBody { key: b"k", context: &second });
-    written_context(&conn.call(&delete));
+    decode_put_context(&conn.call(&delete));
     let gone = conn.get(b"k");
     assert_eq!(gone.status(), Status::NotFound);
-    assert!(!context(&gone).is_empty(), "a deletion has a context");
+    assert!(!decode_context(&gone).is_empty(), "a deletion has a context");
     assert_eq!(conn.put(b"empty", b"").status(), Status::Ok);
-    assert_eq!(values(&conn.get(b"empty")), [b""]);
+    assert_eq!(decode_values(&conn.get(b"empty")), [b""]);
 }
 
 #[test]
 fn concurrent_writes_are_siblings_until_a_write_has_seen_both() {
-    let node = node_with_siblings();
-    let conn = node.client(0);
-    let base = written_context(&conn.put(b"k", b"base"));
+    let node = start_node_with_siblings();
+    let conn = node.connect_client(0);
+    let base = decode_put_context(&conn.put(b"k", b"base"));
     conn.put_with(b"k", b"left", &base);
     conn.put_with(b"k", b"right", &base);
     let both = conn.get(b"k");
-    assert_eq!(values(&both), [b"left".to_vec(), b"right".to_vec()]);
+    assert_eq!(decode_values(&both), [b"left".to_vec(), b"right".to_vec()]);
     let lww = Consistency { lww: true, ..Consistency::default() };
     let header = RequestHeader { consistency: lww, ..conn.header() };
-    assert_eq!(values(&conn.call_with(&header, &Request::Get { key: b"k" })), [b"right".to_vec()]);
-    conn.put_with(b"k", b"merged", &context(&both));
-    assert_eq!(values(&conn.get(b"k")), [b"merged".to_vec()]);
+    assert_eq!(
+        decode_values(&conn.call_with(&header, &Request::Get { key: b"k" })),
+        [b"right".to_vec()]
+    );
+    conn.put_with(b"k", b"merged", &decode_context(&both));
+    assert_eq!(decode_values(&conn.get(b"k")), [b"merged".to_vec()]);
 }
 
 #[test]
 fn blind_writes_replace_or_add_siblings_as_configured() {
     let replacing = TestNode::new(1);
-    let conn = replacing.client(0);
+    let conn = replacing.connect_client(0);
     conn.put(b"k", b"a");
     conn.put(b"k", b"b");
-    assert_eq!(values(&conn.get(b"k")), [b"b"]);
-    let keeping = node_with_siblings();
-    let conn = keeping.client(0);
+    assert_eq!(decode_values(&conn.get(b"k")), [b"b"]);
+    let keeping = start_node_with_siblings();
+    let conn = keeping.connect_client(0);
     conn.put(b"k", b"a");
     conn.put(b"k", b"b");
-    assert_eq!(values(&conn.get(b"k")), [b"a", b"b"]);
+    assert_eq!(decode_values(&conn.get(b"k")), [b"a", b"b"]);
     let lww = Consistency { lww: true, ..Consistency::default() };
     let header = RequestHeader { consistency: lww, ..conn.header() };
     conn.call_with(&header, &Request::Put(PutBody { key: b"k", context: b"", value: b"c" }));
-    assert_eq!(values(&conn.get(b"k")), [b"c"]);
+    assert_eq!(decode_values(&conn.get(b"k")), [b"c"]);
 }
 
 /// Two clients find no value, and both write. Neither has seen the other's value.
 #[test]
 fn context_of_an_absent_key_supersedes_nothing() {
     let node = TestNode::new(1);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     let absent = conn.get(b"k");
-    assert_eq!((absent.status(), values(&absent).len()), (Status::NotFound, 0));
+    assert_eq!((absent.status(), decode_values(&absent).len()), (Status::NotFound, 0));
     let mut keys = KeyListBuf::new();
     assert!(keys.push(b"k"));
     let found = conn.call(&Request::MultiGet(keys.as_list()));
     assert_eq!(found.status(), Status::Ok);
-    conn.put_with(b"k", b"milk", &context(&absent));
-    conn.put_with(b"k", b"eggs", &context(&absent));
+    conn.put_with(b"k", b"milk", &decode_context(&absent));
+    conn.put_with(b"k", b"eggs", &decode_context(&absent));
     let both = conn.get(b"k");
-    assert_eq!(values(&both), [b"milk", b"eggs"]);
-    let delete = Request::Delete(DeleteBody { key: b"k", context: &context(&absent) });
-    written_context(&conn.call(&delete));
-    assert_eq!(values(&conn.get(b"k")).len(), 2, "the deletion has seen neither");
+    assert_eq!(decode_values(&both), [b"milk", b"eggs"]);
+    let delete = Request::Delete(DeleteBody { key: b"k", context: &decode_context(&absent) });
+    decode_put_context(&conn.call(&delete));
+    assert_eq!(decode_values(&conn.get(b"k")).len(), 2, "the deletion has seen neither");
     assert_eq!(
-        conn.put_with(b"other", b"v", &context(&absent)).status(),
-        error(ErrorCode::BadContext)
+        conn.put_with(b"other", b"v", &decode_context(&absent)).status(),
+        Status::Error(ErrorCode::BadContext)
     );
 }
 
-/// A deletion that is newer than a concurrent value hides it from readers of the latest version.
+/// A deletion that is newer than a concurrent value hides it from last-write-wins readers.
 #[test]
 fn last_write_wins_read_sees_a_newer_deletion() {
-    let node = node_with_siblings();
-    let conn = node.client(0);
-    let first = written_context(&conn.put(b"k", b"1"));
+    let node = start_node_with_siblings();
+    let conn = node.connect_client(0);
+    let first = decode_put_context(&conn.put(b"k", b"1"));
     conn.put(b"k", b"2");
-    written_context(&conn.call(&Request::Delete(DeleteBody { key: b"k", context: &first })));
-    assert_eq!(values(&conn.get(b"k")), [b"2"]);
+    decode_put_context(&conn.call(&Request::Delete(DeleteBody { key: b"k", context: &first })));
+    assert_eq!(decode_values(&conn.get(b"k")), [b"2"]);
     let consistency = Consistency { lww: true, ..Consistency::default() };
     let latest = RequestHeader { consistency, ..conn.header() };
     let found = conn.call_with(&latest, &Request::Get { key: b"k" });
-    assert_eq!((found.status(), values(&found).len()), (Status::NotFound, 0));
+    assert_eq!((found.status(), decode_values(&found).len()), (Status::NotFound, 0));
     let list = ListBody { page_limit: 10, credit: 1, prefix: b"", cursor: b"" };
     for (header, keys) in [(latest, 0), (conn.header(), 1)] {
         let header = RequestHeader { request_id: conn.header().request_id, ..header };
@@ -129,78 +131,78 @@ fn last_write_wins_read_sees_a_newer_deletion() {
 
 #[test]
 fn concurrent_values_are_limited_together() {
-    let node = node_with_siblings();
-    let conn = node.client(0);
+    let node = start_node_with_siblings();
+    let conn = node.connect_client(0);
     conn.put(b"k", &[1; 9 << 10]);
     let refused = conn.put(b"k", &[2; 9 << 10]);
-    assert_eq!(refused.status(), error(ErrorCode::InvalidArgument));
+    assert_eq!(refused.status(), Status::Error(ErrorCode::InvalidArgument));
     let found = conn.get(b"k");
-    assert_eq!(values(&found).len(), 1);
-    assert_eq!(conn.put_with(b"k", &[3; 16 << 10], &context(&found)).status(), Status::Ok);
+    assert_eq!(decode_values(&found).len(), 1);
+    assert_eq!(conn.put_with(b"k", &[3; 16 << 10], &decode_context(&found)).status(), Status::Ok);
 }
 
 #[test]
 fn write_with_an_invalid_context_is_refused() {
-    let node = node_with_siblings();
-    let conn = node.client(0);
-    let good = written_context(&conn.put(b"k", b"a"));
+    let node = start_node_with_siblings();
+    let conn = node.connect_client(0);
+    let good = decode_put_context(&conn.put(b"k", b"a"));
     conn.put(b"k", b"b");
-    let other = written_context(&conn.put(b"other", b"x"));
+    let other = decode_put_context(&conn.put(b"other", b"x"));
     let mut forged = good.clone();
     *forged.last_mut().unwrap() ^= 1;
     for bad in [other, forged, good[..good.len() - 1].to_vec(), vec![0; 40]] {
-        assert_eq!(conn.put_with(b"k", b"c", &bad).status(), error(ErrorCode::BadContext));
+        assert_eq!(conn.put_with(b"k", b"c", &bad).status(), Status::Error(ErrorCode::BadContext));
         let delete = Request::Delete(DeleteBody { key: b"k", context: &bad });
-        assert_eq!(conn.call(&delete).status(), error(ErrorCode::BadContext));
+        assert_eq!(conn.call(&delete).status(), Status::Error(ErrorCode::BadContext));
     }
-    assert_eq!(values(&conn.get(b"k")), [b"a", b"b"]);
+    assert_eq!(decode_values(&conn.get(b"k")), [b"a", b"b"]);
 }
 
 #[test]
 fn pipelined_writes_of_one_key_see_each_other() {
-    let node = node_with_siblings();
-    let conn = node.client(0);
+    let node = start_node_with_siblings();
+    let conn = node.connect_client(0);
     for value in [b"a", b"b", b"c"] {
         conn.send(&conn.header(), &Request::Put(PutBody { key: b"k", context: b"", value }));
     }
     node.settle();
-    assert_eq!(conn.replies().len(), 3);
-    assert_eq!(values(&conn.get(b"k")), [b"a", b"b", b"c"]);
+    assert_eq!(conn.take_replies().len(), 3);
+    assert_eq!(decode_values(&conn.get(b"k")), [b"a", b"b", b"c"]);
 }
 
 #[test]
 fn retry_with_the_same_token_is_applied_once() {
-    let node = node_with_siblings();
-    let conn = node.client(0);
+    let node = start_node_with_siblings();
+    let conn = node.connect_client(0);
     let put = Request::Put(PutBody { key: b"k", context: b"", value: b"v" });
     let send = |token: [u8; 16]| {
         let mut bytes = Vec::new();
         put.encode(&conn.header(), Some(&token), &mut bytes);
         conn.send_bytes(&bytes);
         node.settle();
-        conn.replies().remove(0)
+        conn.take_replies().remove(0)
     };
     let first = send([1; 16]);
     let retry = send([1; 16]);
     assert_eq!(first.body, retry.body, "same timestamp, same context");
-    assert_eq!(values(&conn.get(b"k")).len(), 1);
+    assert_eq!(decode_values(&conn.get(b"k")).len(), 1);
     send([2; 16]);
-    assert_eq!(values(&conn.get(b"k")).len(), 2);
+    assert_eq!(decode_values(&conn.get(b"k")).len(), 2);
 }
 
 #[test]
 fn request_at_the_wrong_core_is_forwarded_and_flagged() {
     let node = TestNode::new(3);
-    let conn = node.client(0);
-    let key = node.key_of(2, 0);
+    let conn = node.connect_client(0);
+    let key = node.find_key(2, 0);
     let put = conn.put(&key, b"v");
     assert_eq!((put.status(), put.header.owner), (Status::Ok, CoreId(2)));
     assert!(put.header.flags.contains(ReplyFlags::FORWARDED));
     assert_eq!(put.header.partition, node.map.partition_of(&key));
     let found = conn.get(&key);
     assert!(found.header.flags.contains(ReplyFlags::FORWARDED));
-    assert_eq!(values(&found), [b"v"]);
-    let direct = node.client(2).get(&key);
+    assert_eq!(decode_values(&found), [b"v"]);
+    let direct = node.connect_client(2).get(&key);
     assert!(!direct.header.flags.contains(ReplyFlags::FORWARDED));
     let route = RouteReply::decode(&conn.call(&Request::Route { key: &key }).body).unwrap();
     assert_eq!((route.core, route.partition), (CoreId(2), node.map.partition_of(&key)));
@@ -209,12 +211,12 @@ fn request_at_the_wrong_core_is_forwarded_and_flagged() {
 #[test]
 fn quorum_above_the_number_of_replicas_is_refused() {
     let node = TestNode::new(1);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     let put = Request::Put(PutBody { key: b"k", context: b"", value: b"v" });
     for (w, fits) in [(0, true), (1, true), (254, true), (255, true), (2, false), (3, false)] {
         let header = RequestHeader { w: Quorum(w), ..conn.header() };
         let reply = conn.call_with(&header, &put);
-        let expected = if fits { Status::Ok } else { error(ErrorCode::InvalidArgument) };
+        let expected = if fits { Status::Ok } else { Status::Error(ErrorCode::InvalidArgument) };
         assert_eq!(reply.status(), expected, "w = {w}");
     }
     let header = RequestHeader { r: Quorum(2), ..conn.header() };
@@ -226,16 +228,16 @@ fn quorum_above_the_number_of_replicas_is_refused() {
 #[test]
 fn reused_request_ids_affect_only_their_own_replies() {
     let node = TestNode::new(3);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     let mut keys = KeyListBuf::new();
-    (0..3).for_each(|core| assert!(keys.push(&node.key_of(core, 0))));
+    (0..3).for_each(|core| assert!(keys.push(&node.find_key(core, 0))));
     let header = conn.header();
     for _ in 0..3 {
         conn.send(&header, &Request::MultiGet(keys.as_list()));
-        conn.send(&header, &Request::Get { key: &node.key_of(1, 0) });
+        conn.send(&header, &Request::Get { key: &node.find_key(1, 0) });
     }
     node.settle();
-    let refused = conn.replies().into_iter().filter(|reply| reply.status() != Status::Ok);
+    let refused = conn.take_replies().into_iter().filter(|reply| reply.status() != Status::Ok);
     assert!(refused.count() >= 2);
     assert_eq!(conn.core().in_flight(), 0);
     assert_eq!(conn.put(b"k", b"v").status(), Status::Ok);
@@ -245,10 +247,10 @@ fn reused_request_ids_affect_only_their_own_replies() {
 fn stats_are_summed_over_all_cores() {
     let node = TestNode::new(3);
     for core in 0..3 {
-        let conn = node.client(core);
-        conn.put(&node.key_of(core, 1), b"v");
+        let conn = node.connect_client(core);
+        conn.put(&node.find_key(core, 1), b"v");
     }
-    let reply = node.client(1).call(&Request::Stats);
+    let reply = node.connect_client(1).call(&Request::Stats);
     let stats = StatsReply::decode(&reply.body).unwrap();
     assert_eq!(stats.get("node.puts"), Some(3));
     assert_eq!(stats.get("engine.entries_written"), Some(3));
@@ -265,7 +267,7 @@ fn delayed_pongs_clear_the_stuck_state() {
         node.cores[0].tick(); // the pings are not delivered
     }
     node.settle(); // the pongs arrive late
-    let reply = node.client(0).call(&Request::Stats);
+    let reply = node.connect_client(0).call(&Request::Stats);
     let stats = StatsReply::decode(&reply.body).unwrap();
     assert_eq!(stats.get("node.stuck_cores"), Some(0), "the cores respond again");
 }
@@ -273,14 +275,14 @@ fn delayed_pongs_clear_the_stuck_state() {
 #[test]
 fn draining_node_finishes_requests_and_refuses_new_ones() {
     let node = TestNode::new(1);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     conn.send(&conn.header(), &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
     conn.core().drain();
     conn.send(&conn.header(), &Request::Get { key: b"k" });
     assert_eq!(conn.core().in_flight(), 1);
     node.settle();
-    let statuses: Vec<_> = conn.replies().iter().map(Reply::status).collect();
-    assert_eq!(statuses, [error(ErrorCode::ShuttingDown), Status::Ok]);
+    let statuses: Vec<_> = conn.take_replies().iter().map(Reply::status).collect();
+    assert_eq!(statuses, [Status::Error(ErrorCode::ShuttingDown), Status::Ok]);
     let shard = conn.core().shard().unwrap().clone();
     node.sim.block_on(async move { shard.close().await }).unwrap();
 }

@@ -5,66 +5,66 @@ use super::*;
 #[test]
 fn expired_request_is_not_applied() {
     let node = TestNode::new(2);
-    let conn = node.client(0);
-    let key = node.key_of(1, 0);
+    let conn = node.connect_client(0);
+    let key = node.find_key(1, 0);
     let header = RequestHeader { deadline_us: 1000, ..conn.header() };
     conn.send(&header, &Request::Put(PutBody { key: &key, context: b"", value: b"late" }));
     node.advance(Duration::from_millis(2)); // in the queue between the cores
     node.settle();
-    assert_eq!(conn.replies()[0].status(), error(ErrorCode::DeadlineExceeded));
+    assert_eq!(conn.take_replies()[0].status(), Status::Error(ErrorCode::DeadlineExceeded));
     assert_eq!(conn.get(&key).status(), Status::NotFound);
 }
 
 #[test]
 fn write_is_in_doubt_if_its_deadline_passes_before_the_sync() {
     let node = TestNode::new(1);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     let header = RequestHeader { deadline_us: 1, ..conn.header() };
     conn.send(&header, &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
     node.tick_after(Duration::from_nanos(1500));
-    let reply = conn.replies().remove(0);
-    assert_eq!(reply.status(), error(ErrorCode::InDoubt));
+    let reply = conn.take_replies().remove(0);
+    assert_eq!(reply.status(), Status::Error(ErrorCode::InDoubt));
     assert!(reply.header.flags.contains(ReplyFlags::IN_DOUBT));
     node.settle();
-    assert!(conn.replies().is_empty(), "answered once");
-    assert_eq!(values(&conn.get(b"k")), [b"v"], "it was applied later");
+    assert!(conn.take_replies().is_empty(), "exactly one reply");
+    assert_eq!(decode_values(&conn.get(b"k")), [b"v"], "it was applied later");
 }
 
 #[test]
 fn write_without_deadline_is_in_doubt_after_the_commit_timeout() {
-    let mut config = config(1);
+    let mut config = build_config(1);
     config.live.commit_timeout = Duration::from_micros(15);
     let node = TestNode::with(config);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     conn.send(&conn.header(), &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
     node.tick_after(Duration::from_nanos(500));
-    assert!(conn.replies().is_empty());
+    assert!(conn.take_replies().is_empty());
     node.tick_after(Duration::from_micros(15));
-    assert_eq!(conn.replies().remove(0).status(), error(ErrorCode::InDoubt));
+    assert_eq!(conn.take_replies().remove(0).status(), Status::Error(ErrorCode::InDoubt));
     node.settle();
-    assert!(conn.replies().is_empty(), "answered once");
-    assert_eq!(values(&conn.get(b"k")), [b"v"], "it was applied later");
+    assert!(conn.take_replies().is_empty(), "exactly one reply");
+    assert_eq!(decode_values(&conn.get(b"k")), [b"v"], "it was applied later");
 }
 
 #[test]
 fn durable_write_is_acknowledged_after_the_sync() {
     let node = TestNode::new(1);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     conn.send(&conn.header(), &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
-    assert!(conn.replies().is_empty());
+    assert!(conn.take_replies().is_empty());
     assert_eq!(conn.core().in_flight(), 1);
     node.settle();
-    assert_eq!(conn.replies().len(), 1);
+    assert_eq!(conn.take_replies().len(), 1);
     assert_eq!(conn.core().in_flight(), 0);
 }
 
 #[test]
 fn writes_wait_for_a_disk_read_of_their_key_in_order() {
-    let mut config = config(1);
+    let mut config = build_config(1);
     config.live.blind_writes = BlindWrites::Siblings;
     config.engine.cache_bytes = 4096;
     let node = TestNode::with(config);
-    let conn = node.client(0);
+    let conn = node.connect_client(0);
     conn.put(b"key", b"first");
     // Move the key into an SSTable and its block out of the small cache.
     for n in 0..400_u32 {
@@ -87,9 +87,9 @@ fn writes_wait_for_a_disk_read_of_their_key_in_order() {
     }
     assert_eq!(conn.core().in_flight(), 3);
     node.settle();
-    assert!(conn.replies().iter().all(|reply| reply.status() == Status::Ok));
+    assert!(conn.take_replies().iter().all(|reply| reply.status() == Status::Ok));
     let expected = [b"first".to_vec(), b"a".to_vec(), b"b".to_vec(), b"c".to_vec()];
-    assert_eq!(values(&conn.get(b"key")), expected);
+    assert_eq!(decode_values(&conn.get(b"key")), expected);
 }
 
 /// Sums the buckets of an operation up to a latency.
@@ -105,19 +105,19 @@ fn count_within(stats: &StatsReply, op: &str, within_micros: u64) -> u64 {
 #[test]
 fn latencies_span_arrival_to_send_per_operation() {
     let node = TestNode::new(2);
-    let conn = node.client(0);
-    let own = node.key_of(0, 1);
-    let other = node.key_of(1, 1);
+    let conn = node.connect_client(0);
+    let own = node.find_key(0, 1);
+    let other = node.find_key(1, 1);
     // Two replies that are not sent for a while.
     for key in [&own, &other] {
         conn.send(&conn.header(), &Request::Get { key });
     }
-    while node.deliver() {}
+    while node.deliver_messages() {}
     node.advance(Duration::from_millis(7));
-    assert_eq!(conn.replies().len(), 2);
+    assert_eq!(conn.take_replies().len(), 2);
     // A reply that is sent at once.
     conn.send(&conn.header(), &Request::Get { key: &own });
-    assert_eq!(conn.replies().len(), 1);
+    assert_eq!(conn.take_replies().len(), 1);
     let mut list = KeyListBuf::new();
     assert!(list.push(&own) && list.push(&other));
     conn.call(&Request::MultiGet(list.as_list()));
@@ -126,7 +126,7 @@ fn latencies_span_arrival_to_send_per_operation() {
     }
     conn.call(&Request::Delete(DeleteBody { key: &other, context: b"" }));
 
-    let reply = node.client(1).call(&Request::Stats);
+    let reply = node.connect_client(1).call(&Request::Stats);
     let stats = StatsReply::decode(&reply.body).unwrap();
     for (op, count) in [("get", 3), ("multi_get", 1), ("put", 2), ("delete", 1), ("list", 0)] {
         assert_eq!(stats.get(&format!("latency.{op}.count")), Some(count), "{op}");
@@ -140,21 +140,21 @@ fn latencies_span_arrival_to_send_per_operation() {
 #[test]
 fn listing_over_expired_keys_returns_a_cursor_before_its_deadline() {
     let node = TestNode::new(2);
-    let conn = node.client(1);
+    let conn = node.connect_client(1);
     for n in 0..10 {
         let header = RequestHeader { expiry: Some(coronet_ring::Expiry(1)), ..conn.header() };
         conn.send(
             &header,
-            &Request::Put(PutBody { key: &node.key_of(0, n), context: b"", value: b"v" }),
+            &Request::Put(PutBody { key: &node.find_key(0, n), context: b"", value: b"v" }),
         );
     }
     node.settle();
-    assert!(conn.replies().iter().all(|reply| reply.status() == Status::Ok));
+    assert!(conn.take_replies().iter().all(|reply| reply.status() == Status::Ok));
     let list = ListBody { page_limit: 10, credit: 1, prefix: b"", cursor: b"" };
     conn.send(&RequestHeader { deadline_us: 1000, ..conn.header() }, &Request::List(list));
     node.advance(Duration::from_micros(600)); // in the queue between the cores
     node.settle();
-    let reply = conn.replies().remove(0);
+    let reply = conn.take_replies().remove(0);
     assert_eq!(reply.header.owner.0, 0, "the page ends among the keys of the first core");
     assert!(!ListPage::decode(&reply.body).unwrap().cursor().is_empty());
 }

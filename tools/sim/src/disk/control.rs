@@ -16,7 +16,6 @@ pub struct DiskImage {
 }
 
 impl Disk {
-    /// Replaces the active faults.
     pub fn set_faults(&self, faults: Faults) {
         self.state.borrow_mut().faults = faults;
     }
@@ -43,7 +42,6 @@ impl Disk {
         self.state.borrow().used()
     }
 
-    /// Number of open file handles.
     pub fn open_files(&self) -> u32 {
         self.state.borrow().inodes.values().map(|file| file.open).sum()
     }
@@ -89,15 +87,15 @@ impl Disk {
         self.state.borrow_mut().inodes.values_mut().for_each(Inode::repair_sectors);
     }
 
-    /// Removes all other files durably, as if the disk was replaced and a few files were restored.
-    /// The node must not run.
-    pub fn keep_only(&self, kept: &[&Path]) {
+    /// Durably removes all files except `kept`, as if the disk was replaced and `kept` were
+    /// restored. The node must not run.
+    pub fn retain_files(&self, kept: &[&Path]) {
         let state = &mut *self.state.borrow_mut();
         for (path, _) in state.directories.files() {
             let directory =
-                path.parent().and_then(|parent| state.directories.directory(parent).ok());
+                path.parent().and_then(|parent| state.directories.resolve_directory(parent).ok());
             if !kept.contains(&path.as_path()) && state.directories.remove_file(&path).is_ok() {
-                let upto = state.directories.ops();
+                let upto = state.directories.last_op_number();
                 directory.into_iter().for_each(|directory| state.directories.sync(directory, upto));
             }
         }

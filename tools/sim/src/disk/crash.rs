@@ -10,7 +10,7 @@ use super::{Disk, to_usize};
 const MAX_LATE_MICROS: [u64; 2] = [1_000, 50_000];
 
 impl Disk {
-    /// Keeps a random part of the un-synced changes and of the writes in progress.
+    /// Preserves a random part of the unsynced changes and of the writes in progress.
     pub(crate) fn lose_power(&self) {
         let state = &mut *self.state.borrow_mut();
         state.reading = 0;

@@ -1,8 +1,8 @@
 //! Directories: the names that processes see, the names that are durable, and the operations
 //! between them.
 //!
-//! Per directory, a power failure keeps a prefix of the operations since its last sync. A rename
-//! between two directories belongs to both, so it survives completely or not at all.
+//! Per directory, a power failure preserves a prefix of the operations since its last sync. A
+//! rename between two directories belongs to both, so it survives completely or not at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -70,7 +70,7 @@ impl Directories {
         Directories { current: root.clone(), durable: root, pending: Vec::new(), ops: 0 }
     }
 
-    fn record(&mut self, op: NameOp) {
+    fn record_op(&mut self, op: NameOp) {
         op.apply(&mut self.current);
         self.ops += 1;
         self.pending.push((self.ops, op));
@@ -82,32 +82,32 @@ impl Directories {
 
     pub(crate) fn resolve(&self, path: &Path) -> io::Result<Entry> {
         let mut entry = Entry::Dir(ROOT);
-        for name in components(path) {
+        for name in split_path(path) {
             let Entry::Dir(dir) = entry else { return Err(io::ErrorKind::NotADirectory.into()) };
-            entry = self.lookup(dir, name).ok_or_else(|| not_found(path))?;
+            entry = self.lookup(dir, name).ok_or_else(|| build_not_found_error(path))?;
         }
         Ok(entry)
     }
 
-    pub(crate) fn directory(&self, path: &Path) -> io::Result<u64> {
+    pub(crate) fn resolve_directory(&self, path: &Path) -> io::Result<u64> {
         match self.resolve(path)? {
             Entry::Dir(dir) => Ok(dir),
             Entry::File(_) => Err(io::ErrorKind::NotADirectory.into()),
         }
     }
 
-    fn entry_name(&self, path: &Path) -> io::Result<EntryName> {
+    fn resolve_entry_name(&self, path: &Path) -> io::Result<EntryName> {
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let parent = path.parent().unwrap_or(Path::new(""));
-        Ok((self.directory(parent)?, name.to_owned()))
+        Ok((self.resolve_directory(parent)?, name.to_owned()))
     }
 
     pub(crate) fn add_file(&mut self, path: &Path, ino: u64) -> io::Result<()> {
-        let entry_name = self.entry_name(path)?;
+        let entry_name = self.resolve_entry_name(path)?;
         if self.lookup(entry_name.0, &entry_name.1).is_some() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        self.record(NameOp::Add(entry_name, Entry::File(ino)));
+        self.record_op(NameOp::Add(entry_name, Entry::File(ino)));
         Ok(())
     }
 
@@ -118,14 +118,14 @@ impl Directories {
         mut next: impl FnMut() -> u64,
     ) -> io::Result<()> {
         let mut dir = ROOT;
-        for name in components(path) {
+        for name in split_path(path) {
             dir = match self.lookup(dir, name) {
                 Some(Entry::Dir(found)) => found,
                 Some(Entry::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
                 None => {
                     let ino = next();
                     self.current.insert(ino, BTreeMap::new());
-                    self.record(NameOp::Add((dir, name.to_owned()), Entry::Dir(ino)));
+                    self.record_op(NameOp::Add((dir, name.to_owned()), Entry::Dir(ino)));
                     ino
                 }
             };
@@ -137,27 +137,27 @@ impl Directories {
         match self.resolve(path)? {
             Entry::Dir(_) => Err(io::ErrorKind::IsADirectory.into()),
             Entry::File(_) => {
-                let entry_name = self.entry_name(path)?;
-                self.record(NameOp::Remove(entry_name));
+                let entry_name = self.resolve_entry_name(path)?;
+                self.record_op(NameOp::Remove(entry_name));
                 Ok(())
             }
         }
     }
 
     pub(crate) fn remove_dir(&mut self, path: &Path) -> io::Result<()> {
-        let dir = self.directory(path)?;
+        let dir = self.resolve_directory(path)?;
         if self.current.get(&dir).is_some_and(|names| !names.is_empty()) {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
-        let entry_name = self.entry_name(path)?;
-        self.record(NameOp::Remove(entry_name));
+        let entry_name = self.resolve_entry_name(path)?;
+        self.record_op(NameOp::Remove(entry_name));
         Ok(())
     }
 
     pub(crate) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let entry = self.resolve(from)?;
-        let old = self.entry_name(from)?;
-        let new = self.entry_name(to)?;
+        let old = self.resolve_entry_name(from)?;
+        let new = self.resolve_entry_name(to)?;
         if old == new {
             return Ok(());
         }
@@ -173,18 +173,18 @@ impl Directories {
             }
             _ => {}
         }
-        self.record(NameOp::Rename(old, new));
+        self.record_op(NameOp::Rename(old, new));
         Ok(())
     }
 
     pub(crate) fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
-        let dir = self.directory(path)?;
+        let dir = self.resolve_directory(path)?;
         let names = self.current.get(&dir).into_iter().flat_map(BTreeMap::keys);
         Ok(names.map(|name| path.join(name)).collect())
     }
 
     /// Number of the newest operation: a sync that starts now covers it.
-    pub(crate) fn ops(&self) -> u64 {
+    pub(crate) fn last_op_number(&self) -> u64 {
         self.ops
     }
 
@@ -209,7 +209,7 @@ impl Directories {
         });
     }
 
-    /// Per directory, keeps a random prefix of the un-synced operations.
+    /// Per directory, preserves a random prefix of the unsynced operations.
     pub(crate) fn lose_power(&mut self, rng: &mut Rng) {
         let lose = [0, 50_000, 300_000, 1_000_000][rng.index(4)];
         let mut cut = BTreeSet::new();
@@ -225,14 +225,14 @@ impl Directories {
     }
 
     /// Files with a name.
-    pub(crate) fn named_files(&self) -> BTreeSet<u64> {
-        inode_numbers(&self.current)
+    pub(crate) fn list_named_files(&self) -> BTreeSet<u64> {
+        collect_inode_numbers(&self.current)
     }
 
     /// Files with a name now or possibly after a power failure.
-    pub(crate) fn reachable(&self) -> BTreeSet<u64> {
-        let mut files = inode_numbers(&self.current);
-        files.extend(inode_numbers(&self.durable));
+    pub(crate) fn list_reachable_files(&self) -> BTreeSet<u64> {
+        let mut files = collect_inode_numbers(&self.current);
+        files.extend(collect_inode_numbers(&self.durable));
         files.extend(self.pending.iter().filter_map(|(_, op)| match op {
             NameOp::Add(_, Entry::File(ino)) => Some(*ino),
             _ => None,
@@ -258,21 +258,21 @@ impl Directories {
     }
 }
 
-fn inode_numbers(directories: &DirectoryMap) -> BTreeSet<u64> {
+fn collect_inode_numbers(directories: &DirectoryMap) -> BTreeSet<u64> {
     let entries = directories.values().flat_map(BTreeMap::values);
     entries
         .filter_map(|entry| if let Entry::File(ino) = entry { Some(*ino) } else { None })
         .collect()
 }
 
-fn components(path: &Path) -> impl Iterator<Item = &OsStr> {
+fn split_path(path: &Path) -> impl Iterator<Item = &OsStr> {
     path.components().filter_map(|part| match part {
         Component::Normal(name) => Some(name),
         _ => None,
     })
 }
 
-fn not_found(path: &Path) -> io::Error {
+fn build_not_found_error(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("{} does not exist", path.display()))
 }
 
@@ -280,29 +280,29 @@ fn not_found(path: &Path) -> io::Error {
 mod tests {
     use super::*;
 
-    fn with_dirs() -> Directories {
+    fn create_directories() -> Directories {
         let mut names = Directories::new();
         let mut next = 10..;
         names.create_dir_all(Path::new("/a"), || next.next().unwrap_or(0)).unwrap();
         names.create_dir_all(Path::new("/b"), || next.next().unwrap_or(0)).unwrap();
-        names.sync(ROOT, names.ops());
+        names.sync(ROOT, names.last_op_number());
         names
     }
 
-    fn paths(names: &Directories) -> Vec<String> {
+    fn list_paths(names: &Directories) -> Vec<String> {
         names.files().into_iter().map(|(path, _)| path.display().to_string()).collect()
     }
 
     #[test]
-    fn power_failure_keeps_prefix_per_directory() {
+    fn power_failure_preserves_prefix_per_directory() {
         let mut seen = BTreeSet::new();
         for seed in 0..200 {
-            let mut names = with_dirs();
+            let mut names = create_directories();
             for (ino, name) in ["/a/1", "/a/2", "/a/3"].iter().enumerate() {
                 names.add_file(Path::new(name), 100 + ino as u64).unwrap();
             }
             names.lose_power(&mut Rng::new(seed));
-            let left = paths(&names);
+            let left = list_paths(&names);
             assert!(
                 ["/a/1", "/a/2", "/a/3"]
                     .starts_with(&left.iter().map(String::as_str).collect::<Vec<_>>())
@@ -315,19 +315,20 @@ mod tests {
     #[test]
     fn rename_between_directories_is_atomic_and_synced_through_either() {
         for seed in 0..100 {
-            let mut names = with_dirs();
+            let mut names = create_directories();
             names.add_file(Path::new("/a/x"), 7).unwrap();
-            names.sync(names.directory(Path::new("/a")).unwrap(), names.ops());
+            names.sync(names.resolve_directory(Path::new("/a")).unwrap(), names.last_op_number());
             names.rename(Path::new("/a/x"), Path::new("/b/y")).unwrap();
             let mut synced = names.clone();
             names.lose_power(&mut Rng::new(seed));
             assert!(
                 [vec!["/a/x"], vec!["/b/y"]]
-                    .contains(&paths(&names).iter().map(String::as_str).collect())
+                    .contains(&list_paths(&names).iter().map(String::as_str).collect())
             );
-            synced.sync(synced.directory(Path::new("/b")).unwrap(), synced.ops());
+            synced
+                .sync(synced.resolve_directory(Path::new("/b")).unwrap(), synced.last_op_number());
             synced.lose_power(&mut Rng::new(seed));
-            assert_eq!(paths(&synced), ["/b/y"]);
+            assert_eq!(list_paths(&synced), ["/b/y"]);
         }
     }
 
@@ -336,7 +337,7 @@ mod tests {
         let mut names = Directories::new();
         names.create_dir_all(Path::new("/d"), || 5).unwrap();
         names.add_file(Path::new("/d/f"), 9).unwrap();
-        names.sync(5, names.ops());
+        names.sync(5, names.last_op_number());
         let lost = (0..100).any(|seed| {
             let mut copy = names.clone();
             copy.lose_power(&mut Rng::new(seed));
@@ -347,7 +348,7 @@ mod tests {
 
     #[test]
     fn errors_match_those_of_linux() {
-        let mut names = with_dirs();
+        let mut names = create_directories();
         names.add_file(Path::new("/a/x"), 7).unwrap();
         let kind = |result: io::Result<()>| result.unwrap_err().kind();
         assert_eq!(kind(names.add_file(Path::new("/a/x"), 8)), io::ErrorKind::AlreadyExists);

@@ -58,7 +58,7 @@ impl Faults {
         }
     }
 
-    /// Random rare errors that the disk reports.
+    /// Errors that the disk reports, in up to 0.2 % of reads, writes and syncs.
     pub fn io_errors(rng: &mut Rng) -> Self {
         let mut draw = |max: u64| u32::try_from(rng.below(max)).unwrap_or(0);
         Faults {
@@ -87,7 +87,7 @@ impl State {
         let hit = self.faults.can_affect(path) && self.rng.chance(pick(&self.faults));
         if hit {
             self.stats.faults += 1;
-            self.notes.push((Tag::Fault, kind, 0));
+            self.trace_events.push((Tag::Fault, kind, 0));
         }
         hit
     }
@@ -104,7 +104,7 @@ impl State {
     }
 
     /// Stores a write that reports success, possibly corrupted or misdirected.
-    pub(super) fn store(&mut self, mut ino: u64, path: &Path, offset: u64, data: &[u8]) {
+    pub(super) fn store_write(&mut self, mut ino: u64, path: &Path, offset: u64, data: &[u8]) {
         let mut offset = to_usize(offset);
         if self.draw_fault(path, |faults| faults.misdirected, 5) {
             ino = self.draw_misdirected_target(ino);
@@ -122,7 +122,7 @@ impl State {
     }
 }
 
-pub(super) fn injected_error(what: &str, path: &Path) -> io::Error {
+pub(super) fn build_injected_error(what: &str, path: &Path) -> io::Error {
     io::Error::other(format!("injected {what} error in {}", path.display()))
 }
 

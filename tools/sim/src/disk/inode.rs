@@ -29,7 +29,7 @@ pub(crate) struct Inode {
     pub(crate) is_locked: bool,
 }
 
-/// Which un-synced changes of a file survive a power failure.
+/// Which unsynced changes of a file survive a power failure.
 enum Survival {
     /// Each sector survives independently, with this chance per million.
     Sectors(u32),
@@ -79,7 +79,7 @@ impl Inode {
     }
 
     /// Number of the newest change: a sync that starts now covers it.
-    pub(crate) fn changes(&self) -> u64 {
+    pub(crate) fn last_change_number(&self) -> u64 {
         self.changes
     }
 
@@ -125,8 +125,7 @@ impl Inode {
         self.bad_sectors.clear();
     }
 
-    /// Whether the range touches an unreadable sector.
-    pub(crate) fn is_bad(&self, bytes: Range<usize>) -> bool {
+    pub(crate) fn has_bad_sector(&self, bytes: Range<usize>) -> bool {
         self.bad_sectors.range(bytes.start / SECTOR..bytes.end.div_ceil(SECTOR)).next().is_some()
     }
 
@@ -157,13 +156,13 @@ impl Inode {
         }
     }
 
-    /// Drops some of the changes up to number `upto`, although reads still return them: after a
-    /// failed sync the kernel marks the pages clean and never writes them.
+    /// Drops a random half of the changes up to number `upto`, although reads still return them:
+    /// after a failed sync the kernel marks the pages clean and never writes them.
     pub(crate) fn fail_sync(&mut self, upto: u64, rng: &mut Rng) {
         self.pending.retain(|(number, _)| *number > upto || rng.chance(500_000));
     }
 
-    /// Keeps a random part of the un-synced changes, torn at sectors.
+    /// Preserves a random part of the unsynced changes, torn at sectors.
     pub(crate) fn lose_power(&mut self, rng: &mut Rng) {
         let keep = Survival::draw(rng, self.pending.len());
         for (position, (_, change)) in std::mem::take(&mut self.pending).into_iter().enumerate() {
@@ -200,7 +199,7 @@ mod tests {
     fn sync_covers_writes_before_its_start() {
         let mut inode = Inode::default();
         inode.write(0, &[1; 512]);
-        let point = inode.changes();
+        let point = inode.last_change_number();
         inode.write(512, &[2; 512]);
         inode.sync(point);
         assert_eq!(inode.durable, vec![1; 512]);
@@ -214,25 +213,25 @@ mod tests {
         for offset in [600, 1500] {
             inode.break_sector(offset);
         }
-        assert!(inode.is_bad(0..513));
-        assert!(!inode.is_bad(0..512));
-        assert!(!inode.is_bad(1536..2048));
+        assert!(inode.has_bad_sector(0..513));
+        assert!(!inode.has_bad_sector(0..512));
+        assert!(!inode.has_bad_sector(1536..2048));
         inode.write(512, &[2; 512]);
-        assert!(!inode.is_bad(0..1024));
-        assert!(inode.is_bad(1024..1536));
+        assert!(!inode.has_bad_sector(0..1024));
+        assert!(inode.has_bad_sector(1024..1536));
         inode.repair_sectors();
-        assert!(!inode.is_bad(0..2048));
+        assert!(!inode.has_bad_sector(0..2048));
     }
 
     #[test]
-    fn power_failure_tears_at_sectors_and_keeps_synced_bytes() {
+    fn power_failure_tears_at_sectors_and_preserves_synced_bytes() {
         let mut torn = false;
         let mut lost = false;
         let mut kept = false;
         for seed in 0..200 {
             let mut inode = Inode::default();
             inode.write(0, &[1; 4096]);
-            inode.sync(inode.changes());
+            inode.sync(inode.last_change_number());
             inode.write(0, &[2; 4096]);
             inode.lose_power(&mut Rng::new(seed));
             let sectors: Vec<u8> = inode.content().chunks(SECTOR).map(|s| s[0]).collect();
@@ -254,8 +253,8 @@ mod tests {
             let mut rng = Rng::new(seed);
             let mut inode = Inode::default();
             inode.write(0, &[1; 512]);
-            inode.fail_sync(inode.changes(), &mut rng);
-            inode.sync(inode.changes());
+            inode.fail_sync(inode.last_change_number(), &mut rng);
+            inode.sync(inode.last_change_number());
             assert_eq!(inode.content(), [1; 512]);
             forgotten |= inode.durable.is_empty();
         }

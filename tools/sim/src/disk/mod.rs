@@ -1,4 +1,4 @@
-//! A simulated disk that distinguishes synced from un-synced changes.
+//! A simulated disk that distinguishes synced from unsynced changes.
 //!
 //! The disk has no clock: the environment draws a latency and then completes the operation.
 
@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::rng::Rng;
 use crate::trace::Tag;
 use directories::{Directories, Entry};
-use faults::injected_error;
+use faults::build_injected_error;
 use inode::Inode;
 
 /// Counters since the creation of the disk.
@@ -69,7 +69,7 @@ struct State {
     stats: DiskStats,
     /// Reads in progress.
     reading: u64,
-    notes: Vec<(Tag, u64, u64)>,
+    trace_events: Vec<(Tag, u64, u64)>,
 }
 
 /// One node's disk. It survives the node's crashes.
@@ -93,7 +93,7 @@ impl State {
     }
 
     fn used(&self) -> u64 {
-        let named_files = self.directories.named_files();
+        let named_files = self.directories.list_named_files();
         let live =
             self.inodes.iter().filter(|(ino, file)| file.open > 0 || named_files.contains(ino));
         live.map(|(_, file)| file.len() as u64).sum()
@@ -104,7 +104,7 @@ impl State {
         let growth = len.saturating_sub(self.inode(ino).len() as u64);
         if growth > 0 && self.used() + growth > capacity {
             self.stats.faults += 1;
-            self.notes.push((Tag::Fault, 9, ino));
+            self.trace_events.push((Tag::Fault, 9, ino));
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(())
@@ -112,7 +112,7 @@ impl State {
 
     /// Frees files without a name, handle or write in progress.
     fn free_unreachable(&mut self) {
-        let reachable = self.directories.reachable();
+        let reachable = self.directories.list_reachable_files();
         let State { inodes, inflight, late, .. } = self;
         inodes.retain(|ino, file| {
             file.open > 0
@@ -151,7 +151,7 @@ impl Disk {
                 latency: Latency::default(),
                 stats: DiskStats::default(),
                 reading: 0,
-                notes: Vec::new(),
+                trace_events: Vec::new(),
             }),
         }
     }
@@ -166,8 +166,8 @@ impl Disk {
         state.latency.draw(op, &mut state.rng)
     }
 
-    pub(crate) fn drain_notes(&self) -> Vec<(Tag, u64, u64)> {
-        std::mem::take(&mut self.state.borrow_mut().notes)
+    pub(crate) fn drain_events(&self) -> Vec<(Tag, u64, u64)> {
+        std::mem::take(&mut self.state.borrow_mut().trace_events)
     }
 
     /// Fails with `WouldBlock` if another handle or a late write locks the file.
@@ -226,7 +226,7 @@ impl Disk {
         let mut state = self.state.borrow_mut();
         state.reading -= 1;
         if state.draw_fault(path, |faults| faults.read_error, 1) {
-            return Err(injected_error("read", path));
+            return Err(build_injected_error("read", path));
         }
         let mut offset = to_usize(offset);
         let end = offset.saturating_add(len).min(state.inode(ino).len());
@@ -234,10 +234,10 @@ impl Disk {
             let at = offset + state.rng.index(end - offset);
             state.inode(ino).break_sector(at);
         }
-        if state.inode(ino).is_bad(offset..end) {
+        if state.inode(ino).has_bad_sector(offset..end) {
             state.stats.faults += 1;
-            state.notes.push((Tag::Fault, 11, ino));
-            return Err(injected_error("read", path));
+            state.trace_events.push((Tag::Fault, 11, ino));
+            return Err(build_injected_error("read", path));
         }
         if state.draw_fault(path, |faults| faults.misdirected_read, 7) {
             let pages = (state.inode(ino).len() / PAGE).max(1);
@@ -254,7 +254,7 @@ impl Disk {
         }
         state.stats.reads += 1;
         state.stats.read_bytes += buf.len() as u64;
-        state.notes.push((Tag::Read, ino, offset as u64));
+        state.trace_events.push((Tag::Read, ino, offset as u64));
         Ok(buf)
     }
 
@@ -268,7 +268,10 @@ impl Disk {
     pub(crate) fn finish_write(&self, id: u64, path: &Path) -> (io::Result<()>, AlignedBuf) {
         let mut state = self.state.borrow_mut();
         let Some(InflightWrite { ino, offset, buf }) = state.inflight.remove(&id) else {
-            return (Err(io::Error::other("no such write")), AlignedBuf::default());
+            return (
+                Err(io::Error::other(format!("write {id} is not in flight"))),
+                AlignedBuf::default(),
+            );
         };
         let end = offset + buf.len() as u64;
         if let Err(error) = state.check_space(ino, end) {
@@ -277,17 +280,17 @@ impl Disk {
         if state.draw_fault(path, |faults| faults.write_error, 2) {
             let sectors = state.rng.index(buf.len() / SECTOR + 1);
             state.inode(ino).write(to_usize(offset), &buf[..sectors * SECTOR]);
-            return (Err(injected_error("write", path)), buf);
+            return (Err(build_injected_error("write", path)), buf);
         }
-        state.store(ino, path, offset, &buf);
+        state.store_write(ino, path, offset, &buf);
         state.stats.writes += 1;
         state.stats.written_bytes += buf.len() as u64;
-        state.notes.push((Tag::Write, ino ^ offset.rotate_left(32), xxh3_64(&buf)));
+        state.trace_events.push((Tag::Write, ino ^ offset.rotate_left(32), xxh3_64(&buf)));
         (Ok(()), buf)
     }
 
     pub(crate) fn begin_sync(&self, ino: u64) -> u64 {
-        self.state.borrow_mut().inode(ino).changes()
+        self.state.borrow_mut().inode(ino).last_change_number()
     }
 
     pub(crate) fn finish_sync(&self, ino: u64, path: &Path, point: u64) -> io::Result<()> {
@@ -295,11 +298,11 @@ impl Disk {
         if state.draw_fault(path, |faults| faults.sync_error, 3) {
             let file = state.inodes.entry(ino).or_default();
             file.fail_sync(point, &mut state.rng);
-            return Err(injected_error("sync", path));
+            return Err(build_injected_error("sync", path));
         }
         state.inode(ino).sync(point);
         state.stats.syncs += 1;
-        state.notes.push((Tag::Sync, ino, point));
+        state.trace_events.push((Tag::Sync, ino, point));
         Ok(())
     }
 
@@ -341,16 +344,19 @@ impl Disk {
 
     pub(crate) fn begin_sync_dir(&self, dir: &Path) -> io::Result<DirSyncPoint> {
         let state = self.state.borrow();
-        Ok(DirSyncPoint { dir: state.directories.directory(dir)?, upto: state.directories.ops() })
+        Ok(DirSyncPoint {
+            dir: state.directories.resolve_directory(dir)?,
+            upto: state.directories.last_op_number(),
+        })
     }
 
     pub(crate) fn finish_sync_dir(&self, point: DirSyncPoint) -> io::Result<()> {
         let mut state = self.state.borrow_mut();
         if state.draw_fault(Path::new("directory"), |faults| faults.sync_error, 4) {
-            return Err(injected_error("sync", Path::new("directory")));
+            return Err(build_injected_error("sync", Path::new("directory")));
         }
         state.directories.sync(point.dir, point.upto);
-        state.notes.push((Tag::Sync, point.dir, point.upto));
+        state.trace_events.push((Tag::Sync, point.dir, point.upto));
         state.free_unreachable();
         Ok(())
     }

@@ -3,7 +3,7 @@ use coronet_net::codec::{GetReplyWriter, PutReply, ReplySibling, TopologyNode};
 use coronet_net::{ErrorCode, FrameWriter, Limits, RequestFrame};
 use coronet_ring::{Epoch, Expiry, Hlc, PlacedNode};
 
-fn driver() -> CoronetDriver {
+fn build_driver() -> CoronetDriver {
     CoronetDriver {
         targets: vec![Target { addr: "unused".into(), cores: 4, first_core: 0 }],
         partition_cores: vec![0; 64],
@@ -29,7 +29,7 @@ fn decode_request(bytes: &[u8]) -> (RequestFrame<'_>, Request<'_>) {
 
 #[test]
 fn requests_decode_and_each_write_has_its_own_token() {
-    let mut driver = driver();
+    let mut driver = build_driver();
     let mut out = Vec::new();
     driver.encode(&mut out, 5, b"key", WireRequest::Get);
     let (frame, decoded) = decode_request(&out);
@@ -47,7 +47,7 @@ fn requests_decode_and_each_write_has_its_own_token() {
     assert_ne!(tokens[0], tokens[1]);
 }
 
-fn reply(op: Op, status: Status, body: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+fn encode_reply(op: Op, status: Status, body: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = Vec::new();
     let mut frame = FrameWriter::reply(&mut out, &ReplyHeader::new(op.to_u8(), 3, status));
     body(frame.body());
@@ -57,8 +57,8 @@ fn reply(op: Op, status: Status, body: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 
 #[test]
 fn replies_are_parsed_and_truncated_ones_are_incomplete() {
-    let mut driver = driver();
-    let found = reply(Op::Get, Status::Ok, |body| {
+    let mut driver = build_driver();
+    let found = encode_reply(Op::Get, Status::Ok, |body| {
         let mut siblings = GetReplyWriter::new(body);
         siblings.push(ReplySibling {
             hlc: Hlc(1),
@@ -76,13 +76,13 @@ fn replies_are_parsed_and_truncated_ones_are_incomplete() {
     }
     let whole = |outcome, consumed| ParsedReply::Reply { consumed, id: Some(3), outcome };
     assert_eq!(driver.parse(&found).unwrap(), whole(Outcome::Value(b"value"), found.len()));
-    let stored = reply(Op::Put, Status::Ok, |body| PutReply::write(body, Hlc(1), |_| {}));
+    let stored = encode_reply(Op::Put, Status::Ok, |body| PutReply::write(body, Hlc(1), |_| {}));
     assert_eq!(driver.parse(&stored).unwrap(), whole(Outcome::Stored, stored.len()));
-    let missing = reply(Op::Get, Status::NotFound, |body| {
+    let missing = encode_reply(Op::Get, Status::NotFound, |body| {
         GetReplyWriter::new(body).finish(|_| {});
     });
     assert_eq!(driver.parse(&missing).unwrap(), whole(Outcome::Missing, missing.len()));
-    let busy = reply(Op::Put, ErrorCode::Busy.into(), |_| {});
+    let busy = encode_reply(Op::Put, ErrorCode::Busy.into(), |_| {});
     let failed = Outcome::Failed(ErrorCode::Busy.text().into());
     assert_eq!(driver.parse(&busy).unwrap(), whole(failed, busy.len()));
 }
@@ -118,8 +118,8 @@ fn partition_is_assigned_to_core_of_first_live_replica() {
 
 #[test]
 fn damaged_reply_is_an_error() {
-    let mut driver = driver();
-    let mut damaged = reply(Op::Get, Status::NotFound, |_| {});
+    let mut driver = build_driver();
+    let mut damaged = encode_reply(Op::Get, Status::NotFound, |_| {});
     *damaged.last_mut().unwrap() ^= 1;
     assert!(driver.parse(&damaged).is_err());
 }

@@ -2,8 +2,8 @@
 //!
 //! Each command begins with one node's `view` of the cluster. `plan` computes the next placement
 //! table here, and `preview` describes it with the sizes that the nodes report. The cluster
-//! receives the finished table, and refuses it if the topology has changed since. `progress`
-//! follows the change.
+//! receives the finished placement table, and refuses it if the topology has changed since.
+//! `progress` follows the change.
 
 mod plan;
 mod preview;
@@ -41,7 +41,7 @@ pub enum ClusterCommand {
     Cancel,
     /// End a change whose data has moved, without waiting for the hints of leaving nodes.
     Finish {
-        /// Accept that writes are lost which only those nodes have.
+        /// Accept the loss of writes that only the leaving nodes have.
         #[arg(long, required = true)]
         force: bool,
     },
@@ -101,11 +101,14 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
             if args.json { print_json(&progress)? } else { print(progress.to_string().as_bytes())? }
         }
         ClusterCommand::Cancel => {
-            let text =
-                "no change can be canceled: none is under way, or its data has moved already";
+            let text = "no change can be canceled: none is under way, or its data has moved \
+                        already; see `coronet cluster status`";
             let target = view.topology.target().ok_or_else(|| CliError::new(Exit::Usage, text))?;
             client.change_topology(&Command::Cancel { epoch: target.epoch() }).await?;
-            print(b"canceled: the old replicas keep the data, the new ones delete what they have fetched\n")?;
+            print(
+                b"canceled: the old replicas retain the data, the new ones delete what they \
+                  have fetched\n",
+            )?;
         }
         ClusterCommand::Finish { .. } if view.topology.is_settling() => {
             client
@@ -113,7 +116,7 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
                 .await?;
         }
         ClusterCommand::Finish { .. } => {
-            let text = "no change waits for its end: see `coronet cluster status`";
+            let text = "no change is ready to finish: see `coronet cluster status`";
             return Err(CliError::new(Exit::Usage, text));
         }
     }
@@ -154,7 +157,7 @@ async fn wait_for_change(client: &Client, target: &PlacementTable) -> Result<(),
             eprintln!("done");
             return Ok(());
         }
-        let summary = Progress::fetch(&view).await.summary();
+        let summary = Progress::fetch(&view).await.format_summary();
         if summary != last_summary {
             eprintln!("{summary}");
             last_summary = summary;

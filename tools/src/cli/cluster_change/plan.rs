@@ -7,7 +7,7 @@ use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable};
 
 use super::ChangeArgs;
 use super::view::ClusterView;
-use crate::cli::exit::{CliError, Exit};
+use crate::cli::exit::CliError;
 
 type Nodes = BTreeMap<NodeId, PlacedNode>;
 
@@ -20,14 +20,15 @@ impl ChangePlan {
     /// `None` if nothing would change.
     pub fn new(view: &ClusterView, args: &ChangeArgs) -> Result<Option<Self>, CliError> {
         if view.topology.change().is_some() {
-            return Err(usage_error(CommandError::ChangeUnderWay));
+            return Err(CliError::usage(CommandError::ChangeUnderWay));
         }
         let table = view.topology.table();
         let mut nodes = collect_nodes(view);
         for assignment in &args.weight {
             let (node, weight) = parse_assignment(view, &mut nodes, assignment)?;
-            let error =
-                |_| usage_error(format!("the weight {weight:?} is invalid: use a whole number"));
+            let error = |_| {
+                CliError::usage(format!("the weight {weight:?} is invalid: use a whole number"))
+            };
             node.weight = weight.parse().map_err(error)?;
         }
         for assignment in &args.rack {
@@ -47,7 +48,11 @@ impl ChangePlan {
             return Ok(None);
         }
         let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes.into_values().collect());
-        Ok(Some(ChangePlan { target: target.map_err(usage_error)?, lost }))
+        Ok(Some(ChangePlan { target: target.map_err(CliError::usage)?, lost }))
+    }
+
+    pub fn has_lost_all(&self, replicas: &[NodeId]) -> bool {
+        replicas.iter().all(|node| self.lost.contains(node))
     }
 
     pub fn to_command(&self) -> Command {
@@ -75,12 +80,8 @@ fn parse_assignment<'a>(
     nodes: &'a mut Nodes,
     text: &'a str,
 ) -> Result<(&'a mut PlacedNode, &'a str), CliError> {
-    let malformed = || usage_error(format!("{text:?} must have the form ADDRESS=VALUE"));
+    let malformed = || CliError::usage(format!("{text:?} must have the form ADDRESS=VALUE"));
     let (name, value) = text.split_once('=').ok_or_else(malformed)?;
-    let absent = || usage_error(format!("{name} is down and has no data: start it first"));
+    let absent = || CliError::usage(format!("{name} is down and has no data: start it first"));
     Ok((nodes.get_mut(&view.find_node(name)?).ok_or_else(absent)?, value))
-}
-
-fn usage_error(text: impl ToString) -> CliError {
-    CliError::new(Exit::Usage, text.to_string())
 }

@@ -27,7 +27,8 @@ pub(super) struct Preview {
 
 #[derive(Debug, Serialize)]
 struct Volume {
-    /// By the size on disk: compressed, and with the versions that compaction has not dropped yet.
+    /// Estimated from the size on disk: compressed, and with the versions that compaction has not
+    /// dropped yet.
     bytes: u64,
     /// Time of the slowest receiver, if only its `cluster.transfer_rate` limits it.
     seconds: u64,
@@ -35,10 +36,12 @@ struct Volume {
 
 impl Preview {
     pub fn new(view: &ClusterView, plan: &ChangePlan, stats: &StatsByNode) -> Preview {
-        let (old, new) = keyspace_tables(view, plan, KeyspaceId::DEFAULT);
-        let copysets = new.copysets();
+        let (old, new) = derive_placements(view, plan, KeyspaceId::DEFAULT);
+        let copysets = new.analyze_copysets();
         Preview {
-            moves: RingPlan::new(old.moves_to(&new), &new.balance(), |id| view.name(id)),
+            moves: RingPlan::new(old.count_moves_to(&new), &new.measure_balance(), |id| {
+                view.name(id)
+            }),
             volume: estimate_volume(view, plan, stats),
             copysets: copysets.count,
             copyset_size: copysets.size,
@@ -63,14 +66,14 @@ impl Preview {
         };
         let racks = match Vec::from_iter(self.critical_racks.iter().cloned()).join(" or ") {
             none if none.is_empty() => {
-                "every key keeps its quorum if any one rack fails".to_owned()
+                "every key retains its quorum if any one rack fails".to_owned()
             }
             racks => format!("some keys lose their quorum if {racks} fails"),
         };
         let mut text = format!(
             "{}data: {data}\nracks: {racks}\ncopysets: {}; losing {} random nodes at once loses data with \
              a probability of {:.1} %; a node shares data with up to {} others\n",
-            self.moves.text(verb),
+            self.moves.format_text(verb),
             self.copysets,
             self.copyset_size,
             self.loss_probability * 100.0,
@@ -82,7 +85,7 @@ impl Preview {
 }
 
 /// The placement of a keyspace before and after the change.
-fn keyspace_tables(
+fn derive_placements(
     view: &ClusterView,
     plan: &ChangePlan,
     keyspace: KeyspaceId,
@@ -95,11 +98,11 @@ fn estimate_volume(view: &ClusterView, plan: &ChangePlan, stats: &StatsByNode) -
     let mut bytes = 0;
     let mut throttled_bytes = BTreeMap::<NodeId, u64>::new();
     for keyspace in view.replicas.keys() {
-        let (old, new) = keyspace_tables(view, plan, *keyspace);
+        let (old, new) = derive_placements(view, plan, *keyspace);
         let partition_bytes = estimate_partition_bytes(&old, *keyspace, stats)?;
         // The rate covers what both sides read to compare a partition, once per old replica.
         let passes = 2 * old.list(PartitionId(0)).count() as u64;
-        for (node, partitions) in old.moves_to(&new).receivers {
+        for (node, partitions) in old.count_moves_to(&new).receivers {
             let received = partition_bytes * partitions as u64;
             bytes += received;
             *throttled_bytes.entry(node).or_default() += received * passes;
@@ -119,7 +122,7 @@ fn estimate_partition_bytes(
 ) -> Option<u64> {
     let mut bytes = 0;
     let mut partitions = 0;
-    for share in table.balance().nodes {
+    for share in table.measure_balance().nodes {
         let Some(stats) = stats.get(&share.id) else { continue };
         let size = |part| stats.get(&format!("keyspace.{}.{part}_bytes", keyspace.0)).unwrap_or(0);
         bytes += size("memtable") + size("table") + size("blob");
@@ -142,12 +145,13 @@ fn find_warnings(view: &ClusterView, plan: &ChangePlan) -> Vec<String> {
         warnings.push(format!("{} {advice}", view.name(node.id)));
     }
     let n = view.replicas.values().copied().min().unwrap_or(1);
-    let is_lost = |partition: &PartitionId| {
-        table.preference_list(*partition, n).iter().all(|node| plan.lost.contains(node))
-    };
-    let lost = (0..).map(PartitionId).take(table.partitions() as usize).filter(is_lost).count();
+    let partitions = (0..).map(PartitionId).take(table.partitions() as usize);
+    let lost = partitions.filter(|id| plan.has_lost_all(&table.preference_list(*id, n))).count();
     if lost > 0 {
-        warnings.push(format!("keyspaces with N = {n} lose all data of {lost} partitions"));
+        warnings.push(format!(
+            "keyspaces with N = {n} lose all data of {lost} partitions: use --leave for nodes \
+             that can still run"
+        ));
     }
     warnings
 }

@@ -37,10 +37,7 @@ struct NodeProgress {
 
 impl Progress {
     pub async fn fetch(view: &ClusterView) -> Progress {
-        let topology = &view.topology;
-        let is_receiver =
-            |node| topology.filled_count(node) > 0 || !topology.unfilled(node).is_empty();
-        Progress::new(view, &view.fetch_stats(is_receiver).await)
+        Progress::new(view, &view.fetch_stats(|node| view.is_receiver(node)).await)
     }
 
     pub fn new(view: &ClusterView, stats: &StatsByNode) -> Progress {
@@ -62,7 +59,7 @@ impl Progress {
         }
     }
 
-    pub fn summary(&self) -> String {
+    pub fn format_summary(&self) -> String {
         let fetched: usize = self.nodes.iter().map(|node| node.partitions_fetched).sum();
         let left: usize = self.nodes.iter().map(|node| node.partitions_left).sum();
         let Some(stage) = self.stage else {
@@ -77,9 +74,7 @@ impl Progress {
             }
             None => format!("{stage}: all data has moved; waiting until every node knows it"),
         };
-        let is_missing =
-            |node: &&NodeProgress| !node.reachable && !matches!(node.state, "lost" | "waiting");
-        match (self.nodes.iter().find(is_missing), self.seconds_left) {
+        match (self.nodes.iter().find(|node| node.is_missing()), self.seconds_left) {
             (Some(node), _) => text += &format!("; {} is down", node.address),
             (None, Some(seconds)) => text += &format!(", about {} left", format_seconds(seconds)),
             (None, None) => {}
@@ -113,11 +108,16 @@ impl NodeProgress {
             bytes_fetched: stats.and_then(|stats| stats.get("cluster.transfer_bytes")),
         }
     }
+
+    /// Whether the node is down although the change needs it.
+    fn is_missing(&self) -> bool {
+        !self.reachable && !matches!(self.state, "lost" | "waiting")
+    }
 }
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", self.summary())?;
+        writeln!(f, "{}", self.format_summary())?;
         let width = self.nodes.iter().map(|node| node.address.len()).max().unwrap_or(0);
         for node in &self.nodes {
             write!(f, "  {:<width$}  {}", node.address, node.state)?;

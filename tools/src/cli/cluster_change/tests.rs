@@ -5,7 +5,7 @@ use coronet_ring::{Epoch, Incarnation, KeyspaceId, NodeId, PlacedNode, Topology}
 use super::view::StatsByNode;
 use super::*;
 
-fn member(id: u128) -> Member {
+fn build_member(id: u128) -> Member {
     Member {
         id: NodeId(id),
         version: MemberVersion::default(),
@@ -22,30 +22,30 @@ fn member(id: u128) -> Member {
 }
 
 /// Nodes 1 and 2 have data, node 3 waits.
-fn cluster() -> ClusterView {
+fn build_view() -> ClusterView {
     let placed = |id: u128| PlacedNode { id: NodeId(id), rack: format!("rack-{id}"), weight: 1 };
     let table = PlacementTable::create(Epoch(1), 64, 3, (1..=2).map(placed).collect()).unwrap();
     ClusterView {
         topology: Topology::first(table),
-        members: (1..=3).map(member).collect(),
+        members: (1..=3).map(build_member).collect(),
         reachable: (1..=3).map(NodeId).collect(),
         replicas: [(KeyspaceId::DEFAULT, 3)].into(),
     }
 }
 
-fn names(id: u128) -> Vec<String> {
+fn name_node(id: u128) -> Vec<String> {
     vec![format!("10.0.0.{id}:4720")]
 }
 
-fn plan(view: &ClusterView, args: &ChangeArgs) -> ChangePlan {
+fn plan_change(view: &ClusterView, args: &ChangeArgs) -> ChangePlan {
     ChangePlan::new(view, args).unwrap().unwrap()
 }
 
-fn ids(plan: &ChangePlan) -> Vec<u128> {
+fn list_node_ids(plan: &ChangePlan) -> Vec<u128> {
     plan.target.nodes().iter().map(|node| node.id.0).collect()
 }
 
-fn stats_of(node: u128, counters: [(&str, u64); 2]) -> StatsByNode {
+fn build_stats(node: u128, counters: [(&str, u64); 2]) -> StatsByNode {
     let mut body = Vec::new();
     StatsReply::write(&mut body, counters);
     [(NodeId(node), StatsReply::decode(&body).unwrap())].into()
@@ -53,53 +53,54 @@ fn stats_of(node: u128, counters: [(&str, u64); 2]) -> StatsByNode {
 
 #[test]
 fn waiting_nodes_join_and_named_ones_leave() {
-    let view = cluster();
-    assert_eq!(ids(&plan(&view, &ChangeArgs::default())), [1, 2, 3]);
-    let leave = plan(&view, &ChangeArgs { leave: names(1), ..ChangeArgs::default() });
-    assert_eq!((ids(&leave), leave.lost.len()), (vec![2, 3], 0));
-    let remove = plan(&view, &ChangeArgs { remove: names(2), ..ChangeArgs::default() });
-    assert_eq!((ids(&remove), remove.lost), (vec![1, 3], [NodeId(2)].into()));
-    let unknown = ChangeArgs { leave: names(9), ..ChangeArgs::default() };
+    let view = build_view();
+    assert_eq!(list_node_ids(&plan_change(&view, &ChangeArgs::default())), [1, 2, 3]);
+    let leave = plan_change(&view, &ChangeArgs { leave: name_node(1), ..ChangeArgs::default() });
+    assert_eq!((list_node_ids(&leave), leave.lost.len()), (vec![2, 3], 0));
+    let remove = plan_change(&view, &ChangeArgs { remove: name_node(2), ..ChangeArgs::default() });
+    assert_eq!((list_node_ids(&remove), remove.lost), (vec![1, 3], [NodeId(2)].into()));
+    let unknown = ChangeArgs { leave: name_node(9), ..ChangeArgs::default() };
     assert_eq!(ChangePlan::new(&view, &unknown).err().map(|error| error.exit), Some(Exit::Usage));
 }
 
 #[test]
 fn waiting_node_that_is_down_does_not_join_and_can_be_removed() {
-    let mut view = cluster();
+    let mut view = build_view();
     view.reachable.remove(&NodeId(3));
     assert!(ChangePlan::new(&view, &ChangeArgs::default()).unwrap().is_none());
     let weight = ChangeArgs { weight: vec!["10.0.0.1:4720=3".into()], ..ChangeArgs::default() };
-    assert_eq!(plan(&view, &weight).target.nodes()[0].weight, 3);
-    let remove = plan(&view, &ChangeArgs { remove: names(3), ..ChangeArgs::default() });
+    assert_eq!(plan_change(&view, &weight).target.nodes()[0].weight, 3);
+    let remove = plan_change(&view, &ChangeArgs { remove: name_node(3), ..ChangeArgs::default() });
     let settling = view.topology.apply(&remove.to_command()).unwrap();
     assert!(settling.apply(&Command::Finish { epoch: Epoch(2) }).unwrap().is_removed(NodeId(3)));
 }
 
 #[test]
 fn preview_has_bytes_time_and_warnings() {
-    let mut view = cluster();
+    let mut view = build_view();
     let stats =
-        stats_of(1, [("keyspace.0.table_bytes", 60 << 30), ("cluster.transfer_rate", 1 << 30)]);
-    let text =
-        Preview::new(&view, &plan(&view, &ChangeArgs::default()), &stats).format_text("moves");
+        build_stats(1, [("keyspace.0.table_bytes", 60 << 30), ("cluster.transfer_rate", 1 << 30)]);
+    let text = Preview::new(&view, &plan_change(&view, &ChangeArgs::default()), &stats)
+        .format_text("moves");
     assert!(text.contains("about 60.0 GiB, which takes 4 min"), "{text}");
-    assert!(text.contains("keeps its quorum") && !text.contains("warning"), "{text}");
+    assert!(text.contains("retains its quorum") && !text.contains("warning"), "{text}");
     view.replicas.insert(KeyspaceId(99), 1);
-    let remove = plan(&view, &ChangeArgs { remove: names(2), ..ChangeArgs::default() });
+    let remove = plan_change(&view, &ChangeArgs { remove: name_node(2), ..ChangeArgs::default() });
     let text = Preview::new(&view, &remove, &stats).format_text("moves");
     assert!(text.contains("N = 1 lose all data of 32 partitions"), "{text}");
 }
 
 #[test]
 fn status_shows_what_each_node_has_fetched() {
-    let mut view = cluster();
+    let mut view = build_view();
     let text = Progress::new(&view, &StatsByNode::new()).to_string();
     assert!(text.starts_with("no change is under way; placement of epoch 1\n"), "{text}");
     assert!(text.contains("10.0.0.3:4720  waiting: no data yet"), "{text}");
-    view.topology = view.topology.apply(&plan(&view, &ChangeArgs::default()).to_command()).unwrap();
+    view.topology =
+        view.topology.apply(&plan_change(&view, &ChangeArgs::default()).to_command()).unwrap();
     view.members[2].cleaned = 2;
     let stats =
-        stats_of(3, [("cluster.transfer_bytes", 1 << 20), ("cluster.transfer_seconds_left", 9)]);
+        build_stats(3, [("cluster.transfer_bytes", 1 << 20), ("cluster.transfer_seconds_left", 9)]);
     let text = Progress::new(&view, &stats).to_string();
     assert!(text.contains("about 9 s left"), "{text}");
     assert!(text.contains("joining: 0 of 64 partitions are ready, 1.0 MiB fetched"), "{text}");

@@ -29,8 +29,11 @@ pub(super) struct ClusterView {
 impl ClusterView {
     pub async fn fetch(client: &Client) -> Result<ClusterView, CliError> {
         let failed = |text: String| CliError::new(Exit::Failed, text);
-        let view = snapshot::decode(&client.cluster_view().await?)
-            .map_err(|error| failed(format!("what the node knows of its cluster {error}")))?;
+        let view = snapshot::decode(&client.cluster_view().await?).map_err(|error| {
+            failed(format!(
+                "the node's cluster view {error}: use the same version of coronet and coronetd"
+            ))
+        })?;
         if view.cluster.is_standalone() {
             let text = "this node is standalone and no other can join it; to begin a cluster, start \
                         coronetd with cluster.initial_nodes set to its own peer address";
@@ -51,7 +54,7 @@ impl ClusterView {
         })
     }
 
-    /// The counters of the selected nodes, as far as they respond.
+    /// Omits nodes that are unreachable or take more than 5 s.
     pub async fn fetch_stats(&self, is_selected: impl Fn(NodeId) -> bool) -> StatsByNode {
         let fetch = async |member: &Member| {
             let stats =
@@ -64,6 +67,11 @@ impl ClusterView {
             .filter(|member| self.reachable.contains(&member.id) && is_selected(member.id));
         let replies = stream::iter(members).map(fetch).buffer_unordered(MAX_CONCURRENT_STATS);
         replies.filter_map(std::future::ready).collect().await
+    }
+
+    /// Whether the node gains partitions in the change that is under way.
+    pub fn is_receiver(&self, node: NodeId) -> bool {
+        self.topology.filled_count(node) > 0 || !self.topology.unfilled(node).is_empty()
     }
 
     pub fn member(&self, id: NodeId) -> Option<&Member> {

@@ -7,12 +7,12 @@ use std::process::Command;
 
 use super::Bundle;
 
-/// Of a longer log file only the end is taken.
+/// A bundle contains only the last 4 MiB of a longer log file.
 const MAX_LOG_BYTES: u64 = 4 << 20;
 const PROC_FILES: &[&str] = &["version", "cpuinfo", "meminfo", "loadavg", "vmstat", "diskstats"];
 const JOURNAL_ARGS: &[&str] =
     &["--unit=coronet", "--lines=20000", "--output=short-iso-precise", "--no-pager"];
-/// Named one by one, because `Environment` may hold secrets.
+/// Lists the properties one by one, because `Environment` may hold secrets.
 const UNIT_PROPERTIES: &str = "--property=ActiveState,Result,NRestarts,ExecMainStatus,MemoryCurrent,\
                                MemoryMax,CPUQuotaPerSecUSec,LimitNOFILE,LimitMEMLOCK,WatchdogUSec";
 

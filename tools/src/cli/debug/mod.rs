@@ -1,8 +1,8 @@
 //! `coronet debug bundle`: one archive with what a maintainer needs for a bug report.
 //!
-//! `nodes` asks every member of the cluster for its reports, `host` reads facts and the log of the
-//! machine on which the command runs. A bundle is needed when something is broken, so a part that
-//! fails is noted in `errors.txt` and the others are still collected.
+//! `nodes` fetches the reports of every member of the cluster, `host` reads facts and the log of
+//! the machine on which the command runs. A bundle is needed when something is broken, so a part
+//! that fails is noted in `errors.txt` and the others are still collected.
 //!
 //! Invariant: a bundle has no values, secrets or keys; a key may be a session token. Nothing here
 //! reads the data directory, the settings file or the environment, and nodes hide their secrets
@@ -34,7 +34,7 @@ pub enum DebugCommand {
 
 #[derive(Debug, Args)]
 pub struct BundleArgs {
-    /// Archive to create; it must not exist.
+    /// Create this archive; it must not exist.
     #[arg(long, value_name = "FILE", default_value = "coronet-bundle.tar")]
     out: PathBuf,
     /// Take the log from this file instead of the journal of the unit `coronet`.

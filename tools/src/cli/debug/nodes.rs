@@ -29,7 +29,10 @@ async fn collect_node(bundle: &mut Bundle, address: &str) -> Option<Client> {
     let client = connect_pinned(address).await;
     let client = client.inspect_err(|error| bundle.add_error(address, error)).ok()?;
     if timeout(NODE_TIMEOUT, collect_reports(bundle, &client)).await.is_err() {
-        bundle.add_error(address, format!("some reports took more than {NODE_TIMEOUT:?}"));
+        bundle.add_error(
+            address,
+            format!("some reports took more than {NODE_TIMEOUT:?}; check the node's log"),
+        );
     }
     Some(client)
 }

@@ -69,9 +69,9 @@ impl Completer for Shell {
         let Some(words) = shlex::split(&line[..start]) else { return Ok((start, Vec::new())) };
         let mut candidates = match predict_next_word(&words, typed.starts_with('-')) {
             Expectation::Words(words) => words,
-            Expectation::Keyspace => self.keyspaces(),
+            Expectation::Keyspace => self.fetch_keyspaces(),
             Expectation::Key => {
-                self.query(&["ls", "--limit=100", "--deadline-ms=1000", "--", typed])
+                self.capture_lines(&["ls", "--limit=100", "--deadline-ms=1000", "--", typed])
             }
         };
         candidates.retain(|candidate| candidate.starts_with(typed));

@@ -65,7 +65,7 @@ impl Shell {
             .auto_add_history(true)
             .completion_type(CompletionType::List);
         let mut editor = Editor::<Shell, FileHistory>::with_config(config.build())?;
-        let mut history = history_path();
+        let mut history = find_history_path();
         // The history file does not exist at the first start.
         history.iter().for_each(|path| _ = editor.load_history(path));
         eprintln!("{GREETING}");
@@ -78,7 +78,10 @@ impl Shell {
                 line => line?,
             };
             if let Some(Err(error)) = history.as_ref().map(|path| editor.append_history(path)) {
-                eprintln!("coronet: cannot save the history: {error}; set CORONET_HISTORY");
+                eprintln!(
+                    "coronet: cannot save the history: {error}; continuing without it, \
+                     set CORONET_HISTORY to a writable file"
+                );
                 history = None;
             }
             match self.execute_line(&line, Stdio::inherit()) {
@@ -96,10 +99,14 @@ impl Shell {
         match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             [] => {}
             ["exit" | "quit"] => return Ok(None),
-            ["use", name] if self.keyspaces().iter().any(|known| known == name) => {
+            ["use", name] if self.fetch_keyspaces().iter().any(|known| known == name) => {
                 self.keyspace = name.to_owned();
             }
-            ["use", ..] => return Err(CliError::usage("use a name that `keyspace ls` shows")),
+            ["use", ..] => {
+                return Err(CliError::usage(
+                    "unknown keyspace: use a name that `keyspace ls` shows",
+                ));
+            }
             _ => {
                 let status = self.build_command().args(&words).stdin(input).status();
                 let status = status.map_err(|e| CliError::local("cannot run coronet", &e))?;
@@ -117,18 +124,18 @@ impl Shell {
     }
 
     /// The lines that a command prints; none if it fails.
-    fn query(&self, args: &[&str]) -> Vec<String> {
+    fn capture_lines(&self, args: &[&str]) -> Vec<String> {
         let output = self.build_command().args(args).output().map(|output| output.stdout);
         String::from_utf8_lossy(&output.unwrap_or_default()).lines().map(String::from).collect()
     }
 
-    fn keyspaces(&self) -> Vec<String> {
-        let lines = self.query(&["keyspace", "ls"]);
+    fn fetch_keyspaces(&self) -> Vec<String> {
+        let lines = self.capture_lines(&["keyspace", "ls"]);
         lines.iter().filter_map(|line| line.split(' ').next()).map(String::from).collect()
     }
 }
 
-fn history_path() -> Option<PathBuf> {
+fn find_history_path() -> Option<PathBuf> {
     match std::env::var_os("CORONET_HISTORY") {
         Some(path) => (!path.is_empty()).then(|| path.into()),
         None => Some(std::env::home_dir()?.join(".coronet_history")),

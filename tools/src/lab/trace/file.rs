@@ -43,7 +43,7 @@ fn normalize_records(records: &mut [TraceRecord]) {
     }
 }
 
-/// Keeps the oldest `max_records`.
+/// Encodes only the oldest `max_records` records.
 pub fn encode(mut batch: TraceBatch, max_records: usize) -> Vec<u8> {
     normalize_records(&mut batch.records);
     batch.records.truncate(max_records);
@@ -64,7 +64,9 @@ impl Trace {
 
     fn decode(bytes: &[u8]) -> Result<Trace, &'static str> {
         const DAMAGED: &str = "it is damaged or incomplete; copy or record it again";
-        let rest = bytes.strip_prefix(MAGIC).ok_or("it is not a file of `coronet trace record`")?;
+        let rest = bytes
+            .strip_prefix(MAGIC)
+            .ok_or("it is not a file of `coronet trace record`; record one")?;
         let (body, stored) = rest.split_last_chunk().ok_or(DAMAGED)?;
         let checksum = crc32c::crc32c(body);
         if checksum != u32::from_le_bytes(*stored) {
@@ -80,7 +82,7 @@ impl Trace {
     }
 
     /// The last PUT of each key. Keys without one get the sizes of the trace's PUTs in turn.
-    pub fn initial_data(&self) -> Vec<TraceRecord> {
+    pub fn generate_initial_data(&self) -> Vec<TraceRecord> {
         let puts = self.records.iter().filter(|record| record.op == TracedOp::Put);
         let sizes: Vec<u32> = puts.map(|put| put.size).collect();
         let mut sizes = sizes.iter().copied().cycle();
@@ -103,7 +105,7 @@ impl Trace {
 mod tests {
     use super::*;
 
-    fn example() -> Vec<u8> {
+    fn encode_example() -> Vec<u8> {
         let record =
             |micros, key_id, op, size| TraceRecord { micros, key_id, key_bytes: 9, size, op };
         let records = vec![
@@ -117,19 +119,20 @@ mod tests {
 
     #[test]
     fn file_has_the_oldest_records_with_numbers_instead_of_hashes() {
-        assert!(!example().windows(8).any(|bytes| bytes == [0xff; 8]));
-        let trace = Trace::decode(&example()).unwrap();
+        assert!(!encode_example().windows(8).any(|bytes| bytes == [0xff; 8]));
+        let trace = Trace::decode(&encode_example()).unwrap();
         let records: Vec<_> = trace.records.iter().map(|r| (r.micros, r.key_id)).collect();
         assert_eq!(records, [(0, 0), (10, 1), (20, 0)]);
         assert_eq!(trace.dropped, 2);
-        let data: Vec<_> = trace.initial_data().iter().map(|put| (put.key_id, put.size)).collect();
+        let data: Vec<_> =
+            trace.generate_initial_data().iter().map(|put| (put.key_id, put.size)).collect();
         assert_eq!(data, [(0, 70), (1, 70)]);
     }
 
     #[test]
     fn cut_changed_and_empty_files_are_refused() {
-        for at in 0..example().len() {
-            let mut bytes = example();
+        for at in 0..encode_example().len() {
+            let mut bytes = encode_example();
             assert!(Trace::decode(&bytes[..at]).is_err());
             bytes[at] ^= 1;
             assert!(Trace::decode(&bytes).is_err());

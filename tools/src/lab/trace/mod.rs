@@ -3,7 +3,7 @@
 //! Each data core buffers time, operation, sizes and a hash of the key of the requests it receives;
 //! `record` drains the buffers, orders the records by time and replaces each hash by a number. The
 //! `file` therefore shows which requests had the same key, and nothing else of keys or values. A
-//! replay makes up keys and values of the recorded sizes. A trace is held in memory, so it has at
+//! replay generates keys and values of the recorded sizes. A trace is held in memory, so it has at
 //! most 20 million requests.
 
 mod file;
@@ -28,7 +28,7 @@ pub enum TraceCommand {
     Record(RecordArgs),
     /// Show the operations, sizes and key distribution of a trace.
     Show { file: PathBuf },
-    /// Send the requests of a trace, with made-up values and keys that begin with `lab:`.
+    /// Send the requests of a trace, with synthetic values and keys that begin with `lab:`.
     Replay(ReplayArgs),
 }
 
@@ -64,24 +64,28 @@ pub async fn run(addr: &str, keyspace: &str, command: &TraceCommand) -> Result<S
         TraceCommand::Record(args) => {
             let client =
                 Login::current().client_builder().pinned().connect(addr).await?.keyspace(keyspace);
-            record::record(&client, args).await?;
-            Ok(summary::describe(&Trace::read(&args.file)?))
+            record::record_trace(&client, args).await?;
+            Ok(summary::describe_trace(&Trace::read(&args.file)?))
         }
-        TraceCommand::Show { file } => Ok(summary::describe(&Trace::read(file)?)),
+        TraceCommand::Show { file } => Ok(summary::describe_trace(&Trace::read(file)?)),
         TraceCommand::Replay(args) => {
-            replay(Login::current().client_builder().connect(addr).await?.keyspace(keyspace), args)
-                .await
+            replay_trace(
+                Login::current().client_builder().connect(addr).await?.keyspace(keyspace),
+                args,
+            )
+            .await
         }
     }
 }
 
-async fn replay(client: Client, args: &ReplayArgs) -> Result<String, LabError> {
+async fn replay_trace(client: Client, args: &ReplayArgs) -> Result<String, LabError> {
     let trace = Trace::read(&args.file)?;
     let sender = Sender::new(client, args.durable, 0);
     if args.load {
-        sender.send(trace.initial_data().into_iter(), Pace::Unlimited).await?;
+        sender.send_requests(trace.generate_initial_data().into_iter(), Pace::Unlimited).await?;
     }
-    let sent = sender.send(trace.records.iter().copied(), Pace::Recorded(args.speed)).await?;
+    let sent =
+        sender.send_requests(trace.records.iter().copied(), Pace::Recorded(args.speed)).await?;
     Ok(format!(
         "replayed {} requests in {:.1} s: p50 {} ms, p99 {} ms, p99.9 {} ms\n",
         trace.records.len(),

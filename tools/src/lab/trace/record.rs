@@ -17,10 +17,10 @@ use crate::lab::LabError;
 
 /// The buffer of a core lasts for 65 ms at a million requests per second.
 const READ_INTERVAL: Duration = Duration::from_millis(10);
-/// A read that returns at least this many records is repeated without a pause.
+/// A read that returns at least 1,000 records is repeated without a pause.
 const MIN_BUSY_RECORDS: usize = 1_000;
 
-pub async fn record(client: &Client, args: &RecordArgs) -> Result<(), LabError> {
+pub async fn record_trace(client: &Client, args: &RecordArgs) -> Result<(), LabError> {
     let file_error = LabError::file(&args.file);
     // A temporary file reveals a wrong directory early, and protects an older trace from a failure.
     let dir = args.file.parent().unwrap_or(Path::new("."));
@@ -31,7 +31,7 @@ pub async fn record(client: &Client, args: &RecordArgs) -> Result<(), LabError> 
     let mut all = TraceBatch::default();
 
     send_to_cores(client, request(TraceAction::Start), &mut all).await?;
-    interrupt::defer();
+    interrupt::defer_signals();
     eprintln!("recording for {} s, {max_records} requests or until ctrl-c", args.seconds);
     let started = Instant::now();
     while all.records.len() < max_records

@@ -8,7 +8,7 @@ use super::Trace;
 use crate::html::Table;
 
 /// Only the first line depends on time.
-pub fn describe(trace: &Trace) -> String {
+pub fn describe_trace(trace: &Trace) -> String {
     let mut table = Table::new(&[
         "",
         "requests",
@@ -21,12 +21,16 @@ pub fn describe(trace: &Trace) -> String {
     ]);
     for op in [TracedOp::Get, TracedOp::Put, TracedOp::Delete, TracedOp::List] {
         if let Some(cells) = describe_operation(trace, op) {
-            table.row(cells);
+            table.add_row(cells);
         }
     }
     let seconds = trace.records.last().map_or(0.0, |last| last.micros as f64 / 1e6);
     let requests = trace.records.len();
-    format!("{requests} requests in {seconds:.1} s, {} dropped\n{}", trace.dropped, table.text())
+    format!(
+        "{requests} requests in {seconds:.1} s, {} dropped\n{}",
+        trace.dropped,
+        table.format_text()
+    )
 }
 
 fn describe_operation(trace: &Trace, op: TracedOp) -> Option<[String; 8]> {

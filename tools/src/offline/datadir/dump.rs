@@ -105,7 +105,7 @@ struct KeyspaceItem {
 }
 
 /// Prints the content of a file, or returns its damage.
-pub fn dump(file: &Path, bytes: &[u8], out: &mut Output) -> Vec<Finding> {
+pub fn dump_file(file: &Path, bytes: &[u8], out: &mut Output) -> Vec<Finding> {
     let kind = FileKind::from_magic(bytes).or_else(|| FileKind::from_path(file));
     let content = match kind {
         Some(kind) => read_content(kind, bytes),
@@ -113,7 +113,7 @@ pub fn dump(file: &Path, bytes: &[u8], out: &mut Output) -> Vec<Finding> {
     };
     match content {
         Ok(content) => {
-            emit_content(file, &content, &mut |item| out.print(&item, || item.text()));
+            emit_content(file, &content, &mut |item| out.print(&item, || item.format_text()));
             Vec::new()
         }
         Err(finding) => vec![finding],
@@ -139,7 +139,7 @@ fn describe_foreign(bytes: &[u8]) -> Finding {
         "is an SSTable: read it with `coronet sst dump`".to_owned()
     } else {
         let names = FileKind::ALL.map(FileKind::name).join(", ");
-        format!("is none of the files {names} of a data directory")
+        format!("is none of the files {names} of a data directory: check the path")
     };
     Finding { offset: 0, what }
 }
@@ -147,7 +147,7 @@ fn describe_foreign(bytes: &[u8]) -> Finding {
 fn emit_content(file: &Path, content: &Content, emit: &mut impl FnMut(Item)) {
     let file = file.display().to_string();
     match content {
-        Content::Identity(identity) => emit(Item::identity(file, identity)),
+        Content::Identity(identity) => emit(Item::from_identity(file, identity)),
         Content::CleanShutdown(mark) => emit(Item::CleanShutdown {
             file,
             kind: FileKind::CleanShutdown.description(),
@@ -189,8 +189,8 @@ fn emit_view(
         bootstrap_settings: format!("{:016x}", view.cluster.bootstrap_hash),
         seen_by: view.from.to_string(),
     });
-    view.delta.members.iter().for_each(|member| emit(Item::member(member)));
-    view.delta.keyspaces.iter().for_each(|keyspace| emit(Item::keyspace(keyspace)));
+    view.delta.members.iter().for_each(|member| emit(Item::from_member(member)));
+    view.delta.keyspaces.iter().for_each(|keyspace| emit(Item::from_keyspace(keyspace)));
     let Some(table) = table else { return };
     emit(Item::Placement {
         epoch: table.epoch().0,
@@ -211,7 +211,7 @@ fn emit_view(
 }
 
 impl Item {
-    fn identity(file: String, identity: &Identity) -> Self {
+    fn from_identity(file: String, identity: &Identity) -> Self {
         Item::Identity {
             file,
             kind: FileKind::Identity.description(),
@@ -224,7 +224,7 @@ impl Item {
         }
     }
 
-    fn member(member: &Member) -> Self {
+    fn from_member(member: &Member) -> Self {
         Item::Member(MemberItem {
             member: member.id.to_string(),
             status: match member.status {
@@ -245,7 +245,7 @@ impl Item {
         })
     }
 
-    fn keyspace(keyspace: &KeyspaceDefinition) -> Self {
+    fn from_keyspace(keyspace: &KeyspaceDefinition) -> Self {
         Item::Keyspace(KeyspaceItem {
             keyspace: keyspace.name.clone(),
             id: keyspace.id().to_string(),
@@ -263,7 +263,7 @@ impl Item {
         })
     }
 
-    fn text(&self) -> String {
+    fn format_text(&self) -> String {
         match self {
             Item::Identity {
                 file,
@@ -293,8 +293,8 @@ impl Item {
                 "{file}: {kind}, format {format}\n\x20 cluster {cluster}\n\x20 bootstrap settings \
                  {bootstrap_settings}\n\x20 seen by node {seen_by}"
             ),
-            Item::Member(member) => member.text(),
-            Item::Keyspace(keyspace) => keyspace.text(),
+            Item::Member(member) => member.format_text(),
+            Item::Keyspace(keyspace) => keyspace.format_text(),
             Item::Placement { epoch, partitions, replicas } => {
                 format!(
                     "  placement of epoch {epoch}: {partitions} partitions, {replicas} replicas each"
@@ -311,7 +311,7 @@ impl Item {
 }
 
 impl MemberItem {
-    fn text(&self) -> String {
+    fn format_text(&self) -> String {
         format!(
             "  member {}: {}, incarnation {}, clients at {}, peers at {}, rack {:?}, weight {}, \
              {} data cores, generation {}, version {}, heartbeat {}",
@@ -331,7 +331,7 @@ impl MemberItem {
 }
 
 impl KeyspaceItem {
-    fn text(&self) -> String {
+    fn format_text(&self) -> String {
         let options: String =
             self.options.iter().map(|(name, value)| format!(" {name}={value}")).collect();
         format!(

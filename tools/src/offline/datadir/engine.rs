@@ -9,12 +9,12 @@ use coronet_lsm::inspect::{
 };
 use coronet_lsm::{TableId, TableUid};
 
-use super::report::{Report, sorted_entries};
+use super::report::{Report, list_entries};
 
 /// The files of an engine, by their names.
 #[derive(Default)]
 struct Files {
-    /// Newest first.
+    /// Numbers and paths of the manifests, newest first.
     manifests: Vec<(u64, PathBuf)>,
     segments: Vec<PathBuf>,
     tables: BTreeMap<TableId, PathBuf>,
@@ -40,7 +40,7 @@ pub fn verify_engine(dir: &Path, out: &mut Report) {
 
 fn list_files(dir: &Path, out: &mut Report) -> std::io::Result<Files> {
     let mut files = Files::default();
-    for path in sorted_entries(dir)? {
+    for path in list_entries(dir)? {
         match EngineFile::of(&path).filter(|_| path.is_file()) {
             Some(EngineFile::Manifest(number)) => files.manifests.push((number, path)),
             Some(EngineFile::WalSegment(_)) => files.segments.push(path),
@@ -86,7 +86,11 @@ fn verify_manifests(dir: &Path, files: &Files, out: &mut Report) -> Option<Manif
         out.add_file(path, *bytes, &what, &report.findings);
     }
     if reports.is_empty() {
-        out.add_missing(dir, "has no manifest: the engine's files are lost or were never created");
+        out.add_missing(
+            dir,
+            "has no manifest: the engine's files are lost or were never created; see \
+             docs/DAMAGE.md",
+        );
     }
     let (.., report) = reports.into_iter().nth(valid?)?;
     Some(report)
@@ -151,7 +155,7 @@ fn verify_tables(
         manifest.map(|manifest| manifest.live.iter().copied().collect());
     for (id, _) in live.iter().flatten().filter(|(id, _)| !tables.contains_key(*id)) {
         let path = dir.join(format!("{:06}.sst", id.0));
-        out.add_missing(&path, "is missing, but listed in the manifest");
+        out.add_missing(&path, "is missing, but listed in the manifest: see docs/DAMAGE.md");
     }
     for (id, path) in &tables {
         let uid = live.as_ref().and_then(|live| live.get(id).copied());
@@ -175,8 +179,10 @@ fn verify_table(path: &Path, uid: Option<TableUid>, out: &mut Report) {
     {
         let found = info.uid.0;
         let expected = expected.0;
-        let what =
-            format!("is table {found:016x}, the manifest lists {expected:016x} under this name");
+        let what = format!(
+            "is SSTable {found:016x}, the manifest lists {expected:016x} under this name: \
+             see docs/DAMAGE.md"
+        );
         report.findings.push(Finding::new(0, what));
     }
     let entries: u64 = report.blocks.iter().map(|block| block.entries).sum();
@@ -193,7 +199,10 @@ fn verify_blob_files(
 ) {
     let live = manifest.map(|manifest| &manifest.blob_files);
     for (uid, _) in live.into_iter().flatten().filter(|(uid, _)| !files.contains_key(*uid)) {
-        out.add_missing(&blob_path(dir, *uid), "is missing, but listed in the manifest");
+        out.add_missing(
+            &blob_path(dir, *uid),
+            "is missing, but listed in the manifest: see docs/DAMAGE.md",
+        );
     }
     for (uid, path) in files {
         match live.map(|live| live.get(uid).copied()) {
@@ -212,7 +221,10 @@ fn verify_blob_file(path: &Path, uid: TableUid, piece_bytes: Option<u64>, out: &
     let mut report = check_blob_file(&bytes, |_, _| {});
     let is_complete = piece_bytes.is_none_or(|bytes| bytes == report.piece_bytes);
     if report.findings.is_empty() && (report.uid != Some(uid) || !is_complete) {
-        report.findings.push(Finding::new(0, "is truncated, or has the name of another blob file"));
+        report.findings.push(Finding::new(
+            0,
+            "is truncated, or has the name of another blob file: see docs/DAMAGE.md",
+        ));
     }
     let what = format!("blob file of {} pieces", report.pieces);
     out.add_file(path, bytes.len(), &what, &report.findings);

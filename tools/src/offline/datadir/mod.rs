@@ -2,7 +2,7 @@
 //!
 //! `verify` reads the identity, the engines of the generation that it names, and the checkpoints.
 //! Each engine's files are compared with its manifest. A running node changes files while they are
-//! read, which looks like damage, so `verify` refuses to read a directory in use.
+//! read, which would be reported as damage, so `verify` refuses to read a directory in use.
 
 mod dump;
 mod engine;
@@ -45,7 +45,7 @@ pub struct VerifyArgs {
 
 pub fn run(command: &DatadirCommand) -> Result<Exit, CliError> {
     match command {
-        DatadirCommand::Dump(args) => check_files(args, dump::dump),
-        DatadirCommand::Verify(args) => verify::verify(args),
+        DatadirCommand::Dump(args) => check_files(args, dump::dump_file),
+        DatadirCommand::Verify(args) => verify::verify_directories(args),
     }
 }

@@ -78,7 +78,11 @@ impl Report {
 
     pub fn add_unknown(&mut self, path: &Path) {
         self.totals.unknown += 1;
-        self.print_damage(path, None, "is not a file of Coronet");
+        self.print_damage(
+            path,
+            None,
+            "is not a file of Coronet: move it out of the data directory",
+        );
     }
 
     /// Prints and resets the totals.
@@ -86,7 +90,7 @@ impl Report {
         let totals = std::mem::take(&mut self.totals);
         let ok = totals.damaged + totals.missing + totals.unknown == 0;
         let directory = dir.display().to_string();
-        let text = format!("{directory}: {}", totals.text(ok));
+        let text = format!("{directory}: {}", totals.format_text(ok));
         self.out.print(&Line::Directory { directory, ok, totals }, || text);
         if ok { Exit::Ok } else { Exit::Data }
     }
@@ -121,7 +125,7 @@ impl Report {
 }
 
 impl Totals {
-    fn text(&self, ok: bool) -> String {
+    fn format_text(&self, ok: bool) -> String {
         let Totals { files, bytes, ok: intact, unused, damaged, missing, unknown } = self;
         format!(
             "{}: {files} files, {bytes} bytes: {intact} intact, {unused} unused, {damaged} damaged, \
@@ -132,7 +136,7 @@ impl Totals {
 }
 
 /// Returns the paths in a directory, sorted by name.
-pub fn sorted_entries(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+pub fn list_entries(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         paths.push(entry?.path());

@@ -17,13 +17,13 @@ fn to_date(days: u64) -> (u64, u64, u64) {
     // 586,524.
     let mut year = 1970 + days / 146_097 * 400;
     let mut days_left = days % 146_097;
-    while days_left >= days_in_year(year) {
-        days_left -= days_in_year(year);
+    while days_left >= count_days_in_year(year) {
+        days_left -= count_days_in_year(year);
         year += 1;
     }
     let mut month = 1;
-    while days_left >= days_in_month(year, month) {
-        days_left -= days_in_month(year, month);
+    while days_left >= count_days_in_month(year, month) {
+        days_left -= count_days_in_month(year, month);
         month += 1;
     }
     (year, month, days_left + 1)
@@ -33,11 +33,11 @@ fn is_leap(year: u64) -> bool {
     year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
 }
 
-fn days_in_year(year: u64) -> u64 {
+fn count_days_in_year(year: u64) -> u64 {
     365 + u64::from(is_leap(year))
 }
 
-fn days_in_month(year: u64, month: u64) -> u64 {
+fn count_days_in_month(year: u64, month: u64) -> u64 {
     match month {
         2 => 28 + u64::from(is_leap(year)),
         4 | 6 | 9 | 11 => 30,

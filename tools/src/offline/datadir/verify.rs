@@ -11,15 +11,15 @@ use coronet_server::inspect::{Content, FileKind};
 use super::VerifyArgs;
 use super::dump::read_content;
 use super::engine::verify_engine;
-use super::report::{Report, sorted_entries};
+use super::report::{Report, list_entries};
 use crate::cli::exit::{CliError, Exit};
 
-pub fn verify(args: &VerifyArgs) -> Result<Exit, CliError> {
+pub fn verify_directories(args: &VerifyArgs) -> Result<Exit, CliError> {
     let mut exit = Exit::Ok;
     let mut out = Report::new(args.json);
     for dir in args.dirs.iter().map(PathBuf::from) {
         let _lock = lock_data_dir(&dir)?;
-        let paths = sorted_entries(&dir)
+        let paths = list_entries(&dir)
             .map_err(|error| CliError::local(format!("cannot read {}", dir.display()), &error))?;
         let has_engine_files = paths.iter().any(|path| EngineFile::of(path).is_some());
         if has_engine_files && !dir.join(FileKind::Identity.name()).exists() {
@@ -62,7 +62,7 @@ fn verify_datadir(dir: &Path, paths: &[PathBuf], out: &mut Report) {
         let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
         match (path.is_dir(), name) {
             (true, "checkpoints") => verify_checkpoints(path, out),
-            // `mkfs` creates it at the root of a file system.
+            // `mkfs` creates this directory at the root of a file system.
             (true, "lost+found") => {}
             (true, _) if name.starts_with("gen-") => generations.push(path),
             (false, LOCK_FILE) => out.add_file(path, 0, "lock of a running node", &[]),
@@ -84,7 +84,10 @@ fn verify_datadir(dir: &Path, paths: &[PathBuf], out: &mut Report) {
     }
     let node = dir.join(FileKind::Identity.name());
     if !paths.contains(&node) {
-        out.add_missing(&node, "is missing: not a data directory, or an incomplete one");
+        out.add_missing(
+            &node,
+            "is missing: not a data directory, or an incomplete one; check the path",
+        );
     }
     verify_generations(dir, &generations, identity.as_ref(), out);
 }
@@ -130,14 +133,17 @@ fn verify_generations(
     if current.is_dir() {
         verify_cores(&current, &cores, out);
     } else {
-        out.add_missing(&current, "is missing: the engines of the current generation");
+        out.add_missing(
+            &current,
+            "is missing: the engines of the current generation; see docs/DAMAGE.md",
+        );
     }
 }
 
 /// Verifies the engines of a generation. `expected` lists their directories; if empty, any are
 /// allowed.
 fn verify_cores(generation: &Path, expected: &[PathBuf], out: &mut Report) {
-    let found = match sorted_entries(generation) {
+    let found = match list_entries(generation) {
         Ok(found) => found,
         Err(error) => return out.add_unreadable(generation, &error),
     };
@@ -150,17 +156,17 @@ fn verify_cores(generation: &Path, expected: &[PathBuf], out: &mut Report) {
         }
     }
     for core in expected.iter().filter(|core| !found.contains(core)) {
-        out.add_missing(core, "is missing: the engine of a data core");
+        out.add_missing(core, "is missing: the engine of a data core; see docs/DAMAGE.md");
     }
 }
 
 fn verify_checkpoints(dir: &Path, out: &mut Report) {
-    let found = match sorted_entries(dir) {
+    let found = match list_entries(dir) {
         Ok(found) => found,
         Err(error) => return out.add_unreadable(dir, &error),
     };
     for path in found {
-        match sorted_entries(&path) {
+        match list_entries(&path) {
             Ok(paths) => verify_datadir(&path, &paths, out),
             Err(_) if path.is_file() => out.add_unknown(&path),
             Err(error) => out.add_unreadable(&path, &error),

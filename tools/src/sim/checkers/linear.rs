@@ -23,13 +23,8 @@ type State = (Vec<u64>, u64);
 
 /// Checks a register that starts with zero; visits at most `limit` states.
 pub fn check(ops: &[Op], limit: usize) -> Verdict {
-    // Operations without a response constrain nothing, unless a read returned the written value.
     let found: BTreeSet<u64> = ops.iter().filter_map(Op::read_value).collect();
-    let constrains = |op: &&Op| match op.kind {
-        Kind::Write(value) => op.ret.is_some() || found.contains(&value),
-        Kind::Read(_) => op.ret.is_some(),
-    };
-    let ops: Vec<Op> = ops.iter().filter(constrains).copied().collect();
+    let ops: Vec<Op> = ops.iter().filter(|op| op.is_constraining(&found)).copied().collect();
     let start: State = (vec![0; ops.len().div_ceil(64)], 0);
     let mut seen = BTreeSet::from([start.clone()]);
     let mut open = vec![start];
@@ -87,7 +82,7 @@ fn list_successors(ops: &[Op], (done, value): &State) -> Vec<State> {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::testing::{read, unknown, write};
+    use super::super::testing::{read, write, write_in_doubt};
     use super::*;
 
     const MAX_STATES: usize = 1_000_000;
@@ -102,8 +97,8 @@ mod tests {
         assert!(is_linearizable(&[read(0, 1, 0), write(2, 3, 7), read(4, 5, 7)]));
         assert!(is_linearizable(&[write(0, 9, 7), read(1, 2, 0), read(3, 4, 7)]));
         assert!(is_linearizable(&[write(0, 9, 7), write(1, 8, 8), read(10, 11, 7)]));
-        assert!(is_linearizable(&[unknown(0, 7), read(1, 2, 0), read(90, 91, 7)]));
-        assert!(is_linearizable(&[unknown(0, 7), read(90, 91, 0)]));
+        assert!(is_linearizable(&[write_in_doubt(0, 7), read(1, 2, 0), read(90, 91, 7)]));
+        assert!(is_linearizable(&[write_in_doubt(0, 7), read(90, 91, 0)]));
     }
 
     #[test]
@@ -146,7 +141,7 @@ mod tests {
     fn is_valid_order(ops: &[Op], order: &[usize]) -> bool {
         let mut value = 0;
         for (place, at) in order.iter().enumerate() {
-            if order[place..].iter().any(|later| ops[*later].precedes(&ops[*at])) {
+            if order[place..].iter().any(|later| ops[*later].is_before(&ops[*at])) {
                 return false;
             }
             match ops[*at].kind {
@@ -158,7 +153,7 @@ mod tests {
         true
     }
 
-    fn any_op() -> impl Strategy<Value = Op> {
+    fn generate_op() -> impl Strategy<Value = Op> {
         (0..12_u64, 0..8_u64, 0..3_u64, any::<bool>(), 0..6_u8).prop_map(
             |(call, long, value, writes, lost)| {
                 let kind = if writes { Kind::Write(value) } else { Kind::Read(value) };
@@ -170,7 +165,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn verdict_on_random_history_matches_brute_force(ops in prop::collection::vec(any_op(), 0..7)) {
+        fn verdict_matches_brute_force(ops in prop::collection::vec(generate_op(), 0..7)) {
             prop_assert_eq!(is_linearizable(&ops), has_valid_order(&ops, &mut Vec::new()));
         }
     }

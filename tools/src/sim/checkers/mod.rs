@@ -17,11 +17,13 @@ pub mod regular;
 pub mod session;
 pub mod staleness;
 
+use std::collections::BTreeSet;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Writes a value; zero means "no value".
     Write(u64),
-    /// Returned a value.
+    /// The value that the read returned; zero if the register was empty.
     Read(u64),
 }
 
@@ -48,7 +50,19 @@ impl Op {
         }
     }
 
-    fn precedes(&self, later: &Op) -> bool {
+    fn is_write(&self) -> bool {
+        matches!(self.kind, Kind::Write(_))
+    }
+
+    /// An operation without a response constrains the order only if a read returned its value.
+    fn is_constraining(&self, read_values: &BTreeSet<u64>) -> bool {
+        match self.kind {
+            Kind::Write(value) => self.ret.is_some() || read_values.contains(&value),
+            Kind::Read(_) => self.ret.is_some(),
+        }
+    }
+
+    fn is_before(&self, later: &Op) -> bool {
         self.end() < later.call
     }
 }
@@ -65,7 +79,7 @@ mod testing {
         Op { call, ret: Some(ret), kind: Kind::Read(value) }
     }
 
-    pub fn unknown(call: u64, value: u64) -> Op {
+    pub fn write_in_doubt(call: u64, value: u64) -> Op {
         Op { call, ret: None, kind: Kind::Write(value) }
     }
 }

@@ -2,19 +2,23 @@
 
 use std::fmt::Write;
 
-use super::staleness::{CLASSES, Count, Setting, Staleness};
+use super::staleness::{CLASS_BOUNDS_MICROS, Count, Setting, Staleness};
 
-const PLOT_SIZE: f64 = 520.0;
-const MARGIN: f64 = 60.0;
+const PLOT_PIXELS: f64 = 520.0;
+const MARGIN_PIXELS: f64 = 60.0;
 /// One color per class of time between write and read, the shortest first.
-const COLORS: [&str; CLASSES.len()] =
+const COLORS: [&str; CLASS_BOUNDS_MICROS.len()] =
     ["#b00020", "#e69f00", "#009e73", "#56b4e9", "#0072b2", "#555555"];
 
 /// An SVG with the expected share of stale reads on the x axis and the measured share, with an
 /// error bar of two standard errors, on the y axis. `None`: no setting has `min_reads` reads.
-pub fn svg(staleness: &Staleness, min_reads: u64) -> Option<String> {
-    let has_enough_reads = |(_, count): &(&Setting, &Count)| count.reads >= min_reads.max(1);
-    let points: Vec<Point> = staleness.0.iter().filter(has_enough_reads).map(Point::new).collect();
+pub fn render_svg(staleness: &Staleness, min_reads: u64) -> Option<String> {
+    let points: Vec<Point> = staleness
+        .0
+        .iter()
+        .filter(|(_, count)| count.reads >= min_reads.max(1))
+        .map(Point::new)
+        .collect();
     let max = points.iter().map(|point| point.expected.max(point.measured + point.error));
     let max = max.reduce(f64::max)?.max(0.01);
     let mut text = draw_axes(max);
@@ -33,7 +37,7 @@ pub fn svg(staleness: &Staleness, min_reads: u64) -> Option<String> {
              <line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{low:.1}\" y2=\"{high:.1}\"/>\
              <circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3\"/></g>",
             f64::from(late) / 1e4,
-            CLASSES[class],
+            CLASS_BOUNDS_MICROS[class],
             point.measured * 100.0,
             point.reads,
             point.expected * 100.0,
@@ -69,16 +73,16 @@ impl Point {
 }
 
 fn to_x(share: f64) -> f64 {
-    MARGIN + share * PLOT_SIZE
+    MARGIN_PIXELS + share * PLOT_PIXELS
 }
 
 fn to_y(share: f64) -> f64 {
-    MARGIN + (1.0 - share) * PLOT_SIZE
+    MARGIN_PIXELS + (1.0 - share) * PLOT_PIXELS
 }
 
 /// Axes, diagonal and legend, for shares up to `max`.
 fn draw_axes(max: f64) -> String {
-    let size = PLOT_SIZE + 2.0 * MARGIN;
+    let size = PLOT_PIXELS + 2.0 * MARGIN_PIXELS;
     let left = to_x(0.0);
     let right = to_x(1.0);
     let top = to_y(1.0);
@@ -103,7 +107,7 @@ fn draw_axes(max: f64) -> String {
             left - 6.0,
         );
     }
-    for (class, (color, max)) in COLORS.iter().zip(CLASSES).enumerate() {
+    for (class, (color, max)) in COLORS.iter().zip(CLASS_BOUNDS_MICROS).enumerate() {
         let y = top + 16.0 * (class as f64 + 1.0);
         let _ = write!(
             text,
@@ -127,10 +131,10 @@ mod tests {
         }
         let rare = Setting { n: 3, r: 2, w: 1, delay: 300, late: 0, class: 1 };
         seen.add(rare, true, 0);
-        let picture = svg(&seen, 40).unwrap_or_default();
+        let picture = render_svg(&seen, 40).unwrap_or_default();
         assert_eq!(picture.matches("<circle").count(), 2, "{picture}");
         assert!(picture.contains("25.00% of 40 stale"), "{picture}");
         assert!(picture.contains(r#"cy="580.0""#), "none stale: at the bottom; {picture}");
-        assert_eq!(svg(&seen, 41), None);
+        assert_eq!(render_svg(&seen, 41), None);
     }
 }

@@ -5,7 +5,7 @@
 use super::{Kind, Op};
 
 /// The reads that violate regularity: index and returned value.
-pub fn check(ops: &[Op]) -> Vec<(usize, u64)> {
+pub fn find_irregular_reads(ops: &[Op]) -> Vec<(usize, u64)> {
     let found = |(at, op): (usize, &Op)| match op.kind {
         Kind::Read(value) if op.ret.is_some() && !is_allowed(ops, op, value) => Some((at, value)),
         _ => None,
@@ -14,12 +14,16 @@ pub fn check(ops: &[Op]) -> Vec<(usize, u64)> {
 }
 
 fn is_allowed(ops: &[Op], read: &Op, value: u64) -> bool {
-    let writes = || ops.iter().filter(|op| matches!(op.kind, Kind::Write(_)));
-    // Whether another write followed `old`, both before the read.
-    let is_replaced = |old: &Op| writes().any(|new| old.precedes(new) && new.precedes(read));
-    let initial = value == 0 && !writes().any(|write| write.precedes(read));
-    let writes_it = |op: &&Op| op.kind == Kind::Write(value) && op.call <= read.end();
-    initial || writes().filter(writes_it).any(|write| !is_replaced(write))
+    let writes = || ops.iter().filter(|op| op.is_write());
+    let initial = value == 0 && !writes().any(|write| write.is_before(read));
+    initial
+        || writes().any(|write| write.kind == Kind::Write(value) && is_visible(ops, write, read))
+}
+
+/// Whether `write` started before `read` ended, and no other write lies entirely between the two.
+fn is_visible(ops: &[Op], write: &Op, read: &Op) -> bool {
+    write.call <= read.end()
+        && !ops.iter().any(|op| op.is_write() && write.is_before(op) && op.is_before(read))
 }
 
 #[cfg(test)]
@@ -27,26 +31,35 @@ mod tests {
     use proptest::prelude::*;
 
     use super::super::linear::{self, Verdict};
-    use super::super::testing::{read, unknown, write};
+    use super::super::testing::{read, write, write_in_doubt};
     use super::*;
 
     #[test]
     fn read_returns_last_or_concurrent_write() {
-        assert!(check(&[read(0, 1, 0), write(2, 3, 7), read(4, 5, 7)]).is_empty());
+        assert!(find_irregular_reads(&[read(0, 1, 0), write(2, 3, 7), read(4, 5, 7)]).is_empty());
         let flicker = [write(0, 1, 6), write(2, 9, 7), read(3, 4, 7), read(5, 6, 6)];
-        assert!(check(&flicker).is_empty(), "new, then old, while the write is in progress");
-        assert!(check(&[unknown(0, 7), read(90, 91, 7), read(92, 93, 0)]).is_empty());
+        assert!(
+            find_irregular_reads(&flicker).is_empty(),
+            "new, then old, while the write is in progress"
+        );
+        assert!(
+            find_irregular_reads(&[write_in_doubt(0, 7), read(90, 91, 7), read(92, 93, 0)])
+                .is_empty()
+        );
     }
 
     #[test]
     fn read_of_older_write_is_rejected() {
-        assert_eq!(check(&[write(0, 1, 7), read(2, 3, 0)]), [(1, 0)]);
-        assert_eq!(check(&[write(0, 1, 7), write(2, 3, 8), read(4, 5, 7)]), [(2, 7)]);
-        assert_eq!(check(&[read(0, 1, 7), write(2, 3, 7)]), [(0, 7)]);
+        assert_eq!(find_irregular_reads(&[write(0, 1, 7), read(2, 3, 0)]), [(1, 0)]);
+        assert_eq!(
+            find_irregular_reads(&[write(0, 1, 7), write(2, 3, 8), read(4, 5, 7)]),
+            [(2, 7)]
+        );
+        assert_eq!(find_irregular_reads(&[read(0, 1, 7), write(2, 3, 7)]), [(0, 7)]);
     }
 
     /// A register with one writer; each operation takes effect at one instant within its span.
-    fn history() -> impl Strategy<Value = Vec<Op>> {
+    fn generate_history() -> impl Strategy<Value = Vec<Op>> {
         let spans = prop::collection::vec((0..4_u64, 0..4_u64, any::<bool>(), 0..4_u64), 0..10);
         spans.prop_map(|spans| {
             let mut time = 0;
@@ -69,9 +82,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn linearizable_history_is_regular(ops in history()) {
+        fn linearizable_history_is_regular(ops in generate_history()) {
             prop_assert_eq!(linear::check(&ops, 100_000), Verdict::Linearizable);
-            prop_assert!(check(&ops).is_empty());
+            prop_assert!(find_irregular_reads(&ops).is_empty());
         }
     }
 }

@@ -3,9 +3,8 @@
 
 use std::collections::BTreeMap;
 
-/// A write the client knows of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Known {
+pub struct KnownWrite {
     pub id: u64,
     /// Lower bound of the replicas that store the write.
     pub copies: u8,
@@ -20,19 +19,19 @@ pub struct Session {
 impl Session {
     /// Records a write that the client made or read. A larger count of copies replaces a smaller
     /// one.
-    pub fn learn(&mut self, key: &[u8], known: Known) {
+    pub fn record_write(&mut self, key: &[u8], known: KnownWrite) {
         let copies = self.known.entry(key.to_vec()).or_default().entry(known.id).or_default();
         *copies = known.copies.max(*copies);
     }
 
-    /// Call this after replicas may have lost data.
-    pub fn forget(&mut self) {
+    /// Session guarantees end when replicas may have lost data.
+    pub fn clear(&mut self) {
         self.known.clear();
     }
 
     /// Known writes that a strict read of `responses` of `replicas` should have returned: not
     /// `shown`, and not covered by a later write.
-    pub fn missed(
+    pub fn find_missed_writes(
         &self,
         key: &[u8],
         (responses, replicas): (u8, u8),
@@ -49,39 +48,47 @@ impl Session {
 mod tests {
     use super::*;
 
-    fn missed(session: &Session, responses: u8, shown: &[u64], covered: &[u64]) -> Vec<u64> {
+    fn find_missed_writes(
+        session: &Session,
+        responses: u8,
+        shown: &[u64],
+        covered: &[u64],
+    ) -> Vec<u64> {
         let read = (responses, 3);
-        session.missed(b"k", read, |id| covered.contains(&id), |id| shown.contains(&id))
+        session.find_missed_writes(b"k", read, |id| covered.contains(&id), |id| shown.contains(&id))
     }
 
     #[test]
     fn own_write_must_be_read_if_quorums_overlap() {
         let mut session = Session::default();
-        session.learn(b"k", Known { id: 1, copies: 2 });
-        assert!(missed(&session, 2, &[1], &[]).is_empty());
-        assert!(missed(&session, 2, &[9], &[1]).is_empty(), "a later write replaced it");
+        session.record_write(b"k", KnownWrite { id: 1, copies: 2 });
+        assert!(find_missed_writes(&session, 2, &[1], &[]).is_empty());
         assert!(
-            missed(&session, 1, &[], &[]).is_empty(),
+            find_missed_writes(&session, 2, &[9], &[1]).is_empty(),
+            "a later write replaced it"
+        );
+        assert!(
+            find_missed_writes(&session, 1, &[], &[]).is_empty(),
             "the read may have reached only the third replica"
         );
-        assert_eq!(missed(&session, 2, &[9], &[]), [1]);
+        assert_eq!(find_missed_writes(&session, 2, &[9], &[]), [1]);
     }
 
     #[test]
     fn value_read_once_must_stay_visible_to_read_of_all() {
         let mut session = Session::default();
-        session.learn(b"k", Known { id: 5, copies: 1 });
-        assert!(missed(&session, 2, &[], &[]).is_empty());
-        assert_eq!(missed(&session, 3, &[], &[]), [5]);
-        session.forget();
-        assert!(missed(&session, 3, &[], &[]).is_empty());
+        session.record_write(b"k", KnownWrite { id: 5, copies: 1 });
+        assert!(find_missed_writes(&session, 2, &[], &[]).is_empty());
+        assert_eq!(find_missed_writes(&session, 3, &[], &[]), [5]);
+        session.clear();
+        assert!(find_missed_writes(&session, 3, &[], &[]).is_empty());
     }
 
     #[test]
     fn larger_copy_count_wins() {
         let mut session = Session::default();
-        session.learn(b"k", Known { id: 5, copies: 3 });
-        session.learn(b"k", Known { id: 5, copies: 1 });
-        assert_eq!(missed(&session, 1, &[], &[]), [5]);
+        session.record_write(b"k", KnownWrite { id: 5, copies: 3 });
+        session.record_write(b"k", KnownWrite { id: 5, copies: 1 });
+        assert_eq!(find_missed_writes(&session, 1, &[], &[]), [5]);
     }
 }

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 /// Upper bounds of the classes of time between write and read, microseconds.
-pub const CLASSES: [u64; 6] = [100, 300, 1_000, 3_000, 10_000, 100_000];
+pub const CLASS_BOUNDS_MICROS: [u64; 6] = [100, 300, 1_000, 3_000, 10_000, 100_000];
 /// Factor on the delay of a late message.
 pub const LATE_FACTOR: u64 = 20;
 /// Accepted distance between measured and expected count, in standard errors.
 const MAX_STANDARD_ERRORS: f64 = 5.0;
 /// Accepted error of the model, as a share of the expected count: it ignores that messages of one
-/// connection keep their order and that reads repair replicas.
-const MODEL_ERROR: f64 = 0.25;
+/// connection arrive in order and that reads repair replicas.
+const MAX_MODEL_ERROR: f64 = 0.25;
 
 /// Conditions of a read after a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +24,7 @@ pub struct Setting {
     pub delay: u64,
     /// Late messages per million.
     pub late: u32,
-    /// Time between write and read, as an index into [`CLASSES`].
+    /// Time between write and read, as an index into [`CLASS_BOUNDS_MICROS`].
     pub class: usize,
 }
 
@@ -43,7 +43,7 @@ impl Count {
         self.expected += other.expected;
     }
 
-    /// Expected share of stale reads.
+    /// Mean probability that a read is stale, from 0 to 1.
     pub fn expected_share(&self) -> f64 {
         self.expected as f64 / 1e6 / self.reads.max(1) as f64
     }
@@ -54,8 +54,8 @@ pub struct Staleness(pub BTreeMap<Setting, Count>);
 
 impl Staleness {
     /// Index of the class of a time; `None` beyond the last class.
-    pub fn class(micros: u64) -> Option<usize> {
-        CLASSES.iter().position(|max| micros <= *max)
+    pub fn classify_delay(micros: u64) -> Option<usize> {
+        CLASS_BOUNDS_MICROS.iter().position(|max| micros <= *max)
     }
 
     /// Counts a read; `expected` is its probability of being stale, in millionths.
@@ -72,10 +72,10 @@ impl Staleness {
 
     /// Describes the difference between measured and expected count if it exceeds what chance and
     /// the error of the model explain.
-    pub fn divergence(&self) -> Option<String> {
+    pub fn find_divergence(&self) -> Option<String> {
         let Count { reads, stale, expected } = self.sum();
         let expected = expected as f64 / 1e6;
-        let room = MAX_STANDARD_ERRORS * (expected + 1.0).sqrt() + MODEL_ERROR * expected;
+        let room = MAX_STANDARD_ERRORS * (expected + 1.0).sqrt() + MAX_MODEL_ERROR * expected;
         let is_divergent = (stale as f64 - expected).abs() > room;
         is_divergent.then(|| {
             format!("{stale} of {reads} reads were stale, {expected:.1} (+-{room:.1}) expected")
@@ -90,14 +90,14 @@ impl Staleness {
 
     /// A table of measured and expected shares, without settings that have fewer than `min_reads`
     /// reads.
-    pub fn table(&self, min_reads: u64) -> Vec<String> {
+    pub fn format_table(&self, min_reads: u64) -> Vec<String> {
         let mut lines = Vec::new();
         for (setting, count) in self.0.iter().filter(|(_, count)| count.reads >= min_reads) {
             let measured = count.stale as f64 * 100.0 / count.reads as f64;
             let expected = count.expected_share() * 100.0;
             let Setting { n, r, w, delay, late, class } = *setting;
             let late = f64::from(late) / 1e4;
-            let after = CLASSES[class];
+            let after = CLASS_BOUNDS_MICROS[class];
             let reads = count.reads;
             lines.push(format!(
                 "{n:>2} {r:>2} {w:>2} {delay:>9} {late:>6.1}% {after:>9} {reads:>8} \
@@ -125,8 +125,12 @@ mod tests {
         let mut twice = seen.clone();
         twice.merge(&seen);
         assert_eq!(twice.0[&setting], Count { reads: 20, stale: 8, expected: 5_000_000 });
-        assert!(twice.table(20)[1].contains("40.00%    25.00%"), "{:?}", twice.table(20));
-        assert!(twice.table(21).is_empty());
+        assert!(
+            twice.format_table(20)[1].contains("40.00%    25.00%"),
+            "{:?}",
+            twice.format_table(20)
+        );
+        assert!(twice.format_table(21).is_empty());
     }
 
     #[test]
@@ -135,7 +139,7 @@ mod tests {
         let seen = |stale: u64, expected: u64| {
             let mut seen = Staleness::default();
             (0..1_000).for_each(|read| seen.add(setting, read < stale, expected));
-            seen.divergence()
+            seen.find_divergence()
         };
         assert_eq!(seen(0, 0), None);
         assert_eq!(seen(5, 0), None);
@@ -146,9 +150,9 @@ mod tests {
     }
 
     #[test]
-    fn classes_are_bounded() {
-        assert_eq!(Staleness::class(0), Some(0));
-        assert_eq!(Staleness::class(101), Some(1));
-        assert_eq!(Staleness::class(100_001), None);
+    fn delay_beyond_last_bound_has_no_class() {
+        assert_eq!(Staleness::classify_delay(0), Some(0));
+        assert_eq!(Staleness::classify_delay(101), Some(1));
+        assert_eq!(Staleness::classify_delay(100_001), None);
     }
 }

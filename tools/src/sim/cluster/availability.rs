@@ -1,9 +1,9 @@
 //! Requests succeed in time while a majority of the replicas is healthy.
 //!
 //! The nemesis records when each fault may disturb a host or the network. A request that a healthy
-//! node coordinates must succeed within [`MAX_LATENCY`] if so few hosts are disturbed in the
-//! meantime that every key keeps a majority of healthy replicas. This includes hosts whose disk or
-//! data core hangs while the rest of the node responds.
+//! node coordinates must succeed within [`MAX_LATENCY`] if fewer than N/2 hosts are disturbed in
+//! the meantime. This includes hosts whose disk or data core hangs while the rest of the node
+//! responds.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub const MAX_LATENCY: Duration = Duration::from_millis(1_900);
 const RECOVERY_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum FaultScope {
     Host(usize),
     /// All links.
     Network,
@@ -25,9 +25,15 @@ pub enum Place {
 
 #[derive(Debug)]
 struct Disturbance {
-    place: Place,
+    scope: FaultScope,
     from: Nanos,
     until: Nanos,
+}
+
+impl Disturbance {
+    fn is_open_in(&self, scope: FaultScope) -> bool {
+        self.scope == scope && self.until.0 == u64::MAX
+    }
 }
 
 /// When faults may disturb requests.
@@ -41,15 +47,14 @@ pub struct Disturbances {
 
 impl Disturbances {
     /// Records a fault; `end` is `None` while its end is not known.
-    pub fn begin(&mut self, place: Place, from: Nanos, end: Option<Nanos>) {
+    pub fn begin(&mut self, scope: FaultScope, from: Nanos, end: Option<Nanos>) {
         let until = end.map_or(Nanos(u64::MAX), |end| end.after(RECOVERY_TIME));
-        self.faults.push(Disturbance { place, from, until });
+        self.faults.push(Disturbance { scope, from, until });
     }
 
-    /// Ends the faults of a place that have no end yet.
-    pub fn end(&mut self, place: Place, now: Nanos) {
-        let is_open = |fault: &&mut Disturbance| fault.place == place && fault.until.0 == u64::MAX;
-        for disturbance in self.faults.iter_mut().filter(is_open) {
+    /// Ends the faults of a scope that have no end yet.
+    pub fn end(&mut self, scope: FaultScope, now: Nanos) {
+        for disturbance in self.faults.iter_mut().filter(|fault| fault.is_open_in(scope)) {
             disturbance.until = now.after(RECOVERY_TIME);
         }
     }
@@ -60,11 +65,11 @@ impl Disturbances {
         let (from, until) = span;
         let meanwhile =
             self.faults.iter().filter(|fault| fault.from <= until && from <= fault.until);
-        let places: BTreeSet<Place> = meanwhile.map(|disturbance| disturbance.place).collect();
+        let scopes: BTreeSet<FaultScope> = meanwhile.map(|disturbance| disturbance.scope).collect();
         let spare = usize::from(replicas.saturating_sub(replicas / 2 + 1));
-        !places.contains(&Place::Network)
-            && !places.contains(&Place::Host(coordinator))
-            && places.len() <= spare
+        !scopes.contains(&FaultScope::Network)
+            && !scopes.contains(&FaultScope::Host(coordinator))
+            && scopes.len() <= spare
     }
 }
 
@@ -88,7 +93,7 @@ pub enum Ending {
 }
 
 impl Ending {
-    /// Whether the request itself is the reason of its failure.
+    /// Whether the request itself is the reason for its failure.
     fn is_client_error(self) -> bool {
         let Ending::Refused(code) = self else { return false };
         // A repeated write is too old once others may have written the key.
@@ -151,22 +156,22 @@ mod tests {
             "the client was impatient"
         );
         assert!(is_reported(&disturbances, Ending::NoResponse, 1, 2_500));
-        disturbances.begin(Place::Host(1), Nanos(0), Some(Nanos(9 * SECOND)));
+        disturbances.begin(FaultScope::Host(1), Nanos(0), Some(Nanos(9 * SECOND)));
         assert!(is_reported(&disturbances, refused, 1, 100), "two of three replicas are left");
-        disturbances.begin(Place::Host(2), Nanos(5 * SECOND), None);
+        disturbances.begin(FaultScope::Host(2), Nanos(5 * SECOND), None);
         assert!(is_reported(&disturbances, refused, 1, 100), "the second fault begins later");
         assert!(!is_reported(&disturbances, refused, 6, 100));
-        disturbances.end(Place::Host(2), Nanos(6 * SECOND));
+        disturbances.end(FaultScope::Host(2), Nanos(6 * SECOND));
         assert!(!is_reported(&disturbances, refused, 7, 100), "it recovers");
         assert!(is_reported(&disturbances, refused, 20, 100));
     }
 
     #[test]
     fn disturbed_coordinator_or_network_excuses_a_failure() {
-        for place in [Place::Host(0), Place::Network] {
+        for scope in [FaultScope::Host(0), FaultScope::Network] {
             let mut disturbances = Disturbances::default();
-            disturbances.begin(place, Nanos(0), None);
-            assert!(!is_reported(&disturbances, Ending::NoResponse, 1, 5_000), "{place:?}");
+            disturbances.begin(scope, Nanos(0), None);
+            assert!(!is_reported(&disturbances, Ending::NoResponse, 1, 5_000), "{scope:?}");
         }
     }
 }

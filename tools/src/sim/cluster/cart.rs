@@ -13,15 +13,16 @@ pub fn encode(id: WriteId, items: &BTreeSet<WriteId>) -> Vec<u8> {
     text.into_bytes()
 }
 
-pub fn items(value: &[u8]) -> BTreeSet<WriteId> {
+pub fn decode_items(value: &[u8]) -> BTreeSet<WriteId> {
     let text = String::from_utf8_lossy(value);
     let (_, items) = text.split_once(':').unwrap_or_default();
     items.split(',').filter_map(|item| item.parse().ok()).collect()
 }
 
 /// Acknowledged items that no sibling has.
-pub fn missing(acknowledged: &[WriteId], versions: &[Vec<u8>]) -> Vec<WriteId> {
-    let present: BTreeSet<WriteId> = versions.iter().flat_map(|value| items(value)).collect();
+pub fn find_missing_items(acknowledged: &[WriteId], siblings: &[Vec<u8>]) -> Vec<WriteId> {
+    let present: BTreeSet<WriteId> =
+        siblings.iter().flat_map(|value| decode_items(value)).collect();
     acknowledged.iter().copied().filter(|id| !present.contains(id)).collect()
 }
 
@@ -32,14 +33,14 @@ mod tests {
     #[test]
     fn cart_contains_its_own_and_earlier_items() {
         let cart = encode(7, &BTreeSet::from([2, 5]));
-        assert_eq!(items(&cart), BTreeSet::from([2, 5, 7]));
-        assert_eq!(super::super::history::number_of(&cart), 7);
+        assert_eq!(decode_items(&cart), BTreeSet::from([2, 5, 7]));
+        assert_eq!(super::super::history::parse_write_id(&cart), 7);
     }
 
     #[test]
-    fn item_must_be_in_one_sibling() {
-        let versions = [encode(3, &BTreeSet::from([1])), encode(4, &BTreeSet::from([2]))];
-        assert!(missing(&[1, 2, 3, 4], &versions).is_empty());
-        assert_eq!(missing(&[1, 2, 3, 4], &versions[..1]), [2, 4]);
+    fn item_in_no_sibling_is_missing() {
+        let siblings = [encode(3, &BTreeSet::from([1])), encode(4, &BTreeSet::from([2]))];
+        assert!(find_missing_items(&[1, 2, 3, 4], &siblings).is_empty());
+        assert_eq!(find_missing_items(&[1, 2, 3, 4], &siblings[..1]), [2, 4]);
     }
 }

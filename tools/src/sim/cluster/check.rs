@@ -13,7 +13,7 @@ use coronet_ring::{
 };
 use coronet_sim::SimEnv;
 
-use super::clients::PREFIX;
+use super::clients::KEY_PREFIX;
 use super::history::{History, KeyStyle};
 use super::hosts::HostRole;
 use super::requests::{self, RESPONSE_TIMEOUT, connect, with_timeout};
@@ -28,11 +28,11 @@ pub(super) struct Member {
     pub id: NodeId,
     pub network: Rc<NodeTransport>,
     pub client: Rc<Client>,
-    table: Vec<u8>,
+    placement_table: Vec<u8>,
 }
 
 /// Adds each violation to the world's history.
-pub fn check(world: &mut World) {
+pub fn check_cluster(world: &mut World) {
     let env = world.sim.node_env("clients");
     let networks: Vec<_> = world.directory.borrow().iter().flatten().map(Rc::clone).collect();
     let mut failed = Vec::new();
@@ -69,7 +69,7 @@ type LiveKeys = BTreeMap<KeyspaceId, BTreeSet<Vec<u8>>>;
 pub(super) struct HealedCluster<'a> {
     pub env: &'a SimEnv,
     pub members: Vec<Member>,
-    pub table: PlacementTable,
+    pub placement_table: PlacementTable,
     pub history: &'a RefCell<History>,
     pub keys: Vec<Vec<u8>>,
 }
@@ -84,7 +84,7 @@ impl<'a> HealedCluster<'a> {
     ) -> Option<Self> {
         let mut members: Vec<Member> = Vec::new();
         if !wait_for_topology_changes(env, networks).await {
-            failed.push("liveness: a change of the topology does not end".to_owned());
+            failed.push(format!("liveness: a change of the topology exceeds {SERVE_TIMEOUT:?}"));
         }
         for (at, network) in networks.iter().enumerate() {
             match connect_member(env, network).await {
@@ -92,8 +92,14 @@ impl<'a> HealedCluster<'a> {
                 None => failed.push(format!("liveness: node {} does not know the cluster", at + 1)),
             }
         }
-        let table = find_agreed_placement(&members, failed)?;
-        Some(HealedCluster { env, members, table, history, keys: history.borrow().keys() })
+        let placement_table = find_agreed_placement(&members, failed)?;
+        Some(HealedCluster {
+            env,
+            members,
+            placement_table,
+            history,
+            keys: history.borrow().keys(),
+        })
     }
 
     fn preference_list(&self, key: &[u8]) -> Vec<NodeId> {
@@ -101,7 +107,7 @@ impl<'a> HealedCluster<'a> {
         let map = PartitionMap::new(PARTITIONS, 1);
         map.map_or_else(
             |_| Vec::new(),
-            |map| self.table.preference_list(map.partition_of(key), replicas),
+            |map| self.placement_table.preference_list(map.partition_of(key), replicas),
         )
     }
 
@@ -126,7 +132,7 @@ impl<'a> HealedCluster<'a> {
                 let copies = self.read_copies(key).await;
                 let copies: Vec<_> = copies
                     .iter()
-                    .map(|copy| visible_values(copy.as_deref(), Conflicts::Siblings))
+                    .map(|copy| decode_visible_values(copy.as_deref(), Conflicts::Siblings))
                     .collect();
                 let missing =
                     copy_count::find_missing_copies(&mut self.history.borrow_mut(), key, &copies);
@@ -135,7 +141,7 @@ impl<'a> HealedCluster<'a> {
                 }
                 self.env.sleep(Duration::from_secs(1)).await;
             };
-            missing.iter().for_each(|what| self.history.borrow_mut().violation(key, what));
+            missing.iter().for_each(|what| self.history.borrow_mut().report_violation(key, what));
         }
     }
 
@@ -146,7 +152,8 @@ impl<'a> HealedCluster<'a> {
             for (at, key) in self.keys.iter().enumerate() {
                 let member = &self.members[(at + round) % self.members.len()];
                 let keyspace = self.history.borrow().rules(key).keyspace;
-                if read_all(self.env, &member.client, (keyspace, key)).await.is_none() {
+                if read_from_all_replicas(self.env, &member.client, (keyspace, key)).await.is_none()
+                {
                     let name = String::from_utf8_lossy(key).into_owned();
                     failed.push(format!("liveness: {name} cannot be read from all replicas"));
                 }
@@ -168,30 +175,33 @@ impl<'a> HealedCluster<'a> {
                 history.check_dots(key, copy);
             }
             // Each replica drops old values on its own.
-            if !rules.may_lose_values() && copies.windows(2).any(|pair| pair[0] != pair[1]) {
+            if !rules.can_lose_values() && copies.windows(2).any(|pair| pair[0] != pair[1]) {
                 let lens: Vec<_> = copies.iter().map(|c| c.as_ref().map(Vec::len)).collect();
-                history.violation(key, &format!("replicas differ after repair: {lens:?} bytes"));
+                history.report_violation(
+                    key,
+                    &format!("replicas differ after repair: {lens:?} bytes"),
+                );
             }
             let first = copies.first().and_then(Option::as_deref);
             let conflicts = match rules.style {
                 KeyStyle::LastWriteWins => Conflicts::LastWriteWins,
                 KeyStyle::Siblings | KeyStyle::Cart | KeyStyle::Register => Conflicts::Siblings,
             };
-            let values = visible_values(first, conflicts);
-            let ids = history.identify(key, &values);
+            let values = decode_visible_values(first, conflicts);
+            let ids = history.identify_writes(key, &values);
             history.check_final(key, &ids);
             match rules.style {
                 KeyStyle::Cart => history.check_cart(key, &values),
                 KeyStyle::Register => history.check_register(key),
                 KeyStyle::Siblings | KeyStyle::LastWriteWins => {}
             }
-            if rules.may_lose_values() && (rules.is_fifo || !history.has_exact_clocks) {
+            if rules.can_lose_values() && (rules.is_fifo || !history.has_exact_clocks) {
                 continue;
             }
             let in_keyspace = live.entry(rules.keyspace).or_default();
             // Listings follow the keyspace, not the requests of a key.
-            let is_listed = match history.requests_last_write(key) {
-                true => !visible_values(first, Conflicts::Siblings).is_empty(),
+            let is_listed = match history.is_last_write_requested(key) {
+                true => !decode_visible_values(first, Conflicts::Siblings).is_empty(),
                 false => !ids.is_empty(),
             };
             if is_listed {
@@ -201,11 +211,13 @@ impl<'a> HealedCluster<'a> {
         live
     }
 
+    fn is_in_default_keyspace(&self, key: &[u8]) -> bool {
+        self.history.borrow().rules(key).keyspace == KeyspaceId::DEFAULT
+    }
+
     async fn check_context_binding(&self) -> Option<String> {
         // The foreign value would be a key that clients never wrote in another keyspace.
-        let is_default =
-            |key: &&Vec<u8>| self.history.borrow().rules(key).keyspace == KeyspaceId::DEFAULT;
-        let mut keys = self.keys.iter().filter(is_default);
+        let mut keys = self.keys.iter().filter(|key| self.is_in_default_keyspace(key));
         let from = keys.next()?;
         let to = keys.next_back()?;
         reply_checks::check_context_binding(self.env, &self.members[0].client, from, to).await
@@ -215,7 +227,7 @@ impl<'a> HealedCluster<'a> {
         let mut failed = Vec::new();
         for member in &self.members {
             for (keyspace, live) in live {
-                let listed = list_all(self.env, &member.client, *keyspace).await;
+                let listed = list_all_keys(self.env, &member.client, *keyspace).await;
                 let listed: Option<BTreeSet<_>> = listed.map(|keys| keys.into_iter().collect());
                 if listed.as_ref() != Some(live) {
                     let id = member.id;
@@ -235,7 +247,7 @@ impl<'a> HealedCluster<'a> {
         let mut copies = Vec::new();
         for replica in self.preference_list(key) {
             if let Some(member) = self.members.iter().find(|member| member.id == replica) {
-                let probe = member.network.probe(PARTITIONS, keyspace, key);
+                let probe = member.network.fetch_copy(PARTITIONS, keyspace, key);
                 let copy = with_timeout(self.env, RESPONSE_TIMEOUT, probe).await;
                 copies.push(copy.flatten().flatten());
             }
@@ -257,31 +269,42 @@ async fn connect_member(env: &SimEnv, network: &Rc<NodeTransport>) -> Option<Mem
     let end = env.now().after(SERVE_TIMEOUT);
     while env.now() < end {
         if let Some(client) = connect(env, network).await
-            && let Some(topology) = requests::topology(env, &client).await
+            && let Some(topology) = requests::fetch_topology(env, &client).await
             && !topology.table.is_empty()
         {
             let id = network.node_id()?;
-            return Some(Member { id, network: Rc::clone(network), client, table: topology.table });
+            return Some(Member {
+                id,
+                network: Rc::clone(network),
+                client,
+                placement_table: topology.table,
+            });
         }
         env.sleep(Duration::from_millis(200)).await;
     }
     None
 }
 
-/// The common placement of all nodes.
 fn find_agreed_placement(members: &[Member], failed: &mut Vec<String>) -> Option<PlacementTable> {
     let first = members.first()?;
-    if members.iter().any(|member| member.table != first.table) {
+    if members.iter().any(|member| member.placement_table != first.placement_table) {
         failed.push("nodes disagree about the placement".to_owned());
     }
-    PlacementTable::decode(&first.table).ok()
+    PlacementTable::decode(&first.placement_table).ok()
 }
 
 /// Reads a key from all replicas; retries until [`SERVE_TIMEOUT`].
-async fn read_all(env: &SimEnv, client: &Client, key: (KeyspaceId, &[u8])) -> Option<()> {
+async fn read_from_all_replicas(
+    env: &SimEnv,
+    client: &Client,
+    key: (KeyspaceId, &[u8]),
+) -> Option<()> {
     let end = env.now().after(SERVE_TIMEOUT);
     while env.now() < end {
-        if requests::get(env, client, key, Quorum::ALL, requests::strict()).await.is_ok() {
+        if requests::get(env, client, key, Quorum::ALL, requests::build_strict_consistency())
+            .await
+            .is_ok()
+        {
             return Some(());
         }
         env.sleep(Duration::from_millis(100)).await;
@@ -291,10 +314,14 @@ async fn read_all(env: &SimEnv, client: &Client, key: (KeyspaceId, &[u8])) -> Op
 
 /// Lists all keys of a keyspace; retries until [`SERVE_TIMEOUT`], because a live node may be
 /// suspected for a moment.
-async fn list_all(env: &SimEnv, client: &Client, keyspace: KeyspaceId) -> Option<Vec<Vec<u8>>> {
+async fn list_all_keys(
+    env: &SimEnv,
+    client: &Client,
+    keyspace: KeyspaceId,
+) -> Option<Vec<Vec<u8>>> {
     let end = env.now().after(SERVE_TIMEOUT);
     loop {
-        let listed = requests::list(env, client, keyspace, PREFIX).await;
+        let listed = requests::list_keys(env, client, keyspace, KEY_PREFIX).await;
         if listed.is_some() || env.now() >= end {
             return listed;
         }
@@ -302,7 +329,7 @@ async fn list_all(env: &SimEnv, client: &Client, keyspace: KeyspaceId) -> Option
     }
 }
 
-fn visible_values(copy: Option<&[u8]>, conflicts: Conflicts) -> Vec<Vec<u8>> {
+fn decode_visible_values(copy: Option<&[u8]>, conflicts: Conflicts) -> Vec<Vec<u8>> {
     let Some(Ok(object)) = copy.map(ObjectRef::decode) else { return Vec::new() };
     visible(&object, conflicts, 0).map(|sibling| sibling.value.to_vec()).collect()
 }

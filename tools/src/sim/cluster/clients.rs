@@ -15,7 +15,7 @@ use coronet_net::{Consistency, Durability, Op, Quorum, QuorumMode, RequestHeader
 use coronet_sim::{Rng, SimEnv};
 
 use super::delivery::Delivery;
-use super::history::{History, Intent, KeyStyle, Outcome, WriteId, name, value_of};
+use super::history::{History, Intent, KeyStyle, Outcome, WriteId, build_value, format_key};
 use super::mix::{Action, ContextChoice, Mix};
 use super::operations::{self, Operation, StepSelection};
 use super::reply_checks;
@@ -26,8 +26,7 @@ use crate::sim::checkers::session::Session;
 use crate::sim::record::{EventKind, Lane, Recorder};
 use crate::sim::{Client, NodeTransport};
 
-/// Prefix of all keys.
-pub const PREFIX: &[u8] = b"sim/";
+pub const KEY_PREFIX: &[u8] = b"sim/";
 /// Bound on the writes of one key; the checks are quadratic in it.
 const MAX_WRITES_PER_KEY: usize = 200;
 
@@ -53,7 +52,6 @@ impl ClientState {
     }
 }
 
-/// State shared by all clients.
 #[derive(Default)]
 struct SharedClientState {
     is_stopping: Cell<bool>,
@@ -136,7 +134,7 @@ impl Clients {
     /// Pauses before a step: until its selected start time, or for a random time. Returns the end
     /// of the pause.
     async fn pause(&self, state: &ClientState) -> Nanos {
-        let drawn = Duration::from_micros(1 + self.below(self.mix.pause));
+        let drawn = Duration::from_micros(1 + self.draw_below(self.mix.pause));
         let selection = self.shared.selection.as_ref();
         let start = selection.and_then(|selection| *selection.0.get(&state.step_id())?);
         let now = self.env.now();
@@ -151,16 +149,16 @@ impl Clients {
         self.recorder.record_span(EventKind::Operation, lane, since, text);
     }
 
-    pub(super) fn below(&self, bound: u64) -> u64 {
+    pub(super) fn draw_below(&self, bound: u64) -> u64 {
         self.rng.borrow_mut().below(bound)
     }
 
-    fn index(&self, len: usize) -> usize {
+    fn draw_index(&self, len: usize) -> usize {
         self.rng.borrow_mut().index(len)
     }
 
     pub(super) async fn sleep(&self, max_micros: u64) {
-        let time = Duration::from_micros(1 + self.below(max_micros));
+        let time = Duration::from_micros(1 + self.draw_below(max_micros));
         self.env.sleep(time).await;
     }
 
@@ -168,7 +166,7 @@ impl Clients {
         let network = {
             let directory = self.directory.borrow();
             let up: Vec<_> = directory.iter().flatten().collect();
-            Rc::clone(up.get(self.index(up.len()))?)
+            Rc::clone(up.get(self.draw_index(up.len()))?)
         };
         connect(&self.env, &network).await
     }
@@ -188,7 +186,7 @@ impl Clients {
             };
             let is_selected = self.select_step(&state, at, start);
             // Drawn also for skipped steps, so that later steps use the same node.
-            if self.below(8) == 0 || client.as_ref().is_none_or(|client| !client.is_open()) {
+            if self.draw_below(8) == 0 || client.as_ref().is_none_or(|client| !client.is_open()) {
                 client = self.connect_to_any_node().await;
             }
             if !is_selected {
@@ -224,17 +222,17 @@ impl Clients {
     }
 
     fn draw_quorum(&self) -> Quorum {
-        [Quorum::DEFAULT, Quorum(1), Quorum::MAJORITY, Quorum::ALL][self.index(4)]
+        [Quorum::DEFAULT, Quorum(1), Quorum::MAJORITY, Quorum::ALL][self.draw_index(4)]
     }
 
     fn draw_mode(&self) -> Option<QuorumMode> {
-        [None, Some(QuorumMode::Sloppy), Some(QuorumMode::Strict)][self.index(3)]
+        [None, Some(QuorumMode::Sloppy), Some(QuorumMode::Strict)][self.draw_index(3)]
     }
 
     async fn add_item(&self, client: &mut Option<Rc<Client>>, state: &mut ClientState, key: &[u8]) {
         let Some(open) = client else { return };
         let Some((held, values)) = self.read(open, state, key).await else { return };
-        let items = values.iter().flat_map(|value| cart::items(value)).collect();
+        let items = values.iter().flat_map(|value| cart::decode_items(value)).collect();
         if self.history.borrow().write_count(key) < MAX_WRITES_PER_KEY {
             self.send_write(client, state, key, &held, Some(|id| cart::encode(id, &items))).await;
         }
@@ -250,8 +248,8 @@ impl Clients {
         let Some((held, _)) = self.read(open, state, key).await else { return };
         if self.history.borrow().write_count(key) < MAX_WRITES_PER_KEY {
             let (id, _) =
-                self.send_write(client, state, key, &held, Some(|id| value_of(id, 9))).await;
-            self.history.borrow().learn_own_write(&mut state.session, key, id);
+                self.send_write(client, state, key, &held, Some(|id| build_value(id, 9))).await;
+            self.history.borrow().record_own_write(&mut state.session, key, id);
         }
     }
 
@@ -272,7 +270,7 @@ impl Clients {
             _ if self.history.borrow().is_last_write_wins(key) => HeldContext::default(),
             ContextChoice::Blind => HeldContext::default(),
             ContextChoice::Old if !contexts.is_empty() => {
-                contexts[self.index(contexts.len())].clone()
+                contexts[self.draw_index(contexts.len())].clone()
             }
             ContextChoice::Old | ContextChoice::Latest => {
                 contexts.last().cloned().unwrap_or_default()
@@ -281,11 +279,11 @@ impl Clients {
         let deletes =
             style != KeyStyle::Register && self.mix.draw_delete(&mut self.rng.borrow_mut());
         let len = self.mix.draw_value_len(&mut self.rng.borrow_mut());
-        let content = (!deletes).then_some(|id| value_of(id, len));
+        let content = (!deletes).then_some(|id| build_value(id, len));
         let (id, context) = self.send_write(client, state, key, &held, content).await;
-        self.history.borrow().learn_own_write(&mut state.session, key, id);
+        self.history.borrow().record_own_write(&mut state.session, key, id);
         let bytes = context.filter(|_| style == KeyStyle::Siblings)?;
-        Some(HeldContext { bytes, seen: self.history.borrow().causal_past(id) })
+        Some(HeldContext { bytes, seen: self.history.borrow().collect_causal_past(id) })
     }
 
     /// Sends a write or deletion; returns its id and the context of the response.
@@ -300,16 +298,16 @@ impl Clients {
         let rules = self.history.borrow().rules(key);
         // Registers get no token: a late retry might be applied as a new write.
         let is_register = rules.style == KeyStyle::Register;
-        let is_durable = is_register || self.below(3) > 0;
+        let is_durable = is_register || self.draw_below(3) > 0;
         let consistency = Consistency {
             durability: Some(if is_durable { Durability::Durable } else { Durability::Buffered }),
             mode: if is_register { Some(QuorumMode::Strict) } else { self.draw_mode() },
-            lww: self.history.borrow().requests_last_write(key),
+            lww: self.history.borrow().is_last_write_requested(key),
             ..Consistency::default()
         };
         let intent = Intent {
             has_token: !is_register && self.mix.draw_token(&mut self.rng.borrow_mut()),
-            replaces: self.history.borrow().replaces(key, &held.bytes, content.is_none()),
+            replaces: self.history.borrow().is_replacing_write(key, &held.bytes, content.is_none()),
             is_strict: self.history.borrow().is_strict_mode(consistency.mode),
             seen: held.seen.clone(),
         };
@@ -321,10 +319,10 @@ impl Clients {
             None => Request::Delete(DeleteBody { key, context: &held.bytes }),
         };
         let op = if value.is_some() { Op::Put } else { Op::Delete };
-        // Mostly shorter than the node's own timeout.
-        let deadline_us = match self.below(4) {
+        // 3 of 4 writes have a timeout of 20 ms to 2 s; the rest use the node's.
+        let deadline_us = match self.draw_below(4) {
             0 => 0,
-            _ => u32::try_from(20_000 + self.below(2_000_000)).unwrap_or(0),
+            _ => u32::try_from(20_000 + self.draw_below(2_000_000)).unwrap_or(0),
         };
         let w = if is_register { Quorum::MAJORITY } else { self.draw_quorum() };
         let keyspace = rules.keyspace;
@@ -334,9 +332,9 @@ impl Clients {
         let (outcome, context) = delivery.run(client).await;
         self.record_operation(state, now, || {
             let verb = if value.is_some() { "write" } else { "delete" };
-            let w = describe::quorum(w);
-            let outcome = describe::outcome(&outcome);
-            format!("{verb} {id} of {} with W={w}: {outcome}", name(key))
+            let w = describe::format_quorum(w);
+            let outcome = describe::format_outcome(&outcome);
+            format!("{verb} {id} of {} with W={w}: {outcome}", format_key(key))
         });
         let mut history = self.history.borrow_mut();
         if let Outcome::Acknowledged(ack) = outcome {

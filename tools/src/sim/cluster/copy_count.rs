@@ -11,10 +11,10 @@ pub(super) fn find_missing_copies(
     key: &[u8],
     copies: &[Vec<Vec<u8>>],
 ) -> Vec<String> {
-    if history.style(key) != KeyStyle::Siblings || history.rules(key).may_lose_values() {
+    if history.style(key) != KeyStyle::Siblings || history.rules(key).can_lose_values() {
         return Vec::new();
     }
-    let copies: Vec<_> = copies.iter().map(|values| history.identify(key, values)).collect();
+    let copies: Vec<_> = copies.iter().map(|values| history.identify_writes(key, values)).collect();
     let mut found = Vec::new();
     for (id, write) in history.writes_of(key) {
         let Outcome::Acknowledged(ack) = write.outcome else { continue };
@@ -35,8 +35,7 @@ pub(super) fn find_missing_copies(
 /// still shows a value that the write covers lacks the write.
 fn has_write(history: &History, id: WriteId, copy: &BTreeSet<WriteId>) -> bool {
     let Some(write) = history.write(id) else { return true };
-    let present = write.is_delete || copy.contains(&id) || history.may_be_superseded(id);
-    let has_one_dot = |old: &WriteId| history.write(*old).is_some_and(|old| !old.has_token);
-    let outdated = write.seen.iter().any(|old| copy.contains(old) && has_one_dot(old));
+    let present = write.is_delete || copy.contains(&id) || history.is_possibly_superseded(id);
+    let outdated = write.seen.iter().any(|old| copy.contains(old) && history.has_one_dot(*old));
     present && !outdated
 }

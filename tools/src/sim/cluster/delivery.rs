@@ -12,7 +12,7 @@ use coronet_net::{Durability, RequestFlags, RequestHeader, Status};
 use super::availability::{Ending, MAX_LATENCY, MajorityRequest};
 use super::clients::Clients;
 use super::history::{Acknowledgment, Outcome, WriteId};
-use super::reply_checks::quorum_size;
+use super::reply_checks::resolve_quorum;
 use super::requests::{RESPONSE_TIMEOUT, is_sloppy, with_timeout};
 use crate::sim::{Client, Reply};
 
@@ -59,7 +59,7 @@ impl Delivery<'_> {
                     *client = None; // abandon the connection with its late response
                 }
             }
-            if self.token.is_none() || clients.below(4) == 0 {
+            if self.token.is_none() || clients.draw_below(4) == 0 {
                 break;
             }
             clients.sleep(clients.mix.retry_pause).await;
@@ -76,7 +76,7 @@ impl Delivery<'_> {
         let loses_reply =
             self.token.is_some() && clients.mix.draw_lost_reply(&mut clients.rng.borrow_mut());
         let max_timeout = if loses_reply { LOST_REPLY_TIMEOUT } else { RESPONSE_TIMEOUT };
-        let timeout = Duration::from_micros(1 + clients.below(max_timeout.as_micros() as u64));
+        let timeout = Duration::from_micros(1 + clients.draw_below(max_timeout.as_micros() as u64));
         let since = clients.env.now();
         let sent = client.call(&self.request, &self.header, self.token.map(|_| &token));
         let reply = with_timeout(&clients.env, timeout, sent).await.flatten();
@@ -90,7 +90,7 @@ impl Delivery<'_> {
         let has_long_deadline = deadline.is_zero() || deadline > MAX_LATENCY;
         let mut history = self.clients.history.borrow_mut();
         let replicas = history.replicas;
-        let needs_majority = quorum_size(self.header.w, replicas) <= replicas / 2 + 1;
+        let needs_majority = resolve_quorum(self.header.w, replicas) <= replicas / 2 + 1;
         if self.token.is_none() || !has_long_deadline || !needs_majority {
             return;
         }
@@ -106,7 +106,7 @@ impl Delivery<'_> {
     fn decode_acknowledgment(&self, reply: &Reply, by: &Client) -> (Acknowledgment, Vec<u8>) {
         let written = match PutReply::decode(&reply.body) {
             Ok(written) => written,
-            Err(error) => panic!("reply to a write: {error}"),
+            Err(error) => panic!("cannot decode the reply to a write: {error}"),
         };
         let ack = Acknowledgment {
             at: self.clients.env.now(),

@@ -4,7 +4,7 @@ use coronet_net::Quorum;
 
 use super::history::Outcome;
 
-pub fn quorum(quorum: Quorum) -> String {
+pub fn format_quorum(quorum: Quorum) -> String {
     match quorum {
         Quorum::DEFAULT => "default".to_owned(),
         Quorum::MAJORITY => "majority".to_owned(),
@@ -13,7 +13,7 @@ pub fn quorum(quorum: Quorum) -> String {
     }
 }
 
-pub fn outcome(outcome: &Outcome) -> String {
+pub fn format_outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Unknown => "in doubt".to_owned(),
         Outcome::NotApplied => "not applied".to_owned(),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSums, contribution, leaf_of};
+use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSums, compute_contribution, leaf_of};
 use coronet_ring::{KeyspaceId, PartitionId, PartitionMap, key_hash};
 
 use super::check::{HealedCluster, SERVE_TIMEOUT};
@@ -23,7 +23,9 @@ impl HealedCluster<'_> {
         let mut differences = Vec::new();
         for _ in 0..MAX_REPAIR_ROUNDS {
             if self.run_repair_round().await.is_none() {
-                return vec!["equality: a round of anti-entropy does not end".to_owned()];
+                return vec![format!(
+                    "equality: a round of anti-entropy exceeds {SERVE_TIMEOUT:?}"
+                )];
             }
             differences = self.find_differences().await;
             if differences.is_empty() {
@@ -52,14 +54,14 @@ impl HealedCluster<'_> {
         let end = self.env.now().after(SERVE_TIMEOUT);
         for member in &self.members {
             let round = loop {
-                match requests::repair(self.env, &member.client).await {
+                match requests::start_repair(self.env, &member.client).await {
                     Some(round) => break round,
                     None if self.env.now() >= end => return None,
                     None => self.env.sleep(Duration::from_millis(100)).await,
                 }
             };
             loop {
-                let stats = requests::stats(self.env, &member.client).await;
+                let stats = requests::fetch_stats(self.env, &member.client).await;
                 let ended = stats.and_then(|stats| stats.get("cluster.repair_round"));
                 if ended.is_some_and(|ended| ended >= round) {
                     break;
@@ -76,7 +78,7 @@ impl HealedCluster<'_> {
     async fn sum_counters(&self, name: &str) -> u64 {
         let mut sum = 0;
         for member in &self.members {
-            let stats = requests::stats(self.env, &member.client).await;
+            let stats = requests::fetch_stats(self.env, &member.client).await;
             sum += stats.and_then(|stats| stats.get(name)).unwrap_or(0);
         }
         sum
@@ -94,10 +96,10 @@ impl HealedCluster<'_> {
             }
             keyspaces.insert(rules.keyspace);
             let hash = key_hash(key);
-            let partition = partition_of(key);
+            let partition = find_partition(key);
             let mut values = BTreeSet::new();
             for (at, copy) in self.read_copies(key).await.iter().enumerate() {
-                let value = contribution(hash, copy.as_deref());
+                let value = compute_contribution(hash, copy.as_deref());
                 values.insert(value);
                 let sums = expected.entry((rules.keyspace, partition, at));
                 let sum =
@@ -124,15 +126,16 @@ impl HealedCluster<'_> {
         expected: &Sums,
     ) -> Option<String> {
         let n = self.history.borrow().replicas;
-        for (at, node) in self.table.preference_list(partition, n).into_iter().enumerate() {
+        for (at, node) in self.placement_table.preference_list(partition, n).into_iter().enumerate()
+        {
             let member = self.members.iter().find(|member| member.id == node)?;
-            let sums = member.network.leaf_sums(PARTITIONS, keyspace, partition);
+            let sums = member.network.fetch_leaf_sums(PARTITIONS, keyspace, partition);
             let sums = with_timeout(self.env, RESPONSE_TIMEOUT, sums).await.flatten();
             let expected = expected.get(&(keyspace, partition, at));
             let expected = expected.map_or([0; LEAVES], |sums| **sums);
             if sums.as_deref() != Some(&expected) {
                 return Some(format!(
-                    "equality: node {node} has other sums of {partition} than its copies"
+                    "equality: the sums of {partition} on node {node} do not match its copies"
                 ));
             }
         }
@@ -140,6 +143,6 @@ impl HealedCluster<'_> {
     }
 }
 
-fn partition_of(key: &[u8]) -> PartitionId {
+fn find_partition(key: &[u8]) -> PartitionId {
     PartitionMap::new(PARTITIONS, 1).map_or(PartitionId(0), |map| map.partition_of(key))
 }

@@ -2,7 +2,7 @@
 
 use coronet_sim::Rng;
 
-use super::availability::Place;
+use super::availability::FaultScope;
 
 /// A kind of fault. Strength, place and duration of each fault are random. The comments on the
 /// variants are help text of `coronet sim`.
@@ -12,7 +12,7 @@ pub enum Fault {
     Partition,
     /// Two halves of the cluster can communicate only through one host.
     Bridge,
-    /// One direction between two hosts has a much higher latency.
+    /// One direction between two hosts has 5 to 400 times the latency.
     Slow,
     /// One direction between two hosts stalls briefly, then delivers everything at once.
     Clog,
@@ -24,27 +24,27 @@ pub enum Fault {
     Corrupt,
     /// A process is killed and restarted later.
     Kill,
-    /// A machine loses power, and with it all data that was not synced.
+    /// A host loses power, and with it all data that was not synced.
     Power,
-    /// A process is paused.
+    /// A process stops and continues later, as with SIGSTOP.
     Pause,
     /// One data core of a process makes no progress; the others respond.
     StuckCore,
     /// A process is killed and restarted with another number of data cores.
     Cores,
-    /// A wall clock jumps.
+    /// A wall clock jumps to an offset of up to 10 minutes.
     Skew,
-    /// A wall clock runs too fast or too slowly.
+    /// A wall clock runs up to 5 % fast or slow.
     Drift,
-    /// Syncs of a disk are slow.
+    /// Syncs of a disk take 50 to 2000 times as long.
     SlowDisk,
-    /// No operation of a disk completes for a while; nothing fails.
+    /// All operations of a disk hang until the fault ends, then complete.
     HungDisk,
-    /// Some reads, writes and syncs of a disk fail.
+    /// Up to 0.2 % of the reads, writes and syncs of a disk fail.
     DiskErrors,
-    /// A disk is full.
+    /// A disk has less than 64 KiB left.
     FullDisk,
-    /// A disk is replaced by an empty one; the node keeps its id.
+    /// A disk is replaced by an empty one; the node retains its id.
     EmptyDisk,
     /// A disk silently corrupts or misplaces blocks of SSTables on write or read. It is replaced
     /// in the end.
@@ -88,7 +88,7 @@ pub const ALL: [Fault; 21] = [
 ];
 
 impl Fault {
-    /// Whether a cluster of this size keeps some guarantee under the fault.
+    /// Whether a cluster of this size still guarantees anything under the fault.
     fn is_possible(self, nodes: usize) -> bool {
         match self {
             Fault::Partition
@@ -105,7 +105,7 @@ impl Fault {
 
     /// What a fault may disturb until its end. Stopped processes are recorded where they stop, and
     /// clocks disturb no request.
-    pub(super) fn disturbs(self, host: usize) -> Option<Place> {
+    pub(super) fn to_scope(self, host: usize) -> Option<FaultScope> {
         match self {
             Fault::Partition
             | Fault::Bridge
@@ -113,14 +113,14 @@ impl Fault {
             | Fault::Clog
             | Fault::Reset
             | Fault::Loss
-            | Fault::Corrupt => Some(Place::Network),
+            | Fault::Corrupt => Some(FaultScope::Network),
             Fault::Pause
             | Fault::StuckCore
             | Fault::SlowDisk
             | Fault::HungDisk
             | Fault::DiskErrors
             | Fault::FullDisk
-            | Fault::Rot => Some(Place::Host(host)),
+            | Fault::Rot => Some(FaultScope::Host(host)),
             Fault::Kill
             | Fault::Power
             | Fault::Cores

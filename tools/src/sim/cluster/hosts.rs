@@ -1,4 +1,4 @@
-//! The machines of a run: their processes and disks.
+//! The hosts of a run: their processes and disks.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -10,7 +10,7 @@ use coronet_ring::{CoreId, NodeId};
 use coronet_server::data_dir::DataDirOptions;
 use coronet_sim::{Faults, Latency, Rng, SimEnv};
 
-use super::availability::Place;
+use super::availability::FaultScope;
 use super::nemesis::{MIN_REPLACEMENT_TIME, Recovery};
 use super::world::World;
 use crate::sim::record::{EventKind, Lane};
@@ -68,7 +68,7 @@ impl World {
         for (at, host) in self.hosts.iter_mut().enumerate() {
             let mut directory = self.directory.borrow_mut();
             if matches!(&*host.start_result.borrow(), Some(Ok(node)) if !node.is_rebuilding()) {
-                self.history.borrow_mut().disturbances.end(Place::Host(at), host.env.now());
+                self.history.borrow_mut().disturbances.end(FaultScope::Host(at), host.env.now());
             }
             if directory[at].is_some() {
                 continue;
@@ -88,7 +88,7 @@ impl World {
                     let what = format!("node {} does not start: {error}", at + 1);
                     let mut history = self.history.borrow_mut();
                     if !history.violations.iter().any(|line| line.contains(&what)) {
-                        history.violation(b"", &what);
+                        history.report_violation(b"", &what);
                     }
                 }
                 _ => {}
@@ -129,11 +129,11 @@ impl World {
         {
             let mut history = self.history.borrow_mut();
             history.process_ends.push(now);
-            history.disturbances.begin(Place::Host(at), now, None);
+            history.disturbances.begin(FaultScope::Host(at), now, None);
         }
         let what = if is_power_failure { "power failure" } else { "killed" };
         self.recorder.record_instant(EventKind::Fault, Lane::Host(at), || what.to_owned());
-        self.peer_network.host_down(at, !is_power_failure);
+        self.peer_network.on_host_down(at, !is_power_failure);
         // A node that is dropped forgets its connections.
         if let Some(network) = self.directory.borrow_mut()[at].take() {
             network.disconnect_clients();
@@ -198,7 +198,7 @@ impl World {
             return;
         }
         let kept = ["node", "cluster", "topology"].map(|name| Path::new(DATA_DIR).join(name));
-        self.hosts[at].env.disk().keep_only(&[&kept[0], &kept[1], &kept[2]]);
+        self.hosts[at].env.disk().retain_files(&[&kept[0], &kept[1], &kept[2]]);
         self.history.borrow_mut().disk_losses.push(self.hosts[at].env.now());
     }
 }

@@ -17,7 +17,7 @@ const KEYSPACE_NAME: &str = "special";
 
 /// The setting in which the keyspace differs from the default one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Special {
+pub enum SpecialKeyspace {
     LastWriteWins,
     TimeToLive(Duration),
     /// Each replica drops its oldest SSTables by age.
@@ -26,49 +26,53 @@ pub enum Special {
     FifoBySize,
 }
 
-impl Special {
+impl SpecialKeyspace {
     /// Half of the seeds use the default keyspace only.
-    pub fn draw(rng: &mut Rng) -> Option<Special> {
+    pub fn draw(rng: &mut Rng) -> Option<SpecialKeyspace> {
         let time = Duration::from_millis(rng.range(500, 10_000));
         match rng.below(8) {
-            0 => Some(Special::LastWriteWins),
-            1 => Some(Special::TimeToLive(time)),
-            2 => Some(Special::FifoByAge(time)),
-            3 => Some(Special::FifoBySize),
+            0 => Some(SpecialKeyspace::LastWriteWins),
+            1 => Some(SpecialKeyspace::TimeToLive(time)),
+            2 => Some(SpecialKeyspace::FifoByAge(time)),
+            3 => Some(SpecialKeyspace::FifoBySize),
             _ => None,
         }
     }
 
     /// Rules of a key that would have this style in the default keyspace.
-    pub fn rules(self, style: KeyStyle) -> KeyRules {
+    pub fn to_rules(self, style: KeyStyle) -> KeyRules {
         let keyspace = KeyspaceId::of(KEYSPACE_NAME);
-        // Items of a cart may not get lost, and a register must keep its value.
+        // Items of a cart and the value of a register must survive, which rules out expiry.
         let style = match (self, style) {
-            (Special::LastWriteWins, _) => KeyStyle::LastWriteWins,
+            (SpecialKeyspace::LastWriteWins, _) => KeyStyle::LastWriteWins,
             (_, KeyStyle::Cart | KeyStyle::Register) => KeyStyle::Siblings,
             (_, style) => style,
         };
         let rules = KeyRules { keyspace, ..KeyRules::new(style) };
         match self {
-            Special::LastWriteWins => rules,
-            Special::TimeToLive(time) => KeyRules { time_to_live: Some(time), ..rules },
-            Special::FifoByAge(_) | Special::FifoBySize => KeyRules { is_fifo: true, ..rules },
+            SpecialKeyspace::LastWriteWins => rules,
+            SpecialKeyspace::TimeToLive(time) => KeyRules { time_to_live: Some(time), ..rules },
+            SpecialKeyspace::FifoByAge(_) | SpecialKeyspace::FifoBySize => {
+                KeyRules { is_fifo: true, ..rules }
+            }
         }
     }
 
-    fn setting(self) -> (&'static str, String) {
+    fn to_setting(self) -> (&'static str, String) {
         let millis = |time: Duration| format!("{}ms", time.as_millis());
         match self {
-            Special::LastWriteWins => ("conflicts", "lww".to_owned()),
-            Special::TimeToLive(time) => ("ttl", millis(time)),
-            Special::FifoByAge(time) => ("compaction", format!("fifo(ttl={})", millis(time))),
-            Special::FifoBySize => ("compaction", "fifo(max=8KiB)".to_owned()),
+            SpecialKeyspace::LastWriteWins => ("conflicts", "lww".to_owned()),
+            SpecialKeyspace::TimeToLive(time) => ("ttl", millis(time)),
+            SpecialKeyspace::FifoByAge(time) => {
+                ("compaction", format!("fifo(ttl={})", millis(time)))
+            }
+            SpecialKeyspace::FifoBySize => ("compaction", "fifo(max=8KiB)".to_owned()),
         }
     }
 
     /// Creates the keyspace; retries until `timeout`. Returns whether the cluster has it.
     pub async fn create(self, env: &SimEnv, client: &Client, timeout: Duration) -> bool {
-        let (name, value) = self.setting();
+        let (name, value) = self.to_setting();
         let mut buffer = Vec::new();
         let settings = Settings::encode([(name, value.as_str())], &mut buffer);
         let request =

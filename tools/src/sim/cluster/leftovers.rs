@@ -11,16 +11,16 @@ use super::{membership, rebalance};
 use crate::sim::NodeTransport;
 
 /// Time for a change to begin in the healed cluster, and for the operator to see it.
-const BEGIN_TIME: Duration = Duration::from_secs(3);
+const CHANGE_START_DELAY: Duration = Duration::from_secs(3);
 
 /// Makes a last change without clients, whose writes would leave new copies on fallback replicas.
-pub(super) fn check(world: &mut World) {
+pub(super) fn check_cleanup(world: &mut World) {
     let Some(operator) = world.operator.clone() else { return };
     let topology = || operator.borrow().view.as_ref().map(|view| view.topology.clone());
     let before = topology();
     let mut rng = world.rng.fork();
-    rebalance::start(world, &mut rng);
-    world.run_for(BEGIN_TIME);
+    rebalance::start_change(world, &mut rng);
+    world.run_for(CHANGE_START_DELAY);
     membership::wait_until_settled(world);
     let Some(after) = topology().filter(|after| Some(after) != before.as_ref()) else { return };
     let nodes: Vec<_> = world.directory.borrow().iter().flatten().map(Rc::clone).collect();
@@ -29,7 +29,7 @@ pub(super) fn check(world: &mut World) {
         for key in &keys {
             let found =
                 world.sim.block_on(find_leftover(node, key, &after, &world.history.borrow()));
-            found.iter().for_each(|what| world.history.borrow_mut().violation(key, what));
+            found.iter().for_each(|what| world.history.borrow_mut().report_violation(key, what));
         }
     }
 }
@@ -46,11 +46,11 @@ async fn find_leftover(
     if topology.table().preference_list(partition, history.replicas).contains(&id) {
         return None;
     }
-    if node.probe(PARTITIONS, rules.keyspace, key).await?.is_some() {
-        return Some(format!("leftover: node {id} is no replica, but has a copy"));
+    if node.fetch_copy(PARTITIONS, rules.keyspace, key).await?.is_some() {
+        return Some(format!("leftover: node {id} is not a replica, but has a copy"));
     }
-    let sums = node.leaf_sums(PARTITIONS, rules.keyspace, partition).await?;
+    let sums = node.fetch_leaf_sums(PARTITIONS, rules.keyspace, partition).await?;
     // FIFO compaction drops objects without changing the sums.
     (!rules.is_fifo && sums.iter().any(|sum| *sum != 0))
-        .then(|| format!("leftover: node {id} is no replica, but has sums of {partition}"))
+        .then(|| format!("leftover: node {id} is not a replica, but has sums of {partition}"))
 }

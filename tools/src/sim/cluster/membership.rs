@@ -1,7 +1,7 @@
 //! An operator who adds and removes nodes while they serve requests.
 //!
-//! A spare host starts with the view of another node, as with `coronetd --join`. A host is shut down for
-//! good as soon as the operator sees that its node has left or is declared lost.
+//! A spare host starts with the view of another node, as with `coronetd --join`. A host is shut
+//! down for good as soon as the operator sees that its node has left or is declared lost.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -46,9 +46,13 @@ impl View {
         Some(View { encoded, topology, members: delta.members })
     }
 
+    fn is_waiting_to_join(&self, id: NodeId) -> bool {
+        self.topology.table().node(id).is_none() && !self.topology.is_removed(id)
+    }
+
     fn is_settled(&self) -> bool {
-        let is_busy = |member: &Member| member.is_in_cleanup(&self.topology);
-        self.topology.change().is_none() && !self.members.iter().any(is_busy)
+        self.topology.change().is_none()
+            && !self.members.iter().any(|member| member.is_in_cleanup(&self.topology))
     }
 }
 
@@ -65,7 +69,8 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    /// Returns the change to begin: waiting nodes join, and the next one departs if `replicas` remain.
+    /// Returns the change to begin: waiting nodes join, and the next one departs if `replicas`
+    /// remain.
     fn plan_change(&mut self, view: View, replicas: usize) -> Option<Command> {
         if self
             .view
@@ -78,31 +83,30 @@ impl Operator {
         if self.is_idle || view.topology.change().is_some() {
             return None;
         }
-        let table = view.topology.table();
-        let mut nodes = table.nodes().to_vec();
-        let is_waiting = |id| table.node(id).is_none() && !view.topology.is_removed(id);
-        for member in view.members.iter().filter(|member| is_waiting(member.id)) {
+        let placement = view.topology.table();
+        let mut nodes = placement.nodes().to_vec();
+        for member in view.members.iter().filter(|member| view.is_waiting_to_join(member.id)) {
             nodes.push(PlacedNode { id: member.id, rack: member.rack.clone(), weight: 1 });
         }
         let mut lost = BTreeSet::new();
         if let Some((id, fault)) = self.departures.pop_front()
-            && table.node(id).is_some()
+            && placement.node(id).is_some()
             && nodes.iter().filter(|node| node.id != id && node.weight > 0).count() >= replicas
         {
             nodes.retain(|node| node.id != id);
             // Fewer than three nodes have a single voter, whose loss would end all changes.
-            lost.extend((fault == Fault::Remove && table.nodes().len() > 2).then_some(id));
+            lost.extend((fault == Fault::Remove && placement.nodes().len() > 2).then_some(id));
         }
-        if nodes == table.nodes() {
+        if nodes == placement.nodes() {
             return None;
         }
-        let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes).ok()?;
+        let target = placement.rebalance(Epoch(placement.epoch().0 + 1), nodes).ok()?;
         self.lost.extend(&lost);
         Some(Command::Begin { target, lost })
     }
 }
 
-/// Lets the operator of the run, if it has one, poll random nodes.
+/// If the run has an operator, it polls a random node every 300 ms.
 pub(super) fn start_operator(world: &World) {
     let Some(operator) = world.operator.clone() else { return };
     let directory = Rc::clone(&world.directory);
@@ -130,7 +134,7 @@ async fn poll_node(
     send_command(env, &client, &command).await
 }
 
-pub(super) fn start(world: &mut World, planned: &PlannedFault) {
+pub(super) fn start_change(world: &mut World, planned: &PlannedFault) {
     let Some(operator) = world.operator.clone() else { return };
     let mut operator = operator.borrow_mut();
     if planned.fault != Fault::Join {
@@ -169,8 +173,9 @@ pub(super) fn wait_until_settled(world: &mut World) {
     let end = world.sim.elapsed() + SETTLE_TIMEOUT;
     while !operator.borrow().view.as_ref().is_some_and(View::is_settled) {
         if world.sim.elapsed() >= end {
-            let what = "liveness: a change of the topology or its cleanup does not end";
-            return world.history.borrow_mut().violation(b"", what);
+            let what =
+                format!("liveness: a topology change or its cleanup exceeds {SETTLE_TIMEOUT:?}");
+            return world.history.borrow_mut().report_violation(b"", &what);
         }
         world.run_for(POLL_INTERVAL);
     }

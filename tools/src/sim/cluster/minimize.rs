@@ -16,7 +16,7 @@ pub struct MinimizedRun {
 }
 
 /// The first words of a violation, without keys and numbers.
-pub fn violation_kind(violation: &str) -> String {
+pub fn classify_violation(violation: &str) -> String {
     let (_, what) = violation.split_once(": ").unwrap_or(("", violation));
     what.split_whitespace()
         .filter(|word| !word.contains(|c: char| c.is_ascii_digit()))
@@ -35,7 +35,7 @@ pub fn minimize(
     max_runs: u64,
     run: impl FnMut(&Options) -> Report,
 ) -> MinimizedRun {
-    let kinds = report.violations.iter().map(|violation| violation_kind(violation)).collect();
+    let kinds = report.violations.iter().map(|violation| classify_violation(violation)).collect();
     let options = Options {
         fault_ids: Some(report.fault_ids.iter().copied().collect()),
         millis: Some(report.millis),
@@ -66,14 +66,15 @@ impl<F: FnMut(&Options) -> Report> Minimizer<F> {
         (*millis, fault_ids.as_ref().map_or(0, BTreeSet::len), self.best.report.operations.len())
     }
 
-    /// Runs with `options` and keeps them if the run still fails with the same kind of violation.
+    /// Runs with `options` and adopts them if the run still fails with the same kind of violation.
     fn try_options(&mut self, options: Options) -> bool {
         if self.best.runs >= self.max_runs {
             return false;
         }
         self.best.runs += 1;
         let report = (self.run)(&options);
-        let fails = report.violations.iter().any(|what| self.kinds.contains(&violation_kind(what)));
+        let fails =
+            report.violations.iter().any(|what| self.kinds.contains(&classify_violation(what)));
         if fails {
             self.best = MinimizedRun { options, report, runs: self.best.runs };
         }
@@ -113,16 +114,17 @@ impl<F: FnMut(&Options) -> Report> Minimizer<F> {
     }
 
     /// Leaves out client operations: all, halves, quarters, down to single ones. They are ordered
-    /// by key, so operations on unrelated keys go first. Remaining operations keep their start
+    /// by key, so operations on unrelated keys go first. Remaining operations retain their start
     /// times.
     fn drop_operations(&mut self) {
         let mut part = self.best.report.operations.len();
         while part > 0 {
             let plan: Vec<Operation> = self.best.report.operations.clone();
             for drop in plan.chunks(part) {
-                let left = |operation: &&Operation| !drop.iter().any(|d| d.step == operation.step);
+                let dropped: BTreeSet<_> = drop.iter().map(|operation| operation.step).collect();
                 let before = &self.best.report.operations;
-                let kept: Vec<Operation> = before.iter().filter(left).copied().collect();
+                let kept: Vec<Operation> =
+                    before.iter().filter(|op| !dropped.contains(&op.step)).copied().collect();
                 if kept.len() < before.len() {
                     let operations = Some(StepSelection::from_operations(&kept));
                     self.try_options(Options { operations, ..self.best.options.clone() });
@@ -140,16 +142,25 @@ mod tests {
     use coronet_lsm::env::Nanos;
 
     /// Ten steps of each of three clients, unless deselected; the key is the step's number.
-    fn operations(options: &Options) -> Vec<Operation> {
+    fn list_operations(options: &Options) -> Vec<Operation> {
         let all = (1..=10).flat_map(|step| (1..=3).map(move |client| (client, step)));
-        let chosen =
-            |step: &StepId| options.operations.as_ref().is_none_or(|c| c.0.contains_key(step));
         let begins = |step: StepId| Nanos(step.0 + step.1 * 1_000);
         let operation = |step: StepId| Operation { key: step.1 as usize, step, at: begins(step) };
-        all.filter(chosen).map(operation).collect()
+        all.filter(|step| is_selected(options, step)).map(operation).collect()
     }
 
-    fn report(options: &Options, fails: bool) -> Report {
+    fn is_selected(options: &Options, step: &StepId) -> bool {
+        options.operations.as_ref().is_none_or(|selection| selection.0.contains_key(step))
+    }
+
+    fn is_failing(options: &Options) -> bool {
+        options.fault_ids.as_ref().is_none_or(|ids| ids.contains(&3) && ids.contains(&17))
+            && is_selected(options, &(2, 7))
+            && is_selected(options, &(3, 1))
+            && options.millis.is_none_or(|millis| millis > 6_000)
+    }
+
+    fn build_report(options: &Options, fails: bool) -> Report {
         Report {
             fault_ids: options.fault_ids.clone().unwrap_or_default().into_iter().collect(),
             violations: if fails {
@@ -157,7 +168,7 @@ mod tests {
             } else {
                 vec![]
             },
-            operations: operations(options),
+            operations: list_operations(options),
             millis: options.millis.unwrap_or(30_000),
             ..Report::default()
         }
@@ -165,17 +176,10 @@ mod tests {
 
     #[test]
     fn only_necessary_faults_and_operations_remain() {
-        let needs = |options: &Options| {
-            let fault_ids =
-                options.fault_ids.as_ref().is_none_or(|s| s.contains(&3) && s.contains(&17));
-            fault_ids
-                && operations(options).iter().any(|o| o.step == (2, 7))
-                && operations(options).iter().any(|o| o.step == (3, 1))
-                && options.millis.is_none_or(|millis| millis > 6_000)
-        };
         let whole = Options { fault_ids: Some((0..40).collect()), ..Options::default() };
-        let first = report(&whole, true);
-        let found = minimize(&whole, first, 1_000, |options| report(options, needs(options)));
+        let first = build_report(&whole, true);
+        let found =
+            minimize(&whole, first, 1_000, |options| build_report(options, is_failing(options)));
         assert_eq!(found.options.fault_ids, Some(BTreeSet::from([3, 17])));
         let left = [((2, 7), Some(Nanos(7_002))), ((3, 1), Some(Nanos(1_003)))];
         assert_eq!(found.options.operations, Some(StepSelection(left.into())));
@@ -187,12 +191,12 @@ mod tests {
     #[test]
     fn different_violation_is_ignored_and_runs_are_bounded() {
         let whole = Options::default();
-        let first = report(&whole, true);
+        let first = build_report(&whole, true);
         let mut runs = 0;
         let other = |options: &Options| {
             runs += 1;
             let violations = vec!["sim/01: phantom: value 7 was never written".to_owned()];
-            Report { violations, ..report(options, false) }
+            Report { violations, ..build_report(options, false) }
         };
         let found = minimize(&whole, first, 5, other);
         assert_eq!(found.options.millis, Some(30_000));
@@ -202,8 +206,11 @@ mod tests {
 
     #[test]
     fn violation_kind_ignores_keys_and_numbers() {
-        let one = violation_kind("sim/01: lost: acknowledged write 12 is gone (shown: {3})");
-        assert_eq!(one, violation_kind("sim/07: lost: acknowledged write 99 is gone (shown: {})"));
-        assert_ne!(one, violation_kind("sim/07: resurrected: 3 was deleted by acknowledged 9"));
+        let one = classify_violation("sim/01: lost: acknowledged write 12 is gone (shown: {3})");
+        assert_eq!(
+            one,
+            classify_violation("sim/07: lost: acknowledged write 99 is gone (shown: {})")
+        );
+        assert_ne!(one, classify_violation("sim/07: resurrected: 3 was deleted by acknowledged 9"));
     }
 }

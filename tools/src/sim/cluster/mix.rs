@@ -1,4 +1,4 @@
-//! The mix of client operations. It is drawn per seed, so that some seeds stress one kind of
+//! The mix of client operations. It is drawn per seed, so that individual seeds stress one kind of
 //! operation.
 
 use coronet_sim::Rng;
@@ -15,7 +15,6 @@ pub enum Action {
 /// The causal context of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContextChoice {
-    /// A blind write.
     Blind,
     /// One of the client's last four contexts, even if a write has already used it.
     Old,
@@ -41,16 +40,16 @@ pub struct Mix {
     pub retry_pause: u64,
     /// Percentage of steps that use the first key.
     hot: u64,
-    /// Length of the longest values, bytes: close to the limit of the nodes in some seeds.
+    /// Length of the longest values, bytes: close to the limit of the nodes in 1 of 8 seeds.
     max_value_len: usize,
     /// Percentage of values with up to `max_value_len` bytes; the others have up to 60 bytes.
     long_values: u64,
 }
 
 /// Longest value in seeds that do not test the nodes' limit.
-const SMALL_VALUE_LEN: usize = 6_000;
+const DEFAULT_MAX_VALUE_BYTES: usize = 6_000;
 /// Space for the id that a value starts with.
-const ID_LEN: usize = 32;
+const MAX_ID_BYTES: usize = 32;
 
 impl Mix {
     /// `max_value_bytes`: limit of the nodes, if the seed tests values near it.
@@ -64,7 +63,8 @@ impl Mix {
             lost_replies: [0, 0, 10, 30][rng.index(4)],
             retry_pause: [500_000, 4_000_000][rng.index(2)],
             hot: [0, 0, 30, 80][rng.index(4)],
-            max_value_len: max_value_bytes.map_or(SMALL_VALUE_LEN, |max| max - ID_LEN),
+            max_value_len: max_value_bytes
+                .map_or(DEFAULT_MAX_VALUE_BYTES, |max| max - MAX_ID_BYTES),
             // Concurrent values must together exceed the limit.
             long_values: if max_value_bytes.is_some() { 50 } else { 8 },
         }

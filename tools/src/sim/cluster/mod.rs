@@ -73,11 +73,9 @@ use super::record::Event;
 pub struct Options {
     /// Number of nodes, 1 to 9.
     pub nodes: Option<usize>,
-    /// Kinds of faults.
     pub faults: Option<Vec<Fault>>,
     /// Injects only the planned faults with these ids.
     pub fault_ids: Option<BTreeSet<u64>>,
-    /// Number of clients.
     pub clients: Option<u64>,
     /// Upper bound on the number of keys.
     pub keys: Option<u64>,
@@ -106,7 +104,7 @@ pub struct Report {
     pub hash: u64,
     /// Virtual time.
     pub simulated: Duration,
-    /// Acknowledged writes.
+    /// Acknowledged writes and deletions of all clients.
     pub acknowledged: u64,
     /// Checked reads.
     pub reads: u64,
@@ -114,7 +112,6 @@ pub struct Report {
     pub faults: u64,
     /// How often each coverage mark was passed.
     pub marks: BTreeMap<Mark, u64>,
-    /// Ids of the planned faults.
     pub fault_ids: Vec<u64>,
     /// Client operations of the chaos phase, ordered by key.
     pub operations: Vec<Operation>,
@@ -135,7 +132,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         true => queue::run(&mut world),
         false => world.run(),
     }));
-    let mut report = world.report();
+    let mut report = world.build_report();
     if let Err(panic) = outcome {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));

@@ -17,9 +17,9 @@ use crate::sim::record::Lane;
 
 /// Minimum time until a host with a replaced disk starts again.
 pub(super) const MIN_REPLACEMENT_TIME: Duration = Duration::from_millis(50);
-/// Silent corruption hits SSTables only: a damaged WAL or manifest would merely keep the node from
-/// starting.
-const TABLE_SUFFIXES: &str = ".sst|.blob";
+/// Silent corruption hits SSTables only: a damaged WAL or manifest would merely prevent the node
+/// from starting.
+const SSTABLE_SUFFIXES: &str = ".sst|.blob";
 /// Upper bound of the space that a full disk has left, bytes.
 const MAX_FREE_BYTES: u64 = 64 << 10;
 
@@ -43,9 +43,8 @@ pub struct PlannedFault {
 pub enum Recovery {
     StartProcess(usize),
     ResumeProcess(usize),
-    /// Heal the links between these hosts.
+    /// Each link is a pair of hosts: sender and receiver.
     HealLinks(Vec<(usize, usize)>),
-    /// Restore the normal network conditions.
     NormalConditions,
     RepairDisk(usize),
 }
@@ -118,7 +117,7 @@ impl Nemesis {
         self.plan.iter().map(|planned| planned.id).collect()
     }
 
-    pub fn next_fault(&mut self) -> Option<PlannedFault> {
+    pub fn take_next_fault(&mut self) -> Option<PlannedFault> {
         self.plan.pop_front()
     }
 
@@ -127,8 +126,7 @@ impl Nemesis {
         self.faults.iter().any(|fault| kinds.contains(fault))
     }
 
-    /// Number of injected faults.
-    pub fn injected(&self) -> u64 {
+    pub fn injected_count(&self) -> u64 {
         self.injected
     }
 
@@ -150,19 +148,19 @@ impl Nemesis {
     pub fn inject(&mut self, world: &mut World, planned: &PlannedFault) {
         self.injected += 1;
         let PlannedFault { fault, host, other, .. } = *planned;
-        world.sim.note(fault as u64, (host * world.hosts.len() + other) as u64);
+        world.sim.record_event(fault as u64, (host * world.hosts.len() + other) as u64);
         let mut rng = Rng::new(planned.seed);
         let name = || format!("{fault:?} #{}", planned.id);
         world.recorder.record_fault(Lane::Host(host), planned.duration, name);
         let end = world.sim.elapsed() + planned.duration;
-        if let Some(place) = fault.disturbs(host) {
+        if let Some(scope) = fault.to_scope(host) {
             let from = world.hosts[host].env.now();
             let until = Some(from.after(planned.duration));
-            world.history.borrow_mut().disturbances.begin(place, from, until);
+            world.history.borrow_mut().disturbances.begin(scope, from, until);
         }
         let recovery = match fault {
             Fault::Partition | Fault::Bridge | Fault::Slow | Fault::Clog => {
-                let links = network_faults::inject(world, planned, &mut rng);
+                let links = network_faults::disturb_links(world, planned, &mut rng);
                 Some(Recovery::HealLinks(links))
             }
             Fault::Reset => {
@@ -170,8 +168,11 @@ impl Nemesis {
                 None
             }
             Fault::Loss | Fault::Corrupt => {
-                let conditions =
-                    network_faults::degraded_conditions(world.normal_conditions, fault, &mut rng);
+                let conditions = network_faults::draw_degraded_conditions(
+                    world.normal_conditions,
+                    fault,
+                    &mut rng,
+                );
                 world.peer_network.set_conditions(conditions);
                 Some(Recovery::NormalConditions)
             }
@@ -191,8 +192,8 @@ impl Nemesis {
                 world.history.borrow_mut().disturbances.may_be_busy = true;
                 world.history.borrow_mut().topology_changes += 1;
                 match fault {
-                    Fault::Rebalance => rebalance::start(world, &mut rng),
-                    _ => membership::start(world, planned),
+                    Fault::Rebalance => rebalance::start_change(world, &mut rng),
+                    _ => membership::start_change(world, planned),
                 }
                 None
             }
@@ -256,7 +257,7 @@ fn inject_disk_fault(world: &mut World, fault: Fault, host: usize, rng: &mut Rng
             let capacity = Some(disk.used() + rng.below(MAX_FREE_BYTES));
             Faults { capacity, ..Faults::none() }
         }
-        Fault::Rot => Faults::silent_corruption(rng, TABLE_SUFFIXES),
+        Fault::Rot => Faults::silent_corruption(rng, SSTABLE_SUFFIXES),
         _ => Faults::io_errors(rng),
     };
     disk.set_faults(faults);

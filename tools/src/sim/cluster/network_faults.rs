@@ -8,7 +8,11 @@ use super::world::World;
 use crate::sim::peer_network::NetworkConditions;
 
 /// Cuts or slows links between hosts; returns them.
-pub(super) fn inject(world: &World, planned: &PlannedFault, rng: &mut Rng) -> Vec<(usize, usize)> {
+pub(super) fn disturb_links(
+    world: &World,
+    planned: &PlannedFault,
+    rng: &mut Rng,
+) -> Vec<(usize, usize)> {
     let hosts = world.hosts.len();
     let links = match planned.fault {
         Fault::Partition => draw_partition(hosts, rng),
@@ -54,19 +58,19 @@ fn draw_partition(hosts: usize, rng: &mut Rng) -> Vec<(usize, usize)> {
 fn draw_bridge(hosts: usize, bridge: usize, rng: &mut Rng) -> Vec<(usize, usize)> {
     let side: Vec<bool> = (0..hosts).map(|_| rng.below(2) == 0).collect();
     let pairs = (0..hosts).flat_map(|a| (0..hosts).map(move |b| (a, b)));
-    let apart = |(a, b): &(usize, usize)| *a != bridge && *b != bridge && side[*a] != side[*b];
-    pairs.filter(apart).collect()
+    pairs.filter(|&(a, b)| a != bridge && b != bridge && side[a] != side[b]).collect()
 }
 
 /// Conditions under which packets are lost or corrupted.
-pub(super) fn degraded_conditions(
+pub(super) fn draw_degraded_conditions(
     normal_conditions: NetworkConditions,
     fault: Fault,
     rng: &mut Rng,
 ) -> NetworkConditions {
     let mut share = |max: u64| u32::try_from(rng.below(max)).unwrap_or(0);
     match fault {
-        // TCP retransmits a lost packet after at least 200 ms; a few connections break.
+        // TCP retransmits a lost packet after at least 200 ms; up to 0.5 % of the sends reset their
+        // connection.
         Fault::Loss => NetworkConditions {
             late: share(300_000),
             late_factor: 200_000 / normal_conditions.delay.max(1),
@@ -81,22 +85,23 @@ pub(super) fn degraded_conditions(
 mod tests {
     use super::*;
 
+    fn is_symmetric(cut: &[(usize, usize)]) -> bool {
+        cut.iter().all(|(a, b)| cut.contains(&(*b, *a)))
+    }
+
     #[test]
     fn bridge_connects_two_separated_sides() {
         for seed in 0..50 {
             let cut = draw_bridge(5, 2, &mut Rng::new(seed));
             assert!(cut.iter().all(|(a, b)| *a != 2 && *b != 2));
-            assert!(cut.iter().all(|(a, b)| cut.contains(&(*b, *a))), "both ways");
+            assert!(is_symmetric(&cut));
         }
     }
 
     #[test]
     fn some_partitions_cut_one_direction_only() {
-        let both_ways = |seed| {
-            let cut = draw_partition(4, &mut Rng::new(seed));
-            cut.iter().all(|(a, b)| cut.contains(&(*b, *a)))
-        };
-        let count = (0..100).filter(|seed| both_ways(*seed)).count();
+        let count =
+            (0..100).filter(|seed| is_symmetric(&draw_partition(4, &mut Rng::new(*seed)))).count();
         assert!((20..90).contains(&count), "{count} of 100 cut both ways");
     }
 }

@@ -33,21 +33,23 @@ impl StepSelection {
     }
 }
 
-/// A performed operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Operation {
     /// Index of the key.
     pub key: usize,
     pub step: StepId,
-    /// Start time.
+    /// Start, in virtual time.
     pub at: Nanos,
+}
+
+fn has_only_digits(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Parses seconds with up to nine decimals.
 fn parse_seconds(text: &str) -> Option<Nanos> {
     let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
-    let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    if part.len() > 9 || !digits(whole) || !digits(part) {
+    if part.len() > 9 || !has_only_digits(whole) || !has_only_digits(part) {
         return None;
     }
     let whole = whole.parse::<u64>().ok()?;
@@ -61,7 +63,7 @@ impl FromStr for StepSelection {
     fn from_str(text: &str) -> Result<StepSelection, String> {
         let mut chosen = BTreeMap::new();
         for item in text.split(',').filter(|item| !item.is_empty()) {
-            let expected = || format!("{item:?} is not a step such as 2.7, 2.7-9 or 2.7@1.5");
+            let expected = || format!("invalid step {item:?}: use the form 2.7, 2.7-9 or 2.7@1.5");
             let (item, at) = match item.split_once('@') {
                 Some((item, at)) => (item, Some(parse_seconds(at).ok_or_else(expected)?)),
                 None => (item, None),

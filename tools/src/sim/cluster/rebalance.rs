@@ -23,7 +23,7 @@ use crate::sim::{Client, NodeTransport};
 const CANCEL_PERCENT: u64 = 20;
 
 /// Begins or cancels a change through a random node that runs.
-pub fn start(world: &World, rng: &mut Rng) {
+pub fn start_change(world: &World, rng: &mut Rng) {
     let running: Vec<_> = world.directory.borrow().iter().flatten().map(Rc::clone).collect();
     if running.is_empty() {
         return;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coronet_lsm::env::Env;
 use coronet_net::Quorum;
 use coronet_ring::KeyspaceId;
 
@@ -9,7 +10,6 @@ use super::Options;
 use super::requests::{self, connect};
 use super::world::World;
 
-/// The host that is killed.
 const RESTARTED_HOST: usize = 0;
 /// Pause before a refused read is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -57,7 +57,9 @@ fn wait_for_reads(world: &World, host: usize) -> Duration {
     let Some(network) = network else { panic!("node {} is down", host + 1) };
     let env = world.sim.node_env("reader");
     world.sim.block_on(async {
-        let Some(client) = connect(&env, &network).await else { panic!("no connection") };
+        let Some(client) = connect(&env, &network).await else {
+            panic!("cannot connect to node {}", host + 1)
+        };
         for key in 0_u8..8 {
             let key = [b'k', key];
             while requests::get(
@@ -65,12 +67,12 @@ fn wait_for_reads(world: &World, host: usize) -> Duration {
                 &client,
                 (KeyspaceId::DEFAULT, &key),
                 Quorum::ALL,
-                requests::strict(),
+                requests::build_strict_consistency(),
             )
             .await
             .is_err()
             {
-                coronet_lsm::env::Env::sleep(&env, RETRY_PAUSE).await;
+                env.sleep(RETRY_PAUSE).await;
             }
         }
     });

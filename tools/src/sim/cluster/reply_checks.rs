@@ -10,7 +10,7 @@ use super::history::History;
 use super::requests::{self, RESPONSE_TIMEOUT, with_timeout};
 use crate::sim::Client;
 
-pub(super) fn quorum_size(quorum: Quorum, replicas: u8) -> u8 {
+pub(super) fn resolve_quorum(quorum: Quorum, replicas: u8) -> u8 {
     match quorum {
         Quorum::DEFAULT | Quorum::MAJORITY => replicas / 2 + 1,
         Quorum::ALL => replicas,
@@ -27,14 +27,16 @@ pub(super) fn check_quorum(
     (quorum, mode): (Quorum, Option<QuorumMode>),
     (nodes, is_sloppy): (u8, bool),
 ) {
-    let required = quorum_size(quorum, history.replicas);
+    let required = resolve_quorum(quorum, history.replicas);
     if nodes < required {
         let text = format!("quorum: {nodes} nodes responded to a {what} that needs {required}");
-        history.violation(key, &text);
+        history.report_violation(key, &text);
     }
     if history.is_strict_mode(mode) && is_sloppy {
-        history
-            .violation(key, &format!("quorum: fallback replicas counted toward a strict {what}"));
+        history.report_violation(
+            key,
+            &format!("quorum: fallback replicas counted toward a strict {what}"),
+        );
     }
 }
 
@@ -47,7 +49,9 @@ pub(super) async fn check_context_binding(
     to: &[u8],
 ) -> Option<String> {
     let from = (KeyspaceId::DEFAULT, from);
-    let found = requests::get(env, client, from, Quorum::ALL, requests::strict()).await.ok()?;
+    let found = requests::get(env, client, from, Quorum::ALL, requests::build_strict_consistency())
+        .await
+        .ok()?;
     let context = Some(&found.context).filter(|context| !context.is_empty())?;
     let request = Request::Put(PutBody { key: to, context, value: b"foreign" });
     let header = RequestHeader { w: Quorum(1), ..RequestHeader::new(Op::Put, 0) };

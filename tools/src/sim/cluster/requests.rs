@@ -18,7 +18,6 @@ use futures_util::future::{Either, select};
 use super::availability::Ending;
 use crate::sim::{Client, NodeTransport, Reply};
 
-/// Longest wait for a response.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Awaits a future; `None`: it took longer than `time`.
@@ -33,15 +32,15 @@ pub async fn with_timeout<T>(
     }
 }
 
-/// Strict mode: fallback replicas do not count.
-pub fn strict() -> Consistency {
+/// Only replicas of the preference list count toward a strict quorum.
+pub fn build_strict_consistency() -> Consistency {
     Consistency { mode: Some(QuorumMode::Strict), ..Consistency::default() }
 }
 
 /// Connects and sends HELLO.
 pub async fn connect(env: &SimEnv, network: &Rc<NodeTransport>) -> Option<Rc<Client>> {
     let client = Client::connect(network);
-    with_timeout(env, RESPONSE_TIMEOUT, client.hello(CoreId::ANY)).await??;
+    with_timeout(env, RESPONSE_TIMEOUT, client.send_hello(CoreId::ANY)).await??;
     Some(client)
 }
 
@@ -54,7 +53,6 @@ pub struct GetResult {
     pub responses: u8,
     /// Whether `responses` includes fallback replicas.
     pub is_sloppy: bool,
-    /// Whether a hedge request was sent.
     pub is_hedged: bool,
 }
 
@@ -74,13 +72,13 @@ pub async fn get(
     if let Status::Error(code) = reply.header.status {
         return Err(Ending::Refused(code));
     }
-    let versions = match GetReply::decode(&reply.body) {
-        Ok(versions) => versions,
-        Err(error) => panic!("reply to a GET: {error}"),
+    let siblings = match GetReply::decode(&reply.body) {
+        Ok(siblings) => siblings,
+        Err(error) => panic!("cannot decode the reply to a GET: {error}"),
     };
     Ok(GetResult {
-        values: versions.iter().map(|version| version.value.to_vec()).collect(),
-        context: versions.context().to_vec(),
+        values: siblings.iter().map(|sibling| sibling.value.to_vec()).collect(),
+        context: siblings.context().to_vec(),
         responses: reply.header.acks,
         is_sloppy: is_sloppy(&reply),
         is_hedged: reply.header.flags.contains(ReplyFlags::HEDGED),
@@ -93,7 +91,7 @@ pub fn is_sloppy(reply: &Reply) -> bool {
 }
 
 /// Lists all keys of a keyspace with a prefix. `None`: no response, or an error.
-pub async fn list(
+pub async fn list_keys(
     env: &SimEnv,
     client: &Client,
     keyspace: KeyspaceId,
@@ -112,7 +110,7 @@ pub async fn list(
             }
             let page = match ListPage::decode(&reply.body) {
                 Ok(page) => page,
-                Err(error) => panic!("page of a listing: {error}"),
+                Err(error) => panic!("cannot decode a page of a listing: {error}"),
             };
             keys.extend(page.entries().map(|entry| entry.key.to_vec()));
             if !reply.header.has_more() {
@@ -127,13 +125,13 @@ pub async fn list(
 }
 
 /// Starts a round of anti-entropy on a node; returns its number. `None`: no response, or an error.
-pub async fn repair(env: &SimEnv, client: &Client) -> Option<u64> {
+pub async fn start_repair(env: &SimEnv, client: &Client) -> Option<u64> {
     let command = AdminRequest::Repair { keyspace: "", is_full: false };
     fetch_counters(env, client, &Request::Admin(command), Op::Admin).await?.get("repair_round")
 }
 
 /// Returns the counters of a node. `None`: no response, or an error.
-pub async fn stats(env: &SimEnv, client: &Client) -> Option<StatsReply> {
+pub async fn fetch_stats(env: &SimEnv, client: &Client) -> Option<StatsReply> {
     fetch_counters(env, client, &Request::Stats, Op::Stats).await
 }
 
@@ -153,7 +151,7 @@ async fn fetch_counters(
 }
 
 /// Returns a node's view of the cluster. `None`: no response, or an error.
-pub async fn topology(env: &SimEnv, client: &Client) -> Option<TopologyReply> {
+pub async fn fetch_topology(env: &SimEnv, client: &Client) -> Option<TopologyReply> {
     let header = RequestHeader::new(Op::Topology, 0);
     let reply = with_timeout(env, RESPONSE_TIMEOUT, client.call(&Request::Topology, &header, None))
         .await??;

@@ -13,7 +13,7 @@ use super::{Options, Report, run};
 
 /// The bugs that the checkers must find. A cluster cannot show the others, because the node does
 /// not use the damaged part of the engine yet; `lsm/tests` find them.
-pub fn cluster_bugs() -> impl Iterator<Item = Bug> {
+pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
     Bug::ALL.iter().copied().filter(|bug| *bug != Bug::FlushLosesSums)
 }
 
@@ -49,7 +49,7 @@ const CHECKERS: [(&str, &str); 27] = [
 ];
 
 /// The checker that reported a violation.
-pub fn checker_of(violation: &str) -> &'static str {
+pub fn find_checker(violation: &str) -> &'static str {
     let known = CHECKERS.iter().find(|(_, piece)| violation.contains(piece));
     known.map_or("", |(name, _)| name)
 }
@@ -70,7 +70,7 @@ fn choose_options(bug: Bug) -> Options {
             millis: Some(6_000),
             ..with_faults(&[Fault::EmptyDisk])
         },
-        // With one replica no other hides what a transfer has missed.
+        // A second replica would hide what a transfer has missed.
         Bug::TransferCopiesNothing | Bug::LeftoversKept => Options {
             nodes: Some(1),
             clients: Some(2),
@@ -113,7 +113,7 @@ fn choose_options(bug: Bug) -> Options {
             clients: Some(12),
             ..with_faults(&[Fault::Pause, Fault::Partition])
         },
-        // Values expire only if no client writes the key for a while.
+        // Values expire only if no client writes the key within its time to live.
         Bug::DotsReissuedAfterExpiry => {
             Options { clients: Some(1), millis: Some(40_000), ..with_faults(&[Fault::Pause]) }
         }
@@ -132,14 +132,14 @@ pub fn find_bug(bug: Bug, mut seeds: Range<u64>) -> Option<Report> {
     })
 }
 
-/// A row of the table: the bug, its first seed from 0 on, the checkers that find it there. `Err`
-/// if no seed below `max_seeds` finds it.
-pub fn table_row(bug: Bug, max_seeds: u64) -> Result<String, String> {
+/// A row of `docs/SEEDED_BUGS.md`: the bug, its first seed from 0 on, the checkers that find it
+/// there. `Err` if no seed below `max_seeds` finds it.
+pub fn build_report_row(bug: Bug, max_seeds: u64) -> Result<String, String> {
     let text = bug.text();
     let Some(report) = find_bug(bug, 0..max_seeds) else {
         return Err(format!("| `{bug}` | {text} | not found below seed {max_seeds} | |"));
     };
-    let checkers: BTreeSet<_> = report.violations.iter().map(|line| checker_of(line)).collect();
+    let checkers: BTreeSet<_> = report.violations.iter().map(|line| find_checker(line)).collect();
     let checkers: Vec<_> = checkers.into_iter().collect();
     let seed = format!("`--seed {}{}`", report.seed, format_arguments(&choose_options(bug)));
     Ok(format!("| `{bug}` | {text} | {seed} | {} |", checkers.join(", ")))
@@ -180,8 +180,8 @@ mod tests {
 
     #[test]
     fn violation_is_attributed_to_its_checker() {
-        assert_eq!(checker_of("sim/01: final read: lost: acknowledged write 3"), "lost write");
-        assert_eq!(checker_of("liveness: 2 nodes serve"), "liveness");
-        assert_eq!(checker_of("sim/02: items are missing from the cart: [3]"), "cart");
+        assert_eq!(find_checker("sim/01: final read: lost: acknowledged write 3"), "lost write");
+        assert_eq!(find_checker("liveness: 2 nodes serve"), "liveness");
+        assert_eq!(find_checker("sim/02: items are missing from the cart: [3]"), "cart");
     }
 }

@@ -16,11 +16,11 @@ use coronet_server::node::{BlindWrites, Limits};
 use coronet_sim::{Rng, Sim};
 
 use super::Options;
-use super::availability::Place;
+use super::availability::FaultScope;
 use super::fault::{Fault, MEMBERSHIP};
 use super::history::{History, KeyRules, KeyStyle};
 use super::hosts::{Host, HostRole};
-use super::keyspaces::Special;
+use super::keyspaces::SpecialKeyspace;
 use super::membership::SPARE_HOSTS;
 use super::nemesis::Nemesis;
 use super::world::{MAX_NODES, PARTITIONS, World};
@@ -29,12 +29,13 @@ use crate::sim::checkers::staleness::LATE_FACTOR;
 use crate::sim::peer_network::{NetworkConditions, PeerNetwork};
 use crate::sim::record::Recorder;
 
-/// The engine accepts objects 32 times as large, as it does with the default limits.
-const LOW_VALUE_LIMIT: usize = 64 << 10;
-/// Bytes of about three hints; every fourth queue overflows into directed repair.
-const LOW_HINT_LIMIT: u64 = 128;
+/// Value limit in 1 of 8 seeds. The engine accepts objects 32 times as large, as it does with the
+/// default limits.
+const LOW_MAX_VALUE_BYTES: usize = 64 << 10;
+/// Size of about three hints, so that 1 of 4 queues overflows into directed repair.
+const LOW_MAX_HINT_BYTES: u64 = 128;
 
-fn address(host: usize) -> SocketAddr {
+fn build_address(host: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, u8::try_from(host + 1).unwrap_or(u8::MAX)], 4721))
 }
 
@@ -51,7 +52,7 @@ impl World {
         // The checkers assume that the number of replicas does not grow.
         let replicas = if has_joins { u8::min(replicas, initial_nodes as u8) } else { replicas };
         let normal_conditions = draw_conditions(&mut rng);
-        let addresses: Vec<SocketAddr> = (0..nodes).map(address).collect();
+        let addresses: Vec<SocketAddr> = (0..nodes).map(build_address).collect();
         let recorder = Recorder::new(sim.node_env("recorder"), options.record);
         let network_env = sim.node_env("wires");
         let peer_network =
@@ -63,13 +64,13 @@ impl World {
             0 => BlindWrites::Siblings,
             _ => BlindWrites::Replace,
         };
-        let max_value_bytes = (rng.below(8) == 0).then_some(LOW_VALUE_LIMIT);
+        let max_value_bytes = (rng.below(8) == 0).then_some(LOW_MAX_VALUE_BYTES);
         // In a fifth of the seeds garbage is collected while the clients work.
         let repair_interval = options.repair_interval.or((seed % 5 == 4).then_some(3));
         let repair_interval =
             repair_interval.map_or(ClusterSettings::default().repair_interval, Duration::from_secs);
         let max_hint_bytes = match options.is_queue && seed % 4 == 3 {
-            true => LOW_HINT_LIMIT,
+            true => LOW_MAX_HINT_BYTES,
             false => ClusterSettings::default().max_hint_bytes,
         };
         let host = |at: usize| Host {
@@ -106,7 +107,7 @@ impl World {
                     },
                     ..ClusterSettings::default()
                 },
-                address: address(at),
+                address: build_address(at),
                 joined_view: None,
                 blind_writes,
                 max_value_bytes: max_value_bytes
@@ -123,7 +124,7 @@ impl World {
         history.hosts = nodes;
         history.cycles = (3 * chaos_time.as_secs() / repair_interval.as_secs()) as usize + 1;
         for spare in initial_nodes..nodes {
-            history.disturbances.begin(Place::Host(spare), Nanos(0), None);
+            history.disturbances.begin(FaultScope::Host(spare), Nanos(0), None);
         }
         history.blind_writes_replace = blind_writes == BlindWrites::Replace;
         let history = Rc::new(RefCell::new(history));
@@ -136,7 +137,7 @@ impl World {
             operator: nemesis.has_any(&MEMBERSHIP).then(Rc::default),
             bug: options.bug,
             max_value_bytes,
-            special_keyspace: Special::draw(&mut rng),
+            special_keyspace: SpecialKeyspace::draw(&mut rng),
             watch,
             sim,
             rng,
@@ -154,8 +155,8 @@ impl World {
 
     fn add_keys(&mut self, max_keys: Option<u64>) {
         let mut history = self.history.borrow_mut();
-        history.replicas = self.hosts[0].membership.settings.effective_replicas();
-        history.is_strict = self.hosts[0].membership.settings.quorum_mode == QuorumMode::Strict;
+        history.replicas = self.settings().effective_replicas();
+        history.is_strict = self.settings().quorum_mode == QuorumMode::Strict;
         history.has_monotonic_reads = self.rng.below(2) == 0;
         let drawn = self.rng.range(2, 12);
         for number in 0..drawn.min(max_keys.unwrap_or(drawn)) {
@@ -166,7 +167,7 @@ impl World {
                 _ => KeyStyle::Siblings,
             };
             let special = self.special_keyspace.filter(|_| self.rng.below(3) == 0);
-            let rules = special.map_or(KeyRules::new(style), |special| special.rules(style));
+            let rules = special.map_or(KeyRules::new(style), |special| special.to_rules(style));
             history.add_key(format!("sim/{number:02}").as_bytes(), rules);
         }
     }
@@ -200,7 +201,7 @@ fn draw_engine_options(rng: &mut Rng, seed: u64) -> coronet_lsm::Options {
 fn new_history(nemesis: &Nemesis, conditions: NetworkConditions) -> History {
     let mut history = History::default();
     history.has_exact_clocks = !nemesis.has_any(&[Fault::Skew, Fault::Drift]);
-    history.keeps_disks = !nemesis.has_any(&[Fault::EmptyDisk, Fault::Rot, Fault::Remove]);
+    history.has_stable_disks = !nemesis.has_any(&[Fault::EmptyDisk, Fault::Rot, Fault::Remove]);
     let is_fault_free = nemesis.fault_ids().is_empty();
     history.staleness_conditions = is_fault_free.then_some((conditions.delay, conditions.late));
     history

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_probe::{Bug, Watch};
+use coronet_server::config::ClusterSettings;
 use coronet_sim::{Rng, Sim, SimEnv};
 
 use super::clients::{Clients, Directory};
 use super::history::History;
 use super::hosts::Host;
-use super::keyspaces::Special;
+use super::keyspaces::SpecialKeyspace;
 use super::membership::{self, Operator};
 use super::nemesis::{Nemesis, PlannedFault};
 use super::operations::StepSelection;
@@ -43,7 +44,7 @@ pub struct World {
     pub recorder: Rc<Recorder>,
     /// Limit of the nodes for one value, in seeds that write values near it.
     pub max_value_bytes: Option<usize>,
-    pub(super) special_keyspace: Option<Special>,
+    pub(super) special_keyspace: Option<SpecialKeyspace>,
     pub(super) nemesis: Nemesis,
     /// Present in runs whose nodes may join or leave.
     pub(super) operator: Option<Rc<RefCell<Operator>>>,
@@ -58,6 +59,11 @@ pub struct World {
 }
 
 impl World {
+    /// The hosts' settings differ only in their racks.
+    pub(super) fn settings(&self) -> &ClusterSettings {
+        &self.hosts[0].membership.settings
+    }
+
     pub(super) fn bootstrap(&mut self) {
         for host in 0..self.hosts.len() {
             let env = self.hosts[host].env.clone();
@@ -79,7 +85,9 @@ impl World {
             special.create(env, &client, KEYSPACE_TIMEOUT).await.then_some(())
         });
         if is_created.is_none() {
-            self.history.borrow_mut().violation(b"", "liveness: a keyspace cannot be created");
+            self.history
+                .borrow_mut()
+                .report_violation(b"", "liveness: a keyspace cannot be created");
         }
     }
 
@@ -94,7 +102,7 @@ impl World {
         clients.start(self.client_count);
         self.clients = Some(clients.clone());
         let chaos_start = self.sim.elapsed();
-        while let Some(planned) = self.nemesis.next_fault() {
+        while let Some(planned) = self.nemesis.take_next_fault() {
             self.run_for((chaos_start + planned.at).saturating_sub(self.sim.elapsed()));
             self.inject_fault(&planned);
         }
@@ -106,11 +114,11 @@ impl World {
             self.run_for(QUIESCE_TIME * 3); // longer than any client timeout
         }
         if !clients.has_ended() {
-            self.history.borrow_mut().violation(b"", "liveness: a client waits forever");
+            self.history.borrow_mut().report_violation(b"", "liveness: a client waits forever");
         }
         membership::wait_until_settled(self);
-        check::check(self);
-        leftovers::check(self);
+        check::check_cluster(self);
+        leftovers::check_cleanup(self);
     }
 
     /// Runs the simulation for a span of virtual time; publishes started nodes and applies due
@@ -148,9 +156,9 @@ impl World {
         }
     }
 
-    pub fn report(&self) -> Report {
+    pub fn build_report(&self) -> Report {
         let history = self.history.borrow();
-        let settings = &self.hosts[0].membership.settings;
+        let settings = self.settings();
         Report {
             seed: self.sim.seed(),
             setting: format!(
@@ -169,7 +177,7 @@ impl World {
             simulated: self.sim.elapsed(),
             acknowledged: history.acknowledged,
             reads: history.reads,
-            faults: self.nemesis.injected(),
+            faults: self.nemesis.injected_count(),
             marks: self.watch.marks(),
             fault_ids: self.fault_ids.clone(),
             events: self.recorder.events(),

@@ -19,10 +19,10 @@ pub fn find_disagreement(
 ) -> Option<String> {
     let first = nodes.first()?;
     let reference = first.gossip.borrow();
-    let Some(table) = reference.table() else {
+    let Some(placement) = reference.table() else {
         return Some(format!("{} has no placement", first.id()));
     };
-    if latest.is_some_and(|latest| latest != table) {
+    if latest.is_some_and(|latest| latest != placement) {
         return Some(format!("{} does not have the latest placement", first.id()));
     }
     let expected_members: BTreeMap<_, _> =
@@ -37,7 +37,7 @@ pub fn find_disagreement(
         if !gossip.keyspaces().eq(reference.keyspaces()) {
             return Some(format!("{id} and {} know different keyspaces", first.id()));
         }
-        if gossip.table() != Some(table) {
+        if gossip.table() != Some(placement) {
             return Some(format!("{id} and {} have different placements", first.id()));
         }
         for other in expected_members.keys().filter(|other| **other != id) {
@@ -51,12 +51,12 @@ pub fn find_disagreement(
     None
 }
 
-pub fn find_placement_violations(table: &PlacementTable) -> Vec<String> {
-    let balance = table.balance();
+pub fn find_placement_violations(placement: &PlacementTable) -> Vec<String> {
+    let balance = placement.measure_balance();
     let mut found = Vec::new();
     if balance.max_quota_gap > MAX_OFF_QUOTA {
         found.push(format!(
-            "placement: a node is {} partitions off its quota",
+            "placement: a node is {} partitions off its quota, limit {MAX_OFF_QUOTA}",
             balance.max_quota_gap
         ));
     }
@@ -66,7 +66,9 @@ pub fn find_placement_violations(table: &PlacementTable) -> Vec<String> {
             balance.racks_violated
         ));
     }
-    if balance.under_replicated > 0 && table.nodes().len() >= usize::from(table.max_replicas()) {
+    if balance.under_replicated > 0
+        && placement.nodes().len() >= usize::from(placement.max_replicas())
+    {
         found.push(format!("placement: {} partitions lack replicas", balance.under_replicated));
     }
     found
@@ -74,11 +76,11 @@ pub fn find_placement_violations(table: &PlacementTable) -> Vec<String> {
 
 /// `new` differs from `old` by one added or removed node.
 pub fn find_change_violations(old: &PlacementTable, new: &PlacementTable) -> Vec<String> {
-    let moves = old.moves_to(new);
-    // Only the replicas of that node need to move, and some more to keep racks apart.
+    let moves = old.count_moves_to(new);
+    // Only the replicas of that node need to move, and some more to separate racks.
     let share = moves.replicas / old.nodes().len().min(new.nodes().len()).max(1) + 1;
     let max_moves = 2 * share + old.nodes().len();
     let too_many = moves.moved > max_moves;
-    let text = || format!("placement: {} replicas move, but only {share} need to", moves.moved);
+    let text = || format!("placement: {} replicas move, limit {max_moves}", moves.moved);
     too_many.then(text).into_iter().collect()
 }

@@ -4,9 +4,9 @@
 //! loses, duplicates, delays and reorders messages, with partitions, restarts, lost disks, pauses
 //! and wrong clocks. A node stores only its view of the cluster.
 //!
-//! A run bootstraps the cluster, disturbs it for some seconds, heals it and waits until all nodes
-//! agree (120 s at most). Then it counts false suspicions and gossip traffic during 30 s without
-//! faults, and kills one node, which all others must suspect within 10 s. [`check`] defines
+//! A run bootstraps the cluster, disturbs it for [`Options::seconds`], heals it and waits until all
+//! nodes agree (120 s at most). Then it counts false suspicions and gossip traffic during 30 s
+//! without faults, and kills one node, which all others must suspect within 10 s. [`check`] defines
 //! agreement: all nodes know the same members, keyspaces and placement, the placement is balanced,
 //! and exactly the removed nodes are suspected.
 //!
@@ -46,7 +46,6 @@ pub struct Report {
     pub fault_free: FaultFreePeriod,
     /// Time until all nodes suspected the killed one; zero in a cluster of one node.
     pub detection: Duration,
-    /// Number of messages sent.
     pub messages: u64,
     /// Total size of the messages.
     pub bytes: u64,

@@ -58,7 +58,7 @@ impl GossipNetwork {
         })
     }
 
-    pub fn host_of(&self, address: &str) -> Option<usize> {
+    pub fn find_host(&self, address: &str) -> Option<usize> {
         self.hosts.get(address).copied()
     }
 
@@ -88,7 +88,7 @@ impl GossipNetwork {
     }
 
     /// Numbers of messages and bytes sent.
-    pub fn sent(&self) -> (u64, u64) {
+    pub fn sent_totals(&self) -> (u64, u64) {
         (self.messages.get(), self.bytes.get())
     }
 

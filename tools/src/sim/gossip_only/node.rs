@@ -15,7 +15,7 @@ use coronet_sim::SimEnv;
 
 use super::network::GossipNetwork;
 
-/// Equals the interval of a real node.
+/// A production node gossips at the same interval.
 pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(300);
 /// Rounds between two checks whether the view must be stored.
 const STORE_INTERVAL_ROUNDS: u64 = 8;
@@ -30,11 +30,11 @@ pub struct Host {
     pub rack: String,
 }
 
-pub fn id_of(host: usize) -> NodeId {
+pub fn to_node_id(host: usize) -> NodeId {
     NodeId(host as u128 + 1)
 }
 
-pub fn address_of(host: usize) -> String {
+pub fn format_address(host: usize) -> String {
     format!("10.{}.{}.{}:4721", host >> 16, (host >> 8) & 255, host & 255)
 }
 
@@ -57,12 +57,12 @@ impl GossipNode {
     ) -> Rc<GossipNode> {
         let generation = host.env.wall_micros() / 1_000_000;
         let me = Member {
-            id: id_of(index),
+            id: to_node_id(index),
             version: MemberVersion { generation, revision: 1, heartbeat: 0 },
             incarnation: Incarnation(generation),
             status: MemberStatus::Up,
-            client_address: format!("client-{}", address_of(index)),
-            peer_address: address_of(index),
+            client_address: format!("client-{}", format_address(index)),
+            peer_address: format_address(index),
             rack: host.rack.clone(),
             weight: 100,
             cores: 1,
@@ -94,10 +94,10 @@ impl GossipNode {
     }
 
     pub fn id(&self) -> NodeId {
-        id_of(self.host)
+        to_node_id(self.host)
     }
 
-    fn micros(&self) -> u64 {
+    fn now_micros(&self) -> u64 {
         self.env.now().0 / 1_000
     }
 
@@ -105,7 +105,7 @@ impl GossipNode {
         let interval = u64::try_from(GOSSIP_INTERVAL.as_micros()).unwrap_or(u64::MAX);
         self.env.sleep(Duration::from_micros(self.env.random() % interval)).await;
         for round in 0_u64.. {
-            self.detector.borrow_mut().tick(self.micros());
+            self.detector.borrow_mut().tick(self.now_micros());
             self.gossip.borrow_mut().advance_heartbeat();
             for (target, message) in self.gossip.borrow().start_round(self.env.random()) {
                 let address = match target {
@@ -114,7 +114,7 @@ impl GossipNode {
                     }
                     GossipTarget::Seed(address) => Some(address),
                 };
-                if let Some(to) = address.and_then(|address| network.host_of(&address)) {
+                if let Some(to) = address.and_then(|address| network.find_host(&address)) {
                     network.send(self.host, to, &message);
                 }
             }
@@ -127,17 +127,17 @@ impl GossipNode {
 
     pub fn store_view(&self) {
         let mut bytes = Vec::new();
-        self.gossip.borrow().snapshot(&mut bytes);
+        self.gossip.borrow().encode_snapshot(&mut bytes);
         *self.disk.borrow_mut() = Some(bytes);
         self.has_unstored_changes.set(false);
     }
 
     pub(super) fn receive(&self, network: &Rc<GossipNetwork>, from: usize, bytes: &[u8]) {
-        let violation = |what: String| {
+        let report_violation = |what: String| {
             network.violations.borrow_mut().push(format!("node {}: {what}", self.host));
         };
         let Some(message) = Message::decode(bytes) else {
-            return violation(format!("a message from node {from} is malformed"));
+            return report_violation(format!("a message from node {from} is malformed"));
         };
         let mut events = Vec::new();
         let response = self.gossip.borrow_mut().on_message(message, self.env.random(), &mut events);
@@ -154,7 +154,7 @@ impl GossipNode {
                 GossipEvent::ForeignCluster(_)
                 | GossipEvent::TopologyConflict(_)
                 | GossipEvent::DuplicateNodeId(_)
-                | GossipEvent::InvalidUpdate(_) => violation(event.to_string()),
+                | GossipEvent::InvalidUpdate(_) => report_violation(event.to_string()),
             }
         }
         if let Some(response) = response {
@@ -166,7 +166,7 @@ impl GossipNode {
     /// counted.
     fn record_contact(&self, id: NodeId, network: &GossipNetwork) {
         let mut detector = self.detector.borrow_mut();
-        let now = self.micros();
+        let now = self.now_micros();
         if network.counts_suspicions.get()
             && detector.phi(id, now).is_some_and(|phi| phi >= PHI_SUSPECT)
         {
@@ -177,7 +177,7 @@ impl GossipNode {
 
     pub fn is_suspect(&self, other: NodeId) -> bool {
         let mut detector = self.detector.borrow_mut();
-        detector.tick(self.micros());
-        detector.is_suspect(other, self.micros())
+        detector.tick(self.now_micros());
+        detector.is_suspect(other, self.now_micros())
     }
 }

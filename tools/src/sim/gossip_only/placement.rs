@@ -4,7 +4,7 @@ use coronet_ring::placement::table::PlacedNode;
 use coronet_ring::{Epoch, PlacementTable, Topology};
 
 use super::check;
-use super::node::{Host, id_of};
+use super::node::{Host, to_node_id};
 use super::world::World;
 
 impl World {
@@ -13,13 +13,13 @@ impl World {
         let Some(old) = self.latest.clone() else { return };
         let mut nodes: Vec<PlacedNode> = old.nodes().to_vec();
         let at = self.rng.index(self.hosts.len());
-        match nodes.iter().position(|node| node.id == id_of(at)) {
+        match nodes.iter().position(|node| node.id == to_node_id(at)) {
             Some(found) if nodes.len() > 1 => drop(nodes.remove(found)),
             Some(_) => return,
             None if self.removed.contains(&at) => return,
             None => {
                 let rack = self.hosts[at].rack.clone();
-                nodes.push(PlacedNode { id: id_of(at), rack, weight: 100 });
+                nodes.push(PlacedNode { id: to_node_id(at), rack, weight: 100 });
             }
         }
         if let Some(new) = self.decide_placement(&old, nodes) {
@@ -28,9 +28,9 @@ impl World {
     }
 
     /// Adds all hosts to the placement.
-    pub(super) fn place_all(&mut self) {
+    pub(super) fn place_all_hosts(&mut self) {
         let placed = |(at, host): (usize, &Host)| PlacedNode {
-            id: id_of(at),
+            id: to_node_id(at),
             rack: host.rack.clone(),
             weight: 100,
         };

@@ -12,18 +12,18 @@ use coronet_sim::{Rng, Sim};
 
 use super::check;
 use super::network::{Conditions, GossipNetwork};
-use super::node::{Disk, GossipNode, Host, address_of, id_of};
+use super::node::{Disk, GossipNode, Host, format_address, to_node_id};
 use super::{FaultFreePeriod, MAX_NODES, Options, Report};
 
 /// Longest time to agreement, after the start and after the last fault.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Up to this many nodes, all are initial nodes. Larger clusters have [`INITIAL_NODES`] initial
-/// nodes, which the others join: each node computes the initial placement itself, which takes a
-/// minute for 1000.
-const MAX_ALL_INITIAL: usize = 100;
+/// In clusters of up to 100 nodes, all are initial nodes. Larger clusters have [`INITIAL_NODES`]
+/// initial nodes, which the others join: each node computes the initial placement itself, which
+/// takes a minute for 1000.
+const MAX_INITIAL_NODES: usize = 100;
 const INITIAL_NODES: usize = 16;
 const AGREEMENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Nodes agree if this many successive checks, one second apart, succeed.
+/// Nodes agree if 5 successive checks, one second apart, succeed.
 const AGREEMENT_CHECKS: u32 = 5;
 /// Length of the measurement without faults.
 const FAULT_FREE_TIME: Duration = Duration::from_secs(30);
@@ -86,7 +86,7 @@ impl World {
             duplicated: 0,
             late: 0,
         };
-        let addresses: Vec<String> = (0..nodes).map(address_of).collect();
+        let addresses: Vec<String> = (0..nodes).map(format_address).collect();
         let network = GossipNetwork::new(rng.fork(), normal_conditions, &addresses);
         let racks = 3 + nodes / 20;
         let host = |at: usize| Host {
@@ -94,7 +94,7 @@ impl World {
             disk: Disk::default(),
             rack: format!("rack-{}", at % racks),
         };
-        let initial_nodes = if nodes > MAX_ALL_INITIAL { INITIAL_NODES } else { nodes };
+        let initial_nodes = if nodes > MAX_INITIAL_NODES { INITIAL_NODES } else { nodes };
         let bootstrap_config = BootstrapConfig {
             cluster_id: u128::from(seed),
             partitions: u32::try_from((nodes * 8).next_power_of_two()).unwrap_or(1 << 14),
@@ -119,12 +119,12 @@ impl World {
     pub fn run(mut self) -> Report {
         (0..self.hosts.len()).for_each(|host| self.start(host));
         self.report.bootstrap = self.wait_for_agreement("bootstrap");
-        self.latest = self.table_of(0);
+        self.latest = self.placement_table_of(0);
         self.report
             .violations
             .extend(self.latest.iter().flat_map(check::find_placement_violations));
         if self.bootstrap_config.addresses.len() < self.hosts.len() {
-            self.place_all();
+            self.place_all_hosts();
             let joining = self.wait_for_agreement("joining");
             self.report.bootstrap += joining;
         }
@@ -132,7 +132,7 @@ impl World {
         while self.sim.elapsed() < end {
             let disturbance = DISTURBANCES[self.rng.index(DISTURBANCES.len())];
             self.report.disturbances += 1;
-            self.sim.note(disturbance as u64, self.report.disturbances);
+            self.sim.record_event(disturbance as u64, self.report.disturbances);
             self.apply_disturbance(disturbance);
             let pause = Duration::from_millis(self.rng.below(2_000));
             self.sim.run_for(pause);
@@ -142,7 +142,7 @@ impl World {
         self.measure_fault_free();
         self.measure_detection();
         self.report.violations.append(&mut self.network.violations.borrow_mut());
-        (self.report.messages, self.report.bytes) = self.network.sent();
+        (self.report.messages, self.report.bytes) = self.network.sent_totals();
         self.report.hash = self.sim.trace_hash();
         self.report.simulated = self.sim.elapsed();
         self.report
@@ -151,7 +151,7 @@ impl World {
     /// Waits for agreement; returns the time until it began.
     fn wait_for_agreement(&mut self, after: &str) -> Duration {
         let start_time = self.sim.elapsed();
-        let removed: Vec<NodeId> = self.removed.iter().map(|host| id_of(*host)).collect();
+        let removed: Vec<NodeId> = self.removed.iter().map(|host| to_node_id(*host)).collect();
         let mut successes = 0;
         let mut since = start_time;
         while successes < AGREEMENT_CHECKS {
@@ -177,7 +177,7 @@ impl World {
 
     /// Measures false suspicions and gossip traffic without faults.
     fn measure_fault_free(&mut self) {
-        let (_, before) = self.network.sent();
+        let (_, before) = self.network.sent_totals();
         self.network.counts_suspicions.set(true);
         self.sim.run_for(FAULT_FREE_TIME);
         self.network.counts_suspicions.set(false);
@@ -185,7 +185,7 @@ impl World {
         let period = FaultFreePeriod {
             node_hours: nodes * FAULT_FREE_TIME.as_secs_f64() / 3600.0,
             false_suspicions: self.network.false_suspicions.get(),
-            bytes_per_second: (self.network.sent().1 - before) as f64
+            bytes_per_second: (self.network.sent_totals().1 - before) as f64
                 / nodes
                 / FAULT_FREE_TIME.as_secs_f64(),
         };
@@ -206,7 +206,7 @@ impl World {
             return;
         }
         let dead = nodes[self.rng.index(nodes.len())].id();
-        let at = (0..self.hosts.len()).find(|host| id_of(*host) == dead).unwrap_or(0);
+        let at = (0..self.hosts.len()).find(|host| to_node_id(*host) == dead).unwrap_or(0);
         self.kill(at);
         self.removed.insert(at);
         let nodes = self.network.nodes();
@@ -314,7 +314,7 @@ impl World {
         (!nodes.is_empty()).then(|| Rc::clone(&nodes[self.rng.index(nodes.len())]))
     }
 
-    fn table_of(&self, host: usize) -> Option<PlacementTable> {
+    fn placement_table_of(&self, host: usize) -> Option<PlacementTable> {
         self.network.node(host)?.gossip.borrow().table().cloned()
     }
 

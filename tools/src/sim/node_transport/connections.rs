@@ -24,7 +24,7 @@ pub(in crate::sim) struct Connection {
     /// The core applies backpressure: received bytes wait in `unread`.
     is_paused: bool,
     unread: VecDeque<Vec<u8>>,
-    /// Arrival time of the last chunk scheduled per direction; keeps chunks in order.
+    /// Arrival time of the last chunk scheduled per direction, so that chunks arrive in order.
     last_inbound: Nanos,
     last_outbound: Nanos,
 }
@@ -98,9 +98,10 @@ impl NodeTransport {
 
     /// Accepts a client on a random core. `None`: the node is not up.
     pub(in crate::sim) fn connect(self: &Rc<Self>, client: &Weak<Client>) -> Option<ConnId> {
-        let core = CoreId(u16::try_from(self.below(u64::from(self.data_cores()))).unwrap_or(0));
+        let core =
+            CoreId(u16::try_from(self.draw_below(u64::from(self.data_cores()))).unwrap_or(0));
         let node = self.node_core(core)?;
-        let conn = self.new_conn();
+        let conn = self.issue_conn_id();
         let now = self.env.now();
         let connection = Connection::new(core, RemoteEnd::Client(client.clone()), now);
         self.connections.borrow_mut().insert(conn, connection);
@@ -127,7 +128,7 @@ impl NodeTransport {
 
     pub(in crate::sim) fn receive_chunk(self: &Rc<Self>, conn: ConnId, chunk: Vec<u8>) {
         let core = self.connections.borrow().get(&conn).map(|connection| connection.core);
-        if let Some(left) = core.and_then(|core| self.stall_left(core)) {
+        if let Some(left) = core.and_then(|core| self.remaining_stall(core)) {
             let this = Rc::clone(self);
             return self.env.after(left, move || this.receive_chunk(conn, chunk));
         }
@@ -169,7 +170,7 @@ impl NodeTransport {
         }
     }
 
-    /// The node closes a connection. Bytes it sent before still arrive.
+    /// Closes a connection from the node's side. Bytes sent before still arrive.
     pub(in crate::sim) fn close_connection(self: &Rc<Self>, conn: ConnId) {
         let Some(connection) = self.connections.borrow_mut().remove(&conn) else { return };
         if let Some(node) = self.node_core(connection.core) {
@@ -194,9 +195,9 @@ impl NodeTransport {
         let connection = self.connections.borrow().get(&conn).map(|c| (c.core, c.last_inbound));
         let Some((core, last_inbound)) = connection else { return };
         let delay =
-            last_inbound.since(self.env.now()).max(self.stall_left(core).unwrap_or_default());
+            last_inbound.since(self.env.now()).max(self.remaining_stall(core).unwrap_or_default());
         let this = Rc::clone(self);
-        self.env.after(delay, move || match this.stall_left(core) {
+        self.env.after(delay, move || match this.remaining_stall(core) {
             Some(_) => this.hang_up(conn),
             None => this.disconnect(conn),
         });

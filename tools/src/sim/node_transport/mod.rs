@@ -28,7 +28,7 @@ struct CoreSlot {
     /// Messages that arrived before the core was attached.
     undelivered: Vec<CoreMessage>,
     is_pump_scheduled: bool,
-    /// The core makes no progress before this time.
+    /// End of the core's current or last stall.
     stalled_until: Nanos,
 }
 
@@ -41,18 +41,18 @@ pub struct NodeTransport {
     control_core: CoreId,
     cores: RefCell<Vec<CoreSlot>>,
     pub(super) connections: RefCell<BTreeMap<ConnId, Connection>>,
-    /// Arrival time of the last message per pair of cores; keeps messages in order.
+    /// Arrival time of the last message per pair of cores, so that messages arrive in order.
     last_message: RefCell<BTreeMap<(CoreId, CoreId), Nanos>>,
     next_conn: Cell<u64>,
     log: RefCell<Vec<String>>,
     /// The network between nodes and this node's index in it; `None` for a standalone node.
     pub(super) peer_network: Option<(Rc<PeerNetwork>, usize)>,
     node_id: Cell<Option<NodeId>>,
-    /// Pending [`NodeTransport::probe`] calls by RPC id.
+    /// Pending [`NodeTransport::fetch_copy`] calls by RPC id.
     pub(super) probes: RefCell<BTreeMap<u64, tokio::sync::oneshot::Sender<ReplicaResponse>>>,
 }
 
-/// RPC ids from here on belong to [`NodeTransport::probe`]; nodes count from 1.
+/// Lowest RPC id of [`NodeTransport::fetch_copy`]; nodes count from 1.
 pub(super) const FIRST_PROBE_ID: u64 = 1 << 63;
 
 impl NodeTransport {
@@ -104,18 +104,18 @@ impl NodeTransport {
         self.log.borrow_mut().push(format!("{core}: {line}"));
     }
 
-    pub(super) fn new_conn(&self) -> ConnId {
+    pub(super) fn issue_conn_id(&self) -> ConnId {
         ConnId(self.next_conn.replace(self.next_conn.get() + 1))
     }
 
-    fn below(&self, bound: u64) -> u64 {
+    fn draw_below(&self, bound: u64) -> u64 {
         self.rng.borrow_mut().below(bound)
     }
 
     /// A delay of up to twice the typical one; one in 50 is 40 times longer.
     fn draw_delay(&self, typical_micros: u64) -> Duration {
-        let factor = if self.below(50) == 0 { 40 } else { 1 };
-        Duration::from_nanos(self.below(typical_micros * 2_000) * factor)
+        let factor = if self.draw_below(50) == 0 { 40 } else { 1 };
+        Duration::from_nanos(self.draw_below(typical_micros * 2_000) * factor)
     }
 
     pub(super) fn node_core(&self, core: CoreId) -> Option<NodeCore<SimNodeEnv>> {
@@ -126,8 +126,8 @@ impl NodeTransport {
         self.control_core
     }
 
-    /// Lets a core make no progress for a while, like one that waits for a lock or computes for
-    /// seconds: it handles no message and no connection, and what it sends stays where it is.
+    /// Stalls a core for `duration`, as a lock or a long computation would. Its messages and
+    /// connections wait in both directions.
     pub fn stall_core(&self, core: CoreId, duration: Duration) {
         if let Some(slot) = self.cores.borrow_mut().get_mut(core.index()) {
             slot.stalled_until = self.env.now().after(duration);
@@ -135,7 +135,7 @@ impl NodeTransport {
     }
 
     /// Time until a stalled core continues.
-    pub(super) fn stall_left(&self, core: CoreId) -> Option<Duration> {
+    pub(super) fn remaining_stall(&self, core: CoreId) -> Option<Duration> {
         let until = self.cores.borrow().get(core.index())?.stalled_until;
         let left = until.since(self.env.now());
         (!left.is_zero()).then_some(left)
@@ -150,7 +150,7 @@ impl NodeTransport {
             std::mem::take(&mut slot.undelivered)
         };
         for message in undelivered {
-            node.core_message(message);
+            node.on_core_message(message);
         }
         self.schedule_pump(core);
     }
@@ -200,13 +200,13 @@ impl NodeTransport {
     }
 
     fn deliver_to_core(self: &Rc<Self>, from: CoreId, to: CoreId, message: CoreMessage) {
-        if let Some(left) = self.stall_left(from).max(self.stall_left(to)) {
+        if let Some(left) = self.remaining_stall(from).max(self.remaining_stall(to)) {
             let this = Rc::clone(self);
             return self.env.after(left, move || this.deliver_to_core(from, to, message));
         }
         match self.node_core(to) {
             Some(node) => {
-                node.core_message(message);
+                node.on_core_message(message);
                 self.schedule_pump(to);
             }
             None => {
@@ -217,7 +217,7 @@ impl NodeTransport {
         }
     }
 
-    /// Lets the core's event loop send its output soon.
+    /// Schedules the core's event loop to send its output, typically after 5 µs.
     pub(super) fn schedule_pump(self: &Rc<Self>, core: CoreId) {
         match self.cores.borrow_mut().get_mut(core.index()) {
             Some(slot) if !slot.is_pump_scheduled => slot.is_pump_scheduled = true,
@@ -228,7 +228,7 @@ impl NodeTransport {
     }
 
     fn pump_output(self: &Rc<Self>, core: CoreId) {
-        if let Some(left) = self.stall_left(core) {
+        if let Some(left) = self.remaining_stall(core) {
             let this = Rc::clone(self);
             return self.env.after(left, move || this.pump_output(core));
         }

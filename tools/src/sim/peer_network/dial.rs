@@ -25,21 +25,23 @@ impl PeerNetwork {
         let to = self.hosts.borrow().iter().position(|host| host.address == address);
         let this = Rc::clone(self);
         let caller = Rc::downgrade(network);
-        let reachable = |to: usize| {
-            let cuts = self.cuts.borrow();
-            !cuts.contains(&(from, to)) && !cuts.contains(&(to, from))
-        };
         match to {
-            Some(to) if reachable(to) => {
+            Some(to) if self.can_connect(from, to) => {
                 let delay = self.draw_delay(from, to) + self.draw_delay(to, from);
                 self.env.after(delay, move || this.connect(from, caller, dial_id, to));
             }
             _ => self.env.after(DIAL_TIMEOUT, move || {
                 if let Some(caller) = caller.upgrade() {
-                    caller.dial_failed(dial_id);
+                    caller.on_dial_failed(dial_id);
                 }
             }),
         }
+    }
+
+    /// A TCP handshake needs both directions.
+    fn can_connect(&self, from: usize, to: usize) -> bool {
+        let cuts = self.cuts.borrow();
+        !cuts.contains(&(from, to)) && !cuts.contains(&(to, from))
     }
 
     fn connect(self: &Rc<Self>, from: usize, caller: Weak<NodeTransport>, dial_id: u64, to: usize) {
@@ -47,9 +49,9 @@ impl PeerNetwork {
         let there = self.hosts.borrow().get(to).and_then(|host| host.network.upgrade());
         let pipe = self.next_pipe.replace(self.next_pipe.get() + 1);
         let [near, far] = [0, 1].map(|side| PipeEnd { pipe, side });
-        let Some(there) = there else { return here.dial_failed(dial_id) };
+        let Some(there) = there else { return here.on_dial_failed(dial_id) };
         let Some(far_conn) = there.connect_node(ConnKind::Peer, far) else {
-            return here.dial_failed(dial_id);
+            return here.on_dial_failed(dial_id);
         };
         // If the dialing process has died, its peer sees the connection end.
         let Some(near_conn) = here.connect_node(ConnKind::Dialed(dial_id), near) else {

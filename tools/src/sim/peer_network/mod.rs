@@ -49,10 +49,21 @@ enum Packet {
 /// A connection between two nodes. Arrays are indexed by the side that sends.
 struct Pipe {
     ends: [Endpoint; 2],
-    /// Arrival time of the last packet scheduled per direction; keeps packets in order.
+    /// Arrival time of the last packet scheduled per direction, so that packets arrive in order.
     last_arrival: [Nanos; 2],
     /// Packets that wait until a cut ends or the receiver resumes.
     held: [VecDeque<Packet>; 2],
+}
+
+impl Pipe {
+    fn has_held_packets(&self) -> bool {
+        self.held.iter().any(|held| !held.is_empty())
+    }
+
+    fn is_between(&self, a: usize, b: usize) -> bool {
+        let hosts = [self.ends[0].host, self.ends[1].host];
+        hosts == [a, b] || hosts == [b, a]
+    }
 }
 
 struct Host {
@@ -61,7 +72,7 @@ struct Host {
     network: Weak<NodeTransport>,
 }
 
-/// Samples kept in `PeerNetwork::delays`.
+/// Limits the delay samples of a run to 160 kB.
 const MAX_DELAY_SAMPLES: usize = 20_000;
 
 /// What the network does to all packets.
@@ -119,7 +130,7 @@ impl PeerNetwork {
     }
 
     /// A host's new process starts to listen. Connections of the previous one are reset.
-    pub fn host_up(self: &Rc<Self>, host: usize, env: &SimEnv, network: &Rc<NodeTransport>) {
+    pub fn on_host_up(self: &Rc<Self>, host: usize, env: &SimEnv, network: &Rc<NodeTransport>) {
         self.reset_host(host);
         if let Some(host) = self.hosts.borrow_mut().get_mut(host) {
             host.env = Some(env.clone());
@@ -128,7 +139,7 @@ impl PeerNetwork {
     }
 
     /// A host's process is gone. With `reset` its peers notice; after a power failure they do not.
-    pub fn host_down(self: &Rc<Self>, host: usize, reset: bool) {
+    pub fn on_host_down(self: &Rc<Self>, host: usize, reset: bool) {
         if let Some(host) = self.hosts.borrow_mut().get_mut(host) {
             host.env = None;
             host.network = Weak::new();
@@ -169,8 +180,7 @@ impl PeerNetwork {
         self.conditions.set(conditions);
         let held: Vec<u64> = {
             let pipes = self.pipes.borrow();
-            let holds = |pipe: &Pipe| pipe.held.iter().any(|held| !held.is_empty());
-            pipes.iter().filter(|(_, pipe)| holds(pipe)).map(|(id, _)| *id).collect()
+            pipes.iter().filter(|(_, pipe)| pipe.has_held_packets()).map(|(id, _)| *id).collect()
         };
         for pipe in held {
             if self.rng.borrow_mut().below(3) == 0 {
@@ -181,11 +191,7 @@ impl PeerNetwork {
     }
 
     pub fn reset_between(self: &Rc<Self>, a: usize, b: usize) {
-        let between = |pipe: &Pipe| {
-            let hosts = [pipe.ends[0].host, pipe.ends[1].host];
-            hosts == [a, b] || hosts == [b, a]
-        };
-        self.reset_matching(between);
+        self.reset_matching(|pipe| pipe.is_between(a, b));
     }
 
     fn reset_host(self: &Rc<Self>, host: usize) {
@@ -221,13 +227,13 @@ impl PeerNetwork {
             pipes.keys().flat_map(sides).collect()
         };
         for from in ends {
-            while let Some(packet) = self.next_held(from) {
+            while let Some(packet) = self.take_held_packet(from) {
                 self.deliver(from, packet);
             }
         }
     }
 
-    fn next_held(&self, from: PipeEnd) -> Option<Packet> {
+    fn take_held_packet(&self, from: PipeEnd) -> Option<Packet> {
         if self.is_blocked(from)? {
             return None;
         }

@@ -19,8 +19,7 @@ use super::client::{Client, Replies, Reply};
 use super::model::{Model, WriteMode};
 use super::node_transport::NodeTransport;
 
-/// Prefix of all keys.
-const PREFIX: &[u8] = b"sim/";
+const KEY_PREFIX: &[u8] = b"sim/";
 
 /// Bound on the siblings of a blindly written key, below the node's limit, so that no write is
 /// refused.
@@ -33,7 +32,7 @@ pub struct Workload {
     rng: RefCell<Rng>,
     is_stopping: Cell<bool>,
     running: Cell<usize>,
-    /// Acknowledged writes.
+    /// Writes that this process has acknowledged, summed over all workers.
     pub acknowledged: Cell<u64>,
 }
 
@@ -49,11 +48,15 @@ struct PendingWrite {
 
 impl PendingWrite {
     fn request(&self) -> Request<'_> {
-        write_request(&self.key, &self.context, self.value.as_deref())
+        build_write_request(&self.key, &self.context, self.value.as_deref())
     }
 }
 
-fn write_request<'a>(key: &'a [u8], context: &'a [u8], value: Option<&'a [u8]>) -> Request<'a> {
+fn build_write_request<'a>(
+    key: &'a [u8],
+    context: &'a [u8],
+    value: Option<&'a [u8]>,
+) -> Request<'a> {
     match value {
         Some(value) => Request::Put(PutBody { key, context, value }),
         None => Request::Delete(DeleteBody { key, context }),
@@ -76,13 +79,13 @@ impl Workload {
     /// Starts one to four workers with their own keys, and in a third of all runs a client that
     /// sends garbage.
     pub fn start(self: &Rc<Self>) {
-        let workers = 1 + self.below(4);
+        let workers = 1 + self.draw_below(4);
         for worker in 0..workers {
             let keys = self.add_keys(worker);
             let this = Rc::clone(self);
             self.spawn(async move { this.run_worker(keys).await });
         }
-        if self.below(3) == 0 {
+        if self.draw_below(3) == 0 {
             let this = Rc::clone(self);
             self.spawn(async move { this.send_garbage().await });
         }
@@ -105,21 +108,21 @@ impl Workload {
         });
     }
 
-    fn below(&self, bound: u64) -> u64 {
+    fn draw_below(&self, bound: u64) -> u64 {
         self.rng.borrow_mut().below(bound)
     }
 
-    fn index(&self, len: usize) -> usize {
+    fn draw_index(&self, len: usize) -> usize {
         self.rng.borrow_mut().index(len)
     }
 
     async fn pause(&self, max_micros: u64) {
-        let pause = Duration::from_micros(self.below(max_micros));
+        let pause = Duration::from_micros(self.draw_below(max_micros));
         self.network.env().sleep(pause).await;
     }
 
     fn add_keys(&self, worker: u64) -> Vec<Vec<u8>> {
-        let count = 2 + self.below(12);
+        let count = 2 + self.draw_below(12);
         let mut model = self.model.borrow_mut();
         (0..count)
             .map(|number| {
@@ -135,13 +138,13 @@ impl Workload {
     /// Connects to a random or to any core. `None`: the connection broke.
     pub async fn connect(&self) -> Option<Rc<Client>> {
         let client = Client::connect(&self.network);
-        let core = match self.below(3) {
+        let core = match self.draw_below(3) {
             0 => CoreId::ANY,
-            _ => {
-                CoreId(u16::try_from(self.below(u64::from(self.network.data_cores()))).unwrap_or(0))
-            }
+            _ => CoreId(
+                u16::try_from(self.draw_below(u64::from(self.network.data_cores()))).unwrap_or(0),
+            ),
         };
-        client.hello(core).await?;
+        client.send_hello(core).await?;
         Some(client)
     }
 
@@ -157,16 +160,16 @@ impl Workload {
     async fn run_worker(self: Rc<Self>, keys: Vec<Vec<u8>>) {
         let mut client = self.reconnect().await;
         while !self.is_stopping.get() {
-            if self.below(60) == 0 || !client.is_open() {
+            if self.draw_below(60) == 0 || !client.is_open() {
                 client.disconnect();
                 client = self.reconnect().await;
             }
-            match self.below(12) {
-                0 => self.check_many(&client, &keys).await,
+            match self.draw_below(12) {
+                0 => self.check_multi_get(&client, &keys).await,
                 1 => self.check_list(&client).await,
                 2 => self.check_other_requests(&client, &keys).await,
                 3..=5 => {
-                    let key = keys[self.index(keys.len())].clone();
+                    let key = keys[self.draw_index(keys.len())].clone();
                     self.check_key(&client, &key).await;
                 }
                 _ => self.write_keys(&mut client, &keys).await,
@@ -178,10 +181,10 @@ impl Workload {
     /// Writes several keys at once and waits for each response.
     async fn write_keys(&self, client: &mut Rc<Client>, keys: &[Vec<u8>]) {
         let chosen: BTreeSet<usize> =
-            (0..1 + self.below(6)).map(|_| self.index(keys.len())).collect();
+            (0..1 + self.draw_below(6)).map(|_| self.draw_index(keys.len())).collect();
         let sent: Vec<PendingWrite> =
             chosen.into_iter().filter_map(|at| self.send_write(client, &keys[at])).collect();
-        if self.below(40) == 0 {
+        if self.draw_below(40) == 0 {
             self.pause(300).await;
             client.disconnect();
         }
@@ -192,15 +195,15 @@ impl Workload {
 
     fn send_write(&self, client: &Client, key: &[u8]) -> Option<PendingWrite> {
         let mut model = self.model.borrow_mut();
-        let number = model.next_attempt();
+        let number = model.issue_attempt_id();
         let key_model = model.key(key);
         let mode = key_model.mode;
         let context = key_model.context.clone();
         if mode == WriteMode::Blind && key_model.attempt_count() >= MAX_BLIND_WRITES {
             return None;
         }
-        let is_durable = self.below(2) == 0;
-        let deletes = mode != WriteMode::Blind && self.below(5) == 0;
+        let is_durable = self.draw_below(2) == 0;
+        let deletes = mode != WriteMode::Blind && self.draw_below(5) == 0;
         let value = (!deletes).then(|| self.draw_value(number));
         key_model.record_attempt(number, value.clone(), is_durable);
         let mut header = RequestHeader::new(if deletes { Op::Delete } else { Op::Put }, 0);
@@ -212,16 +215,16 @@ impl Workload {
         let context = if mode == WriteMode::Context { context } else { Vec::new() };
         let mut token = [0; TOKEN_BYTES];
         token[..8].copy_from_slice(&number.to_le_bytes());
-        let request = write_request(key, &context, value.as_deref());
+        let request = build_write_request(key, &context, value.as_deref());
         let replies = client.send(&request, &header, Some(&token));
         Some(PendingWrite { key: key.to_vec(), number, value, context, header, token, replies })
     }
 
     fn draw_value(&self, number: u64) -> Vec<u8> {
-        let most = if self.below(20) == 0 { 5_000 } else { 200 };
+        let most = if self.draw_below(20) == 0 { 5_000 } else { 200 };
         let mut value = format!("{number}:").into_bytes();
         let start = value.len();
-        value.resize(start + self.index(most), 0);
+        value.resize(start + self.draw_index(most), 0);
         Rng::new(number).fill(&mut value[start..]);
         value
     }
@@ -233,7 +236,7 @@ impl Workload {
             if let Some(reply) = pending.replies.recv().await {
                 return self.record_response(&pending, &reply);
             }
-            if self.below(3) == 0 {
+            if self.draw_below(3) == 0 {
                 return; // in doubt
             }
             if !client.is_open() {
@@ -254,7 +257,7 @@ impl Workload {
                 self.acknowledged.set(self.acknowledged.get() + 1);
                 match PutReply::decode(&reply.body) {
                     Ok(written) => key.context = written.context.to_vec(),
-                    Err(error) => panic!("reply to a write: {error}"),
+                    Err(error) => panic!("cannot decode the reply to a write: {error}"),
                 }
             }
             Status::Error(code) if code.possibly_applied() => {}
@@ -274,11 +277,11 @@ impl Workload {
             let mut bytes = Vec::new();
             let request = Request::Get { key: b"sim/vandal" };
             request.encode(&RequestHeader::new(Op::Get, 0), None, &mut bytes);
-            match self.below(3) {
-                0 => bytes.truncate(self.index(bytes.len())),
+            match self.draw_below(3) {
+                0 => bytes.truncate(self.draw_index(bytes.len())),
                 1 => {
-                    let at = self.index(bytes.len());
-                    bytes[at] ^= 1 << self.below(8);
+                    let at = self.draw_index(bytes.len());
+                    bytes[at] ^= 1 << self.draw_below(8);
                 }
                 _ => self.rng.borrow_mut().fill(&mut bytes),
             }

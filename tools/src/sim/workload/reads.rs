@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use coronet_net::codec::{GetReply, KeyListBuf, ListBody, ListPage, MultiGetResults, Request};
 use coronet_net::{Op, RequestHeader, Status};
 
-use super::{PREFIX, Workload};
+use super::{KEY_PREFIX, Workload};
 use crate::sim::client::{Client, Reply};
 use crate::sim::model::WriteMode;
 
@@ -13,20 +13,20 @@ impl Workload {
     pub async fn check_key(&self, client: &Client, key: &[u8]) {
         let header = RequestHeader::new(Op::Get, 0);
         if let Some(reply) = client.call(&Request::Get { key }, &header, None).await
-            && let Some((shown, context)) = decode_versions(&reply)
+            && let Some((shown, context)) = decode_siblings(&reply)
         {
             let mut model = self.model.borrow_mut();
             let key_model = model.key(key);
             key_model.check(key, &shown);
-            if self.below(2) == 0 && key_model.mode == WriteMode::Context {
+            if self.draw_below(2) == 0 && key_model.mode == WriteMode::Context {
                 key_model.context = context;
             }
         }
     }
 
-    pub(super) async fn check_many(&self, client: &Client, keys: &[Vec<u8>]) {
+    pub(super) async fn check_multi_get(&self, client: &Client, keys: &[Vec<u8>]) {
         let mut list = KeyListBuf::new();
-        assert!(keys.iter().all(|key| list.push(key)), "few keys fit in a list");
+        assert!(keys.iter().all(|key| list.push(key)), "{} keys exceed one multi-get", keys.len());
         let header = RequestHeader::new(Op::MultiGet, 0);
         let mut replies = client.send(&Request::MultiGet(list.as_list()), &header, None);
         let mut seen = BTreeSet::new();
@@ -40,23 +40,23 @@ impl Workload {
                 break;
             }
         }
-        assert_eq!(seen.len(), keys.len(), "keys answered by a multi-get");
+        assert_eq!(seen.len(), keys.len(), "keys returned by a multi-get");
     }
 
     fn check_results(&self, keys: &[Vec<u8>], body: &[u8], seen: &mut BTreeSet<u16>) {
         let results = match MultiGetResults::decode(body) {
             Ok(results) => results,
-            Err(error) => panic!("reply to a multi-get: {error}"),
+            Err(error) => panic!("cannot decode the reply to a multi-get: {error}"),
         };
         for entry in results {
             let entry = match entry {
                 Ok(entry) => entry,
-                Err(error) => panic!("result of a multi-get: {error}"),
+                Err(error) => panic!("cannot decode a result of a multi-get: {error}"),
             };
             assert!(seen.insert(entry.index), "key {} is returned twice", entry.index);
             let key = &keys[usize::from(entry.index)];
             match entry.result {
-                Ok(found) => self.model.borrow_mut().key(key).check(key, &values(&found)),
+                Ok(found) => self.model.borrow_mut().key(key).check(key, &collect_values(&found)),
                 Err(code) => assert!(code.is_retryable(), "a key of a multi-get: {code}"),
             }
         }
@@ -68,9 +68,9 @@ impl Workload {
         let mut cursor = Vec::new();
         loop {
             let list = ListBody {
-                page_limit: 1 + u32::try_from(self.below(20)).unwrap_or(0),
-                credit: 1 + u16::try_from(self.below(4)).unwrap_or(0),
-                prefix: PREFIX,
+                page_limit: 1 + u32::try_from(self.draw_below(20)).unwrap_or(0),
+                credit: 1 + u16::try_from(self.draw_below(4)).unwrap_or(0),
+                prefix: KEY_PREFIX,
                 cursor: &cursor,
             };
             let mut replies =
@@ -82,11 +82,11 @@ impl Workload {
                 }
                 let page = match ListPage::decode(&reply.body) {
                     Ok(page) => page,
-                    Err(error) => panic!("page of a listing: {error}"),
+                    Err(error) => panic!("cannot decode a page of a listing: {error}"),
                 };
                 for entry in page.entries() {
                     let name = String::from_utf8_lossy(entry.key).into_owned();
-                    assert!(entry.key.starts_with(PREFIX), "{name} does not have the prefix");
+                    assert!(entry.key.starts_with(KEY_PREFIX), "{name} does not have the prefix");
                     assert!(entry.siblings > 0, "{name} is listed without a sibling");
                     assert!(found.insert(entry.key.to_vec()), "{name} is listed twice");
                 }
@@ -119,7 +119,7 @@ impl Workload {
     }
 
     pub(super) async fn check_other_requests(&self, client: &Client, keys: &[Vec<u8>]) {
-        let key = &keys[self.index(keys.len())];
+        let key = &keys[self.draw_index(keys.len())];
         let ping = Request::Ping(b"ping");
         for request in [ping, Request::Stats, Request::Route { key }] {
             let header = RequestHeader::new(request.op(), 0);
@@ -146,7 +146,7 @@ impl Workload {
             let header = RequestHeader::new(Op::Get, 0);
             let (shown, context) = loop {
                 let reply = client.call(&Request::Get { key: &key }, &header, None).await;
-                match reply.as_ref().and_then(decode_versions) {
+                match reply.as_ref().and_then(decode_siblings) {
                     Some(decoded) => break decoded,
                     None => assert!(client.is_open(), "an idle connection broke"),
                 }
@@ -177,19 +177,19 @@ fn is_refusal(reply: &Reply) -> bool {
     }
 }
 
-fn values(versions: &GetReply<'_>) -> Vec<Vec<u8>> {
-    let alive = versions.iter().filter(|version| !version.tombstone);
-    alive.map(|version| version.value.to_vec()).collect()
+fn collect_values(siblings: &GetReply<'_>) -> Vec<Vec<u8>> {
+    let alive = siblings.iter().filter(|sibling| !sibling.tombstone);
+    alive.map(|sibling| sibling.value.to_vec()).collect()
 }
 
 /// Values and context in a GET response; `None`: the node refused for now.
-fn decode_versions(reply: &Reply) -> Option<(Vec<Vec<u8>>, Vec<u8>)> {
+fn decode_siblings(reply: &Reply) -> Option<(Vec<Vec<u8>>, Vec<u8>)> {
     if is_refusal(reply) {
         return None;
     }
     match GetReply::decode(&reply.body) {
         Ok(found) => {
-            let shown = values(&found);
+            let shown = collect_values(&found);
             assert_eq!(
                 shown.is_empty(),
                 reply.header.status == Status::NotFound,
@@ -197,6 +197,6 @@ fn decode_versions(reply: &Reply) -> Option<(Vec<Vec<u8>>, Vec<u8>)> {
             );
             Some((shown, found.context().to_vec()))
         }
-        Err(error) => panic!("reply to a GET: {error}"),
+        Err(error) => panic!("cannot decode the reply to a GET: {error}"),
     }
 }

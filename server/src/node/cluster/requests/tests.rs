@@ -47,7 +47,7 @@ fn start_get(requests: &mut Requests, bytes: usize) -> u64 {
 }
 
 #[test]
-fn bytes_of_requests_are_bounded_and_released() {
+fn finished_requests_release_their_bytes() {
     let mut requests = Requests::new();
     let first = start_get(&mut requests, MAX_RUNNING_BYTES - 100);
     assert!(!requests.has_room_for(1), "the client waits for its reply");
@@ -56,12 +56,12 @@ fn bytes_of_requests_are_bounded_and_released() {
     // The response of a replica also counts.
     let response = ReplicaResponse::Copy(Some(vec![0; 60]));
     let input = Input::Response { from: NodeId(1), partition: PartitionId(0), response };
-    requests.handle(first, input, &ThreeReplicas, Nanos(1), &mut Vec::new());
+    requests.handle_input(first, input, &ThreeReplicas, Nanos(1), &mut Vec::new());
     assert!(requests.has_room_for(40) && !requests.has_room_for(41));
     let second = start_get(&mut requests, 40);
     assert!(!requests.has_room_for(1));
-    requests.finish(first);
-    requests.finish(second);
+    requests.finish_request(first);
+    requests.finish_request(second);
     assert!(requests.has_room_for(MAX_RUNNING_BYTES), "a large request is accepted alone");
     assert_eq!((requests.bytes, requests.unanswered_bytes), (0, 0));
     start_get(&mut requests, MAX_UNANSWERED_BYTES - 10);
@@ -77,15 +77,15 @@ fn read_is_busy_if_its_copy_does_not_fit() {
         let response = ReplicaResponse::Copy(Some(vec![0; bytes]));
         let input = Input::Response { from: NodeId(1), partition: PartitionId(0), response };
         let mut effects = Vec::new();
-        requests.handle(small, input, &ThreeReplicas, Nanos(1), &mut effects);
+        requests.handle_input(small, input, &ThreeReplicas, Nanos(1), &mut effects);
         effects
     };
     assert!(!respond(100).contains(&Effect::Done));
     let busy = CoordinationError::Refused(ReplicaError::Busy);
     let reply = Effect::Reply(RequestOutcome::Failed(busy));
     assert_eq!(respond(1), [reply, Effect::Done]);
-    requests.finish(small);
-    requests.finish(large);
+    requests.finish_request(small);
+    requests.finish_request(large);
     assert_eq!(requests.bytes, 0);
 }
 
@@ -93,31 +93,31 @@ fn add_rpc(requests: &mut Requests, node: u128, purpose: RpcPurpose) -> u64 {
     requests.add_rpc(PendingRpc { node: NodeId(node), purpose, sent_at: Nanos(0) })
 }
 
-fn counter(requests: &Requests, name: &str) -> u64 {
+fn read_counter(requests: &Requests, name: &str) -> u64 {
     requests.counters().into_iter().find(|(known, _)| *known == name).unwrap().1
 }
 
 #[test]
-fn unanswered_rpcs_end_with_their_request() {
+fn pending_rpcs_end_with_their_request() {
     let mut requests = Requests::new();
     let me = NodeId(9);
     let id = start_get(&mut requests, 10);
     let purpose = |id| RpcPurpose::Request { id, partition: PartitionId(0) };
     let rpcs = [1, 2].map(|node| add_rpc(&mut requests, node, purpose(id)));
     let before = Nanos(999_000);
-    assert_eq!((requests.due(before), requests.next_tick()), (vec![], Some(1_000)));
-    assert!(requests.accepts_response(rpcs[0], NodeId(1), me));
-    assert!(!requests.accepts_response(rpcs[0], NodeId(2), me), "sent to another node");
+    assert_eq!((requests.find_due_requests(before), requests.next_tick()), (vec![], Some(1_000)));
+    assert!(requests.admit_response(rpcs[0], NodeId(1), me));
+    assert!(!requests.admit_response(rpcs[0], NodeId(2), me), "sent to another node");
     let deadline = Nanos(1_000_000);
     let mut effects = Vec::new();
-    assert_eq!(requests.due(deadline), [id]);
-    requests.handle(id, Input::Tick, &ThreeReplicas, deadline, &mut effects);
+    assert_eq!(requests.find_due_requests(deadline), [id]);
+    requests.handle_input(id, Input::Tick, &ThreeReplicas, deadline, &mut effects);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Done)), "{effects:?}");
-    requests.finish(id);
+    requests.finish_request(id);
     assert_eq!((requests.len(), requests.rpcs.len(), requests.next_tick()), (0, 0, None));
-    assert!(!requests.accepts_response(rpcs[1], NodeId(2), me));
-    assert_eq!(counter(&requests, "rpcs_in_flight"), 0);
-    assert_eq!(counter(&requests, "late_responses"), 2);
+    assert!(!requests.admit_response(rpcs[1], NodeId(2), me));
+    assert_eq!(read_counter(&requests, "rpcs_in_flight"), 0);
+    assert_eq!(read_counter(&requests, "late_responses"), 2);
 }
 
 #[test]

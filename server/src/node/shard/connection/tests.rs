@@ -2,26 +2,26 @@ use coronet_net::front_end::{FrontEndConfig, FrontEndProtocol, ReadContext};
 
 use super::*;
 
-fn at(seconds: u64) -> Nanos {
+fn from_seconds(seconds: u64) -> Nanos {
     Nanos(seconds * 1_000_000_000)
 }
 
 #[test]
-fn only_the_client_can_time_out() {
+fn connection_times_out_only_while_it_waits_for_the_client() {
     let limits = Limits { idle_timeout: Duration::from_secs(60), ..Limits::default() };
-    let mut conn = Connection::new(at(0));
-    assert_eq!(conn.timed_out(&limits, at(9)), None);
-    assert_eq!(conn.timed_out(&limits, at(10)), Some(Timeout::Hello));
+    let mut conn = Connection::new(from_seconds(0));
+    assert_eq!(conn.check_timeouts(&limits, from_seconds(9)), None);
+    assert_eq!(conn.check_timeouts(&limits, from_seconds(10)), Some(Timeout::Hello));
     conn.has_greeted = true;
-    conn.record_partial_frame(true, false, at(10));
-    conn.record_partial_frame(true, false, at(39));
-    assert_eq!(conn.timed_out(&limits, at(39)), None);
-    assert_eq!(conn.timed_out(&limits, at(40)), Some(Timeout::PartialFrame));
-    conn.record_partial_frame(false, false, at(40));
+    conn.record_partial_frame(true, false, from_seconds(10));
+    conn.record_partial_frame(true, false, from_seconds(39));
+    assert_eq!(conn.check_timeouts(&limits, from_seconds(39)), None);
+    assert_eq!(conn.check_timeouts(&limits, from_seconds(40)), Some(Timeout::PartialFrame));
+    conn.record_partial_frame(false, false, from_seconds(40));
     conn.start_request(10);
-    assert_eq!(conn.timed_out(&limits, at(100)), None);
+    assert_eq!(conn.check_timeouts(&limits, from_seconds(100)), None);
     conn.finish_request(10);
-    assert_eq!(conn.timed_out(&limits, at(100)), Some(Timeout::Idle));
+    assert_eq!(conn.check_timeouts(&limits, from_seconds(100)), Some(Timeout::Idle));
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn each_limit_pauses_input_until_there_is_room() {
         max_output_bytes: 10,
         ..Limits::default()
     };
-    let mut conn = Connection::new(at(0));
+    let mut conn = Connection::new(from_seconds(0));
     assert!(!conn.report_pause(&limits));
     conn.start_request(1);
     conn.start_request(1);
@@ -58,7 +58,7 @@ fn replies_that_wait_for_earlier_ones_take_room() {
     let context = ReadContext { now: 0, writes_are_ordered: true };
     let requests = b"GET /kv/a HTTP/1.1\r\n\r\nGET /unknown HTTP/1.1\r\n\r\n";
     assert_eq!(front_end.read_requests(requests, context), requests.len());
-    let mut conn = Connection::with_front_end(at(0), front_end);
+    let mut conn = Connection::with_front_end(from_seconds(0), front_end);
     assert!(!conn.has_output() && conn.output_len() > 100);
     conn.output.extend_from_slice(&[0; 10]);
     let limits = Limits { max_output_bytes: 50, max_in_flight_bytes: 50, ..Limits::default() };
@@ -67,25 +67,25 @@ fn replies_that_wait_for_earlier_ones_take_room() {
 
 #[test]
 fn requests_on_a_busy_connection_count_from_their_own_arrival() {
-    let mut conn = Connection::new(at(0));
+    let mut conn = Connection::new(from_seconds(0));
     for second in 1..60 {
-        conn.record_arrival(at(second));
+        conn.record_arrival(from_seconds(second));
         conn.buffer_input(b"the end of a frame, and the start of the next");
         let input = conn.take_input();
-        conn.return_input(input, 20, at(second));
-        assert_eq!(conn.arrived(), at(second));
+        conn.return_input(input, 20, from_seconds(second));
+        assert_eq!(conn.arrived(), from_seconds(second));
     }
     let input = conn.take_input();
-    conn.return_input(input, 0, at(90));
-    assert_eq!(conn.arrived(), at(59), "nothing was executed");
+    conn.return_input(input, 0, from_seconds(90));
+    assert_eq!(conn.arrived(), from_seconds(59), "nothing was executed");
 }
 
 #[test]
 fn unused_input_is_returned_unless_closing() {
-    let mut conn = Connection::new(at(0));
+    let mut conn = Connection::new(from_seconds(0));
     conn.buffer_input(b"abcdef");
     let input = conn.take_input();
-    conn.return_input(input, 4, at(5));
+    conn.return_input(input, 4, from_seconds(5));
     assert_eq!(conn.take_input(), b"ef");
     conn.is_closing = true;
     conn.buffer_input(b"x");

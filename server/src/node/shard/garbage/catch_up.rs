@@ -1,17 +1,17 @@
 //! Skips cycles that the cluster has run without this node.
 //!
-//! The cluster waits for all of its nodes, so this one is new or its disk went back in time. In the
-//! second case it may hold values whose tombstones are gone.
+//! The cluster waits for all of its nodes, so a node that is behind is new, or its disk went back
+//! in time. In the second case it may hold values whose tombstones are gone.
 
 use coronet_lsm::{Result, ScanOptions, SyncMode};
 use coronet_ring::{Horizon, KeyspaceId, PartitionId};
 
-use super::index::range_of;
+use super::index::build_cycle_range;
 use crate::node::NodeEnv;
 use crate::node::shard::ShardInner;
 
 /// Afterwards the core serves no ghost, even if it restarts: its partitions wait for a rebuild.
-pub(super) async fn skip_to<E: NodeEnv>(shard: &ShardInner<E>, horizon: Horizon) -> Result<()> {
+pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Horizon) -> Result<()> {
     let has_objects = has_objects(shard).await?;
     let topology = shard.replica_sets.borrow().view().topology.clone();
     let is_serving =
@@ -26,13 +26,14 @@ pub(super) async fn skip_to<E: NodeEnv>(shard: &ShardInner<E>, horizon: Horizon)
     shard.delete_hints_before(horizon.stable_point).await?;
     shard.garbage.set_horizon(horizon);
     for partition in shard.garbage.list_partitions().await? {
-        shard.garbage.renew_candidates(range_of(partition, 0..horizon.cycle.0)).await?;
+        shard.garbage.renew_candidates(build_cycle_range(partition, 0..horizon.cycle.0)).await?;
     }
     shard.garbage.commit(PartitionId(partitions.start), SyncMode::Durable).await?;
     if has_objects {
         shard.env.log(
             "the data of this node is older than its last contact with the cluster, as after a \
-         restore; it is rebuilt from the other replicas, and keys deleted since stay deleted",
+         restore; it is rebuilt from the other replicas, and keys deleted since stay deleted; \
+         coronet status shows the progress",
         );
     }
     shard.request_rebuild();

@@ -3,17 +3,16 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm as lsm;
 use coronet_lsm::{Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::collection::garbage::{has_garbage, strip_garbage};
 use coronet_ring::coordinate::message::digest;
 use coronet_ring::{Cycle, Horizon, ObjectRef, PartitionId};
 
-use super::index::{CANDIDATES, Candidate, range_of};
+use super::index::{CANDIDATES, Candidate, build_cycle_range};
 use crate::node::NodeEnv;
 use crate::node::counters::count;
-use crate::node::shard::anti_entropy::stored_sum;
+use crate::node::shard::anti_entropy::compute_stored_sum;
 use crate::node::shard::keyspaces::OpenKeyspace;
 use crate::node::shard::{ShardInner, leftovers};
 
@@ -35,21 +34,21 @@ pub(super) async fn finish_cycle<E: NodeEnv>(
         return Ok(false);
     }
     if let Some(newest) = collectable.filter(|_| !seeded(Bug::GarbageKept)) {
-        match collect_through(shard, newest).await {
+        match collect_cycles(shard, newest).await {
             // Client writes come first; the candidates stay for the next cycle.
-            Ok(()) | Err(lsm::Error::Busy { .. }) => {}
+            Ok(()) | Err(coronet_lsm::Error::Busy { .. }) => {}
             Err(error) => return Err(error),
         }
     }
     // The other replicas rely on the tombstones that this one has, buffered ones included.
     let first = PartitionId(shard.partition_map.range_of(shard.me).start);
     match index.commit(first, SyncMode::Durable).await {
-        Err(lsm::Error::Busy { .. }) => Ok(false),
+        Err(coronet_lsm::Error::Busy { .. }) => Ok(false),
         committed => committed.map(|()| true),
     }
 }
 
-async fn collect_through<E: NodeEnv>(shard: &Rc<ShardInner<E>>, newest: Cycle) -> Result<()> {
+async fn collect_cycles<E: NodeEnv>(shard: &Rc<ShardInner<E>>, newest: Cycle) -> Result<()> {
     let index = &shard.garbage;
     let Horizon { cycle, stable_point } = index.horizon();
     let collected = index.collected.get();
@@ -57,8 +56,10 @@ async fn collect_through<E: NodeEnv>(shard: &Rc<ShardInner<E>>, newest: Cycle) -
     let end = newest.0 + 1;
     for partition in index.list_partitions().await? {
         // A node that was standalone has candidates of cycles that its cluster has not reached.
-        index.renew_candidates(range_of(partition, cycle.0.saturating_add(1)..u64::MAX)).await?;
-        collect_range(shard, partition, range_of(partition, start..end)).await?;
+        index
+            .renew_candidates(build_cycle_range(partition, cycle.0.saturating_add(1)..u64::MAX))
+            .await?;
+        collect_range(shard, partition, build_cycle_range(partition, start..end)).await?;
         shard.env.coop().await;
     }
     index.collected.set(Horizon { cycle: Cycle(end), stable_point });
@@ -78,7 +79,12 @@ pub(in crate::node::shard) async fn reindex_partition<E: NodeEnv>(
             if let Some(object) = ObjectRef::decode(bytes).ok().filter(has_garbage) {
                 let mut batch = WriteBatch::new();
                 let written = object.latest_hlc();
-                shard.garbage.record(&mut batch, (keyspace.id, key), digest(bytes), written);
+                shard.garbage.record_candidate(
+                    &mut batch,
+                    (keyspace.id, key),
+                    digest(bytes),
+                    written,
+                );
                 drop(shard.engine.write(&batch, SyncMode::Buffered)?);
             }
             shard.env.coop().await;
@@ -122,9 +128,13 @@ fn start_candidate<E: NodeEnv>(
     pending: Rc<()>,
 ) -> Result<()> {
     let keyspace = shard.keyspaces.get(candidate.keyspace);
-    let is_replica = |keyspace: &Rc<_>| shard.is_replica(candidate.partition, keyspace);
-    let Some(keyspace) = keyspace.filter(is_replica) else {
-        return shard.engine.write(&delete_candidate(&candidate), SyncMode::Buffered).map(drop);
+    let Some(keyspace) =
+        keyspace.filter(|keyspace| shard.is_replica(candidate.partition, keyspace))
+    else {
+        return shard
+            .engine
+            .write(&build_candidate_deletion(&candidate), SyncMode::Buffered)
+            .map(drop);
     };
     let mut engine_key = Vec::new();
     ShardInner::<E>::write_engine_key(candidate.partition, &candidate.key, &mut engine_key);
@@ -139,11 +149,11 @@ fn start_candidate<E: NodeEnv>(
     Ok(())
 }
 
-fn delete_candidate(candidate: &Candidate) -> WriteBatch {
+fn build_candidate_deletion(candidate: &Candidate) -> WriteBatch {
     let mut batch = WriteBatch::new();
     batch.in_keyspace(CANDIDATES);
     batch.accept_when_full();
-    batch.delete(&candidate.index_key());
+    batch.delete(&candidate.encode_index_key());
     batch
 }
 
@@ -155,16 +165,20 @@ fn collect_object<E: NodeEnv>(
     key: &[u8],
     stored: Option<&[u8]>,
 ) -> Option<Vec<u8>> {
-    let mut batch = delete_candidate(candidate);
-    let is_unchanged = |stored: &&[u8]| digest(stored) == candidate.digest;
+    let mut batch = build_candidate_deletion(candidate);
     let is_bug = seeded(Bug::RewrittenKeyCollected);
-    let Some(stored) = stored.filter(|stored| is_unchanged(stored) || is_bug) else {
+    let Some(stored) = stored.filter(|stored| digest(stored) == candidate.digest || is_bug) else {
         shard.engine.write(&batch, SyncMode::Buffered).map(drop).ok()?;
         return None;
     };
     let object = ObjectRef::decode(stored).ok()?;
     let stripped = strip_garbage(&object).ok()?.filter(|_| !is_bug).unwrap_or_default();
-    shard.stage_object(&mut batch, keyspace, (key, &stripped), stored_sum(key, Some(stored)));
+    shard.stage_object(
+        &mut batch,
+        keyspace,
+        (key, &stripped),
+        compute_stored_sum(key, Some(stored)),
+    );
     keyspace.tree.write(&batch, SyncMode::Buffered).map(drop).ok()?;
     shard.garbage.forget_dots(object.context().highest(shard.actor.get()));
     mark(Mark::GarbageCollected);

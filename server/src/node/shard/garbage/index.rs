@@ -8,7 +8,6 @@
 use std::cell::Cell;
 use std::ops::Range;
 
-use coronet_lsm as lsm;
 use coronet_lsm::{
     Engine, Keyspace, KeyspaceOptions, Result, ScanOptions, ScanRange, SyncMode, WriteBatch,
 };
@@ -18,9 +17,9 @@ use coronet_ring::{Cycle, Hlc, Horizon, KeyspaceId, PartitionId};
 
 use crate::node::NodeEnv;
 
-pub(in crate::node::shard) const CANDIDATES: lsm::KeyspaceId = lsm::KeyspaceId(3);
-/// A page of candidates ends once their keys and values reach this size: about 300 short keys.
-const PAGE_BYTES: usize = 16 << 10;
+pub(in crate::node::shard) const CANDIDATES: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(3);
+/// A page of candidates ends once their keys and values reach 16 KiB: about 300 short keys.
+const MAX_PAGE_BYTES: usize = 16 << 10;
 
 /// An object that had garbage when it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,8 +33,8 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    pub(super) fn index_key(&self) -> Vec<u8> {
-        let prefix = cycle_prefix(self.partition, self.cycle);
+    pub(super) fn encode_index_key(&self) -> Vec<u8> {
+        let prefix = encode_cycle_prefix(self.partition, self.cycle);
         [&prefix[..], &self.keyspace.0.to_be_bytes(), &self.key].concat()
     }
 
@@ -53,14 +52,14 @@ impl Candidate {
     }
 }
 
-fn cycle_prefix(partition: PartitionId, cycle: Cycle) -> Vec<u8> {
+fn encode_cycle_prefix(partition: PartitionId, cycle: Cycle) -> Vec<u8> {
     [&partition.0.to_be_bytes()[..], &cycle.0.to_be_bytes()].concat()
 }
 
 /// The index keys of a partition's candidates of some cycles.
-pub(super) fn range_of(partition: PartitionId, cycles: Range<u64>) -> ScanRange {
-    let start = cycle_prefix(partition, Cycle(cycles.start));
-    ScanRange { start, end: Some(cycle_prefix(partition, Cycle(cycles.end))) }
+pub(super) fn build_cycle_range(partition: PartitionId, cycles: Range<u64>) -> ScanRange {
+    let start = encode_cycle_prefix(partition, Cycle(cycles.start));
+    ScanRange { start, end: Some(encode_cycle_prefix(partition, Cycle(cycles.end))) }
 }
 
 pub(in crate::node::shard) struct GarbageIndex<E: NodeEnv> {
@@ -90,7 +89,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
         };
         match index.load_forgotten_counter().await {
             // Without the counter, an old context costs a needless new incarnation.
-            Ok(()) | Err(lsm::Error::Corruption { .. }) => Ok(index),
+            Ok(()) | Err(coronet_lsm::Error::Corruption { .. }) => Ok(index),
             Err(error) => Err(error),
         }
     }
@@ -136,8 +135,8 @@ impl<E: NodeEnv> GarbageIndex<E> {
         self.last_garbage.get()
     }
 
-    /// Whether an own dot may lack a trace because its object was collected.
-    pub fn may_have_forgotten(&self, counter: u64) -> bool {
+    /// Whether a dot of this node may be missing because its object was collected.
+    pub fn can_have_forgotten(&self, counter: u64) -> bool {
         counter <= self.forgotten_counter.get()
     }
 
@@ -156,7 +155,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
     }
 
     /// Adds a candidate of the present cycle to the batch that stores its object.
-    pub fn record(
+    pub fn record_candidate(
         &self,
         batch: &mut WriteBatch,
         (keyspace, engine_key): (KeyspaceId, &[u8]),
@@ -174,7 +173,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
         self.last_garbage.set(candidate.cycle);
         let value = [candidate.digest, candidate.written.0].map(u64::to_le_bytes);
         batch.in_keyspace(CANDIDATES);
-        batch.put(&candidate.index_key(), value.as_flattened());
+        batch.put(&candidate.encode_index_key(), value.as_flattened());
     }
 
     /// Reads the first candidates of a range and removes them from the range; `None` at its end.
@@ -182,13 +181,13 @@ impl<E: NodeEnv> GarbageIndex<E> {
         let mut scan = self.tree.scan(range.clone()).await?;
         let mut page = Vec::new();
         let mut bytes = 0;
-        while bytes < PAGE_BYTES
+        while bytes < MAX_PAGE_BYTES
             && let Some((key, value)) = scan.next().await?
         {
             bytes += key.len() + value.len();
             page.extend(Candidate::decode(&key, &value));
             range.start = key;
-            range.start.push(0); // the smallest key after it
+            range.start.push(0); // the smallest greater key
         }
         Ok((bytes > 0).then_some(page))
     }
@@ -200,7 +199,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
             batch.in_keyspace(CANDIDATES);
             batch.accept_when_full();
             for candidate in page {
-                batch.delete(&candidate.index_key());
+                batch.delete(&candidate.encode_index_key());
                 let cycle = self.horizon().cycle;
                 self.put_candidate(&mut batch, &Candidate { cycle, ..candidate });
             }
@@ -217,10 +216,11 @@ impl<E: NodeEnv> GarbageIndex<E> {
         cycle: Cycle,
         after: Option<Vec<u8>>,
     ) -> Result<LeafKeysPage> {
-        let prefix = [cycle_prefix(partition, cycle), keyspace.0.to_be_bytes().to_vec()].concat();
+        let prefix =
+            [encode_cycle_prefix(partition, cycle), keyspace.0.to_be_bytes().to_vec()].concat();
         let mut range = ScanRange::prefix(&prefix);
         if let Some(after) = after {
-            range.start.extend(after.into_iter().chain([0])); // the smallest key after it
+            range.start.extend(after.into_iter().chain([0])); // the smallest greater key
         }
         let page = self.read_page(&mut range).await?.unwrap_or_default();
         let next = page.last().map(|last| last.key.clone());

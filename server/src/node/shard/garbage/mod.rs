@@ -1,9 +1,9 @@
 //! A data core's part in garbage collection; `coronet_ring::collection` has the rules.
 //!
 //! A write that leaves garbage records a *candidate* in the same batch ([`index`]), so collecting
-//! costs in proportion to the deletions, not to the data. Once per cycle the control core has this
-//! core delete its fallback copies and collect the candidates that are old enough ([`collector`]).
-//! A node that has missed cycles first stops trusting its data ([`catch_up`]).
+//! costs in proportion to the deletions, not to the data. Once per cycle the control core sends a
+//! task, and this core deletes its fallback copies and collects the candidates that are old enough
+//! ([`collector`]). A node that has missed cycles first stops trusting its data ([`catch_up`]).
 //!
 //! Invariant: an object is collected only if its bytes are still those of its candidate.
 
@@ -29,7 +29,7 @@ pub(super) fn start_task<E: NodeEnv>(shard: &Rc<ShardInner<E>>, task: Collection
         let result = match task {
             _ if shard.is_draining.get() || shard.keyspaces.is_applying() => Ok(false),
             CollectionTask::CatchUp(horizon) => {
-                catch_up::skip_to(&shard, horizon).await.map(|()| true)
+                catch_up::skip_cycles(&shard, horizon).await.map(|()| true)
             }
             CollectionTask::FinishCycle { collectable } => {
                 collector::finish_cycle(&shard, collectable).await
@@ -39,7 +39,7 @@ pub(super) fn start_task<E: NodeEnv>(shard: &Rc<ShardInner<E>>, task: Collection
             && !shard.is_draining.get()
         {
             shard.env.log(&format!(
-                "cannot collect garbage: {error}; retrying, until then all nodes keep their \
+                "cannot collect garbage: {error}; retrying; until then all nodes retain their \
                  tombstones; check the disk"
             ));
         }

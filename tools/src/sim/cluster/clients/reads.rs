@@ -6,10 +6,10 @@ use std::rc::Rc;
 use coronet_lsm::env::{Env, Nanos};
 use coronet_net::{Consistency, Quorum};
 
-use super::{ClientState, Clients, HeldContext, PREFIX};
+use super::{ClientState, Clients, HeldContext, KEY_PREFIX};
 use crate::sim::Client;
 use crate::sim::cluster::availability::{Ending, MajorityRequest};
-use crate::sim::cluster::history::{KeyStyle, ReadResult, name, number_of};
+use crate::sim::cluster::history::{KeyStyle, ReadResult, format_key, parse_write_id};
 use crate::sim::cluster::requests::{self, GetResult, RESPONSE_TIMEOUT, with_timeout};
 use crate::sim::cluster::world::PARTITIONS;
 use crate::sim::cluster::{describe, reply_checks};
@@ -20,11 +20,14 @@ impl Clients {
         let history = self.history.borrow();
         if history.style(key) == KeyStyle::Register {
             let monotonic = history.has_monotonic_reads;
-            return (Quorum::MAJORITY, Consistency { monotonic, ..requests::strict() });
+            return (
+                Quorum::MAJORITY,
+                Consistency { monotonic, ..requests::build_strict_consistency() },
+            );
         }
-        let lww = history.requests_last_write(key);
+        let lww = history.is_last_write_requested(key);
         let mode = self.draw_mode();
-        let monotonic = self.below(8) == 0;
+        let monotonic = self.draw_below(8) == 0;
         (self.draw_quorum(), Consistency { mode, monotonic, lww, ..Consistency::default() })
     }
 
@@ -43,22 +46,26 @@ impl Clients {
         self.check_read_availability(client, (r, monotonic), since, &found);
         self.record_operation(state, since, || match &found {
             Ok(found) => {
-                let ids: Vec<_> = found.values.iter().map(|value| number_of(value)).collect();
+                let ids: Vec<_> = found.values.iter().map(|value| parse_write_id(value)).collect();
                 let count = found.responses;
-                let r = describe::quorum(r);
-                format!("read {} with R={r} {mode:?}: {ids:?} from {count}", name(key))
+                let r = describe::format_quorum(r);
+                format!("read {} with R={r} {mode:?}: {ids:?} from {count}", format_key(key))
             }
             Err(ending) => {
-                format!("read {} with R={} {mode:?}: {ending:?}", name(key), describe::quorum(r))
+                format!(
+                    "read {} with R={} {mode:?}: {ending:?}",
+                    format_key(key),
+                    describe::format_quorum(r)
+                )
             }
         });
         let GetResult { values, context, responses, is_sloppy, is_hedged } = found.ok()?;
         let mut history = self.history.borrow_mut();
         reply_checks::check_quorum(&mut history, key, "read", (r, mode), (responses, is_sloppy));
-        let ids = history.identify(key, &values);
+        let ids = history.identify_writes(key, &values);
         let replicas = history.replicas;
-        // With this many copies, a second read of the same quorum overlaps one of them.
-        let overlap = (replicas + 1).saturating_sub(reply_checks::quorum_size(r, replicas));
+        // With N - R + 1 copies, a second read of the same quorum overlaps one of them.
+        let overlap = (replicas + 1).saturating_sub(reply_checks::resolve_quorum(r, replicas));
         let copies = if monotonic && !is_sloppy { overlap } else { 1 };
         let by = client.node_id();
         let until = self.env.now();
@@ -66,7 +73,7 @@ impl Clients {
         history.check_read(key, &result);
         history.check_session(&mut state.session, key, &result);
         let ids = result.ids;
-        let seen = ids.iter().flat_map(|id| history.causal_past(*id)).collect();
+        let seen = ids.iter().flat_map(|id| history.collect_causal_past(*id)).collect();
         Some((HeldContext { bytes: context, seen }, values))
     }
 
@@ -79,7 +86,7 @@ impl Clients {
     ) {
         let mut history = self.history.borrow_mut();
         let replicas = history.replicas;
-        let r = reply_checks::quorum_size(r, replicas);
+        let r = reply_checks::resolve_quorum(r, replicas);
         // A monotonic read stores its result on enough replicas to overlap a later read.
         let copies = if monotonic { replicas + 1 - r.min(replicas) } else { 1 };
         if r.max(copies) <= replicas / 2 + 1 {
@@ -93,12 +100,12 @@ impl Clients {
     pub(super) async fn probe_replica(&self, key: &[u8]) {
         let network = {
             let directory = self.directory.borrow();
-            let at = self.index(directory.len());
+            let at = self.draw_index(directory.len());
             directory.get(at).and_then(Option::as_ref).map(Rc::clone)
         };
         let Some(network) = network else { return };
         let keyspace = self.history.borrow().rules(key).keyspace;
-        let probe = network.probe(PARTITIONS, keyspace, key);
+        let probe = network.fetch_copy(PARTITIONS, keyspace, key);
         let copy = with_timeout(&self.env, RESPONSE_TIMEOUT, probe).await;
         if let Some(Some(Some(copy))) = copy {
             self.history.borrow_mut().check_dots(key, &copy);
@@ -108,14 +115,14 @@ impl Clients {
     /// Lists the keyspace of a key.
     pub(super) async fn list(&self, client: &Client, key: &[u8]) {
         let keyspace = self.history.borrow().rules(key).keyspace;
-        if let Some(keys) = requests::list(&self.env, client, keyspace, PREFIX).await {
+        if let Some(keys) = requests::list_keys(&self.env, client, keyspace, KEY_PREFIX).await {
             let distinct: BTreeSet<_> = keys.iter().collect();
             let mut history = self.history.borrow_mut();
             if distinct.len() != keys.len() {
-                history.violation(PREFIX, "listing: a key is returned twice");
+                history.report_violation(KEY_PREFIX, "listing: a key is returned twice");
             }
             for key in distinct.into_iter().filter(|key| !self.keys.contains(*key)) {
-                history.violation(key, "listing: the key was never written");
+                history.report_violation(key, "listing: the key was never written");
             }
         }
     }

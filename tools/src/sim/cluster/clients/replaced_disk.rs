@@ -8,7 +8,7 @@ use coronet_net::Quorum;
 
 use super::Clients;
 use crate::sim::cluster::history::{KeyStyle, ReadResult};
-use crate::sim::cluster::requests::{self, connect, strict};
+use crate::sim::cluster::requests::{self, build_strict_consistency, connect};
 use crate::sim::{Client, NodeTransport};
 
 /// Longer than the rebuild of a simulated node without further faults.
@@ -30,19 +30,24 @@ impl Clients {
         let keys = self.history.borrow().keys();
         for key in &keys {
             let rules = self.history.borrow().rules(key);
-            // The other styles are checked only under their own read options.
+            // Registers and last-write-wins keys are checked only under their own read options.
             if !matches!(rules.style, KeyStyle::Siblings | KeyStyle::Cart) {
                 continue;
             }
             let since = self.env.now();
-            let found =
-                requests::get(&self.env, client, (rules.keyspace, key), Quorum(1), strict());
+            let found = requests::get(
+                &self.env,
+                client,
+                (rules.keyspace, key),
+                Quorum(1),
+                build_strict_consistency(),
+            );
             let Ok(found) = found.await else { continue };
             let mut history = self.history.borrow_mut();
             let result = ReadResult {
                 since,
                 until: self.env.now(),
-                ids: history.identify(key, &found.values),
+                ids: history.identify_writes(key, &found.values),
                 responses: found.responses,
                 copies: 1,
                 by: client.node_id(),

@@ -9,7 +9,7 @@ use coronet_sim::Rng;
 use super::super::cart;
 use super::{History, KeyStyle, Outcome, ReadResult, StalenessSample, Write, WriteId};
 use crate::sim::checkers::pbs::{self, ReadAfterWrite};
-use crate::sim::checkers::session::{Known, Session};
+use crate::sim::checkers::session::{KnownWrite, Session};
 use crate::sim::checkers::staleness::{Setting, Staleness};
 use crate::sim::checkers::{Kind, Op, linear, regular};
 
@@ -26,32 +26,38 @@ impl History {
         if rules.is_fifo || (rules.style == KeyStyle::Register && self.is_last_write_wins(key)) {
             return;
         }
-        let must_be_visible = |write: &Write| match write.outcome {
-            Outcome::Acknowledged(ack) => {
-                let copies = self.count_witnesses(write, &ack);
-                copies.saturating_add(result.responses) > self.replicas
-                    && ack.at < result.since
-                    && !ack.is_sloppy
-                    && !result.is_sloppy
-                    && ack.is_durable
-                    && !self.may_have_expired(write, result.until)
-            }
-            Outcome::Unknown | Outcome::NotApplied => false,
-        };
         let found = if rules.style == KeyStyle::LastWriteWins {
-            self.find_undone_writes(key, &result.ids, must_be_visible)
+            self.find_undone_writes(key, &result.ids, |write| self.is_owed_to_read(write, result))
         } else {
             let mut found = self.find_false_siblings(key, &result.ids);
-            found.extend(self.find_lost_or_resurrected(key, &result.ids, must_be_visible));
+            found.extend(self.find_lost_or_resurrected(key, &result.ids, |write| {
+                self.is_owed_to_read(write, result)
+            }));
             found
         };
-        if rules.style != KeyStyle::LastWriteWins && !rules.may_lose_values() {
+        if rules.style != KeyStyle::LastWriteWins && !rules.can_lose_values() {
             self.sample_staleness(key, result);
         }
         for what in found {
             let responses = result.responses;
-            self.violation(key, &format!("{what} (read of {responses}: {:?})", result.ids));
+            self.report_violation(key, &format!("{what} (read of {responses}: {:?})", result.ids));
         }
+    }
+
+    /// Whether the write was durable before the read began, and their strict quorums overlap.
+    fn is_owed_to_read(&self, write: &Write, result: &ReadResult) -> bool {
+        let Outcome::Acknowledged(ack) = write.outcome else { return false };
+        self.count_witnesses(write, &ack).saturating_add(result.responses) > self.replicas
+            && ack.at < result.since
+            && !ack.is_sloppy
+            && !result.is_sloppy
+            && ack.is_durable
+            && !self.is_possibly_expired(write, result.until)
+    }
+
+    fn has_process_ended_during(&self, op: &Op) -> bool {
+        let span = op.call..=op.ret.unwrap_or(u64::MAX);
+        self.process_ends.iter().any(|end| span.contains(&end.0))
     }
 
     fn record_register_read(&mut self, key: &[u8], result: &ReadResult) {
@@ -77,14 +83,14 @@ impl History {
             };
             ops.push(Op { call: write.start_time.0, ret, kind: Kind::Write(*id) });
         }
-        for (at, value) in regular::check(&ops) {
+        for (at, value) in regular::find_irregular_reads(&ops) {
             let what = format!("irregular: read {:?} returns {value}", ops[at]);
-            self.violation(key, &what);
+            self.report_violation(key, &what);
         }
         let ops = self.select_linearizable_ops(ops);
         if let linear::Verdict::Violation(unplaced) = linear::check(&ops, MAX_STATES) {
             let unplaced: Vec<_> = unplaced.iter().take(4).map(|at| ops[*at]).collect();
-            self.violation(key, &format!("not linearizable: cannot order {unplaced:?}"));
+            self.report_violation(key, &format!("not linearizable: cannot order {unplaced:?}"));
         }
     }
 
@@ -92,7 +98,7 @@ impl History {
         match self.replicas {
             1 if !self.has_any_process_ended() => ops,
             0 | 1 => Vec::new(),
-            _ if self.has_monotonic_reads => self.remove_unsafe_reads(keep_newest_values(ops)),
+            _ if self.has_monotonic_reads => self.remove_unsafe_reads(retain_newest_values(ops)),
             _ => Vec::new(),
         }
     }
@@ -100,14 +106,9 @@ impl History {
     /// Leaves out reads of values that a crash may have lost: before a write is acknowledged, a
     /// process may return its value, crash and forget it.
     fn remove_unsafe_reads(&self, mut ops: Vec<Op>) -> Vec<Op> {
-        let spans_process_end = |op: &Op| {
-            let call = op.call;
-            let ret = op.ret.unwrap_or(u64::MAX);
-            self.process_ends.iter().any(|end| call <= end.0 && end.0 <= ret)
-        };
         let unsafe_until: BTreeMap<u64, u64> = ops
             .iter()
-            .filter(|op| spans_process_end(op))
+            .filter(|op| self.has_process_ended_during(op))
             .filter_map(|op| match op.kind {
                 Kind::Write(value) => Some((value, op.ret.unwrap_or(u64::MAX))),
                 Kind::Read(_) => None,
@@ -126,30 +127,36 @@ impl History {
             || !self.corrupt_disks.is_empty()
             || self.is_last_write_wins(key)
         {
-            return session.forget();
+            return session.clear();
         }
-        if result.is_sloppy || self.rules(key).may_lose_values() {
+        if result.is_sloppy || self.rules(key).can_lose_values() {
             return;
         }
-        let is_covered = |id| self.may_be_superseded(id);
         let read = (result.responses, self.replicas);
-        let missed = session.missed(key, read, is_covered, |id| result.ids.contains(&id));
+        let missed = session.find_missed_writes(
+            key,
+            read,
+            |id| self.is_possibly_superseded(id),
+            |id| result.ids.contains(&id),
+        );
         for id in missed {
-            self.violation(key, &format!("session: its client knew {id} (read: {result:?})"));
+            self.report_violation(
+                key,
+                &format!("session: its client knew {id} (read: {result:?})"),
+            );
         }
-        result
-            .ids
-            .iter()
-            .for_each(|id| session.learn(key, Known { id: *id, copies: result.copies }));
+        result.ids.iter().for_each(|id| {
+            session.record_write(key, KnownWrite { id: *id, copies: result.copies })
+        });
     }
 
     /// Checks that the final siblings of a cart contain each acknowledged item.
-    pub fn check_cart(&mut self, key: &[u8], versions: &[Vec<u8>]) {
+    pub fn check_cart(&mut self, key: &[u8], siblings: &[Vec<u8>]) {
         let stored = self.writes_of(key).filter(|(_, write)| self.is_stored(write));
         let sure: Vec<WriteId> = stored.map(|(id, _)| *id).collect();
-        let missing = cart::missing(&sure, versions);
+        let missing = cart::find_missing_items(&sure, siblings);
         if !missing.is_empty() {
-            self.violation(key, &format!("items are missing from the cart: {missing:?}"));
+            self.report_violation(key, &format!("items are missing from the cart: {missing:?}"));
         }
     }
 
@@ -173,11 +180,11 @@ impl History {
         let n = self.replicas;
         let r = result.responses;
         let w = ack.acks;
-        if let Some(class) = Staleness::class(later).filter(|_| r + w <= n) {
-            if self.may_be_replaced(id) {
+        if let Some(class) = Staleness::classify_delay(later).filter(|_| r + w <= n) {
+            if self.is_possibly_replaced(id) {
                 return; // the model expects that nothing but a covering write hides it
             }
-            let is_stale = !result.ids.contains(&id) && !self.may_be_superseded(id);
+            let is_stale = !result.ids.contains(&id) && !self.is_possibly_superseded(id);
             let access = ReadAfterWrite {
                 written_by: ack.by,
                 read_by: result.by,
@@ -205,8 +212,12 @@ impl History {
     ) {
         let mut rng = Rng::new(1);
         for sample in std::mem::take(&mut self.staleness_samples) {
-            let expected =
-                pbs::chance(&sample.access, &preference_list(&sample.key), delays, &mut rng);
+            let expected = pbs::estimate_staleness(
+                &sample.access,
+                &preference_list(&sample.key),
+                delays,
+                &mut rng,
+            );
             self.staleness.add(sample.setting, sample.is_stale, expected);
         }
     }
@@ -214,23 +225,22 @@ impl History {
     /// Checks the final value of a key.
     pub fn check_final(&mut self, key: &[u8], ids: &BTreeSet<WriteId>) {
         let rules = self.rules(key);
-        let must_be_visible = |write: &Write| self.is_stored(write);
-        let found = if rules.may_lose_values() {
+        let found = if rules.can_lose_values() {
             let must_be_absent = rules.time_to_live.is_some() && self.has_exact_clocks;
             let is_visible = must_be_absent && !ids.is_empty();
             let what = || "expired: the time to live of all values has passed".to_owned();
             is_visible.then(what).into_iter().collect()
         } else if self.is_last_write_wins(key) {
             let mut found = self.find_lost_last_write(key, ids);
-            found.extend(self.find_undone_writes(key, ids, must_be_visible));
+            found.extend(self.find_undone_writes(key, ids, |write| self.is_stored(write)));
             found
         } else {
             let mut found = self.find_false_siblings(key, ids);
-            found.extend(self.find_lost_or_resurrected(key, ids, must_be_visible));
+            found.extend(self.find_lost_or_resurrected(key, ids, |write| self.is_stored(write)));
             found
         };
         for what in found {
-            self.violation(key, &format!("final read: {what} (returned: {ids:?})"));
+            self.report_violation(key, &format!("final read: {what} (returned: {ids:?})"));
         }
     }
 
@@ -253,7 +263,7 @@ impl History {
                 continue;
             };
             for old in ids.iter().filter(|old| write.seen.contains(old)) {
-                if self.writes.get(old).is_some_and(|old| !old.has_token) {
+                if self.has_one_dot(*old) {
                     found.push(format!("false sibling: {old} is covered by its sibling {id}"));
                 }
             }
@@ -272,15 +282,16 @@ impl History {
         let mut found = Vec::new();
         for (id, write) in self.writes_of(key) {
             let is_present = write.is_delete || ids.contains(id);
-            if !is_present && must_be_visible(write) && !self.may_be_superseded(*id) {
+            if !is_present && must_be_visible(write) && !self.is_possibly_superseded(*id) {
                 found.push(format!(
                     "lost: acknowledged write {id} is missing and no later write covers it"
                 ));
             }
         }
-        let has_one_dot = |id: &&WriteId| self.writes.get(id).is_some_and(|write| !write.has_token);
-        for old in ids.iter().filter(has_one_dot) {
-            for (id, write) in self.covering(*old).filter(|(_, write)| must_be_visible(write)) {
+        for old in ids.iter().filter(|id| self.has_one_dot(**id)) {
+            for (id, write) in
+                self.find_covering_writes(*old).filter(|(_, write)| must_be_visible(write))
+            {
                 let verb = if write.is_delete { "deleted" } else { "replaced" };
                 found.push(format!("resurrected: {old} was {verb} by acknowledged {id}"));
             }
@@ -299,13 +310,17 @@ impl History {
     /// Checks that a dot identifies the same write in every copy ever seen.
     pub fn check_dots(&mut self, key: &[u8], copy: &[u8]) {
         let Ok(object) = ObjectRef::decode(copy) else {
-            return self.violation(key, "invalid object: the copy of a replica does not decode");
+            return self
+                .report_violation(key, "invalid object: the copy of a replica does not decode");
         };
         // Each replica enforces the bound alone; a merge may have the sum.
         let max = MAX_WRITE_SIBLINGS * usize::from(self.replicas.max(1));
         let count = object.siblings().count();
         if count > max {
-            self.violation(key, &format!("sibling explosion: {count} siblings"));
+            self.report_violation(
+                key,
+                &format!("sibling explosion: {count} siblings, limit {max}"),
+            );
         }
         // A process takes a new actor when it starts, when its disk lost data, and when it deletes
         // leftovers: before and after a change of the topology, and as a fallback once per cycle.
@@ -314,9 +329,9 @@ impl History {
             + fallbacks * self.cycles
             + self.process_ends.len();
         let actors = object.context().vector().entries().len();
-        if actors > max_actors && self.keeps_disks {
+        if actors > max_actors && self.has_stable_disks {
             let what = format!("vector: {actors} actors, but only {max_actors} processes ran");
-            self.violation(key, &what);
+            self.report_violation(key, &what);
         }
         for sibling in object.siblings() {
             let content = (coronet_ring::key_hash(sibling.value), sibling.hlc.0, sibling.tombstone);
@@ -324,15 +339,15 @@ impl History {
             let before = *self.dots.entry(dot).or_insert(content);
             if before != content {
                 let what = format!("dot {:?} identifies two writes", sibling.dot);
-                self.violation(key, &what);
+                self.report_violation(key, &what);
             }
         }
     }
 }
 
-/// Keeps only the newest value of each read. The only writer of a register writes sequentially, and
-/// a write whose outcome it never learned may remain as a sibling of its successor.
-fn keep_newest_values(ops: Vec<Op>) -> Vec<Op> {
+/// Retains only the newest value of each read. The only writer of a register writes sequentially,
+/// and a write whose outcome it never learned may remain as a sibling of its successor.
+fn retain_newest_values(ops: Vec<Op>) -> Vec<Op> {
     let mut newest: BTreeMap<(u64, Option<u64>), u64> = BTreeMap::new();
     let mut kept = Vec::new();
     for op in ops {

@@ -22,7 +22,7 @@ use coronet_sim::Rng;
 use super::availability::{Disturbances, Ending, MajorityRequest};
 use crate::sim::checkers::Op;
 use crate::sim::checkers::pbs::ReadAfterWrite;
-use crate::sim::checkers::session::{Known, Session};
+use crate::sim::checkers::session::{KnownWrite, Session};
 use crate::sim::checkers::staleness::{Setting, Staleness};
 use crate::sim::record::{EventKind, Lane, Recorder};
 
@@ -31,9 +31,8 @@ pub type WriteId = u64;
 /// How clients write a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyStyle {
-    /// With causal contexts, sometimes blind: each version remains until a write covers it.
+    /// With causal contexts, sometimes blind: each sibling remains until a write covers it.
     Siblings,
-    /// Last write wins.
     LastWriteWins,
     /// Each write reads, merges the siblings and adds one item; no item may get lost.
     Cart,
@@ -58,7 +57,7 @@ impl KeyRules {
         KeyRules { style, keyspace: KeyspaceId::DEFAULT, time_to_live: None, is_fifo: false }
     }
 
-    pub fn may_lose_values(&self) -> bool {
+    pub fn can_lose_values(&self) -> bool {
         self.is_fifo || self.time_to_live.is_some()
     }
 }
@@ -129,7 +128,6 @@ pub struct ReadResult {
     pub copies: u8,
     /// The coordinator of the read.
     pub by: NodeId,
-    /// Whether a hedge request was sent.
     pub is_hedged: bool,
     /// Time of the response.
     pub until: Nanos,
@@ -162,7 +160,6 @@ pub struct History {
     pub staleness_conditions: Option<(u64, u32)>,
     staleness_samples: Vec<StalenessSample>,
     pub staleness: Staleness,
-    /// Replicas per key.
     pub replicas: u8,
     /// Whether the default quorum mode is strict.
     pub is_strict: bool,
@@ -176,10 +173,10 @@ pub struct History {
     pub disk_losses: Vec<Nanos>,
     /// Hosts whose disk may lose any copy now, until it is replaced.
     pub corrupt_disks: BTreeSet<usize>,
-    /// No wall clock jumps or drifts in this run.
+    /// All wall clocks follow virtual time in this run.
     pub has_exact_clocks: bool,
-    /// No disk is replaced in this run.
-    pub keeps_disks: bool,
+    /// Every disk lasts for the whole run.
+    pub has_stable_disks: bool,
     pub hosts: usize,
     /// Changes of the topology that were attempted.
     pub topology_changes: usize,
@@ -193,7 +190,7 @@ pub struct History {
 }
 
 /// The value of a write: its id and `len` bytes that are generated from the id.
-pub fn value_of(id: WriteId, len: usize) -> Vec<u8> {
+pub fn build_value(id: WriteId, len: usize) -> Vec<u8> {
     let mut value = format!("{id}:").into_bytes();
     let start = value.len();
     value.resize(start + len, 0);
@@ -202,12 +199,12 @@ pub fn value_of(id: WriteId, len: usize) -> Vec<u8> {
 }
 
 /// The write id that a value starts with; zero if there is none.
-pub fn number_of(value: &[u8]) -> WriteId {
+pub fn parse_write_id(value: &[u8]) -> WriteId {
     let digits: Vec<u8> = value.iter().copied().take_while(u8::is_ascii_digit).take(20).collect();
     String::from_utf8_lossy(&digits).parse().unwrap_or(0)
 }
 
-pub fn name(key: &[u8]) -> String {
+pub fn format_key(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
 
@@ -245,7 +242,7 @@ impl History {
         let value = content.map(|content| content(id));
         let Intent { has_token, replaces, is_strict, mut seen } = intent;
         if replaces && is_strict {
-            seen.extend(self.stored_by_all_replicas(key));
+            seen.extend(self.find_fully_replicated_writes(key));
         }
         seen.iter().for_each(|old| self.covering_writes.entry(*old).or_default().push(id));
         self.writes_by_key.entry(key.to_vec()).or_default().push(id);
@@ -273,14 +270,14 @@ impl History {
     }
 
     /// The write and all writes it covers.
-    pub fn causal_past(&self, id: WriteId) -> BTreeSet<WriteId> {
+    pub fn collect_causal_past(&self, id: WriteId) -> BTreeSet<WriteId> {
         let mut all = self.writes.get(&id).map(|write| write.seen.clone()).unwrap_or_default();
         all.insert(id);
         all
     }
 
-    pub fn violation(&mut self, key: &[u8], what: &str) {
-        let line = format!("{}: {what}", name(key));
+    pub fn report_violation(&mut self, key: &[u8], what: &str) {
+        let line = format!("{}: {what}", format_key(key));
         if let Some(recorder) = &self.recorder {
             recorder.record_instant(EventKind::Failure, Lane::Client(0), || line.clone());
         }
@@ -289,26 +286,26 @@ impl History {
 
     /// Maps values to writes. Reports values that were never written, belong to another key, or to
     /// a write that was not applied.
-    pub fn identify(&mut self, key: &[u8], values: &[Vec<u8>]) -> BTreeSet<WriteId> {
+    pub fn identify_writes(&mut self, key: &[u8], values: &[Vec<u8>]) -> BTreeSet<WriteId> {
         let mut ids = BTreeSet::new();
         for value in values {
-            let id = number_of(value);
+            let id = parse_write_id(value);
             let problem = match self.writes.get(&id) {
                 Some(write) if write.key != key => Some("belongs to another key"),
                 Some(write) if write.is_delete || write.value != *value => {
                     Some("is not what was written")
                 }
                 Some(write) if write.outcome == Outcome::NotApplied => {
-                    Some("is visible although it was answered \"not applied\"")
+                    Some("is visible although it was reported as \"not applied\"")
                 }
                 Some(_) => None,
                 None => Some("was never written"),
             };
             if let Some(problem) = problem {
-                self.violation(key, &format!("phantom: value {id} {problem}"));
+                self.report_violation(key, &format!("phantom: value {id} {problem}"));
             }
             if !ids.insert(id) {
-                self.violation(key, &format!("value {id} is returned twice"));
+                self.report_violation(key, &format!("value {id} is returned twice"));
             }
         }
         ids
@@ -323,19 +320,19 @@ impl History {
     }
 
     /// Whether requests must set last write wins, because the keyspace returns siblings.
-    pub fn requests_last_write(&self, key: &[u8]) -> bool {
+    pub fn is_last_write_requested(&self, key: &[u8]) -> bool {
         let rules = self.rules(key);
         self.is_last_write_wins(key)
-            && (rules.keyspace == KeyspaceId::DEFAULT || rules.may_lose_values())
+            && (rules.keyspace == KeyspaceId::DEFAULT || rules.can_lose_values())
     }
 
     /// Whether a write with this context supersedes all that its issuing replica has.
-    pub fn replaces(&self, key: &[u8], context: &[u8], is_delete: bool) -> bool {
+    pub fn is_replacing_write(&self, key: &[u8], context: &[u8], is_delete: bool) -> bool {
         let is_blind = context.is_empty();
         self.is_last_write_wins(key) || (is_blind && (is_delete || self.blind_writes_replace))
     }
 
-    /// Whether fallback replicas do not count; `None` is the mode of the cluster.
+    /// Whether only replicas of the preference list count; `None` is the mode of the cluster.
     pub fn is_strict_mode(&self, mode: Option<QuorumMode>) -> bool {
         mode.map_or(self.is_strict, |mode| mode == QuorumMode::Strict)
     }
@@ -343,16 +340,16 @@ impl History {
     /// Reports a request that had to succeed.
     pub fn check_availability(&mut self, request: &MajorityRequest, ending: Ending, now: Nanos) {
         let found = self.disturbances.find_violation(request, ending, now, self.replicas);
-        found.iter().for_each(|what| self.violation(b"", what));
+        found.iter().for_each(|what| self.report_violation(b"", what));
     }
 
     /// Records in the client's session that its own write is visible.
-    pub fn learn_own_write(&self, session: &mut Session, key: &[u8], id: WriteId) {
+    pub fn record_own_write(&self, session: &mut Session, key: &[u8], id: WriteId) {
         let write = self.writes.get(&id).filter(|write| !write.is_delete);
         if let Some(Outcome::Acknowledged(ack)) = write.map(|write| write.outcome)
             && !ack.is_sloppy
         {
-            session.learn(key, Known { id, copies: ack.acks });
+            session.record_write(key, KnownWrite { id, copies: ack.acks });
         }
     }
 
@@ -365,8 +362,7 @@ impl History {
         ids.iter().filter_map(|id| self.writes.get_key_value(id))
     }
 
-    /// The writes that cover a write.
-    pub fn covering(&self, id: WriteId) -> impl Iterator<Item = (&WriteId, &Write)> {
+    pub fn find_covering_writes(&self, id: WriteId) -> impl Iterator<Item = (&WriteId, &Write)> {
         let ids = self.covering_writes.get(&id).map(Vec::as_slice).unwrap_or_default();
         ids.iter().filter_map(|id| self.writes.get_key_value(id))
     }
@@ -384,12 +380,17 @@ impl History {
     /// Lower bound of the replicas that return the write or refuse the read. A replica that loses
     /// the write after the acknowledgment rebuilds it, if any copy is left.
     fn count_witnesses(&self, write: &Write, ack: &Acknowledgment) -> u8 {
-        let is_during = |at: &&Nanos| (write.start_time..=ack.at).contains(at);
-        let lost = self.disk_losses.iter().filter(is_during).count();
+        let span = write.start_time..=ack.at;
+        let lost = self.disk_losses.iter().filter(|at| span.contains(*at)).count();
         match self.count_copies_left(write, ack) {
             0 => 0,
             _ => ack.acks.saturating_sub(u8::try_from(lost).unwrap_or(u8::MAX)),
         }
+    }
+
+    /// Only a write with a token is retried, and may then get a second dot.
+    pub fn has_one_dot(&self, id: WriteId) -> bool {
+        self.writes.get(&id).is_some_and(|write| !write.has_token)
     }
 
     fn is_delete(&self, id: WriteId) -> bool {

@@ -20,7 +20,12 @@ const RETRY_TOLERANCE: Duration = Duration::from_secs(3);
 const EXPIRY_TOLERANCE: Duration = Duration::from_millis(10);
 
 impl Write {
-    fn may_be_applied(&self) -> bool {
+    fn is_durable_on_all(&self, replicas: u8) -> bool {
+        let Outcome::Acknowledged(ack) = self.outcome else { return false };
+        ack.acks >= replicas && ack.is_durable && !ack.is_sloppy
+    }
+
+    fn is_possibly_applied(&self) -> bool {
         self.outcome != Outcome::NotApplied
     }
 
@@ -36,46 +41,46 @@ impl Write {
 
 impl History {
     /// Whether a later write may be the reason why this one is no longer visible.
-    pub fn may_be_superseded(&self, id: WriteId) -> bool {
-        self.covering(id).any(|(_, later)| later.may_be_applied()) || self.may_be_replaced(id)
+    pub fn is_possibly_superseded(&self, id: WriteId) -> bool {
+        self.find_covering_writes(id).any(|(_, later)| later.is_possibly_applied())
+            || self.is_possibly_replaced(id)
     }
 
     /// Whether a replacing write may have been applied after write `id`.
-    pub(super) fn may_be_replaced(&self, id: WriteId) -> bool {
+    pub(super) fn is_possibly_replaced(&self, id: WriteId) -> bool {
         let Some(write) = self.writes.get(&id) else { return false };
         self.writes_of(&write.key).any(|(other, later)| {
             *other != id
                 && later.replaces
-                && later.may_be_applied()
-                && self.may_follow(later, write)
+                && later.is_possibly_applied()
+                && self.can_follow(later, write)
         })
     }
 
     /// Whether `later` may have been applied after `earlier`. Writes with a token carry the time of
     /// their first attempt, so nodes refuse them if they arrive late.
-    fn may_follow(&self, later: &Write, earlier: &Write) -> bool {
+    fn can_follow(&self, later: &Write, earlier: &Write) -> bool {
         let is_refused_late = later.has_token && self.has_exact_clocks;
         later.last_applied() >= earlier.start_time
             && (!is_refused_late || later.start_time.after(RETRY_TOLERANCE) >= earlier.start_time)
     }
 
+    fn can_hide(&self, shown: &Write, missing: &Write) -> bool {
+        shown.is_possibly_applied() && self.can_follow(shown, missing)
+    }
+
     /// The writes that all replicas store. A strict replacing write certainly supersedes them.
-    pub fn stored_by_all_replicas(&self, key: &[u8]) -> BTreeSet<WriteId> {
-        if !self.keeps_disks || self.rules(key).may_lose_values() {
+    pub fn find_fully_replicated_writes(&self, key: &[u8]) -> BTreeSet<WriteId> {
+        if !self.has_stable_disks || self.rules(key).can_lose_values() {
             return BTreeSet::new();
         }
-        let is_everywhere = |write: &Write| match write.outcome {
-            Outcome::Acknowledged(ack) => {
-                ack.acks >= self.replicas && ack.is_durable && !ack.is_sloppy
-            }
-            Outcome::Unknown | Outcome::NotApplied => false,
-        };
-        let writes = self.writes_of(key).filter(|(_, write)| is_everywhere(write));
-        writes.flat_map(|(id, _)| self.causal_past(*id)).collect()
+        let writes =
+            self.writes_of(key).filter(|(_, write)| write.is_durable_on_all(self.replicas));
+        writes.flat_map(|(id, _)| self.collect_causal_past(*id)).collect()
     }
 
     /// Whether the time to live of a write may have ended.
-    pub(super) fn may_have_expired(&self, write: &Write, now: Nanos) -> bool {
+    pub(super) fn is_possibly_expired(&self, write: &Write, now: Nanos) -> bool {
         self.rules(&write.key).time_to_live.is_some_and(|time_to_live| {
             !self.has_exact_clocks
                 || write.start_time.after(time_to_live) <= now.after(EXPIRY_TOLERANCE)
@@ -94,14 +99,11 @@ impl History {
             return Vec::new();
         }
         let deletes = || self.writes_of(key).filter(|(_, write)| write.is_delete);
-        let may_explain = |shown: &Write, missing: &Write| {
-            shown.may_be_applied() && self.may_follow(shown, missing)
-        };
         let mut found = Vec::new();
         for (id, write) in self.writes_of(key).filter(|(_, write)| must_be_visible(write)) {
             let is_explained = match ids.first().and_then(|shown| self.writes.get(shown)) {
-                Some(shown) => ids.contains(id) || may_explain(shown, write),
-                None => write.is_delete || deletes().any(|(_, later)| may_explain(later, write)),
+                Some(shown) => ids.contains(id) || self.can_hide(shown, write),
+                None => write.is_delete || deletes().any(|(_, later)| self.can_hide(later, write)),
             };
             if !is_explained {
                 let verb = if write.is_delete { "deletion" } else { "write" };

@@ -21,14 +21,14 @@ impl Scenario {
             replicas: 3,
             hosts: 3,
             has_exact_clocks: true,
-            keeps_disks: true,
+            has_stable_disks: true,
             ..History::default()
         };
         history.add_key(KEY, rules);
         Scenario { history, now: 0 }
     }
 
-    fn tick(&mut self) -> Nanos {
+    fn advance_clock(&mut self) -> Nanos {
         self.now += 10;
         Nanos(self.now)
     }
@@ -36,29 +36,29 @@ impl Scenario {
     /// A write that `acks` replicas have synced; in doubt if `acks` is zero. It deletes unless
     /// `has_value`.
     fn write(&mut self, acks: u8, has_value: bool, seen: &[WriteId]) -> WriteId {
-        let seen = seen.iter().flat_map(|id| self.history.causal_past(*id)).collect();
-        let id = self.begin(has_value, Intent { seen, ..Intent::default() });
+        let seen = seen.iter().flat_map(|id| self.history.collect_causal_past(*id)).collect();
+        let id = self.begin_write(has_value, Intent { seen, ..Intent::default() });
         if acks > 0 {
-            self.acknowledge(id, acks);
+            self.acknowledge_write(id, acks);
         }
         id
     }
 
     /// A write that replaces what its issuing replica has.
     fn replace(&mut self, acks: u8, has_value: bool) -> WriteId {
-        let id = self.begin(has_value, REPLACE);
-        self.acknowledge(id, acks);
+        let id = self.begin_write(has_value, REPLACE);
+        self.acknowledge_write(id, acks);
         id
     }
 
-    fn begin(&mut self, has_value: bool, intent: Intent) -> WriteId {
-        let start_time = self.tick();
-        let content = has_value.then_some(|id| value_of(id, 5));
+    fn begin_write(&mut self, has_value: bool, intent: Intent) -> WriteId {
+        let start_time = self.advance_clock();
+        let content = has_value.then_some(|id| build_value(id, 5));
         self.history.begin_write(KEY, content, intent, start_time).0
     }
 
-    fn acknowledge(&mut self, id: WriteId, acks: u8) {
-        let at = self.tick();
+    fn acknowledge_write(&mut self, id: WriteId, acks: u8) {
+        let at = self.advance_clock();
         let is_applied_once = !self.history.writes[&id].has_token;
         let ack = Acknowledgment {
             at,
@@ -72,8 +72,8 @@ impl Scenario {
     }
 
     fn read(&mut self, responses: u8, ids: &[WriteId]) {
-        let since = self.tick();
-        let until = self.tick();
+        let since = self.advance_clock();
+        let until = self.advance_clock();
         let ids = ids.iter().copied().collect();
         self.history.check_read(
             KEY,
@@ -90,7 +90,7 @@ impl Scenario {
         );
     }
 
-    fn end(&mut self, ids: &[WriteId]) {
+    fn check_final(&mut self, ids: &[WriteId]) {
         self.history.check_final(KEY, &ids.iter().copied().collect());
     }
 
@@ -108,7 +108,7 @@ fn concurrent_siblings_are_accepted() {
     let c = scenario.write(2, true, &[a, b]);
     scenario.read(2, &[c]);
     scenario.read(1, &[a, b]); // one replica may be behind
-    scenario.end(&[c]);
+    scenario.check_final(&[c]);
     assert!(!scenario.has_violation(""), "{:?}", scenario.history.violations);
 }
 
@@ -121,7 +121,7 @@ fn lost_write_is_reported() {
     assert!(scenario.has_violation("lost: acknowledged write 1"), "{a}");
     let mut scenario = Scenario::new(KeyStyle::Siblings);
     scenario.write(1, true, &[]);
-    scenario.end(&[]);
+    scenario.check_final(&[]);
     assert!(scenario.has_violation("final read: lost"));
 }
 
@@ -141,7 +141,7 @@ fn resurrected_value_is_reported() {
     scenario.write(2, false, &[a]);
     scenario.read(1, &[a]);
     assert!(!scenario.has_violation(""), "one replica may be behind");
-    scenario.end(&[a]);
+    scenario.check_final(&[a]);
     assert!(scenario.has_violation("resurrected: 1 was deleted"));
 }
 
@@ -150,16 +150,16 @@ fn replaced_disk_excuses_one_lost_copy() {
     for (acks, excused) in [(1, true), (2, false)] {
         let mut scenario = Scenario::new(KeyStyle::Siblings);
         scenario.write(acks, true, &[]);
-        let at = scenario.tick();
+        let at = scenario.advance_clock();
         scenario.history.disk_losses.push(at);
-        scenario.end(&[]);
+        scenario.check_final(&[]);
         assert_eq!(!scenario.has_violation(""), excused, "{acks} copies");
     }
     let mut scenario = Scenario::new(KeyStyle::Siblings);
-    let at = scenario.tick();
+    let at = scenario.advance_clock();
     scenario.history.disk_losses.push(at);
     scenario.write(1, true, &[]);
-    scenario.end(&[]);
+    scenario.check_final(&[]);
     assert!(scenario.has_violation("lost"), "the disk was lost before the write");
 }
 
@@ -167,17 +167,17 @@ fn replaced_disk_excuses_one_lost_copy() {
 fn phantom_value_is_reported() {
     let mut scenario = Scenario::new(KeyStyle::Siblings);
     let a = scenario.write(2, true, &[]);
-    scenario.history.identify(KEY, &[value_of(a, 5)]);
+    scenario.history.identify_writes(KEY, &[build_value(a, 5)]);
     assert!(!scenario.has_violation(""));
-    scenario.history.identify(KEY, &[value_of(9, 5)]);
+    scenario.history.identify_writes(KEY, &[build_value(9, 5)]);
     assert!(scenario.has_violation("was never written"));
-    scenario.history.identify(KEY, &[value_of(a, 4)]);
+    scenario.history.identify_writes(KEY, &[build_value(a, 4)]);
     assert!(scenario.has_violation("is not what was written"));
-    scenario.history.identify(KEY, &[value_of(a, 5), value_of(a, 5)]);
+    scenario.history.identify_writes(KEY, &[build_value(a, 5), build_value(a, 5)]);
     assert!(scenario.has_violation("returned twice"));
     scenario.history.end_write(a, Outcome::NotApplied);
-    scenario.history.identify(KEY, &[value_of(a, 5)]);
-    assert!(scenario.has_violation("answered \"not applied\""));
+    scenario.history.identify_writes(KEY, &[build_value(a, 5)]);
+    assert!(scenario.has_violation("reported as \"not applied\""));
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn new_then_old_read_is_reported_if_reads_are_monotonic() {
         let b = scenario.write(0, true, &[a]); // never acknowledged
         scenario.read(2, &[b]);
         if dies {
-            let at = scenario.tick();
+            let at = scenario.advance_clock();
             scenario.history.process_ends.push(at);
         }
         scenario.read(2, &[a]);
@@ -238,13 +238,13 @@ fn new_then_old_read_is_reported_if_reads_are_monotonic() {
 }
 
 #[test]
-fn last_write_wins_key_must_keep_a_value() {
+fn last_write_wins_key_without_value_is_reported() {
     let mut scenario = Scenario::new(KeyStyle::LastWriteWins);
     scenario.write(2, true, &[]);
     let b = scenario.write(2, true, &[]);
-    scenario.end(&[b]);
+    scenario.check_final(&[b]);
     assert!(!scenario.has_violation(""));
-    scenario.end(&[]);
+    scenario.check_final(&[]);
     assert!(scenario.has_violation("no acknowledged value remains"));
 }
 
@@ -280,7 +280,7 @@ fn blind_write_may_replace_only_what_was_sent_before_its_end() {
     let mut scenario = Scenario::new(KeyStyle::Siblings);
     let a = scenario.write(2, true, &[]);
     let b = scenario.replace(2, true);
-    scenario.read(2, &[a, b]); // the issuing replica of the second write had not got the first one
+    scenario.read(2, &[a, b]); // the issuing replica of the second write lacked the first
     scenario.read(2, &[b]);
     assert!(!scenario.has_violation(""), "{:?}", scenario.history.violations);
     let c = scenario.write(2, true, &[]);
@@ -288,7 +288,7 @@ fn blind_write_may_replace_only_what_was_sent_before_its_end() {
     assert!(!scenario.has_violation(&format!("write {a} ")));
     assert!(
         scenario.has_violation(&format!("lost: acknowledged write {b}")),
-        "the third write keeps it"
+        "the third write does not supersede it"
     );
 }
 
@@ -300,7 +300,7 @@ fn blind_write_replaces_what_all_replicas_have() {
     scenario.read(2, &[a, b]);
     assert!(scenario.has_violation("false sibling"));
     let mut scenario = Scenario::new(KeyStyle::Siblings);
-    scenario.history.keeps_disks = false;
+    scenario.history.has_stable_disks = false;
     let a = scenario.write(3, true, &[]);
     let b = scenario.replace(2, true);
     scenario.read(2, &[a, b]);
@@ -331,10 +331,10 @@ fn late_retry_that_undoes_a_later_write_is_reported() {
     for (seconds, has_token, is_reported) in [(4, true, true), (4, false, false), (2, true, false)]
     {
         let mut scenario = Scenario::new(KeyStyle::LastWriteWins);
-        let a = scenario.begin(true, Intent { has_token, ..REPLACE });
+        let a = scenario.begin_write(true, Intent { has_token, ..REPLACE });
         scenario.now += seconds * 1_000_000_000;
         scenario.replace(2, true);
-        scenario.acknowledge(a, 2);
+        scenario.acknowledge_write(a, 2);
         scenario.read(2, &[a]);
         assert_eq!(
             scenario.has_violation("undone"),
@@ -355,8 +355,8 @@ fn value_may_be_absent_after_its_time_to_live() {
     scenario.history.violations.clear();
     scenario.now += 1_000_000_000;
     scenario.read(2, &[]);
-    scenario.end(&[]);
+    scenario.check_final(&[]);
     assert!(!scenario.has_violation(""), "{:?}", scenario.history.violations);
-    scenario.end(&[a]);
+    scenario.check_final(&[a]);
     assert!(scenario.has_violation("expired"));
 }

@@ -80,7 +80,7 @@ impl Items {
         self.rng.borrow_mut().below(bound)
     }
 
-    /// Writes an item, mostly deletes it, and sometimes writes it again. Ends at a failed write.
+    /// Writes an item; deletes 5 of 6 items and writes 1 of 6 again. Ends at a failed write.
     async fn run_item(&self) -> Option<()> {
         let item = self.states.borrow().len();
         self.states.borrow_mut().push(ItemState::Unacknowledged);
@@ -169,7 +169,7 @@ impl Items {
         let mut values = 0;
         let mut tombstones = 0;
         for network in networks {
-            let probe = network.probe(PARTITIONS, KeyspaceId::DEFAULT, key.as_bytes());
+            let probe = network.fetch_copy(PARTITIONS, KeyspaceId::DEFAULT, key.as_bytes());
             let Some(copy) = with_timeout(&self.env, RESPONSE_TIMEOUT, probe).await?? else {
                 continue;
             };

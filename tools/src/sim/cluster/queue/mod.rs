@@ -22,7 +22,7 @@ const EPISODES: usize = 3;
 const FAULTS_PER_EPISODE: usize = 3;
 /// Repair intervals after which a healthy cluster has collected a tombstone.
 const COLLECTION_INTERVALS: u32 = 5;
-/// Longest wait for the collection of everything, beyond some intervals: hints back off this long.
+/// Allows for the backoff of hints; the last collection may take this plus 20 repair intervals.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 struct QueueRun<'a> {
@@ -36,7 +36,7 @@ struct QueueRun<'a> {
 pub(super) fn run(world: &mut World) {
     world.bootstrap();
     membership::start_operator(world);
-    let interval = world.hosts[0].membership.settings.repair_interval;
+    let interval = world.settings().repair_interval;
     let has_victim = world.history.borrow().replicas > 1 && world.rng.below(3) > 0;
     let victim = has_victim.then(|| world.rng.index(world.hosts.len()));
     let items = Items::start(world, interval, has_victim);
@@ -59,7 +59,7 @@ pub(super) fn run(world: &mut World) {
 impl QueueRun<'_> {
     fn inject_faults(&mut self) {
         for _ in 0..FAULTS_PER_EPISODE {
-            let Some(planned) = self.world.nemesis.next_fault() else { return };
+            let Some(planned) = self.world.nemesis.take_next_fault() else { return };
             if !matches!(planned.fault, Fault::EmptyDisk | Fault::Rot | Fault::Remove) {
                 self.world.inject_fault(&planned);
                 self.world.run_for(planned.duration / 2);
@@ -70,7 +70,7 @@ impl QueueRun<'_> {
     fn run_episode(&mut self) {
         match (self.world.rng.below(4), self.victim) {
             (0, Some(victim)) => self.restore_backup(victim),
-            (1, Some(victim)) => self.damage_table(victim),
+            (1, Some(victim)) => self.damage_sstables(victim),
             _ => self.isolate_host(),
         }
     }
@@ -112,7 +112,7 @@ impl QueueRun<'_> {
     }
 
     /// Damages the first block of the newest SSTables, which may hide older versions of its keys.
-    fn damage_table(&mut self, victim: usize) {
+    fn damage_sstables(&mut self, victim: usize) {
         self.world.run_for(self.interval * COLLECTION_INTERVALS);
         self.world.stop_process(victim, true);
         let disk = self.world.hosts[victim].env.disk();
