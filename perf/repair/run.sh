@@ -5,7 +5,7 @@
 #   perf/repair/run.sh [MB]        MB of data per node (10000); writes perf/results/<date>-repair.md
 #
 # Environment variables: BIN (target/dist; has coronet and coronetd), DIFFERENCES (numbers of keys),
-# LOAD_RATE (1000 requests/s beside a repair), REPAIR_RATE (16MiB), ROUNDS (3) of WRITE_SECONDS (60)
+# LOAD_RATE (1000 requests/s beside a repair), REPAIR_RATE (256MiB), ROUNDS (3) of WRITE_SECONDS (60)
 # for the throughput, SCRATCH (a directory on the disk to measure), PORT (15950, up to PORT + 22 are
 # used), OUT (the result file). The nodes inherit settings such as CORONET_PARTITIONS.
 set -euo pipefail
@@ -15,7 +15,7 @@ KEYS=$((${1:-10000} * 1000))
 BIN=${BIN:-target/dist}
 DIFFERENCES=${DIFFERENCES:-$(printf '%s\n' 0 100 10000 $((KEYS / 100)) | sort -nu)}
 LOAD_RATE=${LOAD_RATE:-1000}
-REPAIR_RATE=${REPAIR_RATE:-16MiB}
+REPAIR_RATE=${REPAIR_RATE:-256MiB}
 ROUNDS=${ROUNDS:-3}
 WRITE_SECONDS=${WRITE_SECONDS:-60}
 PORT=${PORT:-15950}
@@ -89,7 +89,7 @@ lose_writes() {
 
 sum_lines() { awk '{ sum += $1 } END { printf "%.0f\n", sum }'; }
 count_read_bytes() { for pid in "${pids[@]}"; do sed -n 's/^read_bytes: //p' "/proc/$pid/io"; done | sum_lines; }
-count_repaired_keys() { for node in 0 1 2; do read_counter $node cluster.repair_keys_repaired; done | sum_lines; }
+sum_counters() { for node in 0 1 2; do read_counter $node "$1"; done | sum_lines; }
 count_sent_bytes() {
   for node in 0 1 2; do ss -Htin dst "$(address $node 1)"; done | grep -oP 'bytes_acked:\K\d+' | sum_lines
 }
@@ -115,7 +115,7 @@ measure_case() {
   read_before=$(count_read_bytes)
   repair_case "$1"
   echo "$1 $since $EPOCHREALTIME $(count_sent_bytes) $(($(count_read_bytes) - read_before))" \
-    "$(count_repaired_keys)" >>"$scratch/cases"
+    "$(sum_counters cluster.repair_keys_repaired)" >>"$scratch/cases"
   settle_and_stop_nodes
 
   start_case "$1"
@@ -132,6 +132,7 @@ measure_case() {
 measure_writes() {
   start_nodes "$2"
   "${bench[@]}" --keys $KEYS --read-percent 0 --seconds "$WRITE_SECONDS" >>"$scratch/$1.json"
+  echo "$(sum_counters cluster.repair_sessions) $(sum_counters cluster.repair_bytes)" >>"$scratch/$1.work"
   settle_and_stop_nodes
 }
 
@@ -147,7 +148,7 @@ for case in $DIFFERENCES empty; do
 done
 for _ in $(seq "$ROUNDS"); do
   measure_writes off 0
-  measure_writes on "$REPAIR_RATE"
+  measure_writes on 16MiB
 done
 
 PYTHONPATH=perf python3 -B perf/repair/table.py "$scratch" "$KEYS keys of 1000 bytes, binaries \`$(basename "$BIN")\`, \

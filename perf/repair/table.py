@@ -35,12 +35,15 @@ def print_cases():
 
 def print_writes():
     rates = {name: [run["throughput"] for run in read_runs(name)] for name in ("off", "on")}
-    print("| anti-entropy | writes/s, median | relative | rounds |\n|---|---|---|---|")
+    print("| anti-entropy | writes/s, median | relative | rounds | sessions per round | MB listed per round |\n|---|---|---|---|---|---|")
     baseline = statistics.median(rates["off"]) or float("nan")
     for name, rounds in rates.items():
         median = statistics.median(rounds)
         each = ", ".join(f"{rate:.0f}" for rate in rounds)
-        print(f"| {name} | {median:.0f} | {median / baseline:.3f} | {each} |")
+        work = [int(word) for word in (SCRATCH / f"{name}.work").read_text().split()]
+        sessions = statistics.mean(work[0::2])
+        listed = statistics.mean(work[1::2]) / 1e6
+        print(f"| {name} | {median:.0f} | {median / baseline:.3f} | {each} | {sessions:.0f} | {listed:.1f} |")
 
 
 print(f"""# Repair on three nodes
@@ -53,5 +56,5 @@ from disk. Time and reads count from the moment the nodes are connected. A key t
 twice; the probe key of the script differs, too. The latencies are from a second run, beside 90 % reads of another keyspace.
 """)
 print_cases()
-print("\nFull write load. Each round begins with a start of the nodes, so anti-entropy lists the leaves that are being written.\n")
+print("\nFull write load, default rate. Each round begins with a start of the nodes, so anti-entropy lists the leaves that are being written.\n")
 print_writes()
