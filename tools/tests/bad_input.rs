@@ -10,6 +10,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use coronet_net::client::blocking::Client;
 use coronet_net::codec::{ErrorReply, Hello, HelloReply, PutBody, Request};
 use coronet_net::frame::HEADER_BYTES;
 use coronet_net::{ErrorCode, FrameWriter, Limits, Op, Parsed, ReplyFrame, RequestHeader, Status};
@@ -351,4 +352,16 @@ fn server_works_with_ten_thousand_half_open_connections() {
     drop(connections);
     assert_server_works(&mut server);
     assert!(server.stop().success());
+}
+
+#[test]
+fn client_splits_multi_get_to_fit_small_frames() {
+    let dir = tempfile::tempdir().unwrap();
+    let limits = [("CORONET_LIMITS_KEY", "1 KiB"), ("CORONET_LIMITS_VALUE", "1 KiB")];
+    let server = Server::start_with(dir.path(), &limits);
+    let client = Client::connect(server.addr.as_str()).unwrap();
+    let keys: Vec<_> = (0..1000).map(|n| format!("{n:0100}")).collect();
+    for result in client.multi_get(&keys) {
+        assert_eq!(result.unwrap().value(), None);
+    }
 }

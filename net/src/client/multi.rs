@@ -17,7 +17,7 @@ use super::{Client, ClientError};
 use crate::codec::{KeyListBuf, MultiGetResults, Request};
 use crate::limits::MAX_MULTI_GET_KEYS;
 
-/// Most bytes of keys in one MULTI_GET: enough to amortize its cost, far below any frame limit.
+/// Most bytes of keys in one MULTI_GET: enough to amortize its cost.
 const MAX_BATCH_KEY_BYTES: usize = 64 << 10;
 
 /// Most GETs in flight for one call in a cluster.
@@ -103,6 +103,8 @@ fn split_keys_by_core<K: AsRef<[u8]>>(
     results: &mut [Result<GetResponse, ClientError>],
 ) -> Vec<KeyBatch> {
     let layout = inner.layout();
+    // Half a frame leaves room for the header; a single key always fits a frame.
+    let max_bytes = MAX_BATCH_KEY_BYTES.min(layout.limits().max_frame as usize / 2);
     let mut full = Vec::new();
     let mut open: BTreeMap<CoreId, KeyBatch> = BTreeMap::new();
     for (position, key) in keys.iter().map(AsRef::as_ref).enumerate() {
@@ -113,7 +115,7 @@ fn split_keys_by_core<K: AsRef<[u8]>>(
         let (_, core) = layout.locate(key);
         let batch = open.entry(core).or_insert_with(|| KeyBatch::new(core));
         if batch.keys.len() >= usize::from(MAX_MULTI_GET_KEYS)
-            || (!batch.keys.is_empty() && batch.keys.bytes() + key.len() > MAX_BATCH_KEY_BYTES)
+            || (!batch.keys.is_empty() && batch.keys.bytes() + key.len() > max_bytes)
         {
             full.push(std::mem::replace(batch, KeyBatch::new(core)));
         }
