@@ -172,7 +172,7 @@ pub enum ChangeError {
         "the write counter of this incarnation is exhausted at 2^64 - 1: retry on another node"
     )]
     CounterExhausted,
-    #[error("stored object: {0}")]
+    #[error(transparent)]
     Stored(#[from] ObjectError),
 }
 

@@ -135,7 +135,7 @@ pub struct DevArgs {
     pub cores: String,
     /// Serve the first node's clients on this port. Its peer port is the next one; the ports of
     /// each further node are 10 higher.
-    #[arg(long, default_value_t = 4720)]
+    #[arg(long, default_value_t = 4720, value_parser = clap::value_parser!(u16).range(..=65_000))]
     pub port: u16,
     /// Serve Redis clients on this port; each further node uses a port that is 10 higher.
     #[arg(long, value_name = "PORT")]

@@ -287,7 +287,7 @@ fn run_cores(
             break;
         }
     }
-    let results = joined.join().unwrap_or_default();
+    let results = joined.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     handle.close();
     let _ = signal_thread.join();
     results.into_iter().try_for_each(|result| result?)

@@ -22,7 +22,10 @@ impl RawDriver {
         reply_bytes: usize,
         value_bytes: usize,
     ) -> Result<Self, BenchError> {
-        if request_bytes == 0 || reply_bytes < value_bytes.max(1) {
+        if request_bytes == 0 {
+            return Err(BenchError::Refused("--raw-request is 0: use at least 1 byte".to_owned()));
+        }
+        if reply_bytes < value_bytes.max(1) {
             return Err(BenchError::Refused(format!(
                 "replies of {reply_bytes} bytes cannot hold values of {value_bytes} bytes: raise \
                  --raw-reply to at least that size"

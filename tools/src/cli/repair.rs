@@ -53,6 +53,17 @@ impl RepairingNode {
         self.now.get("cluster.repair_round").unwrap_or(0) >= self.round
     }
 
+    /// Fails if the node has lost its round.
+    async fn refresh_stats(&mut self) -> Result<(), String> {
+        let now = self.client.stats().await.map_err(|error| error.to_string())?;
+        let counters = ["cluster.repair_round", "cluster.repair_sessions"];
+        if counters.iter().any(|name| now.get(name) < self.now.get(name)) {
+            return Err("it has restarted".to_owned());
+        }
+        self.now = now;
+        Ok(())
+    }
+
     fn compute_growth(&self, name: &str) -> u64 {
         let get = |stats: &StatsReply| stats.get(&format!("cluster.{name}")).unwrap_or(0);
         get(&self.now).saturating_sub(get(&self.before))
@@ -88,7 +99,7 @@ impl Summary {
         if *comparisons_failed > 0 {
             text.push_str(&format!(
                 "{comparisons_failed} comparisons of a partition failed, because a replica was down \
-                 or overloaded: repair again\n"
+                 or overloaded, or is being rebuilt: repair again\n"
             ));
         }
         if *nodes_down > 0 {
@@ -127,7 +138,7 @@ pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit,
     while !nodes.iter().all(RepairingNode::has_finished) {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         for node in nodes.iter_mut().filter(|node| !node.has_finished()) {
-            node.now = node.client.stats().await.map_err(|error| {
+            node.refresh_stats().await.map_err(|error| {
                 let text = format!(
                     "{} no longer runs its round: {error}; repair again once it is back",
                     node.address

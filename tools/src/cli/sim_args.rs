@@ -120,7 +120,7 @@ impl SimArgs {
     }
 
     pub(super) fn time_limit(&self) -> Option<Duration> {
-        self.minutes.map(|minutes| Duration::from_secs_f64(minutes.max(0.0) * 60.0))
+        Duration::try_from_secs_f64(self.minutes?.max(0.0) * 60.0).ok()
     }
 
     pub(super) fn to_options(&self) -> Options {

@@ -121,7 +121,7 @@ impl RequestError {
     }
 
     pub(super) fn from_damaged_object(error: &ObjectError) -> Self {
-        let text = format!("stored object: {error}; check the disks of the key's replicas");
+        let text = format!("{error}; check the disks of the key's replicas");
         Self::new(ErrorCode::Corruption, text)
     }
 

@@ -24,7 +24,8 @@ type State = (Vec<u64>, u64);
 /// Checks a register that starts with zero; visits at most `limit` states.
 pub fn check(ops: &[Op], limit: usize) -> Verdict {
     let found: BTreeSet<u64> = ops.iter().filter_map(Op::read_value).collect();
-    let ops: Vec<Op> = ops.iter().filter(|op| op.is_constraining(&found)).copied().collect();
+    let constraining = ops.iter().enumerate().filter(|(_, op)| op.is_constraining(&found));
+    let (positions, ops): (Vec<usize>, Vec<Op>) = constraining.unzip();
     let start: State = (vec![0; ops.len().div_ceil(64)], 0);
     let mut seen = BTreeSet::from([start.clone()]);
     let mut open = vec![start];
@@ -47,7 +48,8 @@ pub fn check(ops: &[Op], limit: usize) -> Verdict {
             return Verdict::Undecided;
         }
     }
-    Verdict::Violation(best.map(|(_, missing)| missing).unwrap_or_default())
+    let missing = best.map(|(_, missing)| missing).unwrap_or_default();
+    Verdict::Violation(missing.into_iter().map(|at| positions[at]).collect())
 }
 
 fn is_done(done: &[u64], at: usize) -> bool {
