@@ -3,6 +3,8 @@
 #![cfg(debug_assertions)]
 #![allow(clippy::expect_used)]
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use coronet_probe::Bug;
 use coronet_tools::sim::cluster::seeded::{find_bug, find_checker, list_cluster_bugs};
 use coronet_tools::sim::cluster::{Options, run};
@@ -12,8 +14,17 @@ const MAX_SEEDS_PER_BUG: u64 = 300;
 
 #[test]
 fn every_seeded_bug_is_found() {
+    let next_bug = AtomicUsize::new(0);
+    std::thread::scope(|threads| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            threads.spawn(|| search_remaining_bugs(&next_bug));
+        }
+    });
+}
+
+fn search_remaining_bugs(next_bug: &AtomicUsize) {
     let mut missed = Vec::new();
-    for bug in list_cluster_bugs() {
+    while let Some(bug) = list_cluster_bugs().nth(next_bug.fetch_add(1, Ordering::Relaxed)) {
         match find_bug(bug, 0..MAX_SEEDS_PER_BUG) {
             Some(report) => {
                 let line = &report.violations[0];
