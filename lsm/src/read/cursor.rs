@@ -121,7 +121,7 @@ impl<E: Env> RunCursor<E> {
     }
 
     /// Reads only the tables with these indexes.
-    pub fn select(self, tables: Range<usize>) -> Self {
+    pub fn select_tables(self, tables: Range<usize>) -> Self {
         RunCursor { selected: tables, ..self }
     }
 
@@ -140,7 +140,7 @@ impl<E: Env> RunCursor<E> {
                 self.selected.start..end
             }
         };
-        if !self.open_next(seek)? {
+        if !self.open_next_table(seek)? {
             self.load().await?;
         }
         Ok(())
@@ -178,14 +178,14 @@ impl<E: Env> RunCursor<E> {
         if current.entry().is_some() {
             return Ok(true);
         }
-        self.open_next(Seek::to_first(self.direction))
+        self.open_next_table(Seek::to_first(self.direction))
     }
 
     /// Completes a step that needs I/O.
     pub async fn load(&mut self) -> Result<()> {
         while let Some(current) = &mut self.current {
             current.load().await?;
-            if current.entry().is_some() || self.open_next(Seek::to_first(self.direction))? {
+            if current.entry().is_some() || self.open_next_table(Seek::to_first(self.direction))? {
                 break;
             }
         }
@@ -201,7 +201,7 @@ impl<E: Env> RunCursor<E> {
     }
 
     /// Opens tables until one has an entry or none is left; false if that needs I/O.
-    fn open_next(&mut self, seek: Seek<'_>) -> Result<bool> {
+    fn open_next_table(&mut self, seek: Seek<'_>) -> Result<bool> {
         while let Some(next) = match self.direction {
             Direction::Forward => self.tables_left.next(),
             Direction::Backward => self.tables_left.next_back(),

@@ -327,6 +327,6 @@ pub(crate) fn open_run_source<E: Env>(
         Some(live) if positions.len() == 1 => {
             Source::Table(TableCursor::new(live.table.clone(), options))
         }
-        _ => Source::Run(RunCursor::new(run.clone(), options).select(positions)),
+        _ => Source::Run(RunCursor::new(run.clone(), options).select_tables(positions)),
     }
 }

@@ -1,4 +1,4 @@
-//! Fetches the topology: from known members first, then from every address the cluster ever had.
+//! Fetches the topology from known members, then from the seeds and up to 64 learned addresses.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
