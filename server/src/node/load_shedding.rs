@@ -47,6 +47,11 @@ impl LoadShedder {
         LoadShedder { reads: new_queue(READ_WAIT_DIVISOR), writes: new_queue(WRITE_WAIT_DIVISOR) }
     }
 
+    /// Whether the latest read was refused, as the next ones probably are.
+    pub fn is_shedding_reads(&self) -> bool {
+        self.reads.is_shedding && self.reads.newest_answered < self.reads.newest_started
+    }
+
     /// `None` for operations whose latency depends on their size or their client.
     #[inline]
     pub fn select_queue(&mut self, op: u8) -> Option<&mut RequestQueue> {
@@ -61,6 +66,7 @@ impl LoadShedder {
 #[derive(Debug, Default)]
 pub(crate) struct RequestQueue {
     wait_divisor: u32,
+    is_shedding: bool,
     newest_started: u64,
     newest_answered: u64,
     last_start: Nanos,
@@ -72,11 +78,12 @@ pub(crate) struct RequestQueue {
 impl RequestQueue {
     /// The position of a request that starts now; `None` if it must be refused.
     #[inline]
-    pub fn admit_request(&self, deadline: Option<Nanos>, now: Nanos) -> Option<QueuePosition> {
+    pub fn admit_request(&mut self, deadline: Option<Nanos>, now: Nanos) -> Option<QueuePosition> {
         let requests_ahead = self.newest_started.saturating_sub(self.newest_answered);
         let is_admitted = requests_ahead < MIN_QUEUE_REQUESTS
             || now.since(self.last_start) >= PROBE_INTERVAL
             || self.is_wait_acceptable(requests_ahead, deadline, now);
+        self.is_shedding = !is_admitted;
         is_admitted.then_some(QueuePosition { number: self.newest_started + 1, requests_ahead })
     }
 

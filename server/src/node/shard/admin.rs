@@ -150,7 +150,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
 fn to_admin_error(error: coronet_lsm::Error) -> AdminError {
     let error = RequestError::from(error);
-    (error.code, error.text)
+    (error.code, error.text.into_owned())
 }
 
 fn to_internal_error(error: impl Display) -> AdminError {

@@ -97,7 +97,10 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut partial = false;
         while conn.can_accept_requests(&self.config.limits) && at < bytes.len() && !partial {
             let group = self.parse_group(conn, &bytes[at..]);
-            let prefetched = (group.frames.len() > 1).then(|| self.prefetch_group(&group.frames));
+            // Prefetches for refused reads took 16 % of the CPU time in `perf/overload`.
+            let is_worth_prefetching =
+                group.frames.len() > 1 && !self.shedder.borrow().is_shedding_reads();
+            let prefetched = is_worth_prefetching.then(|| self.prefetch_group(&group.frames));
             for (n, (frame, consumed)) in group.frames.iter().enumerate() {
                 if !conn.can_accept_requests(&self.config.limits) {
                     break;

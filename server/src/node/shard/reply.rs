@@ -1,5 +1,7 @@
 //! Sends replies, and maps failures to the error codes of the protocol.
 
+use std::borrow::Cow;
+
 use std::io::ErrorKind;
 
 use coronet_net::codec::ErrorReply;
@@ -85,11 +87,11 @@ pub(super) struct RequestError {
     pub code: ErrorCode,
     /// Suggested pause before a retry; 0 leaves it to the client.
     pub retry_after_ms: u32,
-    pub text: String,
+    pub text: Cow<'static, str>,
 }
 
 impl RequestError {
-    pub(super) fn new(code: ErrorCode, text: impl Into<String>) -> Self {
+    pub(super) fn new(code: ErrorCode, text: impl Into<Cow<'static, str>>) -> Self {
         RequestError { code, retry_after_ms: 0, text: text.into() }
     }
 
@@ -133,7 +135,7 @@ impl RequestError {
     }
 
     pub(super) fn overloaded() -> Self {
-        let text = "the node is overloaded: retry later, or send fewer requests".to_owned();
+        let text = "the node is overloaded: retry later, or send fewer requests".into();
         RequestError { code: ErrorCode::Busy, retry_after_ms: BUSY_RETRY_MS, text }
     }
 
@@ -141,7 +143,7 @@ impl RequestError {
         let text = format!(
             "{bytes} bytes of replies wait on this connection: read them, or pipeline fewer reads"
         );
-        RequestError { code: ErrorCode::Busy, retry_after_ms: BUSY_RETRY_MS, text }
+        RequestError { code: ErrorCode::Busy, retry_after_ms: BUSY_RETRY_MS, text: text.into() }
     }
 
     /// The engine takes no writes now.
@@ -164,7 +166,7 @@ impl From<&coronet_lsm::Error> for RequestError {
                 // Shorter than the engine's text, because the code implies "busy, not applied".
                 let text =
                     format!("the engine accepts no writes for {retry_after_ms} ms: retry then");
-                RequestError { code: ErrorCode::Busy, retry_after_ms, text }
+                RequestError { code: ErrorCode::Busy, retry_after_ms, text: text.into() }
             }
             coronet_lsm::Error::TooLarge { what: "key", .. } => {
                 Self::new(ErrorCode::KeyTooLarge, error.to_string())
@@ -213,7 +215,7 @@ impl From<&CoordinationError> for RequestError {
             CoordinationError::Unmergeable(_) => ErrorCode::Corruption,
         };
         let retry_after_ms = if code == ErrorCode::Busy { BUSY_RETRY_MS } else { 0 };
-        RequestError { code, retry_after_ms, text: error.to_string() }
+        RequestError { code, retry_after_ms, text: error.to_string().into() }
     }
 }
 
