@@ -225,12 +225,24 @@ fn times_to_live_are_kept_replaced_and_removed() {
 }
 
 #[test]
+fn commands_of_a_refused_transaction_are_not_executed() {
+    let mut node = Node::new();
+    node.run_command("SET a 1");
+    for end in ["EXEC", "discard"] {
+        for command in ["multi", "DEL a", "MULTI", "SET a 2", end] {
+            assert!(node.run_command(command).contains("no transactions"), "{command}");
+        }
+        assert_eq!(node.run_command("GET a"), "$1\r\n1\r\n");
+    }
+}
+
+#[test]
 fn unsupported_commands_are_refused_with_the_reason() {
     let mut node = Node::new();
     for (command, reason) in [
         ("INCR a", "CORONET.PUT"),
         ("SET a 1 NX", "CORONET.PUT"),
-        ("MULTI", "transactions"),
+        ("WATCH a", "transactions"),
         ("LPUSH a 1", "unknown command 'LPUSH'"),
         ("SELECT 1", "only 0"),
         ("GET", "wrong number of arguments for 'get'"),

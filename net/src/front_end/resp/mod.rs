@@ -178,6 +178,10 @@ impl RespConnection {
             self.is_closed = true;
             return true;
         }
+        if let Err(text) = self.session.check_transaction(args) {
+            self.refuse_command(text, output);
+            return true;
+        }
         if let Some(login) = &mut self.session.login {
             match login.admit_command(args) {
                 Admission::Execute => {}

@@ -20,6 +20,8 @@ pub(super) struct Session {
     name: Vec<u8>,
     /// The client has sent QUIT.
     pub(super) has_quit: bool,
+    /// MULTI was refused, and the client has not ended its transaction yet.
+    is_in_transaction: bool,
     /// `None` if the node has no users. Credentials are checked before their command gets here.
     pub(super) login: Option<RespLogin>,
 }
@@ -27,6 +29,22 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(client_id: i64) -> Self {
         Session { client_id, ..Session::default() }
+    }
+
+    /// Refuses the commands that follow MULTI: clients send them before they see its error, and
+    /// report the whole transaction as failed.
+    pub(super) fn check_transaction(&mut self, args: Arguments<'_>) -> Result<(), &'static str> {
+        if !self.is_in_transaction {
+            self.is_in_transaction = args.get(0).eq_ignore_ascii_case(b"MULTI");
+            return Ok(());
+        }
+        if matches!(args.read_keyword(0).as_str(), "EXEC" | "DISCARD" | "RESET" | "QUIT") {
+            self.is_in_transaction = false;
+            return Ok(());
+        }
+        Err(
+            "ERR not executed, there are no transactions: send DISCARD, then repeat it without MULTI",
+        )
     }
 
     /// Appends the reply to a command without keys.
