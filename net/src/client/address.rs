@@ -80,7 +80,7 @@ impl Address {
             None => text.split_once(':').map_or((text, None), |(host, port)| (host, Some(port))),
         };
         let port = port.map_or(Ok(DEFAULT_PORT), |port| port.parse().map_err(|_| invalid()))?;
-        if host.is_empty() || port == 0 {
+        if host.is_empty() || host.contains('/') || port == 0 {
             return Err(invalid());
         }
         Ok(Self { host: host.to_owned(), port })
@@ -104,7 +104,7 @@ mod tests {
             assert_eq!(parsed.host.as_str(), host, "{text}");
             assert_eq!(parsed.port, port, "{text}");
         }
-        for text in ["", ":1", "h:", "h:0", "h:70000", "h:x", "[::1]x"] {
+        for text in ["", ":1", "h:", "h:0", "h:70000", "h:x", "[::1]x", "http://h:1"] {
             assert!(Address::parse(text).is_err(), "{text}");
         }
     }

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use anstream::eprintln;
+
 use super::args::RunArgs;
 use super::driver::{BenchError, Op};
 use super::phase::{PhaseResult, Plan};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use anstream::{eprint, eprintln};
 use clap::Args;
 use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};

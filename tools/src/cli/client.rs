@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anstream::eprintln;
 use coronet_net::client::{Client, ClientBuilder, ClientError, ReplyInfo, RequestOptions};
 use coronet_net::{ErrorCode, QuorumMode, ReplyFlags};
 

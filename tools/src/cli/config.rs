@@ -1,5 +1,6 @@
 //! `coronet config`: shows and changes the settings of one running node.
 
+use anstream::eprintln;
 use clap::Subcommand;
 use coronet_net::client::Client;
 use coronet_net::codec::AdminRequest;

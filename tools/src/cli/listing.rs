@@ -1,5 +1,6 @@
 //! `coronet ls`: prints keys as they arrive, and a cursor if a limit ends the listing.
 
+use anstream::eprintln;
 use coronet_net::client::{Client, ListOptions, ListedKey, Position};
 use coronet_net::codec::Cursor;
 use serde::Serialize;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anstream::eprintln;
 use clap::CommandFactory;
 
 use super::exit::{CliError, Exit};

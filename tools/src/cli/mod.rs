@@ -37,6 +37,7 @@ pub mod verbs;
 use std::io::Write;
 use std::process::ExitCode;
 
+use anstream::eprintln;
 use clap::Parser;
 use serde::Serialize;
 

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use coronet_net::Quorum;
@@ -243,14 +244,20 @@ pub struct PutArgs {
     /// Value to store, or `-` for standard input. Defaults to piped input that is not empty.
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
-    /// Let the value expire after this time, whatever the keyspace says.
-    #[arg(long, value_name = "SECONDS")]
-    pub ttl: Option<u64>,
+    /// Let the value expire after this time, whatever the keyspace says: seconds, or with a unit as
+    /// in `30s` and `2h`.
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    pub ttl: Option<Duration>,
     #[command(flatten)]
     pub write: WriteArgs,
     /// Print the new causal context as JSON.
     #[arg(long)]
     pub json: bool,
+}
+
+fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
+    let ttl = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
+    ttl.map_err(|_| "not a time: write seconds, or add a unit as in 30s or 2h")
 }
 
 #[derive(Debug, Args)]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
+use anstream::eprintln;
 use coronet_probe::{AVAILABLE, Mark};
 
 use super::exit::{CliError, Exit};

@@ -122,17 +122,17 @@ fn format_keys(status: &NodeStatus, rows: usize) -> String {
     {
         let keys = keys.iter().take(rows).map(|hot| {
             let rate = format!("{:.1}", hot.per_second);
-            [hot.key.clone(), hot.keyspace.clone(), rate, format_micros(hot.p99_micros)]
+            [shorten_key(&hot.key), hot.keyspace.clone(), rate, format_micros(hot.p99_micros)]
         });
         text += &format_table([title, "KEYSPACE", "PER S", "P99"], keys);
     }
     let values = status.largest_values.iter().take(rows).map(|value| {
-        [value.key.clone(), value.keyspace.clone(), HumanBytes(value.bytes).to_string()]
+        [shorten_key(&value.key), value.keyspace.clone(), HumanBytes(value.bytes).to_string()]
     });
     text += &format_table(["LARGEST VALUES", "KEYSPACE", "SIZE"], values);
     let slow = status.slow_requests.iter().take(rows).map(|slow| {
         [
-            format!("{} {}", slow.op, slow.key),
+            format!("{} {}", slow.op, shorten_key(&slow.key)),
             slow.keyspace.clone(),
             slow.result.clone(),
             format_micros(slow.micros),
@@ -148,6 +148,16 @@ fn format_micros(micros: u64) -> String {
         1..1000 => format!("{micros} us"),
         _ => format!("{:.1} ms", micros as f64 / 1000.0),
     }
+}
+
+/// Leaves out the middle of a long key, so that its numbers fit 80 columns. JSON has it whole.
+fn shorten_key(key: &str) -> String {
+    const CHARS_PER_END: usize = 19;
+    let mut chars: Vec<char> = key.chars().collect();
+    if chars.len() > 2 * CHARS_PER_END + 1 {
+        chars.splice(CHARS_PER_END..chars.len() - CHARS_PER_END, ['…']);
+    }
+    chars.into_iter().collect()
 }
 
 /// The first column is aligned left, the others right. Empty without rows.

@@ -3,8 +3,8 @@
 use std::ffi::OsStr;
 use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
 
+use anstream::eprintln;
 use coronet_net::client::{Client, PutResponse};
 use coronet_ring::CoreId;
 use serde::Serialize;
@@ -18,8 +18,8 @@ use super::{print, print_json};
 
 pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError> {
     let mut options = args.write.to_options();
-    if let Some(seconds) = args.ttl {
-        options = options.ttl(Duration::from_secs(seconds));
+    if let Some(ttl) = args.ttl {
+        options = options.ttl(ttl);
     }
     let value = read_value(args.value.as_deref(), client.layout().limits().max_value.into())?;
     let stored = client.put_with(&args.key.to_bytes()?, &value, &options).await?;

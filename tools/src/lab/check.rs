@@ -1,5 +1,7 @@
 //! `coronet lab check`: the lab's prediction against a node that the user runs.
 
+use anstream::eprintln;
+
 use super::args::CheckArgs;
 use super::measure::{self, Target};
 use super::metric::{Figures, Metric};

@@ -33,6 +33,7 @@ pub use error::LabError;
 
 use std::time::{Duration, Instant};
 
+use anstream::eprintln;
 use args::{LabCommand, RunArgs};
 use experiment::Experiment;
 use grid::Configuration;

@@ -15,6 +15,7 @@ use std::ffi::OsString;
 use std::io::{BufWriter, StdoutLock, Write};
 use std::path::{Path, PathBuf};
 
+use anstream::eprintln;
 use clap::{Args, Subcommand};
 use coronet_lsm::inspect::Finding;
 use serde::Serialize;

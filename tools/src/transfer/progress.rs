@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use anstream::eprintln;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 
 use super::walk::walk_tree;

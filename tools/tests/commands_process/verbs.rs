@@ -107,3 +107,14 @@ fn completions_and_man_pages_cover_subcommands() {
     run_line("", &format!("man {}", dir.path().display()));
     assert!(dir.path().join("coronet-keyspace-drop.1").exists());
 }
+
+#[test]
+fn closed_standard_error_does_not_fail_a_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = crate::Server::start(dir.path());
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let put = ["put", "key", "value", "--ttl", "2h", "--explain"];
+    let status = support::build_command(&server.addr, &put).stderr(writer).status();
+    assert!(status.unwrap().success());
+}

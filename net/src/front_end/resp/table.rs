@@ -98,8 +98,8 @@ pub(super) fn describe_refusal(name: &str) -> String {
     match REFUSED_COMMANDS.iter().find(|(names, _)| names.contains(&name)) {
         Some((_, reason)) => format!("ERR {name} is not supported: {reason}"),
         None => format!(
-            "ERR unknown command '{name}': there are strings, but no data structures; COMMAND \
-             lists what is supported"
+            "ERR unknown command '{name}': only reads and writes of whole strings are served; \
+             COMMAND lists them"
         ),
     }
 }

@@ -14,6 +14,7 @@ mod view;
 
 use std::time::Duration;
 
+use anstream::eprintln;
 use clap::{Args, Subcommand};
 use coronet_net::client::Client;
 use coronet_ring::PlacementTable;

@@ -18,6 +18,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use anstream::eprint;
 use clap::{Args, Subcommand};
 
 use super::exit::{CliError, Exit};

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use anstream::eprintln;
 use coronet_net::client::Client;
 use coronet_net::codec::{TraceAction, TraceBatch, TraceRequest};
 use coronet_ring::CoreId;

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use anstream::eprintln;
 use coronet_lsm::inspect::Finding;
 use serde::Serialize;
 
