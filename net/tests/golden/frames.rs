@@ -1,41 +1,19 @@
-//! Checks the byte examples of `docs/PROTOCOL.md` against this crate.
-#![allow(clippy::unwrap_used)]
-
-use std::collections::BTreeMap;
-use std::fmt::Write;
+//! The frames of the test vectors, as this crate encodes them.
 
 use coronet_net::codec::{
-    DeleteBody, ErrorReply, GetReplyWriter, Hello, HelloReply, KeyListBuf, KeyspaceAction,
-    KeyspaceInfo, KeyspaceReply, KeyspaceRequest, ListBody, ListEntry, ListPageWriter,
-    MultiGetWriter, PutBody, PutReply, ReplySibling, Request, RouteReply, Settings, StatsReply,
-    TopologyNode, TopologyReply,
+    Credentials, DeleteBody, ErrorReply, GetReplyWriter, Hello, HelloReply, KeyListBuf,
+    KeyspaceAction, KeyspaceInfo, KeyspaceReply, KeyspaceRequest, ListBody, ListEntry,
+    ListPageWriter, MultiGetWriter, PutBody, PutReply, ReplySibling, Request, RouteReply, Settings,
+    StatsReply, TopologyNode, TopologyReply,
 };
 use coronet_net::{
-    Consistency, Durability, ErrorCode, FrameWriter, Limits, Op, Parsed, Quorum, ReplyFlags,
-    ReplyFrame, ReplyHeader, RequestFlags, RequestFrame, RequestHeader, Status,
+    Consistency, Durability, ErrorCode, FrameWriter, Limits, Op, Quorum, QuorumMode, ReplyFlags,
+    ReplyHeader, RequestFlags, RequestHeader, Status,
 };
 use coronet_ring::{
     CoreId, Epoch, Expiry, Hlc, Incarnation, KeyspaceId, NodeId, PartitionId, PlacedNode,
     PlacementTable,
 };
-
-const SPECIFICATION: &str = include_str!("../../docs/PROTOCOL.md");
-
-/// Parses the fenced blocks marked `golden NAME`: hex bytes, with comments after `;`.
-fn parse_examples() -> BTreeMap<&'static str, Vec<u8>> {
-    let mut blocks = BTreeMap::new();
-    let mut lines = SPECIFICATION.lines();
-    while let Some(line) = lines.next() {
-        let Some(name) = line.strip_prefix("```golden ") else { continue };
-        let mut bytes = Vec::new();
-        for line in lines.by_ref().take_while(|line| *line != "```") {
-            let hex = line.split(';').next().unwrap();
-            bytes.extend(hex.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).unwrap()));
-        }
-        assert!(blocks.insert(name, bytes).is_none(), "duplicate example {name}");
-    }
-    blocks
-}
 
 fn encode_request(
     request: Request<'_>,
@@ -64,7 +42,7 @@ fn encode_reply(
     out
 }
 
-fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
+pub fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
     let mut keys = KeyListBuf::new();
     assert!(keys.push(b"k1"));
     assert!(keys.push(b"k22"));
@@ -96,6 +74,8 @@ fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
                 header.first_attempt = Some(1_000_000);
             }),
         ),
+        ("hello request with a password", encode_login()),
+        ("put request with all flagged fields", encode_flagged_put(put)),
         ("get request", encode_request(Request::Get { key: b"key" }, None, |_| {})),
         (
             "delete request",
@@ -132,7 +112,7 @@ fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-fn build_hello_reply() -> HelloReply {
+pub fn build_hello_reply() -> HelloReply {
     HelloReply {
         version: 1,
         core: CoreId(1),
@@ -149,7 +129,7 @@ fn build_hello_reply() -> HelloReply {
 }
 
 /// Two nodes with two partitions; the second node is down.
-fn build_topology_reply() -> TopologyReply {
+pub fn build_topology_reply() -> TopologyReply {
     let [one, two] = [(1, "a", true), (2, "b", false)].map(|(id, rack, alive)| TopologyNode {
         id: NodeId(id),
         alive,
@@ -165,7 +145,7 @@ fn build_topology_reply() -> TopologyReply {
     TopologyReply { replicas: 2, is_standalone: false, nodes, table, missing: Vec::new() }
 }
 
-fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
+pub fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
     let set_route = |header: &mut ReplyHeader| {
         header.server_us = 18;
         header.partition = PartitionId(515);
@@ -213,6 +193,7 @@ fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
                 GetReplyWriter::new(body).finish(|_| {})
             }),
         ),
+        ("get reply with two siblings", encode_reply(Op::Get, ok, |_| {}, write_two_siblings)),
         (
             "multi_get reply",
             encode_reply(
@@ -313,100 +294,35 @@ fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Length and name of each header field, to annotate the hex dump.
-const REQUEST_FIELDS: &[(usize, &str)] = &[
-    (4, "length"),
-    (4, "checksum"),
-    (4, "version, operation, flags"),
-    (8, "request id"),
-    (4, "deadline"),
-    (2, "partition"),
-    (2, "R, W"),
-    (4, "consistency, reserved"),
-    (8, "epoch"),
-];
-const REPLY_FIELDS: &[(usize, &str)] = &[
-    (4, "length"),
-    (4, "checksum"),
-    (4, "version, operation, flags"),
-    (8, "request id"),
-    (4, "server time"),
-    (2, "partition"),
-    (2, "acks, racks"),
-    (4, "status, owner"),
-    (8, "epoch"),
-];
-
-fn format_hex_dump(mut bytes: &[u8], fields: &[(usize, &str)]) -> String {
-    let mut text = String::new();
-    let fields = fields.iter().map(|(len, name)| (*len, Some(*name)));
-    for (len, name) in fields.chain(std::iter::repeat((16, None))) {
-        let (line, rest) = bytes.split_at(len.min(bytes.len()));
-        let hex: Vec<String> = line.iter().map(|byte| format!("{byte:02x}")).collect();
-        let printable = |byte: &u8| if byte.is_ascii_graphic() { *byte as char } else { '.' };
-        let name = name.map_or_else(|| line.iter().map(printable).collect(), str::to_owned);
-        writeln!(text, "{:<48}; {name}", hex.join(" ")).unwrap();
-        bytes = rest;
-        if bytes.is_empty() {
-            return text;
-        }
-    }
-    text
+fn encode_login() -> Vec<u8> {
+    let credentials = Some(Credentials { user: "shop", password: b"secret" });
+    let hello = Hello { credentials, ..Hello::new(CoreId::ANY, "cli") };
+    encode_request(Request::Hello(hello), None, |header| header.request_id = 0)
 }
 
-#[test]
-fn encoded_frames_match_the_specification() {
-    let examples = parse_examples();
-    let mut differences = String::new();
-    let mut count = 0;
-    for (frames, fields) in [(encode_requests(), REQUEST_FIELDS), (encode_replies(), REPLY_FIELDS)]
-    {
-        for (name, bytes) in frames {
-            count += 1;
-            if examples.get(name) != Some(&bytes) {
-                writeln!(differences, "```golden {name}\n{}```", format_hex_dump(&bytes, fields))
-                    .unwrap();
-            }
-        }
-    }
-    assert!(differences.is_empty(), "the specification differs from these frames:\n{differences}");
-    assert_eq!(examples.len(), count, "the specification has an unused example");
-}
-
-#[test]
-fn frames_of_the_specification_decode() {
-    let examples = parse_examples();
-    for (name, _) in encode_requests() {
-        let Ok(Parsed::Frame { frame, consumed }) =
-            RequestFrame::parse(&examples[name], Limits::default().max_frame)
-        else {
-            panic!("{name}")
+fn encode_flagged_put(put: PutBody<'_>) -> Vec<u8> {
+    encode_request(Request::Put(put), Some(*b"0123456789abcdef"), |header| {
+        header.flags = RequestFlags::EXPLAIN;
+        header.r = Quorum(2);
+        header.w = Quorum::ALL;
+        header.consistency = Consistency {
+            durability: Some(Durability::Buffered),
+            mode: Some(QuorumMode::Strict),
+            lww: true,
+            monotonic: true,
+            racks: 2,
         };
-        assert_eq!(consumed, examples[name].len());
-        Request::decode(&frame, &Limits::default()).unwrap();
-    }
-    for (name, _) in encode_replies() {
-        let parsed = ReplyFrame::parse(&examples[name], Limits::default().max_reply);
-        assert!(matches!(parsed, Ok(Parsed::Frame { .. })), "{name}");
-    }
-    let hello = ReplyFrame::parse(&examples["hello reply"], 1000).unwrap();
-    let Parsed::Frame { frame, .. } = hello else { panic!() };
-    assert_eq!(HelloReply::decode(frame.body), Ok(build_hello_reply()));
-    let topology = ReplyFrame::parse(&examples["topology reply"], 1000).unwrap();
-    let Parsed::Frame { frame, .. } = topology else { panic!() };
-    assert_eq!(TopologyReply::decode(frame.body), Ok(build_topology_reply()));
+        header.first_attempt = Some(1_000_000);
+        header.expiry = Some(Expiry(61_000));
+        header.keyspace = KeyspaceId::of("carts");
+    })
 }
 
-#[test]
-fn every_error_code_is_in_the_specification() {
-    for code in ErrorCode::all() {
-        let row = SPECIFICATION
-            .lines()
-            .find(|line| line.starts_with(&format!("| {:#06x} |", code.to_u16())))
-            .unwrap_or_else(|| panic!("{code:?} is undocumented: add it to docs/PROTOCOL.md"));
-        let cells: Vec<_> = row.split('|').map(str::trim).collect();
-        assert_eq!(cells[3] == "yes", code.is_retryable(), "{row}");
-        assert_eq!(cells[4] == "yes", code.possibly_applied(), "{row}");
-        assert!(row.contains(code.text()), "{row}");
-    }
+fn write_two_siblings(body: &mut Vec<u8>) {
+    let expiring =
+        ReplySibling { hlc: Hlc(0x0102), tombstone: false, expiry: Expiry(61_000), value: b"a" };
+    let mut reply = GetReplyWriter::new(body);
+    reply.push(expiring);
+    reply.push(ReplySibling { hlc: Hlc(0x0103), expiry: Expiry::NEVER, value: b"b", ..expiring });
+    reply.finish(|context| context.extend_from_slice(b"ctx"));
 }

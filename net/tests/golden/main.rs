@@ -1,0 +1,145 @@
+//! Checks `docs/protocol-vectors.json` and `docs/PROTOCOL.md` against this crate.
+#![allow(clippy::unwrap_used)]
+
+mod frames;
+
+use std::collections::BTreeMap;
+
+use coronet_net::codec::{HelloReply, Request, TopologyReply};
+use coronet_net::{ErrorCode, Limits, Op, Parsed, ReplyFrame, RequestFrame};
+use coronet_ring::{KeyspaceId, PartitionMap, key_hash};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+const SPECIFICATION: &str = include_str!("../../../docs/PROTOCOL.md");
+const VECTORS: &str = include_str!("../../../docs/protocol-vectors.json");
+
+fn read_field<T: DeserializeOwned>(vector: &Value, name: &str) -> T {
+    T::deserialize(&vector[name]).unwrap()
+}
+
+fn read_vectors(section: &str) -> Vec<Value> {
+    read_field(&serde_json::from_str(VECTORS).unwrap(), section)
+}
+
+fn read_frames(section: &str) -> BTreeMap<String, Vec<u8>> {
+    let read_frame = |vector| {
+        let hex: String = read_field(&vector, "hex");
+        let parse_byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        (read_field(&vector, "name"), (0..hex.len()).step_by(2).map(parse_byte).collect())
+    };
+    read_vectors(section).into_iter().map(read_frame).collect()
+}
+
+/// Parses the fenced blocks marked `golden NAME`: hex bytes, with comments after `;`.
+fn parse_examples() -> BTreeMap<&'static str, Vec<u8>> {
+    let mut blocks = BTreeMap::new();
+    let mut lines = SPECIFICATION.lines();
+    while let Some(line) = lines.next() {
+        let Some(name) = line.strip_prefix("```golden ") else { continue };
+        let mut bytes = Vec::new();
+        for line in lines.by_ref().take_while(|line| *line != "```") {
+            let hex = line.split(';').next().unwrap();
+            bytes.extend(hex.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).unwrap()));
+        }
+        assert!(blocks.insert(name, bytes).is_none(), "duplicate example {name}");
+    }
+    blocks
+}
+
+#[test]
+fn encoded_frames_match_the_vectors() {
+    for (section, encoded) in
+        [("requests", frames::encode_requests()), ("replies", frames::encode_replies())]
+    {
+        let mut vectors = read_frames(section);
+        for (name, bytes) in encoded {
+            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            assert!(vectors.remove(name) == Some(bytes), "{name} is encoded as {hex}");
+        }
+        assert!(vectors.is_empty(), "unused vectors: {:?}", vectors.keys());
+    }
+}
+
+#[test]
+fn frames_of_the_vectors_decode() {
+    let limits = Limits::default();
+    for (name, bytes) in read_frames("requests") {
+        let parsed = RequestFrame::parse(&bytes, limits.max_frame);
+        let Ok(Parsed::Frame { frame, consumed }) = parsed else { panic!("{name}") };
+        assert_eq!(consumed, bytes.len());
+        Request::decode(&frame, &limits).unwrap();
+    }
+    for (name, bytes) in read_frames("replies") {
+        let parsed = ReplyFrame::parse(&bytes, limits.max_reply);
+        let Ok(Parsed::Frame { frame, .. }) = parsed else { panic!("{name}") };
+        if frame.header.op == Op::Hello.to_u8() {
+            assert_eq!(HelloReply::decode(frame.body), Ok(frames::build_hello_reply()));
+        } else if frame.header.op == Op::Topology.to_u8() {
+            assert_eq!(TopologyReply::decode(frame.body), Ok(frames::build_topology_reply()));
+        }
+    }
+}
+
+#[test]
+fn invalid_replies_are_refused() {
+    for (name, bytes) in read_frames("invalid_replies") {
+        assert!(ReplyFrame::parse(&bytes, Limits::default().max_reply).is_err(), "{name}");
+    }
+}
+
+#[test]
+fn hashes_match() {
+    for vector in read_vectors("hashes") {
+        let data: Vec<u8> = (0..251).cycle().take(read_field(&vector, "length")).collect();
+        assert_eq!(vector["xxh3"], format!("{:016x}", key_hash(&data)));
+        assert_eq!(vector["crc32c"], format!("{:08x}", crc32c::crc32c(&data)));
+    }
+}
+
+#[test]
+fn routes_and_keyspace_ids_match() {
+    for vector in read_vectors("routes") {
+        let key: String = read_field(&vector, "key");
+        let partitions = read_field(&vector, "partitions");
+        let map = PartitionMap::new(partitions, read_field(&vector, "cores")).unwrap();
+        assert_eq!(vector["partition"], map.partition_of(key.as_bytes()).0);
+        assert_eq!(vector["core"], map.core_of_key(key.as_bytes()).0);
+    }
+    for vector in read_vectors("keyspaces") {
+        assert_eq!(vector["id"], KeyspaceId::of(vector["name"].as_str().unwrap()).0);
+    }
+}
+
+#[test]
+fn errors_match() {
+    for vector in read_vectors("errors") {
+        let code = ErrorCode::all().find(|code| vector["status"] == code.to_u16()).unwrap();
+        assert_eq!(vector["text"], code.text());
+        assert_eq!(vector["retry"], code.is_retryable());
+        assert_eq!(vector["possibly_applied"], code.possibly_applied());
+    }
+}
+
+#[test]
+fn examples_of_the_specification_are_vectors() {
+    let mut vectors = read_frames("requests");
+    vectors.extend(read_frames("replies"));
+    for (name, bytes) in parse_examples() {
+        assert_eq!(vectors[name], bytes, "{name}");
+    }
+}
+
+#[test]
+fn every_error_code_is_in_the_specification() {
+    for code in ErrorCode::all() {
+        let row = SPECIFICATION
+            .lines()
+            .find(|line| line.starts_with(&format!("| {:#06x} |", code.to_u16())))
+            .unwrap_or_else(|| panic!("{code:?} is undocumented: add it to docs/PROTOCOL.md"));
+        let cells: Vec<_> = row.split('|').map(str::trim).collect();
+        assert_eq!(cells[3] == "yes", code.is_retryable(), "{row}");
+        assert_eq!(cells[4] == "yes", code.possibly_applied(), "{row}");
+        assert!(row.contains(code.text()), "{row}");
+    }
+}
