@@ -1,4 +1,4 @@
-//! The benchmark and the conveniences of the command line, against real nodes.
+//! The benchmark, the conveniences of the command line and the Python client, against real nodes.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // helpers of tests
 
 #[path = "../support/cluster.rs"]
@@ -10,6 +10,7 @@ mod support;
 
 mod bench;
 mod operations;
+mod python;
 mod removal;
 mod verbs;
 

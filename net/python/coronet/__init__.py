@@ -1,0 +1,79 @@
+"""Client for the Coronet key-value store.
+
+A client discovers the cluster through any of its nodes. It sends each request to a live replica of
+the key, straight to the data core that owns it there, over one pipelined connection per core.
+`AsyncClient` is for asyncio; `Client` has the same methods and blocks.
+
+    with coronet.Client("10.0.0.1,10.0.0.2") as client:
+        client.put("greeting", b"hello")
+        assert client.get("greeting").value == b"hello"
+
+Requests are retried, on another node if there is one. Writes carry an idempotency token, so readers
+see a retried write once. After the last attempt, `CoronetError.possibly_applied` reports whether a
+write may have been applied.
+"""
+
+from .async_client import AsyncClient
+from .client import Client
+from .errors import (
+    AccessError,
+    BusyError,
+    ClientClosedError,
+    ConnectError,
+    ConnectionLostError,
+    CoronetError,
+    ErrorCode,
+    InvalidSizeError,
+    NotEnoughReplicasError,
+    ProtocolError,
+    RequestTimeoutError,
+    ServerError,
+    UnknownKeyspaceError,
+)
+from .options import ClientOptions, Quorum, RequestOptions, WriteOptions
+from .responses import (
+    GetResponse,
+    KeyspaceInfo,
+    ListedKey,
+    Member,
+    Page,
+    PutResponse,
+    ReplyFlags,
+    ReplyInfo,
+    Route,
+    Sibling,
+    Topology,
+)
+
+__all__ = [
+    "AccessError",
+    "AsyncClient",
+    "BusyError",
+    "Client",
+    "ClientClosedError",
+    "ClientOptions",
+    "ConnectError",
+    "ConnectionLostError",
+    "CoronetError",
+    "ErrorCode",
+    "GetResponse",
+    "InvalidSizeError",
+    "KeyspaceInfo",
+    "ListedKey",
+    "Member",
+    "NotEnoughReplicasError",
+    "Page",
+    "ProtocolError",
+    "PutResponse",
+    "Quorum",
+    "ReplyFlags",
+    "ReplyInfo",
+    "RequestOptions",
+    "RequestTimeoutError",
+    "Route",
+    "ServerError",
+    "Sibling",
+    "Topology",
+    "UnknownKeyspaceError",
+    "WriteOptions",
+]

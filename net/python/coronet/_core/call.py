@@ -1,0 +1,208 @@
+"""One request and its attempts: what each one sends, and whether another follows."""
+
+import os
+from dataclasses import dataclass
+from enum import Enum, auto
+from random import SystemRandom
+
+from ..errors import ConnectError, CoronetError, ErrorCode, ServerError
+from .clock import ClockReading, ServerClock
+from .frame import Op, Request, RequestHeader, encode_request
+from .requests import Keyspace
+from .routing import Target
+from .settings import TOKEN_BYTES, ClientSettings, RequestSettings, encode_quorum
+
+_MIN_BACKOFF = 0.005
+_MAX_BACKOFF = 0.5
+# A shorter attempt would fail on healthy nodes, which need 100 ms to turn to another replica.
+_MIN_ATTEMPT_TIME = 0.2
+# The node gets 1/8 less time, but at most this much less, so that its reply arrives in time.
+_MAX_REPLY_RESERVE = 0.05
+# Nodes recognize a repeated write for 60 s, and the last attempt takes time.
+_MAX_RETRY_AGE = 45.0
+_MAX_DEADLINE_MICROS = (1 << 32) - 1
+_MAX_EXPIRY_MILLIS = (1 << 64) - 1
+# Independent of the application's seed, and different in each forked process.
+_RANDOM = SystemRandom()
+
+
+def add_jitter(delay: float) -> float:
+    return delay * _RANDOM.uniform(0.75, 1.25)
+
+
+class Failure(Enum):
+    """What a failed attempt means for the next one."""
+
+    PERMANENT = auto()
+    TRANSIENT = auto()
+    BUSY = auto()
+    """Counts as a retry only if the request sets `max_retries`."""
+    NODE_FAILED = auto()
+    """Retried on another node at once, or on any node after a backoff."""
+    NODE_REFUSED = auto()
+    """Retried on another node at once; without one, only if the request sets `max_retries`."""
+    LATE = auto()
+    """A first attempt was too old, and not applied. The next attempt counts as the first."""
+    CLOCK_LAGS = auto()
+    """Late for the second time: a new connection must read the node's clock."""
+
+
+@dataclass(slots=True)
+class Operation:
+    """What the application asked for."""
+
+    request: Request
+    target: Target
+    keyspace: Keyspace
+    options: RequestSettings
+
+
+@dataclass(slots=True)
+class _Attempt:
+    deadline: float
+    has_alternative: bool = False
+    is_sent: bool = False
+
+
+class Call:
+    """Per attempt: `begin_attempt`, `encode_attempt`, and `record_failure` with `plan_retry`."""
+
+    def __init__(
+        self, operation: Operation, settings: ClientSettings, clock: ServerClock, now: float
+    ) -> None:
+        options = operation.options
+        self.operation = operation
+        self.is_write = operation.request.op in (Op.PUT, Op.DELETE)
+        self._clock = clock
+        self._attempt_timeout = settings.attempt_timeout
+        timeout = settings.request_timeout if options.timeout is None else options.timeout
+        self._deadline = now + timeout
+        self._retries_left = (
+            settings.max_retries if options.max_retries is None else options.max_retries
+        )
+        self._header = RequestHeader(
+            request_id=0,
+            partition=operation.target.partition,
+            r=encode_quorum(options.r),
+            w=encode_quorum(options.w),
+            consistency=options.encode_consistency(),
+            explain=options.explain,
+            keyspace=operation.keyspace.id,
+        )
+        if self.is_write:
+            token = options.token
+            self._header.token = os.urandom(TOKEN_BYTES) if isinstance(token, str) else token
+        self._is_repeatable = not self.is_write or options.token is not None
+        self._attempt = _Attempt(self._deadline)
+        self._first_attempt = ClockReading(0, now)
+        self._backoff = _MIN_BACKOFF
+        self._is_in_doubt = False
+        self._was_late = False
+        self._last_server_error: ServerError | None = None
+
+    def begin_attempt(self, has_alternative: bool, now: float) -> float:
+        """Returns the attempt's deadline. A stuck node must leave time for another one."""
+        deadline = self._deadline
+        if has_alternative and self._is_repeatable:
+            share = max((deadline - now) / 2, _MIN_ATTEMPT_TIME)
+            deadline = min(deadline, now + min(self._attempt_timeout, share))
+        self._attempt = _Attempt(deadline, has_alternative)
+        return deadline
+
+    def encode_attempt(
+        self, request_id: int, epoch: int, node_clock: ClockReading, now: float
+    ) -> bytes:
+        """From here on the attempt counts as sent."""
+        time_left = self._attempt.deadline - now
+        time_left -= min(time_left / 8, _MAX_REPLY_RESERVE)
+        self._header.deadline_us = int(max(1, min(time_left * 1e6, _MAX_DEADLINE_MICROS)))
+        self._header.request_id = request_id
+        self._header.epoch = epoch
+        self._clock.observe_reading(node_clock)
+        if self.is_write:
+            self._stamp_write(node_clock, now)
+        self._attempt.is_sent = True
+        return encode_request(self.operation.request, self._header)
+
+    def _stamp_write(self, node_clock: ClockReading, now: float) -> None:
+        if self._is_in_doubt:
+            # With a time in this node's future, what others wrote since would count as older.
+            micros = min(
+                self._first_attempt.micros, node_clock.estimate_time(self._first_attempt.at)
+            )
+        else:
+            micros = self._clock.estimate_time(now)
+            self._first_attempt = ClockReading(micros, now)
+        self._header.is_retry = self._is_in_doubt
+        self._header.first_attempt_us = micros
+        ttl = self.operation.options.ttl
+        if ttl is not None:
+            self._header.expiry_ms = int(min(micros // 1000 + ttl * 1000, _MAX_EXPIRY_MILLIS))
+
+    def record_failure(self, error: CoronetError) -> Failure:
+        if not isinstance(error, ServerError):
+            self._is_in_doubt |= self.is_write and self._attempt.is_sent
+            can_repeat = self._is_repeatable or not self._attempt.is_sent
+            return Failure.NODE_FAILED if error.is_retryable and can_repeat else Failure.PERMANENT
+        self._last_server_error = error
+        if error.code == ErrorCode.TOO_OLD and not self._is_in_doubt:
+            failure = Failure.CLOCK_LAGS if self._was_late else Failure.LATE
+            self._was_late = True
+            return failure
+        self._is_in_doubt |= error.possibly_applied
+        return self._classify_refusal(error)
+
+    def _classify_refusal(self, error: ServerError) -> Failure:
+        if not error.is_retryable or (self._is_in_doubt and not self._is_repeatable):
+            return Failure.PERMANENT
+        match error.code:
+            case ErrorCode.BUSY:
+                return Failure.BUSY
+            case ErrorCode.SHUTTING_DOWN:
+                return Failure.NODE_FAILED
+            case ErrorCode.NOT_ENOUGH_REPLICAS | ErrorCode.UNKNOWN_KEYSPACE:
+                return Failure.NODE_REFUSED
+            case ErrorCode.DEADLINE_EXCEEDED:
+                # Another coordinator may choose faster replicas. A read also gets this error long
+                # before its deadline, if the coordinator loses its link to a replica.
+                has_time = self._attempt.deadline < self._deadline
+                return Failure.NODE_REFUSED if has_time or not self.is_write else Failure.PERMANENT
+            case _:
+                return Failure.TRANSIENT
+
+    def plan_retry(self, failure: Failure, error: CoronetError, now: float) -> float:
+        """Returns the delay before the next attempt, or raises the request's final error."""
+        delay = self._choose_delay(failure, error)
+        last_retry_at = self._deadline
+        if self._is_in_doubt:
+            last_retry_at = min(last_retry_at, self._first_attempt.at + _MAX_RETRY_AGE)
+        if failure is not Failure.BUSY or self.operation.options.max_retries is not None:
+            self._retries_left -= 1
+        if delay is None or self._retries_left < 0 or now + delay >= last_retry_at:
+            raise self._choose_final_error(error)
+        if delay:
+            self._backoff = min(2 * self._backoff, _MAX_BACKOFF)
+        return delay
+
+    def _choose_delay(self, failure: Failure, error: CoronetError) -> float | None:
+        if failure is Failure.PERMANENT:
+            return None
+        if failure in (Failure.NODE_FAILED, Failure.NODE_REFUSED) and self._attempt.has_alternative:
+            return 0
+        if failure is Failure.NODE_REFUSED and self.operation.options.max_retries is None:
+            return None
+        requested = error.retry_after if isinstance(error, ServerError) else 0
+        return add_jitter(max(requested, self._backoff))
+
+    def _choose_final_error(self, error: CoronetError) -> CoronetError:
+        if isinstance(error, ConnectError):
+            # A node's error reply is more informative than a later connection failure.
+            error = self._last_server_error or error
+        if error.code == ErrorCode.UNKNOWN_KEYSPACE:
+            # Nodes know an unknown keyspace only by its id.
+            name = self.operation.keyspace.name
+            error.args = (
+                f"no contacted node serves keyspace {name!r}: create it, or retry if it is new",
+            )
+        error.possibly_applied |= self._is_in_doubt
+        return error

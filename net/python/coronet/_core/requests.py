@@ -1,0 +1,112 @@
+"""Builds the bodies of requests and checks their sizes."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from enum import IntEnum
+from struct import pack
+
+from ..errors import InvalidSizeError
+from .frame import VERSION, Op, Request
+from .settings import ClientSettings
+from .xxh3 import compute_xxh3
+
+_MAX_CONTEXT_BYTES = 5142
+_MAX_HELLO_FIELD_BYTES = 255
+_MAX_PAGE_KEYS = 10_000
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """Of one node, in bytes. The limits of frames include the length field."""
+
+    max_frame: int
+    max_reply: int
+    max_key: int
+    max_value: int
+
+    def encode_key(self, key: bytes | str) -> bytes:
+        return encode_field("key", key, 1, self.max_key)
+
+    def encode_value(self, value: bytes | str) -> bytes:
+        return encode_field("value", value, 0, self.max_value)
+
+
+class Keyspace:
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.id = 0 if name == "default" else compute_xxh3(name.encode()) & 0xFFFFFFFF
+
+
+class KeyspaceAction(IntEnum):
+    CREATE = 1
+    LIST = 2
+    ALTER = 3
+    DROP = 4
+
+
+def encode_field(what: str, data: bytes | str, least: int, most: int) -> bytes:
+    """Encodes text as UTF-8."""
+    if isinstance(data, str):
+        data = data.encode()
+    elif not isinstance(data, bytes):
+        raise TypeError(f"{what} has the type {type(data).__name__}: use bytes or str")
+    if not least <= len(data) <= most:
+        raise InvalidSizeError(f"{what} has {len(data)} bytes, allowed are {least} to {most}")
+    return data
+
+
+def collect_keys(keys: Iterable[bytes | str]) -> list[bytes | str]:
+    if isinstance(keys, bytes | str):
+        raise TypeError("keys is a single key: pass a list")
+    return list(keys)
+
+
+def split_position(position: bytes) -> tuple[int, bytes]:
+    """Returns the partition and the cursor of a position in a listing."""
+    if 0 < len(position) <= 2:
+        raise ValueError(f"position {position!r} has no cursor: use the next_position of a page")
+    return int.from_bytes(position[:2], "little"), position[2:]
+
+
+def build_hello(core: int, settings: ClientSettings) -> Request:
+    body = pack("<BBHQ", VERSION, VERSION, core, 0)
+    body += _encode_short_field("name", settings.name, _MAX_HELLO_FIELD_BYTES)
+    if settings.user is not None:
+        body += _encode_short_field("user", settings.user, _MAX_HELLO_FIELD_BYTES)
+        body += _encode_short_field("password", settings.password, _MAX_HELLO_FIELD_BYTES)
+    return Request(Op.HELLO, body)
+
+
+def build_lookup(op: Op, key: bytes) -> Request:
+    """For GET and ROUTE."""
+    return Request(op, pack("<I", len(key)) + key)
+
+
+def build_write(op: Op, key: bytes, context: bytes, value: bytes = b"") -> Request:
+    """For PUT and DELETE."""
+    context = encode_field("context", context, 0, _MAX_CONTEXT_BYTES)
+    return Request(op, pack("<IH", len(key), len(context)) + key + context + value)
+
+
+def build_multi_get(keys: Sequence[bytes]) -> Request:
+    encoded = b"".join(pack("<I", len(key)) + key for key in keys)
+    return Request(Op.MULTI_GET, pack("<H", len(keys)) + encoded)
+
+
+def build_list(prefix: bytes, cursor: bytes, page_limit: int, credit: int = 1) -> Request:
+    if not 1 <= page_limit <= _MAX_PAGE_KEYS:
+        raise ValueError(f"page_size {page_limit} is out of range: use 1 to {_MAX_PAGE_KEYS}")
+    fields = pack("<IHHII", page_limit, credit, 0, len(prefix), len(cursor))
+    return Request(Op.LIST, fields + prefix + cursor)
+
+
+def build_keyspace(action: KeyspaceAction, name: str, settings: Mapping[str, str | int]) -> Request:
+    body = pack("<B", action) + _encode_short_field("name", name) + pack("<H", len(settings))
+    for setting, value in settings.items():
+        body += _encode_short_field("setting", setting) + _encode_short_field(setting, str(value))
+    return Request(Op.KEYSPACE, body)
+
+
+def _encode_short_field(what: str, data: bytes | str, most: int = 0xFFFF) -> bytes:
+    encoded = encode_field(what, data, 0, most)
+    return pack("<H", len(encoded)) + encoded

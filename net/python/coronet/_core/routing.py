@@ -1,0 +1,77 @@
+"""Chooses the node and the core for an attempt."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ..responses import Topology
+from .frame import NO_PARTITION
+from .xxh3 import compute_xxh3
+
+# Seconds for which other nodes are preferred after a failure.
+_NODE_FAILURE_BACKOFF = 1.0
+
+
+class Target(NamedTuple):
+    """A replica of the partition; any node without one; with a core, that core of the contact."""
+
+    partition: int = NO_PARTITION
+    core: int | None = None
+
+
+def find_partition(key: bytes, partitions: int) -> int:
+    return compute_xxh3(key) * partitions >> 64
+
+
+def find_core(partition: int, partitions: int, cores: int) -> int:
+    """Returns core 0 for `NO_PARTITION`."""
+    return ((partition + 1) * cores - 1) // partitions if partition < partitions else 0
+
+
+class Router:
+    """The topology of a cluster, and the failures that this client has seen."""
+
+    def __init__(self) -> None:
+        self.topology: Topology | None = None
+        self._is_alive: dict[str, bool] = {}
+        self._backoff_until: dict[str, float] = {}
+
+    def set_topology(self, topology: Topology) -> None:
+        self.topology = topology
+        self._is_alive = {member.id: member.is_alive for member in topology.members}
+        self._backoff_until = {node: self._backoff_until.get(node, 0) for node in self._is_alive}
+
+    def record_failure(self, node: str, now: float) -> None:
+        self._backoff_until[node] = now + _NODE_FAILURE_BACKOFF
+
+    def is_usable(self, node: str, now: float) -> bool:
+        return self._is_alive.get(node, False) and self._backoff_until[node] <= now
+
+    def is_degraded(self) -> bool:
+        has_table = self.topology is not None and self.topology.preference_lists
+        return not has_table or not all(self._is_alive.values())
+
+    def has_alternative(self, target: Target, tried: Sequence[str], now: float) -> bool:
+        untried = (node for node in self._is_alive if node not in tried)
+        return target.core is None and any(self.is_usable(node, now) for node in untried)
+
+    def choose_node(self, target: Target, tried: Sequence[str], now: float) -> str | None:
+        """Prefers untried replicas in their order, then other nodes; `None` means the contact.
+
+        An unusable node counts as tried twice. All clients start with the same replica, so that
+        one replica issues the dots of a key.
+        """
+        if self.topology is None or target.core is not None:
+            return None
+        lists = self.topology.preference_lists
+        replicas = lists[target.partition] if target.partition < len(lists) else ()
+        for node in replicas:
+            if node not in tried and self.is_usable(node, now):
+                return node
+
+        def rank_node(node: str) -> tuple[int, int, int]:
+            attempts = tried.count(node) + (0 if self.is_usable(node, now) else 2)
+            preference = replicas.index(node) if node in replicas else len(replicas)
+            # The hash spreads the partitions of a failed node over the others.
+            return attempts, preference, hash((int(node, 16), target.partition))
+
+        return min(self._is_alive, key=rank_node, default=None)

@@ -1,0 +1,106 @@
+"""Executes requests: connects on first use, and runs the attempts of each call."""
+
+import asyncio
+import os
+from copy import copy
+from time import monotonic
+
+from .._core.address import Address
+from .._core.call import Call, Failure, Operation
+from .._core.clock import ServerClock
+from .._core.frame import Reply
+from .._core.replies import check_status
+from .._core.routing import find_core
+from .._core.settings import ClientSettings
+from ..errors import ClientClosedError, CoronetError
+from .cluster import Cluster, connect_cluster
+from .node import Node
+
+
+class Session:
+    """Shared by the clients of all keyspaces."""
+
+    def __init__(self, seeds: list[Address], settings: ClientSettings) -> None:
+        self.clock = ServerClock()
+        self._seeds = seeds
+        self._settings = settings
+        self._cluster: Cluster | None = None
+        self._connecting = asyncio.Lock()
+        self._connect_error: CoronetError | None = None
+        self._owner: tuple[int, asyncio.AbstractEventLoop] | None = None
+        self._is_closed = False
+
+    async def ensure_cluster(self) -> Cluster:
+        self._check_usable()
+        if self._cluster:
+            return self._cluster
+        earlier_error = self._connect_error
+        async with self._connecting:
+            self._check_usable()
+            if self._cluster is None:
+                # Waiting requests share one failure; otherwise their timeouts would add up.
+                if self._connect_error and self._connect_error is not earlier_error:
+                    raise copy(self._connect_error)
+                try:
+                    self._cluster = await connect_cluster(self._seeds, self._settings)
+                except CoronetError as error:
+                    self._connect_error = error
+                    raise
+            return self._cluster
+
+    def _check_usable(self) -> None:
+        if self._is_closed:
+            raise ClientClosedError("the client is closed: create another one")
+        caller = (os.getpid(), asyncio.get_running_loop())
+        self._owner = self._owner or caller
+        if self._owner != caller:
+            raise ClientClosedError("the client belongs to another event loop: create one per loop")
+
+    async def run_operation(self, operation: Operation) -> Reply:
+        cluster = await self.ensure_cluster()
+        call = Call(operation, self._settings, self.clock, monotonic())
+        tried: list[str] = []
+        while True:
+            node = cluster.choose_node(operation.target, tried)
+            tried.append(node.id)
+            has_alternative = cluster.router.has_alternative(operation.target, tried, monotonic())
+            deadline = call.begin_attempt(has_alternative, monotonic())
+            try:
+                self._check_usable()
+                return await _run_attempt(call, cluster, node, deadline)
+            except CoronetError as error:
+                failure = call.record_failure(error)
+                if failure is Failure.NODE_FAILED:
+                    cluster.router.record_failure(node.id, monotonic())
+                    cluster.refresh_if_stale(None, is_outdated=True)
+                elif failure is Failure.CLOCK_LAGS:
+                    node.close_links()
+                delay = call.plan_retry(failure, error, monotonic())
+            await asyncio.sleep(delay)
+
+    async def close(self) -> None:
+        self._is_closed = True
+        async with self._connecting:
+            if self._cluster:
+                await self._cluster.close()
+
+
+async def _run_attempt(call: Call, cluster: Cluster, node: Node, deadline: float) -> Reply:
+    target = call.operation.target
+    core = target.core
+    if core is None:
+        core = find_core(target.partition, cluster.layout.partitions, node.cores)
+    try:
+        async with asyncio.timeout(deadline - monotonic()):
+            link = await node.ensure_link(core)
+            reply = await link.send_frame(
+                lambda request_id: call.encode_attempt(
+                    request_id, cluster.epoch, link.clock, monotonic()
+                )
+            )
+    except TimeoutError:
+        raise node.record_timeout() from None
+    reply.node = link.layout.node
+    cluster.refresh_if_stale(node, is_outdated=reply.header.epoch > cluster.epoch)
+    check_status(reply, is_write=call.is_write)
+    return reply

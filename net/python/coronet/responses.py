@@ -1,0 +1,124 @@
+"""Results of requests. Node ids are 32 hexadecimal digits, as in logs and `coronet status`."""
+
+from dataclasses import dataclass, field
+from enum import IntFlag
+from typing import Any
+
+
+class ReplyFlags(IntFlag):
+    """See "Reply flags" in PROTOCOL.md."""
+
+    FORWARDED = 1 << 0
+    SLOPPY = 1 << 2
+    REPAIRED = 1 << 3
+    HEDGED = 1 << 4
+
+
+@dataclass(slots=True)
+class ReplyInfo:
+    """How a request was served: for diagnosis, and to check what a quorum achieved."""
+
+    node: str
+    """The coordinator."""
+    flags: ReplyFlags
+    acks: int
+    """Replicas that had responded when the node replied."""
+    racks: int
+    server_time: float
+    """Seconds between arrival and reply inside the node."""
+    epoch: int
+    explanation: dict[str, Any] | None
+
+
+@dataclass(slots=True)
+class Sibling:
+    """One of the concurrent values of a key."""
+
+    value: bytes
+    hlc: int
+    """Hybrid timestamp of the write: `hlc >> 12` is microseconds since 1970."""
+    expires_at: float | None
+    """Seconds since 1970."""
+
+
+@dataclass(slots=True)
+class GetResponse:
+    siblings: list[Sibling]
+    """Empty if the key has no value."""
+    context: bytes
+    """Pass it to the next write of this key to replace the siblings. Opaque; may be stored."""
+    info: ReplyInfo
+
+    @property
+    def value(self) -> bytes | None:
+        """The value with the latest timestamp. Ignores other siblings."""
+        if not self.siblings:
+            return None
+        # Of equal timestamps the last counts, as in the Rust client.
+        return max(reversed(self.siblings), key=lambda sibling: sibling.hlc).value
+
+
+@dataclass(slots=True)
+class PutResponse:
+    """Result of a write or deletion."""
+
+    hlc: int
+    context: bytes
+    """Covers this write and its own context, but no sibling that the client has not read."""
+    info: ReplyInfo
+
+
+@dataclass(slots=True)
+class ListedKey:
+    key: bytes
+    siblings: int
+    size: int
+    """Bytes of all its values."""
+    hlc: int
+    """Of the latest sibling."""
+
+
+@dataclass(slots=True)
+class Page:
+    """Part of a listing. A page without keys need not be the last."""
+
+    keys: list[ListedKey]
+    next_position: bytes | None
+    """`None` after the last page. Stays valid across restarts of client and nodes."""
+
+
+@dataclass(slots=True)
+class KeyspaceInfo:
+    id: int
+    version: int
+    name: str
+    settings: dict[str, str]
+
+
+@dataclass(slots=True)
+class Route:
+    """Where a node serves a key."""
+
+    partition: int
+    core: int
+    epoch: int
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    id: str
+    is_alive: bool
+    """Whether the node that described the cluster can reach this one."""
+    cores: int
+    address: str
+    rack: str
+
+
+@dataclass(frozen=True, slots=True)
+class Topology:
+    epoch: int
+    replicas: int
+    members: tuple[Member, ...]
+    preference_lists: tuple[tuple[str, ...], ...] = field(repr=False)
+    """The replicas of each partition, best first. Empty until the cluster has bootstrapped."""

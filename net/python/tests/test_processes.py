@@ -1,0 +1,190 @@
+"""Both clients against real `coronetd` processes."""
+
+import asyncio
+import os
+import ssl
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+from unittest import IsolatedAsyncioTestCase, TestCase
+
+from coronet import (
+    AccessError,
+    AsyncClient,
+    Client,
+    ConnectError,
+    CoronetError,
+    ErrorCode,
+    GetResponse,
+    ReplyFlags,
+    ServerError,
+)
+from coronet._core.routing import find_partition
+
+from .process import (
+    CLUSTER_ADDRESSES,
+    SECURE_ADDRESS,
+    STANDALONE_ADDRESS,
+    offset_port,
+    run_coronet,
+    run_node,
+)
+from .support import LONG_TIMEOUTS, poll_for
+
+
+class StandaloneTest(TestCase):
+    client: Client
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        directory = Path(cls.enterClassContext(TemporaryDirectory()))
+        cls.enterClassContext(run_node(directory, STANDALONE_ADDRESS, cores=2))
+        cls.client = cls.enterClassContext(Client(STANDALONE_ADDRESS, **LONG_TIMEOUTS))
+
+    def test_concurrent_writes_are_siblings_until_an_update_merges_them(self) -> None:
+        context = self.client.get("cart").context
+        self.client.put("cart", "a", context=context)
+        self.client.put("cart", "b", context=context)
+        merged = self.client.update(
+            "cart", lambda siblings: b"".join(sorted(sibling.value for sibling in siblings))
+        )
+        self.assertEqual([sibling.value for sibling in merged.siblings], [b"ab"])
+        self.client.delete("cart", context=merged.context)
+        self.assertIsNone(self.client.get("cart").value)
+
+    def test_write_repeated_with_its_token_does_not_undo_a_later_one(self) -> None:
+        token = os.urandom(16)
+        first = self.client.put("once", "old", token=token)
+        self.client.put("once", "new", context=first.context)
+        self.client.put("once", "old", token=token)
+        self.assertEqual([sibling.value for sibling in self.client.get("once").siblings], [b"new"])
+
+    def test_large_values_round_trip(self) -> None:
+        value = os.urandom(4_000_000)
+        self.client.put("large", value)
+        self.assertTrue(self.client.get("large").value == value)
+
+    def test_stats_and_route_return_the_replies_of_the_node(self) -> None:
+        self.assertTrue(any(name.startswith("node.") for name in self.client.stats()))
+        self.assertIsNone(self.client.topology())
+        for key in (b"k" * length for length in range(1, 300, 13)):
+            self.assertEqual(self.client.route(key).partition, find_partition(key, 1024))
+            self.assertNotIn(ReplyFlags.FORWARDED, self.client.get(key).info.flags)
+
+    def test_ttl_and_explanation_come_back(self) -> None:
+        self.client.put("session", "", ttl=3600)
+        response = self.client.get("session", explain=True)
+        self.assertEqual(response.value, b"")
+        self.assertIsNotNone(response.siblings[0].expires_at)
+        self.assertTrue(response.info.explanation)
+
+    def test_keyspace_has_its_own_keys_until_it_is_dropped(self) -> None:
+        self.client.create_keyspace("docs", conflicts="lww")
+        altered = self.client.alter_keyspace("docs", compression="lz4")
+        self.assertIn(altered, self.client.list_keyspaces())
+        docs = self.client.keyspace("docs")
+        keys = [b"\xff%d" % number for number in range(10)]
+        for key in keys:
+            docs.put(key, key)
+        self.assertEqual(sorted(listed.key for listed in docs.list_keys(page_size=3)), keys)
+        results = docs.multi_get(keys)
+        self.assertEqual(
+            [result.value for result in results if isinstance(result, GetResponse)], keys
+        )
+        self.assertIsNone(self.client.get(keys[0]).value)
+        self.client.drop_keyspace("docs")
+        self.assertNotIn("docs", [keyspace.name for keyspace in self.client.list_keyspaces()])
+
+
+class SecurityTest(TestCase):
+    directory: Path
+    password: bytes
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        directory = cls.directory = Path(cls.enterClassContext(TemporaryDirectory()))
+        run_coronet(directory, "certs create . --node 127.0.0.1 --client admin")
+        run_coronet(directory, "user add admin --certificate --grant all")
+        cls.password = run_coronet(directory, "user add shop --grant all:default/shop/").strip()
+        node = run_node(
+            directory,
+            SECURE_ADDRESS,
+            cores=1,
+            tls_cert="node-127.0.0.1.crt",
+            tls_key="node-127.0.0.1.key",
+            tls_ca="ca.crt",
+            auth_users="users.toml",
+        )
+        cls.enterClassContext(node)
+
+    def setUp(self) -> None:
+        self.tls = ssl.create_default_context(cafile=self.directory / "ca.crt")
+
+    def connect(self, **options: Any) -> Client:
+        return self.enterContext(Client(SECURE_ADDRESS, **LONG_TIMEOUTS, **options))
+
+    def test_user_with_a_password_has_only_its_rights(self) -> None:
+        client = self.connect(tls=self.tls, user="shop", password=self.password)
+        client.put("shop/a", bytes(100_000))
+        self.assertEqual(client.get("shop/a").value, bytes(100_000))
+        self.assertRaisesRegex(AccessError, "denied", client.get, "other")
+
+    def test_certificate_logs_its_user_in(self) -> None:
+        self.tls.load_cert_chain(
+            self.directory / "user-admin.crt", self.directory / "user-admin.key"
+        )
+        self.connect(tls=self.tls).put("other", "v")
+
+    def test_missing_or_wrong_login_is_refused(self) -> None:
+        self.assertRaises(AccessError, self.connect, tls=self.tls)
+        self.assertRaises(AccessError, self.connect, tls=self.tls, user="shop", password="wrong")
+        self.assertRaisesRegex(AccessError, "requires TLS", self.connect)
+
+    def test_node_of_an_unknown_authority_is_refused(self) -> None:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self.assertRaisesRegex(ConnectError, "certificate", self.connect, tls=tls)
+
+
+class ClusterTest(IsolatedAsyncioTestCase):
+    def setUp(self) -> None:
+        directory = Path(self.enterContext(TemporaryDirectory()))
+        peers = ",".join(offset_port(address, 1) for address in CLUSTER_ADDRESSES)
+        self.nodes = [
+            self.enterContext(run_node(directory, address, cores=1, cluster_initial_nodes=peers))
+            for address in CLUSTER_ADDRESSES
+        ]
+
+    async def asyncSetUp(self) -> None:
+        asyncio.get_running_loop().set_debug(False)
+        for address in CLUSTER_ADDRESSES:
+            async with AsyncClient(address, **(LONG_TIMEOUTS | {"pinned": True})) as client:
+                for _ in poll_for("the nodes connect"):
+                    with suppress(CoronetError):
+                        await client.get("ready", r="all", quorum_mode="strict", timeout=5)
+                        break
+
+    async def test_writes_in_flight_are_applied_once_when_the_seed_is_killed(self) -> None:
+        client = await self.enterAsyncContext(AsyncClient(CLUSTER_ADDRESSES[0], **LONG_TIMEOUTS))
+        keys = [b"%d" % number for number in range(60)]
+        for _ in poll_for("each node coordinates some keys"):
+            reads = await asyncio.gather(*(client.get(key, max_retries=1000) for key in keys))
+            if len({read.info.node for read in reads}) == len(self.nodes):
+                break
+        writes = [
+            asyncio.create_task(client.put(key, key, context=read.context, max_retries=1000))
+            for key, read in zip(keys, reads, strict=True)
+        ]
+        await asyncio.wait(writes, return_when=asyncio.FIRST_COMPLETED)
+        self.nodes[0].kill()
+        for key, write in zip(keys, writes, strict=True):
+            try:
+                await write
+            except ServerError as error:
+                # On a stalled machine a repetition may come too late.
+                self.assertIn(error.code, (ErrorCode.TOO_OLD, ErrorCode.IN_DOUBT))
+                continue
+            response = await client.get(key, max_retries=1000)
+            self.assertEqual([sibling.value for sibling in response.siblings], [key])
+        page = await client.list_page(page_size=1, max_retries=1000)
+        self.assertIsNotNone(page.next_position)

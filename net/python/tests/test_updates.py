@@ -1,0 +1,54 @@
+"""`update` reads, merges and writes a key until no write came in between."""
+
+import asyncio
+
+from coronet import ErrorCode, ServerError
+from coronet._core.frame import Op
+from coronet._core.update import Merge
+
+from .fake import Received, encode_siblings, follow_script, refuse_with
+from .support import ScriptedTest
+
+
+class Register:
+    """The siblings of one key, numbered by arrival. A context is the highest number seen."""
+
+    def __init__(self) -> None:
+        self.siblings: dict[int, bytes] = {}
+
+    def serve_request(self, request: Received) -> None:
+        newest = max(self.siblings, default=0)
+        if request.op == Op.GET:
+            return request.reply(encode_siblings(*self.siblings.values(), context=b"%d" % newest))
+        seen = int(request.context or 0)
+        self.siblings = {number: value for number, value in self.siblings.items() if number > seen}
+        self.siblings[newest + 1] = request.value
+        request.serve()
+
+
+def unite_with(byte: int) -> Merge:
+    return lambda siblings: bytes(sorted({byte}.union(*(sibling.value for sibling in siblings))))
+
+
+class UpdateTest(ScriptedTest):
+    async def test_concurrent_updates_merge_all_siblings(self) -> None:
+        client = await self.connect(*await self.start_cluster(2, Register().serve_request))
+        await client.put("k", b"\0")
+        await client.put("k", b"\1")
+        unchanged = await client.update("k", lambda _: None)
+        self.assertEqual(len(unchanged.siblings), 2)
+        await asyncio.gather(*(client.update("k", unite_with(byte)) for byte in range(2, 10)))
+        merged = await client.update("k", unite_with(10))
+        self.assertEqual([sibling.value for sibling in merged.siblings], [bytes(range(11))])
+
+    async def test_update_rereads_the_key_when_its_context_is_refused(self) -> None:
+        script = follow_script(Received.serve, refuse_with(ErrorCode.BAD_CONTEXT))
+        client = await self.connect(await self.start_node(script))
+        await client.update("k", lambda _: "v")
+        self.assertEqual([request.op for request in self.log], [Op.GET, Op.PUT] * 2 + [Op.GET])
+
+    async def test_failed_read_after_the_write_is_possibly_applied(self) -> None:
+        script = follow_script(Received.serve, Received.serve, refuse_with(ErrorCode.CORRUPTION))
+        client = await self.connect(await self.start_node(script))
+        error = await self.expect_error(ServerError, client.update("k", lambda _: "v"))
+        self.assertTrue(error.possibly_applied)
