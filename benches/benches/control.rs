@@ -29,8 +29,8 @@ use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::{Actor, Cycle, Dot, Hlc, Incarnation, KeyspaceId, NodeId, PartitionMap};
 use coronet_server::node::{
-    Cluster, ClusterConfig, ConnId, ConnKind, CoordinatedRequest, CoreId, CoreMessage, NodeEnv,
-    Operation, ReplyTo, StoredCluster,
+    Cluster, ClusterConfig, ConnId, ConnKind, CoordinatedRequest, CoordinationHandle, CoreId,
+    CoreMessage, NodeEnv, Operation, ReplyTo, StoredCluster,
 };
 use coronet_sim::{Sim, SimEnv};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
@@ -70,6 +70,7 @@ impl NodeEnv for BenchEnv {
 struct Node {
     env: BenchEnv,
     cluster: Cluster<BenchEnv>,
+    coordination: CoordinationHandle<BenchEnv>,
 }
 
 /// Three linked nodes. Connection `10 * a + b` was dialed by `a` to `b`; both ends use that id.
@@ -121,10 +122,12 @@ impl World {
                 repair_rate: 0,
                 repair_interval: Duration::from_secs(60),
                 transfer_rate: 1 << 20,
+                control_cores: 1,
                 phi_threshold: 8,
             };
             let map = PartitionMap::new(256, 1).unwrap();
-            Node { cluster: Cluster::new(env.clone(), config, map).unwrap(), env }
+            let cluster = Cluster::new(env.clone(), config, map).unwrap();
+            Node { coordination: CoordinationHandle::Primary(cluster.clone()), cluster, env }
         });
         let world = World { nodes: nodes.collect(), sim };
         for _ in 0..100 {
@@ -141,8 +144,8 @@ impl World {
         for (from, node) in self.nodes.iter().enumerate() {
             for (dial_id, address) in node.env.dialed.borrow_mut().drain(..) {
                 let to = usize::from(address.port()) - 1000;
-                self.nodes[to].cluster.connect(to_conn_id(from, to), ConnKind::Peer);
-                node.cluster.connect(to_conn_id(from, to), ConnKind::Dialed(dial_id));
+                self.nodes[to].coordination.connect(to_conn_id(from, to), ConnKind::Peer);
+                node.coordination.connect(to_conn_id(from, to), ConnKind::Dialed(dial_id));
             }
         }
     }
@@ -151,14 +154,14 @@ impl World {
     fn deliver_links(&self, times: &mut StepTimes) -> bool {
         let mut has_delivered = false;
         for (at, node) in self.nodes.iter().enumerate() {
-            while let Some(link) = node.cluster.next_dirty() {
+            while let Some(link) = node.coordination.next_dirty() {
                 has_delivered = true;
                 let mut bytes = Vec::new();
-                times.measure(at, Step::Finish, || node.cluster.take_output(link, &mut bytes));
+                times.measure(at, Step::Finish, || node.coordination.take_output(link, &mut bytes));
                 let from = (link.0 / 10) as usize;
                 let to = (link.0 % 10) as usize;
                 let other = if from == at { to } else { from };
-                let receive = || self.nodes[other].cluster.receive(link, &bytes);
+                let receive = || self.nodes[other].coordination.receive(link, &bytes);
                 times.measure(other, Step::Receive, receive);
             }
         }
@@ -191,7 +194,7 @@ impl World {
             }
             times.measure(at, Step::Respond, || {
                 for (rpc_id, response) in responses {
-                    node.cluster.on_response(rpc_id, response);
+                    node.coordination.on_response(rpc_id, response);
                 }
             });
         }
@@ -206,18 +209,18 @@ impl World {
             (0..BATCH_REQUESTS).map(|n| build_request(kind, n, object, deadline)).collect();
         times.measure(0, Step::Coordinate, || {
             for request in requests {
-                node.cluster.coordinate_request(request);
+                node.coordination.coordinate_request(request);
             }
         });
         if kind == Kind::Put {
             times.measure(0, Step::Respond, || {
                 for n in 0..BATCH_REQUESTS {
-                    node.cluster.on_response(FIRST_RPC_ID + n as u64, ReplicaResponse::Stored);
+                    node.coordination.on_response(FIRST_RPC_ID + n as u64, ReplicaResponse::Stored);
                 }
             });
         }
         let mut replies = 0;
-        while replies < BATCH_REQUESTS || node.cluster.in_flight() > 0 {
+        while replies < BATCH_REQUESTS || node.coordination.in_flight() > 0 {
             replies += self.respond_as_cores(object, times);
             self.deliver_links(times);
         }

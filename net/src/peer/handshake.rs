@@ -8,8 +8,8 @@ use thiserror::Error;
 use super::{MIN_PEER_VERSION, PEER_VERSION};
 
 /// Identity of a node at one end of a link. Body: oldest and newest protocol version u8 each,
-/// cluster u64, node u128, incarnation u64, epoch u64, origin u64, address hash u64.
-/// Later versions may append fields.
+/// cluster u64, node u128, incarnation u64, epoch u64, origin u64, address hash u64, number of
+/// control cores u8, sending and receiving control core u8 each. Later versions may append fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerHandshake {
     pub min_version: u8,
@@ -24,6 +24,22 @@ pub struct PeerHandshake {
     pub origin: u64,
     /// Hash of the node's peer address.
     pub address_hash: u64,
+    pub control_cores: u8,
+    pub ends: LinkEnds,
+}
+
+/// The control cores that a connection links, as the sender of a handshake sees them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct LinkEnds {
+    pub sender: u8,
+    pub receiver: u8,
+}
+
+impl LinkEnds {
+    #[must_use]
+    pub fn reversed(self) -> Self {
+        LinkEnds { sender: self.receiver, receiver: self.sender }
+    }
 }
 
 /// Why a node refuses a link. Body: code u8.
@@ -88,6 +104,8 @@ impl PeerHandshake {
             epoch,
             origin: 0,
             address_hash: 0,
+            control_cores: 1,
+            ends: LinkEnds::default(),
         }
     }
 
@@ -99,6 +117,7 @@ impl PeerHandshake {
         into.extend_from_slice(&self.epoch.0.to_le_bytes());
         into.extend_from_slice(&self.origin.to_le_bytes());
         into.extend_from_slice(&self.address_hash.to_le_bytes());
+        into.extend_from_slice(&[self.control_cores, self.ends.sender, self.ends.receiver]);
     }
 
     /// `None` if the body is too short.
@@ -113,6 +132,8 @@ impl PeerHandshake {
             epoch: Epoch(reader.u64()?),
             origin: reader.u64()?,
             address_hash: reader.u64()?,
+            control_cores: reader.u8()?,
+            ends: LinkEnds { sender: reader.u8()?, receiver: reader.u8()? },
         })
     }
 

@@ -25,7 +25,7 @@ pub mod message;
 pub use frame::{
     Batch, Credit, FRAME_HEADER_BYTES, Frame, FrameKind, PeerFrameError, begin_batch, finish_frame,
 };
-pub use handshake::{HandshakeError, PeerHandshake};
+pub use handshake::{HandshakeError, LinkEnds, PeerHandshake};
 pub use message::{MessageError, PeerMessage};
 
 /// Newest peer protocol version this crate speaks.

@@ -46,6 +46,11 @@ pub enum ConfigError {
     )]
     ControlOnDataCore { cpu: usize },
     #[error(
+        "{control} shared control cores need as many data cores, but there are {data}; set \
+         cores.control = \"shared:{data}\", or raise cores.data"
+    )]
+    TooManySharedControlCores { control: u8, data: u64 },
+    #[error(
         "cluster.initial_nodes lacks this node's address {peers}; add it to the list on all nodes, \
          or correct cluster.advertise_address (default: listen.peers)"
     )]

@@ -29,7 +29,7 @@ pub use example::render_example_file;
 pub use peer_address::PeerAddress;
 pub use resources::Resources;
 pub use security::SecuritySettings;
-pub use value::{ControlCore, DataCores, parse_size};
+pub use value::{ControlCores, DataCores, parse_size};
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -76,8 +76,8 @@ pub struct Config {
     pub resp: Option<SocketAddr>,
     /// `cores.data`: CPUs of the data cores.
     pub data_cores: DataCores,
-    /// `cores.control`: CPU of the control core.
-    pub control_core: ControlCore,
+    /// `cores.control`: how many control cores run, and where.
+    pub control_cores: ControlCores,
     /// `memory.block_cache`: block cache of all data cores, bytes. Defaults to 1/8 of the memory
     /// that the process may use.
     pub block_cache_bytes: Option<u64>,
@@ -131,7 +131,7 @@ impl Default for Config {
             http: None,
             resp: None,
             data_cores: DataCores::All,
-            control_core: ControlCore::Shared,
+            control_cores: ControlCores::Shared(1),
             block_cache_bytes: None,
             memtable_bytes: 64 << 20,
             cluster: ClusterSettings::default(),
@@ -232,11 +232,10 @@ impl Config {
                 return Err(ConfigError::Exposed { name, address });
             }
         }
-        if let (DataCores::Cpus(data), ControlCore::Cpu(control)) =
-            (&self.data_cores, self.control_core)
-            && data.contains(&control)
+        if let DataCores::Cpus(data) = &self.data_cores
+            && let Some(&cpu) = self.control_cores.own_cpus().iter().find(|cpu| data.contains(cpu))
         {
-            return Err(ConfigError::ControlOnDataCore { cpu: control });
+            return Err(ConfigError::ControlOnDataCore { cpu });
         }
         self.cluster.validate(self)
     }
@@ -300,7 +299,7 @@ mod tests {
         assert_eq!(config.block_cache_bytes, Some(2 << 20));
         assert_eq!(config.memtable_bytes, 32 << 20);
         assert_eq!(config.data_cores, DataCores::Cpus(vec![0, 1]));
-        assert_eq!(config.control_core, ControlCore::Cpu(2));
+        assert_eq!(config.control_cores, ControlCores::Cpus(vec![2]));
         assert!(config.buffered_by_default);
     }
 

@@ -2,7 +2,7 @@
 
 use toml::Value;
 
-use super::{Config, ConfigError, ControlCore, DataCores};
+use super::{Config, ConfigError, ControlCores, DataCores};
 
 const MIB: u64 = 1 << 20;
 /// The block cache gets 1/8 of the memory.
@@ -32,12 +32,17 @@ impl Config {
     /// Changes only settings that the operator has left at their defaults.
     pub fn fit_to(&mut self, resources: &Resources) -> Result<(), ConfigError> {
         if self.data_cores == DataCores::All && resources.cpu_quota < resources.cpus.len() {
-            let control_cores = usize::from(self.control_core != ControlCore::Shared);
+            let control_cores = self.control_cores.own_cpus().len();
             let granted = resources.cpu_quota.saturating_sub(control_cores) as u64;
             let cores = granted.clamp(1, self.count_data_cores(resources));
             self.set_default("cores.data", cores.to_string(), "CPU quota")?;
         }
         let cores = self.count_data_cores(resources);
+        if let ControlCores::Shared(control) = self.control_cores
+            && u64::from(control) > cores
+        {
+            return Err(ConfigError::TooManySharedControlCores { control, data: cores });
+        }
         let memory_mib = resources.memory_bytes / MIB;
         let cache_mib = (memory_mib / CACHE_DIVISOR).clamp(1, MAX_DEFAULT_CACHE_MIB);
         self.set_default("memory.block_cache", format!("{cache_mib} MiB"), "available memory")?;
@@ -67,7 +72,7 @@ impl Config {
     }
 
     fn count_data_cores(&self, resources: &Resources) -> u64 {
-        self.data_cores.choose_cpus(&resources.cpus, self.control_core).len().max(1) as u64
+        self.data_cores.choose_cpus(&resources.cpus, &self.control_cores).len().max(1) as u64
     }
 
     fn set_default(&mut self, name: &str, value: String, source: &str) -> Result<(), ConfigError> {
@@ -97,6 +102,13 @@ mod tests {
         config.apply_file("test.toml", file).unwrap();
         config.fit_to(resources).unwrap();
         config
+    }
+
+    #[test]
+    fn more_shared_control_cores_than_data_cores_are_refused() {
+        let mut config = Config { control_cores: ControlCores::Shared(16), ..Config::default() };
+        let error = config.fit_to(&build_container()).unwrap_err();
+        assert!(matches!(error, ConfigError::TooManySharedControlCores { control: 16, .. }));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use toml::Value;
 use super::cluster;
 use super::setting::Setting;
 use super::value::{
-    read_boolean, read_control_core, read_count, read_data_cores, read_duration, read_size,
+    read_boolean, read_control_cores, read_count, read_data_cores, read_duration, read_size,
     read_text,
 };
 use crate::node::BlindWrites;
@@ -55,9 +55,9 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("cores.data", |c, v| set_field(&mut c.data_cores, read_data_cores(v)))
         .default("all")
         .help("Number of data cores, or their CPUs as in 0-3,6. A CPU quota lowers the default."),
-    Setting::new("cores.control", |c, v| set_field(&mut c.control_core, read_control_core(v)))
+    Setting::new("cores.control", |c, v| set_field(&mut c.control_cores, read_control_cores(v)))
         .default("shared")
-        .help("CPU of the control core, unless it shares that of the first data core."),
+        .help("CPUs of the control cores as in 6-7, or shared:N to run N of them on data cores."),
     Setting::new("cluster.name",
         |c, v| set_field(&mut c.cluster.name, read_text(v).map(str::to_owned)))
         .default("coronet")

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use toml::Value;
 
+use crate::node::MAX_CONTROL_CORES;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DataCores {
-    /// One data core on each CPU that this process may use, except the control core's.
+    /// One data core on each CPU that this process may use, except those of control cores.
     All,
     /// A fixed number of data cores, on the first free CPUs.
     Count(usize),
@@ -24,9 +26,9 @@ impl DataCores {
         }
     }
 
-    /// Chooses CPUs out of `available`, except the control core's.
-    pub fn choose_cpus(&self, available: &[usize], control: ControlCore) -> Vec<usize> {
-        let free = available.iter().copied().filter(|cpu| control != ControlCore::Cpu(*cpu));
+    /// Chooses CPUs out of `available`, except those of control cores.
+    pub fn choose_cpus(&self, available: &[usize], control: &ControlCores) -> Vec<usize> {
+        let free = available.iter().copied().filter(|cpu| !control.own_cpus().contains(cpu));
         match self {
             DataCores::All => free.take(MAX_DATA_CORES).collect(),
             DataCores::Count(count) => free.take(*count).collect(),
@@ -35,12 +37,28 @@ impl DataCores {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ControlCore {
-    /// Shares the executor of data core 0.
-    Shared,
-    /// Has its own executor on this CPU.
-    Cpu(usize),
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ControlCores {
+    /// This many control cores share the executors of the first data cores.
+    Shared(u8),
+    /// One control core with its own executor on each listed CPU.
+    Cpus(Vec<usize>),
+}
+
+impl ControlCores {
+    pub fn count(&self) -> u8 {
+        match self {
+            ControlCores::Shared(count) => *count,
+            ControlCores::Cpus(cpus) => u8::try_from(cpus.len()).unwrap_or(u8::MAX),
+        }
+    }
+
+    pub fn own_cpus(&self) -> &[usize] {
+        match self {
+            ControlCores::Shared(_) => &[],
+            ControlCores::Cpus(cpus) => cpus,
+        }
+    }
 }
 
 pub(super) const MAX_DATA_CORES: usize = 256;
@@ -133,11 +151,7 @@ pub(super) fn read_data_cores(value: &Value) -> Result<DataCores, String> {
         || "must be \"all\", a number of cores such as 2, or CPUs such as [0, 1] or \"0-3,6\"";
     let cpus = match value {
         Value::Integer(count) => return check_core_count(usize::try_from(*count).ok()),
-        Value::Array(items) => items
-            .iter()
-            .map(|item| item.as_integer().and_then(|cpu| usize::try_from(cpu).ok()))
-            .collect::<Option<Vec<_>>>()
-            .ok_or_else(expected)?,
+        Value::Array(items) => read_cpus(items).ok_or_else(expected)?,
         Value::String(text) if text == "all" => return Ok(DataCores::All),
         Value::String(text) => {
             if let Ok(count) = text.trim().parse::<usize>() {
@@ -147,8 +161,16 @@ pub(super) fn read_data_cores(value: &Value) -> Result<DataCores, String> {
         }
         _ => return Err(expected().to_owned()),
     };
-    if cpus.is_empty() || cpus.len() > MAX_DATA_CORES {
-        return Err(format!("must list 1 to {MAX_DATA_CORES} CPUs"));
+    check_cpus(cpus, MAX_DATA_CORES).map(DataCores::Cpus)
+}
+
+fn read_cpus(items: &[Value]) -> Option<Vec<usize>> {
+    items.iter().map(|item| usize::try_from(item.as_integer()?).ok()).collect()
+}
+
+fn check_cpus(cpus: Vec<usize>, max: usize) -> Result<Vec<usize>, String> {
+    if cpus.is_empty() || cpus.len() > max {
+        return Err(format!("must list 1 to {max} CPUs"));
     }
     let mut sorted = cpus.clone();
     sorted.sort_unstable();
@@ -156,7 +178,7 @@ pub(super) fn read_data_cores(value: &Value) -> Result<DataCores, String> {
     if sorted.len() != cpus.len() {
         return Err("must not list a CPU twice".to_owned());
     }
-    Ok(DataCores::Cpus(cpus))
+    Ok(cpus)
 }
 
 fn check_core_count(count: Option<usize>) -> Result<DataCores, String> {
@@ -180,15 +202,22 @@ fn parse_cpus(text: &str) -> Option<Vec<usize>> {
     Some(cpus)
 }
 
-/// Accepts `"shared"` or the number of a CPU.
-pub(super) fn read_control_core(value: &Value) -> Result<ControlCore, String> {
-    let cpu = match value {
-        Value::Integer(cpu) => usize::try_from(*cpu).ok(),
-        Value::String(text) if text == "shared" => return Ok(ControlCore::Shared),
-        Value::String(text) => text.trim().parse().ok(),
-        _ => None,
+/// Accepts `"shared"`, `"shared:4"`, a CPU, or a list of CPUs.
+pub(super) fn read_control_cores(value: &Value) -> Result<ControlCores, String> {
+    if let Some(count) = value.as_str().and_then(|text| text.strip_prefix("shared:")) {
+        let count =
+            count.trim().parse().ok().filter(|count| (1..=MAX_CONTROL_CORES).contains(count));
+        let expected = || format!("must be shared:1 to shared:{MAX_CONTROL_CORES}");
+        return count.map(ControlCores::Shared).ok_or_else(expected);
+    }
+    let cpus = match value {
+        Value::String(text) if text == "shared" => return Ok(ControlCores::Shared(1)),
+        Value::String(text) => parse_cpus(text),
+        Value::Array(items) => read_cpus(items),
+        cpu => read_cpus(std::slice::from_ref(cpu)),
     };
-    cpu.map(ControlCore::Cpu).ok_or_else(|| "must be a CPU such as 2, or \"shared\"".to_owned())
+    let cpus = cpus.ok_or("must be CPUs such as 2 or \"2-3\", \"shared\", or \"shared:COUNT\"")?;
+    check_cpus(cpus, MAX_CONTROL_CORES.into()).map(ControlCores::Cpus)
 }
 
 #[cfg(test)]
@@ -209,9 +238,26 @@ mod tests {
     #[test]
     fn control_core_cpu_is_not_a_data_core() {
         let available = [0, 1, 2, 3];
-        assert_eq!(DataCores::All.choose_cpus(&available, ControlCore::Cpu(2)), [0, 1, 3]);
-        assert_eq!(DataCores::Count(2).choose_cpus(&available, ControlCore::Cpu(0)), [1, 2]);
-        assert_eq!(DataCores::Count(9).choose_cpus(&available, ControlCore::Shared), available);
+        assert_eq!(DataCores::All.choose_cpus(&available, &ControlCores::Cpus(vec![2])), [0, 1, 3]);
+        assert_eq!(
+            DataCores::Count(2).choose_cpus(&available, &ControlCores::Cpus(vec![0])),
+            [1, 2]
+        );
+        assert_eq!(
+            DataCores::Count(9).choose_cpus(&available, &ControlCores::Shared(1)),
+            available
+        );
+    }
+
+    #[test]
+    fn control_cores_are_shared_or_listed() {
+        let read = |text: &str| read_control_cores(&Value::String(text.to_owned()));
+        assert_eq!(read("shared:3"), Ok(ControlCores::Shared(3)));
+        assert_eq!(read("3"), Ok(ControlCores::Cpus(vec![3])));
+        assert_eq!(read("2-3"), Ok(ControlCores::Cpus(vec![2, 3])));
+        for invalid in ["shared:0", "shared:17", "0-16", "1,1", ""] {
+            assert!(read(invalid).is_err(), "{invalid}");
+        }
     }
 
     #[test]

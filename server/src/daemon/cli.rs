@@ -76,8 +76,8 @@ pub struct ServeArgs {
     /// Run N data cores, or one on each CPU of a list such as 0-3,6.
     #[arg(long, value_name = "N|LIST")]
     pub cores: Option<String>,
-    /// Run the control core on this CPU, or with "shared" on the first data core.
-    #[arg(long, value_name = "CPU|shared")]
+    /// Run a control core on each CPU of a list, or with "shared:N" on the first N data cores.
+    #[arg(long, value_name = "LIST|shared[:N]")]
     pub control_core: Option<String>,
     /// Join the running cluster of the node with this client address. Keep the flag for later
     /// starts: they do not contact the address, but without it the node would be standalone.

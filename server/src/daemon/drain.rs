@@ -2,11 +2,16 @@
 //!
 //! After SIGTERM the node reports that it is not ready, but serves for `shutdown.delay`. A node
 //! whose readiness has not been checked in the last minute stops at once.
+//!
+//! With several control cores, all cores close their connections together: once one peer link
+//! closes, the other nodes stop using this one, also for the requests of its other cores.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::node::NodeCore;
+use crate::config::Config;
+use crate::node::{CoreId, NodeCore};
 use crate::rt::RtEnv;
 
 /// Shared by the signal thread and all cores.
@@ -14,18 +19,29 @@ use crate::rt::RtEnv;
 pub(super) struct Drain {
     delay: Duration,
     started: OnceLock<Instant>,
+    /// Requests in flight per executor, 1 until it drains. Empty with a single control core.
+    in_flight: Vec<AtomicUsize>,
 }
 
 impl Drain {
-    pub(super) fn new(delay: Duration) -> Self {
-        Drain { delay, started: OnceLock::new() }
+    pub(super) fn new(config: &Config, executors: usize) -> Self {
+        let awaited = if config.control_cores.count() > 1 { executors } else { 0 };
+        let in_flight = (0..awaited).map(|_| AtomicUsize::new(1)).collect();
+        Drain { delay: config.shutdown_delay, started: OnceLock::new(), in_flight }
+    }
+
+    /// Records the requests in flight on a core; returns how many the core must wait for.
+    pub(super) fn report_in_flight(&self, core: CoreId, requests: usize) -> usize {
+        let Some(own) = self.in_flight.get(core.index()) else { return requests };
+        own.store(requests, Ordering::SeqCst);
+        self.in_flight.iter().map(|count| count.load(Ordering::SeqCst)).sum()
     }
 
     pub(super) fn start(&self) {
         self.started.get_or_init(Instant::now);
     }
 
-    /// Called with every tick of every core. Only the control core knows of load balancers.
+    /// Called with every tick of every core. Only the primary control core knows of load balancers.
     pub(super) fn tick(&self, core: &NodeCore<RtEnv>, env: &RtEnv) {
         let Some(started) = self.started.get() else { return };
         core.announce_stop();
@@ -33,5 +49,22 @@ impl Drain {
         if !is_awaited || started.elapsed() >= self.delay {
             env.stop_all();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::ControlCores;
+
+    #[test]
+    fn idle_core_waits_for_the_others_only_with_several_control_cores() {
+        assert_eq!(Drain::new(&Config::default(), 2).report_in_flight(CoreId(0), 0), 0);
+        let config = Config { control_cores: ControlCores::Shared(2), ..Config::default() };
+        let drain = Drain::new(&config, 2);
+        assert_eq!(drain.report_in_flight(CoreId(0), 0), 1, "the other core has not reported");
+        drain.report_in_flight(CoreId(1), 5);
+        assert_eq!(drain.report_in_flight(CoreId(0), 0), 5);
+        assert_eq!(drain.report_in_flight(CoreId(1), 0), 0);
     }
 }

@@ -69,6 +69,6 @@ impl ConnectionHandler for CoreHandler {
     }
 
     fn in_flight(&self) -> usize {
-        self.core.in_flight()
+        self.drain.report_in_flight(self.env.core(), self.core.in_flight())
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use coronet_net::front_end::FrontEndProtocol;
 
 use crate::config::memory::read_memory_limit;
-use crate::config::{Config, ControlCore, Resources};
+use crate::config::{Config, Resources};
 use crate::inspect::FileKind;
 use crate::rt::executor::available_cpus;
 use crate::rt::preflight::{
@@ -24,7 +24,7 @@ pub fn detect_resources() -> Resources {
 }
 
 pub fn derive_requirements(config: &Config, data_dir: PathBuf) -> Requirements {
-    let cpus = config.data_cores.choose_cpus(&available_cpus(), config.control_core);
+    let cpus = config.data_cores.choose_cpus(&available_cpus(), &config.control_cores);
     let data_cores = cpus.len().max(config.data_cores.requested());
     Requirements {
         has_data: data_dir.join(FileKind::Identity.name()).exists(),
@@ -34,7 +34,7 @@ pub fn derive_requirements(config: &Config, data_dir: PathBuf) -> Requirements {
             .chain(config.resp.map(|address| (FrontEndProtocol::Resp, address)))
             .collect(),
         peer_address: config.cluster.is_clustered().then_some(config.peers),
-        cores: data_cores + usize::from(config.control_core != ControlCore::Shared),
+        cores: data_cores + config.control_cores.own_cpus().len(),
         open_files: count_required_files(config.max_connections, data_cores),
         free_bytes: MIN_FREE_BYTES,
     }

@@ -21,11 +21,11 @@ use super::security::Security;
 use super::service_manager::ServiceManager;
 use super::signals::{HANDLED_SIGNALS, handle_signals};
 use super::{DaemonError, derive_requirements, prefault};
-use crate::config::{Config, ControlCore};
+use crate::config::{Config, ControlCores};
 use crate::data_dir::{DataDir, DataDirOptions};
 use crate::node::{
-    Cluster, ClusterConfig, Control, CoreId, Limits, NodeCore, NodeEnv, Shard, ShardConfig,
-    StoredCluster, read_stored_cluster, store_cluster_view,
+    Cluster, ClusterConfig, Control, ControlId, ControlRole, Limits, NodeCore, NodeEnv,
+    SecondaryControl, Shard, ShardConfig, StoredCluster, read_stored_cluster, store_cluster_view,
 };
 use crate::rt::executor::available_cpus;
 use crate::rt::preflight::{StartResources, prepare_start};
@@ -48,7 +48,7 @@ struct NodeSetup {
     settings: Config,
     data: DataDir,
     shard: ShardConfig,
-    /// CPU of each core. The control core comes last if it has its own.
+    /// CPU of each core. Control cores come last if they have their own.
     cpus: Vec<usize>,
     data_cores: u16,
     max_connections: usize,
@@ -73,11 +73,9 @@ pub(super) fn run_node(
 ) -> Result<(), DaemonError> {
     let mut config = config.clone();
     let dir = config.data_dir.clone().ok_or(DaemonError::NoDataDir)?;
-    let mut cpus = config.data_cores.choose_cpus(&available_cpus(), config.control_core);
+    let mut cpus = config.data_cores.choose_cpus(&available_cpus(), &config.control_cores);
     let data_cores = cpus.len().max(config.data_cores.requested());
-    if let ControlCore::Cpu(cpu) = config.control_core {
-        cpus.push(cpu);
-    }
+    cpus.extend(config.control_cores.own_cpus());
     let StartResources { client_listener, front_end_listeners, peer_listener, lock } =
         prepare_start(&derive_requirements(&config, dir.clone()))?;
     let security = Security::start(&config, &cpus)?;
@@ -104,6 +102,7 @@ pub(super) fn run_node(
     let setup = Arc::new(NodeSetup {
         settings: config.clone(),
         service: Arc::new(ServiceManager::new(cpus.len())),
+        drain: Arc::new(Drain::new(config, cpus.len())),
         cluster: build_cluster_config(config, &data, &dir, client_address, stored_cluster)?,
         shard: build_shard_config(config, &data, client_address.port()),
         data,
@@ -118,7 +117,6 @@ pub(super) fn run_node(
         closed_shards: AtomicUsize::new(0),
         incarnation_renewed: AtomicBool::new(false),
         ready_tx,
-        drain: Arc::new(Drain::new(config.shutdown_delay)),
     });
     let result = run_cores(&setup, &ready_rx, || {
         let ready = ReadyNode { client_address, front_ends, data_dir: dir.clone() };
@@ -215,6 +213,7 @@ fn build_cluster_config(
         data_dir: dir.to_owned(),
         transfer_rate: settings.transfer_rate,
         phi_threshold: settings.phi_threshold,
+        control_cores: config.control_cores.count(),
         max_key_bytes: usize::try_from(config.max_key_bytes).unwrap_or(usize::MAX),
         repair_rate: settings.repair_rate,
         repair_interval: settings.repair_interval,
@@ -252,6 +251,7 @@ fn build_shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig
     let incarnation = identity.incarnation;
     ShardConfig {
         is_new_node: data.is_new_node,
+        control_cores: config.control_cores.count(),
         context_secret: config.cluster.derive_context_key(),
         replicas: config.cluster.default_replicas(),
         port,
@@ -299,9 +299,10 @@ async fn run_core(setup: Arc<NodeSetup>, context: CoreContext) -> Result<(), Dae
     if opened.is_err() {
         env.stop_all();
     }
-    let (shard, control) = opened?;
-    // The core that runs the control core accepts all connections.
-    let accepts = control.is_some();
+    let core = opened?;
+    let shard = core.shard().cloned();
+    // The primary control core accepts all connections.
+    let accepts = core.control().is_some();
     let take = |listener: &Mutex<Option<TcpListener>>| match listener.lock() {
         Ok(mut listener) if accepts => listener.take(),
         _ => None,
@@ -321,7 +322,6 @@ async fn run_core(setup: Arc<NodeSetup>, context: CoreContext) -> Result<(), Dae
         // The receiver is gone if the process is already stopping.
         let _ = setup.ready_tx.send(());
     }
-    let core = NodeCore::new(shard.clone(), control);
     let handler = CoreHandler {
         core,
         env: env.clone(),
@@ -335,11 +335,8 @@ async fn run_core(setup: Arc<NodeSetup>, context: CoreContext) -> Result<(), Dae
     }
 }
 
-/// Opens the engine of a data core and builds the control core where it runs.
-async fn open_core(
-    setup: &NodeSetup,
-    env: &RtEnv,
-) -> Result<(Option<Shard<RtEnv>>, Option<Control<RtEnv>>), DaemonError> {
+/// Opens the engine of a data core and builds a control core where one runs.
+async fn open_core(setup: &NodeSetup, env: &RtEnv) -> Result<NodeCore<RtEnv>, DaemonError> {
     let core = env.core();
     let is_data_core = core.0 < setup.data_cores;
     let shard = if is_data_core {
@@ -350,10 +347,13 @@ async fn open_core(
         None
     };
     setup.security.protect_core(env, shard.as_ref());
-    let has_own_control = setup.cpus.len() > usize::from(setup.data_cores);
-    let runs_control = if has_own_control { !is_data_core } else { core == CoreId(0) };
-    let control = runs_control.then(|| build_control(setup, env)).transpose()?;
-    Ok((shard, control))
+    let control = match setup.settings.control_cores {
+        ControlCores::Shared(count) => (core.0 < count.into()).then_some(core.0),
+        ControlCores::Cpus(_) => core.0.checked_sub(setup.data_cores),
+    };
+    let control = control.map(|index| ControlId(index as u8)); // below 16
+    let role = control.map(|control| build_control(setup, env, control)).transpose()?;
+    Ok(NodeCore::new(shard, role))
 }
 
 /// Closes the engine. The last core to do so records the clean shutdown, unless a core renewed its
@@ -375,12 +375,21 @@ async fn close_shard(
     Ok(())
 }
 
-fn build_control(setup: &NodeSetup, env: &RtEnv) -> Result<Control<RtEnv>, DaemonError> {
+fn build_control(
+    setup: &NodeSetup,
+    env: &RtEnv,
+    control: ControlId,
+) -> Result<ControlRole<RtEnv>, DaemonError> {
     let map = PartitionMap::new(setup.shard.partitions, setup.data_cores)
         .map_err(|cause| DaemonError::Engine { core: env.core(), cause: cause.into() })?;
+    if control != ControlId::PRIMARY {
+        let secondary = SecondaryControl::new(env.clone(), control, &setup.cluster, map);
+        return Ok(ControlRole::Secondary(secondary));
+    }
     let cluster = Cluster::new(env.clone(), setup.cluster.clone(), map);
     let cluster = cluster.map_err(DaemonError::Cluster)?;
-    Ok(Control::new(env.clone(), setup.data_cores, cluster).with_settings(setup.settings.clone()))
+    let primary = Control::new(env.clone(), setup.data_cores, cluster);
+    Ok(ControlRole::Primary(primary.with_settings(setup.settings.clone())))
 }
 
 fn log_ready(setup: &NodeSetup, ready: &ReadyNode) {
@@ -388,10 +397,11 @@ fn log_ready(setup: &NodeSetup, ready: &ReadyNode) {
     for (protocol, address) in &ready.front_ends {
         clients.push_str(&format!(", {protocol} {address}"));
     }
-    let (data, control) = setup.cpus.split_at(usize::from(setup.data_cores).min(setup.cpus.len()));
-    let control = match control.first() {
-        Some(cpu) => format!("on CPU {cpu}"),
-        None => "shared with core 0".to_owned(),
+    let data: Vec<_> = setup.cpus.iter().take(setup.data_cores.into()).collect();
+    let control = match &setup.settings.control_cores {
+        ControlCores::Shared(1) => "shared with core 0".to_owned(),
+        ControlCores::Shared(count) => format!("shared with cores 0 to {}", count - 1),
+        ControlCores::Cpus(cpus) => format!("on CPUs {cpus:?}"),
     };
     log_line(format!(
         "coronetd {} ready: clients {clients}, data directory {}, node {}, {} data cores on CPUs \

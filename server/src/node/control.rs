@@ -1,7 +1,7 @@
-//! The control core: node-wide work.
+//! The primary control core: node-wide work.
 //!
 //! It dispatches messages to the cluster, sums the counters of the data cores, runs admin jobs and
-//! pings every data core. While one of them is stuck, the heartbeat of this node does not advance,
+//! pings all other cores. While one of them is stuck, the heartbeat of this node does not advance,
 //! so that the other nodes stop using it although its control core still responds.
 
 use std::cell::RefCell;
@@ -15,13 +15,14 @@ use coronet_net::codec::StatsReply;
 use coronet_ring::CoreId;
 
 use super::admin::AdminJobs;
-use super::message::{AdminCommand, AdminTask, ReplyAddress};
+use super::control_layout::ControlLayout;
+use super::message::{AdminCommand, AdminTask, ReplyAddress, SecondaryMessage};
 use super::monitor::{Collector, CoreCondition, Health};
 use super::{Cluster, ControlMessage, CoreMessage, CoreStats, NodeEnv};
 use crate::config::Config;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// A data core that responds to no ping for 5 s counts as stuck.
+/// A core that responds to no ping for 5 s counts as stuck.
 const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to the control core; clones share its state.
@@ -38,7 +39,9 @@ impl<E: NodeEnv> Clone for Control<E> {
 
 struct State<E: NodeEnv> {
     env: E,
-    cores: Vec<CoreHealth>,
+    layout: ControlLayout,
+    /// The data cores and the secondary control cores.
+    cores: BTreeMap<CoreId, CoreHealth>,
     last_ping: Nanos,
     collections: BTreeMap<u64, StatsCollection>,
     last_collection: u64,
@@ -65,13 +68,18 @@ impl<E: NodeEnv> Control<E> {
     /// The control core of a node with `cores` data cores.
     pub fn new(env: E, cores: u16, cluster: Cluster<E>) -> Self {
         let now = env.now();
+        let layout = cluster.control_layout();
+        let watched = (0..cores).map(CoreId).chain(layout.secondary_addresses());
         let state = State {
-            cores: (0..cores).map(|_| CoreHealth { last_pong: now, is_stuck: false }).collect(),
+            layout,
+            cores: watched
+                .map(|core| (core, CoreHealth { last_pong: now, is_stuck: false }))
+                .collect(),
             last_ping: now,
             collections: BTreeMap::new(),
             last_collection: 0,
             admin_jobs: AdminJobs::default(),
-            health: Health::new(cores, now),
+            health: Health::new(cores, layout.control_cores, now),
             collector: Collector::default(),
             settings: Config::default(),
             env,
@@ -92,7 +100,13 @@ impl<E: NodeEnv> Control<E> {
 
     pub fn on_message(&self, message: ControlMessage) {
         match message {
-            ControlMessage::Coordinate(request) => self.cluster.coordinate_request(*request),
+            // `NodeCore` passes these three to the coordination of its control core.
+            ControlMessage::Coordinate(_)
+            | ControlMessage::Response { .. }
+            | ControlMessage::ResponseLost { .. } => {}
+            ControlMessage::SecondaryStatus { from, status } => {
+                self.cluster.on_secondary_status(from, *status);
+            }
             ControlMessage::Keyspace { reply_to, command } => {
                 self.cluster.on_keyspace_command(reply_to, &command);
             }
@@ -101,10 +115,6 @@ impl<E: NodeEnv> Control<E> {
             }
             ControlMessage::KeyspaceDefined(result) => self.cluster.on_keyspace_defined(result),
             ControlMessage::Topology(reply_to) => self.cluster.reply_topology(reply_to),
-            ControlMessage::Response { rpc_id, response } => {
-                self.cluster.on_response(rpc_id, response);
-            }
-            ControlMessage::ResponseLost { rpc_id } => self.cluster.on_response_lost(rpc_id),
             ControlMessage::DeliverHint(hint) => self.cluster.deliver_hint(hint),
             ControlMessage::Collected(report) => self.cluster.on_collected(report),
             ControlMessage::DeliverPartitionHint(hint) => self.cluster.deliver_partition_hint(hint),
@@ -184,13 +194,13 @@ impl<E: NodeEnv> Control<E> {
     }
 
     fn has_stuck_core(&self) -> bool {
-        self.state.borrow().cores.iter().any(|core| core.is_stuck)
+        self.state.borrow().cores.values().any(|core| core.is_stuck)
     }
 }
 
 impl<E: NodeEnv> State<E> {
     fn start_admin_job(&mut self, reply_to: ReplyAddress, task: AdminTask) {
-        let cores = u16::try_from(self.cores.len()).unwrap_or(u16::MAX);
+        let cores = self.layout.data_cores;
         for (core, message) in self.admin_jobs.start_job(reply_to, task, cores) {
             self.env.send(core, message);
         }
@@ -204,8 +214,12 @@ impl<E: NodeEnv> State<E> {
         let cpu_micros = BTreeMap::new();
         self.collections
             .insert(collection, StatsCollection { reply_to, pending_cores, sum, cpu_micros });
-        for index in 0..self.cores.len() {
-            self.env.send(CoreId(index as u16), CoreMessage::CollectStats { collection });
+        for core in (0..self.layout.data_cores).map(CoreId) {
+            self.env.send(core, CoreMessage::CollectStats { collection });
+        }
+        for core in self.layout.secondary_addresses() {
+            self.env
+                .send(core, CoreMessage::Secondary(SecondaryMessage::CollectStats { collection }));
         }
     }
 
@@ -227,15 +241,20 @@ impl<E: NodeEnv> State<E> {
         else {
             return;
         };
-        let stuck = self.cores.iter().filter(|core| core.is_stuck).count();
+        let stuck = self.cores.values().filter(|core| core.is_stuck).count();
         let mut counters = sum.to_named_counters();
-        counters.push(("node.data_cores".to_owned(), self.cores.len() as u64));
+        counters.push(("node.data_cores".to_owned(), self.layout.data_cores.into()));
+        counters.push(("node.control_cores".to_owned(), self.layout.control_cores.into()));
         counters.push(("node.stuck_cores".to_owned(), stuck as u64));
         for (core, micros) in cpu_micros {
-            counters.push((format!("core.{}.cpu_micros", core.0), micros));
+            let name = match self.layout.find_control_core(core) {
+                Some(control) => format!("core.control{}.cpu_micros", control.0),
+                None => format!("core.{}.cpu_micros", core.0),
+            };
+            counters.push((name, micros));
         }
         // On the executor of a data core, the time of the control core is part of that core's.
-        if self.env.core().index() == self.cores.len()
+        if self.env.core().0 == self.layout.data_cores
             && let Some(micros) = self.env.cpu_micros()
         {
             counters.push(("core.control.cpu_micros".to_owned(), micros));
@@ -251,30 +270,33 @@ impl<E: NodeEnv> State<E> {
             return;
         }
         self.last_ping = now;
-        for (index, core) in self.cores.iter_mut().enumerate() {
-            let id = CoreId(index as u16); // the number of cores is a u16
+        for (&id, core) in &mut self.cores {
             let silence = now.since(core.last_pong);
             if silence >= PONG_TIMEOUT && !core.is_stuck {
                 core.is_stuck = true;
                 self.health.set_condition(id, CoreCondition::Stuck);
                 let seconds = silence.as_secs();
+                let name = self.layout.describe_core(id);
                 self.env.log(&format!(
-                    "{id} has made no progress for {seconds} s; its requests wait; check its CPU \
+                    "{name} has made no progress for {seconds} s; its requests wait; check its CPU \
                      and disk"
                 ));
             }
-            self.env.send(id, CoreMessage::Ping);
+            match self.layout.find_control_core(id) {
+                Some(_) => self.env.send(id, CoreMessage::Secondary(SecondaryMessage::Ping)),
+                None => self.env.send(id, CoreMessage::Ping),
+            }
         }
     }
 
     fn on_pong(&mut self, core: CoreId, condition: CoreCondition) {
         self.health.set_condition(core, condition);
         let now = self.env.now();
-        let Some(health) = self.cores.get_mut(core.index()) else { return };
+        let Some(health) = self.cores.get_mut(&core) else { return };
         health.last_pong = now;
         if health.is_stuck {
             health.is_stuck = false;
-            self.env.log(&format!("{core} is making progress again"));
+            self.env.log(&format!("{} is making progress again", self.layout.describe_core(core)));
         }
     }
 }

@@ -1,56 +1,71 @@
-//! What a shell drives on one core: a shard, the control core, or both.
+//! What a shell drives on one core: a shard, a control core, or both.
 
-use super::{Cluster, ConnId, ConnKind, Control, CoreMessage, NodeEnv, OutputState, Shard};
+use super::{
+    ConnId, ConnKind, Control, ControlMessage, CoordinationHandle, CoreMessage, NodeEnv,
+    OutputState, SecondaryControl, Shard,
+};
 
-/// One core of a node. A handle; clones share its state.
-pub struct NodeCore<E: NodeEnv> {
-    shard: Option<Shard<E>>,
-    control: Option<Control<E>>,
+#[derive(Clone)]
+pub enum ControlRole<E: NodeEnv> {
+    Primary(Control<E>),
+    Secondary(SecondaryControl<E>),
 }
 
-impl<E: NodeEnv> Clone for NodeCore<E> {
-    fn clone(&self) -> Self {
-        NodeCore { shard: self.shard.clone(), control: self.control.clone() }
-    }
+/// One core of a node. A handle; clones share its state.
+#[derive(Clone)]
+pub struct NodeCore<E: NodeEnv> {
+    shard: Option<Shard<E>>,
+    role: Option<ControlRole<E>>,
+    coordination: Option<CoordinationHandle<E>>,
 }
 
 impl<E: NodeEnv> NodeCore<E> {
     /// Clients connect only to cores with a shard.
-    pub fn new(shard: Option<Shard<E>>, control: Option<Control<E>>) -> Self {
-        NodeCore { shard, control }
+    pub fn new(shard: Option<Shard<E>>, role: Option<ControlRole<E>>) -> Self {
+        let coordination = role.as_ref().map(|role| match role {
+            ControlRole::Primary(control) => CoordinationHandle::Primary(control.cluster().clone()),
+            ControlRole::Secondary(secondary) => CoordinationHandle::Secondary(secondary.clone()),
+        });
+        NodeCore { shard, role, coordination }
     }
 
     pub fn shard(&self) -> Option<&Shard<E>> {
         self.shard.as_ref()
     }
 
+    /// `None` unless this executor runs the primary control core.
     pub fn control(&self) -> Option<&Control<E>> {
-        self.control.as_ref()
+        match &self.role {
+            Some(ControlRole::Primary(control)) => Some(control),
+            Some(ControlRole::Secondary(_)) | None => None,
+        }
     }
 
-    /// Client connections belong to the shard, those of other nodes to the cluster.
+    /// Client connections belong to the shard, those of other nodes to the control core.
     pub fn connect(&self, conn: ConnId, kind: ConnKind) {
-        match (kind, self.cluster()) {
+        match (kind, self.coordination.as_ref()) {
             (ConnKind::Client, _) => drop(self.with_shard(|shard| shard.connect(conn))),
             (ConnKind::FrontEnd(protocol), _) => {
                 self.with_shard(|shard| shard.connect_front_end(conn, protocol));
             }
-            (ConnKind::Peer | ConnKind::Dialed(_), Some(cluster)) => cluster.connect(conn, kind),
+            (ConnKind::Peer | ConnKind::Dialed(_), Some(coordination)) => {
+                coordination.connect(conn, kind)
+            }
             (ConnKind::Peer | ConnKind::Dialed(_), None) => {}
         }
     }
 
-    /// See [`Cluster::on_dial_failed`].
+    /// See [`CoordinationHandle::on_dial_failed`].
     pub fn on_dial_failed(&self, dial_id: u64) {
-        if let Some(cluster) = self.cluster() {
-            cluster.on_dial_failed(dial_id);
+        if let Some(coordination) = self.coordination.as_ref() {
+            coordination.on_dial_failed(dial_id);
         }
     }
 
-    /// See [`Shard::receive`] and [`Cluster::receive`].
+    /// See [`Shard::receive`] and [`CoordinationHandle::receive`].
     pub fn receive(&self, conn: ConnId, bytes: &[u8]) {
         match self.find_link_owner(conn) {
-            Some(cluster) => cluster.receive(conn, bytes),
+            Some(coordination) => coordination.receive(conn, bytes),
             None => drop(self.with_shard(|shard| shard.receive(conn, bytes))),
         }
     }
@@ -58,28 +73,34 @@ impl<E: NodeEnv> NodeCore<E> {
     /// See [`Shard::on_end_of_input`].
     pub fn on_end_of_input(&self, conn: ConnId) {
         match self.find_link_owner(conn) {
-            Some(cluster) => cluster.on_end_of_input(conn),
+            Some(coordination) => coordination.on_end_of_input(conn),
             None => drop(self.with_shard(|shard| shard.on_end_of_input(conn))),
         }
     }
 
-    /// See [`Shard::disconnect`] and [`Cluster::disconnect`].
+    /// See [`Shard::disconnect`] and [`CoordinationHandle::disconnect`].
     pub fn disconnect(&self, conn: ConnId) {
         match self.find_link_owner(conn) {
-            Some(cluster) => cluster.disconnect(conn),
+            Some(coordination) => coordination.disconnect(conn),
             None => drop(self.with_shard(|shard| shard.disconnect(conn))),
         }
     }
 
     /// See [`Shard::release`].
     pub fn release(&self, conn: ConnId) -> Vec<u8> {
-        self.with_shard(|shard| shard.release(conn)).unwrap_or_default()
+        match self.find_link_owner(conn) {
+            Some(coordination) => coordination.release(conn),
+            None => self.with_shard(|shard| shard.release(conn)).unwrap_or_default(),
+        }
     }
 
     /// A message for the shard, or for the control core that shares this executor.
     pub fn on_core_message(&self, message: CoreMessage) {
-        match (message, &self.control) {
-            (CoreMessage::Control(message), Some(control)) => control.on_message(message),
+        match (message, &self.role) {
+            (CoreMessage::Control(message), _) => self.on_control_message(message),
+            (CoreMessage::Secondary(message), Some(ControlRole::Secondary(secondary))) => {
+                secondary.on_message(message);
+            }
             (message, _) => {
                 self.with_shard(|shard| shard.on_core_message(message));
             }
@@ -88,14 +109,14 @@ impl<E: NodeEnv> NodeCore<E> {
 
     /// See [`Shard::next_dirty`].
     pub fn next_dirty(&self) -> Option<ConnId> {
-        let conn = self.cluster().and_then(Cluster::next_dirty);
+        let conn = self.coordination.as_ref().and_then(CoordinationHandle::next_dirty);
         conn.or_else(|| self.with_shard(Shard::next_dirty).flatten())
     }
 
     /// See [`Shard::take_output`]. A core without a shard closes its client connections.
     pub fn take_output(&self, conn: ConnId, into: &mut Vec<u8>) -> OutputState {
-        if let Some(cluster) = self.find_link_owner(conn) {
-            return cluster.take_output(conn, into);
+        if let Some(coordination) = self.find_link_owner(conn) {
+            return coordination.take_output(conn, into);
         }
         let closed = OutputState { close_after: true, ..OutputState::default() };
         self.with_shard(|shard| shard.take_output(conn, into)).unwrap_or(closed)
@@ -104,15 +125,17 @@ impl<E: NodeEnv> NodeCore<E> {
     /// See [`Shard::tick`] and [`Control::tick`].
     pub fn tick(&self) {
         self.with_shard(Shard::tick);
-        if let Some(control) = &self.control {
-            control.tick();
+        match &self.role {
+            Some(ControlRole::Primary(control)) => control.tick(),
+            Some(ControlRole::Secondary(secondary)) => secondary.tick(),
+            None => {}
         }
     }
 
     /// The node continues to serve, but directs clients and load balancers to other nodes.
     pub fn announce_stop(&self) {
         self.with_shard(Shard::announce_stop);
-        self.control.iter().for_each(Control::announce_stop);
+        self.control().into_iter().for_each(Control::announce_stop);
     }
 
     /// See [`Shard::drain`].
@@ -122,18 +145,29 @@ impl<E: NodeEnv> NodeCore<E> {
 
     /// See [`Shard::in_flight`].
     pub fn in_flight(&self) -> usize {
-        let coordinated = self.cluster().map_or(0, Cluster::in_flight);
+        let coordinated = self.coordination.as_ref().map_or(0, CoordinationHandle::in_flight);
         self.with_shard(Shard::in_flight).unwrap_or(0) + coordinated
     }
 
-    /// `None` unless this executor runs the control core.
-    pub fn cluster(&self) -> Option<&Cluster<E>> {
-        self.control.as_ref().map(Control::cluster)
+    fn on_control_message(&self, message: ControlMessage) {
+        let Some(coordination) = &self.coordination else { return };
+        match message {
+            ControlMessage::Coordinate(request) => coordination.coordinate_request(*request),
+            ControlMessage::Response { rpc_id, response } => {
+                coordination.on_response(rpc_id, response)
+            }
+            ControlMessage::ResponseLost { rpc_id } => coordination.on_response_lost(rpc_id),
+            message => {
+                if let Some(control) = self.control() {
+                    control.on_message(message);
+                }
+            }
+        }
     }
 
-    /// The cluster, if the connection is one of its peer links.
-    fn find_link_owner(&self, conn: ConnId) -> Option<&Cluster<E>> {
-        self.cluster().filter(|cluster| cluster.has_link(conn))
+    /// The coordination, if the connection is one of its peer links.
+    fn find_link_owner(&self, conn: ConnId) -> Option<&CoordinationHandle<E>> {
+        self.coordination.as_ref().filter(|coordination| coordination.has_link(conn))
     }
 
     fn with_shard<R>(&self, act: impl FnOnce(&Shard<E>) -> R) -> Option<R> {

@@ -193,3 +193,14 @@ impl CoreStats {
         self.latencies.add(&other.latencies);
     }
 }
+
+/// The work of one control core.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct CoordinationCounters {
+    pub requests_coordinated: u64,
+    /// Requests of other nodes that were passed to a data core.
+    pub peer_requests: u64,
+    pub requests_running: u64,
+    pub rpcs_in_flight: u64,
+    pub late_responses: u64,
+}

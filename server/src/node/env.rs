@@ -28,8 +28,8 @@ impl ConnKind {
 /// The environment of one core of a node. All cores of a node share the origin of [`Env::now`], so
 /// that deadlines can travel between them.
 pub trait NodeEnv: Env {
-    /// This core. Data cores are numbered from zero; the address of the control core is the number
-    /// of data cores, even if it shares the executor of a data core.
+    /// This core. Data cores are numbered from zero; the addresses of the control cores follow
+    /// theirs, even if they share the executors of data cores.
     fn core(&self) -> CoreId;
 
     /// Sends a message to another core of this node. Never blocks; messages between two cores

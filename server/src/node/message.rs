@@ -1,5 +1,9 @@
 //! Messages between the cores of one node: plain data, below all code that handles it.
 
+mod secondary;
+
+pub use secondary::{LinkPlan, LinkedPeer, SecondaryMessage, SecondaryStatus};
+
 use std::fmt;
 
 use coronet_lsm::env::Nanos;
@@ -15,6 +19,7 @@ use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Conflicts, CoreId, Cycle, Epoch, Horizon, KeyspaceId, NodeId, PartitionId};
 
 use super::access::PasswordVerdict;
+use super::control_layout::ControlId;
 use super::counters::CoreStats;
 use super::live_settings::LiveSettings;
 use super::monitor::{CoreCondition, CoreReport, RequestTag};
@@ -88,7 +93,8 @@ pub enum CoreMessage {
         reply_to: ReplyTo,
         outcome: RequestOutcome,
     },
-    /// A message for the control core, which sends all variants below except
+    Secondary(SecondaryMessage),
+    /// A message for a control core. Control cores send all variants below except
     /// [`Self::RenewIncarnation`].
     Control(ControlMessage),
     /// Placement or reachability has changed.
@@ -143,6 +149,7 @@ pub enum CoreMessage {
     Ping,
 }
 
+/// The first three variants go to any control core, the others to the primary one.
 #[derive(Debug)]
 pub enum ControlMessage {
     Coordinate(Box<CoordinatedRequest>),
@@ -154,6 +161,10 @@ pub enum ControlMessage {
     /// A data core will not respond: the request may or may not have been applied.
     ResponseLost {
         rpc_id: u64,
+    },
+    SecondaryStatus {
+        from: ControlId,
+        status: Box<SecondaryStatus>,
     },
     DeliverHint(HintDelivery),
     DeliverPartitionHint(PartitionHint),
@@ -355,6 +366,8 @@ pub struct ShardRequest {
     pub key: Vec<u8>,
     /// When the coordinator gives up. The data core does not start the request after that.
     pub deadline: Option<Nanos>,
+    /// The version of the coordinator's topology.
+    pub topology: u64,
     /// The cycle in which the operation began.
     pub cycle: Cycle,
     pub request: ReplicaRequest,

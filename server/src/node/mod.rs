@@ -4,7 +4,7 @@
 //! core runs [`Control`]: it sums counters, watches the data cores, runs admin jobs and coordinates
 //! the requests that need other replicas ([`Cluster`]). A standalone node is a cluster of one: the
 //! same code answers its requests, it only never needs another replica. Cores share no state; they
-//! exchange [`CoreMessage`]s.
+//! exchange [`CoreMessage`]s. Further control cores ([`SecondaryControl`]) only coordinate.
 //!
 //! A node owns no socket, file, clock or thread. It reaches them through [`NodeEnv`], and the shell
 //! around it (`rt` in production, the simulator in tests) moves bytes between sockets and
@@ -16,6 +16,7 @@ pub mod access;
 mod admin;
 mod cluster;
 mod control;
+mod control_layout;
 mod core;
 mod counters;
 mod env;
@@ -34,12 +35,13 @@ pub mod shard;
 pub(crate) mod state_file;
 mod stats;
 
-pub use self::core::NodeCore;
+pub use self::core::{ControlRole, NodeCore};
 pub use cluster::{
-    ALL_REACHED, Cluster, ClusterConfig, ClusterError, StoredCluster, read_stored_cluster,
-    store_cluster_view,
+    ALL_REACHED, Cluster, ClusterConfig, ClusterError, CoordinationHandle, SecondaryControl,
+    StoredCluster, read_stored_cluster, store_cluster_view,
 };
 pub use control::Control;
+pub use control_layout::{ControlId, MAX_CONTROL_CORES};
 pub use coronet_ring::CoreId;
 pub use counters::{CoreStats, NodeStats, OpLatencies};
 pub use env::{ConnKind, NodeEnv};

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use coronet_ring::coordinate::list::ReplicaLookup;
 use coronet_ring::coordinate::quorum::{MovingReplica, Peer, ReplicaSet};
 use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Topology};
 
@@ -27,12 +28,14 @@ pub struct MemberView {
 /// Placement and reachability at one moment.
 #[derive(Debug, Clone, Default)]
 pub struct PlacementView {
+    /// Counts the views since the start of this node.
+    pub sequence: u64,
     /// `None` until the initial nodes of a new cluster have all found each other.
     pub topology: Option<Arc<Topology>>,
     pub members: Vec<MemberView>,
     /// Peer addresses of the initial nodes that have not joined yet.
     pub missing: Vec<String>,
-    /// The control core has no room for further requests.
+    /// A control core has no room for further requests.
     pub is_overloaded: bool,
 }
 
@@ -63,6 +66,26 @@ impl ReplicaSets {
 
     pub fn view(&self) -> &PlacementView {
         &self.view
+    }
+
+    pub fn me(&self) -> NodeId {
+        self.me
+    }
+
+    pub fn topology(&self) -> Option<&Topology> {
+        self.view.topology.as_deref()
+    }
+
+    /// Whether a node was declared lost and other replicas serve in its place.
+    pub fn is_replaced(&self, node: NodeId) -> bool {
+        self.topology().is_some_and(|known| known.is_settling() && known.is_lost(node))
+    }
+
+    /// Whether writes go to a node: it is an old or a new replica.
+    pub fn is_write_target(&self, node: NodeId, partition: PartitionId, n: u8) -> bool {
+        let set = self.get(partition, n);
+        contains_node(&set.replicas, node)
+            || set.moving.iter().any(|moving| moving.peer.node == node)
     }
 
     /// The epoch of the placement table; 0 before there is one.
@@ -153,6 +176,22 @@ impl ReplicaSets {
             is_filled: topology.is_filled(node, partition),
         };
         ReplicaSet { fallbacks, moving: second.into_iter().map(moving).collect(), replicas }
+    }
+}
+
+/// The placement for listings of a keyspace.
+pub(super) struct KeyspacePlacement<'a> {
+    pub sets: &'a ReplicaSets,
+    pub n: u8,
+}
+
+impl ReplicaLookup for KeyspacePlacement<'_> {
+    fn partitions(&self) -> u32 {
+        self.sets.partitions()
+    }
+
+    fn replicas(&self, partition: PartitionId) -> ReplicaSet {
+        self.sets.get(partition, self.n).as_ref().clone()
     }
 }
 

@@ -140,10 +140,10 @@ impl<M: Send> MeshPort<M> {
         self.outbound.len()
     }
 
-    /// Messages of one pair arrive in order, each once. Core 0 receives messages for a core beyond
-    /// the mesh, which is a control core without its own executor.
+    /// Messages of one pair arrive in order, each once. Addresses beyond the mesh continue at
+    /// core 0: they are those of control cores that share the executors of data cores.
     pub fn send(&mut self, to: usize, message: M) {
-        let to = if to < self.outbound.len() { to } else { 0 };
+        let to = to.checked_sub(self.outbound.len()).unwrap_or(to);
         if to == self.core {
             self.loopback.push_back(message);
             return;
@@ -244,15 +244,16 @@ mod tests {
     }
 
     #[test]
-    fn messages_to_this_core_and_to_unknown_cores_arrive() {
+    fn messages_to_this_core_and_to_shared_control_cores_arrive() {
         let mut ports = create_mesh::<u8>(2).unwrap();
         ports[1].send(1, 7);
-        ports[1].send(9, 8);
+        ports[1].send(2, 8);
+        ports[1].send(3, 9);
         ports[1].flush();
         let mut got = Vec::new();
-        assert_eq!(ports[1].receive(&mut got), 1);
+        assert_eq!(ports[1].receive(&mut got), 2);
         assert_eq!(ports[0].receive(&mut got), 1);
-        assert_eq!(got, [7, 8]);
+        assert_eq!(got, [7, 9, 8]);
     }
 
     #[test]

@@ -39,6 +39,7 @@ fn send_request_in(
             partition,
             key,
             deadline: None,
+            topology: 1,
             cycle: Cycle(0),
             request,
         },

@@ -14,6 +14,7 @@ fn try_write_as_fallback(node: &TestNode, n: u32, target: NodeId) -> bool {
     let key = n.to_le_bytes().to_vec();
     let write = ClientWrite { value: Some(vec![0; 1000]), ..ClientWrite::default() };
     let request = ShardRequest {
+        topology: 1,
         cycle: Cycle(0),
         rpc_id: 1,
         keyspace: KeyspaceId::DEFAULT,

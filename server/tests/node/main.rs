@@ -5,6 +5,7 @@
 mod amnesia;
 mod connections;
 mod data_dir;
+mod fence;
 mod hints;
 mod http;
 mod keyspaces;

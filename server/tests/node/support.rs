@@ -20,9 +20,10 @@ use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::placement::table::PlacedNode;
 use coronet_ring::{Epoch, Incarnation, NodeId, PartitionMap, PlacementTable, Topology};
 use coronet_server::node::{
-    Cluster, ClusterConfig, ConnId, ConnKind, Control, ControlMessage, CoordinatedRequest, CoreId,
-    CoreMessage, MemberView, NodeCore, NodeEnv, OutputState, PlacementView, Shard, ShardConfig,
-    ShardRequest, StoredCluster, read_stored_cluster,
+    Cluster, ClusterConfig, ConnId, ConnKind, Control, ControlId, ControlMessage, ControlRole,
+    CoordinatedRequest, CoreId, CoreMessage, MemberView, NodeCore, NodeEnv, OutputState,
+    PlacementView, SecondaryControl, Shard, ShardConfig, ShardRequest, StoredCluster,
+    read_stored_cluster,
 };
 use coronet_sim::{Sim, SimEnv};
 
@@ -89,6 +90,7 @@ fn build_cluster_config(config: &ShardConfig, stored: StoredCluster) -> ClusterC
         repair_rate: 1 << 20,
         repair_interval: Duration::from_secs(60),
         transfer_rate: 1 << 20,
+        control_cores: config.control_cores,
         phi_threshold: 8,
     }
 }
@@ -97,7 +99,7 @@ pub struct TestNode {
     pub sim: Sim,
     pub cores: Vec<NodeCore<CoreEnv>>,
     pub map: PartitionMap,
-    /// Messages for this core are dropped.
+    /// Messages for the core with this address are dropped.
     pub stuck_core: std::cell::Cell<Option<usize>>,
     base: SimEnv,
     config: ShardConfig,
@@ -122,7 +124,7 @@ impl TestNode {
         Self::with(build_config(cores))
     }
 
-    /// The control core shares core 0.
+    /// The control cores share the first data cores.
     pub fn with(config: ShardConfig) -> Self {
         let sim = Sim::new(1);
         let base = sim.node_env("node");
@@ -147,11 +149,17 @@ impl TestNode {
                 CoreEnv { base: base.clone(), core: CoreId(core), messages: Rc::clone(&messages) };
             let dir = PathBuf::from(format!("/data/core-{core:03}"));
             let shard = sim.block_on(Shard::open(env.clone(), &dir, config.clone())).unwrap();
-            let control = (core == 0).then(|| {
+            let control = (core < config.control_cores.into()).then(|| {
                 let stored = sim.block_on(read_stored_cluster(&env, "/data".as_ref())).unwrap();
                 let map = PartitionMap::new(config.partitions, count).unwrap();
-                let cluster = Cluster::new(env.clone(), build_cluster_config(&config, stored), map);
-                Control::new(env, count, cluster.unwrap())
+                let cluster = build_cluster_config(&config, stored);
+                if core > 0 {
+                    let secondary =
+                        SecondaryControl::new(env, ControlId(core as u8), &cluster, map);
+                    return ControlRole::Secondary(secondary);
+                }
+                let cluster = Cluster::new(env.clone(), cluster, map);
+                ControlRole::Primary(Control::new(env, count, cluster.unwrap()))
             });
             NodeCore::new(Some(shard), control)
         });
@@ -180,6 +188,16 @@ impl TestNode {
         for core in &self.cores {
             core.on_core_message(CoreMessage::Placement(view.clone()));
         }
+    }
+
+    /// Replays the hints of core 0 for a node; drops all queued messages.
+    pub fn has_hint_for(&self, target: NodeId) -> bool {
+        self.cores[0].on_core_message(CoreMessage::ReplayHints { target });
+        self.advance(Duration::from_millis(200));
+        let mut sent = self.messages.take().into_iter();
+        sent.any(|(_, message)| {
+            matches!(message, CoreMessage::Control(ControlMessage::DeliverHint(_)))
+        })
     }
 
     /// Takes the requests that wait for the control core.
@@ -257,9 +275,8 @@ impl TestNode {
         let queued: Vec<_> = self.messages.borrow_mut().drain(..).collect();
         let any = !queued.is_empty();
         for (to, message) in queued {
-            let to = if to.index() < self.cores.len() { to.index() } else { 0 };
-            if self.stuck_core.get() != Some(to) {
-                self.cores[to].on_core_message(message);
+            if self.stuck_core.get() != Some(to.index()) {
+                self.cores[to.index() % self.cores.len()].on_core_message(message);
             }
         }
         any

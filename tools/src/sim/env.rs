@@ -6,6 +6,7 @@ use coronet_server::node::{CoreId, CoreMessage, NodeEnv};
 use coronet_sim::SimEnv;
 
 use super::node_transport::NodeTransport;
+use super::peers::Dial;
 
 /// One core of one process. Disk, clock and tasks are the simulator's; messages to the node's other
 /// cores take time.
@@ -34,14 +35,15 @@ impl NodeEnv for SimNodeEnv {
     }
 
     fn output_ready(&self) {
-        self.network.schedule_pump(self.core);
+        self.network.schedule_pump(self.network.find_executor(self.core));
     }
 
     fn dial(&self, dial_id: u64, address: &str) {
         let Ok(address) = address.parse() else {
             unreachable!("cannot resolve {address} in a simulation: use an IP address and a port")
         };
-        self.network.dial(dial_id, address);
+        let core = self.network.find_executor(self.core);
+        self.network.dial(Dial { core, id: dial_id }, address);
     }
 
     fn log(&self, line: &str) {

@@ -1,5 +1,6 @@
 //! Starts and stops a simulated node in the order that production uses.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::rc::Rc;
@@ -12,8 +13,9 @@ use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::{DataDir, DataDirError, DataDirOptions, Identity};
 use coronet_server::node::{
-    BlindWrites, Cluster, ClusterConfig, ClusterError, Control, CoreId, Limits, LiveSettings,
-    NodeCore, OpenError, Shard, ShardConfig, StoredCluster, read_stored_cluster,
+    BlindWrites, Cluster, ClusterConfig, ClusterError, Control, ControlId, ControlRole, CoreId,
+    Limits, LiveSettings, NodeCore, OpenError, SecondaryControl, Shard, ShardConfig, StoredCluster,
+    read_stored_cluster,
 };
 use coronet_sim::{Rng, SimEnv};
 use thiserror::Error;
@@ -56,6 +58,7 @@ pub struct Membership {
     pub blind_writes: BlindWrites,
     /// Longest value that a client may write.
     pub max_value_bytes: usize,
+    pub control_cores: u8,
 }
 
 impl SimNode {
@@ -71,27 +74,26 @@ impl SimNode {
         let mut view = read_stored_cluster(&env, dir).await.map_err(StartError::View)?;
         view.view = view.view.or_else(|| membership.joined_view.clone());
         let peers = Some((Rc::clone(&membership.peer_network), membership.host));
-        let network = NodeTransport::new(env.clone(), rng, options.cores, peers);
+        let control_cores = membership.control_cores;
+        let network = NodeTransport::new(env.clone(), rng, options.cores, control_cores, peers);
         network.set_node_id(data_dir.identity().node_id);
         let node = SimNode { network: Rc::clone(&network) };
         let mut config = ShardConfig {
             is_new_node: data_dir.is_new_node,
             limits: membership.limits(),
+            control_cores,
             ..build_shard_config(data_dir.identity(), &options, &membership.settings)
         };
         config.live.blind_writes = membership.blind_writes;
-        let map = PartitionMap::new(config.partitions, config.cores).map_err(OpenError::from)?;
         let address = membership.address.to_string();
         let settings = &membership.settings;
         let me = build_member(settings, &address, data_dir.identity(), &env);
         let mut cluster = build_cluster_config(settings, me, data_dir.identity(), dir, view);
+        cluster.control_cores = control_cores;
         if membership.joined_view.is_some() {
             cluster.bootstrap.joined = Some(cluster.bootstrap.fingerprint());
         }
-        let control_env = SimNodeEnv::new(env.clone(), CoreId(options.cores), Rc::clone(&network));
-        let cluster = Cluster::new(control_env.clone(), cluster, map)?;
-        let control = Control::new(control_env, options.cores, cluster);
-        node.open_cores(&env, &data_dir, &config, &control).await?;
+        node.open_cores(&env, &data_dir, &config, &cluster).await?;
         membership.peer_network.on_host_up(membership.host, &env, &network);
         Ok(node)
     }
@@ -105,19 +107,15 @@ impl SimNode {
         options: DataDirOptions,
     ) -> Result<Self, StartError> {
         let data_dir = DataDir::open(&env, dir, &options).await?;
-        let network = NodeTransport::new(env.clone(), rng, options.cores, None);
+        let network = NodeTransport::new(env.clone(), rng, options.cores, 1, None);
         let node = SimNode { network: Rc::clone(&network) };
         let settings = ClusterSettings::default();
         let config = build_shard_config(data_dir.identity(), &options, &settings);
-        let map = PartitionMap::new(config.partitions, config.cores).map_err(OpenError::from)?;
         let view = read_stored_cluster(&env, dir).await.map_err(StartError::View)?;
         let address = BootstrapConfig::STANDALONE;
         let me = build_member(&settings, address, data_dir.identity(), &env);
         let cluster = build_cluster_config(&settings, me, data_dir.identity(), dir, view);
-        let control_env = SimNodeEnv::new(env.clone(), CoreId(options.cores), Rc::clone(&network));
-        let cluster = Cluster::new(control_env.clone(), cluster, map)?;
-        let control = Control::new(control_env, options.cores, cluster);
-        node.open_cores(&env, &data_dir, &config, &control).await?;
+        node.open_cores(&env, &data_dir, &config, &cluster).await?;
         Ok(node)
     }
 
@@ -126,19 +124,42 @@ impl SimNode {
         env: &SimEnv,
         data_dir: &DataDir,
         config: &ShardConfig,
-        control: &Control<SimNodeEnv>,
+        cluster: &ClusterConfig,
     ) -> Result<(), StartError> {
         let network = &self.network;
+        let mut roles = self.build_control_cores(config, cluster)?;
         for core in 0..config.cores {
             let core_env = SimNodeEnv::new(env.clone(), CoreId(core), Rc::clone(network));
             let shard = Shard::open(core_env, &data_dir.core_dir(core), config.clone()).await?;
-            let control = (network.control_core() == CoreId(core)).then(|| control.clone());
-            self.start_core(CoreId(core), NodeCore::new(Some(shard), control));
+            self.start_core(CoreId(core), NodeCore::new(Some(shard), roles.remove(&CoreId(core))));
         }
-        if network.control_core() == CoreId(config.cores) {
-            self.start_core(CoreId(config.cores), NodeCore::new(None, Some(control.clone())));
+        for (executor, role) in roles {
+            self.start_core(executor, NodeCore::new(None, Some(role)));
         }
         Ok(())
+    }
+
+    /// Returns the control cores by their executors.
+    fn build_control_cores(
+        &self,
+        config: &ShardConfig,
+        cluster: &ClusterConfig,
+    ) -> Result<BTreeMap<CoreId, ControlRole<SimNodeEnv>>, StartError> {
+        let network = &self.network;
+        let map = PartitionMap::new(config.partitions, config.cores).map_err(OpenError::from)?;
+        let mut roles = BTreeMap::new();
+        for (control, executor) in (0..).map(ControlId).zip(network.control_executors()) {
+            let address = CoreId(config.cores + u16::from(control.0));
+            let env = SimNodeEnv::new(network.env().clone(), address, Rc::clone(network));
+            let role = if control == ControlId::PRIMARY {
+                let cluster = Cluster::new(env.clone(), cluster.clone(), map)?;
+                ControlRole::Primary(Control::new(env, config.cores, cluster))
+            } else {
+                ControlRole::Secondary(SecondaryControl::new(env, control, cluster, map))
+            };
+            roles.insert(*executor, role);
+        }
+        Ok(roles)
     }
 
     pub fn network(&self) -> &Rc<NodeTransport> {
@@ -249,6 +270,7 @@ fn build_cluster_config(
         replicas: settings.default_replicas(),
         data_dir: dir.to_owned(),
         transfer_rate: settings.transfer_rate,
+        control_cores: 1,
         phi_threshold: settings.phi_threshold,
         max_key_bytes: Limits::default().max_key_bytes,
         repair_rate: settings.repair_rate,

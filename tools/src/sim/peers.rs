@@ -7,22 +7,34 @@ use coronet_lsm::env::Env;
 use coronet_ring::anti_entropy::leaves::LeafSums;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId, PartitionMap};
-use coronet_server::node::{ConnId, ConnKind, CoreMessage, ShardRequest};
+use coronet_server::node::{ConnId, ConnKind, CoreId, CoreMessage, ShardRequest};
 
 use super::node_transport::{Connection, FIRST_PROBE_ID, NodeTransport, RemoteEnd};
 use super::peer_network::PipeEnd;
 
+/// An attempt to connect to another node.
+#[derive(Clone, Copy)]
+pub(super) struct Dial {
+    /// The executor that gets the result.
+    pub core: CoreId,
+    pub id: u64,
+}
+
 impl NodeTransport {
-    pub(super) fn dial(self: &Rc<Self>, dial_id: u64, address: SocketAddr) {
+    pub(super) fn dial(self: &Rc<Self>, dial: Dial, address: SocketAddr) {
         match &self.peer_network {
-            Some((peer_network, host)) => peer_network.dial(*host, self, dial_id, address),
+            Some((peer_network, host)) => peer_network.dial(*host, self, dial, address),
             None => unreachable!("a standalone node dials {address}"),
         }
     }
 
-    /// Attaches a connection between nodes; the control core owns it. `None`: this node is not up.
-    pub(super) fn connect_node(self: &Rc<Self>, kind: ConnKind, pipe: PipeEnd) -> Option<ConnId> {
-        let core = self.control_core();
+    /// Attaches a connection between nodes to a control core. `None`: this node is not up.
+    pub(super) fn connect_node(
+        self: &Rc<Self>,
+        core: CoreId,
+        kind: ConnKind,
+        pipe: PipeEnd,
+    ) -> Option<ConnId> {
         let node = self.node_core(core)?;
         let conn = self.issue_conn_id();
         let connection = Connection::new(core, RemoteEnd::Peer(pipe), self.env().now());
@@ -32,10 +44,10 @@ impl NodeTransport {
         Some(conn)
     }
 
-    pub(super) fn on_dial_failed(self: &Rc<Self>, dial_id: u64) {
-        let core = self.control_core();
+    pub(super) fn on_dial_failed(self: &Rc<Self>, dial: Dial) {
+        let core = dial.core;
         if let Some(node) = self.node_core(core) {
-            node.on_dial_failed(dial_id);
+            node.on_dial_failed(dial.id);
             self.schedule_pump(core);
         }
     }
@@ -100,6 +112,7 @@ impl NodeTransport {
         let (sender, response) = tokio::sync::oneshot::channel();
         self.probes.borrow_mut().insert(rpc_id, sender);
         node.on_core_message(CoreMessage::ShardRequest(ShardRequest {
+            topology: u64::MAX,
             cycle: Cycle(u64::MAX), // never outdated
             rpc_id,
             keyspace,

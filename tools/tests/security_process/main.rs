@@ -9,6 +9,7 @@ mod proxies;
 mod support;
 
 mod certificates;
+mod control_cores;
 mod front_ends;
 mod rights;
 
@@ -19,7 +20,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use coronet_net::client::tls::{load_config, load_mutual_config};
-use coronet_net::client::{Client, blocking};
+use coronet_net::client::{Client, ClientBuilder, blocking};
 use rustls::{ClientConnection, StreamOwned};
 use support::{Server, find_free_addresses};
 use tempfile::TempDir;
@@ -86,13 +87,16 @@ impl Site {
         assert!(output.status.code() == Some(code) && has_message, "{line}: {output:?}");
     }
 
-    fn connect_shop(&self) -> blocking::Client {
-        let builder = Client::builder()
+    fn configure_shop(&self) -> ClientBuilder {
+        Client::builder()
             .tls(load_config(&self.path("ca.crt")).unwrap())
             .password("shop", self.password.as_str())
             .connect_timeout(READ_TIMEOUT)
-            .request_timeout(READ_TIMEOUT);
-        blocking::Client::connect_with(builder, self.addr.as_str()).unwrap()
+            .request_timeout(READ_TIMEOUT)
+    }
+
+    fn connect_shop(&self) -> blocking::Client {
+        blocking::Client::connect_with(self.configure_shop(), self.addr.as_str()).unwrap()
     }
 
     /// Sends bytes over TLS, and returns all that arrives until the node closes the connection.

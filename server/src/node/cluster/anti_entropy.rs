@@ -255,7 +255,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let now = to_micros(self.env.now());
         let me = self.config.node_id();
         for _ in 0..MAX_STEPS_PER_TURN {
-            if !self.anti_entropy.has_room() || !self.requests.has_room_for(0) {
+            if !self.anti_entropy.has_room() || self.coordination.is_overloaded() {
                 break;
             }
             let step = self.anti_entropy.round.as_mut().and_then(|round| round.next_step(now));
@@ -396,7 +396,7 @@ impl<E: NodeEnv> ClusterState<E> {
                         request,
                     };
                     let purpose = RpcPurpose::AntiEntropy { session: id, key: key.clone(), cycle };
-                    if let Err(error) = self.send_request(to, request, purpose) {
+                    if let Err(error) = self.coordination.send_request(to, request, purpose) {
                         let refused = ReplicaResponse::Refused(error);
                         queue.extend(self.step_session(id, |session, now, throttle, more| {
                             session.on_response(to, &key, refused, now, throttle, more);

@@ -1,18 +1,17 @@
 //! Starts the coordinators of client requests.
 
-use coronet_net::codec::{TopologyNode, TopologyReply};
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::{CoordinationError, RequestOutcome};
 
-use super::ClusterState;
+use super::coordination::Coordination;
 use super::explain::ExplainedTurn;
-use super::members::KeyspacePlacement;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Coordinator, RequestInfo, count_object_bytes};
-use crate::node::message::{CoordinatedRequest, Operation, ReplyAddress};
+use crate::node::message::{CoordinatedRequest, Operation};
+use crate::node::replica_sets::KeyspacePlacement;
 use crate::node::{NodeEnv, to_micros};
 
 impl Operation {
@@ -29,7 +28,7 @@ impl Operation {
     }
 }
 
-impl<E: NodeEnv> ClusterState<E> {
+impl<E: NodeEnv> Coordination<E> {
     pub(super) fn coordinate_request(&mut self, request: CoordinatedRequest) {
         let CoordinatedRequest { reply_to, keyspace, n, partition, key, operation, cycle } =
             request;
@@ -50,13 +49,13 @@ impl<E: NodeEnv> ClusterState<E> {
             RequestInfo { reply_to: Some(reply_to), keyspace, n, partition, key, deadline, cycle };
         let now = to_micros(self.env.now());
         let mut effects = Vec::new();
-        let replicas = self.members.replicas(partition, n);
+        let replicas = self.replica_sets.get(partition, n);
         let turn = ExplainedTurn::new(&self.env, &info);
-        let turn = turn.map(|turn| turn.with_start(self.config.node_id(), &operation));
+        let turn = turn.map(|turn| turn.with_start(self.me, &operation));
         let mut commit_rpc = None;
         let coordinator = match operation {
             Operation::Get { request, own_copy: Some(copy) }
-                if self.members.contains_me(&replicas) =>
+                if self.replica_sets.contains_me(&replicas) =>
             {
                 let budgets = self.requests.budgets();
                 Coordinator::Get(GetCoordinator::start_with_copy(
@@ -76,7 +75,7 @@ impl<E: NodeEnv> ClusterState<E> {
             }
             Operation::PutApplied { options, applied, rpc_id } => {
                 commit_rpc = Some(rpc_id);
-                let me = self.config.node_id();
+                let me = self.me;
                 let put = PutCoordinator::start_applied(
                     options,
                     me,
@@ -88,13 +87,13 @@ impl<E: NodeEnv> ClusterState<E> {
                 Coordinator::Put(put)
             }
             Operation::List(list) => {
-                let placement = KeyspacePlacement { members: &self.members, n };
+                let placement = KeyspacePlacement { sets: &self.replica_sets, n };
                 Coordinator::List(ListCoordinator::start(list, &placement, now, &mut effects))
             }
         };
         self.requests.insert(id, info, coordinator, bytes);
         if let Some(rpc_id) = commit_rpc {
-            let node = self.config.node_id();
+            let node = self.me;
             let sent_at = self.env.now();
             let purpose = RpcPurpose::Request { id, partition };
             self.requests.add_rpc_as(rpc_id, PendingRpc { node, purpose, sent_at });
@@ -103,27 +102,5 @@ impl<E: NodeEnv> ClusterState<E> {
             turn.send_steps(&self.env, &effects);
         }
         self.run_effects(id, effects);
-    }
-
-    pub(super) fn reply_topology(&self, reply_to: ReplyAddress) {
-        let mut table = Vec::new();
-        if let Some(known) = self.members.placement_table() {
-            known.encode(&mut table);
-        }
-        let nodes = self.members.gossip.members().map(|member| TopologyNode {
-            id: member.id,
-            alive: self.members.is_reachable(member.id),
-            cores: member.cores,
-            address: member.client_address.clone(),
-            rack: member.rack.clone(),
-        });
-        let body = TopologyReply {
-            replicas: self.effective_replicas(),
-            is_standalone: self.config.is_standalone(),
-            nodes: nodes.collect(),
-            table,
-            missing: self.members.gossip.missing_nodes().to_vec(),
-        };
-        reply_to.send_placement(&self.env, self.members.epoch(), |into| body.write(into));
     }
 }

@@ -215,7 +215,9 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// A report is lost only with its link, so each new link gets one.
     pub(super) fn send_progress(&mut self, to: NodeId) {
-        self.links.send(to, &PeerMessage::Progress(self.collection.cycles.progress()));
+        self.coordination
+            .links_mut()
+            .send(to, &PeerMessage::Progress(self.collection.cycles.progress()));
     }
 
     fn advance_cycle(&mut self) {
@@ -240,7 +242,10 @@ impl<E: NodeEnv> ClusterState<E> {
         match collection.phase {
             Phase::Fetching(_) => self.fetch_garbage(),
             // A hint that waits here for two cycles would be refused as outdated.
-            Phase::Collecting if self.refused_hints.is_empty() => {
+            Phase::Collecting
+                if self.coordination.refused_hints.is_empty()
+                    && !self.secondaries.has_refused_hints() =>
+            {
                 let collectable = collection.cycles.collectable();
                 if collection.run_on_cores(CollectionTask::FinishCycle { collectable }) {
                     // Clients may repeat a write for one interval, even after `coronet repair`.

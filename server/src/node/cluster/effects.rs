@@ -6,16 +6,16 @@ use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::coordinate::quorum::RequestOutcome;
 
-use super::ClusterState;
+use super::coordination::Coordination;
 use super::explain::ExplainedTurn;
-use super::members::KeyspacePlacement;
 use super::pending_rpc::RpcPurpose;
 use super::requests::Input;
 use super::rpc::OutgoingRequest;
 use crate::node::message::ReplyTo;
+use crate::node::replica_sets::KeyspacePlacement;
 use crate::node::{CoreMessage, NodeEnv, to_nanos};
 
-impl<E: NodeEnv> ClusterState<E> {
+impl<E: NodeEnv> Coordination<E> {
     pub(super) fn handle_input(&mut self, id: u64, input: Input) {
         let effects = self.step_coordinator(id, input);
         self.run_effects(id, effects);
@@ -25,7 +25,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let now = self.env.now();
         let mut effects = Vec::new();
         if let Some(info) = self.requests.get(id) {
-            let placement = KeyspacePlacement { members: &self.members, n: info.n };
+            let placement = KeyspacePlacement { sets: &self.replica_sets, n: info.n };
             let turn = ExplainedTurn::new(&self.env, info).map(|turn| turn.with_input(&input));
             self.requests.handle_input(id, input, &placement, now, &mut effects);
             if let Some(turn) = turn {
@@ -65,14 +65,14 @@ impl<E: NodeEnv> ClusterState<E> {
                     // If the send fails, the next read repairs the replica.
                     let _ = self.send_request(to, request, RpcPurpose::FireAndForget);
                 }
-                Effect::Hint { target, .. } if self.members.is_replaced(target) => {}
+                Effect::Hint { target, .. } if self.replica_sets.is_replaced(target) => {}
                 // Garbage collection does not wait for a node that is not placed yet, so its hints
                 // could become ghosts. Anti-entropy makes up for them.
                 Effect::Hint { .. } if !self.is_placed() => {}
                 Effect::Hint { target, object } => {
                     let Some(info) = self.requests.get(id) else { continue };
                     // If this node itself has missed the object, it needs no hint to merge it.
-                    let hint_for = (target != self.config.node_id()).then_some(target);
+                    let hint_for = (target != self.me).then_some(target);
                     self.store_hint(OutgoingRequest::for_merge(info, object, hint_for));
                 }
                 Effect::Done => {
@@ -85,9 +85,9 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     fn is_placed(&self) -> bool {
-        let Some(topology) = self.members.topology() else { return false };
+        let Some(topology) = self.replica_sets.topology() else { return false };
         let mut tables = std::iter::once(topology.table()).chain(topology.other_table());
-        tables.any(|table| table.node(self.config.node_id()).is_some())
+        tables.any(|table| table.node(self.me).is_some())
     }
 
     fn reply_to_client(&mut self, id: u64, outcome: RequestOutcome) {

@@ -24,7 +24,7 @@ impl<E: NodeEnv> ClusterState<E> {
                     self.refresh_placement();
                     self.report_placement();
                     if let Some(topology) = self.members.topology() {
-                        self.links.follow_topology(topology);
+                        self.coordination.links_mut().follow_topology(topology);
                     }
                 }
                 GossipEvent::Heartbeat(node) => {
@@ -52,13 +52,13 @@ impl<E: NodeEnv> ClusterState<E> {
     pub(super) fn send_gossip(&mut self, to: NodeId, message: &Message) {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
-        self.links.send(to, &PeerMessage::Gossip(bytes));
+        self.coordination.links_mut().send(to, &PeerMessage::Gossip(bytes));
     }
 
     pub(super) fn run_gossip_round(&mut self, now: Nanos) {
         let round = self.members.tick(now, self.env.random());
         if !round.is_empty() {
-            let silent = self.members.find_silent_nodes(&self.links, now);
+            let silent = self.members.find_silent_nodes(self.coordination.links(), now);
             if !silent.is_empty() {
                 self.gossip_with(silent);
             }
@@ -66,7 +66,9 @@ impl<E: NodeEnv> ClusterState<E> {
         for (target, message) in round {
             match target {
                 GossipTarget::Node(node) => self.send_gossip(node, &message),
-                GossipTarget::Seed(address) => self.links.add_target(&address, now),
+                GossipTarget::Seed(address) => {
+                    self.coordination.links_mut().add_target(&address, now)
+                }
             }
         }
     }
@@ -95,8 +97,12 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Introduces this node to connected nodes that are not known as members yet.
     pub(super) fn gossip_with_strangers(&mut self) {
         let gossip = &self.members.gossip;
-        let strangers: Vec<_> =
-            self.links.connected_nodes().filter(|node| gossip.member(*node).is_none()).collect();
+        let strangers: Vec<_> = self
+            .coordination
+            .links()
+            .connected_nodes()
+            .filter(|node| gossip.member(*node).is_none())
+            .collect();
         self.gossip_with(strangers);
     }
 
@@ -116,20 +122,21 @@ impl<E: NodeEnv> ClusterState<E> {
         let mut addresses: BTreeSet<_> =
             gossip.members().map(|member| member.peer_address.as_str()).collect();
         // All members may have moved while this node was down.
-        if gossip.topology().is_none() || self.links.connected_nodes().next().is_none() {
+        if gossip.topology().is_none()
+            || self.coordination.links().connected_nodes().next().is_none()
+        {
             addresses.extend(self.config.bootstrap.addresses.iter().map(String::as_str));
         }
         addresses.remove(self.config.me.peer_address.as_str());
-        self.links.set_targets(&addresses, now);
+        self.coordination.links_mut().set_targets(&addresses, now);
     }
 
     /// Dials a node that has dialed this one, without waiting for the backoff: responses to that
     /// node need this node's own link.
     pub(super) fn dial_back(&mut self, node: NodeId) {
         let now = self.env.now();
-        self.refresh_placement();
         if let Some(member) = self.members.gossip.member(node) {
-            self.links.dial_now(&member.peer_address, now);
+            self.coordination.links_mut().dial_now(&member.peer_address, now);
         }
     }
 }

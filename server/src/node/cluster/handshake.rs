@@ -63,6 +63,7 @@ impl PeerLinks {
         if let Some(link) = self.links.get_mut(&conn) {
             link.node = Some(peer.node);
             link.address_hash = peer.address_hash;
+            link.control_cores = peer.control_cores;
         }
         if let Some(target) = self.targets.get_mut(address) {
             target.node = Some(peer.node);

@@ -1,10 +1,13 @@
-//! Starts hinted handoff on the data cores once the targets, or other replicas, are reachable.
+//! Hinted handoff: lets the data cores replay their hints for reachable nodes, and delivers them.
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::{CoreId, Topology};
+use coronet_probe::{Bug, seeded};
+use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId, Topology};
 
 use super::ClusterState;
-use crate::node::{CoreMessage, NodeEnv};
+use super::pending_rpc::RpcPurpose;
+use super::rpc::{OutgoingRequest, build_merge_request};
+use crate::node::{CoreMessage, HintDelivery, NodeEnv};
 
 /// One replay covers the hints of at most 16 removed nodes; the next continues with the rest.
 const MAX_REMOVED_NODES_PER_REPLAY: usize = 16;
@@ -28,17 +31,68 @@ impl<E: NodeEnv> ClusterState<E> {
         self.reroute_hints();
         let placed = self.members.topology().map(Topology::nodes).unwrap_or_default();
         for target in self.members.gossip.members().map(|member| member.id) {
-            let is_rerouted = self.members.is_replaced(target) || !placed.contains(&target);
+            let is_rerouted =
+                self.coordination.replica_sets.is_replaced(target) || !placed.contains(&target);
             // This node has partition hints for itself if its data cores have refused many writes.
             if (target == self.config.node_id()
                 || is_rerouted
-                || self.members.is_alive(target, &self.links, now))
-                && !self.requests.is_delivering_hints_to(target)
+                || self.members.is_alive(target, self.coordination.links(), now))
+                && !self.coordination.requests.is_delivering_hints_to(target)
             {
                 for core in 0..self.partition_map.cores() {
                     self.env.send(CoreId(core), CoreMessage::ReplayHints { target });
                 }
             }
         }
+    }
+
+    pub(super) fn deliver_hint(&mut self, delivery: HintDelivery) {
+        let target = self.choose_hint_receiver(&delivery);
+        // The target's successor may have copied the partition already.
+        let hint_for = self.find_successor(target, delivery.keyspace, delivery.partition);
+        let core = delivery.core;
+        let request = OutgoingRequest {
+            keyspace: delivery.keyspace,
+            partition: delivery.partition,
+            key: delivery.key.clone(),
+            cycle: delivery.cycle,
+            deadline: None,
+            request: build_merge_request(delivery.object.clone(), hint_for),
+        };
+        let delivery = Box::new(delivery);
+        if seeded(Bug::HintDeletedWhenSent) {
+            let _ = self.coordination.send_request(target, request, RpcPurpose::FireAndForget);
+            let response = CoreMessage::HintResponse { delivery, is_stored: true };
+            return self.env.send(core, response);
+        }
+        // After a failure the next replay sends the hint again.
+        let _ = self.coordination.send_request(target, request, RpcPurpose::HintDelivery(delivery));
+    }
+
+    /// The target of a hint, or a reachable replica if the target is no longer a replica.
+    fn choose_hint_receiver(&self, delivery: &HintDelivery) -> NodeId {
+        let keyspace = delivery.keyspace;
+        let partition = delivery.partition;
+        if self.members.topology().is_some_and(Topology::is_settling)
+            && let Some(successor) = self.find_successor(delivery.target, keyspace, partition)
+        {
+            return successor;
+        }
+        let n = self.replica_count(keyspace);
+        if self.coordination.replica_sets.is_write_target(delivery.target, partition, n) {
+            return delivery.target;
+        }
+        let replicas = self.members.replicas(partition, n);
+        let mut reachable = replicas.replicas.iter().filter(|peer| peer.alive);
+        reachable.next().map_or(delivery.target, |peer| peer.node)
+    }
+
+    fn find_successor(
+        &self,
+        node: NodeId,
+        keyspace: KeyspaceId,
+        partition: PartitionId,
+    ) -> Option<NodeId> {
+        self.members.topology()?.successor(node, partition, self.replica_count(keyspace))
     }
 }

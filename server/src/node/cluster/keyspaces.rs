@@ -154,7 +154,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Sends a definition to all linked nodes at once; the others receive it by gossip.
     fn announce_keyspace(&mut self, id: KeyspaceId) {
         let Some(message) = self.members.gossip.announce_keyspace(id) else { return };
-        let connected: Vec<_> = self.links.connected_nodes().collect();
+        let connected: Vec<_> = self.coordination.links().connected_nodes().collect();
         connected.into_iter().for_each(|node| self.send_gossip(node, &message));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::{Batch, Credit, Frame, FrameKind, PeerMessage, begin_batch, finish_frame};
-use coronet_ring::NodeId;
+use coronet_ring::{CoreId, NodeId};
 
 /// Bytes of requests that the receiver may leave unprocessed.
 pub(super) const WINDOW_BYTES: u64 = 16 << 20;
@@ -44,6 +44,10 @@ pub(super) struct PeerLink {
     pub node: Option<NodeId>,
     /// From the handshake of the node that this one has dialed.
     pub address_hash: u64,
+    /// Outbound: how many control cores the other node has.
+    pub control_cores: u8,
+    /// Inbound: the control core to which the connection moves.
+    pub hand_over: Option<CoreId>,
     pub opened: Nanos,
     /// An incomplete frame.
     pub input: Vec<u8>,
@@ -76,6 +80,8 @@ impl PeerLink {
             direction,
             node: None,
             address_hash: 0,
+            control_cores: 1,
+            hand_over: None,
             opened: now,
             input: Vec::new(),
             output: Vec::new(),

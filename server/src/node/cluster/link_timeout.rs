@@ -58,7 +58,7 @@ impl PeerLinks {
 
     /// Like [`Self::reset_link`], but dials again without waiting for the connection to close: its
     /// output may never leave.
-    fn abandon_link(&mut self, node: NodeId) {
+    pub(super) fn abandon_link(&mut self, node: NodeId) {
         let Some(conn) = self.outbound.remove(&node) else { return };
         self.events.push_back(LinkEvent::Down(node));
         self.release_target(conn);

@@ -3,7 +3,7 @@
 //! Each node dials every other node and sends only on connections that it has dialed, so a pair
 //! shares two, one per direction. Both sides introduce themselves (`handshake`). An unreachable
 //! address is dialed again after a pause that grows from 50 ms to 3 s; a node that dials is dialed
-//! back at once.
+//! back at once. Nodes with several control cores share two connections per lane (`lanes`).
 //!
 //! All messages of one turn leave in one batch. The receiver returns credit as it processes
 //! requests: 16 MiB of them may be unprocessed (`WINDOW_BYTES`). Further requests wait here until
@@ -21,7 +21,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::Parsed;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use coronet_net::peer::{
-    Batch, Credit, Frame, FrameKind, HandshakeError, PeerHandshake, PeerMessage,
+    Batch, Credit, Frame, FrameKind, HandshakeError, LinkEnds, PeerHandshake, PeerMessage,
 };
 use coronet_ring::NodeId;
 use coronet_ring::coordinate::message::ReplicaError;
@@ -55,6 +55,11 @@ pub(super) enum LinkEvent {
         from: NodeId,
         message: PeerMessage,
         bytes: u64,
+    },
+    /// The handshake of an accepted connection names other control cores; it stays unread.
+    OtherLane {
+        conn: ConnId,
+        ends: LinkEnds,
     },
     OperatorNotice(String),
 }
@@ -259,6 +264,10 @@ impl PeerLinks {
         loop {
             match Frame::parse(&input[at..], MAX_FRAME_BYTES) {
                 Ok(Parsed::Frame { frame, consumed }) => {
+                    if let Some(ends) = self.find_other_ends(conn, &frame) {
+                        self.events.push_back(LinkEvent::OtherLane { conn, ends });
+                        break;
+                    }
                     self.on_frame(conn, frame);
                     at += consumed;
                 }
@@ -373,7 +382,7 @@ impl PeerLinks {
             return OutputState { close_after: true, ..OutputState::default() };
         };
         link.take_output(into);
-        OutputState { close_after: link.is_closing, ..OutputState::default() }
+        OutputState { close_after: link.is_closing, paused: false, hand_over: link.hand_over }
     }
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_probe::{Mark, mark};
-use coronet_ring::coordinate::list::ReplicaLookup;
 use coronet_ring::coordinate::quorum::ReplicaSet;
 use coronet_ring::gossip::detector::{FailureDetector, PHI_PROBE};
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget};
@@ -18,10 +17,11 @@ use coronet_ring::gossip::state::Gossip;
 use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Topology};
 
 use super::ClusterConfig;
-use super::latency::Latencies;
+use super::coordination::Coordination;
 use super::links::PeerLinks;
+use super::secondaries::Secondaries;
 use crate::node::replica_sets::{MemberView, PlacementView, ReplicaSets};
-use crate::node::to_micros;
+use crate::node::{NodeEnv, to_micros};
 
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(300);
 /// A conflict expires after 30 s, unless an exchange of gossip with the node confirms it.
@@ -32,7 +32,6 @@ pub(super) struct Members {
     pub(super) gossip: Gossip,
     detector: FailureDetector,
     next_round: Nanos,
-    pub(super) latencies: Latencies,
     /// Nodes with another placement, and when that was last noticed.
     conflicts: BTreeMap<NodeId, Nanos>,
     /// Placement and reachability as of the last [`Members::refresh_view`].
@@ -62,7 +61,6 @@ impl Members {
             detector: FailureDetector::new(interval * 2)
                 .with_threshold(config.phi_threshold.into()),
             next_round: Nanos(0),
-            latencies: Latencies::default(),
             conflicts: BTreeMap::new(),
             replica_sets: ReplicaSets::new(id),
         })
@@ -158,14 +156,23 @@ impl Members {
     /// Call with every tick, and when a link or the placement table has changed.
     pub(super) fn refresh_view(
         &mut self,
-        links: &PeerLinks,
-        now: Nanos,
-        is_overloaded: bool,
+        coordination: &Coordination<impl NodeEnv>,
+        secondaries: &Secondaries,
     ) -> bool {
+        let now = coordination.env.now();
+        let is_overloaded = coordination.is_overloaded() || secondaries.has_overloaded_core();
+        let has_all_links = |node| {
+            node == self.me
+                || (coordination.lanes.is_connected(node) && secondaries.is_connected(node))
+        };
         let describe = |member: &Member| MemberView {
             node: member.id,
-            is_reachable: self.is_alive(member.id, links, now),
-            latency_class: self.latencies.class(member.id),
+            is_reachable: self.is_alive(member.id, coordination.links(), now)
+                && has_all_links(member.id),
+            latency_class: u8::max(
+                coordination.latencies.class(member.id),
+                secondaries.latency_class(member.id),
+            ),
         };
         let view = self.replica_sets.view();
         let is_current = self.topology_version() == self.replica_sets.version()
@@ -183,7 +190,14 @@ impl Members {
             topology => topology.cloned().map(Arc::new),
         };
         let missing = self.gossip.missing_nodes().to_vec();
-        self.replica_sets.update(PlacementView { topology, members, missing, is_overloaded });
+        let sequence = view.sequence + 1;
+        self.replica_sets.update(PlacementView {
+            sequence,
+            topology,
+            members,
+            missing,
+            is_overloaded,
+        });
         true
     }
 
@@ -192,7 +206,7 @@ impl Members {
         self.replica_sets.view()
     }
 
-    /// Whether a node was alive at the last [`Members::refresh_view`].
+    /// Whether a node was alive, and linked on all lanes, at the last [`Members::refresh_view`].
     pub(super) fn is_reachable(&self, node: NodeId) -> bool {
         self.replica_sets.is_reachable(node)
     }
@@ -205,11 +219,6 @@ impl Members {
             && self.gossip.member(node).is_some_and(|member| member.topology >= stage)
     }
 
-    /// Whether a node was declared lost and other replicas serve in its place.
-    pub(super) fn is_replaced(&self, node: NodeId) -> bool {
-        self.gossip.topology().is_some_and(|known| known.is_settling() && known.is_lost(node))
-    }
-
     pub(super) fn contains_me(&self, replicas: &ReplicaSet) -> bool {
         self.replica_sets.contains_me(replicas)
     }
@@ -217,21 +226,5 @@ impl Members {
     /// See [`ReplicaSets::get`].
     pub(super) fn replicas(&self, partition: PartitionId, n: u8) -> Rc<ReplicaSet> {
         self.replica_sets.get(partition, n)
-    }
-}
-
-/// The placement for listings of a keyspace.
-pub(super) struct KeyspacePlacement<'a> {
-    pub members: &'a Members,
-    pub n: u8,
-}
-
-impl ReplicaLookup for KeyspacePlacement<'_> {
-    fn partitions(&self) -> u32 {
-        self.members.replica_sets.partitions()
-    }
-
-    fn replicas(&self, partition: PartitionId) -> ReplicaSet {
-        self.members.replicas(partition, self.n).as_ref().clone()
     }
 }

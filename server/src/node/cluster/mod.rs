@@ -1,4 +1,4 @@
-//! A node's part in its cluster; runs on the control core.
+//! A node's part in its cluster; runs on the control cores.
 //!
 //! The logic is in `coronet_ring`: coordinators, gossip, failure detector and placement are state
 //! machines without I/O. This module connects them to messages, links and time.
@@ -11,6 +11,11 @@
 //! in total or 64 MiB without a reply, a request is refused as "busy", and so is a read whose
 //! copies exceed the 512 MiB. [`inbound`] holds the requests of other nodes until there is room for
 //! their responses.
+//!
+//! That work is [`coordination`]. With several control cores each does it for a share of the
+//! partitions, within limits and over links of its own ([`lanes`]). All that follows runs only on
+//! the primary one, which publishes placement, cycle and linked nodes to each [`secondary`] one
+//! and gets its status in return ([`primary`]).
 //!
 //! [`anti_entropy`] compares the replicas of all partitions in the background and repairs them.
 //! [`members`] and [`gossip`] exchange gossip every 300 ms and decide which nodes coordinators can
@@ -28,65 +33,71 @@ mod anti_entropy;
 mod cleanup;
 mod client_requests;
 mod collection;
+mod coordination;
 mod copies;
 mod dialing;
 mod directed_repair;
 mod effects;
 mod explain;
 mod gossip;
+mod handle;
 mod handshake;
 mod hint_replay;
 mod inbound;
+mod inbound_rpc;
 mod keyspaces;
+mod lanes;
 mod latency;
 mod link;
+mod link_routing;
 mod link_timeout;
 mod links;
 mod members;
 mod pending_rpc;
+mod primary;
 mod rebuild;
 mod refused_hints;
 mod report;
 mod requests;
 mod rpc;
 mod schema_agreement;
+mod secondaries;
+mod secondary;
 mod stored_view;
 mod topology;
 mod topology_change;
 mod transfer;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_net::peer::PeerMessage;
-use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::{CoreId, Epoch, Horizon, KeyspaceId, NodeId, PartitionMap};
 
+use super::control_layout::ControlLayout;
 use super::keyspaces::{Rollout, SaveTracker};
 use super::message::{
-    ClusterCommand, CollectionReport, CoordinatedRequest, DefinitionResult, KeyspaceCommand, Loss,
-    RepairCommand, ReplyAddress,
+    ClusterCommand, CollectionReport, DefinitionResult, KeyspaceCommand, Loss, RepairCommand,
+    ReplyAddress, SecondaryStatus,
 };
-use super::shard::OutputState;
 use super::state_file::CLUSTER_VIEW;
-use super::{ConnId, ConnKind, CoreMessage, HintDelivery, NodeEnv, PartitionHint, to_nanos};
+use super::{ControlId, HintDelivery, NodeEnv, PartitionHint};
 use anti_entropy::AntiEntropy;
 use cleanup::Cleanup;
 use collection::Collection;
+use coordination::Coordination;
 use directed_repair::DirectedRepairs;
 pub use gossip::ALL_REACHED;
-use inbound::{InboundRequest, InboundRequests};
-use links::{LinkEvent, PeerLinks};
+pub use handle::CoordinationHandle;
 use members::Members;
 use rebuild::Rebuild;
-use refused_hints::RefusedHints;
-use requests::Requests;
 use schema_agreement::SchemaAgreement;
+use secondaries::Secondaries;
+pub use secondary::SecondaryControl;
 use stored_view::StoredView;
 pub use stored_view::{ClusterError, StoredCluster, read_stored_cluster, store_cluster_view};
 use topology::TopologyDriver;
@@ -95,10 +106,6 @@ use transfer::Transfer;
 
 /// How often the data cores replay their hints for reachable nodes.
 const HINT_REPLAY_INTERVAL: Duration = Duration::from_secs(1);
-/// Timer resolution: a request times out at most 5 ms late, because the timer task does not notice
-/// new requests while it sleeps.
-const MIN_TIMER_SLEEP: Duration = Duration::from_micros(500);
-const MAX_TIMER_SLEEP: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Clone)]
 pub struct ClusterConfig {
@@ -119,11 +126,20 @@ pub struct ClusterConfig {
     pub transfer_rate: u64,
     /// The phi from which a node is a suspect.
     pub phi_threshold: u8,
+    pub control_cores: u8,
 }
 
 impl ClusterConfig {
     fn node_id(&self) -> NodeId {
         self.me.id
+    }
+
+    fn to_control_layout(&self, map: PartitionMap) -> ControlLayout {
+        ControlLayout {
+            data_cores: map.cores(),
+            control_cores: self.control_cores,
+            partitions: map.partitions(),
+        }
     }
 
     fn is_standalone(&self) -> bool {
@@ -145,7 +161,6 @@ impl<E: NodeEnv> Clone for Cluster<E> {
 struct Inner<E: NodeEnv> {
     env: E,
     state: RefCell<ClusterState<E>>,
-    has_timer_task: Cell<bool>,
     has_topology_task: Cell<bool>,
 }
 
@@ -153,13 +168,11 @@ struct ClusterState<E: NodeEnv> {
     env: E,
     config: ClusterConfig,
     partition_map: PartitionMap,
-    links: PeerLinks,
+    coordination: Coordination<E>,
+    secondaries: Secondaries,
     members: Members,
-    requests: Requests,
-    inbound: InboundRequests,
     anti_entropy: AntiEntropy,
     next_hint_replay: Nanos,
-    refused_hints: RefusedHints,
     directed_repairs: DirectedRepairs,
     rollout: Rollout<E>,
     schema_agreements: Vec<SchemaAgreement>,
@@ -205,14 +218,18 @@ impl<E: NodeEnv> Cluster<E> {
         let horizon = if is_new_cluster { Horizon::default() } else { config.stored.horizon };
         let mut state = ClusterState {
             env: env.clone(),
-            links: PeerLinks::new(handshake),
+            coordination: Coordination::new(
+                env.clone(),
+                ControlId::PRIMARY,
+                &config,
+                partition_map,
+                handshake,
+            ),
+            secondaries: Secondaries::new(config.to_control_layout(partition_map)),
             cleanup: Cleanup::new(config.me.id, partition_map.cores(), &members.gossip),
             members,
-            requests: Requests::new(),
-            inbound: InboundRequests::default(),
             anti_entropy: AntiEntropy::new(config.repair_rate, config.transfer_rate),
             next_hint_replay: Nanos(0),
-            refused_hints: RefusedHints::default(),
             directed_repairs: DirectedRepairs::default(),
             rollout: Rollout::new(env.clone(), partition_map.cores()),
             schema_agreements: Vec::new(),
@@ -236,21 +253,14 @@ impl<E: NodeEnv> Cluster<E> {
             state.rollout.deploy_definition(keyspace.clone());
         }
         if let Some(topology) = state.members.topology() {
-            state.links.follow_topology(topology);
+            state.coordination.links_mut().follow_topology(topology);
         }
         state.publish_default_keyspace();
+        state.publish_cycle();
+        state.publish_link_plan();
         state.refresh_placement();
-        let inner = Inner {
-            env,
-            state: RefCell::new(state),
-            has_timer_task: Cell::new(false),
-            has_topology_task: Cell::new(false),
-        };
+        let inner = Inner { env, state: RefCell::new(state), has_topology_task: Cell::new(false) };
         Ok(Cluster { inner: Rc::new(inner) })
-    }
-
-    pub fn coordinate_request(&self, request: CoordinatedRequest) {
-        self.update_state(|state| state.coordinate_request(request));
     }
 
     pub(super) fn on_keyspace_command(&self, reply_to: ReplyAddress, command: &KeyspaceCommand) {
@@ -265,40 +275,8 @@ impl<E: NodeEnv> Cluster<E> {
         self.update_state(|state| state.on_repair_command(reply_to, command));
     }
 
-    pub(super) fn reply_topology(&self, reply_to: ReplyAddress) {
-        self.inner.state.borrow().reply_topology(reply_to);
-    }
-
-    /// The counters that STATS reports under `cluster.`.
-    pub fn counters(&self) -> Vec<(String, u64)> {
-        let state = self.inner.state.borrow();
-        let config = &state.config;
-        [
-            ("replicas", u64::from(state.effective_replicas())),
-            ("replicas_configured", u64::from(config.replicas)),
-            ("transfer_rate", config.transfer_rate),
-        ]
-        .into_iter()
-        .chain(state.requests.counters())
-        .chain(state.anti_entropy.counters())
-        .chain(state.collection.counters())
-        .chain(state.transfer.counters(state.env.now()))
-        .map(|(name, value)| (format!("cluster.{name}"), value))
-        .collect()
-    }
-
-    /// A response from a data core of this node.
-    pub fn on_response(&self, rpc_id: u64, response: ReplicaResponse) {
-        self.update_state(|state| state.on_response(state.config.node_id(), rpc_id, response));
-    }
-
     pub(super) fn set_repair_rate(&self, bytes_per_second: u64) {
         self.inner.state.borrow_mut().anti_entropy.set_rate(bytes_per_second);
-    }
-
-    /// A data core will not respond: the request may or may not have been applied.
-    pub fn on_response_lost(&self, rpc_id: u64) {
-        self.update_state(|state| state.on_response_lost(rpc_id));
     }
 
     pub(super) fn on_keyspace_defined(&self, result: DefinitionResult) {
@@ -328,75 +306,45 @@ impl<E: NodeEnv> Cluster<E> {
         self.update_state(|state| state.directed_repairs.push(hint));
     }
 
-    /// Whether the connection is a peer link.
-    pub fn has_link(&self, conn: ConnId) -> bool {
-        self.inner.state.borrow().links.contains(conn)
-    }
-
-    /// A connection from or to another node.
-    pub fn connect(&self, conn: ConnId, kind: ConnKind) {
-        self.update_state(|state| state.links.connect(conn, kind, state.env.now()));
-    }
-
-    pub fn on_dial_failed(&self, dial_id: u64) {
-        self.update_state(|state| state.links.on_dial_failed(dial_id));
-    }
-
-    pub fn receive(&self, conn: ConnId, bytes: &[u8]) {
-        self.update_state(|state| {
-            // Part of a message shows that its sender is alive, too: on a slow network a large one
-            // takes longer than the failure detector waits.
-            if let Some(node) = state.links.sender(conn) {
-                state.members.record_contact(node, state.env.now());
-            }
-            state.links.receive(conn, bytes);
-        });
-    }
-
-    /// The other node has closed its sending side, which makes the link useless.
-    pub fn on_end_of_input(&self, conn: ConnId) {
-        self.update_state(|state| state.links.close(conn));
-    }
-
-    pub fn disconnect(&self, conn: ConnId) {
-        self.update_state(|state| state.links.disconnect(conn));
-    }
-
-    /// The next link with output.
-    pub fn next_dirty(&self) -> Option<ConnId> {
-        self.inner.state.borrow_mut().links.next_dirty()
-    }
-
-    /// Appends the output of a link to `into`.
-    pub fn take_output(&self, conn: ConnId, into: &mut Vec<u8>) -> OutputState {
-        self.inner.state.borrow_mut().links.take_output(conn, into)
-    }
-
     /// Called about every 50 ms. `is_healthy`: all data cores make progress; otherwise the
     /// heartbeat stands still.
     pub fn tick(&self, is_healthy: bool) {
         self.update_state(|state| state.tick(is_healthy));
     }
 
-    /// Running requests, including those that were answered and finish in the background.
-    pub fn in_flight(&self) -> usize {
-        self.inner.state.borrow().requests.len()
+    pub(super) fn control_layout(&self) -> ControlLayout {
+        self.inner.state.borrow().secondaries.layout
     }
 
-    /// Runs `action`, then handles what follows from it: link events, output and timers.
+    pub(super) fn on_secondary_status(&self, from: ControlId, status: SecondaryStatus) {
+        self.update_state(|state| {
+            state.secondaries.record_status(from, status);
+            state.refresh_placement();
+        });
+    }
+
+    fn borrow_coordination(&self) -> RefMut<'_, Coordination<E>> {
+        RefMut::map(self.inner.state.borrow_mut(), |state| &mut state.coordination)
+    }
+
     fn update_state(&self, action: impl FnOnce(&mut ClusterState<E>)) {
+        action(&mut self.inner.state.borrow_mut());
+        self.finish_update();
+    }
+
+    /// Handles what follows from an input: link events, output and timers.
+    fn finish_update(&self) {
         let mut state = self.inner.state.borrow_mut();
-        action(&mut state);
-        state.handle_link_events();
-        state.start_inbound_requests();
+        while let Some(event) = state.coordination.next_event() {
+            state.on_coordination_event(event);
+        }
+        state.publish_cycle();
+        state.coordination.start_inbound_requests();
         state.continue_anti_entropy();
-        if !state.requests.has_room_for(0) {
+        if state.coordination.is_overloaded() {
             state.refresh_placement();
         }
-        if state.links.has_dirty() {
-            self.inner.env.output_ready();
-        }
-        let has_timer = state.requests.next_tick().is_some();
+        let needs_timer_task = state.coordination.finish_update();
         let has_topology_output = state.topology.has_output();
         drop(state);
         if has_topology_output && !self.inner.has_topology_task.get() {
@@ -406,88 +354,13 @@ impl<E: NodeEnv> Cluster<E> {
                 .env
                 .spawn(TaskClass::Background, async move { cluster.run_topology_outputs().await });
         }
-        if has_timer && !self.inner.has_timer_task.get() {
-            self.inner.has_timer_task.set(true);
-            let cluster = self.clone();
-            self.inner.env.spawn(TaskClass::Foreground, async move { cluster.run_timers().await });
+        if needs_timer_task {
+            CoordinationHandle::Primary(self.clone()).start_timer_task();
         }
-    }
-
-    /// Ticks requests at their time until none has a timer.
-    async fn run_timers(&self) {
-        loop {
-            let next_tick = self.inner.state.borrow().requests.next_tick();
-            let Some(next_tick) = next_tick else { break };
-            let sleep = to_nanos(next_tick).since(self.inner.env.now());
-            self.inner.env.sleep(sleep.clamp(MIN_TIMER_SLEEP, MAX_TIMER_SLEEP)).await;
-            self.update_state(ClusterState::tick_requests);
-        }
-        self.inner.has_timer_task.set(false);
     }
 }
 
 impl<E: NodeEnv> ClusterState<E> {
-    fn handle_link_events(&mut self) {
-        while let Some(event) = self.links.events.pop_front() {
-            match event {
-                LinkEvent::Up(node) => {
-                    self.members.record_contact(node, self.env.now());
-                    let announcement = self.members.gossip.announce_self();
-                    self.send_gossip(node, &announcement);
-                    self.send_progress(node);
-                    self.refresh_placement();
-                    self.env.log(&format!("connected to node {node}"));
-                }
-                LinkEvent::Down(node) => {
-                    self.env.log(&format!(
-                        "lost the connection to node {node}; reconnecting, its pending requests \
-                         fail over; if this repeats, check that node and the network"
-                    ));
-                    // The node has noticed, too, and does not wait for responses.
-                    let bytes = self.drop_inbound_requests(node);
-                    self.links.record_consumed(node, bytes);
-                    self.on_node_lost(node);
-                }
-                LinkEvent::InboundUp(node) => self.dial_back(node),
-                LinkEvent::InboundDown(node) => {
-                    self.drop_inbound_requests(node);
-                    self.on_node_lost(node);
-                }
-                LinkEvent::Message { from, message, bytes } => {
-                    self.on_peer_message(from, message, bytes);
-                }
-                LinkEvent::OperatorNotice(text) => self.env.log(&text),
-            }
-        }
-    }
-
-    /// `bytes`: size of the message, which is owed as credit if it is a request.
-    fn on_peer_message(&mut self, from: NodeId, message: PeerMessage, bytes: u64) {
-        match message {
-            PeerMessage::Request { .. } => {
-                let arrived = self.env.now();
-                self.inbound.push(from, InboundRequest { message, bytes, arrived });
-            }
-            PeerMessage::Response { rpc_id, response } => {
-                self.on_response(from, rpc_id, response);
-            }
-            PeerMessage::Gossip(gossip) => {
-                let mut events = Vec::new();
-                let random = self.env.random();
-                let response = self.members.on_gossip(&gossip, random, &mut events);
-                if let Some(response) = response {
-                    self.send_gossip(from, &response);
-                }
-                self.handle_gossip_events(events);
-            }
-            PeerMessage::Progress(progress) => {
-                self.collection.cycles.on_progress(from, progress);
-                self.continue_collection();
-            }
-            PeerMessage::TopologyLog(message) => self.on_topology_message(from, &message),
-        }
-    }
-
     fn tick(&mut self, is_healthy: bool) {
         let now = self.env.now();
         self.save_view();
@@ -501,20 +374,16 @@ impl<E: NodeEnv> ClusterState<E> {
         self.update_dial_targets(now);
         // The link to a suspect may be cut: a new connection gets through sooner than the old one
         // recovers.
-        for node in self.members.find_connected_suspects(&self.links, now) {
-            self.links.reset_link(node);
+        for node in self.members.find_connected_suspects(self.coordination.links(), now) {
+            self.coordination.links_mut().reset_link(node);
         }
         self.refresh_placement();
         self.gossip_with_strangers();
         self.report_all_reached();
-        for dial in self.links.tick(now, self.env.random()) {
-            self.env.dial(dial.id, &dial.address);
-        }
+        self.publish_link_plan();
+        self.coordination.tick(now);
         if now >= self.next_hint_replay {
             self.next_hint_replay = now.after(HINT_REPLAY_INTERVAL);
-            self.members.latencies.decay_averages();
-            self.expire_rpcs(now);
-            self.store_refused_hints();
             self.replay_hints(now);
         }
         self.continue_directed_repairs();
@@ -523,22 +392,15 @@ impl<E: NodeEnv> ClusterState<E> {
         self.tick_anti_entropy();
     }
 
+    /// N of a keyspace; `cluster.replicas` if it has no definition.
+    fn replica_count(&self, keyspace: KeyspaceId) -> u8 {
+        self.members.gossip.keyspace(keyspace).map_or(self.config.replicas, |defined| defined.n)
+    }
+
     /// N, limited to the number of nodes with data.
     fn effective_replicas(&self) -> u8 {
         let nodes = self.members.placement_table().map_or(1, |table| table.nodes().len());
         self.replica_count(KeyspaceId::DEFAULT).min(u8::try_from(nodes).unwrap_or(u8::MAX))
-    }
-
-    /// Updates what coordinators know of placement and reachability, and sends it to the data
-    /// cores.
-    fn refresh_placement(&mut self) {
-        let is_overloaded = !self.requests.has_room_for(0);
-        if self.members.refresh_view(&self.links, self.env.now(), is_overloaded) {
-            let view = self.members.placement_view();
-            for core in (0..self.partition_map.cores()).map(CoreId) {
-                self.env.send(core, CoreMessage::Placement(view.clone()));
-            }
-        }
     }
 
     /// Saves the cluster view if it has changed.

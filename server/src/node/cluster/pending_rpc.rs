@@ -5,6 +5,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId};
 
+use super::lanes::LaneId;
 use super::rpc::OutgoingRequest;
 use crate::node::HintDelivery;
 
@@ -42,6 +43,7 @@ pub(super) enum RpcPurpose {
     /// A request of another node's coordinator, which chose `rpc_id`. `bytes` are returned as
     /// credit with the last response.
     Inbound {
+        lane: LaneId,
         rpc_id: u64,
         bytes: u64,
         deadline: Option<Nanos>,
@@ -68,8 +70,9 @@ impl PendingRpc {
         matches!(self.purpose, RpcPurpose::Inbound { .. })
     }
 
-    pub(super) fn is_inbound_from(&self, node: NodeId) -> bool {
-        self.node == node && self.is_inbound()
+    pub(super) fn is_inbound_from(&self, on_lane: LaneId, node: NodeId) -> bool {
+        self.node == node
+            && matches!(self.purpose, RpcPurpose::Inbound { lane, .. } if lane == on_lane)
     }
 
     pub(super) fn is_hint_delivery_to(&self, node: NodeId) -> bool {

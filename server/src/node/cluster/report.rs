@@ -2,15 +2,69 @@
 
 use std::collections::BTreeMap;
 
+use coronet_net::codec::{TopologyNode, TopologyReply};
 use coronet_net::report::{MemberStatus, RingStatus};
 use coronet_ring::gossip::keyspace::DEFAULT_NAME;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId, Topology};
 
 use super::Cluster;
-use crate::node::NodeEnv;
+use crate::node::counters::CoordinationCounters;
 use crate::node::monitor::{ClusterHealth, ClusterReport};
+use crate::node::{NodeEnv, ReplyAddress};
 
 impl<E: NodeEnv> Cluster<E> {
+    /// The counters that STATS reports under `cluster.`.
+    pub fn counters(&self) -> Vec<(String, u64)> {
+        let state = self.inner.state.borrow();
+        let config = &state.config;
+        let cores = self.list_coordination_counters();
+        [
+            ("replicas", u64::from(state.effective_replicas())),
+            ("replicas_configured", u64::from(config.replicas)),
+            ("transfer_rate", config.transfer_rate),
+            ("requests_running", cores.iter().map(|core| core.requests_running).sum()),
+            ("rpcs_in_flight", cores.iter().map(|core| core.rpcs_in_flight).sum()),
+            ("late_responses", cores.iter().map(|core| core.late_responses).sum()),
+        ]
+        .into_iter()
+        .chain(state.anti_entropy.counters())
+        .chain(state.collection.counters())
+        .chain(state.transfer.counters(state.env.now()))
+        .map(|(name, value)| (format!("cluster.{name}"), value))
+        .collect()
+    }
+
+    /// One entry per control core; those of secondary cores may be 50 ms old.
+    fn list_coordination_counters(&self) -> Vec<CoordinationCounters> {
+        let state = self.inner.state.borrow();
+        std::iter::once(state.coordination.requests.counters())
+            .chain(state.secondaries.counters())
+            .collect()
+    }
+
+    pub(in crate::node) fn reply_topology(&self, reply_to: ReplyAddress) {
+        let state = self.inner.state.borrow();
+        let mut table = Vec::new();
+        if let Some(known) = state.members.placement_table() {
+            known.encode(&mut table);
+        }
+        let nodes = state.members.gossip.members().map(|member| TopologyNode {
+            id: member.id,
+            alive: state.members.is_reachable(member.id),
+            cores: member.cores,
+            address: member.client_address.clone(),
+            rack: member.rack.clone(),
+        });
+        let body = TopologyReply {
+            replicas: state.effective_replicas(),
+            is_standalone: state.config.is_standalone(),
+            nodes: nodes.collect(),
+            table,
+            missing: state.members.gossip.missing_nodes().to_vec(),
+        };
+        reply_to.send_placement(&state.env, state.members.epoch(), |into| body.write(into));
+    }
+
     pub(in crate::node) fn assess_health(&self) -> ClusterHealth {
         let state = self.inner.state.borrow();
         let members = &state.members;
@@ -66,6 +120,7 @@ impl<E: NodeEnv> Cluster<E> {
             members,
             keyspaces,
             counters: self.counters(),
+            control_cores: self.list_coordination_counters(),
             has_anti_entropy: state.config.repair_rate > 0,
             now: state.env.now(),
             wall_seconds: state.env.wall_micros() / 1_000_000,

@@ -1,4 +1,4 @@
-//! The requests that this node coordinates, their timers and their pending RPCs.
+//! The requests that a control core coordinates, their timers and their pending RPCs.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +12,12 @@ use coronet_ring::coordinate::quorum::{CoordinationError, RequestOutcome};
 use coronet_ring::coordinate::{Effect, Micros};
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
+use super::lanes::LaneId;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
+use crate::node::counters::CoordinationCounters;
 use crate::node::map::{Map, new_map};
 use crate::node::message::ReplyTo;
-use crate::node::to_micros;
+use crate::node::{ControlId, to_micros};
 
 const READ_REPAIRS_PER_SECOND: u32 = 2_000;
 const READ_REPAIR_BURST: u32 = 200;
@@ -78,7 +80,7 @@ pub(super) struct Requests {
     rpcs: Map<u64, PendingRpc>,
     /// Requests and RPCs share the sequence.
     last_id: u64,
-    late_responses: u64,
+    counters: CoordinationCounters,
     budgets: Budgets,
 }
 
@@ -90,15 +92,15 @@ pub(super) enum Input {
 }
 
 impl Requests {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(control: ControlId) -> Self {
         Requests {
             running: new_map(),
             bytes: 0,
             unanswered_bytes: 0,
             timers: BTreeSet::new(),
             rpcs: new_map(),
-            last_id: 0,
-            late_responses: 0,
+            last_id: control.tag_rpc_id(0),
+            counters: CoordinationCounters::default(),
             budgets: Budgets {
                 repair: Budget::new(READ_REPAIRS_PER_SECOND, READ_REPAIR_BURST),
                 hedge: Budget::new(0, HEDGE_BURST),
@@ -125,6 +127,7 @@ impl Requests {
 
     pub(super) fn next_request_id(&mut self) -> u64 {
         self.last_id += 1;
+        self.counters.requests_coordinated += 1;
         self.budgets.hedge.deposit(HEDGE_MILLIS_PER_REQUEST);
         self.last_id
     }
@@ -184,6 +187,7 @@ impl Requests {
     /// Registers an RPC and returns its id.
     pub(super) fn add_rpc(&mut self, rpc: PendingRpc) -> u64 {
         self.last_id += 1;
+        self.counters.peer_requests += u64::from(rpc.is_inbound());
         self.add_rpc_as(self.last_id, rpc);
         self.last_id
     }
@@ -219,8 +223,8 @@ impl Requests {
                 RpcPurpose::Request { id, partition }
             }
             // The credit is returned with the last response.
-            RpcPurpose::Inbound { rpc_id, deadline, .. } if !is_last => {
-                RpcPurpose::Inbound { rpc_id, bytes: 0, deadline }
+            RpcPurpose::Inbound { lane, rpc_id, deadline, .. } if !is_last => {
+                RpcPurpose::Inbound { lane, rpc_id, bytes: 0, deadline }
             }
             _ => return self.remove_rpc(rpc_id),
         };
@@ -234,16 +238,16 @@ impl Requests {
             .rpcs
             .get(&rpc_id)
             .is_some_and(|rpc| from == if rpc.is_inbound() { me } else { rpc.node });
-        self.late_responses += u64::from(!is_expected);
+        self.counters.late_responses += u64::from(!is_expected);
         is_expected
     }
 
-    pub(super) fn counters(&self) -> [(&'static str, u64); 3] {
-        [
-            ("requests_running", self.running.len() as u64),
-            ("rpcs_in_flight", self.rpcs.len() as u64),
-            ("late_responses", self.late_responses),
-        ]
+    pub(super) fn counters(&self) -> CoordinationCounters {
+        CoordinationCounters {
+            requests_running: self.running.len() as u64,
+            rpcs_in_flight: self.rpcs.len() as u64,
+            ..self.counters
+        }
     }
 
     /// Removes RPCs that will get no response. The next read repeats a read repair, the next replay
@@ -259,8 +263,8 @@ impl Requests {
     }
 
     /// Forgets the requests of a node; returns their size.
-    pub(super) fn drop_inbound_rpcs(&mut self, from: NodeId) -> u64 {
-        let dropped = self.rpcs.extract_if(|_, rpc| rpc.is_inbound_from(from));
+    pub(super) fn drop_inbound_rpcs(&mut self, lane: LaneId, from: NodeId) -> u64 {
+        let dropped = self.rpcs.extract_if(|_, rpc| rpc.is_inbound_from(lane, from));
         dropped.map(|(_, rpc)| rpc.inbound_bytes()).sum()
     }
 

@@ -93,7 +93,11 @@ impl<E: NodeEnv> ClusterState<E> {
             request: ReplicaRequest::SumLeaves { known_total: Some(0) },
         };
         // After a failure the next check follows in 100 ms.
-        let _ = self.send_request(node, request, RpcPurpose::KeyspaceCheck { keyspace, core });
+        let _ = self.coordination.send_request(
+            node,
+            request,
+            RpcPurpose::KeyspaceCheck { keyspace, core },
+        );
     }
 
     pub(super) fn on_keyspace_check(

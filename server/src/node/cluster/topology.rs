@@ -93,7 +93,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.adopt_topology(topology);
         }
         for (node, message) in output.send {
-            self.links.send(node, &PeerMessage::TopologyLog(message));
+            self.coordination.links_mut().send(node, &PeerMessage::TopologyLog(message));
         }
     }
 
@@ -145,7 +145,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let now = self.env.now();
         let random = self.env.random();
         let members = &self.members;
-        let links = &self.links;
+        let links = self.coordination.links();
         if let Some(log) = &mut self.topology.log
             && self.topology.outputs.len() < MAX_PENDING_OUTPUTS
         {
@@ -186,7 +186,8 @@ impl<E: NodeEnv> ClusterState<E> {
         let since = topology.placed_since();
         let now = self.env.now();
         self.members.gossip.members().all(|member| {
-            member.topology >= since || !self.members.is_alive(member.id, &self.links, now)
+            member.topology >= since
+                || !self.members.is_alive(member.id, self.coordination.links(), now)
         })
     }
 

@@ -14,7 +14,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A load balancer checks readiness at least once per minute.
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The state of a data core, the worst last.
+/// The state of a core, the worst last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CoreCondition {
     Serving,
@@ -40,6 +40,8 @@ enum Phase {
 pub(crate) struct Health {
     pub(super) started: Nanos,
     pub(super) cores: Vec<CoreCondition>,
+    /// Control cores 1 and above.
+    pub(super) secondary_cores: Vec<CoreCondition>,
     cluster: ClusterHealth,
     phase: Phase,
     is_stop_announced: bool,
@@ -52,10 +54,11 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    pub fn new(cores: u16, now: Nanos) -> Self {
+    pub fn new(cores: u16, control_cores: u8, now: Nanos) -> Self {
         Health {
             started: now,
             cores: vec![CoreCondition::Starting; usize::from(cores)],
+            secondary_cores: (1..control_cores).map(|_| CoreCondition::Serving).collect(),
             cluster: ClusterHealth::default(),
             phase: Phase::Starting,
             is_stop_announced: false,
@@ -67,7 +70,11 @@ impl Health {
     }
 
     pub fn set_condition(&mut self, core: CoreId, condition: CoreCondition) {
-        if let Some(known) = self.cores.get_mut(core.index()) {
+        let known = match core.index().checked_sub(self.cores.len() + 1) {
+            Some(secondary) => self.secondary_cores.get_mut(secondary),
+            None => self.cores.get_mut(core.index()),
+        };
+        if let Some(known) = known {
             *known = condition;
         }
     }
@@ -112,6 +119,9 @@ impl Health {
         match self.cores.iter().max() {
             Some(CoreCondition::Stuck) => "a data core makes no progress: check its CPU and disk",
             Some(CoreCondition::Failed) => "the WAL has failed: check the disk, restart the node",
+            _ if self.secondary_cores.contains(&CoreCondition::Stuck) => {
+                "a control core makes no progress: check its CPU"
+            }
             _ => HEALTHY,
         }
     }
@@ -151,14 +161,14 @@ mod tests {
 
     #[test]
     fn node_waits_for_all_others_at_its_start_and_later_needs_a_quorum() {
-        let mut health = Health::new(1, Nanos(0));
+        let mut health = Health::new(1, 1, Nanos(0));
         health.set_condition(CoreId(0), CoreCondition::Serving);
         for (reachable, expected) in [(2, "starting"), (3, HEALTHY), (2, HEALTHY), (1, "too few")] {
             health.tick(build_cluster_health(reachable), Nanos(0));
             assert!(health.readiness().starts_with(expected), "{}", health.readiness());
             assert_eq!(health.liveness(), HEALTHY);
         }
-        let mut health = Health::new(1, Nanos(0));
+        let mut health = Health::new(1, 1, Nanos(0));
         health.set_condition(CoreId(0), CoreCondition::Serving);
         health.tick(build_cluster_health(2), Nanos(0).after(CONNECT_TIMEOUT));
         assert_eq!(health.readiness(), HEALTHY);
@@ -166,7 +176,7 @@ mod tests {
 
     #[test]
     fn rebuild_at_the_start_delays_readiness_while_all_nodes_are_up() {
-        let mut health = Health::new(1, Nanos(0));
+        let mut health = Health::new(1, 1, Nanos(0));
         health.set_condition(CoreId(0), CoreCondition::Serving);
         for (reachable, is_rebuilding, expected) in [
             (3, true, "rebuilding"),
@@ -183,7 +193,7 @@ mod tests {
 
     #[test]
     fn convergence_lasts_from_a_change_until_all_members_use_it() {
-        let mut health = Health::new(1, Nanos(0));
+        let mut health = Health::new(1, 1, Nanos(0));
         for (now, topology_version, has_converged) in
             [(1, 1, true), (10, 2, false), (17, 2, true), (99, 2, true)]
         {

@@ -69,6 +69,9 @@ fn write_health(out: &mut Exposition, health: &Health, status: &NodeStatus) {
         for (core, found) in health.cores.iter().enumerate() {
             out.add_sample(&[("core", &core.to_string())], u8::from(*found == condition));
         }
+        for (index, found) in (1..).zip(&health.secondary_cores) {
+            out.add_sample(&[("core", &format!("control{index}"))], u8::from(*found == condition));
+        }
     }
 }
 
@@ -172,8 +175,14 @@ fn write_replication(out: &mut Exposition, cluster: &ClusterReport, status: &Nod
     for (name, help) in CLUSTER_COUNTERS {
         out.start_counter(name, help).set_value(cluster.counter(name));
     }
-    out.start_gauge("coordinators", "Requests that the control core coordinates.")
+    out.start_gauge("coordinators", "Requests that the control cores coordinate.")
         .set_value(cluster.counter("requests_running"));
+    out.start_counter("control_requests", "Requests of clients and other nodes, by control core.");
+    for (core, counters) in cluster.control_cores.iter().enumerate() {
+        let core = core.to_string();
+        out.add_sample(&[("core", &core), ("from", "client")], counters.requests_coordinated);
+        out.add_sample(&[("core", &core), ("from", "peer")], counters.peer_requests);
+    }
 }
 
 /// The statistics of one core, or of one keyspace on one core.

@@ -10,6 +10,7 @@ use coronet_ring::{CoreId, KeyspaceId, NodeId};
 use super::hot_keys::{CountedKey, LargestValues};
 use super::requests::RequestStats;
 use super::slow_log::SlowLog;
+use crate::node::counters::CoordinationCounters;
 use crate::node::counters::{CoreStats, NodeStats};
 
 #[derive(Debug)]
@@ -66,6 +67,7 @@ pub(crate) struct ClusterReport {
     pub keyspaces: BTreeMap<KeyspaceId, String>,
     /// The cluster counters under their STATS names.
     pub counters: Vec<(String, u64)>,
+    pub control_cores: Vec<CoordinationCounters>,
     pub has_anti_entropy: bool,
     pub now: Nanos,
     /// Seconds since the Unix epoch.

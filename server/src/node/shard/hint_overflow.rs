@@ -14,6 +14,7 @@ use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 use coronet_ring::{NodeId, PartitionId};
 
 use super::ShardInner;
+use super::fence::fence_request;
 use super::hint_format::{HintValue, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
 use super::replica::ReplicaWrite;
@@ -65,9 +66,7 @@ fn find_hint_target(request: &ShardRequest) -> Option<NodeId> {
 
 impl<E: NodeEnv> ShardInner<E> {
     fn is_write_target(&self, keyspace: &OpenKeyspace<E>, partition: PartitionId) -> bool {
-        let set = self.replica_sets.borrow().get(partition, keyspace.n);
-        let mut peers = set.replicas.iter().chain(set.moving.iter().map(|moving| &moving.peer));
-        peers.any(|peer| peer.node == self.config.node_id)
+        self.replica_sets.borrow().is_write_target(self.config.node_id, partition, keyspace.n)
     }
 
     /// Counts a new hint toward the limit of its target; returns its value.
@@ -93,9 +92,17 @@ impl<E: NodeEnv> ShardInner<E> {
         self.hint_counts.estimate_bytes(target) >= limit
     }
 
-    /// Executes a request whose sender relies on the response, unless this node is a fallback
-    /// replica without room for the hint.
-    pub(super) fn admit_replica_request(self: &Rc<Self>, request: ShardRequest) {
+    /// Executes a request whose sender relies on the response, unless the sender is fenced or this
+    /// node is a fallback replica without room for the hint.
+    pub(super) fn admit_replica_request(self: &Rc<Self>, mut request: ShardRequest) {
+        let sets = self.replica_sets.borrow();
+        if request.topology < sets.version()
+            && let Some(keyspace) = self.keyspaces.get(request.keyspace)
+            && let Err(error) = fence_request(&sets, &mut request, keyspace.n)
+        {
+            return self.refuse_rpc(request.rpc_id, error);
+        }
+        drop(sets);
         if let Some(target) = find_hint_target(&request)
             && self.is_at_hint_limit(target)
             && let Some(keyspace) = self.keyspaces.get(request.keyspace)

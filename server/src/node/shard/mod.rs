@@ -35,6 +35,7 @@ mod damage;
 mod dispatch;
 mod expiring;
 mod explain;
+mod fence;
 mod front_end;
 mod garbage;
 mod hint_counts;
@@ -76,11 +77,12 @@ use coronet_ring::{
 };
 
 use super::access::{ClientOrigin, UserDirectory};
+use super::control_layout::{ControlId, ControlLayout};
 use super::counters::{Counters, count};
 use super::load_shedding::LoadShedder;
 use super::map::{Map, new_map};
-use super::message::Operation;
-use super::replica_sets::ReplicaSets;
+use super::message::{Operation, SecondaryMessage};
+use super::replica_sets::{PlacementView, ReplicaSets};
 use super::{ConnId, ControlMessage, CoreMessage, CoreStats, LiveSettings, NodeEnv};
 use access::AccessControl;
 use commits::CommitQueue;
@@ -106,6 +108,7 @@ use write::CommitWaiter;
 pub struct ShardConfig {
     /// Number of data cores.
     pub cores: u16,
+    pub control_cores: u8,
     /// Number of partitions, a power of two.
     pub partitions: u32,
     pub node_id: NodeId,
@@ -131,6 +134,7 @@ impl ShardConfig {
     pub fn new(cores: u16, partitions: u32, node_id: NodeId, incarnation: Incarnation) -> Self {
         ShardConfig {
             cores,
+            control_cores: 1,
             partitions,
             node_id,
             incarnation,
@@ -142,6 +146,14 @@ impl ShardConfig {
             live: LiveSettings::default(),
             limits: Limits::default(),
             engine: Options::default(),
+        }
+    }
+
+    fn control_layout(&self) -> ControlLayout {
+        ControlLayout {
+            data_cores: self.cores,
+            control_cores: self.control_cores,
+            partitions: self.partitions,
         }
     }
 }
@@ -361,7 +373,11 @@ impl<E: NodeEnv> Shard<E> {
     pub fn on_core_message(&self, message: CoreMessage) {
         let inner = &self.inner;
         match message {
-            CoreMessage::Request { .. } | CoreMessage::ReadKeys(_) if !inner.has_placement() => {
+            CoreMessage::Request { .. }
+            | CoreMessage::ReadKeys(_)
+            | CoreMessage::ShardRequest(_)
+                if !inner.has_placement() =>
+            {
                 inner.early_messages.borrow_mut().push(message);
             }
             CoreMessage::Request { reply_to, frame } => inner.execute_forwarded(reply_to, &frame),
@@ -373,14 +389,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Reply { to, frame } => inner.on_reply(&to, &frame),
             CoreMessage::ReadKeys(reads) => inner.read_own_keys(reads),
             CoreMessage::Outcome { reply_to, outcome } => inner.on_outcome(reply_to, outcome),
-            CoreMessage::Placement(view) => {
-                if !inner.has_placement() {
-                    inner.request_rebuild();
-                }
-                inner.replica_sets.borrow_mut().update(view);
-                let early = inner.early_messages.take();
-                early.into_iter().for_each(|message| self.on_core_message(message));
-            }
+            CoreMessage::Placement(view) => self.adopt_placement(view),
             CoreMessage::CollectStats { collection } => {
                 let stats = Box::new(self.stats());
                 let cpu_micros = inner.env.cpu_micros().map(|micros| (inner.me, micros));
@@ -408,8 +417,21 @@ impl<E: NodeEnv> Shard<E> {
                 inner.on_hint_response(*delivery, is_stored);
             }
             // `NodeCore` passes control messages to the control core.
-            CoreMessage::Control(_) => {}
+            CoreMessage::Control(_) | CoreMessage::Secondary(_) => {}
         }
+    }
+
+    fn adopt_placement(&self, view: PlacementView) {
+        let inner = &self.inner;
+        if !inner.has_placement() {
+            inner.request_rebuild();
+        }
+        for core in inner.config.control_layout().secondary_addresses() {
+            inner.env.send(core, CoreMessage::Secondary(SecondaryMessage::Placement(view.clone())));
+        }
+        inner.replica_sets.borrow_mut().update(view);
+        let early = inner.early_messages.take();
+        early.into_iter().for_each(|message| self.on_core_message(message));
     }
 
     /// The next connection with output or a new state, once per change.
@@ -498,8 +520,17 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     fn send_to_control(&self, message: ControlMessage) {
-        // The address of the control core is the number of data cores.
-        self.env.send(CoreId(self.config.cores), CoreMessage::Control(message));
+        let layout = self.config.control_layout();
+        let control = match &message {
+            ControlMessage::Coordinate(request) => {
+                layout.choose_control_core(request.partition, self.me)
+            }
+            ControlMessage::Response { rpc_id, .. } | ControlMessage::ResponseLost { rpc_id } => {
+                ControlId::of_rpc(*rpc_id)
+            }
+            _ => ControlId::PRIMARY,
+        };
+        self.env.send(layout.address_of(control), CoreMessage::Control(message));
     }
 
     /// Engine keys are the partition, big-endian, and the user key.

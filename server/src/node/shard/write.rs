@@ -13,7 +13,7 @@ use coronet_net::{Durability, ErrorCode, FrameWriter, RequestFlags, Status};
 use coronet_ring::causality::update::{self, Applied, Attempt, Change, ChangeError};
 use coronet_ring::coordinate::message::{ClientWrite, ReplicaResponse};
 use coronet_ring::coordinate::put::{PutOptions, PutRequest};
-use coronet_ring::{CausalContext, Conflicts, Expiry, Hlc, Token};
+use coronet_ring::{CausalContext, Conflicts, Expiry, Hlc, PartitionId, Token};
 
 use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
 use super::hint_format::HintLocation;
@@ -144,7 +144,9 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
             }
             WritePath::First if self.is_incomplete(key.partition, keyspace) => None,
-            WritePath::First => self.apply_as_issuer(&mut scratch, keyspace, &write, value)?,
+            WritePath::First => {
+                self.apply_as_issuer(&mut scratch, keyspace, key.partition, &write, value)?
+            }
             WritePath::Remote => None,
         };
         // If this core has not applied the write, the coordinator chooses the issuing replica.
@@ -298,6 +300,7 @@ impl<E: NodeEnv> ShardInner<E> {
         &self,
         scratch: &mut Scratch,
         keyspace: &OpenKeyspace<E>,
+        partition: PartitionId,
         write: &ParsedWrite,
         value: Option<&[u8]>,
     ) -> Result<Option<Operation>, RequestError> {
@@ -310,8 +313,9 @@ impl<E: NodeEnv> ShardInner<E> {
         let Ok(commit) = self.write_object(scratch, keyspace, sync_mode) else {
             return Ok(None);
         };
-        let rpc_id = self.next_rpc_id.get();
-        self.next_rpc_id.set(rpc_id + 1);
+        let control = self.config.control_layout().choose_control_core(partition, self.me);
+        let rpc_id = control.tag_rpc_id(self.next_rpc_id.get());
+        self.next_rpc_id.update(|id| id + 1);
         let deadline = self.env.now().after(self.live.get().commit_timeout);
         let waiter = CommitWaiter::Replica(ReplicaWrite { rpc_id, hint: None });
         self.commit_queue(sync_mode).push(commit, deadline, waiter);

@@ -125,6 +125,21 @@ fn stuck_core_fails_liveness_but_not_the_metrics() {
 }
 
 #[test]
+fn stuck_control_core_fails_liveness_until_it_continues() {
+    let mut config = build_config(2);
+    config.control_cores = 2;
+    let node = TestNode::with(config);
+    node.stuck_core.set(Some(3));
+    let conn = node.connect_as(0, HTTP);
+    (0..2).for_each(|_| node.settle_and_tick());
+    assert!(fetch_path(&conn, "/livez").1.contains("a control core makes no progress"));
+    assert!(fetch_path(&conn, "/metrics").1.contains("coronet_core_stuck{core=\"control1\"} 1"));
+    node.stuck_core.set(None);
+    node.settle_and_tick();
+    assert_eq!(fetch_path(&conn, "/livez").0, 200);
+}
+
+#[test]
 fn only_slow_requests_are_in_the_slow_log() {
     let mut config = build_config(1);
     config.live.slow_request = Duration::from_secs(5);

@@ -159,11 +159,12 @@ impl World {
         }
     }
 
-    /// Stalls a random data core of a running node.
+    /// Stalls a random data core or secondary control core of a running node.
     pub fn stall_core(&mut self, at: usize, rng: &mut Rng, duration: Duration) {
         if let Some(network) = &self.directory.borrow()[at] {
-            let core = CoreId(u16::try_from(rng.below(network.data_cores().into())).unwrap_or(0));
-            network.stall_core(core, duration);
+            let mut cores: Vec<_> = (0..network.data_cores()).map(CoreId).collect();
+            cores.extend(&network.control_executors()[1..]);
+            network.stall_core(cores[rng.index(cores.len())], duration);
         }
     }
 

@@ -109,6 +109,7 @@ impl World {
                 },
                 address: build_address(at),
                 joined_view: None,
+                control_cores: count_control_cores(seed, at),
                 blind_writes,
                 max_value_bytes: max_value_bytes
                     .unwrap_or_else(|| Limits::default().max_value_bytes),
@@ -170,6 +171,15 @@ impl World {
             let rules = special.map_or(KeyRules::new(style), |special| special.to_rules(style));
             history.add_key(format!("sim/{number:02}").as_bytes(), rules);
         }
+    }
+}
+
+/// In 1 of 7 seeds all nodes have 2 control cores, in another they have 1 to 3.
+fn count_control_cores(seed: u64, host: usize) -> u8 {
+    match seed % 7 {
+        3 => 2,
+        6 => [3, 1, 2][host % 3],
+        _ => 1,
     }
 }
 

@@ -77,9 +77,13 @@ impl NodeTransport {
 
     pub(in crate::sim) fn move_connection(self: &Rc<Self>, conn: ConnId, from: CoreId, to: CoreId) {
         let Some(old) = self.node_core(from) else { return };
-        if !self.connections.borrow().contains_key(&conn) {
-            return; // the client has disconnected
-        }
+        let kind = match self.connections.borrow().get(&conn) {
+            Some(Connection { core, remote: RemoteEnd::Peer(_), .. }) if *core == from => {
+                ConnKind::Peer
+            }
+            Some(Connection { remote: RemoteEnd::Client(_), .. }) => ConnKind::Client,
+            _ => return, // the connection has closed or moved
+        };
         let unread = old.release(conn);
         let new = self.node_core(to);
         assert!(new.is_some(), "{conn} is handed to {to}, which does not exist");
@@ -87,7 +91,7 @@ impl NodeTransport {
             connection.core = to;
         }
         if let Some(new) = new {
-            new.connect(conn, ConnKind::Client);
+            new.connect(conn, kind);
             if !unread.is_empty() {
                 new.receive(conn, &unread);
             }

@@ -37,8 +37,8 @@ pub struct NodeTransport {
     env: SimEnv,
     rng: RefCell<Rng>,
     data_cores: u16,
-    /// Executor that runs the control core: its own, or that of the first data core.
-    control_core: CoreId,
+    /// Executor of each control core: its own, or that of the data core with the same number.
+    control_executors: Vec<CoreId>,
     cores: RefCell<Vec<CoreSlot>>,
     pub(super) connections: RefCell<BTreeMap<ConnId, Connection>>,
     /// Arrival time of the last message per pair of cores, so that messages arrive in order.
@@ -56,20 +56,23 @@ pub struct NodeTransport {
 pub(super) const FIRST_PROBE_ID: u64 = 1 << 63;
 
 impl NodeTransport {
-    /// Draws from `rng` whether the control core has its own executor.
+    /// Draws from `rng` whether the control cores have their own executors.
     pub fn new(
         env: SimEnv,
         mut rng: Rng,
         cores: u16,
+        control_cores: u8,
         peer_network: Option<(Rc<PeerNetwork>, usize)>,
     ) -> Rc<Self> {
-        let slots = (0..=cores).map(|_| CoreSlot::default()).collect();
-        let control_core = if rng.below(2) == 0 { CoreId(0) } else { CoreId(cores) };
+        let control_cores = u16::from(control_cores);
+        let slots = (0..cores + control_cores).map(|_| CoreSlot::default()).collect();
+        let is_shared = rng.below(2) == 0 && control_cores <= cores;
+        let first = if is_shared { 0 } else { cores };
         Rc::new(NodeTransport {
             env,
             rng: RefCell::new(rng),
             data_cores: cores,
-            control_core,
+            control_executors: (first..first + control_cores).map(CoreId).collect(),
             cores: RefCell::new(slots),
             connections: RefCell::default(),
             last_message: RefCell::default(),
@@ -122,8 +125,15 @@ impl NodeTransport {
         self.cores.borrow().get(core.index())?.node.clone()
     }
 
-    pub(super) fn control_core(&self) -> CoreId {
-        self.control_core
+    /// The executor of the primary control core comes first.
+    pub fn control_executors(&self) -> &[CoreId] {
+        &self.control_executors
+    }
+
+    /// The addresses of the control cores follow those of the data cores.
+    pub(super) fn find_executor(&self, address: CoreId) -> CoreId {
+        let control = address.0.checked_sub(self.data_cores);
+        control.map_or(address, |index| self.control_executors[usize::from(index)])
     }
 
     /// Stalls a core for `duration`, as a lock or a long computation would. Its messages and
@@ -183,11 +193,8 @@ impl NodeTransport {
             }
             message => message,
         };
-        // The address of the control core is the number of data cores.
-        let executor =
-            |core| if core == CoreId(self.data_cores) { self.control_core } else { core };
-        let from = executor(from);
-        let to = executor(to);
+        let from = self.find_executor(from);
+        let to = self.find_executor(to);
         let delay = self.draw_delay(3);
         let at = {
             let mut last = self.last_message.borrow_mut();
@@ -244,6 +251,7 @@ impl NodeTransport {
             if state.close_after {
                 self.close_connection(conn);
             } else if let Some(target) = state.hand_over {
+                let target = self.find_executor(target);
                 let this = Rc::clone(self);
                 self.env
                     .after(self.draw_delay(20), move || this.move_connection(conn, core, target));

@@ -10,6 +10,7 @@ use coronet_server::node::ConnKind;
 
 use super::{Endpoint, PeerNetwork, Pipe, PipeEnd};
 use crate::sim::node_transport::NodeTransport;
+use crate::sim::peers::Dial;
 
 /// Time until a dial over a cut link fails.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,7 +20,7 @@ impl PeerNetwork {
         self: &Rc<Self>,
         from: usize,
         network: &Rc<NodeTransport>,
-        dial_id: u64,
+        dial: Dial,
         address: SocketAddr,
     ) {
         let to = self.hosts.borrow().iter().position(|host| host.address == address);
@@ -28,11 +29,11 @@ impl PeerNetwork {
         match to {
             Some(to) if self.can_connect(from, to) => {
                 let delay = self.draw_delay(from, to) + self.draw_delay(to, from);
-                self.env.after(delay, move || this.connect(from, caller, dial_id, to));
+                self.env.after(delay, move || this.connect(from, caller, dial, to));
             }
             _ => self.env.after(DIAL_TIMEOUT, move || {
                 if let Some(caller) = caller.upgrade() {
-                    caller.on_dial_failed(dial_id);
+                    caller.on_dial_failed(dial);
                 }
             }),
         }
@@ -44,17 +45,18 @@ impl PeerNetwork {
         !cuts.contains(&(from, to)) && !cuts.contains(&(to, from))
     }
 
-    fn connect(self: &Rc<Self>, from: usize, caller: Weak<NodeTransport>, dial_id: u64, to: usize) {
+    fn connect(self: &Rc<Self>, from: usize, caller: Weak<NodeTransport>, dial: Dial, to: usize) {
         let Some(here) = caller.upgrade() else { return };
         let there = self.hosts.borrow().get(to).and_then(|host| host.network.upgrade());
         let pipe = self.next_pipe.replace(self.next_pipe.get() + 1);
         let [near, far] = [0, 1].map(|side| PipeEnd { pipe, side });
-        let Some(there) = there else { return here.on_dial_failed(dial_id) };
-        let Some(far_conn) = there.connect_node(ConnKind::Peer, far) else {
-            return here.on_dial_failed(dial_id);
+        let Some(there) = there else { return here.on_dial_failed(dial) };
+        let Some(far_conn) = there.connect_node(there.control_executors()[0], ConnKind::Peer, far)
+        else {
+            return here.on_dial_failed(dial);
         };
         // If the dialing process has died, its peer sees the connection end.
-        let Some(near_conn) = here.connect_node(ConnKind::Dialed(dial_id), near) else {
+        let Some(near_conn) = here.connect_node(dial.core, ConnKind::Dialed(dial.id), near) else {
             return there.disconnect(far_conn);
         };
         let now = self.env.now();

@@ -48,7 +48,7 @@ fn start_get(requests: &mut Requests, bytes: usize) -> u64 {
 
 #[test]
 fn finished_requests_release_their_bytes() {
-    let mut requests = Requests::new();
+    let mut requests = Requests::new(ControlId::PRIMARY);
     let first = start_get(&mut requests, MAX_RUNNING_BYTES - 100);
     assert!(!requests.has_room_for(1), "the client waits for its reply");
     requests.take_reply_address(first);
@@ -70,7 +70,7 @@ fn finished_requests_release_their_bytes() {
 
 #[test]
 fn read_is_busy_if_its_copy_does_not_fit() {
-    let mut requests = Requests::new();
+    let mut requests = Requests::new(ControlId::PRIMARY);
     let large = start_get(&mut requests, MAX_RUNNING_BYTES - 100);
     let small = start_get(&mut requests, 0);
     let mut respond = |bytes| {
@@ -93,13 +93,9 @@ fn add_rpc(requests: &mut Requests, node: u128, purpose: RpcPurpose) -> u64 {
     requests.add_rpc(PendingRpc { node: NodeId(node), purpose, sent_at: Nanos(0) })
 }
 
-fn read_counter(requests: &Requests, name: &str) -> u64 {
-    requests.counters().into_iter().find(|(known, _)| *known == name).unwrap().1
-}
-
 #[test]
 fn pending_rpcs_end_with_their_request() {
-    let mut requests = Requests::new();
+    let mut requests = Requests::new(ControlId::PRIMARY);
     let me = NodeId(9);
     let id = start_get(&mut requests, 10);
     let purpose = |id| RpcPurpose::Request { id, partition: PartitionId(0) };
@@ -116,13 +112,13 @@ fn pending_rpcs_end_with_their_request() {
     requests.finish_request(id);
     assert_eq!((requests.len(), requests.rpcs.len(), requests.next_tick()), (0, 0, None));
     assert!(!requests.admit_response(rpcs[1], NodeId(2), me));
-    assert_eq!(read_counter(&requests, "rpcs_in_flight"), 0);
-    assert_eq!(read_counter(&requests, "late_responses"), 2);
+    assert_eq!(requests.counters().rpcs_in_flight, 0);
+    assert_eq!(requests.counters().late_responses, 2);
 }
 
 #[test]
 fn background_rpc_without_a_response_times_out() {
-    let mut requests = Requests::new();
+    let mut requests = Requests::new(ControlId::PRIMARY);
     let id = start_get(&mut requests, 10);
     add_rpc(&mut requests, 1, RpcPurpose::Request { id, partition: PartitionId(0) });
     add_rpc(&mut requests, 1, RpcPurpose::FireAndForget);

@@ -1,0 +1,216 @@
+//! What every control core runs: coordinators, peer links, and the requests of other nodes.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::peer::{PeerHandshake, PeerMessage};
+use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::{Cycle, NodeId, PartitionMap};
+
+use super::ClusterConfig;
+use super::inbound::InboundRequest;
+use super::lanes::{LaneId, Lanes};
+use super::latency::Latencies;
+use super::links::{LinkEvent, PeerLinks};
+use super::pending_rpc::RpcPurpose;
+use super::refused_hints::RefusedHints;
+use super::requests::{Input, Requests};
+use crate::node::replica_sets::ReplicaSets;
+use crate::node::{ConnId, ControlId, NodeEnv};
+
+/// How often RPCs expire, latencies decay and refused hints are stored again.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What concerns the node as a whole.
+pub(super) enum CoordinationEvent {
+    /// A link of any lane has come up or gone down.
+    LinksChanged,
+    /// The pending RPCs to a node were dropped together with a link.
+    RpcsFailed(NodeId),
+    /// Bytes have arrived on the primary lane.
+    Contact(NodeId),
+    /// The primary lane can now send to the node.
+    Connected(NodeId),
+    /// The node has dialed the primary lane.
+    DialedBy(NodeId),
+    /// A message that is neither request nor response.
+    Message {
+        from: NodeId,
+        message: PeerMessage,
+    },
+    /// The response to an RPC of a background job.
+    Response {
+        from: NodeId,
+        purpose: RpcPurpose,
+        response: ReplicaResponse,
+    },
+    ResponseLost(RpcPurpose),
+}
+
+pub(super) struct Coordination<E: NodeEnv> {
+    pub env: E,
+    pub me: NodeId,
+    pub partition_map: PartitionMap,
+    pub max_key_bytes: usize,
+    /// Placement and reachability as the primary control core has published them.
+    pub replica_sets: ReplicaSets,
+    /// This node's cycle of garbage collection.
+    pub cycle: Cycle,
+    pub lanes: Lanes,
+    pub requests: Requests,
+    pub latencies: Latencies,
+    pub refused_hints: RefusedHints,
+    pub events: VecDeque<CoordinationEvent>,
+    pub has_timer_task: bool,
+    next_maintenance: Nanos,
+}
+
+impl<E: NodeEnv> Coordination<E> {
+    pub(super) fn new(
+        env: E,
+        control: ControlId,
+        config: &ClusterConfig,
+        partition_map: PartitionMap,
+        handshake: PeerHandshake,
+    ) -> Self {
+        Coordination {
+            env,
+            me: config.node_id(),
+            partition_map,
+            max_key_bytes: config.max_key_bytes,
+            replica_sets: ReplicaSets::new(config.node_id()),
+            cycle: Cycle(0),
+            lanes: Lanes::new(control, config.to_control_layout(partition_map), handshake),
+            requests: Requests::new(control),
+            latencies: Latencies::default(),
+            refused_hints: RefusedHints::default(),
+            events: VecDeque::new(),
+            has_timer_task: false,
+            next_maintenance: Nanos(0),
+        }
+    }
+
+    /// The links of the first lane. On the primary control core they carry gossip and the RPCs of
+    /// background jobs.
+    pub(super) fn links(&self) -> &PeerLinks {
+        &self.lanes[LaneId::FIRST].links
+    }
+
+    pub(super) fn links_mut(&mut self) -> &mut PeerLinks {
+        &mut self.lanes[LaneId::FIRST].links
+    }
+
+    pub(super) fn is_overloaded(&self) -> bool {
+        !self.requests.has_room_for(0)
+    }
+
+    pub(super) fn receive(&mut self, conn: ConnId, bytes: &[u8]) {
+        // Part of a message shows that its sender is alive, too: on a slow network a large one
+        // takes longer than the failure detector waits.
+        if self.lanes.is_primary(LaneId::FIRST)
+            && let Some(node) = self.links().sender(conn)
+        {
+            self.events.push_back(CoordinationEvent::Contact(node));
+        }
+        if let Some(links) = self.lanes.find_links(conn) {
+            links.receive(conn, bytes);
+        }
+    }
+
+    /// Called about every 50 ms.
+    pub(super) fn tick(&mut self, now: Nanos) {
+        // A dial may have succeeded after its node has left the plan.
+        self.lanes.follow_plan(now);
+        for lane in self.lanes.ids() {
+            for dial in self.lanes[lane].links.tick(now, self.env.random()) {
+                self.env.dial(dial.id, &dial.address);
+            }
+        }
+        if now >= self.next_maintenance {
+            self.next_maintenance = now.after(MAINTENANCE_INTERVAL);
+            self.latencies.decay_averages();
+            self.expire_rpcs(now);
+            self.store_refused_hints();
+        }
+    }
+
+    /// Handles what the links have reported, up to the next event for the caller.
+    pub(super) fn next_event(&mut self) -> Option<CoordinationEvent> {
+        while self.events.is_empty() {
+            let lane = self.lanes.ids().find(|lane| !self.lanes[*lane].links.events.is_empty())?;
+            let event = self.lanes[lane].links.events.pop_front()?;
+            self.on_link_event(lane, event);
+        }
+        self.events.pop_front()
+    }
+
+    fn on_link_event(&mut self, lane: LaneId, event: LinkEvent) {
+        let is_primary = self.lanes.is_primary(lane);
+        match event {
+            LinkEvent::Up(node) => {
+                self.events.extend(is_primary.then_some(CoordinationEvent::Connected(node)));
+                self.events.push_back(CoordinationEvent::LinksChanged);
+            }
+            LinkEvent::Down(node) => {
+                if is_primary {
+                    self.env.log(&format!(
+                        "lost the connection to node {node}; reconnecting, its pending requests \
+                         fail over; if this repeats, check that node and the network"
+                    ));
+                }
+                // The node has noticed, too, and does not wait for responses.
+                let bytes = self.drop_inbound_requests(lane, node);
+                self.lanes[lane].links.record_consumed(node, bytes);
+                self.on_link_lost(node);
+            }
+            LinkEvent::InboundUp(node) => {
+                self.events.push_back(CoordinationEvent::LinksChanged);
+                match is_primary {
+                    true => self.events.push_back(CoordinationEvent::DialedBy(node)),
+                    false => self.lanes.dial_back(lane, node, self.env.now()),
+                }
+            }
+            LinkEvent::InboundDown(node) => {
+                self.drop_inbound_requests(lane, node);
+                self.on_link_lost(node);
+            }
+            LinkEvent::Message { from, message, bytes } => {
+                self.on_peer_message(lane, from, message, bytes);
+            }
+            LinkEvent::OtherLane { conn, ends } => self.lanes.route_link(conn, ends),
+            LinkEvent::OperatorNotice(text) => self.env.log(&text),
+        }
+    }
+
+    /// `bytes`: size of the message, which is owed as credit if it is a request.
+    fn on_peer_message(&mut self, lane: LaneId, from: NodeId, message: PeerMessage, bytes: u64) {
+        match message {
+            PeerMessage::Request { .. } => {
+                let arrived = self.env.now();
+                self.lanes[lane].inbound.push(from, InboundRequest { message, bytes, arrived });
+            }
+            PeerMessage::Response { rpc_id, response } => self.on_response(from, rpc_id, response),
+            message => self.events.push_back(CoordinationEvent::Message { from, message }),
+        }
+    }
+
+    /// Fails the pending RPCs to a node on all lanes: it is unreachable without any one link.
+    fn on_link_lost(&mut self, node: NodeId) {
+        self.events.push_back(CoordinationEvent::LinksChanged);
+        self.events.push_back(CoordinationEvent::RpcsFailed(node));
+        for id in self.requests.fail_rpcs(node) {
+            self.handle_input(id, Input::NodeFailed(node));
+        }
+    }
+
+    /// Notifies the shell of output. Returns whether the caller must start the timer task.
+    pub(super) fn finish_update(&mut self) -> bool {
+        if self.lanes.has_dirty() {
+            self.env.output_ready();
+        }
+        let needs_task = !self.has_timer_task && self.requests.next_tick().is_some();
+        self.has_timer_task |= needs_task;
+        needs_task
+    }
+}

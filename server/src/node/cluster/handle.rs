@@ -1,0 +1,136 @@
+//! The inputs that all control cores take: requests, responses, connections and timers.
+
+use std::cell::RefMut;
+use std::time::Duration;
+
+use coronet_lsm::env::TaskClass;
+use coronet_ring::coordinate::message::ReplicaResponse;
+
+use super::coordination::Coordination;
+use super::lanes::LaneId;
+use super::links::PeerLinks;
+use super::{Cluster, SecondaryControl};
+use crate::node::{ConnId, ConnKind, CoordinatedRequest, NodeEnv, OutputState, to_nanos};
+
+/// Timer resolution: a request times out at most 5 ms late, because the timer task does not notice
+/// new requests while it sleeps.
+const MIN_TIMER_SLEEP: Duration = Duration::from_micros(500);
+const MAX_TIMER_SLEEP: Duration = Duration::from_millis(5);
+
+/// The coordination of one control core; clones share its state.
+#[derive(Clone)]
+pub enum CoordinationHandle<E: NodeEnv> {
+    Primary(Cluster<E>),
+    Secondary(SecondaryControl<E>),
+}
+
+impl<E: NodeEnv> CoordinationHandle<E> {
+    pub fn coordinate_request(&self, request: CoordinatedRequest) {
+        self.borrow().coordinate_request(request);
+        self.finish_update();
+    }
+
+    /// A response from a data core of this node.
+    pub fn on_response(&self, rpc_id: u64, response: ReplicaResponse) {
+        let me = self.borrow().me;
+        self.borrow().on_response(me, rpc_id, response);
+        self.finish_update();
+    }
+
+    /// A data core will not respond: the request may or may not have been applied.
+    pub fn on_response_lost(&self, rpc_id: u64) {
+        self.borrow().on_response_lost(rpc_id);
+        self.finish_update();
+    }
+
+    /// Whether the connection is a peer link.
+    pub fn has_link(&self, conn: ConnId) -> bool {
+        self.borrow().lanes.find_links(conn).is_some()
+    }
+
+    /// A connection from or to another node.
+    pub fn connect(&self, conn: ConnId, kind: ConnKind) {
+        let lane = match kind {
+            ConnKind::Dialed(dial_id) => LaneId::of_dial(dial_id),
+            ConnKind::Peer | ConnKind::Client | ConnKind::FrontEnd(_) => LaneId::FIRST,
+        };
+        let now = self.borrow().env.now();
+        self.borrow().lanes[lane].links.connect(conn, kind, now);
+        self.finish_update();
+    }
+
+    pub fn on_dial_failed(&self, dial_id: u64) {
+        self.borrow().lanes[LaneId::of_dial(dial_id)].links.on_dial_failed(dial_id);
+    }
+
+    pub fn receive(&self, conn: ConnId, bytes: &[u8]) {
+        self.borrow().receive(conn, bytes);
+        self.finish_update();
+    }
+
+    /// The other node has closed its sending side, which makes the link useless.
+    pub fn on_end_of_input(&self, conn: ConnId) {
+        self.with_links(conn, |links| links.close(conn));
+        self.finish_update();
+    }
+
+    pub fn disconnect(&self, conn: ConnId) {
+        self.with_links(conn, |links| links.disconnect(conn));
+        self.finish_update();
+    }
+
+    /// Removes a connection that moves to another control core and returns its input.
+    pub fn release(&self, conn: ConnId) -> Vec<u8> {
+        self.with_links(conn, |links| links.release_link(conn)).unwrap_or_default()
+    }
+
+    /// The next link with output.
+    pub fn next_dirty(&self) -> Option<ConnId> {
+        self.borrow().lanes.next_dirty()
+    }
+
+    /// Appends the output of a link to `into`.
+    pub fn take_output(&self, conn: ConnId, into: &mut Vec<u8>) -> OutputState {
+        let closed = OutputState { close_after: true, ..OutputState::default() };
+        self.with_links(conn, |links| links.take_output(conn, into)).unwrap_or(closed)
+    }
+
+    /// Running requests, including those that were answered and finish in the background.
+    pub fn in_flight(&self) -> usize {
+        self.borrow().requests.len()
+    }
+
+    /// Starts a task that ticks requests at their time until none has a timer.
+    pub(super) fn start_timer_task(self) {
+        let env = self.borrow().env.clone();
+        env.clone().spawn(TaskClass::Foreground, async move {
+            loop {
+                let next_tick = self.borrow().requests.next_tick();
+                let Some(next_tick) = next_tick else { break };
+                let sleep = to_nanos(next_tick).since(env.now());
+                env.sleep(sleep.clamp(MIN_TIMER_SLEEP, MAX_TIMER_SLEEP)).await;
+                self.borrow().tick_requests();
+                self.finish_update();
+            }
+            self.borrow().has_timer_task = false;
+        });
+    }
+
+    fn with_links<R>(&self, conn: ConnId, action: impl FnOnce(&mut PeerLinks) -> R) -> Option<R> {
+        self.borrow().lanes.find_links(conn).map(action)
+    }
+
+    fn borrow(&self) -> RefMut<'_, Coordination<E>> {
+        match self {
+            Self::Primary(cluster) => cluster.borrow_coordination(),
+            Self::Secondary(secondary) => secondary.borrow_coordination(),
+        }
+    }
+
+    fn finish_update(&self) {
+        match self {
+            Self::Primary(cluster) => cluster.finish_update(),
+            Self::Secondary(secondary) => secondary.finish_update(),
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Checks the requests of other nodes and passes them to the data cores.
+
+use std::time::Duration;
+
+use coronet_net::peer::PeerMessage;
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::{KeyspaceId, NodeId};
+
+use super::coordination::Coordination;
+use super::inbound::InboundRequest;
+use super::lanes::{Lane, LaneId};
+use super::pending_rpc::{PendingRpc, RpcPurpose};
+use crate::node::{NodeEnv, ShardRequest};
+
+impl Lane {
+    fn start_next_request(&mut self) -> Option<(NodeId, InboundRequest)> {
+        self.inbound.start_next_request(|node| self.links.undelivered_bytes(node))
+    }
+
+    /// `bytes`: size of the request, returned as credit.
+    pub(super) fn finish_request(&mut self, from: NodeId, bytes: u64) {
+        self.links.record_consumed(from, bytes);
+        self.inbound.finish_request(from);
+    }
+}
+
+impl<E: NodeEnv> Coordination<E> {
+    /// Starts the requests of other nodes for whose responses there is room.
+    pub(super) fn start_inbound_requests(&mut self) {
+        for lane in self.lanes.ids() {
+            while let Some((from, request)) = self.lanes[lane].start_next_request() {
+                self.start_inbound_request(lane, from, request);
+            }
+        }
+    }
+
+    fn start_inbound_request(&mut self, lane: LaneId, from: NodeId, inbound: InboundRequest) {
+        let bytes = inbound.bytes;
+        let Some(mut request) = to_shard_request(inbound) else { return };
+        let ShardRequest { rpc_id, deadline, .. } = request;
+        let now = self.env.now();
+        if deadline.is_some_and(|deadline| deadline <= now) {
+            // The coordinator no longer waits for a response.
+            return self.lanes[lane].finish_request(from, bytes);
+        }
+        if let Err(error) = self.check_request(&request) {
+            let response = ReplicaResponse::Refused(error);
+            self.lanes[lane].links.send(from, &PeerMessage::Response { rpc_id, response });
+            return self.lanes[lane].finish_request(from, bytes);
+        }
+        let purpose = RpcPurpose::Inbound { lane, rpc_id, bytes, deadline };
+        request.rpc_id = self.requests.add_rpc(PendingRpc { node: from, purpose, sent_at: now });
+        self.send_to_shard(request);
+    }
+
+    fn check_request(&self, request: &ShardRequest) -> Result<(), ReplicaError> {
+        let key = &request.key;
+        let is_valid = key.len() <= self.max_key_bytes
+            && u32::from(request.partition.0) < self.partition_map.partitions()
+            && (!request.request.has_key()
+                || (!key.is_empty() && self.partition_map.partition_of(key) == request.partition));
+        match is_valid {
+            false => Err(ReplicaError::Invalid),
+            true if self.cycle.is_outdated_in(request.cycle) => Err(ReplicaError::Outdated),
+            true => Ok(()),
+        }
+    }
+
+    /// Drops the requests of a node that no longer waits for their responses; returns their size.
+    pub(super) fn drop_inbound_requests(&mut self, lane: LaneId, from: NodeId) -> u64 {
+        self.requests.drop_inbound_rpcs(lane, from) + self.lanes[lane].inbound.remove(from)
+    }
+}
+
+/// The result still has the RPC id of the other node.
+fn to_shard_request(inbound: InboundRequest) -> Option<ShardRequest> {
+    let PeerMessage::Request {
+        rpc_id,
+        topology,
+        timeout_us,
+        keyspace,
+        partition,
+        key,
+        cycle,
+        request,
+    } = inbound.message
+    else {
+        return None;
+    };
+    let timeout = Duration::from_micros(u64::from(timeout_us));
+    let deadline = (timeout_us > 0).then(|| inbound.arrived.after(timeout));
+    let keyspace = KeyspaceId(keyspace);
+    Some(ShardRequest { rpc_id, keyspace, partition, key, deadline, topology, cycle, request })
+}

@@ -1,0 +1,54 @@
+//! What lanes need of their links: the linked nodes, and moving a connection before its handshake.
+
+use std::collections::BTreeMap;
+
+use coronet_net::peer::{Frame, FrameKind, LinkEnds, PeerHandshake};
+use coronet_ring::{CoreId, NodeId};
+
+use super::link::{LinkDirection, PeerLink};
+use super::links::PeerLinks;
+use crate::node::ConnId;
+use crate::node::message::LinkedPeer;
+
+impl PeerLinks {
+    /// The nodes that this lane can send to.
+    pub(super) fn list_peers(&self) -> BTreeMap<NodeId, LinkedPeer> {
+        let describe = |conn| {
+            let link = self.links.get(conn)?;
+            let LinkDirection::Outbound(address) = &link.direction else { return None };
+            Some(LinkedPeer { address: address.clone(), control_cores: link.control_cores })
+        };
+        self.outbound.iter().filter_map(|(node, conn)| Some((*node, describe(conn)?))).collect()
+    }
+
+    /// The cores that an accepted connection links, if its first frame names another lane.
+    pub(super) fn find_other_ends(&self, conn: ConnId, frame: &Frame<'_>) -> Option<LinkEnds> {
+        if frame.kind != FrameKind::Handshake {
+            return None;
+        }
+        let link = self.links.get(&conn).filter(|link| link.node.is_none() && !link.is_closing)?;
+        let is_accepted = matches!(link.direction, LinkDirection::Inbound);
+        let ends = PeerHandshake::decode(frame.body)?.ends;
+        (is_accepted && ends != self.handshake.ends.reversed()).then_some(ends)
+    }
+
+    /// Takes a connection from another lane of this core and reads its handshake.
+    pub(super) fn adopt_link(&mut self, conn: ConnId, mut link: PeerLink) {
+        link.is_dirty = false;
+        self.links.insert(conn, link);
+        self.receive(conn, &[]);
+    }
+
+    /// Lets the shell move a connection to another control core.
+    pub(super) fn hand_over_link(&mut self, conn: ConnId, to: CoreId) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.hand_over = Some(to);
+            self.mark_dirty(conn);
+        }
+    }
+
+    /// Removes a connection that moves, and returns all that it has received.
+    pub(super) fn release_link(&mut self, conn: ConnId) -> Vec<u8> {
+        self.links.remove(&conn).map(|link| link.input).unwrap_or_default()
+    }
+}

@@ -1,0 +1,97 @@
+//! Connects coordination with the rest of the primary control core: events in, views out.
+
+use coronet_net::peer::PeerMessage;
+use coronet_ring::{CoreId, NodeId};
+
+use super::ClusterState;
+use super::coordination::CoordinationEvent;
+use super::pending_rpc::RpcPurpose;
+use crate::node::message::{LinkPlan, SecondaryMessage};
+use crate::node::{CoreMessage, NodeEnv};
+
+impl<E: NodeEnv> ClusterState<E> {
+    pub(super) fn on_coordination_event(&mut self, event: CoordinationEvent) {
+        match event {
+            CoordinationEvent::LinksChanged => {
+                self.publish_link_plan();
+                self.refresh_placement();
+            }
+            CoordinationEvent::RpcsFailed(node) => self.abort_sessions_with(node),
+            CoordinationEvent::Contact(node) => self.members.record_contact(node, self.env.now()),
+            CoordinationEvent::Connected(node) => {
+                self.members.record_contact(node, self.env.now());
+                let announcement = self.members.gossip.announce_self();
+                self.send_gossip(node, &announcement);
+                self.send_progress(node);
+                self.env.log(&format!("connected to node {node}"));
+            }
+            CoordinationEvent::DialedBy(node) => self.dial_back(node),
+            CoordinationEvent::Message { from, message } => self.on_peer_message(from, message),
+            CoordinationEvent::Response { from, purpose, response } => match purpose {
+                RpcPurpose::AntiEntropy { session, key, cycle } => {
+                    self.on_session_response(session, from, &key, cycle, response);
+                }
+                RpcPurpose::KeyspaceCheck { keyspace, core } => {
+                    self.on_keyspace_check(from, keyspace, core, &response);
+                }
+                _ => {}
+            },
+            CoordinationEvent::ResponseLost(RpcPurpose::AntiEntropy { session, key, .. }) => {
+                self.on_session_response_lost(session, &key);
+            }
+            CoordinationEvent::ResponseLost(_) => {}
+        }
+    }
+
+    fn on_peer_message(&mut self, from: NodeId, message: PeerMessage) {
+        match message {
+            // Coordination handles RPCs itself.
+            PeerMessage::Request { .. } | PeerMessage::Response { .. } => {}
+            PeerMessage::Gossip(gossip) => {
+                let mut events = Vec::new();
+                let random = self.env.random();
+                let response = self.members.on_gossip(&gossip, random, &mut events);
+                if let Some(response) = response {
+                    self.send_gossip(from, &response);
+                }
+                self.handle_gossip_events(events);
+            }
+            PeerMessage::Progress(progress) => {
+                self.collection.cycles.on_progress(from, progress);
+                self.continue_collection();
+            }
+            PeerMessage::TopologyLog(message) => self.on_topology_message(from, &message),
+        }
+    }
+
+    /// Updates what is known of placement and reachability, and sends it to all other cores.
+    pub(super) fn refresh_placement(&mut self) {
+        if self.members.refresh_view(&self.coordination, &self.secondaries) {
+            let view = self.members.placement_view();
+            self.coordination.replica_sets.update(view.clone());
+            // The data cores pass the view on to the secondary control cores.
+            for core in (0..self.partition_map.cores()).map(CoreId) {
+                self.env.send(core, CoreMessage::Placement(view.clone()));
+            }
+        }
+    }
+
+    /// Lets the other lanes of all control cores follow the primary lane.
+    pub(super) fn publish_link_plan(&mut self) {
+        let links = self.coordination.links();
+        let plan = LinkPlan { handshake: links.handshake, peers: links.list_peers() };
+        if plan != *self.coordination.lanes.plan() {
+            let message = SecondaryMessage::Links(Box::new(plan.clone()));
+            self.secondaries.send_to_all(&self.env, &message);
+            self.coordination.lanes.set_plan(plan, self.env.now());
+        }
+    }
+
+    pub(super) fn publish_cycle(&mut self) {
+        let cycle = self.collection.cycle();
+        if cycle != self.coordination.cycle {
+            self.coordination.cycle = cycle;
+            self.secondaries.send_to_all(&self.env, &SecondaryMessage::Cycle(cycle));
+        }
+    }
+}

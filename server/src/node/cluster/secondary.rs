@@ -1,0 +1,139 @@
+//! A secondary control core: coordinates requests by what the primary one publishes.
+
+use std::cell::{RefCell, RefMut};
+use std::rc::Rc;
+
+use coronet_ring::{Epoch, PartitionMap};
+
+use super::coordination::{Coordination, CoordinationEvent};
+use super::handshake::introduce_node;
+use super::{ClusterConfig, CoordinationHandle};
+use crate::node::control_layout::ControlLayout;
+use crate::node::message::{SecondaryMessage, SecondaryStatus};
+use crate::node::{ControlId, ControlMessage, CoreCondition, CoreMessage, NodeEnv};
+
+/// A handle; clones share its state.
+#[derive(Clone)]
+pub struct SecondaryControl<E: NodeEnv> {
+    state: Rc<RefCell<State<E>>>,
+}
+
+struct State<E: NodeEnv> {
+    control: ControlId,
+    layout: ControlLayout,
+    coordination: Coordination<E>,
+    /// The last status that was sent to the primary control core.
+    reported: SecondaryStatus,
+}
+
+impl<E: NodeEnv> SecondaryControl<E> {
+    /// `partition_map`: which data core owns which partition.
+    pub fn new(
+        env: E,
+        control: ControlId,
+        config: &ClusterConfig,
+        partition_map: PartitionMap,
+    ) -> Self {
+        // The first link plan replaces this handshake before there is a connection.
+        let handshake = introduce_node(config, Epoch(0));
+        let state = State {
+            control,
+            layout: config.to_control_layout(partition_map),
+            coordination: Coordination::new(env, control, config, partition_map, handshake),
+            reported: SecondaryStatus::default(),
+        };
+        SecondaryControl { state: Rc::new(RefCell::new(state)) }
+    }
+
+    pub(in crate::node) fn on_message(&self, message: SecondaryMessage) {
+        self.state.borrow_mut().on_message(message);
+        self.finish_update();
+    }
+
+    /// Called about every 50 ms.
+    pub(in crate::node) fn tick(&self) {
+        let now = self.borrow_coordination().env.now();
+        // The tick takes the refused hints for a retry, so the status is sent first.
+        self.state.borrow_mut().report_status();
+        self.borrow_coordination().tick(now);
+        self.finish_update();
+    }
+
+    pub(super) fn borrow_coordination(&self) -> RefMut<'_, Coordination<E>> {
+        RefMut::map(self.state.borrow_mut(), |state| &mut state.coordination)
+    }
+
+    /// Handles what follows from an input: link events, output and timers.
+    pub(super) fn finish_update(&self) {
+        let mut state = self.state.borrow_mut();
+        while let Some(event) = state.coordination.next_event() {
+            if matches!(event, CoordinationEvent::LinksChanged) {
+                state.report_status();
+            }
+        }
+        state.coordination.start_inbound_requests();
+        if state.coordination.is_overloaded() && !state.reported.is_overloaded {
+            state.report_status();
+        }
+        if state.coordination.finish_update() {
+            drop(state);
+            CoordinationHandle::Secondary(self.clone()).start_timer_task();
+        }
+    }
+}
+
+impl<E: NodeEnv> State<E> {
+    fn on_message(&mut self, message: SecondaryMessage) {
+        let core = self.layout.address_of(self.control);
+        let coordination = &mut self.coordination;
+        match message {
+            SecondaryMessage::Placement(view) => {
+                if view.sequence > coordination.replica_sets.view().sequence {
+                    coordination.replica_sets.update(view);
+                }
+            }
+            SecondaryMessage::Links(plan) => {
+                coordination.lanes.set_plan(*plan, coordination.env.now());
+            }
+            SecondaryMessage::Cycle(cycle) => coordination.cycle = cycle,
+            SecondaryMessage::CollectStats { collection } => {
+                // On the executor of a data core, the time is part of that core's.
+                let micros =
+                    coordination.env.cpu_micros().filter(|_| coordination.env.core() == core);
+                let cpu_micros = micros.map(|micros| (core, micros));
+                self.report_status();
+                let stats = Box::default();
+                self.send_to_primary(ControlMessage::CoreStats { collection, stats, cpu_micros });
+            }
+            SecondaryMessage::Ping => {
+                let condition = CoreCondition::Serving;
+                self.send_to_primary(ControlMessage::Pong { core, condition });
+            }
+        }
+    }
+
+    /// Sends the status if it has changed.
+    fn report_status(&mut self) {
+        let coordination = &self.coordination;
+        let planned = coordination.lanes.plan().peers.keys().copied();
+        let status = SecondaryStatus {
+            connected: planned
+                .filter(|node| coordination.lanes.is_connected(*node))
+                .map(|node| (node, coordination.latencies.class(node)))
+                .collect(),
+            is_overloaded: coordination.is_overloaded(),
+            has_refused_hints: !coordination.refused_hints.is_empty(),
+            counters: coordination.requests.counters(),
+        };
+        if status != self.reported {
+            self.reported = status.clone();
+            let status = Box::new(status);
+            self.send_to_primary(ControlMessage::SecondaryStatus { from: self.control, status });
+        }
+    }
+
+    fn send_to_primary(&self, message: ControlMessage) {
+        let primary = self.layout.address_of(ControlId::PRIMARY);
+        self.coordination.env.send(primary, CoreMessage::Control(message));
+    }
+}

@@ -1,0 +1,46 @@
+//! Messages between the primary control core and the secondary ones.
+
+use std::collections::BTreeMap;
+
+use coronet_net::peer::PeerHandshake;
+use coronet_ring::{Cycle, NodeId};
+
+use crate::node::counters::CoordinationCounters;
+use crate::node::replica_sets::PlacementView;
+
+#[derive(Debug, Clone)]
+pub enum SecondaryMessage {
+    /// Comes through every data core, ahead of the requests that the core has begun under this
+    /// view. With an older view the coordinator of an applied write could leave out new replicas.
+    Placement(PlacementView),
+    Links(Box<LinkPlan>),
+    /// A cycle of garbage collection has begun.
+    Cycle(Cycle),
+    CollectStats {
+        collection: u64,
+    },
+    Ping,
+}
+
+/// The nodes to which the primary lane is linked, and how this node introduces itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LinkPlan {
+    pub handshake: PeerHandshake,
+    pub peers: BTreeMap<NodeId, LinkedPeer>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LinkedPeer {
+    pub address: String,
+    pub control_cores: u8,
+}
+
+/// Sent at once when a link changes or overload begins, otherwise with the next tick.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SecondaryStatus {
+    /// The nodes to which all links of the core are up, with their latency class.
+    pub connected: BTreeMap<NodeId, u8>,
+    pub is_overloaded: bool,
+    pub has_refused_hints: bool,
+    pub counters: CoordinationCounters,
+}
