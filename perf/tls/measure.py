@@ -1,9 +1,10 @@
 """Compares a plain node with one that has TLS and users; run.sh describes the settings."""
 
 import contextlib
+import itertools
 import json
+import multiprocessing
 import os
-import signal
 import socket
 import ssl
 import statistics
@@ -16,12 +17,13 @@ BIN = Path(os.environ.get("BIN", "target/dist")).resolve()
 ROUNDS = int(os.environ.get("ROUNDS", 3))
 SECONDS = os.environ.get("SECONDS_EACH", "2")
 CLIENTS = int(os.environ.get("CLIENTS", 10000))
-RATE = os.environ.get("RATE", "20000")
+RATE = int(os.environ.get("RATE", 2000))
 PORT = int(os.environ.get("PORT", 24720))
 SERVER_CPU = os.environ.get("SERVER_CPU", "0")
 LOAD_CPU = os.environ.get("LOAD_CPU", "1")
 # Handshakes in flight. Python could not finish all of a storm within the node's timeout.
-WAVE = 250
+WAVE = int(os.environ.get("WAVE", 2500))
+PROCESSES = multiprocessing.get_context("fork")
 SECURE_SETTINGS = {
     "CORONET_TLS_CERT": "node-127.0.0.1.crt",
     "CORONET_TLS_KEY": "node-127.0.0.1.key",
@@ -84,24 +86,69 @@ def connect_wave(count, password):
     return clients
 
 
-def measure_storm(node, env, password):
-    open_loop = f"--rate {RATE} --depth 4"
-    quiet = read_report(start_bench(f"{open_loop} --seconds {SECONDS}", env))
-    bench = start_bench(f"{open_loop} --seconds 300", env)
+def send_probes(password, is_running, results):
+    """Plays 16 connected clients. Unlike `coronet bench` it sleeps between requests and preempts the storm."""
+    os.sched_setaffinity(0, {int(LOAD_CPU)})
     try:
-        time.sleep(0.5)
-        cpu_before = read_cpu_micros(node.pid, "tls")
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+    except PermissionError:
+        print("no real-time priority: with two CPUs, the latencies include waits for the storm's CPU")
+    clients = itertools.cycle(connect_wave(16, password))
+    latencies = []
+    is_running.set()
+    due = time.monotonic()
+    while is_running.is_set():
+        due += 1 / RATE
+        # A request that a slow reply has held up counts from its planned time.
+        if (pause := due - time.monotonic()) > 0:
+            time.sleep(pause)
+            due = time.monotonic()
+        client = next(clients)
+        client.sendall(b"GET probe\r\n")
+        assert client.recv(2048).startswith(b"$1024")
+        latencies.append((time.monotonic() - due) * 1e6)
+    results.put(statistics.quantiles(latencies, n=100))
+
+
+@contextlib.contextmanager
+def record_latency(figures, phase, password):
+    is_running = PROCESSES.Event()
+    results = PROCESSES.Queue()
+    probe = PROCESSES.Process(target=send_probes, args=(password, is_running, results), daemon=True)
+    probe.start()
+    assert is_running.wait(30), "the probe did not connect"
+    yield
+    is_running.clear()
+    percentiles = results.get(timeout=30)
+    probe.join()
+    figures[f"p50 {phase}, us"] = percentiles[49]
+    figures[f"p99 {phase}, us"] = percentiles[98]
+
+
+def occupy_cpu():
+    """An idle CPU wakes slowly, which would make the storm look harmless."""
+    end = time.monotonic() + float(SECONDS)
+    while time.monotonic() < end:
+        pass
+
+
+def measure_storm(node, password):
+    figures = {}
+    with connect_wave(1, password)[0] as client:
+        client.sendall(b"SET probe " + b"x" * 1024 + b"\r\n")
+        assert client.recv(100) == b"+OK\r\n"
+    with record_latency(figures, "before the storm", password):
+        occupy_cpu()
+    cpu_before = read_cpu_micros(node.pid, "tls")
+    with record_latency(figures, "during the storm", password):
         started = time.monotonic()
         waves = [connect_wave(min(WAVE, CLIENTS - at), password) for at in range(0, CLIENTS, WAVE)]
         seconds = time.monotonic() - started
-    finally:
-        bench.send_signal(signal.SIGINT)
-    figures = {
-        "p99 without a storm, us": quiet["get"]["response_us"]["p99"],
-        "p99 during the storm, us": read_report(bench)["get"]["response_us"]["p99"],
-        f"time to connect {CLIENTS} clients, s": seconds,
-        "CPU of the TLS thread per handshake, us": (read_cpu_micros(node.pid, "tls") - cpu_before) / CLIENTS,
-    }
+    with record_latency(figures, "with the new clients idle", password):
+        occupy_cpu()
+    figures["p99 during / before"] = figures["p99 during the storm, us"] / figures["p99 before the storm, us"]
+    figures[f"time to connect {CLIENTS} clients, s"] = seconds
+    figures["CPU of the TLS thread per handshake, us"] = (read_cpu_micros(node.pid, "tls") - cpu_before) / CLIENTS
     for client in sum(waves, []):
         client.close()
     return figures
@@ -121,7 +168,7 @@ def measure_node(password):
         figures["CPU of the data core per connection, us"] = (read_cpu_micros(node.pid, "core") - cpu_before) / WAVE
         all_cpus = os.sched_getaffinity(0)
         os.sched_setaffinity(0, all_cpus - {int(SERVER_CPU), int(LOAD_CPU)} or {int(LOAD_CPU)})
-        figures.update(measure_storm(node, env, password))
+        figures.update(measure_storm(node, password))
         os.sched_setaffinity(0, all_cpus)
     return figures
 
