@@ -51,9 +51,10 @@ def read_report(bench):
 
 
 @contextlib.contextmanager
-def run_node(env):
+def run_node(env, has_spare_cpu):
     options = f"dev --port {PORT} --resp {PORT + 3} --cores {SERVER_CPU}-{SERVER_CPU}"
-    with subprocess.Popen([BIN / "coronetd", *options.split()], env=env, stdout=subprocess.PIPE) as node:
+    pinning = [] if has_spare_cpu else ["taskset", "--cpu-list", SERVER_CPU]
+    with subprocess.Popen([*pinning, BIN / "coronetd", *options.split()], env=env, stdout=subprocess.PIPE) as node:
         try:
             assert node.stdout.readline(), "the node did not start"
             yield node
@@ -154,10 +155,10 @@ def measure_storm(node, password):
     return figures
 
 
-def measure_node(password):
+def measure_node(password, has_spare_cpu=True):
     env = {**os.environ, **SECURE_SETTINGS, "CORONET_PASSWORD": password} if password else None
     figures = {}
-    with run_node(env) as node:
+    with run_node(env, has_spare_cpu) as node:
         for depth in (16, 1):
             options = f"--load --depth {depth} --seconds {SECONDS} --server-pid {node.pid}"
             cpu = read_report(start_bench(options, env))["server"]["micros_per_request"]
@@ -179,11 +180,14 @@ def main():
         start_coronet("certs create . --node 127.0.0.1").communicate()
         password = start_coronet("user add bench --grant all").communicate()[0].strip()
         assert password, "cannot create a user"
-        rounds = [(measure_node(None), measure_node(password)) for _ in range(ROUNDS)]
-    print(f"| median of {ROUNDS} rounds | plain | TLS and users |\n|---|---|---|")
+        rounds = [
+            (measure_node(None), measure_node(password), measure_node(password, has_spare_cpu=False))
+            for _ in range(ROUNDS)
+        ]
+    print(f"| median of {ROUNDS} rounds | plain | TLS and users | the same without a spare CPU |\n|---|---|---|---|")
     for name in rounds[0][0]:
-        plain, secure = (statistics.median(figures[name] for figures in side) for side in zip(*rounds))
-        print(f"| {name} | {plain:.2f} | {secure:.2f} |")
+        medians = (statistics.median(figures[name] for figures in side) for side in zip(*rounds))
+        print(f"| {name} |", *(f"{median:.2f} |" for median in medians))
 
 
 main()

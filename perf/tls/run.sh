@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures what TLS and users cost per request and per connection, and how a storm of new
-# connections delays the connected clients. Takes about 90 s. Needs python3. Prints its table.
+# connections delays the connected clients. Takes about 2 min. Needs python3. Prints its table.
 #
 # Environment variables: BIN (target/dist), ROUNDS (3), SECONDS_EACH (2), CLIENTS (10000),
 # WAVE (2500 of them at a time), RATE (2000 requests per second of the connected clients),
