@@ -50,7 +50,6 @@ impl RespLogin {
     pub(super) fn admit_command<'a>(&mut self, args: Arguments<'a>) -> Admission<'a> {
         if self.phase == Phase::LoggingIn {
             self.phase = Phase::Password;
-            self.refused_commands = 0;
             return Admission::Execute;
         }
         if args.is_command("AUTH") {
@@ -70,6 +69,7 @@ impl RespLogin {
         }
         if self.phase == Phase::Password && args.is_command("RESET") {
             self.phase = Phase::Anonymous;
+            self.refused_commands = 0;
         }
         Admission::Execute
     }
@@ -77,6 +77,11 @@ impl RespLogin {
     /// The credentials of [`Admission::Login`] were sent to the node.
     pub(super) fn start_login(&mut self) {
         self.phase = Phase::LoggingIn;
+    }
+
+    /// Empty commands count too: they get no reply, but take the time of a data core.
+    pub(super) fn count_refusal(&mut self) {
+        self.refused_commands = self.refused_commands.saturating_add(1);
     }
 
     fn admit_login<'a>(&mut self, user: &'a [u8], password: &'a [u8]) -> Admission<'a> {
@@ -88,7 +93,7 @@ impl RespLogin {
     }
 
     fn refuse_command(&mut self, text: &'static str) -> Admission<'static> {
-        self.refused_commands = self.refused_commands.saturating_add(1);
+        self.count_refusal();
         Admission::Refuse(text)
     }
 }

@@ -154,6 +154,7 @@ impl RespConnection {
             }
         };
         if self.parser.arguments().is_empty() {
+            self.session.login.iter_mut().for_each(RespLogin::count_refusal);
             return Consumed::Bytes(length);
         }
         let parser = std::mem::take(&mut self.parser);
