@@ -2,11 +2,12 @@
 # Fuzzes with coverage guidance on the stable toolchain.
 #   fuzz/run.sh TARGET [SECONDS]    one target
 #   fuzz/run.sh all [SECONDS]       every target, SECONDS each (default 60)
+#   fuzz/run.sh login [SECONDS]     side by side, the parsers that run before a login; prints a table
 # Inputs that reach new code are added to fuzz/corpus/TARGET, crashes to fuzz/artifacts.
 # Before a commit, shrink the corpus: fuzz/run.sh TARGET minimize
 set -eu
 cd "$(dirname "$0")"
-target=${1:?target, or all}
+target=${1:?target, all or login}
 seconds=${2:-60}
 
 export RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
@@ -29,7 +30,33 @@ one() {
     fi
 }
 
-if [ "$target" = all ]; then
+# Prints a row of the table. The output of libFuzzer goes to artifacts/TARGET.log.
+summarize_run() {
+    result=passed
+    one "$1" 2>"artifacts/$1.log" || result=FAILED
+    times >>"artifacts/$1.log"
+    awk -v name="$1" -v result=$result '
+        $3 == "cov:" { edges = $4 }
+        /number_of_executed_units/ { runs = $2 }
+        { split($0, time, /[ms] ?/) }
+        END { printf "| %s | %s | %.0f | %s | %s |\n", name, runs,
+            60 * (time[1] + time[3]) + time[2] + time[4], edges, result }' "artifacts/$1.log"
+    [ $result = passed ]
+}
+
+if [ "$target" = login ]; then
+    mkdir -p artifacts
+    printf '| target | executions | CPU seconds | edges | result |\n|---|---|---|---|---|\n'
+    pids=
+    for name in tls_handshake certificate request_stream request_frame http_login resp_login \
+        peer_stream peer_handshake; do
+        summarize_run $name &
+        pids="$pids $!"
+    done
+    status=0
+    for pid in $pids; do wait "$pid" || status=1; done
+    exit $status
+elif [ "$target" = all ]; then
     for dir in corpus/*/; do one "$(basename "$dir")"; done
 else
     one "$target"

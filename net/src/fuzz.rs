@@ -11,7 +11,7 @@ use crate::codec::{
     Cursor, ErrorReply, GetReply, Hello, HelloReply, KeyList, ListBody, ListPage, MultiGetResults,
     PutReply, Request, RouteReply, StatsReply, TopologyReply,
 };
-use crate::frame::{Parsed, ReplyFrame, RequestFrame, RequestHeader};
+use crate::frame::{Parsed, ReplyFrame, RequestFlags, RequestFrame, RequestHeader};
 use crate::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use crate::limits::{Limits, PRE_HELLO_MAX_FRAME_BYTES};
 use crate::op::Op;
@@ -23,6 +23,7 @@ pub type Entry = fn(&[u8]);
 /// All targets by name; the name is also the corpus directory.
 pub const ENTRIES: &[(&str, Entry)] = &[
     ("request_stream", check_request_stream),
+    ("request_frame", check_request_frame),
     ("reply_stream", check_reply_stream),
     ("request_bodies", check_request_bodies),
     ("reply_bodies", check_reply_bodies),
@@ -30,6 +31,7 @@ pub const ENTRIES: &[(&str, Entry)] = &[
     ("object", check_object),
     ("cursor", check_cursor),
     ("peer_stream", check_peer_stream),
+    ("peer_handshake", check_peer_handshake),
     ("peer_message", check_peer_message),
     ("gossip", check_gossip),
     ("placement", check_placement),
@@ -46,11 +48,22 @@ pub fn check_request_stream(mut bytes: &[u8]) {
         if let Ok(request) = Request::decode(&frame, &limits) {
             let mut reencoded = Vec::new();
             request.encode(&frame.header, frame.token, &mut reencoded);
-            // HELLO may carry fields of later versions, which the decoder drops.
-            assert!(frame.header.op == Op::Hello || reencoded == bytes[..consumed]);
+            // Encoding drops the id of the default keyspace, and fields of a later HELLO.
+            let names_default = frame.header.flags.contains(RequestFlags::KEYSPACE)
+                && frame.header.keyspace == KeyspaceId::DEFAULT;
+            assert!(
+                names_default || frame.header.op == Op::Hello || reencoded == bytes[..consumed]
+            );
         }
         bytes = &bytes[consumed..];
     }
+}
+
+/// One request without its length and checksum, which a fuzzer rarely gets right.
+pub fn check_request_frame(bytes: &[u8]) {
+    let checksum = crc32c::crc32c(bytes).to_le_bytes();
+    let len = u32::try_from(checksum.len() + bytes.len()).unwrap_or(u32::MAX).to_le_bytes();
+    check_request_stream(&[&len[..], &checksum, bytes].concat());
 }
 
 /// A node's byte stream, as parsed by a client.
@@ -126,6 +139,16 @@ pub fn check_peer_stream(mut bytes: &[u8]) {
             FrameKind::Refused => {}
         }
         bytes = &bytes[consumed..];
+    }
+}
+
+/// The body of the first frame of a peer link.
+pub fn check_peer_handshake(bytes: &[u8]) {
+    if let Some(handshake) = PeerHandshake::decode(bytes) {
+        let mut reencoded = Vec::new();
+        handshake.write(&mut reencoded);
+        assert_eq!(PeerHandshake::decode(&reencoded), Some(handshake));
+        assert!(handshake.check_peer(&handshake).is_err());
     }
 }
 

@@ -3,7 +3,9 @@
 //! A target accepts any input and panics if it finds a bug. The fuzzer is in `fuzz/`, outside the
 //! workspace; `tools/tests/fuzz_corpus.rs` runs its corpus.
 
+use std::error::Error;
 use std::path::Path;
+use std::sync::{Arc, LazyLock};
 
 use coronet_lsm::env::PAGE;
 use coronet_ring::PlacementTable;
@@ -13,6 +15,10 @@ use coronet_server::data_dir::Identity;
 use coronet_server::inspect::FileKind;
 use coronet_server::security::certificate::CertificateInfo;
 use coronet_server::security::users_file::{format_users, parse_users};
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
 use crate::bench::driver::{Driver, ParsedReply};
 use crate::bench::resp::RespDriver;
@@ -22,10 +28,11 @@ pub type Target = fn(&[u8]);
 
 /// Returns all targets with their names, which are also the names of the corpus directories.
 pub fn targets() -> Vec<(&'static str, Target)> {
-    let local: [(&str, Target); 10] = [
+    let local: [(&str, Target); 11] = [
         ("config_file", fuzz_config_file),
         ("users_file", fuzz_users_file),
         ("certificate", fuzz_certificate),
+        ("tls_handshake", fuzz_tls_handshake),
         ("resp_reply", fuzz_resp_reply),
         ("identity", fuzz_identity),
         ("clean_shutdown", fuzz_clean_shutdown),
@@ -52,7 +59,34 @@ fn fuzz_users_file(bytes: &[u8]) {
 }
 
 fn fuzz_certificate(bytes: &[u8]) {
+    let _ = ParsedCertificate::try_from(&CertificateDer::from(bytes));
     let _ = CertificateInfo::parse(bytes);
+}
+
+/// A client's bytes on a port with TLS. Reaches the messages that are not encrypted, which in
+/// TLS 1.2 include the client's certificate.
+fn fuzz_tls_handshake(mut bytes: &[u8]) {
+    static CONFIG: LazyLock<Option<Arc<ServerConfig>>> =
+        LazyLock::new(|| build_tls_config().ok().map(Arc::new));
+    let Some(Ok(mut server)) = CONFIG.clone().map(ServerConnection::new) else {
+        unreachable!("the TLS settings do not depend on the input")
+    };
+    while matches!(server.read_tls(&mut bytes), Ok(1..)) && server.process_new_packets().is_ok() {
+        assert!(server.is_handshaking(), "recorded bytes have completed a handshake");
+    }
+}
+
+fn build_tls_config() -> Result<ServerConfig, Box<dyn Error>> {
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+    let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+    let mut authorities = RootCertStore::empty();
+    authorities.add(own.cert.der().clone())?;
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(authorities.into(), default_provider().into());
+    Ok(ServerConfig::builder_with_provider(default_provider().into())
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier.allow_unauthenticated().build()?)
+        .with_single_cert(vec![own.cert.der().clone()], key)?)
 }
 
 fn fuzz_resp_reply(mut bytes: &[u8]) {
