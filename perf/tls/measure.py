@@ -22,7 +22,7 @@ PORT = int(os.environ.get("PORT", 24720))
 SERVER_CPU = os.environ.get("SERVER_CPU", "0")
 LOAD_CPU = os.environ.get("LOAD_CPU", "1")
 # Handshakes in flight. Python could not finish all of a storm within the node's timeout.
-WAVE = int(os.environ.get("WAVE", 2500))
+WAVE = int(os.environ.get("WAVE", 1000))
 PROCESSES = multiprocessing.get_context("fork")
 SECURE_SETTINGS = {
     "CORONET_TLS_CERT": "node-127.0.0.1.crt",
