@@ -31,7 +31,8 @@ x-settings: &settings
   CORONET_AUTH_USERS: /secrets/users.toml
 
 services:
-  # Runs once. The nodes share one certificate; the key of the authority stays in the volume admin.
+  # Runs once. The nodes share one certificate, so each could act as the others.
+  # The key of the authority stays in the volume admin.
   setup:
     <<: *image
     user: root

@@ -76,6 +76,11 @@ pub enum HandshakeError {
          that has lost its data directory must start with --join instead of cluster.initial_nodes"
     )]
     OtherOrigin = 7,
+    #[error(
+        "a certificate does not permit the id of its node: issue one with `coronet certs create \
+         --node-id`"
+    )]
+    NotCertified = 8,
 }
 
 impl HandshakeError {
@@ -88,6 +93,7 @@ impl HandshakeError {
             Self::Removed,
             Self::Duplicate,
             Self::OtherOrigin,
+            Self::NotCertified,
         ];
         all.into_iter().find(|error| *error as u8 == code)
     }
@@ -189,6 +195,7 @@ mod tests {
             HandshakeError::Removed,
             HandshakeError::Duplicate,
             HandshakeError::OtherOrigin,
+            HandshakeError::NotCertified,
         ] {
             assert_eq!(HandshakeError::from_u8(error as u8), Some(error));
         }

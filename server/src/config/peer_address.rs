@@ -19,6 +19,13 @@ pub enum PeerAddress {
 }
 
 impl PeerAddress {
+    pub fn host(&self) -> String {
+        match self {
+            PeerAddress::Ip(address) => address.ip().to_string(),
+            PeerAddress::Name { host, .. } => host.clone(),
+        }
+    }
+
     pub fn is_loopback(&self) -> bool {
         match self {
             PeerAddress::Ip(address) => address.ip().is_loopback(),

@@ -21,9 +21,7 @@ impl ConnectionHandler for CoreHandler {
     }
 
     fn identify_client(&self, conn: ConnId, origin: &dyn Fn() -> ClientOrigin) {
-        if let Some(shard) = self.core.shard() {
-            shard.identify_client(conn, origin);
-        }
+        self.core.identify_client(conn, origin);
     }
 
     fn dial_failed(&self, dial_id: u64) {

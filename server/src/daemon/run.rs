@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use coronet_lsm::Options;
+use coronet_lsm::env::Env;
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use coronet_ring::PartitionMap;
@@ -23,6 +24,7 @@ use super::signals::{HANDLED_SIGNALS, handle_signals};
 use super::{DaemonError, derive_requirements, prefault};
 use crate::config::{Config, ControlCores};
 use crate::data_dir::{DataDir, DataDirOptions};
+use crate::node::access::NodeName;
 use crate::node::{
     Cluster, ClusterConfig, Control, ControlId, ControlRole, Limits, NodeCore, NodeEnv,
     SecondaryControl, Shard, ShardConfig, StoredCluster, read_stored_cluster, store_cluster_view,
@@ -91,7 +93,8 @@ pub(super) fn run_node(
     warnings.iter().flatten().for_each(|warning| log_line(format!("coronetd: {warning}")));
     prefault::start_thread();
     let data_cores = u16::try_from(data_cores).unwrap_or(u16::MAX);
-    let (data, stored_cluster) = open_data_dir(config, &dir, data_cores, &cpus, joined_view)?;
+    let (data, stored_cluster) =
+        open_data_dir(config, data_cores, &cpus, joined_view, security.node_name())?;
     let client_address = client_listener.as_ref().and_then(|socket| socket.local_addr().ok());
     let client_address = client_address.unwrap_or(config.clients);
     let front_ends = front_end_listeners.iter();
@@ -132,17 +135,17 @@ pub(super) fn run_node(
 /// Also returns the encoded state of the cluster as of the last run.
 fn open_data_dir(
     config: &Config,
-    dir: &Path,
     cores: u16,
     cpus: &[usize],
     joined_view: Option<JoinedView>,
+    name: Option<NodeName>,
 ) -> Result<(DataDir, StoredCluster), DaemonError> {
     let options = DataDirOptions {
         cores,
         partitions: config.partitions,
         engine: build_engine_options(config, cores),
     };
-    let path = dir.to_owned();
+    let path = config.data_dir.clone().ok_or(DaemonError::NoDataDir)?;
     let replaced = config.cluster.replace;
     let first = CoresConfig { cpus: cpus.iter().copied().take(1).collect() };
     let opened = rt::executor::start(&first, move |context: CoreContext| async move {
@@ -152,7 +155,13 @@ fn open_data_dir(
                 return Err(DaemonError::ReplaceWithData { found });
             }
         }
-        let data = DataDir::open(&context.env, &path, &options).await?;
+        let data = match name {
+            Some(name) => {
+                let draw_id = || name.derive_id(context.env.random() as u32);
+                DataDir::open_with_id_source(&context.env, &path, &options, draw_id).await?
+            }
+            None => DataDir::open(&context.env, &path, &options).await?,
+        };
         if let Some(view) = joined_view {
             let stored = store_cluster_view(&context.env, &path, &view.encoded).await;
             stored.map_err(DaemonError::ClusterView)?;

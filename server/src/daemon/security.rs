@@ -5,10 +5,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coronet_net::client::tls::TlsFileError;
+use coronet_ring::NodeId;
+
 use super::DaemonError;
 use super::logins::LoginThread;
 use crate::config::Config;
+use crate::data_dir::{Identity, identity};
 use crate::node::Shard;
+use crate::node::access::NodeName;
 use crate::rt::{RtEnv, RtError, TlsThread, log_line, spawn_helper};
 use crate::security::certificate::describe_expiry;
 use crate::security::users_file::read_users;
@@ -27,10 +32,15 @@ pub(super) struct Security {
 impl Security {
     /// Call it on the main thread. `core_cpus`: the CPUs that the helpers avoid.
     pub(super) fn start(config: &Config, core_cpus: &[usize]) -> Result<Self, DaemonError> {
-        let cluster = config.cluster.name.clone();
-        let tls = config.security.tls_files().map(|files| start_tls(files, cluster, core_cpus));
+        let tls =
+            config.security.tls_files().map(|files| start_tls(files, config.clone(), core_cpus));
         let logins = config.security.users.clone().map(|path| start_logins(path, core_cpus));
         Ok(Security { tls: tls.transpose()?, logins: logins.transpose()? })
+    }
+
+    /// `None` without TLS.
+    pub(super) fn node_name(&self) -> Option<NodeName> {
+        self.tls.as_ref().map(TlsThread::node_name)
     }
 
     /// Call it before the core dials or serves.
@@ -47,20 +57,41 @@ impl Security {
 /// Fails as a start with these files would.
 pub(super) fn check_files(config: &Config) -> Result<(), DaemonError> {
     if let Some(files) = config.security.tls_files() {
-        NodeTls::load(&files, &config.cluster.name)?;
+        load_tls(&files, config)?;
     }
     config.security.users.as_deref().map(read_users).transpose()?;
     Ok(())
 }
 
-fn start_tls(files: TlsFiles, cluster: String, cpus: &[usize]) -> Result<TlsThread, DaemonError> {
+/// Refuses a certificate that would cut this node off from its cluster or its clients.
+fn load_tls(files: &TlsFiles, config: &Config) -> Result<NodeTls, TlsFileError> {
+    let cluster = &config.cluster;
+    let tls = NodeTls::load(files, &cluster.name)?;
+    if cluster.is_clustered() {
+        let for_clients = cluster.advertised_client_address(config, config.clients);
+        tls.check_address(&cluster.advertised_address(config), "cluster.advertise_address")?;
+        tls.check_address(&for_clients, "cluster.advertise_client_address")?;
+        if let Some(node) = read_stored_node_id(config).or(cluster.replace) {
+            tls.check_node_id(node)?;
+        }
+    }
+    Ok(tls)
+}
+
+/// `None` before the first start, and for a damaged file, which the start reports later.
+fn read_stored_node_id(config: &Config) -> Option<NodeId> {
+    let page = std::fs::read(identity::path(config.data_dir.as_ref()?)).ok()?;
+    Some(Identity::parse(&page).ok()?.node_id)
+}
+
+fn start_tls(files: TlsFiles, config: Config, cpus: &[usize]) -> Result<TlsThread, DaemonError> {
     let mut watch = FileWatch::new(&[&files.cert, &files.key, &files.ca]);
-    let settings = Reloadable::new(NodeTls::load(&files, &cluster)?);
+    let settings = Reloadable::new(load_tls(&files, &config)?);
     let thread = TlsThread::start(Arc::clone(&settings), cpus).map_err(RtError::from)?;
     log_certificate(&settings.current());
     let mut next_warning = 0;
     poll_forever("reload-tls", cpus, move || {
-        if let Some(loaded) = watch.load_changed(|| NodeTls::load(&files, &cluster)) {
+        if let Some(loaded) = watch.load_changed(|| load_tls(&files, &config)) {
             settings.replace(loaded);
             log_certificate(&settings.current());
         }

@@ -129,7 +129,7 @@ impl Identity {
     }
 }
 
-pub(super) fn path(dir: &Path) -> PathBuf {
+pub(crate) fn path(dir: &Path) -> PathBuf {
     dir.join("node")
 }
 

@@ -67,12 +67,20 @@ impl DataDir {
         dir: &Path,
         options: &DataDirOptions,
     ) -> Result<Self, DataDirError> {
+        let draw_id = || NodeId(u128::from(env.random()) << 64 | u128::from(env.random()));
+        Self::open_with_id_source(env, dir, options, draw_id).await
+    }
+
+    /// Like [`Self::open`], but a new node gets its id from `draw_id`.
+    pub async fn open_with_id_source<E: Env>(
+        env: &E,
+        dir: &Path,
+        options: &DataDirOptions,
+        draw_id: impl FnOnce() -> NodeId,
+    ) -> Result<Self, DataDirError> {
         let (mut identity, is_new) = match Identity::read(env, dir).await? {
             Some(identity) => (identity, false),
-            None => {
-                let node_id = NodeId(u128::from(env.random()) << 64 | u128::from(env.random()));
-                (create_identity(env, dir, options, node_id).await?, true)
-            }
+            None => (create_identity(env, dir, options, draw_id()).await?, true),
         };
         PartitionMap::new(identity.partitions, options.cores)?;
         let was_clean = clean_shutdown::consume_record(env, dir, &identity).await?;

@@ -1,5 +1,6 @@
 //! What a shell drives on one core: a shard, a control core, or both.
 
+use super::access::ClientOrigin;
 use super::{
     ConnId, ConnKind, Control, ControlMessage, CoordinationHandle, CoreMessage, NodeEnv,
     OutputState, SecondaryControl, Shard,
@@ -52,6 +53,14 @@ impl<E: NodeEnv> NodeCore<E> {
                 coordination.connect(conn, kind)
             }
             (ConnKind::Peer | ConnKind::Dialed(_), None) => {}
+        }
+    }
+
+    /// Says who is at the other end of a connection, before any input and again after a move.
+    pub fn identify_client(&self, conn: ConnId, origin: &dyn Fn() -> ClientOrigin) {
+        match self.find_link_owner(conn) {
+            Some(coordination) => coordination.identify_peer(conn, origin()),
+            None => drop(self.with_shard(|shard| shard.identify_client(conn, origin))),
         }
     }
 

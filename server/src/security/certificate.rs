@@ -6,7 +6,7 @@ use coronet_net::client::tls::{TlsFileError, read_certificates};
 use x509_parser::x509::AttributeTypeAndValue;
 
 use super::{SECONDS_PER_DAY, unix_seconds};
-use crate::node::access::Principal;
+use crate::node::access::{NodeName, Principal};
 
 pub const NODE_UNIT: &str = "node";
 pub const USER_UNIT: &str = "user";
@@ -43,7 +43,7 @@ impl CertificateInfo {
     pub fn find_principal(&self, cluster: &str) -> Option<Principal> {
         match self.unit.as_str() {
             _ if self.cluster != cluster => None,
-            NODE_UNIT => Some(Principal::Node(self.name.clone())),
+            NODE_UNIT => Some(Principal::Node(NodeName(self.name.clone()))),
             USER_UNIT => Some(Principal::User(self.name.clone())),
             _ => None,
         }

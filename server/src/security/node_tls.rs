@@ -6,13 +6,18 @@ use std::sync::Arc;
 use coronet_net::client::tls::{
     TlsFileError, load_mutual_config, read_authorities, read_certificates, read_key,
 };
+use coronet_ring::NodeId;
+use rustls::client::verify_server_name;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::UnixTime;
-use rustls::server::{ClientCertVerifierBuilder, NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::{
+    ClientCertVerifierBuilder, NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
+};
 use rustls::{ClientConfig, ServerConfig};
 
 use super::certificate::{CertificateInfo, NODE_UNIT};
-use crate::node::access::Principal;
+use crate::config::PeerAddress;
+use crate::node::access::{NodeName, Principal};
 
 #[derive(Debug, Clone)]
 pub struct TlsFiles {
@@ -25,6 +30,7 @@ pub struct TlsFiles {
 pub struct NodeTls {
     /// `cluster.name`, which the certificates of nodes and users must have.
     pub cluster: String,
+    pub name: NodeName,
     /// Verifies a certificate if the client has one.
     pub for_clients: Arc<ServerConfig>,
     /// Requires a certificate.
@@ -32,6 +38,8 @@ pub struct NodeTls {
     pub for_dialing: Arc<ClientConfig>,
     /// Unix time at which the first certificate of the node's chain expires.
     pub expires_at: u64,
+    certificate: CertificateDer<'static>,
+    certificate_path: PathBuf,
 }
 
 impl NodeTls {
@@ -52,11 +60,42 @@ impl NodeTls {
             WebPkiClientVerifier::builder_with_provider(authorities, default_provider().into());
         Ok(NodeTls {
             cluster: cluster.to_owned(),
+            name: NodeName(own.name.clone()),
             for_clients: build_server_config(files, verifier.clone().allow_unauthenticated())?,
             for_peers: build_server_config(files, verifier)?,
             for_dialing: load_mutual_config(&files.ca, &files.cert, &files.key)?,
             expires_at: chain.iter().map(|info| info.expires_at).min().unwrap_or(0),
+            certificate: read_certificates(&files.cert)?.swap_remove(0),
+            certificate_path: files.cert.clone(),
         })
+    }
+
+    /// Fails if other nodes would refuse this certificate from `node`.
+    pub fn check_node_id(&self, node: NodeId) -> Result<(), TlsFileError> {
+        if self.name.can_act_as(node) {
+            return Ok(());
+        }
+        let cause = format!(
+            "it has CN={}, but this node got its id under another name or without TLS: certify it \
+             with --node-id {node}",
+            self.name.0
+        );
+        Err(TlsFileError::new(&self.certificate_path, cause))
+    }
+
+    /// Fails if a client or node that dials `address` would refuse this certificate.
+    pub fn check_address(&self, address: &PeerAddress, setting: &str) -> Result<(), TlsFileError> {
+        if let Ok(certificate) = ParsedCertificate::try_from(&self.certificate)
+            && let Ok(host) = ServerName::try_from(address.host())
+            && verify_server_name(&certificate, &host).is_ok()
+        {
+            return Ok(());
+        }
+        let cause = format!(
+            "it does not name the host of {address}, which this node advertises: certify that \
+             host too, or set {setting}"
+        );
+        Err(TlsFileError::new(&self.certificate_path, cause))
     }
 }
 

@@ -1,9 +1,8 @@
 //! Passwords: Argon2id in the file of users, SHA-256 in memory after the first login.
 
 use argon2::{Algorithm, Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier};
-use rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256;
 
-use crate::node::access::{PasswordVerdict, User};
+use crate::node::access::{PasswordVerdict, User, compute_sha256};
 
 /// Bounds of a hash that another tool has made. Ours use 19 MiB and 2 passes.
 const MAX_MEMORY_KIB: u32 = 256 << 10;
@@ -33,7 +32,7 @@ fn matches_hash(password: &[u8], hash: &PasswordHash) -> bool {
 pub fn check_digest(user: &User, password: &[u8]) -> Option<PasswordVerdict> {
     let Some(hash) = &user.password_hash else { return Some(PasswordVerdict::Wrong) };
     // The time of this comparison reveals nothing, because the client does not know the salt.
-    let is_correct = *user.password_digest.get()? == compute_digest(hash, password)?;
+    let is_correct = *user.password_digest.get()? == compute_digest(hash, password);
     Some(if is_correct { PasswordVerdict::Correct } else { PasswordVerdict::Wrong })
 }
 
@@ -43,16 +42,11 @@ pub fn check_hash(user: &User, password: &[u8]) -> PasswordVerdict {
     if !PasswordHash::new(text).is_ok_and(|hash| matches_hash(password, &hash)) {
         return PasswordVerdict::Wrong;
     }
-    if let Some(digest) = compute_digest(text, password) {
-        user.password_digest.get_or_init(|| digest);
-    }
+    user.password_digest.get_or_init(|| compute_digest(text, password));
     PasswordVerdict::Correct
 }
 
-/// Salted with the stored hash. rustls exposes SHA-256 only as part of a cipher suite.
-fn compute_digest(hash: &str, password: &[u8]) -> Option<Vec<u8>> {
-    let mut sha256 = TLS13_AES_128_GCM_SHA256.tls13()?.common.hash_provider.start();
-    sha256.update(hash.as_bytes());
-    sha256.update(password);
-    Some(sha256.finish().as_ref().to_vec())
+/// Salted with the stored hash.
+fn compute_digest(hash: &str, password: &[u8]) -> Vec<u8> {
+    compute_sha256(&[hash.as_bytes(), password])
 }

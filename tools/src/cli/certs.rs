@@ -51,6 +51,9 @@ pub struct CreateArgs {
     /// repeated.
     #[arg(long, value_name = "HOST,..", value_parser = parse_hosts)]
     node: Vec<String>,
+    /// Certify the one --node for an id that it got without TLS or under another first host.
+    #[arg(long, value_name = "ID", value_parser = parse_node_id)]
+    node_id: Option<String>,
     /// Certify a user who logs in without a password. Can be repeated.
     #[arg(long, value_name = "USER", value_parser = parse_name)]
     client: Vec<String>,
@@ -65,6 +68,13 @@ fn parse_hosts(text: &str) -> Result<String, String> {
         return Err(format!("{host:?} is not an IP address or host name: leave out the port"));
     }
     Ok(text.to_owned())
+}
+
+fn parse_node_id(text: &str) -> Result<String, String> {
+    if text.len() != 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err("use the 32 digits of a node id from coronet status".to_owned());
+    }
+    Ok(text.to_ascii_lowercase())
 }
 
 pub fn run(command: &CertsCommand) -> Result<Exit, CliError> {
@@ -93,6 +103,9 @@ fn print_certificates(path: &Path) -> Result<Vec<CertificateInfo>, CliError> {
 }
 
 fn create_certificates(args: &CreateArgs) -> Result<Exit, CliError> {
+    if args.node_id.is_some() && args.node.len() != 1 {
+        return Err(CliError::usage("--node-id names one node: give exactly one --node"));
+    }
     let ca_path = args.dir.join("ca.crt");
     let ca_key_path = ca_path.with_extension("key");
     if !ca_path.exists() && !ca_key_path.exists() {
@@ -105,7 +118,7 @@ fn create_certificates(args: &CreateArgs) -> Result<Exit, CliError> {
         let info = CertificateInfo {
             cluster: args.cluster.clone().unwrap_or_else(|| authority.cluster.clone()),
             unit: unit.to_owned(),
-            name: name.to_owned(),
+            name: args.node_id.as_deref().filter(|_| unit == NODE_UNIT).unwrap_or(name).to_owned(),
             expires_at: (unix_seconds() + args.days * SECONDS_PER_DAY).min(authority.expires_at),
         };
         let mut params = build_params(&info, hosts)?;

@@ -11,6 +11,7 @@ mod support;
 mod certificates;
 mod control_cores;
 mod front_ends;
+mod peers;
 mod rights;
 
 use std::io::{ErrorKind, Read, Write};

@@ -3,7 +3,7 @@
 //! A connection gets its [`User`] from a client certificate or from the password in a HELLO; front
 //! ends translate their logins to HELLO, too. The core of the connection checks each request
 //! against the user's [`Grant`]s before it executes or forwards it (`shard/access.rs`). Other cores
-//! and other nodes trust that check.
+//! and other nodes trust that check. Another node may use only the ids of its [`NodeName`].
 //!
 //! This module is plain data and logic. Files, threads and password hashing are behind
 //! [`UserDirectory`], which the shell provides. A node without one permits everything.
@@ -13,11 +13,15 @@
 
 mod audit;
 mod grant;
+mod node_name;
+mod sha256;
 mod user;
 
 pub use audit::RefusalLog;
 pub(crate) use audit::{describe_request, format_audit_line, is_audited};
 pub use grant::{Grant, GrantError, Right};
+pub use node_name::{Impersonation, NodeName};
+pub(crate) use sha256::compute_sha256;
 pub use user::{User, Users};
 
 use std::net::SocketAddr;
@@ -28,7 +32,7 @@ use super::ConnId;
 /// The node or user that a verified certificate of this cluster names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Principal {
-    Node(String),
+    Node(NodeName),
     User(String),
 }
 

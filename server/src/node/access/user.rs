@@ -7,7 +7,7 @@ use coronet_net::codec::{AdminRequest, ClusterRequest, KeyspaceAction, Request};
 use coronet_net::report::ReportKind;
 use coronet_ring::KeyspaceId;
 
-use super::{Grant, Right};
+use super::{Grant, NodeName, Right};
 
 /// Keyed by user name.
 pub type Users = BTreeMap<String, Arc<User>>;
@@ -24,9 +24,9 @@ pub struct User {
 
 impl User {
     /// The user as which a joining node connects. No listed user has a colon in its name.
-    pub fn for_node(name: &str) -> Self {
-        let grants = vec![Grant::unlimited(Right::Admin)];
-        User { name: format!("node:{name}"), grants, ..User::default() }
+    pub fn for_node(name: &NodeName) -> Self {
+        let grants = vec![Grant::unlimited(Right::Monitor)];
+        User { name: format!("node:{}", name.0), grants, ..User::default() }
     }
 
     /// `keyspace` comes from the request's header. The error is the right that the user lacks.

@@ -179,6 +179,7 @@ impl<E: NodeEnv> Coordination<E> {
                 self.on_peer_message(lane, from, message, bytes);
             }
             LinkEvent::OtherLane { conn, ends } => self.lanes.route_link(conn, ends),
+            LinkEvent::Impersonation(attempt) => attempt.log_refusal(&self.env),
             LinkEvent::OperatorNotice(text) => self.env.log(&text),
         }
     }

@@ -10,6 +10,7 @@ use super::coordination::Coordination;
 use super::lanes::LaneId;
 use super::links::PeerLinks;
 use super::{Cluster, SecondaryControl};
+use crate::node::access::ClientOrigin;
 use crate::node::{ConnId, ConnKind, CoordinatedRequest, NodeEnv, OutputState, to_nanos};
 
 /// Timer resolution: a request times out at most 5 ms late, because the timer task does not notice
@@ -57,6 +58,10 @@ impl<E: NodeEnv> CoordinationHandle<E> {
         let now = self.borrow().env.now();
         self.borrow().lanes[lane].links.connect(conn, kind, now);
         self.finish_update();
+    }
+
+    pub fn identify_peer(&self, conn: ConnId, origin: ClientOrigin) {
+        self.with_links(conn, |links| links.identify_peer(conn, origin));
     }
 
     pub fn on_dial_failed(&self, dial_id: u64) {

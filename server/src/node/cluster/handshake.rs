@@ -8,6 +8,7 @@ use super::dialing::{MAX_BACKOFF, MIN_BACKOFF};
 use super::link::LinkDirection;
 use super::links::{LinkEvent, PeerLinks};
 use crate::node::ConnId;
+use crate::node::access::{ClientOrigin, Impersonation, Principal};
 
 /// The handshake that this node sends.
 pub(super) fn introduce_node(config: &ClusterConfig, epoch: Epoch) -> PeerHandshake {
@@ -30,7 +31,7 @@ impl PeerLinks {
 
     /// The first frame of a node that has dialed this one.
     pub(super) fn on_inbound_handshake(&mut self, conn: ConnId, body: &[u8]) {
-        let peer = self.check_handshake(body);
+        let peer = self.check_handshake(conn, body);
         let Some(link) = self.links.get_mut(&conn) else { return };
         match peer {
             Ok(peer) => {
@@ -53,7 +54,7 @@ impl PeerLinks {
 
     /// The first frame of a node that this one has dialed.
     pub(super) fn on_outbound_handshake(&mut self, conn: ConnId, address: &str, body: &[u8]) {
-        let peer = match self.check_handshake(body) {
+        let peer = match self.check_handshake(conn, body) {
             Ok(peer) => peer,
             Err(error) => {
                 self.report_failure(address, error);
@@ -80,8 +81,32 @@ impl PeerLinks {
         self.events.push_back(LinkEvent::Up(peer.node));
     }
 
-    fn check_handshake(&self, body: &[u8]) -> Result<PeerHandshake, HandshakeError> {
+    pub(super) fn identify_peer(&mut self, conn: ConnId, origin: ClientOrigin) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.origin = Some(origin);
+        }
+    }
+
+    /// A link without TLS may claim any id.
+    fn check_certificate(&mut self, conn: ConnId, claimed: NodeId) -> Result<(), HandshakeError> {
+        if let Some(origin) = self.links.get(&conn).and_then(|link| link.origin.as_ref())
+            && let Some(Principal::Node(name)) = &origin.principal
+            && !name.can_act_as(claimed)
+        {
+            let attempt = Impersonation { address: origin.address, name: name.clone(), claimed };
+            self.events.push_back(LinkEvent::Impersonation(attempt));
+            return Err(HandshakeError::NotCertified);
+        }
+        Ok(())
+    }
+
+    fn check_handshake(
+        &mut self,
+        conn: ConnId,
+        body: &[u8],
+    ) -> Result<PeerHandshake, HandshakeError> {
         let peer = PeerHandshake::decode(body).ok_or(HandshakeError::Malformed)?;
+        self.check_certificate(conn, peer.node)?;
         self.handshake.check_peer(&peer)?;
         if self.removed.contains(&peer.node) {
             return Err(HandshakeError::Removed);

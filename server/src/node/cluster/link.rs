@@ -7,6 +7,8 @@ use coronet_lsm::env::Nanos;
 use coronet_net::peer::{Batch, Credit, Frame, FrameKind, PeerMessage, begin_batch, finish_frame};
 use coronet_ring::{CoreId, NodeId};
 
+use crate::node::access::ClientOrigin;
+
 /// Bytes of requests that the receiver may leave unprocessed.
 pub(super) const WINDOW_BYTES: u64 = 16 << 20;
 /// A batch ends once it exceeds this size.
@@ -48,6 +50,8 @@ pub(super) struct PeerLink {
     pub control_cores: u8,
     /// Inbound: the control core to which the connection moves.
     pub hand_over: Option<CoreId>,
+    /// Address and certificate of the other end; `None` in the simulator.
+    pub origin: Option<ClientOrigin>,
     pub opened: Nanos,
     /// An incomplete frame.
     pub input: Vec<u8>,
@@ -82,6 +86,7 @@ impl PeerLink {
             address_hash: 0,
             control_cores: 1,
             hand_over: None,
+            origin: None,
             opened: now,
             input: Vec::new(),
             output: Vec::new(),

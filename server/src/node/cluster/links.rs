@@ -29,6 +29,7 @@ use coronet_ring::coordinate::message::ReplicaError;
 use super::dialing::{Dial, DialTarget};
 use super::link::{LinkDirection, PeerLink};
 use super::requests::MAX_UNANSWERED_BYTES;
+use crate::node::access::Impersonation;
 use crate::node::shard::OutputState;
 use crate::node::{ConnId, ConnKind};
 
@@ -62,6 +63,7 @@ pub(super) enum LinkEvent {
         ends: LinkEnds,
     },
     OperatorNotice(String),
+    Impersonation(Impersonation),
 }
 
 pub(super) struct PeerLinks {

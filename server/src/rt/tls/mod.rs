@@ -10,7 +10,8 @@
 //! peer port has 256 of its own.
 //!
 //! Invariant: a peer link reaches a core only if the other side has proven a node certificate of
-//! this cluster; if this node dialed, one for the dialed host.
+//! this cluster; if this node dialed, one for the dialed host. The core compares its name with the
+//! id in the link's handshake.
 
 mod handshake;
 mod session;
@@ -28,6 +29,7 @@ use super::core::Core;
 use super::env::RtEnv;
 use super::helper::spawn_helper;
 use super::serve::ServeOptions;
+use crate::node::access::NodeName;
 use crate::node::{ConnKind, CoreId};
 use crate::security::{NodeTls, Reloadable};
 use handshake::{Handshaker, Port};
@@ -55,6 +57,10 @@ impl TlsThread {
     /// Lets all listeners and dials of a core use TLS. Call it before the core has any.
     pub fn attach_core(&self, env: &RtEnv) {
         env.core.tls.get_or_init(|| self.clone());
+    }
+
+    pub fn node_name(&self) -> NodeName {
+        self.handshaker.settings.current().name.clone()
     }
 
     /// Unix time at which the node's certificate expires.
