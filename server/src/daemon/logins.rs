@@ -1,15 +1,16 @@
 //! Hashes passwords on a helper thread, and gives each core its [`UserDirectory`].
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use crate::node::access::{PasswordVerdict, User, UserDirectory, Users};
 use crate::node::{ConnId, CoreMessage};
 use crate::rt::{Mailbox, RtEnv, spawn_helper};
-use crate::security::Reloadable;
 use crate::security::password::{check_digest, check_hash};
+use crate::security::{FairQueue, Reloadable};
 
 /// After a restart, all clients of a user wait here until the first of them is checked.
 const MAX_WAITING_CHECKS: usize = 4096;
@@ -19,19 +20,40 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 struct PasswordCheck {
     user: Arc<User>,
     password: Vec<u8>,
+    client_ip: Option<IpAddr>,
     queued_at: Instant,
     conn: ConnId,
     reply_to: Mailbox,
 }
 
 impl PasswordCheck {
-    fn send_verdict(self) {
-        let verdict = match check_digest(&self.user, &self.password) {
+    fn compute_verdict(&self) -> PasswordVerdict {
+        match check_digest(&self.user, &self.password) {
             Some(verdict) => verdict,
             None if self.queued_at.elapsed() > QUEUE_TIMEOUT => PasswordVerdict::Busy,
             None => check_hash(&self.user, &self.password),
-        };
+        }
+    }
+
+    fn send_verdict(&self, verdict: PasswordVerdict) {
         self.reply_to.send(CoreMessage::PasswordChecked { conn: self.conn, verdict });
+    }
+}
+
+/// Pairs of address and user take turns, so that a flood of wrong passwords delays another login
+/// by one hash per pair.
+fn run_checks(arrivals: &Receiver<PasswordCheck>) {
+    let mut waiting = FairQueue::new(MAX_WAITING_CHECKS);
+    loop {
+        let first = if waiting.is_empty() { arrivals.recv().ok() } else { None };
+        for check in first.into_iter().chain(arrivals.try_iter().take(MAX_WAITING_CHECKS)) {
+            let source = (check.client_ip, check.user.name.clone());
+            if let Some(evicted) = waiting.push(source, check) {
+                evicted.send_verdict(PasswordVerdict::Busy);
+            }
+        }
+        let Some(check) = waiting.pop() else { return };
+        check.send_verdict(check.compute_verdict());
     }
 }
 
@@ -45,9 +67,7 @@ pub(super) struct LoginThread {
 impl LoginThread {
     pub(super) fn start(users: Arc<Reloadable<Users>>, core_cpus: &[usize]) -> io::Result<Self> {
         let (checks, queue) = sync_channel(MAX_WAITING_CHECKS);
-        spawn_helper("logins", core_cpus, || {
-            queue.into_iter().for_each(PasswordCheck::send_verdict)
-        })?;
+        spawn_helper("logins", core_cpus, move || run_checks(&queue))?;
         Ok(LoginThread { users, checks })
     }
 
@@ -69,6 +89,7 @@ impl UserDirectory for CoreDirectory {
     fn check_password(
         &self,
         conn: ConnId,
+        client_ip: Option<IpAddr>,
         user: &Arc<User>,
         password: &[u8],
     ) -> Option<PasswordVerdict> {
@@ -78,6 +99,7 @@ impl UserDirectory for CoreDirectory {
         let check = PasswordCheck {
             user: Arc::clone(user),
             password: password.to_vec(),
+            client_ip,
             queued_at: Instant::now(),
             conn,
             reply_to: self.mailbox.clone(),

@@ -2,17 +2,20 @@
 //!
 //! [`certificate`] says whom a certificate names, [`NodeTls`] turns a node's PEM files into settings
 //! of rustls, [`users_file`] reads and writes the users, and [`password`] hashes their passwords.
-//! `coronet certs` and `coronet user` use the same code as the node.
+//! `coronet certs` and `coronet user` use the same code as the node. [`FairQueue`] bounds the work
+//! that one client can order before its login.
 //!
 //! Everything here may block or take milliseconds, so it runs at the start or on helper threads
 //! (`daemon/security.rs`), which publish their results as [`Reloadable`] values. The runtime
 //! encrypts (`rt/tls`); the node enforces rights (`node/access`).
 
 pub mod certificate;
+mod fair_queue;
 mod node_tls;
 pub mod password;
 pub mod users_file;
 
+pub use fair_queue::FairQueue;
 pub use node_tls::{NodeTls, TlsFiles};
 
 use std::sync::{Arc, PoisonError, RwLock};

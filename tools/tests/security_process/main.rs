@@ -10,6 +10,7 @@ mod support;
 
 mod certificates;
 mod control_cores;
+mod floods;
 mod front_ends;
 mod peers;
 mod rights;

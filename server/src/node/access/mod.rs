@@ -24,7 +24,7 @@ pub use node_name::{Impersonation, NodeName};
 pub(crate) use sha256::compute_sha256;
 pub use user::{User, Users};
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::ConnId;
@@ -61,6 +61,7 @@ pub trait UserDirectory {
     fn check_password(
         &self,
         conn: ConnId,
+        client_ip: Option<IpAddr>,
         user: &Arc<User>,
         password: &[u8],
     ) -> Option<PasswordVerdict>;

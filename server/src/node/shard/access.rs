@@ -119,8 +119,11 @@ impl<E: NodeEnv> AccessControl<E> {
             failure: None,
             fails_at: self.env.now().after(FAILED_LOGIN_DELAY),
         }));
+        let ip = conn.session.as_ref().and_then(|session| Some(session.origin.address?.ip()));
         let verdict = match &user {
-            Some(user) => self.directory.check_password(reply.to.conn, user, credentials.password),
+            Some(user) => {
+                self.directory.check_password(reply.to.conn, ip, user, credentials.password)
+            }
             None => Some(PasswordVerdict::Wrong),
         };
         if let Some(verdict) = verdict {

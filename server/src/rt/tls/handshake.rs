@@ -1,7 +1,7 @@
 //! Accepts, dials and handshakes on the TLS thread.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use coronet_net::client::tls::parse_server_name;
 use rustls::Connection;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -22,7 +22,7 @@ use crate::rt::dial::DIAL_TIMEOUT;
 use crate::rt::listener::{configure_accepted, raise_backlog};
 use crate::rt::log_line;
 use crate::security::certificate::CertificateInfo;
-use crate::security::{NodeTls, Reloadable, unix_seconds};
+use crate::security::{FairQueue, NodeTls, Reloadable, unix_seconds};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_PEER_HANDSHAKES: usize = 256;
@@ -39,20 +39,36 @@ pub(super) struct Port {
 }
 
 impl Port {
-    fn has_room(&self, handshakes: usize) -> bool {
-        match self.kind.is_client() {
-            true => self.process.connections.load(Ordering::Relaxed) < self.connection_limit,
-            false => handshakes < MAX_PEER_HANDSHAKES,
-        }
+    fn has_room(&self) -> bool {
+        !self.kind.is_client()
+            || self.process.connections.load(Ordering::Relaxed) < self.connection_limit
+    }
+}
+
+/// Counts a handshake as a connection until it ends or is aborted.
+struct CountedHandshake(Arc<ProcessState>);
+
+impl CountedHandshake {
+    fn new(process: &Arc<ProcessState>) -> Self {
+        process.connections.fetch_add(1, Ordering::Relaxed);
+        CountedHandshake(Arc::clone(process))
     }
 
-    fn describe_limit(&self) -> String {
-        let limit = self.connection_limit;
-        match self.kind.is_client() {
-            true => format!("too many connections, the limit is {limit}; raise limits.connections"),
-            false => format!("{MAX_PEER_HANDSHAKES} handshakes are pending; firewall listen.peers"),
-        }
+    fn post_connection(self, core: CoreId, envelope: Envelope) {
+        self.0.connections.fetch_add(1, Ordering::Relaxed);
+        self.0.post(core, envelope);
     }
+}
+
+impl Drop for CountedHandshake {
+    fn drop(&mut self) {
+        self.0.connections.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+struct PendingPeer {
+    address: SocketAddr,
+    task: AbortHandle,
 }
 
 pub(super) struct Handshaker {
@@ -78,30 +94,44 @@ impl Handshaker {
             }
         };
         let mut handshakes = JoinSet::new();
+        let mut peers = FairQueue::new(MAX_PEER_HANDSHAKES);
         for &core in port.cores.iter().cycle() {
             let Ok((stream, address)) = TcpListener::accept(&listener).await else {
                 sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
             while handshakes.try_join_next().is_some() {}
-            if !port.has_room(handshakes.len()) {
-                self.log_failure(address, &io::Error::other(port.describe_limit()));
+            if !port.has_room() {
+                let limit = port.connection_limit;
+                let text =
+                    format!("too many connections, the limit is {limit}; raise limits.connections");
+                self.log_failure(address, &io::Error::other(text));
                 continue;
             }
-            port.process.connections.fetch_add(1, Ordering::Relaxed);
+            let counted = CountedHandshake::new(&port.process);
             let handshaker = Arc::clone(&self);
-            let process = Arc::clone(&port.process);
-            handshakes.spawn(async move {
+            let task = handshakes.spawn(async move {
                 match handshaker.accept_session(stream, port.kind).await {
-                    Ok(envelope) => process.post(core, envelope),
-                    Err(error) => {
-                        process.connections.fetch_sub(1, Ordering::Relaxed);
-                        handshaker.log_failure(address, &error);
-                    }
+                    Ok(envelope) => counted.post_connection(core, envelope),
+                    Err(error) => handshaker.log_failure(address, &error),
                 }
             });
+            if !port.kind.is_client() {
+                self.admit_peer(&mut peers, PendingPeer { address, task });
+            }
             // Started handshakes and other ports come before the rest of a storm on this one.
             tokio::task::yield_now().await;
+        }
+    }
+
+    /// Evicts instead of refusing, so that idle connections cannot keep other nodes out.
+    fn admit_peer(&self, pending: &mut FairQueue<IpAddr, PendingPeer>, peer: PendingPeer) {
+        pending.retain(|peer| !peer.task.is_finished());
+        if let Some(evicted) = pending.push(peer.address.ip(), peer) {
+            evicted.task.abort();
+            let text =
+                format!("{MAX_PEER_HANDSHAKES} handshakes are pending; firewall listen.peers");
+            self.log_failure(evicted.address, &io::Error::other(text));
         }
     }
 

@@ -7,7 +7,7 @@
 //! branch per receive and send.
 //!
 //! Limits: a handshake takes at most 10 s. Those of clients count toward the connection limit; the
-//! peer port has 256 of its own.
+//! peer port has 256 of its own, and makes room at the cost of the address that has the most.
 //!
 //! Invariant: a peer link reaches a core only if the other side has proven a node certificate of
 //! this cluster; if this node dialed, one for the dialed host. The core compares its name with the

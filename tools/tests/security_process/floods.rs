@@ -1,0 +1,41 @@
+//! Clients without a login cannot displace others, and leave a trace in the audit log.
+
+use std::net::TcpStream;
+
+use coronet_net::peer::HandshakeError;
+use coronet_ring::NodeId;
+use coronet_server::security::FairQueue;
+
+use super::cluster::wait_until;
+use super::peers::claim_node_id;
+use super::support::find_free_addresses;
+use super::{ADMIN, Site};
+
+#[test]
+fn idle_connections_do_not_close_the_peer_port() {
+    let site = Site::create();
+    let [peers] = find_free_addresses();
+    let settings = [
+        ("CORONET_LISTEN_PEERS", peers.as_str()),
+        ("CORONET_CLUSTER_INITIAL_NODES", &peers),
+        ("CORONET_LIMITS_CONNECTIONS", "30"),
+    ];
+    let _node = site.start_node(&site.addr, &settings);
+    let idle: Vec<_> = (0..300).map(|_| TcpStream::connect(&peers).unwrap()).collect();
+    let reply = claim_node_id(&site, &peers, "node-127.0.0.1.crt", NodeId(1));
+    assert_eq!(reply, Some(HandshakeError::NotCertified));
+    drop(idle);
+    wait_until("evicted handshakes no longer count as connections", || {
+        site.run_command(&format!("ping {ADMIN}")).status.success()
+    });
+}
+
+#[test]
+fn flooding_source_loses_its_own_items_and_waits_for_its_turn() {
+    let mut queue = FairQueue::new(4);
+    let sources = ["early", "flood", "flood", "flood", "flood", "late"];
+    let evicted = sources.iter().zip(0..).filter_map(|(source, item)| queue.push(source, item));
+    assert_eq!(evicted.collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(std::iter::from_fn(|| queue.pop()).collect::<Vec<_>>(), [0, 3, 5, 4]);
+    assert!(queue.is_empty());
+}
