@@ -39,3 +39,18 @@ fn flooding_source_loses_its_own_items_and_waits_for_its_turn() {
     assert_eq!(std::iter::from_fn(|| queue.pop()).collect::<Vec<_>>(), [0, 3, 5, 4]);
     assert!(queue.is_empty());
 }
+
+#[test]
+fn requests_without_a_login_are_audited_in_all_protocols() {
+    let site = Site::create();
+    let [http, resp] = find_free_addresses();
+    let settings = [("CORONET_LISTEN_HTTP", http.as_str()), ("CORONET_LISTEN_RESP", &resp)];
+    let node = site.start_node(&site.addr, &settings);
+    site.exchange_bytes(&http, None, "GET /livez HTTP/1.1\r\n\r\n");
+    assert!(site.exchange_bytes(&http, None, "GET /kv/a HTTP/1.1\r\n\r\n").contains("401"));
+    assert!(site.exchange_bytes(&resp, None, "\n".repeat(100)).contains("before AUTH"));
+    assert!(site.exchange_bytes(&site.addr, None, [0xff; 40]).contains("16384"));
+    let count_lines = || node.read_log().matches("requests without a login").count();
+    wait_until("each refused client has a line", || count_lines() >= 3);
+    assert_eq!(count_lines(), 3);
+}

@@ -1,6 +1,6 @@
 //! Logins and rights of this core's connections.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(250);
 pub(super) struct ClientSession {
     origin: ClientOrigin,
     user: Option<Arc<User>>,
+    /// Set until the client logs in, checks health, or has a refusal in the audit log.
+    is_unexplained: Cell<bool>,
 }
 
 impl ClientSession {
@@ -58,13 +60,21 @@ pub(super) struct AccessControl<E> {
     env: E,
     directory: Box<dyn UserDirectory>,
     users: RefCell<Arc<Users>>,
-    refusals: RefCell<RefusalLog>,
+    failed_logins: RefCell<RefusalLog>,
+    /// Separate from `failed_logins`, so that strangers cannot hide the refusals of a user.
+    denials: RefCell<RefusalLog>,
 }
 
 impl<E: NodeEnv> AccessControl<E> {
     pub(super) fn new(env: E, directory: Box<dyn UserDirectory>) -> Self {
         let users = RefCell::new(directory.current_users());
-        AccessControl { env, directory, users, refusals: RefCell::default() }
+        AccessControl {
+            env,
+            directory,
+            users,
+            failed_logins: RefCell::default(),
+            denials: RefCell::default(),
+        }
     }
 
     /// Logs a new connection in if its certificate names a user.
@@ -78,9 +88,21 @@ impl<E: NodeEnv> AccessControl<E> {
             front_end.require_login(user.is_some());
         }
         let unknown = origin.principal.clone().filter(|_| user.is_none());
-        conn.session = Some(Box::new(ClientSession { origin, user }));
+        let is_unexplained = Cell::new(user.is_none());
+        conn.session = Some(Box::new(ClientSession { origin, user, is_unexplained }));
         if let Some(Principal::User(name)) = unknown {
-            self.log_refusal(conn, "login-failed", &name, "the certificate names no such user");
+            self.log_failed_login(conn, &name, "the certificate names no such user");
+        }
+    }
+
+    /// Logs a client that has sent input but never logged in. Its refusals may have come from a
+    /// parser or a front end, which have no log.
+    pub(super) fn close_session(&self, conn: &Connection) {
+        let is_unexplained =
+            conn.session.as_ref().is_some_and(|session| session.is_unexplained.get());
+        if is_unexplained && conn.has_received_input() && conn.hand_over.is_none() {
+            let user = conn.pending_login.as_ref().map_or("", |login| &login.user_name);
+            self.log_failed_login(conn, user, "the client sent requests without a login");
         }
     }
 
@@ -104,7 +126,7 @@ impl<E: NodeEnv> AccessControl<E> {
             (None, true) => return conn.accept_hello(&welcome),
             (None, false) | (Some(_), true) => {
                 let text = "log in either with a password or with the certificate of a user";
-                self.log_refusal(conn, "login-failed", "", text);
+                self.log_failed_login(conn, "", text);
                 conn.is_closing = true;
                 let error = RequestError::new(ErrorCode::Unauthenticated, text);
                 return reply.write_error(&error, &mut conn.output);
@@ -152,6 +174,7 @@ impl<E: NodeEnv> AccessControl<E> {
         let error = match (verdict, user, &mut conn.session) {
             (PasswordVerdict::Correct, Some(user), Some(session)) => {
                 session.user = Some(user);
+                session.is_unexplained.set(false);
                 return conn.accept_hello(&login.welcome);
             }
             (PasswordVerdict::Busy, ..) => {
@@ -161,7 +184,7 @@ impl<E: NodeEnv> AccessControl<E> {
                 RequestError::new(ErrorCode::Unauthenticated, "wrong user or password")
             }
         };
-        self.log_refusal(conn, "login-failed", &login.user_name, &error.text);
+        self.log_failed_login(conn, &login.user_name, &error.text);
         login.failure = Some(error);
         conn.pending_login = Some(login);
     }
@@ -175,12 +198,17 @@ impl<E: NodeEnv> AccessControl<E> {
     ) -> Result<(), RequestError> {
         let Some(user) = conn.session.as_ref().and_then(|session| session.user.as_ref()) else {
             return match request {
-                Request::Report(ReportKind::Liveness | ReportKind::Readiness) => Ok(()),
+                Request::Report(ReportKind::Liveness | ReportKind::Readiness) => {
+                    mark_explained(conn);
+                    Ok(())
+                }
                 _ => Err(RequestError::new(ErrorCode::Unauthenticated, "log in first")),
             };
         };
         if let Err(right) = user.check_request(keyspace, request) {
-            self.log_refusal(conn, "denied", &user.name, &describe_request(keyspace, request));
+            if self.denials.borrow_mut().admit_line() {
+                self.log_event(conn, "denied", &user.name, &describe_request(keyspace, request));
+            }
             let text = format!(
                 "user {} lacks the right `{}` for this {}: add it with `coronet user grant`",
                 user.name,
@@ -197,8 +225,10 @@ impl<E: NodeEnv> AccessControl<E> {
 
     /// Applies changed users to the open connections.
     pub(super) fn tick(&self, connections: &Connections) {
-        if let Some(line) = self.refusals.borrow_mut().advance_time(self.unix_seconds()) {
-            self.env.log(&line);
+        for refusals in [&self.failed_logins, &self.denials] {
+            if let Some(line) = refusals.borrow_mut().advance_time(self.unix_seconds()) {
+                self.env.log(&line);
+            }
         }
         let current = self.directory.current_users();
         if !Arc::ptr_eq(&current, &self.users.borrow()) {
@@ -221,9 +251,10 @@ impl<E: NodeEnv> AccessControl<E> {
         }
     }
 
-    fn log_refusal(&self, conn: &Connection, event: &str, user: &str, detail: &str) {
-        if self.refusals.borrow_mut().admit_line() {
-            self.log_event(conn, event, user, detail);
+    fn log_failed_login(&self, conn: &Connection, user: &str, detail: &str) {
+        mark_explained(conn);
+        if self.failed_logins.borrow_mut().admit_line() {
+            self.log_event(conn, "login-failed", user, detail);
         }
     }
 
@@ -234,6 +265,12 @@ impl<E: NodeEnv> AccessControl<E> {
 
     fn unix_seconds(&self) -> u64 {
         self.env.wall_micros() / 1_000_000
+    }
+}
+
+fn mark_explained(conn: &Connection) {
+    if let Some(session) = &conn.session {
+        session.is_unexplained.set(false);
     }
 }
 

@@ -217,6 +217,10 @@ impl Connection {
         }
     }
 
+    pub(super) fn has_received_input(&self) -> bool {
+        self.arrived > self.opened
+    }
+
     pub(super) fn arrived(&self) -> Nanos {
         self.arrived
     }

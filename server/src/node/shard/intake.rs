@@ -359,6 +359,9 @@ impl<E: NodeEnv> ShardInner<E> {
 
     pub(super) fn disconnect(&self, id: ConnId) -> Option<Connection> {
         let conn = self.connections.remove(id)?;
+        if let Some(access) = self.access.get() {
+            access.close_session(&conn);
+        }
         if conn.in_flight() > 0 {
             self.multi_gets.drop_batches(id);
         }
