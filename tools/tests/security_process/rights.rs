@@ -1,9 +1,11 @@
 //! Logins and rights in the binary protocol.
 
+use std::collections::HashMap;
+
 use coronet_net::codec::{AdminRequest, ClusterRequest, KeyListBuf, Request};
 use coronet_net::{ErrorCode, RequestHeader};
 use coronet_ring::KeyspaceId;
-use coronet_server::node::access::{Grant, User};
+use coronet_server::node::access::{Grant, Scope, User};
 use coronet_server::security::users_file::parse_users;
 
 use super::cluster::wait_until;
@@ -94,7 +96,7 @@ fn request_outside_the_scope_of_a_grant_is_denied() {
     ] {
         let check = |grant: &str| {
             let user = User { grants: vec![grant.parse().unwrap()], ..User::default() };
-            user.check_request(KeyspaceId::of("carts"), &request)
+            user.check_request(Scope::Keyspace("carts"), &request)
         };
         assert!(check(enough).is_ok() && check(too_little).is_err(), "{request:?}");
     }
@@ -103,5 +105,26 @@ fn request_outside_the_scope_of_a_grant_is_denied() {
     }
     for text in ["[a]", "[a]\npassword = 'plain'", "['node:a']\ncertificate = true"] {
         assert!(parse_users(text).is_err(), "{text}");
+    }
+}
+
+/// Takes about 80,000 tries.
+fn find_names_with_one_id() -> (String, String) {
+    let mut seen = HashMap::new();
+    let mut names = (0..u32::MAX).map(|number| format!("tenant{number}"));
+    names
+        .find_map(|name| Some((seen.insert(KeyspaceId::of(&name).0, name.clone())?, name)))
+        .unwrap()
+}
+
+#[test]
+fn grant_does_not_cover_another_keyspace_with_the_same_id() {
+    let (granted, other) = find_names_with_one_id();
+    let site = Site::create();
+    site.expect_success(&format!("user grant shop all:{granted}"));
+    let _node = site.start_node(&site.addr, &[]);
+    site.expect_success(&format!("keyspace create {other} {ADMIN}"));
+    for line in [format!("get a --keyspace {granted}"), format!("keyspace set {other} --r 1")] {
+        site.expect_failure(&format!("{line} {SHOP}"), 7, "lacks the right");
     }
 }

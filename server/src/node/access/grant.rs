@@ -18,7 +18,7 @@ pub enum Right {
 impl Right {
     const ALL: [Right; 5] = [Right::Read, Right::Write, Right::List, Right::Monitor, Right::Admin];
 
-    fn can_apply_to(self, keyspace: Option<KeyspaceId>, prefix: &str) -> bool {
+    fn can_apply_to(self, keyspace: Option<&str>, prefix: &str) -> bool {
         match self {
             Right::Read | Right::Write | Right::List => true,
             Right::Admin => prefix.is_empty(),
@@ -52,11 +52,21 @@ pub enum GrantError {
     ScopeTooNarrow,
 }
 
+/// What a request acts on.
+#[derive(Debug, Clone, Copy)]
+pub enum Scope<'a> {
+    Node,
+    /// By name: ids have 32 bits, so a second name with the same id is easy to find.
+    Keyspace(&'a str),
+    /// This core does not serve the id; rights decide only which error the client gets.
+    UnknownKeyspace(KeyspaceId),
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     rights: Vec<Right>,
     /// `None`: all keyspaces, and the node itself.
-    keyspace: Option<KeyspaceId>,
+    keyspace: Option<String>,
     prefix: Vec<u8>,
     text: String,
 }
@@ -68,12 +78,14 @@ impl Grant {
         Grant { rights: vec![right], keyspace: None, prefix: Vec::new(), text }
     }
 
-    /// Whether the grant gives `right` on all keys that begin with `key`, or on the node if
-    /// `keyspace` is `None`.
-    pub(super) fn has_right(&self, right: Right, keyspace: Option<KeyspaceId>, key: &[u8]) -> bool {
-        self.rights.contains(&right)
-            && (self.keyspace.is_none() || self.keyspace == keyspace)
-            && key.starts_with(&self.prefix)
+    /// Whether the grant gives `right` on all keys of the scope that begin with `key`.
+    pub(super) fn has_right(&self, right: Right, scope: Scope<'_>, key: &[u8]) -> bool {
+        let is_in_scope = self.keyspace.as_deref().is_none_or(|granted| match scope {
+            Scope::Node => false,
+            Scope::Keyspace(name) => name == granted,
+            Scope::UnknownKeyspace(id) => id == KeyspaceId::of(granted),
+        });
+        self.rights.contains(&right) && is_in_scope && key.starts_with(&self.prefix)
     }
 }
 
@@ -86,7 +98,7 @@ impl FromStr for Grant {
         let keyspace = match keyspace {
             "" => return Err(GrantError::EmptyKeyspace),
             "*" => None,
-            name => Some(KeyspaceId::of(name)),
+            name => Some(name),
         };
         let mut rights = Vec::new();
         for name in names.split(',') {
@@ -99,6 +111,7 @@ impl FromStr for Grant {
                 None => return Err(GrantError::UnknownRight(name.to_owned())),
             }
         }
+        let keyspace = keyspace.map(str::to_owned);
         Ok(Grant { rights, keyspace, prefix: prefix.into(), text: text.to_owned() })
     }
 }

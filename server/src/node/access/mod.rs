@@ -19,7 +19,7 @@ mod user;
 
 pub use audit::RefusalLog;
 pub(crate) use audit::{describe_request, format_audit_line, is_audited};
-pub use grant::{Grant, GrantError, Right};
+pub use grant::{Grant, GrantError, Right, Scope};
 pub use node_name::{Impersonation, NodeName};
 pub(crate) use sha256::compute_sha256;
 pub use user::{User, Users};

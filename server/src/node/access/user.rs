@@ -5,9 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use coronet_net::codec::{AdminRequest, ClusterRequest, KeyspaceAction, Request};
 use coronet_net::report::ReportKind;
-use coronet_ring::KeyspaceId;
 
-use super::{Grant, NodeName, Right};
+use super::{Grant, NodeName, Right, Scope};
 
 /// Keyed by user name.
 pub type Users = BTreeMap<String, Arc<User>>;
@@ -30,10 +29,10 @@ impl User {
     }
 
     /// `keyspace` comes from the request's header. The error is the right that the user lacks.
-    pub fn check_request(&self, keyspace: KeyspaceId, request: &Request<'_>) -> Result<(), Right> {
-        let on_key = |right, key| self.require_right(right, Some(keyspace), key);
-        let on_keyspace = |name| self.require_right(Right::Admin, Some(KeyspaceId::of(name)), b"");
-        let on_node = |right| self.require_right(right, None, b"");
+    pub fn check_request(&self, keyspace: Scope<'_>, request: &Request<'_>) -> Result<(), Right> {
+        let on_key = |right, key| self.require_right(right, keyspace, key);
+        let on_keyspace = |name| self.require_right(Right::Admin, Scope::Keyspace(name), b"");
+        let on_node = |right| self.require_right(right, Scope::Node, b"");
         match request {
             Request::Get { key } => on_key(Right::Read, key),
             Request::Put(put) => on_key(Right::Write, put.key),
@@ -57,13 +56,8 @@ impl User {
         }
     }
 
-    fn require_right(
-        &self,
-        right: Right,
-        keyspace: Option<KeyspaceId>,
-        key: &[u8],
-    ) -> Result<(), Right> {
-        let is_granted = self.grants.iter().any(|grant| grant.has_right(right, keyspace, key));
+    fn require_right(&self, right: Right, scope: Scope<'_>, key: &[u8]) -> Result<(), Right> {
+        let is_granted = self.grants.iter().any(|grant| grant.has_right(right, scope, key));
         if is_granted { Ok(()) } else { Err(right) }
     }
 }

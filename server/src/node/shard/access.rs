@@ -12,9 +12,10 @@ use coronet_ring::KeyspaceId;
 
 use super::connection::Connection;
 use super::connections::Connections;
+use super::keyspaces::Keyspaces;
 use super::reply::RequestError;
 use crate::node::access::{
-    ClientOrigin, PasswordVerdict, Principal, RefusalLog, User, UserDirectory, Users,
+    ClientOrigin, PasswordVerdict, Principal, RefusalLog, Scope, User, UserDirectory, Users,
     describe_request, format_audit_line, is_audited,
 };
 use crate::node::{ConnId, NodeEnv, PendingReply};
@@ -193,6 +194,7 @@ impl<E: NodeEnv> AccessControl<E> {
     pub(super) fn authorize_request(
         &self,
         conn: &Connection,
+        keyspaces: &Keyspaces<E>,
         keyspace: KeyspaceId,
         request: &Request<'_>,
     ) -> Result<(), RequestError> {
@@ -205,7 +207,12 @@ impl<E: NodeEnv> AccessControl<E> {
                 _ => Err(RequestError::new(ErrorCode::Unauthenticated, "log in first")),
             };
         };
-        if let Err(right) = user.check_request(keyspace, request) {
+        let open = keyspaces.get(keyspace);
+        let scope = match &open {
+            Some(open) => Scope::Keyspace(&open.name),
+            None => Scope::UnknownKeyspace(keyspace),
+        };
+        if let Err(right) = user.check_request(scope, request) {
             if self.denials.borrow_mut().admit_line() {
                 self.log_event(conn, "denied", &user.name, &describe_request(keyspace, request));
             }

@@ -249,7 +249,8 @@ impl<E: NodeEnv> ShardInner<E> {
             Ok(body) => {
                 let header = &frame.header;
                 if let Some(access) = self.access.get()
-                    && let Err(error) = access.authorize_request(conn, header.keyspace, &body)
+                    && let Err(error) =
+                        access.authorize_request(conn, &self.keyspaces, header.keyspace, &body)
                 {
                     conn.is_closing |= conn.is_anonymous();
                     return reply.write_error(&error, &mut conn.output);

@@ -12,7 +12,7 @@ use coronet_lsm::{CompactionPolicy, Engine, Keyspace, KeyspaceOptions, Millis};
 use coronet_net::ErrorCode;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::resolve::Conflicts;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
+use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
 use coronet_ring::{Expiry, KeyspaceId};
 
 use super::reply::RequestError;
@@ -24,6 +24,7 @@ use crate::node::{ControlMessage, NodeEnv};
 /// A keyspace and the LSM tree with its objects.
 pub(super) struct OpenKeyspace<E: NodeEnv> {
     pub id: KeyspaceId,
+    pub name: String,
     pub tree: Keyspace<E>,
     /// Number of replicas.
     pub n: u8,
@@ -65,7 +66,8 @@ impl<E: NodeEnv> Keyspaces<E> {
         let tree = engine.keyspace(to_engine_id(id))?;
         let conflicts = Conflicts::default();
         let settings = EngineSettings::default();
-        let default = OpenKeyspace { id, tree, n, quorums: None, conflicts, settings };
+        let name = DEFAULT_NAME.to_owned();
+        let default = OpenKeyspace { id, name, tree, n, quorums: None, conflicts, settings };
         Ok(Keyspaces {
             engine,
             default: RefCell::new(Rc::new(default)),
@@ -88,6 +90,7 @@ impl<E: NodeEnv> Keyspaces<E> {
         let mut default = self.default.borrow_mut();
         *default = Rc::new(OpenKeyspace {
             id: default.id,
+            name: default.name.clone(),
             tree: default.tree.clone(),
             n: definition.n,
             quorums: Some((definition.r, definition.w)),
@@ -180,6 +183,7 @@ impl<E: NodeEnv> Keyspaces<E> {
         }
         let keyspace = Rc::new(OpenKeyspace {
             id: definition.id(),
+            name: definition.name.clone(),
             tree,
             n: definition.n,
             quorums: Some((definition.r, definition.w)),
