@@ -1,11 +1,12 @@
 //! RESP2, the protocol of Redis: GET, SET and DEL, replies in request order.
 
 use std::borrow::Cow;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Read, Write};
 use std::time::Duration;
 
 use super::driver::{BenchError, Driver, Outcome, ParsedReply, WireRequest, dial};
 use super::stream::Stream;
+use crate::login::Login;
 
 #[derive(Clone)]
 pub struct RespDriver {
@@ -73,6 +74,18 @@ fn parse_bulk_length(digits: &[u8]) -> Result<Option<usize>, BenchError> {
     }
 }
 
+/// Sends a command whose reply is one line.
+fn exchange_line(stream: &mut Stream, command: &[u8]) -> Result<String, BenchError> {
+    stream.write_all(command).map_err(|e| BenchError::io("sending AUTH or PING", e))?;
+    let mut line = Vec::new();
+    let result = BufReader::new(stream.take(MAX_LINE_BYTES as u64)).read_until(b'\n', &mut line);
+    if line.is_empty() {
+        let error = result.err().unwrap_or_else(|| std::io::ErrorKind::UnexpectedEof.into());
+        return Err(BenchError::io("waiting for the reply to AUTH or PING", error));
+    }
+    Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
+}
+
 impl Driver for RespDriver {
     fn nodes(&self) -> Vec<String> {
         vec![self.addr.clone()]
@@ -80,17 +93,24 @@ impl Driver for RespDriver {
 
     fn connect(&self, _: usize, _: usize, timeout: Duration) -> Result<Stream, BenchError> {
         let mut stream = dial(&self.addr, timeout)?;
+        if let Some(credentials) = &Login::current().credentials {
+            let mut command = b"*3\r\n$4\r\nAUTH\r\n".to_vec();
+            write_bulk(&mut command, credentials.user.as_bytes());
+            write_bulk(&mut command, &credentials.password);
+            let reply = exchange_line(&mut stream, &command)?;
+            if reply != "+OK" {
+                return Err(BenchError::Refused(format!(
+                    "{} replies to AUTH with {reply:?}: check --user and its password",
+                    self.addr
+                )));
+            }
+        }
         // Detects a server that speaks another protocol before the run starts.
-        stream.write_all(b"PING\r\n").map_err(|e| BenchError::io("sending PING", e))?;
-        let mut reply = [0u8; 7];
-        std::io::Read::read_exact(&mut stream, &mut reply)
-            .map_err(|e| BenchError::io("waiting for the reply to PING", e))?;
-        if &reply != b"+PONG\r\n" {
+        let reply = exchange_line(&mut stream, b"PING\r\n")?;
+        if reply != "+PONG" {
             return Err(BenchError::Refused(format!(
-                "{} is not a RESP server without a password; it replies to PING with \
-                 {:?}: check --resp",
-                self.addr,
-                String::from_utf8_lossy(&reply)
+                "{} replies to PING with {reply:?}: check --resp, or log in with --user",
+                self.addr
             )));
         }
         Ok(stream)

@@ -3,8 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::Site;
 use super::support::find_free_addresses;
+use super::{SHOP, Site};
 
 #[test]
 fn each_http_request_needs_its_own_credentials() {
@@ -77,4 +77,17 @@ fn redis_command_without_a_login_is_rejected() {
     assert_eq!(fetch_first_words(Some("user-admin.crt"), "DBSIZE;QUIT;"), ":1 +OK");
     assert_eq!(fetch_first_words(None, &"PING;".repeat(100)), "-NOAUTH ".repeat(16) + "-ERR");
     assert_eq!(fetch_first_words(None, &format!("*1;$99999;{}", "a".repeat(16 << 10))), "-ERR");
+}
+
+#[test]
+fn benchmark_logs_in_over_resp() {
+    let site = Site::create();
+    let [resp] = find_free_addresses();
+    let _node = site.start_node(&site.addr, &[("CORONET_LISTEN_RESP", &resp)]);
+    let bench =
+        format!("bench --resp {resp} --keys 8 --connections 2 --requests 50 --load --check");
+    site.expect_success(&format!("{bench} --prefix shop/ {SHOP}"));
+    std::fs::write(site.path("password"), "wrong").unwrap();
+    let output = site.run_command(&format!("{bench} {SHOP}"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("WRONGPASS"), "{output:?}");
 }
