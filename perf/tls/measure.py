@@ -5,24 +5,25 @@ import itertools
 import json
 import multiprocessing
 import os
+import signal
 import socket
 import ssl
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from pathlib import Path
 
 BIN = Path(os.environ.get("BIN", "target/dist")).resolve()
 ROUNDS = int(os.environ.get("ROUNDS", 3))
-SECONDS = os.environ.get("SECONDS_EACH", "2")
+SECONDS = os.environ.get("SECONDS_EACH", "1")
 CLIENTS = int(os.environ.get("CLIENTS", 10000))
-RATE = int(os.environ.get("RATE", 2000))
+RATE = int(os.environ.get("RATE", 1000))
 PORT = int(os.environ.get("PORT", 24720))
 SERVER_CPU = os.environ.get("SERVER_CPU", "0")
 LOAD_CPU = os.environ.get("LOAD_CPU", "1")
-# Handshakes in flight. Python could not finish all of a storm within the node's timeout.
-WAVE = int(os.environ.get("WAVE", 1000))
+PARALLEL = int(os.environ.get("PARALLEL", 32))
 PROCESSES = multiprocessing.get_context("fork")
 SECURE_SETTINGS = {
     "CORONET_TLS_CERT": "node-127.0.0.1.crt",
@@ -68,23 +69,30 @@ def read_cpu_micros(pid, thread_prefix):
     return sum(int((t / "schedstat").read_text().split()[0]) for t in named) / 1000
 
 
-def connect_wave(count, password):
-    """Connects and logs in over RESP; all clients take each step before any takes the next."""
-    clients = [socket.create_connection(("127.0.0.1", PORT + 3)) for _ in range(count)]
+def connect_resp(password):
+    client = socket.create_connection(("127.0.0.1", PORT + 3), timeout=30)
+    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if password:
-        context = ssl.create_default_context(cafile="ca.crt")
-        options = {"server_hostname": "127.0.0.1", "do_handshake_on_connect": False}
-        clients = [context.wrap_socket(client, **options) for client in clients]
-        for client in clients:
-            client.setblocking(False)
-            with contextlib.suppress(ssl.SSLWantReadError):
-                client.do_handshake()
-    for client in clients:
-        client.settimeout(30)
-        client.sendall(f"AUTH bench {password}\r\n".encode() if password else b"PING\r\n")
-    for client in clients:
-        assert client.recv(100).startswith(b"+")
-    return clients
+        client = ssl.create_default_context(cafile="ca.crt").wrap_socket(client, server_hostname="127.0.0.1")
+        client.sendall(f"AUTH bench {password}\r\n".encode())
+        assert client.recv(100) == b"+OK\r\n"
+    return client
+
+
+@contextlib.contextmanager
+def connect_storm(node, env):
+    """Enters once all clients are connected. Python's own handshakes would be ten times too slow."""
+    last_descriptor = Path(f"/proc/{node.pid}/fd/{CLIENTS}")
+    options = f"--connections {CLIENTS} --processes {PARALLEL} --depth 1 --keys 10000 --read-percent 100"
+    with start_coronet(f"bench --json --quiet {options} --rate {PARALLEL} --seconds 300", env) as storm:
+        try:
+            while not last_descriptor.exists():
+                assert storm.poll() is None, "the storm has failed"
+                time.sleep(0.02)
+            yield
+        finally:
+            storm.send_signal(signal.SIGINT)
+            storm.communicate()
 
 
 def send_probes(password, is_running, results):
@@ -94,7 +102,7 @@ def send_probes(password, is_running, results):
         os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
     except PermissionError:
         print("no real-time priority: with two CPUs, the latencies include waits for the storm's CPU")
-    clients = itertools.cycle(connect_wave(16, password))
+    clients = itertools.cycle([connect_resp(password) for _ in range(16)])
     latencies = []
     is_running.set()
     due = time.monotonic()
@@ -133,25 +141,25 @@ def occupy_cpu():
         pass
 
 
-def measure_storm(node, password):
+def measure_storm(node, env, password):
     figures = {}
-    with connect_wave(1, password)[0] as client:
+    with connect_resp(password) as client:
         client.sendall(b"SET probe " + b"x" * 1024 + b"\r\n")
         assert client.recv(100) == b"+OK\r\n"
     with record_latency(figures, "before the storm", password):
         occupy_cpu()
-    cpu_before = read_cpu_micros(node.pid, "tls")
-    with record_latency(figures, "during the storm", password):
-        started = time.monotonic()
-        waves = [connect_wave(min(WAVE, CLIENTS - at), password) for at in range(0, CLIENTS, WAVE)]
-        seconds = time.monotonic() - started
-    with record_latency(figures, "with the new clients idle", password):
-        occupy_cpu()
+    with contextlib.ExitStack() as connections:
+        with record_latency(figures, "during the storm", password):
+            cpu_before = {thread: read_cpu_micros(node.pid, thread) for thread in ("tls", "core")}
+            started = time.monotonic()
+            connections.enter_context(connect_storm(node, env))
+            figures[f"time to connect {CLIENTS} clients, s"] = time.monotonic() - started
+            for thread, before in cpu_before.items():
+                micros = read_cpu_micros(node.pid, thread) - before
+                figures[f"CPU of thread `{thread}` in the storm, us per client"] = micros / CLIENTS
+        with record_latency(figures, "with the new clients idle", password):
+            occupy_cpu()
     figures["p99 during / before"] = figures["p99 during the storm, us"] / figures["p99 before the storm, us"]
-    figures[f"time to connect {CLIENTS} clients, s"] = seconds
-    figures["CPU of the TLS thread per handshake, us"] = (read_cpu_micros(node.pid, "tls") - cpu_before) / CLIENTS
-    for client in sum(waves, []):
-        client.close()
     return figures
 
 
@@ -163,14 +171,11 @@ def measure_node(password, has_spare_cpu=True):
             options = f"--load --depth {depth} --seconds {SECONDS} --server-pid {node.pid}"
             cpu = read_report(start_bench(options, env))["server"]["micros_per_request"]
             figures[f"CPU per GET of 1 KiB at depth {depth}, us"] = cpu
-        cpu_before = read_cpu_micros(node.pid, "core")
-        for client in connect_wave(WAVE, password):
-            client.close()
-        figures["CPU of the data core per connection, us"] = (read_cpu_micros(node.pid, "core") - cpu_before) / WAVE
         all_cpus = os.sched_getaffinity(0)
         os.sched_setaffinity(0, all_cpus - {int(SERVER_CPU), int(LOAD_CPU)} or {int(LOAD_CPU)})
-        figures.update(measure_storm(node, password))
+        figures.update(measure_storm(node, env, password))
         os.sched_setaffinity(0, all_cpus)
+    print({name: round(value, 2) for name, value in figures.items()}, file=sys.stderr)
     return figures
 
 
