@@ -56,7 +56,17 @@ pub fn is_audited(request: &Request<'_>) -> bool {
         Request::Cluster(request) => *request != ClusterRequest::View,
         Request::Keyspace(request) => request.action != KeyspaceAction::List,
         Request::Trace(request) => request.action == TraceAction::Start,
-        _ => false,
+        Request::Get { .. }
+        | Request::Put(_)
+        | Request::Delete(_)
+        | Request::MultiGet(_)
+        | Request::List(_)
+        | Request::Hello(_)
+        | Request::Ping(_)
+        | Request::Route { .. }
+        | Request::Topology
+        | Request::Stats
+        | Request::Report(_) => false,
     }
 }
 
