@@ -54,6 +54,8 @@ pub(super) struct Sockets {
     spare: Vec<Vec<u8>>,
     /// Connections without operations in flight that move to another core at the end of this turn.
     moving: Vec<ConnId>,
+    /// The connections that have a deadline, so that a tick need not visit all.
+    closing: Vec<ConnId>,
     listeners: Vec<Listener>,
     /// The tasks that accept on the TLS thread.
     tls_listeners: Vec<AbortHandle>,
@@ -74,6 +76,7 @@ impl Sockets {
             buffers: ReceiveBuffers::register(ring)?,
             spare: Vec::new(),
             moving: Vec::new(),
+            closing: Vec::new(),
             listeners: Vec::new(),
             tls_listeners: Vec::new(),
             stats: NetStats::default(),
@@ -303,6 +306,7 @@ impl Sockets {
         if connection.stage == Stage::Open {
             if state.close_after {
                 connection.stage = Stage::Closing(Instant::now() + FINAL_SEND_TIMEOUT);
+                self.closing.push(id);
             } else if let Some(to) = state.hand_over {
                 connection.stage = Stage::Moving(to);
             }
@@ -420,8 +424,13 @@ impl Sockets {
             handler.tick();
         }
         let now = Instant::now();
-        let overdue = self.collect_ids(|connection| connection.is_overdue(now));
-        overdue.into_iter().for_each(|id| self.abort_connection(core, id));
+        for id in std::mem::take(&mut self.closing) {
+            match find_connection(&mut self.connections, id) {
+                Some(connection) if connection.is_overdue(now) => self.abort_connection(core, id),
+                Some(_) => self.closing.push(id),
+                None => {}
+            }
+        }
     }
 
     /// Advances the shutdown; called every turn once the process is stopping.
@@ -440,9 +449,7 @@ impl Sockets {
                     || self.connections.iter().flatten().any(Connection::has_output);
                 if !busy || Instant::now() >= until {
                     self.phase = Phase::Closing;
-                    self.collect_ids(|_| true)
-                        .into_iter()
-                        .for_each(|id| self.abort_connection(core, id));
+                    self.collect_ids().into_iter().for_each(|id| self.abort_connection(core, id));
                 }
             }
             Phase::Closing => {
@@ -459,8 +466,8 @@ impl Sockets {
         }
     }
 
-    fn collect_ids(&self, pick: impl Fn(&Connection) -> bool) -> Vec<ConnId> {
-        self.connections.iter().flatten().filter(|c| pick(c)).map(|c| c.id).collect()
+    fn collect_ids(&self) -> Vec<ConnId> {
+        self.connections.iter().flatten().map(|c| c.id).collect()
     }
 }
 

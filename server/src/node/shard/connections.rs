@@ -8,10 +8,16 @@ use super::{Map, new_map};
 use crate::node::ConnId;
 use crate::node::message::ReplyAddress;
 
+/// A sweep visits at least 128 connections, and all in about 40 sweeps, which take 2 s.
+const MIN_SWEEP_CONNECTIONS: usize = 128;
+const MAX_SWEEPS_PER_PASS: usize = 40;
+
 pub(super) struct Connections {
     open: RefCell<Map<ConnId, Connection>>,
     /// Connections with output or a new state, each once.
     dirty: RefCell<VecDeque<ConnId>>,
+    /// The longest unvisited first. A closed connection stays until its turn.
+    sweep_order: RefCell<VecDeque<ConnId>>,
     /// Requests in flight on all connections.
     in_flight: Cell<usize>,
 }
@@ -21,6 +27,7 @@ impl Connections {
         Connections {
             open: RefCell::new(new_map()),
             dirty: RefCell::default(),
+            sweep_order: RefCell::default(),
             in_flight: Cell::new(0),
         }
     }
@@ -35,6 +42,7 @@ impl Connections {
 
     pub(super) fn insert(&self, id: ConnId, conn: Connection) {
         self.open.borrow_mut().insert(id, conn);
+        self.sweep_order.borrow_mut().push_back(id);
     }
 
     /// Removes a connection; replies to its requests in flight are dropped.
@@ -51,6 +59,20 @@ impl Connections {
 
     pub(super) fn for_each(&self, mut visit: impl FnMut(ConnId, &mut Connection)) {
         self.open.borrow_mut().iter_mut().for_each(|(id, conn)| visit(*id, conn));
+    }
+
+    /// Visits the next share of the connections: a visit of thousands would delay requests.
+    pub(super) fn sweep_share(&self, mut visit: impl FnMut(ConnId, &mut Connection)) {
+        let mut order = self.sweep_order.borrow_mut();
+        let share = order.len().div_ceil(MAX_SWEEPS_PER_PASS).max(MIN_SWEEP_CONNECTIONS);
+        for _ in 0..share.min(order.len()) {
+            if let Some(id) = order.pop_front()
+                && let Some(mut conn) = self.get(id)
+            {
+                visit(id, &mut conn);
+                order.push_back(id);
+            }
+        }
     }
 
     pub(super) fn start_request(&self, conn: &mut Connection, cost: usize) {
@@ -90,5 +112,25 @@ impl Connections {
                 return Some(id);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coronet_lsm::env::Nanos;
+
+    use super::*;
+
+    #[test]
+    fn sweeps_of_one_pass_visit_each_open_connection_once() {
+        let connections = Connections::new();
+        (0..10_000).for_each(|id| connections.insert(ConnId(id), Connection::new(Nanos(0))));
+        connections.remove(ConnId(0));
+        let mut visited = Vec::new();
+        for _ in 0..MAX_SWEEPS_PER_PASS {
+            connections.sweep_share(|id, _| visited.push(id.0));
+        }
+        assert!(visited.into_iter().eq(1..10_000));
+        assert_eq!(connections.sweep_order.borrow().len(), connections.len());
     }
 }

@@ -410,7 +410,7 @@ impl<E: NodeEnv> ShardInner<E> {
         if let Some(access) = self.access.get() {
             access.tick(&self.connections);
         }
-        self.connections.for_each(|id, conn| {
+        self.connections.sweep_share(|id, conn| {
             if reject_failed_login(conn, now) {
                 return self.connections.mark_dirty(conn, id);
             }
