@@ -14,6 +14,7 @@ use crate::config::Config;
 use crate::data_dir::{Identity, identity};
 use crate::node::Shard;
 use crate::node::access::NodeName;
+use crate::rt::executor::available_cpus;
 use crate::rt::{RtEnv, RtError, TlsThread, log_line, spawn_helper};
 use crate::security::certificate::describe_expiry;
 use crate::security::users_file::read_users;
@@ -89,6 +90,12 @@ fn start_tls(files: TlsFiles, config: Config, cpus: &[usize]) -> Result<TlsThrea
     let settings = Reloadable::new(load_tls(&files, &config)?);
     let thread = TlsThread::start(Arc::clone(&settings), cpus).map_err(RtError::from)?;
     log_certificate(&settings.current());
+    if available_cpus().iter().all(|cpu| cpus.contains(cpu)) {
+        log_line(
+            "coronetd: no CPU is free for TLS handshakes; requests wait while many clients \
+             connect; to avoid that, leave one CPU out of cores.data",
+        );
+    }
     let mut next_warning = 0;
     poll_forever("reload-tls", cpus, move || {
         if let Some(loaded) = watch.load_changed(|| load_tls(&files, &config)) {
