@@ -20,7 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "| nodes | partitions per node | first in list | moved by a join | 1/(S+1) | hash mod N |"
     );
     println!("|---|---|---|---|---|---|");
-    for count in [3, 6, 9, 12, 30, 60, 99, 150, 300] {
+    for count in [3, 6, 9, 12, 30, 60, 100, 150, 300] {
         let before = PlacementTable::create(Epoch(1), PARTITIONS, 3, build_nodes(count))?;
         let after = before.rebalance(Epoch(2), build_nodes(count + 1))?;
         let mut moved = 0;

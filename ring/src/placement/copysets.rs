@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::table::{EMPTY, PlacementTable};
+use crate::ids::{NodeId, PartitionId};
 
 /// A copyset is the set of the replicas of some partition: its failure loses data.
 #[derive(Debug, Clone, PartialEq)]
@@ -19,6 +20,16 @@ pub struct Copysets {
 }
 
 impl PlacementTable {
+    /// The other nodes with which `node` shares a partition of a keyspace with `n` replicas.
+    pub fn find_peers(&self, node: NodeId, n: u8) -> BTreeSet<NodeId> {
+        (0..self.partitions())
+            .map(|partition| self.preference_list(PartitionId(partition as u16), n)) // at most 2^15
+            .filter(|list| list.contains(&node))
+            .flatten()
+            .filter(|peer| *peer != node)
+            .collect()
+    }
+
     pub fn analyze_copysets(&self) -> Copysets {
         let to_set = |list: &[u16]| -> BTreeSet<usize> {
             list.iter().filter(|slot| **slot != EMPTY).map(|slot| usize::from(*slot)).collect()

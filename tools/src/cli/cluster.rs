@@ -210,9 +210,10 @@ pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliErr
             "the cluster is not bootstrapped yet: start all of its initial nodes",
         ));
     };
-    let balance = table.measure_balance();
     let configured = fetch_configured_replicas(client, &topology).await;
-    let plan = RingPlan::from_args(&topology, table, args)?;
+    let n = configured.max(topology.replicas);
+    let balance = table.limited_to(n).measure_balance();
+    let plan = RingPlan::from_args(&topology, table, n, args)?;
     let key = args.key.as_ref().map(|key| parse_key(key, args.escaped)).transpose()?;
     let key = key.map(|key| locate_key(&topology, &key));
     if args.json {

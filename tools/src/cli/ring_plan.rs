@@ -37,6 +37,7 @@ impl RingPlan {
     pub(super) fn from_args(
         topology: &Topology,
         table: &PlacementTable,
+        n: u8,
         args: &RingArgs,
     ) -> Result<Option<RingPlan>, CliError> {
         if args.join.is_empty() && args.leave.is_empty() {
@@ -63,12 +64,16 @@ impl RingPlan {
             weight: 1,
         }));
         let next = table.rebalance(Epoch(table.epoch().0 + 1), nodes);
-        let next = next.map_err(|error| usage(error.to_string()))?;
+        let next = next.map_err(|error| usage(error.to_string()))?.limited_to(n);
         let name = |id: NodeId| match new_nodes.iter().position(|(new_node, _)| *new_node == id) {
             Some(at) => format!("new node {} on {}", at + 1, new_nodes[at].1),
             None => topology.node(id).map_or_else(|| id.to_string(), |node| node.address.clone()),
         };
-        Ok(Some(RingPlan::new(table.count_moves_to(&next), &next.measure_balance(), name)))
+        Ok(Some(RingPlan::new(
+            table.limited_to(n).count_moves_to(&next),
+            &next.measure_balance(),
+            name,
+        )))
     }
 
     pub(super) fn new(moves: Moves, after: &Balance, name: impl Fn(NodeId) -> String) -> RingPlan {
@@ -129,6 +134,7 @@ mod tests {
         RingPlan::from_args(
             &topology,
             &table,
+            topology.replicas,
             &RingArgs { escaped: false, key: None, json: false, join, leave },
         )
     }

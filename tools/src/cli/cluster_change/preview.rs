@@ -72,7 +72,7 @@ impl Preview {
         };
         let mut text = format!(
             "{}data: {data}\nracks: {racks}\ncopysets: {}; losing {} random nodes at once loses data with \
-             a probability of {:.1} %; a node shares data with up to {} others\n",
+             a probability of {:.2} %; a node shares data with up to {} others\n",
             self.moves.format_text(verb),
             self.copysets,
             self.copyset_size,
