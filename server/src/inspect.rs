@@ -192,7 +192,7 @@ mod tests {
     fn encode_view() -> Vec<u8> {
         let me = Member {
             id: NodeId(7),
-            version: MemberVersion { generation: 100, revision: 1, heartbeat: 0 },
+            version: MemberVersion { generation: 100, revision: 1 },
             incarnation: Incarnation(9),
             status: MemberStatus::Up,
             client_address: "127.0.0.1:4720".to_owned(),

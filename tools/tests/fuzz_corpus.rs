@@ -99,7 +99,7 @@ fn build_keyspace_definition(name: &str) -> KeyspaceDefinition {
 fn encode_cluster_view() -> Vec<u8> {
     let member = Member {
         id: NodeId(1),
-        version: MemberVersion { generation: 1, revision: 1, heartbeat: 1 },
+        version: MemberVersion { generation: 1, revision: 1 },
         incarnation: Incarnation(2),
         status: MemberStatus::Up,
         client_address: "127.0.0.1:1".to_owned(),

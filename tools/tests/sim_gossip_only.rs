@@ -1,9 +1,11 @@
 //! Gossip, failure detectors and placement of simulated nodes without data agree again after
-//! faults.
+//! faults. Whole nodes without clients send little and stop using failed nodes.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use coronet_sim::for_each_seed;
+use coronet_tools::sim::cluster::idle::IdleCluster;
 use coronet_tools::sim::gossip_only::{Options, run};
 
 #[test]
@@ -41,4 +43,34 @@ fn same_seed_replays_same_run() {
     let options = Options { nodes: 20, seconds: 5 };
     assert_eq!(run(7, &options), run(7, &options));
     assert_ne!(run(7, &options).hash, run(8, &options).hash);
+}
+
+/// Returns the bytes per node and second during a round of anti-entropy and 3 cycles of collection.
+fn check_idle_cluster(nodes: usize) -> f64 {
+    let mut cluster = IdleCluster::start(nodes);
+    let bytes = cluster.run_for(Duration::from_secs(60));
+    println!("{nodes} nodes: {bytes:.0} bytes per node and second");
+    assert_eq!(cluster.find_min_counter("cluster.collection_cycle"), Some(3));
+    assert_eq!(cluster.count_nodes_using(0), nodes);
+    cluster.isolate_host(0);
+    cluster.run_for(Duration::from_millis(3_500));
+    assert_eq!(cluster.count_nodes_using(0), 1);
+    bytes
+}
+
+#[test]
+fn idle_nodes_send_no_more_in_a_larger_cluster_and_detect_a_cut() {
+    let of_ten = check_idle_cluster(10);
+    assert!(of_ten < 2_000.0);
+    assert!(check_idle_cluster(30) <= of_ten);
+}
+
+#[test]
+fn node_is_not_used_while_a_data_core_is_stuck() {
+    let mut cluster = IdleCluster::start(7);
+    let host = cluster.stall_data_core(Duration::from_secs(10)).unwrap();
+    cluster.run_for(Duration::from_secs(7));
+    assert_eq!(cluster.count_nodes_using(host), 1);
+    cluster.run_for(Duration::from_millis(3_500));
+    assert_eq!(cluster.count_nodes_using(host), 7);
 }

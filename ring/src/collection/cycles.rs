@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use coronet_probe::{Bug, seeded};
 
 use crate::bytes::Reader;
+use crate::gossip::state::Gossip;
 use crate::{Hlc, NodeId};
 
 /// Cycles from recording garbage until the other replicas fetch it.
@@ -45,7 +46,7 @@ impl Horizon {
     }
 }
 
-/// What a node reports to all others.
+/// What a node reports to [others](Cycles::find_recipients).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
     pub horizon: Horizon,
@@ -112,6 +113,23 @@ impl Cycles {
 
     pub fn cycle(&self) -> Cycle {
         self.own.horizon.cycle
+    }
+
+    /// The nodes that need this one's progress: those that fetch its garbage, and the first node of
+    /// the placement table. The first node ends the cycle and reports that, with all disturbances,
+    /// to every member.
+    pub fn find_recipients(&self, gossip: &Gossip) -> BTreeSet<NodeId> {
+        if let Some(table) = gossip.table()
+            && let Some(first) = table.nodes().first().filter(|first| first.id != self.me)
+        {
+            let n = gossip.keyspaces().map(|keyspace| keyspace.n).max();
+            let mut recipients = table.find_peers(self.me, n.unwrap_or(table.max_replicas()));
+            recipients.insert(first.id);
+            // Cycles do not wait for a member without data that is cut off from the first node.
+            recipients.extend(gossip.other_nodes().filter(|node| table.node(*node).is_none()));
+            return recipients;
+        }
+        gossip.other_nodes().collect()
     }
 
     pub fn on_progress(&mut self, from: NodeId, progress: Progress) {

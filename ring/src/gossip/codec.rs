@@ -3,18 +3,18 @@
 //! | bytes | field |
 //! |---|---|
 //! | 1 | version, 1 |
-//! | 1 | kind: 1 digest, 2 delta |
+//! | 1 | kind: 1 digest, 2 delta, 3 summary, 4 heartbeat, 5 probe |
 //! | 16, 8 | cluster id, hash of the bootstrap settings |
 //! | 16 | sender |
-//! | | digest, or delta |
+//! | | by kind: digest, delta, XXH3-64 of the digest 8, nothing, suspects (id 16) |
 //!
 //! The parts, with sizes in bytes. Text has a length (2) and UTF-8, a list its length (2) and
 //! items.
 //!
-//! * Version: generation 8, revision 8, heartbeat 8.
-//! * Digest: complete 1, topology version 8, topology hash 8, members (id 16, version), keyspaces
+//! * Version: generation 8, revision 8.
+//! * Digest: topology version 8, topology hash 8, members (id 16, version), keyspaces
 //!   (id 4, version 8, author 16).
-//! * Delta: members, heartbeats (id 16, version), keyspaces, topology (length 4, bytes; length 0
+//! * Delta: members, keyspaces, topology (length 4, bytes; length 0
 //!   for none), 1 and a digest, or 0.
 //! * Member: id 16, version, incarnation 8, status 1, client address, peer address, rack, weight 4,
 //!   cores 2, topology version 8, cleaned stage 8.
@@ -28,7 +28,7 @@ use super::keyspace::{
 };
 use super::member::{MAX_ADDRESS_BYTES, Member, MemberStatus, MemberVersion};
 use super::message::{
-    Body, ClusterFingerprint, Delta, Digest, MAX_DIGEST_MEMBERS, MAX_KEYSPACES, Message,
+    Body, ClusterFingerprint, Delta, Digest, MAX_KEYSPACES, MAX_REPORTED_SUSPECTS, Message,
 };
 use crate::bytes::Reader;
 use crate::causality::resolve::Conflicts;
@@ -63,6 +63,9 @@ impl Message {
         let kind = match self.body {
             Body::Digest(_) => 1,
             Body::Delta(_) => 2,
+            Body::Summary(_) => 3,
+            Body::Heartbeat => 4,
+            Body::Probe { .. } => 5,
         };
         into.extend_from_slice(&[VERSION, kind]);
         into.extend_from_slice(&self.cluster.cluster_id.to_le_bytes());
@@ -71,6 +74,11 @@ impl Message {
         match &self.body {
             Body::Digest(digest) => write_digest(digest, into),
             Body::Delta(delta) => write_delta(delta, into),
+            Body::Summary(hash) => into.extend_from_slice(&hash.to_le_bytes()),
+            Body::Heartbeat => {}
+            Body::Probe { suspects } => {
+                write_list(suspects, into, |id, into| into.extend_from_slice(&id.0.to_le_bytes()));
+            }
         }
     }
 
@@ -85,6 +93,13 @@ impl Message {
         let body = match (version, kind) {
             (VERSION, 1) => Body::Digest(read_digest(&mut reader)?),
             (VERSION, 2) => Body::Delta(read_delta(&mut reader)?),
+            (VERSION, 3) => Body::Summary(reader.u64()?),
+            (VERSION, 4) => Body::Heartbeat,
+            (VERSION, 5) => Body::Probe {
+                suspects: read_list(&mut reader, MAX_REPORTED_SUSPECTS, |reader| {
+                    reader.u128().map(NodeId)
+                })?,
+            },
             _ => return None,
         };
         reader.is_empty().then_some(Message { cluster, from, body })
@@ -126,21 +141,18 @@ fn read_list<T>(
 
 fn write_member_version((id, version): &(NodeId, MemberVersion), into: &mut Vec<u8>) {
     into.extend_from_slice(&id.0.to_le_bytes());
-    for number in [version.generation, version.revision, version.heartbeat] {
-        into.extend_from_slice(&number.to_le_bytes());
-    }
+    into.extend_from_slice(&version.generation.to_le_bytes());
+    into.extend_from_slice(&version.revision.to_le_bytes());
 }
 
 fn read_member_version(reader: &mut Reader<'_>) -> Option<(NodeId, MemberVersion)> {
     let id = NodeId(reader.u128()?);
     let generation = reader.u64()?;
     let revision = reader.u64()?;
-    let heartbeat = reader.u64()?;
-    Some((id, MemberVersion { generation, revision, heartbeat }))
+    Some((id, MemberVersion { generation, revision }))
 }
 
-fn write_digest(digest: &Digest, into: &mut Vec<u8>) {
-    into.push(u8::from(digest.is_complete));
+pub(super) fn write_digest(digest: &Digest, into: &mut Vec<u8>) {
     into.extend_from_slice(&digest.topology_version.to_le_bytes());
     into.extend_from_slice(&digest.topology_hash.to_le_bytes());
     write_list(&digest.members, into, write_member_version);
@@ -152,14 +164,13 @@ fn write_digest(digest: &Digest, into: &mut Vec<u8>) {
 }
 
 fn read_digest(reader: &mut Reader<'_>) -> Option<Digest> {
-    let is_complete = read_bool(reader)?;
     let topology_version = reader.u64()?;
     let topology_hash = reader.u64()?;
-    let members = read_list(reader, MAX_DIGEST_MEMBERS, read_member_version)?;
+    let members = read_list(reader, MAX_NODES, read_member_version)?;
     let keyspaces = read_list(reader, MAX_KEYSPACES, |reader| {
         Some((KeyspaceId(reader.u32()?), reader.u64()?, NodeId(reader.u128()?)))
     })?;
-    Some(Digest { members, is_complete, keyspaces, topology_version, topology_hash })
+    Some(Digest { members, keyspaces, topology_version, topology_hash })
 }
 
 fn read_bool(reader: &mut Reader<'_>) -> Option<bool> {
@@ -172,7 +183,6 @@ fn read_bool(reader: &mut Reader<'_>) -> Option<bool> {
 
 fn write_delta(delta: &Delta, into: &mut Vec<u8>) {
     write_list(&delta.members, into, write_member);
-    write_list(&delta.heartbeats, into, write_member_version);
     write_list(&delta.keyspaces, into, write_keyspace);
     let topology = delta.topology.as_deref().unwrap_or_default();
     into.extend_from_slice(&(topology.len() as u32).to_le_bytes()); // at most MAX_TOPOLOGY_BYTES
@@ -183,7 +193,6 @@ fn write_delta(delta: &Delta, into: &mut Vec<u8>) {
 
 fn read_delta(reader: &mut Reader<'_>) -> Option<Delta> {
     let members = read_list(reader, MAX_NODES, read_member)?;
-    let heartbeats = read_list(reader, MAX_NODES, read_member_version)?;
     let keyspaces = read_list(reader, MAX_KEYSPACES, read_keyspace)?;
     let len = usize::try_from(reader.u32()?).ok()?;
     let topology = reader.take(len).filter(|_| len <= MAX_TOPOLOGY_BYTES)?;
@@ -192,7 +201,7 @@ fn read_delta(reader: &mut Reader<'_>) -> Option<Delta> {
         true => Some(read_digest(reader)?),
         false => None,
     };
-    Some(Delta { members, heartbeats, keyspaces, topology, digest })
+    Some(Delta { members, keyspaces, topology, digest })
 }
 
 fn write_member(member: &Member, into: &mut Vec<u8>) {

@@ -1,149 +1,155 @@
-//! Phi-accrual failure detector: one node's opinion on which others are reachable.
+//! Phi-accrual failure detector for the nodes from which a heartbeat is due.
 //!
 //! Phi is the negative decimal logarithm of the probability that a reachable node is silent for as
-//! long as this one has been, by the mean and deviation of its earlier intervals. Every message
-//! counts, not only heartbeats. Two corrections prevent false suspicions:
-//!
-//! * **A pause of this node.** If two ticks are more than [`MAX_TICK_GAP`] apart, this node was
-//!   paused; the gap is subtracted from the silence of every other node.
-//! * **Gossip delay.** News of a node also arrives through others. A node that received it directly
-//!   is ahead of them and receives nothing newer until the next heartbeat has spread, about
-//!   ln(nodes) / 2 rounds later. Such a long silence is too rare to show in the recent intervals,
-//!   so it is added to their mean (see `estimate_gossip_delay`).
-//!
-//! The result decides about hints and fallback replicas on this node only. No member is removed
-//! because another suspects it.
+//! long as this one has been, by the mean and deviation of earlier intervals. Every message counts,
+//! not only heartbeats.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::ROUND_MICROS;
+use crate::coordinate::Micros;
 use crate::ids::NodeId;
 
 /// Default phi at which a node is suspected: one silence in 10^8 is that long by chance.
 pub const PHI_SUSPECT: f64 = 8.0;
 
-/// Phi at which the caller should probe the node directly, before it is suspected.
-pub const PHI_PROBE: f64 = 2.0;
-
-/// Longest gap between two ticks, in microseconds; a longer one is a pause of this node.
-pub const MAX_TICK_GAP: u64 = 1_000_000;
+/// A longer gap between two ticks is a pause of this node, and is subtracted from every silence.
+const MAX_TICK_GAP: Micros = 1_000_000;
 
 /// Mean and deviation follow about the last 200 intervals.
 const SAMPLE_WINDOW: u16 = 200;
 
-/// Caps a sample at 5 s, so that an outage does not slow down later detection.
-const MAX_SAMPLE_MICROS: u32 = 5_000_000;
+/// Messages arrive in bursts; only the silence between bursts is a sample.
+const MIN_SAMPLE: Micros = ROUND_MICROS / 2;
 
-/// Lowest deviation assumed, microseconds: a short hiccup after very regular heartbeats is no
-/// failure.
+/// A longer silence was an outage, which must not slow down later detection.
+const MAX_SAMPLE: Micros = 5_000_000;
+
+/// Lowest mean assumed: when requests end, only heartbeats remain, which may be half a round late.
+const MIN_MEAN_MICROS: f64 = 1.5 * ROUND_MICROS as f64;
+
+/// Lowest deviation assumed: a short hiccup after very regular heartbeats is no failure.
 const MIN_DEVIATION_MICROS: f64 = 200_000.0;
 
-/// Largest cluster in which all heartbeats arrive directly, without a gossip delay.
-const NODES_WITHOUT_DELAY: f64 = 2.0;
-
-/// Contact statistics of one peer. Small, because every node stores one per peer.
-#[derive(Debug, Clone)]
+/// Intervals between contacts, in microseconds; older intervals weigh less.
+#[derive(Debug, Clone, Copy, Default)]
 struct History {
-    last_contact: u64,
     /// Number of samples, up to [`SAMPLE_WINDOW`].
     count: u16,
-    /// Mean interval between contacts in microseconds; older intervals weigh less.
     mean: f64,
     variance: f64,
 }
 
+#[derive(Debug, Clone)]
+struct Watch {
+    silent_since: Micros,
+    history: History,
+    /// The watch of any other node ends with its next message.
+    is_neighbor: bool,
+}
+
 /// All times are microseconds of the caller's monotonic clock.
 #[derive(Debug, Clone)]
-pub struct FailureDetector {
-    expected_interval: u64,
+pub(super) struct FailureDetector {
     threshold: f64,
-    last_tick: Option<u64>,
-    nodes: BTreeMap<NodeId, History>,
+    last_tick: Option<Micros>,
+    watches: BTreeMap<NodeId, Watch>,
+    /// The intervals of all neighbors; a new watch begins with a copy.
+    pooled: History,
 }
 
 impl FailureDetector {
-    /// `expected_interval`: average time between two contacts, assumed for new nodes.
-    pub fn new(expected_interval: u64) -> Self {
-        Self {
-            expected_interval: expected_interval.max(1),
-            threshold: PHI_SUSPECT,
-            last_tick: None,
-            nodes: BTreeMap::new(),
+    pub fn new(threshold: f64) -> Self {
+        Self { threshold, last_tick: None, watches: BTreeMap::new(), pooled: History::default() }
+    }
+
+    pub fn tick(&mut self, now: Micros) {
+        let gap = now.saturating_sub(self.last_tick.unwrap_or(now));
+        self.last_tick = Some(now);
+        if gap > MAX_TICK_GAP {
+            for watch in self.watches.values_mut() {
+                watch.silent_since = watch.silent_since.saturating_add(gap).min(now);
+            }
         }
     }
 
-    /// Overrides [`PHI_SUSPECT`]; a higher threshold tolerates a longer silence.
-    pub fn with_threshold(self, threshold: f64) -> Self {
-        Self { threshold, ..self }
-    }
-
-    pub fn threshold(&self) -> f64 {
-        self.threshold
-    }
-
-    /// Call this at least twice per [`MAX_TICK_GAP`], and before [`phi`](Self::phi). Returns the
-    /// length of a pause of this node, if there was one.
-    pub fn tick(&mut self, now: u64) -> Option<u64> {
-        let gap = now.saturating_sub(self.last_tick.replace(now).unwrap_or(now));
-        if gap <= MAX_TICK_GAP {
-            return None;
-        }
-        for history in self.nodes.values_mut() {
-            history.last_contact = history.last_contact.saturating_add(gap).min(now);
-        }
-        Some(gap)
-    }
-
-    /// Records that a message from a node, or news of it, has arrived.
-    pub fn record_contact(&mut self, node: NodeId, now: u64) {
-        let expected = self.expected_interval;
-        let history = self.nodes.entry(node).or_insert_with(|| {
-            let mut history = History { last_contact: now, count: 0, mean: 0.0, variance: 0.0 };
-            // Two assumed samples, so that there is a mean and a deviation.
-            history.add_sample(expected * 3 / 4);
-            history.add_sample(expected * 5 / 4);
-            history
-        });
-        let interval = now.saturating_sub(history.last_contact);
-        // Messages arrive in bursts; only the silence between bursts is a sample.
-        if interval * 4 >= expected {
-            history.add_sample(interval);
-            history.last_contact = now;
+    /// Watches `neighbors` until a later call omits them.
+    pub fn expect_heartbeats(&mut self, neighbors: &BTreeSet<NodeId>, now: Micros) {
+        neighbors.iter().for_each(|node| self.start_watch(*node, now));
+        for (node, watch) in &mut self.watches {
+            // The silence of a falsely suspected neighbor must become a sample.
+            let owes_sample = watch.is_neighbor && watch.is_overdue(now);
+            watch.is_neighbor = neighbors.contains(node) || owes_sample;
         }
     }
 
-    /// The suspicion level of a node; `None` before the first contact.
-    pub fn phi(&self, node: NodeId, now: u64) -> Option<f64> {
-        let gossip_delay = self.estimate_gossip_delay();
-        self.nodes.get(&node).map(|history| history.compute_phi(now, gossip_delay))
+    /// Watches a node until its next message, which is due now.
+    pub fn expect_response(&mut self, node: NodeId, now: Micros) {
+        self.start_watch(node, now.saturating_sub(ROUND_MICROS));
     }
 
-    /// How long news of a node takes to reach all others, in microseconds.
-    fn estimate_gossip_delay(&self) -> f64 {
-        let nodes = (self.nodes.len() + 1) as f64;
-        self.expected_interval as f64 * (nodes / NODES_WITHOUT_DELAY).max(1.0).ln() / 2.0
+    fn start_watch(&mut self, node: NodeId, silent_since: Micros) {
+        let watch = Watch { silent_since, history: self.pooled, is_neighbor: false };
+        self.watches.entry(node).or_insert(watch);
     }
 
-    /// Whether to treat a node as unreachable. True for a node without any contact.
-    pub fn is_suspect(&self, node: NodeId, now: u64) -> bool {
-        self.phi(node, now).is_none_or(|phi| phi >= self.threshold)
+    pub fn retain_nodes(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        self.watches.retain(|node, _| is_member(*node));
+    }
+
+    pub fn record_contact(&mut self, node: NodeId, now: Micros) {
+        let Some(watch) = self.watches.get_mut(&node) else { return };
+        let interval = now.saturating_sub(watch.silent_since);
+        if !watch.is_neighbor {
+            self.watches.remove(&node);
+        } else if interval >= MIN_SAMPLE {
+            watch.silent_since = now;
+            watch.history.add_sample(interval);
+            self.pooled.add_sample(interval);
+        }
+    }
+
+    pub fn is_watched(&self, node: NodeId) -> bool {
+        self.watches.contains_key(&node)
+    }
+
+    pub fn is_suspect(&self, node: NodeId, now: Micros) -> bool {
+        self.watches.get(&node).is_some_and(|watch| {
+            watch.history.compute_phi(now.saturating_sub(watch.silent_since)) >= self.threshold
+        })
+    }
+
+    pub fn find_suspects(&self, now: Micros) -> impl Iterator<Item = NodeId> {
+        self.watches.keys().copied().filter(move |node| self.is_suspect(*node, now))
+    }
+
+    /// The nodes whose heartbeat is at least one round late.
+    pub fn find_overdue_nodes(&self, now: Micros) -> impl Iterator<Item = NodeId> {
+        self.watches.iter().filter(move |(_, watch)| watch.is_overdue(now)).map(|(node, _)| *node)
+    }
+}
+
+impl Watch {
+    fn is_overdue(&self, now: Micros) -> bool {
+        now.saturating_sub(self.silent_since) >= 2 * ROUND_MICROS
     }
 }
 
 impl History {
-    fn add_sample(&mut self, interval: u64) {
-        let interval = u32::try_from(interval).unwrap_or(MAX_SAMPLE_MICROS).min(MAX_SAMPLE_MICROS);
+    fn add_sample(&mut self, interval: Micros) {
+        if interval > MAX_SAMPLE {
+            return;
+        }
         self.count = (self.count + 1).min(SAMPLE_WINDOW);
         let weight = 1.0 / f64::from(self.count);
-        let difference = f64::from(interval) - self.mean;
+        let difference = interval as f64 - self.mean;
         self.mean += weight * difference;
         self.variance = (1.0 - weight) * (self.variance + weight * difference * difference);
     }
 
-    fn compute_phi(&self, now: u64, gossip_delay: f64) -> f64 {
-        let mean = self.mean + gossip_delay;
+    fn compute_phi(&self, silence: Micros) -> f64 {
         let deviation = self.variance.sqrt().max(MIN_DEVIATION_MICROS).max(self.mean / 4.0);
-        let silence = now.saturating_sub(self.last_contact) as f64;
-        let y = (silence - mean) / deviation;
+        let y = (silence as f64 - self.mean.max(MIN_MEAN_MICROS)) / deviation;
         // Logistic approximation of the normal distribution's tail, computed as a logarithm so that
         // a long silence does not underflow: -log10(e^-x / (1 + e^-x)).
         let x = y * (1.5976 + 0.070_566 * y * y);
@@ -158,135 +164,83 @@ mod tests {
 
     use super::*;
 
-    const SECOND: u64 = 1_000_000;
-    const OTHER: NodeId = NodeId(2);
+    const SECOND: Micros = 1_000_000;
+    const NEIGHBOR: NodeId = NodeId(2);
+    const LAST_CONTACT: Micros = 60 * SECOND;
 
-    /// One contact per second for a minute, two ticks per second; and the time of the last contact.
-    fn build_steady_detector() -> (FailureDetector, u64) {
-        let mut detector = FailureDetector::new(SECOND);
-        for half in 0..120 {
-            detector.tick(half * SECOND / 2);
-            if half % 2 == 0 {
-                detector.record_contact(OTHER, half * SECOND / 2);
-            }
-        }
-        (detector, 118 * SECOND / 2)
-    }
-
-    fn advance_time(detector: &mut FailureDetector, from: u64, micros: u64) -> u64 {
-        let end = from + micros;
-        let mut now = from;
-        while now < end {
-            now = (now + SECOND / 2).min(end);
-            assert_eq!(detector.tick(now), None);
-        }
-        end
+    fn build_detector(threshold: f64, interval: Micros) -> FailureDetector {
+        let mut detector = FailureDetector::new(threshold);
+        detector.expect_heartbeats(&[NEIGHBOR].into(), 0);
+        (1..=LAST_CONTACT / interval).for_each(|n| detector.record_contact(NEIGHBOR, n * interval));
+        detector.tick(LAST_CONTACT);
+        detector
     }
 
     #[test]
-    fn silent_node_is_suspected_within_four_seconds_until_next_contact() {
-        let (mut detector, last) = build_steady_detector();
-        let now = advance_time(&mut detector, last, SECOND * 3 / 2);
-        assert!(!detector.is_suspect(OTHER, now), "{:?}", detector.phi(OTHER, now));
-        let now = advance_time(&mut detector, now, SECOND * 2);
-        assert!(detector.is_suspect(OTHER, now), "{:?}", detector.phi(OTHER, now));
-        detector.record_contact(OTHER, now);
-        assert!(!detector.is_suspect(OTHER, now));
+    fn idle_or_busy_neighbor_is_suspected_after_1500_ms_until_next_contact() {
+        for interval in [ROUND_MICROS, 1_000] {
+            let mut detector = build_detector(PHI_SUSPECT, interval);
+            assert!(!detector.is_suspect(NEIGHBOR, LAST_CONTACT + 1_400_000));
+            let now = LAST_CONTACT + 1_500_000;
+            assert!(detector.is_suspect(NEIGHBOR, now));
+            detector.record_contact(NEIGHBOR, now);
+            assert!(!detector.is_suspect(NEIGHBOR, now));
+        }
     }
 
     #[test]
-    fn phi_rises_with_silence() {
-        let (detector, last) = build_steady_detector();
-        let mut before = f64::MIN;
-        for step in 0..400 {
-            let phi = detector.phi(OTHER, last + step * SECOND / 4).unwrap();
-            assert!(phi >= before);
-            assert!(phi.is_finite());
-            before = phi;
-        }
+    fn higher_threshold_tolerates_a_longer_silence() {
+        let detector = build_detector(50.0, ROUND_MICROS);
+        assert!(!detector.is_suspect(NEIGHBOR, LAST_CONTACT + 2 * SECOND));
     }
 
     #[test]
     fn own_pause_causes_no_suspicion() {
-        let (mut detector, last) = build_steady_detector();
-        let woke = last + 60 * SECOND;
-        assert_eq!(detector.tick(woke), Some(woke - 119 * SECOND / 2));
-        assert!(!detector.is_suspect(OTHER, woke));
-        let now = advance_time(&mut detector, woke, 4 * SECOND);
-        assert!(detector.is_suspect(OTHER, now), "silence after the pause counts");
+        let mut detector = build_detector(PHI_SUSPECT, ROUND_MICROS);
+        let resumed_at = LAST_CONTACT + 60 * SECOND;
+        detector.tick(resumed_at);
+        assert!(!detector.is_suspect(NEIGHBOR, resumed_at));
+        assert!(detector.is_suspect(NEIGHBOR, resumed_at + 2 * SECOND));
     }
 
     #[test]
-    fn burst_of_messages_does_not_shorten_the_expected_interval() {
-        let mut detector = FailureDetector::new(SECOND);
-        assert!(detector.is_suspect(OTHER, 0));
-        for n in 0..10_000 {
-            detector.record_contact(OTHER, n * 100);
-        }
-        let now = advance_time(&mut detector, SECOND, SECOND);
-        assert!(!detector.is_suspect(OTHER, now));
-    }
-
-    #[test]
-    fn gossip_delay_in_a_large_cluster_causes_no_suspicion() {
-        for (others, suspects) in [(4, true), (1_000, false)] {
-            let mut detector = FailureDetector::new(600_000);
-            let mut now = 0;
-            for _ in 0..300 {
-                now += 400_000;
-                detector.tick(now);
-                (0..others).for_each(|n| detector.record_contact(NodeId(n), now));
-            }
-            let now = advance_time(&mut detector, now, 2_500_000);
-            assert_eq!(detector.is_suspect(OTHER, now), suspects, "{others} others");
-            let now = advance_time(&mut detector, now, 2_000_000);
-            assert!(detector.is_suspect(OTHER, now), "{others} others");
+    fn slow_neighbors_give_a_probed_node_more_time() {
+        let probed = NodeId(3);
+        for (interval, is_suspect) in [(ROUND_MICROS, true), (SECOND, false)] {
+            let mut detector = build_detector(PHI_SUSPECT, interval);
+            detector.expect_response(probed, LAST_CONTACT);
+            let now = LAST_CONTACT + 1_500_000;
+            assert_eq!(detector.is_suspect(probed, now), is_suspect);
+            detector.record_contact(probed, now);
+            assert!(!detector.is_watched(probed));
         }
     }
 
     proptest! {
         #[test]
         fn mean_and_variance_are_exact_within_the_window(
-            intervals in prop::collection::vec(
-                1_u32..MAX_SAMPLE_MICROS, 1..=usize::from(SAMPLE_WINDOW),
-            ),
+            intervals in prop::collection::vec(1..MAX_SAMPLE, 1..=usize::from(SAMPLE_WINDOW)),
         ) {
-            let mut history =
-                History { last_contact: 0, count: 0, mean: 0.0, variance: 0.0 };
-            intervals.iter().for_each(|interval| history.add_sample(u64::from(*interval)));
+            let mut history = History::default();
+            intervals.iter().for_each(|interval| history.add_sample(*interval));
             let count = intervals.len() as f64;
-            let mean = intervals.iter().map(|i| f64::from(*i)).sum::<f64>() / count;
-            let squared = |i: &u32| (f64::from(*i) - mean).powi(2);
-            let variance = intervals.iter().map(squared).sum::<f64>() / count;
+            let mean = intervals.iter().sum::<u64>() as f64 / count;
+            let squares = intervals.iter().map(|interval| (*interval as f64 - mean).powi(2));
+            let variance = squares.sum::<f64>() / count;
             prop_assert!((history.mean - mean).abs() <= 1e-6 * mean);
             prop_assert!((history.variance - variance).abs() <= 1e-6 * mean * mean);
         }
 
         #[test]
-        fn phi_is_finite_rises_with_silence_and_falls_with_more_nodes(
-            intervals in prop::collection::vec(1_u64..20_000_000, 0..50),
-            silences in prop::collection::vec(0_u64..100_000_000, 2..20),
-            more in 1_u128..500,
+        fn phi_is_finite_and_rises_with_silence(
+            intervals in prop::collection::vec(1..20 * SECOND, 0..50),
+            silences in prop::collection::btree_set(0..100 * SECOND, 2..20),
         ) {
-            let mut detector = FailureDetector::new(600_000);
-            let mut now = 0;
-            for interval in intervals {
-                now += interval;
-                detector.record_contact(OTHER, now);
-            }
-            detector.record_contact(OTHER, now);
-            let mut silences = silences;
-            silences.sort_unstable();
-            let phi = |detector: &FailureDetector| -> Vec<f64> {
-                let phi = |silence| detector.phi(OTHER, now + silence).unwrap();
-                silences.iter().map(phi).collect()
-            };
-            let few = phi(&detector);
-            prop_assert!(few.is_sorted());
-            prop_assert!(few.iter().all(|phi| phi.is_finite()));
-            (0..more).for_each(|n| detector.record_contact(NodeId(100 + n), now));
-            let many = phi(&detector);
-            prop_assert!(many.iter().zip(&few).all(|(many, few)| many <= few));
+            let mut history = History::default();
+            intervals.iter().for_each(|interval| history.add_sample(*interval));
+            let phis: Vec<f64> = silences.iter().map(|at| history.compute_phi(*at)).collect();
+            prop_assert!(phis.is_sorted());
+            prop_assert!(phis.iter().all(|phi| phi.is_finite()));
         }
     }
 }

@@ -1,10 +1,12 @@
 //! The exchange of gossip messages: digests of what a node knows, and deltas of what another lacks.
 
 use thiserror::Error;
+use xxhash_rust::xxh3::xxh3_64;
 
+use super::codec::write_digest;
 use super::keyspace::KeyspaceId;
 use super::member::{MAX_GENERATION_SECS, Member, MemberStatus, MemberVersion};
-use super::message::{Body, Delta, Digest, MAX_DIGEST_MEMBERS, Message};
+use super::message::{Body, Delta, Digest, Message};
 use super::state::Gossip;
 use crate::ids::NodeId;
 use crate::placement::table::MAX_NODES;
@@ -19,8 +21,6 @@ pub const MAX_DELTA_BYTES: usize = 48 << 10;
 pub enum GossipEvent {
     #[error("member {0} is new or changed")]
     MemberChanged(NodeId),
-    #[error("member {0} has a new heartbeat")]
-    Heartbeat(NodeId),
     #[error("keyspace {0:?} changed")]
     KeyspaceChanged(KeyspaceId),
     /// A newer version of the topology replaced the known one.
@@ -63,10 +63,9 @@ pub enum GossipTarget {
 }
 
 impl Gossip {
-    /// The messages of one interval: a digest for a random member and one for a random unknown
-    /// seed.
+    /// The messages of one round: a summary for a random member and one for a random unknown seed.
     pub fn start_round(&self, random: u64) -> Vec<(GossipTarget, Message)> {
-        let digest = self.new_message(Body::Digest(self.build_digest(random)));
+        let summary = self.build_summary();
         let others: Vec<NodeId> = self
             .members
             .values()
@@ -76,17 +75,17 @@ impl Gossip {
         let mut targets = Vec::new();
         if !others.is_empty() {
             let at = random as usize % others.len();
-            targets.push((GossipTarget::Node(others[at]), digest.clone()));
+            targets.push((GossipTarget::Node(others[at]), summary.clone()));
         }
         if !self.unknown_seeds.is_empty() {
             let at = (random >> 32) as usize % self.unknown_seeds.len();
-            targets.push((GossipTarget::Seed(self.unknown_seeds[at].clone()), digest));
+            targets.push((GossipTarget::Seed(self.unknown_seeds[at].clone()), summary));
         }
         targets
     }
 
     /// Processes a message and returns the reply to its sender, if any. `random` selects where
-    /// digests and deltas start, so that entries that do not fit into one message follow in others.
+    /// deltas start, so that entries that do not fit into one message follow in others.
     pub fn on_message(
         &mut self,
         message: Message,
@@ -98,10 +97,16 @@ impl Gossip {
             return None;
         }
         match message.body {
+            Body::Heartbeat => None,
+            Body::Probe { .. } => Some(self.new_message(Body::Heartbeat)),
+            Body::Summary(hash) => {
+                let digest = self.build_digest();
+                (hash != hash_digest(&digest)).then(|| self.new_message(Body::Digest(digest)))
+            }
             Body::Digest(digest) => {
                 self.check_topology_conflict(message.from, &digest, events);
                 let mut delta = self.build_delta(&digest, random);
-                delta.digest = Some(self.build_digest(random));
+                delta.digest = Some(self.build_digest());
                 Some(self.new_message(Body::Delta(delta)))
             }
             Body::Delta(delta) => {
@@ -125,7 +130,12 @@ impl Gossip {
         Some(self.new_message(Body::Delta(Delta { keyspaces, ..Delta::default() })))
     }
 
-    fn new_message(&self, body: Body) -> Message {
+    /// The message that starts an exchange.
+    pub fn build_summary(&self) -> Message {
+        self.new_message(Body::Summary(hash_digest(&self.build_digest())))
+    }
+
+    pub(super) fn new_message(&self, body: Body) -> Message {
         Message { cluster: self.cluster, from: self.me, body }
     }
 
@@ -134,15 +144,9 @@ impl Gossip {
         self.members.values().skip(start).chain(self.members.values().take(start))
     }
 
-    fn build_digest(&self, random: u64) -> Digest {
-        let is_complete = self.members.len() <= MAX_DIGEST_MEMBERS;
-        let start = if is_complete { 0 } else { random as usize % self.members.len() };
-        let window = self.rotate_members(start).take(MAX_DIGEST_MEMBERS);
-        let mut members: Vec<_> = window.map(|member| (member.id, member.version)).collect();
-        members.sort_unstable();
+    fn build_digest(&self) -> Digest {
         Digest {
-            members,
-            is_complete,
+            members: self.members.iter().map(|(id, member)| (*id, member.version)).collect(),
             keyspaces: self.keyspaces.iter().map(|(id, k)| (*id, k.version, k.author)).collect(),
             topology_version: self.topology.as_ref().map_or(0, Topology::version),
             topology_hash: self.topology_hash,
@@ -156,18 +160,9 @@ impl Gossip {
         let mut their_versions = VersionLookup { members: &digest.members, next: 0 };
         let start = random as usize % self.members.len().max(1);
         for member in self.rotate_members(start) {
-            let version = member.version;
-            match their_versions.get(member.id) {
-                Some(known) if known >= version => continue,
-                Some(known) if known.has_same_description(&version) => {
-                    bytes += 40;
-                    delta.heartbeats.push((member.id, version));
-                }
-                None if !digest.is_complete => continue,
-                _ => {
-                    bytes += member.client_address.len() + member.peer_address.len() + 128;
-                    delta.members.push(member.clone());
-                }
+            if their_versions.get(member.id).is_none_or(|known| known < member.version) {
+                bytes += member.client_address.len() + member.peer_address.len() + 128;
+                delta.members.push(member.clone());
             }
             if bytes > MAX_DELTA_BYTES {
                 return delta;
@@ -210,16 +205,6 @@ impl Gossip {
         }
         if has_members {
             self.update_unknown_seeds();
-        }
-        for (id, version) in delta.heartbeats {
-            if let Some(known) = self.members.get_mut(&id)
-                && id != self.me
-                && known.version.has_same_description(&version)
-                && known.version < version
-            {
-                known.version = version;
-                events.push(GossipEvent::Heartbeat(id));
-            }
         }
         for keyspace in delta.keyspaces {
             events.extend(self.adopt_keyspace(keyspace).map(GossipEvent::KeyspaceChanged));
@@ -298,6 +283,12 @@ impl Gossip {
             events.push(GossipEvent::TopologyAdopted(version));
         }
     }
+}
+
+fn hash_digest(digest: &Digest) -> u64 {
+    let mut bytes = Vec::new();
+    write_digest(digest, &mut bytes);
+    xxh3_64(&bytes)
 }
 
 /// Finds members of a digest in ascending order; restarts when an id is not above the last one.

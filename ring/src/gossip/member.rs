@@ -19,11 +19,13 @@ pub enum MemberStatus {
     Leaving = 3,
     /// The node was removed. Its entry stays, so that an old one cannot bring the node back.
     Left = 4,
+    /// A data core makes no progress; the other nodes treat the node as unreachable.
+    Stuck = 5,
 }
 
 impl MemberStatus {
     pub fn from_u8(number: u8) -> Option<Self> {
-        [Self::Joining, Self::Up, Self::Leaving, Self::Left]
+        [Self::Joining, Self::Up, Self::Leaving, Self::Left, Self::Stuck]
             .into_iter()
             .find(|status| *status as u8 == number)
     }
@@ -36,15 +38,6 @@ pub struct MemberVersion {
     pub generation: u64,
     /// Rises when the node changes its entry.
     pub revision: u64,
-    /// Rises while the node's data cores make progress.
-    pub heartbeat: u64,
-}
-
-impl MemberVersion {
-    /// Whether the entries differ in the heartbeat at most.
-    pub fn has_same_description(&self, other: &MemberVersion) -> bool {
-        (self.generation, self.revision) == (other.generation, other.revision)
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

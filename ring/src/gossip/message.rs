@@ -4,8 +4,8 @@ use super::keyspace::{KeyspaceDefinition, KeyspaceId};
 use super::member::{Member, MemberVersion};
 use crate::ids::NodeId;
 
-/// Most members in a digest. In a larger cluster each digest has a random window of the members.
-pub const MAX_DIGEST_MEMBERS: usize = 1024;
+/// Most suspects that one probe names.
+pub const MAX_REPORTED_SUSPECTS: usize = 8;
 
 pub const MAX_KEYSPACES: usize = 1024;
 
@@ -33,8 +33,6 @@ impl ClusterFingerprint {
 pub struct Digest {
     /// Ascending by id.
     pub members: Vec<(NodeId, MemberVersion)>,
-    /// Whether `members` has all members that the sender knows.
-    pub is_complete: bool,
     /// Id, version and author, ascending by id.
     pub keyspaces: Vec<(KeyspaceId, u64, NodeId)>,
     /// 0 without a topology.
@@ -47,8 +45,6 @@ pub struct Digest {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Delta {
     pub members: Vec<Member>,
-    /// Members of which only the heartbeat is newer.
-    pub heartbeats: Vec<(NodeId, MemberVersion)>,
     pub keyspaces: Vec<KeyspaceDefinition>,
     /// The encoded topology.
     pub topology: Option<Vec<u8>>,
@@ -58,9 +54,15 @@ pub struct Delta {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
-    /// Starts an exchange.
+    /// A hash of the sender's digest; starts an exchange.
+    Summary(u64),
     Digest(Digest),
     Delta(Delta),
+    Heartbeat,
+    /// Requests a heartbeat, and names members that the sender suspects.
+    Probe {
+        suspects: Vec<NodeId>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

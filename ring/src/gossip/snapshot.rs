@@ -28,7 +28,7 @@ pub enum SnapshotError {
 
 impl Gossip {
     /// Appends an encoded snapshot. The caller stores one after each local change, and when
-    /// [`on_message`](Gossip::on_message) reports an event other than a heartbeat.
+    /// [`on_message`](Gossip::on_message) reports an event.
     pub fn encode_snapshot(&self, into: &mut Vec<u8>) {
         let topology = self.topology.as_ref().map(|topology| {
             let mut bytes = Vec::new();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::keyspace::{KeyspaceDefinition, KeyspaceError, KeyspaceId};
-use super::member::Member;
+use super::member::{Member, MemberStatus};
 use super::message::{ClusterFingerprint, MAX_KEYSPACES};
 use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId};
@@ -111,6 +111,11 @@ impl Gossip {
         self.members.values()
     }
 
+    /// The ids of all members except this node, ascending.
+    pub fn other_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.members.keys().copied().filter(|id| *id != self.me)
+    }
+
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.members.get(&id)
     }
@@ -150,11 +155,18 @@ impl Gossip {
         self.update_unknown_seeds();
     }
 
-    /// Call this only while the data cores make progress: other nodes read it as proof of liveness.
-    pub fn advance_heartbeat(&mut self) {
-        if let Some(me) = self.members.get_mut(&self.me) {
-            me.version.heartbeat += 1;
+    /// Publishes whether a data core of this node is stuck. Returns whether that is news.
+    pub fn publish_stuck(&mut self, is_stuck: bool) -> bool {
+        let is_news = self.is_stuck(self.me) != is_stuck;
+        if is_news {
+            let status = if is_stuck { MemberStatus::Stuck } else { MemberStatus::Up };
+            self.update_self(|me| me.status = status);
         }
+        is_news
+    }
+
+    pub fn is_stuck(&self, node: NodeId) -> bool {
+        self.member(node).is_some_and(|member| member.status == MemberStatus::Stuck)
     }
 
     /// Creates or changes a keyspace. Its version becomes higher than the known one and the given

@@ -3,42 +3,41 @@
 use super::*;
 
 fn generate_version() -> impl Strategy<Value = MemberVersion> {
-    any::<(u64, u64, u64)>().prop_map(|(generation, revision, heartbeat)| MemberVersion {
-        generation,
-        revision,
-        heartbeat,
-    })
+    any::<(u64, u64)>().prop_map(|(generation, revision)| MemberVersion { generation, revision })
 }
 
 fn generate_digest() -> impl Strategy<Value = Digest> {
     let members = prop::collection::vec((any::<u128>().prop_map(NodeId), generate_version()), 0..5);
     let keyspaces = prop::collection::vec(any::<(u32, u64, u128)>(), 0..5);
-    (members, any::<bool>(), keyspaces, any::<(u64, u64)>()).prop_map(
-        |(members, is_complete, k, t)| {
-            let keyspaces =
-                k.into_iter().map(|(id, v, a)| (KeyspaceId(id), v, NodeId(a))).collect();
-            Digest { members, is_complete, keyspaces, topology_version: t.0, topology_hash: t.1 }
-        },
-    )
+    (members, keyspaces, any::<(u64, u64)>()).prop_map(|(members, k, t)| {
+        let keyspaces = k.into_iter().map(|(id, v, a)| (KeyspaceId(id), v, NodeId(a))).collect();
+        Digest { members, keyspaces, topology_version: t.0, topology_hash: t.1 }
+    })
 }
 
 fn generate_message() -> impl Strategy<Value = Message> {
     let delta = (
         prop::collection::vec((0_usize..9, generate_version()), 0..4),
-        prop::collection::vec((any::<u128>().prop_map(NodeId), generate_version()), 0..4),
         prop::collection::vec("[a-z]{1,9}", 0..3),
         prop::option::of(prop::collection::vec(any::<u8>(), 1..50)),
         prop::option::of(generate_digest()),
     )
-        .prop_map(|(members, heartbeats, names, topology, digest)| {
+        .prop_map(|(members, names, topology, digest)| {
             let members = members
                 .into_iter()
                 .map(|(n, version)| Member { version, ..build_member(n) })
                 .collect();
             let keyspaces = names.iter().map(|name| build_keyspace(name)).collect();
-            Body::Delta(Delta { members, heartbeats, keyspaces, topology, digest })
+            Body::Delta(Delta { members, keyspaces, topology, digest })
         });
-    let body = prop_oneof![generate_digest().prop_map(Body::Digest), delta];
+    let suspects = prop::collection::vec(any::<u128>().prop_map(NodeId), 0..=8);
+    let body = prop_oneof![
+        Just(Body::Heartbeat),
+        any::<u64>().prop_map(Body::Summary),
+        suspects.prop_map(|suspects| Body::Probe { suspects }),
+        generate_digest().prop_map(Body::Digest),
+        delta
+    ];
     (body, any::<(u128, u64, u128)>()).prop_map(|(body, (cluster_id, bootstrap_hash, from))| {
         Message {
             cluster: ClusterFingerprint { cluster_id, bootstrap_hash },
@@ -85,8 +84,7 @@ proptest! {
 #[test]
 fn format_1_is_stable() {
     let digest = Digest {
-        members: vec![(NodeId(5), MemberVersion { generation: 1, revision: 2, heartbeat: 3 })],
-        is_complete: true,
+        members: vec![(NodeId(5), MemberVersion { generation: 1, revision: 2 })],
         keyspaces: vec![],
         topology_version: 4,
         topology_hash: 6,
@@ -102,14 +100,12 @@ fn format_1_is_stable() {
         &wide(7),
         &number(8),
         &wide(9),
-        &[1],
         &number(4),
         &number(6),
         &[1, 0],
         &wide(5),
         &number(1),
         &number(2),
-        &number(3),
         &[0, 0],
     ]
     .concat();

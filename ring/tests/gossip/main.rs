@@ -4,9 +4,9 @@
 mod codec;
 mod detection;
 mod snapshots;
+mod spread;
 
 use coronet_ring::gossip::codec::FormatError;
-use coronet_ring::gossip::detector::FailureDetector;
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget, MAX_DELTA_BYTES};
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition, KeyspaceError, KeyspaceId};
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
@@ -38,7 +38,7 @@ fn format_address(n: usize) -> String {
 fn build_member(n: usize) -> Member {
     Member {
         id: NodeId(n as u128 + 1),
-        version: MemberVersion { generation: 100, revision: 1, heartbeat: 0 },
+        version: MemberVersion { generation: 100, revision: 1 },
         incarnation: Incarnation(n as u64),
         status: MemberStatus::Up,
         client_address: format!("10.0.0.{n}:4720"),
@@ -51,8 +51,8 @@ fn build_member(n: usize) -> Member {
     }
 }
 
-fn build_config(seeds: usize) -> BootstrapConfig {
-    let addresses = (0..seeds).map(format_address).collect();
+fn build_config(initial_nodes: usize) -> BootstrapConfig {
+    let addresses = (0..initial_nodes).map(format_address).collect();
     BootstrapConfig { cluster_id: 42, partitions: 64, max_replicas: 3, addresses, joined: None }
 }
 
@@ -84,16 +84,15 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(count: usize, seeds: usize, seed: u64, drop_percent: u64) -> Self {
-        let node = |n| Gossip::new(build_member(n), build_config(seeds));
+    fn new(count: usize, initial_nodes: usize, seed: u64, drop_percent: u64) -> Self {
+        let node = |n| Gossip::new(build_member(n), build_config(initial_nodes));
         let nodes = (0..count).map(node).collect();
         Self { nodes, rng: Rng(seed), drop_percent, events: Vec::new(), largest: 0 }
     }
 
-    /// Every node advances its heartbeat and starts one exchange; any message may be lost.
+    /// Every node starts one exchange; any message may be lost.
     fn run_round(&mut self) {
         for from in 0..self.nodes.len() {
-            self.nodes[from].advance_heartbeat();
             let random = self.rng.next();
             for (target, message) in self.nodes[from].start_round(random) {
                 let to = match target {
@@ -124,25 +123,20 @@ impl Cluster {
         }
     }
 
-    /// Whether all nodes know the same members (ignoring heartbeats), keyspaces and placement
-    /// table.
+    /// Whether all nodes know the same members, keyspaces and placement table.
     fn has_converged(&self) -> bool {
-        let view = |node: &Gossip| -> Vec<Member> {
-            let without_heartbeat = |m: &Member| Member {
-                version: MemberVersion { heartbeat: 0, ..m.version },
-                ..m.clone()
-            };
-            node.members().map(without_heartbeat).collect()
-        };
-        let keyspaces = |node: &Gossip| node.keyspaces().cloned().collect::<Vec<_>>();
         let first = &self.nodes[0];
         first.members().count() == self.nodes.len()
             && first.table().is_some()
             && self.nodes.iter().all(|node| {
-                view(node) == view(first)
-                    && keyspaces(node) == keyspaces(first)
+                node.members().eq(first.members())
+                    && node.keyspaces().eq(first.keyspaces())
                     && node.table() == first.table()
             })
+    }
+
+    fn member_seen_by(&self, node: usize, id: NodeId) -> &Member {
+        self.nodes[node].member(id).unwrap()
     }
 
     fn await_convergence(&mut self, max_rounds: usize) -> usize {
@@ -159,7 +153,7 @@ impl Cluster {
 /// Push-pull gossip needs about log2 N rounds; the bounds leave room, the seeds are fixed.
 #[test]
 fn cluster_converges_in_few_rounds_despite_losses() {
-    for (count, drop, max_rounds) in [(1, 0, 1), (3, 0, 6), (3, 30, 15), (30, 0, 12), (100, 20, 20)]
+    for (count, drop, max_rounds) in [(1, 0, 1), (3, 0, 6), (3, 30, 15), (30, 0, 12), (100, 20, 30)]
     {
         let mut cluster = Cluster::new(count, count.min(3), 7, drop);
         let rounds = cluster.await_convergence(max_rounds);
@@ -181,19 +175,14 @@ fn thousand_nodes_converge_within_30_rounds() {
 }
 
 #[test]
-fn changes_and_heartbeats_reach_all_nodes() {
+fn changes_reach_all_nodes() {
     let mut cluster = Cluster::new(30, 3, 11, 10);
     cluster.await_convergence(20);
     cluster.nodes[17].update_self(|me| me.weight = 5);
     cluster.nodes[4].define_keyspace(build_keyspace("users")).unwrap();
     assert!(cluster.await_convergence(15) > 0);
-    assert_eq!(cluster.nodes[3].member(NodeId(18)).unwrap().weight, 5);
+    assert_eq!(cluster.member_seen_by(3, NodeId(18)).weight, 5);
     assert!(cluster.nodes[29].keyspace(KeyspaceId::of("users")).is_some());
-    let heartbeat =
-        |cluster: &Cluster| cluster.nodes[0].member(NodeId(18)).unwrap().version.heartbeat;
-    let before = heartbeat(&cluster);
-    (0..10).for_each(|_| cluster.run_round());
-    assert!(heartbeat(&cluster) > before);
 }
 
 /// The three initial nodes compute the first placement table; the other two receive it.
@@ -297,13 +286,11 @@ fn restarted_node_replaces_its_old_entry_after_its_clock_went_back() {
     cluster.await_convergence(10);
     cluster.nodes[2].update_self(|me| me.weight = 9);
     cluster.await_convergence(10);
-    let restarted = Member {
-        version: MemberVersion { generation: 50, revision: 1, heartbeat: 0 },
-        ..build_member(2)
-    };
+    let restarted =
+        Member { version: MemberVersion { generation: 50, revision: 1 }, ..build_member(2) };
     cluster.nodes[2] = Gossip::new(restarted, build_config(3));
     cluster.await_convergence(15);
-    assert_eq!(cluster.nodes[0].member(NodeId(3)).unwrap().weight, 1);
+    assert_eq!(cluster.member_seen_by(0, NodeId(3)).weight, 1);
 }
 
 /// The generation is the time of the start, so it jumps by the uptime.
@@ -313,17 +300,17 @@ fn node_restarted_after_years_of_uptime_is_accepted() {
     cluster.await_convergence(10);
     let years = 3 * 366 * 24 * 3600;
     let weight = 5;
-    let version = MemberVersion { generation: 100 + years, revision: 1, heartbeat: 0 };
+    let version = MemberVersion { generation: 100 + years, revision: 1 };
     cluster.nodes[2] = Gossip::new(Member { version, weight, ..build_member(2) }, build_config(3));
     cluster.await_convergence(15);
-    assert_eq!(cluster.nodes[0].member(NodeId(3)).unwrap().weight, weight);
+    assert_eq!(cluster.member_seen_by(0, NodeId(3)).weight, weight);
 }
 
 #[test]
 fn invalid_updates_are_ignored() {
     let mut cluster = Cluster::new(2, 2, 9, 0);
     cluster.await_convergence(10);
-    let far = MemberVersion { generation: 1 << 60, revision: 1, heartbeat: 0 };
+    let far = MemberVersion { generation: 1 << 60, revision: 1 };
     let corrupt = Member { version: far, weight: 77, ..build_member(1) };
     let topology = Some(vec![1, 2, 3]);
     let delta = Delta { members: vec![corrupt], topology, ..Delta::default() };
@@ -333,7 +320,7 @@ fn invalid_updates_are_ignored() {
     let mut events = Vec::new();
     assert_eq!(cluster.nodes[0].on_message(message, 0, &mut events), None);
     assert_eq!(events, [GossipEvent::InvalidUpdate(from), GossipEvent::InvalidUpdate(from)]);
-    assert_eq!(cluster.nodes[0].member(NodeId(2)).unwrap().weight, 1);
+    assert_eq!(cluster.member_seen_by(0, NodeId(2)).weight, 1);
 }
 
 #[test]

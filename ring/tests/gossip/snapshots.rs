@@ -17,10 +17,8 @@ fn whole_cluster_restarts_from_its_snapshots() {
     for n in 0..5 {
         let mut stored = Vec::new();
         cluster.nodes[n].encode_snapshot(&mut stored);
-        let restarted = Member {
-            version: MemberVersion { generation: 200, revision: 1, heartbeat: 0 },
-            ..build_member(n)
-        };
+        let restarted =
+            Member { version: MemberVersion { generation: 200, revision: 1 }, ..build_member(n) };
         let truncated = Gossip::restore(restarted.clone(), build_config(3), &stored[1..]);
         assert_eq!(truncated.err(), Some(FormatError::Damaged.into()));
         let node = Gossip::restore(restarted.clone(), build_config(3), &stored).unwrap();

@@ -1,7 +1,7 @@
 //! The primary control core: node-wide work.
 //!
 //! It dispatches messages to the cluster, sums the counters of the data cores, runs admin jobs and
-//! pings all other cores. While one of them is stuck, the heartbeat of this node does not advance,
+//! pings all other cores. While one of them is stuck, the member entry of this node says so,
 //! so that the other nodes stop using it although its control core still responds.
 
 use std::cell::RefCell;
@@ -24,6 +24,8 @@ use crate::config::Config;
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A core that responds to no ping for 5 s counts as stuck.
 const PONG_TIMEOUT: Duration = Duration::from_secs(5);
+/// Other nodes learn of a stuck core only after 4 pings: a pause of the whole process sends none.
+const MIN_UNANSWERED_PINGS: u32 = 4;
 
 /// A handle to the control core; clones share its state.
 pub struct Control<E: NodeEnv> {
@@ -54,6 +56,7 @@ struct State<E: NodeEnv> {
 struct CoreHealth {
     last_pong: Nanos,
     is_stuck: bool,
+    unanswered_pings: u32,
 }
 
 /// A STATS request that waits for the counters of some cores.
@@ -73,7 +76,9 @@ impl<E: NodeEnv> Control<E> {
         let state = State {
             layout,
             cores: watched
-                .map(|core| (core, CoreHealth { last_pong: now, is_stuck: false }))
+                .map(|core| {
+                    (core, CoreHealth { last_pong: now, is_stuck: false, unanswered_pings: 0 })
+                })
                 .collect(),
             last_ping: now,
             collections: BTreeMap::new(),
@@ -194,7 +199,11 @@ impl<E: NodeEnv> Control<E> {
     }
 
     fn has_stuck_core(&self) -> bool {
-        self.state.borrow().cores.values().any(|core| core.is_stuck)
+        self.state
+            .borrow()
+            .cores
+            .values()
+            .any(|core| core.is_stuck && core.unanswered_pings >= MIN_UNANSWERED_PINGS)
     }
 }
 
@@ -271,6 +280,7 @@ impl<E: NodeEnv> State<E> {
         }
         self.last_ping = now;
         for (&id, core) in &mut self.cores {
+            core.unanswered_pings = core.unanswered_pings.saturating_add(1);
             let silence = now.since(core.last_pong);
             if silence >= PONG_TIMEOUT && !core.is_stuck {
                 core.is_stuck = true;
@@ -294,6 +304,7 @@ impl<E: NodeEnv> State<E> {
         let now = self.env.now();
         let Some(health) = self.cores.get_mut(&core) else { return };
         health.last_pong = now;
+        health.unanswered_pings = 0;
         if health.is_stuck {
             health.is_stuck = false;
             self.env.log(&format!("{} is making progress again", self.layout.describe_core(core)));

@@ -208,8 +208,9 @@ impl<E: NodeEnv> ClusterState<E> {
             self.advance_cycle();
         }
         if self.collection.cycles.progress() != before {
-            let members: Vec<_> = self.members.gossip.members().map(|member| member.id).collect();
-            members.into_iter().for_each(|node| self.send_progress(node));
+            for node in self.collection.cycles.find_recipients(&self.members.gossip) {
+                self.send_progress(node);
+            }
         }
     }
 

@@ -27,9 +27,6 @@ impl<E: NodeEnv> ClusterState<E> {
                         self.coordination.links_mut().follow_topology(topology);
                     }
                 }
-                GossipEvent::Heartbeat(node) => {
-                    self.members.record_contact(*node, self.env.now());
-                }
                 GossipEvent::MemberChanged(_) => {
                     self.saves.request_save();
                 }
@@ -56,13 +53,7 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     pub(super) fn run_gossip_round(&mut self, now: Nanos) {
-        let round = self.members.tick(now, self.env.random());
-        if !round.is_empty() {
-            let silent = self.members.find_silent_nodes(self.coordination.links(), now);
-            if !silent.is_empty() {
-                self.gossip_with(silent);
-            }
-        }
+        let round = self.members.tick(self.coordination.links(), now, self.env.random());
         for (target, message) in round {
             match target {
                 GossipTarget::Node(node) => self.send_gossip(node, &message),
@@ -103,17 +94,18 @@ impl<E: NodeEnv> ClusterState<E> {
             .connected_nodes()
             .filter(|node| gossip.member(*node).is_none())
             .collect();
-        self.gossip_with(strangers);
+        for node in strangers {
+            let summary = self.members.gossip.build_summary();
+            self.send_gossip(node, &summary);
+        }
     }
 
-    /// Sends gossip to these nodes, outside of the regular rounds.
-    pub(super) fn gossip_with(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
-        let random = self.env.random();
-        for node in nodes {
-            let digest = self.members.gossip.start_round(random).into_iter().next();
-            if let Some((_, digest)) = digest {
-                self.send_gossip(node, &digest);
-            }
+    /// A change goes to all nodes at once, so that on every link it precedes the next heartbeat.
+    pub(super) fn publish_health(&mut self, is_healthy: bool) {
+        if self.members.gossip.publish_stuck(!is_healthy) {
+            let announcement = self.members.gossip.announce_self();
+            let nodes: Vec<_> = self.members.gossip.other_nodes().collect();
+            nodes.into_iter().for_each(|node| self.send_gossip(node, &announcement));
         }
     }
 

@@ -16,6 +16,8 @@ use crate::node::ConnId;
 
 /// Time without progress before the link is closed, so that its requests fail over.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time without progress before the node is probed; it reports received bytes every 50 ms.
+const LAG_TIMEOUT: Duration = Duration::from_millis(200);
 /// A gap of more than 500 ms between two ticks means that this node was suspended: the gap does not
 /// count.
 const MAX_TICK_GAP: Duration = Duration::from_millis(500);
@@ -47,6 +49,17 @@ impl PeerLinks {
             self.events.push_back(LinkEvent::OperatorNotice(text));
             self.abandon_link(node);
         }
+    }
+
+    /// The nodes that have not confirmed for 200 ms what was sent to them.
+    pub(super) fn find_lagging_nodes(&self, now: Nanos) -> Vec<NodeId> {
+        self.outbound
+            .values()
+            .filter_map(|conn| self.links.get(conn))
+            .filter(|link| link.undelivered_bytes() > 0 && !link.has_progressed)
+            .filter(|link| now.since(link.last_progress) >= LAG_TIMEOUT)
+            .filter_map(|link| link.node)
+            .collect()
     }
 
     /// Closes the link to a node, which is then dialed again.

@@ -119,10 +119,10 @@ impl PeerLinks {
         self.links.contains_key(&conn)
     }
 
-    /// The node that sends on this link.
+    /// The node whose messages or credit arrive on this link. Credit is its only sign of life
+    /// while a probe waits behind a large message.
     pub(super) fn sender(&self, conn: ConnId) -> Option<NodeId> {
-        let link = self.links.get(&conn)?;
-        link.node.filter(|_| matches!(link.direction, LinkDirection::Inbound))
+        self.links.get(&conn)?.node
     }
 
     fn outbound_link(&mut self, to: NodeId) -> Option<(ConnId, &mut PeerLink)> {

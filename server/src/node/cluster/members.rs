@@ -8,8 +8,9 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_probe::{Mark, mark};
 use coronet_ring::coordinate::quorum::ReplicaSet;
-use coronet_ring::gossip::detector::{FailureDetector, PHI_PROBE};
+use coronet_ring::gossip::ROUND_MICROS;
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget};
+use coronet_ring::gossip::liveness::Liveness;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::message::Message;
 use coronet_ring::gossip::snapshot::SnapshotError;
@@ -23,14 +24,14 @@ use super::secondaries::Secondaries;
 use crate::node::replica_sets::{MemberView, PlacementView, ReplicaSets};
 use crate::node::{NodeEnv, to_micros};
 
-const GOSSIP_INTERVAL: Duration = Duration::from_millis(300);
+const GOSSIP_INTERVAL: Duration = Duration::from_micros(ROUND_MICROS);
 /// A conflict expires after 30 s, unless an exchange of gossip with the node confirms it.
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Members {
     me: NodeId,
     pub(super) gossip: Gossip,
-    detector: FailureDetector,
+    liveness: Liveness,
     next_round: Nanos,
     /// Nodes with another placement, and when that was last noticed.
     conflicts: BTreeMap<NodeId, Nanos>,
@@ -54,54 +55,37 @@ impl Members {
             }
             None => Gossip::new(me, bootstrap),
         };
-        let interval = u64::try_from(GOSSIP_INTERVAL.as_micros()).unwrap_or(u64::MAX);
         Ok(Members {
             me: id,
             gossip,
-            detector: FailureDetector::new(interval * 2)
-                .with_threshold(config.phi_threshold.into()),
+            liveness: Liveness::new(config.phi_threshold.into()),
             next_round: Nanos(0),
             conflicts: BTreeMap::new(),
             replica_sets: ReplicaSets::new(id),
         })
     }
 
-    /// Any message from a node, or news of its heartbeat, shows that it is alive.
+    /// Any message from a node counts as a heartbeat.
     pub(super) fn record_contact(&mut self, node: NodeId, now: Nanos) {
-        self.detector.record_contact(node, to_micros(now));
-    }
-
-    fn other_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.gossip.members().map(|member| member.id).filter(|id| *id != self.me)
-    }
-
-    /// Connected nodes that have been silent for longer than usual, but are not suspects yet.
-    /// Gossip picks its targets at random and news of a node may come through others: if those are
-    /// cut off, a healthy node can stay silent for seconds unless this node contacts it.
-    pub(super) fn find_silent_nodes(&self, links: &PeerLinks, now: Nanos) -> Vec<NodeId> {
-        self.other_nodes()
-            .filter(|id| links.can_send_to(*id))
-            .filter(|id| self.is_silent(*id, now))
-            .collect()
+        // After a pause of this node, messages may be processed before the next tick.
+        self.liveness.tick(to_micros(now));
+        self.liveness.record_contact(node, to_micros(now));
     }
 
     /// Connected nodes that the failure detector considers unreachable.
     pub(super) fn find_connected_suspects(&self, links: &PeerLinks, now: Nanos) -> Vec<NodeId> {
-        self.other_nodes()
-            .filter(|id| links.can_send_to(*id) && self.detector.is_suspect(*id, to_micros(now)))
+        self.gossip
+            .other_nodes()
+            .filter(|id| links.can_send_to(*id) && self.liveness.is_suspect(*id, to_micros(now)))
             .collect()
-    }
-
-    fn is_silent(&self, node: NodeId, now: Nanos) -> bool {
-        let phi = self.detector.phi(node, to_micros(now));
-        phi.is_some_and(|phi| (PHI_PROBE..self.detector.threshold()).contains(&phi))
     }
 
     pub(super) fn is_alive(&self, node: NodeId, links: &PeerLinks, now: Nanos) -> bool {
         node == self.me
             || (links.is_connected(node)
                 && !self.has_conflict(node, now)
-                && !self.detector.is_suspect(node, to_micros(now)))
+                && !self.gossip.is_stuck(node)
+                && !self.liveness.is_suspect(node, to_micros(now)))
     }
 
     /// Records that a node uses another placement table of the same epoch: it would read and write
@@ -115,23 +99,40 @@ impl Members {
     }
 
     /// Returns the messages of a gossip round if one is due.
-    pub(super) fn tick(&mut self, now: Nanos, random: u64) -> Vec<(GossipTarget, Message)> {
-        self.detector.tick(to_micros(now));
+    pub(super) fn tick(
+        &mut self,
+        links: &PeerLinks,
+        now: Nanos,
+        random: u64,
+    ) -> Vec<(GossipTarget, Message)> {
+        self.liveness.tick(to_micros(now));
         if now < self.next_round {
             return Vec::new();
         }
         self.next_round = now.after(GOSSIP_INTERVAL);
-        self.gossip.start_round(random)
+        let lagging = links.find_lagging_nodes(now);
+        let mut messages = self.liveness.start_round(&self.gossip, to_micros(now), random);
+        messages.extend(self.liveness.probe_members(&self.gossip, &lagging, to_micros(now)));
+        messages
+            .into_iter()
+            .map(|(node, message)| (GossipTarget::Node(node), message))
+            .chain(self.gossip.start_round(random))
+            .collect()
     }
 
-    /// Returns the gossip to send back, if any. Ignores a malformed message.
+    /// Returns the gossip to send in turn. Ignores a malformed message.
     pub(super) fn on_gossip(
         &mut self,
         bytes: &[u8],
+        now: Nanos,
         random: u64,
         events: &mut Vec<GossipEvent>,
-    ) -> Option<Message> {
-        self.gossip.on_message(Message::decode(bytes)?, random, events)
+    ) -> Vec<(NodeId, Message)> {
+        let Some(message) = Message::decode(bytes) else { return Vec::new() };
+        let from = message.from;
+        let mut messages = self.liveness.verify_suspects(&self.gossip, &message, to_micros(now));
+        messages.extend(self.gossip.on_message(message, random, events).map(|reply| (from, reply)));
+        messages
     }
 
     pub(super) fn topology(&self) -> Option<&Topology> {

@@ -25,8 +25,8 @@
 //! keyspaces. [`cleanup`] deletes the partitions that this node gives up, [`collection`] the
 //! tombstones that no node needs any more.
 //!
-//! Invariants: a node counts as alive only while messages can travel both ways. The heartbeat of
-//! this node advances only while all its data cores make progress. A node whose stored view of the
+//! Invariants: a node counts as alive only while messages can travel both ways. Its heartbeats
+//! count only while all its data cores make progress. A node whose stored view of the
 //! cluster is damaged does not start, because it would not know where its data belongs.
 
 mod anti_entropy;
@@ -307,7 +307,7 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     /// Called about every 50 ms. `is_healthy`: all data cores make progress; otherwise the
-    /// heartbeat stands still.
+    /// other nodes stop using this one.
     pub fn tick(&self, is_healthy: bool) {
         self.update_state(|state| state.tick(is_healthy));
     }
@@ -366,9 +366,7 @@ impl<E: NodeEnv> ClusterState<E> {
         self.save_view();
         self.tick_schema_agreements();
         self.rollout.tick(&self.saves);
-        if is_healthy {
-            self.members.gossip.advance_heartbeat();
-        }
+        self.publish_health(is_healthy);
         self.run_gossip_round(now);
         self.tick_topology();
         self.update_dial_targets(now);

@@ -50,9 +50,9 @@ impl<E: NodeEnv> ClusterState<E> {
             PeerMessage::Gossip(gossip) => {
                 let mut events = Vec::new();
                 let random = self.env.random();
-                let response = self.members.on_gossip(&gossip, random, &mut events);
-                if let Some(response) = response {
-                    self.send_gossip(from, &response);
+                let now = self.env.now();
+                for (node, message) in self.members.on_gossip(&gossip, now, random, &mut events) {
+                    self.send_gossip(node, &message);
                 }
                 self.handle_gossip_events(events);
             }

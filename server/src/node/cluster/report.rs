@@ -65,6 +65,11 @@ impl<E: NodeEnv> Cluster<E> {
         reply_to.send_placement(&state.env, state.members.epoch(), |into| body.write(into));
     }
 
+    /// Whether the coordinators of this node send requests to `node`.
+    pub fn is_reachable(&self, node: NodeId) -> bool {
+        self.inner.state.borrow().members.is_reachable(node)
+    }
+
     pub(in crate::node) fn assess_health(&self) -> ClusterHealth {
         let state = self.inner.state.borrow();
         let members = &state.members;

@@ -87,7 +87,6 @@ struct MemberItem {
     cores: u16,
     generation: u64,
     version: u64,
-    heartbeat: u64,
 }
 
 #[derive(Serialize)]
@@ -232,6 +231,7 @@ impl Item {
                 MemberStatus::Up => "up",
                 MemberStatus::Leaving => "leaving",
                 MemberStatus::Left => "left",
+                MemberStatus::Stuck => "stuck",
             },
             incarnation: member.incarnation.to_string(),
             clients: member.client_address.clone(),
@@ -241,7 +241,6 @@ impl Item {
             cores: member.cores,
             generation: member.version.generation,
             version: member.version.revision,
-            heartbeat: member.version.heartbeat,
         })
     }
 
@@ -314,7 +313,7 @@ impl MemberItem {
     fn format_text(&self) -> String {
         format!(
             "  member {}: {}, incarnation {}, clients at {}, peers at {}, rack {:?}, weight {}, \
-             {} data cores, generation {}, version {}, heartbeat {}",
+             {} data cores, generation {}, version {}",
             self.member,
             self.status,
             self.incarnation,
@@ -325,7 +324,6 @@ impl MemberItem {
             self.cores,
             self.generation,
             self.version,
-            self.heartbeat
         )
     }
 }

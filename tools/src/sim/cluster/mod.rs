@@ -39,6 +39,7 @@ mod equality;
 pub mod fault;
 pub mod history;
 mod hosts;
+pub mod idle;
 mod keyspaces;
 mod leftovers;
 mod membership;
@@ -71,7 +72,7 @@ use super::record::Event;
 /// Constraints on a run. A field that is `None` is drawn from the seed.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// Number of nodes, 1 to 9.
+    /// Number of nodes, 1 to 250.
     pub nodes: Option<usize>,
     pub faults: Option<Vec<Fault>>,
     /// Injects only the planned faults with these ids.

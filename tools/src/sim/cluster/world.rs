@@ -23,7 +23,8 @@ use crate::sim::peer_network::{NetworkConditions, PeerNetwork};
 use crate::sim::record::Recorder;
 
 pub const PARTITIONS: u32 = 16;
-pub const MAX_NODES: usize = 9;
+/// Addresses of hosts differ in one byte.
+pub const MAX_NODES: usize = 250;
 /// Time for the nodes to find each other before the first fault.
 const BOOTSTRAP_TIME: Duration = Duration::from_secs(3);
 /// Longest time to create a keyspace in the new cluster.

@@ -5,8 +5,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Env, TaskClass};
-use coronet_ring::gossip::detector::{FailureDetector, PHI_SUSPECT};
+use coronet_ring::gossip::ROUND_MICROS;
+use coronet_ring::gossip::detector::PHI_SUSPECT;
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget};
+use coronet_ring::gossip::liveness::Liveness;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::message::Message;
 use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
@@ -15,8 +17,6 @@ use coronet_sim::SimEnv;
 
 use super::network::GossipNetwork;
 
-/// A production node gossips at the same interval.
-pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(300);
 /// Rounds between two checks whether the view must be stored.
 const STORE_INTERVAL_ROUNDS: u64 = 8;
 
@@ -34,6 +34,10 @@ pub fn to_node_id(host: usize) -> NodeId {
     NodeId(host as u128 + 1)
 }
 
+fn to_host(node: NodeId) -> usize {
+    node.0 as usize - 1
+}
+
 pub fn format_address(host: usize) -> String {
     format!("10.{}.{}.{}:4721", host >> 16, (host >> 8) & 255, host & 255)
 }
@@ -42,7 +46,7 @@ pub struct GossipNode {
     pub env: SimEnv,
     host: usize,
     pub gossip: RefCell<Gossip>,
-    detector: RefCell<FailureDetector>,
+    liveness: RefCell<Liveness>,
     disk: Disk,
     has_unstored_changes: Cell<bool>,
 }
@@ -58,7 +62,7 @@ impl GossipNode {
         let generation = host.env.wall_micros() / 1_000_000;
         let me = Member {
             id: to_node_id(index),
-            version: MemberVersion { generation, revision: 1, heartbeat: 0 },
+            version: MemberVersion { generation, revision: 1 },
             incarnation: Incarnation(generation),
             status: MemberStatus::Up,
             client_address: format!("client-{}", format_address(index)),
@@ -77,12 +81,11 @@ impl GossipNode {
             network.violations.borrow_mut().push(format!("node {index} does not start: {error}"));
             Gossip::new(me, bootstrap_config)
         });
-        let interval = u64::try_from(GOSSIP_INTERVAL.as_micros()).unwrap_or(u64::MAX);
         let node = Rc::new(GossipNode {
             env: host.env.clone(),
             host: index,
             gossip: RefCell::new(gossip),
-            detector: RefCell::new(FailureDetector::new(interval * 2)),
+            liveness: RefCell::new(Liveness::new(PHI_SUSPECT)),
             disk: Rc::clone(&host.disk),
             has_unstored_changes: Cell::new(true),
         });
@@ -102,26 +105,31 @@ impl GossipNode {
     }
 
     async fn run(&self, network: &Rc<GossipNetwork>) {
-        let interval = u64::try_from(GOSSIP_INTERVAL.as_micros()).unwrap_or(u64::MAX);
-        self.env.sleep(Duration::from_micros(self.env.random() % interval)).await;
+        self.env.sleep(Duration::from_micros(self.env.random() % ROUND_MICROS)).await;
         for round in 0_u64.. {
-            self.detector.borrow_mut().tick(self.now_micros());
-            self.gossip.borrow_mut().advance_heartbeat();
-            for (target, message) in self.gossip.borrow().start_round(self.env.random()) {
-                let address = match target {
-                    GossipTarget::Node(id) => {
-                        self.gossip.borrow().member(id).map(|member| member.peer_address.clone())
-                    }
-                    GossipTarget::Seed(address) => Some(address),
-                };
-                if let Some(to) = address.and_then(|address| network.find_host(&address)) {
-                    network.send(self.host, to, &message);
-                }
-            }
+            self.run_round(network);
             if round % STORE_INTERVAL_ROUNDS == 0 && self.has_unstored_changes.get() {
                 self.store_view();
             }
-            self.env.sleep(GOSSIP_INTERVAL).await;
+            self.env.sleep(Duration::from_micros(ROUND_MICROS)).await;
+        }
+    }
+
+    fn run_round(&self, network: &Rc<GossipNetwork>) {
+        let gossip = self.gossip.borrow();
+        let mut liveness = self.liveness.borrow_mut();
+        liveness.tick(self.now_micros());
+        for (node, message) in liveness.start_round(&gossip, self.now_micros(), self.env.random()) {
+            network.send(self.host, to_host(node), &message);
+        }
+        for (target, message) in gossip.start_round(self.env.random()) {
+            let host = match target {
+                GossipTarget::Node(node) => Some(to_host(node)),
+                GossipTarget::Seed(address) => network.find_host(&address),
+            };
+            if let Some(host) = host {
+                network.send(self.host, host, &message);
+            }
         }
     }
 
@@ -139,18 +147,20 @@ impl GossipNode {
         let Some(message) = Message::decode(bytes) else {
             return report_violation(format!("a message from node {from} is malformed"));
         };
+        self.record_contact(message.from, network);
+        let now = self.now_micros();
+        let probes =
+            self.liveness.borrow_mut().verify_suspects(&self.gossip.borrow(), &message, now);
+        for (node, probe) in probes {
+            network.send(self.host, to_host(node), &probe);
+        }
         let mut events = Vec::new();
         let response = self.gossip.borrow_mut().on_message(message, self.env.random(), &mut events);
         for event in events {
             match event {
-                GossipEvent::Heartbeat(id) => self.record_contact(id, network),
-                GossipEvent::MemberChanged(id) => {
-                    self.record_contact(id, network);
-                    self.has_unstored_changes.set(true);
-                }
-                GossipEvent::KeyspaceChanged(_) | GossipEvent::TopologyAdopted(_) => {
-                    self.has_unstored_changes.set(true)
-                }
+                GossipEvent::MemberChanged(_)
+                | GossipEvent::KeyspaceChanged(_)
+                | GossipEvent::TopologyAdopted(_) => self.has_unstored_changes.set(true),
                 GossipEvent::ForeignCluster(_)
                 | GossipEvent::TopologyConflict(_)
                 | GossipEvent::DuplicateNodeId(_)
@@ -165,19 +175,17 @@ impl GossipNode {
     /// Records a heartbeat. It ends a suspicion of the node, which was therefore false and is
     /// counted.
     fn record_contact(&self, id: NodeId, network: &GossipNetwork) {
-        let mut detector = self.detector.borrow_mut();
+        let mut liveness = self.liveness.borrow_mut();
         let now = self.now_micros();
-        if network.counts_suspicions.get()
-            && detector.phi(id, now).is_some_and(|phi| phi >= PHI_SUSPECT)
-        {
+        if network.counts_suspicions.get() && liveness.is_suspect(id, now) {
             network.false_suspicions.set(network.false_suspicions.get() + 1);
         }
-        detector.record_contact(id, now);
+        liveness.record_contact(id, now);
     }
 
     pub fn is_suspect(&self, other: NodeId) -> bool {
-        let mut detector = self.detector.borrow_mut();
-        detector.tick(self.now_micros());
-        detector.is_suspect(other, self.now_micros())
+        let mut liveness = self.liveness.borrow_mut();
+        liveness.tick(self.now_micros());
+        liveness.is_suspect(other, self.now_micros())
     }
 }

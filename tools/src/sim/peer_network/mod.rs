@@ -99,6 +99,7 @@ pub struct PeerNetwork {
     slowdowns: RefCell<BTreeMap<(usize, usize), u64>>,
     conditions: Cell<NetworkConditions>,
     next_pipe: Cell<u64>,
+    sent_bytes: Cell<u64>,
     recorder: Rc<Recorder>,
     /// Time until a message arrived completely, microseconds: the first [`MAX_DELAY_SAMPLES`].
     delays: RefCell<Vec<u64>>,
@@ -124,6 +125,7 @@ impl PeerNetwork {
             slowdowns: RefCell::default(),
             conditions: Cell::new(conditions),
             next_pipe: Cell::new(1),
+            sent_bytes: Cell::new(0),
             recorder: Rc::clone(recorder),
             delays: RefCell::default(),
         })
@@ -170,6 +172,10 @@ impl PeerNetwork {
 
     pub fn set_conditions(&self, conditions: NetworkConditions) {
         self.conditions.set(conditions);
+    }
+
+    pub fn sent_bytes(&self) -> u64 {
+        self.sent_bytes.get()
     }
 
     /// Ends all cuts and slowdowns. A third of the connections that held packets are reset, the
@@ -270,6 +276,7 @@ impl PeerNetwork {
         if bytes.is_empty() {
             return;
         }
+        self.sent_bytes.set(self.sent_bytes.get() + bytes.len() as u64);
         let corrupt = self.rng.borrow_mut().chance(self.conditions.get().corrupt);
         if corrupt {
             let mut rng = self.rng.borrow_mut();
