@@ -42,4 +42,4 @@ pub use hash::key_hash;
 pub use ids::{Actor, CoreId, Epoch, Incarnation, NodeId, PartitionId};
 pub use placement::partition::{PartitionMap, PartitionMapError};
 pub use placement::table::{PlacedNode, PlacementTable, PlacementTableError};
-pub use topology::Topology;
+pub use topology::{Replication, Topology};

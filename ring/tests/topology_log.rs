@@ -255,7 +255,7 @@ impl World {
         let epoch = Epoch(known.table().epoch().0 + 1);
         let nodes = members.into_iter().map(to_placed_node).collect();
         let target = known.table().rebalance(epoch, nodes).unwrap();
-        Command::Begin { target, lost: self.lost.clone() }
+        Command::Begin { target, lost: self.lost.clone(), counts: [].into() }
     }
 
     /// Returns a running node that is not a member yet. Shuts down all but two removed nodes.

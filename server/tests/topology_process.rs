@@ -13,7 +13,7 @@ use coronet_net::client::{self, RequestOptions};
 use coronet_net::{Quorum, QuorumMode};
 use coronet_ring::gossip::snapshot;
 use coronet_ring::topology::Command;
-use coronet_ring::{Epoch, NodeId, PartitionMap, PlacedNode, Topology};
+use coronet_ring::{Epoch, KeyspaceId, NodeId, PartitionMap, PlacedNode, Replication, Topology};
 use process::{Node, build_command, create_dir, reserve_port};
 use tempfile::TempDir;
 
@@ -85,7 +85,7 @@ impl Nodes {
         nodes.retain(|node| Some(node.id) != leaving);
         let epoch = Epoch(topology.table().epoch().0 + 1);
         let target = topology.table().rebalance(epoch, nodes).unwrap();
-        let begin = Command::Begin { target, lost: BTreeSet::new() };
+        let begin = Command::Begin { target, lost: BTreeSet::new(), counts: [].into() };
         connect_pinned(self.running.last().unwrap()).change_topology(&begin).unwrap();
         wait_until("the data moves", || {
             let mut known = self.running.iter().map(|node| Self::fetch_view_of(node).0);
@@ -222,7 +222,9 @@ fn old_replicas_delete_exactly_the_copies_that_a_fourth_node_takes() {
     let map = PartitionMap::new(64, 1).unwrap();
     let partitions = (0..40).map(|n| map.partition_of(&make_key(0, n)));
     let moved = partitions
-        .filter(|partition| topology.is_copy_needed(fourth, *partition, 3))
+        .filter(|partition| {
+            topology.is_copy_needed(fourth, *partition, Replication::new(KeyspaceId::DEFAULT, 3))
+        })
         .count() as u64;
     wait_until("the leftovers are deleted", || {
         let deleted =

@@ -158,6 +158,15 @@ fn nodes_join_leave_and_are_removed_amid_crashes() {
     });
 }
 
+#[test]
+fn n_grows_and_shrinks_amid_crashes() {
+    let faults = Some(vec![Fault::Replicas, Fault::Power, Fault::Partition]);
+    let options = Options { nodes: Some(4), faults, millis: Some(15_000), ..Options::default() };
+    for_each_seed(0..4, |seed| {
+        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+    });
+}
+
 /// Regression, seed 106: a frame with a corrupt length stalled its link for minutes.
 #[test]
 fn corrupt_frame_length_does_not_stall_link() {

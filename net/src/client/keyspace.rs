@@ -48,7 +48,7 @@ impl Client {
     ///
     /// | name | value | default |
     /// |---|---|---|
-    /// | `n` | number of replicas; cannot be changed later | the cluster's |
+    /// | `n` | number of replicas; `coronet cluster plan` changes it later | the cluster's |
     /// | `r`, `w` | default quorum: `one`, `quorum`, `all` or a number up to `n` | `quorum` |
     /// | `conflicts` | `siblings`, or `lww` for last write wins | `siblings` |
     /// | `ttl` | lifetime of a key after its latest write, such as `30s` or `7d` | unlimited |

@@ -19,6 +19,16 @@ pub enum QuorumSize {
 }
 
 impl QuorumSize {
+    /// The meaning of R or W in a definition with `n` replicas, for any actual number of them:
+    /// 3 of 5 must become neither 3 of 3 nor 3 of 7.
+    pub fn from_setting(count: u8, n: u8) -> QuorumSize {
+        match count {
+            _ if count == n / 2 + 1 => QuorumSize::Quorum,
+            _ if count == n => QuorumSize::All,
+            _ => QuorumSize::AtMost(count),
+        }
+    }
+
     /// The number of nodes for `n` replicas; `None` if it is 0 or above `n`.
     pub fn of(self, n: usize) -> Option<usize> {
         let count = match self {

@@ -7,9 +7,11 @@
 use thiserror::Error;
 
 use crate::causality::resolve::Conflicts;
+use crate::coordinate::quorum::QuorumSize;
 use crate::hash::key_hash;
 use crate::ids::NodeId;
 use crate::placement::table::MAX_REPLICAS;
+use crate::topology::Replication;
 
 pub const MAX_NAME_BYTES: usize = 128;
 
@@ -94,7 +96,7 @@ pub struct KeyspaceDefinition {
     pub author: NodeId,
     /// The definition of a dropped keyspace stays, so that an older one cannot bring it back.
     pub dropped: bool,
-    /// Number of replicas.
+    /// Number of replicas, unless a change of the topology has set another.
     pub n: u8,
     /// Default R.
     pub r: u8,
@@ -108,6 +110,18 @@ pub struct KeyspaceDefinition {
 impl KeyspaceDefinition {
     pub fn id(&self) -> KeyspaceId {
         KeyspaceId::of(&self.name)
+    }
+
+    pub fn replication(&self) -> Replication {
+        Replication::new(self.id(), self.n)
+    }
+
+    /// The definition with another N. A majority remains a majority, and "all" remains all.
+    pub fn resized_to(&self, n: u8) -> KeyspaceDefinition {
+        let resize = |count| {
+            QuorumSize::from_setting(count, self.n).of(n.into()).map_or(n, |count| count as u8)
+        };
+        KeyspaceDefinition { n, r: resize(self.r), w: resize(self.w), ..self.clone() }
     }
 
     pub fn validate(&self) -> Result<(), KeyspaceError> {

@@ -75,6 +75,18 @@ impl PlacementTable {
         PlacementTable { epoch: self.epoch, max_replicas, nodes: self.nodes.clone(), slots }
     }
 
+    /// The same placement with room for at least `n` replicas, which
+    /// [`rebalance`](Self::rebalance) then assigns.
+    pub fn widened_to(&self, n: u8) -> PlacementTable {
+        let max_replicas = n.min(MAX_REPLICAS).max(self.max_replicas);
+        let mut slots = Vec::new();
+        for list in self.slots.chunks(usize::from(self.max_replicas)) {
+            slots.extend(list);
+            slots.extend(std::iter::repeat_n(EMPTY, usize::from(max_replicas - self.max_replicas)));
+        }
+        PlacementTable { epoch: self.epoch, max_replicas, nodes: self.nodes.clone(), slots }
+    }
+
     /// A power of two, at most 2^15.
     pub fn partitions(&self) -> u32 {
         (self.slots.len() / usize::from(self.max_replicas)) as u32 // at most 2^15
@@ -99,10 +111,6 @@ impl PlacementTable {
     pub fn preference_list(&self, partition: PartitionId, n: u8) -> Vec<NodeId> {
         let list = self.list(partition).take(usize::from(n));
         list.map(|node| node.id).collect()
-    }
-
-    pub(crate) fn is_replica(&self, node: NodeId, partition: PartitionId, n: u8) -> bool {
-        self.preference_list(partition, n).contains(&node)
     }
 
     /// All fallback replicas for the first `n` nodes of a partition, best first: the rest of its

@@ -3,26 +3,32 @@
 //! Document, format 1: `CRTP`, version 1, stage 1 (0 no change, 1 filling, 2 settling), origin 8,
 //! document version 8, `placed_since` 8, `compatible_since` 8, serving placement table,
 //! removed nodes; if there is a change, the second placement table and the lost nodes; if filling,
-//! a count 2 and for each node its id 16 and filled partitions; XXH3-64 of all bytes before.
+//! a count 2 and for each node its id 16 and filled partitions; the
+//! [extensions] with their count, if there are any; XXH3-64 of all bytes before.
 //!
-//! Command: kind 1, then for `Begin` a placement table and the lost nodes, else an epoch 8 and for
-//! `Filled` a node 16 and partitions.
+//! Command: kind 1, then for `Begin` a placement table, the lost nodes and values of N, else an
+//! epoch 8 and for `Filled` a node 16 and partitions.
 //!
 //! Placement tables have a length (4) before their own encoding, lists of nodes a count (4) and ids
-//! (16), lists of partitions a count (2) and ids (2), ascending.
+//! (16), lists of partitions a count (2) and ids (2), values of N a count (4) and for each a
+//! keyspace (4) and N (1), all ascending.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::document::{Change, Command, Stage, Topology};
+use super::document::{Change, Command, ReplicaCounts, Stage, Topology};
 use crate::bytes::Reader;
+use crate::extensions::{self, ExtensionError, ExtensionWriter};
+use crate::gossip::keyspace::KeyspaceId;
 use crate::ids::{Epoch, NodeId, PartitionId};
-use crate::placement::table::{MAX_NODES, PlacementTable};
+use crate::placement::table::{MAX_NODES, MAX_REPLICAS, PlacementTable};
 
 const MAGIC: &[u8; 4] = b"CRTP";
 const VERSION: u8 = 1;
+/// `sized_since` 8, the serving values of N and, during a change, the other ones.
+const EXTENSION_COUNTS: u8 = extensions::REQUIRED;
 
 /// Longest encoded document: two placement tables of 2^15 partitions with 16 replicas, 4096 nodes,
 /// and the filled partitions.
@@ -61,6 +67,7 @@ impl Topology {
                 }
             }
         }
+        write_extensions(self, into);
         let check = xxh3_64(&into[start..]);
         into.extend_from_slice(&check.to_le_bytes());
     }
@@ -94,15 +101,77 @@ fn read_topology(reader: &mut Reader<'_>) -> Option<Topology> {
                 1 => Stage::Filling { filled: read_filled(reader)? },
                 _ => Stage::Settling,
             };
-            Some(Change { stage, other, lost })
+            Some(Change { stage, other, counts: ReplicaCounts::new(), lost })
         }
         _ => return None,
     };
-    let topology =
-        Topology { origin, version, placed_since, compatible_since, table, change, removed };
+    let mut topology = Topology {
+        origin,
+        version,
+        placed_since,
+        compatible_since,
+        change,
+        removed,
+        ..Topology::first(table)
+    };
+    read_extensions(reader, &mut topology).ok()?;
     let partitions = topology.table.partitions();
     let is_valid = topology.other_table().is_none_or(|other| other.partitions() == partitions);
     (reader.is_empty() && is_valid).then_some(topology)
+}
+
+fn write_extensions(topology: &Topology, into: &mut Vec<u8>) {
+    let count_at = into.len();
+    into.push(0);
+    let mut writer = ExtensionWriter::new(into, count_at);
+    if topology.sized_since > 0 || topology.is_resizing() {
+        writer.push(EXTENSION_COUNTS, |into| {
+            into.extend_from_slice(&topology.sized_since.to_le_bytes());
+            write_counts(&topology.counts, into);
+            topology.change.iter().for_each(|change| write_counts(&change.counts, into));
+        });
+    }
+    if into[count_at] == 0 {
+        into.pop();
+    }
+}
+
+fn read_extensions(reader: &mut Reader<'_>, topology: &mut Topology) -> Result<(), ExtensionError> {
+    let count = reader.u8().unwrap_or(0);
+    extensions::read(reader, count, |kind, body| {
+        let mut body = Reader::new(body);
+        let read = match kind {
+            EXTENSION_COUNTS => read_all_counts(&mut body, topology),
+            _ => return Ok(false),
+        };
+        read.filter(|()| body.is_empty()).map(|()| true).ok_or(ExtensionError::Malformed(kind))
+    })
+}
+
+fn read_all_counts(reader: &mut Reader<'_>, topology: &mut Topology) -> Option<()> {
+    topology.sized_since = reader.u64()?;
+    topology.counts = read_counts(reader)?;
+    if let Some(change) = &mut topology.change {
+        change.counts = read_counts(reader)?;
+    }
+    Some(())
+}
+
+fn write_counts(counts: &ReplicaCounts, into: &mut Vec<u8>) {
+    into.extend_from_slice(&(counts.len() as u32).to_le_bytes()); // at most 4096
+    for (keyspace, n) in counts {
+        into.extend_from_slice(&keyspace.0.to_le_bytes());
+        into.push(*n);
+    }
+}
+
+fn read_counts(reader: &mut Reader<'_>) -> Option<ReplicaCounts> {
+    let mut counts = ReplicaCounts::new();
+    for _ in 0..reader.u32()? {
+        let keyspace = KeyspaceId(reader.u32()?);
+        counts.insert(keyspace, reader.u8().filter(|n| (1..=MAX_REPLICAS).contains(n))?);
+    }
+    Some(counts)
 }
 
 fn read_filled(reader: &mut Reader<'_>) -> Option<BTreeMap<NodeId, BTreeSet<PartitionId>>> {
@@ -118,10 +187,11 @@ fn read_filled(reader: &mut Reader<'_>) -> Option<BTreeMap<NodeId, BTreeSet<Part
 impl Command {
     pub fn encode(&self, into: &mut Vec<u8>) {
         let (kind, epoch) = match self {
-            Command::Begin { target, lost } => {
+            Command::Begin { target, lost, counts } => {
                 into.push(1);
                 write_placement_table(target, into);
-                return write_nodes(lost, into);
+                write_nodes(lost, into);
+                return write_counts(counts, into);
             }
             Command::Filled { epoch, .. } => (2, epoch),
             Command::Finish { epoch } => (3, epoch),
@@ -141,6 +211,7 @@ impl Command {
             1 => Command::Begin {
                 target: read_placement_table(&mut reader)?,
                 lost: read_nodes(&mut reader)?,
+                counts: read_counts(&mut reader)?,
             },
             2 => Command::Filled {
                 epoch: Epoch(reader.u64()?),

@@ -13,6 +13,9 @@
 //! | filling | old replicas | the old and the new replicas | each new replica has fetched its data |
 //! | settling | new replicas | the old and the new replicas | every reachable node knows that the new ones serve reads, and leaving nodes have delivered their hints |
 //!
+//! A change may also set the N of keyspaces. The two sets of replicas then differ in size, and W is
+//! resolved for each. If a set shrinks, the replicas that remain fetch data, too.
+//!
 //! A node deletes its copies that the cluster does not [need](Topology::is_copy_needed) before it
 //! fetches any data, and again after the change.
 //!
@@ -23,4 +26,6 @@ pub mod codec;
 pub mod document;
 pub mod log;
 
-pub use document::{Change, Command, CommandError, Stage, Topology, is_foreign_origin};
+pub use document::{
+    Change, Command, CommandError, ReplicaCounts, Replication, Stage, Topology, is_foreign_origin,
+};

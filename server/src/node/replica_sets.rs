@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use coronet_ring::coordinate::list::ReplicaLookup;
 use coronet_ring::coordinate::quorum::{MovingReplica, Peer, ReplicaSet};
-use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Topology};
+use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Replication, Topology};
 
 /// Bounds the search for an equal set to share: a large cluster has thousands of sets.
 const MAX_COMPARED_SETS: usize = 64;
@@ -42,8 +42,8 @@ pub struct PlacementView {
 pub(super) struct ReplicaSets {
     me: NodeId,
     view: PlacementView,
-    /// The sets computed from `view`, keyed by N.
-    cached: RefCell<BTreeMap<u8, CachedSets>>,
+    /// The sets computed from `view`, keyed by the serving N and the other one.
+    cached: RefCell<BTreeMap<[u8; 2], CachedSets>>,
 }
 
 /// Partitions share equal sets, so that all sets fit the processor's cache.
@@ -82,8 +82,13 @@ impl ReplicaSets {
     }
 
     /// Whether writes go to a node: it is an old or a new replica.
-    pub fn is_write_target(&self, node: NodeId, partition: PartitionId, n: u8) -> bool {
-        let set = self.get(partition, n);
+    pub fn is_write_target(
+        &self,
+        node: NodeId,
+        partition: PartitionId,
+        replication: Replication,
+    ) -> bool {
+        let set = self.get(partition, replication);
         contains_node(&set.replicas, node)
             || set.moving.iter().any(|moving| moving.peer.node == node)
     }
@@ -121,19 +126,21 @@ impl ReplicaSets {
     /// The replicas of a partition, in the order in which a coordinator on this node prefers them:
     /// this node, then reachable nodes, the faster ones first, then the others. Empty before there
     /// is a placement table.
-    pub fn get(&self, partition: PartitionId, n: u8) -> Rc<ReplicaSet> {
+    pub fn get(&self, partition: PartitionId, replication: Replication) -> Rc<ReplicaSet> {
+        let Some(topology) = &self.view.topology else { return Rc::default() };
+        let counts = [topology.serving_n(replication), topology.other_n(replication)];
         let mut cached = self.cached.borrow_mut();
-        let sets = cached.entry(n).or_insert_with(|| CachedSets {
+        let sets = cached.entry(counts).or_insert_with(|| CachedSets {
             distinct: Vec::new(),
             by_partition: vec![None; self.partitions() as usize],
         });
         let Some(known) = sets.by_partition.get_mut(usize::from(partition.0)) else {
-            return Rc::new(self.compute_replicas(partition, n));
+            return Rc::new(self.compute_replicas(partition, replication));
         };
         if let Some(at) = *known {
             return Rc::clone(&sets.distinct[usize::from(at)]);
         }
-        let replicas = self.compute_replicas(partition, n);
+        let replicas = self.compute_replicas(partition, replication);
         let mut compared = sets.distinct.iter().take(MAX_COMPARED_SETS);
         let at = compared.position(|other| **other == replicas);
         let at = at.unwrap_or_else(|| {
@@ -149,9 +156,10 @@ impl ReplicaSets {
         replicas.replicas.first().is_some_and(|first| first.node == self.me)
     }
 
-    fn compute_replicas(&self, partition: PartitionId, n: u8) -> ReplicaSet {
+    fn compute_replicas(&self, partition: PartitionId, replication: Replication) -> ReplicaSet {
         let Some(topology) = &self.view.topology else { return ReplicaSet::default() };
         let table = topology.table();
+        let n = topology.serving_n(replication);
         let peer = |node: NodeId| Peer {
             node,
             rack: find_rack_number(table, node),
@@ -162,10 +170,7 @@ impl ReplicaSets {
         let latency = |node| self.member(node).map_or(0, |member| member.latency_class);
         replicas.sort_by_key(|peer| (peer.node != self.me, !peer.alive, latency(peer.node)));
         let fallbacks = table.fallbacks(partition, n).into_iter().map(peer).collect();
-        let mut second = match topology.other_table() {
-            Some(other) => other.preference_list(partition, n),
-            None => Vec::new(),
-        };
+        let mut second = topology.other_replicas(partition, replication);
         if second.len() == replicas.len()
             && second.iter().all(|node| contains_node(&replicas, *node))
         {
@@ -182,7 +187,7 @@ impl ReplicaSets {
 /// The placement for listings of a keyspace.
 pub(super) struct KeyspacePlacement<'a> {
     pub sets: &'a ReplicaSets,
-    pub n: u8,
+    pub replication: Replication,
 }
 
 impl ReplicaLookup for KeyspacePlacement<'_> {
@@ -191,7 +196,7 @@ impl ReplicaLookup for KeyspacePlacement<'_> {
     }
 
     fn replicas(&self, partition: PartitionId) -> ReplicaSet {
-        self.sets.get(partition, self.n).as_ref().clone()
+        self.sets.get(partition, self.replication).as_ref().clone()
     }
 }
 

@@ -48,7 +48,8 @@ fn outdated_write_gets_a_hint_during_a_change_and_is_refused_after_it() {
     let epoch = Epoch(2);
     let first = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
     let target = place_all_partitions(SUCCESSOR, epoch);
-    let filling = first.apply(&Command::Begin { target, lost: [].into() }).unwrap();
+    let filling =
+        first.apply(&Command::Begin { target, lost: [].into(), counts: [].into() }).unwrap();
     publish_topology(&node, &filling);
     assert_eq!(write_key(&node, &filling), ReplicaResponse::Stored);
     assert!(!node.has_hint_for(SUCCESSOR));

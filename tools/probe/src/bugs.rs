@@ -78,6 +78,8 @@ crate::named_enum! {
         RebuildCopiesNothing = "rebuild-copies-nothing",
         /// A node that joins serves its partitions without a copy from the old replicas.
         TransferCopiesNothing = "transfer-copies-nothing",
+        /// N shrinks although the remaining replicas have not copied the others.
+        RemainingReplicasCopyNothing = "remaining-replicas-copy-nothing",
         /// A node does not delete the partitions that it gave up.
         LeftoversKept = "leftovers-kept",
         /// Tombstones are collected although a node is away.

@@ -35,8 +35,8 @@ pub enum KeyspaceCommand {
 pub struct CreateArgs {
     /// Name of the keyspace.
     pub name: String,
-    /// Store this many replicas of each key; cannot be changed later. Defaults to
-    /// `cluster.replicas`.
+    /// Store this many replicas of each key; `cluster plan --replicas` changes it later. Defaults
+    /// to `cluster.replicas`.
     #[arg(long, value_name = "NUMBER")]
     pub n: Option<u8>,
     #[command(flatten)]

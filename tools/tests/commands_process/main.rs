@@ -9,6 +9,7 @@ mod proxies;
 mod support;
 
 mod bench;
+mod membership;
 mod operations;
 mod python;
 mod removal;

@@ -1,5 +1,6 @@
 //! The topology document: the placement table and the change that is under way.
 
+mod replicas;
 mod roles;
 #[cfg(test)]
 mod tests;
@@ -11,9 +12,12 @@ use thiserror::Error;
 use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId, PartitionId};
 use crate::placement::table::{MAX_NODES, PlacementTable, PlacementTableError};
+pub use replicas::{ReplicaCounts, Replication};
 
 /// Most ids of present, lost and removed nodes together; bounds the size of the document.
 const MAX_NODE_IDS: usize = MAX_NODES * 4;
+/// Most keyspaces whose N a change has set; bounds the size of the document.
+const MAX_REPLICA_COUNTS: usize = 4096;
 
 /// What all nodes agree on. Immutable: a [`Command`] makes the next version of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,8 +28,11 @@ pub struct Topology {
     pub(super) placed_since: u64,
     /// The previous value of `placed_since`.
     pub(super) compatible_since: u64,
+    /// The value of `compatible_since` after the latest stage of a resizing change; 0 without one.
+    pub(super) sized_since: u64,
     /// The placement table that serves reads.
     pub(super) table: PlacementTable,
+    pub(super) counts: ReplicaCounts,
     pub(super) change: Option<Change>,
     /// Ids of removed nodes, which can never rejoin.
     pub(super) removed: BTreeSet<NodeId>,
@@ -37,6 +44,8 @@ pub struct Change {
     pub stage: Stage,
     /// The placement table that serves no reads: the target while filling, then the previous one.
     pub other: PlacementTable,
+    /// The values of N that go with `other`.
+    pub counts: ReplicaCounts,
     /// Nodes that the operator declared lost: no transfer waits for them or for their data.
     pub lost: BTreeSet<NodeId>,
 }
@@ -57,8 +66,8 @@ pub enum Stage {
 pub enum Command {
     /// Begin to replace the placement table. The next epoch and the nodes of the target say what
     /// changes: nodes join, leave, or have another weight or rack. No transfer waits for `lost`
-    /// nodes.
-    Begin { target: PlacementTable, lost: BTreeSet<NodeId> },
+    /// nodes. Keyspaces that are not in `counts` retain their N.
+    Begin { target: PlacementTable, lost: BTreeSet<NodeId>, counts: ReplicaCounts },
     /// A node has the data of partitions that it gains with the placement table of this epoch.
     Filled { epoch: Epoch, node: NodeId, partitions: BTreeSet<PartitionId> },
     /// Every node knows the placement table of this epoch: the previous replicas get no more
@@ -83,10 +92,14 @@ pub enum CommandError {
     #[error("a node declared lost cannot receive data: remove it from the new placement")]
     LostNodeKept,
     #[error(
-        "the new placement has another number of partitions or replicas than the cluster: make a \
-         new plan"
+        "the new placement has another number of partitions than the cluster, or shorter \
+         preference lists: make a new plan"
     )]
     OtherShape,
+    #[error("N = {n} is out of range: use 1 to {max}")]
+    ReplicaCount { n: u8, max: u8 },
+    #[error("N has been changed for {MAX_REPLICA_COUNTS} keyspaces, the limit: create a new one")]
+    TooManyCounts,
     #[error(
         "present and removed nodes exceed the limit of {MAX_NODE_IDS}: move the data to a new \
          cluster"
@@ -105,7 +118,9 @@ impl Topology {
             version,
             placed_since: version,
             compatible_since: version,
+            sized_since: 0,
             table,
+            counts: ReplicaCounts::new(),
             change: None,
             removed: BTreeSet::new(),
         }
@@ -191,12 +206,10 @@ impl Topology {
 
     /// Partitions that a node still has to fetch, for keyspaces with some N.
     pub fn unfilled(&self, node: NodeId) -> BTreeSet<PartitionId> {
-        let Some((target, filled)) = self.filling() else { return BTreeSet::new() };
-        let mut gained = find_gained_partitions(&self.table, target, node);
-        if let Some(filled) = filled.get(&node) {
-            gained.retain(|partition| !filled.contains(partition));
-        }
-        gained
+        let partitions = (0..)
+            .map(PartitionId)
+            .take(self.target().map_or(0, PlacementTable::partitions) as usize);
+        partitions.filter(|partition| !self.is_filled(node, *partition)).collect()
     }
 
     /// Number of new partitions that a node has fetched.
@@ -205,8 +218,8 @@ impl Topology {
     }
 
     pub fn is_filled(&self, node: NodeId, partition: PartitionId) -> bool {
-        self.filling().is_none_or(|(target, filled)| {
-            !is_gaining(&self.table, target, node, partition)
+        self.filling().is_none_or(|(_, filled)| {
+            !self.is_gaining(node, partition)
                 || filled.get(&node).is_some_and(|filled| filled.contains(&partition))
         })
     }
@@ -214,8 +227,13 @@ impl Topology {
     /// Whether a command has changed this version or an earlier one.
     pub fn has_applied(&self, command: &Command) -> bool {
         match command {
-            Command::Begin { target, .. } => {
-                self.target() == Some(target) || self.has_reached(target.epoch())
+            // Another operator's change may have taken the epoch.
+            Command::Begin { target, counts, .. } => {
+                let is_planned = |table: &PlacementTable, present: &ReplicaCounts| {
+                    table == target && counts.iter().all(|(id, n)| present.get(id) == Some(n))
+                };
+                is_planned(&self.table, &self.counts)
+                    || self.change().is_some_and(|change| is_planned(&change.other, &change.counts))
             }
             Command::Filled { epoch, node, partitions } => {
                 self.has_reached(*epoch) || self.unfilled(*node).is_disjoint(partitions)
@@ -230,7 +248,7 @@ impl Topology {
         let mut next = self.clone();
         next.version += 1;
         match command {
-            Command::Begin { target, lost } => next.begin_change(target, lost)?,
+            Command::Begin { target, lost, counts } => next.begin_change(target, lost, counts)?,
             Command::Filled { epoch, node, partitions } => {
                 next.record_filled(*epoch, *node, partitions)?
             }
@@ -253,6 +271,9 @@ impl Topology {
     }
 
     fn begin_stage(&mut self) {
+        if self.is_resizing() {
+            self.sized_since = self.placed_since;
+        }
         self.compatible_since = self.placed_since;
         self.placed_since = self.version;
     }
@@ -261,6 +282,7 @@ impl Topology {
         &mut self,
         target: &PlacementTable,
         lost: &BTreeSet<NodeId>,
+        counts: &ReplicaCounts,
     ) -> Result<(), CommandError> {
         if self.change.is_some() {
             return Err(CommandError::ChangeUnderWay);
@@ -268,9 +290,17 @@ impl Topology {
         if target.epoch().0 != self.table.epoch().0 + 1 {
             return Err(CommandError::Outdated);
         }
-        let shape = |table: &PlacementTable| (table.partitions(), table.max_replicas());
-        if shape(target) != shape(&self.table) {
+        let max = target.max_replicas();
+        if target.partitions() != self.table.partitions() || max < self.table.max_replicas() {
             return Err(CommandError::OtherShape);
+        }
+        if let Some(&n) = counts.values().find(|n| !(1..=max).contains(n)) {
+            return Err(CommandError::ReplicaCount { n, max });
+        }
+        let mut all_counts = self.counts.clone();
+        all_counts.extend(counts);
+        if all_counts.len() > MAX_REPLICA_COUNTS {
+            return Err(CommandError::TooManyCounts);
         }
         if let Some(node) = target.nodes().iter().find(|node| self.removed.contains(&node.id)) {
             return Err(CommandError::Removed(node.id));
@@ -285,6 +315,7 @@ impl Topology {
         self.change = Some(Change {
             stage: Stage::Filling { filled: BTreeMap::new() },
             other: target.clone(),
+            counts: all_counts,
             lost: lost.clone(),
         });
         self.switch_if_filled();
@@ -317,6 +348,7 @@ impl Topology {
             && let Some(change) = &mut self.change
         {
             std::mem::swap(&mut self.table, &mut change.other);
+            std::mem::swap(&mut self.counts, &mut change.counts);
             change.stage = Stage::Settling;
             self.begin_stage();
         }
@@ -324,14 +356,14 @@ impl Topology {
 
     fn finish_change(&mut self, epoch: Epoch) -> Result<(), CommandError> {
         match &self.change {
-            Some(Change { stage: Stage::Settling, other: previous, lost })
+            Some(Change { stage: Stage::Settling, other: previous, lost, .. })
                 if self.table.epoch() == epoch =>
             {
                 let nodes = previous.nodes().iter().map(|node| node.id);
                 let gone = nodes.filter(|id| self.table.node(*id).is_none());
                 self.removed.extend(gone.chain(lost.iter().copied()));
-                self.change = None;
                 self.begin_stage();
+                self.change = None;
                 Ok(())
             }
             _ => Err(CommandError::Outdated),
@@ -342,29 +374,4 @@ impl Topology {
 /// Whether two [origins](Topology::origin) are known to be those of different clusters.
 pub fn is_foreign_origin(one: u64, other: u64) -> bool {
     one != other && one != 0 && other != 0
-}
-
-/// Whether a node enters a preference list or moves up in it, and so gains the data of keyspaces
-/// whose N did not include it.
-fn is_gaining(
-    old: &PlacementTable,
-    new: &PlacementTable,
-    node: NodeId,
-    partition: PartitionId,
-) -> bool {
-    let position = |table: &PlacementTable| table.list(partition).position(|at| at.id == node);
-    match (position(old), position(new)) {
-        (_, None) => false,
-        (None, Some(_)) => true,
-        (Some(old), Some(new)) => new < old,
-    }
-}
-
-fn find_gained_partitions(
-    old: &PlacementTable,
-    new: &PlacementTable,
-    node: NodeId,
-) -> BTreeSet<PartitionId> {
-    let partitions = (0..new.partitions()).map(|partition| PartitionId(partition as u16)); // 2^15
-    partitions.filter(|partition| is_gaining(old, new, node, *partition)).collect()
 }

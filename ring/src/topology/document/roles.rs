@@ -1,6 +1,6 @@
 //! What a change of the placement means for a single node.
 
-use super::{Stage, Topology};
+use super::{Replication, Stage, Topology};
 use crate::ids::{NodeId, PartitionId};
 use crate::placement::table::PlacementTable;
 
@@ -36,6 +36,12 @@ impl Topology {
         old.node(node).is_some() && new.node(node).is_none() && !self.is_lost(node)
     }
 
+    /// Whether the end of the change waits for a node that knows only this version, even if the
+    /// node is down.
+    pub fn is_awaited(&self, node: NodeId, version: u64) -> bool {
+        version < self.placed_since && self.is_resizing() && self.table.node(node).is_some()
+    }
+
     /// Whether a node must delete its leftovers in this stage or, while settling, deliver its
     /// hints. A removed node deletes nothing: if it was declared lost, it may have the only copy of
     /// a write.
@@ -46,20 +52,33 @@ impl Topology {
         }
     }
 
-    /// Whether the cluster relies on a node's copy of a partition, in a keyspace with `n` replicas:
-    /// the copy serves reads, or may do so without a further transfer.
-    pub fn is_copy_needed(&self, node: NodeId, partition: PartitionId, n: u8) -> bool {
-        self.table.is_replica(node, partition, n)
-            || self.other_table().is_some_and(|other| other.is_replica(node, partition, n))
+    /// Whether the cluster relies on a node's copy of a partition: the copy serves reads, or may
+    /// do so without a further transfer.
+    pub fn is_copy_needed(
+        &self,
+        node: NodeId,
+        partition: PartitionId,
+        replication: Replication,
+    ) -> bool {
+        self.serving_replicas(partition, replication).contains(&node)
+            || self.other_replicas(partition, replication).contains(&node)
                 && self.is_filled(node, partition)
     }
 
     /// The replica that takes the place of `node`, if the change under way takes the partition from
     /// it. Distinct nodes have distinct successors, unless the partition gets fewer replicas.
-    pub fn successor(&self, node: NodeId, partition: PartitionId, n: u8) -> Option<NodeId> {
-        let (old, new) = self.old_and_new()?;
-        let old = old.preference_list(partition, n);
-        let new = new.preference_list(partition, n);
+    pub fn successor(
+        &self,
+        node: NodeId,
+        partition: PartitionId,
+        replication: Replication,
+    ) -> Option<NodeId> {
+        self.change()?;
+        let mut old = self.serving_replicas(partition, replication);
+        let mut new = self.other_replicas(partition, replication);
+        if self.is_settling() {
+            std::mem::swap(&mut old, &mut new);
+        }
         let at = old.iter().filter(|id| !new.contains(id)).position(|id| *id == node)?;
         new.iter().filter(|id| !old.contains(id)).nth(at).or(new.first()).copied()
     }

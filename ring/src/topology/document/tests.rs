@@ -1,4 +1,5 @@
 use super::*;
+use crate::KeyspaceId;
 use crate::placement::table::PlacedNode;
 
 fn build_placement_table(epoch: u64, nodes: &[u128]) -> PlacementTable {
@@ -10,7 +11,7 @@ fn plan_change(topology: &Topology, nodes: &[u128]) -> Command {
     let placed = |id: &u128| PlacedNode { id: NodeId(*id), rack: id.to_string(), weight: 1 };
     let epoch = Epoch(topology.table().epoch().0 + 1);
     let target = topology.table().rebalance(epoch, nodes.iter().map(placed).collect()).unwrap();
-    Command::Begin { target, lost: BTreeSet::new() }
+    Command::Begin { target, lost: BTreeSet::new(), counts: [].into() }
 }
 
 fn report_filled(topology: &Topology, node: u128) -> Command {
@@ -19,12 +20,22 @@ fn report_filled(topology: &Topology, node: u128) -> Command {
     Command::Filled { epoch, node, partitions: topology.unfilled(node) }
 }
 
+fn define_n(n: u8) -> Replication {
+    Replication::new(KeyspaceId::DEFAULT, n)
+}
+
+fn plan_n(topology: &Topology, n: u8) -> Command {
+    let table = topology.table();
+    let target = table.widened_to(n).rebalance(Epoch(2), table.nodes().to_vec()).unwrap();
+    Command::Begin { target, lost: BTreeSet::new(), counts: [(KeyspaceId::DEFAULT, n)].into() }
+}
+
 #[test]
 fn new_placement_table_serves_reads_once_every_new_replica_is_filled() {
     let first = Topology::first(build_placement_table(1, &[1]));
     let filling = first.apply(&plan_change(&first, &[1, 2, 3])).unwrap();
     assert_eq!(filling.table(), first.table());
-    assert!(filling.unfilled(NodeId(1)).is_empty());
+    let filling = filling.apply(&report_filled(&filling, 1)).unwrap();
     assert_eq!((filling.unfilled(NodeId(2)).len(), filling.unfilled(NodeId(3)).len()), (16, 16));
     let half = filling.apply(&report_filled(&filling, 2)).unwrap();
     assert_eq!((half.table().epoch(), half.filled_count(NodeId(2))), (Epoch(1), 16));
@@ -33,7 +44,7 @@ fn new_placement_table_serves_reads_once_every_new_replica_is_filled() {
     assert_eq!(settling.table().epoch(), Epoch(2));
     assert_eq!(settling.other_table(), Some(first.table()));
     let last = settling.apply(&Command::Finish { epoch: Epoch(2) }).unwrap();
-    assert_eq!((last.change(), last.version()), (None, 5));
+    assert_eq!((last.change(), last.version()), (None, 6));
     assert!(last.compatible_since() < last.placed_since());
 }
 
@@ -89,7 +100,7 @@ fn encoded_topologies_and_commands_round_trip() {
 #[test]
 fn copy_is_needed_from_its_transfer_until_its_successor_alone_serves() {
     let needed = |topology: &Topology| {
-        [1, 2].map(|node| topology.is_copy_needed(NodeId(node), PartitionId(0), 1))
+        [1, 2].map(|node| topology.is_copy_needed(NodeId(node), PartitionId(0), define_n(1)))
     };
     let first = Topology::first(build_placement_table(1, &[1]));
     let filling = first.apply(&plan_change(&first, &[2])).unwrap();
@@ -103,10 +114,46 @@ fn copy_is_needed_from_its_transfer_until_its_successor_alone_serves() {
     assert_eq!(needed(&settling), [true, true]);
     for stage in [&half, &settling] {
         assert_eq!(stage.changing_since(), Some(filling.version()));
-        assert_eq!(stage.successor(NodeId(1), PartitionId(0), 1), Some(NodeId(2)));
-        assert_eq!(stage.successor(NodeId(2), PartitionId(0), 1), None);
+        assert_eq!(stage.successor(NodeId(1), PartitionId(0), define_n(1)), Some(NodeId(2)));
+        assert_eq!(stage.successor(NodeId(2), PartitionId(0), define_n(1)), None);
         assert!(stage.is_leaving(NodeId(1)));
     }
     let last = settling.apply(&Command::Finish { epoch: Epoch(2) }).unwrap();
     assert_eq!(needed(&last), [false, true]);
+}
+
+#[test]
+fn new_n_serves_once_all_nodes_are_filled_and_fences_older_coordinators() {
+    let mut topology = Topology::first(build_placement_table(1, &[1, 2, 3, 4, 5]));
+    let other_plan = plan_n(&topology, 4);
+    topology = topology.apply(&plan_n(&topology, 5)).unwrap();
+    assert!(!topology.has_applied(&other_plan));
+    let canceled = topology.apply(&Command::Cancel { epoch: Epoch(2) }).unwrap();
+    assert_eq!(canceled.other_n(define_n(3)), 3);
+    for node in 1..=5 {
+        assert_eq!(topology.serving_n(define_n(3)), 3);
+        topology = topology.apply(&report_filled(&topology, node)).unwrap();
+        let mut bytes = Vec::new();
+        topology.encode(&mut bytes);
+        assert_eq!(Topology::decode(&bytes).as_ref(), Ok(&topology));
+    }
+    assert_eq!(topology.serving_replicas(PartitionId(0), define_n(3)).len(), 5);
+    assert_eq!(topology.other_n(define_n(3)), 3);
+    assert_eq!(topology.serving_n(Replication::new(KeyspaceId(99), 2)), 2);
+    let last = topology.apply(&Command::Finish { epoch: Epoch(2) }).unwrap();
+    assert_eq!([topology.sized_since(), last.sized_since()], [2, topology.version()]);
+}
+
+#[test]
+fn remaining_replica_copies_the_others_if_n_or_the_cluster_shrinks() {
+    let first = Topology::first(build_placement_table(1, &[1, 2, 3]));
+    for command in [plan_n(&first, 1), plan_change(&first, &[1])] {
+        let filling = first.apply(&command).unwrap();
+        assert!(filling.has_applied(&command));
+        for partition in (0..16).map(PartitionId) {
+            let node = filling.other_replicas(partition, define_n(3))[0];
+            assert!(!filling.is_filled(node, partition));
+            assert_eq!(filling.find_transfer_sources(node, partition, define_n(3)).len(), 2);
+        }
+    }
 }

@@ -81,9 +81,12 @@ pub fn describe_request(keyspace: KeyspaceId, request: &Request<'_>) -> String {
         Request::Admin(AdminRequest::Set { name, .. }) => format!("{op} Set {name}"),
         Request::Admin(admin) => format!("{op} {admin:?}"),
         Request::Cluster(ClusterRequest::Change(command)) => match Command::decode(command) {
-            Some(Command::Begin { target, lost, .. }) => {
+            Some(Command::Begin { target, lost, counts }) => {
                 let nodes = target.nodes();
-                format!("{op} Begin {:?}, lost {lost:?}, nodes {nodes:?}", target.epoch())
+                format!(
+                    "{op} Begin {:?}, lost {lost:?}, N {counts:?}, nodes {nodes:?}",
+                    target.epoch()
+                )
             }
             Some(command) => format!("{op} {command:?}"),
             None => format!("{op} with a malformed change"),

@@ -15,7 +15,7 @@ use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::coordinate::Micros;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
+use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Replication};
 
 use super::ClusterState;
 use super::copies::PartitionCopy;
@@ -260,7 +260,8 @@ impl<E: NodeEnv> ClusterState<E> {
             }
             let step = self.anti_entropy.round.as_mut().and_then(|round| round.next_step(now));
             let Some(step) = step else { break };
-            let replicas = self.members.replicas(step.partition, step.n);
+            let replicas =
+                self.members.replicas(step.partition, Replication::new(step.keyspace, step.n));
             if !self.members.contains_me(&replicas) {
                 continue;
             }

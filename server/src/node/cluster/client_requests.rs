@@ -1,5 +1,6 @@
 //! Starts the coordinators of client requests.
 
+use coronet_ring::Replication;
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::message::ReplicaError;
@@ -49,7 +50,8 @@ impl<E: NodeEnv> Coordination<E> {
             RequestInfo { reply_to: Some(reply_to), keyspace, n, partition, key, deadline, cycle };
         let now = to_micros(self.env.now());
         let mut effects = Vec::new();
-        let replicas = self.replica_sets.get(partition, n);
+        let replication = Replication::new(keyspace, n);
+        let replicas = self.replica_sets.get(partition, replication);
         let turn = ExplainedTurn::new(&self.env, &info);
         let turn = turn.map(|turn| turn.with_start(self.me, &operation));
         let mut commit_rpc = None;
@@ -87,7 +89,7 @@ impl<E: NodeEnv> Coordination<E> {
                 Coordinator::Put(put)
             }
             Operation::List(list) => {
-                let placement = KeyspacePlacement { sets: &self.replica_sets, n };
+                let placement = KeyspacePlacement { sets: &self.replica_sets, replication };
                 Coordinator::List(ListCoordinator::start(list, &placement, now, &mut effects))
             }
         };

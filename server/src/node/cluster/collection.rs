@@ -276,8 +276,9 @@ impl<E: NodeEnv> ClusterState<E> {
         {
             let partition = PartitionId(partition as u16); // at most 2^15
             let mut planned = Vec::new();
-            for &(keyspace, n) in &keyspaces {
-                let set = self.members.replicas(partition, n);
+            for &replication in &keyspaces {
+                let keyspace = replication.keyspace;
+                let set = self.members.replicas(partition, replication);
                 if self.members.contains_me(&set) {
                     let sources = set.replicas[1..]
                         .iter()

@@ -93,17 +93,12 @@ impl<E: NodeEnv> ClusterState<E> {
     /// The other replicas. Empty if the keyspace was dropped, or if the target is no longer a
     /// replica: its successor has copied the partition from all of them.
     fn find_repair_sources(&self, hint: PartitionHint) -> Vec<NodeId> {
-        let keyspace =
-            self.list_keyspace_replicas().into_iter().find(|(id, _)| *id == hint.keyspace);
-        let Some(((_, n), topology)) = keyspace.zip(self.members.topology()) else {
+        let mut keyspaces = self.list_keyspace_replicas().into_iter();
+        let replication = keyspaces.find(|known| known.keyspace == hint.keyspace);
+        let Some((replication, topology)) = replication.zip(self.members.topology()) else {
             return Vec::new();
         };
-        let tables = std::iter::once(topology.table()).chain(topology.other_table());
-        let mut nodes: Vec<_> =
-            tables.flat_map(|table| table.preference_list(hint.partition, n)).collect();
-        nodes.retain(|node| !topology.is_lost(*node));
-        let is_replica = nodes.contains(&hint.target);
-        nodes.retain(|node| is_replica && *node != hint.target);
-        nodes
+        let mut nodes = topology.surviving_replicas(hint.partition, replication);
+        if nodes.remove(&hint.target) { nodes.into_iter().collect() } else { Vec::new() }
     }
 }

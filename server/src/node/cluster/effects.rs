@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use coronet_ring::Replication;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::coordinate::quorum::RequestOutcome;
@@ -25,7 +26,8 @@ impl<E: NodeEnv> Coordination<E> {
         let now = self.env.now();
         let mut effects = Vec::new();
         if let Some(info) = self.requests.get(id) {
-            let placement = KeyspacePlacement { sets: &self.replica_sets, n: info.n };
+            let replication = Replication::new(info.keyspace, info.n);
+            let placement = KeyspacePlacement { sets: &self.replica_sets, replication };
             let turn = ExplainedTurn::new(&self.env, info).map(|turn| turn.with_input(&input));
             self.requests.handle_input(id, input, &placement, now, &mut effects);
             if let Some(turn) = turn {

@@ -78,11 +78,11 @@ impl<E: NodeEnv> ClusterState<E> {
         {
             return successor;
         }
-        let n = self.replica_count(keyspace);
-        if self.coordination.replica_sets.is_write_target(delivery.target, partition, n) {
+        let replication = self.replication(keyspace);
+        if self.coordination.replica_sets.is_write_target(delivery.target, partition, replication) {
             return delivery.target;
         }
-        let replicas = self.members.replicas(partition, n);
+        let replicas = self.members.replicas(partition, replication);
         let mut reachable = replicas.replicas.iter().filter(|peer| peer.alive);
         reachable.next().map_or(delivery.target, |peer| peer.node)
     }
@@ -93,6 +93,6 @@ impl<E: NodeEnv> ClusterState<E> {
         keyspace: KeyspaceId,
         partition: PartitionId,
     ) -> Option<NodeId> {
-        self.members.topology()?.successor(node, partition, self.replica_count(keyspace))
+        self.members.topology()?.successor(node, partition, self.replication(keyspace))
     }
 }

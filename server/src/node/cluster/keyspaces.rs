@@ -2,19 +2,36 @@
 
 use coronet_net::ErrorCode;
 use coronet_net::codec::KeyspaceAction;
-use coronet_ring::KeyspaceId;
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
+use coronet_ring::{KeyspaceId, Topology};
 
 use super::ClusterState;
 use crate::node::NodeEnv;
 use crate::node::keyspaces::{
     alter_definition, create_definition, default_keyspace, has_same_settings, reply_keyspaces,
-    to_keyspace_info,
+    resolve_definition, to_keyspace_info,
 };
 use crate::node::message::{KeyspaceCommand, ReplyAddress};
 
 /// Exceeds every version taken from a wall clock, so that no concurrent change undoes a drop.
 const DROPPED_VERSION: u64 = 1 << 62;
+
+/// The new definition records the serving N, to which its R and W refer. During a change of N that
+/// would replace the N of the old replicas.
+fn alter_keyspace(
+    request: &KeyspaceCommand,
+    present: &KeyspaceDefinition,
+    topology: Option<&Topology>,
+) -> Result<KeyspaceDefinition, String> {
+    let replication = present.replication();
+    if topology.is_some_and(|known| known.serving_n(replication) != known.other_n(replication)) {
+        let name = &present.name;
+        return Err(format!(
+            "n of {name} is changing: retry after that, see `coronet cluster status`"
+        ));
+    }
+    alter_definition(request, &resolve_definition(present, topology))
+}
 
 impl<E: NodeEnv> ClusterState<E> {
     /// Sends the current definition to the data cores.
@@ -41,7 +58,8 @@ impl<E: NodeEnv> ClusterState<E> {
             let all = default.iter().chain(self.members.gossip.keyspaces());
             let keyspaces = all
                 .filter(|keyspace| request.covers(&keyspace.name))
-                .map(to_keyspace_info)
+                .map(|keyspace| resolve_definition(keyspace, self.members.topology()))
+                .map(|keyspace| to_keyspace_info(&keyspace))
                 .collect();
             return reply_keyspaces(&self.env, reply_to, keyspaces);
         }
@@ -121,7 +139,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 return Err(invalid(format!("keyspace {name} was dropped: use another name")));
             }
             (KeyspaceAction::Alter, Some(present)) => {
-                alter_definition(request, &present).map_err(invalid)?
+                alter_keyspace(request, &present, self.members.topology()).map_err(invalid)?
             }
             (KeyspaceAction::Alter | KeyspaceAction::Drop, None) => {
                 let text = format!(

@@ -15,7 +15,7 @@ use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::message::Message;
 use coronet_ring::gossip::snapshot::SnapshotError;
 use coronet_ring::gossip::state::Gossip;
-use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Topology};
+use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Replication, Topology};
 
 use super::ClusterConfig;
 use super::coordination::Coordination;
@@ -225,7 +225,11 @@ impl Members {
     }
 
     /// See [`ReplicaSets::get`].
-    pub(super) fn replicas(&self, partition: PartitionId, n: u8) -> Rc<ReplicaSet> {
-        self.replica_sets.get(partition, n)
+    pub(super) fn replicas(
+        &self,
+        partition: PartitionId,
+        replication: Replication,
+    ) -> Rc<ReplicaSet> {
+        self.replica_sets.get(partition, replication)
     }
 }

@@ -76,7 +76,7 @@ use std::time::Duration;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::state::BootstrapConfig;
-use coronet_ring::{CoreId, Epoch, Horizon, KeyspaceId, NodeId, PartitionMap};
+use coronet_ring::{CoreId, Epoch, Horizon, KeyspaceId, NodeId, PartitionMap, Replication};
 
 use super::control_layout::ControlLayout;
 use super::keyspaces::{Rollout, SaveTracker};
@@ -365,7 +365,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let now = self.env.now();
         self.save_view();
         self.tick_schema_agreements();
-        self.rollout.tick(&self.saves);
+        self.rollout.tick(&self.saves, self.members.topology());
         self.publish_health(is_healthy);
         self.run_gossip_round(now);
         self.tick_topology();
@@ -390,15 +390,17 @@ impl<E: NodeEnv> ClusterState<E> {
         self.tick_anti_entropy();
     }
 
-    /// N of a keyspace; `cluster.replicas` if it has no definition.
-    fn replica_count(&self, keyspace: KeyspaceId) -> u8 {
-        self.members.gossip.keyspace(keyspace).map_or(self.config.replicas, |defined| defined.n)
+    /// A keyspace without a definition has `cluster.replicas`.
+    fn replication(&self, keyspace: KeyspaceId) -> Replication {
+        let defined = self.members.gossip.keyspace(keyspace);
+        Replication::new(keyspace, defined.map_or(self.config.replicas, |defined| defined.n))
     }
 
     /// N, limited to the number of nodes with data.
     fn effective_replicas(&self) -> u8 {
-        let nodes = self.members.placement_table().map_or(1, |table| table.nodes().len());
-        self.replica_count(KeyspaceId::DEFAULT).min(u8::try_from(nodes).unwrap_or(u8::MAX))
+        let Some(topology) = self.members.topology() else { return 1 };
+        let nodes = u8::try_from(topology.table().nodes().len()).unwrap_or(u8::MAX);
+        topology.serving_n(self.replication(KeyspaceId::DEFAULT)).min(nodes)
     }
 
     /// Saves the cluster view if it has changed.

@@ -4,7 +4,7 @@
 //! has acknowledged with W = 2 may survive on any one of them. So the rebuild waits for a replica
 //! that is down, until the replica returns or the operator removes it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use coronet_probe::{Bug, seeded};
 use coronet_ring::PartitionId;
@@ -73,7 +73,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Only the first source reveals ghosts: later sources restore any object that the first one
     /// merely lacks.
     fn choose_pull(&self, copy: PartitionCopy) -> Pull {
-        let set = self.members.replicas(copy.partition, self.replica_count(copy.keyspace));
+        let set = self.members.replicas(copy.partition, self.replication(copy.keyspace));
         let mut serving = set.replicas.iter().skip(1).map(|peer| peer.node);
         let plan = self.plan_rebuild(copy.partition);
         let is_first = serving
@@ -103,13 +103,15 @@ impl<E: NodeEnv> ClusterState<E> {
         let Some(topology) = self.members.topology() else { return Vec::new() };
         let me = self.config.node_id();
         let mut copies = Vec::new();
-        for (keyspace, n) in self.list_keyspace_replicas() {
-            let tables = std::iter::once(topology.table()).chain(topology.other_table());
-            let mut sources: BTreeSet<_> =
-                tables.flat_map(|table| table.preference_list(partition, n)).collect();
+        for replication in self.list_keyspace_replicas() {
+            let keyspace = replication.keyspace;
+            let mut sources = topology.surviving_replicas(partition, replication);
             if sources.remove(&me) && !seeded(Bug::RebuildCopiesNothing) {
-                let sources = sources.into_iter().filter(|node| !topology.is_lost(*node));
-                copies.extend(sources.map(|source| PartitionCopy { partition, keyspace, source }));
+                copies.extend(sources.into_iter().map(|source| PartitionCopy {
+                    partition,
+                    keyspace,
+                    source,
+                }));
             }
         }
         copies

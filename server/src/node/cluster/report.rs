@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use coronet_net::codec::{TopologyNode, TopologyReply};
 use coronet_net::report::{MemberStatus, RingStatus};
 use coronet_ring::gossip::keyspace::DEFAULT_NAME;
-use coronet_ring::{KeyspaceId, NodeId, PartitionId, Topology};
+use coronet_ring::{KeyspaceId, NodeId, PartitionId, Replication, Topology};
 
 use super::Cluster;
 use crate::node::counters::CoordinationCounters;
@@ -96,7 +96,7 @@ impl<E: NodeEnv> Cluster<E> {
         let gossip = &state.members.gossip;
         let topology = gossip.topology();
         let counted = topology
-            .map(|topology| count_partitions(topology, state.replica_count(KeyspaceId::DEFAULT)));
+            .map(|topology| count_partitions(topology, state.replication(KeyspaceId::DEFAULT)));
         let (partitions, moving_partitions) = counted.unwrap_or_default();
         let members = gossip
             .members()
@@ -134,14 +134,14 @@ impl<E: NodeEnv> Cluster<E> {
 }
 
 /// Returns the number of partitions of each node, and the number of moving partitions.
-fn count_partitions(topology: &Topology, n: u8) -> (BTreeMap<NodeId, u64>, u64) {
+fn count_partitions(topology: &Topology, replication: Replication) -> (BTreeMap<NodeId, u64>, u64) {
     let mut by_node = BTreeMap::new();
     let mut moving = 0;
     for partition in (0..).map(PartitionId).take(topology.table().partitions() as usize) {
-        let replicas = topology.table().preference_list(partition, n);
+        let replicas = topology.serving_replicas(partition, replication);
         replicas.iter().for_each(|node| *by_node.entry(*node).or_default() += 1);
-        if let Some(other) = topology.other_table() {
-            let others = other.preference_list(partition, n);
+        if topology.change().is_some() {
+            let others = topology.other_replicas(partition, replication);
             let is_subset = others.iter().all(|node| replicas.contains(node));
             moving += u64::from(others.len() != replicas.len() || !is_subset);
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::gossip::exchange::GossipEvent;
+use coronet_ring::gossip::member::Member;
 use coronet_ring::topology::log::{LogError, Output, TopologyLog};
 use coronet_ring::topology::{Command, CommandError};
 use coronet_ring::{NodeId, Topology};
@@ -169,8 +170,11 @@ impl<E: NodeEnv> ClusterState<E> {
     fn finish_change(&mut self) {
         let Some(topology) = self.members.topology() else { return };
         let has_hints = self.members.gossip.members_in_cleanup().next().is_some();
+        // Old replicas that are cut off could form a quorum of the old N among themselves.
+        let is_awaited = |member: &Member| topology.is_awaited(member.id, member.topology);
         if topology.is_settling()
             && !has_hints
+            && !self.members.gossip.members().any(is_awaited)
             && self.topology.is_leader()
             && self.is_placement_known()
         {

@@ -11,10 +11,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::session::Pull;
 use coronet_ring::topology::Command;
-use coronet_ring::{Epoch, KeyspaceId, NodeId, PartitionId, Topology};
+use coronet_ring::{Epoch, KeyspaceId, PartitionId, Replication};
 
 use super::ClusterState;
 use super::copies::{Copies, PartitionCopy};
@@ -92,8 +91,9 @@ impl<E: NodeEnv> ClusterState<E> {
         let Some(topology) = self.members.topology() else { return Vec::new() };
         let me = self.config.node_id();
         let mut copies = Vec::new();
-        for (keyspace, n) in self.list_keyspace_replicas() {
-            for source in find_sources(topology, partition, n, me) {
+        for replication in self.list_keyspace_replicas() {
+            let keyspace = replication.keyspace;
+            for source in topology.find_transfer_sources(me, partition, replication) {
                 copies.push(PartitionCopy { partition, keyspace, source });
             }
         }
@@ -101,11 +101,11 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// All keyspaces with their N.
-    pub(super) fn list_keyspace_replicas(&self) -> Vec<(KeyspaceId, u8)> {
+    pub(super) fn list_keyspace_replicas(&self) -> Vec<Replication> {
         let defined = self.members.gossip.keyspaces();
-        let mut keyspaces: Vec<_> = defined.map(|keyspace| (keyspace.id(), keyspace.n)).collect();
+        let mut keyspaces: Vec<_> = defined.map(|keyspace| keyspace.replication()).collect();
         if self.members.gossip.keyspace(KeyspaceId::DEFAULT).is_none() {
-            keyspaces.push((KeyspaceId::DEFAULT, self.config.replicas));
+            keyspaces.push(Replication::new(KeyspaceId::DEFAULT, self.config.replicas));
         }
         keyspaces
     }
@@ -134,19 +134,4 @@ impl<E: NodeEnv> ClusterState<E> {
             let _ = self.propose_command(&Command::Filled { epoch, node, partitions });
         }
     }
-}
-
-/// The old replicas of a partition, if `me` becomes one of the `n` new ones.
-fn find_sources(topology: &Topology, partition: PartitionId, n: u8, me: NodeId) -> Vec<NodeId> {
-    let (Some(target), Some(change)) = (topology.target(), topology.change()) else {
-        return Vec::new();
-    };
-    let old = topology.table().preference_list(partition, n);
-    if seeded(Bug::TransferCopiesNothing)
-        || old.contains(&me)
-        || !target.preference_list(partition, n).contains(&me)
-    {
-        return Vec::new();
-    }
-    old.into_iter().filter(|node| !change.lost.contains(node)).collect()
 }

@@ -9,9 +9,9 @@ use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::codec::{KeyspaceInfo, KeyspaceReply};
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::{CoreId, KeyspaceId};
+use coronet_ring::{CoreId, KeyspaceId, Topology};
 
-use super::settings::to_keyspace_info;
+use super::settings::{resolve_definition, to_keyspace_info};
 use crate::node::message::{DefinitionResult, ReplyAddress};
 use crate::node::{CoreMessage, NodeEnv};
 
@@ -152,7 +152,7 @@ impl<E: NodeEnv> Rollout<E> {
         self.clients.push(WaitingClient { reply_to, keyspace, save, deadline });
     }
 
-    pub fn tick(&mut self, saves: &SaveTracker) {
+    pub fn tick(&mut self, saves: &SaveTracker, topology: Option<&Topology>) {
         let now = self.env.now();
         if now >= self.next_resend {
             self.next_resend = now.after(RESEND_INTERVAL);
@@ -163,7 +163,8 @@ impl<E: NodeEnv> Rollout<E> {
         self.clients.retain(|client| {
             let Some(deployment) = deployments.get(&client.keyspace) else { return false };
             if deployment.pending_cores.is_empty() && client.save <= saves.last_durable() {
-                let keyspaces = vec![to_keyspace_info(&deployment.definition)];
+                let definition = resolve_definition(&deployment.definition, topology);
+                let keyspaces = vec![to_keyspace_info(&definition)];
                 reply_keyspaces(env, client.reply_to, keyspaces);
                 return false;
             }

@@ -2,9 +2,9 @@
 
 use coronet_net::Quorum;
 use coronet_net::codec::KeyspaceInfo;
-use coronet_ring::NodeId;
 use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
+use coronet_ring::{NodeId, Topology};
 
 use super::engine::EngineSettings;
 use crate::node::message::KeyspaceCommand;
@@ -57,8 +57,8 @@ pub fn alter_definition(
     for (_, value) in request.settings.iter().filter(|(name, _)| name == "n") {
         if parse_number("n", value)? != present.n {
             return Err(format!(
-                "n is {} and cannot be changed: create another keyspace",
-                present.n
+                "n is {}, and changing it moves data: use `coronet cluster plan --replicas {}={value}`",
+                present.n, present.name
             ));
         }
     }
@@ -134,6 +134,15 @@ pub fn with_replicas(keyspace: KeyspaceDefinition, n: u8) -> KeyspaceDefinition 
 /// Compares everything except name, version and author.
 pub fn has_same_settings(a: &KeyspaceDefinition, b: &KeyspaceDefinition) -> bool {
     (a.n, a.r, a.w, a.conflicts, &a.options) == (b.n, b.r, b.w, b.conflicts, &b.options)
+}
+
+/// The definition with the N that serves reads.
+pub fn resolve_definition(
+    keyspace: &KeyspaceDefinition,
+    topology: Option<&Topology>,
+) -> KeyspaceDefinition {
+    keyspace
+        .resized_to(topology.map_or(keyspace.n, |known| known.serving_n(keyspace.replication())))
 }
 
 pub fn to_keyspace_info(keyspace: &KeyspaceDefinition) -> KeyspaceInfo {

@@ -131,7 +131,7 @@ impl<E: NodeEnv> ShardInner<E> {
         // Damaged keys must not block the repair of other keys. But a partition's only replica must
         // not move without its damaged keys before the operator has accepted their loss.
         let include_quarantined =
-            self.replica_sets.borrow().get(partition, keyspace.n).replicas.len() != 1;
+            self.replica_sets.borrow().get(partition, keyspace.replication()).replicas.len() != 1;
         let leaves = to_leaf_mask(leaves);
         let options = ScanOptions { include_quarantined, leaves, ..build_scan_options(range) };
         let scan = keyspace.tree.scan(options).await;

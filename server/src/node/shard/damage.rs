@@ -56,7 +56,7 @@ impl<E: NodeEnv> ShardInner<E> {
     /// A rebuild needs all other replicas. Without them the quarantine stays: it costs a few keys,
     /// not the partition.
     fn can_restore(&self, keyspace: &OpenKeyspace<E>, partition: PartitionId) -> bool {
-        let set = self.replica_sets.borrow().get(partition, keyspace.n);
+        let set = self.replica_sets.borrow().get(partition, keyspace.replication());
         set.replicas.len() > 1 && set.replicas.iter().all(|replica| replica.alive)
     }
 

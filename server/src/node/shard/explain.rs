@@ -7,7 +7,7 @@ use coronet_net::report::{ExplainedReplica, Explanation, Step};
 use coronet_net::{
     FrameWriter, Op, QuorumMode, ReplyFlags, ReplyFrame, ReplyHeader, RequestHeader, Status,
 };
-use coronet_ring::{CausalContext, NodeId, key_hash};
+use coronet_ring::{CausalContext, NodeId, PartitionId, Replication, key_hash};
 
 use super::ShardInner;
 use super::connection::Connection;
@@ -47,7 +47,8 @@ impl<E: NodeEnv> ShardInner<E> {
                 Request::MultiGet(keys) => keys.iter().take(MAX_EXPLAINED_KEYS).collect(),
                 body => body.key().into_iter().collect(),
             };
-            let replicas = keys.iter().flat_map(|key| self.describe_replicas(key, keyspace.n));
+            let replicas =
+                keys.iter().flat_map(|key| self.describe_replicas(key, keyspace.replication()));
             explanation.replicas = replicas.collect();
         }
         let key = request.body.key();
@@ -69,9 +70,8 @@ impl<E: NodeEnv> ShardInner<E> {
             true => ("W", options.quorum),
             false => ("R", self.resolve_read_quorum(header, keyspace)),
         };
-        let sets = self.replica_sets.borrow();
-        let topology = sets.view().topology.as_ref();
-        let n = topology.map_or(0, |known| known.table().nodes().len().min(keyspace.n.into()));
+        let n =
+            self.replica_sets.borrow().get(PartitionId(0), keyspace.replication()).replicas.len();
         let mode = if options.mode == QuorumMode::Strict { "strict" } else { "sloppy" };
         match quorum.of(n) {
             Some(count) => format!("{name} = {count} of N = {n}, {mode}"),
@@ -79,10 +79,10 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    fn describe_replicas(&self, key: &[u8], n: u8) -> Vec<ExplainedReplica> {
+    fn describe_replicas(&self, key: &[u8], replication: Replication) -> Vec<ExplainedReplica> {
         let partition = self.partition_map.partition_of(key);
         let sets = self.replica_sets.borrow();
-        let set = sets.get(partition, n);
+        let set = sets.get(partition, replication);
         let view = sets.view();
         let describe = |node: NodeId, role: &str| {
             let placed = view.topology.as_ref().and_then(|known| known.table().node(node));

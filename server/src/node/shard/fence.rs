@@ -3,36 +3,41 @@
 //! The data core decides, because requests reach it from several control cores: only here is it
 //! certain whether a write comes before or after the listing of a transfer.
 
+use coronet_ring::Replication;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 
 use crate::node::ShardRequest;
 use crate::node::replica_sets::ReplicaSets;
 
-/// Adds a hint to a write whose coordinator leaves out the new replicas. `n`: N of the keyspace.
+/// Adds a hint to a write whose coordinator leaves out the new replicas.
 ///
 /// # Errors
-/// When the coordinator takes this node for a replica: it would miss what the present ones have.
+/// When the coordinator takes this node for a replica, or uses an outdated N: it would miss what
+/// the present replicas have.
 pub(super) fn fence_request(
     sets: &ReplicaSets,
     request: &mut ShardRequest,
-    n: u8,
+    replication: Replication,
 ) -> Result<(), ReplicaError> {
     let Some(topology) = sets.topology() else { return Ok(()) };
     let hint_for = match &mut request.request {
         ReplicaRequest::Apply { hint_for, .. } | ReplicaRequest::Merge { hint_for, .. } => hint_for,
         _ => &mut None,
     };
+    if request.topology < topology.sized_since() {
+        return Err(ReplicaError::NotReplica);
+    }
     // Any node can be a fallback replica.
     if hint_for.is_some() {
         return Ok(());
     }
     if request.topology < topology.compatible_since()
-        && !sets.is_write_target(sets.me(), request.partition, n)
+        && !sets.is_write_target(sets.me(), request.partition, replication)
     {
         return Err(ReplicaError::NotReplica);
     }
     if Some(request.topology) < topology.changing_since() {
-        *hint_for = topology.successor(sets.me(), request.partition, n);
+        *hint_for = topology.successor(sets.me(), request.partition, replication);
     }
     Ok(())
 }

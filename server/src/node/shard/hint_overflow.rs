@@ -66,7 +66,11 @@ fn find_hint_target(request: &ShardRequest) -> Option<NodeId> {
 
 impl<E: NodeEnv> ShardInner<E> {
     fn is_write_target(&self, keyspace: &OpenKeyspace<E>, partition: PartitionId) -> bool {
-        self.replica_sets.borrow().is_write_target(self.config.node_id, partition, keyspace.n)
+        self.replica_sets.borrow().is_write_target(
+            self.config.node_id,
+            partition,
+            keyspace.replication(),
+        )
     }
 
     /// Counts a new hint toward the limit of its target; returns its value.
@@ -98,7 +102,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let sets = self.replica_sets.borrow();
         if request.topology < sets.version()
             && let Some(keyspace) = self.keyspaces.get(request.keyspace)
-            && let Err(error) = fence_request(&sets, &mut request, keyspace.n)
+            && let Err(error) = fence_request(&sets, &mut request, keyspace.replication())
         {
             return self.refuse_rpc(request.rpc_id, error);
         }
@@ -132,7 +136,7 @@ impl<E: NodeEnv> ShardInner<E> {
     fn choose_partition_hint(&self, request: &ShardRequest) -> Option<PartitionHint> {
         let target = find_hint_target(request)?;
         let keyspace = self.keyspaces.get(request.keyspace)?;
-        let set = self.replica_sets.borrow().get(request.partition, keyspace.n);
+        let set = self.replica_sets.borrow().get(request.partition, keyspace.replication());
         // A sloppy quorum counts a new replica that is unreachable, because its hint will reach it.
         let is_serving = set.replicas.iter().any(|peer| peer.node == target);
         let is_replaced = request.key.is_empty() || (is_serving && self.is_at_hint_limit(target));

@@ -13,7 +13,7 @@ use coronet_net::ErrorCode;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
-use coronet_ring::{Expiry, KeyspaceId};
+use coronet_ring::{Expiry, KeyspaceId, Replication};
 
 use super::reply::RequestError;
 use super::{Map, ShardInner, new_map};
@@ -26,7 +26,7 @@ pub(super) struct OpenKeyspace<E: NodeEnv> {
     pub id: KeyspaceId,
     pub name: String,
     pub tree: Keyspace<E>,
-    /// Number of replicas.
+    /// N of the definition; the topology may override it.
     pub n: u8,
     /// Default R and W; `None`: a majority of the replicas.
     pub quorums: Option<(u8, u8)>,
@@ -35,6 +35,10 @@ pub(super) struct OpenKeyspace<E: NodeEnv> {
 }
 
 impl<E: NodeEnv> OpenKeyspace<E> {
+    pub(super) fn replication(&self) -> Replication {
+        Replication::new(self.id, self.n)
+    }
+
     /// Whether the engine may have dropped an object by its age, or by the size of the keyspace.
     /// `expiry` is the expiry of a sibling of the object, if known.
     pub(super) fn can_have_dropped(&self, expiry: Option<Expiry>, now: Millis) -> bool {

@@ -126,8 +126,11 @@ impl<E: NodeEnv> Sweep<E> {
         let shard = &self.shard;
         for keyspace in shard.keyspaces.all() {
             for partition in shard.partition_map.range_of(shard.me).map(PartitionId) {
-                let is_needed =
-                    topology.is_copy_needed(shard.config.node_id, partition, keyspace.n);
+                let is_needed = topology.is_copy_needed(
+                    shard.config.node_id,
+                    partition,
+                    keyspace.replication(),
+                );
                 if is_needed || seeded(Bug::LeftoversKept) {
                     continue;
                 }

@@ -135,7 +135,7 @@ impl<E: NodeEnv> ShardInner<E> {
     fn has_only_copies(&self, keyspace: &OpenKeyspace<E>, core: CoreId) -> bool {
         let sets = self.replica_sets.borrow();
         self.partition_map.range_of(core).all(|partition| {
-            let replicas = sets.get(PartitionId(partition), keyspace.n);
+            let replicas = sets.get(PartitionId(partition), keyspace.replication());
             sets.contains_me(&replicas) && replicas.replicas.len() == 1
         })
     }

@@ -257,7 +257,7 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             let hash = key_hash(&key);
             let partition = self.partition_map.partition_of_hash(hash);
-            let replicas = self.replica_sets.borrow().get(partition, keyspace.n);
+            let replicas = self.replica_sets.borrow().get(partition, keyspace.replication());
             let path = match self.is_incomplete(partition, &keyspace) {
                 true => ReadPath::Remote,
                 false => self.choose_read_path(&request, &replicas),

@@ -49,10 +49,10 @@ pub(super) enum WritePath {
 
 /// `default` is R or W of the keyspace, `n` its N.
 fn to_quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
-    // A majority remains a majority with fewer than N nodes: 3 of 5 must not become 3 of 3.
-    let default = default.filter(|count| *count != n / 2 + 1);
     match quorum {
-        Quorum::DEFAULT => default.map_or(QuorumSize::Quorum, QuorumSize::AtMost),
+        Quorum::DEFAULT => {
+            default.map_or(QuorumSize::Quorum, |count| QuorumSize::from_setting(count, n))
+        }
         Quorum::MAJORITY => QuorumSize::Quorum,
         Quorum::ALL => QuorumSize::All,
         Quorum(count) => QuorumSize::Count(count),
@@ -121,7 +121,7 @@ impl<E: NodeEnv> ShardInner<E> {
         partition: PartitionId,
         keyspace: &OpenKeyspace<E>,
     ) -> Result<Rc<ReplicaSet>, RequestError> {
-        let replicas = self.replica_sets.borrow().get(partition, keyspace.n);
+        let replicas = self.replica_sets.borrow().get(partition, keyspace.replication());
         if replicas.replicas.is_empty() {
             let text = describe_missing_nodes(&self.replica_sets.borrow().view().missing);
             return Err(RequestError::new(ErrorCode::NotEnoughReplicas, text));
@@ -131,7 +131,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     pub(super) fn is_replica(&self, partition: PartitionId, keyspace: &OpenKeyspace<E>) -> bool {
         let sets = self.replica_sets.borrow();
-        sets.contains_me(&sets.get(partition, keyspace.n))
+        sets.contains_me(&sets.get(partition, keyspace.replication()))
     }
 
     pub(super) fn choose_read_path(&self, request: &GetRequest, replicas: &ReplicaSet) -> ReadPath {

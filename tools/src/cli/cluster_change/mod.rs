@@ -8,6 +8,7 @@
 mod plan;
 mod preview;
 mod progress;
+mod resize;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -40,7 +41,7 @@ pub enum ClusterCommand {
     Status(StatusArgs),
     /// Cancel the change that is under way. Possible until the new nodes have all their data.
     Cancel,
-    /// End a change whose data has moved, without waiting for the hints of leaving nodes.
+    /// End a change whose data has moved, without waiting for nodes that are down or have hints.
     Finish {
         /// Accept the loss of writes that only the leaving nodes have.
         #[arg(long, required = true)]
@@ -64,6 +65,9 @@ pub struct ChangeArgs {
     /// Assign a node to another rack. Can be repeated.
     #[arg(long, value_name = "ADDRESS=RACK")]
     pub rack: Vec<String>,
+    /// Give a keyspace another number of replicas, such as default=5. Can be repeated.
+    #[arg(long, value_name = "KEYSPACE=N")]
+    pub replicas: Vec<String>,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
@@ -115,6 +119,7 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
             client
                 .change_topology(&Command::Finish { epoch: view.topology.table().epoch() })
                 .await?;
+            print(b"finished: only the new replicas get writes\n")?;
         }
         ClusterCommand::Finish { .. } => {
             let text = "no change is ready to finish: see `coronet cluster status`";

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coronet_ring::topology::{Command, CommandError};
+use coronet_ring::placement::table::MAX_REPLICAS;
+use coronet_ring::topology::{Command, CommandError, ReplicaCounts};
 use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable};
 
 use super::ChangeArgs;
@@ -14,6 +15,8 @@ type Nodes = BTreeMap<NodeId, PlacedNode>;
 pub(super) struct ChangePlan {
     pub target: PlacementTable,
     pub lost: BTreeSet<NodeId>,
+    /// The keyspaces whose N changes.
+    pub counts: ReplicaCounts,
 }
 
 impl ChangePlan {
@@ -44,11 +47,13 @@ impl ChangePlan {
                 lost.insert(id);
             }
         }
-        if nodes.values().eq(table.nodes()) && lost.is_empty() {
+        let counts = parse_counts(view, &nodes, &args.replicas)?;
+        if nodes.values().eq(table.nodes()) && lost.is_empty() && counts.is_empty() {
             return Ok(None);
         }
+        let table = table.widened_to(counts.values().copied().max().unwrap_or(0));
         let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes.into_values().collect());
-        Ok(Some(ChangePlan { target: target.map_err(CliError::usage)?, lost }))
+        Ok(Some(ChangePlan { target: target.map_err(CliError::usage)?, lost, counts }))
     }
 
     pub fn has_lost_all(&self, replicas: &[NodeId]) -> bool {
@@ -56,7 +61,11 @@ impl ChangePlan {
     }
 
     pub fn to_command(&self) -> Command {
-        Command::Begin { target: self.target.clone(), lost: self.lost.clone() }
+        Command::Begin {
+            target: self.target.clone(),
+            lost: self.lost.clone(),
+            counts: self.counts.clone(),
+        }
     }
 }
 
@@ -84,4 +93,33 @@ fn parse_assignment<'a>(
     let (name, value) = text.split_once('=').ok_or_else(malformed)?;
     let absent = || CliError::usage(format!("{name} is down and has no data: start it first"));
     Ok((nodes.get_mut(&view.find_node(name)?).ok_or_else(absent)?, value))
+}
+
+/// Parses each `KEYSPACE=N`; omits keyspaces that have this N already.
+fn parse_counts(
+    view: &ClusterView,
+    nodes: &Nodes,
+    assignments: &[String],
+) -> Result<ReplicaCounts, CliError> {
+    let with_data = nodes.values().filter(|node| node.weight > 0).count();
+    let max = with_data.min(MAX_REPLICAS.into());
+    let mut counts = ReplicaCounts::new();
+    for text in assignments {
+        let Some((name, value)) = text.split_once('=') else {
+            let text = format!("{text:?} must have the form KEYSPACE=N, such as default=3");
+            return Err(CliError::usage(text));
+        };
+        let Some(keyspace) = view.definitions.iter().find(|keyspace| keyspace.name == name) else {
+            let text = format!("there is no keyspace {name:?}: see `coronet keyspace ls`");
+            return Err(CliError::usage(text));
+        };
+        let Some(n) = value.parse().ok().filter(|n: &u8| (1..=max).contains(&usize::from(*n)))
+        else {
+            let text = format!("N = {value} is out of range for {with_data} nodes: use 1 to {max}");
+            return Err(CliError::usage(text));
+        };
+        counts.insert(keyspace.id(), n);
+    }
+    counts.retain(|keyspace, n| view.replicas.get(keyspace) != Some(n));
+    Ok(counts)
 }

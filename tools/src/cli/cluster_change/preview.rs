@@ -6,13 +6,16 @@ use coronet_ring::{KeyspaceId, NodeId, PartitionId, PlacementTable};
 use serde::Serialize;
 
 use super::plan::ChangePlan;
+use super::resize::{Resize, list_resizes};
 use super::view::{ClusterView, StatsByNode};
 use super::{format_bytes, format_seconds};
 use crate::cli::ring_plan::RingPlan;
 
-/// Replicas and copysets are those of the default keyspace; bytes and time cover all keyspaces.
+/// Replicas and copysets are those of the first keyspace whose N changes, or else of the default
+/// one; bytes and time cover all keyspaces.
 #[derive(Debug, Serialize)]
 pub(super) struct Preview {
+    resizes: Vec<Resize>,
     #[serde(flatten)]
     moves: RingPlan,
     #[serde(flatten)]
@@ -36,7 +39,11 @@ struct Volume {
 
 impl Preview {
     pub fn new(view: &ClusterView, plan: &ChangePlan, stats: &StatsByNode) -> Preview {
-        let (old, new) = derive_placements(view, plan, KeyspaceId::DEFAULT);
+        let resizes = list_resizes(view, plan);
+        let mut warnings = find_warnings(view, plan);
+        warnings.extend(resizes.iter().filter_map(Resize::find_warning));
+        let shown = plan.counts.keys().next().unwrap_or(&KeyspaceId::DEFAULT);
+        let (old, new) = derive_placements(view, plan, *shown);
         let copysets = new.analyze_copysets();
         Preview {
             moves: RingPlan::new(old.count_moves_to(&new), &new.measure_balance(), |id| {
@@ -48,7 +55,8 @@ impl Preview {
             loss_probability: copysets.loss_probability,
             max_peers: copysets.max_peers,
             critical_racks: copysets.critical_racks,
-            warnings: find_warnings(view, plan),
+            resizes,
+            warnings,
         }
     }
 
@@ -70,7 +78,8 @@ impl Preview {
             }
             racks => format!("some keys lose their quorum if {racks} fails"),
         };
-        let mut text = format!(
+        let mut text: String = self.resizes.iter().map(|resize| format!("{resize}\n")).collect();
+        text += &format!(
             "{}data: {data}\nracks: {racks}\ncopysets: {}; losing {} random nodes at once loses data with \
              a probability of {:.2} %; a node shares data with up to {} others\n",
             self.moves.format_text(verb),
@@ -91,7 +100,8 @@ fn derive_placements(
     keyspace: KeyspaceId,
 ) -> (PlacementTable, PlacementTable) {
     let n = view.replicas.get(&keyspace).copied().unwrap_or(1);
-    (view.topology.table().limited_to(n), plan.target.limited_to(n))
+    let new_n = plan.counts.get(&keyspace).copied().unwrap_or(n);
+    (view.topology.table().limited_to(n), plan.target.limited_to(new_n))
 }
 
 fn estimate_volume(view: &ClusterView, plan: &ChangePlan, stats: &StatsByNode) -> Option<Volume> {
@@ -106,6 +116,13 @@ fn estimate_volume(view: &ClusterView, plan: &ChangePlan, stats: &StatsByNode) -
             let received = partition_bytes * partitions as u64;
             bytes += received;
             *throttled_bytes.entry(node).or_default() += received * passes;
+        }
+        // If the set shrinks, the remaining replicas compare themselves with the others.
+        if new.list(PartitionId(0)).count() < old.list(PartitionId(0)).count() {
+            for share in new.measure_balance().nodes {
+                let compared = partition_bytes * share.partitions as u64;
+                *throttled_bytes.entry(share.id).or_default() += compared * (passes - 2);
+            }
         }
     }
     let rate = |node| stats.get(&node).or(stats.values().next())?.get("cluster.transfer_rate");

@@ -30,6 +30,7 @@ fn build_view() -> ClusterView {
         members: (1..=3).map(build_member).collect(),
         reachable: (1..=3).map(NodeId).collect(),
         replicas: [(KeyspaceId::DEFAULT, 3)].into(),
+        definitions: Vec::new(),
     }
 }
 

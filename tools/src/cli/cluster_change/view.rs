@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use coronet_net::client::Client;
 use coronet_net::codec::StatsReply;
+use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::snapshot;
 use coronet_ring::{KeyspaceId, NodeId, Topology};
@@ -24,6 +25,8 @@ pub(super) struct ClusterView {
     pub reachable: BTreeSet<NodeId>,
     /// N of each keyspace, the default one included.
     pub replicas: BTreeMap<KeyspaceId, u8>,
+    /// The keyspaces that are not dropped.
+    pub definitions: Vec<KeyspaceDefinition>,
 }
 
 impl ClusterView {
@@ -44,10 +47,15 @@ impl ClusterView {
             return Err(CliError::new(Exit::Unavailable, text));
         };
         let mut replicas = BTreeMap::from([(KeyspaceId::DEFAULT, seen.replicas)]);
-        let keyspaces = view.delta.keyspaces.iter().filter(|keyspace| !keyspace.dropped);
-        replicas.extend(keyspaces.map(|keyspace| (keyspace.id(), keyspace.n)));
+        let topology = Topology::decode(&topology).map_err(|error| failed(error.to_string()))?;
+        let mut definitions = view.delta.keyspaces;
+        definitions.retain(|keyspace| !keyspace.dropped);
+        for keyspace in &definitions {
+            replicas.insert(keyspace.id(), topology.serving_n(keyspace.replication()));
+        }
         Ok(ClusterView {
-            topology: Topology::decode(&topology).map_err(|error| failed(error.to_string()))?,
+            topology,
+            definitions,
             members: view.delta.members,
             reachable: seen.nodes.iter().filter(|node| node.alive).map(|node| node.id).collect(),
             replicas,

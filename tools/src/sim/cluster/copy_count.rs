@@ -21,7 +21,8 @@ pub(super) fn find_missing_copies(
         let stored = copies.iter().filter(|copy| has_write(history, *id, copy)).count();
         // Each disk replaced since then may have lost one copy.
         let gone = history.disk_losses.iter().filter(|at| **at >= write.start_time).count();
-        if ack.is_durable && stored + gone < usize::from(ack.acks) {
+        let owed = if history.is_resizing { 1 } else { usize::from(ack.acks) };
+        if ack.is_durable && stored + gone < owed {
             found.push(format!(
                 "copies: write {id} was acknowledged by {} nodes, but {stored} replicas have it",
                 ack.acks

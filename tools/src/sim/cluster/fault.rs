@@ -57,6 +57,8 @@ pub enum Fault {
     Leave,
     /// A node is declared lost and is shut down for good at once. Only on request.
     Remove,
+    /// An operator changes the N of all keyspaces; no disk is lost then. Only on request.
+    Replicas,
 }
 
 /// The faults that change the set of nodes.
@@ -130,6 +132,7 @@ impl Fault {
             | Fault::Rebalance
             | Fault::Join
             | Fault::Leave
+            | Fault::Replicas
             | Fault::Remove => None,
         }
     }
@@ -153,6 +156,10 @@ pub fn draw_swarm(rng: &mut Rng, nodes: usize, requested: Option<&[Fault]>) -> V
         ALL.into_iter().filter(|_| rng.below(share) == 0 && !is_fault_free).collect();
     let mut faults = requested.map_or(drawn, <[Fault]>::to_vec);
     faults.retain(|fault| fault.is_possible(nodes));
+    if faults.contains(&Fault::Replicas) {
+        // N may become 1.
+        faults.retain(|fault| !matches!(fault, Fault::EmptyDisk | Fault::Rot | Fault::Remove));
+    }
     faults
 }
 

@@ -13,7 +13,7 @@ use super::history::{KeyRules, KeyStyle};
 use super::requests::{RESPONSE_TIMEOUT, with_timeout};
 use crate::sim::Client;
 
-const KEYSPACE_NAME: &str = "special";
+pub(super) const KEYSPACE_NAME: &str = "special";
 
 /// The setting in which the keyspace differs from the default one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_ring::{PartitionMap, Topology};
+use coronet_ring::{PartitionMap, Replication, Topology};
 
 use super::history::History;
 use super::world::{PARTITIONS, World};
@@ -19,7 +19,7 @@ pub(super) fn check_cleanup(world: &mut World) {
     let topology = || operator.borrow().view.as_ref().map(|view| view.topology.clone());
     let before = topology();
     let mut rng = world.rng.fork();
-    rebalance::start_change(world, &mut rng);
+    rebalance::start_change(world, &mut rng, None);
     world.run_for(CHANGE_START_DELAY);
     membership::wait_until_settled(world);
     let Some(after) = topology().filter(|after| Some(after) != before.as_ref()) else { return };
@@ -43,7 +43,10 @@ async fn find_leftover(
     let id = node.node_id()?;
     let rules = history.rules(key);
     let partition = PartitionMap::new(PARTITIONS, 1).ok()?.partition_of(key);
-    if topology.table().preference_list(partition, history.replicas).contains(&id) {
+    if topology
+        .serving_replicas(partition, Replication::new(rules.keyspace, history.defined_n))
+        .contains(&id)
+    {
         return None;
     }
     if node.fetch_copy(PARTITIONS, rules.keyspace, key).await?.is_some() {

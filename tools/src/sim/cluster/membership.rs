@@ -13,7 +13,7 @@ use coronet_net::codec::ClusterRequest;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::snapshot;
 use coronet_ring::topology::Command;
-use coronet_ring::{Epoch, NodeId, PlacedNode, Topology};
+use coronet_ring::{Epoch, KeyspaceId, NodeId, PartitionId, PlacedNode, Replication, Topology};
 use coronet_sim::SimEnv;
 
 use super::clients::Directory;
@@ -102,7 +102,7 @@ impl Operator {
         }
         let target = placement.rebalance(Epoch(placement.epoch().0 + 1), nodes).ok()?;
         self.lost.extend(&lost);
-        Some(Command::Begin { target, lost })
+        Some(Command::Begin { target, lost, counts: [].into() })
     }
 }
 
@@ -110,7 +110,7 @@ impl Operator {
 pub(super) fn start_operator(world: &World) {
     let Some(operator) = world.operator.clone() else { return };
     let directory = Rc::clone(&world.directory);
-    let replicas = usize::from(world.history.borrow().replicas);
+    let replicas = usize::from(world.history.borrow().min_replicas());
     let env = world.sim.node_env("operator");
     env.clone().spawn(TaskClass::Foreground, async move {
         loop {
@@ -167,7 +167,7 @@ pub(super) fn retire_hosts(world: &mut World) {
     }
 }
 
-/// Runs the healed cluster until no change or cleanup is under way.
+/// Runs the healed cluster until no change or cleanup is under way, and records the final N.
 pub(super) fn wait_until_settled(world: &mut World) {
     let Some(operator) = world.operator.clone() else { return };
     let end = world.sim.elapsed() + SETTLE_TIMEOUT;
@@ -178,5 +178,11 @@ pub(super) fn wait_until_settled(world: &mut World) {
             return world.history.borrow_mut().report_violation(b"", &what);
         }
         world.run_for(POLL_INTERVAL);
+    }
+    let mut history = world.history.borrow_mut();
+    if let Some(view) = operator.borrow().view.as_ref().filter(|_| history.is_resizing) {
+        let replication = Replication::new(KeyspaceId::DEFAULT, history.defined_n);
+        let replicas = view.topology.serving_replicas(PartitionId(0), replication);
+        history.replicas = replicas.len() as u8; // at most 16
     }
 }

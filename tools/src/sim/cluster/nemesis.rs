@@ -188,11 +188,15 @@ impl Nemesis {
                 world.hosts[host].env.set_wall_drift(ppm);
                 None
             }
-            Fault::Rebalance | Fault::Join | Fault::Leave | Fault::Remove => {
+            Fault::Rebalance | Fault::Replicas | Fault::Join | Fault::Leave | Fault::Remove => {
                 world.history.borrow_mut().disturbances.may_be_busy = true;
                 world.history.borrow_mut().topology_changes += 1;
                 match fault {
-                    Fault::Rebalance => rebalance::start_change(world, &mut rng),
+                    Fault::Rebalance => rebalance::start_change(world, &mut rng, None),
+                    Fault::Replicas => {
+                        let n = 1 + rng.index(world.hosts.len()) as u8; // at most 11
+                        rebalance::start_change(world, &mut rng, Some(n));
+                    }
                     _ => membership::start_change(world, planned),
                 }
                 None

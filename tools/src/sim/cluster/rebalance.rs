@@ -1,7 +1,7 @@
 //! An operator who moves data between the nodes while they serve requests.
 //!
 //! Nodes get new weights. A node with weight 0 hands over all its partitions and may gain
-//! partitions later. At least N nodes retain a positive weight.
+//! partitions later. At least N nodes retain a positive weight, unless the run changes N.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -11,10 +11,11 @@ use coronet_lsm::env::{Env, TaskClass};
 use coronet_net::codec::{ClusterRequest, Request};
 use coronet_net::{Op, RequestHeader, Status};
 use coronet_ring::gossip::snapshot;
-use coronet_ring::topology::Command;
-use coronet_ring::{Epoch, PlacedNode, Topology};
+use coronet_ring::topology::{Command, ReplicaCounts};
+use coronet_ring::{Epoch, KeyspaceId, PlacedNode, PlacementTable, Topology};
 use coronet_sim::{Rng, SimEnv};
 
+use super::keyspaces::KEYSPACE_NAME;
 use super::requests::{RESPONSE_TIMEOUT, connect, with_timeout};
 use super::world::World;
 use crate::sim::{Client, NodeTransport};
@@ -22,19 +23,27 @@ use crate::sim::{Client, NodeTransport};
 /// Chance that the operator cancels a change that is under way.
 const CANCEL_PERCENT: u64 = 20;
 
-/// Begins or cancels a change through a random node that runs.
-pub fn start_change(world: &World, rng: &mut Rng) {
+#[derive(Clone, Copy)]
+enum Goal {
+    Weights { min_nodes: usize },
+    Replicas(u8),
+}
+
+/// Begins or cancels a change through a random node that runs. The change sets `new_n` for all
+/// keyspaces, or else new weights.
+pub fn start_change(world: &World, rng: &mut Rng, new_n: Option<u8>) {
     let running: Vec<_> = world.directory.borrow().iter().flatten().map(Rc::clone).collect();
     if running.is_empty() {
         return;
     }
     let network = Rc::clone(&running[rng.index(running.len())]);
-    let replicas = usize::from(world.history.borrow().replicas);
+    let min_nodes = world.history.borrow().min_replicas().into();
+    let goal = new_n.map_or(Goal::Weights { min_nodes }, Goal::Replicas);
     let own_rng = rng.fork();
     let cancels = rng.below(100) < CANCEL_PERCENT;
     let env = world.sim.node_env("operator");
     env.clone().spawn(TaskClass::Foreground, async move {
-        change_topology(&env, &network, replicas, own_rng, cancels).await;
+        change_topology(&env, &network, goal, own_rng, cancels).await;
     });
 }
 
@@ -42,26 +51,35 @@ pub fn start_change(world: &World, rng: &mut Rng) {
 async fn change_topology(
     env: &SimEnv,
     network: &Rc<NodeTransport>,
-    replicas: usize,
+    goal: Goal,
     mut rng: Rng,
     cancels: bool,
 ) -> Option<()> {
     let client = connect(env, network).await?;
     let topology = fetch_topology(env, &client).await?;
     let command = match (topology.change(), topology.target()) {
-        (None, _) => {
-            let mut nodes = topology.table().nodes().to_vec();
-            draw_weights(&mut nodes, replicas, &mut rng);
-            let epoch = Epoch(topology.table().epoch().0 + 1);
-            let target = topology.table().rebalance(epoch, nodes).ok()?;
-            Command::Begin { target, lost: BTreeSet::new() }
-        }
+        (None, _) => plan_change(topology.table(), goal, &mut rng)?,
         (Some(change), Some(target)) if cancels && change.lost.is_empty() => {
             Command::Cancel { epoch: target.epoch() }
         }
         _ => return None,
     };
     send_command(env, &client, &command).await
+}
+
+fn plan_change(table: &PlacementTable, goal: Goal, rng: &mut Rng) -> Option<Command> {
+    let mut table = table.clone();
+    let mut nodes = table.nodes().to_vec();
+    let mut counts = ReplicaCounts::new();
+    match goal {
+        Goal::Weights { min_nodes } => draw_weights(&mut nodes, min_nodes, rng),
+        Goal::Replicas(n) => {
+            table = table.widened_to(n);
+            counts.extend([(KeyspaceId::DEFAULT, n), (KeyspaceId::of(KEYSPACE_NAME), n)]);
+        }
+    }
+    let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes).ok()?;
+    Some(Command::Begin { target, lost: BTreeSet::new(), counts })
 }
 
 fn draw_weights(nodes: &mut [PlacedNode], replicas: usize, rng: &mut Rng) {

@@ -27,7 +27,7 @@ pub(super) fn check_quorum(
     (quorum, mode): (Quorum, Option<QuorumMode>),
     (nodes, is_sloppy): (u8, bool),
 ) {
-    let required = resolve_quorum(quorum, history.replicas);
+    let required = resolve_quorum(quorum, history.min_replicas());
     if nodes < required {
         let text = format!("quorum: {nodes} nodes responded to a {what} that needs {required}");
         history.report_violation(key, &text);

@@ -88,6 +88,12 @@ fn choose_options(bug: Bug) -> Options {
             repair_interval: Some(3),
             ..with_faults(&[Fault::Reset])
         },
+        Bug::RemainingReplicasCopyNothing => Options {
+            nodes: Some(3),
+            is_queue: true,
+            repair_interval: Some(3),
+            ..with_faults(&[Fault::Replicas])
+        },
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),

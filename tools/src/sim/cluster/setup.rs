@@ -128,6 +128,7 @@ impl World {
             history.disturbances.begin(FaultScope::Host(spare), Nanos(0), None);
         }
         history.blind_writes_replace = blind_writes == BlindWrites::Replace;
+        let has_operator = nemesis.has_any(&MEMBERSHIP) || history.is_resizing;
         let history = Rc::new(RefCell::new(history));
         let mut world = World {
             directory: Rc::new(RefCell::new((0..nodes).map(|_| None).collect())),
@@ -135,7 +136,7 @@ impl World {
             client_count: options.clients.unwrap_or(clients),
             step_selection: options.operations.clone(),
             clients: None,
-            operator: nemesis.has_any(&MEMBERSHIP).then(Rc::default),
+            operator: has_operator.then(Rc::default),
             bug: options.bug,
             max_value_bytes,
             special_keyspace: SpecialKeyspace::draw(&mut rng),
@@ -156,7 +157,11 @@ impl World {
 
     fn add_keys(&mut self, max_keys: Option<u64>) {
         let mut history = self.history.borrow_mut();
-        history.replicas = self.settings().effective_replicas();
+        history.defined_n = self.settings().replicas;
+        history.replicas = match history.is_resizing {
+            true => self.hosts.len() as u8, // at most 11
+            false => self.settings().effective_replicas(),
+        };
         history.is_strict = self.settings().quorum_mode == QuorumMode::Strict;
         history.has_monotonic_reads = self.rng.below(2) == 0;
         let drawn = self.rng.range(2, 12);
@@ -165,6 +170,7 @@ impl World {
                 0 | 1 => KeyStyle::LastWriteWins,
                 2 => KeyStyle::Cart,
                 3 => KeyStyle::Register,
+                4 | 5 if history.is_resizing => KeyStyle::Register,
                 _ => KeyStyle::Siblings,
             };
             let special = self.special_keyspace.filter(|_| self.rng.below(3) == 0);
@@ -210,6 +216,7 @@ fn draw_engine_options(rng: &mut Rng, seed: u64) -> coronet_lsm::Options {
 /// A history that expects what these faults and conditions allow.
 fn new_history(nemesis: &Nemesis, conditions: NetworkConditions) -> History {
     let mut history = History::default();
+    history.is_resizing = nemesis.has_any(&[Fault::Replicas]);
     history.has_exact_clocks = !nemesis.has_any(&[Fault::Skew, Fault::Drift]);
     history.has_stable_disks = !nemesis.has_any(&[Fault::EmptyDisk, Fault::Rot, Fault::Remove]);
     let is_fault_free = nemesis.fault_ids().is_empty();

@@ -66,7 +66,7 @@ impl Clients {
         let replicas = history.replicas;
         // With N - R + 1 copies, a second read of the same quorum overlaps one of them.
         let overlap = (replicas + 1).saturating_sub(reply_checks::resolve_quorum(r, replicas));
-        let copies = if monotonic && !is_sloppy { overlap } else { 1 };
+        let copies = if monotonic && !is_sloppy && !history.is_resizing { overlap } else { 1 };
         let by = client.node_id();
         let until = self.env.now();
         let result = ReadResult { since, responses, is_sloppy, copies, by, is_hedged, until, ids };

@@ -96,6 +96,8 @@ impl History {
 
     fn select_linearizable_ops(&self, ops: Vec<Op>) -> Vec<Op> {
         match self.replicas {
+            // The write-back of a monotonic read reaches only the replicas that serve reads.
+            _ if self.is_resizing => Vec::new(),
             1 if !self.has_any_process_ended() => ops,
             0 | 1 => Vec::new(),
             _ if self.has_monotonic_reads => self.remove_unsafe_reads(retain_newest_values(ops)),
@@ -314,7 +316,7 @@ impl History {
                 .report_violation(key, "invalid object: the copy of a replica does not decode");
         };
         // Each replica enforces the bound alone; a merge may have the sum.
-        let max = MAX_WRITE_SIBLINGS * usize::from(self.replicas.max(1));
+        let max = MAX_WRITE_SIBLINGS * self.max_replicas();
         let count = object.siblings().count();
         if count > max {
             self.report_violation(
@@ -324,7 +326,7 @@ impl History {
         }
         // A process takes a new actor when it starts, when its disk lost data, and when it deletes
         // leftovers: before and after a change of the topology, and as a fallback once per cycle.
-        let fallbacks = self.hosts.saturating_sub(self.replicas.into());
+        let fallbacks = self.hosts.saturating_sub(self.min_replicas().into());
         let max_actors = self.hosts * (1 + 2 * self.topology_changes)
             + fallbacks * self.cycles
             + self.process_ends.len();

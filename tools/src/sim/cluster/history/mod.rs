@@ -6,6 +6,7 @@
 //! disappear if a visible one covers it.
 
 mod checks;
+mod copies;
 mod supersede;
 #[cfg(test)]
 mod tests;
@@ -160,7 +161,12 @@ pub struct History {
     pub staleness_conditions: Option<(u64, u32)>,
     staleness_samples: Vec<StalenessSample>,
     pub staleness: Staleness,
+    /// Replicas of a key; while `is_resizing` and clients run, their upper bound.
     pub replicas: u8,
+    /// N of the definitions of all keyspaces.
+    pub defined_n: u8,
+    /// N changes in this run. Registers check that majorities overlap nevertheless.
+    pub is_resizing: bool,
     /// Whether the default quorum mode is strict.
     pub is_strict: bool,
     /// Writes without a context replace what the issuing replica has.
@@ -314,7 +320,7 @@ impl History {
     pub fn is_last_write_wins(&self, key: &[u8]) -> bool {
         match self.style(key) {
             KeyStyle::LastWriteWins => true,
-            KeyStyle::Register => self.replicas == 1,
+            KeyStyle::Register => self.replicas == 1 && !self.is_resizing,
             KeyStyle::Siblings | KeyStyle::Cart => false,
         }
     }
@@ -339,7 +345,7 @@ impl History {
 
     /// Reports a request that had to succeed.
     pub fn check_availability(&mut self, request: &MajorityRequest, ending: Ending, now: Nanos) {
-        let found = self.disturbances.find_violation(request, ending, now, self.replicas);
+        let found = self.disturbances.find_violation(request, ending, now, self.min_replicas());
         found.iter().for_each(|what| self.report_violation(b"", what));
     }
 
@@ -369,23 +375,6 @@ impl History {
 
     pub fn has_any_process_ended(&self) -> bool {
         !self.process_ends.is_empty()
-    }
-
-    /// Lower bound of the copies left: each disk replaced since the write may have had one.
-    fn count_copies_left(&self, write: &Write, ack: &Acknowledgment) -> u8 {
-        let lost = self.disk_losses.iter().filter(|at| **at >= write.start_time).count();
-        ack.acks.saturating_sub(u8::try_from(lost + self.corrupt_disks.len()).unwrap_or(u8::MAX))
-    }
-
-    /// Lower bound of the replicas that return the write or refuse the read. A replica that loses
-    /// the write after the acknowledgment rebuilds it, if any copy is left.
-    fn count_witnesses(&self, write: &Write, ack: &Acknowledgment) -> u8 {
-        let span = write.start_time..=ack.at;
-        let lost = self.disk_losses.iter().filter(|at| span.contains(*at)).count();
-        match self.count_copies_left(write, ack) {
-            0 => 0,
-            _ => ack.acks.saturating_sub(u8::try_from(lost).unwrap_or(u8::MAX)),
-        }
     }
 
     /// Only a write with a token is retried, and may then get a second dot.

@@ -13,9 +13,9 @@ use std::time::Duration;
 use coronet_sim::DiskImage;
 
 use super::fault::Fault;
-use super::membership;
 use super::nemesis::MIN_REPLACEMENT_TIME;
 use super::world::World;
+use super::{membership, rebalance};
 use items::Items;
 
 const EPISODES: usize = 3;
@@ -24,6 +24,8 @@ const FAULTS_PER_EPISODE: usize = 3;
 const COLLECTION_INTERVALS: u32 = 5;
 /// Allows for the backoff of hints; the last collection may take this plus 20 repair intervals.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Shorter than the failure detector takes to suspect a node.
+const UNNOTICED_CUT: Duration = Duration::from_millis(1200);
 
 struct QueueRun<'a> {
     world: &'a mut World,
@@ -37,7 +39,7 @@ pub(super) fn run(world: &mut World) {
     world.bootstrap();
     membership::start_operator(world);
     let interval = world.settings().repair_interval;
-    let has_victim = world.history.borrow().replicas > 1 && world.rng.below(3) > 0;
+    let has_victim = world.history.borrow().min_replicas() > 1 && world.rng.below(3) > 0;
     let victim = has_victim.then(|| world.rng.index(world.hosts.len()));
     let items = Items::start(world, interval, has_victim);
     let mut run = QueueRun { world, interval, victim, backup: None };
@@ -56,6 +58,14 @@ pub(super) fn run(world: &mut World) {
     world.history.borrow_mut().violations.extend(violations);
 }
 
+/// Returns the links that are cut.
+fn cut_off_host(world: &World, host: usize) -> Vec<(usize, usize)> {
+    let others = (0..world.hosts.len()).filter(|other| *other != host);
+    let links: Vec<_> = others.flat_map(|other| [(host, other), (other, host)]).collect();
+    links.iter().for_each(|(from, to)| world.peer_network.cut(*from, *to));
+    links
+}
+
 impl QueueRun<'_> {
     fn inject_faults(&mut self) {
         for _ in 0..FAULTS_PER_EPISODE {
@@ -71,17 +81,33 @@ impl QueueRun<'_> {
         match (self.world.rng.below(4), self.victim) {
             (0, Some(victim)) => self.restore_backup(victim),
             (1, Some(victim)) => self.damage_sstables(victim),
+            (0 | 1, None) if self.world.history.borrow().is_resizing => {
+                self.shrink_after_lost_hints()
+            }
             _ => self.isolate_host(),
         }
+    }
+
+    /// Writes stay on their issuing replicas, whose power fails before they store hints. Then N
+    /// becomes 1.
+    fn shrink_after_lost_hints(&mut self) {
+        let world = &mut *self.world;
+        let hosts = 0..world.hosts.len();
+        let links: Vec<_> = hosts.clone().flat_map(|host| cut_off_host(world, host)).collect();
+        world.run_for(UNNOTICED_CUT);
+        hosts.clone().for_each(|host| world.stop_process(host, true));
+        world.peer_network.heal_links(&links);
+        hosts.for_each(|host| world.start_process(host));
+        world.run_for(UNNOTICED_CUT);
+        let mut rng = world.rng.fork();
+        rebalance::start_change(world, &mut rng, Some(1));
     }
 
     /// Cuts a host off for longer than a collection takes. The victim then loses its hints.
     fn isolate_host(&mut self) {
         let world = &mut *self.world;
         let host = world.rng.index(world.hosts.len());
-        let others = (0..world.hosts.len()).filter(|other| *other != host);
-        let links: Vec<_> = others.flat_map(|other| [(host, other), (other, host)]).collect();
-        links.iter().for_each(|(from, to)| world.peer_network.cut(*from, *to));
+        let links = cut_off_host(world, host);
         world.run_for(self.interval * COLLECTION_INTERVALS);
         if let Some(victim) = self.victim.filter(|_| world.rng.below(2) == 0) {
             world.stop_process(victim, true);
@@ -135,9 +161,9 @@ impl QueueRun<'_> {
         let clock_error =
             Duration::from_secs(1200) * u32::from(!world.history.borrow().has_exact_clocks);
         let end = world.sim.elapsed() + self.interval * 20 + SETTLE_TIMEOUT + clock_error;
-        membership::wait_until_settled(world);
         loop {
             world.run_for(self.interval * 2);
+            membership::wait_until_settled(world);
             let violations = world.sim.block_on(items.check_copies());
             if violations.is_empty() || world.sim.elapsed() >= end {
                 return world.history.borrow_mut().violations.extend(violations);

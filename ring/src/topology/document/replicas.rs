@@ -1,0 +1,114 @@
+//! The replicas of a keyspace, whose N a change may replace.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coronet_probe::{Bug, seeded};
+
+use super::Topology;
+use crate::gossip::keyspace::KeyspaceId;
+use crate::ids::{NodeId, PartitionId};
+use crate::placement::table::PlacementTable;
+
+/// N of the keyspaces for which a change has set it.
+pub type ReplicaCounts = BTreeMap<KeyspaceId, u8>;
+
+/// A keyspace with the N of its definition, which holds until a change sets another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Replication {
+    pub keyspace: KeyspaceId,
+    pub defined_n: u8,
+}
+
+impl Replication {
+    pub fn new(keyspace: KeyspaceId, defined_n: u8) -> Self {
+        Replication { keyspace, defined_n }
+    }
+
+    fn resolve_n(self, counts: &ReplicaCounts) -> u8 {
+        counts.get(&self.keyspace).copied().unwrap_or(self.defined_n)
+    }
+}
+
+/// All preference lists of a placement table have the same length.
+fn measure_lists(table: &PlacementTable) -> usize {
+    table.list(PartitionId(0)).count()
+}
+
+impl Topology {
+    /// N of the replicas that serve reads.
+    pub fn serving_n(&self, replication: Replication) -> u8 {
+        replication.resolve_n(&self.counts)
+    }
+
+    /// N in the [second placement table](Self::other_table); the serving N without a change.
+    pub fn other_n(&self, replication: Replication) -> u8 {
+        replication.resolve_n(self.change.as_ref().map_or(&self.counts, |change| &change.counts))
+    }
+
+    pub fn serving_replicas(
+        &self,
+        partition: PartitionId,
+        replication: Replication,
+    ) -> Vec<NodeId> {
+        self.table.preference_list(partition, self.serving_n(replication))
+    }
+
+    /// The second set of replicas that gets all writes; empty without a change.
+    pub fn other_replicas(&self, partition: PartitionId, replication: Replication) -> Vec<NodeId> {
+        let Some(other) = self.other_table() else { return Vec::new() };
+        other.preference_list(partition, self.other_n(replication))
+    }
+
+    /// The replicas of both sets, except those that are declared lost.
+    pub fn surviving_replicas(
+        &self,
+        partition: PartitionId,
+        replication: Replication,
+    ) -> BTreeSet<NodeId> {
+        let mut nodes = self.serving_replicas(partition, replication);
+        nodes.extend(self.other_replicas(partition, replication));
+        nodes.into_iter().filter(|node| !self.is_lost(*node)).collect()
+    }
+
+    /// Whether the change under way may alter the number of replicas of some keyspace: it sets an
+    /// N, or the cluster has fewer nodes than a preference list has room for.
+    pub fn is_resizing(&self) -> bool {
+        self.change.as_ref().is_some_and(|change| {
+            change.counts != self.counts
+                || measure_lists(&change.other) != measure_lists(&self.table)
+        })
+    }
+
+    /// The oldest version whose quorums overlap the present ones in spite of changes of N. Unlike
+    /// [`compatible_since`](Self::compatible_since) it also binds nodes that have remained replicas.
+    pub fn sized_since(&self) -> u64 {
+        self.sized_since
+    }
+
+    /// The old replicas that `node` must copy before it serves a partition as a new replica.
+    pub fn find_transfer_sources(
+        &self,
+        node: NodeId,
+        partition: PartitionId,
+        replication: Replication,
+    ) -> Vec<NodeId> {
+        let mut old = self.serving_replicas(partition, replication);
+        let new = self.other_replicas(partition, replication);
+        // A smaller set may consist of the very replicas that missed an acknowledged write.
+        let is_shrinking = new.len() < old.len() && !seeded(Bug::RemainingReplicasCopyNothing);
+        let must_copy = new.contains(&node) && (is_shrinking || !old.contains(&node));
+        if self.target().is_none() || !must_copy || seeded(Bug::TransferCopiesNothing) {
+            return Vec::new();
+        }
+        old.retain(|source| *source != node && !self.is_lost(*source));
+        old
+    }
+
+    /// Whether a node may have to fetch a partition of some keyspace: it enters the preference list
+    /// or moves up in it, or the change is [resizing](Self::is_resizing).
+    pub(super) fn is_gaining(&self, node: NodeId, partition: PartitionId) -> bool {
+        let position = |table: &PlacementTable| table.list(partition).position(|at| at.id == node);
+        let Some(new) = self.target().and_then(position) else { return false };
+        position(&self.table).is_none_or(|old| new < old) || self.is_resizing()
+    }
+}

@@ -1,0 +1,37 @@
+//! Changes of the cluster from the command line.
+
+use crate::cluster::{Cluster, wait_until};
+use crate::support::run_coronet;
+use crate::{expect_failure, run_line};
+
+/// Repeats a command until `cluster status` shows its effect: an election may outlast its timeout.
+fn change_until(addr: &str, line: &str, status: &str) {
+    wait_until(line, || {
+        run_coronet(addr, &line.split(' ').collect::<Vec<_>>());
+        run_line(addr, "cluster status").contains(status)
+    });
+}
+
+#[test]
+fn n_grows_by_plan_and_a_canceled_plan_leaves_it() {
+    let mut cluster = Cluster::start_with::<3>(3, &[("CORONET_PARTITIONS", "16")]);
+    let addr = &cluster.addresses()[0];
+    run_line(addr, "keyspace create carts --n 1");
+    let keys = ["a", "b", "c", "d", "e", "f"];
+    for key in keys {
+        run_line(addr, &format!("put {key} v --keyspace carts"));
+    }
+    expect_failure(addr, "cluster plan --replicas carts=4", 2, "use 1 to 3");
+    expect_failure(addr, "cluster plan --replicas crats=2", 2, "keyspace ls");
+    let plan = run_line(addr, "cluster plan --replicas carts=3");
+    assert!(plan.contains("becomes N = 3, R = 2, W = 2"), "{plan}");
+    change_until(addr, "cluster commit --replicas carts=3", "placement of epoch 2");
+    cluster.kill_node(2);
+    change_until(addr, "cluster commit --replicas carts=2", "filling");
+    change_until(addr, "cluster cancel", "no change is under way");
+    run_line(addr, "keyspace set carts --w 3");
+    cluster.kill_node(1);
+    for key in keys {
+        assert_eq!(run_line(addr, &format!("get {key} --keyspace carts --r 1")), "v");
+    }
+}
