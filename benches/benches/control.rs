@@ -121,6 +121,7 @@ impl World {
                 max_key_bytes: 64 << 10,
                 repair_rate: 0,
                 repair_interval: Duration::from_secs(60),
+                stale_after: Duration::from_hours(24),
                 transfer_rate: 1 << 20,
                 control_cores: 1,
                 phi_threshold: 8,

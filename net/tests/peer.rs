@@ -9,7 +9,7 @@ use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeyDigest, KeySummary, LeafKeysPage, ReplicaError, ReplicaRequest,
     ReplicaResponse,
 };
-use coronet_ring::{Cycle, Expiry, Hlc, Horizon, NodeId, PartitionId};
+use coronet_ring::{Actor, Cycle, Dot, Expiry, Hlc, Horizon, NodeId, PartitionId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -65,6 +65,11 @@ fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
         Just(ReplicaRequest::RecountLeaves),
         Just(ReplicaRequest::Fetch),
         proptest::option::of(generate_bytes()).prop_map(|copy| ReplicaRequest::TakeOver { copy }),
+        proptest::option::of(generate_bytes())
+            .prop_map(|after| ReplicaRequest::ListForgotten { after }),
+        any::<[u64; 2]>().prop_map(|[actor, counter]| ReplicaRequest::DropGhosts {
+            dots: vec![Dot::new(Actor(actor), counter)]
+        }),
         (any::<u64>(), proptest::option::of(generate_bytes()))
             .prop_map(|(cycle, after)| ReplicaRequest::ListGarbage { cycle: Cycle(cycle), after }),
         (generate_sums(), proptest::option::of(generate_bytes())).prop_map(|(sums, after)| {
@@ -148,12 +153,13 @@ fn generate_message() -> impl Strategy<Value = PeerMessage> {
         (any::<u64>(), generate_response())
             .prop_map(|(rpc_id, response)| PeerMessage::Response { rpc_id, response }),
         generate_bytes().prop_map(PeerMessage::Gossip),
-        any::<[u64; 6]>().prop_map(|numbers| PeerMessage::Progress(Progress {
+        any::<[u64; 7]>().prop_map(|numbers| PeerMessage::Progress(Progress {
             horizon: Horizon { cycle: Cycle(numbers[0]), stable_point: Hlc(numbers[1]) },
             disturbed_in: Cycle(numbers[2]),
             last_garbage: Cycle(numbers[3]),
             finished_for: numbers[4],
             equal_at: Hlc(numbers[5]),
+            stale_version: numbers[6],
         })),
     ]
 }

@@ -88,6 +88,21 @@ fn deleted_queue_items_are_collected_and_never_return() {
     });
 }
 
+#[test]
+fn stale_nodes_stop_no_collection_and_neither_resurrect_nor_lose_items() {
+    for_each_seed(0..3, |seed| {
+        let options = Options {
+            is_queue: true,
+            nodes: Some(3 + seed as usize % 3),
+            faults: Some(vec![Fault::Reset]),
+            repair_interval: Some(3),
+            stale_after: Some(3),
+            ..Options::default()
+        };
+        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+    });
+}
+
 /// Runs seeds derived from the clock; a failure names its seed.
 #[test]
 fn random_seeds_pass() {

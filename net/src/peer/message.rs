@@ -19,7 +19,7 @@ use coronet_ring::coordinate::message::{
     ReplicaResponse,
 };
 use coronet_ring::extensions::{self, ExtensionError, ExtensionWriter};
-use coronet_ring::{Cycle, Expiry, Hlc, NodeId, PartitionId};
+use coronet_ring::{Actor, Cycle, Dot, Expiry, Hlc, NodeId, PartitionId};
 use thiserror::Error;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +76,8 @@ const REQUEST_RECOUNT_LEAVES: u8 = 7;
 const REQUEST_FETCH: u8 = 8;
 const REQUEST_LIST_GARBAGE: u8 = 9;
 const REQUEST_TAKE_OVER: u8 = 10;
+const REQUEST_LIST_FORGOTTEN: u8 = 11;
+const REQUEST_DROP_GHOSTS: u8 = 12;
 const RESPONSE_APPLIED: u8 = 16;
 const RESPONSE_STORED: u8 = 17;
 const RESPONSE_COPY: u8 = 18;
@@ -143,6 +145,8 @@ impl PeerMessage {
                     ReplicaRequest::RecountLeaves => REQUEST_RECOUNT_LEAVES,
                     ReplicaRequest::ListGarbage { .. } => REQUEST_LIST_GARBAGE,
                     ReplicaRequest::TakeOver { .. } => REQUEST_TAKE_OVER,
+                    ReplicaRequest::ListForgotten { .. } => REQUEST_LIST_FORGOTTEN,
+                    ReplicaRequest::DropGhosts { .. } => REQUEST_DROP_GHOSTS,
                 });
                 into.extend_from_slice(&rpc_id.to_le_bytes());
                 into.extend_from_slice(&topology.to_le_bytes());
@@ -292,6 +296,10 @@ fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
         }
         ReplicaRequest::Fetch | ReplicaRequest::RecountLeaves => {}
         ReplicaRequest::TakeOver { copy } => write_option(copy.as_deref(), into, write_bytes),
+        ReplicaRequest::ListForgotten { after } => {
+            write_option(after.as_deref(), into, write_bytes)
+        }
+        ReplicaRequest::DropGhosts { dots } => write_dots(dots, into),
         ReplicaRequest::ListGarbage { cycle, after } => {
             into.extend_from_slice(&cycle.0.to_le_bytes());
             write_option(after.as_deref(), into, write_bytes);
@@ -378,7 +386,7 @@ fn read_option<T>(
 fn read_message(reader: &mut Reader<'_>) -> Decoded<PeerMessage> {
     let kind = require_field(reader.u8())?;
     match kind {
-        REQUEST_APPLY..=REQUEST_TAKE_OVER => {
+        REQUEST_APPLY..=REQUEST_DROP_GHOSTS => {
             let rpc_id = require_field(reader.u64())?;
             let topology = require_field(reader.u64())?;
             let timeout_us = require_field(reader.u32())?;
@@ -450,6 +458,12 @@ fn read_request(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaRequest> {
         REQUEST_RECOUNT_LEAVES => ReplicaRequest::RecountLeaves,
         REQUEST_TAKE_OVER => {
             ReplicaRequest::TakeOver { copy: read_option(reader, "copy", read_bytes)? }
+        }
+        REQUEST_LIST_FORGOTTEN => {
+            ReplicaRequest::ListForgotten { after: read_option(reader, "position", read_bytes)? }
+        }
+        REQUEST_DROP_GHOSTS => {
+            ReplicaRequest::DropGhosts { dots: require_field(read_dots(reader))? }
         }
         REQUEST_LIST_GARBAGE => ReplicaRequest::ListGarbage {
             cycle: Cycle(require_field(reader.u64())?),
@@ -545,4 +559,16 @@ mod tests {
         PeerMessage::set_timeout(&mut encoded, 70_000);
         assert_eq!(PeerMessage::decode(&encoded), Ok(request(70_000)));
     }
+}
+
+fn write_dots(dots: &[Dot], into: &mut Vec<u8>) {
+    into.extend_from_slice(&(dots.len() as u32).to_le_bytes()); // at most the siblings of an object
+    for dot in dots {
+        into.extend_from_slice(&dot.actor.0.to_le_bytes());
+        into.extend_from_slice(&dot.counter.to_le_bytes());
+    }
+}
+
+fn read_dots(reader: &mut Reader<'_>) -> Option<Vec<Dot>> {
+    (0..reader.u32()?).map(|_| Some(Dot::new(Actor(reader.u64()?), reader.u64()?))).collect()
 }

@@ -13,6 +13,7 @@
 //! Values that expire are in no sum: replicas drop them at the same time anyway. A *full* session
 //! lists all leaves and repairs them, too.
 
+mod forgotten;
 pub mod leaves;
 mod repair;
 pub mod round;

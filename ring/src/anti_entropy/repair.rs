@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
+use super::forgotten::ForgottenListing;
 use super::leaves::LeafSet;
 use super::session::{SessionEffect, SessionReport};
 use super::throttle::Throttle;
@@ -72,6 +73,13 @@ pub enum Pull {
     TakeOver,
     /// Fetches only the garbage of a cycle.
     Garbage(Cycle),
+    /// This node is stale: it drops its ghosts and fetches what it has missed.
+    Return {
+        /// The cycle of the other replica.
+        cycle: Cycle,
+        /// If false, only the keys of this node's fallback copies are compared.
+        is_replica: bool,
+    },
 }
 
 pub(super) struct Repair {
@@ -81,6 +89,8 @@ pub(super) struct Repair {
     keys: BTreeMap<Vec<u8>, KeyRepair>,
     /// `None` repairs both replicas.
     pub(super) pull: Option<Pull>,
+    /// Used only by [`Pull::Return`].
+    forgotten: ForgottenListing,
     pub(super) report: SessionReport,
 }
 
@@ -88,7 +98,14 @@ impl Repair {
     pub(super) fn new(me: NodeId, peer: NodeId, leaves: LeafSet) -> Self {
         let report = SessionReport { leaves: leaves.len(), ..SessionReport::default() };
         let listings = [me, peer].map(Listing::new);
-        Repair { leaves, listings, keys: BTreeMap::new(), pull: None, report }
+        Repair {
+            leaves,
+            listings,
+            keys: BTreeMap::new(),
+            pull: None,
+            forgotten: ForgottenListing::new(),
+            report,
+        }
     }
 
     /// The requests for the local and the remote copy of a key. An incomplete replica may hold
@@ -102,6 +119,19 @@ impl Repair {
         }
     }
 
+    fn is_return(&self) -> bool {
+        matches!(self.pull, Some(Pull::Return { .. }))
+    }
+
+    fn is_fetching_forgotten(&self) -> bool {
+        self.is_return() && !self.forgotten.is_complete()
+    }
+
+    fn has_compared_fallback_copies(&self) -> bool {
+        matches!(self.pull, Some(Pull::Return { is_replica: false, .. }))
+            && self.listings[0].is_exhausted()
+    }
+
     /// Starts what the throttle allows. Returns whether everything is done.
     pub(super) fn advance_repair(
         &mut self,
@@ -109,6 +139,13 @@ impl Repair {
         throttle: &mut Throttle,
         effects: &mut Vec<SessionEffect>,
     ) -> bool {
+        if self.is_fetching_forgotten() {
+            if let Some(request) = self.forgotten.request_page() {
+                let to = self.listings[1].node;
+                effects.push(SessionEffect::Send { to, key: Vec::new(), request });
+            }
+            return false;
+        }
         while self.keys.len() < MAX_KEYS_IN_REPAIR && throttle.is_open(now) {
             let Some((key, bytes)) = self.pop_difference() else { break };
             throttle.spend(bytes, now);
@@ -117,6 +154,9 @@ impl Repair {
                 effects.push(SessionEffect::Send { to: listing.node, key: key.clone(), request });
             }
             self.keys.insert(key, KeyRepair::default());
+        }
+        if self.has_compared_fallback_copies() {
+            return self.keys.is_empty();
         }
         for listing in &mut self.listings {
             let needs_page =
@@ -148,7 +188,11 @@ impl Repair {
             let our = if order.is_le() { ours.entries.pop_front() } else { None };
             let their = if order.is_ge() { theirs.entries.pop_front() } else { None };
             let digest = |entry: &Option<KeyDigest>| entry.as_ref().map(|entry| entry.digest);
-            let is_relevant = their.is_some() || matches!(self.pull, None | Some(Pull::TakeOver));
+            let is_relevant = match self.pull {
+                None | Some(Pull::TakeOver) => true,
+                Some(Pull::Return { is_replica, .. }) => is_replica || our.is_some(),
+                Some(Pull::Transfer | Pull::Rebuild | Pull::Garbage(_)) => their.is_some(),
+            };
             if is_relevant && digest(&our) != digest(&their) {
                 let bytes: u64 = our.iter().chain(&their).map(|entry| u64::from(entry.bytes)).sum();
                 return our.or(their).map(|entry| (entry.key, bytes.min(MAX_COUNTED_BYTES)));
@@ -168,6 +212,9 @@ impl Repair {
     ) -> bool {
         let at = usize::from(from != self.listings[0].node);
         match response {
+            ReplicaResponse::LeafKeys(page) if self.is_fetching_forgotten() => {
+                self.forgotten.on_page(page);
+            }
             ReplicaResponse::LeafKeys(page) => {
                 let bytes = page.read_bytes.min(MAX_COUNTED_BYTES) + page.bytes() as u64;
                 throttle.spend(bytes, now);
@@ -187,6 +234,14 @@ impl Repair {
                 let request = ReplicaRequest::Fetch;
                 effects.push(SessionEffect::Send { to: from, key: key.to_vec(), request });
             }
+            // The rebuild of the other replica waits for this node and will trust its copies.
+            ReplicaResponse::Refused(ReplicaError::Incomplete)
+                if self.is_return() && !key.is_empty() =>
+            {
+                self.forgotten.on_incomplete_source();
+                let request = ReplicaRequest::Fetch;
+                effects.push(SessionEffect::Send { to: from, key: key.to_vec(), request });
+            }
             // A listing request failed, so the remaining keys cannot be compared.
             _ if key.is_empty() => return false,
             _ => self.fail_key(key),
@@ -201,6 +256,7 @@ impl Repair {
         copy: Option<Vec<u8>>,
         effects: &mut Vec<SessionEffect>,
     ) {
+        let is_return = self.is_return();
         let Some(repair) = self.keys.get_mut(key) else { return };
         repair.copies[at] = Some(copy);
         let [Some(ours), Some(theirs)] = &repair.copies else { return };
@@ -213,6 +269,15 @@ impl Repair {
         let Ok(merged) = merge_all([ours, theirs].into_iter().flatten().map(Vec::as_slice)) else {
             return self.fail_key(key);
         };
+        if is_return
+            && let dots = self.forgotten.find_ghosts(key, ours.as_deref(), theirs.as_deref())
+            && !dots.is_empty()
+        {
+            repair.pending_merges += 1;
+            let to = self.listings[0].node;
+            let request = ReplicaRequest::DropGhosts { dots };
+            effects.push(SessionEffect::Send { to, key: key.to_vec(), request });
+        }
         for (listing, copy) in self.listings.iter().zip([ours, theirs]) {
             let is_own = listing.node == self.listings[0].node;
             let is_skipped = if is_own { seeded(Bug::RepairOneWay) } else { self.pull.is_some() };

@@ -54,11 +54,13 @@ pub struct Progress {
     pub disturbed_in: Cycle,
     /// The latest cycle under which this node may have recorded garbage, as of its last finish.
     pub last_garbage: Cycle,
-    /// The [placement](crate::Topology::placed_since) for which this node has finished the cycle;
+    /// The version of the placement and the stale nodes for which this node has finished the cycle;
     /// 0 until then.
     pub finished_for: u64,
     /// When the replicas that this node compares were last equal; 0 if not since its start.
     pub equal_at: Hlc,
+    /// The [version](crate::Topology::stale_version) of the stale nodes that this node knows.
+    pub stale_version: u64,
 }
 
 impl Progress {
@@ -78,6 +80,7 @@ impl Progress {
         {
             into.extend_from_slice(&number.to_le_bytes());
         }
+        into.extend_from_slice(&self.stale_version.to_le_bytes());
     }
 
     pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
@@ -87,6 +90,7 @@ impl Progress {
             last_garbage: Cycle(reader.u64()?),
             finished_for: reader.u64()?,
             equal_at: Hlc(reader.u64()?),
+            stale_version: reader.u64()?,
         })
     }
 }
@@ -169,9 +173,25 @@ impl Cycles {
         self.own.equal_at = equal_at;
     }
 
-    /// The horizon of a node that is ahead of this one.
+    /// Call only while no garbage is being collected: a returning node relies on the report.
+    pub fn adopt_stale_version(&mut self, version: u64) {
+        if version != self.own.stale_version {
+            self.own.stale_version = version;
+            self.record_disturbance();
+        }
+    }
+
+    /// The horizon of a peer that knows the same stale nodes as this node.
+    pub fn confirmed_horizon(&self, peer: NodeId) -> Option<Horizon> {
+        let report = self.peers.get(&peer)?;
+        (report.stale_version == self.own.stale_version).then_some(report.horizon)
+    }
+
+    /// The horizon of a node that is ahead of this one. Ignores nodes with a newer list of stale
+    /// nodes, which may include this one.
     pub fn horizon_ahead(&self) -> Option<Horizon> {
-        let newest = self.peers.values().map(|peer| peer.horizon).max();
+        let peers = self.peers.values().filter(|peer| peer.stale_version <= self.own.stale_version);
+        let newest = peers.map(|peer| peer.horizon).max();
         newest.filter(|horizon| horizon.cycle > self.cycle())
     }
 

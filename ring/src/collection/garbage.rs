@@ -53,6 +53,18 @@ pub fn has_only_extra_ghosts(
         && unseen().all(|sibling| sibling.hlc <= stable_point)
 }
 
+/// Encodes the object without the siblings with these dots; `None` if none is left.
+pub fn drop_ghosts(object: &ObjectRef<'_>, ghosts: &[Dot]) -> Result<Option<Vec<u8>>, ObjectError> {
+    let siblings: Vec<_> =
+        object.siblings().filter(|sibling| !ghosts.contains(&sibling.dot)).collect();
+    if siblings.is_empty() {
+        return Ok(None);
+    }
+    let mut left = Vec::new();
+    object::encode(&object.context(), &siblings, &object.superseded(), &mut left)?;
+    Ok(Some(left))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -104,6 +116,15 @@ mod tests {
         assert!(has_garbage(&decode(&stored)));
         let stripped = strip_garbage(&decode(&stored)).unwrap().unwrap();
         assert_eq!(decode(&stripped).expiry(), Expiry(5));
+    }
+
+    #[test]
+    fn dropped_ghost_leaves_its_concurrent_sibling() {
+        let own = apply_all(&[PUT, Change { replace: false, ..PUT }]);
+        let dots: Vec<_> = decode(&own).siblings().map(|sibling| sibling.dot).collect();
+        let left = drop_ghosts(&decode(&own), &dots[..1]).unwrap().unwrap();
+        assert!(decode(&left).siblings().map(|sibling| sibling.dot).eq([dots[1]]));
+        assert_eq!(drop_ghosts(&decode(&own), &dots), Ok(None));
     }
 
     #[test]

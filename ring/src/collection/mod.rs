@@ -25,7 +25,12 @@
 //! than it is collected. A replica whose disk went back in time recognizes its ghosts by the stable
 //! point.
 //!
+//! The cycles continue without a *stale* node. Meanwhile each replica records the dots that it
+//! collects. When the node returns, the cycles stand still until it has dropped the values whose
+//! dots are [`forgotten`].
+//!
 //! Invariant: a complete replica never discards a value. A late message is refused, not dropped.
 
 pub mod cycles;
+pub mod forgotten;
 pub mod garbage;

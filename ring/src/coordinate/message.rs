@@ -6,6 +6,7 @@
 use thiserror::Error;
 
 use crate::anti_entropy::leaves::{LeafSet, LeafSums};
+use crate::causality::dot::Dot;
 use crate::causality::expiry::Expiry;
 use crate::causality::hlc::Hlc;
 use crate::causality::object::Token;
@@ -101,6 +102,13 @@ pub enum ReplicaRequest {
     /// Merge the copy of a complete replica into an incomplete one, and drop the ghosts that it
     /// reveals. The replica responds with [`Stored`](ReplicaResponse::Stored).
     TakeOver { copy: Option<Vec<u8>> },
+    /// List the dots of the partition that the replica has forgotten while nodes were stale. It
+    /// responds with [`LeafKeys`](ReplicaResponse::LeafKeys): each entry is a
+    /// [record](crate::collection::forgotten), with its value as the digest.
+    ListForgotten { after: Option<Vec<u8>> },
+    /// Remove siblings from the copy of a returning node, which responds with
+    /// [`Stored`](ReplicaResponse::Stored).
+    DropGhosts { dots: Vec<Dot> },
 }
 
 impl ReplicaRequest {
@@ -116,6 +124,8 @@ impl ReplicaRequest {
             ReplicaRequest::Merge { .. }
             | ReplicaRequest::Fetch
             | ReplicaRequest::TakeOver { .. }
+            | ReplicaRequest::ListForgotten { .. }
+            | ReplicaRequest::DropGhosts { .. }
             | ReplicaRequest::ListGarbage { .. }
             | ReplicaRequest::RecountLeaves
             | ReplicaRequest::ListLeaves { .. } => false,
@@ -129,8 +139,10 @@ impl ReplicaRequest {
             | ReplicaRequest::Merge { .. }
             | ReplicaRequest::Read { .. }
             | ReplicaRequest::TakeOver { .. }
+            | ReplicaRequest::DropGhosts { .. }
             | ReplicaRequest::Fetch => true,
             ReplicaRequest::List { .. }
+            | ReplicaRequest::ListForgotten { .. }
             | ReplicaRequest::ListGarbage { .. }
             | ReplicaRequest::SumLeaves { .. }
             | ReplicaRequest::RecountLeaves

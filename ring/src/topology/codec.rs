@@ -7,7 +7,8 @@
 //! [extensions] with their count, if there are any; XXH3-64 of all bytes before.
 //!
 //! Command: kind 1, then for `Begin` a placement table, the lost nodes and values of N, else an
-//! epoch 8 and for `Filled` a node 16 and partitions.
+//! epoch 8 and for `Filled` a node 16 and partitions. `Stale` has a kind per step, a node 16, and
+//! the cycle or version 8 of its step, if any.
 //!
 //! Placement tables have a length (4) before their own encoding, lists of nodes a count (4) and ids
 //! (16), lists of partitions a count (2) and ids (2), values of N a count (4) and for each a
@@ -18,8 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::document::{Change, Command, ReplicaCounts, Stage, Topology};
+use super::document::{Change, Command, ReplicaCounts, Stage, StaleNode, StaleStep, Topology};
 use crate::bytes::Reader;
+use crate::collection::cycles::Cycle;
 use crate::extensions::{self, ExtensionError, ExtensionWriter};
 use crate::gossip::keyspace::KeyspaceId;
 use crate::ids::{Epoch, NodeId, PartitionId};
@@ -29,6 +31,8 @@ const MAGIC: &[u8; 4] = b"CRTP";
 const VERSION: u8 = 1;
 /// `sized_since` 8, the serving values of N and, during a change, the other ones.
 const EXTENSION_COUNTS: u8 = extensions::REQUIRED;
+/// `stale_version` 8, a count 2, and for each node its id 16, cycle 8 and `returning_since` 8 or 0.
+const EXTENSION_STALE: u8 = extensions::REQUIRED + 1;
 
 /// Longest encoded document: two placement tables of 2^15 partitions with 16 replicas, 4096 nodes,
 /// and the filled partitions.
@@ -131,6 +135,9 @@ fn write_extensions(topology: &Topology, into: &mut Vec<u8>) {
             topology.change.iter().for_each(|change| write_counts(&change.counts, into));
         });
     }
+    if topology.stale_version > 0 {
+        writer.push(EXTENSION_STALE, |into| write_stale_nodes(topology, into));
+    }
     if into[count_at] == 0 {
         into.pop();
     }
@@ -142,10 +149,32 @@ fn read_extensions(reader: &mut Reader<'_>, topology: &mut Topology) -> Result<(
         let mut body = Reader::new(body);
         let read = match kind {
             EXTENSION_COUNTS => read_all_counts(&mut body, topology),
+            EXTENSION_STALE => read_stale_nodes(&mut body, topology),
             _ => return Ok(false),
         };
         read.filter(|()| body.is_empty()).map(|()| true).ok_or(ExtensionError::Malformed(kind))
     })
+}
+
+fn write_stale_nodes(topology: &Topology, into: &mut Vec<u8>) {
+    into.extend_from_slice(&topology.stale_version.to_le_bytes());
+    into.extend_from_slice(&(topology.stale.len() as u16).to_le_bytes()); // at most 2 * MAX_NODES
+    for (node, stale) in &topology.stale {
+        into.extend_from_slice(&node.0.to_le_bytes());
+        into.extend_from_slice(&stale.marked_in.0.to_le_bytes());
+        into.extend_from_slice(&stale.returning_since.unwrap_or(0).to_le_bytes());
+    }
+}
+
+fn read_stale_nodes(reader: &mut Reader<'_>, topology: &mut Topology) -> Option<()> {
+    topology.stale_version = reader.u64().filter(|version| *version > 0)?;
+    for _ in 0..reader.u16()? {
+        let node = NodeId(reader.u128()?);
+        let marked_in = Cycle(reader.u64()?);
+        let returning_since = Some(reader.u64()?).filter(|version| *version > 0);
+        topology.stale.insert(node, StaleNode { marked_in, returning_since });
+    }
+    Some(())
 }
 
 fn read_all_counts(reader: &mut Reader<'_>, topology: &mut Topology) -> Option<()> {
@@ -196,6 +225,7 @@ impl Command {
             Command::Filled { epoch, .. } => (2, epoch),
             Command::Finish { epoch } => (3, epoch),
             Command::Cancel { epoch } => (4, epoch),
+            Command::Stale { node, step } => return write_stale_step(*node, *step, into),
         };
         into.push(kind);
         into.extend_from_slice(&epoch.0.to_le_bytes());
@@ -220,10 +250,29 @@ impl Command {
             },
             3 => Command::Finish { epoch: Epoch(reader.u64()?) },
             4 => Command::Cancel { epoch: Epoch(reader.u64()?) },
+            kind @ 5..=7 => Command::Stale {
+                node: NodeId(reader.u128()?),
+                step: match kind {
+                    5 => StaleStep::MarkAbsent(Cycle(reader.u64()?)),
+                    6 => StaleStep::BeginReturn,
+                    _ => StaleStep::EndReturn(reader.u64()?),
+                },
+            },
             _ => return None,
         };
         reader.is_empty().then_some(command)
     }
+}
+
+fn write_stale_step(node: NodeId, step: StaleStep, into: &mut Vec<u8>) {
+    let (kind, number) = match step {
+        StaleStep::MarkAbsent(cycle) => (5, Some(cycle.0)),
+        StaleStep::BeginReturn => (6, None),
+        StaleStep::EndReturn(since) => (7, Some(since)),
+    };
+    into.push(kind);
+    into.extend_from_slice(&node.0.to_le_bytes());
+    into.extend(number.into_iter().flat_map(u64::to_le_bytes));
 }
 
 fn write_placement_table(table: &PlacementTable, into: &mut Vec<u8>) {

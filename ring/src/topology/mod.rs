@@ -19,6 +19,8 @@
 //! A node deletes its copies that the cluster does not [need](Topology::is_copy_needed) before it
 //! fetches any data, and again after the change.
 //!
+//! The document also lists the [stale nodes](StaleNode), without which garbage is collected.
+//!
 //! Invariants: a removed id never returns; an epoch is used for one placement table only; the first
 //! version is a function of the bootstrap settings, so all initial nodes begin with the same one.
 
@@ -27,5 +29,6 @@ pub mod document;
 pub mod log;
 
 pub use document::{
-    Change, Command, CommandError, ReplicaCounts, Replication, Stage, Topology, is_foreign_origin,
+    Change, Command, CommandError, ReplicaCounts, Replication, Stage, StaleNode, StaleStep,
+    Topology, is_foreign_origin,
 };

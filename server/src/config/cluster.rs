@@ -45,6 +45,8 @@ pub struct ClusterSettings {
     pub repair_rate: u64,
     /// `cluster.repair_interval`: time in which anti-entropy compares all partitions once.
     pub repair_interval: Duration,
+    /// `cluster.stale_after`: time after which garbage is collected without an unreachable node.
+    pub stale_after: Duration,
     /// `cluster.max_hint_bytes`: size of the hints that this node stores for one other node.
     pub max_hint_bytes: u64,
     /// `cluster.transfer_rate`: bytes per second that this node's transfers and rebuilds may read
@@ -71,6 +73,7 @@ impl Default for ClusterSettings {
             quorum_mode: QuorumMode::Sloppy,
             repair_rate: 16 << 20,
             repair_interval: Duration::from_secs(60),
+            stale_after: Duration::from_hours(24),
             max_hint_bytes: 1 << 30,
             transfer_rate: 256 << 20,
             phi_threshold: 8,
@@ -233,6 +236,14 @@ pub(super) fn read_repair_interval(value: &Value) -> Result<Duration, String> {
     match interval.as_secs() {
         3..=86_400 => Ok(interval),
         _ => Err("must be a duration from 3 s to 24 h".to_owned()),
+    }
+}
+
+pub(super) fn read_stale_after(value: &Value) -> Result<Duration, String> {
+    let time = super::value::read_duration(value)?;
+    match time.as_secs() {
+        3.. => Ok(time),
+        _ => Err("must be a duration of at least 3 s".to_owned()),
     }
 }
 

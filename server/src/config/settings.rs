@@ -109,6 +109,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         .default("60 s")
         .help("Time in which anti-entropy compares all partitions. Tombstones stay for about three \
                intervals; a write that is repeated after more than one is refused."),
+    Setting::new("cluster.stale_after",
+        |c, v| set_field(&mut c.cluster.stale_after, cluster::read_stale_after(v)))
+        .default("24 h")
+        .help("Time after which an unreachable node is marked as stale: tombstones are collected \
+               without it, and it catches up before it serves again."),
     Setting::new("cluster.max_hint_bytes",
         |c, v| set_field(&mut c.cluster.max_hint_bytes, read_size_within(v, 0, 1 << 40)))
         .default("1 GiB")

@@ -226,6 +226,7 @@ fn build_cluster_config(
         max_key_bytes: usize::try_from(config.max_key_bytes).unwrap_or(usize::MAX),
         repair_rate: settings.repair_rate,
         repair_interval: settings.repair_interval,
+        stale_after: settings.stale_after,
     })
 }
 

@@ -377,6 +377,10 @@ pub struct ShardRequest {
 pub enum CollectionTask {
     /// Skip the cycles that the cluster has run without this node.
     CatchUp(Horizon),
+    /// Begin the return of this stale node to the cluster, which is in this cycle.
+    Fence(Cycle),
+    /// End the return: the ghosts are dropped.
+    Resume(Horizon),
     /// Delete the fallback copies, collect the garbage up to a cycle, and sync the WAL.
     FinishCycle { collectable: Option<Cycle> },
 }

@@ -151,6 +151,22 @@ impl ReplicaSets {
         Rc::clone(&sets.distinct[at])
     }
 
+    /// See [`Topology::is_absent`].
+    pub fn is_absent(&self, node: NodeId) -> bool {
+        self.topology().is_some_and(|known| known.is_absent(node))
+    }
+
+    /// See [`Topology::is_unattended`].
+    pub fn is_unattended(&self, partition: PartitionId, replication: Replication) -> bool {
+        self.view.topology.as_ref().is_some_and(|known| known.is_unattended(partition, replication))
+    }
+
+    /// Why this node must not serve the keys of clients.
+    pub fn find_exclusion(&self) -> Option<&'static str> {
+        let is_stale = self.view.topology.as_ref().is_some_and(|known| known.is_stale(self.me));
+        is_stale.then_some("this node was away for too long and is catching up: use another node")
+    }
+
     /// Checks only the first replica, because [`Self::get`] sorts this node to the front.
     pub fn contains_me(&self, replicas: &ReplicaSet) -> bool {
         replicas.replicas.first().is_some_and(|first| first.node == self.me)
@@ -169,7 +185,10 @@ impl ReplicaSets {
             table.preference_list(partition, n).into_iter().map(peer).collect();
         let latency = |node| self.member(node).map_or(0, |member| member.latency_class);
         replicas.sort_by_key(|peer| (peer.node != self.me, !peer.alive, latency(peer.node)));
-        let fallbacks = table.fallbacks(partition, n).into_iter().map(peer).collect();
+        let fallbacks = match is_majority_enough(topology, &replicas) {
+            true => Vec::new(),
+            false => table.fallbacks(partition, n).into_iter().map(peer).collect(),
+        };
         let mut second = topology.other_replicas(partition, replication);
         if second.len() == replicas.len()
             && second.iter().all(|node| contains_node(&replicas, *node))
@@ -198,6 +217,14 @@ impl ReplicaLookup for KeyspacePlacement<'_> {
     fn replicas(&self, partition: PartitionId) -> ReplicaSet {
         self.sets.get(partition, self.replication).as_ref().clone()
     }
+}
+
+/// Whether only a minority of absent nodes is missing. Fallbacks for them would always hold copies,
+/// and so stop garbage collection.
+fn is_majority_enough(topology: &Topology, replicas: &[Peer]) -> bool {
+    let absent = replicas.iter().filter(|peer| topology.is_absent(peer.node)).count();
+    (1..replicas.len().div_ceil(2)).contains(&absent)
+        && replicas.iter().all(|peer| peer.alive || topology.is_absent(peer.node))
 }
 
 fn contains_node(peers: &[Peer], node: NodeId) -> bool {

@@ -89,6 +89,7 @@ fn build_cluster_config(config: &ShardConfig, stored: StoredCluster) -> ClusterC
         max_key_bytes: config.limits.max_key_bytes,
         repair_rate: 1 << 20,
         repair_interval: Duration::from_secs(60),
+        stale_after: Duration::from_hours(24),
         transfer_rate: 1 << 20,
         control_cores: config.control_cores,
         phi_threshold: 8,

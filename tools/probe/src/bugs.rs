@@ -94,6 +94,12 @@ crate::named_enum! {
         RewrittenKeyCollected = "rewritten-key-collected",
         /// A node on a restored disk retains values whose tombstones were collected.
         GhostsKept = "ghosts-kept",
+        /// Replicas do not record what they collect while a node is stale.
+        ForgottenDotsNotRecorded = "forgotten-dots-not-recorded",
+        /// A stale node drops every value that the other replicas lack.
+        StaleWritesDropped = "stale-writes-dropped",
+        /// Hints for a stale node wait for it, and so does garbage collection.
+        StaleHintsKept = "stale-hints-kept",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.

@@ -57,6 +57,9 @@ pub struct SimArgs {
     /// Set `cluster.repair_interval` of the nodes.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(3..=3600))]
     pub repair_interval: Option<u64>,
+    /// Set `cluster.stale_after` of the nodes, and take some away for longer.
+    #[arg(long, value_name = "SECONDS", requires = "queue", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub stale_after: Option<u64>,
     /// Simulate this many nodes without data: only gossip, failure detection and placement.
     #[arg(long, value_name = "NODES", value_parser = clap::value_parser!(u16).range(1..=2000))]
     pub gossip_only: Option<u16>,
@@ -135,6 +138,7 @@ impl SimArgs {
             without_anti_entropy: self.without_anti_entropy,
             is_queue: self.queue,
             repair_interval: self.repair_interval,
+            stale_after: self.stale_after,
             record: false,
             bug: self.bug(),
         }
@@ -165,6 +169,7 @@ pub(super) fn format_command(seed: u64, options: &Options) -> String {
     add("operations", options.operations.as_ref().map(StepSelection::to_string));
     add("without-anti-entropy", options.without_anti_entropy.then(String::new));
     add("queue", options.is_queue.then(String::new));
+    add("stale-after", options.stale_after.map(|seconds| seconds.to_string()));
     add("repair-interval", options.repair_interval.map(|seconds| seconds.to_string()));
     add("bug", options.bug.map(|bug| bug.to_string()));
     text

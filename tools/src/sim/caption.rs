@@ -64,6 +64,8 @@ fn describe_message(message: &PeerMessage) -> String {
                 ReplicaRequest::Read { .. } => "read",
                 ReplicaRequest::Fetch => "fetch",
                 ReplicaRequest::TakeOver { .. } => "take over",
+                ReplicaRequest::ListForgotten { .. } => "list the forgotten dots of a partition",
+                ReplicaRequest::DropGhosts { .. } => "drop the ghosts of",
                 ReplicaRequest::ListGarbage { .. } => "list the garbage of a partition",
                 ReplicaRequest::List { .. } => "list a partition",
                 ReplicaRequest::SumLeaves { .. } => "compare a partition",

@@ -275,6 +275,7 @@ fn build_cluster_config(
         max_key_bytes: Limits::default().max_key_bytes,
         repair_rate: settings.repair_rate,
         repair_interval: settings.repair_interval,
+        stale_after: settings.stale_after,
     }
 }
 

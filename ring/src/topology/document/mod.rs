@@ -2,6 +2,7 @@
 
 mod replicas;
 mod roles;
+mod stale;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId, PartitionId};
 use crate::placement::table::{MAX_NODES, PlacementTable, PlacementTableError};
 pub use replicas::{ReplicaCounts, Replication};
+pub use stale::{StaleNode, StaleStep};
 
 /// Most ids of present, lost and removed nodes together; bounds the size of the document.
 const MAX_NODE_IDS: usize = MAX_NODES * 4;
@@ -36,6 +38,8 @@ pub struct Topology {
     pub(super) change: Option<Change>,
     /// Ids of removed nodes, which can never rejoin.
     pub(super) removed: BTreeSet<NodeId>,
+    pub(super) stale: BTreeMap<NodeId, StaleNode>,
+    pub(super) stale_version: u64,
 }
 
 /// While the placement changes, writes go to the replicas of two placement tables.
@@ -75,6 +79,8 @@ pub enum Command {
     Finish { epoch: Epoch },
     /// Keep the old placement table; possible until the new one serves reads.
     Cancel { epoch: Epoch },
+    /// Garbage collection stops waiting for a node, or readmits it.
+    Stale { node: NodeId, step: StaleStep },
 }
 
 /// The command changes nothing.
@@ -123,6 +129,8 @@ impl Topology {
             counts: ReplicaCounts::new(),
             change: None,
             removed: BTreeSet::new(),
+            stale: BTreeMap::new(),
+            stale_version: 0,
         }
     }
 
@@ -240,6 +248,7 @@ impl Topology {
             }
             Command::Finish { epoch } => self.has_reached(*epoch) && self.change.is_none(),
             Command::Cancel { epoch } => self.table.epoch() > *epoch,
+            Command::Stale { .. } => self.apply(command).is_err(),
         }
     }
 
@@ -253,6 +262,7 @@ impl Topology {
                 next.record_filled(*epoch, *node, partitions)?
             }
             Command::Finish { epoch } => next.finish_change(*epoch)?,
+            Command::Stale { node, step } => next.apply_stale_step(*node, *step)?,
             Command::Cancel { epoch } => {
                 if next.target().is_none_or(|target| target.epoch() != *epoch) {
                     return Err(CommandError::Outdated);
@@ -362,6 +372,7 @@ impl Topology {
                 let nodes = previous.nodes().iter().map(|node| node.id);
                 let gone = nodes.filter(|id| self.table.node(*id).is_none());
                 self.removed.extend(gone.chain(lost.iter().copied()));
+                self.stale.retain(|node, _| !self.removed.contains(node));
                 self.begin_stage();
                 self.change = None;
                 Ok(())

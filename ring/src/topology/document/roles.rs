@@ -48,7 +48,7 @@ impl Topology {
     pub fn is_cleanup_required(&self, node: NodeId) -> bool {
         match self.is_settling() {
             true => self.is_leaving(node),
-            false => self.version > 1 && !self.is_removed(node),
+            false => self.placed_since > 1 && !self.is_removed(node),
         }
     }
 

@@ -1,6 +1,6 @@
 use super::*;
-use crate::KeyspaceId;
 use crate::placement::table::PlacedNode;
+use crate::{Cycle, KeyspaceId};
 
 fn build_placement_table(epoch: u64, nodes: &[u128]) -> PlacementTable {
     let placed = |id: &u128| PlacedNode { id: NodeId(*id), rack: id.to_string(), weight: 1 };
@@ -156,4 +156,26 @@ fn remaining_replica_copies_the_others_if_n_or_the_cluster_shrinks() {
             assert_eq!(filling.find_transfer_sources(node, partition, define_n(3)).len(), 2);
         }
     }
+}
+
+#[test]
+fn interrupted_return_starts_over_and_consults_nodes_that_became_stale_later() {
+    let mut topology = Topology::first(build_placement_table(1, &[1, 2, 3]));
+    let step = |node, step| Command::Stale { node: NodeId(node), step };
+    for command in [
+        step(1, StaleStep::MarkAbsent(Cycle(4))),
+        step(1, StaleStep::BeginReturn),
+        step(2, StaleStep::MarkAbsent(Cycle(20))),
+        step(1, StaleStep::MarkAbsent(Cycle(20))),
+        step(1, StaleStep::BeginReturn),
+    ] {
+        topology = topology.apply(&command).unwrap();
+        assert!(topology.has_applied(&command));
+    }
+    assert_eq!(topology.stale_node(NodeId(1)).unwrap().marked_in, Cycle(4));
+    assert_eq!(topology.find_collectors(Cycle(4), PartitionId(0), define_n(3)).len(), 2);
+    assert_eq!(topology.find_collectors(Cycle(20), PartitionId(0), define_n(3)), [NodeId(3)]);
+    assert!(topology.apply(&step(3, StaleStep::MarkAbsent(Cycle(20)))).is_err(), "the last node");
+    assert!(topology.apply(&step(1, StaleStep::EndReturn(3))).is_err(), "the first return");
+    assert!(!topology.apply(&step(1, StaleStep::EndReturn(6))).unwrap().is_stale(NodeId(1)));
 }

@@ -267,6 +267,8 @@ impl<E: NodeEnv> ClusterState<E> {
             }
             for peer in replicas.replicas.iter().filter(|peer| peer.node > me) {
                 match peer.alive {
+                    // The stable point advances without a stale node.
+                    _ if self.members.is_absent(peer.node) => {}
                     true => self.start_session(&step, peer.node),
                     false => self.anti_entropy.skip_replica(),
                 }
@@ -333,7 +335,9 @@ impl<E: NodeEnv> ClusterState<E> {
         self.anti_entropy.record_session(&ended, report);
         let copies = match ended.purpose {
             SessionPurpose::Round(_) => return,
-            SessionPurpose::Pull(Pull::Garbage(_)) => &mut self.collection.copies,
+            SessionPurpose::Pull(Pull::Garbage(_) | Pull::Return { .. }) => {
+                &mut self.collection.copies
+            }
             SessionPurpose::Pull(Pull::Transfer) => &mut self.transfer.copies,
             SessionPurpose::Pull(Pull::Rebuild | Pull::TakeOver) => &mut self.rebuild.copies,
             SessionPurpose::Directed(hint) => {
@@ -387,7 +391,11 @@ impl<E: NodeEnv> ClusterState<E> {
                         request,
                         ReplicaRequest::Merge { .. } | ReplicaRequest::TakeOver { .. }
                     );
-                    let cycle = if has_copy { running.read_in } else { self.collection.cycle() };
+                    let cycle = match running.purpose {
+                        SessionPurpose::Pull(Pull::Return { cycle, .. }) => cycle,
+                        _ if has_copy => running.read_in,
+                        _ => self.collection.cycle(),
+                    };
                     let request = OutgoingRequest {
                         cycle,
                         keyspace: running.keyspace,

@@ -2,7 +2,9 @@
 //!
 //! A cycle is stored, entered, and after a pause finished in two steps: sessions fetch the garbage
 //! of the other replicas, then the data cores do their part. No cycle ends while a node is
-//! unreachable or partitions move.
+//! unreachable and not yet stale, while a stale one returns, or while partitions move.
+
+mod readmission;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -24,6 +26,7 @@ use super::{ClusterConfig, ClusterState};
 use crate::node::message::{CollectionReport, CollectionTask};
 use crate::node::state_file::{HORIZON, encode_horizon};
 use crate::node::{CoreMessage, NodeEnv};
+use readmission::{ReturnPlan, ReturnStep};
 
 /// Garbage waits for six cycles and for up to two rounds of anti-entropy: both take equally long.
 const CYCLES_PER_ROUND: u32 = 3;
@@ -33,6 +36,8 @@ const CATCH_UP_BACKOFF: Duration = Duration::from_millis(500);
 enum Phase {
     /// The data cores prepare to skip cycles.
     CatchingUp(Horizon),
+    /// This stale node prepares to enter the horizon of the cluster.
+    Returning(Horizon, ReturnStep),
     /// The cell receives whether the horizon was stored.
     Saving(Horizon, Rc<Cell<Option<bool>>>),
     /// The range holds the partitions whose sessions are not planned yet.
@@ -44,6 +49,7 @@ enum Phase {
 
 pub(super) struct Collection<E: NodeEnv> {
     env: E,
+    me: NodeId,
     data_dir: PathBuf,
     cores: u16,
     partitions: u32,
@@ -51,8 +57,9 @@ pub(super) struct Collection<E: NodeEnv> {
     pub(super) cycles: Cycles,
     pub(super) copies: Copies,
     phase: Phase,
-    /// The placement for which the work of the cycle is done.
+    /// The version of placement and stale nodes for which the work of the cycle is done.
     placed_since: u64,
+    return_plan: Option<ReturnPlan>,
     /// The phase starts no work before this time.
     paused_until: Nanos,
     next_save: Nanos,
@@ -66,6 +73,7 @@ impl<E: NodeEnv> Collection<E> {
     pub(super) fn new(env: E, config: &ClusterConfig, cores: u16, horizon: Horizon) -> Self {
         let mut collection = Collection {
             env,
+            me: config.me.id,
             data_dir: config.data_dir.clone(),
             cores,
             partitions: config.bootstrap.partitions,
@@ -74,6 +82,7 @@ impl<E: NodeEnv> Collection<E> {
             copies: Copies::default(),
             phase: Phase::Finished,
             placed_since: 0,
+            return_plan: None,
             paused_until: Nanos(0),
             next_save: Nanos(0),
             unfinished_cores: BTreeSet::new(),
@@ -97,6 +106,12 @@ impl<E: NodeEnv> Collection<E> {
     pub(super) fn counters(&self) -> [(&'static str, u64); 2] {
         let Horizon { cycle, stable_point } = self.cycles.progress().horizon;
         [("collection_cycle", cycle.0), ("stable_point", stable_point.micros() / 1_000_000)]
+    }
+
+    /// Discards the planned sessions.
+    pub(super) fn plan_again(&mut self) {
+        self.placed_since = 0;
+        self.return_plan = None;
     }
 
     fn enter_cycle(&mut self, horizon: Horizon) {
@@ -143,7 +158,7 @@ impl<E: NodeEnv> Collection<E> {
             self.unfinished_cores.remove(&report.core);
             return;
         }
-        let is_behind = matches!(self.phase, Phase::CatchingUp(_));
+        let is_behind = matches!(self.phase, Phase::CatchingUp(_) | Phase::Returning(..));
         let backoff = if is_behind { CATCH_UP_BACKOFF } else { self.cycle_time / 4 };
         self.paused_until = self.env.now().after(backoff);
     }
@@ -195,7 +210,8 @@ impl<E: NodeEnv> Collection<E> {
 }
 
 fn is_garbage_source(cycles: &Cycles, members: &Members, node: NodeId) -> bool {
-    let is_ignored = seeded(Bug::GarbageNotFetched)
+    let is_ignored = members.is_absent(node)
+        || seeded(Bug::GarbageNotFetched)
         || (seeded(Bug::AbsentNodeIgnored) && !members.is_reachable(node));
     cycles.has_garbage_to_fetch(node) && !is_ignored
 }
@@ -204,7 +220,15 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Called about every 50 ms, and when a task or a session has ended.
     pub(super) fn continue_collection(&mut self) {
         let before = self.collection.cycles.progress();
-        if self.collection.follow_cluster() {
+        let topology = self.members.topology();
+        if let Some(topology) = topology.filter(|_| self.collection.running_tasks == 0) {
+            self.collection.cycles.adopt_stale_version(topology.stale_version());
+        }
+        if topology.is_some_and(|known| known.is_stale(self.collection.me)) {
+            let keyspaces = self.list_keyspace_replicas();
+            let sessions = self.collection.continue_return(&self.members, &keyspaces);
+            sessions.into_iter().flatten().for_each(|(copy, pull)| self.copy_partition(copy, pull));
+        } else if self.collection.follow_cluster() {
             self.advance_cycle();
         }
         if self.collection.cycles.progress() != before {
@@ -224,7 +248,7 @@ impl<E: NodeEnv> ClusterState<E> {
     fn advance_cycle(&mut self) {
         let Some(topology) = self.members.topology() else { return };
         let collection = &mut self.collection;
-        let placed_since = topology.placed_since();
+        let placed_since = topology.placed_since().max(topology.stale_version());
         if collection.placed_since != placed_since {
             collection.placed_since = placed_since;
             collection.cycles.record_disturbance();
@@ -234,7 +258,7 @@ impl<E: NodeEnv> ClusterState<E> {
         if collection.is_paused() || topology.change().is_some() {
             return;
         }
-        let nodes = topology.nodes();
+        let nodes = topology.present_nodes();
         if !nodes.iter().all(|node| self.members.is_reachable(*node))
             && !seeded(Bug::AbsentNodeIgnored)
         {
@@ -262,7 +286,8 @@ impl<E: NodeEnv> ClusterState<E> {
                     collection.save_horizon(next);
                 }
             }
-            Phase::Collecting | Phase::CatchingUp(_) | Phase::Saving(..) => {}
+            Phase::Collecting | Phase::CatchingUp(_) | Phase::Returning(..) | Phase::Saving(..) => {
+            }
         }
     }
 

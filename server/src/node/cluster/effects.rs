@@ -68,6 +68,8 @@ impl<E: NodeEnv> Coordination<E> {
                     let _ = self.send_request(to, request, RpcPurpose::FireAndForget);
                 }
                 Effect::Hint { target, .. } if self.replica_sets.is_replaced(target) => {}
+                // A stale node compares all keys when it returns.
+                Effect::Hint { target, .. } if self.replica_sets.is_absent(target) => {}
                 // Garbage collection does not wait for a node that is not placed yet, so its hints
                 // could become ghosts. Anti-entropy makes up for them.
                 Effect::Hint { .. } if !self.is_placed() => {}

@@ -29,10 +29,12 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Replays the hints for each reachable node that has no delivery in progress.
     pub(super) fn replay_hints(&mut self, now: Nanos) {
         self.reroute_hints();
+        let includes_absent = self.absences.take_hint_turn(now);
         let placed = self.members.topology().map(Topology::nodes).unwrap_or_default();
         for target in self.members.gossip.members().map(|member| member.id) {
-            let is_rerouted =
-                self.coordination.replica_sets.is_replaced(target) || !placed.contains(&target);
+            let is_rerouted = self.coordination.replica_sets.is_replaced(target)
+                || !placed.contains(&target)
+                || (includes_absent && self.members.is_absent(target));
             // This node has partition hints for itself if its data cores have refused many writes.
             if (target == self.config.node_id()
                 || is_rerouted
@@ -69,7 +71,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let _ = self.coordination.send_request(target, request, RpcPurpose::HintDelivery(delivery));
     }
 
-    /// The target of a hint, or a reachable replica if the target is no longer a replica.
+    /// The target of a hint, or a reachable replica if the target is absent or no longer a replica.
     fn choose_hint_receiver(&self, delivery: &HintDelivery) -> NodeId {
         let keyspace = delivery.keyspace;
         let partition = delivery.partition;
@@ -79,11 +81,16 @@ impl<E: NodeEnv> ClusterState<E> {
             return successor;
         }
         let replication = self.replication(keyspace);
-        if self.coordination.replica_sets.is_write_target(delivery.target, partition, replication) {
+        if self.coordination.replica_sets.is_write_target(delivery.target, partition, replication)
+            && !self.members.is_absent(delivery.target)
+        {
             return delivery.target;
         }
         let replicas = self.members.replicas(partition, replication);
-        let mut reachable = replicas.replicas.iter().filter(|peer| peer.alive);
+        let mut reachable = replicas
+            .replicas
+            .iter()
+            .filter(|peer| peer.alive && !self.members.is_absent(peer.node));
         reachable.next().map_or(delivery.target, |peer| peer.node)
     }
 

@@ -43,6 +43,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 // again.
                 self.transfer.copies.cancel_all();
                 self.rebuild.copies.cancel_all();
+                self.collection.plan_again();
             }
         }
     }

@@ -220,6 +220,16 @@ impl Members {
             && self.gossip.member(node).is_some_and(|member| member.topology >= stage)
     }
 
+    /// See [`Topology::is_absent`].
+    pub(super) fn is_absent(&self, node: NodeId) -> bool {
+        self.replica_sets.is_absent(node)
+    }
+
+    /// See [`ReplicaSets::find_exclusion`].
+    pub(super) fn find_exclusion(&self) -> Option<&'static str> {
+        self.replica_sets.find_exclusion()
+    }
+
     pub(super) fn contains_me(&self, replicas: &ReplicaSet) -> bool {
         self.replica_sets.contains_me(replicas)
     }

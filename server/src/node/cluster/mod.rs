@@ -23,12 +23,13 @@
 //! data of partitions that this node gains, [`rebuild`] that of partitions that have lost data.
 //! [`links`] carries all messages between nodes. [`keyspaces`] and [`schema_agreement`] define
 //! keyspaces. [`cleanup`] deletes the partitions that this node gives up, [`collection`] the
-//! tombstones that no node needs any more.
+//! tombstones that no node needs any more. [`absences`] finds the nodes that are away for too long.
 //!
 //! Invariants: a node counts as alive only while messages can travel both ways. Its heartbeats
 //! count only while all its data cores make progress. A node whose stored view of the
 //! cluster is damaged does not start, because it would not know where its data belongs.
 
+mod absences;
 mod anti_entropy;
 mod cleanup;
 mod client_requests;
@@ -86,6 +87,7 @@ use super::message::{
 };
 use super::state_file::CLUSTER_VIEW;
 use super::{ControlId, HintDelivery, NodeEnv, PartitionHint};
+use absences::Absences;
 use anti_entropy::AntiEntropy;
 use cleanup::Cleanup;
 use collection::Collection;
@@ -122,6 +124,8 @@ pub struct ClusterConfig {
     pub repair_rate: u64,
     /// Time of a round of anti-entropy in which all replicas are equal.
     pub repair_interval: Duration,
+    /// Time after which garbage is collected without an unreachable node.
+    pub stale_after: Duration,
     /// Bytes per second that transfers and rebuilds may list, read and fetch.
     pub transfer_rate: u64,
     /// The phi from which a node is a suspect.
@@ -183,6 +187,7 @@ struct ClusterState<E: NodeEnv> {
     cleanup: Cleanup,
     rebuild: Rebuild,
     collection: Collection<E>,
+    absences: Absences,
     /// Operators who wait for the beginning of a change.
     pending_changes: Vec<PendingChange>,
     /// This node takes no further part in the topology log.
@@ -238,6 +243,7 @@ impl<E: NodeEnv> Cluster<E> {
             transfer: Transfer::default(),
             rebuild: Rebuild::default(),
             collection: Collection::new(env.clone(), &config, partition_map.cores(), horizon),
+            absences: Absences::new(&config),
             pending_changes: Vec::new(),
             has_failed_topology_log: false,
             rerouted_hints: 0,

@@ -82,6 +82,7 @@ impl<E: NodeEnv> Cluster<E> {
             topology_version: topology.version(),
             has_converged: !behind.any(|member| members.is_reachable(member.id)),
             is_rebuilding: state.rebuild.is_running(),
+            exclusion: members.find_exclusion(),
             is_removed: topology.is_removed(state.config.node_id()),
             nodes: topology.table().nodes().len(),
             reachable_nodes: reachable

@@ -12,7 +12,7 @@ use coronet_net::peer::PeerMessage;
 use coronet_ring::gossip::exchange::GossipEvent;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::topology::log::{LogError, Output, TopologyLog};
-use coronet_ring::topology::{Command, CommandError};
+use coronet_ring::topology::{Command, CommandError, StaleStep};
 use coronet_ring::{NodeId, Topology};
 
 use super::{Cluster, ClusterState};
@@ -159,6 +159,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.finish_change();
             self.report_filled_partitions();
             self.repeat_changes();
+            self.propose_stale_steps();
         }
         self.reply_to_changes();
         self.cleanup.tick(&self.env, &mut self.members.gossip, &mut self.saves);
@@ -181,6 +182,27 @@ impl<E: NodeEnv> ClusterState<E> {
             let epoch = topology.table().epoch();
             // The leader repeats the proposal until the topology shows its effect.
             let _ = self.propose_command(&Command::Finish { epoch });
+        }
+    }
+
+    /// The leader marks nodes as stale; each proposes its own return.
+    fn propose_stale_steps(&mut self) {
+        let overdue = self.absences.tick(&self.env, &self.members);
+        let Some(topology) = self.members.topology() else { return };
+        // A leader without a majority would append a command every second.
+        let is_leader = self.topology.is_leader();
+        if is_leader && !self.topology.log.as_ref().is_some_and(TopologyLog::is_settled) {
+            return;
+        }
+        let command = match overdue.filter(|_| is_leader) {
+            Some(node) => {
+                Some(Command::Stale { node, step: StaleStep::MarkAbsent(self.collection.cycle()) })
+            }
+            None => self.collection.propose_return(topology),
+        };
+        if let Some(command) = command {
+            // An error means that the step has been taken.
+            let _ = self.propose_command(&command);
         }
     }
 

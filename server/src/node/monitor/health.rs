@@ -135,6 +135,8 @@ impl Health {
             "the disk is full: free space or delete keys"
         } else if self.cluster.is_removed {
             "removed from the cluster: use another node"
+        } else if let Some(reason) = self.cluster.exclusion {
+            reason
         } else if self.phase == Phase::Starting || self.cluster.topology_version == 0 {
             "starting: waiting for the data cores and the other nodes"
         } else if self.cluster.reachable_nodes <= self.cluster.replicas / 2 {

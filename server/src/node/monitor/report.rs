@@ -50,6 +50,8 @@ pub(crate) struct ClusterHealth {
     /// All reachable members have announced that they use `topology_version`.
     pub has_converged: bool,
     pub is_removed: bool,
+    /// Why the node refuses requests for keys.
+    pub exclusion: Option<&'static str>,
     /// This node restores lost data from other replicas.
     pub is_rebuilding: bool,
     /// Nodes in the placement table.

@@ -149,6 +149,11 @@ impl<E: NodeEnv> ShardInner<E> {
         if self.is_draining.get() {
             return Err(RequestError::shutting_down());
         }
+        if let Some(reason) = self.replica_sets.borrow().find_exclusion()
+            && request.header.op.has_keyspace()
+        {
+            return Err(RequestError::new(ErrorCode::NotEnoughReplicas, reason));
+        }
         if !reply.is_forwarded
             && let Some(queue) = self.shedder.borrow_mut().select_queue(reply.to.op)
         {

@@ -317,6 +317,9 @@ impl<E: NodeEnv> ShardInner<E> {
                 self.send_partition_hint(PartitionHint { target, keyspace: id, partition });
                 continue;
             }
+            if self.replica_sets.borrow().is_unattended(partition, keyspace.replication()) {
+                continue; // no replica can take the object
+            }
             if self.is_incomplete(partition, &keyspace) {
                 continue; // the object may hold a ghost
             }

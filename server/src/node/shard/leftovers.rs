@@ -131,7 +131,10 @@ impl<E: NodeEnv> Sweep<E> {
                     partition,
                     keyspace.replication(),
                 );
-                if is_needed || seeded(Bug::LeftoversKept) {
+                if is_needed
+                    || topology.is_unattended(partition, keyspace.replication())
+                    || seeded(Bug::LeftoversKept)
+                {
                     continue;
                 }
                 if let Err(error) = self.delete_partition(&keyspace, partition).await {

@@ -18,6 +18,7 @@ use coronet_ring::coordinate::message::{
 use coronet_ring::{CausalContext, Cycle, Merged, NodeId, PartitionId, key_hash, merge};
 
 use super::anti_entropy::compute_stored_sum;
+use super::garbage::{FORGOTTEN_CYCLE, remove_ghosts, send_candidates};
 use super::hint_format::{HintLocation, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
 use super::list::{ENTRIES_PER_YIELD, build_scan_options};
@@ -74,15 +75,17 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         let reveals_copy =
             matches!(request.request, ReplicaRequest::Apply { .. } | ReplicaRequest::Read { .. });
-        if reveals_copy && !self.is_replica(partition, &keyspace) {
+        if reveals_copy
+            && !self.is_replica(partition, &keyspace)
+            && !self.replica_sets.borrow().is_unattended(partition, keyspace.replication())
+        {
             self.garbage.record_disturbance();
         }
         self.start_replica_request(request, keyspace);
     }
 
-    /// A request of an outdated cycle may carry a value whose tombstone is gone.
     fn check_cycle(&self, cycle: Cycle) -> Result<(), ReplicaError> {
-        match cycle.is_outdated_in(self.garbage.horizon().cycle) {
+        match self.garbage.is_outdated(cycle) {
             true => Err(ReplicaError::Outdated),
             false => Ok(()),
         }
@@ -117,15 +120,20 @@ impl<E: NodeEnv> ShardInner<E> {
                 });
             }
             ReplicaRequest::TakeOver { .. } => self.refuse_rpc(rpc_id, ReplicaError::Invalid),
-            ReplicaRequest::ListGarbage { cycle, after } => {
-                let shard = Rc::clone(self);
-                self.env.spawn(TaskClass::Background, async move {
-                    match shard.garbage.list_candidates(keyspace.id, partition, cycle, after).await
-                    {
-                        Ok(page) => shard.send_response(rpc_id, ReplicaResponse::LeafKeys(page)),
-                        Err(error) => shard.refuse_rpc(rpc_id, to_replica_error(&error)),
-                    }
+            ReplicaRequest::DropGhosts { dots } => {
+                let durability = Durability::Durable;
+                let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for: None };
+                self.update_replica(engine_key, options, move |shard, options, key, stored| {
+                    let left = remove_ghosts(shard, stored, &dots)?;
+                    shard.put_object(options, key, &left, compute_stored_sum(key, stored))?;
+                    Ok(left)
                 });
+            }
+            ReplicaRequest::ListGarbage { cycle, ref after } => {
+                send_candidates(self, &request, cycle, after.clone())
+            }
+            ReplicaRequest::ListForgotten { ref after } => {
+                send_candidates(self, &request, FORGOTTEN_CYCLE, after.clone())
             }
             ReplicaRequest::Read { max_inline_bytes } => {
                 self.read_copy(rpc_id, &keyspace, engine_key, max_inline_bytes);

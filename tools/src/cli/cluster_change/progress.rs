@@ -90,6 +90,8 @@ impl NodeProgress {
         let state = match (old.node(id), new.node(id)) {
             _ if topology.is_lost(id) => "lost",
             _ if topology.is_removed(id) => "removed",
+            _ if topology.is_absent(id) => "stale",
+            _ if topology.is_stale(id) => "returning",
             (Some(_), Some(_)) => "member",
             (Some(_), None) => "leaving",
             (None, Some(_)) => "joining",

@@ -92,6 +92,8 @@ pub struct Options {
     pub is_queue: bool,
     /// The setting `cluster.repair_interval`, in seconds.
     pub repair_interval: Option<u64>,
+    /// The setting `cluster.stale_after` of a queue, in seconds.
+    pub stale_after: Option<u64>,
     /// Seeded bug of the nodes; without effect in builds without debug assertions.
     pub bug: Option<Bug>,
 }
@@ -130,7 +132,7 @@ pub struct Report {
 pub fn run(seed: u64, options: &Options) -> Report {
     let mut world = World::new(seed, options);
     let outcome = catch_unwind(AssertUnwindSafe(|| match options.is_queue {
-        true => queue::run(&mut world),
+        true => queue::run(&mut world, options.stale_after.is_some()),
         false => world.run(),
     }));
     let mut report = world.build_report();

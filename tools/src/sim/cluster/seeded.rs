@@ -94,6 +94,13 @@ fn choose_options(bug: Bug) -> Options {
             repair_interval: Some(3),
             ..with_faults(&[Fault::Replicas])
         },
+        Bug::ForgottenDotsNotRecorded | Bug::StaleWritesDropped | Bug::StaleHintsKept => Options {
+            nodes: Some(4),
+            is_queue: true,
+            repair_interval: Some(3),
+            stale_after: Some(3),
+            ..with_faults(&[Fault::Reset])
+        },
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),
@@ -159,6 +166,7 @@ fn format_arguments(options: &Options) -> String {
         ("nodes", options.nodes.map(|nodes| nodes as u64)),
         ("clients", options.clients),
         ("repair-interval", options.repair_interval),
+        ("stale-after", options.stale_after),
         ("seconds", options.millis.map(|millis| millis / 1_000)),
     ];
     let mut text = String::new();

@@ -99,6 +99,9 @@ impl World {
                     replicas,
                     rack: format!("rack-{at}"),
                     quorum_mode: mode,
+                    stale_after: options
+                        .stale_after
+                        .map_or(ClusterSettings::default().stale_after, Duration::from_secs),
                     repair_interval,
                     max_hint_bytes,
                     repair_rate: match options.without_anti_entropy {

@@ -1,13 +1,16 @@
 //! Skips cycles that the cluster has run without this node.
 //!
-//! The cluster waits for all of its nodes, so a node that is behind is new, or its disk went back
-//! in time. In the second case it may hold values whose tombstones are gone.
+//! A node that is behind without being stale is new, or its disk went back in time. In the second
+//! case it may hold values whose tombstones are gone.
 
 use coronet_lsm::{Result, ScanOptions, SyncMode};
-use coronet_ring::{Horizon, KeyspaceId, PartitionId};
+use coronet_ring::collection::garbage::drop_ghosts;
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::{Cycle, Dot, Horizon, KeyspaceId, ObjectRef, PartitionId};
 
 use super::index::build_cycle_range;
 use crate::node::NodeEnv;
+use crate::node::counters::count;
 use crate::node::shard::ShardInner;
 
 /// Afterwards the core serves no ghost, even if it restarts: its partitions wait for a rebuild.
@@ -21,14 +24,9 @@ pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Hori
         return Ok(());
     }
     let partitions = shard.partition_map.range_of(shard.me);
-    shard.incomplete.insert(partitions.clone().map(PartitionId)).await?;
-    shard.replace_actor();
+    shard.incomplete.insert(partitions.map(PartitionId)).await?;
     shard.delete_hints_before(horizon.stable_point).await?;
-    shard.garbage.set_horizon(horizon);
-    for partition in shard.garbage.list_partitions().await? {
-        shard.garbage.renew_candidates(build_cycle_range(partition, 0..horizon.cycle.0)).await?;
-    }
-    shard.garbage.commit(PartitionId(partitions.start), SyncMode::Durable).await?;
+    resume_cycles(shard, horizon).await?;
     if has_objects {
         shard.env.log(
             "the data of this node is older than its last contact with the cluster, as after a \
@@ -38,6 +36,43 @@ pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Hori
     }
     shard.request_rebuild();
     Ok(())
+}
+
+/// Enters the cycle of the cluster under a new actor, and offers this core's garbage in it.
+pub(super) async fn resume_cycles<E: NodeEnv>(
+    shard: &ShardInner<E>,
+    horizon: Horizon,
+) -> Result<()> {
+    shard.replace_actor();
+    shard.garbage.set_horizon(horizon);
+    for partition in shard.garbage.list_partitions().await? {
+        shard.garbage.renew_candidates(build_cycle_range(partition, 0..horizon.cycle.0)).await?;
+    }
+    let first = PartitionId(shard.partition_map.range_of(shard.me).start);
+    shard.garbage.commit(first, SyncMode::Durable).await
+}
+
+/// Refuses the requests of other stale nodes from now on: they could bring dropped ghosts back.
+/// Retires the actor, whose next dot would cover the dropped ones.
+pub(super) fn raise_fence<E: NodeEnv>(shard: &ShardInner<E>, cycle: Cycle) {
+    shard.garbage.fence.set(cycle);
+    shard.replace_actor();
+}
+
+/// The stored object of a returning node without its ghosts; empty if nothing is left.
+pub(in crate::node::shard) fn remove_ghosts<E: NodeEnv>(
+    shard: &ShardInner<E>,
+    stored: Option<&[u8]>,
+    ghosts: &[Dot],
+) -> std::result::Result<Vec<u8>, ReplicaError> {
+    let sets = shard.replica_sets.borrow();
+    if sets.view().topology.as_ref().is_none_or(|known| !known.is_stale(shard.config.node_id)) {
+        return Err(ReplicaError::Invalid);
+    }
+    let Some(stored) = stored else { return Ok(Vec::new()) };
+    count(&shard.counters.ghosts_dropped);
+    let left = ObjectRef::decode(stored).and_then(|object| drop_ghosts(&object, ghosts));
+    left.map(Option::unwrap_or_default).map_err(|_| ReplicaError::Corrupt)
 }
 
 async fn has_objects<E: NodeEnv>(shard: &ShardInner<E>) -> Result<bool> {

@@ -1,5 +1,6 @@
 //! The work of a data core in one cycle.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use coronet_ring::collection::garbage::{has_garbage, strip_garbage};
 use coronet_ring::coordinate::message::digest;
 use coronet_ring::{Cycle, Horizon, ObjectRef, PartitionId};
 
+use super::forgotten::{ForgottenRecords, delete_records};
 use super::index::{CANDIDATES, Candidate, build_cycle_range};
 use crate::node::NodeEnv;
 use crate::node::counters::count;
@@ -18,6 +20,9 @@ use crate::node::shard::{ShardInner, leftovers};
 
 /// Pause between two checks whether the objects of a page have been read from disk.
 const READ_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Held by each candidate in progress; has records only while nodes are stale.
+type SharedRecords = Rc<RefCell<Option<ForgottenRecords>>>;
 
 /// Returns false if the core may still hold ghosts: it has incomplete partitions, or fallback
 /// copies whose hints are not delivered. `collectable`: the newest cycle to collect.
@@ -94,12 +99,30 @@ pub(in crate::node::shard) async fn reindex_partition<E: NodeEnv>(
     shard.garbage.commit(partition, SyncMode::Durable).await
 }
 
+/// Loads the forgotten dots of a partition, or deletes them if no node needs them any more.
+async fn prepare_records<E: NodeEnv>(
+    shard: &ShardInner<E>,
+    partition: PartitionId,
+) -> Result<Option<ForgottenRecords>> {
+    let Some(topology) = shard.replica_sets.borrow().view().topology.clone() else {
+        return Ok(None);
+    };
+    if topology.has_stale_nodes() && !seeded(Bug::ForgottenDotsNotRecorded) {
+        return ForgottenRecords::load(&shard.garbage, partition).await.map(Some);
+    }
+    if topology.stale_version() > 0 {
+        delete_records(shard, partition).await?;
+    }
+    Ok(None)
+}
+
 async fn collect_range<E: NodeEnv>(
     shard: &Rc<ShardInner<E>>,
     partition: PartitionId,
     mut range: ScanRange,
 ) -> Result<()> {
     let stable_point = shard.garbage.horizon().stable_point;
+    let records = Rc::new(RefCell::new(prepare_records(shard, partition).await?));
     while !shard.is_draining.get()
         && let Some(mut page) = shard.garbage.read_page(&mut range).await?
     {
@@ -108,12 +131,11 @@ async fn collect_range<E: NodeEnv>(
         if page.is_empty() {
             continue;
         }
-        let pending = Rc::new(());
         for candidate in page {
-            start_candidate(shard, candidate, Rc::clone(&pending))?;
+            start_candidate(shard, candidate, Rc::clone(&records))?;
             shard.env.coop().await;
         }
-        while Rc::strong_count(&pending) > 1 {
+        while Rc::strong_count(&records) > 1 {
             shard.env.sleep(READ_POLL_INTERVAL).await;
         }
         shard.garbage.commit(partition, SyncMode::Buffered).await?;
@@ -121,11 +143,11 @@ async fn collect_range<E: NodeEnv>(
     Ok(())
 }
 
-/// Collects a candidate under the lock of its key, then drops `pending`.
+/// Collects a candidate under the lock of its key, then drops `records`.
 fn start_candidate<E: NodeEnv>(
     shard: &Rc<ShardInner<E>>,
     candidate: Candidate,
-    pending: Rc<()>,
+    records: SharedRecords,
 ) -> Result<()> {
     let keyspace = shard.keyspaces.get(candidate.keyspace);
     let Some(keyspace) =
@@ -142,8 +164,8 @@ fn start_candidate<E: NodeEnv>(
         &Rc::clone(&keyspace),
         engine_key,
         Box::new(move |shard, key, stored| {
-            drop(pending);
-            collect_object(shard, &keyspace, &candidate, key, stored.ok()?)
+            let mut records = records.borrow_mut();
+            collect_object(shard, &keyspace, &candidate, (key, stored.ok()?), records.as_mut())
         }),
     );
     Ok(())
@@ -162,8 +184,8 @@ fn collect_object<E: NodeEnv>(
     shard: &ShardInner<E>,
     keyspace: &OpenKeyspace<E>,
     candidate: &Candidate,
-    key: &[u8],
-    stored: Option<&[u8]>,
+    (key, stored): (&[u8], Option<&[u8]>),
+    records: Option<&mut ForgottenRecords>,
 ) -> Option<Vec<u8>> {
     let mut batch = build_candidate_deletion(candidate);
     let is_bug = seeded(Bug::RewrittenKeyCollected);
@@ -173,6 +195,9 @@ fn collect_object<E: NodeEnv>(
     };
     let object = ObjectRef::decode(stored).ok()?;
     let stripped = strip_garbage(&object).ok()?.filter(|_| !is_bug).unwrap_or_default();
+    if let Some(records) = records {
+        records.record_object(&mut batch, candidate, &object);
+    }
     shard.stage_object(
         &mut batch,
         keyspace,

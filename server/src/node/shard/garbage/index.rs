@@ -38,6 +38,12 @@ impl Candidate {
         [&prefix[..], &self.keyspace.0.to_be_bytes(), &self.key].concat()
     }
 
+    pub(super) fn write(&self, batch: &mut WriteBatch) {
+        let value = [self.digest, self.written.0].map(u64::to_le_bytes);
+        batch.in_keyspace(CANDIDATES);
+        batch.put(&self.encode_index_key(), value.as_flattened());
+    }
+
     fn decode(index_key: &[u8], value: &[u8]) -> Option<Self> {
         let mut key = Reader::new(index_key);
         let mut value = Reader::new(value);
@@ -52,7 +58,7 @@ impl Candidate {
     }
 }
 
-fn encode_cycle_prefix(partition: PartitionId, cycle: Cycle) -> Vec<u8> {
+pub(super) fn encode_cycle_prefix(partition: PartitionId, cycle: Cycle) -> Vec<u8> {
     [&partition.0.to_be_bytes()[..], &cycle.0.to_be_bytes()].concat()
 }
 
@@ -65,6 +71,8 @@ pub(super) fn build_cycle_range(partition: PartitionId, cycles: Range<u64>) -> S
 pub(in crate::node::shard) struct GarbageIndex<E: NodeEnv> {
     tree: Keyspace<E>,
     horizon: Cell<Horizon>,
+    /// The cycle of the cluster while this stale node returns to it.
+    pub(super) fence: Cell<Cycle>,
     last_garbage: Cell<Cycle>,
     is_disturbed: Cell<bool>,
     forgotten_counter: Cell<u64>,
@@ -82,6 +90,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
         let index = GarbageIndex {
             tree: engine.keyspace(CANDIDATES)?,
             horizon: Cell::default(),
+            fence: Cell::default(),
             last_garbage: Cell::default(),
             is_disturbed: Cell::new(false),
             forgotten_counter: Cell::new(0),
@@ -117,6 +126,11 @@ impl<E: NodeEnv> GarbageIndex<E> {
 
     pub fn horizon(&self) -> Horizon {
         self.horizon.get()
+    }
+
+    /// Whether a request of this cycle may carry a value whose tombstone is gone.
+    pub fn is_outdated(&self, cycle: Cycle) -> bool {
+        cycle.is_outdated_in(self.horizon().cycle.max(self.fence.get()))
     }
 
     pub fn set_horizon(&self, horizon: Horizon) {
@@ -171,9 +185,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
 
     fn put_candidate(&self, batch: &mut WriteBatch, candidate: &Candidate) {
         self.last_garbage.set(candidate.cycle);
-        let value = [candidate.digest, candidate.written.0].map(u64::to_le_bytes);
-        batch.in_keyspace(CANDIDATES);
-        batch.put(&candidate.encode_index_key(), value.as_flattened());
+        candidate.write(batch);
     }
 
     /// Reads the first candidates of a range and removes them from the range; `None` at its end.

@@ -127,6 +127,21 @@ impl Items {
         Some(PutReply::decode(&reply.body).ok()?.context.to_vec())
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.states.borrow().len()
+    }
+
+    /// Whether some deleted item from number `first` on has left no trace on any node.
+    pub(super) async fn has_collected_from(&self, first: usize) -> bool {
+        for item in first..self.count() {
+            let is_deleted = self.states.borrow()[item] == ItemState::Deleted;
+            if is_deleted && self.count_copies(&format_key(item)).await == Some((0, 0)) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Returns the violations that the copies on all nodes show.
     pub(super) async fn check_copies(&self) -> Vec<String> {
         let replicas = usize::from(self.history.borrow().replicas);

@@ -5,6 +5,7 @@
 //! quiet times in which the cycles of garbage collection run. In the end no node may have any trace
 //! of a deleted key, and all replicas must have the other keys, with sums that equal a recount.
 
+mod absence;
 mod items;
 
 use std::rc::Rc;
@@ -35,19 +36,27 @@ struct QueueRun<'a> {
     backup: Option<DiskImage>,
 }
 
-pub(super) fn run(world: &mut World) {
+pub(super) fn run(world: &mut World, has_stale_nodes: bool) {
     world.bootstrap();
     membership::start_operator(world);
     let interval = world.settings().repair_interval;
-    let has_victim = world.history.borrow().min_replicas() > 1 && world.rng.below(3) > 0;
+    // One replica must be left beside the victim and a stale node.
+    let has_victim = world.history.borrow().min_replicas() > 1 + u8::from(has_stale_nodes)
+        && world.rng.below(3) > 0;
     let victim = has_victim.then(|| world.rng.index(world.hosts.len()));
     let items = Items::start(world, interval, has_victim);
     let mut run = QueueRun { world, interval, victim, backup: None };
     run.world.run_for(interval);
     run.take_backup();
+    if has_stale_nodes {
+        absence::check_collection_continues(run.world, &items);
+    }
     for _ in 0..EPISODES {
         run.inject_faults();
-        run.run_episode();
+        match has_stale_nodes && run.victim.is_none() {
+            true => absence::split_off_minority(run.world),
+            false => run.run_episode(),
+        }
         let quiet = run.world.rng.range(1, COLLECTION_INTERVALS.into());
         run.world.run_for(interval * quiet as u32); // at most 5
     }

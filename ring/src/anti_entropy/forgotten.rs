@@ -1,0 +1,64 @@
+//! The dots that a replica has forgotten, as a returning node fetches and uses them.
+
+use coronet_probe::{Bug, seeded};
+
+use crate::collection::forgotten::ForgottenDots;
+use crate::coordinate::message::{LeafKeysPage, ReplicaRequest};
+use crate::{Dot, ObjectRef};
+
+enum Phase {
+    /// The next page begins after this key.
+    Due(Option<Vec<u8>>),
+    Pending,
+    Complete,
+}
+
+pub(super) struct ForgottenListing {
+    dots: ForgottenDots,
+    phase: Phase,
+}
+
+impl ForgottenListing {
+    pub(super) fn new() -> Self {
+        ForgottenListing { dots: ForgottenDots::default(), phase: Phase::Due(None) }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        matches!(self.phase, Phase::Complete)
+    }
+
+    pub(super) fn request_page(&mut self) -> Option<ReplicaRequest> {
+        let Phase::Due(after) = &mut self.phase else { return None };
+        let request = ReplicaRequest::ListForgotten { after: after.take() };
+        self.phase = Phase::Pending;
+        Some(request)
+    }
+
+    pub(super) fn on_page(&mut self, page: LeafKeysPage) {
+        for entry in page.entries {
+            self.dots.load_record(&entry.key, entry.digest);
+        }
+        self.phase = if page.next.is_some() { Phase::Due(page.next) } else { Phase::Complete };
+    }
+
+    /// A floor may cover values that an incomplete replica has lost instead of collected.
+    pub(super) fn on_incomplete_source(&mut self) {
+        self.dots.clear_floors();
+    }
+
+    /// The siblings of `ours` that the replica may have collected: its copy has no trace of them.
+    pub(super) fn find_ghosts(
+        &self,
+        key: &[u8],
+        ours: Option<&[u8]>,
+        theirs: Option<&[u8]>,
+    ) -> Vec<Dot> {
+        let decode = |copy| Option::map_or(copy, Ok(ObjectRef::default()), ObjectRef::decode);
+        let Ok(ours) = decode(ours) else { return Vec::new() };
+        let Ok(seen) = decode(theirs).map(|theirs| theirs.context()) else { return Vec::new() };
+        let unseen = ours.siblings().map(|sibling| sibling.dot).filter(|dot| !seen.contains(*dot));
+        unseen
+            .filter(|dot| self.dots.contains(key, *dot) || seeded(Bug::StaleWritesDropped))
+            .collect()
+    }
+}

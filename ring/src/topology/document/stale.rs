@@ -1,0 +1,105 @@
+//! Stale nodes, for which garbage collection does not wait (decision 0052).
+
+use std::collections::BTreeSet;
+
+use super::{CommandError, Replication, Topology};
+use crate::collection::cycles::Cycle;
+use crate::ids::{NodeId, PartitionId};
+
+/// A stale node is *absent* until it announces its return, then *returning* until it has dropped
+/// its ghosts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StaleNode {
+    /// The cycle in which the cluster stopped waiting for the node.
+    pub marked_in: Cycle,
+    /// The version of the topology since which the cycles stand still for the node's return.
+    pub returning_since: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StaleStep {
+    /// The leader has not reached the node for `cluster.stale_after`.
+    MarkAbsent(Cycle),
+    BeginReturn,
+    /// Ends the return that began with this version.
+    EndReturn(u64),
+}
+
+impl Topology {
+    pub fn stale_node(&self, node: NodeId) -> Option<StaleNode> {
+        self.stale.get(&node).copied()
+    }
+
+    pub fn is_stale(&self, node: NodeId) -> bool {
+        self.stale.contains_key(&node)
+    }
+
+    pub fn is_absent(&self, node: NodeId) -> bool {
+        self.stale_node(node).is_some_and(|stale| stale.returning_since.is_none())
+    }
+
+    pub fn has_stale_nodes(&self) -> bool {
+        !self.stale.is_empty()
+    }
+
+    /// The latest version that a [`StaleStep`] has made; 0 without one.
+    pub fn stale_version(&self) -> u64 {
+        self.stale_version
+    }
+
+    /// The nodes that must finish each cycle of garbage collection.
+    pub fn present_nodes(&self) -> BTreeSet<NodeId> {
+        self.nodes().into_iter().filter(|node| !self.is_absent(*node)).collect()
+    }
+
+    /// Whether all replicas are absent. Then no node collects in the partition, so its fallback
+    /// copies can wait without becoming ghosts.
+    pub fn is_unattended(&self, partition: PartitionId, replication: Replication) -> bool {
+        self.has_stale_nodes()
+            && self
+                .surviving_replicas(partition, replication)
+                .iter()
+                .all(|node| self.is_absent(*node))
+    }
+
+    /// The replicas that may have collected garbage since a node was marked in this cycle.
+    pub fn find_collectors(
+        &self,
+        marked_in: Cycle,
+        partition: PartitionId,
+        replication: Replication,
+    ) -> Vec<NodeId> {
+        let mut nodes = self.serving_replicas(partition, replication);
+        nodes.retain(|node| {
+            !self.is_lost(*node)
+                && self.stale_node(*node).is_none_or(|stale| stale.marked_in > marked_in)
+        });
+        nodes
+    }
+
+    pub(super) fn apply_stale_step(
+        &mut self,
+        node: NodeId,
+        step: StaleStep,
+    ) -> Result<(), CommandError> {
+        let is_last = self.nodes().iter().all(|other| *other == node || self.is_stale(*other));
+        let can_be_marked = self.table.node(node).is_some() && !is_last;
+        match (step, self.stale.get_mut(&node)) {
+            (StaleStep::MarkAbsent(marked_in), None) if can_be_marked => {
+                self.stale.insert(node, StaleNode { marked_in, returning_since: None });
+            }
+            (StaleStep::MarkAbsent(_), Some(stale)) if stale.returning_since.is_some() => {
+                stale.returning_since = None;
+            }
+            (StaleStep::BeginReturn, Some(stale)) if stale.returning_since.is_none() => {
+                stale.returning_since = Some(self.version);
+            }
+            (StaleStep::EndReturn(since), Some(stale)) if stale.returning_since == Some(since) => {
+                self.stale.remove(&node);
+            }
+            _ => return Err(CommandError::Outdated),
+        }
+        self.stale_version = self.version;
+        Ok(())
+    }
+}
