@@ -389,6 +389,7 @@ impl<E: NodeEnv> ClusterState<E> {
         if now >= self.next_hint_replay {
             self.next_hint_replay = now.after(HINT_REPLAY_INTERVAL);
             self.replay_hints(now);
+            self.saves.retry_failed_save();
         }
         self.continue_directed_repairs();
         self.continue_rebuild();
@@ -422,7 +423,9 @@ impl<E: NodeEnv> ClusterState<E> {
         self.members.gossip.encode_snapshot(&mut view);
         self.env.spawn(TaskClass::Background, async move {
             let written = CLUSTER_VIEW.write(&env, &dir, &view).await;
-            if let Err(error) = &written {
+            if let Err(error) = &written
+                && !save.is_retry()
+            {
                 // Not fatal: after a restart gossip brings the view again.
                 env.log(&format!(
                     "cannot store the cluster state: {error}; retrying; after a restart this \

@@ -59,6 +59,12 @@ impl SaveTracker {
         Some(Save { number: self.last_started, state: Rc::clone(&self.state) })
     }
 
+    /// Requests a save if the latest one has failed.
+    pub fn retry_failed_save(&mut self) {
+        let state = self.state.get();
+        self.has_changes |= !state.is_in_progress && state.last_durable < self.last_started;
+    }
+
     pub fn last_durable(&self) -> u64 {
         self.state.get().last_durable
     }
@@ -72,6 +78,11 @@ pub struct Save {
 }
 
 impl Save {
+    /// Whether the previous save has failed.
+    pub fn is_retry(&self) -> bool {
+        self.state.get().last_durable + 1 < self.number
+    }
+
     pub fn finish(self, is_durable: bool) {
         let previous = self.state.get().last_durable;
         let last_durable = if is_durable { self.number } else { previous };
@@ -185,5 +196,23 @@ impl Deployment {
         for core in &self.pending_cores {
             env.send(*core, CoreMessage::DefineKeyspace(Box::new(self.definition.clone())));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_save_is_retried_until_one_succeeds() {
+        let mut saves = SaveTracker::default();
+        saves.request_save();
+        for is_second in [false, true] {
+            let save = saves.start_save().unwrap();
+            assert_eq!(save.is_retry(), is_second);
+            save.finish(is_second);
+            saves.retry_failed_save();
+        }
+        assert!(saves.start_save().is_none());
     }
 }
