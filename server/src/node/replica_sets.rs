@@ -37,6 +37,8 @@ pub struct PlacementView {
     pub missing: Vec<String>,
     /// A control core has no room for further requests.
     pub is_overloaded: bool,
+    /// The other nodes refuse this one, so its copies get no more writes.
+    pub is_rejected: bool,
 }
 
 pub(super) struct ReplicaSets {
@@ -163,6 +165,9 @@ impl ReplicaSets {
 
     /// Why this node must not serve the keys of clients.
     pub fn find_exclusion(&self) -> Option<&'static str> {
+        if self.view.is_rejected {
+            return Some("the cluster refuses this node as a copy or as removed: use another node");
+        }
         let is_stale = self.view.topology.as_ref().is_some_and(|known| known.is_stale(self.me));
         is_stale.then_some("this node was away for too long and is catching up: use another node")
     }

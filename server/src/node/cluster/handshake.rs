@@ -71,6 +71,7 @@ impl PeerLinks {
             target.backoff = MIN_BACKOFF;
             target.failure_reported = false;
         }
+        self.is_rejected = false;
         // If a node is reachable at two addresses, the newer link replaces the older one.
         if let Some(old) = self.outbound.insert(peer.node, conn) {
             self.close(old);
@@ -143,6 +144,13 @@ impl PeerLinks {
         }
     }
 
+    /// The node at this address has refused the handshake.
+    pub(super) fn on_refused(&mut self, address: &str, error: HandshakeError) {
+        let is_about_me = matches!(error, HandshakeError::Duplicate | HandshakeError::Removed);
+        self.is_rejected |= is_about_me && self.outbound.is_empty();
+        self.report_failure(address, error);
+    }
+
     /// Reports the first failure since the last successful handshake.
     pub(super) fn report_failure(&mut self, address: &str, error: HandshakeError) {
         let Some(target) = self.targets.get_mut(address) else { return };
@@ -213,6 +221,18 @@ mod tests {
         here.disconnect(ConnId(3));
         assert!(here.can_send_to(NodeId(4)));
         assert!(here.tick(Nanos(2), 0).is_empty());
+    }
+
+    #[test]
+    fn copy_of_a_linked_node_is_rejected_until_a_node_accepts_it() {
+        let mut other = new_links(7, 1);
+        run_handshake(&mut other, &mut new_links(7, 2), 1, "127.0.0.1:2");
+        let mut copy = new_links(7, 2);
+        copy.handshake.address_hash = 9;
+        run_handshake(&mut copy, &mut other, 2, "127.0.0.1:1");
+        assert!(copy.is_rejected);
+        run_handshake(&mut copy, &mut new_links(7, 3), 3, "127.0.0.1:3");
+        assert!(!copy.is_rejected);
     }
 
     #[test]

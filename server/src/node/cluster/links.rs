@@ -82,6 +82,8 @@ pub(super) struct PeerLinks {
     pub(super) last_tick: Option<Nanos>,
     /// Nodes that have left the cluster.
     pub(super) removed: BTreeSet<NodeId>,
+    /// Since the last successful handshake, a node has refused this one as a copy or as removed.
+    pub(super) is_rejected: bool,
 }
 
 impl PeerLinks {
@@ -98,6 +100,7 @@ impl PeerLinks {
             events: VecDeque::new(),
             last_tick: None,
             removed: BTreeSet::new(),
+            is_rejected: false,
         }
     }
 
@@ -299,7 +302,7 @@ impl PeerLinks {
             (FrameKind::Refused, LinkDirection::Outbound(address), None) => {
                 let address = address.clone();
                 let error = frame.body.first().copied().and_then(HandshakeError::from_u8);
-                self.report_failure(&address, error.unwrap_or(HandshakeError::Malformed));
+                self.on_refused(&address, error.unwrap_or(HandshakeError::Malformed));
                 self.close(conn);
             }
             (FrameKind::Batch, LinkDirection::Inbound, Some(node)) => {

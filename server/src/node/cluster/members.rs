@@ -162,6 +162,7 @@ impl Members {
     ) -> bool {
         let now = coordination.env.now();
         let is_overloaded = coordination.is_overloaded() || secondaries.has_overloaded_core();
+        let is_rejected = coordination.links().is_rejected;
         let has_all_links = |node| {
             node == self.me
                 || (coordination.lanes.is_connected(node) && secondaries.is_connected(node))
@@ -178,6 +179,7 @@ impl Members {
         let view = self.replica_sets.view();
         let is_current = self.topology_version() == self.replica_sets.version()
             && view.is_overloaded == is_overloaded
+            && view.is_rejected == is_rejected
             && view.missing == self.gossip.missing_nodes()
             && self.gossip.members().map(describe).eq(view.members.iter().copied());
         if is_current {
@@ -198,6 +200,7 @@ impl Members {
             members,
             missing,
             is_overloaded,
+            is_rejected,
         });
         true
     }
