@@ -210,6 +210,8 @@ fn restarted_node_is_used_within_one_second() {
     for_each_seed(0..40, |seed| {
         let downtime = Duration::from_millis(500 + seed % 8 * 1_500);
         let found = recovery_time::measure(seed, downtime);
+        // A start waits up to 500 ms for its links.
+        assert!(found.refusals == 0 || found.restarted.as_millis() > 450, "seed {seed}: {found:?}");
         let slowest = found.restarted.max(found.other);
         assert!(slowest < Duration::from_secs(1), "seed {seed}, away {downtime:?}: {found:?}");
     });

@@ -75,6 +75,8 @@ pub(super) struct Connection {
     pub(super) front_end: Option<Box<FrontEnd>>,
     /// HELLO was accepted.
     pub(super) has_greeted: bool,
+    /// Requests wait, because the node has just started.
+    pub(super) is_held: bool,
     /// `None` if the node has no users.
     pub(super) session: Option<Box<ClientSession>>,
     pub(super) pending_login: Option<Box<PendingLogin>>,
@@ -112,6 +114,7 @@ impl Connection {
             output: Vec::new(),
             front_end: None,
             has_greeted: false,
+            is_held: false,
             session: None,
             pending_login: None,
             is_closing: false,
@@ -207,6 +210,7 @@ impl Connection {
         !self.is_closing
             && self.hand_over.is_none()
             && self.pending_login.is_none()
+            && !self.is_held
             && !self.is_full(limits)
     }
 

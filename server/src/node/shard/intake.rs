@@ -49,6 +49,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let now = self.env.now();
         add(&self.counters.bytes_received, bytes.len() as u64);
         conn.record_arrival(now);
+        conn.is_held = !self.startup.is_over();
         if conn.has_input() || !conn.can_accept_requests(&self.config.limits) {
             conn.buffer_input(bytes);
             self.execute_buffered(&mut conn, id, now);

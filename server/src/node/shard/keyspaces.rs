@@ -16,6 +16,7 @@ use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
 use coronet_ring::{Expiry, KeyspaceId, Replication};
 
 use super::reply::RequestError;
+use super::startup::advance_startup;
 use super::{Map, ShardInner, new_map};
 use crate::node::keyspaces::EngineSettings;
 use crate::node::message::DefinitionResult;
@@ -225,6 +226,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 }));
             }
             shard.keyspaces.is_applying.set(false);
+            advance_startup(&shard);
         });
     }
 }

@@ -58,6 +58,7 @@ mod read;
 mod recount;
 mod replica;
 mod reply;
+mod startup;
 mod trace;
 mod write;
 
@@ -210,6 +211,7 @@ struct ShardInner<E: NodeEnv> {
     replica_sets: RefCell<ReplicaSets>,
     /// Requests of other cores that arrived before the first placement, when the node starts.
     early_messages: RefCell<Vec<CoreMessage>>,
+    startup: startup::Startup,
     /// Identifies the commit of the next write that the control core coordinates.
     next_rpc_id: Cell<u64>,
     wire_limits: coronet_net::Limits,
@@ -273,6 +275,7 @@ impl<E: NodeEnv> Shard<E> {
             partition_map,
             replica_sets: RefCell::new(ReplicaSets::new(config.node_id)),
             early_messages: RefCell::default(),
+            startup: startup::Startup::default(),
             next_rpc_id: Cell::new(Operation::first_rpc_id(env.core())),
             wire_limits: coronet_net::Limits::new(
                 to_u32(limits.max_key_bytes),
@@ -430,6 +433,7 @@ impl<E: NodeEnv> Shard<E> {
             inner.env.send(core, CoreMessage::Secondary(SecondaryMessage::Placement(view.clone())));
         }
         inner.replica_sets.borrow_mut().update(view);
+        startup::advance_startup(&self.inner);
         let early = inner.early_messages.take();
         early.into_iter().for_each(|message| self.on_core_message(message));
     }
@@ -446,6 +450,7 @@ impl<E: NodeEnv> Shard<E> {
 
     /// Checks timeouts; called about every 50 ms.
     pub fn tick(&self) {
+        startup::advance_startup(&self.inner);
         self.inner.tick();
         self.inner.repair_damage();
     }

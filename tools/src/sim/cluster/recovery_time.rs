@@ -22,6 +22,8 @@ pub struct RecoveryTimes {
     pub restarted: Duration,
     /// Time until strict reads of all replicas succeed through another node.
     pub other: Duration,
+    /// Reads that the restarted node has refused.
+    pub refusals: u32,
 }
 
 /// Kills one of three nodes and restarts it after `downtime`.
@@ -44,15 +46,18 @@ pub fn measure(seed: u64, downtime: Duration) -> RecoveryTimes {
         world.run_for(Duration::from_millis(1));
     }
     let ready_at = world.sim.elapsed();
-    let restarted = wait_for_reads(&world, RESTARTED_HOST).saturating_sub(ready_at);
-    let other = wait_for_reads(&world, RESTARTED_HOST + 1).saturating_sub(ready_at);
+    let refusals = wait_for_reads(&world, RESTARTED_HOST);
+    let restarted = world.sim.elapsed() - ready_at;
+    wait_for_reads(&world, RESTARTED_HOST + 1);
+    let other = world.sim.elapsed() - ready_at;
     let replicas = world.history.borrow().replicas;
-    RecoveryTimes { replicas, restarted, other }
+    RecoveryTimes { replicas, restarted, other, refusals }
 }
 
 /// Reads eight keys from all replicas through a node, and retries until each read succeeds. Returns
-/// the time of the last success.
-fn wait_for_reads(world: &World, host: usize) -> Duration {
+/// the number of retries.
+fn wait_for_reads(world: &World, host: usize) -> u32 {
+    let mut retries = 0;
     let network = world.directory.borrow()[host].clone();
     let Some(network) = network else { panic!("node {} is down", host + 1) };
     let env = world.sim.node_env("reader");
@@ -72,9 +77,10 @@ fn wait_for_reads(world: &World, host: usize) -> Duration {
             .await
             .is_err()
             {
+                retries += 1;
                 env.sleep(RETRY_PAUSE).await;
             }
         }
     });
-    world.sim.elapsed()
+    retries
 }
