@@ -2,6 +2,7 @@
 
 use coronet_sim::Rng;
 
+use super::Options;
 use super::availability::FaultScope;
 
 /// A kind of fault. Strength, place and duration of each fault are random. The comments on the
@@ -51,11 +52,11 @@ pub enum Fault {
     Rot,
     /// An operator gives the nodes other weights, so that partitions move between them.
     Rebalance,
-    /// A new node joins. Only on request.
+    /// A new node joins.
     Join,
-    /// A node hands over its data and is shut down for good. Only on request.
+    /// A node hands over its data and is shut down for good.
     Leave,
-    /// A node is declared lost and is shut down for good at once. Only on request.
+    /// A node is declared lost and is shut down for good at once.
     Remove,
     /// An operator changes the N of all keyspaces; no disk is lost then. Only on request.
     Replicas,
@@ -91,7 +92,7 @@ pub const ALL: [Fault; 21] = [
 
 impl Fault {
     /// Whether a cluster of this size still guarantees anything under the fault.
-    fn is_possible(self, nodes: usize) -> bool {
+    pub(super) fn is_possible(self, nodes: usize) -> bool {
         match self {
             Fault::Partition
             | Fault::Slow
@@ -145,6 +146,12 @@ impl Fault {
             _ => usize::MAX,
         }
     }
+}
+
+/// Whether a seed adds [`MEMBERSHIP`] to the faults that it draws: 1 of 23 seeds, unless the options
+/// fix faults or nodes. Takes no draw, so the other seeds do not depend on it.
+pub fn has_membership_faults(seed: u64, options: &Options) -> bool {
+    seed % 23 == 22 && options.faults.is_none() && options.nodes.is_none() && !options.is_queue
 }
 
 /// Draws the kinds of faults of a seed, unless `requested` names them. A random subset per seed

@@ -75,9 +75,16 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    /// Draws a plan for a chaos phase of length `chaos`.
-    pub fn draw(rng: &mut Rng, nodes: usize, chaos: Duration, options: &Options) -> Nemesis {
-        let faults = fault::draw_swarm(rng, nodes, options.faults.as_deref());
+    /// Draws a plan for a chaos phase of length `chaos`, with the `added` kinds beside the drawn ones.
+    pub fn draw(
+        rng: &mut Rng,
+        nodes: usize,
+        chaos: Duration,
+        options: &Options,
+        added: &[Fault],
+    ) -> Nemesis {
+        let mut faults = fault::draw_swarm(rng, nodes, options.faults.as_deref());
+        faults.extend(added.iter().filter(|fault| fault.is_possible(nodes)));
         let typical_interval = Duration::from_millis([300, 1_000, 4_000][rng.index(3)]);
         let max_duration = Duration::from_millis([500, 4_000, 15_000][rng.index(3)]);
         let mut plan = VecDeque::new();

@@ -17,7 +17,7 @@ use coronet_sim::{Rng, Sim};
 
 use super::Options;
 use super::availability::FaultScope;
-use super::fault::{Fault, MEMBERSHIP};
+use super::fault::{Fault, MEMBERSHIP, has_membership_faults};
 use super::history::{History, KeyRules, KeyStyle};
 use super::hosts::{Host, HostRole};
 use super::keyspaces::SpecialKeyspace;
@@ -46,7 +46,9 @@ impl World {
         let mut rng = sim.rng();
         let drawn = [1, 2, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7, 9][rng.index(16)];
         let initial_nodes = options.nodes.unwrap_or(drawn).clamp(1, MAX_NODES);
-        let has_joins = options.faults.iter().flatten().any(|fault| *fault == Fault::Join);
+        let added = if has_membership_faults(seed, options) { &MEMBERSHIP[..] } else { &[] };
+        let has_joins =
+            options.faults.iter().flatten().chain(added).any(|fault| *fault == Fault::Join);
         let nodes = initial_nodes + if has_joins { SPARE_HOSTS } else { 0 };
         let replicas = [1, 2, 3, 3, 3, 3, 5][rng.index(7)];
         // The checkers assume that the number of replicas does not grow.
@@ -122,7 +124,7 @@ impl World {
         let drawn = Duration::from_secs(rng.range(5, 40));
         let chaos_time = options.millis.map_or(drawn, Duration::from_millis);
         let clients = rng.range(2, 6);
-        let nemesis = Nemesis::draw(&mut rng.fork(), nodes, chaos_time, options);
+        let nemesis = Nemesis::draw(&mut rng.fork(), nodes, chaos_time, options, added);
         let mut history = new_history(&nemesis, normal_conditions);
         history.recorder = Some(Rc::clone(&recorder));
         history.hosts = nodes;
