@@ -4,7 +4,7 @@
 //! knows locally whether it can serve a request alone, and refuses a write that cannot
 //! succeed before it applies anything.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -46,6 +46,8 @@ pub(super) struct ReplicaSets {
     view: PlacementView,
     /// The sets computed from `view`, keyed by the serving N and the other one.
     cached: RefCell<BTreeMap<[u8; 2], CachedSets>>,
+    /// The latest stage of the topology in which a data core has listed a whole partition.
+    pub listed_in: Cell<u64>,
 }
 
 /// Partitions share equal sets, so that all sets fit the processor's cache.
@@ -58,7 +60,12 @@ struct CachedSets {
 
 impl ReplicaSets {
     pub fn new(me: NodeId) -> Self {
-        ReplicaSets { me, view: PlacementView::default(), cached: RefCell::default() }
+        ReplicaSets {
+            me,
+            view: PlacementView::default(),
+            cached: RefCell::default(),
+            listed_in: Cell::new(0),
+        }
     }
 
     pub fn update(&mut self, view: PlacementView) {

@@ -4,6 +4,7 @@
 //! certain whether a write comes before or after the listing of a transfer.
 
 use coronet_ring::Replication;
+use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 
 use crate::node::ShardRequest;
@@ -20,6 +21,10 @@ pub(super) fn fence_request(
     replication: Replication,
 ) -> Result<(), ReplicaError> {
     let Some(topology) = sets.topology() else { return Ok(()) };
+    if matches!(request.request, ReplicaRequest::ListLeaves { leaves, .. } if leaves == LeafSet::ALL)
+    {
+        sets.listed_in.set(topology.placed_since());
+    }
     let hint_for = match &mut request.request {
         ReplicaRequest::Apply { hint_for, .. } | ReplicaRequest::Merge { hint_for, .. } => hint_for,
         _ => &mut None,
@@ -37,6 +42,11 @@ pub(super) fn fence_request(
         return Err(ReplicaError::NotReplica);
     }
     if Some(request.topology) < topology.changing_since() {
+        // Added replicas succeed no other one, so no hint would bring them a write after their copy.
+        if topology.is_resizing() && sets.listed_in.get() == topology.placed_since() {
+            return Err(ReplicaError::NotReplica);
+        }
+
         *hint_for = topology.successor(sets.me(), request.partition, replication);
     }
     Ok(())
