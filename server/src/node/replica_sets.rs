@@ -160,6 +160,13 @@ impl ReplicaSets {
         Rc::clone(&sets.distinct[at])
     }
 
+    /// False if a single replica serves the partition, and no previous one still gets its writes.
+    pub fn has_other_copies(&self, partition: PartitionId, replication: Replication) -> bool {
+        let set = self.get(partition, replication);
+        set.replicas.len() != 1
+            || (set.moving.len() > 1 && self.topology().is_some_and(Topology::is_settling))
+    }
+
     /// See [`Topology::is_absent`].
     pub fn is_absent(&self, node: NodeId) -> bool {
         self.topology().is_some_and(|known| known.is_absent(node))

@@ -36,17 +36,13 @@ impl Topology {
         old.node(node).is_some() && new.node(node).is_none() && !self.is_lost(node)
     }
 
-    /// Whether the end of the change waits for a node that knows only this version, even if the
-    /// node is down.
-    pub fn is_awaited(&self, node: NodeId, version: u64) -> bool {
-        version < self.placed_since && self.is_resizing() && self.table.node(node).is_some()
-    }
-
     /// Whether a node must delete its leftovers in this stage or, while settling, deliver its
     /// hints. A removed node deletes nothing: if it was declared lost, it may have the only copy of
     /// a write.
     pub fn is_cleanup_required(&self, node: NodeId) -> bool {
         match self.is_settling() {
+            // The nodes that stay must know the new N and have all their data.
+            true if self.is_resizing() && self.table.node(node).is_some() => true,
             true => self.is_leaving(node),
             false => self.placed_since > 1 && !self.is_removed(node),
         }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | filling | deletes at once | this node's transfers |
 //! | settling | of a leaving node waits until its hints are delivered | the end of the change |
+//! | settling, N changes | of a node that stays waits until it is rebuilt | the end of the change |
 //! | no change | deletes after 10 s | nothing |
 //!
 //! The last completed stage is part of this node's member entry, and so is stored in one file with

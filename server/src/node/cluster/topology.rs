@@ -10,7 +10,6 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::gossip::exchange::GossipEvent;
-use coronet_ring::gossip::member::Member;
 use coronet_ring::topology::log::{LogError, Output, TopologyLog};
 use coronet_ring::topology::{Command, CommandError, StaleStep};
 use coronet_ring::{NodeId, Topology};
@@ -167,15 +166,12 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// Ends the second stage of a change once every reachable node reads from the new replicas,
-    /// and no leaving node has hints.
+    /// and no cleanup is pending.
     fn finish_change(&mut self) {
         let Some(topology) = self.members.topology() else { return };
-        let has_hints = self.members.gossip.members_in_cleanup().next().is_some();
-        // Old replicas that are cut off could form a quorum of the old N among themselves.
-        let is_awaited = |member: &Member| topology.is_awaited(member.id, member.topology);
+        let has_cleanup = self.members.gossip.members_in_cleanup().next().is_some();
         if topology.is_settling()
-            && !has_hints
-            && !self.members.gossip.members().any(is_awaited)
+            && !has_cleanup
             && self.topology.is_leader()
             && self.is_placement_known()
         {

@@ -105,7 +105,7 @@ impl<E: NodeEnv> ShardInner<E> {
     /// Whether other replicas must serve reads in place of this one.
     pub(super) fn is_incomplete(&self, partition: PartitionId, keyspace: &OpenKeyspace<E>) -> bool {
         self.incomplete.losses.borrow().contains_key(&partition)
-            && self.replica_sets.borrow().get(partition, keyspace.replication()).replicas.len() != 1
+            && self.replica_sets.borrow().has_other_copies(partition, keyspace.replication())
             && !seeded(Bug::EmptyReplicaAnswers)
     }
 

@@ -76,6 +76,7 @@ pub(super) fn start_cleanup<E: NodeEnv>(shard: &Rc<ShardInner<E>>, stage: u64) {
     shard.env.spawn(TaskClass::Background, async move {
         let shard = &sweep.shard;
         let is_done = match topology.is_settling() {
+            true if !topology.is_leaving(shard.config.node_id) => shard.incomplete.len() == 0,
             true => shard.wait_for_commits().await && shard.hints.is_drained(),
             false => sweep.delete_all(&topology).await,
         };

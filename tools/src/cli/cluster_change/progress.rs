@@ -70,7 +70,7 @@ impl Progress {
                 format!("{stage}: {fetched} of {} partitions are ready", fetched + left)
             }
             Some(node) => {
-                format!("{stage}: all data has moved; waiting for the hints of {}", node.address)
+                format!("{stage}: all data has moved; waiting for {}", node.address)
             }
             None => format!("{stage}: all data has moved; waiting until every node knows it"),
         };
@@ -98,7 +98,11 @@ impl NodeProgress {
             (None, None) => "waiting",
         };
         let is_in_cleanup = view.member(id).is_some_and(|member| member.is_in_cleanup(topology));
-        let cleanup = if topology.is_settling() { "delivers hints" } else { "deletes leftovers" };
+        let cleanup = match topology.is_settling() {
+            true if topology.is_leaving(id) => "delivers hints",
+            true => "confirms that its data is complete",
+            false => "deletes leftovers",
+        };
         NodeProgress {
             node: id.to_string(),
             address: view.name(id),
