@@ -238,6 +238,10 @@ impl TopologyLog {
     /// When the command would not change the topology.
     pub fn propose(&mut self, command: &Command, known: &Topology) -> Result<Output, CommandError> {
         let newest = self.topology().filter(|own| own.version() >= known.version());
+        // A repeated command would collide with itself while its result is being saved.
+        if newest.is_some_and(|own| own.has_applied(command)) && !known.has_applied(command) {
+            return Ok(Output::default());
+        }
         newest.unwrap_or(known).apply(command)?;
         let mut bytes = Vec::new();
         command.encode(&mut bytes);

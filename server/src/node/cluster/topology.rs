@@ -157,6 +157,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.topology.next_proposal = now.after(PROPOSAL_INTERVAL);
             self.finish_change();
             self.report_filled_partitions();
+            self.reply_to_changes();
             self.repeat_changes();
             self.propose_stale_steps();
         }
