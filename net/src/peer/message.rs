@@ -538,6 +538,18 @@ fn read_leaf_keys(reader: &mut Reader<'_>) -> Decoded<LeafKeysPage> {
     Ok(LeafKeysPage { entries, next, read_bytes: require_field(reader.u64())? })
 }
 
+fn write_dots(dots: &[Dot], into: &mut Vec<u8>) {
+    into.extend_from_slice(&(dots.len() as u32).to_le_bytes()); // at most the siblings of an object
+    for dot in dots {
+        into.extend_from_slice(&dot.actor.0.to_le_bytes());
+        into.extend_from_slice(&dot.counter.to_le_bytes());
+    }
+}
+
+fn read_dots(reader: &mut Reader<'_>) -> Option<Vec<Dot>> {
+    (0..reader.u32()?).map(|_| Some(Dot::new(Actor(reader.u64()?), reader.u64()?))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -559,16 +571,4 @@ mod tests {
         PeerMessage::set_timeout(&mut encoded, 70_000);
         assert_eq!(PeerMessage::decode(&encoded), Ok(request(70_000)));
     }
-}
-
-fn write_dots(dots: &[Dot], into: &mut Vec<u8>) {
-    into.extend_from_slice(&(dots.len() as u32).to_le_bytes()); // at most the siblings of an object
-    for dot in dots {
-        into.extend_from_slice(&dot.actor.0.to_le_bytes());
-        into.extend_from_slice(&dot.counter.to_le_bytes());
-    }
-}
-
-fn read_dots(reader: &mut Reader<'_>) -> Option<Vec<Dot>> {
-    (0..reader.u32()?).map(|_| Some(Dot::new(Actor(reader.u64()?), reader.u64()?))).collect()
 }

@@ -52,6 +52,8 @@ impl Node {
             ReplicaRequest::SumLeaves { .. }
             | ReplicaRequest::Fetch
             | ReplicaRequest::TakeOver { .. }
+            | ReplicaRequest::ListForgotten { .. }
+            | ReplicaRequest::DropGhosts { .. }
             | ReplicaRequest::ListGarbage { .. }
             | ReplicaRequest::RecountLeaves
             | ReplicaRequest::ListLeaves { .. } => {
