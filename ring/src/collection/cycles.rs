@@ -123,10 +123,13 @@ impl Cycles {
     /// the placement table. The first node ends the cycle and reports that, with all disturbances,
     /// to every member.
     pub fn find_recipients(&self, gossip: &Gossip) -> BTreeSet<NodeId> {
-        if let Some(table) = gossip.table()
+        // The first node may be stale, and a returning one needs the reports of all.
+        if let Some(topology) = gossip.topology().filter(|known| !known.has_stale_nodes())
+            && let table = topology.table()
             && let Some(first) = table.nodes().first().filter(|first| first.id != self.me)
         {
-            let n = gossip.keyspaces().map(|keyspace| keyspace.n).max();
+            let n =
+                gossip.keyspaces().map(|keyspace| topology.serving_n(keyspace.replication())).max();
             let mut recipients = table.find_peers(self.me, n.unwrap_or(table.max_replicas()));
             recipients.insert(first.id);
             // Cycles do not wait for a member without data that is cut off from the first node.
