@@ -385,8 +385,11 @@ fn check_status(
         ErrorCode::NotEnoughReplicas | ErrorCode::UnknownKeyspace => RetryDecision::NodeRefused,
         ErrorCode::InDoubt if repeatable => after,
         ErrorCode::Busy => RetryDecision::Busy(delay),
-        // The replicas that this coordinator chose are slow.
-        ErrorCode::DeadlineExceeded if has_time && repeatable => RetryDecision::NodeRefused,
+        // The replicas that this coordinator chose are slow. A read also ends this way, long before
+        // its deadline, if the link to a replica breaks.
+        ErrorCode::DeadlineExceeded if !is_write || (has_time && repeatable) => {
+            RetryDecision::NodeRefused
+        }
         // The client's own deadline is about to pass.
         ErrorCode::DeadlineExceeded => RetryDecision::Never,
         _ if code.is_retryable() => after,

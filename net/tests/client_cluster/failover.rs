@@ -80,6 +80,14 @@ async fn read_that_timed_out_on_one_node_is_retried_on_another() {
 }
 
 #[tokio::test]
+async fn read_that_failed_early_is_repeated_on_request() {
+    let cluster = Cluster::start(1, |_, _: &_| Action::Refuse(ErrorCode::DeadlineExceeded)).await;
+    let options = RequestOptions::new().max_retries(2);
+    cluster.connect_pinned(0).await.get_with(b"key", &options).await.unwrap_err();
+    assert_eq!(cluster.list_receivers(), [0, 0, 0]);
+}
+
+#[tokio::test]
 async fn unresponsive_node_leaves_time_for_another_one() {
     let hangs = |at, _: &_| if at == 0 { Action::Ignore } else { Action::Serve };
     let cluster = Cluster::start(2, hangs).await;
