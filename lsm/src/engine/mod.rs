@@ -304,9 +304,9 @@ impl<E: Env> Engine<E> {
     }
 
     /// Scrubs the SSTable in which `error` reports corruption, and waits until its damaged blocks
-    /// are in quarantine. Returns whether it has found any, so that an operation that skips
-    /// quarantined blocks is worth repeating.
-    pub async fn quarantine_damage(&self, error: &Error) -> bool {
+    /// are in quarantine: an operation that skips such blocks is then worth repeating. Fails with
+    /// `error` if that is no corruption, or if the quarantine cannot be stored.
+    pub async fn quarantine_damage(&self, error: Error) -> Result<()> {
         self.inner.quarantine_damage(error).await
     }
 

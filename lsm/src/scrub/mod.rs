@@ -131,17 +131,24 @@ impl<E: Env> EngineInner<E> {
     }
 
     /// See [`crate::Engine::quarantine_damage`].
-    pub async fn quarantine_damage(&self, error: &Error) -> bool {
-        let trees = self.all_trees();
-        let count_damage = || trees.iter().map(|tree| tree.counters().damaged_blocks).sum::<u64>();
-        let known = count_damage();
-        for tree in &trees {
-            tree.scrubber.report_damage(error);
+    pub async fn quarantine_damage(&self, error: Error) -> Result<()> {
+        if !matches!(error, Error::Corruption { .. }) {
+            return Err(error);
+        }
+        for tree in self.all_trees() {
+            let health = &tree.compactor.health;
+            let failures = health.failures();
+            tree.scrubber.report_damage(&error);
             while tree.scrubber.has_reported_damage() && !tree.closing.get() {
                 tree.progress.wait_changed(tree.progress.epoch()).await;
+                // A compaction may meet the same damage; other errors block the manifest.
+                match health.error_since(failures) {
+                    None | Some(Error::Corruption { .. }) => {}
+                    Some(failure) => return Err(failure),
+                }
             }
         }
-        count_damage() > known
+        Ok(())
     }
 
     /// See [`crate::Engine::scrub_now`].

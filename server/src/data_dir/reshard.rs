@@ -9,6 +9,9 @@ use coronet_ring::{CoreId, PartitionMap};
 
 use super::{DataDirError, DataDirOptions, Identity, layout};
 
+/// A start fails after it has met damage in 16 SSTables; the next start continues behind them.
+const MAX_DAMAGED_TABLES: usize = 16;
+
 /// Links the SSTables into a new generation of engines and switches to it by replacing the
 /// identity.
 pub(super) async fn change_cores<E: Env>(
@@ -34,7 +37,12 @@ pub(super) async fn change_cores<E: Env>(
             end: Some(range.end.to_be_bytes().to_vec()),
         };
         let into = layout::core_dir(dir, identity.generation, core);
+        let mut failures = 0;
         while let Err(error) = link_into(env, &sources, &into, &keys, &options.engine).await {
+            failures += 1;
+            if failures > MAX_DAMAGED_TABLES {
+                return Err(error.into());
+            }
             quarantine_damage(env, &sources, error, options).await?;
         }
     }
@@ -69,7 +77,6 @@ async fn quarantine_damage<E: Env>(
     let Error::Corruption { path, .. } = &error else { return Err(error) };
     let Some(source) = sources.iter().find(|dir| path.starts_with(dir)) else { return Err(error) };
     let engine = Engine::open(env.clone(), source, options.engine.clone()).await?;
-    let is_quarantined = engine.quarantine_damage(&error).await;
-    engine.close().await?;
-    if is_quarantined { Ok(()) } else { Err(error) }
+    let quarantined = engine.quarantine_damage(error).await;
+    quarantined.and(engine.close().await)
 }

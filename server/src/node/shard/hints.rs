@@ -30,6 +30,8 @@ pub(super) const HINTS: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(1);
 const HINT_OVERHEAD_BYTES: usize = 64;
 /// Hints read before other tasks of the core may run.
 const HINTS_PER_YIELD: usize = 64;
+/// A start fails after it has met damage in 16 SSTables; the next start continues behind them.
+const MAX_DAMAGED_TABLES: usize = 16;
 
 pub(super) struct HintStore<E: NodeEnv> {
     engine: Engine<E>,
@@ -71,11 +73,11 @@ impl<E: NodeEnv> HintStore<E> {
         if seeded(Bug::HintsLostAtStart) {
             return Ok(hints);
         }
-        while let Err(error) = hints.load_locations(expiring).await {
-            if !hints.engine.quarantine_damage(&error).await {
-                return Err(error);
-            }
+        for _ in 0..MAX_DAMAGED_TABLES {
+            let Err(error) = hints.load_locations(expiring).await else { return Ok(hints) };
+            hints.engine.quarantine_damage(error).await?;
         }
+        hints.load_locations(expiring).await?;
         Ok(hints)
     }
 
