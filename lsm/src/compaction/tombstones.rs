@@ -34,7 +34,7 @@ impl TombstoneShare {
 
     pub fn add_memtable(&mut self, memtable: &Memtable) {
         self.tombstones += memtable.deletes();
-        self.entries += memtable.len() as u64;
+        self.entries += memtable.key_count() as u64;
     }
 
     pub fn is_worth_compacting(&self) -> bool {

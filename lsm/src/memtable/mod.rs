@@ -203,6 +203,10 @@ impl Memtable {
         self.versions.len()
     }
 
+    pub(crate) fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
     /// Number of versions that are tombstones.
     pub(crate) fn deletes(&self) -> u64 {
         self.deletes
