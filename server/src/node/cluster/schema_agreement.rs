@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
 use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId, PartitionMap};
 
 use super::ClusterState;
@@ -107,7 +107,11 @@ impl<E: NodeEnv> ClusterState<E> {
         core: CoreId,
         response: &ReplicaResponse,
     ) {
-        if matches!(response, ReplicaResponse::LeafSums(_)) {
+        // A replica checks for an incomplete partition only in a keyspace that it has.
+        if matches!(
+            response,
+            ReplicaResponse::LeafSums(_) | ReplicaResponse::Refused(ReplicaError::Incomplete)
+        ) {
             for agreement in &mut self.schema_agreements {
                 if agreement.keyspace == keyspace {
                     agreement.pending.remove(&(from, core));
