@@ -3,8 +3,8 @@
 //! After SIGTERM the node reports that it is not ready, but serves for `shutdown.delay`. A node
 //! whose readiness has not been checked in the last minute stops at once.
 //!
-//! With several control cores, all cores close their connections together: once one peer link
-//! closes, the other nodes stop using this one, also for the requests of its other cores.
+//! All cores stop together: an idle data core must still store the hints of running writes, and
+//! once one peer link closes, the other nodes stop using this one for the requests of all cores.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,14 +19,13 @@ use crate::rt::RtEnv;
 pub(super) struct Drain {
     delay: Duration,
     started: OnceLock<Instant>,
-    /// Requests in flight per executor, 1 until it drains. Empty with a single control core.
+    /// Requests in flight per executor, 1 until it drains.
     in_flight: Vec<AtomicUsize>,
 }
 
 impl Drain {
     pub(super) fn new(config: &Config, executors: usize) -> Self {
-        let awaited = if config.control_cores.count() > 1 { executors } else { 0 };
-        let in_flight = (0..awaited).map(|_| AtomicUsize::new(1)).collect();
+        let in_flight = (0..executors).map(|_| AtomicUsize::new(1)).collect();
         Drain { delay: config.shutdown_delay, started: OnceLock::new(), in_flight }
     }
 
@@ -55,13 +54,10 @@ impl Drain {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::ControlCores;
 
     #[test]
-    fn idle_core_waits_for_the_others_only_with_several_control_cores() {
-        assert_eq!(Drain::new(&Config::default(), 2).report_in_flight(CoreId(0), 0), 0);
-        let config = Config { control_cores: ControlCores::Shared(2), ..Config::default() };
-        let drain = Drain::new(&config, 2);
+    fn idle_core_waits_for_the_others() {
+        let drain = Drain::new(&Config::default(), 2);
         assert_eq!(drain.report_in_flight(CoreId(0), 0), 1, "the other core has not reported");
         drain.report_in_flight(CoreId(1), 5);
         assert_eq!(drain.report_in_flight(CoreId(0), 0), 5);

@@ -100,9 +100,11 @@ impl<E: NodeEnv> CoordinationHandle<E> {
         self.with_links(conn, |links| links.take_output(conn, into)).unwrap_or(closed)
     }
 
-    /// Running requests, including those that were answered and finish in the background.
+    /// Running requests, including those that were answered and finish in the background, and
+    /// their hints that are not stored yet.
     pub fn in_flight(&self) -> usize {
-        self.borrow().requests.len()
+        let requests = &self.borrow().requests;
+        requests.len() + requests.count_unstored_hints()
     }
 
     /// Starts a task that ticks requests at their time until none has a timer.

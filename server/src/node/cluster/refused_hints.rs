@@ -27,14 +27,19 @@ impl RefusedHints {
         self.hints.is_empty()
     }
 
-    /// A request without a target is a write that this node, `me`, has missed itself.
     pub(super) fn push(&mut self, hint: OutgoingRequest, me: NodeId) {
         let has_key = !hint.key.is_empty();
         if has_key && self.bytes + hint.size() <= MAX_BUFFERED_BYTES {
             self.bytes += hint.size();
             return self.hints.push(hint);
         }
-        self.replaced += usize::from(has_key);
+        self.push_partition(&hint, me);
+    }
+
+    /// Buffers a partition hint in place of `hint`. A request without a target is a write that this
+    /// node, `me`, has missed itself.
+    pub(super) fn push_partition(&mut self, hint: &OutgoingRequest, me: NodeId) {
+        self.replaced += usize::from(!hint.key.is_empty());
         let target = match hint.request {
             ReplicaRequest::Merge { hint_for: Some(target), .. } => target,
             _ => me,

@@ -262,6 +262,10 @@ impl Requests {
         self.rpcs.values().any(|rpc| rpc.is_hint_delivery_to(node))
     }
 
+    pub(super) fn count_unstored_hints(&self) -> usize {
+        self.rpcs.values().filter(|rpc| matches!(rpc.purpose, RpcPurpose::StoreHint(_))).count()
+    }
+
     /// Forgets the requests of a node; returns their size.
     pub(super) fn drop_inbound_rpcs(&mut self, lane: LaneId, from: NodeId) -> u64 {
         let dropped = self.rpcs.extract_if(|_, rpc| rpc.is_inbound_from(lane, from));

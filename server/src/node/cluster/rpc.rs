@@ -158,13 +158,16 @@ impl<E: NodeEnv> Coordination<E> {
             purpose @ (RpcPurpose::AntiEntropy { .. } | RpcPurpose::KeyspaceCheck { .. }) => {
                 self.events.push_back(CoordinationEvent::Response { from, purpose, response });
             }
-            RpcPurpose::StoreHint(hint) => {
-                if let ReplicaResponse::Refused(ReplicaError::Busy | ReplicaError::DiskFull) =
-                    response
-                {
+            RpcPurpose::StoreHint(hint) => match response {
+                ReplicaResponse::Refused(ReplicaError::Busy | ReplicaError::DiskFull) => {
                     self.refused_hints.push(*hint, self.me);
                 }
-            }
+                // The object may be a ghost now, but the target still lacks the write.
+                ReplicaResponse::Refused(ReplicaError::Outdated) => {
+                    self.refused_hints.push_partition(&hint, self.me);
+                }
+                _ => {}
+            },
             RpcPurpose::FireAndForget => {}
         }
     }
