@@ -29,8 +29,8 @@ pub use handshake::{HandshakeError, LinkEnds, PeerHandshake};
 pub use message::{MessageError, PeerMessage};
 
 /// Newest peer protocol version this crate speaks.
-pub const PEER_VERSION: u8 = 3;
+pub const PEER_VERSION: u8 = 4;
 /// Oldest peer protocol version this crate speaks.
-pub const MIN_PEER_VERSION: u8 = 3;
+pub const MIN_PEER_VERSION: u8 = 4;
 /// Default port for other nodes.
 pub const DEFAULT_PEER_PORT: u16 = 4721;

@@ -36,7 +36,7 @@ use crate::ids::{Incarnation, NodeId};
 use crate::placement::table::{MAX_NODES, MAX_RACK_BYTES};
 use crate::topology::codec::MAX_TOPOLOGY_BYTES;
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// Why a file that this node stored cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
