@@ -82,7 +82,7 @@ proptest! {
 }
 
 #[test]
-fn format_1_is_stable() {
+fn format_2_is_stable() {
     let digest = Digest {
         members: vec![(NodeId(5), MemberVersion { generation: 1, revision: 2 })],
         keyspaces: vec![],
@@ -96,7 +96,7 @@ fn format_1_is_stable() {
     let wide = |n: u8| [n, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let number = |n: u8| [n, 0, 0, 0, 0, 0, 0, 0];
     let expected = [
-        &[1, 1][..],
+        &[2, 1][..],
         &wide(7),
         &number(8),
         &wide(9),

@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(now.options.len(), 1);
         assert_eq!(now.options[0].0, "compaction");
         assert_eq!(alter_keyspace(&present, &[("n", "3"), ("r", "")]).unwrap().r, 2);
-        assert!(alter_keyspace(&present, &[("n", "2")]).unwrap_err().contains("n is 3 and cannot"));
+        assert!(alter_keyspace(&present, &[("n", "2")]).unwrap_err().contains("plan --replicas"));
     }
 
     #[test]

@@ -113,7 +113,8 @@ fn choose_options(bug: Bug) -> Options {
         Bug::HintDeletedWhenSent => Options {
             nodes: Some(4),
             without_anti_entropy: true,
-            ..with_faults(&[Fault::Kill, Fault::Pause])
+            millis: Some(8_000),
+            ..with_faults(&[Fault::FullDisk])
         },
         Bug::LastWriteIgnoresDelete => Options {
             nodes: Some(3),
