@@ -133,15 +133,15 @@ impl World {
         let world = World { nodes: nodes.collect(), sim };
         for _ in 0..100 {
             world.nodes.iter().for_each(|node| node.cluster.tick(true));
-            world.connect();
+            world.connect_links();
             while world.deliver_links(&mut StepTimes::default()) {}
-            let sleep = world.nodes[0].env.base.sleep(Duration::from_millis(50));
+            let sleep = world.nodes[0].env.sleep(Duration::from_millis(50));
             world.sim.block_on(sleep);
         }
         world
     }
 
-    fn connect(&self) {
+    fn connect_links(&self) {
         for (from, node) in self.nodes.iter().enumerate() {
             for (dial_id, address) in node.env.dialed.borrow_mut().drain(..) {
                 let to = usize::from(address.port()) - 1000;
@@ -158,12 +158,14 @@ impl World {
             while let Some(link) = node.coordination.next_dirty() {
                 has_delivered = true;
                 let mut bytes = Vec::new();
-                times.measure(at, Step::Finish, || node.coordination.take_output(link, &mut bytes));
+                times.measure_step(at, Step::Finish, || {
+                    node.coordination.take_output(link, &mut bytes)
+                });
                 let from = (link.0 / 10) as usize;
                 let to = (link.0 % 10) as usize;
                 let other = if from == at { to } else { from };
                 let receive = || self.nodes[other].coordination.receive(link, &bytes);
-                times.measure(other, Step::Receive, receive);
+                times.measure_step(other, Step::Receive, receive);
             }
         }
         has_delivered
@@ -193,7 +195,7 @@ impl World {
                     _ => {}
                 }
             }
-            times.measure(at, Step::Respond, || {
+            times.measure_step(at, Step::Respond, || {
                 for (rpc_id, response) in responses {
                     node.coordination.on_response(rpc_id, response);
                 }
@@ -208,13 +210,13 @@ impl World {
         let deadline = node.env.now().0 / 1000 + 10_000_000;
         let requests: Vec<_> =
             (0..BATCH_REQUESTS).map(|n| build_request(kind, n, object, deadline)).collect();
-        times.measure(0, Step::Coordinate, || {
+        times.measure_step(0, Step::Coordinate, || {
             for request in requests {
                 node.coordination.coordinate_request(request);
             }
         });
         if kind == Kind::Put {
-            times.measure(0, Step::Respond, || {
+            times.measure_step(0, Step::Respond, || {
                 for n in 0..BATCH_REQUESTS {
                     node.coordination.on_response(FIRST_RPC_ID + n as u64, ReplicaResponse::Stored);
                 }
@@ -238,7 +240,7 @@ enum Kind {
 /// Ids of data core 0 for the commits of its own writes.
 const FIRST_RPC_ID: u64 = 1 << 48;
 
-/// What a data core sends after its own part.
+/// The request that a data core sends after it has read or written the local replica.
 fn build_request(kind: Kind, n: usize, object: &[u8], deadline: u64) -> CoordinatedRequest {
     let key = format!("key-{n:08}").into_bytes();
     let quorum = QuorumSize::Count(2);
@@ -313,7 +315,7 @@ struct StepTimes {
 }
 
 impl StepTimes {
-    fn measure<T>(&mut self, node: usize, step: Step, run: impl FnOnce() -> T) -> T {
+    fn measure_step<T>(&mut self, node: usize, step: Step, run: impl FnOnce() -> T) -> T {
         if !self.is_enabled {
             return run();
         }

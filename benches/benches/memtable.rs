@@ -1,17 +1,21 @@
 //! Memtable: inserts, overwrites, point reads and iteration.
 
 use coronet_benches::{build_key, build_value, scatter_bits};
-use coronet_lsm::{EntryKind, Memtable, Seq, key_hash};
+use coronet_lsm::{EntryKind, EntryRef, Memtable, Seq, key_hash};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use std::hint::black_box;
 
 const KEY_COUNT: u64 = 50_000;
 
+fn put_value(memtable: &mut Memtable, seq: Seq, key: &[u8], value: &[u8]) {
+    memtable.insert(EntryRef { key, seq, kind: EntryKind::Put, value }, key_hash(key));
+}
+
 fn fill_memtable(keys: u64, value: &[u8]) -> Memtable {
     let mut memtable = Memtable::new();
     for i in 0..keys {
         let key = build_key(scatter_bits(i) % (keys * 4));
-        memtable.insert(Seq(i + 1), EntryKind::Put, &key, key_hash(&key), value);
+        put_value(&mut memtable, Seq(i + 1), &key, value);
     }
     memtable
 }
@@ -29,13 +33,7 @@ fn bench_memtable(c: &mut Criterion) {
             let write = |mut memtable: Memtable| {
                 for i in 0..KEY_COUNT {
                     let key = build_key(scatter_bits(i) % (KEY_COUNT * 4));
-                    memtable.insert(
-                        Seq(KEY_COUNT + i),
-                        EntryKind::Put,
-                        &key,
-                        key_hash(&key),
-                        &value,
-                    );
+                    put_value(&mut memtable, Seq(KEY_COUNT + i), &key, &value);
                 }
                 memtable
             };

@@ -75,7 +75,7 @@ impl<E: Env> LargeTree<E> {
     /// Creates an SSTable that spans all keys, as that of a flush does.
     pub async fn create_flushed_table(&self) -> Result<FlushedTable<E>> {
         let env = &self.tree.env;
-        let dir = &self.tree.engine.dir;
+        let dir = self.tree.dir();
         let id = self.tree.versions.new_table_id();
         let path = table_path(dir, id);
         env.link(self.table.path(), &path).await.map_err(|e| Error::io("link", &path, &e))?;
@@ -87,7 +87,8 @@ impl<E: Env> LargeTree<E> {
     /// Installs a flush: commits the edit, changes the version and updates the debt.
     pub async fn install_flush(&self, table: &FlushedTable<E>) -> Result<()> {
         let run = RunId { level: 0, run: table.0.id.0 };
-        self.install(Change { added: vec![(run, table.0.clone())], ..Change::default() }).await
+        self.install_change(Change { added: vec![(run, table.0.clone())], ..Change::default() })
+            .await
     }
 
     /// Installs a compaction step that replaces the flushed table and one of the last level.
@@ -100,12 +101,12 @@ impl<E: Env> LargeTree<E> {
         let old = old.map(|old| (self.last_run, old));
         let added = old.iter().cloned().collect();
         let removed = old.into_iter().chain([flushed]).collect();
-        self.install(Change { added, removed, ..Change::default() }).await
+        self.install_change(Change { added, removed, ..Change::default() }).await
     }
 
-    async fn install(&self, change: Change<E>) -> Result<()> {
+    async fn install_change(&self, change: Change<E>) -> Result<()> {
         let retry = async |error| Err(error);
-        self.tree.versions.apply(change, self.tree.wal.last_seq(), retry).await?;
+        self.tree.versions.apply_change(change, self.tree.wal.last_seq(), retry).await?;
         self.tree.on_tree_change();
         Ok(())
     }
@@ -141,16 +142,13 @@ pub struct Snapshot<E: Env>(Rc<Version<E>>);
 impl<E: Env> Snapshot<E> {
     /// Tables in chunks that `older` does not have.
     pub fn count_copied_tables(&self, older: &Snapshot<E>) -> usize {
-        let chunks = |version: &Version<E>| -> Vec<_> {
-            version.runs().flat_map(|run| run.tables().chunks()).cloned().collect()
-        };
-        let old = chunks(&older.0);
-        let is_copied = |chunk: &Rc<_>| !old.iter().any(|other| Rc::ptr_eq(other, chunk));
-        chunks(&self.0)
-            .iter()
-            .filter(|chunk| is_copied(chunk))
-            .map(|chunk| chunk.items().len())
-            .sum()
+        let chunks = self.0.runs().flat_map(|run| run.tables().chunks());
+        chunks.filter(|chunk| !older.has_chunk(chunk)).map(|chunk| chunk.items().len()).sum()
+    }
+
+    fn has_chunk<C>(&self, chunk: &Rc<C>) -> bool {
+        let mut chunks = self.0.runs().flat_map(|run| run.tables().chunks());
+        chunks.any(|own| std::ptr::addr_eq(Rc::as_ptr(own), Rc::as_ptr(chunk)))
     }
 }
 

@@ -23,7 +23,10 @@ pub enum Error {
         message: String,
     },
     /// Stored bytes do not match their checksum or their structure.
-    #[error("corruption in {path} at offset {offset}: {what}", path = path.display())]
+    #[error(
+        "corruption in {path} at offset {offset}: {what} (see docs/DAMAGE.md)",
+        path = path.display()
+    )]
     Corruption {
         /// The damaged file.
         path: PathBuf,

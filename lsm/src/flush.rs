@@ -14,7 +14,7 @@ use crate::engine::{FloorChange, Health, ImmutableMemtable, KeyspaceTree};
 use crate::env::Env;
 use crate::output::{Output, WrittenTable};
 use crate::signal::Signal;
-use crate::version::set::{Change, Flushed};
+use crate::version::set::{Change, FlushedMemtable};
 use crate::version::{PlacedTable, RunId};
 use crate::{BlockCache, EntryKind, EntryRef, Error, Memtable, Millis, Pos, Result, TableId};
 use coronet_probe::{Bug, Mark, mark, seeded};
@@ -76,14 +76,14 @@ impl<E: Env> KeyspaceTree<E> {
         let Some(max_age) = self.compactor.policy().max_memtable_age() else {
             wake.wait_changed_within(&self.env, epoch, TOMBSTONE_CHECK_INTERVAL).await;
             if wake.epoch() == epoch && self.has_tombstones_to_flush() {
-                self.freeze_if_room();
+                self.rotate_memtable_if_room();
             }
             return;
         };
         // An empty memtable counts as new: entries that arrive during the wait are younger.
         let age = self.memtables.borrow().active_age(self.engine.now_micros()).unwrap_or_default();
         match max_age.saturating_sub(age) {
-            Duration::ZERO => self.freeze_if_room(),
+            Duration::ZERO => self.rotate_memtable_if_room(),
             wait => {
                 wake.wait_changed_within(&self.env, epoch, wait.min(MAX_AGE_CHECK_INTERVAL)).await;
             }
@@ -108,18 +108,18 @@ impl<E: Env> KeyspaceTree<E> {
     /// Flushes everything written before this call.
     pub async fn flush(&self) -> Result<()> {
         self.check_readable()?;
-        self.memtables.borrow_mut().freeze(self.engine.now_micros());
+        self.memtables.borrow_mut().rotate_memtable(self.engine.now_micros());
         self.report_active_bytes();
         let Some(target) = self.memtables.borrow().immutable_through() else { return Ok(()) };
         self.update_pressure();
         self.flusher.wake_task();
-        let failures = self.flusher.health.failures();
+        let failures = self.flush_health().failures();
         loop {
             let epoch = self.progress.epoch();
             if self.oldest_immutable().is_none_or(|oldest| oldest.last > target) {
                 return Ok(());
             }
-            if let Some(error) = self.flusher.health.error_since(failures) {
+            if let Some(error) = self.flush_health().error_since(failures) {
                 return Err(error);
             }
             self.check_readable()?;
@@ -147,7 +147,7 @@ impl<E: Env> KeyspaceTree<E> {
         };
         let bytes = table.as_ref().map_or(0, |(_, written)| written.bytes);
         let table = table.map(|(run, written)| (run, written.live));
-        self.install_flushed(memtable, table).await?;
+        self.install_flush(memtable, table).await?;
         self.stats.update(|stats| {
             stats.flushes += 1;
             stats.flush_bytes += bytes;
@@ -170,7 +170,7 @@ impl<E: Env> KeyspaceTree<E> {
         Ok((RunId { level: 0, run }, table))
     }
 
-    async fn install_flushed(
+    async fn install_flush(
         &self,
         memtable: &ImmutableMemtable,
         table: Option<PlacedTable<E>>,
@@ -180,11 +180,11 @@ impl<E: Env> KeyspaceTree<E> {
             if seeded(Bug::FlushLosesSums) { Rc::default() } else { memtable.deltas.clone() };
         let change = Change {
             added: table.into_iter().collect(),
-            flushed: Some(Flushed { through: memtable.last, wal_floor: floor, deltas }),
+            flushed: Some(FlushedMemtable { through: memtable.last, wal_floor: floor, deltas }),
             ..Change::default()
         };
-        let retry = async |error| self.wait_manifest_retry(&self.flusher.health, error).await;
-        self.versions.apply(change, self.wal.last_seq(), retry).await?;
+        let retry = async |error| self.wait_manifest_retry(self.flush_health(), error).await;
+        self.versions.apply_change(change, self.wal.last_seq(), retry).await?;
         self.memtables.borrow_mut().remove_flushed();
         self.engine.release_wal(floor);
         mark(Mark::Flush);
@@ -212,7 +212,7 @@ impl<E: Env> KeyspaceTree<E> {
                 Pause::LargeValue(pos) => flush.add_blob(memtable, pos, &self.cache).await?,
             }
             self.env.coop().await;
-            self.extend_reserve_release(&self.flusher.health);
+            self.extend_reserve_release(self.flush_health());
             if self.closing.get() {
                 return Err(Error::Closed);
             }

@@ -47,7 +47,7 @@ pub struct KeyspaceOptions {
     pub durability: Option<SyncMode>,
 }
 
-/// A tag and a number.
+/// An encoded option is a tag of 1 byte and a number of 8.
 const FIELD_BYTES: usize = 9;
 
 const TAG_MEMTABLE_PERCENT: u8 = 1;

@@ -37,7 +37,7 @@ pub(crate) struct WrittenTable<E: Env> {
 impl<'a, E: Env> Output<'a, E> {
     pub async fn create(tree: &'a KeyspaceTree<E>, id: TableId, level: usize) -> Result<Self> {
         let uid = TableUid(tree.env.random());
-        let path = table_path(&tree.engine.dir, id);
+        let path = table_path(tree.dir(), id);
         let options = tree.options();
         let table = TableWriter::create(tree.env.clone(), path, uid, &options)
             .await?
@@ -136,7 +136,7 @@ impl<'a, E: Env> Output<'a, E> {
             tree.stats.update(|stats| stats.blob_write_bytes += file_bytes);
             bytes += file_bytes;
         }
-        let dir = &tree.engine.dir;
+        let dir = tree.dir();
         tree.env.sync_dir(dir).await.map_err(|e| Error::io("sync", dir, &e))?;
         let (refs, files): (Vec<_>, Vec<_>) = self.blob_files.into_values().unzip();
         let path = table_path(dir, self.id);

@@ -15,7 +15,7 @@ use crate::version::manifest::{self, Manifest};
 use crate::version::manifest_state::ManifestState;
 use crate::version::quarantine::{AcceptedLoss, DamagedRange, NO_TABLE, file_name};
 use crate::version::{parse_table_id, table_path};
-use crate::wal::{WalContext, replay};
+use crate::wal::{WalContext, replay_wal};
 use crate::{
     Error, KeyspaceId, KeyspaceOptions, Options, Result, ScanRange, Seq, TableId, TableUid,
 };
@@ -52,7 +52,7 @@ pub async fn link_into<E: Env>(
         blob_shares: BlobShares::default(),
     };
     for source in sources {
-        let state = manifest::load(env, source).await?.state;
+        let state = manifest::load_manifest(env, source).await?.state;
         let last_seq = check_flushed(env, source, options, &state).await?;
         target.last_seq = target.last_seq.max(last_seq).max(state.counters.last_seq);
         target.add_metadata(&state);
@@ -190,7 +190,7 @@ async fn check_flushed<E: Env>(
     let options = Rc::new(options.clone());
     let stats = Rc::new(Counters::default());
     let context = WalContext { env, dir: source, options: &options, stats: &stats };
-    let replayed = replay(&context, wal_floor, flushed, |seq, record, _| {
+    let replayed = replay_wal(&context, wal_floor, flushed, |seq, record, _| {
         pending += u64::from(state.is_unflushed(record.keyspace, seq));
     })
     .await?;

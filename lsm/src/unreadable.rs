@@ -112,12 +112,12 @@ impl UnreadableTables {
 
 impl<E: Env> KeyspaceTree<E> {
     pub fn unreadable_ids(&self) -> BTreeSet<TableId> {
-        self.scrubber.unreadable.ids()
+        self.unreadable_tables().ids()
     }
 
     /// Excludes an input from compactions and returns true, if `error` says that the disk failed to
     /// read it.
-    pub fn try_exclude_unreadable(&self, error: &Error) -> bool {
+    pub fn try_exclude_unreadable_table(&self, error: &Error) -> bool {
         let Error::Io { op: "read", path, .. } = error else { return false };
         self.try_exclude_table(path, error)
     }
@@ -127,7 +127,7 @@ impl<E: Env> KeyspaceTree<E> {
         let id = parse_table_id(path).filter(|id| self.versions.find(*id).is_some());
         let Some(id) = id else { return false };
         let backoff = self.options().full_probe_interval;
-        self.scrubber.unreadable.insert(id, error.clone(), self.env.now(), backoff);
+        self.unreadable_tables().insert(id, error.clone(), self.env.now(), backoff);
         self.scrubber.add_incident(format!(
             "{error}; compaction skips the table and retries; check the disk"
         ));
@@ -136,8 +136,8 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Retries the failed blocks of one table that is due.
-    pub async fn retry_unreadable(&self) {
-        let Some((id, blocks)) = self.scrubber.unreadable.find_due(self.env.now()) else { return };
+    pub async fn retry_unreadable_table(&self) {
+        let Some((id, blocks)) = self.unreadable_tables().find_due(self.env.now()) else { return };
         let Some((_, live)) = self.versions.find(id) else {
             return self.include_in_compactions(id);
         };
@@ -152,32 +152,36 @@ impl<E: Env> KeyspaceTree<E> {
         }
         let unreadable = std::mem::take(&mut scrub.unreadable);
         let Some(error) = scrub.error.take().filter(|_| !unreadable.is_empty()) else {
-            if self.quarantine_damaged(scrub).await.is_ok() {
+            if self.quarantine_damaged_blocks(scrub).await.is_ok() {
                 self.include_in_compactions(id);
             }
             return;
         };
         if scrub.has_unreadable_file().await {
             // Unlike a bad sector, the failure of a whole file or device is likely to pass.
-            return self.scrubber.unreadable.restart_timeout(id, self.env.now());
+            return self.unreadable_tables().restart_timeout(id, self.env.now());
         }
         let timeout = self.options().unreadable_timeout;
         let max_backoff = (timeout / MAX_BACKOFF_DIVISOR).max(self.options().full_probe_interval);
         let (attempts, waited) =
-            self.scrubber.unreadable.record_failure(id, &unreadable, self.env.now(), max_backoff);
+            self.unreadable_tables().record_failure(id, &unreadable, self.env.now(), max_backoff);
         let timeout =
             if self.has_write_delay() { timeout / SLOWDOWN_TIMEOUT_DIVISOR } else { timeout };
         let has_timed_out = attempts >= MIN_READ_ATTEMPTS && waited >= timeout;
-        let quarantined = self.quarantine_damaged(scrub).await;
+        let quarantined = self.quarantine_damaged_blocks(scrub).await;
         if has_timed_out && quarantined.is_ok() {
             let reason = format!("{error}; {attempts} reads in {} s failed", waited.as_secs());
-            if self.quarantine_unreadable(id, unreadable, table.path(), &reason).await.is_ok() {
+            if self
+                .quarantine_unreadable_blocks(id, unreadable, table.path(), &reason)
+                .await
+                .is_ok()
+            {
                 self.include_in_compactions(id);
             }
         }
     }
 
-    async fn quarantine_unreadable(
+    async fn quarantine_unreadable_blocks(
         &self,
         id: TableId,
         blocks: Vec<BlockRef>,
@@ -197,7 +201,7 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     fn include_in_compactions(&self, id: TableId) {
-        self.scrubber.unreadable.remove(id);
+        self.unreadable_tables().remove(id);
         self.compactor.wake_task();
     }
 

@@ -157,8 +157,7 @@ impl WriteBatch {
         batch
     }
 
-    /// Checks the size limits.
-    pub(crate) fn check(&self, options: &Options) -> Result<()> {
+    pub(crate) fn check_limits(&self, options: &Options) -> Result<()> {
         let limits = [
             ("key", self.max_key_len, options.max_key_bytes),
             ("value", self.max_value_len, options.max_value_bytes),

@@ -1,5 +1,5 @@
 //! Blocks that the disk cannot read while a compaction needs them. Other compactions continue, a
-//! block is quarantined only after a timeout, and nothing is lost that can still be read.
+//! block is quarantined only after a timeout, and every readable key survives.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
 use crate::engine_support;
@@ -30,6 +30,18 @@ fn build_options() -> Options {
 /// The expected value of every key.
 type Model = BTreeMap<u64, Vec<u8>>;
 
+/// A data block of an SSTable.
+struct BlockLocation {
+    path: PathBuf,
+    offset: u64,
+}
+
+impl BlockLocation {
+    fn break_sector(&self, env: &SimEnv) {
+        env.disk().break_sector(&self.path, self.offset + 600).unwrap();
+    }
+}
+
 /// Writes `keys` in one batch; the values depend on `seed`.
 async fn write_keys(
     env: &SimEnv,
@@ -58,15 +70,15 @@ async fn build_engine(env: &SimEnv) -> Model {
     }
     engine.flush().await.unwrap();
     engine.compact().await.unwrap();
-    // Obsolete SSTables are deleted in the background.
+    // The engine deletes obsolete SSTables in the background.
     env.sleep(Duration::from_secs(1)).await;
     engine.close().await.unwrap();
     model
 }
 
-/// The SSTable and the offset of the block with the first key from `n` on. Skips the first block of
-/// an SSTable, and the last 8 KiB, which are read together with the index at the opening.
-fn find_block_from(env: &SimEnv, n: u64) -> (PathBuf, u64) {
+/// Finds the block with the first key from `n` on. Skips the first block of an SSTable, and the
+/// last 8 KiB, which the engine reads with the index when it opens.
+fn find_block_from(env: &SimEnv, n: u64) -> BlockLocation {
     let mut blocks = Vec::new();
     for path in list_files(env, "sst") {
         let mut found = Vec::new();
@@ -77,8 +89,8 @@ fn find_block_from(env: &SimEnv, n: u64) -> (PathBuf, u64) {
         found.retain(|(key, block)| *key >= make_key(n) && *block > first && block + 8192 < last);
         blocks.extend(found.into_iter().map(|(key, block)| (key, path.clone(), block)));
     }
-    let (_, path, block) = blocks.into_iter().min().unwrap();
-    (path, block)
+    let (_, path, offset) = blocks.into_iter().min().unwrap();
+    BlockLocation { path, offset }
 }
 
 /// Reads all keys: returns those that fail, and checks the values of the others.
@@ -121,22 +133,23 @@ async fn overwrite_until_unreadable(env: &SimEnv, engine: &TestEngine, model: &m
     panic!("no compaction read the bad block in 200 rounds of overwrites");
 }
 
-/// Breaks a sector in the block of the middle key; some tests write only to keys far from it.
-fn break_middle_block(env: &SimEnv) -> (PathBuf, u64) {
-    let (path, block) = find_block_from(env, KEYS / 2);
-    env.disk().break_sector(&path, block + 600).unwrap();
-    (path, block)
+/// Breaks a sector in the block of key 1,000; keys at least 50 away from it stay readable.
+fn break_middle_block(env: &SimEnv) -> BlockLocation {
+    let block = find_block_from(env, KEYS / 2);
+    block.break_sector(env);
+    block
 }
 
 #[test]
 fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
     let sim = Sim::new(1);
     let mut env = sim.node_env("node");
-    let (model, lost) = sim.block_on(async {
-        let mut model = build_engine(&env).await;
+    let mut model = Model::new();
+    let quarantined = sim.block_on(async {
+        model = build_engine(&env).await;
         let mut engine = open_engine(&env, build_options()).await;
-        let (path, block) = break_middle_block(&env);
-        // Reopen with an empty cache.
+        let BlockLocation { path, offset } = break_middle_block(&env);
+        // Reopening empties the block cache, so that reads reach the bad sector.
         engine.close().await.unwrap();
         engine = open_engine(&env, build_options()).await;
         let unreadable = find_unreadable_keys(&engine, &model).await;
@@ -149,39 +162,35 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
         let compacted = engine.compact().await;
         assert!(matches!(compacted, Err(Error::Io { op: "read", .. })), "{compacted:?}");
         let stats = engine.stats();
-        assert_eq!(
-            (
-                stats.unreadable_tables,
-                stats.unreadable_blocks_quarantined,
-                stats.quarantined_ranges
-            ),
-            (1, 0, 0)
-        );
+        assert_eq!(stats.unreadable_tables, 1);
+        assert_eq!(stats.unreadable_blocks_quarantined, 0);
+        assert_eq!(stats.quarantined_ranges, 0);
         let incidents = engine.take_incidents();
         assert!(incidents[0].contains(&*path.to_string_lossy()), "{incidents:?}");
         // Only the unreadable SSTable is left to compact, so a second attempt fails too.
-        let again = engine.compact().await;
-        assert!(matches!(again, Err(Error::Io { op: "read", .. })), "{again:?}");
-        // The engine retries the read only about ten times in one second.
-        let reads = env.disk().stats();
+        let retried = engine.compact().await;
+        assert!(matches!(retried, Err(Error::Io { op: "read", .. })), "{retried:?}");
+        // The engine retries the read fewer than 20 times in 1 s.
+        let before = env.disk().stats();
         env.sleep(UNREADABLE_TIMEOUT / 4).await;
-        let tries =
-            env.disk().stats().faults - reads.faults + env.disk().stats().reads - reads.reads;
-        assert!(tries < 20, "{tries} disk reads without any request");
+        let after = env.disk().stats();
+        let tries = after.faults - before.faults + after.reads - before.reads;
+        assert!(tries < 20, "{tries} disk reads without any request, the limit is 19");
 
         overwrite_keys(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT).await;
         let stats = engine.stats();
-        assert_eq!((stats.unreadable_tables, stats.damaged_blocks), (0, 0));
+        assert_eq!(stats.unreadable_tables, 0);
+        assert_eq!(stats.damaged_blocks, 0);
         // Blocks that share a read with the sector are unreadable too.
         assert!(
             (1..=3).contains(&stats.unreadable_blocks_quarantined),
-            "{}",
+            "{} blocks are quarantined, expected 1 to 3",
             stats.unreadable_blocks_quarantined
         );
         assert_eq!(stats.quarantined_ranges, stats.unreadable_blocks_quarantined);
         let incidents = engine.take_incidents();
-        let named = format!("keys in {} at offset {block} fail", path.display());
-        assert!(incidents.iter().any(|line| line.contains(&named)), "{incidents:?}");
+        let expected = format!("keys in {} at offset {offset} fail", path.display());
+        assert!(incidents.iter().any(|line| line.contains(&expected)), "{incidents:?}");
         engine.compact().await.unwrap();
         assert_eq!(find_unreadable_keys(&engine, &model).await, unreadable);
         // A new write makes a quarantined key readable.
@@ -198,14 +207,14 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
             unreadable[1..],
             "the repaired block must not return old values"
         );
-        (model, unreadable)
+        unreadable
     });
     env = sim.crash(&env);
     sim.block_on(async {
         let engine = open_engine(&env, build_options()).await;
-        assert_eq!(find_unreadable_keys(&engine, &model).await, lost[1..]);
+        assert_eq!(find_unreadable_keys(&engine, &model).await, quarantined[1..]);
         engine.accept_loss().await.unwrap();
-        assert_eq!(engine.get(&make_key(lost[1])).await.unwrap(), None);
+        assert_eq!(engine.get(&make_key(quarantined[1])).await.unwrap(), None);
     });
 }
 
@@ -216,7 +225,7 @@ fn transient_read_error_loses_nothing() {
     sim.block_on(async {
         let mut model = build_engine(&env).await;
         let engine = open_engine(&env, build_options()).await;
-        let (path, _) = break_middle_block(&env);
+        let path = break_middle_block(&env).path;
         overwrite_until_unreadable(&env, &engine, &mut model).await;
         overwrite_keys(&env, &engine, &mut model, 0..KEYS, UNREADABLE_TIMEOUT / 8).await;
         assert_eq!(engine.stats().unreadable_tables, 1);
@@ -225,16 +234,11 @@ fn transient_read_error_loses_nothing() {
         engine.compact().await.unwrap();
         env.sleep(Duration::from_secs(1)).await;
         let stats = engine.stats();
-        assert_eq!(
-            (
-                stats.unreadable_tables,
-                stats.unreadable_blocks_quarantined,
-                stats.quarantined_ranges
-            ),
-            (0, 0, 0)
-        );
+        assert_eq!(stats.unreadable_tables, 0);
+        assert_eq!(stats.unreadable_blocks_quarantined, 0);
+        assert_eq!(stats.quarantined_ranges, 0);
         assert_eq!(find_unreadable_keys(&engine, &model).await, [0; 0]);
-        assert!(!list_files(&env, "sst").contains(&path), "the table was not compacted");
+        assert!(!list_files(&env, "sst").contains(&path), "the SSTable was not compacted");
         assert!(list_files(&env, "damaged").is_empty());
     });
 }
@@ -248,7 +252,7 @@ fn other_compactions_continue_while_a_block_is_unreadable() {
         let long_timeout =
             Options { unreadable_timeout: Duration::from_secs(3600), ..build_options() };
         let engine = open_engine(&env, long_timeout).await;
-        // Empties level 1: an unreadable SSTable there would rightly block level 0.
+        // Empties level 1: an unreadable SSTable there would block compactions of level 0.
         engine
             .set_policy("leveled(fanout=100,level1=8KiB,table=64KiB)".parse().unwrap())
             .await
@@ -256,8 +260,7 @@ fn other_compactions_continue_while_a_block_is_unreadable() {
         engine.compact().await.unwrap();
         engine.set_policy(build_options().compaction).await.unwrap();
         env.sleep(Duration::from_secs(1)).await;
-        let (path, block) = find_block_from(&env, 100);
-        env.disk().break_sector(&path, block + 600).unwrap();
+        find_block_from(&env, 100).break_sector(&env);
         overwrite_until_unreadable(&env, &engine, &mut model).await;
         let before = engine.stats();
         for _ in 0..20 {
@@ -271,7 +274,8 @@ fn other_compactions_continue_while_a_block_is_unreadable() {
             stats.background_errors, before.background_errors,
             "the failing compaction was retried"
         );
-        assert_eq!((stats.unreadable_tables, stats.quarantined_ranges), (1, 0));
+        assert_eq!(stats.unreadable_tables, 1);
+        assert_eq!(stats.quarantined_ranges, 0);
         env.disk().repair_sectors();
         env.sleep(Duration::from_secs(600)).await;
         engine.compact().await.unwrap();
@@ -279,7 +283,7 @@ fn other_compactions_continue_while_a_block_is_unreadable() {
     });
 }
 
-/// If no byte of a file can be read, the device is unavailable, not a sector lost.
+/// A file that is unreadable as a whole indicates a device outage, which may pass.
 #[test]
 fn unreadable_file_is_retried_and_never_quarantined() {
     let sim = Sim::new(4);
@@ -287,12 +291,13 @@ fn unreadable_file_is_retried_and_never_quarantined() {
     sim.block_on(async {
         let mut model = build_engine(&env).await;
         let engine = open_engine(&env, build_options()).await;
-        let (path, _) = find_block_from(&env, KEYS / 2);
+        let path = find_block_from(&env, KEYS / 2).path;
         let len = env.disk().read_raw(&path).unwrap().len() as u64;
         (0..len).step_by(512).for_each(|at| env.disk().break_sector(&path, at).unwrap());
         overwrite_keys(&env, &engine, &mut model, 0..KEYS, UNREADABLE_TIMEOUT * 4).await;
         let stats = engine.stats();
-        assert_eq!((stats.unreadable_tables, stats.quarantined_ranges), (1, 0));
+        assert_eq!(stats.unreadable_tables, 1);
+        assert_eq!(stats.quarantined_ranges, 0);
         env.disk().repair_sectors();
         env.sleep(UNREADABLE_TIMEOUT * 4).await;
         engine.compact().await.unwrap();
@@ -300,7 +305,7 @@ fn unreadable_file_is_retried_and_never_quarantined() {
     });
 }
 
-/// Only the quarantine is stored; the time a block has been unreadable is not.
+/// The engine stores the quarantine in the manifest, but the start of the timeout only in memory.
 #[test]
 fn crash_restarts_the_unreadable_timeout() {
     let sim = Sim::new(5);
@@ -315,7 +320,8 @@ fn crash_restarts_the_unreadable_timeout() {
             overwrite_keys(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT / 2)
                 .await;
             let stats = engine.stats();
-            assert_eq!((stats.unreadable_tables, stats.quarantined_ranges), (1, 0), "run {run}");
+            assert_eq!(stats.unreadable_tables, 1, "run {run}");
+            assert_eq!(stats.quarantined_ranges, 0, "run {run}");
         });
         env = sim.crash(&env);
     }
@@ -339,8 +345,7 @@ fn scan_returns_every_key_before_a_bad_sector() {
     sim.block_on(async {
         let model = build_engine(&env).await;
         for n in (100..1_500).step_by(100) {
-            let (path, block) = find_block_from(&env, n);
-            env.disk().break_sector(&path, block + 600).unwrap();
+            find_block_from(&env, n).break_sector(&env);
             let engine = open_engine(&env, build_options()).await;
             let unreadable = find_unreadable_keys(&engine, &model).await;
             engine.close().await.unwrap();

@@ -63,7 +63,7 @@ impl World {
             create_keyspaces(&engine).await;
             engine
         });
-        let workload = Workload::with(&self.env, engine, &self.model, self.rng.fork(), true);
+        let workload = Workload::with_width(&self.env, engine, &self.model, self.rng.fork(), true);
         workload.start();
         let events = self.rng.below(4_000);
         self.sim.run_events(events);
@@ -173,7 +173,8 @@ fn write_to_engine_or_checkpoint_leaves_the_other_unchanged() {
         engine.flush().await.unwrap();
         put(&engine, b"wal", b"1").await;
         let made = engine.checkpoint(&make_checkpoint_path(0)).await.unwrap();
-        assert_eq!((made.tables, made.seq), (1, engine.visible_seq()));
+        assert_eq!(made.tables, 1);
+        assert_eq!(made.seq, engine.visible_seq());
         assert!(made.copied_bytes > 0 && made.linked_bytes > 0);
         let copy = open_engine(&env, &make_checkpoint_path(0), &options).await;
         put(&engine, b"engine", b"2").await;
@@ -191,7 +192,8 @@ fn write_to_engine_or_checkpoint_leaves_the_other_unchanged() {
         // An empty engine has nothing to copy; missing parent directories are created.
         let empty = open_engine(&env, Path::new("/data/empty"), &options).await;
         let made = empty.checkpoint(Path::new("/backups/today/empty")).await.unwrap();
-        assert_eq!((made.tables, made.copied_bytes), (0, 0));
+        assert_eq!(made.tables, 0);
+        assert_eq!(made.copied_bytes, 0);
         let copy = open_engine(&env, Path::new("/backups/today/empty"), &options).await;
         assert!(scan_keyspaces(&copy).await.unwrap().is_empty());
         empty.close().await.unwrap();

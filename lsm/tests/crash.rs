@@ -78,7 +78,7 @@ impl World {
     fn run_cycle(&mut self) {
         let engine = self.open_engine();
         let workload =
-            Workload::with(&self.env, engine, &self.model, self.rng.fork(), self.is_wide);
+            Workload::with_width(&self.env, engine, &self.model, self.rng.fork(), self.is_wide);
         if self.is_faulty {
             workload.read_errors_allowed.set(true);
             self.env.disk().set_faults(Faults::io_errors(&mut self.rng));

@@ -13,7 +13,7 @@ use coronet_lsm::{
 };
 use coronet_sim::{DiskImage, Rng, Sim, SimEnv};
 
-use crash_support::model::{Contents, Model, Stored};
+use crash_support::model::{Contents, Model, StoredValue};
 use crash_support::workload::make_value;
 use crash_support::{DIR, KEYSPACES, create_parent_dirs, scan_keyspaces, to_model_key};
 
@@ -35,7 +35,7 @@ fn build_options() -> Options {
 
 /// Writes, overwrites and deletes in two keyspaces, with three flushes and a compaction; the last
 /// 11 writes stay in the WAL.
-async fn fill_engine(env: &SimEnv, model: &mut Model, close: bool) {
+async fn fill_engine(env: &SimEnv, model: &mut Model, is_closed: bool) {
     create_parent_dirs(env).await;
     let engine = Engine::open(env.clone(), Path::new(DIR), build_options()).await.unwrap();
     let tiered = engine.create_keyspace(TIERED, KeyspaceOptions::default()).await.unwrap();
@@ -53,7 +53,8 @@ async fn fill_engine(env: &SimEnv, model: &mut Model, close: bool) {
             None => batch.delete(&key),
         }
         let commit = engine.write(&batch, SyncMode::Durable).unwrap();
-        let op = (to_model_key(keyspace, &key), written.map(|value| Stored { value, expires_at }));
+        let op =
+            (to_model_key(keyspace, &key), written.map(|value| StoredValue { value, expires_at }));
         let at = model.record_write(vec![op], SyncMode::Durable, commit.seq());
         model.record_result(at, commit.await);
         match number {
@@ -62,18 +63,22 @@ async fn fill_engine(env: &SimEnv, model: &mut Model, close: bool) {
             _ => {}
         }
     }
-    if close {
+    if is_closed {
         engine.close().await.unwrap();
     }
+}
+
+/// Whether a byte within 8 of `at` is not zero.
+fn is_near_data(bytes: &[u8], at: usize) -> bool {
+    bytes[at.saturating_sub(8)..bytes.len().min(at + 9)].iter().any(|byte| *byte != 0)
 }
 
 /// The offsets to flip: all, but in long runs of zeros only one in 97 unless `CORONET_FLIP_ALL` is
 /// set.
 fn choose_offsets(bytes: &[u8], rng: &mut Rng) -> BTreeSet<u64> {
     let all = std::env::var_os("CORONET_FLIP_ALL").is_some();
-    let near = |at: usize| bytes[at.saturating_sub(8)..bytes.len().min(at + 9)].iter();
     let chosen =
-        (0..bytes.len()).filter(|at| all || near(*at).any(|byte| *byte != 0) || rng.below(97) == 0);
+        (0..bytes.len()).filter(|at| all || is_near_data(bytes, *at) || rng.below(97) == 0);
     chosen.map(|at| at as u64).collect()
 }
 
@@ -172,12 +177,12 @@ async fn compact_keyspaces(engine: &Engine<SimEnv>) {
     }
 }
 
-fn flip_all_files(close: bool) -> Vec<(PathBuf, FlipCounts)> {
-    let sim = Sim::new(77 + u64::from(close));
+fn flip_all_files(is_closed: bool) -> Vec<(PathBuf, FlipCounts)> {
+    let sim = Sim::new(77 + u64::from(is_closed));
     let env = sim.node_env("node");
     let mut rng = sim.rng();
     let mut model = Model::default();
-    sim.block_on(fill_engine(&env, &mut model, close));
+    sim.block_on(fill_engine(&env, &mut model, is_closed));
     sim.run_for(Duration::from_millis(200));
     let env = sim.kill(&env);
     let expected = model.compute_contents(model.len(), Millis(0));
@@ -198,8 +203,8 @@ fn flip_all_files(close: bool) -> Vec<(PathBuf, FlipCounts)> {
 
 #[test]
 fn flipped_byte_never_yields_a_wrong_value() {
-    for close in [true, false] {
-        let outcomes = flip_all_files(close);
+    for is_closed in [true, false] {
+        let outcomes = flip_all_files(is_closed);
         assert!(outcomes.len() >= 3, "only {} files", outcomes.len());
         let detected: u64 = outcomes.iter().map(|(_, counts)| counts.count_detected()).sum();
         let unharmed: u64 = outcomes.iter().map(|(_, counts)| counts.unharmed).sum();

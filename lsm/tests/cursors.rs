@@ -43,8 +43,7 @@ async fn write_table(env: &SimEnv, model: &Model) -> VirtualTable<SimEnv> {
 fn build_memtable(model: &Model) -> Rc<RefCell<Memtable>> {
     let mut table = Memtable::new();
     for ((key, Reverse(seq)), value) in model {
-        let e = make_entry(key, *seq, value);
-        table.insert(e.seq, e.kind, key, key_hash(key), e.value);
+        table.insert(make_entry(key, *seq, value), key_hash(key));
     }
     Rc::new(RefCell::new(table))
 }
@@ -85,8 +84,8 @@ async fn build_sources(
     sources
 }
 
-fn build_options(compaction: bool) -> CursorOptions {
-    if compaction {
+fn build_options(is_compaction: bool) -> CursorOptions {
+    if is_compaction {
         CursorOptions::compaction()
     } else {
         CursorOptions::scan(Rc::new(BlockCache::new(64 << 10)))
@@ -136,14 +135,14 @@ proptest! {
 
     #[test]
     fn merge_cursor_yields_every_version_in_order(
-        parts in generate_parts(), compaction in any::<bool>(),
+        parts in generate_parts(), is_compaction in any::<bool>(),
         seeks in prop::collection::vec(prop::collection::vec(0u8..4, 0..5), 6),
     ) {
         let sim = Sim::new(1);
         let env = sim.node_env("a");
         sim.block_on(async {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
-            let sources = build_sources(&env, &parts, &build_options(compaction)).await;
+            let sources = build_sources(&env, &parts, &build_options(is_compaction)).await;
             let mut merge = MergeCursor::new(sources);
             assert!(merge.entry().is_none());
             for from in std::iter::once(&Vec::new()).chain(&seeks) {
@@ -190,14 +189,14 @@ proptest! {
 
     #[test]
     fn backward_merge_cursor_yields_the_reverse_order(
-        parts in generate_parts(), compaction in any::<bool>(),
+        parts in generate_parts(), is_compaction in any::<bool>(),
         seeks in prop::collection::vec(prop::collection::vec(0u8..4, 0..5), 6),
     ) {
         let sim = Sim::new(1);
         let env = sim.node_env("a");
         sim.block_on(async {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
-            let sources = build_sources(&env, &parts, &build_options(compaction)).await;
+            let sources = build_sources(&env, &parts, &build_options(is_compaction)).await;
             let mut merge = MergeCursor::new(sources);
             for key in &seeks {
                 for bound in list_start_bounds(key) {
@@ -256,7 +255,7 @@ proptest! {
     fn run_cursor_respects_the_bounds_of_each_table(
         parts in generate_parts(), first in prop::collection::vec(0u8..4, 0..4),
         last in prop::collection::vec(0u8..4, 0..4), from in prop::collection::vec(0u8..4, 0..5),
-        compaction in any::<bool>(),
+        is_compaction in any::<bool>(),
     ) {
         let sim = Sim::new(3);
         let env = sim.node_env("a");
@@ -270,7 +269,7 @@ proptest! {
                     run.push(table);
                 }
             }
-            let mut cursor = RunCursor::new(Rc::new(run), build_options(compaction));
+            let mut cursor = RunCursor::new(Rc::new(run), build_options(is_compaction));
             cursor.seek(&from).await.unwrap();
             let inside =
                 parts[3].iter().filter(|((k, _), _)| *k >= first && *k <= last && *k >= from);
@@ -314,9 +313,8 @@ fn visible_cursor_ignores_concurrent_writes() {
             let key = u32::from_be_bytes(e.key.try_into().unwrap());
             for key in [key, key + 1, key + 2] {
                 let key = key.to_be_bytes();
-                let kind = EntryKind::Delete;
                 seq += 1;
-                table.borrow_mut().insert(Seq(seq), kind, &key, key_hash(&key), b"");
+                table.borrow_mut().insert(make_entry(&key, seq, &None), key_hash(&key));
             }
             view.advance().await.unwrap();
         }

@@ -62,7 +62,8 @@ fn expired_tables_are_dropped_without_any_write() {
         sleep_until(&env, until).await;
         env.sleep(Duration::from_secs(2)).await;
         let stats = engine.stats();
-        assert_eq!((stats.table_bytes, stats.compaction_write_bytes), (0, 0), "{stats:?}");
+        assert_eq!(stats.table_bytes, 0, "{stats:?}");
+        assert_eq!(stats.compaction_write_bytes, 0, "{stats:?}");
         assert_eq!(collect_entries(&engine, ScanRange::default()).await, []);
         // A scan that started before the expiry still returns all entries.
         let mut seen = 0;
@@ -153,7 +154,8 @@ fn checkpoint_preserves_the_expiry_of_its_tables() {
         assert!(sum_table_bytes(&copy) > 50_000);
         sleep_until(&env, until).await;
         env.sleep(Duration::from_secs(2)).await;
-        assert_eq!((sum_table_bytes(&copy), copy.stats().compaction_write_bytes), (0, 0));
+        assert_eq!(sum_table_bytes(&copy), 0);
+        assert_eq!(copy.stats().compaction_write_bytes, 0);
     });
 }
 

@@ -50,7 +50,8 @@ fn entry_expires_in_time_although_writes_are_rare() {
         let stats = engine.stats();
         assert!(stats.flushes > 20 && stats.level_tables[0] <= 12, "{stats:?}");
         env.sleep(MAX_AGE).await;
-        assert_eq!((engine.stats().table_bytes, has_entry(&engine, 59).await), (0, false));
+        assert_eq!(engine.stats().table_bytes, 0);
+        assert!(!has_entry(&engine, 59).await);
     });
 }
 
@@ -111,7 +112,8 @@ fn entry_that_expired_while_closed_is_dropped_after_opening() {
         assert!(has_entry(&engine, 0).await, "the entry has not been flushed yet");
         put_entry(&env, &engine, &make_key(1), b"young").await;
         env.sleep(Duration::from_secs(3)).await;
-        assert_eq!((has_entry(&engine, 0).await, has_entry(&engine, 1).await), (false, true));
+        assert!(!has_entry(&engine, 0).await);
+        assert!(has_entry(&engine, 1).await);
     });
 }
 
@@ -184,6 +186,7 @@ fn blocks_of_dropped_tables_leave_the_cache() {
         let block_bytes = || engine.stats().cache_bytes - engine.stats().row_cache_bytes;
         assert!(block_bytes() > 50_000, "{} bytes of blocks are cached", block_bytes());
         env.sleep(MAX_AGE).await;
-        assert_eq!((engine.stats().table_bytes, block_bytes()), (0, 0));
+        assert_eq!(engine.stats().table_bytes, 0);
+        assert_eq!(block_bytes(), 0);
     });
 }

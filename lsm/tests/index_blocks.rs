@@ -47,16 +47,16 @@ async fn write_table(env: &SimEnv) -> (PathBuf, [u64; 3]) {
     )
 }
 
-async fn count_lost_keys(engine: &TestEngine) -> usize {
-    let mut lost = 0;
+async fn count_unreadable_keys(engine: &TestEngine) -> usize {
+    let mut unreadable = 0;
     for n in 0..KEYS {
         match engine.get(&make_key(n)).await {
             Ok(found) => assert_eq!(found, Some(make_value(n, 150)), "key {n}"),
-            Err(Error::Corruption { .. } | Error::Io { .. }) => lost += 1,
+            Err(Error::Corruption { .. } | Error::Io { .. }) => unreadable += 1,
             Err(other) => panic!("{other}"),
         }
     }
-    lost
+    unreadable
 }
 
 #[test]
@@ -74,13 +74,13 @@ fn only_damage_of_both_copies_of_an_index_block_loses_keys() {
                 }
             }
             let engine = open_engine(&env, build_options()).await;
-            let lost = count_lost_keys(&engine).await;
+            let unreadable = count_unreadable_keys(&engine).await;
             let expected = if parts == [0, 2] { 1..100 } else { 0..1 };
-            assert!(expected.contains(&lost), "{parts:?}: {lost}");
+            assert!(expected.contains(&unreadable), "{parts:?}: {unreadable}");
             engine.scrub_now();
             env.sleep(Duration::from_secs(1000)).await;
             assert!(!list_files(&env, "sst").contains(&path), "{parts:?}: not rewritten");
-            assert_eq!(count_lost_keys(&engine).await, lost);
+            assert_eq!(count_unreadable_keys(&engine).await, unreadable);
         });
     }
 }
@@ -94,13 +94,13 @@ fn reads_skip_an_index_block_whose_loss_was_accepted() {
         env.disk().flip(&path, first, 1).unwrap();
         env.disk().flip(&path, second, 1).unwrap();
         let engine = open_engine(&env, build_options()).await;
-        let lost = count_lost_keys(&engine).await;
+        let unreadable = count_unreadable_keys(&engine).await;
         env.sleep(Duration::from_secs(10)).await;
         engine.accept_loss().await.unwrap();
         engine.close().await.unwrap();
 
         let engine = open_engine(&env, build_options()).await;
-        let left = KEYS as usize - lost;
+        let left = KEYS as usize - unreadable;
         let found = engine.multi_get(&(0..KEYS).map(make_key).collect::<Vec<_>>()).await.unwrap();
         assert_eq!(found.iter().flatten().count(), left);
         assert_eq!(collect_entries(&engine, ScanRange::default()).await.len(), left);

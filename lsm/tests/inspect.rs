@@ -20,7 +20,8 @@ fn intact_files_have_no_findings() {
     let table = check_table(&read_golden_file(TABLE), |_, _| entries += 1);
     let info = table.info.unwrap();
     assert!(table.findings.is_empty(), "{:?}", table.findings);
-    assert_eq!((entries, table.version), (info.entries, 7));
+    assert_eq!(entries, info.entries);
+    assert_eq!(table.version, 7);
     assert_eq!(table.blocks.iter().map(|block| block.entries).sum::<u64>(), entries);
     for name in SEGMENTS {
         let mut items = 0;
@@ -30,7 +31,9 @@ fn intact_files_have_no_findings() {
     }
     let manifest = check_manifest(&read_golden_file(MANIFEST), Some(1), |_| {});
     assert!(manifest.findings.is_empty(), "{manifest:?}");
-    assert_eq!((manifest.live.len(), manifest.records, manifest.quarantined_ranges), (4, 13, 1));
+    assert_eq!(manifest.live.len(), 4);
+    assert_eq!(manifest.records, 13);
+    assert_eq!(manifest.quarantined_ranges, 1);
 }
 
 #[test]
@@ -77,7 +80,8 @@ fn damaged_batch_is_corruption_before_intact_ones_and_a_torn_tail_at_the_end() {
     let mut damaged = segment.clone();
     damaged[4096 + 70] ^= 1;
     let report = check_segment(&damaged, |_| {});
-    assert_eq!((report.batches, report.findings.len()), (0, 1), "{report:?}");
+    assert_eq!(report.batches, 0, "{report:?}");
+    assert_eq!(report.findings.len(), 1, "{report:?}");
     assert_eq!(report.findings[0].offset, 4096);
     let mut torn = segment;
     torn[intact.end as usize - 4096 + 70] ^= 1;

@@ -53,7 +53,8 @@ fn same_key_has_its_own_value_in_every_keyspace() {
         assert_eq!(a.get(b"k").await.unwrap(), Some(b"in a".to_vec()));
         assert_eq!(b.get(b"k").await.unwrap(), None);
         assert_eq!(b.multi_get(&[b"only b".to_vec()]).await.unwrap(), [Some(b"b".to_vec())]);
-        assert_eq!((count_entries(&a).await, count_entries(&b).await), (1, 1));
+        assert_eq!(count_entries(&a).await, 1);
+        assert_eq!(count_entries(&b).await, 1);
     };
     sim.block_on(async {
         // With room for three memtables, only the test starts a flush.
@@ -69,7 +70,9 @@ fn same_key_has_its_own_value_in_every_keyspace() {
         commit_put(&env, &b, b"only b", b"b").await;
         check(&engine).await;
         a.flush().await.unwrap();
-        assert_eq!((a.stats().flushes, b.stats().flushes, engine.stats().flushes), (1, 0, 1));
+        assert_eq!(a.stats().flushes, 1);
+        assert_eq!(b.stats().flushes, 0);
+        assert_eq!(engine.stats().flushes, 1);
         check(&engine).await;
     });
     let env = sim.crash(&env);

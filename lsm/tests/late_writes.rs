@@ -17,10 +17,15 @@ use std::time::Duration;
 const KEYS: u64 = 8;
 
 /// The newest acknowledged value of each key. Values only grow.
-type Acknowledged = Rc<RefCell<BTreeMap<u64, u64>>>;
+type AcknowledgedValues = Rc<RefCell<BTreeMap<u64, u64>>>;
 
 /// Writes each key in an endless loop, one task per key.
-fn start_writers(env: &SimEnv, engine: &Rc<Engine<SimEnv>>, round: u64, acked: &Acknowledged) {
+fn start_writers(
+    env: &SimEnv,
+    engine: &Rc<Engine<SimEnv>>,
+    round: u64,
+    acked: &AcknowledgedValues,
+) {
     for n in 0..KEYS {
         let env = env.clone();
         let engine = engine.clone();
@@ -45,7 +50,7 @@ fn find_lost_keys(seed: u64, ignores_locks: bool) -> Result<Vec<u64>> {
     env.disk().set_latency(Latency { write: Duration::from_millis(1), ..Latency::default() });
     let options =
         Options { memtable_bytes: 8 << 10, wal_segment_bytes: 32 << 10, ..Options::tiny() };
-    let acked = Acknowledged::default();
+    let acked = AcknowledgedValues::default();
     for round in 0..12 {
         let engine = sim.block_on(Engine::open(env.clone(), Path::new(DIR), options.clone()))?;
         let mut lost = Vec::new();

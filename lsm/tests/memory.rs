@@ -108,7 +108,8 @@ fn table_of_default_size_needs_three_kilobytes() {
         assert!((2000..3500).contains(&bytes), "{bytes}");
         assert_eq!(engine.get(&make_key(777)).await.unwrap(), Some(make_value(777, 44)));
         let stats = engine.stats();
-        assert_eq!((stats.metadata_misses, stats.table_memory_bytes), (2, bytes));
+        assert_eq!(stats.metadata_misses, 2);
+        assert_eq!(stats.table_memory_bytes, bytes);
         assert!(stats.block_read_bytes < 24 << 10);
     });
 }

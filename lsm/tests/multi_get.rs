@@ -61,7 +61,8 @@ fn multi_get_of_400_blocks_reads_64_at_a_time() {
     let result = start_multi_get(&env, &engine);
     sim.run_for(Duration::from_secs(1));
     let stats = env.disk().stats();
-    assert_eq!((stats.reads - before, stats.max_concurrent_reads), (KEYS, 64));
+    assert_eq!(stats.reads - before, KEYS);
+    assert_eq!(stats.max_concurrent_reads, 64);
     check_values(&result, 3_900);
 }
 

@@ -233,7 +233,8 @@ fn prefix_scan_skips_tables_within_a_run() {
             let before = blocks(engine.stats());
             let (found, skips, probes) =
                 measure_scan(&engine, &format!("{}/", group * 2 + 101)).await;
-            assert_eq!((found, probes), (0, 0), "{group}: {skips}");
+            assert_eq!(found, 0, "{group}: {skips}");
+            assert_eq!(probes, 0, "{group}: {skips}");
             assert_eq!(blocks(engine.stats()), before, "{group}");
         }
         engine.close().await.unwrap();

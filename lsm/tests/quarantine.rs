@@ -37,7 +37,7 @@ async fn build_engine(env: &SimEnv) {
         engine.flush().await.unwrap();
     }
     engine.compact().await.unwrap();
-    // Obsolete SSTables are deleted in the background.
+    // The engine deletes obsolete SSTables in the background.
     env.sleep(Duration::from_secs(1)).await;
     engine.close().await.unwrap();
 }
@@ -73,7 +73,8 @@ fn damaged_block_is_quarantined_and_all_other_keys_are_served() {
         let quarantined = find_unreadable_keys(&engine, &path, Some(block)).await;
         assert!((5..50).contains(&quarantined.len()), "{quarantined:?}");
         env.sleep(Duration::from_secs(1)).await;
-        assert_eq!((engine.stats().quarantined_ranges, engine.stats().damaged_blocks), (1, 1));
+        assert_eq!(engine.stats().quarantined_ranges, 1);
+        assert_eq!(engine.stats().damaged_blocks, 1);
         let incidents = engine.take_incidents();
         assert!(
             incidents.len() == 1 && incidents[0].contains(&format!("offset {block}")),
@@ -301,7 +302,8 @@ fn scrub_can_be_started_and_paced_at_runtime() {
         engine.set_scrub_rate(1 << 30);
         env.sleep(Duration::from_secs(10)).await;
         let stats = engine.stats();
-        assert_eq!((stats.scrub_passes, stats.scrub_remaining_bytes), (1, 0));
+        assert_eq!(stats.scrub_passes, 1);
+        assert_eq!(stats.scrub_remaining_bytes, 0);
         // `scrub_now` does not wait for the pause between passes.
         engine.scrub_now();
         env.sleep(Duration::from_secs(1)).await;
@@ -328,12 +330,15 @@ fn scrub_finds_unread_damage_at_the_configured_rate() {
         );
         env.sleep(Duration::from_secs(total / (16 << 10) + 2)).await;
         let stats = engine.stats();
-        assert_eq!((stats.scrub_passes, stats.scrub_bytes), (1, total));
-        assert_eq!((stats.damaged_blocks, stats.quarantined_ranges), (1, 1));
+        assert_eq!(stats.scrub_passes, 1);
+        assert_eq!(stats.scrub_bytes, total);
+        assert_eq!(stats.damaged_blocks, 1);
+        assert_eq!(stats.quarantined_ranges, 1);
         assert_eq!(engine.take_incidents().len(), 1);
         env.sleep(Duration::from_secs(70 + total / (16 << 10))).await;
         let stats = engine.stats();
-        assert_eq!((stats.scrub_passes, stats.damaged_blocks), (2, 1), "reported once");
+        assert_eq!(stats.scrub_passes, 2, "reported once");
+        assert_eq!(stats.damaged_blocks, 1, "reported once");
     });
 }
 
@@ -368,7 +373,8 @@ fn table_with_damaged_metadata_is_rewritten_without_loss() {
             let incidents = engine.take_incidents();
             assert!(incidents.len() == 1 && incidents[0].contains("rewritten"), "{incidents:?}");
             let stats = engine.stats();
-            assert_eq!((stats.rewritten_tables, stats.quarantined_ranges), (1, 0));
+            assert_eq!(stats.rewritten_tables, 1);
+            assert_eq!(stats.quarantined_ranges, 0);
             assert!(!list_files(&env, "sst").contains(&path), "the damaged table is left");
         });
         env = sim.crash(&env);
@@ -435,7 +441,8 @@ fn scrub_reports_unreadable_blocks_once_and_retries_them_in_the_next_pass() {
         engine.scrub_now();
         env.sleep(Duration::from_secs(3)).await;
         let after = engine.stats();
-        assert_eq!((after.unreadable_blocks, after.damaged_blocks), (stats.unreadable_blocks, 1));
+        assert_eq!(after.unreadable_blocks, stats.unreadable_blocks);
+        assert_eq!(after.damaged_blocks, 1);
     });
 }
 

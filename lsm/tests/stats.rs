@@ -54,16 +54,20 @@ fn byte_counters_match_the_file_sizes() {
             put_entry(&env, &engine, &make_key(n), &make_value(n, VALUE_BYTES)).await;
         }
         let stats = engine.stats();
-        assert_eq!((stats.writes, stats.entries_written), (KEYS, KEYS));
+        assert_eq!(stats.writes, KEYS);
+        assert_eq!(stats.entries_written, KEYS);
         assert_eq!(stats.user_bytes, KEYS * ENTRY_BYTES);
         assert!(stats.wal_bytes >= stats.user_bytes && stats.commit_latency.count() > 0);
-        assert_eq!((stats.flush_bytes, stats.table_bytes, stats.last_level_bytes), (0, 0, 0));
+        assert_eq!(stats.flush_bytes, 0);
+        assert_eq!(stats.table_bytes, 0);
+        assert_eq!(stats.last_level_bytes, 0);
 
         engine.flush().await.unwrap();
         let first = sum_sstable_bytes(&env).await;
         let stats = engine.stats();
         assert_eq!(stats.flush_bytes, first);
-        assert_eq!((stats.table_bytes, stats.last_level_bytes), (first, first));
+        assert_eq!(stats.table_bytes, first);
+        assert_eq!(stats.last_level_bytes, first);
         assert_eq!(stats.space_amplification(), 1.0);
         let wal = stats.wal_bytes + stats.wal_preallocated_bytes;
         let device = wal + first + stats.manifest_bytes;
@@ -112,11 +116,8 @@ fn scan_reads_only_tables_with_keys_in_its_range() {
                 engine.set_policy(policy).await.unwrap();
                 engine.compact().await.unwrap();
                 let stats = engine.stats();
-                assert_eq!(
-                    (stats.level_runs[1], stats.level_tables[1]),
-                    (1, 3),
-                    "the SSTables were moved, not rewritten"
-                );
+                assert_eq!(stats.level_runs[1], 1, "the SSTables were moved, not rewritten");
+                assert_eq!(stats.level_tables[1], 3, "the SSTables were moved, not rewritten");
             }
             engine.close().await.unwrap();
             let engine = open_engine(&env, build_options()).await;
@@ -147,7 +148,8 @@ fn reads_are_counted_by_what_they_touch() {
             put_entry(&env, &engine, &make_key(n), &make_value(n, VALUE_BYTES)).await;
         }
         engine.get(&make_key(0)).await.unwrap();
-        assert_eq!((engine.stats().gets, engine.stats().gets_cached), (1, 1));
+        assert_eq!(engine.stats().gets, 1);
+        assert_eq!(engine.stats().gets_cached, 1);
         assert_eq!(engine.stats().table_probes, 0);
         engine.flush().await.unwrap();
         // The flush filled the cache: reopen to empty it.
@@ -156,16 +158,21 @@ fn reads_are_counted_by_what_they_touch() {
 
         engine.get(&make_key(7)).await.unwrap();
         let stats = engine.stats();
-        assert_eq!((stats.gets, stats.gets_cached), (1, 0));
-        assert_eq!((stats.cache_hits, stats.cache_misses, stats.level_probes[0]), (0, 1, 1));
-        assert_eq!((stats.read_latency.count(), stats.multi_get_latency.count()), (1, 0));
+        assert_eq!(stats.gets, 1);
+        assert_eq!(stats.gets_cached, 0);
+        assert_eq!(stats.cache_hits, 0);
+        assert_eq!(stats.cache_misses, 1);
+        assert_eq!(stats.level_probes[0], 1);
+        assert_eq!(stats.read_latency.count(), 1);
+        assert_eq!(stats.multi_get_latency.count(), 0);
         let block = stats.block_read_bytes;
         assert!(block > 0 && block.is_multiple_of(512) && block <= stats.block_disk_bytes);
 
         // The first get has cached the block, so the second one reads nothing.
         engine.get(&make_key(7)).await.unwrap();
         let stats = engine.stats();
-        assert_eq!((stats.cache_hits, stats.cache_misses), (1, 1));
+        assert_eq!(stats.cache_hits, 1);
+        assert_eq!(stats.cache_misses, 1);
         assert_eq!(stats.block_read_bytes, block);
         assert_eq!(stats.read_latency.count(), 1);
 
@@ -187,7 +194,8 @@ fn reads_are_counted_by_what_they_touch() {
         assert_eq!(engine.stats().scans, 0);
         assert_eq!(collect_entries(&engine, ScanRange::default()).await.len() as u64, KEYS);
         let stats = engine.stats();
-        assert_eq!((stats.scans, stats.scan_latency.count()), (1, 1));
+        assert_eq!(stats.scans, 1);
+        assert_eq!(stats.scan_latency.count(), 1);
         let data = stats.block_disk_bytes;
         assert!(stats.block_read_bytes + stats.scan_read_bytes >= data, "{stats:?}");
         check_totals(&stats);
@@ -212,7 +220,8 @@ fn get_counts_every_probed_table() {
         assert_eq!(tables, 2, "two overlapping runs");
         assert_eq!(engine.get(&make_key(4)).await.unwrap(), Some(make_value(4, VALUE_BYTES)));
         let stats = engine.stats();
-        assert_eq!((stats.gets_cached, stats.level_probes[0]), (0, 1));
+        assert_eq!(stats.gets_cached, 0);
+        assert_eq!(stats.level_probes[0], 1);
         assert_eq!(stats.level_filter_skips[0], 1);
         check_totals(&stats);
     });
@@ -239,9 +248,12 @@ fn keyspace_counters_add_up_even_after_a_drop() {
         let [(KeyspaceId::DEFAULT, default), (OTHER, other)] = &per_keyspace[..] else {
             panic!("{:?}", per_keyspace.iter().map(|(id, _)| id).collect::<Vec<_>>())
         };
-        assert_eq!((default.entries_written, default.user_bytes), (2, 4 + 2));
-        assert_eq!((other.entries_written, other.user_bytes), (3, 8 + 3 + 4));
-        assert_eq!((default.gets, other.gets), (0, 1));
+        assert_eq!(default.entries_written, 2);
+        assert_eq!(default.user_bytes, 4 + 2);
+        assert_eq!(other.entries_written, 3);
+        assert_eq!(other.user_bytes, 8 + 3 + 4);
+        assert_eq!(default.gets, 0);
+        assert_eq!(other.gets, 1);
         assert!(other.flush_bytes > 0 && other.wal_bytes == 0);
         let all = engine.stats();
         assert_eq!(all.writes, 3);
@@ -253,10 +265,9 @@ fn keyspace_counters_add_up_even_after_a_drop() {
         engine.drop_keyspace(OTHER).await.unwrap();
         let after = engine.stats();
         assert_eq!(after.table_bytes, default.table_bytes);
-        assert_eq!(
-            (after.user_bytes, after.flush_bytes, after.gets),
-            (all.user_bytes, all.flush_bytes, all.gets)
-        );
+        assert_eq!(after.user_bytes, all.user_bytes);
+        assert_eq!(after.flush_bytes, all.flush_bytes);
+        assert_eq!(after.gets, all.gets);
         check_totals(&engine.keyspace_stats()[0].1);
     });
 }

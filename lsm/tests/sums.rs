@@ -36,12 +36,14 @@ fn addition_is_visible_before_its_commit() {
     sim.block_on(async {
         let engine = open_engine(&env, Options::tiny()).await;
         let keyspace = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
-        assert_eq!((keyspace.sums(700), keyspace.total(700)), (None, 0));
+        assert_eq!(keyspace.sums(700), None);
+        assert_eq!(keyspace.total(700), 0);
         let mut batch = build_addition(KeyspaceId::DEFAULT, 700, 3, u64::MAX);
         batch.add(700, 9, 5);
         let commit = engine.write(&batch, SyncMode::Durable).unwrap();
         assert!(engine.visible_seq() < commit.seq());
-        assert_eq!((read_sum(&keyspace, 700, 3), read_sum(&keyspace, 700, 9)), (u64::MAX, 5));
+        assert_eq!(read_sum(&keyspace, 700, 3), u64::MAX);
+        assert_eq!(read_sum(&keyspace, 700, 9), 5);
         assert_eq!(keyspace.total(700), 4);
         commit.await.unwrap();
         assert_eq!(engine.stats().entries_written, 0, "additions do not count as entries");

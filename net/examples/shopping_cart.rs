@@ -40,14 +40,14 @@ pub async fn add_item(client: &Client, key: &[u8], item: &str) -> Result<GetResp
 }
 
 fn print_cart(client: &str, cart: &GetResponse) {
-    println!("{client} sees {} version(s):", cart.siblings.len());
+    println!("{client} sees {} sibling(s):", cart.siblings.len());
     for sibling in &cart.siblings {
         println!("    {:?}", decode_cart(&sibling.value));
     }
 }
 
 /// Returns the cart after two concurrent writes, and its final state.
-pub async fn shop(addresses: &str) -> Result<(GetResponse, GetResponse), ClientError> {
+pub async fn fill_cart(addresses: &str) -> Result<(GetResponse, GetResponse), ClientError> {
     let phone = Client::connect(addresses).await?;
     let laptop = Client::connect(addresses).await?;
 
@@ -75,5 +75,5 @@ pub async fn shop(addresses: &str) -> Result<(GetResponse, GetResponse), ClientE
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), ClientError> {
     let addresses = std::env::args().nth(1);
-    shop(addresses.as_deref().unwrap_or("127.0.0.1:4720,127.0.0.1:4730")).await.map(drop)
+    fill_cart(addresses.as_deref().unwrap_or("127.0.0.1:4720,127.0.0.1:4730")).await.map(drop)
 }

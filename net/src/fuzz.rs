@@ -11,7 +11,7 @@ use crate::codec::{
     Cursor, ErrorReply, GetReply, Hello, HelloReply, KeyList, ListBody, ListPage, MultiGetResults,
     PutReply, Request, RouteReply, StatsReply, TopologyReply,
 };
-use crate::frame::{Parsed, ReplyFrame, RequestFlags, RequestFrame, RequestHeader};
+use crate::frame::{ParseOutcome, ReplyFrame, RequestFlags, RequestFrame, RequestHeader};
 use crate::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use crate::limits::{Limits, PRE_HELLO_MAX_FRAME_BYTES};
 use crate::op::Op;
@@ -44,7 +44,9 @@ pub const ENTRIES: &[(&str, Entry)] = &[
 /// A client's byte stream, as parsed by a node.
 pub fn check_request_stream(mut bytes: &[u8]) {
     let limits = Limits::new(1 << 10, 1 << 16);
-    while let Ok(Parsed::Frame { frame, consumed }) = RequestFrame::parse(bytes, limits.max_frame) {
+    while let Ok(ParseOutcome::Frame { frame, consumed }) =
+        RequestFrame::parse(bytes, limits.max_frame)
+    {
         if let Ok(request) = Request::decode(&frame, &limits) {
             let mut reencoded = Vec::new();
             request.encode(&frame.header, frame.token, &mut reencoded);
@@ -68,7 +70,7 @@ pub fn check_request_frame(bytes: &[u8]) {
 
 /// A node's byte stream, as parsed by a client.
 pub fn check_reply_stream(mut bytes: &[u8]) {
-    while let Ok(Parsed::Frame { frame, consumed }) = ReplyFrame::parse(bytes, 1 << 20) {
+    while let Ok(ParseOutcome::Frame { frame, consumed }) = ReplyFrame::parse(bytes, 1 << 20) {
         check_reply_bodies(frame.body);
         bytes = &bytes[consumed..];
     }
@@ -131,7 +133,7 @@ pub fn check_cursor(bytes: &[u8]) {
 
 /// A peer's byte stream, as parsed by the accepting node.
 pub fn check_peer_stream(mut bytes: &[u8]) {
-    while let Ok(Parsed::Frame { frame, consumed }) = Frame::parse(bytes, 1 << 20) {
+    while let Ok(ParseOutcome::Frame { frame, consumed }) = Frame::parse(bytes, 1 << 20) {
         match frame.kind {
             FrameKind::Batch => Batch::new(frame.body).for_each(check_peer_message),
             FrameKind::Handshake => drop(PeerHandshake::decode(frame.body)),
@@ -213,7 +215,8 @@ fn check_anonymous_stream(protocol: FrontEndProtocol, bytes: &[u8]) {
     }
     assert!(front_end.output_len() <= 4096);
     let frames = front_end.take_frames();
-    let Ok(Parsed::Frame { frame, consumed }) = RequestFrame::parse(&frames, limits.max_frame)
+    let Ok(ParseOutcome::Frame { frame, consumed }) =
+        RequestFrame::parse(&frames, limits.max_frame)
     else {
         return assert!(frames.is_empty());
     };
@@ -246,7 +249,9 @@ fn check_front_end_stream(protocol: FrontEndProtocol, bytes: &[u8]) {
     let (front, back) = bytes.split_at(bytes.len() / 2);
     assert_eq!(frames, translate(&[front, back]));
     let mut rest = frames.as_slice();
-    while let Ok(Parsed::Frame { frame, consumed }) = RequestFrame::parse(rest, limits.max_frame) {
+    while let Ok(ParseOutcome::Frame { frame, consumed }) =
+        RequestFrame::parse(rest, limits.max_frame)
+    {
         let _ = Request::decode(&frame, &limits);
         rest = &rest[consumed..];
     }

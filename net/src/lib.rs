@@ -29,8 +29,8 @@ pub use coronet_ring::coordinate::message::Durability;
 pub use coronet_ring::coordinate::quorum::QuorumMode;
 pub use error::{ErrorCode, Status};
 pub use frame::{
-    Consistency, FrameError, FrameWriter, Parsed, Quorum, ReplyFlags, ReplyFrame, ReplyHeader,
-    RequestFlags, RequestFrame, RequestHeader,
+    Consistency, FrameError, FrameWriter, ParseOutcome, Quorum, ReplyFlags, ReplyFrame,
+    ReplyHeader, RequestFlags, RequestFrame, RequestHeader,
 };
 pub use limits::Limits;
 pub use op::Op;

@@ -9,7 +9,7 @@ use coronet_net::codec::{
 };
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
-    Durability, ErrorCode, FrameWriter, Limits, Op, Parsed, Quorum, QuorumMode, ReplyHeader,
+    Durability, ErrorCode, FrameWriter, Limits, Op, ParseOutcome, Quorum, QuorumMode, ReplyHeader,
     RequestFrame, RequestHeader, Status, fuzz,
 };
 use coronet_ring::{Expiry, Hlc, KeyspaceId};
@@ -32,7 +32,7 @@ impl Connection {
     }
 
     /// Passes bytes of the client and returns the frames that the node gets.
-    fn send(&mut self, bytes: impl AsRef<[u8]>) -> Vec<u8> {
+    fn send_bytes(&mut self, bytes: impl AsRef<[u8]>) -> Vec<u8> {
         self.input.extend_from_slice(bytes.as_ref());
         loop {
             let used = self.front_end.read_requests(&self.input, NOW);
@@ -68,7 +68,9 @@ impl Connection {
 
 fn parse_frames(mut bytes: &[u8]) -> Vec<RequestFrame<'_>> {
     let mut frames = Vec::new();
-    while let Ok(Parsed::Frame { frame, consumed }) = RequestFrame::parse(bytes, LIMITS.max_frame) {
+    while let Ok(ParseOutcome::Frame { frame, consumed }) =
+        RequestFrame::parse(bytes, LIMITS.max_frame)
+    {
         frames.push(frame);
         bytes = &bytes[consumed..];
     }
@@ -105,7 +107,7 @@ fn put_becomes_the_typed_request() {
          Durability: buffered\r\nDeadline: 20ms\r\nTTL: 5s\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    let bytes = Connection::new().send(request);
+    let bytes = Connection::new().send_bytes(request);
     let frame = parse_frames(&bytes)[0];
     let header = frame.header;
     assert_eq!((header.op, header.w, header.r), (Op::Put, Quorum::ALL, Quorum::DEFAULT));
@@ -122,7 +124,7 @@ fn put_becomes_the_typed_request() {
 fn values_travel_as_text_base64_or_raw_bodies() {
     let put = |headers: &str, body: &[u8]| {
         let head = format!("PUT /kv/k HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n", body.len());
-        let bytes = Connection::new().send([head.as_bytes(), body].concat());
+        let bytes = Connection::new().send_bytes([head.as_bytes(), body].concat());
         let frames = parse_frames(&bytes);
         match Request::decode(&frames[0], &LIMITS) {
             Ok(Request::Put(put)) => (put.value.to_vec(), put.context.to_vec()),
@@ -143,7 +145,7 @@ fn values_travel_as_text_base64_or_raw_bodies() {
 fn reads_return_one_value_all_siblings_or_none() {
     let mut conn = Connection::new();
     let mut get = |headers: &str, values: &[&[u8]]| {
-        let bytes = conn.send(format!("GET /kv/k HTTP/1.1\r\n{headers}\r\n"));
+        let bytes = conn.send_bytes(format!("GET /kv/k HTTP/1.1\r\n{headers}\r\n"));
         let status = if values.is_empty() { Status::NotFound } else { Status::Ok };
         conn.deliver_reply(&parse_frames(&bytes)[0].header, status, |body| {
             write_siblings(body, values)
@@ -164,7 +166,7 @@ fn reads_return_one_value_all_siblings_or_none() {
 #[test]
 fn head_has_the_length_but_not_the_body() {
     let mut conn = Connection::new();
-    let bytes = conn.send("HEAD /kv/k HTTP/1.0\r\n\r\n");
+    let bytes = conn.send_bytes("HEAD /kv/k HTTP/1.0\r\n\r\n");
     let header = parse_frames(&bytes)[0].header;
     let head = conn.deliver_reply(&header, Status::Ok, |body| write_siblings(body, &[b"abc"]));
     assert!(head.ends_with("\r\n\r\n") && head.contains("Connection: close"), "{head}");
@@ -183,7 +185,7 @@ fn errors_of_the_node_have_a_status_and_a_text() {
         (ErrorCode::DiskFull, 507),
     ] {
         let mut conn = Connection::new();
-        let bytes = conn.send("DELETE /kv/k HTTP/1.1\r\n\r\n");
+        let bytes = conn.send_bytes("DELETE /kv/k HTTP/1.1\r\n\r\n");
         let error = ErrorReply { retry_after_ms: 1500, text: "details" };
         let header = parse_frames(&bytes)[0].header;
         let response = conn.deliver_reply(&header, code.into(), |body| error.write(body));
@@ -237,7 +239,7 @@ fn invalid_requests_are_refused_with_the_reason() {
         ("\x16\x03\x01\x02\r\n\r\n", 400, "not an HTTP request", true),
     ] {
         let mut conn = Connection::new();
-        assert!(conn.send(request).is_empty(), "{request}");
+        assert!(conn.send_bytes(request).is_empty(), "{request}");
         let (found, body) = parse_response(&conn.take_output());
         assert_eq!(found, status, "{request}: {body}");
         assert!(body["error"].as_str().unwrap().contains(reason), "{request}: {body}");
@@ -245,7 +247,7 @@ fn invalid_requests_are_refused_with_the_reason() {
         assert!(conn.input.is_empty(), "{request}");
     }
     let mut conn = Connection::new();
-    conn.send(format!("GET /kv/a HTTP/1.1\r\nX: {}", "x".repeat(30 << 10)));
+    conn.send_bytes(format!("GET /kv/a HTTP/1.1\r\nX: {}", "x".repeat(30 << 10)));
     assert_eq!(parse_response(&conn.take_output()).0, 431);
 }
 
@@ -256,14 +258,14 @@ fn chunked_body_is_joined() {
         "PUT /kv/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\nContent-Type: text/plain\r\n\r\n";
     let body = "3\r\nabc\r\n2;ext=1\r\nde\r\n0\r\nTrailer: x\r\n\r\n";
     let bytes: Vec<u8> =
-        format!("{head}{body}").bytes().flat_map(|byte| conn.send([byte])).collect();
+        format!("{head}{body}").bytes().flat_map(|byte| conn.send_bytes([byte])).collect();
     let frame = parse_frames(&bytes)[0];
     assert!(
         matches!(Request::decode(&frame, &LIMITS), Ok(Request::Put(put)) if put.value == b"abcde")
     );
     conn.deliver_reply(&frame.header, Status::Ok, |body| PutReply::write(body, Hlc(1), |_| {}));
     // The framing of one-byte chunks exceeds the limit on wire bytes.
-    conn.send(format!("{head}{}", "1\r\nx\r\n".repeat(20_000)));
+    conn.send_bytes(format!("{head}{}", "1\r\nx\r\n".repeat(20_000)));
     assert_eq!(parse_response(&conn.take_output()).0, 413);
 }
 
@@ -285,7 +287,7 @@ fn ambiguous_length_of_a_chunk_is_refused() {
         "10000000000000000",
     ] {
         let mut conn = Connection::new();
-        assert!(conn.send(format!("{head}{line}\r\n{smuggled}")).is_empty(), "{line:?}");
+        assert!(conn.send_bytes(format!("{head}{line}\r\n{smuggled}")).is_empty(), "{line:?}");
         assert_eq!(parse_response(&conn.take_output()).0, 400, "{line:?}");
         assert!(conn.front_end.is_closed(), "{line:?}");
     }
@@ -294,17 +296,17 @@ fn ambiguous_length_of_a_chunk_is_refused() {
 #[test]
 fn continue_is_sent_once_and_in_order() {
     let mut conn = Connection::new();
-    let first = conn.send("GET /kv/a HTTP/1.1\r\n\r\n");
+    let first = conn.send_bytes("GET /kv/a HTTP/1.1\r\n\r\n");
     let put = "PUT /kv/b HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 12\r\n\r\n";
-    assert!(conn.send(put).is_empty() && conn.take_output().is_empty());
+    assert!(conn.send_bytes(put).is_empty() && conn.take_output().is_empty());
     let header = parse_frames(&first)[0].header;
     let output = conn.deliver_reply(&header, Status::Ok, |body| write_siblings(body, &[b"a"]));
     assert!(output.ends_with("HTTP/1.1 100 Continue\r\n\r\n"), "{output}");
-    assert!(conn.send(r#"{"value":"#).is_empty() && conn.take_output().is_empty());
-    assert_eq!(parse_frames(&conn.send(r#"""}"#)).len(), 1);
+    assert!(conn.send_bytes(r#"{"value":"#).is_empty() && conn.take_output().is_empty());
+    assert_eq!(parse_frames(&conn.send_bytes(r#"""}"#)).len(), 1);
     let large = put.replace("12", "999999");
     let mut conn = Connection::new();
-    conn.send(large);
+    conn.send_bytes(large);
     assert_eq!(parse_response(&conn.take_output()).0, 413);
 }
 
@@ -313,7 +315,7 @@ fn pipelined_requests_for_one_key_run_one_after_the_other() {
     let mut conn = Connection::new();
     let put = "PUT /kv/a HTTP/1.1\r\nContent-Length: 13\r\n\r\n{\"value\":\"1\"}";
     let get = |key: &str| format!("GET /kv/{key} HTTP/1.1\r\n\r\n");
-    let bytes = conn.send([&get("b"), put, &get("c"), &get("a")].concat());
+    let bytes = conn.send_bytes([&get("b"), put, &get("c"), &get("a")].concat());
     let started = parse_frames(&bytes);
     assert_eq!(
         started.iter().map(|f| f.header.op).collect::<Vec<_>>(),
@@ -326,7 +328,7 @@ fn pipelined_requests_for_one_key_run_one_after_the_other() {
     conn.deliver_reply(&started[1].header, Status::Ok, |body| {
         PutReply::write(body, Hlc(1), |_| {})
     });
-    assert_eq!(parse_frames(&conn.send("")).len(), 1, "GET a follows its PUT");
+    assert_eq!(parse_frames(&conn.send_bytes("")).len(), 1, "GET a follows its PUT");
     assert!(!conn.front_end.is_blocked());
     let all =
         conn.deliver_reply(&started[0].header, Status::Ok, |body| write_siblings(body, &[b"b"]));
@@ -337,7 +339,7 @@ fn pipelined_requests_for_one_key_run_one_after_the_other() {
 #[test]
 fn listing_continues_until_the_limit() {
     let mut conn = Connection::new();
-    let bytes = conn.send("GET /kv?prefix=a+b%2F&limit=3 HTTP/1.1\r\n\r\n");
+    let bytes = conn.send_bytes("GET /kv?prefix=a+b%2F&limit=3 HTTP/1.1\r\n\r\n");
     let page = |body: &mut Vec<u8>, keys: &[&[u8]], cursor: &[u8]| {
         let mut page = ListPageWriter::new(body);
         for key in keys {
@@ -367,7 +369,8 @@ fn listing_continues_until_the_limit() {
     ]);
     let cursor = URL_SAFE_NO_PAD.encode("last");
     assert_eq!(parse_response(&response), (200, json!({"keys": keys, "cursor": cursor})));
-    let next = conn.send(format!("GET /kv?prefix=a%20b/&limit=2&cursor={cursor} HTTP/1.1\r\n\r\n"));
+    let next =
+        conn.send_bytes(format!("GET /kv?prefix=a%20b/&limit=2&cursor={cursor} HTTP/1.1\r\n\r\n"));
     assert_eq!(Request::decode(&parse_frames(&next)[0], &LIMITS), list(2, b"last"));
 }
 
@@ -395,7 +398,7 @@ fn serve_input(pieces: &[&[u8]]) -> (Vec<u8>, String) {
     let mut all = Vec::new();
     let mut output = String::new();
     for piece in pieces {
-        let mut bytes = conn.send(piece);
+        let mut bytes = conn.send_bytes(piece);
         while !bytes.is_empty() {
             for frame in parse_frames(&bytes) {
                 let body = |body: &mut Vec<u8>| match frame.header.op {
@@ -405,7 +408,7 @@ fn serve_input(pieces: &[&[u8]]) -> (Vec<u8>, String) {
                 output += &conn.deliver_reply(&frame.header, Status::Ok, body);
             }
             all.append(&mut bytes);
-            bytes = conn.send("");
+            bytes = conn.send_bytes("");
         }
         output += &conn.take_output();
     }
@@ -462,7 +465,7 @@ fn get_is_decoded_alike_after_another_with_the_same_headers() {
         ("HEAD /kv/", " HTTP/1.1\r\n\r\n"),
     ];
     let exchange = |conn: &mut Connection, (start, end): (&str, &str), key: &[u8]| {
-        let sent = conn.send([start.as_bytes(), key, end.as_bytes()].concat());
+        let sent = conn.send_bytes([start.as_bytes(), key, end.as_bytes()].concat());
         let response = match parse_frames(&sent).first() {
             None => conn.take_output(),
             Some(get) => conn.deliver_reply(&get.header, Status::NotFound, |body| {

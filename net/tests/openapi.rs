@@ -8,7 +8,9 @@ use coronet_net::codec::{
     ErrorReply, GetReplyWriter, ListEntry, ListPageWriter, PutReply, ReplySibling,
 };
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
-use coronet_net::{ErrorCode, FrameWriter, Limits, Op, Parsed, ReplyHeader, RequestFrame, Status};
+use coronet_net::{
+    ErrorCode, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFrame, Status,
+};
 use coronet_ring::{Expiry, Hlc};
 use serde_json::Value;
 
@@ -72,7 +74,7 @@ fn send_request(request: &str, node_reply: NodeReply) -> (String, Value, Option<
     front_end.read_requests(request.as_bytes(), context);
     let frames = front_end.take_frames();
     let mut op = None;
-    if let Ok(Parsed::Frame { frame, .. }) = RequestFrame::parse(&frames, LIMITS.max_frame) {
+    if let Ok(ParseOutcome::Frame { frame, .. }) = RequestFrame::parse(&frames, LIMITS.max_frame) {
         op = Some(frame.header.op);
         let status = match node_reply {
             NodeReply::Values([]) => Status::NotFound,

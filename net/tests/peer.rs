@@ -73,7 +73,7 @@ fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
         (any::<u64>(), proptest::option::of(generate_bytes()))
             .prop_map(|(cycle, after)| ReplicaRequest::ListGarbage { cycle: Cycle(cycle), after }),
         (generate_sums(), proptest::option::of(generate_bytes())).prop_map(|(sums, after)| {
-            let leaves = LeafSet::unchanged(&sums, &sums);
+            let leaves = LeafSet::find_unchanged(&sums, &sums);
             ReplicaRequest::ListLeaves { leaves, after }
         }),
     ]
@@ -229,7 +229,7 @@ fn leaf_messages_encode_to_known_bytes() {
     let mut sums = [0; LEAVES];
     sums[0] = 1;
     sums[9] = 1;
-    let leaves = LeafSet::unchanged(&sums, &sums);
+    let leaves = LeafSet::find_unchanged(&sums, &sums);
     let request = PeerMessage::Request {
         rpc_id: 1,
         topology: 2,

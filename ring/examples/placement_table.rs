@@ -1,17 +1,24 @@
-//! Prints the table of docs/PLACEMENT.md: balance and movement for 3 to 300 nodes.
+//! Prints the figures of docs/PLACEMENT.md: balance and movement for 3 to 300 nodes.
 
+use coronet_ring::placement::report::{Balance, NodeShare};
 use coronet_ring::placement::table::{PlacedNode, PlacementTable};
 use coronet_ring::{Epoch, NodeId, PartitionMap, key_hash};
 
 const PARTITIONS: u32 = 4096;
 /// Sample size for the share of moved keys.
-const KEYS: u64 = 100_000;
+const SAMPLED_KEYS: u64 = 100_000;
 
 fn build_nodes(count: usize) -> Vec<PlacedNode> {
     let id = |n: usize| NodeId(u128::from(key_hash(&n.to_le_bytes())));
     (0..count)
         .map(|n| PlacedNode { id: id(n), rack: format!("rack {}", n % 3), weight: 1 })
         .collect()
+}
+
+fn format_range(balance: &Balance, count: fn(&NodeShare) -> usize) -> String {
+    let min = balance.nodes.iter().map(count).min().unwrap_or(0);
+    let max = balance.nodes.iter().map(count).max().unwrap_or(0);
+    format!("{min} to {max}")
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -25,7 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let after = before.rebalance(Epoch(2), build_nodes(count + 1))?;
         let mut moved = 0;
         let mut modulo = 0;
-        for key in 0..KEYS {
+        for key in 0..SAMPLED_KEYS {
             let key = key.to_le_bytes();
             let hash = key_hash(&key);
             let partition = map.partition_of(&key);
@@ -35,19 +42,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             modulo += u64::from(hash % count as u64 != hash % (count as u64 + 1));
         }
         let balance = before.measure_balance();
-        let range = |count: &dyn Fn(usize) -> usize| {
-            let all: Vec<usize> = (0..balance.nodes.len()).map(count).collect();
-            let min = all.iter().min().copied();
-            let max = all.iter().max().copied();
-            format!("{} to {}", min.unwrap_or(0), max.unwrap_or(0))
-        };
         println!(
             "| {count} | {} | {} | {:.2} % | {:.2} % | {:.1} % |",
-            range(&|n| balance.nodes[n].partitions),
-            range(&|n| balance.nodes[n].first),
-            moved as f64 * 100.0 / (3 * KEYS) as f64,
+            format_range(&balance, |node| node.partitions),
+            format_range(&balance, |node| node.first),
+            moved as f64 * 100.0 / (3 * SAMPLED_KEYS) as f64,
             100.0 / (count + 1) as f64,
-            modulo as f64 * 100.0 / KEYS as f64,
+            modulo as f64 * 100.0 / SAMPLED_KEYS as f64,
         );
     }
     Ok(())

@@ -2,16 +2,16 @@
 //! adds a field without a new version of the format.
 //!
 //! The format has a count u8. Each extension is a type u8, a length u32 and that many bytes; types
-//! ascend, so that equal content has equal bytes. Readers skip unknown types below [`REQUIRED`] and
-//! refuse the others. An object that an older node changes loses the extensions that this node does
-//! not know, so write new ones only after all nodes are upgraded.
+//! ascend, so that equal content has equal bytes. Readers skip unknown types below
+//! [`MIN_REQUIRED_TYPE`] and refuse the others. An object that an older node changes loses the
+//! extensions that this node does not know, so write new ones only after all nodes are upgraded.
 
 use thiserror::Error;
 
 use crate::bytes::Reader;
 
 /// The lowest type that a reader must know.
-pub const REQUIRED: u8 = 128;
+pub const MIN_REQUIRED_TYPE: u8 = 128;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ExtensionError {
@@ -32,15 +32,14 @@ pub fn read<'a>(
 ) -> Result<(), ExtensionError> {
     let mut last = None;
     for _ in 0..count {
-        let (Some(kind), Some(len)) = (reader.u8(), reader.u32()) else {
-            return Err(ExtensionError::Truncated);
-        };
+        let kind = reader.u8().ok_or(ExtensionError::Truncated)?;
+        let len = reader.u32().ok_or(ExtensionError::Truncated)?;
         let body = reader.take(len as usize).ok_or(ExtensionError::Truncated)?;
         if last >= Some(kind) {
             return Err(ExtensionError::Malformed(kind));
         }
         last = Some(kind);
-        if !read(kind, body)? && kind >= REQUIRED {
+        if !read(kind, body)? && kind >= MIN_REQUIRED_TYPE {
             return Err(ExtensionError::Unknown(kind));
         }
     }

@@ -18,7 +18,7 @@ mod tests {
 
     /// Stored data is found only through these exact values.
     #[test]
-    fn key_hash_is_stable() {
+    fn known_keys_hash_to_fixed_values() {
         assert_eq!(key_hash(b""), 0x2d06_8005_38d3_94c2);
         assert_eq!(key_hash(b"a"), 0xe6c6_32b6_1e96_4e1f);
         assert_eq!(key_hash(b"abc"), 0x78af_5f94_892f_3950);

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use coronet_ring::anti_entropy::leaves::{
     LEAVES, LeafSums, compute_contribution, compute_digest, leaf_of, sum_leaves,
 };
-use coronet_ring::anti_entropy::session::{Pull, Session, SessionEffect, SessionReport};
+use coronet_ring::anti_entropy::session::{
+    Pull, Session, SessionEffect, SessionReport, SessionResponse,
+};
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::coordinate::message::{
@@ -150,8 +152,9 @@ fn run_session(
         match queue.pop_front() {
             Some(SessionEffect::Done(report)) => return report,
             Some(SessionEffect::Send { to, key, request }) => {
-                let response = replicas[usize::from(to == PEER)].handle_request(&key, request);
-                session.on_response(to, &key, response, now, &mut throttle, &mut effects);
+                let body = replicas[usize::from(to == PEER)].handle_request(&key, request);
+                let response = SessionResponse { from: to, key: &key, body };
+                session.on_response(response, now, &mut throttle, &mut effects);
             }
             None => {
                 if let Some(act) = pause.take() {
@@ -166,7 +169,7 @@ fn run_session(
 }
 
 proptest! {
-    /// A write reaches one replica or both.
+    /// Each generated write reaches one replica or both.
     #[test]
     fn session_makes_replicas_equal(
         writes in vec((0..30_u8, any::<bool>(), proptest::option::of(any::<bool>())), 0..60),

@@ -30,7 +30,7 @@ fn check_preference_lists(table: &PlacementTable) {
         for n in 1..=table.max_replicas() {
             let shorter = table.preference_list(partition, n);
             assert_eq!(shorter, list[..list.len().min(usize::from(n))]);
-            let fallbacks = table.fallbacks(partition, n);
+            let fallbacks = table.rank_fallbacks(partition, n);
             let all: BTreeSet<_> = shorter.iter().chain(&fallbacks).collect();
             let usable = table.nodes().iter().filter(|node| node.weight > 0).count();
             assert_eq!(all.len(), usable);
@@ -97,15 +97,15 @@ fn join_moves_only_the_new_nodes_share() {
 /// The comparison in docs/PLACEMENT.md: a join moves at most the new node's share of the copies,
 /// while `hash % nodes` would move nearly every key.
 #[test]
-fn join_moves_few_keys_compared_to_hash_modulo_nodes() {
-    const KEYS: usize = 20_000;
+fn join_moves_fewer_keys_than_hash_modulo_nodes() {
+    const SAMPLED_KEYS: usize = 20_000;
     let map = PartitionMap::new(4096, 1).unwrap();
     for count in [3, 6, 12, 30, 99, 300] {
         let before = build_placement(4096, 3, build_nodes(count, 3));
         let after = before.rebalance(Epoch(2), build_nodes(count + 1, 3)).unwrap();
         let mut moved = 0;
         let mut modulo = 0;
-        for key in 0..KEYS {
+        for key in 0..SAMPLED_KEYS {
             let key = key.to_le_bytes();
             let hash = key_hash(&key);
             let partition = map.partition_of(&key);
@@ -115,12 +115,15 @@ fn join_moves_few_keys_compared_to_hash_modulo_nodes() {
             modulo += usize::from(hash % count as u64 != hash % (count as u64 + 1));
         }
         // Whole partitions move and the keys are a sample: allow a tenth and one partition more.
-        let share = 3 * KEYS / (count + 1);
-        let partition = 3 * KEYS / 4096;
+        let share = 3 * SAMPLED_KEYS / (count + 1);
+        let partition = 3 * SAMPLED_KEYS / 4096;
         assert!(moved > 0, "{count}: {moved} of {share}");
         assert!(moved <= share + share / 10 + partition, "{count}: {moved} of {share}");
-        let expected = KEYS * count / (count + 1);
-        assert!(modulo.abs_diff(expected) < KEYS / 50, "{count}: {modulo}, expected {expected}");
+        let expected = SAMPLED_KEYS * count / (count + 1);
+        assert!(
+            modulo.abs_diff(expected) < SAMPLED_KEYS / 50,
+            "{count}: {modulo}, expected {expected}"
+        );
         assert!(before.measure_balance().max_quota_gap <= 1, "{count}");
     }
 }
@@ -242,7 +245,7 @@ proptest! {
 }
 
 #[test]
-fn format_1_is_stable() {
+fn placement_table_encodes_to_the_bytes_of_format_1() {
     let node = PlacedNode { id: NodeId(7), rack: "a".to_owned(), weight: 2 };
     let table = PlacementTable::create(Epoch(9), 2, 2, vec![node]).unwrap();
     let mut bytes = Vec::new();

@@ -227,7 +227,8 @@ impl World {
             (None, _) => self.plan_change(&known),
             (_, Some(target)) if self.rng.is_hit(10) => Command::Cancel { epoch: target.epoch() },
             (_, Some(target)) => {
-                let unfilled = target.nodes().iter().map(|node| (node.id, known.unfilled(node.id)));
+                let unfilled =
+                    target.nodes().iter().map(|node| (node.id, known.list_unfilled(node.id)));
                 let (node, partitions) =
                     unfilled.into_iter().find(|(_, unfilled)| !unfilled.is_empty()).unwrap();
                 Command::Filled { epoch: target.epoch(), node, partitions }

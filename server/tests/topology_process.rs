@@ -31,18 +31,18 @@ impl Nodes {
     fn bootstrap() -> Nodes {
         let mut nodes = Nodes { dir: create_dir(), running: Vec::new() };
         let peer = format!("127.0.0.1:{}", reserve_port());
-        nodes.start(&[("LISTEN_PEERS", &peer), ("CLUSTER_INITIAL_NODES", &peer)]);
+        nodes.start_node(&[("LISTEN_PEERS", &peer), ("CLUSTER_INITIAL_NODES", &peer)]);
         nodes
     }
 
     /// Starts a node that knows one address of the cluster.
-    fn join(&mut self) {
+    fn add_node(&mut self) {
         let address = self.running[0].addr.to_string();
         let peer = format!("127.0.0.1:{}", reserve_port());
-        self.start(&[("LISTEN_PEERS", &peer), ("CLUSTER_JOIN", &address)]);
+        self.start_node(&[("LISTEN_PEERS", &peer), ("CLUSTER_JOIN", &address)]);
     }
 
-    fn start(&mut self, settings: &[(&str, &str)]) {
+    fn start_node(&mut self, settings: &[(&str, &str)]) {
         let index = self.running.len();
         let mut command = build_command();
         settings.iter().for_each(|(name, value)| {
@@ -76,7 +76,7 @@ impl Nodes {
     }
 
     /// Moves the data to `count` nodes, without `leaving`, and waits until it has moved.
-    fn rebalance(&self, count: usize, leaving: Option<NodeId>) {
+    fn rebalance_partitions(&self, count: usize, leaving: Option<NodeId>) {
         wait_until("the members know each other", || {
             let others = self.fetch_view().1.into_iter().filter(|node| Some(node.id) != leaving);
             others.count() == count
@@ -169,9 +169,9 @@ fn one_node_grows_to_three_under_load() {
     let mut nodes = Nodes::bootstrap();
     let addresses = nodes.addresses();
     let written = run_under_load(&addresses, || {
-        nodes.join();
-        nodes.join();
-        nodes.rebalance(3, None);
+        nodes.add_node();
+        nodes.add_node();
+        nodes.rebalance_partitions(3, None);
     });
     assert!(written.iter().all(|count| *count > 0), "{written:?}");
     nodes.check_keys(&written);
@@ -192,10 +192,11 @@ fn one_node_grows_to_three_under_load() {
 #[test]
 fn node_leaves_a_cluster_of_four_under_load() {
     let mut nodes = Nodes::bootstrap();
-    (0..3).for_each(|_| nodes.join());
-    nodes.rebalance(4, None);
+    (0..3).for_each(|_| nodes.add_node());
+    nodes.rebalance_partitions(4, None);
     let leaving = nodes.running[0].connect_client().layout().node_id();
-    let written = run_under_load(&nodes.addresses(), || nodes.rebalance(3, Some(leaving)));
+    let written =
+        run_under_load(&nodes.addresses(), || nodes.rebalance_partitions(3, Some(leaving)));
     assert!(written.iter().all(|count| *count > 0), "{written:?}");
     let left = nodes.running.remove(0);
     left.send_signal("-TERM");
@@ -206,8 +207,8 @@ fn node_leaves_a_cluster_of_four_under_load() {
 #[test]
 fn old_replicas_delete_exactly_the_copies_that_a_fourth_node_takes() {
     let mut nodes = Nodes::bootstrap();
-    (0..2).for_each(|_| nodes.join());
-    nodes.rebalance(3, None);
+    (0..2).for_each(|_| nodes.add_node());
+    nodes.rebalance_partitions(3, None);
     let client = connect_pinned(&nodes.running[0]);
     let all = RequestOptions::new().quorum_mode(QuorumMode::Strict).w(Quorum::ALL);
     for n in 0..40_u32 {
@@ -215,8 +216,8 @@ fn old_replicas_delete_exactly_the_copies_that_a_fourth_node_takes() {
             client.put_with(&make_key(0, n), &n.to_le_bytes(), &all).is_ok()
         });
     }
-    nodes.join();
-    nodes.rebalance(4, None);
+    nodes.add_node();
+    nodes.rebalance_partitions(4, None);
     let fourth = connect_pinned(&nodes.running[3]).layout().node_id();
     let topology = nodes.fetch_view().0;
     let map = PartitionMap::new(64, 1).unwrap();

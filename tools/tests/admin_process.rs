@@ -86,7 +86,7 @@ fn checkpoint_is_consistent_and_can_be_restored() {
 
     let copy = dir.join("checkpoints/before");
     let tables = find_files(&copy, ".sst");
-    assert!(!tables.is_empty(), "no tables in the checkpoint");
+    assert!(!tables.is_empty(), "no SSTables in the checkpoint");
     for table in &tables {
         let verified =
             build_command(addr, &["sst", "verify", table.to_str().unwrap()]).output().unwrap();

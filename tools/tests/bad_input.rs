@@ -13,7 +13,9 @@ use std::time::Duration;
 use coronet_net::client::blocking::Client;
 use coronet_net::codec::{ErrorReply, Hello, HelloReply, PutBody, Request};
 use coronet_net::frame::HEADER_BYTES;
-use coronet_net::{ErrorCode, FrameWriter, Limits, Op, Parsed, ReplyFrame, RequestHeader, Status};
+use coronet_net::{
+    ErrorCode, FrameWriter, Limits, Op, ParseOutcome, ReplyFrame, RequestHeader, Status,
+};
 use coronet_ring::CoreId;
 use support::{Random, Server, expect_success};
 
@@ -60,7 +62,7 @@ impl RawClient {
 
     fn read_reply<R>(&mut self, read: impl FnOnce(&ReplyFrame<'_>) -> R) -> Option<R> {
         loop {
-            if let Parsed::Frame { frame, consumed } =
+            if let ParseOutcome::Frame { frame, consumed } =
                 ReplyFrame::parse(&self.input, MAX_REPLY_BYTES).expect("a valid reply")
             {
                 let result = read(&frame);
@@ -202,24 +204,25 @@ fn largest_key_and_value_are_stored() {
     assert_eq!(client.read_outcome(), Outcome::Reply(9, Status::Ok));
     client.send_bytes(&encode_get(&key));
     let equal = client.read_reply(|reply| {
-        let versions = coronet_net::codec::GetReply::decode(reply.body).unwrap();
-        versions.iter().next().is_some_and(|version| version.value == value)
+        let siblings = coronet_net::codec::GetReply::decode(reply.body).unwrap();
+        siblings.iter().next().is_some_and(|sibling| sibling.value == value)
     });
     assert_eq!(equal, Some(true));
     assert_server_works(&mut server);
     assert!(server.stop().success());
 }
 
+fn expect_close(mut client: RawClient, bytes: &[u8], code: ErrorCode) {
+    client.send_bytes(bytes);
+    // Neither the request id nor the position of the next frame is known.
+    assert_eq!(client.read_outcome(), Outcome::Reply(0, Status::Error(code)));
+    assert_eq!(client.read_outcome(), Outcome::Closed);
+}
+
 #[test]
 fn connection_is_closed_after_invalid_frame() {
     let scratch = tempfile::tempdir().unwrap();
     let mut server = start_server(&scratch);
-    let expect_close = |mut client: RawClient, bytes: &[u8], code| {
-        client.send_bytes(bytes);
-        // Neither the request id nor the position of the next frame is known.
-        assert_eq!(client.read_outcome(), Outcome::Reply(0, Status::Error(code)));
-        assert_eq!(client.read_outcome(), Outcome::Closed);
-    };
     // Two lengths are shorter than a header, two exceed the frame limit.
     let lengths = [
         (0, ErrorCode::BadFrame),

@@ -217,10 +217,10 @@ fn doctor_checks_the_resources_of_the_settings() {
     let found = run_doctor(&file);
     let stdout = String::from_utf8(found.stdout).unwrap();
     assert_eq!(found.status.code(), Some(78), "{stdout}{:?}", String::from_utf8(found.stderr));
-    let line = |of: &str| stdout.lines().find(|line| line.contains(of)).expect(of).to_owned();
-    assert!(line("peer port").contains("fix:"), "{stdout}");
-    assert!(line(&clients).contains("is free"), "{stdout}");
-    assert!(line(data.to_str().unwrap()).contains("is not in use"), "{stdout}");
+    let find_line = |of: &str| stdout.lines().find(|line| line.contains(of)).expect(of).to_owned();
+    assert!(find_line("peer port").contains("fix:"), "{stdout}");
+    assert!(find_line(&clients).contains("is free"), "{stdout}");
+    assert!(find_line(data.to_str().unwrap()).contains("is not in use"), "{stdout}");
     assert!(!data.exists(), "{stdout}");
     drop(listener);
     let freed = run_doctor(&file);

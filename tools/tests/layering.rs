@@ -44,30 +44,31 @@ fn assert_code_lacks(file: &Path, words: &[&str], reason: &str) {
     }
 }
 
+fn parse_package(text: &str) -> Option<String> {
+    let rest = text.trim_matches('"').strip_prefix("coronet-")?;
+    let end = rest.find(|c: char| !c.is_alphanumeric() && c != '-').unwrap_or(rest.len());
+    Some(rest[..end].to_owned())
+}
+
 /// Returns the `coronet-*` packages that a manifest depends on, including platform-specific and
 /// build dependencies, but not those of tests.
 fn parse_dependencies(manifest: &str) -> Vec<String> {
     let mut in_table = false;
     let mut found = Vec::new();
-    let package = |text: &str| {
-        let rest = text.trim_matches('"').strip_prefix("coronet-")?;
-        let end = rest.find(|c: char| !c.is_alphanumeric() && c != '-').unwrap_or(rest.len());
-        Some(rest[..end].to_owned())
-    };
     for line in manifest.lines().map(str::trim) {
         if let Some(table) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             // An entry can also be a table of its own: `[dependencies.coronet-x]`.
             let entry = table.rsplit_once("dependencies.");
-            let name = entry.and_then(|(_, name)| package(name));
+            let name = entry.and_then(|(_, name)| parse_package(name));
             in_table = table.ends_with("dependencies") && !table.ends_with("dev-dependencies");
             if !table.contains("dev-dependencies") {
                 found.extend(name);
             }
         } else if in_table {
-            found.extend(package(line));
+            found.extend(parse_package(line));
             // A renamed dependency has `package = "coronet-x"` in its entry.
             let renamed = line.split_once("package").and_then(|(_, value)| value.split_once('"'));
-            found.extend(renamed.and_then(|(_, name)| package(name)));
+            found.extend(renamed.and_then(|(_, name)| parse_package(name)));
         }
     }
     found

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use coronet_sim::Rng;
-use coronet_tools::sim::checkers::linear::{Verdict, check};
+use coronet_tools::sim::checkers::linear::{Verdict, check_register};
 use coronet_tools::sim::checkers::{Kind, Op};
 use stateright::semantics::register::{Register, RegisterOp, RegisterRet};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
@@ -92,7 +92,7 @@ fn verdicts_on_random_histories_match_stateright() {
     let mut incomplete = 0;
     for number in 0..HISTORIES {
         let history = draw_history(&mut rng);
-        let ours = check(&history.ops, MAX_STATES);
+        let ours = check_register(&history.ops, MAX_STATES);
         assert_ne!(ours, Verdict::Undecided, "history {number}: {:?}", history.ops);
         let ours = ours == Verdict::Linearizable;
         assert_eq!(ours, history.peer.is_consistent(), "history {number}: {:?}", history.ops);

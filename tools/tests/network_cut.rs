@@ -36,7 +36,7 @@ type Values = BTreeSet<Vec<u8>>;
 fn read_values(client: &Client, key: &[u8], options: &RequestOptions) -> Option<Values> {
     let found = client.get_with(key, options).ok()?;
     let count = found.siblings.len();
-    let values: Values = found.siblings.into_iter().map(|version| version.value).collect();
+    let values: Values = found.siblings.into_iter().map(|sibling| sibling.value).collect();
     assert_eq!(values.len(), count, "one write is shown twice");
     Some(values)
 }

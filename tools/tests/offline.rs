@@ -77,7 +77,7 @@ fn damage_is_reported_with_file_and_offset() {
     let path = write_modified_copy(dir.path(), "000001.sst", |bytes| bytes[40] ^= 1);
     let found = parse_lines(&run_coronet(&["sst", "verify", "--json"], &path));
     assert_eq!(found[0]["offset"], 0);
-    assert_eq!(found[0]["damage"], "block checksum mismatch");
+    assert_eq!(found[0]["damage"], "block checksum mismatch (see docs/DAMAGE.md)");
 }
 
 /// Encodes a manifest record; the format is described under "Manifest" in `docs/FORMATS.md`.

@@ -145,7 +145,7 @@ fn damaged_block_heals_without_an_operator() {
 }
 
 #[test]
-fn deleted_table_heals_without_an_operator() {
+fn deleted_sstable_heals_without_an_operator() {
     let mut cluster = start_filled_cluster(LONG_VALUE);
     cluster::wait_until("a flush ends", || read_counter(&cluster, 0, "engine.flushes") > 0);
     cluster.stop_node(0);

@@ -25,7 +25,7 @@ fn concurrent_writes_are_siblings_until_merged() {
     let addresses = cluster.addresses().join(",");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let (siblings, merged) = example::shop(&addresses).await.unwrap();
+        let (siblings, merged) = example::fill_cart(&addresses).await.unwrap();
         assert_eq!(collect_cart_values(&siblings), ["eggs", "bread"].into());
         assert_eq!(collect_cart_values(&merged), ["bread\nbutter\neggs"].into());
         check_concurrent_creation(&addresses).await;

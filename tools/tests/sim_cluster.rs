@@ -209,7 +209,7 @@ fn node_known_through_others_is_not_suspected() {
 fn restarted_node_is_used_within_one_second() {
     for_each_seed(0..40, |seed| {
         let downtime = Duration::from_millis(500 + seed % 8 * 1_500);
-        let found = recovery_time::measure(seed, downtime);
+        let found = recovery_time::measure_restart(seed, downtime);
         // A start waits up to 500 ms for its links.
         assert!(found.refusals == 0 || found.restarted.as_millis() > 450, "seed {seed}: {found:?}");
         let slowest = found.restarted.max(found.other);

@@ -141,6 +141,34 @@ fn acknowledged_writes_survive_crashes() {
     );
 }
 
+/// Returns the causal context of the write.
+async fn put_value(
+    world: &World,
+    node: &SimNode,
+    value: &[u8],
+    context: &[u8],
+    durable: bool,
+) -> Vec<u8> {
+    let client = Client::connect(node.network());
+    client.send_hello(CoreId::ANY).await.unwrap();
+    let durability = if durable { Durability::Durable } else { Durability::Buffered };
+    let consistency = Consistency { durability: Some(durability), ..Consistency::default() };
+    let header = RequestHeader { consistency, ..RequestHeader::new(Op::Put, 0) };
+    let request = Request::Put(PutBody { key: b"k", context, value });
+    let reply = client.call(&request, &header, None).await.unwrap();
+    assert_eq!(reply.header.status, Status::Ok, "at {:?}", world.env.now());
+    PutReply::decode(&reply.body).unwrap().context.to_vec()
+}
+
+async fn read_values(node: &SimNode) -> Vec<Vec<u8>> {
+    let client = Client::connect(node.network());
+    client.send_hello(CoreId::ANY).await.unwrap();
+    let get = Request::Get { key: b"k" };
+    let reply = client.call(&get, &RequestHeader::new(Op::Get, 0), None).await.unwrap();
+    let siblings = GetReply::decode(&reply.body).unwrap();
+    siblings.iter().map(|sibling| sibling.value.to_vec()).collect::<Vec<_>>()
+}
+
 /// A power failure loses a buffered write that was acknowledged. A client that still holds its
 /// context has not seen later writes and must not replace them.
 #[test]
@@ -148,28 +176,8 @@ fn context_of_lost_write_does_not_cover_later_writes() {
     let lost = std::cell::Cell::new(0);
     for_each_seed(0..60, |seed| {
         let mut world = World::new(seed);
-        let put = async |world: &World, node: &SimNode, value: &[u8], context: &[u8], durable| {
-            let client = Client::connect(node.network());
-            client.send_hello(CoreId::ANY).await.unwrap();
-            let durability = if durable { Durability::Durable } else { Durability::Buffered };
-            let consistency =
-                Consistency { durability: Some(durability), ..Consistency::default() };
-            let header = RequestHeader { consistency, ..RequestHeader::new(Op::Put, 0) };
-            let request = Request::Put(PutBody { key: b"k", context, value });
-            let reply = client.call(&request, &header, None).await.unwrap();
-            assert_eq!(reply.header.status, Status::Ok, "at {:?}", world.env.now());
-            PutReply::decode(&reply.body).unwrap().context.to_vec()
-        };
-        let read_values = async |node: &SimNode| {
-            let client = Client::connect(node.network());
-            client.send_hello(CoreId::ANY).await.unwrap();
-            let get = Request::Get { key: b"k" };
-            let reply = client.call(&get, &RequestHeader::new(Op::Get, 0), None).await.unwrap();
-            let siblings = GetReply::decode(&reply.body).unwrap();
-            siblings.iter().map(|sibling| sibling.value.to_vec()).collect::<Vec<_>>()
-        };
         let node = world.start_node();
-        let old = world.sim.block_on(put(&world, &node, b"lost", b"", false));
+        let old = world.sim.block_on(put_value(&world, &node, b"lost", b"", false));
         drop(node);
         world.stop_process(StopKind::PowerFailure);
         let node = world.start_node();
@@ -177,8 +185,8 @@ fn context_of_lost_write_does_not_cover_later_writes() {
             return; // the write survived this power failure
         }
         lost.set(lost.get() + 1);
-        world.sim.block_on(put(&world, &node, b"new", b"", true));
-        world.sim.block_on(put(&world, &node, b"old", &old, true));
+        world.sim.block_on(put_value(&world, &node, b"new", b"", true));
+        world.sim.block_on(put_value(&world, &node, b"old", &old, true));
         let found = world.sim.block_on(read_values(&node));
         assert!(
             found.contains(&b"new".to_vec()),

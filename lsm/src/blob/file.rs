@@ -181,18 +181,21 @@ impl<E: Env> Blob<'_, E> {
         self.handle.frames.len() > MAX_PIECES_PER_STEP
     }
 
+    fn piece_keys(&self) -> impl Iterator<Item = BlockKey> {
+        let uid = self.handle.uid;
+        self.handle.pieces().map(move |at| BlockKey { uid, offset: at.start })
+    }
+
     /// All pieces, if the cache holds them and the value is not huge.
     pub fn get_cached_pieces(&self, cache: &BlockCache) -> Option<Vec<Block>> {
-        let keys =
-            || self.handle.pieces().map(|at| BlockKey { uid: self.handle.uid, offset: at.start });
         let hint = Cell::new(u32::MAX);
         // Peeks first, so that a partly cached blob is counted only by the read that follows.
-        let is_cached = !self.is_huge() && keys().all(|key| cache.contains(key, &hint));
-        is_cached.then(|| keys().map(|key| cache.get(key, &hint)).collect())?
+        let is_cached = !self.is_huge() && self.piece_keys().all(|key| cache.contains(key, &hint));
+        is_cached.then(|| self.piece_keys().map(|key| cache.get(key, &hint)).collect())?
     }
 
     /// Concatenates the pieces to the value; a single piece is not copied.
-    pub fn join<'b>(&self, pieces: &'b [Block]) -> Result<Cow<'b, [u8]>> {
+    pub fn join_pieces<'b>(&self, pieces: &'b [Block]) -> Result<Cow<'b, [u8]>> {
         if let [piece] = pieces {
             return self.extract_value(piece).map(Cow::Borrowed);
         }
@@ -204,8 +207,11 @@ impl<E: Env> Blob<'_, E> {
     fn extract_value<'b>(&self, piece: &'b Block) -> Result<&'b [u8]> {
         match piece.decode_first_value() {
             Ok((seq, value)) if seq == self.seq => Ok(value),
-            Ok(_) => Err(self.corruption("the blob belongs to another entry")),
-            Err(what) => Err(self.corruption(what)),
+            Ok((seq, _)) => {
+                let what = format!("the blob belongs to entry {}, not {}", seq.0, self.seq.0);
+                Err(self.describe_damage(&what))
+            }
+            Err(what) => Err(self.describe_damage(what)),
         }
     }
 
@@ -219,12 +225,14 @@ impl<E: Env> Blob<'_, E> {
             self.file.env.coop().await;
         }
         if value.len() != self.handle.value_bytes {
-            return Err(self.corruption("blob length differs from its handle"));
+            let expected = self.handle.value_bytes;
+            let what = format!("the blob has {} bytes, its handle says {expected}", value.len());
+            return Err(self.describe_damage(&what));
         }
         Ok(value)
     }
 
-    fn corruption(&self, what: &str) -> Error {
+    fn describe_damage(&self, what: &str) -> Error {
         Error::corruption(&self.file.path, self.handle.offset, what)
     }
 }

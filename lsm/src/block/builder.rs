@@ -1,7 +1,7 @@
 //! Encodes data blocks.
 
-use super::entry::{MAX_OVERHEAD_BYTES, encode};
-use super::{BlockKey, Codec, Compressor, FRAME_HEADER_BYTES, FrameKind, seal};
+use super::entry::{MAX_OVERHEAD_BYTES, encode_entry};
+use super::{BlockKey, Codec, Compressor, FRAME_HEADER_BYTES, FrameCounts, FrameKind, seal_frame};
 use crate::EntryRef;
 use crate::prefix::measure_common_prefix;
 
@@ -62,7 +62,7 @@ impl BlockBuilder {
         } else {
             measure_common_prefix(&self.last_key, entry.key)
         };
-        encode(&mut self.frame, shared, entry);
+        encode_entry(&mut self.frame, shared, entry);
         self.last_key.truncate(shared);
         self.last_key.extend_from_slice(&entry.key[shared..]);
         self.entry_count += 1;
@@ -75,15 +75,15 @@ impl BlockBuilder {
         for restart in &self.restarts {
             self.frame.extend_from_slice(&restart.to_le_bytes());
         }
-        let counts = (self.entry_count, self.restarts.len() as u32);
+        let counts = FrameCounts { items: self.entry_count, restarts: self.restarts.len() as u32 };
         let codec = compressor.codec();
         if let Some(frame) =
-            compressor.compress(FRAME_HEADER_BYTES, &self.frame[FRAME_HEADER_BYTES..])
+            compressor.compress_payload(FRAME_HEADER_BYTES, &self.frame[FRAME_HEADER_BYTES..])
         {
-            seal(frame, FrameKind::Data, codec, counts, key);
+            seal_frame(frame, FrameKind::Data, codec, counts, key);
             return frame;
         }
-        seal(&mut self.frame, FrameKind::Data, Codec::None, counts, key);
+        seal_frame(&mut self.frame, FrameKind::Data, Codec::None, counts, key);
         &self.frame
     }
 

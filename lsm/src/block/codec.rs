@@ -85,7 +85,7 @@ impl Compressor {
 
     /// Returns `header_len` zero bytes followed by the compressed payload, or `None` if that saves
     /// less than 1/8.
-    pub fn compress(&mut self, header_len: usize, payload: &[u8]) -> Option<&mut Vec<u8>> {
+    pub fn compress_payload(&mut self, header_len: usize, payload: &[u8]) -> Option<&mut Vec<u8>> {
         if self.codec == Codec::None || payload.len() > MAX_UNCOMPRESSED_BYTES {
             return None;
         }
@@ -116,10 +116,10 @@ thread_local! {
     static ZSTD: RefCell<Option<zstd::bulk::Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-pub(super) fn decompress(codec: Codec, payload: &[u8]) -> Result<AlignedBuf, Damage> {
+pub(super) fn decompress_payload(codec: Codec, payload: &[u8]) -> Result<AlignedBuf, Damage> {
     let len = read_u32(payload, 0).ok_or("compressed block is shorter than its header")? as usize;
     if len > MAX_UNCOMPRESSED_BYTES {
-        return Err("compressed block has an invalid length");
+        return Err("compressed block claims more than 32 MiB");
     }
     let mut output = AlignedBuf::zeroed(len);
     let compressed = &payload[LENGTH_BYTES..];
@@ -148,8 +148,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn compress(codec: Codec, payload: &[u8]) -> Option<Vec<u8>> {
-        Compressor::new(codec).compress(20, payload).map(|bytes| bytes[20..].to_vec())
+    fn compress_payload(codec: Codec, payload: &[u8]) -> Option<Vec<u8>> {
+        Compressor::new(codec).compress_payload(20, payload).map(|bytes| bytes[20..].to_vec())
     }
 
     proptest! {
@@ -160,11 +160,11 @@ mod tests {
         ) {
             let codec = if is_zstd { Codec::Zstd } else { Codec::Lz4 };
             let payload = seed.repeat(times);
-            if let Some(bytes) = compress(codec, &payload) {
+            if let Some(bytes) = compress_payload(codec, &payload) {
                 prop_assert!(bytes.len() * 8 <= payload.len() * 7);
-                let decompressed = decompress(codec, &bytes).unwrap();
+                let decompressed = decompress_payload(codec, &bytes).unwrap();
                 prop_assert_eq!(&*decompressed, payload.as_slice());
-                prop_assert!(decompress(codec, &bytes[..bytes.len() - 1]).is_err());
+                prop_assert!(decompress_payload(codec, &bytes[..bytes.len() - 1]).is_err());
             }
         }
 
@@ -174,17 +174,17 @@ mod tests {
             raw in 0u32..5000,
         ) {
             let codec = if is_zstd { Codec::Zstd } else { Codec::Lz4 };
-            let _ = decompress(codec, &bytes);
-            let _ = decompress(codec, &[&raw.to_le_bytes()[..], &bytes].concat());
+            let _ = decompress_payload(codec, &bytes);
+            let _ = decompress_payload(codec, &[&raw.to_le_bytes()[..], &bytes].concat());
         }
     }
 
     #[test]
     fn payload_stays_uncompressed_unless_it_saves_an_eighth() {
         for codec in [Codec::Lz4, Codec::Zstd] {
-            assert!(compress(codec, &[7; 10_000]).is_some());
-            assert!(compress(codec, &[7; 8]).is_none(), "too short to shrink");
-            assert!(compress(codec, &[]).is_none());
+            assert!(compress_payload(codec, &[7; 10_000]).is_some());
+            assert!(compress_payload(codec, &[7; 8]).is_none(), "too short to shrink");
+            assert!(compress_payload(codec, &[]).is_none());
             let mut state = 1u64;
             let mut noise: Vec<u8> = std::iter::repeat_with(|| {
                 state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -192,20 +192,20 @@ mod tests {
             })
             .take(16_000)
             .collect();
-            assert!(compress(codec, &noise).is_none());
+            assert!(compress_payload(codec, &noise).is_none());
             noise[..1500].fill(7);
-            assert!(compress(codec, &noise).is_none(), "saves less than an eighth");
+            assert!(compress_payload(codec, &noise).is_none(), "saves less than an eighth");
             noise[..2500].fill(7);
-            assert!(compress(codec, &noise).is_some());
+            assert!(compress_payload(codec, &noise).is_some());
         }
-        assert!(compress(Codec::None, &[7; 10_000]).is_none());
+        assert!(compress_payload(Codec::None, &[7; 10_000]).is_none());
     }
 
     #[test]
     fn oversized_length_is_rejected_before_allocation() {
         let bytes = [&u32::MAX.to_le_bytes()[..], b"xxxx"].concat();
-        let error = |codec, bytes: &[u8]| decompress(codec, bytes).map(drop);
-        assert_eq!(error(Codec::Zstd, &bytes), Err("compressed block has an invalid length"));
+        let error = |codec, bytes: &[u8]| decompress_payload(codec, bytes).map(drop);
+        assert_eq!(error(Codec::Zstd, &bytes), Err("compressed block claims more than 32 MiB"));
         assert_eq!(
             error(Codec::Lz4, &bytes[..3]),
             Err("compressed block is shorter than its header")

@@ -1,6 +1,6 @@
 //! Reads a data block in ascending order.
 
-use super::entry::decode;
+use super::entry::decode_entry;
 use super::{Block, Damage, ValueRange};
 use crate::{EntryKind, EntryRef, Seq};
 
@@ -44,7 +44,7 @@ impl BlockCursor {
             self.block = None;
             return Ok(false);
         }
-        let entry = decode(block.entries(), self.next)?;
+        let entry = decode_entry(block.entries(), self.next)?;
         if entry.shared > self.key.len() {
             return Err("block has a malformed entry");
         }

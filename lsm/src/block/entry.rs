@@ -55,7 +55,7 @@ fn read_varint(bytes: &[u8], at: &mut usize) -> Option<u32> {
 }
 
 /// Appends an entry whose key has its first `shared` bytes in common with the key before it.
-pub(super) fn encode(out: &mut Vec<u8>, shared: usize, entry: EntryRef<'_>) {
+pub(super) fn encode_entry(out: &mut Vec<u8>, shared: usize, entry: EntryRef<'_>) {
     put_varint(out, shared as u32);
     put_varint(out, (entry.key.len() - shared) as u32);
     put_varint(out, entry.value.len() as u32);
@@ -65,11 +65,11 @@ pub(super) fn encode(out: &mut Vec<u8>, shared: usize, entry: EntryRef<'_>) {
     out.extend_from_slice(entry.value);
 }
 
-pub(super) fn decode(entries: &[u8], at: usize) -> Result<RawEntry<'_>, Damage> {
-    try_decode(entries, at).ok_or("block has a malformed entry")
+pub(super) fn decode_entry(entries: &[u8], at: usize) -> Result<RawEntry<'_>, Damage> {
+    try_decode_entry(entries, at).ok_or("block has a malformed entry")
 }
 
-fn try_decode(entries: &[u8], mut at: usize) -> Option<RawEntry<'_>> {
+fn try_decode_entry(entries: &[u8], mut at: usize) -> Option<RawEntry<'_>> {
     let shared = read_varint(entries, &mut at)? as usize;
     let unshared = read_varint(entries, &mut at)? as usize;
     let value_len = read_varint(entries, &mut at)? as usize;
@@ -107,7 +107,7 @@ mod tests {
         fn random_bytes_never_decode_past_their_end(
             bytes in prop::collection::vec(any::<u8>(), 0..60), at in 0usize..70)
         {
-            if let Ok(raw) = decode(&bytes, at) {
+            if let Ok(raw) = decode_entry(&bytes, at) {
                 prop_assert!(raw.next <= bytes.len() && raw.next > at);
             }
         }

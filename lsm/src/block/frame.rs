@@ -6,7 +6,7 @@ use crate::TableUid;
 /// Bytes of a frame before its payload.
 pub(crate) const FRAME_HEADER_BYTES: usize = 20;
 
-const TOO_SHORT: Damage = "block is shorter than its header";
+const TOO_SHORT: Damage = "block is shorter than its header of 20 bytes";
 
 /// Why bytes failed validation. The table adds file and offset.
 pub(crate) type Damage = &'static str;
@@ -26,6 +26,13 @@ pub(crate) enum FrameKind {
     Filter = 3,
     TopIndex = 4,
     LeafMap = 5,
+}
+
+/// What a writer stores as [`FrameHeader::count`] and [`FrameHeader::restarts`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FrameCounts {
+    pub items: u32,
+    pub restarts: u32,
 }
 
 /// The fields of a valid header.
@@ -54,29 +61,31 @@ pub(crate) fn compute_checksum(key: BlockKey, parts: &[&[u8]]) -> u32 {
     parts.iter().fold(seed, |crc, part| crc32c::crc32c_append(crc, part))
 }
 
-/// Writes the header of `frame`, whose payload is complete and compressed with `codec`. `counts`
-/// are [`FrameHeader::count`] and [`FrameHeader::restarts`].
-pub(crate) fn seal(
+/// Writes the header of `frame`, whose payload is complete and compressed with `codec`.
+pub(crate) fn seal_frame(
     frame: &mut [u8],
     kind: FrameKind,
     codec: Codec,
-    counts: (u32, u32),
+    counts: FrameCounts,
     key: BlockKey,
 ) {
     let payload_len = (frame.len() - FRAME_HEADER_BYTES) as u32;
     frame[4..8].copy_from_slice(&[kind as u8, codec as u8, 0, 0]);
     frame[8..12].copy_from_slice(&payload_len.to_le_bytes());
-    frame[12..16].copy_from_slice(&counts.0.to_le_bytes());
-    frame[16..20].copy_from_slice(&counts.1.to_le_bytes());
+    frame[12..16].copy_from_slice(&counts.items.to_le_bytes());
+    frame[16..20].copy_from_slice(&counts.restarts.to_le_bytes());
     let crc = compute_checksum(key, &[&frame[4..]]);
     frame[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Verifies that `frame` is exactly the frame that was written as `key`.
-pub(crate) fn verify(frame: &[u8], kind: FrameKind, key: BlockKey) -> Result<FrameHeader, Damage> {
-    let field = |at| read_u32(frame, at).ok_or(TOO_SHORT);
-    let crc = field(0)?;
-    let payload_len = field(8)? as usize;
+pub(crate) fn verify_frame(
+    frame: &[u8],
+    kind: FrameKind,
+    key: BlockKey,
+) -> Result<FrameHeader, Damage> {
+    let crc = read_field(frame, 0)?;
+    let payload_len = read_field(frame, 8)? as usize;
     if frame.len().checked_sub(FRAME_HEADER_BYTES).ok_or(TOO_SHORT)? != payload_len {
         return Err("block length differs from the index");
     }
@@ -88,16 +97,20 @@ pub(crate) fn verify(frame: &[u8], kind: FrameKind, key: BlockKey) -> Result<Fra
 
 /// Decodes the header without verifying the checksum.
 pub(super) fn decode_header(frame: &[u8], kind: FrameKind) -> Result<FrameHeader, Damage> {
-    let field = |at| read_u32(frame, at).ok_or(TOO_SHORT);
-    let payload_len = field(8)? as usize;
-    let count = field(12)?;
-    let restarts = field(16)?;
+    let payload_len = read_field(frame, 8)? as usize;
+    let count = read_field(frame, 12)?;
+    let restarts = read_field(frame, 16)?;
     if frame[4] != kind as u8 || frame[6..8] != [0, 0] {
         return Err("block has an unexpected kind");
     }
-    let codec = Codec::from_byte(frame[5]).ok_or("block has an unknown compression")?;
+    let codec = Codec::from_byte(frame[5])
+        .ok_or("block has an unknown compression, expected none, lz4 or zstd")?;
     if codec != Codec::None && kind != FrameKind::Data {
         return Err("index or filter is compressed");
     }
     Ok(FrameHeader { payload_len, count, restarts, codec })
+}
+
+fn read_field(frame: &[u8], at: usize) -> Result<u32, Damage> {
+    read_u32(frame, at).ok_or(TOO_SHORT)
 }

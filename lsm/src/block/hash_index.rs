@@ -4,7 +4,7 @@
 //! another cache line. The hash index leads to the right restart point at once. The cache builds it
 //! from the decoded block; it is never stored.
 
-use super::entry::decode;
+use super::entry::decode_entry;
 use super::search::SearchResult;
 use super::{Block, Damage};
 use crate::prefetch::prefetch_bytes;
@@ -60,7 +60,7 @@ impl BlockHashIndex {
         let mut at = 0;
         let mut restart = 0;
         while at < entries.len() {
-            let entry = decode(entries, at)?;
+            let entry = decode_entry(entries, at)?;
             if entry.shared == 0 {
                 restart = at;
             }

@@ -31,8 +31,8 @@ pub(crate) use codec::Compressor;
 pub(crate) use cursor::BlockCursor;
 pub(crate) use entry::ValueRange;
 pub(crate) use frame::{
-    BlockKey, Damage, FRAME_HEADER_BYTES, FrameHeader, FrameKind, compute_checksum, read_u32,
-    read_u64, seal, verify,
+    BlockKey, Damage, FRAME_HEADER_BYTES, FrameCounts, FrameHeader, FrameKind, compute_checksum,
+    read_u32, read_u64, seal_frame, verify_frame,
 };
 pub(crate) use hash_index::BlockHashIndex;
 pub(crate) use reverse_cursor::ReverseBlockCursor;
@@ -41,7 +41,7 @@ pub(crate) use search::SearchResult;
 use crate::Seq;
 use crate::env::{AlignedBuf, PAGE};
 use crate::prefetch::prefetch;
-use codec::decompress;
+use codec::decompress_payload;
 use frame::decode_header;
 use std::rc::Rc;
 
@@ -70,9 +70,9 @@ impl Block {
     ) -> Result<Block, Damage> {
         let frame = at.checked_add(len).and_then(|end| buf.get(at..end));
         let frame = frame.ok_or("block is cut off")?;
-        let header = verify(frame, FrameKind::Data, key)?;
+        let header = verify_frame(frame, FrameKind::Data, key)?;
         if header.codec == Codec::None {
-            return Self::parse(buf, at + FRAME_HEADER_BYTES, header.payload_len, &header);
+            return Self::parse_payload(buf, at + FRAME_HEADER_BYTES, header.payload_len, &header);
         }
         Self::parse_compressed(frame, &header)
     }
@@ -82,19 +82,19 @@ impl Block {
         let header = decode_header(frame, FrameKind::Data)?;
         if header.codec == Codec::None {
             let buf = Rc::new(AlignedBuf::copy_of(frame));
-            return Self::parse(buf, FRAME_HEADER_BYTES, header.payload_len, &header);
+            return Self::parse_payload(buf, FRAME_HEADER_BYTES, header.payload_len, &header);
         }
         Self::parse_compressed(frame, &header)
     }
 
     fn parse_compressed(frame: &[u8], header: &FrameHeader) -> Result<Block, Damage> {
-        let payload = decompress(header.codec, &frame[FRAME_HEADER_BYTES..])?;
+        let payload = decompress_payload(header.codec, &frame[FRAME_HEADER_BYTES..])?;
         let len = payload.len();
-        Self::parse(Rc::new(payload), 0, len, header)
+        Self::parse_payload(Rc::new(payload), 0, len, header)
     }
 
     /// The block whose decompressed payload is the `len` bytes at `start`.
-    fn parse(
+    fn parse_payload(
         buf: Rc<AlignedBuf>,
         start: usize,
         len: usize,
@@ -154,7 +154,7 @@ impl Block {
 
     /// Sequence number and value of the first entry.
     pub fn decode_first_value(&self) -> Result<(Seq, &[u8]), Damage> {
-        let first = entry::decode(self.entries(), 0)?;
+        let first = entry::decode_entry(self.entries(), 0)?;
         Ok((first.seq, self.value(first.value)))
     }
 

@@ -3,7 +3,7 @@
 //! Entries decode only forward, so the cursor decodes one restart interval (the entries from one
 //! restart point to the next) at a time and returns it from its end.
 
-use super::entry::decode;
+use super::entry::decode_entry;
 use super::{Block, Damage, ValueRange};
 use crate::{EntryKind, EntryRef, Seq};
 use std::ops::Bound;
@@ -101,7 +101,7 @@ impl ReverseBlockCursor {
             let mut at = block.restart_offset(restart);
             let mut last_key = 0..0;
             while at < end {
-                let entry = decode(block.entries(), at)?;
+                let entry = decode_entry(block.entries(), at)?;
                 if entry.shared > last_key.len() || self.interval.len() == MAX_INTERVAL_ENTRIES {
                     return Err("block has a malformed entry");
                 }

@@ -1,7 +1,7 @@
 //! Point search in a data block. Compares keys in place: no key is reconstructed, nothing is
 //! allocated.
 
-use super::entry::{RawEntry, decode};
+use super::entry::{RawEntry, decode_entry};
 use super::{Block, Damage, ValueRange};
 use crate::prefix::measure_common_prefix;
 use crate::{EntryKind, Seq};
@@ -36,7 +36,7 @@ impl Block {
         // Bytes that `key` has in common with the previous entry, which sorts before (key, at).
         let mut matched = 0;
         while next < entries.len() {
-            let entry = decode(entries, next)?;
+            let entry = decode_entry(entries, next)?;
             next = entry.next;
             match compare_key(&entry, key, &mut matched)? {
                 Ordering::Less => {}
@@ -72,7 +72,7 @@ impl Block {
         let mut high = self.restart_count as usize;
         while low < high {
             let middle = (low + high) / 2;
-            let entry = decode(entries, self.restart_offset(middle))?;
+            let entry = decode_entry(entries, self.restart_offset(middle))?;
             if entry.shared != 0 {
                 return Err("block has a restart point without its full key");
             }

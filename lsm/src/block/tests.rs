@@ -120,7 +120,8 @@ proptest! {
             let at = bytes.len() - 4 * restarts as usize;
             bytes[at..].fill(0);
         }
-        seal(&mut bytes, FrameKind::Data, codec, (restarts + 3, restarts), KEY);
+        let counts = FrameCounts { items: restarts + 3, restarts };
+        seal_frame(&mut bytes, FrameKind::Data, codec, counts, KEY);
         let mut buf = AlignedBuf::default();
         buf.extend_from_slice(&bytes);
         if let Ok(block) = open_block(buf) {
@@ -143,12 +144,12 @@ fn frame_is_bound_to_content_table_offset_and_kind() {
     let model = Entries::from([((b"k".to_vec(), Reverse(1)), Some(b"v".to_vec()))]);
     let buf = build_frame(&model, Codec::None);
     let len = buf.len();
-    assert!(verify(&buf, FrameKind::Data, KEY).is_ok());
-    assert!(verify(&buf, FrameKind::Data, BlockKey { offset: 4096, ..KEY }).is_err());
-    assert!(verify(&buf, FrameKind::Data, BlockKey { uid: TableUid(1), ..KEY }).is_err());
-    assert!(verify(&buf, FrameKind::Index, KEY).is_err());
-    assert!(verify(&buf[..len - 1], FrameKind::Data, KEY).is_err());
-    assert!(verify(&buf[..FRAME_HEADER_BYTES - 1], FrameKind::Data, KEY).is_err());
+    assert!(verify_frame(&buf, FrameKind::Data, KEY).is_ok());
+    assert!(verify_frame(&buf, FrameKind::Data, BlockKey { offset: 4096, ..KEY }).is_err());
+    assert!(verify_frame(&buf, FrameKind::Data, BlockKey { uid: TableUid(1), ..KEY }).is_err());
+    assert!(verify_frame(&buf, FrameKind::Index, KEY).is_err());
+    assert!(verify_frame(&buf[..len - 1], FrameKind::Data, KEY).is_err());
+    assert!(verify_frame(&buf[..FRAME_HEADER_BYTES - 1], FrameKind::Data, KEY).is_err());
     for at in 0..len {
         let mut flipped = buf.clone();
         flipped[at] ^= 0x10;

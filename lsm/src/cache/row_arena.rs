@@ -12,7 +12,7 @@ const MIN_CHUNK_BYTES: usize = 4 << 10;
 /// A chunk takes at most 1/16 of the cache budget.
 const CHUNKS_PER_BUDGET: usize = 16;
 const ROW_ALIGN_BYTES: usize = 8;
-/// Hash, sequence number, namespace, two lengths, kind.
+/// A row starts with hash, sequence number, namespace, two lengths and kind.
 const HEADER_BYTES: usize = 32;
 
 /// Address of a row: chunk and offset, in units of [`ROW_ALIGN_BYTES`].
@@ -185,22 +185,23 @@ impl RowArena {
 }
 
 fn decode_row(chunk: &[u8], at: usize) -> Row<'_> {
-    let long = |from: usize| {
-        let mut bytes = [0; 8];
-        bytes.copy_from_slice(&chunk[at + from..at + from + 8]);
-        u64::from_le_bytes(bytes)
-    };
-    let lengths = long(20);
+    let lengths = read_word(chunk, at + 20);
     let kind = chunk[at + 28];
     let key_end = at + HEADER_BYTES + lengths as u32 as usize;
     let value_end = key_end + (lengths >> 32) as usize;
     Row {
-        hash: long(0),
-        seq: Seq(long(8)),
-        namespace: RowNamespace(long(16) as u32),
+        hash: read_word(chunk, at),
+        seq: Seq(read_word(chunk, at + 8)),
+        namespace: RowNamespace(read_word(chunk, at + 16) as u32),
         // Written by `push` from an entry, so the byte is always valid.
         kind: EntryKind::from_byte(kind).unwrap_or(EntryKind::Delete),
         key: &chunk[at + HEADER_BYTES..key_end],
         value: &chunk[key_end..value_end],
     }
+}
+
+fn read_word(chunk: &[u8], at: usize) -> u64 {
+    let mut bytes = [0; 8];
+    bytes.copy_from_slice(&chunk[at..at + 8]);
+    u64::from_le_bytes(bytes)
 }

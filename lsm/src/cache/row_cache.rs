@@ -81,7 +81,7 @@ impl RowCache {
     /// `hash` is the [`crate::key_hash`] of the key.
     pub fn get(&self, namespace: RowNamespace, key: &[u8], hash: u64) -> Option<EntryRef<'_>> {
         let hash = hash_row(namespace, hash);
-        let entry = self.find(hash, |row| row.is_for(namespace, key))?;
+        let entry = self.find_entry(hash, |row| row.is_for(namespace, key))?;
         if entry.get() & USED_BIT == 0 {
             entry.set(entry.get() | USED_BIT);
         }
@@ -90,14 +90,12 @@ impl RowCache {
     }
 
     /// The index entry of the row with this hash for which `is_match` holds.
-    fn find(&self, hash: u64, is_match: impl Fn(&Row<'_>) -> bool) -> Option<&Cell<u64>> {
+    fn find_entry(&self, hash: u64, is_match: impl Fn(&Row<'_>) -> bool) -> Option<&Cell<u64>> {
         let set = &self.sets[self.select_set(hash)?];
         let tag = extract_tag(hash);
         set.0.iter().find(|entry| {
             let entry = entry.get();
-            entry & ADDRESS_MASK != 0
-                && (entry & !USED_BIT) >> TAG_SHIFT == tag
-                && is_match(&self.arena.row(decode_row_ptr(entry)))
+            has_tag(entry, tag) && is_match(&self.arena.row(decode_row_ptr(entry)))
         })
     }
 
@@ -132,12 +130,13 @@ impl RowCache {
         let hash = hash_row(namespace, hash);
         let tag = extract_tag(hash);
         let mut entries = self.sets[self.select_set(hash)?].0.iter().map(Cell::get);
-        entries.find(|entry| entry & ADDRESS_MASK != 0 && (entry & !USED_BIT) >> TAG_SHIFT == tag)
+        entries.find(|entry| has_tag(*entry, tag))
     }
 
     /// Removes the row of a key that is being written.
     pub fn remove(&mut self, namespace: RowNamespace, key: &[u8], hash: u64) {
-        if let Some(entry) = self.find(hash_row(namespace, hash), |row| row.is_for(namespace, key))
+        if let Some(entry) =
+            self.find_entry(hash_row(namespace, hash), |row| row.is_for(namespace, key))
         {
             entry.set(0);
         }
@@ -159,11 +158,11 @@ impl RowCache {
         }
         let hash = hash_row(namespace, hash);
         // Bits that are mostly outside both the set number and the tag.
-        let mark = (hash >> 24) as u16 | 1;
+        let fingerprint = (hash >> 24) as u16 | 1;
         let last = self.recent_reads.len() - 1;
         let recent_read = &mut self.recent_reads[hash as usize & last];
-        let was_read = *recent_read == mark;
-        *recent_read = mark;
+        let was_read = *recent_read == fingerprint;
+        *recent_read = fingerprint;
         was_read
     }
 
@@ -259,6 +258,10 @@ impl RowCache {
         }
         self.arena.release(oldest);
     }
+}
+
+fn has_tag(entry: u64, tag: u64) -> bool {
+    entry & ADDRESS_MASK != 0 && (entry & !USED_BIT) >> TAG_SHIFT == tag
 }
 
 fn has_address(entry: u64, ptr: RowPtr) -> bool {

@@ -143,13 +143,13 @@ impl<B> S3Fifo<B> {
     pub fn set_budget(&mut self, budget: u64) {
         self.budget = budget;
         while self.bytes > budget {
-            self.evict();
+            self.evict_block();
         }
     }
 
     /// The block, and whether it was used before in its queue. `slot_hint` belongs to the caller.
     pub fn get(&self, key: BlockKey, slot_hint: &Cell<u32>) -> Option<(&B, bool)> {
-        let slot = self.find(key, slot_hint)?;
+        let slot = self.find_slot(key, slot_hint)?;
         let uses = slot.uses.get();
         slot.uses.set((uses + 1).min(MAX_USES));
         Some((slot.block.as_ref()?, uses > 0))
@@ -157,7 +157,7 @@ impl<B> S3Fifo<B> {
 
     /// Like [`S3Fifo::get`], but does not count as a use.
     pub fn peek(&self, key: BlockKey, slot_hint: &Cell<u32>) -> Option<&B> {
-        self.find(key, slot_hint)?.block.as_ref()
+        self.find_slot(key, slot_hint)?.block.as_ref()
     }
 
     pub fn prefetch(&self, slot_hint: &Cell<u32>) {
@@ -166,7 +166,7 @@ impl<B> S3Fifo<B> {
         }
     }
 
-    fn find(&self, key: BlockKey, slot_hint: &Cell<u32>) -> Option<&Slot<B>> {
+    fn find_slot(&self, key: BlockKey, slot_hint: &Cell<u32>) -> Option<&Slot<B>> {
         let hinted = self.slots.get(slot_hint.get() as usize);
         if let Some(slot) = hinted.filter(|slot| slot.key == key && slot.block.is_some()) {
             return Some(slot);
@@ -178,7 +178,7 @@ impl<B> S3Fifo<B> {
 
     /// Inserts a block that was read, after evicting others until it fits.
     pub fn insert(&mut self, key: BlockKey, block: B, bytes: usize) {
-        self.insert_into(key, block, bytes, false);
+        self.insert_block(key, block, bytes, false);
     }
 
     /// Whether to copy a block that was just written for [`S3Fifo::insert_warm`].
@@ -188,10 +188,10 @@ impl<B> S3Fifo<B> {
 
     /// Inserts a block that was just written and not read yet.
     pub fn insert_warm(&mut self, key: BlockKey, block: B, bytes: usize) {
-        self.insert_into(key, block, bytes, true);
+        self.insert_block(key, block, bytes, true);
     }
 
-    fn insert_into(&mut self, key: BlockKey, block: B, bytes: usize, is_warm: bool) {
+    fn insert_block(&mut self, key: BlockKey, block: B, bytes: usize, is_warm: bool) {
         let weight = bytes as u64 + SLOT_OVERHEAD_BYTES;
         if weight > self.budget.min(u64::from(u32::MAX)) || self.by_key.contains_key(&key) {
             return;
@@ -199,7 +199,7 @@ impl<B> S3Fifo<B> {
         // Checked before the evictions below, which may drop the ghost.
         let is_main = self.ghost_keys.remove(&key) || (is_warm && self.warm.is_warming_useful());
         while self.bytes + weight > self.budget {
-            self.evict();
+            self.evict_block();
         }
         let slot =
             Slot { key, block: Some(block), weight: weight as u32, uses: Cell::new(0), is_warm };
@@ -252,7 +252,7 @@ impl<B> S3Fifo<B> {
     }
 
     /// Evicts or reinserts one block.
-    fn evict(&mut self) {
+    fn evict_block(&mut self) {
         if self.small_bytes > self.budget / SMALL_QUEUE_DIVISOR || self.main.is_empty() {
             self.evict_small();
         } else {
@@ -277,7 +277,7 @@ impl<B> S3Fifo<B> {
             return;
         }
         let key = slot.key;
-        self.release(at);
+        self.release_slot(at);
         self.ghosts.push_back(key);
         self.ghost_keys.insert(key);
         while self.ghosts.len() > self.main.len().max(1) {
@@ -299,7 +299,7 @@ impl<B> S3Fifo<B> {
         }
         let uses = &slot.uses;
         match uses.get() {
-            0 => self.release(at),
+            0 => self.release_slot(at),
             used => {
                 uses.set(used - 1);
                 self.main.push_back(at);
@@ -308,7 +308,7 @@ impl<B> S3Fifo<B> {
     }
 
     /// Frees a slot that is in no queue.
-    fn release(&mut self, at: u32) {
+    fn release_slot(&mut self, at: u32) {
         self.remove_block(at);
         self.free.push(at);
     }

@@ -1,11 +1,11 @@
 //! Write amplification of the policies, on a deterministic model of the tree that stores only keys:
 //! a change of the picker shows in these numbers.
 
-use super::picker::{Action, CompactionPick, MAX_INPUT_RUNS, PickContext, pick};
+use super::picker::{Action, CompactionPick, MAX_INPUT_RUNS, PickContext, pick_job};
 use super::policy::CompactionPolicy;
 use super::shape::{RunShape, Shape, TableShape};
 use crate::stats::LEVELS;
-use crate::version::Expiry;
+use crate::version::{Expiry, RunId};
 use crate::{Millis, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -21,8 +21,7 @@ type Table = (u64, Vec<u32>);
 
 #[derive(Default)]
 struct Tree {
-    /// By level and run number.
-    runs: BTreeMap<(usize, u64), Vec<Table>>,
+    runs: BTreeMap<RunId, Vec<Table>>,
     positions: [Vec<u8>; LEVELS],
     next: u64,
     flushed: u64,
@@ -37,7 +36,7 @@ impl Tree {
 
     fn to_shape(&self) -> Shape {
         let mut levels = vec![Vec::new(); LEVELS];
-        for ((level, number), tables) in self.runs.iter().rev() {
+        for (RunId { level, run: number }, tables) in self.runs.iter().rev() {
             let tables = tables.iter().map(|(id, keys)| TableShape {
                 id: TableId(*id),
                 first: Rc::from(&keys[0].to_be_bytes()[..]),
@@ -54,16 +53,16 @@ impl Tree {
         Shape { levels }
     }
 
-    fn flush(&mut self, mut keys: Vec<u32>) {
+    fn flush_keys(&mut self, mut keys: Vec<u32>) {
         keys.sort_unstable();
         keys.dedup();
         self.flushed += keys.len() as u64;
         let id = self.allocate_number();
-        self.runs.insert((0, id), vec![(id, keys)]);
+        self.runs.insert(RunId { level: 0, run: id }, vec![(id, keys)]);
     }
 
     /// Compacts until the policy is satisfied.
-    fn compact(&mut self, policy: &CompactionPolicy, level0_trigger: u32) {
+    fn compact_levels(&mut self, policy: &CompactionPolicy, level0_trigger: u32) {
         loop {
             let positions = &self.positions;
             let context = PickContext {
@@ -74,12 +73,12 @@ impl Tree {
                 unreadable: ALL_READABLE,
                 now: Millis(0),
             };
-            let Some(job) = pick(&self.to_shape(), policy, &context) else { return };
+            let Some(job) = pick_job(&self.to_shape(), policy, &context) else { return };
             self.run_compaction(&job, policy);
         }
     }
 
-    fn take_tables(&mut self, run: (usize, u64), ids: &[TableId]) -> Vec<Table> {
+    fn take_tables(&mut self, run: RunId, ids: &[TableId]) -> Vec<Table> {
         let all = self.runs.remove(&run).unwrap_or_default();
         let (taken, kept): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|(id, _)| ids.contains(&TableId(*id)));
@@ -92,18 +91,18 @@ impl Tree {
     fn run_compaction(&mut self, job: &CompactionPick, policy: &CompactionPolicy) {
         let mut inputs = Vec::new();
         for (run, ids) in &job.upper {
-            inputs.extend(self.take_tables((job.level, *run), ids));
+            inputs.extend(self.take_tables(RunId { level: job.level, run: *run }, ids));
         }
         let last = inputs.iter().filter_map(|(_, keys)| keys.last()).max().copied();
         self.positions[job.level] = last.unwrap_or_default().to_be_bytes().to_vec();
         if let Some((run, ids)) = &job.middle {
-            inputs.extend(self.take_tables((job.level + 1, *run), ids));
+            inputs.extend(self.take_tables(RunId { level: job.level + 1, run: *run }, ids));
         }
         if let Some(run) = job.output_run {
-            inputs.extend(self.take_tables((job.output_level, run), &job.lower));
+            inputs.extend(self.take_tables(RunId { level: job.output_level, run }, &job.lower));
         }
         let number = self.allocate_number();
-        let target = (job.output_level, job.output_run.unwrap_or(number));
+        let target = RunId { level: job.output_level, run: job.output_run.unwrap_or(number) };
         let outputs = match job.action {
             Action::Move => inputs,
             _ => {
@@ -151,10 +150,10 @@ fn measure_amplification(
         let flushed_before = tree.flushed;
         let written_before = tree.written;
         for keys in written.chunks(FLUSH_ENTRIES) {
-            tree.flush(keys.to_vec());
-            tree.compact(policy, level0_trigger);
+            tree.flush_keys(keys.to_vec());
+            tree.compact_levels(policy, level0_trigger);
         }
-        tree.compact(policy, 0);
+        tree.compact_levels(policy, 0);
         (tree.written - written_before) as f64 / (tree.flushed - flushed_before) as f64
     })
 }
@@ -186,7 +185,7 @@ fn hundreds_of_runs_are_compacted_in_bounded_steps() {
     for policy in [CompactionPolicy::leveled(), CompactionPolicy::tiered()].map(scale_policy) {
         let mut tree = Tree::default();
         for n in 0..300u32 {
-            tree.flush((0..FLUSH_ENTRIES as u32).map(|at| at * 1_000 + n % 250).collect());
+            tree.flush_keys((0..FLUSH_ENTRIES as u32).map(|at| at * 1_000 + n % 250).collect());
         }
         let shape = policy.tree().unwrap();
         let first = tree.to_shape().estimate_debt_bytes(shape);
@@ -202,7 +201,7 @@ fn hundreds_of_runs_are_compacted_in_bounded_steps() {
                 unreadable: ALL_READABLE,
                 now: Millis(0),
             };
-            let Some(job) = pick(&tree.to_shape(), &policy, &context) else { break };
+            let Some(job) = pick_job(&tree.to_shape(), &policy, &context) else { break };
             let runs = job.upper.len() + usize::from(job.middle.is_some());
             assert!(runs <= MAX_INPUT_RUNS + 1, "{runs} runs in one compaction");
             tree.run_compaction(&job, &policy);

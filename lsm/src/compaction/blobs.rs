@@ -5,8 +5,8 @@
 //! no compaction is due. The victims disappear with the last of those tables. A round has no
 //! durable state: after a restart, half-emptied victims are the first to be selected again.
 //!
-//! On a full disk either a relocation or a compaction may be the one that fits and frees space. So
-//! they take turns, and the compaction relocates nothing.
+//! On a full disk, relocations and compactions alternate, because either may be the only job that
+//! fits and frees space. Those compactions relocate nothing.
 //!
 //! Limits are shares of the whole keyspace, because a round may have to rewrite all its SSTables.
 
@@ -48,7 +48,7 @@ impl BlobCollector {
 impl<E: Env> KeyspaceTree<E> {
     /// Whether a compaction moves this blob to a new file.
     pub(super) fn is_due_for_relocation(&self, blob: &Blob<'_, E>, purpose: JobPurpose) -> bool {
-        if purpose != JobPurpose::Relocation && self.compactor.job_without_space.get().is_some() {
+        if purpose != JobPurpose::Relocation && self.compactor.job_without_space().is_some() {
             return false;
         }
         blob.sizes.total_bytes < self.options().memtable_bytes as u64 / SMALL_FILE_DIVISOR
@@ -62,14 +62,14 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Whether the round goes before compactions that are due or `suspended`.
     pub(super) fn is_relocation_first(&self, suspended: &[CompactionJob<E>]) -> bool {
-        match self.compactor.job_without_space.get() {
+        match self.compactor.job_without_space() {
             Some(purpose) => purpose != JobPurpose::Relocation,
             None => suspended.is_empty() && self.has_garbage_above(URGENT_DIVISOR),
         }
     }
 
     fn is_round_due(&self) -> bool {
-        let collector = self.compactor.blobs.borrow();
+        let collector = self.compactor.blobs();
         let was_full = collector.full_disk_budget.is_some();
         let divisor = if was_full { FULL_DISK_START_DIVISOR } else { START_DIVISOR };
         collector.tables.is_empty() && self.has_garbage_above(divisor)
@@ -87,7 +87,7 @@ impl<E: Env> KeyspaceTree<E> {
         if !self.is_round_due() {
             return;
         }
-        let budget = self.compactor.blobs.borrow().full_disk_budget.unwrap_or(u64::MAX);
+        let budget = self.compactor.blobs().full_disk_budget.unwrap_or(u64::MAX);
         let budget = budget.min(self.versions.disk_bytes() / ROUND_DIVISOR);
         let victims = self.versions.blobs().select_victims(budget);
         let mut tables = BTreeSet::new();
@@ -97,7 +97,7 @@ impl<E: Env> KeyspaceTree<E> {
             }
             self.env.coop().await;
         }
-        let mut collector = self.compactor.blobs.borrow_mut();
+        let mut collector = self.compactor.blobs_mut();
         collector.victims = victims;
         collector.tables = tables;
     }
@@ -105,7 +105,7 @@ impl<E: Env> KeyspaceTree<E> {
     /// Ends the round if it is complete, or too large for a full disk.
     fn update_round(&self) {
         self.find_victim_table();
-        let mut collector = self.compactor.blobs.borrow_mut();
+        let mut collector = self.compactor.blobs_mut();
         if collector.tables.is_empty() && !collector.victims.is_empty() {
             collector.victims.clear();
             let usual = self.versions.disk_bytes() / ROUND_DIVISOR;
@@ -123,7 +123,7 @@ impl<E: Env> KeyspaceTree<E> {
     /// round.
     fn find_victim_table(&self) -> Option<TableId> {
         let unreadable = self.unreadable_ids();
-        let tables = &mut self.compactor.blobs.borrow_mut().tables;
+        let tables = &mut self.compactor.blobs_mut().tables;
         loop {
             let id = *tables.iter().find(|id| !unreadable.contains(id))?;
             if self.versions.find(id).is_some() {
@@ -138,8 +138,8 @@ impl<E: Env> KeyspaceTree<E> {
         let id = self.find_victim_table()?;
         let policy = self.compactor.policy();
         let mut job = CompactionJob::in_place(id, JobPurpose::Relocation, &self.versions, policy)?;
-        // The policy's compactions of this level continue where they were.
-        job.position = self.compactor.positions.borrow()[job.level].clone();
+        // A relocation leaves the level's compaction position unchanged.
+        job.position = self.compactor.positions()[job.level].clone();
         Some(job)
     }
 }

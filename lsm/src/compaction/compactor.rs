@@ -3,12 +3,12 @@
 use super::CompactionPolicy;
 use super::blobs::BlobCollector;
 use super::job::JobPurpose;
-use crate::engine::{CompactionFilter, Health};
+use crate::engine::{CompactionFilter, FilterDecision, Health};
 use crate::env::Nanos;
 use crate::signal::Signal;
 use crate::stats::LEVELS;
 use crate::{TableId, TableUid};
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,18 +19,18 @@ const BURST_RATE: f64 = 16.0 * 1024.0 * 1024.0;
 
 pub(crate) struct Compactor {
     policy: RefCell<Rc<CompactionPolicy>>,
-    pub filter: RefCell<Option<CompactionFilter>>,
+    filter: RefCell<Option<CompactionFilter>>,
     /// Levels, policy or options changed: there may be work.
     pub wake: Signal,
     pub health: Health,
-    pub is_running: Cell<bool>,
+    is_running: Cell<bool>,
     /// The key at which the next compaction of each level begins.
-    pub positions: RefCell<[Vec<u8>; LEVELS]>,
+    positions: RefCell<[Vec<u8>; LEVELS]>,
     /// Tables whose index, filter or footer is damaged.
-    pub tables_to_rewrite: RefCell<BTreeSet<TableId>>,
-    pub blobs: RefCell<BlobCollector>,
+    tables_to_rewrite: RefCell<BTreeSet<TableId>>,
+    blobs: RefCell<BlobCollector>,
     /// The last job that found the disk full; `None` once any job has finished since.
-    pub(super) job_without_space: Cell<Option<JobPurpose>>,
+    job_without_space: Cell<Option<JobPurpose>>,
     burst_until: Cell<Nanos>,
     manual_compactions: Cell<usize>,
 }
@@ -54,6 +54,51 @@ impl Compactor {
 
     pub fn wake_task(&self) {
         self.wake.notify();
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.is_running.get()
+    }
+
+    pub fn set_running(&self, is_running: bool) {
+        self.is_running.set(is_running);
+    }
+
+    pub(super) fn job_without_space(&self) -> Option<JobPurpose> {
+        self.job_without_space.get()
+    }
+
+    pub(super) fn set_job_without_space(&self, purpose: Option<JobPurpose>) {
+        self.job_without_space.set(purpose);
+    }
+
+    pub fn positions(&self) -> Ref<'_, [Vec<u8>; LEVELS]> {
+        self.positions.borrow()
+    }
+
+    pub fn positions_mut(&self) -> RefMut<'_, [Vec<u8>; LEVELS]> {
+        self.positions.borrow_mut()
+    }
+
+    pub fn tables_to_rewrite_mut(&self) -> RefMut<'_, BTreeSet<TableId>> {
+        self.tables_to_rewrite.borrow_mut()
+    }
+
+    pub fn blobs(&self) -> Ref<'_, BlobCollector> {
+        self.blobs.borrow()
+    }
+
+    pub fn blobs_mut(&self) -> RefMut<'_, BlobCollector> {
+        self.blobs.borrow_mut()
+    }
+
+    pub fn set_filter(&self, filter: Option<CompactionFilter>) {
+        *self.filter.borrow_mut() = filter;
+    }
+
+    pub fn is_dropped_by_filter(&self, key: &[u8], value: &[u8]) -> bool {
+        let mut filter = self.filter.borrow_mut();
+        filter.as_mut().is_some_and(|decide| decide(key, value) == FilterDecision::Drop)
     }
 
     pub fn has_filter(&self) -> bool {

@@ -17,7 +17,7 @@
 use super::expired;
 use super::picker::{Action, CompactionPick, MAX_INPUT_RUNS, PickContext, pick_in_place};
 use super::policy::FifoPolicy;
-use super::shape::{RunShape, Shape, TableShape};
+use super::shape::{RunShape, Shape};
 use crate::TableId;
 use crate::version::WriteTimes;
 use std::time::Duration;
@@ -30,7 +30,7 @@ const MAX_RUNS: usize = 64;
 const WINDOWS_PER_SIZE_LIMIT: u64 = 20;
 
 /// Dropping goes first: it costs only a manifest edit.
-pub(super) fn pick(
+pub(super) fn pick_fifo(
     shape: &Shape,
     policy: &FifoPolicy,
     context: &PickContext<'_>,
@@ -61,11 +61,17 @@ fn pick_window(
 /// Picks the neighbors with the fewest bytes if there are more than 64 runs.
 fn pick_smallest(shape: &Shape, context: &PickContext<'_>) -> Option<CompactionPick> {
     let runs = &shape.levels[0];
-    let can_read = |runs: &&[RunShape]| runs.iter().all(|run| context.can_read(&run.all()));
-    let smallest = runs.windows(FAN_IN).filter(can_read).min_by_key(|runs| sum_bytes(runs));
+    let smallest = runs
+        .windows(FAN_IN)
+        .filter(|runs| can_read_runs(runs, context))
+        .min_by_key(|runs| sum_bytes(runs));
     smallest
         .filter(|_| runs.len() > MAX_RUNS)
         .and_then(|inputs| pick_in_place(shape, 0, inputs, context))
+}
+
+fn can_read_runs(runs: &[RunShape], context: &PickContext<'_>) -> bool {
+    runs.iter().all(|run| context.can_read(&run.all()))
 }
 
 fn sum_bytes(runs: &[RunShape]) -> u64 {
@@ -81,14 +87,17 @@ fn split_oldest_window<'a>(
     let max_micros = policy.window.map_or(u64::MAX, to_micros);
     let mut bytes = 0;
     let mut written = WriteTimes { oldest: u64::MAX, newest: 0 };
-    let fits = |run: &&RunShape| {
+    let mut len = 0usize;
+    for run in runs.iter().rev() {
         bytes += run.bytes();
         written = written.cover(run.written());
-        bytes <= max_bytes && written.newest.saturating_sub(written.oldest) <= max_micros
-    };
+        if bytes > max_bytes || written.newest.saturating_sub(written.oldest) > max_micros {
+            break;
+        }
+        len += 1;
+    }
     // A single run may exceed the limits.
-    let len = runs.iter().rev().take_while(fits).count().max(1);
-    runs.split_at(runs.len() - len)
+    runs.split_at(runs.len() - len.max(1))
 }
 
 /// The neighbors to compact next in a window, newest first.
@@ -144,16 +153,15 @@ fn pick_excess(shape: &Shape, max_bytes: u64) -> Option<CompactionPick> {
     let tables: Vec<TableId> = match level {
         0 => run.tables.iter().map(|table| table.id).collect(),
         _ => {
-            let is_excess = |table: &&TableShape| {
-                let is_excess = excess > 0;
+            let mut oldest = Vec::new();
+            for table in run.list_oldest_tables() {
+                if excess == 0 {
+                    break;
+                }
                 excess = excess.saturating_sub(table.bytes);
-                is_excess
-            };
-            run.list_oldest_tables()
-                .into_iter()
-                .take_while(is_excess)
-                .map(|table| table.id)
-                .collect()
+                oldest.push(table.id);
+            }
+            oldest
         }
     };
     Some(expired::pick_in_place(Action::Drop, level, run, tables))
@@ -162,8 +170,8 @@ fn pick_excess(shape: &Shape, max_bytes: u64) -> Option<CompactionPick> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compaction::CompactionPolicy;
     use crate::compaction::picker;
+    use crate::compaction::{CompactionPolicy, TableShape};
     use crate::stats::LEVELS;
     use crate::version::Expiry;
     use crate::{Millis, TableId};
@@ -173,7 +181,7 @@ mod tests {
     const FLUSH_BYTES: u64 = 64 << 20;
 
     /// Measurements of one simulated series of flushes.
-    struct Outcome {
+    struct Measurements {
         /// Most runs at one time: a read of an absent key searches all of them.
         max_runs: usize,
         /// Bytes written per byte flushed, the flush included.
@@ -217,7 +225,7 @@ mod tests {
     }
 
     /// Varies the size of flushes, because memtables are never equally full.
-    fn simulate_policy(policy: &str, interval: Duration) -> Outcome {
+    fn simulate_policy(policy: &str, interval: Duration) -> Measurements {
         simulate_flushes(policy, interval, |n| FLUSH_BYTES / 2 + FLUSH_BYTES * (n * 7 % 16) / 16)
     }
 
@@ -226,11 +234,11 @@ mod tests {
         policy: &str,
         interval: Duration,
         flush_bytes: impl Fn(u64) -> u64,
-    ) -> Outcome {
+    ) -> Measurements {
         let policy: CompactionPolicy = policy.parse().unwrap();
         let interval = to_micros(interval);
         let mut shape = Shape { levels: vec![Vec::new(); LEVELS] };
-        let mut outcome = Outcome {
+        let mut outcome = Measurements {
             max_runs: 0,
             write_amplification: 0.0,
             max_age: Duration::ZERO,
@@ -251,7 +259,7 @@ mod tests {
                 now: Millis(0),
                 unreadable: &BTreeSet::new(),
             };
-            while let Some(pick) = picker::pick(&shape, &policy, &context) {
+            while let Some(pick) = picker::pick_job(&shape, &policy, &context) {
                 assert!(
                     pick.upper.len() <= MAX_INPUT_RUNS,
                     "{} runs in one compaction",
@@ -329,7 +337,7 @@ mod tests {
                 now: Millis(0),
                 unreadable: &BTreeSet::new(),
             };
-            picker::pick(&shape, &policy, &context).map(|pick| pick.upper)
+            picker::pick_job(&shape, &policy, &context).map(|pick| pick.upper)
         };
         assert_eq!(drop_at(1_199 * second), None);
         assert_eq!(drop_at(1_200 * second), Some(vec![(1, vec![TableId(1)])]));

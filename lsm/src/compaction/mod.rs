@@ -41,7 +41,7 @@ use crate::env::Env;
 use crate::version::set::Change;
 use crate::{Error, Millis, Result, TableId};
 use job::{CompactionJob, JobInput, JobPurpose};
-use picker::{Action, CompactionPick, PickContext, pick};
+use picker::{Action, CompactionPick, PickContext, pick_job};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -65,50 +65,56 @@ struct CheckTime {
     wall_micros: u64,
 }
 
+/// Whether level 0 has at least twice the runs that start a compaction.
+fn has_level0_backlog(runs: usize, policy: &CompactionPolicy) -> bool {
+    policy.tree().is_some_and(|tree| runs >= 2 * tree.level0_runs as usize)
+}
+
 /// Compacts a keyspace until the engine closes.
 pub(crate) async fn run_compactions<E: Env>(tree: Rc<KeyspaceTree<E>>) {
     let mut suspended: Vec<CompactionJob<E>> = Vec::new();
+    let wake = &tree.compactor.wake;
     while !tree.closing.get() {
-        let epoch = tree.compactor.wake.epoch();
+        let epoch = wake.epoch();
         tree.plan_blob_round().await;
         let checked_at = tree.read_clocks();
         let Some(mut job) = tree.choose_job(&mut suspended) else {
-            tree.compactor.is_running.set(false);
+            tree.compactor.set_running(false);
             // The job that failed is gone, or only a manifest change had failed and its retry
             // succeeded.
-            tree.compactor.health.record_success();
+            tree.compaction_health().record_success();
             tree.progress.notify();
             tree.wait_for_job(epoch, checked_at).await;
             continue;
         };
-        tree.compactor.is_running.set(true);
+        tree.compactor.set_running(true);
         match tree.run_step(&mut job).await {
             Ok(true) => tree.finish_job(&job),
             Ok(false) => suspended.push(job),
             Err(Error::Closed) => break,
             Err(error) => {
-                let is_excluded = tree.try_exclude_unreadable(&error);
+                let is_excluded = tree.try_exclude_unreadable_table(&error);
                 if error.is_disk_full() {
-                    tree.compactor.job_without_space.set(Some(job.purpose));
+                    tree.compactor.set_job_without_space(Some(job.purpose));
                 }
                 // A failed relocation is not suspended: its round picks the table again after other
                 // jobs.
                 if job.purpose != JobPurpose::Relocation {
                     suspended.push(job);
                 }
-                tree.record_failure(&tree.compactor.health, error);
+                tree.record_failure(tree.compaction_health(), error);
                 if !is_excluded {
                     let pause = tree.options().full_probe_interval;
-                    tree.compactor.wake.wait_changed_within(&tree.env, epoch, pause).await;
+                    wake.wait_changed_within(&tree.env, epoch, pause).await;
                 }
                 continue;
             }
         }
-        tree.compactor.health.record_success();
+        tree.compaction_health().record_success();
         tree.on_tree_change();
         tree.progress.notify();
     }
-    tree.compactor.is_running.set(false);
+    tree.compactor.set_running(false);
     tree.on_task_end();
 }
 
@@ -116,20 +122,20 @@ impl<E: Env> KeyspaceTree<E> {
     /// Waits until the tree satisfies its policy.
     pub async fn compact(&self) -> Result<()> {
         let _manual = self.compactor.start_manual();
-        let failures = self.compactor.health.failures();
+        let failures = self.compaction_health().failures();
         loop {
             let epoch = self.progress.epoch();
             self.check_readable()?;
-            if !self.compactor.is_running.get()
+            if !self.compactor.is_running()
                 && !self.has_blob_work()
                 && self.pick_job(&self.unreadable_ids()).is_none()
             {
                 // Fails if the only jobs left need an unreadable SSTable.
                 let is_blocked = self.pick_job(&BTreeSet::new()).is_some();
-                let error = self.scrubber.unreadable.error().filter(|_| is_blocked);
+                let error = self.unreadable_tables().error().filter(|_| is_blocked);
                 return error.map_or(Ok(()), Err);
             }
-            if let Some(error) = self.compactor.health.error_since(failures) {
+            if let Some(error) = self.compaction_health().error_since(failures) {
                 return Err(error);
             }
             self.compactor.wake_task();
@@ -152,15 +158,16 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Waits until a job may have become due since `checked_at`.
     async fn wait_for_job(&self, epoch: u64, checked_at: CheckTime) {
+        let wake = &self.compactor.wake;
         let burst = self.compactor.burst_left(self.env.now());
         match burst.into_iter().chain(self.compute_expiry_wait(checked_at)).min() {
-            Some(pause) => self.compactor.wake.wait_changed_within(&self.env, epoch, pause).await,
-            None => self.compactor.wake.wait_changed(epoch).await,
+            Some(pause) => wake.wait_changed_within(&self.env, epoch, pause).await,
+            None => wake.wait_changed(epoch).await,
         }
     }
 
-    /// Time until the first SSTable exceeds its time to live, or expires by half or as a whole, if
-    /// it had not at `checked_at`.
+    /// Time until the first event after `checked_at`: an SSTable exceeds its time to live, or half
+    /// or all of its entries expire.
     fn compute_expiry_wait(&self, checked_at: CheckTime) -> Option<Duration> {
         let time = self.read_clocks();
         let shape = self.versions.with(Shape::of);
@@ -196,7 +203,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     pub fn pick_job(&self, unreadable: &BTreeSet<TableId>) -> Option<CompactionPick> {
         let shape = self.versions.with(Shape::of);
-        let positions = self.compactor.positions.borrow();
+        let positions = self.compactor.positions();
         let policy = self.compactor.policy();
         let context = PickContext {
             positions: &positions,
@@ -206,7 +213,7 @@ impl<E: Env> KeyspaceTree<E> {
             wall_micros: self.engine.now_micros(),
             now: self.engine.now(),
         };
-        pick(&shape, &policy, &context)
+        pick_job(&shape, &policy, &context)
     }
 
     /// The job for the next step: the one suspended last, unless a new one is more urgent.
@@ -219,7 +226,7 @@ impl<E: Env> KeyspaceTree<E> {
                 job.is_current(&version, &policy) && job.can_read(&self.versions, &unreadable);
             if job.purpose == JobPurpose::Rewrite && !is_valid {
                 // The rest of the table still needs its rewrite.
-                let mut tables = self.compactor.tables_to_rewrite.borrow_mut();
+                let mut tables = self.compactor.tables_to_rewrite_mut();
                 tables.extend(job.inputs.iter().flat_map(JobInput::tables).map(|live| live.id));
             }
             is_valid
@@ -227,14 +234,12 @@ impl<E: Env> KeyspaceTree<E> {
         if let Some(job) = self.pick_rewrite_job(&policy, suspended, &unreadable) {
             return Some(job);
         }
-        let is_level0_urgent = policy.tree().is_some_and(|tree| {
-            version.levels[0].len() >= 2 * tree.level0_runs as usize
-                && suspended.iter().all(|job| job.level > 0)
-        });
+        let is_level0_urgent = has_level0_backlog(version.levels[0].len(), &policy)
+            && suspended.iter().all(|job| job.level > 0);
         // Dropping SSTables writes only an edit. It goes first on a full disk, because it frees
         // space, and under FIFO, where data must not outlive its time because a compaction takes
         // long.
-        let drops_first = self.compactor.health.is_disk_full() || policy.tree().is_none();
+        let drops_first = self.compaction_health().is_disk_full() || policy.tree().is_none();
         if !is_level0_urgent
             && !drops_first
             && let Some(job) = suspended.pop()
@@ -267,7 +272,7 @@ impl<E: Env> KeyspaceTree<E> {
         suspended: &[CompactionJob<E>],
         unreadable: &BTreeSet<TableId>,
     ) -> Option<CompactionJob<E>> {
-        let mut tables = self.compactor.tables_to_rewrite.borrow_mut();
+        let mut tables = self.compactor.tables_to_rewrite_mut();
         if tables.is_empty() || !suspended.is_empty() {
             return None;
         }
@@ -292,8 +297,8 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     fn finish_job(&self, job: &CompactionJob<E>) {
-        self.compactor.job_without_space.set(None);
-        self.compactor.positions.borrow_mut()[job.level] = job.position.clone();
+        self.compactor.set_job_without_space(None);
+        self.compactor.positions_mut()[job.level] = job.position.clone();
         if job.action == Action::Compact {
             self.stats.update(|stats| stats.compactions += 1);
         }
@@ -331,7 +336,7 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     async fn install_change(&self, change: Change<E>) -> Result<()> {
-        let retry = async |error| self.wait_manifest_retry(&self.compactor.health, error).await;
-        self.versions.apply(change, self.wal.last_seq(), retry).await
+        let retry = async |error| self.wait_manifest_retry(self.compaction_health(), error).await;
+        self.versions.apply_change(change, self.wal.last_seq(), retry).await
     }
 }

@@ -1,4 +1,4 @@
-//! Picks the next compaction: a pure function of the tree's shape, the policy and a few facts.
+//! Picks the next compaction: a pure function of the tree's shape, the policy and the context.
 //!
 //! Data stays ordered by age by construction. A compaction takes the oldest runs of a level, or
 //! part of its only run. The output joins the newest run of the next level, or becomes a new run
@@ -73,7 +73,7 @@ impl PickContext<'_> {
 }
 
 /// The most urgent compaction, if the policy is not satisfied.
-pub(crate) fn pick(
+pub(crate) fn pick_job(
     shape: &Shape,
     policy: &CompactionPolicy,
     context: &PickContext<'_>,
@@ -81,7 +81,7 @@ pub(crate) fn pick(
     // Dropping expired tables costs only a manifest edit.
     expired::pick_drop(shape, context.now).or_else(|| match policy {
         CompactionPolicy::Tree(tree) => pick_tree(shape, tree, context),
-        CompactionPolicy::Fifo(policy) => fifo::pick(shape, policy, context),
+        CompactionPolicy::Fifo(policy) => fifo::pick_fifo(shape, policy, context),
     })
 }
 
@@ -286,13 +286,12 @@ fn build_pick(
     let needs_rewrite = is_last && (context.has_filter || upper.iter().any(TableSpan::has_deletes));
     let is_alone = lower.as_ref().is_none_or(TableSpan::is_empty);
     let can_move = is_alone && !needs_rewrite && is_disjoint(upper);
-    let ids = |span: &TableSpan<'_>| span.iter().map(|table| table.id).collect();
     Some(CompactionPick {
         action: if can_move { Action::Move } else { Action::Compact },
         level,
-        upper: upper.iter().map(|span| (span.run.number, ids(span))).collect(),
+        upper: upper.iter().map(|span| (span.run.number, span.ids())).collect(),
         middle: None,
-        lower: lower.as_ref().map(ids).unwrap_or_default(),
+        lower: lower.as_ref().map(TableSpan::ids).unwrap_or_default(),
         output_level: output.level,
         output_run: output.run.map(|run| run.number),
     })

@@ -2,11 +2,11 @@
 //! compactions and policy changes, reads find the newest version, data is ordered by age, and the
 //! debt reaches zero.
 
-use super::picker::{Action, CompactionPick, PickContext, pick};
+use super::picker::{Action, CompactionPick, PickContext, pick_job};
 use super::policy::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
 use super::shape::{RunShape, Shape, TableShape};
 use crate::stats::LEVELS;
-use crate::version::Expiry;
+use crate::version::{Expiry, RunId};
 use crate::{Millis, TableId};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +39,10 @@ impl Table {
         self.file.range(from..).map(|(key, entry)| (*key, *entry))
     }
 
+    fn contains(&self, key: u16) -> bool {
+        self.iter_live().any(|(stored, _)| stored == key)
+    }
+
     fn to_shape(&self) -> TableShape {
         let deletes = self.file.values().filter(|(_, until)| *until == TOMBSTONE_EXPIRY).count();
         let mut expiries: Vec<u64> = self.file.values().map(|(_, until)| *until).collect();
@@ -68,8 +72,7 @@ impl Table {
 
 #[derive(Debug, Default)]
 struct Tree {
-    /// Keyed by level and run number.
-    runs: BTreeMap<(usize, u64), Vec<Table>>,
+    runs: BTreeMap<RunId, Vec<Table>>,
     /// The newest version of each key.
     expected: BTreeMap<u16, Entry>,
     next: u64,
@@ -84,7 +87,7 @@ impl Tree {
     }
 
     /// Flushes keys without expiry; `true` is a tombstone.
-    fn flush(&mut self, keys: &[(u16, bool)]) {
+    fn flush_keys(&mut self, keys: &[(u16, bool)]) {
         let expiry = |is_delete| if is_delete { TOMBSTONE_EXPIRY } else { NEVER };
         let keys: Vec<_> = keys.iter().map(|(key, is_delete)| (*key, expiry(*is_delete))).collect();
         self.flush_with_expiry(&keys);
@@ -100,19 +103,19 @@ impl Tree {
             self.expected.insert(*key, (seq, *until));
         }
         let table = Table { id, file, from: None, flushed: self.clock };
-        self.runs.insert((0, id.0), vec![table]);
+        self.runs.insert(RunId { level: 0, run: id.0 }, vec![table]);
     }
 
     fn to_shape(&self) -> Shape {
         let mut levels = vec![Vec::new(); LEVELS];
-        for ((level, number), tables) in self.runs.iter().rev() {
+        for (RunId { level, run: number }, tables) in self.runs.iter().rev() {
             let tables = tables.iter().map(Table::to_shape).collect();
             levels[*level].push(RunShape { number: *number, tables });
         }
         Shape { levels }
     }
 
-    fn take_tables(&mut self, run: (usize, u64), ids: &[TableId]) -> Vec<Table> {
+    fn take_tables(&mut self, run: RunId, ids: &[TableId]) -> Vec<Table> {
         let all = self.runs.remove(&run).unwrap_or_default();
         let (taken, kept): (Vec<_>, Vec<_>) = all.into_iter().partition(|t| ids.contains(&t.id));
         assert_eq!(taken.len(), ids.len(), "the job names tables that are not in run {run:?}");
@@ -122,7 +125,7 @@ impl Tree {
         taken
     }
 
-    fn insert_table(&mut self, run: (usize, u64), table: Table) {
+    fn insert_table(&mut self, run: RunId, table: Table) {
         let tables = self.runs.entry(run).or_default();
         tables.push(table);
         tables.sort_by_key(|t| t.to_shape().first);
@@ -135,15 +138,16 @@ impl Tree {
         policy: &CompactionPolicy,
         cut: Option<u16>,
     ) {
-        let target = (job.output_level, job.output_run.unwrap_or(self.next + 1));
+        let run = job.output_run.unwrap_or(self.next + 1);
+        let target = RunId { level: job.output_level, run };
         self.next += 1;
         let mut inputs = Vec::new();
-        let lower = job.output_run.map(|run| (run, job.lower.clone()));
-        let upper = job.upper.iter().map(|(run, ids)| ((job.level, *run), ids.clone()));
-        let lower = lower.map(|(run, ids)| ((job.output_level, run), ids));
-        let between = job.middle.iter().map(|(run, ids)| ((job.level + 1, *run), ids.clone()));
-        for (run, ids) in upper.chain(between).chain(lower).collect::<Vec<_>>() {
-            inputs.extend(self.take_tables(run, &ids).into_iter().map(|table| (run, table)));
+        let upper = job.upper.iter().map(|(run, ids)| (job.level, *run, ids));
+        let middle = job.middle.iter().map(|(run, ids)| (job.level + 1, *run, ids));
+        let lower = job.output_run.map(|run| (job.output_level, run, &job.lower));
+        for (level, run, ids) in upper.chain(middle).chain(lower) {
+            let run = RunId { level, run };
+            inputs.extend(self.take_tables(run, ids).into_iter().map(|table| (run, table)));
         }
         match job.action {
             // `check_invariants` finds older versions that reappear.
@@ -151,14 +155,14 @@ impl Tree {
             Action::Move => {
                 inputs.into_iter().for_each(|(_, table)| self.insert_table(target, table))
             }
-            Action::Compact => self.compact(inputs, target, policy, cut),
+            Action::Compact => self.compact_tables(inputs, target, policy, cut),
         }
     }
 
-    fn compact(
+    fn compact_tables(
         &mut self,
-        inputs: Vec<((usize, u64), Table)>,
-        target: (usize, u64),
+        inputs: Vec<(RunId, Table)>,
+        target: RunId,
         policy: &CompactionPolicy,
         cut: Option<u16>,
     ) {
@@ -194,10 +198,10 @@ impl Tree {
         }
     }
 
-    fn is_in_older_run(&self, (level, number): (usize, u64), key: u16) -> bool {
-        let holds = |table: &Table| table.iter_live().any(|(held, _)| held == key);
-        self.runs.iter().any(|((l, n), tables)| {
-            (*l > level || (*l == level && *n < number)) && tables.iter().any(holds)
+    fn is_in_older_run(&self, output: RunId, key: u16) -> bool {
+        self.runs.iter().any(|(id, tables)| {
+            (id.level > output.level || (id.level == output.level && id.run < output.run))
+                && tables.iter().any(|table| table.contains(key))
         })
     }
 
@@ -207,7 +211,7 @@ impl Tree {
         let mut seen: BTreeMap<u16, Entry> = BTreeMap::new();
         let mut last: BTreeMap<u16, u64> = BTreeMap::new();
         let mut levels: Vec<_> = self.runs.iter().collect();
-        levels.sort_by_key(|((level, number), _)| (*level, std::cmp::Reverse(*number)));
+        levels.sort_by_key(|(id, _)| (id.level, std::cmp::Reverse(id.run)));
         for (run, tables) in levels {
             let spans: Vec<_> = tables.iter().map(Table::to_shape).collect();
             let is_disjoint = spans.windows(2).all(|pair| pair[0].last < pair[1].first);
@@ -296,7 +300,7 @@ fn compact_all(tree: &mut Tree, policy: &CompactionPolicy, positions: &mut [Vec<
     let mut jobs = 0;
     loop {
         let context = PickContext { now: Millis(tree.now), ..build_context(positions, false) };
-        let Some(job) = pick(&tree.to_shape(), policy, &context) else { break };
+        let Some(job) = pick_job(&tree.to_shape(), policy, &context) else { break };
         let ids: Vec<TableId> = job.upper.iter().flat_map(|(_, ids)| ids.clone()).collect();
         let shape = tree.to_shape();
         let is_alone = job.upper.len() == 1 && job.lower.is_empty();
@@ -351,7 +355,7 @@ proptest! {
                         unreadable: &unreadable,
                         ..build_context(&positions, false)
                     };
-                    if let Some(job) = pick(&tree.to_shape(), &policy, &context) {
+                    if let Some(job) = pick_job(&tree.to_shape(), &policy, &context) {
                         let tables = job.upper.iter().chain(&job.middle).flat_map(|(_, ids)| ids);
                         let mut inputs = tables.chain(&job.lower);
                         let is_compaction = job.action == Action::Compact;
@@ -368,7 +372,7 @@ proptest! {
     }
 
     #[test]
-    fn fifo_compactions_keep_the_newest_versions(
+    fn fifo_compactions_retain_the_newest_versions(
         flushes in proptest::collection::vec(
             (proptest::collection::vec((0..60u16, any::<bool>()), 1..12), 0..60u16),
             1..120,
@@ -382,18 +386,19 @@ proptest! {
         let mut tree = Tree::default();
         let positions = [const { Vec::new() }; LEVELS];
         for (keys, cut) in flushes {
-            tree.flush(&keys);
+            tree.flush_keys(&keys);
             // Every other compaction stops after the key `cut`, as if the engine was restarted.
             for cut in [Some(cut), None] {
                 let context = build_context(&positions, false);
-                if let Some(job) = pick(&tree.to_shape(), &policy, &context) {
+                if let Some(job) = pick_job(&tree.to_shape(), &policy, &context) {
                     tree.run_compaction(&job, &policy, cut);
                     tree.check_invariants();
                 }
             }
         }
         let mut jobs = 0;
-        while let Some(job) = pick(&tree.to_shape(), &policy, &build_context(&positions, false)) {
+        let context = build_context(&positions, false);
+        while let Some(job) = pick_job(&tree.to_shape(), &policy, &context) {
             tree.run_compaction(&job, &policy, None);
             tree.check_invariants();
             jobs += 1;
@@ -405,12 +410,13 @@ proptest! {
     fn same_shape_yields_same_pick(policy in generate_policies(), flushes in 1..20u16) {
         let mut tree = Tree::default();
         for n in 0..flushes {
-            tree.flush(&[(n * 3 % 17, false), (n + 20, n % 4 == 0)]);
+            tree.flush_keys(&[(n * 3 % 17, false), (n + 20, n % 4 == 0)]);
         }
         let positions = [const { Vec::new() }; LEVELS];
         let shape = tree.to_shape();
         let context = build_context(&positions, false);
-        prop_assert_eq!(pick(&shape, &policy, &context), pick(&shape, &policy, &context));
+        let first = pick_job(&shape, &policy, &context);
+        prop_assert_eq!(first, pick_job(&shape, &policy, &context));
     }
 }
 
@@ -418,7 +424,7 @@ fn build_tree(policy: &CompactionPolicy, flushes: impl Iterator<Item = Vec<(u16,
     let mut tree = Tree::default();
     let mut positions = [const { Vec::new() }; LEVELS];
     for keys in flushes {
-        tree.flush(&keys);
+        tree.flush_keys(&keys);
         compact_all(&mut tree, policy, &mut positions);
     }
     tree
@@ -454,8 +460,9 @@ fn ascending_keys_are_moved_not_rewritten() {
         let mut tree = Tree::default();
         let positions = [const { Vec::new() }; LEVELS];
         for n in 0..60u16 {
-            tree.flush(&(0..6).map(|k| (n * 6 + k, false)).collect::<Vec<_>>());
-            while let Some(job) = pick(&tree.to_shape(), &policy, &build_context(&positions, false))
+            tree.flush_keys(&(0..6).map(|k| (n * 6 + k, false)).collect::<Vec<_>>());
+            while let Some(job) =
+                pick_job(&tree.to_shape(), &policy, &build_context(&positions, false))
             {
                 assert_eq!(job.action, Action::Move, "{policy}: {job:?}");
                 tree.run_compaction(&job, &policy, None);
@@ -467,32 +474,25 @@ fn ascending_keys_are_moved_not_rewritten() {
 #[test]
 fn table_that_hides_older_versions_survives_its_fifo_ttl() {
     let mut tree = Tree::default();
-    tree.flush(&[(1, false), (9, false)]);
-    tree.flush(&[(1, false)]);
-    tree.flush(&[(50, false)]);
+    tree.flush_keys(&[(1, false), (9, false)]);
+    tree.flush_keys(&[(1, false)]);
+    tree.flush_keys(&[(50, false)]);
     // The oldest data has a later write time than the table that hides it, as after compactions.
     let mut tables: Vec<Table> = std::mem::take(&mut tree.runs).into_values().flatten().collect();
     tables[0].flushed = 1_000_000_000;
     let third = tables[2].id;
-    tree.runs.insert((1, 2), tables.split_off(1));
-    tree.runs.insert((2, 1), tables);
+    tree.runs.insert(RunId { level: 1, run: 2 }, tables.split_off(1));
+    tree.runs.insert(RunId { level: 2, run: 1 }, tables);
     let positions = [const { Vec::new() }; LEVELS];
-    let at = |wall_micros| PickContext {
-        positions: &positions,
-        has_filter: false,
-        level0_trigger: None,
-        wall_micros,
-        unreadable: ALL_READABLE,
-        now: Millis(0),
-    };
+    let at = |wall_micros| PickContext { wall_micros, ..build_context(&positions, false) };
     let by_age = CompactionPolicy::fifo(Some(Duration::from_secs(100)), None);
-    assert_eq!(pick(&tree.to_shape(), &by_age, &at(5)), None);
-    let expired = pick(&tree.to_shape(), &by_age, &at(200_000_000)).unwrap();
+    assert_eq!(pick_job(&tree.to_shape(), &by_age, &at(5)), None);
+    let expired = pick_job(&tree.to_shape(), &by_age, &at(200_000_000)).unwrap();
     assert_eq!(expired.action, Action::Drop);
     assert_eq!(expired.upper, [(2, vec![third])]);
     let by_size = CompactionPolicy::fifo(None, Some(3 * ENTRY_BYTES));
-    let first = pick(&tree.to_shape(), &by_size, &at(0)).unwrap();
+    let first = pick_job(&tree.to_shape(), &by_size, &at(0)).unwrap();
     assert_eq!(first.upper, [(1, vec![TableId(1)])]);
     tree.run_compaction(&first, &by_size, None);
-    assert_eq!(pick(&tree.to_shape(), &by_size, &at(0)), None);
+    assert_eq!(pick_job(&tree.to_shape(), &by_size, &at(0)), None);
 }

@@ -200,17 +200,13 @@ impl TreePolicy {
     }
 
     fn validate(&self) -> Result<(), String> {
-        let check = |name: &str, value: u32, from: u32, to: u32| {
-            let is_valid = (from..=to).contains(&value);
-            if is_valid { Ok(()) } else { Err(format!("{name} is {value}, use {from} to {to}")) }
-        };
-        check("number of levels described", self.levels.len() as u32, 1, 6)?;
+        check_range("number of levels described", self.levels.len() as u32, 1, 6)?;
         for shape in &self.levels {
-            check("fanout", shape.fanout, 2, 100)?;
-            check("runs", shape.runs, 1, 99)?;
+            check_range("fanout", shape.fanout, 2, 100)?;
+            check_range("runs", shape.runs, 1, 99)?;
         }
-        check("level0", self.level0_runs, 1, 64)?;
-        check("last", self.last_runs, 1, 99)?;
+        check_range("level0", self.level0_runs, 1, 64)?;
+        check_range("last", self.last_runs, 1, 99)?;
         if self.level1_bytes == 0 || self.table_bytes == 0 {
             return Err(format!(
                 "level1 is {} and table is {}, use at least 1 byte for both",
@@ -219,6 +215,11 @@ impl TreePolicy {
         }
         Ok(())
     }
+}
+
+fn check_range(name: &str, value: u32, from: u32, to: u32) -> Result<(), String> {
+    let is_valid = (from..=to).contains(&value);
+    if is_valid { Ok(()) } else { Err(format!("{name} is {value}, use {from} to {to}")) }
 }
 
 impl fmt::Display for CompactionPolicy {

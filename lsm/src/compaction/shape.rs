@@ -44,6 +44,23 @@ pub(crate) struct ShapeChunk {
     written: WriteTimes,
 }
 
+impl ShapeChunk {
+    fn find_next_expiry(&self, now: Millis) -> Option<Millis> {
+        match self.first_expiry {
+            Expiry::NEVER => None,
+            first if first > now => Some(first),
+            _ => self.tables.iter().filter_map(|table| table.expiry.next(now)).min(),
+        }
+    }
+
+    fn find_next_newest_entry(&self, after: u64) -> Option<u64> {
+        if self.first_newest_entry > after {
+            return Some(self.first_newest_entry);
+        }
+        self.tables.iter().map(|table| table.newest_entry).filter(|time| *time > after).min()
+    }
+}
+
 impl Chunk for ShapeChunk {
     type Item = TableShape;
 
@@ -134,8 +151,10 @@ impl RunShape {
 
     /// Positions of the tables without writes after `time`.
     pub fn find_written_until(&self, time: u64) -> impl Iterator<Item = usize> {
-        let can_match = move |chunk: &ShapeChunk| chunk.first_newest_entry <= time;
-        self.tables.search(can_match, move |table| table.newest_entry <= time)
+        self.tables.search(
+            move |chunk| chunk.first_newest_entry <= time,
+            move |table| table.newest_entry <= time,
+        )
     }
 
     /// The tables of the chunk that holds the oldest table, oldest first.
@@ -202,6 +221,10 @@ impl<'a> TableSpan<'a> {
         bytes.sum()
     }
 
+    pub fn ids(&self) -> Vec<TableId> {
+        self.iter().map(|table| table.id).collect()
+    }
+
     pub fn has_deletes(&self) -> bool {
         let mut parts = self.run.tables.parts(self.positions.clone());
         parts.any(|(chunk, tables)| {
@@ -260,23 +283,12 @@ impl Shape {
 
     /// The first time after `now` at which a table expires, by half or as a whole.
     pub fn find_next_expiry(&self, now: Millis) -> Option<Millis> {
-        let next = |chunk: &ShapeChunk| match chunk.first_expiry {
-            Expiry::NEVER => None,
-            first if first > now => Some(first),
-            _ => chunk.tables.iter().filter_map(|table| table.expiry.next(now)).min(),
-        };
-        self.chunks().filter_map(next).min()
+        self.chunks().filter_map(|chunk| chunk.find_next_expiry(now)).min()
     }
 
     /// The earliest [`TableShape::newest_entry`] after `after`.
     pub fn find_next_newest_entry(&self, after: u64) -> Option<u64> {
-        let next = |chunk: &ShapeChunk| {
-            if chunk.first_newest_entry > after {
-                return Some(chunk.first_newest_entry);
-            }
-            chunk.tables.iter().map(|table| table.newest_entry).filter(|time| *time > after).min()
-        };
-        self.chunks().filter_map(next).min()
+        self.chunks().filter_map(|chunk| chunk.find_next_newest_entry(after)).min()
     }
 
     fn chunks(&self) -> impl Iterator<Item = &ShapeChunk> {

@@ -1,6 +1,6 @@
 //! Spans of tables against plain vectors, and the work of a pick in a large tree.
 
-use super::picker::{PickContext, pick};
+use super::picker::{PickContext, pick_job};
 use super::policy::CompactionPolicy;
 use super::shape::{RunShape, Shape, ShapeChunk, TableShape, visited_chunks};
 use crate::chunks::ChunkList;
@@ -111,7 +111,7 @@ fn pick_in_a_large_tree_visits_few_chunks() {
             (CompactionPolicy::fifo(None, Some(100 * TABLE_BYTES)), true),
         ] {
             let before = visited_chunks();
-            assert_eq!(pick(&tree, &policy, &context).is_some(), has_work);
+            assert_eq!(pick_job(&tree, &policy, &context).is_some(), has_work);
             let visited = visited_chunks() - before;
             assert!(visited < 100, "{policy}: {visited} chunks of {tables} tables");
         }

@@ -7,7 +7,7 @@
 use super::job::{CompactionJob, JobInput, JobPurpose};
 use crate::blob::{Blob, Caching};
 use crate::cache::BlockCache;
-use crate::engine::{FilterDecision, KeyspaceTree};
+use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::output::{Output, WrittenTable};
 use crate::read::{CursorOptions, MergeCursor, Source, open_run_source};
@@ -80,7 +80,7 @@ impl<E: Env> KeyspaceTree<E> {
         let mut change = Change::default();
         change.added.extend(output.map(|written| (output_run, written.live)));
         let finished = cut_inputs(job, progress.through.as_deref(), &mut change);
-        let exhausted: Vec<_> = change.obsolete().cloned().collect();
+        let exhausted: Vec<_> = change.obsolete_tables().cloned().collect();
         self.install_change(change).await?;
         self.versions.with(|version| job.advance(version, &finished));
         for (_, live) in &exhausted {
@@ -109,7 +109,7 @@ impl<E: Env> KeyspaceTree<E> {
         id: TableId,
     ) -> Result<(Option<WrittenTable<E>>, Progress)> {
         let mut output = None;
-        let progress = self.compact_into(job, output_run, id, &mut output).await?;
+        let progress = self.fill_output(job, output_run, id, &mut output).await?;
         let Some(output) = output else { return Ok((None, progress)) };
         let through = progress.through.as_deref();
         let inputs = job.inputs.iter().flat_map(|input| select_consumed_tables(input, through));
@@ -117,7 +117,7 @@ impl<E: Env> KeyspaceTree<E> {
         Ok((Some(output.finish(written).await?), progress))
     }
 
-    async fn compact_into<'a>(
+    async fn fill_output<'a>(
         &'a self,
         job: &CompactionJob<E>,
         output_run: RunId,
@@ -171,7 +171,7 @@ impl<E: Env> KeyspaceTree<E> {
                 Pause::End => return Ok(Progress { through: None, dropped: step.dropped }),
             }
             self.pace_compaction(std::mem::take(&mut step.unpaced_bytes)).await;
-            self.extend_reserve_release(&self.compactor.health);
+            self.extend_reserve_release(self.compaction_health());
             if self.closing.get() {
                 return Err(Error::Closed);
             }
@@ -189,12 +189,6 @@ impl<E: Env> KeyspaceTree<E> {
             }
             None => self.env.coop().await,
         }
-    }
-
-    /// Whether the user's compaction filter drops an entry.
-    fn is_dropped_by_filter(&self, key: &[u8], value: &[u8]) -> bool {
-        let mut filter = self.compactor.filter.borrow_mut();
-        filter.as_mut().is_some_and(|decide| decide(key, value) == FilterDecision::Drop)
     }
 }
 
@@ -267,12 +261,13 @@ impl<E: Env> StepState<'_, E> {
 
     /// Reads the blob of the current entry. A failure is reported against the entry's SSTable.
     async fn read_blob(&self, blob: &Blob<'_, E>) -> Result<Vec<u8>> {
-        self.tree.stats.update(|stats| stats.compaction_read_bytes += blob.handle.disk_bytes());
+        let tree = self.tree;
+        tree.stats.update(|stats| stats.compaction_read_bytes += blob.handle.disk_bytes());
         let value = blob.read(Caching::Bypass).await;
         if let (Err(error), Some(table)) = (&value, self.cursor.table()) {
-            self.tree.scrubber.report_damage_in(table.path(), error);
+            tree.scrubber.report_damage_in(table.path(), error);
             if matches!(error, Error::Io { op: "read", .. }) {
-                self.tree.try_exclude_table(table.path(), error);
+                tree.try_exclude_table(table.path(), error);
             }
         }
         value
@@ -284,7 +279,8 @@ impl<E: Env> StepState<'_, E> {
         {
             let value = self.read_blob(&blob).await?;
             self.unpaced_bytes += value.len();
-            self.is_blob_needed = Some(!self.tree.is_dropped_by_filter(entry.key, &value));
+            let compactor = &self.tree.compactor;
+            self.is_blob_needed = Some(!compactor.is_dropped_by_filter(entry.key, &value));
         }
         Ok(())
     }
@@ -292,12 +288,13 @@ impl<E: Env> StepState<'_, E> {
     /// Adds the current entry with its value in the new blob file, and advances the cursor.
     async fn write_blob(&mut self, output: &mut Output<'_, E>) -> Result<()> {
         let Some(entry) = self.cursor.entry() else { return Ok(()) };
+        let tree = self.tree;
         let relocated;
         let value = match self.find_blob(&entry)? {
             Some(blob) => {
                 relocated = self.read_blob(&blob).await?;
                 let bytes = blob.handle.disk_bytes();
-                self.tree.stats.update(|stats| stats.blob_relocated_bytes += bytes);
+                tree.stats.update(|stats| stats.blob_relocated_bytes += bytes);
                 self.unpaced_bytes += relocated.len();
                 &relocated
             }
@@ -332,7 +329,7 @@ fn is_needed<E: Env>(
         EntryKind::Put | EntryKind::PutUntil => {
             // Expired entries have become tombstones, so the value is visible at any time.
             let value = entry.visible(Millis(0)).unwrap_or_default();
-            Some(!tree.is_dropped_by_filter(entry.key, value))
+            Some(!tree.compactor.is_dropped_by_filter(entry.key, value))
         }
     }
 }
@@ -373,18 +370,19 @@ fn cut_inputs<E: Env>(
     through: Option<&[u8]>,
     change: &mut Change<E>,
 ) -> Vec<usize> {
-    let cut = |input: &JobInput<E>| {
-        let mut finished = 0;
-        for live in select_consumed_tables(input, through) {
-            change.removed.push((input.id, live.clone()));
-            match through {
-                Some(through) if live.largest() > through => {
-                    change.added.push((input.id, live.after(through)));
-                }
-                _ => finished += 1,
+    job.inputs.iter().map(|input| cut_input(input, through, change)).collect()
+}
+
+fn cut_input<E: Env>(input: &JobInput<E>, through: Option<&[u8]>, change: &mut Change<E>) -> usize {
+    let mut finished = 0;
+    for live in select_consumed_tables(input, through) {
+        change.removed.push((input.id, live.clone()));
+        match through {
+            Some(through) if live.largest() > through => {
+                change.added.push((input.id, live.after(through)));
             }
+            _ => finished += 1,
         }
-        finished
-    };
-    job.inputs.iter().map(cut).collect()
+    }
+    finished
 }

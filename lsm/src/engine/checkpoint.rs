@@ -89,6 +89,7 @@ impl<E: Env> Snapshot<E> {
     /// Returns the size of the SSTables and blob files in bytes.
     async fn link_tables(&self, into: &Path) -> Result<u64> {
         let mut bytes = 0;
+        let env = &self.engine.env;
         let mut linked_blobs = BTreeSet::new();
         for version in &self.versions {
             for (_, live) in version.tables() {
@@ -98,12 +99,12 @@ impl<E: Env> Snapshot<E> {
                 }
                 let from = table_path(&self.engine.dir, live.id);
                 let to = table_path(into, live.id);
-                self.engine.env.link(&from, &to).await.map_err(|e| Error::io("link", &to, &e))?;
+                env.link(&from, &to).await.map_err(|e| Error::io("link", &to, &e))?;
                 bytes += live.bytes();
                 for (blobs, file) in live.blobs().iter() {
                     if linked_blobs.insert(blobs.uid) {
                         let to = blob_path(into, blobs.uid);
-                        link_blob_file(&self.engine.env, file.path(), &to).await?;
+                        link_blob_file(env, file.path(), &to).await?;
                         bytes += blobs.total_bytes;
                     }
                 }
@@ -125,29 +126,31 @@ impl<E: Env> Snapshot<E> {
 
     async fn copy_segment(&self, segment: &PinnedSegment<E::File>, to: &Path) -> Result<()> {
         let env = &self.engine.env;
-        let failed = |op| move |e: std::io::Error| Error::io(op, to, &e);
-        let copy = env.open(to, OpenMode::CreateNew).await.map_err(failed("create"))?;
+        let copy =
+            env.open(to, OpenMode::CreateNew).await.map_err(|e| Error::io("create", to, &e))?;
         let mut at = 0;
         while at < segment.bytes {
             let len = (segment.bytes - at).min(COPY_CHUNK_BYTES) as usize;
             let chunk = segment.file.read_at(at, len).await;
             let chunk = chunk.map_err(|e| Error::io("read", &segment.path, &e))?;
             if chunk.len() != len {
-                return Err(Error::corruption(&segment.path, at, "WAL segment is truncated"));
+                let what = format!("WAL segment is truncated: read {} of {len} bytes", chunk.len());
+                return Err(Error::corruption(&segment.path, at, what));
             }
-            copy.write_at(at, chunk).await.0.map_err(failed("write"))?;
+            copy.write_at(at, chunk).await.0.map_err(|e| Error::io("write", to, &e))?;
             at += len as u64;
             env.coop().await;
             self.engine.check_open()?;
         }
-        copy.sync().await.map_err(failed("sync"))
+        copy.sync().await.map_err(|e| Error::io("sync", to, &e))
     }
 }
 
 impl<E: Env> Drop for Snapshot<E> {
     fn drop(&mut self) {
-        let unused = self.engine.wal.unpin();
-        unused.into_iter().for_each(|path| self.engine.trash.discard(path));
+        let engine = &self.engine;
+        let unused = engine.wal.unpin();
+        unused.into_iter().for_each(|path| engine.trash.discard(path));
     }
 }
 

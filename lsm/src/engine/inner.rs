@@ -55,6 +55,10 @@ pub(crate) struct EngineInner<E: Env> {
 }
 
 impl<E: Env> EngineInner<E> {
+    pub fn is_closing(&self) -> bool {
+        self.closing.get()
+    }
+
     pub fn check_open(&self) -> Result<()> {
         if self.closing.get() { Err(Error::Closed) } else { Ok(()) }
     }
@@ -110,9 +114,14 @@ impl<E: Env> EngineInner<E> {
         Ok(self.wal.find_floor_after(flushed))
     }
 
+    /// Deletes the WAL's reserve segments, to make room on a full disk.
+    pub fn release_wal_reserve(&self) {
+        self.wal.release_reserve().into_iter().for_each(|path| self.trash.discard(path));
+    }
+
     /// Recycles or deletes the WAL segments below the floor.
     pub fn release_wal(&self, floor: u64) {
-        self.wal.release(floor).into_iter().for_each(|path| self.trash.discard(path));
+        self.wal.release_segments(floor).into_iter().for_each(|path| self.trash.discard(path));
     }
 
     /// Adds the default expiry of each keyspace to plain puts; `None` if no keyspace has one.
@@ -148,13 +157,13 @@ impl<E: Env> EngineInner<E> {
     }
 
     /// Makes the largest active memtable immutable if all of them together exceed the budget.
-    pub fn freeze_largest(&self) {
+    pub fn rotate_largest_memtable(&self) {
         if !self.is_memory_full() {
             return;
         }
         let trees = self.all_trees();
         if let Some(tree) = trees.iter().max_by_key(|tree| tree.memtables.borrow().active_bytes()) {
-            tree.freeze_if_room();
+            tree.rotate_memtable_if_room();
         }
     }
 
@@ -165,14 +174,14 @@ impl<E: Env> EngineInner<E> {
             let epoch = self.wal.segments_epoch();
             let bytes = self.wal.segments_in_use() as u64 * self.options.wal_segment_bytes;
             if bytes > self.options.max_wal_bytes {
-                self.flush_oldest();
+                self.flush_oldest_keyspace();
             }
             self.wal.wait_segments_changed(epoch).await;
         }
     }
 
     /// Starts a flush of the keyspace with the oldest unflushed entry, unless it is flushing.
-    fn flush_oldest(&self) {
+    fn flush_oldest_keyspace(&self) {
         let trees = self.all_trees();
         let oldest = trees
             .iter()
@@ -181,7 +190,7 @@ impl<E: Env> EngineInner<E> {
         if let Some((_, tree)) = oldest
             && tree.memtables.borrow().immutable_count() == 0
         {
-            tree.freeze_if_room();
+            tree.rotate_memtable_if_room();
         }
     }
 

@@ -9,13 +9,15 @@ use crate::pacing::{CompactionDebt, DebtTracker, WritePressure};
 use crate::scrub::Scrubber;
 use crate::signal::Signal;
 use crate::stats::{Counters, EngineStats, ProbeCounters};
+use crate::unreadable::UnreadableTables;
 use crate::version::VersionSet;
 use crate::wal::Wal;
 use crate::{CompactionPolicy, Error, KeyspaceId, Options, Result, Seq};
 use std::cell::{Cell, RefCell};
+use std::path::Path;
 use std::rc::Rc;
 
-/// Flush, compaction and scrub.
+/// Each keyspace runs a flush, a compaction and a scrub task.
 const TASKS_PER_KEYSPACE: usize = 3;
 
 /// What a keyspace starts with. After a restart its memtables hold the replayed WAL.
@@ -84,6 +86,22 @@ impl<E: Env> KeyspaceTree<E> {
         Rc::new(tree)
     }
 
+    pub fn dir(&self) -> &Path {
+        &self.engine.dir
+    }
+
+    pub fn flush_health(&self) -> &Health {
+        &self.flusher.health
+    }
+
+    pub fn compaction_health(&self) -> &Health {
+        &self.compactor.health
+    }
+
+    pub fn unreadable_tables(&self) -> &UnreadableTables {
+        &self.scrubber.unreadable
+    }
+
     pub fn options(&self) -> Rc<Options> {
         self.options.borrow().clone()
     }
@@ -97,7 +115,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Whether the last flush or compaction failed for lack of space.
     pub fn is_disk_full(&self) -> bool {
-        self.flusher.health.is_disk_full() || self.compactor.health.is_disk_full()
+        self.flush_health().is_disk_full() || self.compaction_health().is_disk_full()
     }
 
     /// Fails unless the keyspace accepts writes now. A write that `frees_space` is accepted even on
@@ -126,7 +144,7 @@ impl<E: Env> KeyspaceTree<E> {
     pub fn check_readable(&self) -> Result<()> {
         match self.closing.get() {
             false => Ok(()),
-            true if self.engine.closing.get() => Err(Error::Closed),
+            true if self.engine.is_closing() => Err(Error::Closed),
             true => {
                 Err(Error::Keyspace { id: self.keyspace, what: "was dropped: create it again" })
             }
@@ -135,7 +153,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// An operation on all keyspaces succeeds on one that was dropped in the meantime.
     pub fn ignore_if_dropped(&self, outcome: Result<()>) -> Result<()> {
-        let is_dropped = self.closing.get() && !self.engine.closing.get();
+        let is_dropped = self.closing.get() && !self.engine.is_closing();
         if is_dropped { Ok(()) } else { outcome }
     }
 
@@ -145,9 +163,9 @@ impl<E: Env> KeyspaceTree<E> {
         self.report_active_bytes();
         let options = self.options();
         if self.reported_bytes.get() >= options.memtable_bytes {
-            self.freeze_if_room();
+            self.rotate_memtable_if_room();
         } else if self.engine.is_memory_full() {
-            self.engine.freeze_largest();
+            self.engine.rotate_largest_memtable();
         } else if self.memtables.borrow().immutable_count() < options.max_immutable_memtables {
             return;
         }
@@ -159,7 +177,7 @@ impl<E: Env> KeyspaceTree<E> {
         self.update_debt(DebtTracker::on_tree_change);
     }
 
-    /// The policy changed, or the tree was opened: the debt that exists now does not slow writers.
+    /// Exempts the current debt from backpressure, after a policy change or when the tree opens.
     pub fn on_policy_change(&self) {
         let l0_slowdown = self.options().l0_slowdown;
         self.update_debt(|tracker, debt| tracker.on_policy_change(debt, l0_slowdown));
@@ -179,12 +197,12 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Makes the active memtable immutable and requests its flush, unless
     /// [`Options::max_immutable_memtables`] wait already.
-    pub fn freeze_if_room(&self) {
+    pub fn rotate_memtable_if_room(&self) {
         let mut memtables = self.memtables.borrow_mut();
         if memtables.immutable_count() >= self.options.borrow().max_immutable_memtables {
             return;
         }
-        memtables.freeze(self.engine.now_micros());
+        memtables.rotate_memtable(self.engine.now_micros());
         drop(memtables);
         self.report_active_bytes();
         self.flusher.wake_task();
@@ -219,8 +237,7 @@ impl<E: Env> KeyspaceTree<E> {
     /// of the WAL's reserve.
     pub fn record_failure(&self, health: &Health, error: Error) {
         if error.is_disk_full() {
-            let reserve = self.wal.release_reserve();
-            reserve.into_iter().for_each(|path| self.engine.trash.discard(path));
+            self.engine.release_wal_reserve();
         }
         self.stats.update(|stats| stats.background_errors += 1);
         self.scrubber.report_damage(&error);
@@ -279,7 +296,7 @@ impl<E: Env> KeyspaceTree<E> {
         stats.memtable_bytes = memtables.bytes() as u64;
         stats.compaction_debt_bytes = self.debt.get().current().bytes;
         stats.immutable_memtables = memtables.immutable_count() as u64;
-        stats.unreadable_tables = self.scrubber.unreadable.len() as u64;
+        stats.unreadable_tables = self.unreadable_tables().len() as u64;
         self.versions.with(|version| {
             stats.quarantined_ranges = version.quarantine.len() as u64;
             for run in version.runs() {

@@ -7,10 +7,10 @@ use crate::read::{CachedRead, Scan, ScanOptions, ScanRange};
 use crate::signal::Commit;
 use crate::stats::EngineStats;
 use crate::sums::{GroupSums, Sums};
-use crate::version::VersionSet;
 use crate::version::edit::VersionEdit;
 use crate::version::manifest_state::ManifestState;
 use crate::version::quarantine::Quarantine;
+use crate::version::{VersionSet, WalBounds};
 use crate::{
     CompactionPolicy, Error, KeyspaceId, KeyspaceOptions, Millis, Options, Result, Seq, SyncMode,
     WriteBatch,
@@ -51,7 +51,7 @@ impl<E: Env> Engine<E> {
             flushed: vec![(id, inner.wal.last_seq())],
             ..VersionEdit::default()
         };
-        inner.commit(edit, FloorChange::None).await?;
+        inner.commit_edit(edit, FloorChange::None).await?;
         // A closed engine starts no tasks.
         inner.check_open()?;
         let versions =
@@ -71,7 +71,7 @@ impl<E: Env> Engine<E> {
         let tree = inner.tree(id)?;
         let resolved = resolve_options(&options, &inner.options)?;
         let edit = VersionEdit { defined: vec![(id, options)], ..VersionEdit::default() };
-        inner.commit(edit, FloorChange::None).await?;
+        inner.commit_edit(edit, FloorChange::None).await?;
         tree.set_options(resolved);
         Ok(())
     }
@@ -94,7 +94,7 @@ impl<E: Env> Engine<E> {
         inner.wal.throttle().remove(id);
         inner.wal.pacer().remove(id);
         let edit = VersionEdit { dropped: vec![id], ..VersionEdit::default() };
-        inner.commit(edit, FloorChange::Dropped(id)).await?;
+        inner.commit_edit(edit, FloorChange::Dropped(id)).await?;
         tree.versions.drop_tables(&inner.env).await;
         inner.trees.borrow_mut().remove(&id);
         // The engine's counters never decrease.
@@ -113,7 +113,7 @@ fn resolve_options(options: &KeyspaceOptions, engine: &Options) -> Result<Option
 
 impl<E: Env> EngineInner<E> {
     /// Makes a change of the keyspaces durable; retries until it succeeds or the engine closes.
-    async fn commit(&self, edit: VersionEdit, change: FloorChange) -> Result<()> {
+    async fn commit_edit(&self, edit: VersionEdit, change: FloorChange) -> Result<()> {
         let retry = async |_| {
             self.check_open()?;
             self.stats.update(|stats| stats.background_errors += 1);
@@ -121,7 +121,8 @@ impl<E: Env> EngineInner<E> {
             Ok(())
         };
         let floor = self.compute_wal_floor(change)?;
-        self.manifest.commit(edit, self.wal.last_seq(), Some(floor), retry, |_| ()).await?;
+        let wal = WalBounds { last_seq: self.wal.last_seq(), floor: Some(floor) };
+        self.manifest.commit_edit(edit, wal, retry, |_| ()).await?;
         self.release_wal(floor);
         Ok(())
     }
@@ -154,20 +155,20 @@ impl<E: Env> Keyspace<E> {
 
     /// Sets `key` to `value`, with the durability of the keyspace.
     pub fn put(&self, key: &[u8], value: &[u8]) -> Result<Commit> {
-        self.write_one(|batch| batch.put(key, value))
+        self.write_entry(|batch| batch.put(key, value))
     }
 
     /// Sets `key` to `value` until `expires_at`, with the durability of the keyspace.
     pub fn put_until(&self, key: &[u8], value: &[u8], expires_at: Millis) -> Result<Commit> {
-        self.write_one(|batch| batch.put_until(key, value, expires_at))
+        self.write_entry(|batch| batch.put_until(key, value, expires_at))
     }
 
     /// Deletes `key`, with the durability of the keyspace.
     pub fn delete(&self, key: &[u8]) -> Result<Commit> {
-        self.write_one(|batch| batch.delete(key))
+        self.write_entry(|batch| batch.delete(key))
     }
 
-    fn write_one(&self, add: impl FnOnce(&mut WriteBatch)) -> Result<Commit> {
+    fn write_entry(&self, add: impl FnOnce(&mut WriteBatch)) -> Result<Commit> {
         let mut batch = WriteBatch::new();
         add(batch.in_keyspace(self.tree.keyspace));
         self.write(&batch, self.tree.options().durability)

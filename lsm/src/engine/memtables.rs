@@ -35,11 +35,30 @@ struct Span {
     is_live: bool,
 }
 
+/// When replay starts a new memtable.
+#[derive(Clone, Copy)]
+pub(crate) struct ReplayLimits {
+    max_bytes: usize,
+    /// Applies while fewer than `max_immutable` memtables wait for their flush.
+    max_age: Option<Duration>,
+    max_immutable: usize,
+}
+
+impl ReplayLimits {
+    pub fn new(options: &Options, max_age: Option<Duration>) -> Self {
+        ReplayLimits {
+            max_bytes: options.memtable_bytes,
+            max_age,
+            max_immutable: options.max_immutable_memtables,
+        }
+    }
+}
+
 pub(crate) struct MemtableSet {
     active: Rc<RefCell<Memtable>>,
     /// `None` while the active memtable is empty.
     active_span: Option<Span>,
-    /// What the records since the last freeze add to the sums.
+    /// What the records of the active memtable add to the sums.
     active_deltas: Sums,
     /// Oldest first.
     immutable: VecDeque<ImmutableMemtable>,
@@ -63,7 +82,7 @@ impl MemtableSet {
     /// Inserts an entry with a higher sequence number than all before. `hash` is the [`key_hash`]
     /// of its key; `wall_micros` reads the wall clock.
     pub fn insert(&mut self, entry: &EntryRef<'_>, hash: u64, wall_micros: impl FnOnce() -> u64) {
-        self.active.borrow_mut().insert(entry.seq, entry.kind, entry.key, hash, entry.value);
+        self.active.borrow_mut().insert(*entry, hash);
         self.extend_span(entry.seq, wall_micros);
     }
 
@@ -94,23 +113,20 @@ impl MemtableSet {
     }
 
     /// Inserts a record from the WAL that was written at `written_at`, in microseconds since the
-    /// Unix epoch. Starts a new memtable when one is full, or before its entries span `max_age`.
-    pub fn replay(
+    /// Unix epoch. Starts a new memtable when the active one reaches `limits`.
+    pub fn replay_record(
         &mut self,
         seq: Seq,
         change: &RecordChange<'_>,
         written_at: u64,
-        max_age: Option<Duration>,
-        options: &Options,
+        limits: ReplayLimits,
     ) {
-        if self.active_age(written_at).is_some_and(|age| max_age.is_some_and(|max| age >= max))
-            && self.immutable.len() < options.max_immutable_memtables
-        {
-            self.freeze(written_at);
+        if self.immutable.len() < limits.max_immutable {
+            self.rotate_if_aged(limits.max_age, written_at);
         }
         match *change {
             RecordChange::Entry { kind, key, value } => {
-                self.active.borrow_mut().insert(seq, kind, key, key_hash(key), value);
+                self.active.borrow_mut().insert(EntryRef { key, seq, kind, value }, key_hash(key));
             }
             RecordChange::Addition(addition) => self.apply_addition(addition),
         }
@@ -119,29 +135,36 @@ impl MemtableSet {
             self.active_span.get_or_insert(Span { first: seq, last: seq, written, is_live: false });
         span.last = seq;
         span.written = span.written.cover(written);
-        if self.active_bytes() >= options.memtable_bytes {
-            self.freeze(written_at);
+        if self.active_bytes() >= limits.max_bytes {
+            self.rotate_memtable(written_at);
         }
     }
 
     /// Makes the active memtable immutable unless it is empty. `now` is the wall clock in
     /// microseconds since the Unix epoch.
-    pub fn freeze(&mut self, now: u64) {
-        if let Some(Span { first, last, mut written, is_live }) = self.active_span.take() {
-            if is_live {
+    pub fn rotate_memtable(&mut self, now: u64) {
+        if let Some(span) = self.active_span.take() {
+            let mut written = span.written;
+            if span.is_live {
                 written.newest = written.newest.max(now);
             }
             let successor = self.active.borrow().successor();
             let table = std::mem::replace(&mut self.active, Rc::new(RefCell::new(successor)));
             let deltas = Rc::new(std::mem::take(&mut self.active_deltas));
-            self.immutable.push_back(ImmutableMemtable { table, deltas, first, last, written });
+            self.immutable.push_back(ImmutableMemtable {
+                table,
+                deltas,
+                first: span.first,
+                last: span.last,
+                written,
+            });
         }
     }
 
     /// Makes the active memtable immutable if its oldest entry is at least `max_age` old.
-    pub fn freeze_aged(&mut self, max_age: Option<Duration>, now: u64) {
+    pub fn rotate_if_aged(&mut self, max_age: Option<Duration>, now: u64) {
         if max_age.is_some_and(|max| self.active_age(now).is_some_and(|age| age >= max)) {
-            self.freeze(now);
+            self.rotate_memtable(now);
         }
     }
 
@@ -219,7 +242,8 @@ mod tests {
         let mut memtables =
             MemtableSet::new(ChunkPool::new(options.memtable_bytes), Sums::default());
         for (n, second) in seconds.iter().enumerate() {
-            memtables.replay(Seq(n as u64 + 1), &PUT, second * SECOND, max_age, &options);
+            let limits = ReplayLimits::new(&options, max_age);
+            memtables.replay_record(Seq(n as u64 + 1), &PUT, second * SECOND, limits);
         }
         memtables
     }
@@ -238,16 +262,16 @@ mod tests {
         let mut memtables = replay_puts(&[900, 905, 909, 910, 919, 990, 995], MAX_AGE);
         assert_eq!(list_write_times(&memtables), [(900, 909), (910, 919)]);
         assert_eq!(memtables.active_age(NOW), MAX_AGE);
-        memtables.freeze_aged(MAX_AGE, NOW - 1);
+        memtables.rotate_if_aged(MAX_AGE, NOW - 1);
         assert_eq!(list_write_times(&memtables).len(), 2);
-        memtables.freeze_aged(MAX_AGE, NOW);
+        memtables.rotate_if_aged(MAX_AGE, NOW);
         assert_eq!(list_write_times(&memtables)[2..], [(990, 995)]);
         assert_eq!(memtables.active_age(NOW), None);
         // Without a maximum age all entries share a memtable.
         let mut memtables = replay_puts(&[900, 950, 990], None);
-        memtables.freeze_aged(None, NOW);
+        memtables.rotate_if_aged(None, NOW);
         assert_eq!(list_write_times(&memtables), []);
-        memtables.freeze(NOW);
+        memtables.rotate_memtable(NOW);
         assert_eq!(list_write_times(&memtables), [(900, 990)]);
     }
 
@@ -257,10 +281,10 @@ mod tests {
         memtables.insert(&build_entry(2), key_hash(b"key"), || {
             unreachable!("the memtable has an oldest entry")
         });
-        memtables.freeze(NOW + 3 * SECOND);
+        memtables.rotate_memtable(NOW + 3 * SECOND);
         memtables.insert(&build_entry(3), key_hash(b"key"), || NOW + 4 * SECOND);
         assert_eq!(memtables.active_age(NOW), Some(Duration::ZERO));
-        memtables.freeze(NOW);
+        memtables.rotate_memtable(NOW);
         assert_eq!(list_write_times(&memtables), [(995, 1003), (1004, 1004)]);
     }
 }

@@ -105,7 +105,7 @@ impl<E: Env> Engine<E> {
         options: Options,
         filter: Option<CompactionFilter>,
     ) -> Result<Self> {
-        let inner = open::open(env, dir, options, filter).await?;
+        let inner = open::open_engine(env, dir, options, filter).await?;
         let default_tree = inner.tree(KeyspaceId::DEFAULT)?;
         Ok(Engine { _guard: Rc::new(StopOnDrop(inner.clone())), inner, default_tree })
     }
@@ -135,7 +135,7 @@ impl<E: Env> Engine<E> {
         let inner = &*self.inner;
         let expiring = inner.with_default_expiry(batch, trees);
         let batch = expiring.as_ref().unwrap_or(batch);
-        batch.check(&inner.options)?;
+        batch.check_limits(&inner.options)?;
         self.admit_batch(trees, batch)?;
         if batch.is_empty() {
             let completion = Rc::new(Completion::default());
@@ -145,7 +145,7 @@ impl<E: Env> Engine<E> {
         let (first, commit) = inner.wal.append(batch, sync_mode);
         insert_batch(trees, first, batch);
         inner.stats.update(|stats| stats.writes += 1);
-        count_written(trees, batch);
+        count_written_entries(trees, batch);
         trees.iter().for_each(|tree| tree.on_memtable_change());
         Ok(commit)
     }
@@ -153,7 +153,7 @@ impl<E: Env> Engine<E> {
     /// Fails unless the WAL and all keyspaces of the batch accept it now.
     fn admit_batch(&self, trees: &[Rc<KeyspaceTree<E>>], batch: &WriteBatch) -> Result<()> {
         let frees_space = batch.can_free_space();
-        let wal = self.inner.wal.admit(batch.bytes(), frees_space);
+        let wal = self.inner.wal.admit_batch(batch.bytes(), frees_space);
         let admitted =
             wal.and_then(|()| trees.iter().try_for_each(|tree| tree.admit_write(frees_space)));
         match &admitted {
@@ -188,12 +188,12 @@ impl<E: Env> Engine<E> {
     /// Keys after the sixteenth are ignored; an empty key skips its position. Pass the result to
     /// [`Engine::prefetch_next`] while the group is executed.
     pub fn prefetch(&self, keys: &[&[u8]]) -> PrefetchedGroup {
-        self.default_tree.prefetch(keys)
+        self.default_tree.prefetch_keys(keys)
     }
 
     /// Continues the prefetch of a group. Call it before the `n`th key is read or written.
     pub fn prefetch_next(&self, group: &PrefetchedGroup, n: usize) {
-        self.default_tree.prefetch_next(group, n);
+        self.default_tree.prefetch_next_row(group, n);
     }
 
     /// The newest committed value.
@@ -323,7 +323,7 @@ impl<E: Env> Engine<E> {
     /// Fails while writes are refused for another reason than backpressure: the disk is full, the
     /// WAL has failed, or the engine is closed.
     pub fn check_writable(&self) -> Result<()> {
-        match self.inner.wal.admit(0, false) {
+        match self.inner.wal.admit_batch(0, false) {
             _ if self.inner.all_trees().iter().any(|tree| tree.is_disk_full()) => {
                 Err(Error::DiskFull)
             }
@@ -356,7 +356,7 @@ impl<E: Env> Engine<E> {
 }
 
 /// Counts the entries of a batch, each in its keyspace.
-fn count_written<E: Env>(trees: &[Rc<KeyspaceTree<E>>], batch: &WriteBatch) {
+fn count_written_entries<E: Env>(trees: &[Rc<KeyspaceTree<E>>], batch: &WriteBatch) {
     let count = |tree: &KeyspaceTree<E>, entries: usize, bytes: usize| {
         tree.stats.update(|stats| {
             stats.entries_written += entries as u64;

@@ -2,6 +2,7 @@
 
 use super::clock::ExpiryClock;
 use super::keyspace_tree::KeyspaceSetup;
+use super::memtables::ReplayLimits;
 use super::{EngineInner, KeyspaceTree, MemtableSet};
 use crate::blob::parse_blob_uid;
 use crate::cache::BlockCache;
@@ -20,7 +21,7 @@ use crate::version::manifest_state::KeyspaceState;
 use crate::version::quarantine::{self, Quarantine};
 use crate::version::set::{TableResources, open_tables};
 use crate::version::{ManifestStore, PlacedTable, VersionSet, parse_table_id};
-use crate::wal::{Wal, WalContext, replay};
+use crate::wal::{Wal, WalContext, replay_wal};
 use crate::write::Record;
 use crate::{Error, KeyspaceId, Options, Result, Seq, TableId};
 use coronet_probe::{Mark, mark};
@@ -36,7 +37,7 @@ use std::rc::Rc;
 pub(crate) const SEQ_GAP: u64 = 1 << 24;
 
 /// Opens or creates an engine and starts its tasks.
-pub(crate) async fn open<E: Env>(
+pub(crate) async fn open_engine<E: Env>(
     env: E,
     dir: &Path,
     options: Options,
@@ -53,7 +54,7 @@ pub(crate) async fn open<E: Env>(
             return Err(error);
         }
     };
-    *engine.tree(KeyspaceId::DEFAULT)?.compactor.filter.borrow_mut() = filter;
+    engine.tree(KeyspaceId::DEFAULT)?.compactor.set_filter(filter);
     engine.env.spawn(TaskClass::Background, engine.clone().limit_wal_size());
     Ok(engine)
 }
@@ -75,7 +76,7 @@ async fn recover_engine<E: Env>(
     trash: &Rc<Trash>,
 ) -> Result<Rc<EngineInner<E>>> {
     let stats = Rc::new(Counters::default());
-    let mut loaded = manifest::load(env, dir).await?;
+    let mut loaded = manifest::load_manifest(env, dir).await?;
     let cache = Rc::new(BlockCache::new(options.cache_bytes));
     let pool = ChunkPool::new(options.memtable_bytes);
     let table_files = OpenFiles::new(options.max_open_tables);
@@ -89,16 +90,16 @@ async fn recover_engine<E: Env>(
         if let Some(keyspace) = keyspaces.get_mut(&record.keyspace)
             && state.is_unflushed(record.keyspace, seq)
         {
-            let max_age = keyspace.policy.max_memtable_age();
+            let limits = ReplayLimits::new(&keyspace.options, keyspace.policy.max_memtable_age());
             // The wall clock may have been ahead when the batch was written.
             let written_at = written_at.min(opened_at);
-            keyspace.memtables.replay(seq, &record.change, written_at, max_age, &keyspace.options);
+            keyspace.memtables.replay_record(seq, &record.change, written_at, limits);
         }
     };
     let floor = state.counters.wal_floor;
     let flushed = state.min_flushed();
     let context = WalContext { env, dir, options: &options, stats: &stats };
-    let mut replayed = replay(&context, floor, flushed, apply).await?;
+    let mut replayed = replay_wal(&context, floor, flushed, apply).await?;
     let last_seq = choose_last_seq(&loaded, &opened.tables, replayed.last);
 
     let files = env.list(dir).await.map_err(|e| Error::io("list", dir, &e))?;
@@ -146,7 +147,7 @@ async fn recover_engine<E: Env>(
     });
     for (id, mut setup) in keyspaces {
         // New writes must not share a memtable with entries that are due for a flush.
-        setup.memtables.freeze_aged(setup.policy.max_memtable_age(), engine.now_micros());
+        setup.memtables.rotate_if_aged(setup.policy.max_memtable_age(), engine.now_micros());
         let tables = opened.tables.remove(&id).unwrap_or_default();
         let quarantine = Quarantine::new(&loaded.state.damaged, id);
         let versions = VersionSet::new(id, engine.manifest.clone(), tables, quarantine);
@@ -188,8 +189,7 @@ fn report_damaged_table<E: Env>(tree: &KeyspaceTree<E>, error: &Error) {
     }
     tree.stats.update(|stats| stats.damaged_tables += 1);
     tree.scrubber.add_incident(format!(
-        "{error}; reads of the table's keys fail until the damage is resolved; follow \
-         docs/DAMAGE.md"
+        "{error}; reads of the table's keys fail until the damage is resolved; check the disk"
     ));
 }
 

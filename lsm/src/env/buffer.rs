@@ -53,8 +53,8 @@ impl BufferPool {
             self.small_pages -= pages;
             return Some(taken);
         }
-        let fits = |memory: &Vec<Page>| (pages..=pages + pages / 2).contains(&memory.len());
-        let at = self.large.iter().rposition(fits)?;
+        let sizes = pages..=pages + pages / 2;
+        let at = self.large.iter().rposition(|memory| sizes.contains(&memory.len()))?;
         let taken = self.large.remove(at)?;
         self.large_pages -= taken.len();
         Some(taken)
@@ -248,7 +248,8 @@ mod tests {
         for len in [0, 1, PAGE - 1, PAGE, PAGE + 1, 3 * PAGE] {
             let bytes: Vec<u8> = (0..len).map(|at| (at % 251) as u8 + 1).collect();
             let mut buf = AlignedBuf::copy_of(&bytes);
-            assert_eq!((&buf[..], buf.capacity()), (&bytes[..], len.next_multiple_of(PAGE)));
+            assert_eq!(&buf[..], &bytes[..]);
+            assert_eq!(buf.capacity(), len.next_multiple_of(PAGE));
             buf.pad_to_page();
             assert!(buf[len..].iter().all(|byte| *byte == 0));
         }
@@ -260,18 +261,19 @@ mod tests {
         let mut used = AlignedBuf::with_capacity(size);
         used.set_len(size);
         used.fill(7);
-        let place = used.as_ptr();
+        let address = used.as_ptr();
         drop(used);
         let mut again = AlignedBuf::with_capacity(size - PAGE);
-        assert_eq!((again.as_ptr(), again.len()), (place, 0));
+        assert_eq!(again.as_ptr(), address);
+        assert_eq!(again.len(), 0);
         again.extend_from_slice(b"x");
         again.pad_to_page();
         assert!(again.len() == PAGE && again[1..].iter().all(|byte| *byte == 0));
         drop(again);
         // Not reused for much smaller or for larger buffers.
-        assert_ne!(AlignedBuf::with_capacity(PAGE).as_ptr(), place);
-        assert_ne!(AlignedBuf::with_capacity(2 * size).as_ptr(), place);
-        assert_eq!(AlignedBuf::with_capacity(size).as_ptr(), place);
+        assert_ne!(AlignedBuf::with_capacity(PAGE).as_ptr(), address);
+        assert_ne!(AlignedBuf::with_capacity(2 * size).as_ptr(), address);
+        assert_eq!(AlignedBuf::with_capacity(size).as_ptr(), address);
         assert!(AlignedBuf::zeroed(size).iter().all(|byte| *byte == 0));
     }
 
@@ -279,12 +281,13 @@ mod tests {
     fn small_memory_is_reused_for_the_same_size() {
         let mut used = AlignedBuf::with_capacity(2 * PAGE);
         used.extend_from_slice(&[7; 2 * PAGE]);
-        let place = used.as_ptr();
+        let address = used.as_ptr();
         drop(used);
-        assert_ne!(AlignedBuf::with_capacity(PAGE).as_ptr(), place);
-        assert_ne!(AlignedBuf::with_capacity(3 * PAGE).as_ptr(), place);
+        assert_ne!(AlignedBuf::with_capacity(PAGE).as_ptr(), address);
+        assert_ne!(AlignedBuf::with_capacity(3 * PAGE).as_ptr(), address);
         let mut again = AlignedBuf::with_capacity(PAGE + 1);
-        assert_eq!((again.as_ptr(), again.len()), (place, 0));
+        assert_eq!(again.as_ptr(), address);
+        assert_eq!(again.len(), 0);
         again.extend_from_slice(b"x");
         again.pad_to_page();
         assert!(again.len() == PAGE && again[1..].iter().all(|byte| *byte == 0));

@@ -35,7 +35,7 @@ pub fn check_blob_file(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -
         let frame = len.and_then(|len| bytes[at..].get(..FRAME_HEADER_BYTES + len as usize));
         let Some(frame) = frame else {
             let what = "piece has an invalid length; the rest of the file is not checked";
-            report.findings.push(Finding::new(offset, what));
+            report.findings.push(Finding::damage(offset, what));
             return report;
         };
         match open_piece(frame, BlockKey { uid, offset }) {
@@ -44,12 +44,13 @@ pub fn check_blob_file(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -
                 report.pieces += 1;
                 report.piece_bytes += frame.len() as u64;
             }
-            Err(what) => report.findings.push(Finding::new(offset, what)),
+            Err(what) => report.findings.push(Finding::damage(offset, what)),
         }
         at += frame.len();
     }
     if !bytes.len().is_multiple_of(PAGE) {
-        report.findings.push(Finding::new(bytes.len() as u64, "the file is truncated"));
+        let what = format!("the file is truncated inside a page of {PAGE} bytes");
+        report.findings.push(Finding::damage(bytes.len() as u64, &what));
     }
     report
 }

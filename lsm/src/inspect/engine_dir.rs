@@ -25,16 +25,17 @@ pub enum EngineFile {
 impl EngineFile {
     /// `None` if an engine writes no file of this name.
     pub fn of(path: &Path) -> Option<Self> {
-        let damaged_table = || {
-            let table = path.file_name()?.to_str()?.strip_suffix(".damaged")?;
-            parse_table_id(Path::new(table)).map(|_| EngineFile::DamagedTable)
-        };
         (parse_manifest_number(path).map(EngineFile::Manifest))
             .or_else(|| parse_segment_id(path).map(EngineFile::WalSegment))
             .or_else(|| parse_table_id(path).map(EngineFile::Table))
             .or_else(|| parse_blob_uid(path).map(EngineFile::Blob))
-            .or_else(damaged_table)
+            .or_else(|| parse_damaged_table_id(path).map(|_| EngineFile::DamagedTable))
     }
+}
+
+fn parse_damaged_table_id(path: &Path) -> Option<TableId> {
+    let table = path.file_name()?.to_str()?.strip_suffix(".damaged")?;
+    parse_table_id(Path::new(table))
 }
 
 /// Checks that WAL segments follow each other without a gap from generation `floor` on. Takes the
@@ -45,11 +46,11 @@ pub fn check_segment_order(segments: &[WalReport], floor: u64) -> Vec<(usize, Fi
     let mut expected = floor;
     for (i, segment) in segments.iter().enumerate() {
         if let Some(what) = find_gap(expected, segment.generation) {
-            findings.push((i, Finding::new(0, what)));
+            findings.push((i, Finding::damage(0, &what)));
         } else if let Some(previous) = i.checked_sub(1).map(|i| &segments[i])
             && let Some(what) = find_early_end(previous.last, segment.before)
         {
-            findings.push((i - 1, Finding::new(previous.end, what)));
+            findings.push((i - 1, Finding::damage(previous.end, &what)));
         }
         expected = segment.generation.saturating_add(1);
     }

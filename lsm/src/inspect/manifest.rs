@@ -5,7 +5,6 @@ use crate::env::PAGE;
 use crate::version::edit::VersionEdit;
 use crate::version::manifest::{RECORD_HEADER_BYTES, decode_header, read_record};
 use crate::version::manifest_state::ManifestState;
-use crate::version::quarantine::AcceptedLoss;
 use crate::{GroupSums, KeyspaceId, ScanRange, Seq, TableId, TableUid};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -119,7 +118,7 @@ pub fn check_manifest(
         Ok(Some(uid)) => uid,
         Ok(None) => {
             report.is_unfinished = true;
-            report.findings.push(Finding::new(0, "the header page is truncated or damaged"));
+            report.findings.push(Finding::damage(0, "the header page is truncated or damaged"));
             return report;
         }
         Err(error) => {
@@ -135,12 +134,12 @@ pub fn check_manifest(
             Ok(edit) => {
                 visit_edit(at as u64, &edit, &mut visit);
                 if let Err(what) = state.apply(&edit) {
-                    report.findings.push(Finding::new(at as u64, what));
+                    report.findings.push(Finding::damage(at as u64, &what));
                 }
             }
             Err(offset) => {
                 let at = (at + RECORD_HEADER_BYTES + offset) as u64;
-                report.findings.push(Finding::new(at, "manifest edit cannot be decoded"));
+                report.findings.push(Finding::damage(at, "manifest edit cannot be decoded"));
             }
         }
         at += (RECORD_HEADER_BYTES + payload.len()).next_multiple_of(PAGE);
@@ -157,14 +156,16 @@ pub fn check_manifest(
         (PAGE..tail.len()).step_by(PAGE).find(|n| read_record(tail, *n, uid, None).is_some());
     if let Some(later) = later {
         let what = format!("manifest record is damaged, an intact one follows at {}", at + later);
-        report.findings.push(Finding::new(at as u64, what));
+        report.findings.push(Finding::damage(at as u64, &what));
     } else if report.records == 0 {
         report.is_unfinished = true;
-        report.findings.push(Finding::new(at as u64, "the first record is truncated or damaged"));
+        report
+            .findings
+            .push(Finding::damage(at as u64, "the first record is truncated or damaged"));
     }
     if !bytes.len().is_multiple_of(PAGE) {
-        let what = "the file is truncated inside a page";
-        report.findings.push(Finding::new(bytes.len() as u64, what));
+        let what = format!("the file is truncated inside a page of {PAGE} bytes");
+        report.findings.push(Finding::damage(bytes.len() as u64, &what));
     }
     report
 }
@@ -212,7 +213,10 @@ fn visit_edit(offset: u64, edit: &VersionEdit, visit: &mut impl FnMut(ManifestIt
         });
     }
     for block in &edit.accepted_losses {
-        let AcceptedLoss { keyspace, table, offset } = *block;
-        visit(ManifestItem::AcceptedLoss { keyspace, table, offset });
+        visit(ManifestItem::AcceptedLoss {
+            keyspace: block.keyspace,
+            table: block.table,
+            offset: block.offset,
+        });
     }
 }

@@ -28,4 +28,9 @@ impl Finding {
     pub fn new(offset: u64, what: impl Into<String>) -> Self {
         Finding { offset, what: what.into() }
     }
+
+    /// A finding that refers the operator to the repair instructions.
+    fn damage(offset: u64, what: &str) -> Self {
+        Finding::new(offset, format!("{what} (see docs/DAMAGE.md)"))
+    }
 }

@@ -3,8 +3,8 @@
 use super::Finding;
 use crate::block::{BlockCursor, Codec};
 use crate::env::AlignedBuf;
-use crate::table::raw::{Meta, open_meta};
-use crate::table::{Index, TableInfo};
+use crate::table::raw::{TableMetadata, decode_metadata};
+use crate::table::{BlockPosition, Index, TableInfo};
 use crate::types::hash_prefix;
 use crate::{EntryKind, EntryRef, Seq, key_hash};
 use std::rc::Rc;
@@ -42,10 +42,28 @@ struct Totals {
     last: Option<(Vec<u8>, Seq)>,
 }
 
+impl Totals {
+    fn check_footer(&self, info: &TableInfo) -> Result<(), String> {
+        if self.entries != info.entries || self.deletes != info.deletes {
+            return Err(format!(
+                "footer counts {} entries and {} tombstones, the blocks hold {} and {}",
+                info.entries, info.deletes, self.entries, self.deletes
+            ));
+        }
+        if self.prefixes != info.filter_prefixes {
+            return Err(format!(
+                "footer counts {} prefixes of keys, the blocks hold {}",
+                info.filter_prefixes, self.prefixes
+            ));
+        }
+        Ok(())
+    }
+}
+
 /// Checks a whole SSTable. `visit` receives every readable entry with the offset of its block.
 pub fn check_table(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -> TableReport {
     let mut report = TableReport::default();
-    let meta = match open_meta(bytes) {
+    let meta = match decode_metadata(bytes) {
         Ok(meta) => meta,
         Err((offset, what)) => {
             report.findings.push(Finding::new(offset, what));
@@ -58,45 +76,38 @@ pub fn check_table(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -> Ta
     report.filter_bytes = meta.filter_bytes;
     report.leaf_map_bytes = meta.leaf_map_bytes;
     let mut totals = Totals::default();
-    report.findings.extend(meta.damage.iter().map(|(offset, what)| Finding::new(*offset, what)));
-    let blocks = meta.indexes.iter().flat_map(|index| (0..index.len()).map(move |i| (index, i)));
-    for (index, i) in blocks {
-        let offset = index.offset(i);
-        match check_block(bytes, &meta, (index, i), &mut totals, &mut |entry| visit(offset, entry))
-        {
+    report.findings.extend(meta.damage.iter().map(|(offset, what)| Finding::damage(*offset, what)));
+    for position in meta.indexes.iter().flat_map(list_blocks) {
+        let offset = position.offset();
+        match check_block(bytes, &meta, position, &mut totals, &mut |entry| visit(offset, entry)) {
             Ok(block) => report.blocks.push(block),
-            Err(what) => report.findings.push(Finding::new(offset, what)),
+            Err(what) => report.findings.push(Finding::damage(offset, &what)),
         }
     }
-    let are_counts_right =
-        totals.entries == meta.info.entries && totals.deletes == meta.info.deletes;
-    if report.findings.is_empty() && !are_counts_right {
-        let what = format!(
-            "footer counts {} entries and {} deletes, the blocks hold {} and {}",
-            meta.info.entries, meta.info.deletes, totals.entries, totals.deletes
-        );
-        report.findings.push(Finding::new(meta.info.file_bytes, what));
-    }
-    if report.findings.is_empty() && totals.prefixes != meta.info.filter_prefixes {
-        let what = format!(
-            "footer counts {} prefixes of keys, the blocks hold {}",
-            meta.info.filter_prefixes, totals.prefixes
-        );
-        report.findings.push(Finding::new(meta.info.file_bytes, what));
+    if report.findings.is_empty()
+        && let Err(what) = totals.check_footer(&meta.info)
+    {
+        report.findings.push(Finding::damage(meta.info.file_bytes, &what));
     }
     report
 }
 
+fn list_blocks(index: &Index) -> impl Iterator<Item = BlockPosition<'_>> {
+    (0..index.len()).map(move |i| BlockPosition { index, i })
+}
+
 fn check_block(
     bytes: &[u8],
-    meta: &Meta,
-    (index, i): (&Index, usize),
+    meta: &TableMetadata,
+    position: BlockPosition<'_>,
     totals: &mut Totals,
     visit: &mut impl FnMut(EntryRef<'_>),
 ) -> Result<BlockReport, String> {
-    let handle = index.handle(i);
+    let handle = position.index.handle(position.i);
     let start = handle.offset as usize;
-    let frame = bytes.get(start..start + handle.len).ok_or("the file ends inside the block")?;
+    let frame = bytes.get(start..start + handle.len).ok_or_else(|| {
+        format!("the file has {} bytes, the block ends at {}", bytes.len(), handle.end())
+    })?;
     let mut buf = AlignedBuf::default();
     buf.extend_from_slice(frame);
     let (block, codec) = meta.open_block(Rc::new(buf), handle)?;
@@ -106,7 +117,7 @@ fn check_block(
     let mut has_entry = cursor.seek_to_first(block)?;
     while has_entry {
         if let Some(entry) = cursor.entry() {
-            check_entry(meta, (index, i), &entry, totals)?;
+            check_entry(meta, position, &entry, totals)?;
             visit(entry);
             entries += 1;
         }
@@ -116,8 +127,8 @@ fn check_block(
 }
 
 fn check_entry(
-    meta: &Meta,
-    (index, i): (&Index, usize),
+    meta: &TableMetadata,
+    position: BlockPosition<'_>,
     entry: &EntryRef<'_>,
     totals: &mut Totals,
 ) -> Result<(), String> {
@@ -125,23 +136,33 @@ fn check_entry(
     if let Some((last, seq)) = &totals.last
         && (last.as_slice(), std::cmp::Reverse(*seq)) >= (entry.key, std::cmp::Reverse(entry.seq))
     {
-        return Err(format!("key {key} is out of order"));
+        return Err(format!("key {key} is out of order after {}", last.escape_ascii()));
     }
-    if entry.key < index.lower_bound(i) || entry.key > index.separator(i) {
-        return Err(format!("key {key} is outside the range that the index has for its block"));
+    let lower = position.index.lower_bound(position.i);
+    let upper = position.index.separator(position.i);
+    if entry.key < lower || entry.key > upper {
+        return Err(format!(
+            "key {key} is outside the range of its block, {} to {}",
+            lower.escape_ascii(),
+            upper.escape_ascii()
+        ));
     }
     if !meta.may_contain(key_hash(entry.key)) {
         return Err(format!("the filter excludes key {key}"));
     }
-    if meta.leaf_masks.get(&index.offset(i)).is_some_and(|mask| !mask.contains_key(entry.key)) {
+    if meta.leaf_masks.get(&position.offset()).is_some_and(|mask| !mask.contains_key(entry.key)) {
         return Err(format!("the leaf map excludes key {key}"));
     }
     let prefix = meta.prefix_of(entry.key);
-    if !prefix.is_none_or(|prefix| meta.may_contain(hash_prefix(prefix))) {
+    if prefix.is_some_and(|prefix| !meta.may_contain(hash_prefix(prefix))) {
         return Err(format!("the filter excludes the prefix of key {key}"));
     }
-    if entry.seq < meta.info.min_seq || entry.seq > meta.info.max_seq {
-        return Err(format!("key {key} has a sequence number outside the footer's range"));
+    let info = &meta.info;
+    if entry.seq < info.min_seq || entry.seq > info.max_seq {
+        return Err(format!(
+            "key {key} has sequence number {}, the footer allows {} to {}",
+            entry.seq.0, info.min_seq.0, info.max_seq.0
+        ));
     }
     let last_prefix = totals.last.as_ref().and_then(|(last, _)| meta.prefix_of(last));
     totals.prefixes += u64::from(prefix.is_some() && prefix != last_prefix);

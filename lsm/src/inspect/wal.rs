@@ -59,9 +59,9 @@ pub fn check_segment(bytes: &[u8], mut visit: impl FnMut(WalItem<'_>)) -> WalRep
         Ok(Some(header)) => header,
         Ok(None) => {
             if bytes.len() < PAGE {
-                report.findings.push(Finding::new(0, "the file is truncated inside its header"));
+                report.findings.push(Finding::damage(0, "the file is truncated inside its header"));
             } else if bytes[..PAGE].iter().any(|byte| *byte != 0) {
-                report.findings.push(Finding::new(0, "the header page is damaged or torn"));
+                report.findings.push(Finding::damage(0, "the header page is damaged or torn"));
             }
             return report;
         }
@@ -75,7 +75,7 @@ pub fn check_segment(bytes: &[u8], mut visit: impl FnMut(WalItem<'_>)) -> WalRep
     report.before = header.previous_seq;
     report.last = header.previous_seq;
     let mut at = PAGE;
-    let mut chain = header.chain_seed();
+    let mut chain = header.compute_chain_seed();
     while let Some((batch, whole)) = decode_batch(bytes, at, &header) {
         let is_next = if report.batches == 0 {
             batch.first > report.last
@@ -87,11 +87,11 @@ pub fn check_segment(bytes: &[u8], mut visit: impl FnMut(WalItem<'_>)) -> WalRep
         }
         read_batch(at as u64, &batch, whole, &mut report, &mut visit);
         chain = batch.crc;
-        report.last = batch.last();
+        report.last = batch.last_seq();
         at += batch.disk_len() as usize;
     }
     report.end = at as u64;
-    let expected = BatchHeader::following(&header, chain, report.last);
+    let expected = BatchHeader::predict_successor(&header, chain, report.last);
     check_tail(bytes, at, &header, &expected, &mut report);
     report
 }
@@ -105,7 +105,7 @@ fn decode_batch<'a>(
     let rest = bytes.get(at..)?;
     let batch = BatchHeader::decode(rest, segment)?;
     let whole = rest.get(..BATCH_HEADER_BYTES + batch.len as usize)?;
-    batch.verify(whole).then_some((batch, whole))
+    batch.has_valid_checksum(whole).then_some((batch, whole))
 }
 
 fn read_batch(
@@ -115,13 +115,17 @@ fn read_batch(
     report: &mut WalReport,
     visit: &mut impl FnMut(WalItem<'_>),
 ) {
-    let BatchHeader { first, count, synced_to, .. } = *batch;
-    visit(WalItem::Batch { offset: at, first, count, synced_to });
+    visit(WalItem::Batch {
+        offset: at,
+        first: batch.first,
+        count: batch.count,
+        synced_to: batch.synced_to,
+    });
     let mut found = 0;
     for record in Records::new(&whole[BATCH_HEADER_BYTES..]) {
         match record {
             Ok(Record { keyspace, change }) => {
-                let seq = Seq(first.0 + found);
+                let seq = Seq(batch.first.0 + found);
                 visit(match change {
                     RecordChange::Entry { kind, key, value } => {
                         WalItem::Record { keyspace, seq, kind, key, value }
@@ -133,15 +137,15 @@ fn read_batch(
             }
             Err(offset) => {
                 let at = at + (BATCH_HEADER_BYTES + offset) as u64;
-                report.findings.push(Finding::new(at, "WAL record cannot be decoded"));
+                report.findings.push(Finding::damage(at, "WAL record cannot be decoded"));
                 break;
             }
         }
         found += 1;
     }
-    if found != u64::from(count) {
-        let what = format!("WAL batch has {found} records, its header says {count}");
-        report.findings.push(Finding::new(at, what));
+    if found != u64::from(batch.count) {
+        let what = format!("WAL batch has {found} records, its header says {}", batch.count);
+        report.findings.push(Finding::damage(at, &what));
     }
     report.batches += 1;
     report.records += found;
@@ -161,12 +165,12 @@ fn check_tail(
         let later = decode_batch(bytes, at, segment);
         if later.is_some_and(|(batch, _)| batch.synced_to > end as u64) {
             let what = format!("WAL batch is damaged, an intact one follows at {at}");
-            report.findings.push(Finding::new(end as u64, what));
+            report.findings.push(Finding::damage(end as u64, &what));
             return;
         }
     }
     if !bytes.len().is_multiple_of(PAGE) {
-        let what = "the file is truncated inside a page";
-        report.findings.push(Finding::new(bytes.len() as u64, what));
+        let what = format!("the file is truncated inside a page of {PAGE} bytes");
+        report.findings.push(Finding::damage(bytes.len() as u64, &what));
     }
 }

@@ -40,6 +40,12 @@ struct Version {
     kind: EntryKind,
 }
 
+impl Version {
+    fn new(entry: &EntryRef<'_>, key: u32, value: Span) -> Self {
+        Version { seq: entry.seq, value, key, older: NO_RECORD, kind: entry.kind }
+    }
+}
+
 /// Position of one version in its [`Memtable`]. Stays valid while more is inserted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pos(u32);
@@ -97,26 +103,26 @@ impl Memtable {
     ///
     /// Takes constant time for an existing key if `seq` is its newest; otherwise it searches the
     /// versions of the key.
-    pub fn insert(&mut self, seq: Seq, kind: EntryKind, key: &[u8], hash: u64, value: &[u8]) {
-        self.deletes += u64::from(kind == EntryKind::Delete);
-        match self.find(key, hash) {
+    pub fn insert(&mut self, entry: EntryRef<'_>, hash: u64) {
+        self.deletes += u64::from(entry.kind == EntryKind::Delete);
+        match self.find_key(entry.key, hash) {
             Some(id) => {
-                let (_, value) = self.arena.push(b"", value);
-                self.add_version(id, Version { seq, value, key: id, older: NO_RECORD, kind });
+                let (_, value) = self.arena.push(b"", entry.value);
+                self.add_version(id, Version::new(&entry, id, value));
             }
-            None => self.add_key(seq, kind, key, hash, value),
+            None => self.add_key(entry, hash),
         }
     }
 
-    fn find(&self, key: &[u8], hash: u64) -> Option<u32> {
+    fn find_key(&self, key: &[u8], hash: u64) -> Option<u32> {
         self.hash.find(hash, |id| self.arena.get(self.keys[id].bytes) == key)
     }
 
-    fn add_key(&mut self, seq: Seq, kind: EntryKind, key: &[u8], hash: u64, value: &[u8]) {
-        let (bytes, value) = self.arena.push(key, value);
+    fn add_key(&mut self, entry: EntryRef<'_>, hash: u64) {
+        let key = entry.key;
+        let (bytes, value) = self.arena.push(key, entry.value);
         let id = self.keys.push(Key { bytes, newest: NO_RECORD, next: NO_RECORD });
-        self.keys[id].newest =
-            self.versions.push(Version { seq, value, key: id, older: NO_RECORD, kind });
+        self.keys[id].newest = self.versions.push(Version::new(&entry, id, value));
         self.hash.insert(hash, id);
         self.learner.add(key);
         let abbreviated = self.abbreviator.abbreviate(key);
@@ -153,7 +159,7 @@ impl Memtable {
     /// The newest version of `key` up to sequence number `at`. `hash` is the [`crate::key_hash`] of
     /// the key.
     pub fn get(&self, key: &[u8], hash: u64, at: Seq) -> Option<EntryRef<'_>> {
-        let mut version = self.keys[self.find(key, hash)?].newest;
+        let mut version = self.keys[self.find_key(key, hash)?].newest;
         while version != NO_RECORD {
             if self.versions[version].seq <= at {
                 return Some(self.entry(Pos(version)));

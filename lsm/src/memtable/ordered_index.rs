@@ -53,22 +53,22 @@ impl Node {
 }
 
 #[derive(Debug)]
-struct Inner {
+struct InnerNode {
     node: Node,
     children: [u32; FANOUT],
 }
 
-impl Inner {
+impl InnerNode {
     fn insert(&mut self, at: usize, prefix: u128, key: u32, child: u32) {
         self.children.copy_within(at..self.node.len, at + 1);
         self.children[at] = child;
         self.node.insert(at, prefix, key);
     }
 
-    fn split_off(&mut self, at: usize) -> Inner {
+    fn split_off(&mut self, at: usize) -> InnerNode {
         let mut children = [0; FANOUT];
         children[..self.node.len - at].copy_from_slice(&self.children[at..self.node.len]);
-        Inner { node: self.node.split_off(at), children }
+        InnerNode { node: self.node.split_off(at), children }
     }
 }
 
@@ -86,7 +86,7 @@ const MAX_HEIGHT: usize = 32;
 #[derive(Debug, Default)]
 pub(super) struct OrderedIndex {
     leaves: Segments<Node, 16>,
-    inners: Segments<Inner, 16>,
+    inners: Segments<InnerNode, 16>,
     root: u32,
     /// Inner levels above the leaves.
     height: usize,
@@ -198,7 +198,7 @@ impl OrderedIndex {
             left = self.inners[left].children[0];
         }
         let leftmost = &self.leaves[left];
-        let mut root = Inner { node: Node::empty(), children: [0; FANOUT] };
+        let mut root = InnerNode { node: Node::empty(), children: [0; FANOUT] };
         root.insert(0, leftmost.prefixes[0], leftmost.keys[0], self.root);
         root.insert(1, right.prefix, right.key, right.child);
         self.root = self.inners.push(root);

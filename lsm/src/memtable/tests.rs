@@ -7,8 +7,16 @@ use std::ops::Bound;
 
 type Model = BTreeMap<(Vec<u8>, Reverse<u64>), (EntryKind, Vec<u8>)>;
 
+fn is_within(key: &[u8], bound: Bound<&[u8]>) -> bool {
+    match bound {
+        Bound::Included(last) => key <= last,
+        Bound::Excluded(end) => key < end,
+        Bound::Unbounded => true,
+    }
+}
+
 fn put_value(table: &mut Memtable, seq: u64, key: &[u8], value: &[u8]) {
-    table.insert(Seq(seq), EntryKind::Put, key, key_hash(key), value);
+    table.insert(EntryRef { key, seq: Seq(seq), kind: EntryKind::Put, value }, key_hash(key));
 }
 
 fn collect_entries(
@@ -100,7 +108,8 @@ proptest! {
         for (key, seq, is_delete, len) in ops {
             let (kind, value) = if is_delete { (EntryKind::Delete, vec![]) }
                 else { (EntryKind::Put, vec![len as u8; len]) };
-            table.insert(Seq(seq), kind, &key, key_hash(&key), &value);
+            let entry = EntryRef { key: &key, seq: Seq(seq), kind, value: &value };
+            table.insert(entry, key_hash(&key));
             model.insert((key, Reverse(seq)), (kind, value));
         }
         let flat = |from: &[u8]| -> Vec<_> {
@@ -112,12 +121,7 @@ proptest! {
         for (key, at) in probes {
             prop_assert_eq!(collect_entries(&table, table.seek(&key)), flat(&key));
             for bound in [Bound::Included(&key[..]), Bound::Excluded(&key[..]), Bound::Unbounded] {
-                let inside = |k: &[u8]| match bound {
-                    Bound::Included(last) => k <= last,
-                    Bound::Excluded(end) => k < end,
-                    Bound::Unbounded => true,
-                };
-                let mut rest = model.keys().rev().filter(|(k, _)| inside(k)).map(|(k, _)| k);
+                let mut rest = model.keys().rev().map(|(k, _)| k).filter(|k| is_within(k, bound));
                 let newest = table.seek_for_prev(bound);
                 prop_assert_eq!(newest.map(|pos| table.entry(pos).key), rest.next().map(|k| &k[..]));
                 let versions = std::iter::successors(newest, |pos| table.older(*pos));

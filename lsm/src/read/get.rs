@@ -45,6 +45,12 @@ enum TableLookup<E: Env> {
     NeedsIo(DiskRead<E>),
 }
 
+impl<E: Env> TableLookup<E> {
+    fn defer_search(candidate: usize, has_passed_filter: bool) -> Self {
+        TableLookup::NeedsIo(DiskRead::Search { candidate, has_passed_filter })
+    }
+}
+
 /// The position in a version at which a read needs the disk.
 enum DiskRead<E: Env> {
     /// The search continues in a table.
@@ -171,7 +177,7 @@ impl<E: Env> KeyspaceTree<E> {
         if let Some(blob) = table.find_blob(&hit.entry(&[]))?
             && let Some(pieces) = blob.get_cached_pieces(&self.cache)
         {
-            return Ok(Attempt::Done(f(Some(&blob.join(&pieces)?))));
+            return Ok(Attempt::Done(f(Some(&blob.join_pieces(&pieces)?))));
         }
         Ok(Attempt::NeedsIo(f, DiskRead::Blob(table, hit)))
     }
@@ -204,7 +210,7 @@ impl<E: Env> KeyspaceTree<E> {
     async fn finish_get(&self, key: &[u8], time: ReadTime, read: DiskRead<E>) -> Result<Value> {
         let version = self.versions.current();
         let started_at = self.env.now();
-        let value = self.continue_on_disk(&version, key, time, read).await;
+        let value = self.read_value_from_disk(&version, key, time, read).await;
         self.record_disk_read(started_at, |stats| &mut stats.read_latency);
         value
     }
@@ -226,7 +232,7 @@ impl<E: Env> KeyspaceTree<E> {
         let version = self.versions.current();
         let started_at = self.env.now();
         let reads = missing.into_iter().map(|(n, read)| {
-            let value = self.continue_on_disk(&version, &keys[n], ReadTime { at, now }, read);
+            let value = self.read_value_from_disk(&version, &keys[n], ReadTime { at, now }, read);
             async move { value.await.map(|value| (n, value)) }
         });
         let mut reads = stream::iter(reads).buffer_unordered(MAX_CONCURRENT_READS);
@@ -250,7 +256,7 @@ impl<E: Env> KeyspaceTree<E> {
         self.wal.pacer().record_disk_read(micros, now);
     }
 
-    async fn continue_on_disk(
+    async fn read_value_from_disk(
         &self,
         version: &Rc<Version<E>>,
         key: &[u8],
@@ -304,7 +310,7 @@ impl<E: Env> KeyspaceTree<E> {
             }
         }
         let newest = found.as_ref().map(|(_, hit)| hit.seq());
-        version.quarantine.check_key(&self.engine.dir, key, newest)?;
+        version.quarantine.check_key(self.dir(), key, newest)?;
         Ok(found)
     }
 
@@ -317,11 +323,8 @@ impl<E: Env> KeyspaceTree<E> {
     ) -> Result<TableLookup<E>> {
         let mut found = TableLookup::Absent;
         for (n, (level, live)) in find_candidates(version, key).enumerate() {
-            let defer_to_disk = |has_passed_filter| {
-                TableLookup::NeedsIo(DiskRead::Search { candidate: n, has_passed_filter })
-            };
             let Some(may_contain) = live.file().may_contain_cached(hash) else {
-                return Ok(defer_to_disk(false));
+                return Ok(TableLookup::defer_search(n, false));
             };
             if !may_contain {
                 self.probes.record_filter_skip(level);
@@ -334,7 +337,7 @@ impl<E: Env> KeyspaceTree<E> {
                     TableLookup::Blob(live.file().clone(), hit)
                 }
                 Lookup::Found(hit) => TableLookup::Found(hit),
-                Lookup::NeedsIo => defer_to_disk(true),
+                Lookup::NeedsIo => TableLookup::defer_search(n, true),
             };
             break;
         }
@@ -343,7 +346,7 @@ impl<E: Env> KeyspaceTree<E> {
             TableLookup::Absent => None,
             TableLookup::NeedsIo(_) => return Ok(found),
         };
-        version.quarantine.check_key(&self.engine.dir, key, newest)?;
+        version.quarantine.check_key(self.dir(), key, newest)?;
         Ok(found)
     }
 

@@ -15,7 +15,7 @@ use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::key_hash;
 use crate::prefetch::prefetch;
-use crate::table::{Index, Table};
+use crate::table::{BlockPosition, Index, Table};
 use crate::version::Version;
 use std::rc::Rc;
 
@@ -47,7 +47,7 @@ type Chains<'a, E> = [Option<ReadChain<'a, E>>; MAX_GROUP_READS];
 
 impl<E: Env> KeyspaceTree<E> {
     /// Prefetches for point reads or writes of `keys` that follow immediately.
-    pub fn prefetch(&self, keys: &[&[u8]]) -> PrefetchedGroup {
+    pub fn prefetch_keys(&self, keys: &[&[u8]]) -> PrefetchedGroup {
         let group = self.versions.with(|version| {
             let mut chains: Chains<'_, E> = std::array::from_fn(|n| {
                 let key = *keys.get(n).filter(|key| !key.is_empty())?;
@@ -66,7 +66,7 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Call before read `n` of the group runs: prefetches the row of a later one.
-    pub fn prefetch_next(&self, group: &PrefetchedGroup, n: usize) {
+    pub fn prefetch_next_row(&self, group: &PrefetchedGroup, n: usize) {
         self.prefetch_row(group, n + ROWS_AHEAD);
     }
 
@@ -124,7 +124,8 @@ impl<E: Env> KeyspaceTree<E> {
         for step in [PrefetchStep::Slot, PrefetchStep::Block, PrefetchStep::Entry] {
             for chain in chains.iter().flatten() {
                 if let Some((table, index, block)) = &chain.table {
-                    table.prefetch_block(&self.cache, step, index, *block, chain.hash);
+                    let position = BlockPosition { index, i: *block };
+                    table.prefetch_block(&self.cache, step, position, chain.hash);
                 }
             }
         }

@@ -39,8 +39,7 @@ impl ScanRange {
 
     /// The longest prefix of `start` that all keys of the range share.
     pub(super) fn find_shared_prefix(&self) -> &[u8] {
-        let count_ff = |bytes: &[u8]| bytes.iter().take_while(|byte| **byte == 0xff).count();
-        let Some(end) = &self.end else { return &self.start[..count_ff(&self.start)] };
+        let Some(end) = &self.end else { return &self.start[..count_leading_ff(&self.start)] };
         let common = measure_common_prefix(&self.start, end);
         // The range from `ab` to `ac` shares `ab`, and the one from `ab\xff` to `ac` shares
         // `ab\xff`.
@@ -48,7 +47,7 @@ impl ScanRange {
             (Some(start), [end]) => start.checked_add(1) == Some(*end),
             _ => false,
         };
-        let more = if is_successor { 1 + count_ff(&self.start[common + 1..]) } else { 0 };
+        let more = if is_successor { 1 + count_leading_ff(&self.start[common + 1..]) } else { 0 };
         &self.start[..common + more]
     }
 
@@ -67,6 +66,10 @@ impl ScanRange {
     pub(super) fn end_bound(&self) -> Bound<&[u8]> {
         self.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)
     }
+}
+
+fn count_leading_ff(bytes: &[u8]) -> usize {
+    bytes.iter().take_while(|byte| **byte == 0xff).count()
 }
 
 #[cfg(test)]

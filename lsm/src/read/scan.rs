@@ -28,7 +28,7 @@ pub struct ScanOptions {
     /// version, or a value that was deleted.
     pub include_quarantined: bool,
     /// Returns expired values that no compaction has removed yet. A caller that skips them itself
-    /// can stop in the middle of millions.
+    /// can pause within a long range of expired keys.
     pub include_expired: bool,
     /// Returns only the keys of these leaves ([`crate::leaf_of_key`]), and reads only the blocks
     /// and blobs that hold them.
@@ -114,8 +114,9 @@ impl<E: Env> Scan<E> {
             && let Some(blob) = table.find_blob(&entry)?
         {
             let value = blob.read(Caching::Peek(&self.cache)).await;
-            let report = |error: &_| self.scrubber.report_damage_in(table.path(), error);
-            self.blob = Some(value.inspect_err(report)?);
+            let value =
+                value.inspect_err(|error| self.scrubber.report_damage_in(table.path(), error))?;
+            self.blob = Some(value);
         }
         Ok(())
     }
@@ -127,7 +128,7 @@ impl<E: Env> Scan<E> {
             self.remaining = 0;
             return Ok(());
         }
-        let previous_key = (self.version.quarantine.len() > 0).then(|| key.to_vec());
+        let previous_key = (self.quarantine().len() > 0).then(|| key.to_vec());
         self.blob = None;
         self.cursor.advance().await.inspect_err(|error| self.scrubber.report_damage(error))?;
         self.remaining -= 1;
@@ -192,6 +193,10 @@ impl<E: Env> Scan<E> {
         self.load_blob().await
     }
 
+    fn quarantine(&self) -> &Quarantine {
+        &self.version.quarantine
+    }
+
     /// Fails if a key between `from` and the current entry may be lost.
     fn check_quarantine(&self, from: Seek<'_>) -> Result<()> {
         let found = self.key_in_range();
@@ -199,7 +204,7 @@ impl<E: Env> Scan<E> {
             Seek::Forward(from) => (from, found.map_or(self.range.end_bound(), Bound::Included)),
             Seek::Backward(to) => (found.unwrap_or(&self.range.start), to),
         };
-        self.version.quarantine.check_range(&self.dir, from, to)
+        self.quarantine().check_range(&self.dir, from, to)
     }
 }
 
@@ -226,7 +231,7 @@ impl<E: Env> KeyspaceTree<E> {
             remaining: options.limit.unwrap_or(u64::MAX),
             now,
             version,
-            dir: self.engine.dir.as_path().into(),
+            dir: self.dir().into(),
             scrubber: self.scrubber.clone(),
         };
         scan.seek_to_first(options.direction).await?;

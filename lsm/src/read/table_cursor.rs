@@ -1,10 +1,10 @@
 //! A cursor over one SSTable, with readahead.
 
 use super::{CursorOptions, Direction, Seek};
-use crate::block::{Block, BlockCursor, ReverseBlockCursor};
+use crate::block::{Block, BlockCursor, Damage, ReverseBlockCursor};
 use crate::env::{Env, PAGE};
 use crate::table::{BlockSpan, Index, Table, VirtualTable};
-use crate::{BlockCache, EntryRef, Error, LeafMask, Result};
+use crate::{EntryRef, Error, LeafMask, Result};
 use std::ops::{Bound, Range};
 use std::rc::Rc;
 
@@ -53,7 +53,7 @@ impl<E: Env> TableCursor<E> {
     /// Creates a cursor that has no entry until the first seek.
     pub fn new(table: VirtualTable<E>, options: CursorOptions) -> Self {
         TableCursor {
-            index: table.table.top_index().clone(),
+            index: table.file().top_index().clone(),
             leaf_map: Vec::new(),
             index_blocks_left: 0..0,
             table,
@@ -154,7 +154,7 @@ impl<E: Env> TableCursor<E> {
             Direction::Forward => self.forward.advance(),
             Direction::Backward => self.backward.advance(),
         };
-        if advanced.map_err(|what| self.table.file().corruption(&self.index, self.block, what))? {
+        if advanced.map_err(|what| self.describe_damage(what))? {
             self.end_outside_bounds();
             return Ok(true);
         }
@@ -306,9 +306,7 @@ impl<E: Env> TableCursor<E> {
     fn enter_block(&mut self, block: Block) -> Result<bool> {
         self.block = self.next_block();
         self.direction.pop(&mut self.blocks_left);
-        let is_cached =
-            |cache: &Rc<BlockCache>| self.table.file().is_cached(cache, &self.index, self.block);
-        self.is_warm = self.options.warm_cache.as_ref().is_some_and(is_cached);
+        self.is_warm = self.is_in_warm_cache();
         let found = match (self.direction, &self.target) {
             (Direction::Forward, Some(target)) => self.forward.seek(block, &target.key),
             (Direction::Forward, None) => self.forward.seek_to_first(block),
@@ -320,8 +318,7 @@ impl<E: Env> TableCursor<E> {
             }
             (Direction::Backward, None) => self.backward.seek(block, Bound::Unbounded),
         };
-        let found =
-            found.map_err(|what| self.table.file().corruption(&self.index, self.block, what))?;
+        let found = found.map_err(|what| self.describe_damage(what))?;
         self.target = None;
         self.end_outside_bounds();
         Ok(found)
@@ -344,6 +341,15 @@ impl<E: Env> TableCursor<E> {
         }
     }
 
+    fn is_in_warm_cache(&self) -> bool {
+        let Some(cache) = &self.options.warm_cache else { return false };
+        self.table().is_cached(cache, &self.index, self.block)
+    }
+
+    fn describe_damage(&self, what: Damage) -> Error {
+        self.table().describe_damage(&self.index, self.block, what)
+    }
+
     fn leave_block(&mut self) {
         self.forward.clear();
         self.backward.clear();
@@ -357,15 +363,18 @@ impl<E: Env> TableCursor<E> {
             Direction::Forward => {
                 let start = index.offset(next);
                 let limit = start - start % PAGE as u64 + self.readahead as u64;
-                let fits = |i: &usize| index.handle(*i).end() <= limit && self.is_selected(*i);
-                let last = (next + 1..self.blocks_left.end).take_while(fits).last();
+                let last = (next + 1..self.blocks_left.end)
+                    .take_while(|i| index.handle(*i).end() <= limit && self.is_selected(*i))
+                    .last();
                 next..last.map_or(next + 1, |i| i + 1)
             }
             Direction::Backward => {
                 let end = index.handle(next).end().next_multiple_of(PAGE as u64);
                 let limit = end.saturating_sub(self.readahead as u64);
-                let fits = |i: &usize| index.offset(*i) >= limit && self.is_selected(*i);
-                let first = (self.blocks_left.start..next).rev().take_while(fits).last();
+                let first = (self.blocks_left.start..next)
+                    .rev()
+                    .take_while(|i| index.offset(*i) >= limit && self.is_selected(*i))
+                    .last();
                 first.unwrap_or(next)..next + 1
             }
         }

@@ -113,6 +113,18 @@ impl ScrubSchedule {
         ScrubSchedule { rate: Cell::new(rate), requested_passes: Cell::new(0) }
     }
 
+    fn rate(&self) -> u64 {
+        self.rate.get()
+    }
+
+    fn set_rate(&self, bytes_per_second: u64) {
+        self.rate.set(bytes_per_second);
+    }
+
+    fn request_pass(&self) {
+        self.requested_passes.set(self.requested_passes.get() + 1);
+    }
+
     pub fn requested_passes(&self) -> u64 {
         self.requested_passes.get()
     }
@@ -121,12 +133,12 @@ impl ScrubSchedule {
 impl<E: Env> EngineInner<E> {
     /// Bytes per second, all keyspaces together.
     fn scrub_rate(&self) -> u64 {
-        self.scrub.rate.get()
+        self.scrub.rate()
     }
 
     /// See [`crate::Engine::set_scrub_rate`].
     pub fn set_scrub_rate(&self, bytes_per_second: u64) {
-        self.scrub.rate.set(bytes_per_second);
+        self.scrub.set_rate(bytes_per_second);
         self.all_trees().iter().for_each(|tree| tree.scrubber.wake_task());
     }
 
@@ -136,7 +148,7 @@ impl<E: Env> EngineInner<E> {
             return Err(error);
         }
         for tree in self.all_trees() {
-            let health = &tree.compactor.health;
+            let health = tree.compaction_health();
             let failures = health.failures();
             tree.scrubber.report_damage(&error);
             while tree.scrubber.has_reported_damage() && !tree.closing.get() {
@@ -153,10 +165,10 @@ impl<E: Env> EngineInner<E> {
 
     /// See [`crate::Engine::scrub_now`].
     pub fn scrub_now(&self) -> u64 {
-        if self.scrub.rate.get() == 0 {
+        if self.scrub_rate() == 0 {
             return 0;
         }
-        self.scrub.requested_passes.set(self.scrub.requested_passes.get() + 1);
+        self.scrub.request_pass();
         let trees = self.all_trees();
         trees.iter().for_each(|tree| tree.scrubber.wake_task());
         trees.len() as u64
@@ -177,7 +189,7 @@ pub(crate) struct Pass<E: Env> {
 
 impl<E: Env> Pass<E> {
     /// Advances by one table or key range, which may have nothing to read; false at the end.
-    fn select_next(&mut self, tree: &KeyspaceTree<E>) -> bool {
+    fn select_next_table(&mut self, tree: &KeyspaceTree<E>) -> bool {
         if let Some((id, bytes)) = self.tables.pop() {
             // `None` if the table was compacted away since the pass began.
             self.current = tree.versions.find(id).map(|(_, live)| TableScrub::new(live));
@@ -201,32 +213,33 @@ pub(crate) async fn run_scrubs<E: Env>(tree: Rc<KeyspaceTree<E>>, mut passes_see
     let mut pass = None;
     let mut due = tree.env.now().after(tree.options().scrub_pause);
     let schedule = &tree.engine.scrub;
+    let scrubber = &tree.scrubber;
     while !tree.closing.get() {
-        let epoch = tree.scrubber.wake.epoch();
+        let epoch = scrubber.wake.epoch();
         if passes_seen != schedule.requested_passes() {
             passes_seen = schedule.requested_passes();
             pass = None;
             due = tree.env.now();
         }
         let now = tree.env.now();
-        let retry_at = tree.scrubber.unreadable.next_attempt();
-        if let Some(path) = tree.scrubber.take_damaged_file() {
-            tree.scrubber.is_scrubbing_damage.set(true);
+        let retry_at = tree.unreadable_tables().next_attempt();
+        if let Some(path) = scrubber.take_damaged_file() {
+            scrubber.is_scrubbing_damage.set(true);
             // A scrub fails only if the engine closes, which ends this loop.
             let _ = tree.scrub_file(&path).await;
-            tree.scrubber.is_scrubbing_damage.set(false);
+            scrubber.is_scrubbing_damage.set(false);
             tree.progress.notify();
         } else if retry_at.is_some_and(|at| at <= now) {
-            tree.retry_unreadable().await;
-        } else if schedule.rate.get() > 0 && due <= now {
+            tree.retry_unreadable_table().await;
+        } else if schedule.rate() > 0 && due <= now {
             let pause = tree.scrub_step(&mut pass).await;
             due = tree.env.now().after(pause);
         } else {
-            let step_at = (schedule.rate.get() > 0).then_some(due);
+            let step_at = (schedule.rate() > 0).then_some(due);
             match [step_at, retry_at].into_iter().flatten().min() {
-                None => tree.scrubber.wake.wait_changed(epoch).await,
+                None => scrubber.wake.wait_changed(epoch).await,
                 Some(at) => {
-                    tree.scrubber.wake.wait_changed_within(&tree.env, epoch, at.since(now)).await;
+                    scrubber.wake.wait_changed_within(&tree.env, epoch, at.since(now)).await;
                 }
             }
         }
@@ -242,8 +255,8 @@ impl<E: Env> KeyspaceTree<E> {
         };
         let mut scrub = TableScrub::new(live);
         self.scrub_blocks(&mut scrub).await;
-        self.report_unreadable(&scrub);
-        self.quarantine_damaged(scrub).await
+        self.report_unreadable_blocks(&scrub);
+        self.quarantine_damaged_blocks(scrub).await
     }
 
     /// Runs the next read of the current pass, or the first of a new one. Returns the pause until
@@ -253,7 +266,7 @@ impl<E: Env> KeyspaceTree<E> {
             Some(progress) => progress,
             None => pass.insert(self.start_pass().await),
         };
-        if progress.current.is_none() && !progress.select_next(self) {
+        if progress.current.is_none() && !progress.select_next_table(self) {
             *pass = None;
             self.stats.update(|stats| {
                 stats.scrub_passes += 1;
@@ -271,8 +284,8 @@ impl<E: Env> KeyspaceTree<E> {
                     self.stats.update(|stats| stats.scrub_tables += 1);
                     self.check_metadata(&scrub).await;
                 }
-                self.report_unreadable(&scrub);
-                let _ = self.quarantine_damaged(scrub).await;
+                self.report_unreadable_blocks(&scrub);
+                let _ = self.quarantine_damaged_blocks(scrub).await;
             }
             return Duration::ZERO;
         };
@@ -325,7 +338,7 @@ impl<E: Env> KeyspaceTree<E> {
         }
     }
 
-    fn report_unreadable(&self, scrub: &TableScrub<E>) {
+    fn report_unreadable_blocks(&self, scrub: &TableScrub<E>) {
         if let Some(error) = &scrub.error {
             let blocks = scrub.unreadable.len();
             self.scrubber.add_incident(format!(

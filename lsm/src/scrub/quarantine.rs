@@ -6,30 +6,25 @@ use crate::env::Env;
 use crate::version::LiveTable;
 use crate::version::quarantine::{DamagedRange, file_name, key_after};
 use crate::{Error, Result, ScanRange, TableId};
+use std::path::Path;
 
 impl<E: Env> KeyspaceTree<E> {
     /// Lifts the quarantine of a key range. From then on reads skip its damaged blocks, even after
     /// a restart.
     pub async fn accept_loss(&self, range: ScanRange) -> Result<()> {
         self.check_readable()?;
-        let retry = async |error| self.wait_manifest_retry(&self.compactor.health, error).await;
+        let retry = async |error| self.wait_manifest_retry(self.compaction_health(), error).await;
         self.versions.accept_loss(range, self.wal.last_seq(), retry).await?;
         self.compactor.wake_task();
-        // A lost value must not be served from its row until that is evicted.
+        // Otherwise the row cache would serve lost values until it evicts them.
         self.invalidate_rows();
         Ok(())
     }
 
     /// Puts the keys of the damaged blocks into quarantine.
-    pub async fn quarantine_damaged(&self, scrub: TableScrub<E>) -> Result<()> {
+    pub async fn quarantine_damaged_blocks(&self, scrub: TableScrub<E>) -> Result<()> {
         let path = scrub.live.file().path().to_owned();
-        let what = "the block is damaged";
-        let describe = |offset| {
-            format!(
-                "{}; reads of its keys fail until the damage is resolved; follow docs/DAMAGE.md",
-                Error::corruption(&path, offset, what)
-            )
-        };
+        let describe = |offset| describe_damaged_block(&path, offset);
         let added = self.quarantine_blocks(scrub.live.id, &scrub.damaged, describe).await?;
         self.scrub_successors(&scrub);
         self.stats.update(|stats| stats.damaged_blocks += added);
@@ -65,9 +60,7 @@ impl<E: Env> KeyspaceTree<E> {
     ) -> Result<u64> {
         let Some((_, live)) = self.versions.find(id) else { return Ok(0) };
         let table = live.file();
-        let new = blocks.iter().filter(|BlockRef { index, i }| {
-            live.table.blocks(index).contains(i) && !table.is_damaged(index, *i)
-        });
+        let new = blocks.iter().filter(|block| is_new_damage(&live, block));
         let damaged: Vec<_> = new.map(|block| self.build_damaged_range(&live, block)).collect();
         if damaged.is_empty() {
             return Ok(0);
@@ -76,8 +69,8 @@ impl<E: Env> KeyspaceTree<E> {
         for offset in &offsets {
             self.scrubber.add_incident(describe(*offset));
         }
-        let retry = async |error| self.wait_manifest_retry(&self.compactor.health, error).await;
-        self.versions.quarantine(damaged, self.wal.last_seq(), retry).await?;
+        let retry = async |error| self.wait_manifest_retry(self.compaction_health(), error).await;
+        self.versions.quarantine_ranges(damaged, self.wal.last_seq(), retry).await?;
         let added = offsets.len() as u64;
         // Compactions skip a block only once its quarantine is durable.
         table.mark_damaged(offsets.into_iter());
@@ -104,4 +97,14 @@ impl<E: Env> KeyspaceTree<E> {
             end: key_after(index.separator(i).min(&*bounds.last)),
         }
     }
+}
+
+/// Whether the block is still within the table's bounds and not yet in quarantine.
+fn is_new_damage<E: Env>(live: &LiveTable<E>, block: &BlockRef) -> bool {
+    live.blocks(&block.index).contains(&block.i) && !live.file().is_damaged(&block.index, block.i)
+}
+
+fn describe_damaged_block(path: &Path, offset: u64) -> String {
+    let error = Error::corruption(path, offset, "the block is damaged");
+    format!("{error}; reads of its keys fail until the damage is resolved; check the disk")
 }

@@ -24,6 +24,12 @@ pub(crate) struct BlockRef {
     pub i: usize,
 }
 
+impl BlockRef {
+    fn new(index: &Rc<Index>, i: usize) -> Self {
+        BlockRef { index: index.clone(), i }
+    }
+}
+
 /// Progress through one SSTable.
 pub(crate) struct TableScrub<E: Env> {
     pub(super) live: Rc<LiveTable<E>>,
@@ -47,7 +53,7 @@ impl<E: Env> TableScrub<E> {
     pub fn new(live: Rc<LiveTable<E>>) -> Self {
         let top = live.file().top_index().clone();
         TableScrub {
-            index_blocks_left: live.table.blocks(&top),
+            index_blocks_left: live.blocks(&top),
             index: top,
             blocks_left: 0..0,
             live,
@@ -89,7 +95,7 @@ impl<E: Env> TableScrub<E> {
     /// Verifies one block of a span and decodes all of its entries. Returns the bytes of its blobs.
     async fn check_block(&self, span: &BlockSpan, index: &Index, i: usize) -> Result<u64> {
         let table = self.live.file();
-        let corruption = |what| table.corruption(index, i, what);
+        let corruption = |what| table.describe_damage(index, i, what);
         let mut cursor = BlockCursor::default();
         let mut has_entry =
             cursor.seek_to_first(table.open_block(span, index, i)?).map_err(corruption)?;
@@ -132,7 +138,6 @@ impl<E: Env> KeyspaceTree<E> {
         }
         let table = scrub.live.file().clone();
         let index = scrub.index.clone();
-        let block = |i| BlockRef { index: index.clone(), i };
         let first = scrub.blocks_left.start;
         let start = index.offset(first);
         let limit = start - start % PAGE as u64 + MAX_READ_BYTES;
@@ -148,7 +153,7 @@ impl<E: Env> KeyspaceTree<E> {
                 for i in (first..end).filter(|i| !table.is_damaged(&index, *i)) {
                     match scrub.check_block(&span, &index, i).await {
                         Ok(bytes) => blob_bytes += bytes,
-                        Err(_) => self.recheck_block(scrub, block(i)).await,
+                        Err(_) => self.recheck_block(scrub, BlockRef::new(&index, i)).await,
                     }
                     self.env.coop().await;
                     if blob_bytes >= MAX_BLOB_BYTES_PER_STEP {
@@ -162,7 +167,7 @@ impl<E: Env> KeyspaceTree<E> {
                 return Some(0);
             }
             Err(_) if table.is_damaged(&index, first) => {}
-            Err(_) => self.recheck_block(scrub, block(first)).await,
+            Err(_) => self.recheck_block(scrub, BlockRef::new(&index, first)).await,
         }
         scrub.blocks_left.start = end;
         Some(index.handle(end - 1).end() - start + blob_bytes)
@@ -180,12 +185,12 @@ impl<E: Env> KeyspaceTree<E> {
         };
         match read {
             Ok(index) => {
-                scrub.blocks_left = scrub.live.table.blocks(&index);
+                scrub.blocks_left = scrub.live.blocks(&index);
                 scrub.single_until = 0;
                 scrub.index = index;
             }
             Err(error) => {
-                let block = BlockRef { index: table.top_index().clone(), i: n };
+                let block = BlockRef::new(table.top_index(), n);
                 self.record_bad_block(scrub, block, error);
             }
         }
@@ -212,8 +217,7 @@ impl<E: Env> KeyspaceTree<E> {
         if path != table && scrub.damaged.is_empty() {
             let table = table.display();
             self.scrubber.add_incident(format!(
-                "{error}; the blocks of {table} that refer to it go into quarantine; follow \
-                 docs/DAMAGE.md"
+                "{error}; the blocks of {table} that refer to it go into quarantine; check the disk"
             ));
         }
         scrub.damaged.push(block);

@@ -147,7 +147,7 @@ impl Filter {
             return Err("filter length does not match its size");
         }
         if !(1..=MAX_PROBES).contains(&probes) {
-            return Err("filter has an invalid number of probes");
+            return Err("filter has an invalid number of probes, expected 1 to 16");
         }
         let lines = chunks.iter().map(|line| CacheLine(line.map(u64::from_le_bytes))).collect();
         Ok(Filter { lines, probes })

@@ -1,9 +1,9 @@
 //! Where the index blocks, filter blocks and leaf maps of an SSTable lie, and how they are decoded.
 
-use super::filter::{Filter, LINES_PER_BLOCK, compute_frame_bytes};
+use super::filter::{Filter, LINES_PER_BLOCK, compute_frame_bytes, locate_hash};
 use super::footer::Footer;
 use super::index::Index;
-use crate::block::{BlockKey, Damage, FRAME_HEADER_BYTES, FrameKind, read_u64, verify};
+use crate::block::{BlockKey, Damage, FRAME_HEADER_BYTES, FrameKind, read_u64, verify_frame};
 use crate::{Error, LeafMask, Result};
 use std::ops::Range;
 use std::path::Path;
@@ -27,7 +27,7 @@ pub(super) struct FileBytes<'a> {
 
 impl<'a> FileBytes<'a> {
     /// Verifies a frame; returns its payload and its count.
-    fn open(
+    fn open_frame(
         self,
         footer: &Footer,
         frame: &Range<u64>,
@@ -35,7 +35,7 @@ impl<'a> FileBytes<'a> {
     ) -> std::result::Result<(&'a [u8], u32), Damage> {
         let within = (frame.start - self.offset) as usize..(frame.end - self.offset) as usize;
         let bytes = self.bytes.get(within).ok_or("block is cut off")?;
-        let header = verify(bytes, kind, BlockKey { uid: footer.uid, offset: frame.start })?;
+        let header = verify_frame(bytes, kind, BlockKey { uid: footer.uid, offset: frame.start })?;
         Ok((&bytes[FRAME_HEADER_BYTES..], header.count))
     }
 }
@@ -45,9 +45,11 @@ impl Layout {
         let frame = footer.top_frame();
         let corruption = |what| Error::corruption(&path, frame.start, what);
         let (payload, count) =
-            file.open(&footer, &frame, FrameKind::TopIndex).map_err(corruption)?;
+            file.open_frame(&footer, &frame, FrameKind::TopIndex).map_err(corruption)?;
         if count != footer.index_blocks() {
-            return Err(corruption("top-level index differs from the footer"));
+            let expected = footer.index_blocks();
+            let what = format!("top-level index has {count} blocks, the footer says {expected}");
+            return Err(Error::corruption(&path, frame.start, what));
         }
         let top = Index::decode(payload, count, footer.index_offset..footer.filter_offset);
         let top = Rc::new(top.map_err(corruption)?);
@@ -63,19 +65,26 @@ impl Layout {
 
     /// Decodes the copy of index block `n` in `frame`.
     pub fn decode_index(&self, n: usize, frame: &Range<u64>, file: FileBytes<'_>) -> Result<Index> {
-        let decode = || {
-            let (payload, count) = file.open(&self.footer, frame, FrameKind::Index)?;
-            let (start, end) =
-                read_u64(payload, 0).zip(read_u64(payload, 8)).ok_or("index is truncated")?;
-            if start > end || end > self.footer.index_offset {
-                return Err("index block points outside the data");
-            }
-            let index = Index::decode(&payload[16..], count, start..end)?;
-            let is_consistent = index.smallest() == self.top.lower_bound(n)
-                && index.largest() == self.top.separator(n);
-            is_consistent.then_some(index).ok_or("index block differs from the top-level index")
-        };
-        decode().map_err(|what| Error::corruption(&self.path, frame.start, what))
+        self.parse_index(n, frame, file)
+            .map_err(|what| Error::corruption(&self.path, frame.start, what))
+    }
+
+    fn parse_index(
+        &self,
+        n: usize,
+        frame: &Range<u64>,
+        file: FileBytes<'_>,
+    ) -> std::result::Result<Index, Damage> {
+        let (payload, count) = file.open_frame(&self.footer, frame, FrameKind::Index)?;
+        let (start, end) =
+            read_u64(payload, 0).zip(read_u64(payload, 8)).ok_or("index is truncated")?;
+        if start > end || end > self.footer.index_offset {
+            return Err("index block points outside the data");
+        }
+        let index = Index::decode(&payload[16..], count, start..end)?;
+        let is_consistent =
+            index.smallest() == self.top.lower_bound(n) && index.largest() == self.top.separator(n);
+        is_consistent.then_some(index).ok_or("index block differs from the top-level index")
     }
 
     /// The leaf map of index block `n`.
@@ -89,9 +98,15 @@ impl Layout {
 
     pub fn decode_leaf_map(&self, n: usize, file: FileBytes<'_>) -> Result<Vec<LeafMask>> {
         let frame = self.leaf_map_frame(n);
-        file.open(&self.footer, &frame, FrameKind::LeafMap)
+        file.open_frame(&self.footer, &frame, FrameKind::LeafMap)
             .map(|(payload, _)| payload.as_chunks().0.iter().copied().map(LeafMask).collect())
             .map_err(|what| Error::corruption(&self.path, frame.start, what))
+    }
+
+    /// The filter block of a hash, and its line there.
+    #[inline]
+    pub fn locate_hash(&self, hash: u64) -> (usize, usize) {
+        locate_hash(hash, self.footer.filter_lines)
     }
 
     pub fn filter_blocks(&self) -> usize {
@@ -105,7 +120,7 @@ impl Layout {
 
     pub fn decode_filter(&self, n: usize, file: FileBytes<'_>) -> Result<Filter> {
         let frame = self.filter_frame(n);
-        file.open(&self.footer, &frame, FrameKind::Filter)
+        file.open_frame(&self.footer, &frame, FrameKind::Filter)
             .and_then(|(payload, lines)| Filter::decode(payload, lines))
             .map_err(|what| Error::corruption(&self.path, frame.start, what))
     }

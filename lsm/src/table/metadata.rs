@@ -1,6 +1,6 @@
 //! The index blocks and filter blocks of an open SSTable: cached, and read when they are missing.
 
-use super::filter::{Filter, locate_hash};
+use super::filter::Filter;
 use super::index::Index;
 use super::layout::{FileBytes, Layout};
 use super::reader::{Table, read_range};
@@ -21,7 +21,7 @@ const INDEX_LIVES: u8 = 1;
 const FILTER_LIVES: u8 = 3;
 
 /// The slots of one SSTable; those of the filter are numbered after those of the index.
-pub(super) struct Slots {
+pub(super) struct MetadataSlots {
     indexes: Box<[MetadataSlot<Rc<Index>>]>,
     filters: Box<[MetadataSlot<Filter>]>,
     /// Filter blocks that were damaged or unreadable twice in a row; they exclude no key.
@@ -32,7 +32,7 @@ pub(super) struct Slots {
     fixed_bytes: usize,
 }
 
-impl Slots {
+impl MetadataSlots {
     pub fn new(layout: &Layout, cache: Option<&Rc<BlockCache>>) -> Rc<Self> {
         let indexes: Box<[_]> = (0..layout.top.len()).map(|_| MetadataSlot::default()).collect();
         let filters: Box<[_]> =
@@ -43,7 +43,7 @@ impl Slots {
             cache.reserve(fixed_bytes);
         }
         let bad_filters = RefCell::default();
-        Rc::new(Slots { indexes, filters, bad_filters, cache: cache.cloned(), fixed_bytes })
+        Rc::new(MetadataSlots { indexes, filters, bad_filters, cache: cache.cloned(), fixed_bytes })
     }
 
     fn insert_index(self: &Rc<Self>, n: usize, index: Rc<Index>) {
@@ -64,6 +64,18 @@ impl Slots {
         if let Some(cache) = &self.cache {
             cache.add_slot(Rc::<Self>::downgrade(self), slot, bytes);
         }
+    }
+
+    fn is_filter_bad(&self, n: usize) -> bool {
+        self.bad_filters.borrow().contains(&n)
+    }
+
+    fn mark_filter_bad(&self, n: usize) {
+        self.bad_filters.borrow_mut().insert(n);
+    }
+
+    fn clear_bad_filters(&self) {
+        self.bad_filters.borrow_mut().clear();
     }
 
     fn can_preload(&self, bytes: usize) -> bool {
@@ -87,7 +99,7 @@ impl Slots {
     }
 }
 
-impl SlotOwner for Slots {
+impl SlotOwner for MetadataSlots {
     fn evict(&self, slot: usize, can_spare: bool) -> Option<usize> {
         match slot.checked_sub(self.indexes.len()) {
             None => self.indexes[slot].evict(can_spare),
@@ -96,7 +108,7 @@ impl SlotOwner for Slots {
     }
 }
 
-impl Drop for Slots {
+impl Drop for MetadataSlots {
     fn drop(&mut self) {
         if let Some(cache) = &self.cache {
             cache.release(self.memory_bytes(), self.filled_sizes().count());
@@ -144,9 +156,9 @@ impl<E: Env> Table<E> {
             return Ok(index);
         }
         let [first, second] = self.layout.index_frames(n);
-        let read = self.read_with(&first, |file| self.layout.decode_index(n, &first, file)).await;
+        let read = self.read_frame(&first, |file| self.layout.decode_index(n, &first, file)).await;
         let Err(first_error) = read else { return read.map(Rc::new) };
-        match self.read_with(&second, |file| self.layout.decode_index(n, &second, file)).await {
+        match self.read_frame(&second, |file| self.layout.decode_index(n, &second, file)).await {
             Err(Error::Corruption { .. }) => Err(first_error),
             read => read.map(Rc::new),
         }
@@ -155,10 +167,10 @@ impl<E: Env> Table<E> {
     /// The leaves of each data block of index block `n`.
     pub(crate) async fn read_leaf_map(&self, n: usize) -> Result<Vec<LeafMask>> {
         let frame = self.layout.leaf_map_frame(n);
-        self.read_with(&frame, |file| self.layout.decode_leaf_map(n, file)).await
+        self.read_frame(&frame, |file| self.layout.decode_leaf_map(n, file)).await
     }
 
-    async fn read_with<T>(
+    async fn read_frame<T>(
         &self,
         frame: &Range<u64>,
         decode: impl FnOnce(FileBytes<'_>) -> Result<T>,
@@ -170,10 +182,10 @@ impl<E: Env> Table<E> {
     /// Whether a key with this hash may be in the table; `None` if its filter block is not cached.
     #[inline]
     pub fn may_contain_cached(&self, hash: u64) -> Option<bool> {
-        let (n, line) = locate_hash(hash, self.layout.footer.filter_lines);
+        let (n, line) = self.layout.locate_hash(hash);
         match self.slots.filters[n].get(FILTER_LIVES) {
             Some(filter) => Some(filter.has_in_line(line, hash)),
-            None => self.slots.bad_filters.borrow().contains(&n).then_some(true),
+            None => self.slots.is_filter_bad(n).then_some(true),
         }
     }
 
@@ -183,7 +195,7 @@ impl<E: Env> Table<E> {
         if let Some(may_contain) = self.may_contain_cached(hash) {
             return may_contain;
         }
-        let (n, line) = locate_hash(hash, self.layout.footer.filter_lines);
+        let (n, line) = self.layout.locate_hash(hash);
         let Some(filter) = self.read_filter(n).await else { return true };
         let may_contain = filter.has_in_line(line, hash);
         self.slots.insert_filter(n, filter);
@@ -196,26 +208,26 @@ impl<E: Env> Table<E> {
         self.slots.record_miss(&frame);
         for _ in 0..2 {
             if let Ok(filter) =
-                self.read_with(&frame, |file| self.layout.decode_filter(n, file)).await
+                self.read_frame(&frame, |file| self.layout.decode_filter(n, file)).await
             {
                 return Some(filter);
             }
         }
         // An outage of the whole file must not cost the filter until the next scrub.
         if self.probe_disk().await.is_ok() {
-            self.slots.bad_filters.borrow_mut().insert(n);
+            self.slots.mark_filter_bad(n);
         }
         None
     }
 
     /// Lets lookups read all filter blocks again, because a scrub has found them intact.
     pub(crate) fn retry_bad_filters(&self) {
-        self.slots.bad_filters.borrow_mut().clear();
+        self.slots.clear_bad_filters();
     }
 
     /// Prefetches the filter, the first step of a point read.
     pub(crate) fn prefetch_filter(&self, hash: u64) {
-        let (n, line) = locate_hash(hash, self.layout.footer.filter_lines);
+        let (n, line) = self.layout.locate_hash(hash);
         if let Some(filter) = self.slots.filters[n].peek() {
             filter.prefetch(line);
         }
@@ -241,7 +253,7 @@ impl<E: Env> Table<E> {
     pub(crate) async fn verify_metadata(&self, env: &E) -> Result<()> {
         self.load_metadata(env).await?;
         let layout = &self.layout;
-        self.read_with(&layout.footer.leaf_map_frames(), |file| {
+        self.read_frame(&layout.footer.leaf_map_frames(), |file| {
             (0..layout.top.len()).try_for_each(|n| layout.decode_leaf_map(n, file).map(drop))
         })
         .await

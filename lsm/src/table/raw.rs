@@ -6,8 +6,9 @@ use super::footer::{BadFooter, Footer, VERSION};
 use super::index::{BlockHandle, Index};
 use super::layout::{FileBytes, Layout};
 use crate::block::{
-    Block, BlockCursor, BlockKey, Codec, Damage, FRAME_HEADER_BYTES, FrameKind, ReverseBlockCursor,
-    SearchResult, compute_checksum, read_u32, read_u64, seal, verify,
+    Block, BlockCursor, BlockKey, Codec, Damage, FRAME_HEADER_BYTES, FrameCounts, FrameKind,
+    ReverseBlockCursor, SearchResult, compute_checksum, read_u32, read_u64, seal_frame,
+    verify_frame,
 };
 use crate::env::{AlignedBuf, PAGE};
 use crate::{Error, LeafMask, Seq, TableUid};
@@ -17,7 +18,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 /// An SSTable without its data blocks.
-pub(crate) struct Meta {
+pub(crate) struct TableMetadata {
     pub info: TableInfo,
     /// Index blocks with at least one intact copy.
     pub indexes: Vec<Index>,
@@ -35,7 +36,7 @@ pub(crate) struct Meta {
     uid: TableUid,
 }
 
-impl Meta {
+impl TableMetadata {
     /// Whether the filter may contain this hash of a key or prefix.
     pub fn may_contain(&self, hash: u64) -> bool {
         let (n, line) = locate_hash(hash, self.filter_lines);
@@ -47,7 +48,7 @@ impl Meta {
         key.get(..self.info.filter_prefix_bytes as usize).filter(|prefix| !prefix.is_empty())
     }
 
-    fn key(&self, offset: u64) -> BlockKey {
+    fn block_key(&self, offset: u64) -> BlockKey {
         BlockKey { uid: self.uid, offset }
     }
 
@@ -57,19 +58,22 @@ impl Meta {
         buf: Rc<AlignedBuf>,
         handle: BlockHandle,
     ) -> Result<(Block, Codec), Damage> {
-        let codec = verify(&buf, FrameKind::Data, self.key(handle.offset))?.codec;
+        let codec = verify_frame(&buf, FrameKind::Data, self.block_key(handle.offset))?.codec;
         let len = buf.len();
-        Block::open(buf, 0, len, self.key(handle.offset)).map(|block| (block, codec))
+        Block::open(buf, 0, len, self.block_key(handle.offset)).map(|block| (block, codec))
     }
 }
 
 /// Decodes footer, index and filter. An error comes with the file offset of the damage.
-pub(crate) fn open_meta(bytes: &[u8]) -> Result<Meta, (u64, String)> {
+pub(crate) fn decode_metadata(bytes: &[u8]) -> Result<TableMetadata, (u64, String)> {
     let len = bytes.len() as u64;
     if bytes.len() < 2 * PAGE || !bytes.len().is_multiple_of(PAGE) {
         return Err((
             0,
-            format!("{len} bytes are too short for an SSTable: truncated, or another kind of file"),
+            format!(
+                "the file has {len} bytes, an SSTable has 2 or more whole pages of {PAGE}: it is \
+                 truncated, or another kind of file"
+            ),
         ));
     }
     let page = &bytes[bytes.len() - PAGE..];
@@ -77,7 +81,7 @@ pub(crate) fn open_meta(bytes: &[u8]) -> Result<Meta, (u64, String)> {
         BadFooter::Damaged(what) => (len - PAGE as u64, what.to_owned()),
         BadFooter::Version(found) => (
             len - PAGE as u64 + 8,
-            format!("format version {found}, this release reads up to {VERSION}"),
+            format!("format version {found}, this release reads up to {VERSION}: upgrade"),
         ),
     })?;
     let file = FileBytes { offset: 0, bytes };
@@ -85,7 +89,7 @@ pub(crate) fn open_meta(bytes: &[u8]) -> Result<Meta, (u64, String)> {
     Ok(decode_blocks(&layout, file))
 }
 
-fn decode_blocks(layout: &Layout, file: FileBytes<'_>) -> Meta {
+fn decode_blocks(layout: &Layout, file: FileBytes<'_>) -> TableMetadata {
     let footer = &layout.footer;
     let mut damage = Vec::new();
     let mut report = |error| damage.push(describe_error(error));
@@ -106,7 +110,7 @@ fn decode_blocks(layout: &Layout, file: FileBytes<'_>) -> Meta {
     if file.bytes[end as usize..footer.offset() as usize].iter().any(|byte| *byte != 0) {
         damage.push((end, "padding before the footer is not zero".to_owned()));
     }
-    Meta {
+    TableMetadata {
         info: footer.info(layout.top.smallest(), layout.top.largest()),
         indexes,
         damage,
@@ -151,7 +155,8 @@ pub(crate) fn fuzz_block(bytes: &[u8]) {
     let mut frame = vec![0; FRAME_HEADER_BYTES];
     frame.extend_from_slice(payload);
     let restarts = u32::from(restarts % 8);
-    seal(&mut frame, FrameKind::Data, codec, (restarts + 3, restarts), key);
+    let counts = FrameCounts { items: restarts + 3, restarts };
+    seal_frame(&mut frame, FrameKind::Data, codec, counts, key);
     let mut buf = AlignedBuf::default();
     buf.extend_from_slice(&frame);
     let len = buf.len();

@@ -6,7 +6,7 @@ use super::TableInfo;
 use super::footer::{BadFooter, Footer, VERSION};
 use super::index::{BlockHandle, Index};
 use super::layout::{FileBytes, Layout};
-use super::metadata::Slots;
+use super::metadata::MetadataSlots;
 use super::open_files::{OpenFiles, TableFile};
 use crate::blob::{Blob, BlobHandle, TableBlobs};
 use crate::block::{Block, BlockKey, Damage};
@@ -43,7 +43,7 @@ pub struct Table<E: Env> {
     pub(super) file: Rc<TableFile<E>>,
     info: TableInfo,
     pub(super) layout: Layout,
-    pub(super) slots: Rc<Slots>,
+    pub(super) slots: Rc<MetadataSlots>,
     blobs: TableBlobs<E>,
     /// File offsets of damaged data blocks and index blocks: compactions skip them.
     damaged: RefCell<BTreeSet<u64>>,
@@ -109,7 +109,7 @@ impl<E: Env> Table<E> {
         Ok(Table {
             file: TableFile::new(env, layout.path.clone(), file),
             info: footer.info(layout.top.smallest(), layout.top.largest()),
-            slots: Slots::new(&layout, cache),
+            slots: MetadataSlots::new(&layout, cache),
             layout,
             blobs: TableBlobs::default(),
             damaged: RefCell::default(),
@@ -136,9 +136,12 @@ impl<E: Env> Table<E> {
     /// The blob that an entry of this table refers to; `None` if it is of another kind.
     pub(crate) fn find_blob<'a>(&'a self, entry: &EntryRef<'a>) -> Result<Option<Blob<'a, E>>> {
         let Some(handle) = BlobHandle::of(entry) else { return Ok(None) };
-        let invalid =
-            || Error::corruption(&self.layout.path, 0, "an entry refers to an unknown blob");
-        self.blobs.find(handle, entry.seq).ok_or_else(invalid).map(Some)
+        let Some(blob) = self.blobs.find(handle, entry.seq) else {
+            let uid = handle.uid.0;
+            let what = format!("an entry refers to an unknown blob in file {uid:016x}");
+            return Err(Error::corruption(self.path(), 0, what));
+        };
+        Ok(Some(blob))
     }
 
     /// Properties from footer and index.
@@ -157,8 +160,8 @@ impl<E: Env> Table<E> {
     }
 
     /// The error for damage in block `i`.
-    pub(crate) fn corruption(&self, index: &Index, i: usize, what: Damage) -> Error {
-        Error::corruption(&self.layout.path, index.offset(i), what)
+    pub(crate) fn describe_damage(&self, index: &Index, i: usize, what: Damage) -> Error {
+        Error::corruption(self.path(), index.offset(i), what)
     }
 
     pub(super) fn block_key(&self, index: &Index, i: usize) -> BlockKey {
@@ -206,10 +209,10 @@ impl<E: Env> Table<E> {
         let file = self.file.get().await?;
         let units = align_to_read_units(&file, &(handle.offset..handle.end()));
         cache.record_load(units.end - units.start);
-        let (buf, at) = read_range(&file, &self.layout.path, handle.offset..handle.end()).await?;
+        let (buf, at) = read_range(&file, self.path(), handle.offset..handle.end()).await?;
         Block::open(Rc::new(buf), at, handle.len, self.block_key(index, i))
             .map(Block::shrink_to_fit)
-            .map_err(|what| self.corruption(index, i, what))
+            .map_err(|what| self.describe_damage(index, i, what))
     }
 
     /// Marks the blocks at these file offsets as damaged.
@@ -250,7 +253,7 @@ impl<E: Env> Table<E> {
     ) -> Result<BlockSpan> {
         let start = index.offset(blocks.start);
         let end = index.handle(blocks.end - 1).end();
-        let (buf, at) = read_range(&self.file.get().await?, &self.layout.path, start..end).await?;
+        let (buf, at) = read_range(&self.file.get().await?, self.path(), start..end).await?;
         Ok(BlockSpan { buf: Rc::new(buf), offset: start - at as u64, blocks })
     }
 
@@ -258,7 +261,7 @@ impl<E: Env> Table<E> {
     pub(crate) async fn probe_disk(&self) -> Result<()> {
         let end = self.info.file_bytes;
         let file = self.file.get().await?;
-        read_range(&file, &self.layout.path, end - PAGE as u64..end).await.map(drop)
+        read_range(&file, self.path(), end - PAGE as u64..end).await.map(drop)
     }
 
     /// Verifies block `i` of a span.
@@ -266,7 +269,7 @@ impl<E: Env> Table<E> {
         let BlockHandle { offset, len } = index.handle(i);
         let at = (offset - span.offset) as usize;
         Block::open(span.buf.clone(), at, len, self.block_key(index, i))
-            .map_err(|what| self.corruption(index, i, what))
+            .map_err(|what| self.describe_damage(index, i, what))
     }
 }
 
@@ -281,7 +284,8 @@ pub(crate) async fn read_range<F: File>(
     let len = (units.end - units.start) as usize;
     let buf = file.read_at(units.start, len).await.map_err(|e| Error::io("read", path, &e))?;
     if buf.len() != len {
-        return Err(Error::corruption(path, range.start, "the file is truncated"));
+        let what = format!("the file is truncated: read {} of {len} bytes", buf.len());
+        return Err(Error::corruption(path, range.start, what));
     }
     Ok((buf, (range.start - units.start) as usize))
 }

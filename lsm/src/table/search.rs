@@ -60,6 +60,19 @@ impl Hit {
     }
 }
 
+/// Data block `i` of an index block.
+#[derive(Clone, Copy)]
+pub(crate) struct BlockPosition<'a> {
+    pub index: &'a Index,
+    pub i: usize,
+}
+
+impl BlockPosition<'_> {
+    pub fn offset(self) -> u64 {
+        self.index.offset(self.i)
+    }
+}
+
 /// How a search continues after one block.
 enum SearchStep {
     Found(Hit),
@@ -99,10 +112,10 @@ impl<E: Env> Table<E> {
                 if self.is_skipped(&index, i) {
                     return Ok(Lookup::NeedsIo);
                 }
+                let position = BlockPosition { index: &index, i };
                 let search = |block: &Block, hash_index: &BlockHashIndex| {
                     self.decide_next_step(
-                        &index,
-                        i,
+                        position,
                         block,
                         hash_index.search(block, key, hash, at),
                         key,
@@ -170,7 +183,8 @@ impl<E: Env> Table<E> {
                     continue;
                 }
                 let block = self.load_block(cache, &index, i).await?;
-                match self.decide_next_step(&index, i, &block, block.search(key, at), key)? {
+                let position = BlockPosition { index: &index, i };
+                match self.decide_next_step(position, &block, block.search(key, at), key)? {
                     SearchStep::Found(hit) => return Ok(Some(hit)),
                     SearchStep::Absent => return Ok(None),
                     SearchStep::NextBlock => {}
@@ -192,28 +206,28 @@ impl<E: Env> Table<E> {
         self.peek_index(self.top_index().find_block(key)).inspect(|index| index.prefetch(key))
     }
 
-    /// Prefetches what the cache reads of block `i` in this step.
+    /// Prefetches what the cache reads of a block in this step.
     pub(crate) fn prefetch_block(
         &self,
         cache: &BlockCache,
         step: PrefetchStep,
-        index: &Index,
-        i: usize,
+        position: BlockPosition<'_>,
         hash: u64,
     ) {
+        let BlockPosition { index, i } = position;
         cache.prefetch(step, index.cache_slot(i), || self.block_key(index, i), hash);
     }
 
-    /// How the search for `key` continues after `result` of block `i`.
+    /// How the search for `key` continues after `result` of a block.
     fn decide_next_step(
         &self,
-        index: &Index,
-        i: usize,
+        position: BlockPosition<'_>,
         block: &Block,
         result: std::result::Result<SearchResult, Damage>,
         key: &[u8],
     ) -> Result<SearchStep> {
-        match result.map_err(|what| self.corruption(index, i, what))? {
+        let BlockPosition { index, i } = position;
+        match result.map_err(|what| self.describe_damage(index, i, what))? {
             SearchResult::Found { seq, kind, value } => {
                 Ok(SearchStep::Found(Hit { block: block.clone(), value, seq, kind }))
             }

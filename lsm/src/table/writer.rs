@@ -6,7 +6,8 @@ use super::footer::Footer;
 use super::index::{BlockHandle, IndexBlocks, IndexBuilder, choose_separator};
 use crate::blob::BlobHandle;
 use crate::block::{
-    Block, BlockBuilder, BlockKey, Codec, Compressor, FRAME_HEADER_BYTES, FrameKind, seal,
+    Block, BlockBuilder, BlockKey, Codec, Compressor, FRAME_HEADER_BYTES, FrameCounts, FrameKind,
+    seal_frame,
 };
 use crate::cache::BlockCache;
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
@@ -358,7 +359,7 @@ impl<E: Env> TableWriter<E> {
         let mut frame = vec![0; FRAME_HEADER_BYTES];
         encode(&mut frame);
         let key = BlockKey { uid: self.uid, offset: self.offset() };
-        seal(&mut frame, kind, Codec::None, (count, 0), key);
+        seal_frame(&mut frame, kind, Codec::None, FrameCounts { items: count, restarts: 0 }, key);
         append_to_buffer(&mut self.buffer, self.write_bytes, &frame);
         frame.len()
     }

@@ -6,11 +6,12 @@ use super::run::{Run, RunChange};
 use crate::blob::TableBlobs;
 use crate::env::Env;
 use crate::stats::LEVELS;
-use crate::table::{Bounds, Table, TableInfo, VirtualTable};
+use crate::table::{Bounds, Index, Table, TableInfo, VirtualTable};
 use crate::trash::Trash;
 use crate::{EntryRef, ScanRange, TableId};
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -79,7 +80,7 @@ impl<E: Env> LiveTable<E> {
         expiry: Expiry,
         trash: Rc<Trash>,
     ) -> Rc<Self> {
-        let file = table.table.clone();
+        let file = table.file().clone();
         let guard = Rc::new(FileGuard { file, is_obsolete: Cell::new(false), trash });
         Rc::new(LiveTable { id, table, written, expiry, guard })
     }
@@ -112,6 +113,11 @@ impl<E: Env> LiveTable<E> {
     /// The whole file, regardless of bounds.
     pub fn file(&self) -> &Rc<Table<E>> {
         self.table.file()
+    }
+
+    /// The blocks of `index` that may have visible keys.
+    pub(crate) fn blocks(&self, index: &Index) -> Range<usize> {
+        self.table.blocks(index)
     }
 
     pub fn bounds(&self) -> &Bounds {
@@ -151,7 +157,7 @@ pub struct RunId {
     pub run: u64,
 }
 
-/// An SSTable with its place in the tree.
+/// An SSTable with its sorted run.
 pub type PlacedTable<E> = (RunId, Rc<LiveTable<E>>);
 
 /// An immutable set of SSTables. A reader holds it while it reads.

@@ -53,7 +53,7 @@ pub struct LoadedManifest {
 }
 
 /// Loads the valid manifest of an engine directory; an empty state if nothing was ever written.
-pub async fn load<E: Env>(env: &E, dir: &Path) -> Result<LoadedManifest> {
+pub async fn load_manifest<E: Env>(env: &E, dir: &Path) -> Result<LoadedManifest> {
     let names = env.list(dir).await.map_err(|e| Error::io("list", dir, &e))?;
     let mut numbers: Vec<u64> =
         names.iter().filter_map(|path| parse_manifest_number(path)).collect();
@@ -68,11 +68,7 @@ pub async fn load<E: Env>(env: &E, dir: &Path) -> Result<LoadedManifest> {
     // That is an empty engine, unless there are other files.
     if names.iter().any(|path| is_data_file(path)) {
         let path = manifest_path(dir, highest);
-        return Err(Error::corruption(
-            &path,
-            0,
-            "no manifest in this directory is readable: see docs/DAMAGE.md",
-        ));
+        return Err(Error::corruption(&path, 0, "no manifest in this directory is readable"));
     }
     Ok(LoadedManifest { highest, ..LoadedManifest::default() })
 }
@@ -89,11 +85,10 @@ async fn load_manifest_file<E: Env>(
     path: &Path,
     number: u64,
 ) -> Result<Option<ManifestState>> {
-    let failed = |op| move |e: std::io::Error| Error::io(op, path, &e);
-    let file = env.open(path, OpenMode::Read).await.map_err(failed("open"))?;
-    let len = file.len().await.map_err(failed("length"))?;
+    let file = env.open(path, OpenMode::Read).await.map_err(|e| Error::io("open", path, &e))?;
+    let len = file.len().await.map_err(|e| Error::io("length", path, &e))?;
     let len = usize::try_from(len).unwrap_or(0).next_multiple_of(PAGE);
-    let bytes = file.read_at(0, len).await.map_err(failed("read"))?;
+    let bytes = file.read_at(0, len).await.map_err(|e| Error::io("read", path, &e))?;
     let Some(uid) = decode_header(&bytes, path, Some(number))? else { return Ok(None) };
     let mut state = None;
     let mut at = PAGE;
@@ -101,7 +96,7 @@ async fn load_manifest_file<E: Env>(
     while let Some(payload) = read_record(&bytes, at, uid, Some(index)) {
         let edit = VersionEdit::decode(payload).map_err(|offset| {
             let offset = (at + RECORD_HEADER_BYTES + offset) as u64;
-            Error::corruption(path, offset, "manifest edit cannot be decoded")
+            Error::corruption(path, offset, format!("manifest edit {index} cannot be decoded"))
         })?;
         (state.get_or_insert_with(ManifestState::default).apply(&edit))
             .map_err(|what| Error::corruption(path, at as u64, what))?;
@@ -116,7 +111,7 @@ async fn load_manifest_file<E: Env>(
             return Err(Error::corruption(
                 path,
                 at as u64,
-                "manifest record is damaged: see docs/DAMAGE.md",
+                format!("manifest record is damaged, an intact one follows at {later}"),
             ));
         }
         later += PAGE;
@@ -148,8 +143,12 @@ pub(crate) fn decode_header(bytes: &[u8], path: &Path, number: Option<u64>) -> R
     if found != VERSION {
         return Err(Error::UnknownVersion { path: path.to_owned(), found, supported: VERSION });
     }
-    if number.is_some_and(|number| read_u64(bytes, 24) != number) {
-        return Err(Error::corruption(path, 24, "manifest number differs from its file name"));
+    let stored = read_u64(bytes, 24);
+    if let Some(number) = number
+        && stored != number
+    {
+        let what = format!("manifest number differs from its file name: {stored}, not {number}");
+        return Err(Error::corruption(path, 24, what));
     }
     Ok(Some(read_u64(bytes, 16)))
 }
@@ -243,19 +242,18 @@ impl<E: Env> Manifest<E> {
     /// others.
     pub async fn create(env: E, dir: &Path, number: u64, state: &ManifestState) -> Result<Self> {
         let path = manifest_path(dir, number);
-        let failed = |op| {
-            let path = &path;
-            move |e: std::io::Error| Error::io(op, path, &e)
-        };
-        let file = env.open(&path, OpenMode::CreateNew).await.map_err(failed("create"))?;
+        let file = env
+            .open(&path, OpenMode::CreateNew)
+            .await
+            .map_err(|e| Error::io("create", &path, &e))?;
         let uid = env.random();
         let mut content = encode_header(uid, number);
         let edit = state.as_edit_without_tables();
         let payload = encode_edit(&env, &edit, state.live_tables()).await;
         content.extend_from_slice(&encode_record(uid, 0, &payload));
         let offset = content.len() as u64;
-        file.write_at(0, content).await.0.map_err(failed("write"))?;
-        file.sync().await.map_err(failed("sync"))?;
+        file.write_at(0, content).await.0.map_err(|e| Error::io("write", &path, &e))?;
+        file.sync().await.map_err(|e| Error::io("sync", &path, &e))?;
         env.sync_dir(dir).await.map_err(|e| Error::io("sync", dir, &e))?;
         let manifest = Manifest {
             env,

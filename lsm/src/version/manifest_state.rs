@@ -139,9 +139,9 @@ impl ManifestState {
     }
 
     /// Applies an edit. Returns a description of the contradiction and changes nothing if
-    /// [`ManifestState::check`] fails.
+    /// [`ManifestState::check_edit`] fails.
     pub fn apply(&mut self, edit: &VersionEdit) -> Result<(), String> {
-        self.check(edit)?;
+        self.check_edit(edit)?;
         for id in &edit.dropped {
             self.tables.remove_keyspace(*id, usize::MAX);
         }
@@ -168,9 +168,8 @@ impl ManifestState {
         self.tables.remove_keyspace(dropped, TABLES_PER_YIELD)
     }
 
-    /// Fails if the edit contradicts the state. Its cost depends on the edit, not on the number of
-    /// tables.
-    pub fn check(&self, edit: &VersionEdit) -> Result<(), String> {
+    /// Fails if the edit contradicts the state. Its cost does not grow with the number of tables.
+    pub fn check_edit(&self, edit: &VersionEdit) -> Result<(), String> {
         let mut dropped = BTreeSet::new();
         for id in &edit.dropped {
             let exists = *id != KeyspaceId::DEFAULT && self.keyspaces.contains_key(id);
@@ -178,22 +177,20 @@ impl ManifestState {
                 return Err(format!("edit drops keyspace {id}, which does not exist"));
             }
         }
-        let defined: BTreeSet<KeyspaceId> = edit.defined.iter().map(|(id, _)| *id).collect();
-        let has_keyspace = |id: &KeyspaceId| {
-            defined.contains(id) || self.keyspaces.contains_key(id) && !dropped.contains(id)
-        };
-        if let Some((id, _)) = edit.policies.iter().find(|(id, _)| !has_keyspace(id)) {
+        let mut known: BTreeSet<KeyspaceId> = edit.defined.iter().map(|(id, _)| *id).collect();
+        known.extend(self.keyspaces.keys().copied().filter(|id| !dropped.contains(id)));
+        if let Some((id, _)) = edit.policies.iter().find(|(id, _)| !known.contains(id)) {
             return Err(format!("edit sets the policy of the unknown keyspace {id}"));
         }
-        if let Some(table) = edit.added.iter().find(|table| !has_keyspace(&table.keyspace)) {
+        if let Some(table) = edit.added.iter().find(|table| !known.contains(&table.keyspace)) {
             let id = table.id.0;
             let keyspace = table.keyspace;
             return Err(format!("edit adds table {id} to the unknown keyspace {keyspace}"));
         }
-        if let Some((id, _)) = edit.flushed.iter().find(|(id, _)| !has_keyspace(id)) {
+        if let Some((id, _)) = edit.flushed.iter().find(|(id, _)| !known.contains(id)) {
             return Err(format!("edit flushes the unknown keyspace {id}"));
         }
-        if let Some((id, _)) = edit.sums.iter().find(|(id, _)| !has_keyspace(id)) {
+        if let Some((id, _)) = edit.sums.iter().find(|(id, _)| !known.contains(id)) {
             return Err(format!("edit changes sums of the unknown keyspace {id}"));
         }
         self.check_tables(edit, &dropped)
@@ -235,7 +232,7 @@ impl ManifestState {
         }
     }
 
-    /// Applies an edit that passed [`ManifestState::check`], except that the tables of dropped
+    /// Applies an edit that passed [`ManifestState::check_edit`], except that the tables of dropped
     /// keyspaces are still to be forgotten.
     pub fn apply_checked(&mut self, edit: &VersionEdit) {
         for id in &edit.removed {
@@ -272,9 +269,10 @@ impl ManifestState {
     }
 
     fn accept_loss(&mut self, keyspace: KeyspaceId, range: &ScanRange) {
-        let is_accepted =
-            |damaged: &mut DamagedRange| damaged.keyspace == keyspace && damaged.overlaps(range);
-        let accepted: Vec<_> = self.damaged.extract_if(.., is_accepted).collect();
+        let accepted: Vec<_> = self
+            .damaged
+            .extract_if(.., |damaged| damaged.keyspace == keyspace && damaged.overlaps(range))
+            .collect();
         for damaged in accepted {
             self.damaged.extend(damaged.without(range));
             // The block is listed already if the loss of another part of its keys was accepted.
@@ -288,10 +286,11 @@ impl ManifestState {
     /// manifest.
     pub fn as_edit_without_tables(&self) -> VersionEdit {
         let keyspaces = || self.keyspaces.iter();
-        let policy = |state: &KeyspaceState| state.policy.clone();
         VersionEdit {
             defined: keyspaces().map(|(id, state)| (*id, state.options.clone())).collect(),
-            policies: keyspaces().filter_map(|(id, s)| Some((*id, policy(s)?))).collect(),
+            policies: keyspaces()
+                .filter_map(|(id, state)| Some((*id, state.policy.clone()?)))
+                .collect(),
             damaged: self.damaged.clone(),
             accepted_losses: self.accepted_losses.clone(),
             flushed: keyspaces().map(|(id, state)| (*id, state.flushed)).collect(),

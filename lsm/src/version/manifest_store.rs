@@ -18,6 +18,15 @@ struct DurableManifest<E: Env> {
     is_closed: bool,
 }
 
+/// What a version edit records of the WAL.
+#[derive(Debug, Clone, Copy)]
+pub struct WalBounds {
+    /// Newest assigned sequence number, committed or not.
+    pub last_seq: Seq,
+    /// First generation that a restart needs; `None` if it is unchanged.
+    pub floor: Option<u64>,
+}
+
 pub struct ManifestStore<E: Env> {
     /// Locked during a commit, so commits run one after the other.
     durable: Mutex<DurableManifest<E>>,
@@ -47,18 +56,15 @@ impl<E: Env> ManifestStore<E> {
         TableId(id)
     }
 
-    /// Makes an edit durable, then runs `install` before the next commit can start. `last_seq` is
-    /// the newest sequence number, `wal_floor` the first WAL generation still needed, if that
-    /// changed.
+    /// Makes an edit durable, then runs `install` before the next commit can start.
     ///
     /// After a failed write the edit may or may not be on disk. `retry` then waits; as long as it
     /// succeeds, the edit is written to a new manifest. Returns an error only if `retry` gives up,
     /// or if nothing was written: the store is closed, or the edit contradicts the state.
-    pub async fn commit<R>(
+    pub async fn commit_edit<R>(
         &self,
         mut edit: VersionEdit,
-        last_seq: Seq,
-        wal_floor: Option<u64>,
+        wal: WalBounds,
         mut retry: impl AsyncFnMut(Error) -> Result<()>,
         install: impl FnOnce(&ManifestState) -> R,
     ) -> Result<R> {
@@ -69,12 +75,12 @@ impl<E: Env> ManifestStore<E> {
         let current = durable.state.counters;
         edit.counters = ManifestCounters {
             next_table: self.next_table.get(),
-            last_seq: last_seq.max(current.last_seq),
+            last_seq: wal.last_seq.max(current.last_seq),
             // Flushes of several keyspaces may commit in another order than they computed their
             // floors.
-            wal_floor: wal_floor.unwrap_or(0).max(current.wal_floor),
+            wal_floor: wal.floor.unwrap_or(0).max(current.wal_floor),
         };
-        if let Err(what) = durable.state.check(&edit) {
+        if let Err(what) = durable.state.check_edit(&edit) {
             return Err(Error::corruption(Path::new("MANIFEST"), 0, what));
         }
         let written_before = durable.manifest.written_bytes();

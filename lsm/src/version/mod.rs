@@ -33,6 +33,6 @@ pub(crate) use expiry::{Expiry, ExpiryBuilder};
 pub(crate) use levels::{
     LiveTable, OlderRuns, PlacedTable, RunId, Version, WriteTimes, parse_table_id, table_path,
 };
-pub(crate) use manifest_store::ManifestStore;
+pub(crate) use manifest_store::{ManifestStore, WalBounds};
 pub(crate) use run::Run;
 pub(crate) use set::VersionSet;

@@ -111,12 +111,8 @@ impl DamagedRange {
     /// The error of reads that need a damaged key.
     fn to_error(&self, dir: &Path) -> Error {
         let (offset, what) = match self.offset {
-            WHOLE_TABLE => {
-                (0, "the table is damaged and the key is quarantined: see docs/DAMAGE.md")
-            }
-            offset => {
-                (offset, "the block is damaged and the key is quarantined: see docs/DAMAGE.md")
-            }
+            WHOLE_TABLE => (0, "the table is damaged and the key is quarantined"),
+            offset => (offset, "the block is damaged and the key is quarantined"),
         };
         Error::corruption(&dir.join(&*self.file), offset, what)
     }

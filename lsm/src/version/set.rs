@@ -3,7 +3,9 @@
 use super::edit::{TableMeta, VersionEdit};
 use super::manifest_state::ManifestState;
 use super::quarantine::{DamagedRange, Quarantine};
-use super::{LiveTable, ManifestStore, PlacedTable, RunId, TABLES_PER_YIELD, Version, table_path};
+use super::{
+    LiveTable, ManifestStore, PlacedTable, RunId, TABLES_PER_YIELD, Version, WalBounds, table_path,
+};
 use crate::blob::{BlobFile, BlobSet, TableBlobs};
 use crate::env::{Env, File, OpenMode, PAGE};
 use crate::sums::Sums;
@@ -26,7 +28,7 @@ const MAX_OPEN_ATTEMPTS: u32 = 4;
 const OPEN_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A memtable that a change replaces.
-pub struct Flushed {
+pub struct FlushedMemtable {
     /// Sequence number of the memtable's newest record.
     pub through: Seq,
     /// First WAL generation that is still needed.
@@ -40,7 +42,7 @@ pub struct Change<E: Env> {
     pub added: Vec<PlacedTable<E>>,
     /// A table that moves, or loses a part of its keys, is removed and added.
     pub removed: Vec<PlacedTable<E>>,
-    pub flushed: Option<Flushed>,
+    pub flushed: Option<FlushedMemtable>,
     pub policy: Option<CompactionPolicy>,
 }
 
@@ -60,7 +62,7 @@ impl<E: Env> Change<E> {
     }
 
     /// The tables that the change removes completely.
-    pub fn obsolete(&self) -> impl Iterator<Item = &PlacedTable<E>> {
+    pub fn obsolete_tables(&self) -> impl Iterator<Item = &PlacedTable<E>> {
         self.removed.iter().filter(move |(_, removed)| !contains_table(&self.added, removed.id))
     }
 }
@@ -137,8 +139,8 @@ impl<E: Env> VersionSet<E> {
         self.manifest.new_table_id()
     }
 
-    /// Makes a change durable and then current. See [`ManifestStore::commit`] for errors.
-    pub async fn apply(
+    /// Makes a change durable and then current. See [`ManifestStore::commit_edit`] for errors.
+    pub async fn apply_change(
         &self,
         change: Change<E>,
         last_seq: Seq,
@@ -158,12 +160,14 @@ impl<E: Env> VersionSet<E> {
             ..VersionEdit::default()
         };
         let wal_floor = change.flushed.as_ref().map(|flushed| flushed.wal_floor);
-        let install = |_: &ManifestState| self.install(change);
-        self.manifest.commit(edit, last_seq, wal_floor, retry, install).await
+        let install = |_: &ManifestState| self.install_change(change);
+        self.manifest
+            .commit_edit(edit, WalBounds { last_seq, floor: wal_floor }, retry, install)
+            .await
     }
 
     /// Puts key ranges into quarantine, durably.
-    pub async fn quarantine(
+    pub async fn quarantine_ranges(
         &self,
         damaged: Vec<DamagedRange>,
         last_seq: Seq,
@@ -199,7 +203,7 @@ impl<E: Env> VersionSet<E> {
             let quarantine = Quarantine::new(&state.damaged, self.keyspace);
             *self.current.borrow_mut() = Rc::new(current.with_quarantine(quarantine));
         };
-        self.manifest.commit(edit, last_seq, None, retry, install).await
+        self.manifest.commit_edit(edit, WalBounds { last_seq, floor: None }, retry, install).await
     }
 
     /// Releases the files of a dropped keyspace, which are deleted once no reader holds them. Does
@@ -214,7 +218,7 @@ impl<E: Env> VersionSet<E> {
             if removed.is_empty() {
                 return self.manifest.forget_tables(env, self.keyspace).await;
             }
-            self.install(Change { removed, ..Change::default() });
+            self.install_change(Change { removed, ..Change::default() });
             env.coop().await;
         }
     }
@@ -240,16 +244,16 @@ impl<E: Env> VersionSet<E> {
         for live in change.new_tables() {
             live.blobs().refs().iter().for_each(|used| blobs.add(used));
         }
-        for (used, file) in change.obsolete().flat_map(|(_, live)| live.blobs().iter()) {
+        for (used, file) in change.obsolete_tables().flat_map(|(_, live)| live.blobs().iter()) {
             if blobs.remove(used) {
                 file.set_obsolete(true);
             }
         }
     }
 
-    fn install(&self, change: Change<E>) {
+    fn install_change(&self, change: Change<E>) {
         let next = self.current().with_changes(&change.removed, &change.added);
-        change.obsolete().for_each(|(_, live)| live.mark_obsolete());
+        change.obsolete_tables().for_each(|(_, live)| live.mark_obsolete());
         self.count_blobs(&change);
         let mut by_id = self.by_id.borrow_mut();
         for (_, live) in &change.removed {

@@ -4,11 +4,11 @@ use crate::env::{AlignedBuf, PAGE};
 use crate::{Error, Result, Seq};
 use std::path::Path;
 
-const VERSION: u32 = 4;
+const FORMAT_VERSION: u32 = 4;
 const SEGMENT_MAGIC: [u8; 8] = *b"CRNTLOG\0";
 /// Follows the checksum at the start of every batch.
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"CRLB");
-/// Length of a batch header; the records follow it.
+/// The records start at this offset of a batch.
 pub const BATCH_HEADER_BYTES: usize = 64;
 
 /// The first page of a segment.
@@ -27,7 +27,7 @@ impl SegmentHeader {
     pub fn encode(&self) -> AlignedBuf {
         let mut page = AlignedBuf::zeroed(PAGE);
         page[..8].copy_from_slice(&SEGMENT_MAGIC);
-        put_u32(&mut page, 8, VERSION);
+        put_u32(&mut page, 8, FORMAT_VERSION);
         put_u64(&mut page, 16, self.uid);
         put_u64(&mut page, 24, self.generation);
         put_u64(&mut page, 32, self.previous_seq.0);
@@ -41,22 +41,36 @@ impl SegmentHeader {
         if page.len() < PAGE || page[..8] != SEGMENT_MAGIC {
             return Ok(None);
         }
-        if crc32c::crc32c(&page[16..PAGE]) != get_u32(page, 12) {
+        if crc32c::crc32c(&page[16..PAGE]) != read_u32(page, 12) {
             return Ok(None);
         }
-        let found = get_u32(page, 8);
-        if found != VERSION {
-            return Err(Error::UnknownVersion { path: path.to_owned(), found, supported: VERSION });
+        let found = read_u32(page, 8);
+        if found != FORMAT_VERSION {
+            return Err(Error::UnknownVersion {
+                path: path.to_owned(),
+                found,
+                supported: FORMAT_VERSION,
+            });
         }
         Ok(Some(SegmentHeader {
-            uid: get_u64(page, 16),
-            generation: get_u64(page, 24),
-            previous_seq: Seq(get_u64(page, 32)),
+            uid: read_u64(page, 16),
+            generation: read_u64(page, 24),
+            previous_seq: Seq(read_u64(page, 32)),
         }))
     }
 
+    /// Recovers uid and generation from a batch of the segment; `previous_seq` stays 0. Returns
+    /// `None` unless `bytes` start with a batch header.
+    pub fn from_batch(bytes: &[u8]) -> Option<Self> {
+        has_batch_magic(bytes).then(|| SegmentHeader {
+            uid: read_u64(bytes, 32),
+            generation: read_u64(bytes, 24),
+            previous_seq: Seq(0),
+        })
+    }
+
     /// What the first batch of the segment stores as the checksum of its predecessor.
-    pub fn chain_seed(&self) -> u32 {
+    pub fn compute_chain_seed(&self) -> u32 {
         crc32c::crc32c_append(
             crc32c::crc32c(&self.uid.to_le_bytes()),
             &self.generation.to_le_bytes(),
@@ -76,10 +90,10 @@ pub struct BatchHeader {
     pub generation: u64,
     /// Distinguishes the batch from those of an earlier use of the file.
     pub uid: u64,
-    /// Checksum of the previous batch, or [`SegmentHeader::chain_seed`].
+    /// Checksum of the previous batch, or [`SegmentHeader::compute_chain_seed`].
     pub chain: u32,
     /// Offset in this segment up to which everything was synced when the batch was written. Damage
-    /// below it is not a torn tail but the loss of acknowledged writes.
+    /// below it means that acknowledged writes are lost.
     pub synced_to: u64,
     /// Wall clock when the batch was written, microseconds since the Unix epoch.
     pub written_at: u64,
@@ -88,8 +102,7 @@ pub struct BatchHeader {
 }
 
 impl BatchHeader {
-    /// Sequence number of the last record.
-    pub fn last(&self) -> Seq {
+    pub fn last_seq(&self) -> Seq {
         Seq(self.first.0 + u64::from(self.count) - 1)
     }
 
@@ -100,7 +113,7 @@ impl BatchHeader {
 
     /// Writes the header in front of the records that `batch` already holds, pads the batch to
     /// whole pages and returns its checksum.
-    pub fn seal(&self, batch: &mut AlignedBuf) -> u32 {
+    pub fn seal_batch(&self, batch: &mut AlignedBuf) -> u32 {
         debug_assert_eq!(batch.len(), BATCH_HEADER_BYTES + self.len as usize);
         batch[..BATCH_HEADER_BYTES].fill(0);
         put_u32(batch, 4, BATCH_MAGIC);
@@ -120,7 +133,7 @@ impl BatchHeader {
 
     /// The predictable fields of the batch that follows sequence number `last` and checksum
     /// `chain`. [`BatchHeader::matches_torn_write`] recognizes a torn write by them.
-    pub fn following(segment: &SegmentHeader, chain: u32, last: Seq) -> Self {
+    pub fn predict_successor(segment: &SegmentHeader, chain: u32, last: Seq) -> Self {
         BatchHeader {
             len: 0,
             count: 1,
@@ -134,39 +147,32 @@ impl BatchHeader {
         }
     }
 
-    /// Whether `bytes`, which are not a valid batch, are the torn write of this one: at least one
-    /// field that is unique to it has arrived.
+    /// Whether the invalid batch in `bytes` is a torn write of this batch: at least one of the 4
+    /// predictable fields has reached the disk.
     pub fn matches_torn_write(&self, bytes: &[u8]) -> bool {
         bytes.len() >= BATCH_HEADER_BYTES
-            && (get_u64(bytes, 16) == self.first.0
-                || get_u64(bytes, 24) == self.generation
-                || get_u64(bytes, 32) == self.uid
-                || get_u32(bytes, 40) == self.chain)
+            && (read_u64(bytes, 16) == self.first.0
+                || read_u64(bytes, 24) == self.generation
+                || read_u64(bytes, 32) == self.uid
+                || read_u32(bytes, 40) == self.chain)
             && bytes[..BATCH_HEADER_BYTES].iter().any(|byte| *byte != 0)
-    }
-
-    /// Uid and generation of the segment that a batch belongs to; `None` if `bytes` are not a
-    /// batch.
-    pub fn decode_segment_identity(bytes: &[u8]) -> Option<(u64, u64)> {
-        let is_batch = bytes.len() >= BATCH_HEADER_BYTES && get_u32(bytes, 4) == BATCH_MAGIC;
-        is_batch.then(|| (get_u64(bytes, 32), get_u64(bytes, 24)))
     }
 
     /// Decodes a batch header; `None` if `bytes` are not a batch of this segment.
     pub fn decode(bytes: &[u8], segment: &SegmentHeader) -> Option<Self> {
-        if bytes.len() < BATCH_HEADER_BYTES || get_u32(bytes, 4) != BATCH_MAGIC {
+        if !has_batch_magic(bytes) {
             return None;
         }
         let header = BatchHeader {
-            crc: get_u32(bytes, 0),
-            len: get_u32(bytes, 8),
-            count: get_u32(bytes, 12),
-            first: Seq(get_u64(bytes, 16)),
-            generation: get_u64(bytes, 24),
-            uid: get_u64(bytes, 32),
-            chain: get_u32(bytes, 40),
-            synced_to: get_u64(bytes, 48),
-            written_at: get_u64(bytes, 56),
+            crc: read_u32(bytes, 0),
+            len: read_u32(bytes, 8),
+            count: read_u32(bytes, 12),
+            first: Seq(read_u64(bytes, 16)),
+            generation: read_u64(bytes, 24),
+            uid: read_u64(bytes, 32),
+            chain: read_u32(bytes, 40),
+            synced_to: read_u64(bytes, 48),
+            written_at: read_u64(bytes, 56),
         };
         let is_ours = header.uid == segment.uid && header.generation == segment.generation;
         let is_valid =
@@ -174,11 +180,15 @@ impl BatchHeader {
         (is_ours && is_valid).then_some(header)
     }
 
-    /// Whether the checksum of `batch`, header and records, is right.
-    pub fn verify(&self, batch: &[u8]) -> bool {
+    /// `batch` holds header and records, without padding.
+    pub fn has_valid_checksum(&self, batch: &[u8]) -> bool {
         batch.len() == BATCH_HEADER_BYTES + self.len as usize
             && crc32c::crc32c(&batch[4..]) == self.crc
     }
+}
+
+fn has_batch_magic(bytes: &[u8]) -> bool {
+    bytes.len() >= BATCH_HEADER_BYTES && read_u32(bytes, 4) == BATCH_MAGIC
 }
 
 fn put_u32(bytes: &mut [u8], at: usize, value: u32) {
@@ -189,13 +199,13 @@ fn put_u64(bytes: &mut [u8], at: usize, value: u64) {
     bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
 }
 
-fn get_u32(bytes: &[u8], at: usize) -> u32 {
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
     let mut word = [0; 4];
     word.copy_from_slice(&bytes[at..at + 4]);
     u32::from_le_bytes(word)
 }
 
-fn get_u64(bytes: &[u8], at: usize) -> u64 {
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
     let mut word = [0; 8];
     word.copy_from_slice(&bytes[at..at + 8]);
     u64::from_le_bytes(word)
@@ -220,17 +230,17 @@ mod tests {
             first: Seq(10),
             generation: segment.generation,
             uid: segment.uid,
-            chain: segment.chain_seed(),
+            chain: segment.compute_chain_seed(),
             synced_to: 4096,
             written_at: 1_234_567,
             crc: 0,
         };
-        header.crc = header.seal(&mut batch);
+        header.crc = header.seal_batch(&mut batch);
         (header, batch)
     }
 
     #[test]
-    fn segment_header_rejects_torn_pages_and_unknown_versions() {
+    fn torn_or_unknown_segment_header_is_rejected() {
         let path = Path::new("000001.wal");
         let page = build_segment_header().encode();
         assert_eq!(SegmentHeader::decode(&page, path).unwrap(), Some(build_segment_header()));
@@ -238,12 +248,13 @@ mod tests {
         let mut torn = page.clone();
         torn[30] ^= 1;
         assert_eq!(SegmentHeader::decode(&torn, path).unwrap(), None);
-        for version in [VERSION - 1, VERSION + 1] {
+        for version in [FORMAT_VERSION - 1, FORMAT_VERSION + 1] {
             let mut page = page.clone();
             put_u32(&mut page, 8, version);
             assert!(matches!(
                 SegmentHeader::decode(&page, path),
-                Err(Error::UnknownVersion { found, supported: VERSION, .. }) if found == version
+                Err(Error::UnknownVersion { found, supported: FORMAT_VERSION, .. })
+                    if found == version
             ));
         }
     }
@@ -252,7 +263,7 @@ mod tests {
     fn batch_of_an_earlier_use_of_the_file_is_ignored() {
         let (header, batch) = seal_batch(b"records", &build_segment_header());
         assert_eq!(BatchHeader::decode(&batch, &build_segment_header()), Some(header));
-        assert_eq!(header.last(), Seq(12));
+        assert_eq!(header.last_seq(), Seq(12));
         for other in [
             SegmentHeader { uid: 78, ..build_segment_header() },
             SegmentHeader { generation: 6, ..build_segment_header() },
@@ -270,12 +281,12 @@ mod tests {
         ) {
             let (header, mut batch) = seal_batch(&records, &build_segment_header());
             let whole = BATCH_HEADER_BYTES + records.len();
-            prop_assert!(header.verify(&batch[..whole]));
+            prop_assert!(header.has_valid_checksum(&batch[..whole]));
             prop_assert_eq!(batch.len() as u64, header.disk_len());
             let at = at.index(whole);
             batch[at] ^= 1 << bit;
             let detected = BatchHeader::decode(&batch, &build_segment_header())
-                .is_none_or(|h| h.len != header.len || !h.verify(&batch[..whole]));
+                .is_none_or(|h| h.len != header.len || !h.has_valid_checksum(&batch[..whole]));
             prop_assert!(detected, "flip of bit {} at {} was not detected", bit, at);
         }
 

@@ -1,14 +1,15 @@
 //! The engine's handle to the WAL.
 
-use super::replay::Replayed;
+use super::replay::RecoveredWal;
 use super::segments::MAX_SPARE_SEGMENTS;
-use super::state::{CommitGroup, Phase, WalContext, WalInner};
+use super::state::{CommitGroup, Phase, WalContext, WalInner, WalState};
 use super::syncer;
 use super::writer::Writer;
 use crate::env::{Env, TaskClass};
 use crate::pacing::{Pacer, WriteThrottle};
 use crate::signal::Commit;
 use crate::{Error, Result, Seq, SyncMode, WriteBatch};
+use std::cell::{Ref, RefMut};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ impl<E: Env> Wal<E> {
     /// sequence number in use.
     pub async fn start(
         context: &WalContext<'_, E>,
-        replayed: Replayed<E::File>,
+        replayed: RecoveredWal<E::File>,
         last: Seq,
     ) -> Self {
         let replayed_through = replayed.last;
@@ -41,9 +42,17 @@ impl<E: Env> Wal<E> {
         context
             .env
             .spawn(TaskClass::Foreground, Writer::new(inner.clone(), replayed_through).run());
-        context.env.spawn(TaskClass::Foreground, syncer::run(inner.clone()));
+        context.env.spawn(TaskClass::Foreground, syncer::run_syncs(inner.clone()));
         context.env.spawn(TaskClass::Background, inner.clone().prepare_spares());
         Wal { inner }
+    }
+
+    fn state(&self) -> Ref<'_, WalState<E::File>> {
+        self.inner.state.borrow()
+    }
+
+    pub(super) fn state_mut(&self) -> RefMut<'_, WalState<E::File>> {
+        self.inner.state.borrow_mut()
     }
 
     pub fn throttle(&self) -> &WriteThrottle {
@@ -55,13 +64,13 @@ impl<E: Env> Wal<E> {
     }
 
     pub fn is_disk_full(&self) -> bool {
-        self.inner.state.borrow().is_disk_full
+        self.state().is_disk_full
     }
 
     /// Fails unless the WAL accepts a batch of `bytes` now. A batch that `frees_space` is accepted
     /// even on a full disk, while the prepared segments have room.
-    pub fn admit(&self, bytes: usize, frees_space: bool) -> Result<()> {
-        let state = self.inner.state.borrow();
+    pub fn admit_batch(&self, bytes: usize, frees_space: bool) -> Result<()> {
+        let state = self.state();
         let has_room = self.inner.has_room(&state, bytes);
         match &state.phase {
             Phase::Failed(error) => Err(error.clone()),
@@ -104,7 +113,7 @@ impl<E: Env> Wal<E> {
 
     /// The newest assigned sequence number.
     pub fn last_seq(&self) -> Seq {
-        Seq(self.inner.state.borrow().next_seq - 1)
+        Seq(self.state().next_seq - 1)
     }
 
     /// Waits until everything up to `seq` is committed; fails if the WAL ends first.
@@ -139,7 +148,7 @@ impl<E: Env> Wal<E> {
 
     /// The lowest generation that a restart needs once everything up to `flushed` is in SSTables.
     pub fn find_floor_after(&self, flushed: Seq) -> u64 {
-        let state = self.inner.state.borrow();
+        let state = self.state();
         let needed = state
             .sealed_segments
             .iter()
@@ -151,9 +160,9 @@ impl<E: Env> Wal<E> {
 
     /// Recycles segments below generation `floor`, which the manifest no longer needs; returns the
     /// paths of those to delete. Does nothing while a checkpoint pins the WAL.
-    pub fn release(&self, floor: u64) -> Vec<PathBuf> {
-        let mut state = self.inner.state.borrow_mut();
-        let Some(floor) = state.pins.release(floor) else { return Vec::new() };
+    pub fn release_segments(&self, floor: u64) -> Vec<PathBuf> {
+        let mut state = self.state_mut();
+        let Some(floor) = state.pins.raise_floor(floor) else { return Vec::new() };
         let max_spares = match self.inner.reserve_pause(&state) {
             Duration::ZERO => self.inner.target_spares().max(MAX_SPARE_SEGMENTS),
             _ => self.inner.required_spares(&state),
@@ -193,7 +202,7 @@ impl<E: Env> Wal<E> {
 
     /// Number of segments that hold data.
     pub fn segments_in_use(&self) -> usize {
-        let state = self.inner.state.borrow();
+        let state = self.state();
         state.sealed_segments.len() + usize::from(state.active_segment.is_some())
     }
 
@@ -214,7 +223,7 @@ impl<E: Env> Wal<E> {
     /// Closes the files, so that the next engine of this process can open them. Only after a close,
     /// when no flush needs [`Wal::find_floor_after`].
     pub fn close_files(&self) {
-        let mut state = self.inner.state.borrow_mut();
+        let mut state = self.state_mut();
         state.active_segment = None;
         state.sealed_segments.clear();
         state.spare_segments.clear();
@@ -224,7 +233,7 @@ impl<E: Env> Wal<E> {
     async fn wait_closed(&self) -> Result<()> {
         loop {
             let epoch = self.inner.committed.epoch();
-            let phase = self.inner.state.borrow().phase.clone();
+            let phase = self.state().phase.clone();
             match phase {
                 Phase::Failed(error) => return Err(error),
                 Phase::Closed => return Ok(()),
@@ -235,7 +244,7 @@ impl<E: Env> Wal<E> {
 
     /// A failure that was not reported to the operator yet.
     pub fn take_incident(&self) -> Option<String> {
-        self.inner.state.borrow_mut().incident.take()
+        self.state_mut().incident.take()
     }
 
     /// Stops the tasks without waiting; pending writes fail with [`Error::Closed`].

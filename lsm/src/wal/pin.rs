@@ -35,8 +35,8 @@ pub(super) struct Pins {
 }
 
 impl Pins {
-    /// Raises the floor; returns it unless the WAL is pinned.
-    pub fn release(&mut self, floor: u64) -> Option<u64> {
+    /// Returns the new floor unless the WAL is pinned.
+    pub fn raise_floor(&mut self, floor: u64) -> Option<u64> {
         self.floor = self.floor.max(floor);
         (self.count == 0).then_some(self.floor)
     }
@@ -55,7 +55,7 @@ impl<E: Env> Wal<E> {
     /// The segments from generation `floor` on, oldest first. None is recycled until every `pin` is
     /// followed by an [`Wal::unpin`].
     pub fn pin(&self, floor: u64) -> Vec<PinnedSegment<E::File>> {
-        let mut state = self.inner.state.borrow_mut();
+        let mut state = self.state_mut();
         state.pins.count += 1;
         let sealed = state.sealed_segments.iter().map(|sealed| PinnedSegment {
             file: sealed.segment.file.clone(),
@@ -77,13 +77,13 @@ impl<E: Env> Wal<E> {
         pinned
     }
 
-    /// Reverts one [`Wal::pin`]; returns files to delete, like [`Wal::release`].
+    /// Reverts one [`Wal::pin`]; returns files to delete, like [`Wal::release_segments`].
     pub fn unpin(&self) -> Vec<PathBuf> {
         let floor = {
-            let pins = &mut self.inner.state.borrow_mut().pins;
+            let pins = &mut self.state_mut().pins;
             pins.count -= 1;
             pins.floor
         };
-        self.release(floor)
+        self.release_segments(floor)
     }
 }

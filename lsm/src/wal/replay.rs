@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 /// Replay reads a segment in chunks of this size, or of one larger batch.
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
-pub struct Replayed<F> {
+/// The state from which the WAL continues after a replay.
+pub struct RecoveredWal<F> {
     /// Segments whose records may not all be in SSTables yet, oldest first.
     pub sealed: Vec<SealedSegment<F>>,
     /// Segments ready for reuse.
@@ -28,29 +29,37 @@ pub struct Replayed<F> {
     pub next_generation: u64,
     /// Number of the next segment file.
     pub next_id: u64,
-    /// Segment files to delete: half prepared, of another size, or more than the limit.
+    /// Segment files to delete: half prepared, of another size, or not needed as spares.
     pub removable: Vec<PathBuf>,
 }
 
-impl<F> Replayed<F> {
+impl<F> RecoveredWal<F> {
     /// Closes a spare segment; returns its file to delete.
     pub fn pop_spare(&mut self) -> Option<PathBuf> {
         self.spare.pop().map(|segment| segment.path)
     }
 }
 
-/// Replays the segments of `dir` from generation `floor` on. `apply` receives every record newer
+/// Destination of replayed records.
+struct RecordSink<'a, A> {
+    /// Records up to this sequence number are in SSTables; replay skips them.
+    flushed: Seq,
+    stats: &'a Counters,
+    apply: A,
+}
+
+/// Replays the segments from generation `floor` on. `apply` receives every record newer
 /// than `flushed`, in order, with the time its batch was written (wall clock, microseconds since
 /// the Unix epoch).
-pub(crate) async fn replay<E: Env>(
+pub(crate) async fn replay_wal<E: Env>(
     context: &WalContext<'_, E>,
     floor: u64,
     flushed: Seq,
-    mut apply: impl FnMut(Seq, Record<'_>, u64),
-) -> Result<Replayed<E::File>> {
+    apply: impl FnMut(Seq, Record<'_>, u64),
+) -> Result<RecoveredWal<E::File>> {
     let WalContext { env, dir, options, stats } = *context;
     let mut found = find_segments(env, dir).await?;
-    let mut replayed = Replayed {
+    let mut replayed = RecoveredWal {
         sealed: Vec::new(),
         spare: Vec::new(),
         last: flushed,
@@ -68,22 +77,21 @@ pub(crate) async fn replay<E: Env>(
     found.sort_by_key(|(_, header)| header.map(|h| h.generation));
     let segments: Vec<_> = found.into_iter().filter_map(|(s, h)| h.map(|h| (s, h))).collect();
     let count = segments.len();
-    let mut previous = None::<(PathBuf, SegmentEnd)>;
+    let mut sink = RecordSink { flushed, stats: stats.as_ref(), apply };
     for (i, (segment, header)) in segments.into_iter().enumerate() {
-        check_order(&segment, &header, floor + i as u64, previous.as_ref())?;
+        check_order(&segment, &header, floor + i as u64, replayed.sealed.last())?;
         let mut reader = SegmentReader::new(&segment, i + 1 == count);
-        let end = reader.replay(env, &header, flushed, stats, &mut apply).await?;
+        let end = reader.replay_batches(env, &header, &mut sink).await?;
         if reader.is_last {
             reader.rewrite_range(env, end.synced_to, end.offset).await?;
         }
         // A killed process may have left batches that were written but not synced. Readers see them
         // from here on, and the next segment's header relies on them.
         segment.file.sync().await.map_err(|e| Error::io("sync", &segment.path, &e))?;
-        // The end of the WAL, not `flushed`: after a power failure the SSTables may hold more than
-        // the WAL, and the next segment must continue this one.
+        // The next segment must continue this one, even if a power failure has left more entries
+        // in the SSTables than in the WAL.
         replayed.last = end.last;
         replayed.next_generation = header.generation + 1;
-        previous = Some((segment.path.clone(), end));
         replayed.sealed.push(SealedSegment {
             segment,
             generation: header.generation,
@@ -101,21 +109,23 @@ async fn find_segments<E: Env>(
     let mut found = Vec::new();
     for path in env.list(dir).await.map_err(|e| Error::io("list", dir, &e))? {
         let Some(id) = parse_segment_id(&path) else { continue };
-        let failed = |op| {
-            let path = path.clone();
-            move |e: std::io::Error| Error::io(op, &path, &e)
-        };
-        let file = env.open(&path, OpenMode::ReadWrite).await.map_err(failed("open"))?;
+        let file =
+            env.open(&path, OpenMode::ReadWrite).await.map_err(|e| Error::io("open", &path, &e))?;
         // A crash while the segment was being prepared leaves any length.
-        let len = file.len().await.map_err(failed("length"))? / PAGE as u64 * PAGE as u64;
-        let page = file.read_at(0, PAGE).await.map_err(failed("read"))?;
+        let len = file.len().await.map_err(|e| Error::io("length", &path, &e))?;
+        let len = len / PAGE as u64 * PAGE as u64;
+        let page = file.read_at(0, PAGE).await.map_err(|e| Error::io("read", &path, &e))?;
         let header = SegmentHeader::decode(&page, &path)?;
         found.push((Segment { id, path, file, len }, header));
     }
     Ok(found)
 }
 
-fn reuse_or_discard_segment<F>(replayed: &mut Replayed<F>, segment: Segment<F>, options: &Options) {
+fn reuse_or_discard_segment<F>(
+    replayed: &mut RecoveredWal<F>,
+    segment: Segment<F>,
+    options: &Options,
+) {
     let max_spares = MAX_SPARE_SEGMENTS.max(TARGET_SPARE_SEGMENTS + options.reserve_segments);
     if segment.len == options.wal_segment_bytes && replayed.spare.len() < max_spares {
         replayed.spare.push(segment);
@@ -124,9 +134,8 @@ fn reuse_or_discard_segment<F>(replayed: &mut Replayed<F>, segment: Segment<F>, 
     }
 }
 
-/// A segment without a valid header is free, unless valid batches of a live generation follow. Then
-/// header and first batch were torn together; or the header is damaged, if one of the batches was
-/// written after the header had been synced.
+/// Fails if the invalid header of a segment is damage: a batch of a live generation was written
+/// after the header had been synced. Otherwise the segment is free, or a crash tore its header.
 async fn check_missing_header<E: Env>(
     env: &E,
     segment: &Segment<E::File>,
@@ -137,19 +146,14 @@ async fn check_missing_header<E: Env>(
     let mut at = PAGE as u64;
     let mut torn_bytes = 0;
     while at + PAGE as u64 <= segment.len {
-        let found =
-            BatchHeader::decode_segment_identity(reader.read_bytes(at, BATCH_HEADER_BYTES).await?);
-        let Some((uid, generation)) = found.filter(|(_, generation)| *generation >= floor) else {
+        let found = SegmentHeader::from_batch(reader.read_bytes(at, BATCH_HEADER_BYTES).await?);
+        let Some(header) = found.filter(|header| header.generation >= floor) else {
             break;
         };
-        let header = SegmentHeader { uid, generation, previous_seq: Seq(0) };
         let Some(batch) = reader.read_batch_at(at, &header).await? else { break };
         if batch.synced_to > 0 {
-            return Err(Error::corruption(
-                &segment.path,
-                0,
-                "WAL segment has no valid header: see docs/DAMAGE.md",
-            ));
+            let what = format!("WAL segment has no valid header, but an intact batch at {at}");
+            return Err(Error::corruption(&segment.path, 0, what));
         }
         torn_bytes += batch.disk_len();
         at += batch.disk_len();
@@ -174,26 +178,26 @@ fn check_order<F>(
     segment: &Segment<F>,
     header: &SegmentHeader,
     generation: u64,
-    previous: Option<&(PathBuf, SegmentEnd)>,
+    previous: Option<&SealedSegment<F>>,
 ) -> Result<()> {
     if let Some(what) = find_gap(generation, header.generation) {
         return Err(Error::corruption(&segment.path, 0, what));
     }
-    if let Some((path, end)) = previous
-        && let Some(what) = find_early_end(end.last, header.previous_seq)
+    if let Some(previous) = previous
+        && let Some(what) = find_early_end(previous.last, header.previous_seq)
     {
-        return Err(Error::corruption(path, end.offset, what));
+        return Err(Error::corruption(&previous.segment.path, previous.end, what));
     }
     Ok(())
 }
 
-/// The finding if generation `found` comes where `expected` should.
+/// Describes the gap if generation `found` comes where `expected` should.
 pub(crate) fn find_gap(expected: u64, found: u64) -> Option<String> {
     (found != expected).then(|| format!("WAL generation {expected} is missing, found {found}"))
 }
 
-/// The finding if a segment ends with entry `last` although its successor continues after entry
-/// `previous_seq`.
+/// Describes the loss if a segment ends with entry `last` although its successor continues after
+/// entry `previous_seq`.
 pub(crate) fn find_early_end(last: Seq, previous_seq: Seq) -> Option<String> {
     let last = last.0;
     let before = previous_seq.0;
@@ -223,33 +227,31 @@ impl<'a, F: File> SegmentReader<'a, F> {
         SegmentReader { segment, is_last, buf: AlignedBuf::default(), buf_start: 0 }
     }
 
-    /// `len` bytes at `at`, a page boundary. The range must lie inside the segment.
+    /// Reads `len` bytes at `at`, a page boundary. The range must lie inside the segment.
     async fn read_bytes(&mut self, at: u64, len: usize) -> Result<&[u8]> {
         let end = at + len as u64;
         if at < self.buf_start || end > self.buf_start + self.buf.len() as u64 {
             let rest = self.segment.len.saturating_sub(at);
             let want = (len.next_multiple_of(PAGE).max(READ_CHUNK_BYTES) as u64).min(rest);
-            self.buf = (self.segment.file.read_at(at, want as usize).await)
-                .map_err(|e| Error::io("read", &self.segment.path, &e))?;
+            self.buf = self.segment.read_at(at, want as usize).await?;
             self.buf_start = at;
         }
         let from = (at - self.buf_start) as usize;
-        self.buf
-            .get(from..from + len)
-            .ok_or_else(|| Error::corruption(&self.segment.path, at, "WAL segment is truncated"))
+        self.buf.get(from..from + len).ok_or_else(|| {
+            let what = format!("WAL segment is truncated, expected at least {end} bytes");
+            Error::corruption(&self.segment.path, at, what)
+        })
     }
 
     /// Applies the valid batches of the segment and checks what follows them.
-    async fn replay<E: Env>(
+    async fn replay_batches<E: Env>(
         &mut self,
         env: &E,
         header: &SegmentHeader,
-        flushed: Seq,
-        stats: &Counters,
-        apply: &mut impl FnMut(Seq, Record<'_>, u64),
+        sink: &mut RecordSink<'_, impl FnMut(Seq, Record<'_>, u64)>,
     ) -> Result<SegmentEnd> {
         let mut at = PAGE as u64;
-        let mut chain = header.chain_seed();
+        let mut chain = header.compute_chain_seed();
         let mut last = header.previous_seq;
         let mut synced_to = 0;
         while let Some(batch) = self.read_batch_at(at, header).await? {
@@ -261,18 +263,19 @@ impl<'a, F: File> SegmentReader<'a, F> {
             if batch.chain != chain || !is_next {
                 break;
             }
-            if batch.last() > flushed {
-                self.apply_batch(at, &batch, flushed, stats, apply).await?;
+            if batch.last_seq() > sink.flushed {
+                self.apply_batch(at, &batch, sink).await?;
             }
             chain = batch.crc;
-            last = batch.last();
+            last = batch.last_seq();
             synced_to = batch.synced_to.min(at);
             at += batch.disk_len();
             env.coop().await;
         }
         if self.is_last {
-            let expected = BatchHeader::following(header, chain, last);
-            self.check_tail(env, header, at, &expected, stats).await?;
+            let expected = BatchHeader::predict_successor(header, chain, last);
+            let torn_bytes = self.check_tail(env, header, at, &expected).await?;
+            count_torn_tail(sink.stats, torn_bytes);
         }
         Ok(SegmentEnd { last, offset: at, synced_to })
     }
@@ -281,12 +284,10 @@ impl<'a, F: File> SegmentReader<'a, F> {
     /// may return data that no later sync makes durable.
     async fn rewrite_range<E: Env>(&self, env: &E, from: u64, to: u64) -> Result<()> {
         let mut at = from / PAGE as u64 * PAGE as u64;
-        let failed = |op| move |e: std::io::Error| Error::io(op, &self.segment.path, &e);
         while at < to {
             let len = usize::try_from(to - at).unwrap_or(READ_CHUNK_BYTES).min(READ_CHUNK_BYTES);
-            let bytes = self.segment.file.read_at(at, len).await.map_err(failed("read"))?;
-            let (written, _) = self.segment.file.write_at(at, bytes).await;
-            written.map_err(failed("write"))?;
+            let bytes = self.segment.read_at(at, len).await?;
+            self.segment.write_at(at, bytes).await?;
             at += len as u64;
             env.coop().await;
         }
@@ -311,38 +312,37 @@ impl<'a, F: File> SegmentReader<'a, F> {
             return Ok(None);
         }
         let bytes = self.read_bytes(at, BATCH_HEADER_BYTES + batch.len as usize).await?;
-        let is_valid = batch.verify(bytes) || seeded(Bug::WalChecksumIgnored);
+        let is_valid = batch.has_valid_checksum(bytes) || seeded(Bug::WalChecksumIgnored);
         Ok(is_valid.then_some(batch))
     }
 
-    /// Decodes the records of a batch and applies those newer than `flushed`.
+    /// Decodes the records of a batch and passes the unflushed ones to `sink`.
     async fn apply_batch(
         &mut self,
         at: u64,
         batch: &BatchHeader,
-        flushed: Seq,
-        stats: &Counters,
-        apply: &mut impl FnMut(Seq, Record<'_>, u64),
+        sink: &mut RecordSink<'_, impl FnMut(Seq, Record<'_>, u64)>,
     ) -> Result<()> {
-        let path = self.segment.path.clone();
+        let segment = self.segment;
         let bytes = self.read_bytes(at, BATCH_HEADER_BYTES + batch.len as usize).await?;
-        let mut count = 0;
+        let mut count = 0u64;
         for record in Records::new(&bytes[BATCH_HEADER_BYTES..]) {
             let record = record.map_err(|offset| {
                 let offset = at + (BATCH_HEADER_BYTES + offset) as u64;
-                Error::corruption(&path, offset, "WAL record cannot be decoded")
+                let what = format!("WAL record {} of {} cannot be decoded", count + 1, batch.count);
+                Error::corruption(&segment.path, offset, what)
             })?;
             let seq = Seq(batch.first.0 + count);
             count += 1;
-            if seq > flushed {
-                apply(seq, record, batch.written_at);
+            if seq > sink.flushed {
+                (sink.apply)(seq, record, batch.written_at);
             }
         }
         if count != u64::from(batch.count) {
             let what = format!("WAL batch has {count} records, its header says {}", batch.count);
-            return Err(Error::corruption(&path, at, what));
+            return Err(Error::corruption(&segment.path, at, what));
         }
-        stats.update(|stats| {
+        sink.stats.update(|stats| {
             stats.replayed_bytes += batch.disk_len();
             stats.replayed_entries += count;
         });
@@ -351,15 +351,14 @@ impl<'a, F: File> SegmentReader<'a, F> {
 
     /// Checks what follows the last valid batch, which ends at `end`; `expected` would come next. A
     /// later batch that was written after `end` had been synced proves that an acknowledged batch
-    /// is damaged.
+    /// is damaged. Returns the bytes of the torn tail.
     async fn check_tail<E: Env>(
         &mut self,
         env: &E,
         header: &SegmentHeader,
         end: u64,
         expected: &BatchHeader,
-        stats: &Counters,
-    ) -> Result<()> {
+    ) -> Result<u64> {
         let mut torn_bytes = 0;
         let mut at = end;
         while at + PAGE as u64 <= self.segment.len {
@@ -370,8 +369,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
             if let Some(batch) = BatchHeader::decode(page, header) {
                 torn_bytes += batch.disk_len().min(self.segment.len - at);
                 if batch.synced_to > end && self.read_batch_at(at, header).await?.is_some() {
-                    let what =
-                        "WAL batch is damaged, but later batches are intact: see docs/DAMAGE.md";
+                    let what = format!("WAL batch is damaged, an intact one follows at {at}");
                     return Err(Error::corruption(&self.segment.path, end, what));
                 }
             }
@@ -380,7 +378,6 @@ impl<'a, F: File> SegmentReader<'a, F> {
                 env.coop().await;
             }
         }
-        count_torn_tail(stats, torn_bytes);
-        Ok(())
+        Ok(torn_bytes)
     }
 }

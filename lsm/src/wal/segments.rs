@@ -30,10 +30,23 @@ pub struct Segment<F> {
     pub len: u64,
 }
 
+impl<F: File> Segment<F> {
+    pub async fn read_at(&self, offset: u64, len: usize) -> Result<AlignedBuf> {
+        self.file.read_at(offset, len).await.map_err(|e| Error::io("read", &self.path, &e))
+    }
+
+    /// Returns the buffer for reuse.
+    pub async fn write_at(&self, offset: u64, buf: AlignedBuf) -> Result<AlignedBuf> {
+        let (written, buf) = self.file.write_at(offset, buf).await;
+        written.map_err(|e| Error::io("write", &self.path, &e))?;
+        Ok(buf)
+    }
+}
+
 /// A full segment. It is needed until all of its entries are in SSTables.
 pub struct SealedSegment<F> {
     pub segment: Segment<F>,
-    /// Position in the WAL: each activated segment gets the next one.
+    /// Position in the WAL; grows by 1 with each activated segment.
     pub generation: u64,
     /// Sequence number of the segment's newest entry.
     pub last: Seq,
@@ -56,12 +69,11 @@ pub struct ActiveSegment<F> {
 impl<F: File> ActiveSegment<F> {
     /// Writes the header of a spare segment.
     pub async fn activate(segment: Segment<F>, header: SegmentHeader) -> Result<Self> {
-        let (written, _) = segment.file.write_at(0, header.encode()).await;
-        written.map_err(|e| Error::io("write", &segment.path, &e))?;
+        segment.write_at(0, header.encode()).await?;
         Ok(ActiveSegment {
             segment,
             offset: PAGE as u64,
-            chain: header.chain_seed(),
+            chain: header.compute_chain_seed(),
             last: header.previous_seq,
             header,
         })
@@ -72,13 +84,22 @@ impl<F: File> ActiveSegment<F> {
     }
 
     pub fn seal(self) -> SealedSegment<F> {
-        let ActiveSegment { segment, header, offset, last, .. } = self;
-        SealedSegment { segment, generation: header.generation, last, end: offset }
+        SealedSegment {
+            segment: self.segment,
+            generation: self.header.generation,
+            last: self.last,
+            end: self.offset,
+        }
     }
 }
 
 /// Creates a segment of `len` zero bytes, synced together with its name.
-pub async fn prepare<E: Env>(env: &E, dir: &Path, id: u64, len: u64) -> Result<Segment<E::File>> {
+pub async fn prepare_segment<E: Env>(
+    env: &E,
+    dir: &Path,
+    id: u64,
+    len: u64,
+) -> Result<Segment<E::File>> {
     let path = segment_path(dir, id);
     let file =
         env.open(&path, OpenMode::CreateNew).await.map_err(|e| Error::io("create", &path, &e))?;

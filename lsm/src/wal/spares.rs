@@ -7,7 +7,7 @@
 //! failure, but not while the flush or compaction still writes; then puts are accepted.
 
 use super::handle::Wal;
-use super::segments::{Segment, TARGET_SPARE_SEGMENTS, prepare};
+use super::segments::{Segment, TARGET_SPARE_SEGMENTS, prepare_segment};
 use super::state::{Phase, WalInner, WalState};
 use crate::env::{Env, Nanos};
 use crate::{Error, Result};
@@ -15,9 +15,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Pause after the first failed attempt to prepare a segment; doubles with each further one, up to
-/// `full_probe_interval`.
-const MIN_PREPARE_PAUSE: Duration = Duration::from_millis(10);
+/// Backoff after the first failure to prepare a segment; doubles up to `full_probe_interval`.
+const MIN_PREPARE_BACKOFF: Duration = Duration::from_millis(10);
 /// The reserve stays released for 10 times `full_probe_interval` after the last failure.
 const RELEASE_INTERVALS: u32 = 10;
 /// Spare segments kept for deletes while the reserve is released.
@@ -47,7 +46,7 @@ impl<E: Env> WalInner<E> {
     /// Task that prepares spare segments. A failure, such as too many open files, concerns no
     /// written data, so the task retries until the WAL closes.
     pub async fn prepare_spares(self: Rc<Self>) {
-        let mut pause = MIN_PREPARE_PAUSE;
+        let mut backoff = MIN_PREPARE_BACKOFF;
         while matches!(self.state.borrow().phase, Phase::Open) {
             let epoch = self.segments_changed.epoch();
             let released_for = self.reserve_pause(&self.state.borrow());
@@ -59,17 +58,17 @@ impl<E: Env> WalInner<E> {
                 continue;
             }
             let Err(error) = self.add_spare(self.options.wal_segment_bytes).await else {
-                pause = MIN_PREPARE_PAUSE;
+                backoff = MIN_PREPARE_BACKOFF;
                 continue;
             };
-            let max_pause = self.options.full_probe_interval;
+            let max_backoff = self.options.full_probe_interval;
             if error.is_disk_full() {
-                pause = max_pause;
-            } else if pause == MIN_PREPARE_PAUSE {
+                backoff = max_backoff;
+            } else if backoff == MIN_PREPARE_BACKOFF {
                 self.report_missing_spare(&error);
             }
-            self.segments_changed.wait_changed_within(&self.env, epoch, pause).await;
-            pause = (pause * 2).min(max_pause);
+            self.segments_changed.wait_changed_within(&self.env, epoch, backoff).await;
+            backoff = (backoff * 2).min(max_backoff);
         }
         self.end_task();
     }
@@ -89,7 +88,7 @@ impl<E: Env> WalInner<E> {
             state.next_id += 1;
             state.next_id - 1
         };
-        let prepared = prepare(&self.env, &self.dir, id, len).await;
+        let prepared = prepare_segment(&self.env, &self.dir, id, len).await;
         if prepared.is_ok() {
             self.stats.update(|stats| stats.wal_preallocated_bytes += len);
         }
@@ -148,7 +147,7 @@ impl<E: Env> Wal<E> {
 
     /// Extends a running release of the reserve, for work that still needs its space.
     pub fn extend_release(&self) {
-        let mut state = self.inner.state.borrow_mut();
+        let mut state = self.state_mut();
         if !self.inner.reserve_pause(&state).is_zero() {
             state.reserve_released_until = self.inner.compute_release_end();
         }

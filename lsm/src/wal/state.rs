@@ -2,7 +2,7 @@
 
 use super::format::BATCH_HEADER_BYTES;
 use super::pin::{ActiveExtent, Pins};
-use super::replay::Replayed;
+use super::replay::RecoveredWal;
 use super::segments::{SealedSegment, Segment, TARGET_SPARE_SEGMENTS};
 use super::syncer::SyncState;
 use crate::env::{AlignedBuf, Env, Nanos, PAGE};
@@ -132,7 +132,7 @@ pub(super) struct WalInner<E: Env> {
 }
 
 impl<E: Env> WalInner<E> {
-    pub fn new(context: &WalContext<'_, E>, replayed: Replayed<E::File>, last: Seq) -> Self {
+    pub fn new(context: &WalContext<'_, E>, replayed: RecoveredWal<E::File>, last: Seq) -> Self {
         let state = WalState {
             phase: Phase::Open,
             next_seq: last.0 + 1,

@@ -101,7 +101,7 @@ enum Step {
 }
 
 /// Syncs until the WAL is closed or fails.
-pub(super) async fn run<E: Env>(inner: Rc<WalInner<E>>) {
+pub(super) async fn run_syncs<E: Env>(inner: Rc<WalInner<E>>) {
     loop {
         let epoch = inner.sync_wake.epoch();
         match inner.choose_sync_step() {

@@ -9,8 +9,8 @@ use super::pin::ActiveExtent;
 use super::segments::{ActiveSegment, Segment};
 use super::state::{CommitGroup, Phase, WalInner};
 use super::syncer::{SyncTarget, UnsyncedGroup};
-use crate::env::{AlignedBuf, Env, File, PAGE};
-use crate::{Error, Result, Seq};
+use crate::env::{AlignedBuf, Env, PAGE};
+use crate::{Result, Seq};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use std::rc::Rc;
 use std::time::Duration;
@@ -136,9 +136,8 @@ impl<E: Env> Writer<E> {
             written_at: inner.env.wall_micros(),
             crc: 0,
         };
-        active.chain = header.seal(&mut buf);
-        let (written, buf) = active.segment.file.write_at(active.offset, buf).await;
-        written.map_err(|e| Error::io("write", &active.segment.path, &e))?;
+        active.chain = header.seal_batch(&mut buf);
+        let buf = active.segment.write_at(active.offset, buf).await?;
         active.offset += len;
         active.last = group.last();
         inner.record_write(len, buf, active.offset, active.segment.len - active.offset);

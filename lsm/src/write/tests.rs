@@ -133,11 +133,11 @@ fn oversized_key_or_value_is_named_in_the_error() {
     let options = Options::tiny();
     let mut batch = WriteBatch::new();
     batch.put(&vec![0; options.max_key_bytes + 1], b"");
-    assert!(matches!(batch.check(&options), Err(Error::TooLarge { what: "key", .. })));
+    assert!(matches!(batch.check_limits(&options), Err(Error::TooLarge { what: "key", .. })));
     batch.clear();
     batch.put(b"k", &vec![0; options.max_value_bytes + 1]);
-    assert!(matches!(batch.check(&options), Err(Error::TooLarge { what: "value", .. })));
+    assert!(matches!(batch.check_limits(&options), Err(Error::TooLarge { what: "value", .. })));
     batch.clear();
     batch.put(b"k", b"v");
-    assert!(batch.check(&options).is_ok());
+    assert!(batch.check_limits(&options).is_ok());
 }

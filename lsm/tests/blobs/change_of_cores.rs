@@ -1,6 +1,6 @@
 //! Engines that share SSTables and blob files after a change of the number of cores.
 
-use super::damage::{find_lost_keys, locate_value};
+use super::damage::{find_unreadable_keys, locate_value};
 use super::*;
 
 /// First key of the second engine; it shares an SSTable block with the key before it.
@@ -37,7 +37,8 @@ fn blobs_of_other_engines_do_not_count_as_garbage() {
             engine.set_policy(build_options().compaction.sized(16 << 10, 64 << 10)).await.unwrap();
             flush_and_compact(env, &engine).await;
             let stats = engine.stats();
-            assert_eq!((stats.blob_relocated_bytes, stats.blob_garbage_bytes), (0, 0), "{dir:?}");
+            assert_eq!(stats.blob_relocated_bytes, 0, "{dir:?}");
+            assert_eq!(stats.blob_garbage_bytes, 0, "{dir:?}");
             let live_bytes = (keys.end - keys.start) * VALUE_BYTES as u64;
             assert!((live_bytes..live_bytes * 21 / 20).contains(&stats.blob_bytes));
             check_keys(&engine, keys).await;
@@ -70,7 +71,7 @@ fn damage_in_one_half_of_a_block_spares_the_other_half_after_a_join() {
             }
             flush_and_compact(env, &engine).await;
             assert!(engine.stats().compactions > 0);
-            assert_eq!(find_lost_keys(&engine, SPLIT_KEY..KEYS).await, [0; 0]);
+            assert_eq!(find_unreadable_keys(&engine, SPLIT_KEY..KEYS).await, [0; 0]);
             assert_eq!(
                 engine.get(&make_key(SPLIT_KEY - 1)).await.ok(),
                 is_accepted.then_some(None)

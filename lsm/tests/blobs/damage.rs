@@ -18,16 +18,19 @@ pub fn locate_value(env: &SimEnv, n: u64) -> (PathBuf, u64) {
 }
 
 /// The keys whose reads fail; the others must have their values.
-pub async fn find_lost_keys(engine: &TestEngine, keys: impl Iterator<Item = u64>) -> Vec<u64> {
-    let mut lost = Vec::new();
+pub async fn find_unreadable_keys(
+    engine: &TestEngine,
+    keys: impl Iterator<Item = u64>,
+) -> Vec<u64> {
+    let mut unreadable = Vec::new();
     for n in keys {
         match engine.get(&make_key(n)).await {
             Ok(found) => assert!(found == Some(make_value(n, VALUE_BYTES)), "key {n}"),
-            Err(Error::Corruption { .. }) => lost.push(n),
+            Err(Error::Corruption { .. }) => unreadable.push(n),
             Err(other) => panic!("{other}"),
         }
     }
-    lost
+    unreadable
 }
 
 #[test]
@@ -51,8 +54,8 @@ fn damage_found_by_scrub_get_or_scan_is_quarantined() {
 
             let engine = open_engine(env, build_options()).await;
             assert_eq!(engine.stats().quarantined_ranges, 1);
-            let lost = find_lost_keys(&engine, 0..KEYS).await;
-            assert!(lost.contains(&200) && lost.len() < 20, "{lost:?}");
+            let unreadable = find_unreadable_keys(&engine, 0..KEYS).await;
+            assert!(unreadable.contains(&200) && unreadable.len() < 20, "{unreadable:?}");
             engine.accept_loss().await.unwrap();
             assert_eq!(engine.get(&make_key(200)).await.unwrap(), None);
             assert!(collect_entries(&engine, ScanRange::default()).await.len() as u64 >= KEYS - 5);
@@ -82,8 +85,8 @@ fn damaged_blob_does_not_stop_garbage_collection() {
             engine.flush().await.unwrap();
             env.sleep(Duration::from_secs(1000)).await;
             assert!(!list_files(env, "blob").contains(&path), "{fault}");
-            let lost = find_lost_keys(&engine, (0..KEYS).step_by(20)).await;
-            assert!(lost.contains(&200) && lost.len() <= 5, "{fault}: {lost:?}");
+            let unreadable = find_unreadable_keys(&engine, (0..KEYS).step_by(20)).await;
+            assert!(unreadable.contains(&200) && unreadable.len() <= 5, "{fault}: {unreadable:?}");
         });
     }
 }
@@ -135,7 +138,8 @@ fn blob_file_that_is_unreadable_as_a_whole_loses_no_keys() {
         engine.flush().await.unwrap();
         env.sleep(Duration::from_secs(1000)).await;
         let stats = engine.stats();
-        assert_eq!((stats.quarantined_ranges, stats.unreadable_tables), (0, 1));
+        assert_eq!(stats.quarantined_ranges, 0);
+        assert_eq!(stats.unreadable_tables, 1);
         env.disk().repair_sectors();
         env.sleep(Duration::from_secs(100)).await;
         assert!(!list_files(env, "blob").contains(&path));

@@ -133,7 +133,7 @@ async fn write_runs(env: &SimEnv, engine: &TestEngine) -> BTreeMap<Vec<u8>, Vec<
         engine.flush().await.unwrap();
         engine.compact().await.unwrap();
     }
-    // Obsolete SSTables are deleted in the background.
+    // The engine deletes obsolete SSTables in the background.
     env.sleep(Duration::from_secs(1)).await;
     model
 }
@@ -341,11 +341,8 @@ fn compaction_is_paced_while_commits_are_slow() {
     sim.block_on(engine.compact()).unwrap();
     sim.run_for(Duration::from_secs(1));
     let stats = engine.stats();
-    assert_eq!(
-        (stats.compaction_debt_bytes, stats.compaction_limit_bytes_per_second),
-        (0, 0),
-        "{stats:?}"
-    );
+    assert_eq!(stats.compaction_debt_bytes, 0, "{stats:?}");
+    assert_eq!(stats.compaction_limit_bytes_per_second, 0, "{stats:?}");
     assert_eq!(
         sim.block_on(collect_entries(&engine, ScanRange::default())).len(),
         model.len() + 150

@@ -13,21 +13,21 @@ use coronet_lsm::{Error, Millis, Seq, SyncMode};
 pub type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// What is stored, expired values included.
-type State = BTreeMap<Vec<u8>, Stored>;
+type State = BTreeMap<Vec<u8>, StoredValue>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredValue {
     pub value: Vec<u8>,
     pub expires_at: Millis,
 }
 
 /// The value that a reader sees at `now`.
-fn read_visible_value(stored: Option<&Stored>, now: Millis) -> Option<&[u8]> {
+fn read_visible_value(stored: Option<&StoredValue>, now: Millis) -> Option<&[u8]> {
     stored.filter(|stored| stored.expires_at > now).map(|stored| &*stored.value)
 }
 
 /// A put, or a delete (`None`).
-pub type Op = (Vec<u8>, Option<Stored>);
+pub type Op = (Vec<u8>, Option<StoredValue>);
 
 /// How a run of the engine ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -249,7 +249,7 @@ fn has_mismatch(state: &State, contents: &Contents, key: &[u8], now: Millis) -> 
     read_visible_value(state.get(key), now) != contents.get(key).map(Vec::as_slice)
 }
 
-fn apply_op(state: &mut State, key: &[u8], stored: &Option<Stored>) {
+fn apply_op(state: &mut State, key: &[u8], stored: &Option<StoredValue>) {
     match stored {
         Some(stored) => state.insert(key.to_vec(), stored.clone()),
         None => state.remove(key),

@@ -10,7 +10,7 @@ use coronet_lsm::{
 };
 use coronet_sim::{Rng, SimEnv};
 
-use super::model::{Model, Stored};
+use super::model::{Model, StoredValue};
 use super::recreated::RECREATED;
 use super::{
     DEFAULT_TTL, KEYSPACES, draw_policy, read_clock, scan_keyspace, scan_keyspaces, to_model_key,
@@ -52,11 +52,11 @@ impl Workload {
         model: &Rc<RefCell<Model>>,
         rng: Rng,
     ) -> Rc<Self> {
-        Self::with(env, engine, model, rng, false)
+        Self::with_width(env, engine, model, rng, false)
     }
 
     /// A wide workload needs all of `super::KEYSPACES`.
-    pub fn with(
+    pub fn with_width(
         env: &SimEnv,
         engine: Engine<SimEnv>,
         model: &Rc<RefCell<Model>>,
@@ -198,7 +198,7 @@ impl Workload {
                 }
                 batch.put(&key, &value);
             }
-            ops.push((name, Some(Stored { value, expires_at })));
+            ops.push((name, Some(StoredValue { value, expires_at })));
         }
         let durability =
             if self.draw_below(2) == 0 { SyncMode::Durable } else { SyncMode::Buffered };

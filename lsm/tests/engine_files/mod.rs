@@ -232,7 +232,8 @@ fn large_manifest_is_not_rewritten_at_every_edit() {
         for _ in 0..10 {
             flush_two(&engine).await;
         }
-        assert_eq!((engine.stats().manifest_edits, engine.stats().manifest_rewrites), (10, 0));
+        assert_eq!(engine.stats().manifest_edits, 10);
+        assert_eq!(engine.stats().manifest_rewrites, 0);
     });
 }
 

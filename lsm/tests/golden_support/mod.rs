@@ -118,7 +118,7 @@ pub async fn write_keyspaces(env: &SimEnv, engine: &Engine<SimEnv>) {
     dropped.put(b"gone", b"with its keyspace").unwrap().await.unwrap();
     engine.drop_keyspace(DROPPED).await.unwrap();
     write_damaged_keyspace(env, engine).await;
-    // Obsolete SSTables are deleted in the background.
+    // The engine deletes obsolete SSTables in the background.
     env.sleep(Duration::from_secs(1)).await;
 }
 
@@ -189,7 +189,7 @@ async fn check_custom_keyspace(engine: &Engine<SimEnv>) {
 async fn check_damaged_keyspace(engine: &Engine<SimEnv>) {
     let damaged = engine.keyspace(DAMAGED).unwrap();
     assert_eq!(damaged.stats().quarantined_ranges, 1);
-    let mut lost_keys = 0;
+    let mut quarantined_keys = 0;
     let mut damaged_offset = None;
     for n in 0..DAMAGED_KEYS {
         match damaged.get(&make_key(n)).await {
@@ -197,10 +197,10 @@ async fn check_damaged_keyspace(engine: &Engine<SimEnv>) {
             Err(Error::Corruption { offset, .. }) => {
                 assert!((1..=MAX_DAMAGED_OFFSET).contains(&offset));
                 assert_eq!(*damaged_offset.get_or_insert(offset), offset);
-                lost_keys += 1;
+                quarantined_keys += 1;
             }
             Err(other) => panic!("{other}"),
         }
     }
-    assert!((5..60).contains(&lost_keys), "{lost_keys} keys are lost");
+    assert!((5..60).contains(&quarantined_keys), "{quarantined_keys} keys are quarantined");
 }

@@ -262,7 +262,8 @@ fn same_entries_produce_the_pinned_bytes() {
     sim.block_on(async {
         write_table(&env, "/t", UID, &build_small_model()).await;
         let bytes = env.disk().read_raw(Path::new("/t")).unwrap();
-        assert_eq!((bytes.len() / PAGE, crc32c::crc32c(&bytes)), (6, 0xa6cb632c));
+        assert_eq!(bytes.len() / PAGE, 6);
+        assert_eq!(crc32c::crc32c(&bytes), 0xa6cb632c);
     });
 }
 

@@ -48,7 +48,8 @@ fn get_reads_only_the_disk_units_of_its_block() {
                 assert_eq!(block.offset, end);
                 end += block.disk_bytes as u64;
             }
-            assert_eq!((end, report.blocks.len() > 3), (info.data_bytes, true));
+            assert_eq!(end, info.data_bytes);
+            assert!(report.blocks.len() > 3);
             let unit = env.open(Path::new("/t"), OpenMode::Read).await.unwrap().read_unit() as u64;
             units.push(unit);
             let table = open_table(&env, "/t").await.unwrap();

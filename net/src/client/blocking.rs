@@ -40,15 +40,20 @@ struct Driver {
     thread: Option<JoinHandle<()>>,
 }
 
+fn to_runtime_error(source: std::io::Error) -> ClientError {
+    ClientError::Connect {
+        address: "the client's own runtime".to_owned(),
+        source: Arc::new(source),
+        possibly_applied: false,
+    }
+}
+
 impl Driver {
     fn start() -> Result<Self, ClientError> {
-        let failed = |source: std::io::Error| ClientError::Connect {
-            address: "the client's own runtime".to_owned(),
-            source: Arc::new(source),
-            possibly_applied: false,
-        };
-        let runtime =
-            runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let runtime = runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(to_runtime_error)?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel::<()>();
         let thread = std::thread::Builder::new()
@@ -57,7 +62,7 @@ impl Driver {
                 // Returns once the client is dropped.
                 let _ = runtime.block_on(stopped);
             })
-            .map_err(failed)?;
+            .map_err(to_runtime_error)?;
         Ok(Self { handle, stop: Some(stop), thread: Some(thread) })
     }
 }

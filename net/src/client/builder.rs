@@ -1,4 +1,4 @@
-//! Client settings.
+//! Timeouts, retry limits and credentials that apply to all requests of a client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use rustls::ClientConfig;
 
 use super::address::Addresses;
-use super::call::Inner;
+use super::call::ClientInner;
 use super::{Client, ClientError};
 use crate::codec::CredentialsBuf;
 
@@ -148,7 +148,7 @@ impl ClientBuilder {
 
     /// Connects through the first address that responds. See [`Client::connect`].
     pub async fn connect(self, addresses: impl Into<Addresses>) -> Result<Client, ClientError> {
-        let inner = Inner::connect(self, &addresses.into()).await?;
+        let inner = ClientInner::connect(self, &addresses.into()).await?;
         Ok(Client { inner: Arc::new(inner) })
     }
 }

@@ -13,7 +13,7 @@ use super::address::Addresses;
 use super::builder::ClientBuilder;
 use super::cluster::{Cluster, ClusterView};
 use super::layout::Layout;
-use super::link::{LinkLost, Replies};
+use super::link::{LinkError, Replies};
 use super::node::Node;
 use super::options::{RequestOptions, TokenChoice};
 use super::token::TokenGenerator;
@@ -51,7 +51,7 @@ pub(super) enum Target<'a> {
 
 /// A client for one keyspace.
 #[derive(Debug)]
-pub(super) struct Inner {
+pub(super) struct ClientInner {
     cluster: Arc<Cluster>,
     tokens: TokenGenerator,
     keyspace: KeyspaceId,
@@ -89,12 +89,18 @@ enum RetryDecision {
     NodeRefused,
 }
 
+impl RetryDecision {
+    fn from_node_failure(can_retry: bool) -> Self {
+        if can_retry { RetryDecision::NodeFailed } else { RetryDecision::Never }
+    }
+}
+
 struct AttemptError {
     error: ClientError,
     retry: RetryDecision,
 }
 
-impl Inner {
+impl ClientInner {
     pub async fn connect(settings: ClientBuilder, seeds: &Addresses) -> Result<Self, ClientError> {
         let cluster = Cluster::connect(settings, seeds.parse()?).await?;
         Ok(Self::new(Arc::new(cluster), DEFAULT_NAME))
@@ -268,11 +274,9 @@ impl Inner {
             }
             false => call.deadline,
         };
-        let retry_if =
-            |yes: bool| if yes { RetryDecision::NodeFailed } else { RetryDecision::Never };
         let (partition, core) = node.locate_target(call.target, view.partitions());
         let link = node.acquire_link(settings, core, deadline).await.map_err(|error| {
-            let retry = retry_if(error.is_retryable());
+            let retry = RetryDecision::from_node_failure(error.is_retryable());
             AttemptError { error, retry }
         })?;
         let clock = &self.cluster.clock;
@@ -307,14 +311,20 @@ impl Inner {
                 call.options.explain.iter().for_each(|sink| sink.take_explanations(&mut replies));
                 check_status(replies, repeatable, is_write, deadline < call.deadline)
             }
-            Ok(Err(LinkLost { sent })) => {
+            Ok(Err(LinkError { sent })) => {
                 let error = ClientError::ConnectionLost { possibly_applied: sent && is_write };
-                Err(AttemptError { error, retry: retry_if(!sent || repeatable) })
+                Err(AttemptError {
+                    error,
+                    retry: RetryDecision::from_node_failure(!sent || repeatable),
+                })
             }
             Err(_) => {
                 link.close_if_stalled(settings.stall_timeout);
                 let error = ClientError::Timeout { possibly_applied: queued && is_write };
-                Err(AttemptError { error, retry: retry_if(deadline < call.deadline) })
+                Err(AttemptError {
+                    error,
+                    retry: RetryDecision::from_node_failure(deadline < call.deadline),
+                })
             }
         }
     }

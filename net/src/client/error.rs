@@ -42,13 +42,13 @@ pub enum ClientError {
         possibly_applied: bool,
     },
     /// The connection closed before the reply arrived.
-    #[error("connection lost before the reply arrived")]
+    #[error("connection lost before the reply arrived: check that the node is running")]
     ConnectionLost {
         /// See [`ClientError::possibly_applied`].
         possibly_applied: bool,
     },
     /// No reply arrived within [`RequestOptions::timeout`](super::RequestOptions::timeout).
-    #[error("no reply before the deadline")]
+    #[error("no reply before the deadline: check the node's load, or raise the timeout")]
     Timeout {
         /// See [`ClientError::possibly_applied`].
         possibly_applied: bool,

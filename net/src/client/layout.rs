@@ -1,4 +1,4 @@
-//! Layout of one node.
+//! Routes keys to the data cores of one node.
 
 use coronet_ring::{CoreId, Epoch, NodeId, PartitionId, PartitionMap};
 
@@ -54,7 +54,7 @@ impl Layout {
         self.map
     }
 
-    /// Number of data cores.
+    /// Number of data cores, at least 1; the client opens one connection to each on demand.
     pub fn cores(&self) -> u16 {
         self.map.cores()
     }

@@ -7,7 +7,7 @@ use coronet_ring::PartitionId;
 use tokio::task::JoinHandle;
 
 use super::ClientError;
-use super::call::{Inner, Target};
+use super::call::{ClientInner, Target};
 use super::link::{Replies, Reply};
 use super::options::ListOptions;
 use super::types::ListedKey;
@@ -95,7 +95,7 @@ struct Page {
 /// ```
 #[derive(Debug)]
 pub struct Listing {
-    inner: Arc<Inner>,
+    inner: Arc<ClientInner>,
     prefix: Arc<[u8]>,
     options: ListOptions,
     /// Rest of the current page.
@@ -111,7 +111,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    pub(super) fn new(inner: Arc<Inner>, prefix: &[u8], mut options: ListOptions) -> Self {
+    pub(super) fn new(inner: Arc<ClientInner>, prefix: &[u8], mut options: ListOptions) -> Self {
         options.page_size = options.page_size.clamp(1, MAX_LIST_PAGE_ENTRIES);
         options.pages_per_request = options.pages_per_request.clamp(1, MAX_LIST_PAGES);
         let start = std::mem::take(&mut options.start);
@@ -163,7 +163,7 @@ impl Listing {
         // The task is canceled only when its runtime shuts down.
         let replies =
             joined.unwrap_or(Err(ClientError::ConnectionLost { possibly_applied: false }))?;
-        self.pages = decode_pages(&replies)?;
+        self.pages = replies.frames().map(decode_page).collect::<Result<_, _>>()?;
         let next = self.pages.back().and_then(|page| page.next.clone());
         if next.as_ref() == Some(&from) {
             self.pages.clear();
@@ -200,12 +200,9 @@ impl Drop for Listing {
     }
 }
 
-fn decode_pages(replies: &Replies) -> Result<VecDeque<Page>, ClientError> {
-    let decode_page = |reply: &Reply| -> Result<Page, ClientError> {
-        let page = ListPage::decode(&reply.body)?;
-        let next = Position { partition: reply.header.partition, cursor: page.cursor().to_vec() };
-        let keys = page.entries().map(ListedKey::from).collect();
-        Ok(Page { keys, next: (!next.cursor.is_empty()).then_some(next) })
-    };
-    replies.frames().map(decode_page).collect()
+fn decode_page(reply: &Reply) -> Result<Page, ClientError> {
+    let page = ListPage::decode(&reply.body)?;
+    let next = Position { partition: reply.header.partition, cursor: page.cursor().to_vec() };
+    let keys = page.entries().map(ListedKey::from).collect();
+    Ok(Page { keys, next: (!next.cursor.is_empty()).then_some(next) })
 }

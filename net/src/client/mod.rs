@@ -97,7 +97,7 @@ pub use salted::SaltedKey;
 pub use topology::Topology;
 pub use types::{GetResponse, ListedKey, PutResponse, ReplyInfo, Sibling};
 
-use call::{Inner, Target};
+use call::{ClientInner, Target};
 
 /// A connection to a cluster or a standalone node. Clones are cheap and share connections.
 ///
@@ -115,7 +115,7 @@ use call::{Inner, Target};
 /// ```
 #[derive(Debug, Clone)]
 pub struct Client {
-    inner: Arc<Inner>,
+    inner: Arc<ClientInner>,
 }
 
 impl Client {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use coronet_ring::CoreId;
 use tokio::task::JoinSet;
 
-use super::call::{Inner, Target, to_key_error};
+use super::call::{ClientInner, Target, to_key_error};
 use super::link::Replies;
 use super::options::RequestOptions;
 use super::types::{GetResponse, ReplyInfo};
@@ -32,7 +32,7 @@ struct KeyBatch {
 }
 
 pub(super) async fn multi_get<K: AsRef<[u8]>>(
-    inner: &Arc<Inner>,
+    inner: &Arc<ClientInner>,
     keys: &[K],
     options: &RequestOptions,
 ) -> Vec<Result<GetResponse, ClientError>> {
@@ -72,7 +72,7 @@ pub(super) async fn multi_get<K: AsRef<[u8]>>(
 
 /// Sends a GET for each key, up to [`MAX_CONCURRENT_GETS`] at a time.
 async fn get_each_key<K: AsRef<[u8]>>(
-    inner: &Arc<Inner>,
+    inner: &Arc<ClientInner>,
     keys: &[K],
     options: &RequestOptions,
     results: &mut [Result<GetResponse, ClientError>],
@@ -98,7 +98,7 @@ async fn get_each_key<K: AsRef<[u8]>>(
 
 /// Groups the keys into requests for one core each. Stores an error for keys of invalid size.
 fn split_keys_by_core<K: AsRef<[u8]>>(
-    inner: &Inner,
+    inner: &ClientInner,
     keys: &[K],
     results: &mut [Result<GetResponse, ClientError>],
 ) -> Vec<KeyBatch> {

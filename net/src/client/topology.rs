@@ -1,4 +1,4 @@
-//! Topology of the cluster.
+//! The decoded TOPOLOGY reply, by which the client routes requests.
 
 use coronet_ring::{Epoch, NodeId, PartitionId, PartitionMap, PlacementTable};
 

@@ -24,7 +24,7 @@ pub enum DecodeError {
     ContextTooLarge(usize),
     #[error("{0} is out of range: see docs/PROTOCOL.md for the valid values")]
     OutOfBounds(&'static str),
-    #[error("{0} is not valid UTF-8")]
+    #[error("{0} is not valid UTF-8: convert it before sending")]
     Text(&'static str),
 }
 

@@ -12,7 +12,7 @@ pub struct TopologyNode {
     pub id: NodeId,
     /// Whether the replying node can reach this member.
     pub alive: bool,
-    /// Number of data cores.
+    /// Counts data cores only.
     pub cores: u16,
     /// Address for clients, `host:port`.
     pub address: String,

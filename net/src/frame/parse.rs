@@ -16,7 +16,7 @@ use crate::{MIN_VERSION, VERSION};
 
 /// Result of parsing the start of a byte stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Parsed<T> {
+pub enum ParseOutcome<T> {
     /// The first frame has not fully arrived.
     Incomplete {
         /// Total length the stream must have before parsing it again is worthwhile.
@@ -43,7 +43,7 @@ pub enum FrameError {
     #[error("frame checksum mismatch: reconnect, and check the network if it recurs")]
     Checksum,
     /// The frame is intact but not acceptable; parsing can continue after it.
-    #[error("{code}: {detail}")]
+    #[error("{code}: {detail} (operation {op}); check the sender against docs/PROTOCOL.md")]
     Refused {
         /// Status for the error reply.
         code: ErrorCode,
@@ -76,7 +76,7 @@ impl FrameError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestFrame<'a> {
     pub header: RequestHeader,
-    /// Idempotency token.
+    /// The same in all attempts of one write, so that replicas apply it once.
     pub token: Option<&'a [u8; TOKEN_BYTES]>,
     /// The body without token, time and keyspace.
     pub body: &'a [u8],
@@ -85,38 +85,41 @@ pub struct RequestFrame<'a> {
 impl<'a> RequestFrame<'a> {
     /// Parses the first request of a stream. `max_frame` limits the whole frame.
     #[inline]
-    pub fn parse(bytes: &'a [u8], max_frame: u32) -> Result<Parsed<Self>, FrameError> {
+    pub fn parse(bytes: &'a [u8], max_frame: u32) -> Result<ParseOutcome<Self>, FrameError> {
         let (frame, consumed) = match IntactFrame::parse(bytes, max_frame)? {
-            Parsed::Incomplete { need } => return Ok(Parsed::Incomplete { need }),
-            Parsed::Frame { frame, consumed } => (frame, consumed),
+            ParseOutcome::Incomplete { need } => return Ok(ParseOutcome::Incomplete { need }),
+            ParseOutcome::Frame { frame, consumed } => (frame, consumed),
         };
         let prefix = frame.prefix;
-        let refuse = |code, detail| frame.refuse_frame(code, detail);
         let Ok((wire, body)) = WireRequest::ref_from_prefix(frame.bytes) else {
             return Err(FrameError::Length { len: consumed as u64, limit: max_frame });
         };
         let flags = prefix.flags.get();
         if flags & DIRECTION_REPLY != 0 {
-            return Err(refuse(ErrorCode::BadFrame, "expected a request, received a reply"));
+            return Err(
+                frame.refuse_frame(ErrorCode::BadFrame, "expected a request, received a reply")
+            );
         }
-        let op = Op::from_u8(prefix.op).ok_or_else(|| refuse(ErrorCode::UnknownOp, "operation"))?;
+        let op = Op::from_u8(prefix.op)
+            .ok_or_else(|| frame.refuse_frame(ErrorCode::UnknownOp, "frame header"))?;
         if flags & !RequestFlags::KNOWN.0 != 0 || wire.reserved.get() != 0 {
-            return Err(refuse(ErrorCode::InvalidArgument, "unknown request flags"));
+            return Err(frame.refuse_frame(ErrorCode::InvalidArgument, "unknown request flags"));
         }
-        let consistency = Consistency::from_u16(wire.consistency.get())
-            .ok_or_else(|| refuse(ErrorCode::InvalidArgument, "unknown consistency flags"))?;
+        let consistency = Consistency::from_u16(wire.consistency.get()).ok_or_else(|| {
+            frame.refuse_frame(ErrorCode::InvalidArgument, "unknown consistency flags")
+        })?;
         let flags = RequestFlags(flags);
         let (token, body) = if flags.contains(RequestFlags::TOKEN) {
             let (token, body) = body
                 .split_first_chunk::<TOKEN_BYTES>()
-                .ok_or_else(|| refuse(ErrorCode::BadFrame, "token is truncated"))?;
+                .ok_or_else(|| frame.refuse_frame(ErrorCode::BadFrame, "token is truncated"))?;
             (Some(token), body)
         } else {
             (None, body)
         };
         let (first_attempt, body) = if flags.contains(RequestFlags::FIRST_ATTEMPT) {
             let (time, body) = body.split_first_chunk::<8>().ok_or_else(|| {
-                refuse(ErrorCode::BadFrame, "time of the first attempt is truncated")
+                frame.refuse_frame(ErrorCode::BadFrame, "time of the first attempt is truncated")
             })?;
             (Some(u64::from_le_bytes(*time)), body)
         } else {
@@ -125,15 +128,15 @@ impl<'a> RequestFrame<'a> {
         let (expiry, body) = if flags.contains(RequestFlags::EXPIRY) {
             let (time, body) = body
                 .split_first_chunk::<8>()
-                .ok_or_else(|| refuse(ErrorCode::BadFrame, "expiry is truncated"))?;
+                .ok_or_else(|| frame.refuse_frame(ErrorCode::BadFrame, "expiry is truncated"))?;
             (Some(Expiry(u64::from_le_bytes(*time))), body)
         } else {
             (None, body)
         };
         let (keyspace, body) = if flags.contains(RequestFlags::KEYSPACE) {
-            let (id, body) = body
-                .split_first_chunk::<4>()
-                .ok_or_else(|| refuse(ErrorCode::BadFrame, "keyspace id is truncated"))?;
+            let (id, body) = body.split_first_chunk::<4>().ok_or_else(|| {
+                frame.refuse_frame(ErrorCode::BadFrame, "keyspace id is truncated")
+            })?;
             (KeyspaceId(u32::from_le_bytes(*id)), body)
         } else {
             (KeyspaceId::DEFAULT, body)
@@ -152,7 +155,7 @@ impl<'a> RequestFrame<'a> {
             first_attempt,
             expiry,
         };
-        Ok(Parsed::Frame { frame: Self { header, token, body }, consumed })
+        Ok(ParseOutcome::Frame { frame: Self { header, token, body }, consumed })
     }
 }
 
@@ -176,20 +179,24 @@ impl<'a> ReplyFrame<'a> {
 
     /// Parses the first reply of a stream. `max_frame` limits the whole frame.
     #[inline]
-    pub fn parse(bytes: &'a [u8], max_frame: u32) -> Result<Parsed<Self>, FrameError> {
+    pub fn parse(bytes: &'a [u8], max_frame: u32) -> Result<ParseOutcome<Self>, FrameError> {
         let (frame, consumed) = match IntactFrame::parse(bytes, max_frame)? {
-            Parsed::Incomplete { need } => return Ok(Parsed::Incomplete { need }),
-            Parsed::Frame { frame, consumed } => (frame, consumed),
+            ParseOutcome::Incomplete { need } => return Ok(ParseOutcome::Incomplete { need }),
+            ParseOutcome::Frame { frame, consumed } => (frame, consumed),
         };
         let prefix = frame.prefix;
-        let refuse = |code, detail| frame.refuse_frame(code, detail);
         let Ok((wire, body)) = WireReply::ref_from_prefix(frame.bytes) else {
             return Err(FrameError::Length { len: consumed as u64, limit: max_frame });
         };
         if prefix.flags.get() & DIRECTION_REPLY == 0 {
-            return Err(refuse(ErrorCode::BadFrame, "expected a reply, received a request"));
+            return Err(
+                frame.refuse_frame(ErrorCode::BadFrame, "expected a reply, received a request")
+            );
         }
-        Ok(Parsed::Frame { frame: Self { header: ReplyHeader::from_wire(wire), body }, consumed })
+        Ok(ParseOutcome::Frame {
+            frame: Self { header: ReplyHeader::from_wire(wire), body },
+            consumed,
+        })
     }
 }
 
@@ -202,9 +209,9 @@ struct IntactFrame<'a> {
 
 impl<'a> IntactFrame<'a> {
     #[inline]
-    fn parse(bytes: &'a [u8], max_frame: u32) -> Result<Parsed<Self>, FrameError> {
+    fn parse(bytes: &'a [u8], max_frame: u32) -> Result<ParseOutcome<Self>, FrameError> {
         let Some(len) = bytes.first_chunk::<4>() else {
-            return Ok(Parsed::Incomplete { need: HEADER_BYTES });
+            return Ok(ParseOutcome::Incomplete { need: HEADER_BYTES });
         };
         let len = u64::from(u32::from_le_bytes(*len)) + 4;
         if len < HEADER_BYTES as u64 || len > u64::from(max_frame) {
@@ -212,7 +219,7 @@ impl<'a> IntactFrame<'a> {
         }
         let consumed = len as usize; // at most max_frame
         let Some(bytes) = bytes.get(..consumed) else {
-            return Ok(Parsed::Incomplete { need: consumed });
+            return Ok(ParseOutcome::Incomplete { need: consumed });
         };
         let Ok((prefix, _)) = WirePrefix::ref_from_prefix(bytes) else {
             return Err(FrameError::Length { len, limit: max_frame });
@@ -224,7 +231,7 @@ impl<'a> IntactFrame<'a> {
         if !(MIN_VERSION..=VERSION).contains(&prefix.version) {
             return Err(frame.refuse_frame(ErrorCode::UnsupportedVersion, "frame version"));
         }
-        Ok(Parsed::Frame { frame, consumed })
+        Ok(ParseOutcome::Frame { frame, consumed })
     }
 
     fn refuse_frame(&self, code: ErrorCode, detail: &'static str) -> FrameError {

@@ -78,7 +78,7 @@ pub struct ReadContext {
 
 /// The result of translating the first request of the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Consumed {
+enum ReadOutcome {
     /// A request of this length was translated or refused.
     Bytes(usize),
     /// The rest of the request is still to come.
@@ -172,12 +172,12 @@ impl FrontEnd {
                 Connection::Resp(resp) => resp.read_request(rest, context, frames, output),
             };
             match consumed {
-                Consumed::Bytes(len) => at += len,
-                Consumed::Incomplete => {
+                ReadOutcome::Bytes(len) => at += len,
+                ReadOutcome::Incomplete => {
                     self.has_partial_request = true;
                     break;
                 }
-                Consumed::Blocked => self.is_blocked = true,
+                ReadOutcome::Blocked => self.is_blocked = true,
             }
         }
         at

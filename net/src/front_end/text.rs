@@ -28,7 +28,7 @@ pub(super) fn decode_opaque(text: impl AsRef<[u8]>) -> Option<Vec<u8>> {
     OPAQUE_ENCODING.decode(text).ok()
 }
 
-/// Like [`encode_opaque`], without the formatting machinery.
+/// Appends the same text as [`encode_opaque`], without an intermediate string.
 pub(super) fn write_opaque(out: &mut Vec<u8>, bytes: &[u8]) {
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
@@ -36,7 +36,6 @@ pub(super) fn write_opaque(out: &mut Vec<u8>, bytes: &[u8]) {
     out.truncate(start + len);
 }
 
-/// Appends decimal digits, without the formatting machinery.
 pub(super) fn write_decimal(out: &mut Vec<u8>, number: usize) {
     if number >= 10 {
         write_decimal(out, number / 10);

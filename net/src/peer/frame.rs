@@ -11,7 +11,7 @@
 use thiserror::Error;
 
 use super::{MIN_PEER_VERSION, PEER_VERSION};
-use crate::frame::Parsed;
+use crate::frame::ParseOutcome;
 
 pub const FRAME_HEADER_BYTES: usize = 12;
 /// The CRC covers the frame from this offset.
@@ -89,9 +89,9 @@ pub struct Frame<'a> {
 
 impl<'a> Frame<'a> {
     /// Parses the first frame of a stream. `limit` is the longest frame allowed.
-    pub fn parse(bytes: &'a [u8], limit: u32) -> Result<Parsed<Self>, PeerFrameError> {
+    pub fn parse(bytes: &'a [u8], limit: u32) -> Result<ParseOutcome<Self>, PeerFrameError> {
         let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else {
-            return Ok(Parsed::Incomplete { need: FRAME_HEADER_BYTES });
+            return Ok(ParseOutcome::Incomplete { need: FRAME_HEADER_BYTES });
         };
         let version = header[8];
         let kind = header[9];
@@ -107,7 +107,7 @@ impl<'a> Frame<'a> {
         }
         let consumed = len as usize;
         let Some(bytes) = bytes.get(..consumed) else {
-            return Ok(Parsed::Incomplete { need: consumed });
+            return Ok(ParseOutcome::Incomplete { need: consumed });
         };
         let crc = u32::from_le_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]);
         if crc32c::crc32c(&bytes[CHECKSUM_START_OFFSET..]) != crc {
@@ -115,7 +115,7 @@ impl<'a> Frame<'a> {
         }
         let kind = FrameKind::from_u8(kind).ok_or(PeerFrameError::Kind(kind))?;
         let frame = Frame { kind, body: &bytes[FRAME_HEADER_BYTES..] };
-        Ok(Parsed::Frame { frame, consumed })
+        Ok(ParseOutcome::Frame { frame, consumed })
     }
 
     /// Appends a frame. `write` appends its body.
@@ -211,7 +211,9 @@ mod tests {
     #[test]
     fn batch_round_trips() {
         let bytes = encode_batch(&[b"one", b"", b"three"]);
-        let Ok(Parsed::Frame { frame, consumed }) = Frame::parse(&bytes, 100) else { panic!() };
+        let Ok(ParseOutcome::Frame { frame, consumed }) = Frame::parse(&bytes, 100) else {
+            panic!()
+        };
         assert_eq!(frame.kind, FrameKind::Batch);
         assert_eq!(consumed, bytes.len());
         let mut messages = Batch::new(frame.body);
@@ -223,12 +225,18 @@ mod tests {
     fn truncation_is_incomplete_and_bit_flips_are_detected() {
         let bytes = encode_batch(&[b"abc"]);
         for len in 0..bytes.len() {
-            assert!(matches!(Frame::parse(&bytes[..len], 100), Ok(Parsed::Incomplete { .. })));
+            assert!(matches!(
+                Frame::parse(&bytes[..len], 100),
+                Ok(ParseOutcome::Incomplete { .. })
+            ));
         }
         for at in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
             damaged[at / 8] ^= 1 << (at % 8);
-            assert!(!matches!(Frame::parse(&damaged, 100), Ok(Parsed::Frame { .. })), "bit {at}");
+            assert!(
+                !matches!(Frame::parse(&damaged, 100), Ok(ParseOutcome::Frame { .. })),
+                "bit {at}"
+            );
         }
     }
 
@@ -245,7 +253,7 @@ mod tests {
         let refused = Err(PeerFrameError::Length { len: 101, limit: 100 });
         assert_eq!(Frame::parse(&header(101), 100), refused);
         assert!(matches!(Frame::parse(&header(11), 100), Err(PeerFrameError::Length { .. })));
-        let incomplete = Ok(Parsed::Incomplete { need: 50 });
+        let incomplete = Ok(ParseOutcome::Incomplete { need: 50 });
         assert_eq!(Frame::parse(&header(50), 100), incomplete);
     }
 

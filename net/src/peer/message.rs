@@ -262,13 +262,14 @@ fn write_option<T: ?Sized>(
     }
 }
 
+fn write_target(durability: Durability, hint_for: Option<NodeId>, into: &mut Vec<u8>) {
+    into.push(durability as u8);
+    write_option(hint_for.as_ref(), into, |node, into| {
+        into.extend_from_slice(&node.0.to_le_bytes());
+    });
+}
+
 fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
-    let write_target = |durability: Durability, hint_for: Option<NodeId>, into: &mut Vec<u8>| {
-        into.push(durability as u8);
-        write_option(hint_for.as_ref(), into, |node, into| {
-            into.extend_from_slice(&node.0.to_le_bytes());
-        });
-    };
     match request {
         ReplicaRequest::Apply { write, durability, hint_for } => {
             write_option(write.value.as_deref(), into, write_bytes);
@@ -356,18 +357,18 @@ fn write_response(response: &ReplicaResponse, into: &mut Vec<u8>) {
     }
 }
 
-type Decoded<T> = Result<T, MessageError>;
+type DecodeResult<T> = Result<T, MessageError>;
 
-fn require_field<T>(value: Option<T>) -> Decoded<T> {
+fn require_field<T>(value: Option<T>) -> DecodeResult<T> {
     value.ok_or(MessageError::Truncated)
 }
 
-fn read_bytes(reader: &mut Reader<'_>) -> Decoded<Vec<u8>> {
+fn read_bytes(reader: &mut Reader<'_>) -> DecodeResult<Vec<u8>> {
     let len = require_field(reader.u32())?;
     Ok(require_field(reader.take(len as usize))?.to_vec())
 }
 
-fn read_bool(reader: &mut Reader<'_>, what: &'static str) -> Decoded<bool> {
+fn read_bool(reader: &mut Reader<'_>, what: &'static str) -> DecodeResult<bool> {
     match require_field(reader.u8())? {
         0 => Ok(false),
         1 => Ok(true),
@@ -378,12 +379,12 @@ fn read_bool(reader: &mut Reader<'_>, what: &'static str) -> Decoded<bool> {
 fn read_option<T>(
     reader: &mut Reader<'_>,
     what: &'static str,
-    read: impl FnOnce(&mut Reader<'_>) -> Decoded<T>,
-) -> Decoded<Option<T>> {
+    read: impl FnOnce(&mut Reader<'_>) -> DecodeResult<T>,
+) -> DecodeResult<Option<T>> {
     if read_bool(reader, what)? { read(reader).map(Some) } else { Ok(None) }
 }
 
-fn read_message(reader: &mut Reader<'_>) -> Decoded<PeerMessage> {
+fn read_message(reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
     let kind = require_field(reader.u8())?;
     match kind {
         REQUEST_APPLY..=REQUEST_DROP_GHOSTS => {
@@ -417,15 +418,19 @@ fn read_message(reader: &mut Reader<'_>) -> Decoded<PeerMessage> {
     }
 }
 
-fn read_request(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaRequest> {
-    let durability = |reader: &mut Reader<'_>| match require_field(reader.u8())? {
+fn read_durability(reader: &mut Reader<'_>) -> DecodeResult<Durability> {
+    match require_field(reader.u8())? {
         0 => Ok(Durability::Durable),
         1 => Ok(Durability::Buffered),
         value => Err(MessageError::Unknown { what: "durability", value }),
-    };
-    let hint_for = |reader: &mut Reader<'_>| {
-        read_option(reader, "hint", |reader| require_field(reader.u128()).map(NodeId))
-    };
+    }
+}
+
+fn read_hint_target(reader: &mut Reader<'_>) -> DecodeResult<Option<NodeId>> {
+    read_option(reader, "hint", |reader| require_field(reader.u128()).map(NodeId))
+}
+
+fn read_request(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<ReplicaRequest> {
     Ok(match kind {
         REQUEST_APPLY => {
             let value = read_option(reader, "value", read_bytes)?;
@@ -435,14 +440,14 @@ fn read_request(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaRequest> {
             let write = ClientWrite { value, context, replace, token, ..ClientWrite::default() };
             ReplicaRequest::Apply {
                 write,
-                durability: durability(reader)?,
-                hint_for: hint_for(reader)?,
+                durability: read_durability(reader)?,
+                hint_for: read_hint_target(reader)?,
             }
         }
         REQUEST_MERGE => ReplicaRequest::Merge {
             object: read_bytes(reader)?,
-            durability: durability(reader)?,
-            hint_for: hint_for(reader)?,
+            durability: read_durability(reader)?,
+            hint_for: read_hint_target(reader)?,
         },
         REQUEST_READ => ReplicaRequest::Read { max_inline_bytes: require_field(reader.u32())? },
         REQUEST_FETCH => ReplicaRequest::Fetch,
@@ -476,7 +481,7 @@ fn read_request(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaRequest> {
     })
 }
 
-fn read_response(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaResponse> {
+fn read_response(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<ReplicaResponse> {
     Ok(match kind {
         RESPONSE_APPLIED => ReplicaResponse::Applied {
             object: read_bytes(reader)?,
@@ -524,7 +529,7 @@ fn read_response(kind: u8, reader: &mut Reader<'_>) -> Decoded<ReplicaResponse> 
     })
 }
 
-fn read_leaf_keys(reader: &mut Reader<'_>) -> Decoded<LeafKeysPage> {
+fn read_leaf_keys(reader: &mut Reader<'_>) -> DecodeResult<LeafKeysPage> {
     let count = require_field(reader.u32())?;
     // An entry has at least 16 bytes: a forged count cannot reserve more than 3 times the size of
     // the message.

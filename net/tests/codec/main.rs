@@ -14,7 +14,7 @@ use coronet_net::limits::{
     MAX_LIST_PAGE_ENTRIES, MAX_LIST_PAGES, MAX_MULTI_GET_KEYS, PRE_HELLO_MAX_FRAME_BYTES,
 };
 use coronet_net::{
-    Consistency, Durability, ErrorCode, FrameError, FrameWriter, Limits, Op, Parsed, Quorum,
+    Consistency, Durability, ErrorCode, FrameError, FrameWriter, Limits, Op, ParseOutcome, Quorum,
     QuorumMode, ReplyFlags, ReplyFrame, ReplyHeader, RequestFlags, RequestFrame, RequestHeader,
     Status, fuzz,
 };
@@ -151,7 +151,8 @@ proptest! {
         }
         let mut rest = &stream[..];
         for request in build_requests(&parts) {
-            let Ok(Parsed::Frame { frame, consumed }) = RequestFrame::parse(rest, LIMITS.max_frame)
+            let Ok(ParseOutcome::Frame { frame, consumed }) =
+                RequestFrame::parse(rest, LIMITS.max_frame)
             else { panic!() };
             let mut flags = header.flags;
             if token.is_some() {
@@ -182,7 +183,7 @@ proptest! {
         let mut stream = Vec::new();
         build_requests(&parts)[pick.index(9)].encode(&header, None, &mut stream);
         for cut in 0..stream.len() {
-            let Ok(Parsed::Incomplete { need }) =
+            let Ok(ParseOutcome::Incomplete { need }) =
                 RequestFrame::parse(&stream[..cut], LIMITS.max_frame) else { panic!() };
             prop_assert!(need > cut);
             prop_assert!(need <= stream.len());
@@ -202,8 +203,8 @@ proptest! {
         // If the damage increased the length, the following bytes must not complete a frame.
         stream.extend_from_slice(&[0x5a; 300]);
         match RequestFrame::parse(&stream, LIMITS.max_frame) {
-            Ok(Parsed::Frame { frame, .. }) => panic!("{frame:?}"),
-            Ok(Parsed::Incomplete { .. }) => prop_assert!(at < 4),
+            Ok(ParseOutcome::Frame { frame, .. }) => panic!("{frame:?}"),
+            Ok(ParseOutcome::Incomplete { .. }) => prop_assert!(at < 4),
             Err(error) => prop_assert!(error.is_fatal(), "{error}"),
         }
     }
@@ -239,7 +240,7 @@ proptest! {
         frame.body().extend_from_slice(&body);
         frame.set_reply_header(&header);
         prop_assert_eq!(frame.finish(), 40 + body.len());
-        let Ok(Parsed::Frame { frame, consumed }) = ReplyFrame::parse(&stream[6..], 1000)
+        let Ok(ParseOutcome::Frame { frame, consumed }) = ReplyFrame::parse(&stream[6..], 1000)
         else { panic!() };
         prop_assert_eq!(consumed, stream.len() - 6);
         prop_assert_eq!(frame, ReplyFrame { header, body: &body });

@@ -9,7 +9,7 @@ use coronet_net::codec::{
     TopologyReply,
 };
 use coronet_net::{
-    ErrorCode, FrameWriter, Limits, Op, Parsed, ReplyFlags, ReplyHeader, RequestFlags,
+    ErrorCode, FrameWriter, Limits, Op, ParseOutcome, ReplyFlags, ReplyHeader, RequestFlags,
     RequestFrame, RequestHeader, Status,
 };
 use coronet_ring::{CoreId, Epoch, Expiry, Hlc, Incarnation, NodeId, PlacedNode, PlacementTable};
@@ -127,7 +127,7 @@ impl FakeConn {
     async fn read_frame(&mut self) -> Option<ReceivedRequest> {
         loop {
             let parsed = RequestFrame::parse(&self.input, self.config.limits.max_frame).unwrap();
-            if let Parsed::Frame { frame, consumed } = parsed {
+            if let ParseOutcome::Frame { frame, consumed } = parsed {
                 let request = ReceivedRequest {
                     header: frame.header,
                     token: frame.token.copied(),

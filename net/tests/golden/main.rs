@@ -6,7 +6,7 @@ mod frames;
 use std::collections::BTreeMap;
 
 use coronet_net::codec::{HelloReply, Request, TopologyReply};
-use coronet_net::{ErrorCode, Limits, Op, Parsed, ReplyFrame, RequestFrame};
+use coronet_net::{ErrorCode, Limits, Op, ParseOutcome, ReplyFrame, RequestFrame};
 use coronet_ring::{KeyspaceId, PartitionMap, key_hash};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -66,13 +66,13 @@ fn frames_of_the_vectors_decode() {
     let limits = Limits::default();
     for (name, bytes) in read_frames("requests") {
         let parsed = RequestFrame::parse(&bytes, limits.max_frame);
-        let Ok(Parsed::Frame { frame, consumed }) = parsed else { panic!("{name}") };
+        let Ok(ParseOutcome::Frame { frame, consumed }) = parsed else { panic!("{name}") };
         assert_eq!(consumed, bytes.len());
         Request::decode(&frame, &limits).unwrap();
     }
     for (name, bytes) in read_frames("replies") {
         let parsed = ReplyFrame::parse(&bytes, limits.max_reply);
-        let Ok(Parsed::Frame { frame, .. }) = parsed else { panic!("{name}") };
+        let Ok(ParseOutcome::Frame { frame, .. }) = parsed else { panic!("{name}") };
         if frame.header.op == Op::Hello.to_u8() {
             assert_eq!(HelloReply::decode(frame.body), Ok(frames::build_hello_reply()));
         } else if frame.header.op == Op::Topology.to_u8() {
@@ -89,7 +89,7 @@ fn invalid_replies_are_refused() {
 }
 
 #[test]
-fn hashes_match() {
+fn computed_hashes_match_the_vectors() {
     for vector in read_vectors("hashes") {
         let data: Vec<u8> = (0..251).cycle().take(read_field(&vector, "length")).collect();
         assert_eq!(vector["xxh3"], format!("{:016x}", key_hash(&data)));
@@ -98,7 +98,7 @@ fn hashes_match() {
 }
 
 #[test]
-fn routes_and_keyspace_ids_match() {
+fn routes_and_keyspace_ids_match_the_vectors() {
     for vector in read_vectors("routes") {
         let key: String = read_field(&vector, "key");
         let partitions = read_field(&vector, "partitions");
@@ -112,7 +112,7 @@ fn routes_and_keyspace_ids_match() {
 }
 
 #[test]
-fn errors_match() {
+fn error_codes_match_the_vectors() {
     for vector in read_vectors("errors") {
         let code = ErrorCode::all().find(|code| vector["status"] == code.to_u16()).unwrap();
         assert_eq!(vector["text"], code.text());

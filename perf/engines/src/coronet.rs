@@ -9,7 +9,7 @@ use coronet_lsm::{CompactionPolicy, Engine, Error, Options, ScanRange, SyncMode,
 use coronet_server::rt::{CoreContext, CoresConfig, RtEnv, executor};
 use futures_util::future::{FutureExt, join_all};
 
-use crate::Failure;
+use crate::BenchError;
 use crate::keys::{Random, Values, build_key};
 use crate::ops::{Op, SharedState, Stream};
 use crate::peer::{SYNC_INTERVAL, WRITER_INTERVAL};
@@ -24,20 +24,32 @@ const OPS_BETWEEN_YIELDS: u64 = 16;
 /// The fan-out of the leveled trees in the comparison; the default is 4.
 const TIERED_POLICY: &str = "tiered(fanout=10)";
 
-/// Recorded operations, usage during the workload and while it settled, notes of the engine.
-pub type Measured = (Recorder, Usage, Usage, Vec<String>);
+pub struct Measurement {
+    pub recorder: Recorder,
+    /// Resources used while the workload ran.
+    pub run: Usage,
+    /// Resources used by the flushes and compactions that the workload left behind.
+    pub settle: Usage,
+    pub notes: Vec<String>,
+}
 
-pub fn run(job: &Job) -> Result<Measured, Failure> {
+/// Shared by all clients: histograms and values of 256 clients would not fit into the CPU caches.
+struct ClientState {
+    recorder: RefCell<Recorder>,
+    values: RefCell<Values>,
+}
+
+pub fn run_job(job: &Job) -> Result<Measurement, BenchError> {
     let cores = CoresConfig { cpus: vec![job.cpu] };
     let owned = job.clone();
     let cores = executor::start(&cores, move |context: CoreContext| async move {
         run_on_core(context.env, &owned).await.map_err(|error| error.to_string())
     })?;
     let mut results = cores.join();
-    Ok(results.pop().ok_or("no core ran")???)
+    Ok(results.pop().ok_or("no core ran: check --cpu")???)
 }
 
-fn build_options(job: &Job) -> Result<Options, Failure> {
+fn build_options(job: &Job) -> Result<Options, BenchError> {
     let policy = match job.subject {
         Subject::CoronetTiered => TIERED_POLICY.parse()?,
         _ => CompactionPolicy::leveled(),
@@ -54,25 +66,25 @@ fn build_options(job: &Job) -> Result<Options, Failure> {
     })
 }
 
-async fn run_on_core(env: RtEnv, job: &Job) -> Result<Measured, Failure> {
+async fn run_on_core(env: RtEnv, job: &Job) -> Result<Measurement, BenchError> {
     let engine = Engine::open(env.clone(), &job.dir, build_options(job)?).await?;
-    let (recorder, run) = measure(&env, &engine, job).await?;
+    let (recorder, run) = measure_workload(&env, &engine, job).await?;
     let from = UsageSnapshot::now(&job.dir)?;
     if job.workload.has_writes() {
         engine.flush().await?;
         engine.compact().await?;
     }
-    let settle = from.since(&job.dir)?;
+    let settle = from.measure_usage(&job.dir)?;
     let notes = format_notes(&engine);
     engine.close().await?;
-    Ok((recorder, run, settle, notes))
+    Ok(Measurement { recorder, run, settle, notes })
 }
 
-async fn measure(
+async fn measure_workload(
     env: &RtEnv,
     engine: &Engine<RtEnv>,
     job: &Job,
-) -> Result<(Recorder, Usage), Failure> {
+) -> Result<(Recorder, Usage), BenchError> {
     let clients = job.clients();
     let shared = SharedState::new(job);
     let window = Window::start(job);
@@ -83,20 +95,18 @@ async fn measure(
             env.sleep(warm_up).await;
         }
         *from.borrow_mut() = Some(UsageSnapshot::now(&job.dir)?);
-        Ok::<_, Failure>(())
+        Ok::<_, BenchError>(())
     };
-    // Shared by all clients: histograms and values of 256 clients would not fit into the CPU
-    // caches.
-    let recorder = Rc::new(RefCell::new(Recorder::default()));
-    let values = Rc::new(RefCell::new(Values::new(job.sizes.value_bytes, 7)));
+    let state = Rc::new(ClientState {
+        recorder: RefCell::default(),
+        values: RefCell::new(Values::new(job.sizes.value_bytes, 7)),
+    });
     let workers = join_all((0..clients).map(|client| {
         let stream = Stream::new(job, &shared, client, clients);
         let task_env = env.clone();
         let engine = engine.clone();
-        let values = values.clone();
-        let recorder = recorder.clone();
-        let work =
-            async move { run_client(&task_env, &engine, stream, window, &values, &recorder).await };
+        let state = Rc::clone(&state);
+        let work = async move { run_client(&task_env, &engine, stream, window, &state).await };
         let (task, done) = work.remote_handle();
         env.spawn(TaskClass::Foreground, task);
         done
@@ -109,10 +119,10 @@ async fn measure(
     };
     let (observed, workers, writer) = futures_util::join!(observer, workers, writer);
     workers.into_iter().chain([observed]).collect::<Result<(), _>>()?;
-    let mut total = recorder.take();
+    let mut total = state.recorder.take();
     total.merge(&writer?);
-    let from = from.into_inner().ok_or("the run ended before its warm-up")?;
-    Ok((total, from.since(&job.dir)?))
+    let from = from.into_inner().ok_or("the run ended before its warm-up: report this bug")?;
+    Ok((total, from.measure_usage(&job.dir)?))
 }
 
 async fn run_client(
@@ -120,9 +130,8 @@ async fn run_client(
     engine: &Engine<RtEnv>,
     mut stream: Stream,
     window: Window,
-    values: &RefCell<Values>,
-    recorder: &RefCell<Recorder>,
-) -> Result<(), Failure> {
+    state: &ClientState,
+) -> Result<(), BenchError> {
     let mut batch = WriteBatch::new();
     for n in 1_u64.. {
         let Some(op) = stream.next() else { break };
@@ -130,9 +139,9 @@ async fn run_client(
         if window.is_over(start) {
             break;
         }
-        let found = execute_op(env, engine, &op, values, &mut batch).await?;
+        let found = execute_op(env, engine, &op, &state.values, &mut batch).await?;
         if window.is_recorded(start) {
-            recorder.borrow_mut().count(&op, found, start.elapsed());
+            state.recorder.borrow_mut().record_op(&op, found, start.elapsed());
         }
         // Operations on cached data never wait, so the task must yield explicitly.
         if n.is_multiple_of(OPS_BETWEEN_YIELDS) {
@@ -149,23 +158,23 @@ async fn execute_op(
     op: &Op,
     values: &RefCell<Values>,
     batch: &mut WriteBatch,
-) -> Result<usize, Failure> {
+) -> Result<usize, BenchError> {
     match op {
         Op::Put(index) => {
             batch.clear();
             batch.put(&build_key(*index), values.borrow_mut().next());
-            put(env, engine, batch).await.map(|()| 0)
+            write_batch(env, engine, batch).await.map(|()| 0)
         }
-        Op::Get(index) => get(engine, *index).await,
+        Op::Get(index) => read_key(engine, *index).await,
         Op::MultiGet(indexes) => {
             let keys: Vec<_> = indexes.iter().map(|index| build_key(*index).to_vec()).collect();
             Ok(engine.multi_get(&keys).await?.iter().flatten().count())
         }
         Op::Modify(index) => {
-            let found = get(engine, *index).await?;
+            let found = read_key(engine, *index).await?;
             batch.clear();
             batch.put(&build_key(*index), values.borrow_mut().next());
-            put(env, engine, batch).await?;
+            write_batch(env, engine, batch).await?;
             Ok(found)
         }
         Op::Scan(index, steps) => {
@@ -182,11 +191,15 @@ async fn execute_op(
 }
 
 /// Returns 0 or 1. Does not copy the value, like `get_pinned` of RocksDB.
-async fn get(engine: &Engine<RtEnv>, index: u64) -> Result<usize, Failure> {
+async fn read_key(engine: &Engine<RtEnv>, index: u64) -> Result<usize, BenchError> {
     Ok(engine.get_with(&build_key(index), |value| usize::from(value.is_some())).await?)
 }
 
-async fn put(env: &RtEnv, engine: &Engine<RtEnv>, batch: &WriteBatch) -> Result<(), Failure> {
+async fn write_batch(
+    env: &RtEnv,
+    engine: &Engine<RtEnv>,
+    batch: &WriteBatch,
+) -> Result<(), BenchError> {
     loop {
         match engine.write(batch, SyncMode::Buffered) {
             Ok(commit) => return Ok(commit.await.map(drop)?),
@@ -204,7 +217,7 @@ async fn write_steadily(
     engine: &Engine<RtEnv>,
     job: &Job,
     window: Window,
-) -> Result<Recorder, Failure> {
+) -> Result<Recorder, BenchError> {
     let mut recorder = Recorder::default();
     let mut random = Random::new(11);
     let mut values = Values::new(job.sizes.value_bytes, 11);
@@ -220,8 +233,8 @@ async fn write_steadily(
             batch.put(&build_key(random.draw_below(job.sizes.keys)), values.next());
             writes.push(async move {
                 let start = Instant::now();
-                put(env, engine, &batch).await?;
-                Ok::<_, Failure>((start, start.elapsed()))
+                write_batch(env, engine, &batch).await?;
+                Ok::<_, BenchError>((start, start.elapsed()))
             });
             written += 1;
         }
@@ -245,7 +258,8 @@ fn format_notes(engine: &Engine<RtEnv>) -> Vec<String> {
     vec![
         format!("levels (size/runs) {}", levels.join(" ")),
         format!(
-            "cache hits {:.1} %, tables per read {:.2}, delayed {} ms, stalled {} ms, paced {} ms",
+            "cache hits {:.1} %, SSTables per read {:.2}, delayed {} ms, stalled {} ms, \
+             paced {} ms",
             stats.cache_hit_rate() * 100.0,
             stats.read_amplification(),
             stats.write_delay_micros / 1000,

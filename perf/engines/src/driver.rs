@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 
-use crate::Failure;
+use crate::BenchError;
 use crate::fio;
-use crate::record::{Outcome, Unmeasured};
+use crate::record::{MissingOutcome, Outcome};
 use crate::spec::{Job, Sizes, Subject, Workload};
 
 /// What to run, with which settings.
@@ -28,7 +28,7 @@ pub struct Plan {
     pub scratch: PathBuf,
     /// CPU to which all children are pinned.
     pub cpu: usize,
-    /// No child is started after this time; a running one is ended.
+    /// After this time the driver kills the running child and skips the remaining ones.
     pub limit: Duration,
 }
 
@@ -46,18 +46,17 @@ impl Plan {
 pub struct Results {
     /// In the order of the runs.
     pub outcomes: Vec<Outcome>,
-    /// Runs without a result.
-    pub unmeasured: Vec<Unmeasured>,
+    pub unmeasured: Vec<MissingOutcome>,
     /// Remarks for the report, one line each.
     pub remarks: Vec<String>,
 }
 
 /// Calls `save` after each workload of an engine, so that an interrupted run leaves its results.
 /// Errors of children are part of the results.
-pub fn run(
+pub fn run_plan(
     plan: &Plan,
-    mut save: impl FnMut(&Results) -> Result<(), Failure>,
-) -> Result<Results, Failure> {
+    mut save: impl FnMut(&Results) -> Result<(), BenchError>,
+) -> Result<Results, BenchError> {
     let started = Instant::now();
     let mut results = Results::default();
     if !plan.subjects.contains(&Subject::Rocksdb) {
@@ -151,12 +150,12 @@ fn new_job(plan: &Plan, sizes: &Sizes, workload: Workload, subject: Subject) -> 
     Job { subject, workload, sizes, dir: build_data_dir_path(plan, subject, deep), cpu: plan.cpu }
 }
 
-fn remove_dir(dir: &Path) -> Result<(), Failure> {
+fn remove_dir(dir: &Path) -> Result<(), BenchError> {
     if dir.exists() { Ok(fs::remove_dir_all(dir)?) } else { Ok(()) }
 }
 
-fn build_unmeasured(job: &Job, why: &str) -> Unmeasured {
-    Unmeasured {
+fn build_unmeasured(job: &Job, why: &str) -> MissingOutcome {
+    MissingOutcome {
         subject: job.subject.name().to_owned(),
         workload: job.workload.name().to_owned(),
         value_bytes: job.sizes.value_bytes,
@@ -170,10 +169,10 @@ fn run_step(job: &Job, left: Duration, results: &mut Results) {
     let mut outcomes = vec![("", run_child(job, left.min(job.limit())))];
     if job.subject == Subject::Coronet && job.workload.is_cold() {
         if fio::is_installed() {
-            outcomes.push(("fio: ", fio::run(job)));
+            outcomes.push(("fio: ", fio::run_job(job)));
         } else {
             let why = build_unmeasured(job, "fio is not installed");
-            results.unmeasured.push(Unmeasured { subject: "fio".to_owned(), ..why });
+            results.unmeasured.push(MissingOutcome { subject: "fio".to_owned(), ..why });
         }
     }
     for (who, outcome) in outcomes {
@@ -197,7 +196,7 @@ fn run_step(job: &Job, left: Duration, results: &mut Results) {
 }
 
 /// Kills the child after `limit`.
-fn run_child(job: &Job, limit: Duration) -> Result<Outcome, Failure> {
+fn run_child(job: &Job, limit: Duration) -> Result<Outcome, BenchError> {
     let mut child = Command::new("taskset")
         .args(["-c", &job.cpu.to_string()])
         .arg(std::env::current_exe()?)
@@ -217,9 +216,11 @@ fn run_child(job: &Job, limit: Duration) -> Result<Outcome, Failure> {
         if Instant::now() > deadline {
             child.kill()?;
             child.wait()?;
-            return Err(
-                format!("killed after {:.0} s without a result", limit.as_secs_f64()).into()
-            );
+            return Err(format!(
+                "killed after {:.0} s without a result: use an idle host",
+                limit.as_secs_f64()
+            )
+            .into());
         }
         std::thread::sleep(Duration::from_millis(20));
     };
@@ -228,7 +229,7 @@ fn run_child(job: &Job, limit: Duration) -> Result<Outcome, Failure> {
         output.read_to_string(&mut row)?;
     }
     if !status.success() {
-        return Err(format!("the child process failed: {status}").into());
+        return Err(format!("the child process failed: {status}; see its stderr").into());
     }
     Ok(serde_json::from_str(&row)?)
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::Failure;
+use crate::BenchError;
 use crate::record::{Latency, Outcome};
 use crate::spec::Job;
 use crate::usage::{Usage, read_load_average};
@@ -18,7 +18,7 @@ pub fn is_installed() -> bool {
 }
 
 /// Reads the SSTables in the directory of `job` with as many reads in flight as the job has.
-pub fn run(job: &Job) -> Result<Outcome, Failure> {
+pub fn run_job(job: &Job) -> Result<Outcome, BenchError> {
     let tables = list_sstables(&job.dir)?;
     let names: Vec<_> = tables.iter().map(|path| path.to_string_lossy()).collect();
     let load_before = read_load_average();
@@ -37,11 +37,10 @@ pub fn run(job: &Job) -> Result<Outcome, Failure> {
     let text = String::from_utf8_lossy(&output.stdout);
     let json: Value = serde_json::from_str(&text[text.find('{').unwrap_or(0)..])?;
     let fio = &json["jobs"][0];
-    let number = |value: &Value| value.as_f64().unwrap_or(0.0);
-    let seconds = number(&fio["read"]["runtime"]) / 1e3;
-    let reads = number(&fio["read"]["total_ios"]);
+    let seconds = read_number(&fio["read"]["runtime"]) / 1e3;
+    let reads = read_number(&fio["read"]["total_ios"]);
     let bytes = reads as u64 * BLOCK_BYTES;
-    let quantile = |name: &str| number(&fio["read"]["clat_ns"]["percentile"][name]) / 1e3;
+    let percentiles = &fio["read"]["clat_ns"]["percentile"];
     Ok(Outcome {
         subject: "fio".to_owned(),
         workload: job.workload.name().to_owned(),
@@ -52,7 +51,8 @@ pub fn run(job: &Job) -> Result<Outcome, Failure> {
         logical_read: bytes,
         run: Usage {
             seconds,
-            cpu_seconds: (number(&fio["usr_cpu"]) + number(&fio["sys_cpu"])) / 100.0 * seconds,
+            cpu_seconds: (read_number(&fio["usr_cpu"]) + read_number(&fio["sys_cpu"])) / 100.0
+                * seconds,
             device_read: bytes,
             process_read: bytes,
             ..Usage::default()
@@ -60,10 +60,10 @@ pub fn run(job: &Job) -> Result<Outcome, Failure> {
         settle: Usage::default(),
         reads: Latency {
             count: reads as u64,
-            p50: quantile("50.000000"),
-            p99: quantile("99.000000"),
-            p999: quantile("99.900000"),
-            max: number(&fio["read"]["clat_ns"]["max"]) / 1e3,
+            p50: read_micros(percentiles, "50.000000"),
+            p99: read_micros(percentiles, "99.000000"),
+            p999: read_micros(percentiles, "99.900000"),
+            max: read_number(&fio["read"]["clat_ns"]["max"]) / 1e3,
         },
         writes: Latency::default(),
         scans: Latency::default(),
@@ -76,7 +76,16 @@ pub fn run(job: &Job) -> Result<Outcome, Failure> {
     })
 }
 
-fn list_sstables(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+fn read_number(value: &Value) -> f64 {
+    value.as_f64().unwrap_or(0.0)
+}
+
+/// fio reports latencies in nanoseconds.
+fn read_micros(latencies: &Value, name: &str) -> f64 {
+    read_number(&latencies[name]) / 1e3
+}
+
+fn list_sstables(dir: &Path) -> Result<Vec<PathBuf>, BenchError> {
     let mut tables = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();

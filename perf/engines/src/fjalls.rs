@@ -7,15 +7,15 @@ use fjall::compaction::Leveled;
 use fjall::config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry};
 use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
-use crate::Failure;
+use crate::BenchError;
 use crate::keys::KEY_BYTES;
 use crate::peer::Peer;
 use crate::spec::Job;
 
-/// fjall cannot be waited for: it is considered idle after 10 polls without flushes and
-/// compactions.
+/// fjall has no call that waits for compactions, so the benchmark polls until it has seen no flush
+/// and no compaction for 200 ms.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const IDLE_POLLS: u32 = 10;
+const MIN_IDLE_POLLS: u32 = 10;
 
 pub struct Fjall {
     database: Database,
@@ -23,7 +23,7 @@ pub struct Fjall {
 }
 
 impl Fjall {
-    pub fn open(job: &Job) -> Result<Self, Failure> {
+    pub fn open(job: &Job) -> Result<Self, BenchError> {
         let sizes = &job.sizes;
         let filter = FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0));
         let tables = Leveled::default()
@@ -46,15 +46,15 @@ impl Fjall {
 }
 
 impl Peer for Fjall {
-    fn get(&self, key: &[u8; KEY_BYTES]) -> Result<bool, Failure> {
+    fn get(&self, key: &[u8; KEY_BYTES]) -> Result<bool, BenchError> {
         Ok(self.keys.get(key)?.is_some())
     }
 
-    fn put(&self, key: &[u8; KEY_BYTES], value: &[u8]) -> Result<(), Failure> {
+    fn put(&self, key: &[u8; KEY_BYTES], value: &[u8]) -> Result<(), BenchError> {
         Ok(self.keys.insert(key, value)?)
     }
 
-    fn scan(&self, from: &[u8; KEY_BYTES], steps: usize) -> Result<usize, Failure> {
+    fn scan(&self, from: &[u8; KEY_BYTES], steps: usize) -> Result<usize, BenchError> {
         let mut found = 0;
         for entry in self.keys.range(from.as_slice()..).take(steps) {
             entry.into_inner()?;
@@ -63,14 +63,14 @@ impl Peer for Fjall {
         Ok(found)
     }
 
-    fn sync(&self) -> Result<(), Failure> {
+    fn sync(&self) -> Result<(), BenchError> {
         Ok(self.database.persist(PersistMode::SyncData)?)
     }
 
-    fn settle(&self) -> Result<(), Failure> {
+    fn settle(&self) -> Result<(), BenchError> {
         self.keys.rotate_memtable_and_wait()?;
         let mut idle_polls = 0;
-        while idle_polls < IDLE_POLLS {
+        while idle_polls < MIN_IDLE_POLLS {
             let is_busy =
                 self.database.outstanding_flushes() > 0 || self.database.active_compactions() > 0;
             idle_polls = if is_busy { 0 } else { idle_polls + 1 };
@@ -81,7 +81,7 @@ impl Peer for Fjall {
 
     fn format_notes(&self) -> Vec<String> {
         vec![format!(
-            "{} tables, {} of them in level 0",
+            "{} SSTables, {} of them in level 0",
             self.keys.table_count(),
             self.keys.l0_table_count()
         )]

@@ -34,10 +34,10 @@ use crate::spec::{Job, Subject, Workload};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Errors are only printed.
-pub type Failure = Box<dyn Error + Send + Sync>;
+/// Untyped, because the benchmark only prints its errors.
+pub type BenchError = Box<dyn Error + Send + Sync>;
 
-/// Compares Coronet's storage engine with RocksDB and fjall.
+/// Compare Coronet's storage engine with RocksDB and fjall.
 #[derive(Parser)]
 struct Cli {
     #[command(subcommand)]
@@ -50,13 +50,13 @@ enum Verb {
     Run(RunArgs),
     /// Rewrite tables and charts of an earlier run.
     Report {
-        /// JSON file of the run; tables and charts are written next to it.
+        /// Read the run from this JSON file, and write tables and charts next to it.
         file: PathBuf,
     },
     /// Run one workload on one engine; started by `run`.
     #[command(hide = true)]
     Child {
-        /// The job, as JSON.
+        /// Run this job, given as JSON.
         job: String,
     },
 }
@@ -96,23 +96,23 @@ struct RunArgs {
     fact: Vec<String>,
 }
 
-fn main() -> Result<(), Failure> {
+fn main() -> Result<(), BenchError> {
     match Cli::parse().verb {
-        Verb::Run(args) => run(args),
+        Verb::Run(args) => run_benchmark(args),
         Verb::Report { file } => {
             let run: report::RunReport = serde_json::from_str(&fs::read_to_string(&file)?)?;
-            report::write(&run, &file.with_extension(""))
+            report::write_files(&run, &file.with_extension(""))
         }
         Verb::Child { job } => {
             let job: Job = serde_json::from_str(&job)?;
-            let outcome: Outcome = child::run(&job)?;
+            let outcome: Outcome = child::run_job(&job)?;
             println!("{}", serde_json::to_string(&outcome)?);
             Ok(())
         }
     }
 }
 
-fn run(args: RunArgs) -> Result<(), Failure> {
+fn run_benchmark(args: RunArgs) -> Result<(), BenchError> {
     let default_limit = if args.quick { 560 } else { 24 * 3600 };
     let plan = Plan {
         quick: args.quick,
@@ -132,9 +132,10 @@ fn run(args: RunArgs) -> Result<(), Failure> {
     if let Some(dir) = args.out.parent() {
         fs::create_dir_all(dir)?;
     }
-    let save =
-        |results: &Results| report::write(&build_report(&plan, &args.fact, results), &args.out);
-    let results = driver::run(&plan, save)?;
+    let save = |results: &Results| {
+        report::write_files(&build_report(&plan, &args.fact, results), &args.out)
+    };
+    let results = driver::run_plan(&plan, save)?;
     println!("{}", report::render_markdown(&build_report(&plan, &args.fact, &results)));
     println!("written to {}.md, .json and -*.svg", args.out.display());
     Ok(())

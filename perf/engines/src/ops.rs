@@ -48,7 +48,7 @@ impl SharedState {
     }
 
     /// Returns the next key for `client` to insert.
-    fn insert(&self, client: usize) -> u64 {
+    fn reserve_insert_key(&self, client: usize) -> u64 {
         // Stored before the increment: a client that reads the new `next_insert` also reads this
         // bound.
         self.inserting[client].store(self.next_insert.load(Ordering::SeqCst), Ordering::SeqCst);
@@ -119,7 +119,7 @@ impl Stream {
                 Op::Get(self.draw_zipf_key())
             }
             Workload::YcsbD | Workload::YcsbE if percent < 5 => {
-                Op::Put(self.shared.insert(self.client))
+                Op::Put(self.shared.reserve_insert_key(self.client))
             }
             Workload::YcsbD => Op::Get(self.draw_recent_key()),
             Workload::YcsbE => Op::Scan(

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::Failure;
+use crate::BenchError;
 use crate::keys::{KEY_BYTES, Random, Values, build_key};
 use crate::ops::{Op, SharedState, Stream};
 use crate::record::{Kind, Recorder};
@@ -18,21 +18,21 @@ pub const WRITER_INTERVAL: Duration = Duration::from_millis(2);
 
 pub trait Peer: Sync {
     /// Returns whether the key exists.
-    fn get(&self, key: &[u8; KEY_BYTES]) -> Result<bool, Failure>;
+    fn get(&self, key: &[u8; KEY_BYTES]) -> Result<bool, BenchError>;
     /// Returns before the write is synced.
-    fn put(&self, key: &[u8; KEY_BYTES], value: &[u8]) -> Result<(), Failure>;
+    fn put(&self, key: &[u8; KEY_BYTES], value: &[u8]) -> Result<(), BenchError>;
     /// Reads up to `steps` entries and returns their number.
-    fn scan(&self, from: &[u8; KEY_BYTES], steps: usize) -> Result<usize, Failure>;
+    fn scan(&self, from: &[u8; KEY_BYTES], steps: usize) -> Result<usize, BenchError>;
     /// Syncs all earlier writes.
-    fn sync(&self) -> Result<(), Failure>;
+    fn sync(&self) -> Result<(), BenchError>;
     /// Flushes the memtables and waits for compactions.
-    fn settle(&self) -> Result<(), Failure>;
+    fn settle(&self) -> Result<(), BenchError>;
     /// Statistics of the engine for the report.
     fn format_notes(&self) -> Vec<String>;
 }
 
 /// Runs the workload; returns the recorded operations and the resources used.
-pub fn run(peer: &impl Peer, job: &Job) -> Result<(Recorder, Usage), Failure> {
+pub fn run_job(peer: &impl Peer, job: &Job) -> Result<(Recorder, Usage), BenchError> {
     let clients = job.clients();
     let shared = SharedState::new(job);
     let window = Window::start(job);
@@ -53,15 +53,17 @@ pub fn run(peer: &impl Peer, job: &Job) -> Result<(Recorder, Usage), Failure> {
         let mut total = Recorder::default();
         let mut failed = None;
         for worker in workers.into_iter().chain(writer) {
-            match worker.join().unwrap_or_else(|_| Err("a client panicked".into())) {
+            match worker.join().unwrap_or_else(|_| Err("a client panicked: see stderr".into())) {
                 Ok(recorder) => total.merge(&recorder),
                 Err(error) => failed = Some(error),
             }
         }
-        let usage = from.and_then(|from| from.since(&job.dir));
+        let usage = from.and_then(|from| from.measure_usage(&job.dir));
         done.store(true, Ordering::Relaxed);
         if let Some(syncer) = syncer {
-            syncer.join().unwrap_or_else(|_| Err("the syncing thread panicked".into()))?;
+            syncer
+                .join()
+                .unwrap_or_else(|_| Err("the syncing thread panicked: see stderr".into()))?;
         }
         match failed {
             Some(error) => Err(error),
@@ -75,7 +77,7 @@ fn run_client(
     job: &Job,
     mut stream: Stream,
     window: Window,
-) -> Result<Recorder, Failure> {
+) -> Result<Recorder, BenchError> {
     let mut recorder = Recorder::default();
     let mut values = Values::new(job.sizes.value_bytes, 7);
     while let Some(op) = stream.next() {
@@ -85,14 +87,14 @@ fn run_client(
         }
         let done = execute_op(peer, &op, &mut values)?;
         if window.is_recorded(start) {
-            recorder.count(&op, done, start.elapsed());
+            recorder.record_op(&op, done, start.elapsed());
         }
     }
     Ok(recorder)
 }
 
 /// Returns the number of entries found.
-fn execute_op(peer: &impl Peer, op: &Op, values: &mut Values) -> Result<usize, Failure> {
+fn execute_op(peer: &impl Peer, op: &Op, values: &mut Values) -> Result<usize, BenchError> {
     match op {
         Op::Put(index) => peer.put(&build_key(*index), values.next()).map(|()| 0),
         Op::Get(index) => peer.get(&build_key(*index)).map(usize::from),
@@ -107,7 +109,7 @@ fn execute_op(peer: &impl Peer, op: &Op, values: &mut Values) -> Result<usize, F
 }
 
 /// Writes at a fixed rate while the client reads; writes that are late follow as soon as possible.
-fn write_steadily(peer: &impl Peer, job: &Job, window: Window) -> Result<Recorder, Failure> {
+fn write_steadily(peer: &impl Peer, job: &Job, window: Window) -> Result<Recorder, BenchError> {
     let mut recorder = Recorder::default();
     let mut random = Random::new(11);
     let mut values = Values::new(job.sizes.value_bytes, 11);
@@ -130,7 +132,7 @@ fn write_steadily(peer: &impl Peer, job: &Job, window: Window) -> Result<Recorde
 }
 
 /// Syncs at the interval at which Coronet syncs buffered writes.
-fn sync_periodically(peer: &impl Peer, done: &AtomicBool) -> Result<(), Failure> {
+fn sync_periodically(peer: &impl Peer, done: &AtomicBool) -> Result<(), BenchError> {
     while !done.load(Ordering::Relaxed) {
         std::thread::sleep(SYNC_INTERVAL);
         peer.sync()?;

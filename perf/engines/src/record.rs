@@ -74,7 +74,7 @@ impl Recorder {
     }
 
     /// Counts an operation that found `found` entries.
-    pub fn count(&mut self, op: &Op, found: usize, latency: Duration) {
+    pub fn record_op(&mut self, op: &Op, found: usize, latency: Duration) {
         let (kind, expected) = match op {
             Op::Put(_) => (Kind::Write, 0),
             Op::Modify(_) => (Kind::Write, 1),
@@ -104,7 +104,7 @@ impl Recorder {
         }
     }
 
-    pub fn latency(&self, kind: Kind) -> Latency {
+    pub fn summarize_latency(&self, kind: Kind) -> Latency {
         let histogram = &self.kinds[kind as usize];
         let micros = |quantile| histogram.value_at_quantile(quantile) as f64 / 1e3;
         match histogram.len() {
@@ -147,7 +147,7 @@ pub struct Outcome {
     pub space_bytes: u64,
     /// Size of the data set: each key with one value.
     pub live_bytes: u64,
-    /// In bytes.
+    /// Resident memory in bytes.
     pub peak_memory: u64,
     /// Load average of the machine before and after the run.
     pub load: [f64; 2],
@@ -212,7 +212,7 @@ impl Outcome {
 
 /// A run without a result.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Unmeasured {
+pub struct MissingOutcome {
     pub subject: String,
     pub workload: String,
     pub value_bytes: usize,
@@ -240,7 +240,7 @@ mod tests {
         (0..90).for_each(|_| other.add(Kind::Read, Duration::from_millis(3)));
         (0..10).for_each(|_| other.add(Kind::Read, Duration::from_secs(7)));
         all.merge(&other);
-        let Latency { count, p50, p99, p999, max } = all.latency(Kind::Read);
+        let Latency { count, p50, p99, p999, max } = all.summarize_latency(Kind::Read);
         assert_eq!((count, all.operations), (1000, 1000));
         assert_near(p50, 5.0);
         assert_near(p99, 3e3);
@@ -251,9 +251,9 @@ mod tests {
     #[test]
     fn multi_get_counts_keys_and_missing_ones() {
         let mut recorder = Recorder::default();
-        recorder.count(&Op::MultiGet(vec![1, 2, 3]), 2, Duration::from_micros(1));
-        recorder.count(&Op::Put(1), 0, Duration::from_micros(1));
-        recorder.count(&Op::Modify(1), 1, Duration::from_micros(1));
+        recorder.record_op(&Op::MultiGet(vec![1, 2, 3]), 2, Duration::from_micros(1));
+        recorder.record_op(&Op::Put(1), 0, Duration::from_micros(1));
+        recorder.record_op(&Op::Modify(1), 1, Duration::from_micros(1));
         assert_eq!((recorder.operations, recorder.missing), (5, 1));
         assert_eq!((recorder.entries_written, recorder.entries_read), (2, 3));
     }

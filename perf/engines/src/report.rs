@@ -6,9 +6,9 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Failure;
+use crate::BenchError;
 use crate::plot::{Chart, Group};
-use crate::record::{Latency, Outcome, Unmeasured};
+use crate::record::{Latency, MissingOutcome, Outcome};
 use crate::spec::Sizes;
 use crate::targets;
 
@@ -22,12 +22,12 @@ pub struct RunReport {
     /// One element for each value size.
     pub sizes: Vec<Sizes>,
     pub outcomes: Vec<Outcome>,
-    pub unmeasured: Vec<Unmeasured>,
+    pub unmeasured: Vec<MissingOutcome>,
     pub remarks: Vec<String>,
 }
 
 /// Writes `out.json`, `out.md` and a file for each chart.
-pub fn write(run: &RunReport, out: &Path) -> Result<(), Failure> {
+pub fn write_files(run: &RunReport, out: &Path) -> Result<(), BenchError> {
     let with_suffix = |suffix: &str| {
         let mut name = out.file_name().unwrap_or_default().to_owned();
         name.push(suffix);
@@ -127,7 +127,7 @@ fn write_section(text: &mut String, run: &RunReport, sizes: &Sizes) {
         let _ = writeln!(text, "{}", format_row(outcome));
     }
     for row in run.unmeasured.iter().filter(|row| row.value_bytes == sizes.value_bytes) {
-        let Unmeasured { subject, workload, why, .. } = row;
+        let MissingOutcome { subject, workload, why, .. } = row;
         let _ = writeln!(text, "| {workload} | {subject} | **{why}** | | | | | | | | | |");
     }
     let _ = writeln!(text, "\nStatistics of the engines:\n");

@@ -5,7 +5,7 @@ use rocksdb::{
     BlockBasedOptions, Cache, DB, DBCompressionType, LogLevel, Options, WaitForCompactOptions,
 };
 
-use crate::Failure;
+use crate::BenchError;
 use crate::keys::KEY_BYTES;
 use crate::peer::Peer;
 use crate::spec::Job;
@@ -16,7 +16,7 @@ const FILTER_BITS_PER_KEY: f64 = 10.0;
 pub struct Rocks(DB);
 
 impl Rocks {
-    pub fn open(job: &Job) -> Result<Self, Failure> {
+    pub fn open(job: &Job) -> Result<Self, BenchError> {
         Ok(Rocks(DB::open(&build_options(job), &job.dir)?))
     }
 
@@ -46,15 +46,15 @@ fn build_options(job: &Job) -> Options {
 }
 
 impl Peer for Rocks {
-    fn get(&self, key: &[u8; KEY_BYTES]) -> Result<bool, Failure> {
+    fn get(&self, key: &[u8; KEY_BYTES]) -> Result<bool, BenchError> {
         Ok(self.0.get_pinned(key)?.is_some())
     }
 
-    fn put(&self, key: &[u8; KEY_BYTES], value: &[u8]) -> Result<(), Failure> {
+    fn put(&self, key: &[u8; KEY_BYTES], value: &[u8]) -> Result<(), BenchError> {
         Ok(self.0.put(key, value)?)
     }
 
-    fn scan(&self, from: &[u8; KEY_BYTES], steps: usize) -> Result<usize, Failure> {
+    fn scan(&self, from: &[u8; KEY_BYTES], steps: usize) -> Result<usize, BenchError> {
         let mut entries = self.0.raw_iterator();
         entries.seek(from);
         let mut found = 0;
@@ -66,11 +66,11 @@ impl Peer for Rocks {
         Ok(found)
     }
 
-    fn sync(&self) -> Result<(), Failure> {
+    fn sync(&self) -> Result<(), BenchError> {
         Ok(self.0.flush_wal(true)?)
     }
 
-    fn settle(&self) -> Result<(), Failure> {
+    fn settle(&self) -> Result<(), BenchError> {
         self.0.flush()?;
         Ok(self.0.wait_for_compact(&WaitForCompactOptions::default())?)
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-/// An engine, or one of its settings, as a column of the table.
+/// An engine, or one of its settings, as the report lists it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Subject {
@@ -161,12 +161,11 @@ impl Workload {
         matches!(self, Workload::ColdRead1 | Workload::ColdRead32)
     }
 
-    /// Whether `subject` runs this workload.
     pub fn can_run_on(self, subject: Subject) -> bool {
         match subject {
             Subject::CoronetTiered => self.is_deep(),
             Subject::Fjall | Subject::Rocksdb if self.is_deep() => false,
-            // fjall has no such call. That of RocksDB 11.8 with io_uring and direct I/O never
+            // fjall has no multi-get. That of RocksDB 11.8 with io_uring and direct I/O never
             // returns, with or without `async_io`.
             Subject::Fjall | Subject::Rocksdb => self != Workload::MultiGet32,
             _ => true,
@@ -321,7 +320,7 @@ impl Job {
     }
 
     /// Number of operations of a fill.
-    pub fn planned(&self) -> Option<u64> {
+    pub fn planned_operations(&self) -> Option<u64> {
         self.workload.is_fill().then_some(self.sizes.keys)
     }
 }

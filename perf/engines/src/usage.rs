@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// Unit of `/proc/diskstats` and `st_blocks`, independent of the device.
 const SECTOR_BYTES: u64 = 512;
 
-/// Resources used between two moments.
+/// Resources used between two snapshots.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Usage {
     pub seconds: f64,
@@ -29,7 +29,7 @@ pub struct Usage {
     pub process_written: u64,
 }
 
-/// The kernel's counters at one moment; pairs are bytes read and written.
+/// The kernel's counters at one instant; pairs are bytes read and written.
 pub struct UsageSnapshot {
     at: Instant,
     cpu_seconds: f64,
@@ -49,8 +49,8 @@ impl UsageSnapshot {
         })
     }
 
-    /// Returns the resources used since this moment.
-    pub fn since(&self, dir: &Path) -> io::Result<Usage> {
+    /// Returns the resources used since this snapshot.
+    pub fn measure_usage(&self, dir: &Path) -> io::Result<Usage> {
         let now = UsageSnapshot::now(dir)?;
         Ok(Usage {
             seconds: (now.at - self.at).as_secs_f64(),
@@ -94,7 +94,7 @@ pub fn measure_disk_usage(dir: &Path) -> io::Result<u64> {
         match entry.metadata() {
             Ok(meta) if meta.is_dir() => bytes += measure_disk_usage(&entry.path())?,
             Ok(meta) => bytes += meta.blocks() * SECTOR_BYTES,
-            // The file was removed.
+            // The engine removed the file during the listing.
             Err(_) => {}
         }
     }

@@ -4,7 +4,7 @@ use coronet_probe::{Bug, seeded};
 
 use crate::collection::forgotten::ForgottenDots;
 use crate::coordinate::message::{LeafKeysPage, ReplicaRequest};
-use crate::{Dot, ObjectRef};
+use crate::{Dot, ObjectError, ObjectRef};
 
 enum Phase {
     /// The next page begins after this key.
@@ -16,6 +16,11 @@ enum Phase {
 pub(super) struct ForgottenListing {
     dots: ForgottenDots,
     phase: Phase,
+}
+
+/// A missing copy counts as an empty object.
+fn decode_copy(copy: Option<&[u8]>) -> Result<ObjectRef<'_>, ObjectError> {
+    copy.map_or(Ok(ObjectRef::default()), ObjectRef::decode)
 }
 
 impl ForgottenListing {
@@ -53,9 +58,10 @@ impl ForgottenListing {
         ours: Option<&[u8]>,
         theirs: Option<&[u8]>,
     ) -> Vec<Dot> {
-        let decode = |copy| Option::map_or(copy, Ok(ObjectRef::default()), ObjectRef::decode);
-        let Ok(ours) = decode(ours) else { return Vec::new() };
-        let Ok(seen) = decode(theirs).map(|theirs| theirs.context()) else { return Vec::new() };
+        let Ok(ours) = decode_copy(ours) else { return Vec::new() };
+        let Ok(seen) = decode_copy(theirs).map(|theirs| theirs.context()) else {
+            return Vec::new();
+        };
         let unseen = ours.siblings().map(|sibling| sibling.dot).filter(|dot| !seen.contains(*dot));
         unseen
             .filter(|dot| self.dots.contains(key, *dot) || seeded(Bug::StaleWritesDropped))

@@ -80,12 +80,12 @@ impl LeafSet {
     }
 
     /// The leaves that have differed in two comparisons.
-    pub fn differing_twice(first: &LeafSums, second: &LeafSums) -> Self {
+    pub fn find_differing_twice(first: &LeafSums, second: &LeafSums) -> Self {
         LeafSet::select(|leaf| first[leaf] != 0 && second[leaf] != 0)
     }
 
     /// The leaves that have differed in two comparisons, and by the same difference.
-    pub fn unchanged(first: &LeafSums, second: &LeafSums) -> Self {
+    pub fn find_unchanged(first: &LeafSums, second: &LeafSums) -> Self {
         LeafSet::select(|leaf| first[leaf] != 0 && second[leaf] == first[leaf])
     }
 
@@ -300,8 +300,8 @@ mod tests {
         second[0] = 0;
         second[1] = 5;
         second[63] = 5;
-        let twice = LeafSet::differing_twice(&first, &second);
-        let unchanged = LeafSet::unchanged(&first, &second);
+        let twice = LeafSet::find_differing_twice(&first, &second);
+        let unchanged = LeafSet::find_unchanged(&first, &second);
         assert_eq!((twice.len(), unchanged.len()), (254, 253));
         assert!(twice.contains(63) && !unchanged.contains(63) && unchanged.contains(255));
         unchanged.retain(&mut second);

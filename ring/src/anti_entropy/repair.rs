@@ -7,7 +7,7 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::forgotten::ForgottenListing;
 use super::leaves::LeafSet;
-use super::session::{SessionEffect, SessionReport};
+use super::session::{SessionEffect, SessionReport, SessionResponse};
 use super::throttle::Throttle;
 use crate::causality::merge::merge_all;
 use crate::coordinate::Micros;
@@ -119,6 +119,10 @@ impl Repair {
         }
     }
 
+    fn me(&self) -> NodeId {
+        self.listings[0].node
+    }
+
     fn is_return(&self) -> bool {
         matches!(self.pull, Some(Pull::Return { .. }))
     }
@@ -187,13 +191,13 @@ impl Repair {
             };
             let our = if order.is_le() { ours.entries.pop_front() } else { None };
             let their = if order.is_ge() { theirs.entries.pop_front() } else { None };
-            let digest = |entry: &Option<KeyDigest>| entry.as_ref().map(|entry| entry.digest);
+            let is_equal = matches!((&our, &their), (Some(a), Some(b)) if a.digest == b.digest);
             let is_relevant = match self.pull {
                 None | Some(Pull::TakeOver) => true,
                 Some(Pull::Return { is_replica, .. }) => is_replica || our.is_some(),
                 Some(Pull::Transfer | Pull::Rebuild | Pull::Garbage(_)) => their.is_some(),
             };
-            if is_relevant && digest(&our) != digest(&their) {
+            if is_relevant && !is_equal {
                 let bytes: u64 = our.iter().chain(&their).map(|entry| u64::from(entry.bytes)).sum();
                 return our.or(their).map(|entry| (entry.key, bytes.min(MAX_COUNTED_BYTES)));
             }
@@ -203,15 +207,14 @@ impl Repair {
     /// Returns whether the session can continue.
     pub(super) fn on_response(
         &mut self,
-        from: NodeId,
-        key: &[u8],
-        response: ReplicaResponse,
+        response: SessionResponse<'_>,
         now: Micros,
         throttle: &mut Throttle,
         effects: &mut Vec<SessionEffect>,
     ) -> bool {
-        let at = usize::from(from != self.listings[0].node);
-        match response {
+        let SessionResponse { from, key, body } = response;
+        let at = usize::from(from != self.me());
+        match body {
             ReplicaResponse::LeafKeys(page) if self.is_fetching_forgotten() => {
                 self.forgotten.on_page(page);
             }
@@ -257,14 +260,14 @@ impl Repair {
         effects: &mut Vec<SessionEffect>,
     ) {
         let is_return = self.is_return();
+        let me = self.me();
         let Some(repair) = self.keys.get_mut(key) else { return };
         repair.copies[at] = Some(copy);
         let [Some(ours), Some(theirs)] = &repair.copies else { return };
         if self.pull == Some(Pull::TakeOver) && ours != theirs {
             repair.pending_merges = 1;
-            let to = self.listings[0].node;
             let request = ReplicaRequest::TakeOver { copy: theirs.clone() };
-            return effects.push(SessionEffect::Send { to, key: key.to_vec(), request });
+            return effects.push(SessionEffect::Send { to: me, key: key.to_vec(), request });
         }
         let Ok(merged) = merge_all([ours, theirs].into_iter().flatten().map(Vec::as_slice)) else {
             return self.fail_key(key);
@@ -274,12 +277,11 @@ impl Repair {
             && !dots.is_empty()
         {
             repair.pending_merges += 1;
-            let to = self.listings[0].node;
             let request = ReplicaRequest::DropGhosts { dots };
-            effects.push(SessionEffect::Send { to, key: key.to_vec(), request });
+            effects.push(SessionEffect::Send { to: me, key: key.to_vec(), request });
         }
         for (listing, copy) in self.listings.iter().zip([ours, theirs]) {
-            let is_own = listing.node == self.listings[0].node;
+            let is_own = listing.node == me;
             let is_skipped = if is_own { seeded(Bug::RepairOneWay) } else { self.pull.is_some() };
             // The local copy of a pull may hold a ghost that a rebuild drops meanwhile.
             let sent = if self.pull.is_some() { theirs } else { &merged };

@@ -14,11 +14,11 @@ pub struct RoundScope {
     pub is_full: bool,
 }
 
-/// A partition of a keyspace.
+/// The unit of a round: one partition of one keyspace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RoundStep {
     pub keyspace: KeyspaceId,
-    /// Number of replicas.
+    /// Replicas per partition in the keyspace.
     pub n: u8,
     pub partition: PartitionId,
 }
@@ -30,7 +30,7 @@ pub struct Round {
     started_at: Micros,
     /// The steps are spread evenly over this time; 0 for a round that an operator waits for.
     duration: Micros,
-    /// Steps that have started.
+    /// Index of the next step; steps are ordered by keyspace, then partition.
     started: u64,
     running_sessions: usize,
     /// All sessions so far have found or made their replicas equal.

@@ -39,8 +39,8 @@ pub struct SessionReport {
     pub bytes: u64,
     /// A replica did not respond, or refused the session.
     pub is_aborted: bool,
-    /// Leaves were written so often that their sums do not show whether the replicas are equal, and
-    /// they were not listed.
+    /// The sums of some leaves changed between two comparisons and their keys were not listed, so
+    /// the replicas may still differ.
     pub is_undecided: bool,
 }
 
@@ -79,6 +79,15 @@ enum Comparison {
     Second(Box<LeafSums>),
     /// Finds wrong sums after the repair.
     Last(Box<LeafSums>, SessionReport),
+}
+
+/// A replica's response to a [`SessionEffect::Send`].
+#[derive(Debug)]
+pub struct SessionResponse<'a> {
+    pub from: NodeId,
+    /// Empty if the request concerned the whole partition.
+    pub key: &'a [u8],
+    pub body: ReplicaResponse,
 }
 
 pub struct Session {
@@ -139,38 +148,38 @@ impl Session {
         effects.push(SessionEffect::Send { to, key: Vec::new(), request });
     }
 
-    /// Handles the response to the request for `key`, which is empty for a partition request.
     pub fn on_response(
         &mut self,
-        from: NodeId,
-        key: &[u8],
-        response: ReplicaResponse,
+        response: SessionResponse<'_>,
         now: Micros,
         throttle: &mut Throttle,
         effects: &mut Vec<SessionEffect>,
     ) {
-        match (&mut self.phase, response) {
-            (Phase::Compare { own, .. }, ReplicaResponse::LeafSums(sums)) => {
+        match &mut self.phase {
+            Phase::Compare { own, .. } => {
+                let ReplicaResponse::LeafSums(sums) = response.body else {
+                    return self.abort(effects);
+                };
                 match (own.take(), sums) {
-                    (None, Some(sums)) if from == self.me => {
+                    (None, Some(sums)) if response.from == self.me => {
                         let known_total = sum_leaves(&sums);
                         *own = Some(sums);
                         self.request_sums(self.peer, Some(known_total), effects);
                     }
-                    (Some(own), theirs) if from == self.peer => {
+                    (Some(own), theirs) if response.from == self.peer => {
                         let theirs = theirs.as_ref().unwrap_or(&own);
                         self.on_compared(subtract_sums(&own, theirs), now, effects);
                     }
                     _ => return self.abort(effects),
                 }
             }
-            (Phase::Repair { repair, .. }, response) => {
-                if !repair.on_response(from, key, response, now, throttle, effects) {
+            Phase::Repair { repair, .. } => {
+                if !repair.on_response(response, now, throttle, effects) {
                     return self.abort(effects);
                 }
             }
-            (Phase::Done, _) => return,
-            (Phase::Compare { .. } | Phase::Pause { .. }, _) => return self.abort(effects),
+            Phase::Done => return,
+            Phase::Pause { .. } => return self.abort(effects),
         }
         self.tick(now, throttle, effects);
     }
@@ -192,8 +201,8 @@ impl Session {
                 self.phase = Phase::Pause { until, differences };
             }
             Comparison::Second(before) => {
-                let differing = LeafSet::differing_twice(&before, &differences);
-                let unchanged = LeafSet::unchanged(&before, &differences);
+                let differing = LeafSet::find_differing_twice(&before, &differences);
+                let unchanged = LeafSet::find_unchanged(&before, &differences);
                 let listed = if self.lists_written_leaves { differing } else { unchanged };
                 if listed.is_empty() {
                     let is_undecided = !differing.is_empty();
@@ -207,7 +216,7 @@ impl Session {
                 self.phase = Phase::Repair { repair, differences: Some(differences) };
             }
             Comparison::Last(before, report) => {
-                if !LeafSet::unchanged(&before, &differences).is_empty() {
+                if !LeafSet::find_unchanged(&before, &differences).is_empty() {
                     self.request_recounts(effects);
                 }
                 self.finish_session(report, effects);
@@ -245,7 +254,7 @@ impl Session {
         self.tick(now, throttle, effects);
     }
 
-    /// Ends the session early.
+    /// Does nothing if the session has already ended.
     pub fn abort(&mut self, effects: &mut Vec<SessionEffect>) {
         let report = match std::mem::replace(&mut self.phase, Phase::Done) {
             Phase::Done => return,

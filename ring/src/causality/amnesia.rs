@@ -18,7 +18,8 @@ use crate::ids::Actor;
 pub enum Amnesia {
     /// The replica's write counter went back.
     #[error(
-        "a replica has write {counter} of this node, which has issued only {issued}",
+        "a replica has write {counter} of this node, which has issued only {issued}: check for a \
+         restored or copied data directory",
         counter = dot.counter
     )]
     NeverIssued {
@@ -28,7 +29,8 @@ pub enum Amnesia {
     },
     /// The counter is plausible, but the replica's copy of the key lacks the write.
     #[error(
-        "a replica has write {counter} of this node, whose own copy ends at {stored}",
+        "a replica has write {counter} of this node, whose own copy ends at {stored}: check this \
+         node's disk",
         counter = dot.counter
     )]
     Forgotten {

@@ -178,7 +178,8 @@ impl CausalContext {
         if vector.len() > MAX_VECTOR_ENTRIES || dots.len() > MAX_DOTS {
             return Err(ContextError::TooLarge { vector: vector.len(), dots: dots.len() });
         }
-        let counts = (vector.len() as u16, dots.len() as u16); // bounded above
+        // The casts are safe: both lengths are at most 256.
+        let counts = EntryCounts { vector: vector.len() as u16, dots: dots.len() as u16 };
         let write = |into: &mut Vec<u8>| vector.iter().chain(dots).for_each(|dot| dot.write(into));
         Ok(encode_entries(counts, key_hash, secret, into, write))
     }
@@ -191,11 +192,11 @@ impl CausalContext {
         }
         let (payload, check) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or(length)?;
         let mut reader = Reader::new(payload);
-        let (Some(version), Some(flags), Some(vector), Some(dots), Some(context_key)) =
-            (reader.u8(), reader.u8(), reader.u16(), reader.u16(), reader.u64())
-        else {
-            return Err(length);
-        };
+        let version = reader.u8().ok_or(length)?;
+        let flags = reader.u8().ok_or(length)?;
+        let vector = reader.u16().ok_or(length)?;
+        let dots = reader.u16().ok_or(length)?;
+        let context_key = reader.u64().ok_or(length)?;
         if version != VERSION {
             return Err(ContextError::Version(version));
         }
@@ -216,23 +217,25 @@ impl CausalContext {
         }
         let vector = read_sorted(&mut reader, vector, |dot| dot.actor);
         let dots = read_sorted(&mut reader, dots, |dot| *dot);
-        match (vector, dots) {
-            (Some(vector), Some(dots)) => {
-                let vector = VersionVector::from_sorted(vector);
-                match dots.iter().any(|dot| vector.contains(*dot)) {
-                    true => Err(ContextError::Malformed),
-                    false => Ok(Self { vector, dots }),
-                }
-            }
-            _ => Err(ContextError::Malformed),
+        let vector = VersionVector::from_sorted(vector.ok_or(ContextError::Malformed)?);
+        let dots = dots.ok_or(ContextError::Malformed)?;
+        if dots.iter().any(|dot| vector.contains(*dot)) {
+            return Err(ContextError::Malformed);
         }
+        Ok(Self { vector, dots })
     }
 }
 
-/// Appends a context, whose entries `write` appends: `vector` of the version vector, ascending by
-/// actor, and `dots` single ones, ascending. Returns its length.
+#[derive(Clone, Copy)]
+pub(super) struct EntryCounts {
+    pub vector: u16,
+    pub dots: u16,
+}
+
+/// Appends a context and returns its length. `write` appends the entries: the version vector,
+/// ascending by actor, then the single dots, ascending.
 pub(super) fn encode_entries(
-    (vector, dots): (u16, u16),
+    counts: EntryCounts,
     key_hash: u64,
     secret: u64,
     into: &mut Vec<u8>,
@@ -240,8 +243,8 @@ pub(super) fn encode_entries(
 ) -> usize {
     let start = into.len();
     into.extend_from_slice(&[VERSION, 0]);
-    into.extend_from_slice(&vector.to_le_bytes());
-    into.extend_from_slice(&dots.to_le_bytes());
+    into.extend_from_slice(&counts.vector.to_le_bytes());
+    into.extend_from_slice(&counts.dots.to_le_bytes());
     into.extend_from_slice(&key_hash.to_le_bytes());
     write(into);
     let check = xxh3_64_with_seed(&into[start..], secret);
@@ -367,7 +370,8 @@ pub(crate) mod tests {
         let zero = [Dot::new(Actor(1), 0)];
         for vector in [&unsorted[..], &zero] {
             let mut bytes = Vec::new();
-            encode_entries((vector.len() as u16, 0), KEY, SECRET, &mut bytes, |into| {
+            let counts = EntryCounts { vector: vector.len() as u16, dots: 0 };
+            encode_entries(counts, KEY, SECRET, &mut bytes, |into| {
                 vector.iter().for_each(|dot| dot.write(into));
             });
             assert_eq!(CausalContext::decode(&bytes, KEY, SECRET), Err(ContextError::Malformed));

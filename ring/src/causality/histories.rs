@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use super::context::CausalContext;
 use super::dot::Dot;
 use super::hlc::Hlc;
-use super::merge::{Merged, merge, merge_all};
+use super::merge::{MergeOutcome, merge, merge_all};
 use super::object::{Object, ObjectRef, Token};
 use super::update::{Attempt, Change, apply};
 use crate::ids::Actor;
@@ -205,8 +205,8 @@ impl World {
         let Some(incoming) = self.stored[from].clone() else { return };
         let mut bytes = Vec::new();
         match merge(self.stored[to].as_deref(), &incoming, &mut bytes).unwrap() {
-            Merged::Unchanged => {}
-            Merged::Replaced | Merged::Combined => self.stored[to] = Some(bytes),
+            MergeOutcome::Unchanged => {}
+            MergeOutcome::Replaced | MergeOutcome::Combined => self.stored[to] = Some(bytes),
         }
         let seen = self.replica_seen[from].clone();
         self.replica_seen[to].extend(seen);
@@ -311,8 +311,8 @@ proptest! {
             for b in world.copies() {
                 let ab = merge_all([a, b]).unwrap().unwrap();
                 prop_assert_eq!(&ab, &merge_all([b, a]).unwrap().unwrap());
-                prop_assert!(merge(Some(&ab), a, &mut Vec::new()) == Ok(Merged::Unchanged));
-                prop_assert!(merge(Some(a), &ab, &mut Vec::new()) != Ok(Merged::Combined));
+                prop_assert!(merge(Some(&ab), a, &mut Vec::new()) == Ok(MergeOutcome::Unchanged));
+                prop_assert!(merge(Some(a), &ab, &mut Vec::new()) != Ok(MergeOutcome::Combined));
             }
         }
     }

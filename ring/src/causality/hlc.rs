@@ -45,7 +45,7 @@ impl fmt::Display for Hlc {
     "timestamp {stamp} is more than {MAX_AHEAD_MICROS} us ahead of this node's clock: synchronize \
      the clocks of all nodes"
 )]
-pub struct TooFarAhead {
+pub struct ClockSkewError {
     pub stamp: Hlc,
 }
 
@@ -65,9 +65,9 @@ impl HybridClock {
 
     /// Advances to a remote timestamp. Refuses one that is too far ahead: a node with a bad clock
     /// must not drag the whole cluster into the future.
-    pub fn observe(&mut self, stamp: Hlc, wall_micros: u64) -> Result<(), TooFarAhead> {
+    pub fn observe(&mut self, stamp: Hlc, wall_micros: u64) -> Result<(), ClockSkewError> {
         if stamp.micros() > wall_micros.saturating_add(MAX_AHEAD_MICROS) {
-            return Err(TooFarAhead { stamp });
+            return Err(ClockSkewError { stamp });
         }
         self.last = self.last.max(stamp);
         Ok(())
@@ -105,7 +105,7 @@ mod tests {
     fn timestamp_too_far_ahead_is_refused() {
         let mut clock = HybridClock::default();
         let stamp = Hlc::from_micros(MAX_AHEAD_MICROS + 11);
-        assert_eq!(clock.observe(stamp, 10), Err(TooFarAhead { stamp }));
+        assert_eq!(clock.observe(stamp, 10), Err(ClockSkewError { stamp }));
         assert_eq!(clock.last, Hlc::default());
         assert_eq!(clock.observe(Hlc::from_micros(MAX_AHEAD_MICROS + 10), 10), Ok(()));
     }

@@ -18,7 +18,7 @@ use super::object::{self, ObjectError, ObjectRef, SiblingRef};
 
 /// The result of a merge, from the local copy's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Merged {
+pub enum MergeOutcome {
     /// The local copy already covers the incoming one; nothing to store.
     Unchanged,
     /// The incoming object covers the local copy; store it as it is.
@@ -32,14 +32,14 @@ pub fn merge(
     local: Option<&[u8]>,
     incoming: &[u8],
     into: &mut Vec<u8>,
-) -> Result<Merged, ObjectError> {
+) -> Result<MergeOutcome, ObjectError> {
     let theirs = ObjectRef::decode(incoming)?;
     let Some(local) = local else {
         into.extend_from_slice(incoming);
-        return Ok(Merged::Replaced);
+        return Ok(MergeOutcome::Replaced);
     };
     if local == incoming {
-        return Ok(Merged::Unchanged);
+        return Ok(MergeOutcome::Unchanged);
     }
     let ours = ObjectRef::decode(local)?;
     let start = into.len();
@@ -47,13 +47,13 @@ pub fn merge(
     merge_objects(&ours, &theirs, into)?;
     if into[start..] == *local {
         into.truncate(start);
-        return Ok(Merged::Unchanged);
+        return Ok(MergeOutcome::Unchanged);
     }
     if into[start..] == *incoming {
-        return Ok(Merged::Replaced);
+        return Ok(MergeOutcome::Replaced);
     }
     mark(Mark::CopiesMerged);
-    Ok(Merged::Combined)
+    Ok(MergeOutcome::Combined)
 }
 
 /// Merges any number of copies of one key; `None` if there are none.
@@ -63,7 +63,7 @@ pub fn merge_all<'a>(
     let mut merged: Option<Vec<u8>> = None;
     for copy in copies {
         let mut next = Vec::new();
-        if merge(merged.as_deref(), copy, &mut next)? != Merged::Unchanged {
+        if merge(merged.as_deref(), copy, &mut next)? != MergeOutcome::Unchanged {
             merged = Some(next);
         }
     }
@@ -109,7 +109,7 @@ fn merge_objects(
     let mut context = our_context;
     context.merge(&their_context);
     superseded.mark_repeated(&mut siblings);
-    superseded.limit(&siblings);
+    superseded.prune_tokens(&siblings);
     object::encode(&context, &siblings, &superseded, into)
 }
 
@@ -165,12 +165,12 @@ mod tests {
             let mut into = Vec::new();
             (merge(local, incoming, &mut into).unwrap(), into)
         };
-        assert_eq!(run(None, &first), (Merged::Replaced, first.clone()));
-        assert_eq!(run(Some(&first), &first), (Merged::Unchanged, Vec::new()));
-        assert_eq!(run(Some(&first), &second), (Merged::Replaced, second.clone()));
-        assert_eq!(run(Some(&second), &first), (Merged::Unchanged, Vec::new()));
+        assert_eq!(run(None, &first), (MergeOutcome::Replaced, first.clone()));
+        assert_eq!(run(Some(&first), &first), (MergeOutcome::Unchanged, Vec::new()));
+        assert_eq!(run(Some(&first), &second), (MergeOutcome::Replaced, second.clone()));
+        assert_eq!(run(Some(&second), &first), (MergeOutcome::Unchanged, Vec::new()));
         let (merged, combined) = run(Some(&second), &concurrent);
-        assert_eq!(merged, Merged::Combined);
+        assert_eq!(merged, MergeOutcome::Combined);
         assert_eq!(Object::decode(&combined).unwrap().siblings.len(), 2);
         assert_eq!(merge_all([]).unwrap(), None);
         assert_eq!(merge_all([&first[..], &concurrent, &second]).unwrap(), Some(combined));
@@ -182,7 +182,7 @@ mod tests {
         let empty = Object { context: old.context.clone(), ..Object::default() };
         assert_eq!(
             merge(Some(&encode_object(&empty)), &encode_object(&old), &mut Vec::new()),
-            Ok(Merged::Unchanged)
+            Ok(MergeOutcome::Unchanged)
         );
     }
 

@@ -29,7 +29,7 @@ pub enum Conflicts {
 ///
 /// `now`: milliseconds since the Unix epoch. Expired values are not returned. Under
 /// [`Conflicts::LastWriteWins`] the newest one hides the others even then.
-pub fn visible<'a>(
+pub fn select_visible<'a>(
     object: &ObjectRef<'a>,
     conflicts: Conflicts,
     now: u64,
@@ -84,7 +84,7 @@ pub fn summarize(object: &ObjectRef<'_>) -> Result<Vec<u8>, ObjectError> {
 }
 
 /// The length of the original value, from a sibling of a [summary](summarize); 0 for a tombstone.
-pub fn summarized_value_len(sibling: &SiblingRef<'_>) -> u64 {
+pub fn read_summarized_len(sibling: &SiblingRef<'_>) -> u64 {
     sibling.value.first_chunk::<4>().map_or(0, |bytes| u64::from(u32::from_le_bytes(*bytes)))
 }
 
@@ -127,7 +127,7 @@ mod tests {
         let mut bytes = Vec::new();
         Object { context, siblings, ..Object::default() }.encode(&mut bytes).unwrap();
         let object = ObjectRef::decode(&bytes).unwrap();
-        visible(&object, conflicts, now).map(|sibling| sibling.dot.actor.0).collect()
+        select_visible(&object, conflicts, now).map(|sibling| sibling.dot.actor.0).collect()
     }
 
     #[test]

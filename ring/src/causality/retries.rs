@@ -12,11 +12,11 @@ use super::hlc::Hlc;
 use super::merge::merge_all;
 use super::object::{ObjectRef, Token};
 use super::superseded::{MAX_TOKENS, TOKEN_AGE_MICROS};
-use super::update::{Applied, Attempt, Change, ChangeError, apply};
+use super::update::{AppliedChange, Attempt, Change, ChangeError, apply};
 use crate::ids::Actor;
 
 const SECOND: u64 = 1_000_000;
-const OLD: Token = [1; 16];
+const OLD_TOKEN: Token = [1; 16];
 
 /// One replica's copy of the key.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ impl Replica {
     }
 
     /// Applies `change` at second `at`.
-    fn try_write(&mut self, at: u64, change: &Change<'_>) -> Result<Applied, ChangeError> {
+    fn try_write(&mut self, at: u64, change: &Change<'_>) -> Result<AppliedChange, ChangeError> {
         let last_dot = Dot { actor: self.me, counter: 0 };
         let mut bytes = Vec::new();
         let now = Hlc::from_micros(at * SECOND);
@@ -40,7 +40,7 @@ impl Replica {
         Ok(applied)
     }
 
-    fn apply_write(&mut self, at: u64, change: &Change<'_>) -> Applied {
+    fn apply_write(&mut self, at: u64, change: &Change<'_>) -> AppliedChange {
         self.try_write(at, change).unwrap()
     }
 
@@ -69,7 +69,7 @@ fn build_attempt(first: u64, now: u64) -> Option<Attempt> {
 /// The repeated write, first sent at second 10 and arriving at second `at`.
 fn build_old_write(at: u64) -> Change<'static> {
     let value = Some(&b"old"[..]);
-    let token = Some(&OLD);
+    let token = Some(&OLD_TOKEN);
     Change { value, token, replace: true, attempt: build_attempt(10, at), ..Change::default() }
 }
 

@@ -68,7 +68,7 @@ struct SupersededToken {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Superseded {
+pub struct SupersededWrites {
     /// Ascending by time, each write once.
     tokens: Vec<SupersededToken>,
     /// The newest token that was dropped because of [`MAX_TOKENS`]; 0 if that no longer matters.
@@ -77,13 +77,13 @@ pub struct Superseded {
     keep_until: Expiry,
 }
 
-impl Default for Superseded {
+impl Default for SupersededWrites {
     fn default() -> Self {
-        Superseded { tokens: Vec::new(), forgotten: Hlc(0), keep_until: Expiry(0) }
+        SupersededWrites { tokens: Vec::new(), forgotten: Hlc(0), keep_until: Expiry(0) }
     }
 }
 
-impl Superseded {
+impl SupersededWrites {
     /// When the write with this token was applied, if it was and has been superseded since.
     pub fn find(&self, token: &Token) -> Option<Hlc> {
         if self.tokens.is_empty() {
@@ -125,7 +125,7 @@ impl Superseded {
     }
 
     /// Adds what another copy remembers.
-    pub(super) fn merge(&mut self, other: Superseded) {
+    pub(super) fn merge(&mut self, other: SupersededWrites) {
         self.forgotten = self.forgotten.max(other.forgotten);
         self.keep_until = self.keep_until.max(other.keep_until);
         other.tokens.into_iter().for_each(|token| self.insert(token));
@@ -145,7 +145,7 @@ impl Superseded {
     }
 
     /// Drops what no longer matters beside the object's siblings. To be called before encoding.
-    pub(super) fn limit(&mut self, siblings: &[SiblingRef<'_>]) {
+    pub(super) fn prune_tokens(&mut self, siblings: &[SiblingRef<'_>]) {
         let last_expiry = siblings.iter().map(|sibling| sibling.expiry).max();
         if self.keep_until <= last_expiry.unwrap_or(Expiry::NEVER) {
             self.keep_until = Expiry(0);
@@ -206,13 +206,14 @@ impl Superseded {
                 }
             });
         }
-        for (kind, number) in
-            [(EXTENSION_FORGOTTEN, self.forgotten.0), (EXTENSION_KEEP_UNTIL, self.keep_until.0)]
-        {
-            if number != 0 {
-                extensions.push(kind, |into| into.extend_from_slice(&number.to_le_bytes()));
-            }
-        }
+        write_nonzero(&mut extensions, EXTENSION_FORGOTTEN, self.forgotten.0);
+        write_nonzero(&mut extensions, EXTENSION_KEEP_UNTIL, self.keep_until.0);
+    }
+}
+
+fn write_nonzero(extensions: &mut ExtensionWriter<'_>, kind: u8, number: u64) {
+    if number != 0 {
+        extensions.push(kind, |into| into.extend_from_slice(&number.to_le_bytes()));
     }
 }
 

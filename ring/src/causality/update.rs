@@ -22,7 +22,7 @@ use super::dot::Dot;
 use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{self, ObjectError, ObjectRef, SiblingRef, Token};
-use super::superseded::{RETRY_HORIZON_MICROS, Superseded};
+use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
 
 /// A client write that would leave more siblings is refused. To resolve them, the client reads the
 /// key and writes with the context of that read. Merges between replicas are never refused.
@@ -110,7 +110,7 @@ impl Change<'_> {
 
 /// A write that was applied; the object to store is in the caller's buffer.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedChange {
     /// What the client has seen after its write.
     pub context: CausalContext,
     pub hlc: Hlc,
@@ -119,11 +119,11 @@ pub struct Applied {
     pub is_retry: bool,
     /// `None` for a repeated write that has been superseded.
     pub dot: Option<Dot>,
-    /// Number of siblings of the object.
+    /// Above 1 if concurrent writes remain.
     pub siblings: usize,
 }
 
-impl Applied {
+impl AppliedChange {
     /// Checks the size of the new object. Only writes that add a value beside others are limited:
     /// resolving the siblings must always succeed, and so must merges between replicas, which may
     /// have accepted a value each.
@@ -185,7 +185,7 @@ pub fn apply(
     last_dot: Dot,
     now: Hlc,
     into: &mut Vec<u8>,
-) -> Result<Applied, ChangeError> {
+) -> Result<AppliedChange, ChangeError> {
     let stored = stored_bytes.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
     let mut superseded = stored.superseded();
     if let Some(applied) = find_earlier_attempt(&stored, &superseded, change) {
@@ -230,13 +230,13 @@ pub fn apply(
         return Err(ChangeError::TooManySiblings);
     }
     siblings.sort_unstable_by_key(|sibling| sibling.dot);
-    superseded.limit(&siblings);
+    superseded.prune_tokens(&siblings);
     if seeded(Bug::VectorPruned) {
         context = prune_vector(&context, &siblings);
     }
     object::encode(&context, &siblings, &superseded, into)?;
     let context = if siblings.len() == 1 { context } else { build_writer_context(change, [dot]) };
-    Ok(Applied {
+    Ok(AppliedChange {
         context: context.limit_dots(dot),
         hlc,
         is_retry: false,
@@ -248,9 +248,9 @@ pub fn apply(
 /// The result of an earlier attempt with the same token, if one was applied.
 fn find_earlier_attempt(
     stored: &ObjectRef<'_>,
-    superseded: &Superseded,
+    superseded: &SupersededWrites,
     change: &Change<'_>,
-) -> Option<Applied> {
+) -> Option<AppliedChange> {
     let token = change.token?;
     let siblings = stored.current().count();
     let mut same = stored.siblings().filter(|sibling| sibling.token == Some(token));
@@ -258,14 +258,14 @@ fn find_earlier_attempt(
         // The client has not seen what superseded its write.
         let hlc = superseded.find(token)?;
         let context = build_writer_context(change, []);
-        return Some(Applied { context, hlc, is_retry: true, dot: None, siblings });
+        return Some(AppliedChange { context, hlc, is_retry: true, dot: None, siblings });
     };
     let context = match stored.len() {
         1 => stored.context(),
         // Two replicas may have applied the write: the next one must supersede both siblings.
         _ => build_writer_context(change, std::iter::once(first).chain(same).map(|same| same.dot)),
     };
-    Some(Applied {
+    Some(AppliedChange {
         context: context.limit_dots(first.dot),
         hlc: first.hlc,
         is_retry: true,
@@ -278,7 +278,7 @@ fn find_earlier_attempt(
 /// writes: replace values, or bring back a deleted key.
 fn check_age(
     stored: &ObjectRef<'_>,
-    superseded: &Superseded,
+    superseded: &SupersededWrites,
     change: &Change<'_>,
 ) -> Result<(), ChangeError> {
     let Some(attempt) = change.attempt.filter(|_| !seeded(Bug::RetryUndoesLaterWrite)) else {

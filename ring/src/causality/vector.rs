@@ -4,7 +4,7 @@ use super::dot::Dot;
 use crate::ids::Actor;
 
 /// An entry covers all writes of its actor up to its counter. Sorted by actor, searched by binary
-/// search: a vector has a few entries, one for each replica that issued writes.
+/// search: a vector has one entry per actor that issued writes, at most 256 when stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Hash)]
 pub struct VersionVector {
     entries: Vec<Dot>,

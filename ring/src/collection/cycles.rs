@@ -76,10 +76,10 @@ impl Progress {
 
     pub fn write(&self, into: &mut Vec<u8>) {
         self.horizon.write(into);
-        for number in [self.disturbed_in.0, self.last_garbage.0, self.finished_for, self.equal_at.0]
-        {
-            into.extend_from_slice(&number.to_le_bytes());
-        }
+        into.extend_from_slice(&self.disturbed_in.0.to_le_bytes());
+        into.extend_from_slice(&self.last_garbage.0.to_le_bytes());
+        into.extend_from_slice(&self.finished_for.to_le_bytes());
+        into.extend_from_slice(&self.equal_at.0.to_le_bytes());
         into.extend_from_slice(&self.stale_version.to_le_bytes());
     }
 
@@ -153,20 +153,20 @@ impl Cycles {
     }
 
     /// The cycle whose garbage the replicas fetch from each other now.
-    pub fn fetchable(&self) -> Option<Cycle> {
+    pub fn fetchable_cycle(&self) -> Option<Cycle> {
         self.cycle().checked_sub(FETCH_DELAY)
     }
 
-    /// Whether `peer` may have recorded garbage in the [fetchable](Self::fetchable) cycle.
+    /// Whether `peer` may have recorded garbage in the [fetchable](Self::fetchable_cycle) cycle.
     pub fn has_garbage_to_fetch(&self, peer: NodeId) -> bool {
-        let Some(due) = self.fetchable() else { return false };
+        let Some(due) = self.fetchable_cycle() else { return false };
         let report =
             self.peers.get(&peer).filter(|report| report.has_reported_garbage(due, self.cycle()));
         report.is_none_or(|report| report.last_garbage >= due)
     }
 
     /// The newest cycle whose garbage may be collected now.
-    pub fn collectable(&self) -> Option<Cycle> {
+    pub fn collectable_cycle(&self) -> Option<Cycle> {
         self.cycle().checked_sub(COLLECTION_DELAY).filter(|cycle| *cycle >= self.own.disturbed_in)
     }
 

@@ -5,7 +5,7 @@ use crate::causality::dot::Dot;
 use crate::causality::expiry::Expiry;
 use crate::causality::hlc::Hlc;
 use crate::causality::object::{self, ObjectError, ObjectRef};
-use crate::causality::superseded::Superseded;
+use crate::causality::superseded::SupersededWrites;
 
 /// Most context entries without a sibling that an object retains. More than a key has replicas, so
 /// that only retired actors cause a rewrite.
@@ -15,10 +15,19 @@ const MAX_IDLE_ENTRIES: usize = 8;
 /// values because they superseded one that never expires.
 pub fn has_garbage(object: &ObjectRef<'_>) -> bool {
     let expires = object.siblings().all(|sibling| sibling.expiry != Expiry::NEVER);
-    let entries = || object.vector_entries().chain(object.dot_entries());
-    let has_retired_actors = entries().count() > MAX_IDLE_ENTRIES
-        && entries().filter(|entry| !has_sibling(object, entry)).count() > MAX_IDLE_ENTRIES;
-    object.is_deleted() || has_retired_actors || (expires && object.expiry() == Expiry::NEVER)
+    object.is_deleted()
+        || has_retired_actors(object)
+        || (expires && object.expiry() == Expiry::NEVER)
+}
+
+fn has_retired_actors(object: &ObjectRef<'_>) -> bool {
+    list_context_entries(object).count() > MAX_IDLE_ENTRIES
+        && list_context_entries(object).filter(|entry| !has_sibling(object, entry)).count()
+            > MAX_IDLE_ENTRIES
+}
+
+fn list_context_entries(object: &ObjectRef<'_>) -> impl Iterator<Item = Dot> {
+    object.vector_entries().chain(object.dot_entries())
 }
 
 fn has_sibling(object: &ObjectRef<'_>, entry: &Dot) -> bool {
@@ -36,7 +45,7 @@ pub fn strip_garbage(object: &ObjectRef<'_>) -> Result<Option<Vec<u8>>, ObjectEr
     dots.for_each(|dot| context.observe(dot));
     let siblings: Vec<_> = object.siblings().collect();
     let mut stripped = Vec::new();
-    object::encode(&context, &siblings, &Superseded::default(), &mut stripped)?;
+    object::encode(&context, &siblings, &SupersededWrites::default(), &mut stripped)?;
     Ok(Some(stripped))
 }
 
@@ -48,9 +57,9 @@ pub fn has_only_extra_ghosts(
     stable_point: Hlc,
 ) -> bool {
     let seen = complete.context();
-    let unseen = || own.siblings().filter(|sibling| !seen.contains(sibling.dot));
-    unseen().any(|sibling| !sibling.tombstone)
-        && unseen().all(|sibling| sibling.hlc <= stable_point)
+    let mut unseen = own.siblings().filter(|sibling| !seen.contains(sibling.dot));
+    unseen.clone().any(|sibling| !sibling.tombstone)
+        && unseen.all(|sibling| sibling.hlc <= stable_point)
 }
 
 /// Encodes the object without the siblings with these dots; `None` if none is left.
@@ -71,7 +80,7 @@ mod tests {
 
     use super::*;
     use crate::causality::update::{Change, apply};
-    use crate::{Actor, Conflicts, merge_all, visible};
+    use crate::{Actor, Conflicts, merge_all, select_visible};
 
     const PUT: Change<'_> = Change {
         value: Some(b"v"),
@@ -95,42 +104,42 @@ mod tests {
         stored.unwrap()
     }
 
-    fn decode(bytes: &[u8]) -> ObjectRef<'_> {
+    fn decode_object(bytes: &[u8]) -> ObjectRef<'_> {
         ObjectRef::decode(bytes).unwrap()
     }
 
     #[test]
     fn retired_actors_are_garbage_beyond_the_limit() {
-        assert!(!has_garbage(&decode(&apply_all(&[PUT; MAX_IDLE_ENTRIES + 1]))));
+        assert!(!has_garbage(&decode_object(&apply_all(&[PUT; MAX_IDLE_ENTRIES + 1]))));
         let stored = apply_all(&[PUT; MAX_IDLE_ENTRIES + 2]);
-        assert!(has_garbage(&decode(&stored)));
-        let stripped = strip_garbage(&decode(&stored)).unwrap().unwrap();
-        assert_eq!(decode(&stripped).vector().len(), 1);
+        assert!(has_garbage(&decode_object(&stored)));
+        let stripped = strip_garbage(&decode_object(&stored)).unwrap().unwrap();
+        assert_eq!(decode_object(&stripped).vector().len(), 1);
     }
 
     #[test]
     fn stripped_object_expires_with_its_value() {
         let expiring = Change { expiry: Some(Expiry(5)), ..PUT };
-        assert!(!has_garbage(&decode(&apply_all(&[expiring]))));
+        assert!(!has_garbage(&decode_object(&apply_all(&[expiring]))));
         let stored = apply_all(&[PUT, expiring]);
-        assert!(has_garbage(&decode(&stored)));
-        let stripped = strip_garbage(&decode(&stored)).unwrap().unwrap();
-        assert_eq!(decode(&stripped).expiry(), Expiry(5));
+        assert!(has_garbage(&decode_object(&stored)));
+        let stripped = strip_garbage(&decode_object(&stored)).unwrap().unwrap();
+        assert_eq!(decode_object(&stripped).expiry(), Expiry(5));
     }
 
     #[test]
     fn dropped_ghost_leaves_its_concurrent_sibling() {
         let own = apply_all(&[PUT, Change { replace: false, ..PUT }]);
-        let dots: Vec<_> = decode(&own).siblings().map(|sibling| sibling.dot).collect();
-        let left = drop_ghosts(&decode(&own), &dots[..1]).unwrap().unwrap();
-        assert!(decode(&left).siblings().map(|sibling| sibling.dot).eq([dots[1]]));
-        assert_eq!(drop_ghosts(&decode(&own), &dots), Ok(None));
+        let dots: Vec<_> = decode_object(&own).siblings().map(|sibling| sibling.dot).collect();
+        let left = drop_ghosts(&decode_object(&own), &dots[..1]).unwrap().unwrap();
+        assert!(decode_object(&left).siblings().map(|sibling| sibling.dot).eq([dots[1]]));
+        assert_eq!(drop_ghosts(&decode_object(&own), &dots), Ok(None));
     }
 
     #[test]
     fn value_newer_than_the_stable_point_is_no_ghost() {
         let own = apply_all(&[PUT, Change { replace: false, ..PUT }]);
-        let own = decode(&own);
+        let own = decode_object(&own);
         assert!(has_only_extra_ghosts(&own, &ObjectRef::default(), Hlc(2)));
         assert!(!has_only_extra_ghosts(&own, &ObjectRef::default(), Hlc(1)));
         assert!(!has_only_extra_ghosts(&own, &own, Hlc(2)));
@@ -151,12 +160,12 @@ mod tests {
             changes in prop::collection::vec(generate_change(), 1..16),
         ) {
             let stored = apply_all(&changes);
-            let stripped = strip_garbage(&decode(&stored)).unwrap();
-            let left = stripped.as_deref().map(decode);
+            let stripped = strip_garbage(&decode_object(&stored)).unwrap();
+            let left = stripped.as_deref().map(decode_object);
             prop_assert!(left.is_none_or(|left| !has_garbage(&left)));
             for conflicts in [Conflicts::Siblings, Conflicts::LastWriteWins] {
-                let before = visible(&decode(&stored), conflicts, 0);
-                prop_assert!(before.eq(visible(&left.unwrap_or_default(), conflicts, 0)));
+                let before = select_visible(&decode_object(&stored), conflicts, 0);
+                prop_assert!(before.eq(select_visible(&left.unwrap_or_default(), conflicts, 0)));
             }
             let copies = stripped.as_deref().into_iter().chain([&stored[..]]);
             prop_assert_eq!(merge_all(copies).unwrap(), Some(stored.clone()));

@@ -23,7 +23,7 @@ use super::{Effect, Micros};
 use crate::causality::hlc::Hlc;
 use crate::causality::merge::merge_all;
 use crate::causality::object::ObjectRef;
-use crate::causality::resolve::{Conflicts, summarized_value_len, visible};
+use crate::causality::resolve::{Conflicts, read_summarized_len, select_visible};
 use crate::ids::{NodeId, PartitionId};
 
 /// Longest wait for a chunk before failover; a cold disk reads 256 KiB in under 100 ms.
@@ -31,7 +31,6 @@ const CHUNK_TIMEOUT: Micros = 500_000;
 
 /// The current replicas of every partition.
 pub trait ReplicaLookup {
-    /// Number of partitions.
     fn partitions(&self) -> u32;
     fn replicas(&self, partition: PartitionId) -> ReplicaSet;
 }
@@ -48,7 +47,7 @@ pub struct ListPosition {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LiveKey {
     pub key: Vec<u8>,
-    /// Number of siblings.
+    /// Excludes tombstones and expired values.
     pub siblings: u16,
     /// Total size of the siblings' values.
     pub bytes: u64,
@@ -81,6 +80,14 @@ pub struct ListRequest {
     pub deadline: Micros,
 }
 
+#[derive(Debug)]
+pub struct ChunkResponse {
+    pub from: NodeId,
+    /// Identifies late responses, which concern a partition that the listing has passed.
+    pub partition: PartitionId,
+    pub body: ReplicaResponse,
+}
+
 #[derive(Debug, Clone)]
 enum ReplicaState {
     Unsent,
@@ -90,8 +97,16 @@ enum ReplicaState {
 }
 
 impl ReplicaState {
+    fn new(peer: Peer) -> Self {
+        if peer.alive { ReplicaState::Unsent } else { ReplicaState::Failed }
+    }
+
     fn has_keys(&self) -> bool {
         matches!(self, ReplicaState::Keys { .. })
+    }
+
+    fn is_usable(&self) -> bool {
+        !matches!(self, ReplicaState::Failed)
     }
 
     fn is_unsent(&self) -> bool {
@@ -140,23 +155,21 @@ impl ListCoordinator {
         PartitionId(self.position.partition as u16) // at most 2^15
     }
 
-    /// Handles a replica's response to a request for `partition`.
     pub fn on_response(
         &mut self,
-        from: NodeId,
-        partition: PartitionId,
-        response: ReplicaResponse,
+        response: ChunkResponse,
         now: Micros,
         placement: &dyn ReplicaLookup,
         effects: &mut Vec<Effect>,
     ) {
+        let ChunkResponse { from, partition, body } = response;
         if self.done || u32::from(partition.0) != self.position.partition {
             return;
         }
         let Some((_, state)) = self.replicas.iter_mut().find(|(peer, _)| peer.node == from) else {
             return;
         };
-        match (response, &*state) {
+        match (body, &*state) {
             (ReplicaResponse::Keys { entries, complete }, ReplicaState::Pending) => {
                 // A duplicate response to an earlier chunk starts at or before the position.
                 let is_stale = entries
@@ -242,11 +255,7 @@ impl ListCoordinator {
             return self.fail_request(error, effects);
         };
         self.required = required;
-        let with_state = |peer: Peer| match peer.alive {
-            true => (peer, ReplicaState::Unsent),
-            false => (peer, ReplicaState::Failed),
-        };
-        self.replicas = replicas.into_iter().map(with_state).collect();
+        self.replicas = replicas.into_iter().map(|peer| (peer, ReplicaState::new(peer))).collect();
         for _ in 0..required {
             if !self.send_next(effects) {
                 return self.end_early(effects);
@@ -317,12 +326,12 @@ impl ListCoordinator {
             return Some(LiveKey { key, siblings: 0, bytes: 0, hlc: Hlc::default() });
         };
         let shown: Vec<_> =
-            visible(&object, self.request.conflicts, self.request.wall_millis).collect();
+            select_visible(&object, self.request.conflicts, self.request.wall_millis).collect();
         if shown.is_empty() && !seeded(Bug::ListShowsDeleted) {
             return None;
         }
         let siblings = u16::try_from(shown.len()).unwrap_or(u16::MAX);
-        let bytes = shown.iter().map(summarized_value_len).sum();
+        let bytes = shown.iter().map(read_summarized_len).sum();
         let hlc = shown.iter().map(|sibling| sibling.hlc).max().unwrap_or_default();
         Some(LiveKey { key, siblings, bytes, hlc })
     }
@@ -336,7 +345,7 @@ impl ListCoordinator {
         if self.was_busy {
             return self.fail_request(CoordinationError::Refused(ReplicaError::Busy), effects);
         }
-        let alive = self.count_replicas(|state| !matches!(state, ReplicaState::Failed));
+        let alive = self.count_replicas(ReplicaState::is_usable);
         let required = saturate_to_u8(self.required);
         self.fail_request(CoordinationError::Unavailable { alive, required }, effects);
     }

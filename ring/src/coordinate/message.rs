@@ -92,7 +92,7 @@ pub enum ReplicaRequest {
         /// Exclusive lower bound; `None` starts at the first key.
         after: Option<Vec<u8>>,
     },
-    /// List the keys for which the replica recorded garbage in a cycle, each with the [`digest`] of
+    /// List the keys for which the replica recorded garbage in a cycle, each with the digest of
     /// its object. The replica responds with [`LeafKeys`](ReplicaResponse::LeafKeys).
     ListGarbage {
         cycle: Cycle,
@@ -195,7 +195,7 @@ pub enum ReplicaResponse {
         /// The client's next context, encoded.
         context: Vec<u8>,
         hlc: Hlc,
-        /// Number of siblings of the key.
+        /// Above 1 if concurrent writes remain.
         siblings: u16,
         /// Stored with the requested durability. If not, [`ReplicaResponse::Stored`] follows.
         stored: bool,
@@ -204,7 +204,7 @@ pub enum ReplicaResponse {
     Stored,
     /// The replica's encoded object; `None` if it has none.
     Copy(Option<Vec<u8>>),
-    /// The [`digest`] of an object that exceeds `max_inline_bytes`.
+    /// The digest of an object that exceeds `max_inline_bytes`.
     Digest(u64),
     Keys {
         /// Ascending by key.
@@ -310,6 +310,6 @@ impl From<ChangeError> for ReplicaError {
 }
 
 /// Digest of an encoded object. Copies that have seen the same writes have the same bytes.
-pub fn digest(object: &[u8]) -> u64 {
+pub fn hash_object(object: &[u8]) -> u64 {
     key_hash(object)
 }

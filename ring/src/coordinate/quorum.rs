@@ -106,12 +106,12 @@ impl ReplicaSet {
     }
 
     /// Reachable fallbacks that are not replicas themselves, so that no node counts twice.
-    pub(super) fn usable_fallbacks(&self) -> impl Iterator<Item = Peer> {
+    pub(super) fn list_usable_fallbacks(&self) -> impl Iterator<Item = Peer> {
         self.fallbacks.iter().filter(move |peer| peer.alive && !self.is_serving(peer.node)).copied()
     }
 
     /// The replicas of the second set that are not in the first.
-    pub(super) fn moving_only(&self) -> impl Iterator<Item = &MovingReplica> {
+    pub(super) fn list_moving_only(&self) -> impl Iterator<Item = &MovingReplica> {
         self.moving.iter().filter(move |moving| !self.is_serving(moving.peer.node))
     }
 }
@@ -158,13 +158,13 @@ pub enum RequestOutcome {
         /// The client's next context, encoded.
         context: Vec<u8>,
         hlc: Hlc,
-        /// Number of siblings of the key.
+        /// Above 1 if concurrent writes remain.
         siblings: u16,
         acks: AckSummary,
     },
     Read {
-        /// The merged object, encoded; `None` if no replica has one. [`visible`](crate::visible)
-        /// selects what the client sees of it.
+        /// The merged object, encoded; `None` if no replica has one.
+        /// [`select_visible`](crate::select_visible) selects what the client sees of it.
         object: Option<Vec<u8>>,
         acks: AckSummary,
     },

@@ -1,8 +1,8 @@
-//! Gossip messages as bytes. Format 1, little endian:
+//! Gossip messages as bytes. Format 2, little endian:
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 1 | version, 1 |
+//! | 1 | version, 2 |
 //! | 1 | kind: 1 digest, 2 delta, 3 summary, 4 heartbeat, 5 probe |
 //! | 16, 8 | cluster id, hash of the bootstrap settings |
 //! | 16 | sender |

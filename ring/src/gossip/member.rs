@@ -1,6 +1,7 @@
 //! A member's entry: what a node publishes about itself.
 
 use crate::ids::{Incarnation, NodeId};
+use crate::placement::table::PlacedNode;
 use crate::topology::Topology;
 
 pub const MAX_ADDRESS_BYTES: usize = 255;
@@ -54,7 +55,7 @@ pub struct Member {
     pub rack: String,
     /// Relative share of the data.
     pub weight: u32,
-    /// Number of data cores.
+    /// Excludes control cores.
     pub cores: u16,
     /// Version of the topology by which the node coordinates requests; 0 before it knows one.
     pub topology: u64,
@@ -64,6 +65,10 @@ pub struct Member {
 }
 
 impl Member {
+    pub(super) fn to_placed_node(&self) -> PlacedNode {
+        PlacedNode { id: self.id, rack: self.rack.clone(), weight: self.weight }
+    }
+
     /// Whether the node has yet to finish its cleanup for the present stage.
     pub fn is_in_cleanup(&self, topology: &Topology) -> bool {
         self.cleaned < topology.placed_since() && topology.is_cleanup_required(self.id)

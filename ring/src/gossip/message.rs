@@ -1,4 +1,4 @@
-//! Gossip messages.
+//! The messages of a gossip exchange and of failure detection, as plain data.
 
 use super::keyspace::{KeyspaceDefinition, KeyspaceId};
 use super::member::{Member, MemberVersion};

@@ -87,10 +87,7 @@ pub fn decode(stored: &[u8]) -> Result<Snapshot, FormatError> {
         return Err(FormatError::Damaged);
     }
     check_version(payload)?;
-    match Message::decode(payload) {
-        Some(Message { cluster, from, body: Body::Delta(delta) }) => {
-            Ok(Snapshot { cluster, from, delta })
-        }
-        _ => Err(FormatError::Damaged),
-    }
+    let message = Message::decode(payload).ok_or(FormatError::Damaged)?;
+    let Body::Delta(delta) = message.body else { return Err(FormatError::Damaged) };
+    Ok(Snapshot { cluster: message.cluster, from: message.from, delta })
 }

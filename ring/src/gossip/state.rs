@@ -15,7 +15,7 @@ use crate::topology::Topology;
 pub struct BootstrapConfig {
     /// Drawn at random when the cluster is created.
     pub cluster_id: u128,
-    /// Number of partitions.
+    /// A power of two, at most 2^15.
     pub partitions: u32,
     /// Replicas per partition in the placement table: the largest N of any keyspace.
     pub max_replicas: u8,
@@ -268,11 +268,9 @@ impl Gossip {
         let by_address: BTreeMap<&str, &Member> =
             members.map(|member| (member.peer_address.as_str(), member)).collect();
         let addresses = self.bootstrap.addresses.iter();
-        let placed = |address: &String| {
-            let member = by_address.get(address.as_str())?;
-            Some(PlacedNode { id: member.id, rack: member.rack.clone(), weight: member.weight })
-        };
-        let nodes: Vec<PlacedNode> = addresses.map(placed).collect::<Option<_>>()?;
+        let nodes: Vec<PlacedNode> = addresses
+            .map(|address| Some(by_address.get(address.as_str())?.to_placed_node()))
+            .collect::<Option<_>>()?;
         let BootstrapConfig { partitions, max_replicas, .. } = self.bootstrap;
         let table = PlacementTable::create(Epoch(1), partitions, max_replicas, nodes).ok()?;
         let first = Topology::bootstrap(table);

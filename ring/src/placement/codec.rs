@@ -17,7 +17,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::partition::MAX_PARTITIONS;
 use super::table::{
-    EMPTY, MAX_NODES, MAX_RACK_BYTES, MAX_REPLICAS, PlacedNode, PlacementTable, PlacementTableError,
+    EMPTY_SLOT, MAX_NODES, MAX_RACK_BYTES, MAX_REPLICAS, PlacedNode, PlacementTable,
+    PlacementTableError,
 };
 use crate::bytes::Reader;
 use crate::ids::{Epoch, NodeId};
@@ -94,9 +95,9 @@ fn read_placement_table(reader: &mut Reader<'_>) -> Option<PlacementTable> {
 
 /// A valid preference list has distinct, existing nodes, then empty slots.
 fn is_valid_preference_list(list: &[u16], node_count: usize) -> bool {
-    let filled = list.iter().position(|slot| *slot == EMPTY).unwrap_or(list.len());
+    let filled = list.iter().position(|slot| *slot == EMPTY_SLOT).unwrap_or(list.len());
     let (filled, empty) = list.split_at(filled);
-    empty.iter().all(|slot| *slot == EMPTY)
+    empty.iter().all(|slot| *slot == EMPTY_SLOT)
         && filled.iter().all(|slot| usize::from(*slot) < node_count)
         && filled.iter().enumerate().all(|(at, slot)| !filled[..at].contains(slot))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::table::{EMPTY, PlacementTable};
+use super::table::{EMPTY_SLOT, PlacementTable};
 use crate::ids::{NodeId, PartitionId};
 
 /// A copyset is the set of the replicas of some partition: its failure loses data.
@@ -19,32 +19,40 @@ pub struct Copysets {
     pub critical_racks: BTreeSet<String>,
 }
 
+fn to_copyset(preference_list: &[u16]) -> BTreeSet<usize> {
+    preference_list
+        .iter()
+        .filter(|slot| **slot != EMPTY_SLOT)
+        .map(|slot| usize::from(*slot))
+        .collect()
+}
+
 impl PlacementTable {
     /// The other nodes with which `node` shares a partition of a keyspace with `n` replicas.
     pub fn find_peers(&self, node: NodeId, n: u8) -> BTreeSet<NodeId> {
         (0..self.partitions())
             .map(|partition| self.preference_list(PartitionId(partition as u16), n)) // at most 2^15
-            .filter(|list| list.contains(&node))
+            .filter(|replicas| replicas.contains(&node))
             .flatten()
             .filter(|peer| *peer != node)
             .collect()
     }
 
+    fn has_majority_without(&self, copyset: &BTreeSet<usize>, rack: &str) -> bool {
+        let survivors = copyset.iter().filter(|node| self.nodes[**node].rack != rack);
+        survivors.count() > copyset.len() / 2
+    }
+
     pub fn analyze_copysets(&self) -> Copysets {
-        let to_set = |list: &[u16]| -> BTreeSet<usize> {
-            list.iter().filter(|slot| **slot != EMPTY).map(|slot| usize::from(*slot)).collect()
-        };
         let sets: BTreeSet<_> =
-            self.slots.chunks(usize::from(self.max_replicas)).map(to_set).collect();
+            self.slots.chunks(usize::from(self.max_replicas)).map(to_copyset).collect();
         let mut peers = vec![BTreeSet::<usize>::new(); self.nodes.len()];
         let mut critical_racks = BTreeSet::new();
         for set in &sets {
             for node in set {
                 peers[*node].extend(set.iter().filter(|other| *other != node));
                 let rack = &self.nodes[*node].rack;
-                if set.iter().filter(|other| self.nodes[**other].rack != *rack).count()
-                    <= set.len() / 2
-                {
+                if !self.has_majority_without(set, rack) {
                     critical_racks.insert(rack.clone());
                 }
             }

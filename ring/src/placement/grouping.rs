@@ -4,9 +4,9 @@ use super::plan::Plan;
 use crate::hash::key_hash;
 
 const ATTEMPTS_PER_MOVE: usize = 500;
-/// Bounds a search to a fraction of a second.
+/// Caps the search once a plan has more than 4,000 moves.
 const MAX_ATTEMPTS: usize = 2_000_000;
-/// The cost of the first partition that two nodes share; an integer, so that all machines agree.
+/// The cost of the first partition that two nodes share; an integer, so that all nodes agree.
 const NEW_PAIR_COST: i64 = 1 << 30;
 
 /// A position in [`Grouping::partitions`].

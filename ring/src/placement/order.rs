@@ -1,8 +1,8 @@
 //! Orders the nodes within each preference list.
 //!
-//! A keyspace with N = 1 uses only the first node of each preference list, so every prefix of the
-//! lists must be balanced, not only the whole lists. Nodes are exchanged only within a list, so
-//! nothing moves for keyspaces that use the whole list.
+//! A keyspace with N = 1 uses only the first node of each preference list, so every prefix must
+//! be balanced. Nodes are exchanged only within a preference list, so nothing moves for keyspaces
+//! that use all of it.
 
 use std::collections::VecDeque;
 
@@ -22,13 +22,15 @@ pub(super) fn order_lists(
     lists
 }
 
+fn count_earlier_on_rack(list: &[u16], racks: &[u16], at: usize) -> usize {
+    let rack = racks[usize::from(list[at])];
+    list[..at].iter().filter(|node| racks[usize::from(**node)] == rack).count()
+}
+
 /// Puts the first node of every rack before the second node of any rack.
 fn spread_racks(list: &mut [u16], racks: &[u16]) {
-    let rank = |list: &[u16], at: usize| {
-        let rack = racks[usize::from(list[at])];
-        list[..at].iter().filter(|node| racks[usize::from(**node)] == rack).count()
-    };
-    let mut ranked: Vec<_> = (0..list.len()).map(|at| (rank(list, at), at, list[at])).collect();
+    let mut ranked: Vec<_> =
+        (0..list.len()).map(|at| (count_earlier_on_rack(list, racks, at), at, list[at])).collect();
     ranked.sort_unstable();
     for (slot, (.., node)) in list.iter_mut().zip(ranked) {
         *slot = node;
@@ -46,23 +48,31 @@ struct Column<'a> {
 }
 
 impl Column<'_> {
+    fn compute_min_slots(&self, node: usize) -> usize {
+        self.held[node] * (self.column + 1) / self.replicas
+    }
+
+    fn compute_max_slots(&self, node: usize) -> usize {
+        (self.held[node] * (self.column + 1)).div_ceil(self.replicas)
+    }
+
     fn balance_prefix(&self, lists: &mut [Vec<u16>]) {
         let mut count = vec![0; self.held.len()];
         for list in lists.iter() {
             list.iter().take(self.column + 1).for_each(|node| count[usize::from(*node)] += 1);
         }
-        let share = |node: usize| self.held[node] * (self.column + 1);
-        let max = |node: usize| share(node).div_ceil(self.replicas);
-        let min = |node: usize| share(node) / self.replicas;
         for node in 0..count.len() {
-            while count[node] > max(node) {
-                let ends: Vec<_> = (0..count.len()).map(|to| count[to] < max(to)).collect();
+            while count[node] > self.compute_max_slots(node) {
+                let ends: Vec<_> =
+                    (0..count.len()).map(|to| count[to] < self.compute_max_slots(to)).collect();
                 let Some(last) = self.shift_slot(node, &ends, lists, true) else { break };
                 count[node] -= 1;
                 count[last] += 1;
             }
-            while count[node] < min(node) {
-                let ends: Vec<_> = (0..count.len()).map(|from| count[from] > min(from)).collect();
+            while count[node] < self.compute_min_slots(node) {
+                let ends: Vec<_> = (0..count.len())
+                    .map(|from| count[from] > self.compute_min_slots(from))
+                    .collect();
                 let Some(last) = self.shift_slot(node, &ends, lists, false) else { break };
                 count[node] += 1;
                 count[last] -= 1;

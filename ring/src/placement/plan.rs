@@ -28,7 +28,7 @@ pub(super) struct Plan<'a> {
     quotas: Quotas,
     /// The nodes of each partition.
     pub lists: Vec<Vec<u16>>,
-    /// The length of the prefix of each list that an earlier plan has decided.
+    /// The length of the prefix of each preference list that an earlier plan has decided.
     pub fixed: usize,
     /// The nodes that have the data of each partition.
     pub old_lists: Vec<Vec<u16>>,
@@ -37,8 +37,8 @@ pub(super) struct Plan<'a> {
     /// How much each node lacks, in 16ths of its quota; 0 at or above the quota. Cached,
     /// because a plan for a thousand nodes reads it tens of millions of times.
     deficits: Vec<u64>,
-    /// Pairs that this plan has put on one list, lower index first. Two nodes that shared all
-    /// their copysets could not pass a replica to each other.
+    /// Pairs that this plan has put on one preference list, lower index first. Two nodes that
+    /// shared all their copysets could not pass a replica to each other.
     pairs: BTreeSet<(u16, u16)>,
 }
 
@@ -81,8 +81,8 @@ impl<'a> Plan<'a> {
         plan
     }
 
-    /// Whether `node` may join the preference list once `leaving` has left it: it is not in the
-    /// list, and its rack has room.
+    /// Whether `node` may join the preference list once `leaving` has left it: it is not a
+    /// replica yet, and its rack has room.
     pub fn can_join(&self, list: &[u16], leaving: Option<u16>, node: u16) -> bool {
         let rack = self.racks[usize::from(node)];
         let mut same_rack = 0;
@@ -181,7 +181,7 @@ impl<'a> Plan<'a> {
     fn find_least_loaded(&self, partition: usize) -> Option<u16> {
         let list = &self.lists[partition];
         (0..self.nodes.len() as u16)
-            .filter(|node| self.nodes[usize::from(*node)].weight > 0 && !list.contains(node))
+            .filter(|node| self.has_weight(*node) && !list.contains(node))
             .min_by_key(|node| (!self.can_join(list, None, *node), self.held[usize::from(*node)]))
     }
 
@@ -199,6 +199,10 @@ impl<'a> Plan<'a> {
         list.iter().filter(|node| self.racks[usize::from(**node)] == rack).count()
     }
 
+    fn has_weight(&self, node: u16) -> bool {
+        self.nodes[usize::from(node)].weight > 0
+    }
+
     fn is_over_quota(&self, node: usize) -> bool {
         self.held[node] > self.quotas.of_node[node]
     }
@@ -213,7 +217,7 @@ impl<'a> Plan<'a> {
                     continue;
                 }
                 let joining = (0..self.nodes.len() as u16)
-                    .filter(|node| self.nodes[usize::from(*node)].weight > 0)
+                    .filter(|node| self.has_weight(*node))
                     .filter(|node| self.can_join(list, Some(leaving), *node))
                     .max_by_key(|node| {
                         let at = usize::from(*node);

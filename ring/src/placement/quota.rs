@@ -39,8 +39,9 @@ pub(super) fn compute_quotas(
         racks.entry(node.rack.as_str()).or_default().push(index);
     }
     let replicas = racks.values().map(Vec::len).sum::<usize>().min(max_replicas);
-    let fits = |limit: usize| racks.values().map(|rack| rack.len().min(limit)).sum::<usize>();
-    let per_rack = (1..=replicas.max(1)).find(|limit| fits(*limit) >= replicas).unwrap_or(1);
+    let per_rack = (1..=replicas.max(1))
+        .find(|limit| count_usable_nodes(&racks, *limit) >= replicas)
+        .unwrap_or(1);
     let mut racks: Vec<Rack> = racks
         .into_values()
         .map(|open| Rack { room: open.len().min(per_rack) * partitions, open })
@@ -59,6 +60,10 @@ pub(super) fn compute_quotas(
     }
     divide_replicas(nodes, racks, left, held, &mut of_node);
     Quotas { replicas, per_rack, of_node }
+}
+
+fn count_usable_nodes(racks: &BTreeMap<&str, Vec<usize>>, per_rack: usize) -> usize {
+    racks.values().map(|rack| rack.len().min(per_rack)).sum()
 }
 
 fn sum_weights(nodes: &[PlacedNode], members: &[usize]) -> u128 {

@@ -8,7 +8,8 @@ use super::order;
 use super::partition::MAX_PARTITIONS;
 use super::plan::Plan;
 use super::table::{
-    EMPTY, MAX_NODES, MAX_RACK_BYTES, MAX_REPLICAS, PlacedNode, PlacementTable, PlacementTableError,
+    EMPTY_SLOT, MAX_NODES, MAX_RACK_BYTES, MAX_REPLICAS, PlacedNode, PlacementTable,
+    PlacementTableError,
 };
 use crate::ids::Epoch;
 
@@ -30,7 +31,7 @@ impl PlacementTable {
         if max_replicas == 0 || max_replicas > MAX_REPLICAS {
             return Err(PlacementTableError::Replicas(max_replicas));
         }
-        let slots = vec![EMPTY; partitions as usize * usize::from(max_replicas)];
+        let slots = vec![EMPTY_SLOT; partitions as usize * usize::from(max_replicas)];
         let empty = PlacementTable { epoch, max_replicas, nodes: Vec::new(), slots };
         empty.rebalance(epoch, nodes)
     }
@@ -55,7 +56,7 @@ impl PlacementTable {
         let max_replicas = usize::from(self.max_replicas);
         let mut slots = Vec::with_capacity(self.slots.len());
         for list in self.plan_lists(&nodes) {
-            slots.extend(list.into_iter().chain(std::iter::repeat(EMPTY)).take(max_replicas));
+            slots.extend(list.into_iter().chain(std::iter::repeat(EMPTY_SLOT)).take(max_replicas));
         }
         Ok(PlacementTable { epoch, max_replicas: self.max_replicas, nodes, slots })
     }
@@ -82,8 +83,8 @@ impl PlacementTable {
         lists
     }
 
-    /// Those of the first `n` replicas of each partition that have a weight in `nodes`, as indexes
-    /// of `nodes`.
+    /// The first `n` replicas of each partition as indexes of `nodes`. Omits removed nodes and
+    /// nodes with weight 0.
     fn list_remaining_replicas(&self, nodes: &[PlacedNode], n: usize) -> Vec<Vec<u16>> {
         let new_index: Vec<Option<u16>> = self
             .nodes

@@ -1,10 +1,12 @@
 //! Reports the balance of a placement table, and the data that a change moves.
 
+use std::collections::BTreeMap;
+
 use super::quota::compute_quotas;
-use super::table::{PlacedNode, PlacementTable};
+use super::table::PlacementTable;
 use crate::ids::{NodeId, PartitionId};
 
-/// One node's share of a placement table.
+/// The replicas that a placement table assigns to one node, compared with its quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeShare {
     pub id: NodeId,
@@ -18,9 +20,15 @@ pub struct NodeShare {
     pub first: usize,
 }
 
+impl NodeShare {
+    fn measure_quota_gap(&self) -> usize {
+        self.partitions.abs_diff(self.quota)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Balance {
-    /// Ascending by id.
+    /// Ascending by node id.
     pub nodes: Vec<NodeShare>,
     /// The largest difference between a node's partitions and its quota.
     pub max_quota_gap: usize,
@@ -28,16 +36,16 @@ pub struct Balance {
     pub under_replicated: usize,
     /// Partitions with two or more replicas on one rack.
     pub racks_shared: usize,
-    /// Partitions with more replicas on one rack than these racks require.
+    /// Partitions with more replicas on one rack than the sizes of the racks make necessary.
     pub racks_violated: usize,
 }
 
-/// What moves when one placement table replaces another.
+/// The replicas that change nodes when one placement table replaces another.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Moves {
     /// Replicas in the new placement table.
     pub replicas: usize,
-    /// Replicas that must be copied to a node that had none.
+    /// Replicas that must be copied to a node that is new to their partition.
     pub moved: usize,
     /// Partitions whose first replica changes: what moves for a keyspace with N = 1.
     pub first_moved: usize,
@@ -49,30 +57,24 @@ pub struct Moves {
 
 impl PlacementTable {
     pub fn measure_balance(&self) -> Balance {
-        let mut held = vec![0; self.nodes.len()];
-        let mut first = vec![0; self.nodes.len()];
-        for list in self.slots.chunks(usize::from(self.max_replicas)) {
-            for (at, slot) in list.iter().enumerate() {
-                let node = usize::from(*slot);
-                let Some(held) = held.get_mut(node) else { continue };
-                *held += 1;
-                first[node] += usize::from(at == 0);
-            }
-        }
+        let max_replicas = usize::from(self.max_replicas);
+        let held = self.count_replicas(max_replicas);
+        let first = self.count_replicas(1);
         let partitions = self.partitions() as usize;
-        let quotas = compute_quotas(&self.nodes, partitions, usize::from(self.max_replicas), &held);
-        let share = |(at, node): (usize, &PlacedNode)| NodeShare {
-            id: node.id,
-            rack: node.rack.clone(),
-            weight: node.weight,
-            partitions: held[at],
-            quota: quotas.of_node[at],
-            first: first[at],
-        };
-        let nodes: Vec<NodeShare> = self.nodes.iter().enumerate().map(share).collect();
-        let quota_gap = |node: &NodeShare| node.partitions.abs_diff(node.quota);
+        let quotas = compute_quotas(&self.nodes, partitions, max_replicas, &held);
+        let mut nodes = Vec::new();
+        for (at, node) in self.nodes.iter().enumerate() {
+            nodes.push(NodeShare {
+                id: node.id,
+                rack: node.rack.clone(),
+                weight: node.weight,
+                partitions: held[at],
+                quota: quotas.of_node[at],
+                first: first[at],
+            });
+        }
         let mut balance = Balance {
-            max_quota_gap: nodes.iter().map(quota_gap).max().unwrap_or(0),
+            max_quota_gap: nodes.iter().map(NodeShare::measure_quota_gap).max().unwrap_or(0),
             nodes,
             under_replicated: 0,
             racks_shared: 0,
@@ -81,7 +83,7 @@ impl PlacementTable {
         for partition in 0..partitions {
             let mut racks: Vec<_> =
                 self.list(PartitionId(partition as u16)).map(|node| node.rack.as_str()).collect();
-            balance.under_replicated += usize::from(racks.len() < usize::from(self.max_replicas));
+            balance.under_replicated += usize::from(racks.len() < max_replicas);
             racks.sort_unstable();
             let largest = racks.chunk_by(|a, b| a == b).map(<[_]>::len).max().unwrap_or(0);
             balance.racks_shared += usize::from(largest > 1);
@@ -90,11 +92,24 @@ impl PlacementTable {
         balance
     }
 
-    /// What moves when `next` replaces `self`. Both must have the same number of partitions.
+    /// Replicas per node in a keyspace with N = `n`, in the order of [`Self::nodes`].
+    fn count_replicas(&self, n: usize) -> Vec<usize> {
+        let mut counts = vec![0; self.nodes.len()];
+        for preference_list in self.slots.chunks(usize::from(self.max_replicas)) {
+            for slot in &preference_list[..n] {
+                if let Some(count) = counts.get_mut(usize::from(*slot)) {
+                    *count += 1;
+                }
+            }
+        }
+        counts
+    }
+
+    /// `next` must have the same number of partitions as this placement table.
     pub fn count_moves_to(&self, next: &PlacementTable) -> Moves {
         let mut moves = Moves::default();
-        let mut received = vec![0; next.nodes.len()];
-        let mut given = vec![0; self.nodes.len()];
+        let mut received = BTreeMap::<NodeId, usize>::new();
+        let mut given = BTreeMap::<NodeId, usize>::new();
         for partition in 0..next.partitions() {
             let partition = PartitionId(partition as u16); // at most 2^15
             let old = self.preference_list(partition, self.max_replicas);
@@ -103,20 +118,14 @@ impl PlacementTable {
             moves.first_moved += usize::from(old.first() != new.first());
             for id in new.iter().filter(|id| !old.contains(id)) {
                 moves.moved += 1;
-                let at = next.nodes.binary_search_by_key(id, |node| node.id);
-                at.into_iter().for_each(|at| received[at] += 1);
+                *received.entry(*id).or_default() += 1;
             }
             for id in old.iter().filter(|id| !new.contains(id)) {
-                let at = self.nodes.binary_search_by_key(id, |node| node.id);
-                at.into_iter().for_each(|at| given[at] += 1);
+                *given.entry(*id).or_default() += 1;
             }
         }
-        let nonzero = |table: &PlacementTable, counts: Vec<usize>| {
-            let ids = table.nodes.iter().map(|node| node.id);
-            ids.zip(counts).filter(|(_, count)| *count > 0).collect()
-        };
-        moves.receivers = nonzero(next, received);
-        moves.givers = nonzero(self, given);
+        moves.receivers = received.into_iter().collect();
+        moves.givers = given.into_iter().collect();
         moves
     }
 }

@@ -18,7 +18,7 @@ pub const MAX_REPLICAS: u8 = 16;
 pub const MAX_RACK_BYTES: usize = 64;
 
 /// A slot without a node: there are fewer nodes than replicas.
-pub(super) const EMPTY: u16 = u16::MAX;
+pub(super) const EMPTY_SLOT: u16 = u16::MAX;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PlacedNode {
@@ -54,7 +54,7 @@ pub struct PlacementTable {
     pub(super) max_replicas: u8,
     /// Ascending by id.
     pub(super) nodes: Vec<PlacedNode>,
-    /// `max_replicas` slots per partition: indexes of `nodes`, then [`EMPTY`].
+    /// `max_replicas` slots per partition: indexes of `nodes`, then [`EMPTY_SLOT`].
     pub(super) slots: Vec<u16>,
 }
 
@@ -82,7 +82,10 @@ impl PlacementTable {
         let mut slots = Vec::new();
         for list in self.slots.chunks(usize::from(self.max_replicas)) {
             slots.extend(list);
-            slots.extend(std::iter::repeat_n(EMPTY, usize::from(max_replicas - self.max_replicas)));
+            slots.extend(std::iter::repeat_n(
+                EMPTY_SLOT,
+                usize::from(max_replicas - self.max_replicas),
+            ));
         }
         PlacementTable { epoch: self.epoch, max_replicas, nodes: self.nodes.clone(), slots }
     }
@@ -116,7 +119,7 @@ impl PlacementTable {
     /// All fallback replicas for the first `n` nodes of a partition, best first: the rest of its
     /// preference list, then every other node with a weight, those on racks without a replica
     /// before the others.
-    pub fn fallbacks(&self, partition: PartitionId, n: u8) -> Vec<NodeId> {
+    pub fn rank_fallbacks(&self, partition: PartitionId, n: u8) -> Vec<NodeId> {
         let listed: Vec<_> = self.list(partition).collect();
         let replicas = &listed[..usize::from(n).min(listed.len())];
         let racks: BTreeSet<&str> = replicas.iter().map(|node| node.rack.as_str()).collect();

@@ -30,9 +30,9 @@ use crate::placement::table::{MAX_NODES, MAX_REPLICAS, PlacementTable};
 const MAGIC: &[u8; 4] = b"CRTP";
 const VERSION: u8 = 1;
 /// `sized_since` 8, the serving values of N and, during a change, the other ones.
-const EXTENSION_COUNTS: u8 = extensions::REQUIRED;
+const EXTENSION_COUNTS: u8 = extensions::MIN_REQUIRED_TYPE;
 /// `stale_version` 8, a count 2, and for each node its id 16, cycle 8 and `returning_since` 8 or 0.
-const EXTENSION_STALE: u8 = extensions::REQUIRED + 1;
+const EXTENSION_STALE: u8 = extensions::MIN_REQUIRED_TYPE + 1;
 
 /// Longest encoded document: two placement tables of 2^15 partitions with 16 replicas, 4096 nodes,
 /// and the filled partitions.

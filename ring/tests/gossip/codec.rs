@@ -82,7 +82,7 @@ proptest! {
 }
 
 #[test]
-fn format_2_is_stable() {
+fn digest_encodes_to_the_bytes_of_format_2() {
     let digest = Digest {
         members: vec![(NodeId(5), MemberVersion { generation: 1, revision: 2 })],
         keyspaces: vec![],

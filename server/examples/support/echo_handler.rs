@@ -47,7 +47,7 @@ impl EchoHandler {
 }
 
 impl ConnectionHandler for EchoHandler {
-    fn dial_failed(&self, _: u64) {}
+    fn on_dial_failed(&self, _: u64) {}
 
     fn connect(&self, conn: ConnId, _: ConnKind) {
         self.state.borrow_mut().connections.insert(conn, Connection::default());
@@ -59,7 +59,7 @@ impl ConnectionHandler for EchoHandler {
         });
     }
 
-    fn end_of_input(&self, conn: ConnId) {
+    fn on_end_of_input(&self, conn: ConnId) {
         self.update_connection(conn, |connection| connection.has_ended = true);
     }
 
@@ -72,7 +72,7 @@ impl ConnectionHandler for EchoHandler {
         Vec::new()
     }
 
-    fn core_message(&self, _: CoreMessage) {}
+    fn on_core_message(&self, _: CoreMessage) {}
 
     fn next_dirty(&self) -> Option<ConnId> {
         self.state.borrow_mut().dirty.pop_front()

@@ -91,16 +91,22 @@ impl Config {
 mod tests {
     use super::*;
 
+    fn has_live_effect(setting: &Setting, value: &str) -> bool {
+        let mut config = Config::default();
+        config.set(setting.name, &Value::from(value), "test").is_ok()
+            && config.live_settings() != Config::default().live_settings()
+    }
+
     #[test]
     fn exactly_the_live_settings_reach_the_cores() {
         let values = ["7", "7 s", "strict", "buffered", "siblings"];
         for setting in SETTINGS {
-            let has_effect = |value: &&str| {
-                let mut config = Config::default();
-                config.set(setting.name, &Value::from(*value), "test").is_ok()
-                    && config.live_settings() != Config::default().live_settings()
-            };
-            assert_eq!(values.iter().any(has_effect), setting.is_live, "{}", setting.name);
+            assert_eq!(
+                values.iter().any(|value| has_live_effect(setting, value)),
+                setting.is_live,
+                "{}",
+                setting.name
+            );
         }
     }
 

@@ -24,7 +24,7 @@ impl ConnectionHandler for CoreHandler {
         self.core.identify_client(conn, origin);
     }
 
-    fn dial_failed(&self, dial_id: u64) {
+    fn on_dial_failed(&self, dial_id: u64) {
         self.core.on_dial_failed(dial_id);
     }
 
@@ -32,7 +32,7 @@ impl ConnectionHandler for CoreHandler {
         self.core.receive(conn, bytes);
     }
 
-    fn end_of_input(&self, conn: ConnId) {
+    fn on_end_of_input(&self, conn: ConnId) {
         self.core.on_end_of_input(conn);
     }
 
@@ -44,7 +44,7 @@ impl ConnectionHandler for CoreHandler {
         self.core.release(conn)
     }
 
-    fn core_message(&self, message: CoreMessage) {
+    fn on_core_message(&self, message: CoreMessage) {
         self.core.on_core_message(message);
     }
 

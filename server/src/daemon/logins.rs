@@ -10,7 +10,7 @@ use crate::node::access::{PasswordVerdict, User, UserDirectory, Users};
 use crate::node::{ConnId, CoreMessage};
 use crate::rt::{Mailbox, RtEnv, spawn_helper};
 use crate::security::password::{check_digest, check_hash};
-use crate::security::{FairQueue, Reloadable};
+use crate::security::{FairQueue, ReloadCell};
 
 /// After a restart, all clients of a user wait here until the first of them is checked.
 const MAX_WAITING_CHECKS: usize = 4096;
@@ -60,12 +60,12 @@ fn run_checks(arrivals: &Receiver<PasswordCheck>) {
 /// The thread ends when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct LoginThread {
-    users: Arc<Reloadable<Users>>,
+    users: Arc<ReloadCell<Users>>,
     checks: SyncSender<PasswordCheck>,
 }
 
 impl LoginThread {
-    pub(super) fn start(users: Arc<Reloadable<Users>>, core_cpus: &[usize]) -> io::Result<Self> {
+    pub(super) fn start(users: Arc<ReloadCell<Users>>, core_cpus: &[usize]) -> io::Result<Self> {
         let (checks, queue) = sync_channel(MAX_WAITING_CHECKS);
         spawn_helper("logins", core_cpus, move || run_checks(&queue))?;
         Ok(LoginThread { users, checks })

@@ -230,14 +230,18 @@ fn build_cluster_config(
     })
 }
 
+/// Saturates at `usize::MAX`.
+fn to_usize(value: u64) -> usize {
+    usize::try_from(value).unwrap_or(usize::MAX)
+}
+
 /// Options of the engine of one data core out of `cores`.
 fn build_engine_options(config: &Config, cores: u16) -> Options {
-    let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
     let defaults = Options::default();
     let core_cache = config.block_cache_bytes.map(|cache| cache / u64::from(cores.max(1)));
     Options {
-        memtable_bytes: bytes(config.memtable_bytes),
-        cache_bytes: core_cache.map_or(defaults.cache_bytes, bytes),
+        memtable_bytes: to_usize(config.memtable_bytes),
+        cache_bytes: core_cache.map_or(defaults.cache_bytes, to_usize),
         sync_interval: config.sync_interval,
         max_value_bytes: MAX_OBJECT_BYTES,
         ..defaults
@@ -245,15 +249,14 @@ fn build_engine_options(config: &Config, cores: u16) -> Options {
 }
 
 fn build_shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
-    let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
     let identity = data.identity();
     let defaults = Limits::default();
     let limits = Limits {
-        max_key_bytes: bytes(config.max_key_bytes),
-        max_value_bytes: bytes(config.max_value_bytes),
-        max_in_flight: bytes(config.max_in_flight),
-        max_in_flight_bytes: defaults.max_in_flight_bytes.max(bytes(config.max_value_bytes) * 2),
-        max_output_bytes: bytes(config.output_buffer_bytes),
+        max_key_bytes: to_usize(config.max_key_bytes),
+        max_value_bytes: to_usize(config.max_value_bytes),
+        max_in_flight: to_usize(config.max_in_flight),
+        max_in_flight_bytes: defaults.max_in_flight_bytes.max(to_usize(config.max_value_bytes) * 2),
+        max_output_bytes: to_usize(config.output_buffer_bytes),
         idle_timeout: config.idle_timeout,
         ..defaults
     };

@@ -18,7 +18,7 @@ use crate::rt::executor::available_cpus;
 use crate::rt::{RtEnv, RtError, TlsThread, log_line, spawn_helper};
 use crate::security::certificate::describe_expiry;
 use crate::security::users_file::read_users;
-use crate::security::{NodeTls, Reloadable, SECONDS_PER_DAY, TlsFiles, unix_seconds};
+use crate::security::{NodeTls, ReloadCell, SECONDS_PER_DAY, TlsFiles, unix_seconds};
 
 const FILE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The node logs a daily warning during the last 30 days of its certificate.
@@ -87,7 +87,7 @@ fn read_stored_node_id(config: &Config) -> Option<NodeId> {
 
 fn start_tls(files: TlsFiles, config: Config, cpus: &[usize]) -> Result<TlsThread, DaemonError> {
     let mut watch = FileWatch::new(&[&files.cert, &files.key, &files.ca]);
-    let settings = Reloadable::new(load_tls(&files, &config)?);
+    let settings = ReloadCell::new(load_tls(&files, &config)?);
     let thread = TlsThread::start(Arc::clone(&settings), cpus).map_err(RtError::from)?;
     log_certificate(&settings.current());
     if available_cpus().iter().all(|cpu| cpus.contains(cpu)) {
@@ -123,7 +123,7 @@ fn log_certificate(settings: &NodeTls) {
 
 fn start_logins(path: PathBuf, cpus: &[usize]) -> Result<LoginThread, DaemonError> {
     let mut watch = FileWatch::new(&[&path]);
-    let users = Reloadable::new(read_users(&path)?);
+    let users = ReloadCell::new(read_users(&path)?);
     let thread = LoginThread::start(Arc::clone(&users), cpus).map_err(RtError::from)?;
     poll_forever("reload-users", cpus, move || {
         let Some(mut loaded) = watch.load_changed(|| read_users(&path)) else { return };

@@ -58,10 +58,10 @@ impl CleanShutdown {
     /// If the page is damaged or has another format version; the error gives the offset.
     pub fn parse(page: &[u8]) -> Result<Self, FileError> {
         FileError::check_magic(page, MAGIC, "a clean shutdown record")?;
-        let short = || FileError::new(page.len(), FileErrorKind::CutOff);
-        let page = page.get(..PAGE).ok_or_else(short)?;
+        let truncated = || FileError::new(page.len(), FileErrorKind::CutOff);
+        let page = page.get(..PAGE).ok_or_else(truncated)?;
         let mut reader = Reader::new(&page[MAGIC.len()..]);
-        let found = reader.u32().ok_or_else(short)?;
+        let found = reader.u32().ok_or_else(truncated)?;
         if found != VERSION {
             return Err(FileError::new(8, FileErrorKind::Version { found, supported: VERSION }));
         }
@@ -70,10 +70,10 @@ impl CleanShutdown {
         {
             return Err(FileError::new(0, FileErrorKind::Checksum));
         }
-        let _zero = reader.u32().ok_or_else(short)?;
+        let _zero = reader.u32().ok_or_else(truncated)?;
         Ok(CleanShutdown {
-            incarnation: Incarnation(reader.u64().ok_or_else(short)?),
-            at_micros: reader.u64().ok_or_else(short)?,
+            incarnation: Incarnation(reader.u64().ok_or_else(truncated)?),
+            at_micros: reader.u64().ok_or_else(truncated)?,
         })
     }
 }

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use coronet_lsm as lsm;
 use coronet_ring::PartitionMapError;
 
 use super::file_error::{FileError, FileErrorKind};
@@ -30,7 +29,7 @@ pub enum DataDirError {
     #[error("{0}; change cores.data or partitions")]
     Placement(#[from] PartitionMapError),
     #[error("{0}")]
-    Engine(#[from] lsm::Error),
+    Engine(#[from] coronet_lsm::Error),
 }
 
 impl DataDirError {

@@ -58,10 +58,10 @@ impl Identity {
     /// If the page is damaged or has another format version; the error gives the offset.
     pub fn parse(page: &[u8]) -> Result<Self, FileError> {
         FileError::check_magic(page, MAGIC, "an identity file")?;
-        let short = || FileError::new(page.len(), FileErrorKind::CutOff);
-        let page = page.get(..PAGE).ok_or_else(short)?;
+        let truncated = || FileError::new(page.len(), FileErrorKind::CutOff);
+        let page = page.get(..PAGE).ok_or_else(truncated)?;
         let mut reader = Reader::new(&page[MAGIC.len()..]);
-        let found = reader.u32().ok_or_else(short)?;
+        let found = reader.u32().ok_or_else(truncated)?;
         if found != VERSION {
             return Err(FileError::new(8, FileErrorKind::Version { found, supported: VERSION }));
         }
@@ -71,11 +71,11 @@ impl Identity {
             return Err(FileError::new(0, FileErrorKind::Checksum));
         }
         let identity = Identity {
-            partitions: reader.u32().ok_or_else(short)?,
-            node_id: NodeId(reader.u128().ok_or_else(short)?),
-            incarnation: Incarnation(reader.u64().ok_or_else(short)?),
-            generation: reader.u64().ok_or_else(short)?,
-            cores: reader.u16().ok_or_else(short)?,
+            partitions: reader.u32().ok_or_else(truncated)?,
+            node_id: NodeId(reader.u128().ok_or_else(truncated)?),
+            incarnation: Incarnation(reader.u64().ok_or_else(truncated)?),
+            generation: reader.u64().ok_or_else(truncated)?,
+            cores: reader.u16().ok_or_else(truncated)?,
         };
         if PartitionMap::new(identity.partitions, identity.cores).is_err() {
             return Err(FileError::new(

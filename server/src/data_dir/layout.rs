@@ -15,15 +15,17 @@ pub fn core_dir(dir: &Path, generation: u64, core: u16) -> PathBuf {
     generation_dir(dir, generation).join(format!("core-{core:03}"))
 }
 
+fn parse_generation(path: &Path) -> Option<u64> {
+    path.file_name()?.to_str()?.strip_prefix("gen-")?.parse().ok()
+}
+
 /// Returns number and path of each `gen-NNNNNN` directory.
 pub(super) async fn list_generations<E: Env>(
     env: &E,
     dir: &Path,
 ) -> Result<Vec<(u64, PathBuf)>, DataDirError> {
     let names = list_dir(env, dir).await?;
-    let number =
-        |path: &PathBuf| path.file_name()?.to_str()?.strip_prefix("gen-")?.parse::<u64>().ok();
-    Ok(names.into_iter().filter_map(|path| number(&path).map(|n| (n, path))).collect())
+    Ok(names.into_iter().filter_map(|path| parse_generation(&path).map(|n| (n, path))).collect())
 }
 
 /// Removes the remains of a change of cores that crashed before (newer generation) or after its

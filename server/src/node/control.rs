@@ -17,7 +17,7 @@ use coronet_ring::CoreId;
 use super::admin::AdminJobs;
 use super::control_layout::ControlLayout;
 use super::message::{AdminCommand, AdminTask, ReplyAddress, SecondaryMessage};
-use super::monitor::{Collector, CoreCondition, Health};
+use super::monitor::{Collector, CoreCondition, Health, ReportRequest};
 use super::{Cluster, ControlMessage, CoreMessage, CoreStats, NodeEnv};
 use crate::config::Config;
 
@@ -25,7 +25,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A core that responds to no ping for 5 s counts as stuck.
 const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 /// Other nodes learn of a stuck core only after 4 pings: a pause of the whole process sends none.
-const MIN_UNANSWERED_PINGS: u32 = 4;
+const MIN_MISSED_PINGS: u32 = 4;
 
 /// A handle to the control core; clones share its state.
 pub struct Control<E: NodeEnv> {
@@ -56,7 +56,13 @@ struct State<E: NodeEnv> {
 struct CoreHealth {
     last_pong: Nanos,
     is_stuck: bool,
-    unanswered_pings: u32,
+    missed_pings: u32,
+}
+
+impl CoreHealth {
+    fn is_confirmed_stuck(&self) -> bool {
+        self.is_stuck && self.missed_pings >= MIN_MISSED_PINGS
+    }
 }
 
 /// A STATS request that waits for the counters of some cores.
@@ -76,9 +82,7 @@ impl<E: NodeEnv> Control<E> {
         let state = State {
             layout,
             cores: watched
-                .map(|core| {
-                    (core, CoreHealth { last_pong: now, is_stuck: false, unanswered_pings: 0 })
-                })
+                .map(|core| (core, CoreHealth { last_pong: now, is_stuck: false, missed_pings: 0 }))
                 .collect(),
             last_ping: now,
             collections: BTreeMap::new(),
@@ -147,7 +151,7 @@ impl<E: NodeEnv> Control<E> {
             }
             ControlMessage::Report { reply_to, kind } => {
                 let State { collector, env, health, settings, .. } = &mut *self.state.borrow_mut();
-                collector.on_request(env, health, settings, reply_to, kind);
+                collector.on_request(env, health, settings, ReportRequest { reply_to, kind });
             }
             ControlMessage::CoreReport(report) => {
                 self.state.borrow_mut().collector.on_core_report(*report);
@@ -199,11 +203,7 @@ impl<E: NodeEnv> Control<E> {
     }
 
     fn has_stuck_core(&self) -> bool {
-        self.state
-            .borrow()
-            .cores
-            .values()
-            .any(|core| core.is_stuck && core.unanswered_pings >= MIN_UNANSWERED_PINGS)
+        self.state.borrow().cores.values().any(CoreHealth::is_confirmed_stuck)
     }
 }
 
@@ -280,12 +280,12 @@ impl<E: NodeEnv> State<E> {
         }
         self.last_ping = now;
         for (&id, core) in &mut self.cores {
-            core.unanswered_pings = core.unanswered_pings.saturating_add(1);
-            let silence = now.since(core.last_pong);
-            if silence >= PONG_TIMEOUT && !core.is_stuck {
+            core.missed_pings = core.missed_pings.saturating_add(1);
+            let stalled_for = now.since(core.last_pong);
+            if stalled_for >= PONG_TIMEOUT && !core.is_stuck {
                 core.is_stuck = true;
                 self.health.set_condition(id, CoreCondition::Stuck);
-                let seconds = silence.as_secs();
+                let seconds = stalled_for.as_secs();
                 let name = self.layout.describe_core(id);
                 self.env.log(&format!(
                     "{name} has made no progress for {seconds} s; its requests wait; check its CPU \
@@ -304,7 +304,7 @@ impl<E: NodeEnv> State<E> {
         let now = self.env.now();
         let Some(health) = self.cores.get_mut(&core) else { return };
         health.last_pong = now;
-        health.unanswered_pings = 0;
+        health.missed_pings = 0;
         if health.is_stuck {
             health.is_stuck = false;
             self.env.log(&format!("{} is making progress again", self.layout.describe_core(core)));

@@ -80,7 +80,7 @@ pub enum CoreMessage {
         /// The whole frame as received.
         frame: Vec<u8>,
     },
-    /// The reply to a forwarded request, or to one that the control core answered itself.
+    /// The reply to a forwarded request, or to one that the control core served itself.
     Reply {
         to: ReplyAddress,
         /// The whole reply frame.
@@ -212,7 +212,7 @@ pub enum ControlMessage {
     },
 }
 
-/// A client request that the owning data core cannot answer alone.
+/// A client request that the owning data core cannot serve alone.
 #[derive(Debug)]
 pub struct CoordinatedRequest {
     pub reply_to: ReplyTo,
@@ -274,7 +274,7 @@ impl ReplyTo {
     /// The core that holds the connection.
     pub fn core(&self) -> CoreId {
         match self {
-            ReplyTo::Client(reply) => reply.reply.to.core,
+            ReplyTo::Client(client) => client.address().core,
             ReplyTo::MultiGet { core, .. } => *core,
         }
     }
@@ -296,6 +296,12 @@ pub struct ClientReply {
     pub conflicts: Conflicts,
     /// Prefix of a listing, to which its cursor is bound.
     pub prefix: Vec<u8>,
+}
+
+impl ClientReply {
+    pub fn address(&self) -> &ReplyAddress {
+        &self.reply.to
+    }
 }
 
 /// Some keys of a MULTI_GET, all owned by one data core.

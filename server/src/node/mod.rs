@@ -3,7 +3,7 @@
 //! Each data core runs a [`Shard`] with its own connections, partitions and engine. The control
 //! core runs [`Control`]: it sums counters, watches the data cores, runs admin jobs and coordinates
 //! the requests that need other replicas ([`Cluster`]). A standalone node is a cluster of one: the
-//! same code answers its requests, it only never needs another replica. Cores share no state; they
+//! same code serves its requests, but never needs another replica. Cores share no state; they
 //! exchange [`CoreMessage`]s. Further control cores ([`SecondaryControl`]) only coordinate.
 //!
 //! A node owns no socket, file, clock or thread. It reaches them through [`NodeEnv`], and the shell

@@ -4,7 +4,7 @@
 use coronet_net::codec::{GetReplyWriter, MultiGetWriter, ReplySibling};
 use coronet_net::{ErrorCode, RequestHeader, Status};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::{Conflicts, ObjectError, ObjectRef, visible};
+use coronet_ring::{Conflicts, ObjectError, ObjectRef, select_visible};
 
 /// The keyspace's conflict policy applies, unless the request chooses last write wins.
 pub(super) fn resolve_conflict_policy(header: &RequestHeader, keyspace: Conflicts) -> Conflicts {
@@ -38,7 +38,7 @@ impl ObjectView {
         let Ok(object) = decode_object(stored) else {
             return writer.push_error(index, ErrorCode::Corruption);
         };
-        if visible(&object, self.conflicts, self.now).next().is_some() {
+        if select_visible(&object, self.conflicts, self.now).next().is_some() {
             self.write_object(&object, writer.push_found(index));
         } else {
             writer.push_not_found(index, |into| self.write_context(&object, into));
@@ -47,7 +47,7 @@ impl ObjectView {
 
     fn write_object(&self, object: &ObjectRef<'_>, mut reply: GetReplyWriter<'_>) -> Status {
         let mut status = Status::NotFound;
-        for sibling in visible(object, self.conflicts, self.now) {
+        for sibling in select_visible(object, self.conflicts, self.now) {
             status = Status::Ok;
             reply.push(ReplySibling {
                 hlc: sibling.hlc,
@@ -68,6 +68,7 @@ impl ObjectView {
     }
 }
 
-fn decode_object(stored: Option<&[u8]>) -> Result<ObjectRef<'_>, ObjectError> {
+/// A key that was never written has the empty object.
+pub(super) fn decode_object(stored: Option<&[u8]>) -> Result<ObjectRef<'_>, ObjectError> {
     stored.map_or(Ok(ObjectRef::default()), ObjectRef::decode)
 }

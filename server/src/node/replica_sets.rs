@@ -85,6 +85,19 @@ impl ReplicaSets {
         self.view.topology.as_deref()
     }
 
+    /// For tasks, which cannot borrow the topology across an await.
+    pub fn shared_topology(&self) -> Option<Arc<Topology>> {
+        self.view.topology.clone()
+    }
+
+    pub fn can_reach_all_members(&self) -> bool {
+        self.view.members.iter().all(|member| member.is_reachable)
+    }
+
+    pub fn missing_nodes(&self) -> &[String] {
+        &self.view.missing
+    }
+
     /// Whether a node was declared lost and other replicas serve in its place.
     pub fn is_replaced(&self, node: NodeId) -> bool {
         self.topology().is_some_and(|known| known.is_settling() && known.is_lost(node))
@@ -109,7 +122,7 @@ impl ReplicaSets {
 
     /// The version of the topology; 0 before there is one.
     pub fn version(&self) -> u64 {
-        self.view.topology.as_ref().map_or(0, |topology| topology.version())
+        self.topology().map_or(0, Topology::version)
     }
 
     pub fn member_count(&self) -> usize {
@@ -121,7 +134,7 @@ impl ReplicaSets {
     }
 
     fn placement_table(&self) -> Option<&PlacementTable> {
-        self.view.topology.as_ref().map(|topology| topology.table())
+        self.topology().map(Topology::table)
     }
 
     pub fn is_reachable(&self, node: NodeId) -> bool {
@@ -174,7 +187,7 @@ impl ReplicaSets {
 
     /// See [`Topology::is_unattended`].
     pub fn is_unattended(&self, partition: PartitionId, replication: Replication) -> bool {
-        self.view.topology.as_ref().is_some_and(|known| known.is_unattended(partition, replication))
+        self.topology().is_some_and(|known| known.is_unattended(partition, replication))
     }
 
     /// Why this node must not serve the keys of clients.
@@ -182,7 +195,7 @@ impl ReplicaSets {
         if self.view.is_rejected {
             return Some("the cluster refuses this node as a copy or as removed: use another node");
         }
-        let is_stale = self.view.topology.as_ref().is_some_and(|known| known.is_stale(self.me));
+        let is_stale = self.topology().is_some_and(|known| known.is_stale(self.me));
         is_stale.then_some("this node was away for too long and is catching up: use another node")
     }
 
@@ -206,7 +219,7 @@ impl ReplicaSets {
         replicas.sort_by_key(|peer| (peer.node != self.me, !peer.alive, latency(peer.node)));
         let fallbacks = match is_majority_enough(topology, &replicas) {
             true => Vec::new(),
-            false => table.fallbacks(partition, n).into_iter().map(peer).collect(),
+            false => table.rank_fallbacks(partition, n).into_iter().map(peer).collect(),
         };
         let mut second = topology.other_replicas(partition, replication);
         if second.len() == replicas.len()

@@ -6,8 +6,9 @@ use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, ReplyHeader, Status};
 use coronet_ring::coordinate::quorum::AckSummary;
 use coronet_ring::{CoreId, Epoch, PartitionId};
 
+use super::load_shedding::QueuePosition;
 use super::message::{PendingReply, ReplyAddress};
-use super::{CoreMessage, NodeEnv};
+use super::{ConnId, CoreMessage, NodeEnv};
 
 impl PendingReply {
     /// `me`: the core that executes the request.
@@ -21,6 +22,19 @@ impl PendingReply {
             owner: CoreId::ANY,
             epoch,
         }
+    }
+
+    pub(super) fn conn(&self) -> ConnId {
+        self.to.conn
+    }
+
+    /// Whether a front end reads the reply, which then needs no checksum.
+    pub(super) fn is_translated(&self) -> bool {
+        self.to.tag.is_translated
+    }
+
+    pub(super) fn set_queue_position(&mut self, position: QueuePosition) {
+        self.to.tag.position = position;
     }
 
     pub(super) fn is_expired(&self, now: Nanos) -> bool {
@@ -113,7 +127,6 @@ impl ReplyAddress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::ConnId;
 
     #[test]
     fn header_reports_acks_epoch_and_server_time() {

@@ -133,7 +133,7 @@ impl StateFile {
         };
         match usize::try_from(len).ok().filter(|len| *len <= MAX_CONTENT_BYTES) {
             Some(len) => Ok((len, sum)),
-            None => Err(FileError::new(8, FileErrorKind::Invalid("an invalid length"))),
+            None => Err(FileError::new(8, FileErrorKind::Invalid("a length above 16 MiB"))),
         }
     }
 }

@@ -47,7 +47,7 @@ pub(super) enum InputState {
 
 pub(super) struct Connection {
     pub(super) id: ConnId,
-    kind: ConnKind,
+    pub(super) kind: ConnKind,
     pub(super) stage: Stage,
     pub(super) receive: ReceiveState,
     /// The handler accepts no input for now.

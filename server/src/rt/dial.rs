@@ -105,7 +105,9 @@ async fn resolve_address(core: &Rc<Core>, address: String) -> io::Result<Vec<Soc
     while !resolver.is_finished() {
         Sleep::new(core, RESOLVER_POLL_INTERVAL).await;
     }
-    let resolved = resolver.join().map_err(|_| io::Error::other("the resolver has panicked"))?;
+    let resolved = resolver
+        .join()
+        .map_err(|_| io::Error::other("the resolver has panicked: report this as a bug"))?;
     Ok(resolved?.collect())
 }
 
@@ -134,7 +136,8 @@ async fn connect(core: &Rc<Core>, address: SocketAddr) -> io::Result<OwnedFd> {
         Either::Left(((result, resources), _)) => {
             result?;
             drop(resources);
-            Rc::try_unwrap(socket).map_err(|_| io::Error::other("the socket is still in use"))
+            Rc::try_unwrap(socket)
+                .map_err(|_| io::Error::other("the socket is still in use: report this as a bug"))
         }
         Either::Right(_) => {
             // Completes the operation, whose slot then closes the socket.

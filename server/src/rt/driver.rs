@@ -179,7 +179,8 @@ impl Driver {
 
     /// Whether the kernel has completed all operations of this core.
     fn is_drained(&self) -> bool {
-        self.core.ring.ops.borrow().in_flight() == 0 && self.core.sockets.borrow().is_empty()
+        let core = &self.core;
+        !core.ring.has_ops_in_flight() && core.sockets.borrow().is_empty()
     }
 }
 

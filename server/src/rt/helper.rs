@@ -12,7 +12,7 @@ use crate::node::{CoreId, CoreMessage};
 /// load would let logins and peer links time out.
 const HELPER_NICENESS: libc::c_int = 5;
 
-/// Starts a thread on the CPUs that are not in `core_cpus`; if there are none, with a lower priority
+/// Starts a thread on the CPUs outside `core_cpus`; if there are none, with a lower priority
 /// on all. Call it on the main thread, which is not pinned.
 pub fn spawn_helper(
     name: &str,

@@ -222,8 +222,8 @@ mod tests {
 
     #[test]
     fn writer_continues_after_a_failed_write() {
-        struct Full(Arc<AtomicU64>);
-        impl Write for Full {
+        struct FullDisk(Arc<AtomicU64>);
+        impl Write for FullDisk {
             fn write(&mut self, _: &[u8]) -> io::Result<usize> {
                 self.0.fetch_add(1, Ordering::Relaxed);
                 Err(io::ErrorKind::StorageFull.into())
@@ -233,7 +233,7 @@ mod tests {
             }
         }
         let writes = Arc::new(AtomicU64::new(0));
-        let writer = LineWriter::start(Full(Arc::clone(&writes)));
+        let writer = LineWriter::start(FullDisk(Arc::clone(&writes)));
         writer.push("a".to_owned());
         writer.push("b".to_owned());
         writer.flush();

@@ -81,7 +81,7 @@ impl AsRawFd for Doorbell {
     }
 }
 
-struct Outbound<M> {
+struct OutboundQueue<M> {
     ring: Producer<M>,
     overflow: VecDeque<M>,
     doorbell: Arc<Doorbell>,
@@ -93,7 +93,7 @@ struct Outbound<M> {
 pub struct MeshPort<M> {
     core: usize,
     /// Indexed by the receiving core; `None` for this core.
-    outbound: Vec<Option<Outbound<M>>>,
+    outbound: Vec<Option<OutboundQueue<M>>>,
     inbound: Vec<Consumer<M>>,
     /// Messages to this core itself.
     loopback: VecDeque<M>,
@@ -123,7 +123,7 @@ pub fn create_mesh<M: Send>(cores: usize) -> io::Result<Vec<MeshPort<M>>> {
             let (ring, consumer) = RingBuffer::new(RING_CAPACITY);
             let doorbell = Arc::clone(&doorbells[to]);
             let outbound =
-                Outbound { ring, overflow: VecDeque::new(), doorbell, needs_ring: false };
+                OutboundQueue { ring, overflow: VecDeque::new(), doorbell, needs_ring: false };
             ports[from].outbound[to] = Some(outbound);
             ports[to].inbound.push(consumer);
         }

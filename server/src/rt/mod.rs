@@ -24,8 +24,8 @@
 //! 16 KiB per core. A connection has one send in flight, and its input is not read while more
 //! output waits.
 //!
-//! **Helpers.** TLS handshakes and password hashes run on other threads, which post their results to
-//! a core's mailbox and ring its doorbell.
+//! **Helpers.** TLS handshakes and password hashes run on other threads, which post their results
+//! to a core's mailbox and ring its doorbell.
 //!
 //! **Log.** Lines for the operator go through a thread, so that a core never waits for the reader
 //! of standard error.

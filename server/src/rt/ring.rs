@@ -163,6 +163,10 @@ impl Ring {
         }
     }
 
+    pub(super) fn has_ops_in_flight(&self) -> bool {
+        self.ops.borrow().in_flight() > 0
+    }
+
     /// Whether operations are queued or the kernel has deferred work.
     pub(super) fn has_pending_work(&self) -> bool {
         let mut uring = self.uring.borrow_mut();

@@ -1,10 +1,9 @@
 //! The listeners and connections of a core: turns completions into handler calls and output into
 //! sends.
 //!
-//! Each event that changes a connection ends in [`Sockets::reconcile`], which starts or stops the
-//! operations that its stage requires.
+//! Each event that changes a connection ends in [`Sockets::reconcile_connection`], which starts
+//! or stops the operations that its stage requires.
 
-use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
@@ -18,8 +17,7 @@ use super::core::{Core, Envelope};
 use super::listener::Listener;
 use super::ring::{Completion, Ring};
 use super::serve::{ConnectionHandler, NetStats, ServeOptions};
-use super::tls::TlsSession;
-use crate::node::{ConnId, ConnKind};
+use crate::node::ConnId;
 
 /// Low bits of a connection id: its slot in `connections`. The bits above are a counter and never
 /// repeat.
@@ -142,18 +140,20 @@ impl Sockets {
         let listener = self.listeners.iter_mut().find(|listener| listener.index == completion.id());
         let Some(listener) = listener else { return };
         if let Some((socket, kind)) = listener.on_accept(core, completion, &mut self.stats) {
-            self.add_connection(core, socket, kind, None, &[]);
+            let id = self.allocate_id();
+            self.add_connection(core, Connection::new(id, kind, socket, None), &[]);
         }
     }
 
     /// Handles a message from another core.
     pub(super) fn deliver(&mut self, core: &Core, envelope: Envelope) {
         match (envelope, &self.handler) {
-            (Envelope::Message(message), Some(handler)) => handler.core_message(message),
+            (Envelope::Message(message), Some(handler)) => handler.on_core_message(message),
             (Envelope::Socket { socket, kind, unread, tls }, Some(_)) => {
-                self.add_connection(core, socket, kind, tls, &unread);
+                let id = self.allocate_id();
+                self.add_connection(core, Connection::new(id, kind, socket, tls), &unread);
             }
-            (Envelope::DialFailed { dial_id }, Some(handler)) => handler.dial_failed(dial_id),
+            (Envelope::DialFailed { dial_id }, Some(handler)) => handler.on_dial_failed(dial_id),
             (Envelope::Message(_) | Envelope::DialFailed { .. }, None) => {}
             (Envelope::Socket { .. }, None) => {
                 core.process.connections.fetch_sub(1, Ordering::Relaxed);
@@ -161,25 +161,22 @@ impl Sockets {
         }
     }
 
-    fn add_connection(
-        &mut self,
-        core: &Core,
-        socket: OwnedFd,
-        kind: ConnKind,
-        tls: Option<Box<TlsSession>>,
-        unread: &[u8],
-    ) {
-        let Some(handler) = self.handler.clone() else { return };
+    /// Reserves a slot, which [`Self::add_connection`] fills.
+    fn allocate_id(&mut self) -> ConnId {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.connections.push(None);
             (self.connections.len() - 1) as u32
         });
         self.last_id += 1;
-        let id = ConnId(self.last_id << SLOT_BITS | u64::from(slot));
-        let connection =
-            self.connections[slot as usize].insert(Connection::new(id, kind, socket, tls));
+        ConnId(self.last_id << SLOT_BITS | u64::from(slot))
+    }
+
+    fn add_connection(&mut self, core: &Core, connection: Connection, unread: &[u8]) {
+        let Some(handler) = self.handler.clone() else { return };
+        let id = connection.id;
+        let connection = self.connections[to_slot(id)].insert(connection);
         self.open_count += 1;
-        handler.connect(id, kind);
+        handler.connect(id, connection.kind);
         handler.identify_client(id, &|| connection.origin());
         if !unread.is_empty() {
             handler.receive(id, unread);
@@ -188,7 +185,7 @@ impl Sockets {
         let input = connection.pass_input(&[], |plain| handler.receive(id, plain));
         self.apply_input_state(core, id, input);
         if matches!(self.phase, Phase::Open | Phase::Draining(_)) {
-            self.reconcile(core, id);
+            self.reconcile_connection(core, id);
         } else {
             self.abort_connection(core, id);
         }
@@ -225,7 +222,7 @@ impl Sockets {
             _ => return self.abort_connection(core, id),
         }
         if !more {
-            self.reconcile(core, id);
+            self.reconcile_connection(core, id);
         }
     }
 
@@ -246,7 +243,7 @@ impl Sockets {
         }
         connection.input_ended = true;
         match (connection.stage, &self.handler) {
-            (Stage::Open, Some(handler)) => handler.end_of_input(id),
+            (Stage::Open, Some(handler)) => handler.on_end_of_input(id),
             (Stage::Lingering(_), _) => self.abort_connection(core, id),
             _ => {}
         }
@@ -264,7 +261,7 @@ impl Sockets {
                 if dirty {
                     self.take_output(core, id);
                 }
-                self.reconcile(core, id);
+                self.reconcile_connection(core, id);
             }
             Err(_) if matches!(-completion.result, libc::EINTR | libc::EAGAIN) => {
                 connection.complete_send(core, 0);
@@ -286,7 +283,7 @@ impl Sockets {
             } else {
                 self.take_output(core, id);
             }
-            self.reconcile(core, id);
+            self.reconcile_connection(core, id);
         }
         while let Some(id) = self.moving.pop() {
             self.hand_over(core, id);
@@ -326,7 +323,7 @@ impl Sockets {
     }
 
     /// Starts or stops operations as the connection's stage requires.
-    fn reconcile(&mut self, core: &Core, id: ConnId) {
+    fn reconcile_connection(&mut self, core: &Core, id: ConnId) {
         let Some(connection) = find_connection(&mut self.connections, id) else { return };
         let is_drained = !connection.has_output();
         let wants_input = match connection.stage {
@@ -364,12 +361,12 @@ impl Sockets {
         }
         connection.stage = Stage::Lingering(Instant::now() + LINGER_TIMEOUT);
         connection.shutdown(libc::SHUT_WR);
-        self.detach(id);
-        self.reconcile(core, id);
+        self.detach_connection(id);
+        self.reconcile_connection(core, id);
     }
 
     /// Reports the end of the connection to the handler, once.
-    fn detach(&mut self, id: ConnId) {
+    fn detach_connection(&mut self, id: ConnId) {
         let Some(connection) = find_connection(&mut self.connections, id) else { return };
         if !connection.is_attached {
             return;
@@ -387,9 +384,9 @@ impl Sockets {
             connection.stage = Stage::Dead;
             // Completes a receive and a send in flight.
             connection.shutdown(libc::SHUT_RDWR);
-            self.detach(id);
+            self.detach_connection(id);
         }
-        self.reconcile(core, id);
+        self.reconcile_connection(core, id);
     }
 
     fn remove_connection(&mut self, core: &Core, id: ConnId) {

@@ -23,6 +23,19 @@ pub(super) struct Timers {
 }
 
 impl Timers {
+    fn allocate_id(&self) -> u64 {
+        self.last_id.set(self.last_id.get() + 1);
+        self.last_id.get()
+    }
+
+    fn add_sleeper(&self, key: (Nanos, u64), waker: Waker) {
+        self.sleepers.borrow_mut().insert(key, waker);
+    }
+
+    fn remove_sleeper(&self, key: (Nanos, u64)) {
+        self.sleepers.borrow_mut().remove(&key);
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Nanos> {
         self.sleepers.borrow().first_key_value().map(|((deadline, _), _)| *deadline)
     }
@@ -57,13 +70,9 @@ impl Future for Sleep {
         if self.core.now() >= self.deadline {
             return Poll::Ready(());
         }
-        let key = self.key.unwrap_or_else(|| {
-            let last_id = &self.core.timers.last_id;
-            last_id.set(last_id.get() + 1);
-            (self.deadline, last_id.get())
-        });
+        let key = self.key.unwrap_or_else(|| (self.deadline, self.core.timers.allocate_id()));
         self.key = Some(key);
-        self.core.timers.sleepers.borrow_mut().insert(key, cx.waker().clone());
+        self.core.timers.add_sleeper(key, cx.waker().clone());
         Poll::Pending
     }
 }
@@ -71,7 +80,7 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some(key) = self.key {
-            self.core.timers.sleepers.borrow_mut().remove(&key);
+            self.core.timers.remove_sleeper(key);
         }
     }
 }

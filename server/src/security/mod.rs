@@ -1,12 +1,12 @@
-//! The files that secure a node: certificates and users. `docs/SECURITY.md` is the operator's guide.
+//! The files that secure a node: certificates and users. `docs/SECURITY.md` guides operators.
 //!
-//! [`certificate`] says whom a certificate names, [`NodeTls`] turns a node's PEM files into settings
+//! [`certificate`] says whom a certificate names, [`NodeTls`] turns PEM files into settings
 //! of rustls, [`users_file`] reads and writes the users, and [`password`] hashes their passwords.
 //! `coronet certs` and `coronet user` use the same code as the node. [`FairQueue`] bounds the work
 //! that one client can order before its login.
 //!
 //! Everything here may block or take milliseconds, so it runs at the start or on helper threads
-//! (`daemon/security.rs`), which publish their results as [`Reloadable`] values. The runtime
+//! (`daemon/security.rs`), which publish their results as [`ReloadCell`] values. The runtime
 //! encrypts (`rt/tls`); the node enforces rights (`node/access`).
 
 pub mod certificate;
@@ -25,11 +25,11 @@ pub const SECONDS_PER_DAY: u64 = 86_400;
 
 /// A value that one thread replaces while others use it. The lock is held only to copy a pointer.
 #[derive(Debug)]
-pub struct Reloadable<T>(RwLock<Arc<T>>);
+pub struct ReloadCell<T>(RwLock<Arc<T>>);
 
-impl<T> Reloadable<T> {
+impl<T> ReloadCell<T> {
     pub fn new(value: T) -> Arc<Self> {
-        Arc::new(Reloadable(RwLock::new(Arc::new(value))))
+        Arc::new(ReloadCell(RwLock::new(Arc::new(value))))
     }
 
     pub fn current(&self) -> Arc<T> {

@@ -90,7 +90,11 @@ fn merge_values(a: &[u8], b: &[u8]) -> Vec<Vec<u8>> {
 }
 
 fn count_renewals(node: &TestNode) -> u64 {
-    node.cores.iter().map(|core| core.shard().unwrap().stats().node.incarnation_renewals).sum()
+    node.cores
+        .iter()
+        .map(|core| core.shard().unwrap().stats())
+        .map(|stats| stats.node.incarnation_renewals)
+        .sum()
 }
 
 /// If nothing reveals the loss, two writes share a dot, and a merge drops one of them.
@@ -224,7 +228,7 @@ fn object_dropped_by_age_is_no_lost_write() {
         define_keyspace(&node, options);
         // The node's counter is above the old dot.
         (0..5).for_each(|n| drop(apply_write(&node, format!("k{n}").as_bytes(), b"v", b"")));
-        node.advance(hour * 2);
+        node.advance_time(hour * 2);
         let request =
             ReplicaRequest::Merge { object: old, durability: Durability::Buffered, hint_for: None };
         // The keyspace has no copy of the key, as if the engine had dropped it.

@@ -42,7 +42,7 @@ fn unsupported_version_closes_the_connection() {
     let reply = parse_replies(&bytes).remove(0);
     assert_eq!(reply.status(), Status::Error(ErrorCode::UnsupportedVersion));
     assert!(ErrorReply::decode(&reply.body).unwrap().text.contains("versions 1 to 1"));
-    assert!(conn.take().1.close_after);
+    assert!(conn.take_state().close_after);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn invalid_request_is_refused_and_the_connection_stays_open() {
         Status::Ok,
     ];
     assert_eq!(statuses, expected);
-    assert!(!conn.take().1.close_after);
+    assert!(!conn.take_state().close_after);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn large_frame_before_hello_is_refused() {
     conn.send_bytes(&(17_u32 << 10).to_le_bytes());
     conn.send_bytes(&[0; 100]);
     assert_eq!(conn.take_replies()[0].status(), Status::Error(ErrorCode::FrameTooLarge));
-    assert!(conn.take().1.close_after);
+    assert!(conn.take_state().close_after);
 }
 
 #[test]
@@ -165,12 +165,12 @@ fn silent_and_stalled_connections_time_out() {
     stalled.send_bytes(&[100, 0]);
     node.tick_after(Duration::from_secs(11));
     assert_eq!(silent.take_replies()[0].status(), Status::Error(ErrorCode::HelloRequired));
-    assert!(silent.take().1.close_after);
-    assert!(!stalled.take().1.close_after);
+    assert!(silent.take_state().close_after);
+    assert!(!stalled.take_state().close_after);
     node.tick_after(Duration::from_secs(20));
     assert_eq!(stalled.take_replies()[0].status(), Status::Error(ErrorCode::BadFrame));
-    assert!(stalled.take().1.close_after);
-    assert!(healthy.take().0.is_empty() && !healthy.take().1.close_after);
+    assert!(stalled.take_state().close_after);
+    assert!(healthy.take().0.is_empty() && !healthy.take_state().close_after);
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn unread_replies_pause_a_connection_until_they_are_read() {
         got += parse_replies(&out).len();
     }
     assert!(paused > 5);
-    assert!(!conn.take().1.paused);
+    assert!(!conn.take_state().paused);
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn requests_in_flight_are_bounded() {
     for _ in 0..10 {
         conn.send(&conn.header(), &Request::Get { key: &key });
     }
-    assert!(conn.take().1.paused, "four wait for the other core");
+    assert!(conn.take_state().paused, "four wait for the other core");
     assert_eq!(conn.core().in_flight(), 4);
     let mut got = 0;
     while got < 10 {
@@ -218,7 +218,7 @@ fn requests_in_flight_are_bounded() {
         assert!(!replies.is_empty() && replies.len() <= 4);
         got += replies.len();
     }
-    assert!(!conn.take().1.paused);
+    assert!(!conn.take_state().paused);
 }
 
 /// Sends requests while the connection accepts them, then runs the node until all have replies.
@@ -317,7 +317,7 @@ fn half_closed_connection_gets_pending_replies() {
     let conn = node.connect_client(0);
     conn.send(&conn.header(), &Request::Get { key: &node.find_key(1, 0) });
     conn.core().on_end_of_input(conn.id);
-    assert!(!conn.take().1.close_after);
+    assert!(!conn.take_state().close_after);
     node.settle();
     let (out, state) = conn.take();
     assert_eq!(parse_replies(&out)[0].status(), Status::NotFound);

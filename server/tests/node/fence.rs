@@ -56,7 +56,7 @@ fn outdated_write_gets_a_hint_during_a_change_and_is_refused_after_it() {
     assert_eq!(write_key(&node, &first), ReplicaResponse::Stored);
     assert!(node.has_hint_for(SUCCESSOR));
 
-    let partitions = filling.unfilled(SUCCESSOR);
+    let partitions = filling.list_unfilled(SUCCESSOR);
     let settling = filling.apply(&Command::Filled { epoch, node: SUCCESSOR, partitions }).unwrap();
     publish_topology(&node, &settling.apply(&Command::Finish { epoch }).unwrap());
     assert_eq!(write_key(&node, &first), ReplicaResponse::Refused(ReplicaError::NotReplica));

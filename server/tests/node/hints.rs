@@ -50,6 +50,6 @@ fn fallback_at_the_limit_refuses_writes_for_that_target() {
     let node = node.restart();
     node.pretend_replicas();
     node.cores[0].on_core_message(CoreMessage::Ping);
-    node.advance(Duration::from_millis(100));
+    node.advance_time(Duration::from_millis(100));
     assert!(!try_write_as_fallback(&node, refused, NodeId(101)));
 }

@@ -293,7 +293,7 @@ fn context_from_before_the_expiry_does_not_supersede_a_later_value() {
     create_keyspace(&node, "short", &[("ttl", "1m")]);
     put_value(&conn, "short", b"k", b"old");
     let before = decode_context(&get_value(&conn, "short", b"k"));
-    node.advance(Duration::from_secs(70));
+    node.advance_time(Duration::from_secs(70));
     put_value(&conn, "short", b"k", b"new");
     put_with_context(&conn, "short", b"k", b"late", &before);
     assert_eq!(
@@ -309,9 +309,9 @@ fn keys_expire_after_the_ttl_of_their_keyspace() {
     create_keyspace(&node, "short", &[("ttl", "1m")]);
     put_value(&conn, "short", b"k", b"v");
     put_value(&conn, "default", b"k", b"v");
-    node.advance(Duration::from_secs(50));
+    node.advance_time(Duration::from_secs(50));
     assert_eq!(get_value(&conn, "short", b"k").status(), Status::Ok);
-    node.advance(Duration::from_secs(20));
+    node.advance_time(Duration::from_secs(20));
     assert_eq!(get_value(&conn, "short", b"k").status(), Status::NotFound);
     assert!(list_keys(&conn, "short").is_empty());
     assert_eq!(get_value(&conn, "default", b"k").status(), Status::Ok);

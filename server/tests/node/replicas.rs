@@ -34,7 +34,7 @@ fn read_of_an_unreadable_copy_goes_to_other_replicas() {
     node.pretend_replicas();
     for round in 0..3 {
         conn.send(&build_header(&conn), &Request::Get { key: b"key" });
-        node.advance(Duration::from_millis(10));
+        node.advance_time(Duration::from_millis(10));
         let coordinated = node.take_coordinated();
         assert_eq!(coordinated.len(), 1, "round {round}: {:?}", conn.take_replies());
         assert!(matches!(coordinated[0].operation, Operation::Get { own_copy: None, .. }));
@@ -50,7 +50,7 @@ fn coordinated_write_in_doubt_is_counted() {
     conn.send(&header, &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
     // The coordinator starts, but does not learn of the commit before its deadline.
     assert!(node.deliver_messages());
-    node.advance(Duration::from_millis(20));
+    node.advance_time(Duration::from_millis(20));
     node.settle();
     assert_eq!(conn.take_replies()[0].status(), Status::Error(ErrorCode::InDoubt));
     let stats = StatsReply::decode(&conn.call(&Request::Stats).body).unwrap();

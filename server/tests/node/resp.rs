@@ -31,7 +31,7 @@ fn commands_reach_keys_of_all_cores() {
         (format!("DEL {a} {b} missing"), ":2\r\n".to_owned()),
         ("SCAN 0 COUNT 100".to_owned(), format!("*2\r\n$1\r\n0\r\n*1\r\n${}\r\n{c}\r\n", c.len())),
     ] {
-        assert_eq!(conn.exchange(encode_command(&command)), reply, "{command}");
+        assert_eq!(conn.exchange_text(encode_command(&command)), reply, "{command}");
     }
     let pipeline: String = (0..50)
         .map(|n| {
@@ -41,11 +41,11 @@ fn commands_reach_keys_of_all_cores() {
         .collect();
     let expected: String =
         (0..50).map(|n| format!("+OK\r\n${}\r\n{n}\r\n", n.to_string().len())).collect();
-    assert_eq!(conn.exchange(pipeline), expected);
+    assert_eq!(conn.exchange_text(pipeline), expected);
     for key in &keys {
         let commands = [format!("DEL {key}"), format!("SET {key} 2"), format!("GET {key}")];
         let bytes: String = commands.iter().map(|command| encode_command(command)).collect();
-        assert_eq!(conn.exchange(bytes), ":1\r\n+OK\r\n$1\r\n2\r\n");
+        assert_eq!(conn.exchange_text(bytes), ":1\r\n+OK\r\n$1\r\n2\r\n");
     }
 }
 
@@ -54,17 +54,17 @@ fn value_with_a_ttl_expires_unless_persisted() {
     let node = TestNode::new(2);
     let conn = node.connect_as(0, RESP);
     for key in ["a", "b", "c"] {
-        assert_eq!(conn.exchange(encode_command(&format!("SET {key} v EX 600"))), "+OK\r\n");
+        assert_eq!(conn.exchange_text(encode_command(&format!("SET {key} v EX 600"))), "+OK\r\n");
     }
-    assert_eq!(conn.exchange(encode_command("PERSIST b")), ":1\r\n");
-    assert_eq!(conn.exchange(encode_command("SET c w KEEPTTL")), "+OK\r\n");
+    assert_eq!(conn.exchange_text(encode_command("PERSIST b")), ":1\r\n");
+    assert_eq!(conn.exchange_text(encode_command("SET c w KEEPTTL")), "+OK\r\n");
     // Each exchange takes some seconds of the node's time.
-    let left = conn.exchange(encode_command("TTL c"));
+    let left = conn.exchange_text(encode_command("TTL c"));
     let seconds: u64 = left[1..].trim().parse().unwrap();
     assert!((500..600).contains(&seconds), "{left}");
-    node.advance(Duration::from_secs(601));
-    assert_eq!(conn.exchange(encode_command("EXISTS a b c")), ":1\r\n");
-    assert_eq!(conn.exchange(encode_command("TTL b")), ":-1\r\n");
+    node.advance_time(Duration::from_secs(601));
+    assert_eq!(conn.exchange_text(encode_command("EXISTS a b c")), ":1\r\n");
+    assert_eq!(conn.exchange_text(encode_command("TTL b")), ":-1\r\n");
 }
 
 /// The engine drops expired values. A context that covers one does not mean that writes were lost.
@@ -77,7 +77,7 @@ fn context_of_an_expired_value_renews_no_incarnation() {
     let put = |value, context| Request::Put(PutBody { key: b"k", context, value });
     conn.call_with(&header, &put(b"old", b""));
     let seen = decode_context(&conn.get(b"k"));
-    node.advance(Duration::from_secs(2));
+    node.advance_time(Duration::from_secs(2));
     let node = node.restart();
     let conn = node.connect_client(0);
     assert!(decode_values(&conn.get(b"k")).is_empty());

@@ -13,7 +13,7 @@ use std::time::Duration;
 use coronet_lsm::Options;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{Hello, PutBody, Request};
-use coronet_net::{Op, Parsed, ReplyFrame, ReplyHeader, RequestHeader, Status};
+use coronet_net::{Op, ParseOutcome, ReplyFrame, ReplyHeader, RequestHeader, Status};
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::BootstrapConfig;
@@ -194,7 +194,7 @@ impl TestNode {
     /// Replays the hints of core 0 for a node; drops all queued messages.
     pub fn has_hint_for(&self, target: NodeId) -> bool {
         self.cores[0].on_core_message(CoreMessage::ReplayHints { target });
-        self.advance(Duration::from_millis(200));
+        self.advance_time(Duration::from_millis(200));
         let mut sent = self.messages.take().into_iter();
         sent.any(|(_, message)| {
             matches!(message, CoreMessage::Control(ControlMessage::DeliverHint(_)))
@@ -239,7 +239,7 @@ impl TestNode {
                     _ => {}
                 }
             }
-            self.advance(Duration::from_millis(20));
+            self.advance_time(Duration::from_millis(20));
         }
         responses
     }
@@ -287,13 +287,13 @@ impl TestNode {
     pub fn settle(&self) {
         for _ in 0..4 {
             while self.deliver_messages() {}
-            self.advance(Duration::from_millis(200));
+            self.advance_time(Duration::from_millis(200));
         }
         while self.deliver_messages() {}
     }
 
     /// Advances time without delivering messages between cores.
-    pub fn advance(&self, duration: Duration) {
+    pub fn advance_time(&self, duration: Duration) {
         self.sim.block_on(self.base.sleep(duration));
     }
 
@@ -308,7 +308,7 @@ impl TestNode {
 
     /// Advances time, then ticks every core.
     pub fn tick_after(&self, duration: Duration) {
-        self.advance(duration);
+        self.advance_time(duration);
         self.cores.iter().for_each(NodeCore::tick);
     }
 }
@@ -350,8 +350,13 @@ impl Conn<'_> {
         (out, state)
     }
 
+    /// Discards the connection's output.
+    pub fn take_state(&self) -> OutputState {
+        self.take().1
+    }
+
     /// Sends text, runs the node until it is idle and returns what the client gets.
-    pub fn exchange(&self, text: impl AsRef<[u8]>) -> String {
+    pub fn exchange_text(&self, text: impl AsRef<[u8]>) -> String {
         self.send_bytes(text.as_ref());
         let mut received = Vec::new();
         let mut idle_rounds = 0;
@@ -399,11 +404,11 @@ pub fn parse_replies(mut bytes: &[u8]) -> Vec<Reply> {
     let mut found = Vec::new();
     while !bytes.is_empty() {
         match ReplyFrame::parse(bytes, u32::MAX).expect("well-formed reply") {
-            Parsed::Frame { frame, consumed } => {
+            ParseOutcome::Frame { frame, consumed } => {
                 found.push(Reply { header: frame.header, body: frame.body.to_vec() });
                 bytes = &bytes[consumed..];
             }
-            Parsed::Incomplete { .. } => panic!("cut reply"),
+            ParseOutcome::Incomplete { .. } => panic!("cut reply"),
         }
     }
     found

@@ -11,16 +11,16 @@ struct PingPong {
 
 impl ConnectionHandler for PingPong {
     fn connect(&self, _: ConnId, _: ConnKind) {}
-    fn dial_failed(&self, _: u64) {}
+    fn on_dial_failed(&self, _: u64) {}
     fn receive(&self, _: ConnId, _: &[u8]) {}
-    fn end_of_input(&self, _: ConnId) {}
+    fn on_end_of_input(&self, _: ConnId) {}
     fn disconnect(&self, _: ConnId) {}
 
     fn release(&self, _: ConnId) -> Vec<u8> {
         Vec::new()
     }
 
-    fn core_message(&self, message: CoreMessage) {
+    fn on_core_message(&self, message: CoreMessage) {
         self.received.fetch_add(1, Ordering::Relaxed);
         if self.left.get() > 0 {
             self.left.set(self.left.get() - 1);

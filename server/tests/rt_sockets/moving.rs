@@ -17,7 +17,7 @@ impl MovingHandler {
 }
 
 impl ConnectionHandler for MovingHandler {
-    fn dial_failed(&self, _: u64) {}
+    fn on_dial_failed(&self, _: u64) {}
 
     fn connect(&self, conn: ConnId, _: ConnKind) {
         self.inputs.borrow_mut().insert(conn, Default::default());
@@ -44,7 +44,7 @@ impl ConnectionHandler for MovingHandler {
         self.dirty.borrow_mut().push_back(conn);
     }
 
-    fn end_of_input(&self, conn: ConnId) {
+    fn on_end_of_input(&self, conn: ConnId) {
         self.dirty.borrow_mut().push_back(conn);
     }
 
@@ -56,7 +56,7 @@ impl ConnectionHandler for MovingHandler {
         self.inputs.borrow_mut().remove(&conn).unwrap().0
     }
 
-    fn core_message(&self, _: CoreMessage) {}
+    fn on_core_message(&self, _: CoreMessage) {}
 
     fn next_dirty(&self) -> Option<ConnId> {
         self.dirty.borrow_mut().pop_front()

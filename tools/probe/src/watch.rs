@@ -59,7 +59,7 @@ impl Drop for Watch {
     }
 }
 
-/// Whether this run has this bug.
+/// Whether this thread's [`Watch`] injects `bug`; always false without debug assertions.
 #[inline(always)]
 pub fn seeded(bug: Bug) -> bool {
     #[cfg(debug_assertions)]
@@ -71,7 +71,7 @@ pub fn seeded(bug: Bug) -> bool {
     }
 }
 
-/// Counts this branch.
+/// Counts one pass through a branch if this thread has a [`Watch`].
 #[inline(always)]
 pub fn mark(mark: Mark) {
     #[cfg(debug_assertions)]

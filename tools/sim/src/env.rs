@@ -317,6 +317,10 @@ pub struct SimFile {
 }
 
 impl SimFile {
+    fn env(&self) -> &SimEnv {
+        &self.handle.env
+    }
+
     fn check_alignment(&self, unit: usize, offset: u64, len: usize) {
         let path = self.handle.path.display();
         assert!(
@@ -342,13 +346,12 @@ impl File for SimFile {
 
     async fn read_at(&self, offset: u64, len: usize) -> io::Result<AlignedBuf> {
         self.check_alignment(self.read_unit(), offset, len);
-        if !self.handle.env.is_alive() {
+        if !self.env().is_alive() {
             return Err(build_crash_error());
         }
         let handle = Rc::clone(&self.handle);
         handle.disk().begin_read();
-        self.handle
-            .env
+        self.env()
             .run_disk_op(Op::Read, move |disk| disk.read(handle.ino, &handle.path, offset, len))
             .await?
     }
@@ -358,14 +361,13 @@ impl File for SimFile {
         if let Err(error) = self.check_writable() {
             return (Err(error), buf);
         }
-        if !self.handle.env.is_alive() {
+        if !self.env().is_alive() {
             return (Err(build_crash_error()), buf);
         }
         let handle = Rc::clone(&self.handle);
         let id = handle.disk().begin_write(handle.ino, offset, buf);
         let done = self
-            .handle
-            .env
+            .env()
             .run_disk_op(Op::Write, move |disk| disk.finish_write(id, &handle.path))
             .await;
         match done {
@@ -375,23 +377,22 @@ impl File for SimFile {
     }
 
     async fn sync(&self) -> io::Result<()> {
-        if !self.handle.env.is_alive() {
+        if !self.env().is_alive() {
             return Err(build_crash_error());
         }
         let handle = Rc::clone(&self.handle);
         let point = handle.disk().begin_sync(handle.ino);
-        self.handle
-            .env
+        self.env()
             .run_disk_op(Op::Sync, move |disk| disk.finish_sync(handle.ino, &handle.path, point))
             .await?
     }
 
     async fn len(&self) -> io::Result<u64> {
-        self.handle.env.run_directory_op(|disk| Ok(disk.len(self.handle.ino))).await
+        self.env().run_directory_op(|disk| Ok(disk.len(self.handle.ino))).await
     }
 
     async fn set_len(&self, len: u64) -> io::Result<()> {
         self.check_writable()?;
-        self.handle.env.run_directory_op(|disk| disk.set_len(self.handle.ino, len)).await
+        self.env().run_directory_op(|disk| disk.set_len(self.handle.ino, len)).await
     }
 }

@@ -59,6 +59,12 @@ struct State {
     is_closed: bool,
 }
 
+impl State {
+    fn is_alive(&self, owner: ProcessId) -> bool {
+        !self.is_closed && self.processes.get(&owner.node) == Some(&owner.number)
+    }
+}
+
 /// Tasks woken and timers fired while their node was paused.
 #[derive(Default)]
 struct DeferredWork {
@@ -126,8 +132,7 @@ impl Executor {
     }
 
     pub(crate) fn is_alive(&self, owner: ProcessId) -> bool {
-        let state = self.state.borrow();
-        !state.is_closed && state.processes.get(&owner.node) == Some(&owner.number)
+        self.state.borrow().is_alive(owner)
     }
 
     pub(crate) fn add_node(&self, node: u32) -> ProcessId {
@@ -142,25 +147,17 @@ impl Executor {
 
     /// Ends the current process of a node with its tasks and timers, and starts the next one.
     pub(crate) fn end_process(&self, node: u32) -> ProcessId {
-        let (next, tasks, timers, deferred) = {
-            let mut state = self.state.borrow_mut();
-            let deferred = state.paused.remove(&node);
-            let number = state.processes.entry(node).or_insert(0);
-            *number += 1;
-            let next = ProcessId { node, number: *number };
-            state.trace.record_event(Tag::Crash, u64::from(node), u64::from(next.number));
-            let dead_tasks: Vec<Task> = state
-                .tasks
-                .extract_if(.., |_, task| task.owner.node == node)
-                .map(|t| t.1)
-                .collect();
-            let dead_timers: Vec<Timer> = state
-                .timers
-                .extract_if(.., |_, timer| timer.owner.node == node)
-                .map(|t| t.1)
-                .collect();
-            (next, dead_tasks, dead_timers, deferred)
-        };
+        let mut state = self.state.borrow_mut();
+        let deferred = state.paused.remove(&node);
+        let number = state.processes.entry(node).or_insert(0);
+        *number += 1;
+        let next = ProcessId { node, number: *number };
+        state.trace.record_event(Tag::Crash, u64::from(node), u64::from(next.number));
+        let tasks: Vec<Task> =
+            state.tasks.extract_if(.., |_, task| task.owner.node == node).map(|t| t.1).collect();
+        let timers: Vec<Timer> =
+            state.timers.extract_if(.., |_, timer| timer.owner.node == node).map(|t| t.1).collect();
+        drop(state);
         // Dropped outside the borrow: destructors may call the environment.
         drop(tasks);
         drop(timers);
@@ -195,12 +192,12 @@ impl Executor {
     /// Drops all tasks and timers: those that hold an environment form a reference cycle with the
     /// executor.
     pub(crate) fn close(&self) {
-        let (tasks, timers) = {
-            let mut state = self.state.borrow_mut();
-            state.is_closed = true;
-            (std::mem::take(&mut state.tasks), std::mem::take(&mut state.timers))
-        };
-        let paused = std::mem::take(&mut self.state.borrow_mut().paused);
+        let mut state = self.state.borrow_mut();
+        state.is_closed = true;
+        let tasks = std::mem::take(&mut state.tasks);
+        let timers = std::mem::take(&mut state.timers);
+        let paused = std::mem::take(&mut state.paused);
+        drop(state);
         drop(paused);
         drop(tasks);
         drop(timers);
@@ -228,7 +225,7 @@ impl Executor {
         let mut state = self.state.borrow_mut();
         let key = (at, state.next_id);
         state.next_id += 1;
-        if !state.is_closed && state.processes.get(&owner.node) == Some(&owner.number) {
+        if state.is_alive(owner) {
             state.timers.insert(key, Timer { owner, action });
         }
         key

@@ -15,7 +15,7 @@ use super::workload::{Mix, Workload};
 use crate::cli::exit::CliError;
 use crate::cli::options::{DurabilityArg, parse_quorum, parse_size};
 
-/// A measurement that would exceed this number gets longer intervals.
+/// A measurement that would exceed 3600 intervals gets longer ones.
 const MAX_INTERVALS: f64 = 3600.0;
 
 #[derive(Debug, clap::Args)]

@@ -168,6 +168,12 @@ pub fn compare_runs(
     Ok(comparison)
 }
 
+/// The share of failed requests or of intervals without a success, whichever is larger.
+fn compute_failure_percent(run: &Report) -> f64 {
+    let idle = run.series.iter().filter(|sample| sample.throughput == 0.0).count();
+    run.failed_share().max(idle as f64 / run.series.len().max(1) as f64) * 100.0
+}
+
 fn can_slice(run: &Report) -> bool {
     run.series.len() >= SLICES_PER_RUN && run.search.is_none()
 }
@@ -208,12 +214,8 @@ impl Comparison {
 
     /// A side that fails requests or stands still must not win by the latency of the rest.
     fn compare_failures(&mut self, a: &[&Report], b: &[&Report]) {
-        let failed = |run: &&Report| {
-            let idle = run.series.iter().filter(|sample| sample.throughput == 0.0).count();
-            run.failed_share().max(idle as f64 / run.series.len().max(1) as f64) * 100.0
-        };
-        let a = a.iter().map(failed).sum::<f64>() / a.len() as f64;
-        let b = b.iter().map(failed).sum::<f64>() / b.len() as f64;
+        let a = a.iter().copied().map(compute_failure_percent).sum::<f64>() / a.len() as f64;
+        let b = b.iter().copied().map(compute_failure_percent).sum::<f64>() / b.len() as f64;
         if a > 0.0 || b > 0.0 {
             self.add_note(format!("failed requests or intervals: {a:.2} % in A, {b:.2} % in B"));
         }

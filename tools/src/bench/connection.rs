@@ -212,7 +212,12 @@ impl Connection {
             self.free_slots.push(slot);
             self.slots[slot].take()
         });
-        request.ok_or_else(|| BenchError::Protocol("a reply to a request that was not sent".into()))
+        request.ok_or_else(|| {
+            BenchError::Protocol(match id {
+                Some(id) => format!("a reply to request {id}, which is not in flight"),
+                None => "a reply while no request is in flight".to_owned(),
+            })
+        })
     }
 
     fn save_partial(&mut self, rest: &[u8], need: usize) {

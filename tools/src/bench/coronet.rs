@@ -13,7 +13,8 @@ use coronet_net::codec::{
 };
 use coronet_net::frame::TOKEN_BYTES;
 use coronet_net::{
-    Consistency, Op, Parsed, Quorum, QuorumMode, ReplyFrame, ReplyHeader, RequestHeader, Status,
+    Consistency, Op, ParseOutcome, Quorum, QuorumMode, ReplyFrame, ReplyHeader, RequestHeader,
+    Status,
 };
 use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId, PartitionMap, PlacementTable};
 use serde::{Deserialize, Serialize};
@@ -228,8 +229,8 @@ fn send_request<R>(
     let mut input = Vec::new();
     loop {
         let need = match parse_frame(&input, max_reply)? {
-            Parsed::Frame { frame, .. } => return read(&frame.header, frame.body),
-            Parsed::Incomplete { need } => need,
+            ParseOutcome::Frame { frame, .. } => return read(&frame.header, frame.body),
+            ParseOutcome::Incomplete { need } => need,
         };
         let start = input.len();
         // `need` is at most `max_reply`: the parser rejects longer frames.
@@ -248,7 +249,7 @@ fn send_request<R>(
     }
 }
 
-fn parse_frame(input: &[u8], max_reply: u32) -> Result<Parsed<ReplyFrame<'_>>, BenchError> {
+fn parse_frame(input: &[u8], max_reply: u32) -> Result<ParseOutcome<ReplyFrame<'_>>, BenchError> {
     ReplyFrame::parse(input, max_reply).map_err(|e| BenchError::Protocol(e.to_string()))
 }
 
@@ -313,8 +314,8 @@ impl Driver for CoronetDriver {
 
     fn parse<'a>(&mut self, input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError> {
         let (frame, consumed) = match parse_frame(input, self.max_reply)? {
-            Parsed::Incomplete { need } => return Ok(ParsedReply::Incomplete(need)),
-            Parsed::Frame { frame, consumed } => (frame, consumed),
+            ParseOutcome::Incomplete { need } => return Ok(ParsedReply::Incomplete(need)),
+            ParseOutcome::Frame { frame, consumed } => (frame, consumed),
         };
         let outcome = match frame.header.status {
             Status::Error(code) => Outcome::Failed(code.text().into()),
@@ -338,7 +339,9 @@ impl Driver for CoronetDriver {
     }
 
     fn causal_context(reply: &[u8]) -> &[u8] {
-        let Ok(Parsed::Frame { frame, .. }) = parse_frame(reply, u32::MAX) else { return &[] };
+        let Ok(ParseOutcome::Frame { frame, .. }) = parse_frame(reply, u32::MAX) else {
+            return &[];
+        };
         GetReply::decode(frame.body).map_or(&[], |reply| reply.context())
     }
 }

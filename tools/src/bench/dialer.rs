@@ -34,7 +34,7 @@ impl Dialer {
     }
 
     pub fn request_replacement(&self, number: usize) {
-        // The thread outlives the sender.
+        // Sending cannot fail: the dialing thread runs until this sender is dropped.
         let _ = self.lost.send(number);
     }
 

@@ -100,7 +100,7 @@ pub enum BenchError {
         "cannot connect to {addr}: {source}; check the address, or start a node with `coronetd dev`"
     )]
     Connect { addr: String, source: std::io::Error },
-    #[error("{context}: {source}")]
+    #[error("{context}: {source}; check the server's log and this shell's `ulimit -n`")]
     Io { context: String, source: std::io::Error },
     #[error("unexpected reply from the server: {0}; check that the port is that of this protocol")]
     Protocol(String),

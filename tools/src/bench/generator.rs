@@ -42,6 +42,20 @@ pub struct Setup {
     pub timeout: Duration,
 }
 
+impl Setup {
+    pub fn process_count(&self) -> u64 {
+        self.part.count
+    }
+
+    pub fn set_process_index(&mut self, index: u64) {
+        self.part.index = index;
+    }
+
+    pub fn key_count(&self) -> u64 {
+        self.workload.keys
+    }
+}
+
 pub struct Generator<D> {
     driver: D,
     setup: Setup,
@@ -154,7 +168,7 @@ impl<D: Driver> Generator<D> {
         }
         let stalled_seconds =
             Duration::from_nanos(now.saturating_sub(phase.last_success)).as_secs_f64();
-        let pause = phase.plan.rate.map_or(0.0, |rate| self.setup.part.count as f64 / rate);
+        let pause = phase.plan.rate.map_or(0.0, |rate| self.setup.process_count() as f64 / rate);
         let limit = 2.0 * self.setup.timeout.as_secs_f64() + pause;
         (phase.plan.time.is_none() && stalled_seconds > limit).then(|| {
             format!("no request has succeeded for {stalled_seconds:.0} s; check the server's log")
@@ -175,7 +189,7 @@ impl<D: Driver> Generator<D> {
     }
 
     fn fail_connection(&mut self, index: usize, kind: &str, phase: &mut Phase) {
-        let core = self.pool.connections[index].core;
+        let core = self.pool.core_of(index);
         for request in self.pool.close(index, kind, phase.elapsed(self.now())) {
             phase.record_error(&request, kind);
             if phase.plan.is_fill {
@@ -227,25 +241,25 @@ impl<D: Driver> Generator<D> {
             }
             let index = self.next_connection;
             self.next_connection = (index + 1) % count;
-            if self.pool.connections[index].has_room() {
+            if self.pool.has_room(index) {
                 while due <= now && self.issue_request(index, due, now, phase) {
                     due = phase.next_send(rate);
                 }
-                self.flush(index, phase);
+                self.flush_connection(index, phase);
             }
         }
     }
 
     /// Sends pending output, in a closed loop after filling the connection up to its depth.
     fn refill_connection(&mut self, index: usize, phase: &mut Phase) {
-        if phase.plan.rate.is_none() && self.pool.connections[index].has_room() {
+        if phase.plan.rate.is_none() && self.pool.has_room(index) {
             let now = self.now();
             while self.issue_request(index, now, now, phase) {}
         }
-        self.flush(index, phase);
+        self.flush_connection(index, phase);
     }
 
-    fn flush(&mut self, index: usize, phase: &mut Phase) {
+    fn flush_connection(&mut self, index: usize, phase: &mut Phase) {
         if self.pool.connections[index].flush().is_err() {
             self.fail_connection(index, "connection-lost", phase);
         }
@@ -254,11 +268,11 @@ impl<D: Driver> Generator<D> {
     /// Appends the next request to the connection's output; returns false if there is none, or no
     /// room for it.
     fn issue_request(&mut self, index: usize, scheduled: u64, now: u64, phase: &mut Phase) -> bool {
-        if !phase.can_issue() || !self.pool.connections[index].has_room() {
+        if !phase.can_issue() || !self.pool.has_room(index) {
             return false;
         }
-        let core = self.pool.connections[index].core;
-        let Some((op, key)) = self.next_operation(core, phase.plan.is_fill) else { return false };
+        let core = self.pool.core_of(index);
+        let Some((op, key)) = self.select_operation(core, phase.plan.is_fill) else { return false };
         let wire = match op {
             Op::Get | Op::Rmw => WireRequest::Get,
             Op::Put => {
@@ -280,7 +294,7 @@ impl<D: Driver> Generator<D> {
 
     /// Selects the next operation and writes its key to `self.key`. Skips keys that `core` does not
     /// own, so that the server forwards no request.
-    fn next_operation(&mut self, core: usize, is_fill: bool) -> Option<(Op, u64)> {
+    fn select_operation(&mut self, core: usize, is_fill: bool) -> Option<(Op, u64)> {
         let cores = self.sources.len();
         let source = &mut self.sources[core];
         let mut draws_left = if is_fill { usize::MAX } else { MAX_DRAWS_PER_CORE * cores };

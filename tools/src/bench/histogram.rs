@@ -3,7 +3,7 @@
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// Longer latencies are recorded as 10 minutes.
+/// A latency above 10 minutes is recorded as 10 minutes.
 const MAX_LATENCY_NANOS: u64 = 600 * 1_000_000_000;
 /// Buckets in a report are up to 3 % wide.
 const BUCKET_GROWTH: f64 = 1.03;

@@ -62,11 +62,14 @@ pub fn render_comparison(comparison: &Comparison, a: &[Report], b: &[Report]) ->
     page.render()
 }
 
+fn select_runs<'a>(runs: &'a [Report], pair: &str) -> Vec<&'a Report> {
+    runs.iter().filter(|run| run.quorums == pair).collect()
+}
+
 fn group_by_quorums<'a>(side: &str, runs: &'a [Report]) -> Vec<Group<'a>> {
-    let select = |pair| runs.iter().filter(|run| run.quorums == pair).collect();
     list_distinct_quorums(runs)
         .into_iter()
-        .map(|pair| (format!("{side} {pair}"), select(pair)))
+        .map(|pair| (format!("{side} {pair}"), select_runs(runs, pair)))
         .collect()
 }
 

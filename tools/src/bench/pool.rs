@@ -58,6 +58,16 @@ impl Pool {
         Ok(pool)
     }
 
+    #[inline]
+    pub fn has_room(&self, index: usize) -> bool {
+        self.connections[index].has_room()
+    }
+
+    #[inline]
+    pub fn core_of(&self, index: usize) -> usize {
+        self.connections[index].core
+    }
+
     /// Closes a connection, requests a replacement and returns the requests that were in flight.
     pub fn close(&mut self, index: usize, reason: &str, at: Duration) -> Vec<Request> {
         let node = self.connections[index].node;

@@ -143,6 +143,10 @@ impl Report {
         warnings
     }
 
+    pub fn has_missed_objective(&self) -> bool {
+        self.search.as_ref().is_some_and(|search| search.best_rate.is_none())
+    }
+
     /// Number of reads that returned another value than the one written.
     pub fn count_wrong_reads(&self) -> u64 {
         let count = |kind: &str| self.errors.get(kind).copied().unwrap_or(0);

@@ -156,13 +156,18 @@ impl Driver for RespDriver {
                         return Ok(ParsedReply::Incomplete(whole));
                     }
                     if &input[whole - 2..whole] != b"\r\n" {
-                        return Err(BenchError::Protocol("a bulk string without its end".into()));
+                        return Err(BenchError::Protocol(format!(
+                            "a bulk string of {length} bytes without CRLF"
+                        )));
                     }
                     (whole, Outcome::Value(&input[head_length..head_length + length]))
                 }
             },
             other => {
-                return Err(BenchError::Protocol(format!("reply type {:?}", char::from(other))));
+                return Err(BenchError::Protocol(format!(
+                    "reply type {:?}, expected one of + : _ - $",
+                    char::from(other)
+                )));
             }
         };
         Ok(ParsedReply::Reply { consumed, id: None, outcome })

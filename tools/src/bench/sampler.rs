@@ -59,27 +59,28 @@ impl Sampler {
     /// Returns after the first reading of every node.
     pub fn start_all(nodes: &[String], interval: Duration) -> Vec<Sampler> {
         let first: Vec<_> = nodes.iter().map(|addr| read_node(addr)).collect();
-        let start = |(addr, last): (&String, _)| {
-            let mut readings = Readings {
-                addr: addr.clone(),
-                started: Instant::now(),
-                interval,
-                last,
-                total: Counters::default(),
-                seconds: 0.0,
-                series: Vec::new(),
-            };
-            let (stop, stopped) = channel();
-            let thread = std::thread::spawn(move || {
-                while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                    readings.take_reading();
-                }
-                readings.take_reading();
-                readings
-            });
-            Sampler { stop, thread }
+        nodes.iter().zip(first).map(|(addr, last)| Sampler::start(addr, last, interval)).collect()
+    }
+
+    fn start(addr: &str, last: Option<(Counters, Instant)>, interval: Duration) -> Sampler {
+        let mut readings = Readings {
+            addr: addr.to_owned(),
+            started: Instant::now(),
+            interval,
+            last,
+            total: Counters::default(),
+            seconds: 0.0,
+            series: Vec::new(),
         };
-        nodes.iter().zip(first).map(start).collect()
+        let (stop, stopped) = channel();
+        let thread = std::thread::spawn(move || {
+            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                readings.take_reading();
+            }
+            readings.take_reading();
+            readings
+        });
+        Sampler { stop, thread }
     }
 
     /// Returns the work of each node, and the growth of the counters summed over all nodes.

@@ -21,7 +21,7 @@ pub struct Search {
     pub trials: Vec<Trial>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Trial {
     pub rate: f64,
     /// The 99th percentile of the slowest operation.
@@ -38,14 +38,14 @@ impl Search {
         }
     }
 
-    /// Returns whether the trial met the objective.
-    fn record_trial(&mut self, rate: f64, report: &Report) -> bool {
+    fn record_trial(&mut self, rate: f64, report: &Report) -> Trial {
         let p99_us = report.ops().map(|(_, figures)| figures.latency().p99).reduce(f64::max);
         let passed = p99_us.is_some_and(|p99| p99 <= self.objective_us)
             && report.failed_share() <= MAX_FAILED_SHARE
             && report.unsent as f64 <= report.requests as f64 * MAX_UNSENT_SHARE;
-        self.trials.push(Trial { rate, p99_us, passed });
-        passed
+        let trial = Trial { rate, p99_us, passed };
+        self.trials.push(trial);
+        trial
     }
 }
 
@@ -66,7 +66,7 @@ pub fn find_highest_rate(
         let report = measure(Some(rate))?;
         if report.ended_early.is_some() {
             shown.ended_early = report.ended_early;
-        } else if search.record_trial(rate, &report) {
+        } else if search.record_trial(rate, &report).passed {
             search.best_rate = Some(rate);
             low = rate;
             shown = report;

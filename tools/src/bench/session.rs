@@ -124,6 +124,7 @@ impl Session<'_> {
     /// Leaves the figures at their defaults; `add_results` sets them.
     fn describe_settings(&self, plan: Plan) -> Report {
         let setup = &self.job.setup;
+        let workload = &setup.workload;
         let target = match self.job.protocol {
             Protocol::Coronet(_) => "coronet",
             Protocol::Resp => "resp",
@@ -136,14 +137,14 @@ impl Session<'_> {
             addr: self.job.addr.clone(),
             loop_kind: if plan.rate.is_some() { "open" } else { "closed" }.to_owned(),
             rate: plan.rate,
-            processes: setup.part.count,
+            processes: setup.process_count(),
             connections: setup.connections,
             depth: setup.depth,
             quorums: plan.quorums.to_string(),
-            workload: setup.workload.clone(),
-            keys: setup.workload.keys,
-            value_size: setup.workload.value_size as usize,
-            read_percent: setup.workload.mix.read,
+            workload: workload.clone(),
+            keys: workload.keys,
+            value_size: workload.value_size as usize,
+            read_percent: workload.mix.read,
             ..Report::default()
         }
     }

@@ -33,7 +33,7 @@ pub struct Job {
 
 impl Job {
     pub fn key_count(&self) -> u64 {
-        self.setup.workload.keys
+        self.setup.key_count()
     }
 }
 

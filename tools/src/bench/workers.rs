@@ -65,9 +65,9 @@ impl Workers {
     pub fn start(job: &Job, cpus: &[u16]) -> Result<Workers, BenchError> {
         let mut all = Workers { workers: Vec::new(), nodes: Vec::new() };
         let mut cpus = cpus.iter().cycle();
-        for index in 0..job.setup.part.count {
+        for index in 0..job.setup.process_count() {
             let mut job = job.clone();
-            job.setup.part.index = index;
+            job.setup.set_process_index(index);
             job.cpu = cpus.next().map(|&cpu| cpu.into());
             let mut worker =
                 Worker::spawn().map_err(|e| BenchError::io("starting a generator process", e))?;

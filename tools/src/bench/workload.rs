@@ -140,15 +140,11 @@ impl Workload {
     }
 
     pub fn validate(&self) -> Result<(), WorkloadError> {
-        let check = |field, value: f64, min: f64, max: f64| match (min..=max).contains(&value) {
-            true => Ok(()),
-            false => Err(WorkloadError::OutOfRange { field, value, min, max }),
-        };
-        check("keys", self.keys as f64, 1.0, MAX_KEYS as f64)?;
-        check("key_size", self.key_size.into(), 1.0, 65_536.0)?;
-        check("value_size", self.value_size.into(), 0.0, 16_777_216.0)?;
-        check("zipf", self.zipf, 0.001, 10.0)?;
-        check("max_scan_length", self.max_scan_length.into(), 1.0, 10_000.0)?;
+        check_range("keys", self.keys as f64, 1.0, MAX_KEYS as f64)?;
+        check_range("key_size", self.key_size.into(), 1.0, 65_536.0)?;
+        check_range("value_size", self.value_size.into(), 0.0, 16_777_216.0)?;
+        check_range("zipf", self.zipf, 0.001, 10.0)?;
+        check_range("max_scan_length", self.max_scan_length.into(), 1.0, 10_000.0)?;
         match self.mix.shares().iter().map(|share| u64::from(share.2)).sum() {
             100 => Ok(()),
             total => Err(WorkloadError::MixTotal(total)),
@@ -165,6 +161,13 @@ impl Workload {
             random: Random::new(!seed),
             max_scan_length: self.max_scan_length,
         }
+    }
+}
+
+fn check_range(field: &'static str, value: f64, min: f64, max: f64) -> Result<(), WorkloadError> {
+    match (min..=max).contains(&value) {
+        true => Ok(()),
+        false => Err(WorkloadError::OutOfRange { field, value, min, max }),
     }
 }
 

@@ -51,9 +51,7 @@ fn run_measurements(addr: &str, keyspace: &str, args: &RunArgs) -> Result<Exit, 
 fn to_exit(run: &Report) -> Exit {
     if interrupt::is_requested() {
         Exit::Interrupted
-    } else if run.count_wrong_reads() > 0
-        || run.search.as_ref().is_some_and(|s| s.best_rate.is_none())
-    {
+    } else if run.count_wrong_reads() > 0 || run.has_missed_objective() {
         Exit::Data
     } else if run.ended_early.is_some() || run.ops().next().is_none() {
         Exit::Unavailable

@@ -104,7 +104,10 @@ fn print_certificates(path: &Path) -> Result<Vec<CertificateInfo>, CliError> {
 
 fn create_certificates(args: &CreateArgs) -> Result<Exit, CliError> {
     if args.node_id.is_some() && args.node.len() != 1 {
-        return Err(CliError::usage("--node-id names one node: give exactly one --node"));
+        return Err(CliError::usage(format!(
+            "--node-id names one node, but {} are given: give exactly one --node",
+            args.node.len()
+        )));
     }
     let ca_path = args.dir.join("ca.crt");
     let ca_key_path = ca_path.with_extension("key");

@@ -206,15 +206,15 @@ impl WriteArgs {
 }
 
 /// The server as the destination of transferred files.
-pub struct Connected {
+pub struct RemoteStore {
     client: Client,
     options: RequestOptions,
 }
 
-impl Connected {
-    pub fn new(client: Client, request: &RequestArgs, durability: DurabilityArg) -> Connected {
+impl RemoteStore {
+    pub fn new(client: Client, request: &RequestArgs, durability: DurabilityArg) -> RemoteStore {
         let options = request.to_options().durability(durability.into());
-        Connected { client, options }
+        RemoteStore { client, options }
     }
 
     /// The smaller of the server's and the user's limit, in bytes.
@@ -224,7 +224,7 @@ impl Connected {
     }
 }
 
-impl Store for Connected {
+impl Store for RemoteStore {
     async fn put(&self, key: &[u8], value: Vec<u8>) -> Result<(), CliError> {
         self.client.put_with(key, &value, &self.options).await?;
         Ok(())

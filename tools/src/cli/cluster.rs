@@ -12,7 +12,7 @@ use super::exit::{CliError, Exit};
 use super::health::Health;
 use super::key::parse_key;
 use super::options::{RingArgs, StatusArgs};
-use super::render::Encoded;
+use super::render::JsonBytes;
 use super::replica_status::ReplicaStatus;
 use super::ring_plan::RingPlan;
 use super::{print, print_json};
@@ -183,9 +183,21 @@ struct ShareJson {
     first: usize,
 }
 
+fn describe_share(topology: &Topology, share: &NodeShare) -> ShareJson {
+    ShareJson {
+        id: share.id.to_string(),
+        address: find_address(topology, share.id).to_owned(),
+        rack: share.rack.clone(),
+        weight: share.weight,
+        partitions: share.partitions,
+        quota: share.quota,
+        first: share.first,
+    }
+}
+
 #[derive(Serialize)]
 struct KeyJson {
-    key: Encoded,
+    key: JsonBytes,
     partition: u16,
     replicas: Vec<ReplicaJson>,
 }
@@ -217,15 +229,6 @@ pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliErr
     let key = args.key.as_ref().map(|key| parse_key(key, args.escaped)).transpose()?;
     let key = key.map(|key| locate_key(&topology, &key));
     if args.json {
-        let share = |share: &NodeShare| ShareJson {
-            id: share.id.to_string(),
-            address: find_address(&topology, share.id).to_owned(),
-            rack: share.rack.clone(),
-            weight: share.weight,
-            partitions: share.partitions,
-            quota: share.quota,
-            first: share.first,
-        };
         print_json(&RingJson {
             epoch: table.epoch().0,
             replicas: topology.replicas,
@@ -235,7 +238,7 @@ pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliErr
             under_replicated: balance.under_replicated,
             racks_shared: balance.racks_shared,
             racks_violated: balance.racks_violated,
-            nodes: balance.nodes.iter().map(share).collect(),
+            nodes: balance.nodes.iter().map(|share| describe_share(&topology, share)).collect(),
             key,
             plan,
         })?;
@@ -274,7 +277,7 @@ fn locate_key(topology: &Topology, key: &[u8]) -> KeyJson {
         let core = map.map_or(0, |map| map.core_of(partition).0);
         ReplicaJson { node: NodeJson::new(node), core }
     });
-    KeyJson { key: Encoded::of(key), partition: partition.0, replicas: replicas.collect() }
+    KeyJson { key: JsonBytes::of(key), partition: partition.0, replicas: replicas.collect() }
 }
 
 fn format_ring(topology: &Topology, partitions: u32, balance: &Balance) -> String {
@@ -384,7 +387,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn missing_replicas_are_reported() {
+    fn fewer_replicas_than_configured_are_reported() {
         assert_eq!(format_replica_shortfall(&build_topology(), 2), "");
         assert!(
             format_replica_shortfall(&build_topology(), 3)

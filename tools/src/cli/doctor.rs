@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use coronet_net::client::tls::TLS_ALERT;
 use coronet_net::codec::Request;
-use coronet_net::{Op, Parsed, ReplyFrame, RequestHeader};
+use coronet_net::{Op, ParseOutcome, ReplyFrame, RequestHeader};
 use coronet_server::config::{Config, DataCores};
 use coronet_server::daemon::{derive_requirements, detect_resources, read_environment};
 use coronet_server::rt::preflight::{Finding, StartError, check_all};
@@ -73,7 +73,7 @@ fn is_coronet_node(address: SocketAddr) -> io::Result<bool> {
     let mut reply = Vec::new();
     stream.take(MAX_REPLY_BYTES.into()).read_to_end(&mut reply)?;
     let parsed = ReplyFrame::parse(&reply, MAX_REPLY_BYTES);
-    Ok(reply.starts_with(&TLS_ALERT) || matches!(parsed, Ok(Parsed::Frame { .. })))
+    Ok(reply.starts_with(&TLS_ALERT) || matches!(parsed, Ok(ParseOutcome::Frame { .. })))
 }
 
 fn format_findings(findings: &[Finding]) -> String {

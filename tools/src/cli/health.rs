@@ -11,11 +11,11 @@ use serde::Serialize;
 pub(super) struct Health {
     /// All replicas are alive.
     complete: usize,
-    /// A majority is alive, but not all.
+    /// A majority of the replicas is alive, and at least one is down.
     degraded: usize,
-    /// No majority is alive: strict quorum requests fail.
+    /// At most half of the replicas are alive: strict quorum requests fail.
     without_majority: usize,
-    /// No replica is alive: only fallback replicas accept writes.
+    /// All replicas are down: only fallback replicas accept writes.
     without_replica: usize,
 }
 
@@ -66,23 +66,24 @@ mod tests {
     use super::*;
     use crate::cli::cluster::tests::build_topology;
 
+    fn measure_health(topology: &mut Topology, alive: [bool; 3]) -> Health {
+        topology.nodes.iter_mut().zip(alive).for_each(|(node, alive)| node.alive = alive);
+        Health::of(topology)
+    }
+
     #[test]
     fn partitions_are_counted_by_live_replicas() {
         let mut topology = build_topology();
-        let alive = |topology: &mut Topology, alive: [bool; 3]| {
-            topology.nodes.iter_mut().zip(alive).for_each(|(node, alive)| node.alive = alive);
-            Health::of(topology)
-        };
-        let all = alive(&mut topology, [true; 3]);
+        let all = measure_health(&mut topology, [true; 3]);
         assert_eq!(all, Health { complete: 64, ..Health::default() });
         assert_eq!(all.format_text(), "partitions: 64 with all replicas\n");
         // Two of three nodes hold each partition, so a third of them does not need the dead node.
-        let one = alive(&mut topology, [true, false, true]);
+        let one = measure_health(&mut topology, [true, false, true]);
         assert!((20..=23).contains(&one.complete), "{one:?}");
         assert_eq!(one.degraded, 0, "{one:?}");
         assert_eq!(one.complete + one.without_majority, 64);
         assert!(one.format_text().contains("WITHOUT a majority"), "{}", one.format_text());
-        let two = alive(&mut topology, [false, false, true]);
+        let two = measure_health(&mut topology, [false, false, true]);
         assert!((20..=23).contains(&two.without_replica), "{two:?}");
         assert_eq!(two.complete, 0, "{two:?}");
         topology.replicas = 3;
@@ -94,7 +95,7 @@ mod tests {
             });
             Some(PlacementTable::create(Epoch(8), 64, 3, placed.collect()).unwrap())
         };
-        let degraded = alive(&mut topology, [true, true, false]);
+        let degraded = measure_health(&mut topology, [true, true, false]);
         assert_eq!(degraded, Health { degraded: 64, ..Health::default() });
         assert_eq!(degraded.format_text(), "partitions: 0 with all replicas, 64 with a majority\n");
     }

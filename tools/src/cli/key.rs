@@ -8,7 +8,7 @@ use crate::transfer::journal;
 
 #[derive(Debug, clap::Args)]
 pub struct KeyArg {
-    /// The key. Put `--` before one that starts with a dash.
+    /// Put `--` before a key that starts with a dash.
     #[arg(allow_negative_numbers = true)]
     key: OsString,
     /// Read %XX in the key as a byte, as `ls --escaped` prints it.

@@ -9,7 +9,7 @@ use super::exit::{CliError, Exit};
 use super::key::{escape_key, parse_key};
 use super::options::LsArgs;
 use super::print_json;
-use super::render::{Encoded, encode_token};
+use super::render::{JsonBytes, encode_token};
 
 #[derive(Serialize)]
 struct KeyJson {
@@ -30,12 +30,12 @@ pub async fn list_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError>
     let mut options = ListOptions::new().request(args.read.to_options());
     if let Some(cursor) = &args.cursor {
         let position = Position::from_bytes(&cursor.0)
-            // The node checks what follows the partition; only the start has nothing there.
-            .filter(|_| {
-                cursor.0.len() > size_of::<u16>() || cursor.0 == Position::default().to_bytes()
-            })
+            .filter(|_| is_complete_cursor(&cursor.0))
             .ok_or_else(|| {
-                CliError::usage("invalid cursor: copy all of what `ls --limit` prints")
+                let token = encode_token(&cursor.0);
+                CliError::usage(format!(
+                    "invalid cursor {token}: copy all of what `ls --limit` prints"
+                ))
             })?;
         options = options.resume_from(position);
     }
@@ -63,6 +63,11 @@ pub async fn list_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError>
         return Err(CliError::new(Exit::Data, text));
     }
     Ok(Exit::Ok)
+}
+
+/// The node checks what follows the partition; only the cursor of the start ends there.
+fn is_complete_cursor(cursor: &[u8]) -> bool {
+    cursor.len() > size_of::<u16>() || cursor == Position::default().to_bytes()
 }
 
 /// The next listing continues after the last key printed.
@@ -117,7 +122,7 @@ impl Output {
 
     fn print_key(&mut self, listed: &ListedKey) -> Result<(), CliError> {
         if self.is_json {
-            let Encoded { value: key, encoding } = Encoded::of(&listed.key);
+            let JsonBytes { value: key, encoding } = JsonBytes::of(&listed.key);
             let line = KeyJson {
                 key,
                 encoding,

@@ -47,7 +47,7 @@ use crate::offline;
 use crate::transfer::load::{ensure_dir_readable, load_tree};
 use crate::transfer::summary::Summary;
 use crate::transfer::verify::verify_tree;
-use client::Connected;
+use client::RemoteStore;
 use exit::{CliError, Exit};
 use options::{CliArgs, Command};
 
@@ -151,7 +151,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         Command::Ping => verbs::ping_cores(&client::connect(addr).await?).await,
         Command::Load(args) => {
             ensure_dir_readable(&args.tree.dir)?;
-            let store = Connected::new(
+            let store = RemoteStore::new(
                 in_keyspace(&args.tree.request).await?,
                 &args.tree.request,
                 args.durability,
@@ -162,7 +162,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         }
         Command::Verify(args) => {
             ensure_dir_readable(&args.tree.dir)?;
-            let store = Connected::new(
+            let store = RemoteStore::new(
                 in_keyspace(&args.tree.request).await?,
                 &args.tree.request,
                 options::DurabilityArg::Durable,

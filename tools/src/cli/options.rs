@@ -378,7 +378,7 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn arguments_are_consistent() {
+    fn argument_definitions_pass_the_checks_of_clap() {
         CliArgs::command().debug_assert();
     }
 }

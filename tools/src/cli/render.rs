@@ -6,17 +6,17 @@ use serde::Serialize;
 
 /// Bytes in JSON: text if they are UTF-8, else base64.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Encoded {
+pub struct JsonBytes {
     pub value: String,
     /// `utf-8` or `base64`.
     pub encoding: &'static str,
 }
 
-impl Encoded {
-    pub fn of(bytes: &[u8]) -> Encoded {
+impl JsonBytes {
+    pub fn of(bytes: &[u8]) -> JsonBytes {
         match std::str::from_utf8(bytes) {
-            Ok(text) => Encoded { value: text.to_owned(), encoding: "utf-8" },
-            Err(_) => Encoded { value: STANDARD.encode(bytes), encoding: "base64" },
+            Ok(text) => JsonBytes { value: text.to_owned(), encoding: "utf-8" },
+            Err(_) => JsonBytes { value: STANDARD.encode(bytes), encoding: "base64" },
         }
     }
 
@@ -54,12 +54,12 @@ mod tests {
 
     #[test]
     fn only_invalid_utf8_is_base64() {
-        assert_eq!(Encoded::of("grüß".as_bytes()).value, "grüß");
-        let binary = Encoded::of(b"\xff\x00");
+        assert_eq!(JsonBytes::of("grüß".as_bytes()).value, "grüß");
+        let binary = JsonBytes::of(b"\xff\x00");
         assert_eq!(binary.value.as_str(), "/wA=");
         assert_eq!(binary.encoding, "base64");
         assert_eq!(binary.to_escaped(), r"\xff\x00");
-        assert_eq!(Encoded::of(b"a\n").to_escaped(), r"a\n");
+        assert_eq!(JsonBytes::of(b"a\n").to_escaped(), r"a\n");
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl ReplicaStatus {
         }
         for (address, left) in &self.incomplete_partitions {
             text.push_str(&format!(
-                "REBUILDING {address}: {left} partitions left; keep their other replicas up\n"
+                "REBUILDING {address}: {left} partitions left; leave their other replicas up\n"
             ));
         }
         text

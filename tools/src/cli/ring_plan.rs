@@ -32,6 +32,16 @@ struct NodeMoves {
     partitions: usize,
 }
 
+fn list_node_moves(
+    counts: Vec<(NodeId, usize)>,
+    name: impl Fn(NodeId) -> String,
+) -> Vec<NodeMoves> {
+    let moves = |(id, partitions)| NodeMoves { node: name(id), partitions };
+    let mut by_node: Vec<NodeMoves> = counts.into_iter().map(moves).collect();
+    by_node.sort_by(|a, b| a.node.cmp(&b.node));
+    by_node
+}
+
 impl RingPlan {
     /// `None` without --join and --leave.
     pub(super) fn from_args(
@@ -77,18 +87,12 @@ impl RingPlan {
     }
 
     pub(super) fn new(moves: Moves, after: &Balance, name: impl Fn(NodeId) -> String) -> RingPlan {
-        let by_node = |counts: Vec<(NodeId, usize)>| {
-            let moves = |(id, partitions)| NodeMoves { node: name(id), partitions };
-            let mut by_node: Vec<NodeMoves> = counts.into_iter().map(moves).collect();
-            by_node.sort_by(|a, b| a.node.cmp(&b.node));
-            by_node
-        };
         RingPlan {
             replicas: moves.replicas,
             moved: moves.moved,
             first_moved: moves.first_moved,
-            receive: by_node(moves.receivers),
-            give: by_node(moves.givers),
+            receive: list_node_moves(moves.receivers, &name),
+            give: list_node_moves(moves.givers, &name),
             max_quota_gap: after.max_quota_gap,
             under_replicated: after.under_replicated,
             racks_shared: after.racks_shared,

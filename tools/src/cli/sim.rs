@@ -209,12 +209,12 @@ fn examine_run(args: &SimArgs, options: &Options, report: Report) -> Result<(), 
         && let Some(first) = report.violations.first().cloned()
     {
         let rerun = |options: &Options| cluster::run(seed, options);
-        let smaller = minimize::minimize(&options, report, MAX_MINIMIZE_RUNS, rerun);
-        options = smaller.options;
+        let smaller = minimize::minimize_run(&options, report, MAX_MINIMIZE_RUNS, rerun);
+        options = smaller.options.clone();
         let first = smaller.report.violations.first().unwrap_or(&first);
         let faults = smaller.report.faults;
         let runs = smaller.runs;
-        let operations = smaller.report.operations.len();
+        let operations = smaller.operations().len();
         let repeat = format_command(seed, &options);
         print_line(&format!(
             "seed {seed} minimized in {runs} runs to {faults} faults and {operations} operations: \

@@ -99,10 +99,7 @@ impl Page<'_> {
         let levels = self.list_numbers("engine.level", |rest| rest.split_once('_').map(|(n, _)| n));
         let levels: Vec<_> = levels
             .into_iter()
-            .filter(|n| {
-                let written = self.get(&format!("engine.level{n}_written_bytes"));
-                written > 0 || self.get(&format!("engine.level{n}_bytes")) > 0
-            })
+            .filter(|n| self.is_level_used(*n))
             .map(|n| (n, n.to_string()))
             .collect();
         self.write_table("level", &levels, &LEVEL_COLUMNS, |n, name| {
@@ -115,6 +112,11 @@ impl Page<'_> {
         self.write_table("keyspace", &keyspaces, &KEYSPACE_COLUMNS, |id, name| {
             format!("keyspace.{id}.{name}")
         })
+    }
+
+    fn is_level_used(&self, level: u32) -> bool {
+        self.get(&format!("engine.level{level}_written_bytes")) > 0
+            || self.get(&format!("engine.level{level}_bytes")) > 0
     }
 
     fn write_damage(&mut self) -> std::fmt::Result {

@@ -13,7 +13,7 @@ use super::client::print_reply_info;
 use super::exit::{CliError, Exit};
 use super::key::KeyArg;
 use super::options::{DeleteArgs, GetArgs, PutArgs, RouteArgs};
-use super::render::{Encoded, encode_token};
+use super::render::{JsonBytes, encode_token};
 use super::{print, print_json};
 
 pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError> {
@@ -72,7 +72,7 @@ pub async fn delete_key(client: &Client, args: &DeleteArgs) -> Result<Exit, CliE
 
 #[derive(Serialize)]
 struct WriteJson {
-    key: Encoded,
+    key: JsonBytes,
     hlc: u64,
     context: String,
 }
@@ -80,7 +80,7 @@ struct WriteJson {
 fn print_write(key: &KeyArg, stored: &PutResponse, json: bool) -> Result<Exit, CliError> {
     if json {
         print_json(&WriteJson {
-            key: Encoded::of(&key.to_bytes()?),
+            key: JsonBytes::of(&key.to_bytes()?),
             hlc: stored.hlc.0,
             context: encode_token(&stored.context),
         })?;
@@ -90,7 +90,7 @@ fn print_write(key: &KeyArg, stored: &PutResponse, json: bool) -> Result<Exit, C
 
 #[derive(Serialize)]
 struct GetJson {
-    key: Encoded,
+    key: JsonBytes,
     siblings: Vec<SiblingJson>,
     context: String,
 }
@@ -98,7 +98,7 @@ struct GetJson {
 #[derive(Serialize)]
 struct SiblingJson {
     #[serde(flatten)]
-    value: Encoded,
+    value: JsonBytes,
     hlc: u64,
     deleted: bool,
 }
@@ -118,12 +118,12 @@ pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError
     };
     if args.json {
         let siblings = found.siblings.iter().map(|sibling| SiblingJson {
-            value: Encoded::of(&sibling.value),
+            value: JsonBytes::of(&sibling.value),
             hlc: sibling.hlc.0,
             deleted: sibling.tombstone,
         });
         print_json(&GetJson {
-            key: Encoded::of(&args.key.to_bytes()?),
+            key: JsonBytes::of(&args.key.to_bytes()?),
             siblings: siblings.collect(),
             context: encode_token(&found.context),
         })?;
@@ -143,7 +143,7 @@ pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError
 
 #[derive(Serialize)]
 struct RouteJson {
-    key: Encoded,
+    key: JsonBytes,
     partition: u16,
     core: u16,
     epoch: u64,
@@ -157,7 +157,7 @@ pub async fn print_route(client: &Client, args: &RouteArgs) -> Result<Exit, CliE
     let core = route.core.0;
     let epoch = route.epoch.0;
     if args.json {
-        let key = Encoded::of(&args.key.to_bytes()?);
+        let key = JsonBytes::of(&args.key.to_bytes()?);
         print_json(&RouteJson { key, partition, core, epoch, node })?;
     } else {
         let line = format!("partition {partition}, core {core} of node {node}, epoch {epoch}\n");

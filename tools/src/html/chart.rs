@@ -102,8 +102,16 @@ impl Chart {
         canvas.out
     }
 
-    fn can_show(&self, (x, y): (f64, f64)) -> bool {
-        self.x.can_show(x) && self.y.can_show(y)
+    fn x_title(&self) -> &str {
+        &self.x.title
+    }
+
+    fn y_title(&self) -> &str {
+        &self.y.title
+    }
+
+    fn can_show(&self, point: (f64, f64)) -> bool {
+        self.x.can_show(point.0) && self.y.can_show(point.1)
     }
 }
 
@@ -114,7 +122,7 @@ struct LabelBox {
 }
 
 impl LabelBox {
-    fn overlaps(&self, other: &LabelBox) -> bool {
+    fn has_overlap(&self, other: &LabelBox) -> bool {
         (self.baseline - other.baseline).abs() < LINE_HEIGHT
             && self.left < other.left + other.width
             && other.left < self.left + self.width
@@ -194,10 +202,10 @@ impl Canvas<'_> {
                 r#"<text class="y" x="{PLOT_LEFT}" y="{y:.1}" dx="-6">{label}</text>"#
             )?;
         }
-        let title = escape_html(&self.chart.x.title);
+        let title = escape_html(self.chart.x_title());
         let x = (PLOT_LEFT + PLOT_RIGHT) / 2.0;
         write!(self.out, r#"<text x="{x}" y="{CHART_HEIGHT}" dy="-7">{title}</text>"#)?;
-        let title = escape_html(&self.chart.y.title);
+        let title = escape_html(self.chart.y_title());
         let y = (PLOT_TOP + PLOT_BOTTOM) / 2.0;
         write!(self.out, r#"<text transform="translate(12 {y}) rotate(-90)">{title}</text>"#)
     }
@@ -233,6 +241,10 @@ impl Canvas<'_> {
         }
     }
 
+    fn has_room_for(&self, label: &LabelBox) -> bool {
+        label.is_inside() && !self.labels.iter().any(|old| old.has_overlap(label))
+    }
+
     /// Uses the first corner of the point where the label covers no other.
     fn draw_label(&mut self, x: f64, y: f64, text: &str) -> fmt::Result {
         let width = text.chars().count() as f64 * CHAR_WIDTH;
@@ -240,9 +252,11 @@ impl Canvas<'_> {
         let free = corners
             .into_iter()
             .map(|(dx, dy)| LabelBox { left: x + dx, width, baseline: y + dy })
-            .find(|label| label.is_inside() && !self.labels.iter().any(|old| old.overlaps(label)));
+            .find(|label| self.has_room_for(label));
         let Some(label) = free.filter(|_| !text.is_empty()) else { return Ok(()) };
-        let (side, x) = if label.left < x { ("left", x - 6.0) } else { ("right", x + 6.0) };
+        let is_left = label.left < x;
+        let side = if is_left { "left" } else { "right" };
+        let x = if is_left { x - 6.0 } else { x + 6.0 };
         let y = label.baseline;
         self.labels.push(label);
         write!(

@@ -20,7 +20,7 @@ pub fn run(target: Target<'_>, args: &CheckArgs) -> Result<Verdict, LabError> {
         eprintln!("[{round}/{}] {}", args.rounds, figures.describe(&Metric::HEADLINE));
         runs.push(figures);
     }
-    let measured = Figures::median(runs.iter()).ok_or(LabError::NoRuns)?;
+    let measured = Figures::compute_median(runs.iter()).ok_or(LabError::NoRuns)?;
     Ok(compare_figures(&predicted.figures, &measured, args.tolerance))
 }
 
@@ -54,14 +54,18 @@ fn compare_figures(predicted: &Figures, measured: &Figures, tolerance: u32) -> V
 mod tests {
     use super::*;
 
+    fn build_figures(space: f64) -> Figures {
+        let mut figures = Figures(Metric::HEADLINE.map(|metric| (metric, 0.0)).into());
+        figures.0.insert(Metric::Space, space);
+        figures
+    }
+
+    fn is_within_tolerance(space: f64) -> bool {
+        compare_figures(&build_figures(2.0), &build_figures(space), 20).is_positive
+    }
+
     #[test]
     fn one_metric_beyond_the_tolerance_fails_the_check() {
-        let figures = |space| {
-            let mut figures = Figures(Metric::HEADLINE.map(|metric| (metric, 0.0)).into());
-            figures.0.insert(Metric::Space, space);
-            figures
-        };
-        let holds = |space| compare_figures(&figures(2.0), &figures(space), 20).is_positive;
-        assert_eq!([1.5, 1.7, 2.3, 2.5].map(holds), [false, true, true, false]);
+        assert_eq!([1.5, 1.7, 2.3, 2.5].map(is_within_tolerance), [false, true, true, false]);
     }
 }

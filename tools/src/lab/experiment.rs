@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::LabError;
 use super::args::ExperimentArgs;
 use super::grid::format_size;
-use super::sender::entry_bytes;
+use super::sender::count_entry_bytes;
 use super::source::Source;
 use super::trace::Trace;
 use crate::bench::workload::{Mix, Workload};
@@ -71,7 +71,7 @@ impl Experiment {
         };
         let keys = source.generate_initial_data().count() as u64;
         let data_bytes: u64 =
-            source.generate_initial_data().map(|put| u64::from(entry_bytes(&put))).sum();
+            source.generate_initial_data().map(|put| u64::from(count_entry_bytes(&put))).sum();
         let sample = source.stream_requests(args.seed);
         let usual_rate = choose_default_rate(sample, data_bytes / keys.max(1));
         let rate = args.rate.unwrap_or(usual_rate);
@@ -160,7 +160,7 @@ fn choose_default_rate(requests: impl Iterator<Item = TraceRecord>, mean_entry_b
     let mut read = 1;
     for request in requests.take(SAMPLED_REQUESTS as usize) {
         match request.op {
-            TracedOp::Put | TracedOp::Delete => written += u64::from(entry_bytes(&request)),
+            TracedOp::Put | TracedOp::Delete => written += u64::from(count_entry_bytes(&request)),
             TracedOp::Get => read += mean_entry_bytes,
             TracedOp::List => read += mean_entry_bytes * u64::from(request.size),
         }

@@ -109,18 +109,19 @@ impl Tuning {
         if self.blob_threshold == 0 { "off".to_owned() } else { format_size(self.blob_threshold) }
     }
 
+    fn format_labels(&self) -> [String; 5] {
+        [
+            format!("memtable {}", format_size(self.memtable_bytes)),
+            format!("table {}", format_size(self.table_bytes)),
+            format!("{} filter bits", self.filter_bits),
+            self.compression.clone(),
+            format!("blobs from {}", self.format_blob_threshold()),
+        ]
+    }
+
     pub fn list_differences(&self, base: &Tuning) -> Vec<String> {
-        let labels = |tuning: &Tuning| {
-            [
-                format!("memtable {}", format_size(tuning.memtable_bytes)),
-                format!("table {}", format_size(tuning.table_bytes)),
-                format!("{} filter bits", tuning.filter_bits),
-                tuning.compression.clone(),
-                format!("blobs from {}", tuning.format_blob_threshold()),
-            ]
-        };
-        let base = labels(base);
-        labels(self).into_iter().filter(|label| !base.contains(label)).collect()
+        let base = base.format_labels();
+        self.format_labels().into_iter().filter(|label| !base.contains(label)).collect()
     }
 }
 

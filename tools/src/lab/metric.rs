@@ -92,7 +92,7 @@ impl Figures {
     }
 
     /// Returns the median of each metric; `None` without runs.
-    pub fn median<'a>(runs: impl Iterator<Item = &'a Figures>) -> Option<Figures> {
+    pub fn compute_median<'a>(runs: impl Iterator<Item = &'a Figures>) -> Option<Figures> {
         let runs: Vec<_> = runs.collect();
         let mut medians = Figures::clone(runs.first()?);
         for (metric, median) in &mut medians.0 {
@@ -116,7 +116,8 @@ mod tests {
     #[test]
     fn median_ignores_an_outlier() {
         let runs = [1.0, 90.0, 2.0, 3.0].map(|p99| Figures([(Metric::P99, p99)].into()));
-        let median = |count| Figures::median(runs.iter().take(count)).map(|m| m.get(Metric::P99));
+        let median =
+            |count| Figures::compute_median(runs.iter().take(count)).map(|m| m.get(Metric::P99));
         assert_eq!([0, 3, 4].map(median), [None, Some(2.0), Some(2.5)]);
     }
 }

@@ -90,14 +90,14 @@ fn run_grid(keyspace: &str, args: &RunArgs) -> Result<Verdict, LabError> {
             args.objective.choose_row(&results.build_rows(&grid), results.experiment.rate)
     {
         eprintln!("confirming the best configuration");
-        let best = std::slice::from_ref(&best.row.configuration);
+        let best = std::slice::from_ref(best.configuration());
         runner.run_missing(best, CONFIRMING_ROUNDS, &mut results)?;
     }
 
     let rows = results.build_rows(&grid);
     let choice =
         args.objective.choose_row(&rows, results.experiment.rate).ok_or(LabError::NoRuns)?;
-    results.chosen = Some(choice.row.configuration.clone());
+    results.chosen = Some(choice.configuration().clone());
     dir.store_results(&results)?;
     let report =
         Report { results: &results, rows: &rows, objective: &args.objective, choice, keyspace };

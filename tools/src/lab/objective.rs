@@ -136,7 +136,7 @@ mod tests {
 
     fn choose_row(rows: &[Row], space: Option<f64>) -> (Strategy, Vec<Metric>) {
         let choice = Objective { space, ..Objective::default() }.choose_row(rows, 100).unwrap();
-        (choice.row.configuration.strategy, choice.missed)
+        (choice.configuration().strategy, choice.missed)
     }
 
     #[test]

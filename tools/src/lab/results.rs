@@ -55,7 +55,8 @@ impl Results {
 
     pub fn build_rows(&self, grid: &[Configuration]) -> Vec<Row> {
         let row = |configuration: &Configuration| {
-            let figures = Figures::median(self.runs_of(configuration).map(|run| &run.figures))?;
+            let figures =
+                Figures::compute_median(self.runs_of(configuration).map(|run| &run.figures))?;
             Some(Row { configuration: configuration.clone(), figures })
         };
         grid.iter().filter_map(row).collect()

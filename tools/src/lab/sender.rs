@@ -74,7 +74,7 @@ impl SendSummary {
 }
 
 /// Bytes of key and value of a PUT or DELETE.
-pub fn entry_bytes(request: &TraceRecord) -> u32 {
+pub fn count_entry_bytes(request: &TraceRecord) -> u32 {
     let digits = request.key_id.checked_ilog10().unwrap_or(0) + 1;
     request.key_bytes.max(KEY_PREFIX.len() as u32 + digits) + request.size
 }
@@ -155,7 +155,7 @@ impl Sender {
     /// Returns the bytes that the request writes.
     fn count_write(&self, request: &TraceRecord) -> u64 {
         let live = match request.op {
-            TracedOp::Put => entry_bytes(request),
+            TracedOp::Put => count_entry_bytes(request),
             TracedOp::Delete => 0,
             TracedOp::Get | TracedOp::List => return 0,
         };
@@ -166,7 +166,7 @@ impl Sender {
         }
         self.live_bytes.set(self.live_bytes.get() + u64::from(live) - u64::from(sizes[key]));
         sizes[key] = live;
-        entry_bytes(request).into()
+        count_entry_bytes(request).into()
     }
 }
 

@@ -44,17 +44,17 @@ pub struct Comparison<'a> {
     higher: &'a Row,
 }
 
+/// Omits a fanout of 2, at which all strategies are the same.
+fn select_rows(rows: &[Row], strategy: Strategy) -> impl Iterator<Item = &Row> {
+    rows.iter().filter(move |Row { configuration: c, .. }| c.strategy == strategy && c.fanout > 2)
+}
+
 pub fn compare_strategies(rows: &[Row]) -> Vec<Comparison<'_>> {
-    // At a fanout of 2 all strategies are the same.
-    let rows_of = |strategy| {
-        rows.iter()
-            .filter(move |Row { configuration: c, .. }| c.strategy == strategy && c.fanout > 2)
-    };
     let mut comparisons = Vec::new();
     for (metric, low, high) in EXPECTED_ORDER {
-        for lower in rows_of(low) {
+        for lower in select_rows(rows, low) {
             let own = &lower.configuration;
-            let higher = rows_of(high).find(|Row { configuration: c, .. }| {
+            let higher = select_rows(rows, high).find(|Row { configuration: c, .. }| {
                 c.fanout == own.fanout && c.tuning == own.tuning
             });
             comparisons.extend(higher.map(|higher| Comparison { metric, lower, higher }));
@@ -65,7 +65,7 @@ pub fn compare_strategies(rows: &[Row]) -> Vec<Comparison<'_>> {
 
 impl Comparison<'_> {
     pub fn is_as_expected(&self) -> bool {
-        self.lower.figures.get(self.metric) < self.higher.figures.get(self.metric)
+        self.value_of(self.lower) < self.value_of(self.higher)
     }
 
     pub fn explain_deviation(&self, experiment: &Experiment) -> String {
@@ -78,6 +78,10 @@ impl Comparison<'_> {
             side(self.higher),
             self.find_cause(experiment)
         )
+    }
+
+    fn value_of(&self, row: &Row) -> f64 {
+        row.figures.get(self.metric)
     }
 
     fn has_run(&self, matches: impl Fn(&Figures) -> bool) -> bool {
@@ -103,8 +107,7 @@ impl Comparison<'_> {
         } else if !is_uniform {
             "Theory assumes uniform keys. Overwrites of hot keys vanish in the upper levels, which \
              then fill more slowly."
-        } else if self.lower.figures.get(self.metric) < self.higher.figures.get(self.metric) * 1.05
-        {
+        } else if self.value_of(self.lower) < self.value_of(self.higher) * 1.05 {
             "They differ by less than 5 %, as two runs of one configuration can: raise --rounds."
         } else {
             "Theory assumes a full last level. Real trees have a whole number of levels, and the \

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{DumpCommand, check_files};
 use crate::cli::exit::{CliError, Exit};
-use crate::cli::render::Encoded;
+use crate::cli::render::JsonBytes;
 
 #[derive(Serialize)]
 #[serde(untagged)]
@@ -34,8 +34,8 @@ enum Item {
         level: u8,
         run: u64,
         uid: String,
-        first: Encoded,
-        last: Encoded,
+        first: JsonBytes,
+        last: JsonBytes,
     },
     Removed {
         removed: u64,
@@ -43,14 +43,14 @@ enum Item {
     Quarantined {
         quarantined_in: String,
         offset: Option<u64>,
-        start: Encoded,
-        end: Encoded,
+        start: JsonBytes,
+        end: JsonBytes,
     },
     LossAccepted {
         loss_accepted_in: u32,
-        start: Encoded,
+        start: JsonBytes,
         /// `None` for all keys from `start` on.
-        end: Option<Encoded>,
+        end: Option<JsonBytes>,
     },
     BlockLossAccepted {
         accepted_loss_of: u64,
@@ -96,20 +96,20 @@ impl Item {
                 level,
                 run,
                 uid: format_uid(uid),
-                first: Encoded::of(first),
-                last: Encoded::of(last),
+                first: JsonBytes::of(first),
+                last: JsonBytes::of(last),
             },
             ManifestItem::Removed { id } => Item::Removed { removed: id.0 },
             ManifestItem::Quarantined { file, offset, start, end } => Item::Quarantined {
                 quarantined_in: file.to_owned(),
                 offset,
-                start: Encoded::of(start),
-                end: Encoded::of(end),
+                start: JsonBytes::of(start),
+                end: JsonBytes::of(end),
             },
             ManifestItem::QuarantineLifted { keyspace, range } => Item::LossAccepted {
                 loss_accepted_in: keyspace.0,
-                start: Encoded::of(&range.start),
-                end: range.end.as_deref().map(Encoded::of),
+                start: JsonBytes::of(&range.start),
+                end: range.end.as_deref().map(JsonBytes::of),
             },
             ManifestItem::AcceptedLoss { keyspace, table, offset } => {
                 Item::BlockLossAccepted { accepted_loss_of: table.0, keyspace: keyspace.0, offset }

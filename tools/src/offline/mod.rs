@@ -1,7 +1,7 @@
 //! `coronet sst`, `blob`, `wal`, `manifest` and `datadir`: read the files of an
 //! engine and of a data directory offline.
 //!
-//! Nothing is modified, and copies taken from a running node can be read. Damage does not stop
+//! The commands only read, and accept copies taken from a running node. Damage does not stop
 //! the reader: each finding is reported with file and offset, and the exit code is that for damaged
 //! data.
 

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{SstCommand, check_files};
 use crate::cli::exit::{CliError, Exit};
-use crate::cli::render::Encoded;
+use crate::cli::render::JsonBytes;
 
 pub fn run(command: &SstCommand) -> Result<Exit, CliError> {
     match command {
@@ -17,10 +17,10 @@ pub fn run(command: &SstCommand) -> Result<Exit, CliError> {
                 let blob = BlobHandle::of(&entry).map(BlobJson::of);
                 let has_value = entry.kind != EntryKind::Delete && blob.is_none();
                 let item = EntryJson {
-                    key: Encoded::of(entry.key),
+                    key: JsonBytes::of(entry.key),
                     seq: entry.seq.0,
                     kind: describe_kind(entry.kind),
-                    value: has_value.then(|| Encoded::of(entry.value)),
+                    value: has_value.then(|| JsonBytes::of(entry.value)),
                     blob,
                     block,
                 };
@@ -68,10 +68,10 @@ pub fn describe_kind(kind: EntryKind) -> &'static str {
 
 #[derive(Serialize)]
 struct EntryJson {
-    key: Encoded,
+    key: JsonBytes,
     seq: u64,
     kind: &'static str,
-    value: Option<Encoded>,
+    value: Option<JsonBytes>,
     #[serde(skip_serializing_if = "Option::is_none")]
     blob: Option<BlobJson>,
     block: u64,
@@ -131,14 +131,17 @@ struct Stats {
     deletes: u64,
     min_seq: u64,
     max_seq: u64,
-    smallest: Encoded,
-    largest: Encoded,
+    smallest: JsonBytes,
+    largest: JsonBytes,
+}
+
+fn count_blocks(report: &TableReport, codec: Codec) -> usize {
+    report.blocks.iter().filter(|block| block.codec == codec).count()
 }
 
 impl Stats {
     fn of(file: &Path, report: &TableReport) -> Option<Self> {
         let info = report.info.as_ref()?;
-        let blocks_with = |codec| report.blocks.iter().filter(|block| block.codec == codec).count();
         Some(Stats {
             file: file.display().to_string(),
             version: report.version,
@@ -152,15 +155,15 @@ impl Stats {
             filter_prefix_bytes: info.filter_prefix_bytes,
             filter_prefixes: info.filter_prefixes,
             blocks: report.blocks.len(),
-            blocks_none: blocks_with(Codec::None),
-            blocks_lz4: blocks_with(Codec::Lz4),
-            blocks_zstd: blocks_with(Codec::Zstd),
+            blocks_none: count_blocks(report, Codec::None),
+            blocks_lz4: count_blocks(report, Codec::Lz4),
+            blocks_zstd: count_blocks(report, Codec::Zstd),
             entries: info.entries,
             deletes: info.deletes,
             min_seq: info.min_seq.0,
             max_seq: info.max_seq.0,
-            smallest: Encoded::of(&info.smallest),
-            largest: Encoded::of(&info.largest),
+            smallest: JsonBytes::of(&info.smallest),
+            largest: JsonBytes::of(&info.largest),
         })
     }
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::sst::describe_kind;
 use super::{DumpCommand, check_files};
 use crate::cli::exit::{CliError, Exit};
-use crate::cli::render::Encoded;
+use crate::cli::render::JsonBytes;
 
 #[derive(Serialize)]
 #[serde(untagged)]
@@ -22,8 +22,8 @@ enum Item {
         keyspace: u32,
         seq: u64,
         kind: &'static str,
-        key: Encoded,
-        value: Option<Encoded>,
+        key: JsonBytes,
+        value: Option<JsonBytes>,
     },
     Addition {
         keyspace: u32,
@@ -62,8 +62,8 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
                     keyspace: keyspace.0,
                     seq: seq.0,
                     kind: describe_kind(kind),
-                    key: Encoded::of(key),
-                    value: (kind != EntryKind::Delete).then(|| Encoded::of(value)),
+                    key: JsonBytes::of(key),
+                    value: (kind != EntryKind::Delete).then(|| JsonBytes::of(value)),
                 };
                 out.print(&item, || {
                     format!(

@@ -1,6 +1,6 @@
 //! Describes the bytes that one node sends to another in a few words.
 
-use coronet_net::frame::Parsed;
+use coronet_net::frame::ParseOutcome;
 use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 
@@ -17,7 +17,7 @@ pub fn describe_frames(mut bytes: &[u8]) -> (String, bool) {
         true => parts.push(what),
         false => omitted += 1,
     };
-    while let Ok(Parsed::Frame { frame, consumed }) = Frame::parse(bytes, u32::MAX) {
+    while let Ok(ParseOutcome::Frame { frame, consumed }) = Frame::parse(bytes, u32::MAX) {
         bytes = &bytes[consumed..];
         match frame.kind {
             FrameKind::Handshake => push("handshake".to_owned()),

@@ -6,7 +6,7 @@ use std::rc::{Rc, Weak};
 
 use coronet_net::codec::{Hello, HelloReply, Request};
 use coronet_net::frame::TOKEN_BYTES;
-use coronet_net::{Limits, Op, Parsed, ReplyFrame, ReplyHeader, RequestHeader, Status};
+use coronet_net::{Limits, Op, ParseOutcome, ReplyFrame, ReplyHeader, RequestHeader, Status};
 use coronet_ring::{CoreId, NodeId};
 use coronet_server::node::ConnId;
 use tokio::sync::mpsc;
@@ -140,8 +140,8 @@ impl Client {
         let mut used = 0;
         loop {
             let (reply, consumed) = match ReplyFrame::parse(&input[used..], self.max_reply.get()) {
-                Ok(Parsed::Incomplete { .. }) => break,
-                Ok(Parsed::Frame { frame, consumed }) => {
+                Ok(ParseOutcome::Incomplete { .. }) => break,
+                Ok(ParseOutcome::Frame { frame, consumed }) => {
                     (Reply { header: frame.header, body: frame.body.to_vec() }, consumed)
                 }
                 Err(error) => panic!("the node sent a bad frame: {error}"),

@@ -61,7 +61,7 @@ impl Model {
     }
 
     /// Adds a key unless it exists.
-    pub fn add(&mut self, key: Vec<u8>, mode: WriteMode) {
+    pub fn add_key(&mut self, key: Vec<u8>, mode: WriteMode) {
         let fresh =
             || KeyModel { mode, context: Vec::new(), base: BTreeSet::new(), attempts: Vec::new() };
         self.keys.entry(key).or_insert_with(fresh);
@@ -109,11 +109,9 @@ impl KeyModel {
         !deleted && (!self.base.is_empty() || self.attempts.iter().any(|attempt| attempt.is_acked))
     }
 
-    /// Checks the siblings in a response.
-    ///
     /// # Panics
-    /// If no outcome of the attempts explains them.
-    pub fn check(&self, key: &[u8], shown: &[Vec<u8>]) {
+    /// If no outcome of the attempts explains the siblings in `shown`.
+    pub fn check_siblings(&self, key: &[u8], shown: &[Vec<u8>]) {
         let distinct: BTreeSet<Vec<u8>> = shown.iter().cloned().collect();
         let fail = |why: &str| -> ! {
             panic!(
@@ -191,7 +189,7 @@ impl KeyModel {
 
     /// Accepts what a restarted node returns as the new base.
     pub fn rebase(&mut self, key: &[u8], shown: &[Vec<u8>], context: &[u8]) {
-        self.check(key, shown);
+        self.check_siblings(key, shown);
         self.base = shown.iter().cloned().collect();
         self.attempts.clear();
         self.context = context.to_vec();
@@ -224,7 +222,7 @@ mod tests {
 
     fn build_model(mode: WriteMode, attempts: &[(&str, bool)]) -> KeyModel {
         let mut model = Model::default();
-        model.add(b"k".to_vec(), mode);
+        model.add_key(b"k".to_vec(), mode);
         let mut key = model.keys.remove(&b"k"[..]).unwrap();
         for (number, (value, acked)) in (1..).zip(attempts) {
             let value = (!value.is_empty()).then(|| value.as_bytes().to_vec());
@@ -238,7 +236,7 @@ mod tests {
 
     fn is_accepted(key: &KeyModel, shown: &[&str]) -> bool {
         let shown: Vec<Vec<u8>> = shown.iter().map(|v| v.as_bytes().to_vec()).collect();
-        let check = std::panic::AssertUnwindSafe(|| key.check(b"k", &shown));
+        let check = std::panic::AssertUnwindSafe(|| key.check_siblings(b"k", &shown));
         std::panic::catch_unwind(check).is_ok()
     }
 
@@ -280,7 +278,7 @@ mod tests {
     #[test]
     fn power_failure_puts_buffered_writes_in_doubt() {
         let mut model = Model::default();
-        model.add(b"k".to_vec(), WriteMode::Replace);
+        model.add_key(b"k".to_vec(), WriteMode::Replace);
         let number = model.issue_attempt_id();
         model.key(b"k").record_attempt(number, Some(b"a".to_vec()), false);
         model.key(b"k").record_ack(number);

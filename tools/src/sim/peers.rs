@@ -20,6 +20,13 @@ pub(super) struct Dial {
     pub id: u64,
 }
 
+struct ProbeTarget<'a> {
+    keyspace: KeyspaceId,
+    partition: PartitionId,
+    /// Empty if the request concerns the whole partition.
+    key: &'a [u8],
+}
+
 impl NodeTransport {
     pub(super) fn dial(self: &Rc<Self>, dial: Dial, address: SocketAddr) {
         match &self.peer_network {
@@ -79,7 +86,8 @@ impl NodeTransport {
     ) -> Option<Option<Vec<u8>>> {
         let partition = PartitionMap::new(partitions, 1).ok()?.partition_of(key);
         let request = ReplicaRequest::Fetch;
-        match self.send_rpc(partitions, keyspace, (partition, key), request).await? {
+        let target = ProbeTarget { keyspace, partition, key };
+        match self.send_rpc(partitions, target, request).await? {
             ReplicaResponse::Copy(copy) => Some(copy),
             _ => None,
         }
@@ -93,7 +101,8 @@ impl NodeTransport {
         partition: PartitionId,
     ) -> Option<Box<LeafSums>> {
         let request = ReplicaRequest::SumLeaves { known_total: None };
-        match self.send_rpc(partitions, keyspace, (partition, b""), request).await? {
+        let target = ProbeTarget { keyspace, partition, key: b"" };
+        match self.send_rpc(partitions, target, request).await? {
             ReplicaResponse::LeafSums(sums) => sums,
             _ => None,
         }
@@ -102,11 +111,10 @@ impl NodeTransport {
     async fn send_rpc(
         self: &Rc<Self>,
         partitions: u32,
-        keyspace: KeyspaceId,
-        (partition, key): (PartitionId, &[u8]),
+        target: ProbeTarget<'_>,
         request: ReplicaRequest,
     ) -> Option<ReplicaResponse> {
-        let core = PartitionMap::new(partitions, self.data_cores()).ok()?.core_of(partition);
+        let core = PartitionMap::new(partitions, self.data_cores()).ok()?.core_of(target.partition);
         let node = self.node_core(core)?;
         let rpc_id = FIRST_PROBE_ID + self.issue_conn_id().0;
         let (sender, response) = tokio::sync::oneshot::channel();
@@ -115,9 +123,9 @@ impl NodeTransport {
             topology: u64::MAX,
             cycle: Cycle(u64::MAX), // never outdated
             rpc_id,
-            keyspace,
-            partition,
-            key: key.to_vec(),
+            keyspace: target.keyspace,
+            partition: target.partition,
+            key: target.key.to_vec(),
             request,
             deadline: None,
         }));

@@ -69,7 +69,8 @@ impl Recorder {
         from: Nanos,
         text: impl FnOnce() -> String,
     ) {
-        self.add_event(kind, lane, None, (from, self.clock.now()), text);
+        let until = self.clock.now().0;
+        self.add_event(|| Event { kind, from: from.0, until, lane, to: None, text: text() });
     }
 
     pub fn record_instant(&self, kind: EventKind, lane: Lane, text: impl FnOnce() -> String) {
@@ -79,35 +80,40 @@ impl Recorder {
     /// Records a fault that starts now and lasts for `duration`.
     pub fn record_fault(&self, lane: Lane, duration: Duration, text: impl FnOnce() -> String) {
         let now = self.clock.now();
-        self.add_event(EventKind::Fault, lane, None, (now, now.after(duration)), text);
+        self.add_event(|| Event {
+            kind: EventKind::Fault,
+            from: now.0,
+            until: now.after(duration).0,
+            lane,
+            to: None,
+            text: text(),
+        });
     }
 
     /// Records bytes that are sent now and arrive completely at `arrives`.
-    pub(super) fn record_message(&self, (from, to): (usize, usize), arrives: Nanos, bytes: &[u8]) {
-        if self.is_recording() {
-            let times = (self.clock.now(), arrives);
+    pub(super) fn record_message(&self, from: usize, to: usize, arrives: Nanos, bytes: &[u8]) {
+        self.add_event(|| {
             let (words, concerns_clients) = describe_frames(bytes);
-            let kind = if concerns_clients { EventKind::Message } else { EventKind::Chatter };
-            let text = || format!("{words}: {} bytes", bytes.len());
-            self.add_event(kind, Lane::Host(from), Some(to), times, text);
-        }
+            Event {
+                kind: if concerns_clients { EventKind::Message } else { EventKind::Chatter },
+                from: self.clock.now().0,
+                until: arrives.0,
+                lane: Lane::Host(from),
+                to: Some(to),
+                text: format!("{words}: {} bytes", bytes.len()),
+            }
+        });
     }
 
     pub(super) fn is_recording(&self) -> bool {
         self.events.is_some()
     }
 
-    fn add_event(
-        &self,
-        kind: EventKind,
-        lane: Lane,
-        to: Option<usize>,
-        (from, until): (Nanos, Nanos),
-        text: impl FnOnce() -> String,
-    ) {
+    /// Calls `build` only while recording, so that other runs format no text.
+    fn add_event(&self, build: impl FnOnce() -> Event) {
         if let Some(events) = &self.events {
-            let text = text();
-            events.borrow_mut().push(Event { kind, from: from.0, until: until.0, lane, to, text });
+            let event = build();
+            events.borrow_mut().push(event);
         }
     }
 
@@ -155,7 +161,7 @@ mod tests {
         let sim = Sim::new(1);
         for enabled in [true, false] {
             let recorder = Recorder::new(sim.node_env("clock"), enabled);
-            recorder.record_message((0, 2), Nanos(5_000_000), b"part");
+            recorder.record_message(0, 2, Nanos(5_000_000), b"part");
             recorder.record_instant(EventKind::Fault, Lane::Host(1), || "killed".to_owned());
             let text = format_events(&recorder.events());
             assert_eq!(

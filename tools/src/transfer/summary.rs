@@ -7,7 +7,7 @@ use super::progress::Progress;
 use super::walk::SkipReason;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Skipped {
+pub struct SkipCounts {
     /// Symbolic links; they are not followed.
     pub links: u64,
     /// Sockets, pipes, devices.
@@ -18,7 +18,7 @@ pub struct Skipped {
     pub too_large: u64,
 }
 
-impl Skipped {
+impl SkipCounts {
     /// Counts and reports a skipped entry. Links are only counted: a tree may contain thousands.
     pub fn count_entry(&mut self, reason: &SkipReason, progress: &Progress) {
         match reason {
@@ -50,7 +50,7 @@ pub struct Summary {
     /// Files stored, or found equal.
     pub files: u64,
     pub bytes: u64,
-    pub skipped: Skipped,
+    pub skipped: SkipCounts,
     /// Keys without a value; only `verify` sets this and `different`.
     pub missing: u64,
     pub different: u64,

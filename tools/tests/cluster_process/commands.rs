@@ -105,6 +105,12 @@ fn find_key_with_first_replicas(client: &Client, first: NodeId, second: NodeId) 
     found.expect("every pair of nodes leads some preference list")
 }
 
+fn capture_stderr(address: &str, args: &[&str]) -> String {
+    let output = support::run_coronet(address, args);
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
 #[test]
 fn replies_report_acks_hedging_and_read_repair() {
     let mut cluster = Cluster::start::<3>(3);
@@ -112,11 +118,6 @@ fn replies_report_acks_hedging_and_read_repair() {
     let node = |index: usize| cluster.connect_client(index).get(b"who").unwrap().info.node;
     let key = find_key_with_first_replicas(&client, node(0), node(1));
     let key_text = String::from_utf8(key.clone()).unwrap();
-    let capture_stderr = |address: &str, args: &[&str]| {
-        let output = support::run_coronet(address, args);
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stderr).unwrap()
-    };
     let two = with_strict_quorum().r(Quorum(2)).w(Quorum(2));
     client.put_with(&key, b"v", &with_strict_quorum().w(Quorum(3))).unwrap();
     let read = client.get_with(&key, &two).unwrap().info;

@@ -294,7 +294,7 @@ fn concurrent_writes_with_equal_context_become_siblings() {
     left.put_with(b"cart", b"milk eggs", &with_context(&read)).unwrap();
     right.put_with(b"cart", b"milk bread", &with_context(&read)).unwrap();
     let both = right.get_with(b"cart", &with_quorum(2)).unwrap();
-    let values: BTreeSet<&[u8]> = both.siblings.iter().map(|version| &version.value[..]).collect();
+    let values: BTreeSet<&[u8]> = both.siblings.iter().map(|sibling| &sibling.value[..]).collect();
     assert_eq!(values, BTreeSet::from([&b"milk eggs"[..], &b"milk bread"[..]]));
     left.put_with(b"cart", b"milk eggs bread", &with_context(&both)).unwrap();
     for client in [&left, &right] {

@@ -70,7 +70,7 @@ fn read_prefix_lengths(checkpoint: &Path) -> BTreeSet<u64> {
     let paths = cores.flat_map(tables).map(|file| file.path());
     let tables: Vec<_> =
         paths.filter(|path| path.extension().is_some_and(|e| e == "sst")).collect();
-    assert!(!tables.is_empty(), "no tables in the checkpoint");
+    assert!(!tables.is_empty(), "no SSTables in the checkpoint");
     let output = Command::new(env!("CARGO_BIN_EXE_coronet"))
         .args(["sst", "stats", "--json"])
         .args(&tables)
@@ -117,17 +117,17 @@ fn filter_prefix_setting_applies_to_new_sstables() {
     let with = read_prefix_lengths(&dir.path().join("checkpoints/with"));
     assert_eq!(with, BTreeSet::from([PARTITION_BYTES + 8]));
     let all: Vec<String> = (0..80).map(|n| String::from_utf8(make_key(n)).unwrap()).collect();
-    let listed = |prefix: &str| -> Vec<String> {
+    let list_keys = |prefix: &str| -> Vec<String> {
         let keys = expect_stdout(&["ls", "--keyspace", "docs", prefix]);
         let mut keys: Vec<String> = keys.lines().map(str::to_owned).collect();
         keys.sort_unstable();
         keys
     };
     // Prefixes shorter than, equal to and longer than the filter prefix, and one without keys.
-    assert_eq!(listed("key/"), all);
-    assert_eq!(listed("key/0000"), all[..10]);
-    assert_eq!(listed("key/00012"), all[12..13]);
-    assert_eq!(listed("key/9999"), all[..0]);
+    assert_eq!(list_keys("key/"), all);
+    assert_eq!(list_keys("key/0000"), all[..10]);
+    assert_eq!(list_keys("key/00012"), all[12..13]);
+    assert_eq!(list_keys("key/9999"), all[..0]);
 
     let changed = expect_stdout(&["keyspace", "set", "docs", "--filter-prefix", "5"]);
     assert!(changed.contains("filter_prefix=5"), "{changed}");
@@ -135,10 +135,10 @@ fn filter_prefix_setting_applies_to_new_sstables() {
     fill(2);
     expect_stdout(&["checkpoint", "other"]);
     let other = read_prefix_lengths(&dir.path().join("checkpoints/other"));
-    assert!(other.contains(&(PARTITION_BYTES + 5)), "no table has the new length: {other:?}");
-    assert_eq!(listed("key/0000"), all[..10]);
+    assert!(other.contains(&(PARTITION_BYTES + 5)), "no SSTable has the new length: {other:?}");
+    assert_eq!(list_keys("key/0000"), all[..10]);
     assert!(
         !expect_stdout(&["keyspace", "set", "docs", "--filter-prefix="]).contains("filter_prefix")
     );
-    assert_eq!(listed("key/0000"), all[..10]);
+    assert_eq!(list_keys("key/0000"), all[..10]);
 }

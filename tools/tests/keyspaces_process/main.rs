@@ -50,7 +50,9 @@ fn list_keys(client: &Client) -> BTreeSet<Vec<u8>> {
 #[test]
 fn keyspace_is_usable_on_all_nodes_with_its_own_settings() {
     let cluster = Cluster::start::<3>(3);
-    let [first, second, third] = [0, 1, 2].map(|index| cluster.connect_client(index));
+    let first = cluster.connect_client(0);
+    let second = cluster.connect_client(1);
+    let third = cluster.connect_client(2);
     let unknown = third.keyspace("carts").put(b"k", b"v").unwrap_err();
     assert_eq!(unknown.code(), Some(ErrorCode::UnknownKeyspace));
     assert!(!unknown.possibly_applied());
@@ -233,6 +235,21 @@ fn restarted_node_receives_keyspaces_and_hints() {
     }
 }
 
+fn assert_keyspaces_served(client: &Client, names: &[&str]) {
+    for name in names {
+        let keyspace = client.keyspace(name);
+        wait_until("the keyspace is served", || keyspace.get(b"k").is_ok());
+        assert_eq!(keyspace.get(b"k").unwrap().value(), Some(name.as_bytes()), "{name}");
+        assert!(has_keyspace(client, name), "{name}");
+    }
+}
+
+fn fetch_ttl(client: &Client, name: &str) -> String {
+    let all = client.keyspaces().unwrap();
+    let found = all.into_iter().find(|keyspace| keyspace.name == name).unwrap();
+    found.settings.into_iter().find(|(setting, _)| setting == "ttl").unwrap().1
+}
+
 #[test]
 fn node_retains_keyspaces_when_it_joins_or_leaves_a_cluster() {
     let dir = tempfile::tempdir().unwrap();
@@ -250,37 +267,24 @@ fn node_retains_keyspaces_when_it_joins_or_leaves_a_cluster() {
     let put = |client: &Client, name: &str| {
         client.keyspace(name).put(b"k", name.as_bytes()).unwrap();
     };
-    let check = |client: &Client, names: &[&str]| {
-        for name in names {
-            let keyspace = client.keyspace(name);
-            wait_until("the keyspace is served", || keyspace.get(b"k").is_ok());
-            assert_eq!(keyspace.get(b"k").unwrap().value(), Some(name.as_bytes()), "{name}");
-            assert!(has_keyspace(client, name), "{name}");
-        }
-    };
     let (server, client) = start(&[]);
     client.create_keyspace("alone", &[("ttl", "300d")]).unwrap();
     put(&client, "alone");
     assert!(server.stop().success());
 
     let (server, client) = start(&member);
-    check(&client, &["alone"]);
+    assert_keyspaces_served(&client, &["alone"]);
     client.create_keyspace("together", &[]).unwrap();
     put(&client, "together");
     assert!(server.stop().success());
 
     let (server, client) = start(&[]);
-    check(&client, &["alone", "together"]);
+    assert_keyspaces_served(&client, &["alone", "together"]);
     client.alter_keyspace("together", &[("ttl", "10d")]).unwrap();
     assert!(server.stop().success());
 
     let (_server, client) = start(&member);
-    check(&client, &["alone", "together"]);
-    let ttl = |name: &str| {
-        let all = client.keyspaces().unwrap();
-        let found = all.into_iter().find(|keyspace| keyspace.name == name).unwrap();
-        found.settings.into_iter().find(|(setting, _)| setting == "ttl").unwrap().1
-    };
-    assert_eq!(ttl("alone").as_str(), "300d");
-    assert_eq!(ttl("together").as_str(), "10d");
+    assert_keyspaces_served(&client, &["alone", "together"]);
+    assert_eq!(fetch_ttl(&client, "alone").as_str(), "300d");
+    assert_eq!(fetch_ttl(&client, "together").as_str(), "10d");
 }

@@ -33,13 +33,16 @@ pub fn locate_coronetd() -> &'static Path {
     })
 }
 
+fn read_mtime(path: &Path) -> Option<std::time::SystemTime> {
+    fs::metadata(path).and_then(|file| file.modified()).ok()
+}
+
 /// Compares the binary with the source files in the dependency file that cargo writes next to it.
 fn is_up_to_date(binary: &Path) -> bool {
-    let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
-    let Some(built) = modified(binary) else { return false };
+    let Some(built) = read_mtime(binary) else { return false };
     let sources = fs::read_to_string(binary.with_extension("d")).unwrap_or_default();
     let sources = sources.split_once(": ").map(|(_, sources)| sources).unwrap_or_default();
-    sources.split_whitespace().all(|source| modified(Path::new(source)) <= Some(built))
+    sources.split_whitespace().all(|source| read_mtime(Path::new(source)) <= Some(built))
 }
 
 /// Returns a `coronet` command that has not been started.

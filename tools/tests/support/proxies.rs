@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
-use coronet_net::Parsed;
+use coronet_net::ParseOutcome;
 use coronet_net::peer::{Frame, PeerHandshake};
 use coronet_ring::NodeId;
 
@@ -171,16 +171,16 @@ fn read_handshake(dialer: &mut TcpStream) -> Option<(Vec<u8>, NodeId)> {
     let mut bytes = Vec::new();
     loop {
         match Frame::parse(&bytes, MAX_HANDSHAKE_BYTES) {
-            Ok(Parsed::Frame { frame, consumed }) if consumed == bytes.len() => {
+            Ok(ParseOutcome::Frame { frame, consumed }) if consumed == bytes.len() => {
                 let node = PeerHandshake::decode(frame.body)?.node;
                 return Some((bytes, node));
             }
-            Ok(Parsed::Incomplete { .. }) => {
+            Ok(ParseOutcome::Incomplete { .. }) => {
                 let mut byte = [0];
                 dialer.read_exact(&mut byte).ok()?;
                 bytes.push(byte[0]);
             }
-            Ok(Parsed::Frame { .. }) | Err(_) => return None,
+            Ok(ParseOutcome::Frame { .. }) | Err(_) => return None,
         }
     }
 }

@@ -6,17 +6,26 @@ fn build_key(n: u64) -> BlockKey {
     BlockKey { uid: TableUid(n % 7), offset: n / 7 * 4096 }
 }
 
+fn has_block(cache: &S3Fifo<u64>, at: u32) -> bool {
+    cache.slots[at as usize].block.is_some()
+}
+
 fn check_invariants(cache: &S3Fifo<u64>) {
     let queued: Vec<u32> = cache.small.iter().chain(&cache.main).copied().collect();
     let weight = |at: &u32| u64::from(cache.slots[*at as usize].weight);
-    let holds = |at: &&u32| cache.slots[**at as usize].block.is_some();
-    assert_eq!(cache.bytes, queued.iter().filter(holds).map(weight).sum::<u64>());
+    assert_eq!(
+        cache.bytes,
+        queued.iter().filter(|at| has_block(cache, **at)).map(weight).sum::<u64>()
+    );
     assert_eq!(cache.small_bytes, cache.small.iter().map(weight).sum::<u64>());
     assert!(cache.bytes <= cache.budget);
     assert_eq!(cache.by_key.len() + cache.removed, queued.len());
     assert!(cache.removed <= MAX_REMOVED_SLOTS + cache.by_key.len() / 2);
     assert!(
-        queued.iter().filter(holds).all(|at| cache.by_key[&cache.slots[*at as usize].key] == *at)
+        queued
+            .iter()
+            .filter(|at| has_block(cache, **at))
+            .all(|at| cache.by_key[&cache.slots[*at as usize].key] == *at)
     );
     assert!(cache.free.iter().all(|at| cache.slots[*at as usize].block.is_none()));
     assert_eq!(cache.slots.len(), queued.len() + cache.free.len());

@@ -10,7 +10,7 @@ use crate::client::ClientError;
 use crate::client::tls::TLS_ALERT;
 use crate::codec::{ErrorReply, Hello, HelloReply, Request};
 use crate::error::{ErrorCode, Status};
-use crate::frame::{Parsed, ReplyFrame, RequestHeader};
+use crate::frame::{ParseOutcome, ReplyFrame, RequestHeader};
 use crate::op::Op;
 
 /// Free buffer space for each read. Grows to the length of the next frame once that is known.
@@ -27,23 +27,14 @@ pub(super) async fn exchange_hello(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     hello: &Hello<'_>,
 ) -> Result<(HelloReply, Vec<u8>), ClientError> {
-    let lost = |error: io::Error| match error.kind() {
-        // In TLS 1.3, a node refuses a certificate after the client has finished its handshake.
-        io::ErrorKind::InvalidData => ClientError::Server {
-            code: ErrorCode::Unauthenticated,
-            text: format!("TLS: {error}"),
-            possibly_applied: false,
-        },
-        _ => ClientError::ConnectionLost { possibly_applied: false },
-    };
     let mut output = Vec::new();
     Request::Hello(*hello).encode(&RequestHeader::new(Op::Hello, 0), None, &mut output);
-    stream.write_all(&output).await.map_err(lost)?;
-    stream.flush().await.map_err(lost)?;
+    stream.write_all(&output).await.map_err(to_handshake_error)?;
+    stream.flush().await.map_err(to_handshake_error)?;
     let mut input = Vec::with_capacity(4096);
     loop {
         if input.starts_with(&TLS_ALERT) {
-            let text = "this port requires TLS".to_owned();
+            let text = "this port requires TLS: enable it in the client".to_owned();
             return Err(ClientError::Server {
                 code: ErrorCode::Unauthenticated,
                 text,
@@ -53,14 +44,26 @@ pub(super) async fn exchange_hello(
         let parsed = ReplyFrame::parse(&input, MAX_HELLO_REPLY_BYTES).map_err(|error| {
             ClientError::Protocol(detect_other_protocol(&input).unwrap_or(error.to_string()))
         })?;
-        if let Parsed::Frame { frame, consumed } = parsed {
+        if let ParseOutcome::Frame { frame, consumed } = parsed {
             let reply = decode_hello_reply(&frame)?;
             input.drain(..consumed);
             return Ok((reply, input));
         }
-        if stream.read_buf(&mut input).await.map_err(lost)? == 0 {
+        if stream.read_buf(&mut input).await.map_err(to_handshake_error)? == 0 {
             return Err(ClientError::ConnectionLost { possibly_applied: false });
         }
+    }
+}
+
+fn to_handshake_error(error: io::Error) -> ClientError {
+    if error.kind() != io::ErrorKind::InvalidData {
+        return ClientError::ConnectionLost { possibly_applied: false };
+    }
+    // In TLS 1.3, a node refuses a certificate after the client has finished its handshake.
+    ClientError::Server {
+        code: ErrorCode::Unauthenticated,
+        text: format!("TLS: {error}; check the client certificate"),
+        possibly_applied: false,
     }
 }
 
@@ -71,7 +74,7 @@ fn detect_other_protocol(input: &[u8]) -> Option<String> {
         [b'-', b'A'..=b'Z', b'A'..=b'Z', ..] => "RESP (Redis)",
         _ => return None,
     };
-    Some(format!("this port speaks {protocol}, not Coronet's binary protocol"))
+    Some(format!("this port speaks {protocol}, not Coronet's binary protocol: check the port"))
 }
 
 fn decode_hello_reply(frame: &ReplyFrame<'_>) -> Result<HelloReply, ClientError> {
@@ -82,7 +85,7 @@ fn decode_hello_reply(frame: &ReplyFrame<'_>) -> Result<HelloReply, ClientError>
             Err(ClientError::Server { code, text, possibly_applied: false })
         }
         Status::Ok | Status::NotFound => Err(ClientError::Protocol(format!(
-            "the first reply has operation {}, expected HELLO",
+            "the first reply has operation {}, expected HELLO: check the port",
             frame.header.op
         ))),
     }
@@ -106,7 +109,7 @@ pub(super) async fn run_connection(
 ) {
     let guard = CloseOnDrop(shared);
     let (read, write) = tokio::io::split(stream);
-    // Pending requests fail with `LinkLost` whatever the error, so the results are dropped.
+    // Pending requests fail with `LinkError` whatever the error, so the results are dropped.
     tokio::select! {
         _ = read_replies(read, surplus, &guard.0) => {}
         _ = write_requests(write, &guard.0) => {}
@@ -153,11 +156,11 @@ fn deliver_replies(input: &mut Vec<u8>, shared: &LinkInner) -> io::Result<usize>
     let mut consumed_total = 0;
     loop {
         match ReplyFrame::parse(&input[consumed_total..], shared.max_reply) {
-            Ok(Parsed::Frame { frame, consumed }) => {
+            Ok(ParseOutcome::Frame { frame, consumed }) => {
                 shared.deliver_reply(Reply { header: frame.header, body: frame.body.to_vec() });
                 consumed_total += consumed;
             }
-            Ok(Parsed::Incomplete { need }) => {
+            Ok(ParseOutcome::Incomplete { need }) => {
                 input.drain(..consumed_total);
                 return Ok(need);
             }

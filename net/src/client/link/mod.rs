@@ -26,7 +26,6 @@ use super::{ClientError, lock};
 /// Further requests wait while the output buffer exceeds this size.
 const MAX_OUTPUT_BYTES: usize = 8 << 20;
 
-/// One reply frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Reply {
     pub header: ReplyHeader,
@@ -59,12 +58,12 @@ impl Replies {
 
 /// The connection closed before the reply arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct LinkLost {
+pub(super) struct LinkError {
     /// Whether the request may have reached the node.
     pub sent: bool,
 }
 
-type CallResult = Result<Replies, LinkLost>;
+type CallResult = Result<Replies, LinkError>;
 
 /// A request whose last reply frame has not arrived.
 #[derive(Debug)]
@@ -154,11 +153,11 @@ impl Link {
         encode: impl FnOnce(u64, &mut Vec<u8>),
     ) -> CallResult {
         let in_flight = Arc::clone(&self.shared.in_flight);
-        let permit = in_flight.acquire_owned().await.map_err(|_| LinkLost { sent: false })?;
+        let permit = in_flight.acquire_owned().await.map_err(|_| LinkError { sent: false })?;
         self.wait_for_output_space().await;
         let result = self.shared.enqueue_request(permit, encode)?;
         *queued = true;
-        result.await.unwrap_or(Err(LinkLost { sent: true }))
+        result.await.unwrap_or(Err(LinkError { sent: true }))
     }
 
     /// Closes the connection if nothing arrived for `timeout` while a request was pending for as
@@ -203,11 +202,11 @@ impl LinkInner {
         &self,
         permit: OwnedSemaphorePermit,
         encode: impl FnOnce(u64, &mut Vec<u8>),
-    ) -> Result<oneshot::Receiver<CallResult>, LinkLost> {
+    ) -> Result<oneshot::Receiver<CallResult>, LinkError> {
         let (result, receiver) = oneshot::channel();
         let mut state = lock(&self.state);
         if state.is_closed {
-            return Err(LinkLost { sent: false });
+            return Err(LinkError { sent: false });
         }
         let id = state.next_id;
         state.next_id += 1;
@@ -275,7 +274,7 @@ impl LinkInner {
         self.output_taken.notify_waiters();
         for request in pending.into_values() {
             let sent = request.stream_offset < taken_bytes;
-            let _ = request.result.send(Err(LinkLost { sent }));
+            let _ = request.result.send(Err(LinkError { sent }));
         }
     }
 }

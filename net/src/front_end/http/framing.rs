@@ -92,7 +92,7 @@ pub(super) struct Message<'a> {
 
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant)] // one at a time, on the stack
-pub(super) enum Framed<'a> {
+pub(super) enum FramingOutcome<'a> {
     /// `wants_continue`: the client waits for "100 Continue" before it sends the body.
     Incomplete {
         wants_continue: bool,
@@ -119,8 +119,8 @@ impl Framing {
         &mut self,
         input: &'a [u8],
         limits: MessageLimits,
-    ) -> Result<Framed<'a>, Refusal> {
-        const INCOMPLETE: Framed<'_> = Framed::Incomplete { wants_continue: false };
+    ) -> Result<FramingOutcome<'a>, Refusal> {
+        const INCOMPLETE: FramingOutcome<'_> = FramingOutcome::Incomplete { wants_continue: false };
         if input.len() < self.needed || (self.searched > 0 && !self.find_head_end(input)) {
             check_head_length(self.searched, limits)?;
             return Ok(INCOMPLETE);
@@ -150,7 +150,7 @@ impl Framing {
             },
         };
         *self = Framing::default();
-        Ok(Framed::Message(Message { head, body, consumed: head_len + body_len }))
+        Ok(FramingOutcome::Message(Message { head, body, consumed: head_len + body_len }))
     }
 
     /// Like [`Self::parse`], but does not wait for the body.
@@ -175,7 +175,7 @@ impl Framing {
         self.searched == 0 && self.needed == 0 && self.chunks.at == 0 && !self.has_continued
     }
 
-    fn wait_for_body<'a>(&mut self, head: &Head<'a>) -> Result<Framed<'a>, Refusal> {
+    fn wait_for_body<'a>(&mut self, head: &Head<'a>) -> Result<FramingOutcome<'a>, Refusal> {
         let expects = head.get(Field::Expect).filter(|_| head.is_1_1);
         if expects.is_some_and(|value| !value.eq_ignore_ascii_case("100-continue")) {
             return Err(Refusal::fatal(417, "header Expect is unsupported: use 100-continue"));
@@ -183,7 +183,7 @@ impl Framing {
         let wants_continue = expects.is_some() && !self.has_continued;
         self.has_continued |= wants_continue;
         self.searched = 0;
-        Ok(Framed::Incomplete { wants_continue })
+        Ok(FramingOutcome::Incomplete { wants_continue })
     }
 
     /// Searches the newly arrived bytes for the empty line that ends the head.

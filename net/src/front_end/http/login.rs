@@ -58,7 +58,7 @@ impl HttpLogin {
             Some(value) => Ok(Admission::Login(value)),
             None if self.has_certificate => Ok(Admission::User),
             None if is_probe(&head) => Ok(Admission::Probe),
-            None => Err(Refusal::fatal(401, LOGIN_REQUIRED_ERROR)),
+            None => Err(refuse_login()),
         }
     }
 
@@ -77,18 +77,21 @@ impl HttpLogin {
         request_id: u64,
         frames: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        let malformed = || Refusal::fatal(401, LOGIN_REQUIRED_ERROR);
-        let (scheme, encoded) = value.split_once(' ').ok_or_else(malformed)?;
+        let (scheme, encoded) = value.split_once(' ').ok_or_else(refuse_login)?;
         if !scheme.eq_ignore_ascii_case("basic") {
-            return Err(malformed());
+            return Err(refuse_login());
         }
-        let decoded = BASE64.decode(encoded.trim_start()).map_err(|_| malformed())?;
-        let colon = decoded.iter().position(|byte| *byte == b':').ok_or_else(malformed)?;
+        let decoded = BASE64.decode(encoded.trim_start()).map_err(|_| refuse_login())?;
+        let colon = decoded.iter().position(|byte| *byte == b':').ok_or_else(refuse_login)?;
         let credentials = Credentials::new(&decoded[..colon], &decoded[colon + 1..]);
-        write_login(credentials.map_err(|_| malformed())?, request_id, frames);
+        write_login(credentials.map_err(|_| refuse_login())?, request_id, frames);
         self.authorization = Some(value.to_owned());
         Ok(())
     }
+}
+
+fn refuse_login() -> Refusal {
+    Refusal::fatal(401, LOGIN_REQUIRED_ERROR)
 }
 
 fn is_probe(head: &Head<'_>) -> bool {

@@ -19,11 +19,11 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use coronet_ring::Token;
 
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
-use super::{Consumed, ReadContext, TokenSource};
+use super::{ReadContext, ReadOutcome, TokenSource};
 use crate::codec::{ListBody, ListPage, Request};
 use crate::report::ReportKind;
 use crate::{Limits, Op, ReplyFrame, RequestHeader, Status};
-use framing::{Field, Framed, Framing, MessageLimits};
+use framing::{Field, Framing, FramingOutcome, MessageLimits};
 use get_template::GetTemplate;
 use login::{Admission, HttpLogin};
 use monitoring::Resource;
@@ -130,9 +130,9 @@ impl HttpConnection {
         context: ReadContext,
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
-    ) -> Consumed {
+    ) -> ReadOutcome {
         if self.is_closed {
-            return Consumed::Bytes(input.len());
+            return ReadOutcome::Bytes(input.len());
         }
         if self.login.is_some()
             && let Some(consumed) = self.check_login(input, frames, output)
@@ -144,7 +144,7 @@ impl HttpConnection {
             && let Some((call, len)) = self.last_get.match_request(input, &self.limits)
         {
             let is_started = self.start_request(&call, ResponseOptions::default(), context, frames);
-            return if is_started { Consumed::Bytes(len) } else { Consumed::Blocked };
+            return if is_started { ReadOutcome::Bytes(len) } else { ReadOutcome::Blocked };
         }
         self.parse_request(input, context, frames, output)
     }
@@ -155,19 +155,19 @@ impl HttpConnection {
         context: ReadContext,
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
-    ) -> Consumed {
+    ) -> ReadOutcome {
         let mut message = match self.framing.parse(input, self.message_limits) {
-            Ok(Framed::Message(message)) => message,
-            Ok(Framed::Incomplete { wants_continue }) => {
+            Ok(FramingOutcome::Message(message)) => message,
+            Ok(FramingOutcome::Incomplete { wants_continue }) => {
                 if wants_continue {
                     let text = b"HTTP/1.1 100 Continue\r\n\r\n";
                     self.queue.push_reply(output, |out| out.extend_from_slice(text));
                 }
-                return Consumed::Incomplete;
+                return ReadOutcome::Incomplete;
             }
             Err(refusal) => {
                 self.refuse_request(&refusal, ResponseOptions::default(), output);
-                return Consumed::Bytes(input.len());
+                return ReadOutcome::Bytes(input.len());
             }
         };
         if self.login.is_some() {
@@ -189,7 +189,7 @@ impl HttpConnection {
                 Ok(call) => {
                     self.last_get.record_request(input, &message, &call);
                     if !self.start_request(&call, options, context, frames) {
-                        return Consumed::Blocked;
+                        return ReadOutcome::Blocked;
                     }
                 }
                 Err(refusal) => self.refuse_request(&refusal, options, output),
@@ -205,7 +205,7 @@ impl HttpConnection {
             Err(refusal) => self.refuse_request(&refusal, options, output),
         }
         self.is_closed |= is_last;
-        Consumed::Bytes(message.consumed)
+        ReadOutcome::Bytes(message.consumed)
     }
 
     /// Appends the frame of a request; false if it must wait for another one with the same key.
@@ -254,7 +254,7 @@ impl HttpConnection {
         input: &[u8],
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
-    ) -> Option<Consumed> {
+    ) -> Option<ReadOutcome> {
         let login = self.login.as_mut()?;
         let started = match login.admit_request(input, self.message_limits) {
             Ok(Admission::User) => return None,
@@ -262,8 +262,8 @@ impl HttpConnection {
                 self.is_next_request_last = true;
                 return None;
             }
-            Ok(Admission::Incomplete) => return Some(Consumed::Incomplete),
-            Ok(Admission::Login(_)) if !self.queue.is_empty() => return Some(Consumed::Blocked),
+            Ok(Admission::Incomplete) => return Some(ReadOutcome::Incomplete),
+            Ok(Admission::Login(_)) if !self.queue.is_empty() => return Some(ReadOutcome::Blocked),
             Ok(Admission::Login(value)) => login.start_login(value, self.queue.next_id(), frames),
             Err(refusal) => Err(refusal),
         };
@@ -274,10 +274,10 @@ impl HttpConnection {
         };
         if let Err(refusal) = started {
             self.refuse_request(&refusal, options, output);
-            return Some(Consumed::Bytes(input.len()));
+            return Some(ReadOutcome::Bytes(input.len()));
         }
         self.queue.push(Exchange { options, ..Exchange::default() });
-        Some(Consumed::Blocked)
+        Some(ReadOutcome::Blocked)
     }
 
     fn refuse_request(

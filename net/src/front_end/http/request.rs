@@ -146,7 +146,8 @@ pub(super) fn split_target(target: &str) -> (&str, &str) {
 fn decode_keyspace(name: &str) -> Result<KeyspaceId, Refusal> {
     let name = percent_decode(name)?;
     let name = std::str::from_utf8(&name);
-    name.map(KeyspaceId::of).map_err(|_| Refusal::new(400, "the keyspace name is not UTF-8"))
+    name.map(KeyspaceId::of)
+        .map_err(|_| Refusal::new(400, "the keyspace name is not UTF-8: use ASCII"))
 }
 
 fn decode_key<'a>(text: &'a str, limits: &Limits) -> Result<Cow<'a, [u8]>, Refusal> {

@@ -158,19 +158,16 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         return Err(describe_refusal(&args.read_keyword(0)));
     };
     let name = spec.name;
-    let read = |reply| Ok(Command::Read { key: args.get(1), reply, r: Quorum::DEFAULT });
-    let wrong_count =
-        || Err(format!("ERR wrong number of arguments for '{}' command", name.to_lowercase()));
     let count = args.len() as i64; // at most 65,536
     if (spec.arity >= 0 && count != spec.arity) || count < -spec.arity {
-        return wrong_count();
+        return Err(describe_wrong_count(name));
     }
     match name {
-        "GET" => read(ReadReply::Value),
-        "STRLEN" => read(ReadReply::Length),
-        "TYPE" => read(ReadReply::Type),
-        "TTL" => read(ReadReply::TimeToLive(1000)),
-        "PTTL" => read(ReadReply::TimeToLive(1)),
+        "GET" => Ok(build_read(args, ReadReply::Value)),
+        "STRLEN" => Ok(build_read(args, ReadReply::Length)),
+        "TYPE" => Ok(build_read(args, ReadReply::Type)),
+        "TTL" => Ok(build_read(args, ReadReply::TimeToLive(1000))),
+        "PTTL" => Ok(build_read(args, ReadReply::TimeToLive(1))),
         "SET" => decode_set(args, now),
         "SETEX" | "PSETEX" => {
             let unit = if name == "SETEX" { 1000 } else { 1 };
@@ -194,7 +191,7 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         }
         "EXISTS" => build_multi_key_command(args.iter_from(1).collect(), ManyKeys::Count),
         "MGET" => build_multi_key_command(args.iter_from(1).collect(), ManyKeys::Values),
-        "MSET" if count % 2 == 0 => wrong_count(),
+        "MSET" if count % 2 == 0 => Err(describe_wrong_count(name)),
         "MSET" => {
             // If a key is repeated, its last value wins.
             let mut seen = BTreeSet::new();
@@ -207,7 +204,7 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         "SCAN" => decode_scan(args),
         "DBSIZE" => Ok(Command::CountKeys),
         "CORONET.GET" => match (args.len(), args.read_keyword(2).as_str()) {
-            (2, _) => read(ReadReply::Siblings),
+            (2, _) => Ok(build_read(args, ReadReply::Siblings)),
             (4, "R") => {
                 let key = args.get(1);
                 let r = args.decode_quorum(3)?;
@@ -218,6 +215,14 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         "CORONET.PUT" => decode_put(args),
         _ => Ok(Command::Session),
     }
+}
+
+fn build_read(args: Arguments<'_>, reply: ReadReply) -> Command<'_> {
+    Command::Read { key: args.get(1), reply, r: Quorum::DEFAULT }
+}
+
+fn describe_wrong_count(name: &str) -> String {
+    format!("ERR wrong number of arguments for '{}' command", name.to_lowercase())
 }
 
 fn build_multi_key_command(keys: Vec<&[u8]>, kind: ManyKeys) -> Result<Command<'_>, String> {

@@ -19,7 +19,7 @@ mod task;
 use coronet_ring::key_hash;
 
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
-use super::{Consumed, FrontEndConfig, ReadContext, TokenSource, write_login};
+use super::{FrontEndConfig, ReadContext, ReadOutcome, TokenSource, write_login};
 use crate::codec::PutBody;
 use crate::{Limits, ReplyFrame, Status};
 use command::{Arguments, Command, ManyKeys};
@@ -44,7 +44,7 @@ pub(super) struct RespConnection {
     command_limits: CommandLimits,
     partitions: u32,
     parser: CommandParser,
-    queue: ReplyQueue<Pending>,
+    queue: ReplyQueue<PendingCommand>,
     keys: KeysInUse,
     tokens: TokenSource,
     session: Session,
@@ -54,7 +54,7 @@ pub(super) struct RespConnection {
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingCommand {
     task: Task,
     is_resp3: bool,
     /// The command's entries in [`KeysInUse`], removed when it completes.
@@ -62,9 +62,9 @@ struct Pending {
     explanations: Option<Box<Explanations>>,
 }
 
-impl Pending {
+impl PendingCommand {
     fn login() -> Self {
-        Pending {
+        PendingCommand {
             task: Task::Login,
             is_resp3: false,
             key_hashes: KeyHashes::default(),
@@ -134,9 +134,9 @@ impl RespConnection {
         context: ReadContext,
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
-    ) -> Consumed {
+    ) -> ReadOutcome {
         if self.is_closed {
-            return Consumed::Bytes(input.len());
+            return ReadOutcome::Bytes(input.len());
         }
         let mut parsed = self.parser.parse(input, self.command_limits);
         if let (Some(login), Ok(length)) = (&self.session.login, &parsed)
@@ -146,22 +146,22 @@ impl RespConnection {
         }
         let length = match parsed {
             Ok(Some(length)) => length,
-            Ok(None) => return Consumed::Incomplete,
+            Ok(None) => return ReadOutcome::Incomplete,
             Err(error) => {
                 self.refuse_command(&format!("ERR Protocol error: {error}"), output);
                 self.is_closed = true;
-                return Consumed::Bytes(input.len());
+                return ReadOutcome::Bytes(input.len());
             }
         };
         if self.parser.arguments().is_empty() {
             self.session.login.iter_mut().for_each(RespLogin::count_refusal);
-            return Consumed::Bytes(length);
+            return ReadOutcome::Bytes(length);
         }
         let parser = std::mem::take(&mut self.parser);
         let arguments = Arguments { input, ranges: parser.arguments() };
         let is_started = self.execute_command(arguments, context, frames, output);
         self.parser = parser;
-        if is_started { Consumed::Bytes(length) } else { Consumed::Blocked }
+        if is_started { ReadOutcome::Bytes(length) } else { ReadOutcome::Blocked }
     }
 
     /// Starts or completes a command; false if it must wait for another one with the same key.
@@ -195,7 +195,7 @@ impl RespConnection {
                     login.start_login();
                     write_login(
                         credentials,
-                        self.queue.push(Pending::login()) * MAX_COMMAND_REQUESTS,
+                        self.queue.push(PendingCommand::login()) * MAX_COMMAND_REQUESTS,
                         frames,
                     );
                     return false;
@@ -239,7 +239,7 @@ impl RespConnection {
         };
         key_hashes.iter().for_each(|hash| self.keys.add(*hash, key_use));
         let explanations = is_explained.then(Box::default);
-        self.queue.push(Pending {
+        self.queue.push(PendingCommand {
             task,
             is_resp3: self.session.is_resp3,
             key_hashes,
@@ -360,7 +360,7 @@ impl RespConnection {
             self.queue.finish(
                 entry,
                 output,
-                |Pending { task, is_resp3, explanations, .. }, out| {
+                |PendingCommand { task, is_resp3, explanations, .. }, out| {
                     let mut encoder = Encoder { out, is_resp3 };
                     explanations.iter().for_each(|all| all.start_reply(&mut encoder));
                     task.write_reply(reply, now / 1000, &mut encoder);

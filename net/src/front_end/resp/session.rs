@@ -15,10 +15,9 @@ const MAX_NAME_BYTES: usize = 255;
 pub(super) struct Session {
     /// Unique per node.
     client_id: i64,
-    /// The client has chosen RESP3.
     pub(super) is_resp3: bool,
     name: Vec<u8>,
-    /// The client has sent QUIT.
+    /// The connection closes after the pending replies.
     pub(super) has_quit: bool,
     /// MULTI was refused, and the client has not ended its transaction yet.
     is_in_transaction: bool,
@@ -87,12 +86,8 @@ impl Session {
             ("COMMAND", "DOCS") => encoder.write_map(0),
             ("COMMAND", "") => write_commands(&mut encoder, COMMANDS.iter().map(Some)),
             ("COMMAND", "INFO") => {
-                let find = |index| {
-                    let name: String = args.read_keyword(index);
-                    COMMANDS.iter().find(|spec| spec.name == name)
-                };
-                let found: Vec<_> = (2..args.len()).map(find).collect();
-                write_commands(&mut encoder, found.into_iter());
+                let found = (2..args.len()).map(|at| find_command(&args.read_keyword(at)));
+                write_commands(&mut encoder, found);
             }
             ("CLIENT", _) => self.execute_client_command(args, out),
             _ => encoder
@@ -161,20 +156,25 @@ impl Session {
     }
 }
 
+fn find_command(name: &str) -> Option<&'static CommandSpec> {
+    COMMANDS.iter().find(|spec| spec.name == name)
+}
+
+fn write_field(encoder: &mut Encoder<'_>, name: &str, value: &str) {
+    encoder.write_bulk(name.as_bytes());
+    encoder.write_bulk(value.as_bytes());
+}
+
 fn write_hello_reply(encoder: &mut Encoder<'_>, client_id: i64) {
     encoder.write_map(7);
-    for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
-        encoder.write_bulk(name.as_bytes());
-        encoder.write_bulk(value.as_bytes());
-    }
+    write_field(encoder, "server", "redis");
+    write_field(encoder, "version", REDIS_VERSION);
     encoder.write_bulk(b"proto");
     encoder.write_integer(if encoder.is_resp3 { 3 } else { 2 });
     encoder.write_bulk(b"id");
     encoder.write_integer(client_id);
-    for (name, value) in [("mode", "standalone"), ("role", "master")] {
-        encoder.write_bulk(name.as_bytes());
-        encoder.write_bulk(value.as_bytes());
-    }
+    write_field(encoder, "mode", "standalone");
+    write_field(encoder, "role", "master");
     encoder.write_bulk(b"modules");
     encoder.write_array(0);
 }
@@ -196,8 +196,7 @@ fn write_config(encoder: &mut Encoder<'_>, args: Arguments<'_>) {
         .collect();
     encoder.write_map(found.len());
     for (name, value) in found {
-        encoder.write_bulk(name.as_bytes());
-        encoder.write_bulk(value.as_bytes());
+        write_field(encoder, name, value);
     }
 }
 
@@ -223,10 +222,9 @@ fn write_commands<'a>(
         encoder.write_integer(spec.arity);
         encoder.write_array(1);
         encoder.write_simple(if spec.is_write { "write" } else { "readonly" });
-        let (first, last, step) = spec.keys;
-        encoder.write_integer(first);
-        encoder.write_integer(last);
-        encoder.write_integer(step);
+        encoder.write_integer(spec.keys.first);
+        encoder.write_integer(spec.keys.last);
+        encoder.write_integer(spec.keys.step);
         encoder.write_array(0); // ACL categories, which clients of RESP3 expect
     }
 }

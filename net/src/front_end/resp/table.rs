@@ -7,56 +7,69 @@ pub(super) struct CommandSpec {
     /// Number of arguments, the name included; `-n` means at least `n`.
     pub(super) arity: i64,
     pub(super) is_write: bool,
-    /// Positions of the first and last key and their distance; 0: none.
-    pub(super) keys: (i64, i64, i64),
+    pub(super) keys: KeyPositions,
 }
+
+/// The arguments that are keys; the command's name has position 0.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KeyPositions {
+    pub(super) first: i64,
+    /// -1 means the last argument.
+    pub(super) last: i64,
+    pub(super) step: i64,
+}
+
+const NO_KEYS: KeyPositions = KeyPositions { first: 0, last: 0, step: 0 };
+const ONE_KEY: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
+const ALL_KEYS: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
+const KEY_VALUE_PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
 
 const fn define_command(
     name: &'static str,
     arity: i64,
     is_write: bool,
-    keys: (i64, i64, i64),
+    keys: KeyPositions,
 ) -> CommandSpec {
     CommandSpec { name, arity, is_write, keys }
 }
 
 /// The supported commands, most frequent first because the lookup is linear.
 pub(super) const COMMANDS: &[CommandSpec] = &[
-    define_command("GET", 2, false, (1, 1, 1)),
-    define_command("SET", -3, true, (1, 1, 1)),
-    define_command("MGET", -2, false, (1, -1, 1)),
-    define_command("MSET", -3, true, (1, -1, 2)),
-    define_command("DEL", -2, true, (1, -1, 1)),
-    define_command("PING", -1, false, (0, 0, 0)),
-    define_command("EXISTS", -2, false, (1, -1, 1)),
-    define_command("EXPIRE", -3, true, (1, 1, 1)),
-    define_command("SETEX", 4, true, (1, 1, 1)),
-    define_command("GETEX", -2, true, (1, 1, 1)),
-    define_command("TTL", 2, false, (1, 1, 1)),
-    define_command("PTTL", 2, false, (1, 1, 1)),
-    define_command("PEXPIRE", -3, true, (1, 1, 1)),
-    define_command("EXPIREAT", -3, true, (1, 1, 1)),
-    define_command("PEXPIREAT", -3, true, (1, 1, 1)),
-    define_command("PERSIST", 2, true, (1, 1, 1)),
-    define_command("PSETEX", 4, true, (1, 1, 1)),
-    define_command("STRLEN", 2, false, (1, 1, 1)),
-    define_command("TYPE", 2, false, (1, 1, 1)),
-    define_command("UNLINK", -2, true, (1, -1, 1)),
-    define_command("SCAN", -2, false, (0, 0, 0)),
-    define_command("DBSIZE", 1, false, (0, 0, 0)),
-    define_command("CORONET.GET", -2, false, (1, 1, 1)),
-    define_command("CORONET.PUT", -3, true, (1, 1, 1)),
-    define_command("CORONET.EXPLAIN", -2, true, (0, 0, 0)),
-    define_command("AUTH", -2, false, (0, 0, 0)),
-    define_command("CLIENT", -2, false, (0, 0, 0)),
-    define_command("COMMAND", -1, false, (0, 0, 0)),
-    define_command("CONFIG", -2, false, (0, 0, 0)),
-    define_command("ECHO", 2, false, (0, 0, 0)),
-    define_command("HELLO", -1, false, (0, 0, 0)),
-    define_command("INFO", -1, false, (0, 0, 0)),
-    define_command("QUIT", -1, false, (0, 0, 0)),
-    define_command("RESET", 1, false, (0, 0, 0)),
-    define_command("SELECT", 2, false, (0, 0, 0)),
+    define_command("GET", 2, false, ONE_KEY),
+    define_command("SET", -3, true, ONE_KEY),
+    define_command("MGET", -2, false, ALL_KEYS),
+    define_command("MSET", -3, true, KEY_VALUE_PAIRS),
+    define_command("DEL", -2, true, ALL_KEYS),
+    define_command("PING", -1, false, NO_KEYS),
+    define_command("EXISTS", -2, false, ALL_KEYS),
+    define_command("EXPIRE", -3, true, ONE_KEY),
+    define_command("SETEX", 4, true, ONE_KEY),
+    define_command("GETEX", -2, true, ONE_KEY),
+    define_command("TTL", 2, false, ONE_KEY),
+    define_command("PTTL", 2, false, ONE_KEY),
+    define_command("PEXPIRE", -3, true, ONE_KEY),
+    define_command("EXPIREAT", -3, true, ONE_KEY),
+    define_command("PEXPIREAT", -3, true, ONE_KEY),
+    define_command("PERSIST", 2, true, ONE_KEY),
+    define_command("PSETEX", 4, true, ONE_KEY),
+    define_command("STRLEN", 2, false, ONE_KEY),
+    define_command("TYPE", 2, false, ONE_KEY),
+    define_command("UNLINK", -2, true, ALL_KEYS),
+    define_command("SCAN", -2, false, NO_KEYS),
+    define_command("DBSIZE", 1, false, NO_KEYS),
+    define_command("CORONET.GET", -2, false, ONE_KEY),
+    define_command("CORONET.PUT", -3, true, ONE_KEY),
+    define_command("CORONET.EXPLAIN", -2, true, NO_KEYS),
+    define_command("AUTH", -2, false, NO_KEYS),
+    define_command("CLIENT", -2, false, NO_KEYS),
+    define_command("COMMAND", -1, false, NO_KEYS),
+    define_command("CONFIG", -2, false, NO_KEYS),
+    define_command("ECHO", 2, false, NO_KEYS),
+    define_command("HELLO", -1, false, NO_KEYS),
+    define_command("INFO", -1, false, NO_KEYS),
+    define_command("QUIT", -1, false, NO_KEYS),
+    define_command("RESET", 1, false, NO_KEYS),
+    define_command("SELECT", 2, false, NO_KEYS),
 ];
 
 const REFUSED_COMMANDS: &[(&[&str], &str)] = &[
@@ -82,10 +95,13 @@ const REFUSED_COMMANDS: &[(&[&str], &str)] = &[
         "two replicas could do it at the same time, and one result would be lost; read with \
          CORONET.GET, then write with CORONET.PUT and the context",
     ),
-    (&["EVAL", "EVALSHA", "SCRIPT", "FUNCTION", "FCALL"], "there are no scripts"),
+    (
+        &["EVAL", "EVALSHA", "SCRIPT", "FUNCTION", "FCALL"],
+        "there are no scripts; send their commands from the client",
+    ),
     (
         &["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUBLISH", "MONITOR"],
-        "there are no channels",
+        "there are no channels; use a message broker",
     ),
     (
         &["KEYS", "RANDOMKEY", "FLUSHALL", "FLUSHDB"],

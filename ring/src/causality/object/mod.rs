@@ -30,11 +30,11 @@ pub use owned::{Object, Sibling};
 
 use thiserror::Error;
 
-use super::context::{CausalContext, MAX_DOTS, MAX_VECTOR_ENTRIES, encode_entries};
+use super::context::{CausalContext, EntryCounts, MAX_DOTS, MAX_VECTOR_ENTRIES, encode_entries};
 use super::dot::{DOT_BYTES, Dot, read_sorted};
 use super::expiry::Expiry;
 use super::hlc::Hlc;
-use super::superseded::Superseded;
+use super::superseded::SupersededWrites;
 use super::vector::VersionVector;
 use crate::bytes::Reader;
 use crate::extensions::{self, ExtensionError, ExtensionWriter};
@@ -128,6 +128,11 @@ impl<'a> SiblingRef<'a> {
         is_valid.then_some(Self { dot, hlc, tombstone, repeated, token, expiry, value })
     }
 
+    /// Includes 24 bytes for token and expiry.
+    fn max_encoded_len(&self) -> usize {
+        SIBLING_HEADER_BYTES + 24 + self.value.len()
+    }
+
     fn write(&self, into: &mut Vec<u8>) {
         self.dot.write(into);
         into.extend_from_slice(&self.hlc.0.to_le_bytes());
@@ -181,14 +186,10 @@ impl<'a> ObjectRef<'a> {
         if version != VERSION {
             return Err(ObjectError::Version(version));
         }
-        let (Some(extension_count), Some(count), Some(entries), Some(single)) =
-            (reader.u8(), reader.u16(), reader.u16(), reader.u16())
-        else {
-            return Err(ObjectError::Length);
-        };
-        let count = usize::from(count);
-        let entries = usize::from(entries);
-        let single = usize::from(single);
+        let extension_count = reader.u8().ok_or(ObjectError::Length)?;
+        let count = usize::from(reader.u16().ok_or(ObjectError::Length)?);
+        let entries = usize::from(reader.u16().ok_or(ObjectError::Length)?);
+        let single = usize::from(reader.u16().ok_or(ObjectError::Length)?);
         if count > MAX_SIBLINGS || entries > MAX_VECTOR_ENTRIES || single > MAX_SINGLE_DOTS {
             return Err(ObjectError::Malformed);
         }
@@ -203,7 +204,7 @@ impl<'a> ObjectRef<'a> {
             SiblingRef::read(&mut reader).ok_or(ObjectError::Malformed)?;
         }
         let extensions = reader.rest();
-        extensions::read(&mut reader, extension_count, Superseded::validate)?;
+        extensions::read(&mut reader, extension_count, SupersededWrites::validate)?;
         if !reader.is_empty() {
             return Err(ObjectError::Length);
         }
@@ -274,7 +275,10 @@ impl<'a> ObjectRef<'a> {
             dots = &sibling_dots;
         }
         // The casts are safe: `decode` bounds the vector, `MAX_DOTS` the dots.
-        let counts = ((self.vector.len() / DOT_BYTES) as u16, (dots.len() / DOT_BYTES) as u16);
+        let counts = EntryCounts {
+            vector: (self.vector.len() / DOT_BYTES) as u16,
+            dots: (dots.len() / DOT_BYTES) as u16,
+        };
         encode_entries(counts, key_hash, secret, into, |into| {
             into.extend_from_slice(self.vector);
             into.extend_from_slice(dots);
@@ -290,8 +294,8 @@ impl<'a> ObjectRef<'a> {
         self.siblings().map(|sibling| sibling.hlc).max().unwrap_or_default()
     }
 
-    pub fn superseded(&self) -> Superseded {
-        let mut superseded = Superseded::default();
+    pub fn superseded(&self) -> SupersededWrites {
+        let mut superseded = SupersededWrites::default();
         // Cannot fail: `decode` has validated the extensions.
         let _ = extensions::read(
             &mut Reader::new(self.extensions),
@@ -369,7 +373,7 @@ impl ExactSizeIterator for Siblings<'_> {}
 pub fn encode(
     context: &CausalContext,
     siblings: &[SiblingRef<'_>],
-    superseded: &Superseded,
+    superseded: &SupersededWrites,
     into: &mut Vec<u8>,
 ) -> Result<(), ObjectError> {
     debug_assert!(siblings.is_sorted_by_key(|sibling| sibling.dot));
@@ -386,14 +390,14 @@ pub fn encode(
         let dots = dots.len();
         return Err(ObjectError::TooLarge { siblings, vector, dots, value });
     }
-    let sibling = |s: &SiblingRef<'_>| SIBLING_HEADER_BYTES + 24 + s.value.len();
-    let bytes = siblings.iter().map(sibling).sum::<usize>();
+    let bytes = siblings.iter().map(SiblingRef::max_encoded_len).sum::<usize>();
     into.reserve(HEADER_BYTES + (vector.len() + dots.len()) * DOT_BYTES + bytes);
     let start = into.len();
     into.extend_from_slice(&[VERSION, 0]);
-    for count in [siblings.len(), vector.len(), dots.len()] {
-        into.extend_from_slice(&(count as u16).to_le_bytes()); // bounded above
-    }
+    // The casts are safe: each count is at most 1024.
+    into.extend_from_slice(&(siblings.len() as u16).to_le_bytes());
+    into.extend_from_slice(&(vector.len() as u16).to_le_bytes());
+    into.extend_from_slice(&(dots.len() as u16).to_le_bytes());
     vector.iter().chain(dots).for_each(|entry| entry.write(into));
     siblings.iter().for_each(|sibling| sibling.write(into));
     superseded.write(ExtensionWriter::new(into, start + EXTENSIONS_AT));

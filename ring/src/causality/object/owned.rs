@@ -5,7 +5,7 @@ use crate::causality::context::CausalContext;
 use crate::causality::dot::Dot;
 use crate::causality::expiry::Expiry;
 use crate::causality::hlc::Hlc;
-use crate::causality::superseded::Superseded;
+use crate::causality::superseded::SupersededWrites;
 
 /// An owned [`SiblingRef`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct Object {
     pub context: CausalContext,
     /// Writes that no other write has superseded, ascending by dot.
     pub siblings: Vec<Sibling>,
-    pub superseded: Superseded,
+    pub superseded: SupersededWrites,
 }
 
 impl Object {

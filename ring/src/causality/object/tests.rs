@@ -20,9 +20,9 @@ fn generate_object() -> impl Strategy<Value = Object> {
     let siblings = || prop::collection::vec(generate_sibling(), 0..4);
     (generate_context(), siblings(), siblings()).prop_map(|(context, mut siblings, old)| {
         siblings.sort_by_key(|sibling| sibling.dot);
-        let mut superseded = Superseded::default();
+        let mut superseded = SupersededWrites::default();
         old.iter().for_each(|old| superseded.add(&old.borrow(), old.tombstone));
-        superseded.limit(&siblings.iter().map(Sibling::borrow).collect::<Vec<_>>());
+        superseded.prune_tokens(&siblings.iter().map(Sibling::borrow).collect::<Vec<_>>());
         Object { context, siblings, superseded }
     })
 }
@@ -149,10 +149,10 @@ fn encoding_of_optional_parts_is_stable() {
     context.observe(Dot::new(Actor(9), 5));
     let token = Some([8; 16]);
     let sibling = Sibling { token, repeated: true, expiry: Expiry(0x0304), ..build_sibling(b"") };
-    let mut superseded = Superseded::default();
+    let mut superseded = SupersededWrites::default();
     let old = Sibling { token: Some([6; 16]), expiry: Expiry(0x0506), ..build_sibling(b"old") };
     superseded.add(&old.borrow(), true);
-    superseded.limit(&[sibling.borrow()]);
+    superseded.prune_tokens(&[sibling.borrow()]);
     let object = Object { context, siblings: vec![sibling], superseded };
     let expected = [
         &[3, 2, 1, 0, 1, 0, 1, 0][..],

@@ -9,7 +9,7 @@ fn build_put(value: &[u8]) -> Change<'_> {
     Change { value: Some(value), ..Change::default() }
 }
 
-fn apply_change(stored: &mut Option<Vec<u8>>, change: &Change<'_>) -> Applied {
+fn apply_change(stored: &mut Option<Vec<u8>>, change: &Change<'_>) -> AppliedChange {
     let mut bytes = Vec::new();
     let applied = apply(stored.as_deref(), change, ME, Hlc(5), &mut bytes).unwrap();
     *stored = Some(bytes);
@@ -21,7 +21,7 @@ fn decode_values(stored: &Option<Vec<u8>>) -> Vec<Vec<u8>> {
     object.values().map(|sibling| sibling.value.to_vec()).collect()
 }
 
-fn expect_first_attempt(applied: Applied) -> CausalContext {
+fn expect_first_attempt(applied: AppliedChange) -> CausalContext {
     assert!(!applied.is_retry);
     applied.context
 }

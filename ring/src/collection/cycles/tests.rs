@@ -41,7 +41,11 @@ fn disturbance_on_one_node_delays_collection_on_all() {
     for cycle in 11..30 {
         run_cycle(&mut cluster, [0, 0]);
         let is_quiet = (16..=18).contains(&cycle) || cycle >= 24;
-        assert_eq!(cluster[0].collectable(), is_quiet.then(|| Cycle(cycle - 6)), "in {cycle}");
+        assert_eq!(
+            cluster[0].collectable_cycle(),
+            is_quiet.then(|| Cycle(cycle - 6)),
+            "in {cycle}"
+        );
         if cycle == 18 {
             cluster[1].record_disturbance();
         }

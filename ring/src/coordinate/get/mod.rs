@@ -27,7 +27,7 @@ use super::quorum::{
 use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::object::ObjectRef;
 use crate::ids::NodeId;
-use slots::{ReadSlot, ReadSlots, SlotState, WriteBackState};
+use slots::{ReadSlots, SlotState, WriteBackState};
 use write_back::WriteBack;
 
 /// Copies up to this size are sent whole instead of as a digest.
@@ -126,11 +126,8 @@ impl GetCoordinator {
             }
             (usize::from(has_first)..get.required).for_each(|_| get.read_next(effects));
             // Also read the fallbacks of unreachable replicas: they may have what the others lack.
-            let count = |slots: &[ReadSlot], state: SlotState| {
-                slots.iter().filter(|slot| slot.state == state).count()
-            };
-            let unreachable = count(get.slots.replicas(), SlotState::Failed);
-            let already_sent = count(get.slots.fallbacks(), SlotState::Pending);
+            let unreachable = get.slots.count_failed_replicas();
+            let already_sent = get.slots.count_pending_fallbacks();
             (already_sent..unreachable).for_each(|_| get.read_next_fallback(effects));
         }
         get
@@ -290,7 +287,7 @@ impl GetCoordinator {
     }
 
     fn count_acks(&self) -> AckSummary {
-        let counted = self.slots.counted();
+        let counted = self.slots.list_counted();
         let acks = AckSummary::count(counted.map(|slot| (slot.peer, slot.is_fallback)));
         AckSummary { hedged: self.hedged, repaired: self.repaired, ..acks }
     }
@@ -353,7 +350,7 @@ impl GetCoordinator {
             None => self.count_acks(),
         };
         let has_stale_replica = object.as_deref().is_some_and(|merged| {
-            self.slots.counted().any(|slot| !slot.is_fallback && !slot.has_object(merged))
+            self.slots.list_counted().any(|slot| !slot.is_fallback && !slot.has_object(merged))
         });
         self.repaired |= has_stale_replica;
         acks.repaired = self.repaired;

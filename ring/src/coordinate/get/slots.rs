@@ -7,7 +7,7 @@ use coronet_probe::{Bug, seeded};
 
 use crate::causality::merge::merge_all;
 use crate::causality::object::ObjectError;
-use crate::coordinate::message::digest;
+use crate::coordinate::message::hash_object;
 use crate::coordinate::quorum::{Peer, QuorumMode, ReplicaSet};
 use crate::ids::NodeId;
 
@@ -37,6 +37,15 @@ pub(super) struct ReadSlot {
 }
 
 impl ReadSlot {
+    fn new(peer: Peer, is_fallback: bool) -> Self {
+        let state = if peer.alive { SlotState::Unsent } else { SlotState::Failed };
+        ReadSlot { peer, is_fallback, state, write_back: WriteBackState::Unsent }
+    }
+
+    fn can_send_copy(&self) -> bool {
+        matches!(self.state, SlotState::Unsent | SlotState::Pending | SlotState::Digest(_))
+    }
+
     fn is_unsent_fallback(&self) -> bool {
         self.state == SlotState::Unsent && self.is_fallback
     }
@@ -44,7 +53,7 @@ impl ReadSlot {
     pub(super) fn has_object(&self, merged: &[u8]) -> bool {
         match &self.state {
             SlotState::Copy(Some(copy)) => copy == merged,
-            SlotState::Digest(other) => *other == digest(merged),
+            SlotState::Digest(other) => *other == hash_object(merged),
             _ => self.write_back == WriteBackState::Stored,
         }
     }
@@ -61,19 +70,15 @@ pub(super) struct ReadSlots {
 
 impl ReadSlots {
     pub(super) fn new(replicas: &ReplicaSet, mode: QuorumMode) -> ReadSlots {
-        let slot = |peer: Peer, is_fallback| ReadSlot {
-            peer,
-            is_fallback,
-            state: if peer.alive { SlotState::Unsent } else { SlotState::Failed },
-            write_back: WriteBackState::Unsent,
-        };
-        let mut slots: Vec<_> = replicas.replicas.iter().map(|peer| slot(*peer, false)).collect();
+        let mut slots: Vec<_> =
+            replicas.replicas.iter().map(|peer| ReadSlot::new(*peer, false)).collect();
         let replica_count = slots.len();
         if mode == QuorumMode::Sloppy {
             let unreachable = slots.iter().filter(|slot| slot.state == SlotState::Failed).count();
             // One for each unreachable replica, and one for each that may fail during the read.
-            let fallbacks = replicas.usable_fallbacks().take(unreachable.max(1) + replica_count);
-            slots.extend(fallbacks.map(|peer| slot(peer, true)));
+            let fallbacks =
+                replicas.list_usable_fallbacks().take(unreachable.max(1) + replica_count);
+            slots.extend(fallbacks.map(|peer| ReadSlot::new(peer, true)));
         }
         ReadSlots { slots, replica_count, has_incomplete: false }
     }
@@ -86,7 +91,7 @@ impl ReadSlots {
         &self.slots[..self.replica_count]
     }
 
-    pub(super) fn fallbacks(&self) -> &[ReadSlot] {
+    fn fallbacks(&self) -> &[ReadSlot] {
         &self.slots[self.replica_count..]
     }
 
@@ -111,6 +116,18 @@ impl ReadSlots {
         self.slots.iter().filter(|slot| slot.state != SlotState::Failed).count()
     }
 
+    pub(super) fn count_failed_replicas(&self) -> usize {
+        self.replicas().iter().filter(|slot| slot.state == SlotState::Failed).count()
+    }
+
+    pub(super) fn count_pending_fallbacks(&self) -> usize {
+        self.fallbacks().iter().filter(|slot| slot.state == SlotState::Pending).count()
+    }
+
+    pub(super) fn count_write_backs(&self, state: WriteBackState) -> usize {
+        self.replicas().iter().filter(|slot| slot.write_back == state).count()
+    }
+
     pub(super) fn has_pending(&self) -> bool {
         self.slots.iter().any(|slot| slot.state == SlotState::Pending)
     }
@@ -121,25 +138,22 @@ impl ReadSlots {
 
     pub(super) fn has_copy_with(&self, expected: u64) -> bool {
         self.slots.iter().any(|slot| match &slot.state {
-            SlotState::Copy(Some(copy)) => digest(copy) == expected,
+            SlotState::Copy(Some(copy)) => hash_object(copy) == expected,
             _ => false,
         })
     }
 
     /// The nodes whose responses count toward R.
-    pub(super) fn counted(&self) -> impl Iterator<Item = &ReadSlot> + Clone {
+    pub(super) fn list_counted(&self) -> impl Iterator<Item = &ReadSlot> + Clone {
         self.slots.iter().filter(|slot| self.is_counted(slot))
     }
 
     fn is_counted(&self, slot: &ReadSlot) -> bool {
         match &slot.state {
             SlotState::Copy(None) if slot.is_fallback && self.has_incomplete => false,
-            SlotState::Copy(None) if slot.is_fallback => !self.replicas().iter().any(|replica| {
-                matches!(
-                    replica.state,
-                    SlotState::Unsent | SlotState::Pending | SlotState::Digest(_)
-                )
-            }),
+            SlotState::Copy(None) if slot.is_fallback => {
+                !self.replicas().iter().any(ReadSlot::can_send_copy)
+            }
             SlotState::Copy(_) => true,
             SlotState::Digest(digest) => {
                 self.has_copy_with(*digest) || seeded(Bug::DigestAlwaysMatches)
@@ -193,8 +207,8 @@ mod tests {
         let mut slots = ReadSlots::new(&set, QuorumMode::Sloppy);
         slots[0].state = SlotState::Failed;
         slots[1].state = SlotState::Copy(None);
-        assert_eq!(slots.counted().count(), 1);
+        assert_eq!(slots.list_counted().count(), 1);
         slots.has_incomplete = true;
-        assert_eq!(slots.counted().count(), 0);
+        assert_eq!(slots.list_counted().count(), 0);
     }
 }

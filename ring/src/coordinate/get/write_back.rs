@@ -51,10 +51,8 @@ impl GetCoordinator {
         if self.phase.has_replied() {
             return;
         }
-        let replicas = self.slots.replicas();
-        let count = |state| replicas.iter().filter(|slot| slot.write_back == state).count();
-        let stored = count(WriteBackState::Stored);
-        let sent = count(WriteBackState::Sent);
+        let stored = self.slots.count_write_backs(WriteBackState::Stored);
+        let sent = self.slots.count_write_backs(WriteBackState::Sent);
         let required = (self.slots.replica_count() + 1).saturating_sub(self.required);
         if write_back.merged.is_none() || stored >= required {
             let merged = write_back.merged.clone();

@@ -18,7 +18,7 @@
 mod slots;
 mod start;
 
-pub use start::{PutOptions, PutRequest};
+pub use start::{IssuerResponse, PutOptions, PutRequest};
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
@@ -166,7 +166,7 @@ impl PutCoordinator {
             mark(Mark::ApplyRetried);
             self.send_apply(now, effects);
         }
-        if now >= self.busy_retry_at && self.slots.has_state(|state| state == SlotState::Busy) {
+        if now >= self.busy_retry_at && self.slots.has_state(SlotState::is_busy) {
             self.busy_retries += 1;
             self.retry_busy_replicas(effects);
             self.advance_request(now, effects);
@@ -178,7 +178,7 @@ impl PutCoordinator {
         if self.can_retry_apply() {
             next = next.min(self.apply_deadline);
         }
-        if self.slots.has_state(|state| state == SlotState::Busy) {
+        if self.slots.has_state(SlotState::is_busy) {
             next = next.min(self.busy_retry_at);
         }
         (!self.phase.is_done()).then_some(next)
@@ -296,7 +296,7 @@ impl PutCoordinator {
             }
         } else if had_apply && (!is_unreachable || self.has_token()) {
             // With too few nodes left the write fails; no other node may apply it then.
-            if self.is_quorum(|state| state != SlotState::Failed) {
+            if self.is_quorum(SlotState::is_usable) {
                 self.send_apply(now, effects);
             }
         } else if had_apply {
@@ -319,9 +319,9 @@ impl PutCoordinator {
             return;
         }
         if !self.phase.has_replied() {
-            let is_possible = self.is_quorum(|state| state != SlotState::Failed);
+            let is_possible = self.is_quorum(SlotState::is_usable);
             match &self.applied {
-                Some(applied) if self.is_quorum(|state| state == SlotState::Stored) => {
+                Some(applied) if self.is_quorum(SlotState::is_stored) => {
                     let acks = self.slots.summarize_acks();
                     effects.push(Effect::Reply(RequestOutcome::Written {
                         context: applied.context.clone(),
@@ -353,7 +353,7 @@ impl PutCoordinator {
     }
 
     fn is_quorum(&self, is_counted: impl Fn(SlotState) -> bool) -> bool {
-        let acks = self.slots.count(&is_counted);
+        let acks = self.slots.count_serving(&is_counted);
         let required = self.required - usize::from(seeded(Bug::AckOneShort));
         usize::from(acks.acknowledgments) >= required
             && acks.racks >= self.options.min_racks
@@ -366,16 +366,16 @@ impl PutCoordinator {
     }
 
     fn is_apply_pending(&self) -> bool {
-        self.applied.is_none() && self.slots.has_state(|state| state == SlotState::Pending)
+        self.applied.is_none() && self.slots.has_state(SlotState::is_pending)
     }
 
     fn fail_unavailable(&mut self, effects: &mut Vec<Effect>) {
         mark(Mark::TooFewReplicas);
-        let usable = self.slots.count(|state| state != SlotState::Failed);
+        let usable = self.slots.count_serving(SlotState::is_usable);
         let mut alive = usable.acknowledgments;
         let mut required = saturate_to_u8(self.required);
-        if alive >= required && !self.is_moving_quorum(|state| state != SlotState::Failed) {
-            alive = saturate_to_u8(self.slots.count_moving(|state| state != SlotState::Failed));
+        if alive >= required && !self.is_moving_quorum(SlotState::is_usable) {
+            alive = saturate_to_u8(self.slots.count_moving(SlotState::is_usable));
             required = saturate_to_u8(self.required_moving);
         }
         let error = if self.was_busy {
@@ -392,7 +392,7 @@ impl PutCoordinator {
     }
 
     fn build_in_doubt_error(&self) -> CoordinationError {
-        let acks = self.slots.count(|state| state == SlotState::Stored);
+        let acks = self.slots.count_serving(SlotState::is_stored);
         let acknowledgments = acks.acknowledgments;
         let required = saturate_to_u8(self.required);
         if seeded(Bug::DoubtIsRefusal) {

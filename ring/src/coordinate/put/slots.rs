@@ -19,7 +19,19 @@ pub(super) enum SlotState {
 }
 
 impl SlotState {
-    fn is_stored(self) -> bool {
+    pub(super) fn is_pending(self) -> bool {
+        self == SlotState::Pending
+    }
+
+    pub(super) fn is_busy(self) -> bool {
+        self == SlotState::Busy
+    }
+
+    pub(super) fn is_usable(self) -> bool {
+        self != SlotState::Failed
+    }
+
+    pub(super) fn is_stored(self) -> bool {
         self == SlotState::Stored
     }
 
@@ -88,11 +100,11 @@ impl WriteSlots {
             is_filled,
         };
         let serving = replicas.replicas.iter().map(|replica| slot(*replica, true, true));
-        let moving = replicas.moving_only().map(|new| slot(new.peer, false, new.is_filled));
+        let moving = replicas.list_moving_only().map(|new| slot(new.peer, false, new.is_filled));
         let mut slots = WriteSlots {
             slots: serving.chain(moving).collect(),
             fallbacks: replicas
-                .usable_fallbacks()
+                .list_usable_fallbacks()
                 .filter(|peer| !replicas.is_moving(peer.node))
                 .collect(),
             mode,
@@ -125,8 +137,12 @@ impl WriteSlots {
         self.slots.iter().any(|slot| matches(slot.state))
     }
 
-    /// Counts the set that serves reads.
-    pub(super) fn count(&self, is_counted: impl Fn(SlotState) -> bool) -> AckSummary {
+    fn moving_slots(&self) -> impl Iterator<Item = &ReplicaSlot> {
+        self.slots.iter().filter(|slot| slot.is_moving)
+    }
+
+    /// Counts only the replicas that serve reads, and their fallbacks.
+    pub(super) fn count_serving(&self, is_counted: impl Fn(SlotState) -> bool) -> AckSummary {
         let slots = self.slots.iter().filter(|slot| slot.is_serving && is_counted(slot.state));
         AckSummary::count(slots.map(|slot| (slot.assigned, slot.hint_for().is_some())))
     }
@@ -134,19 +150,19 @@ impl WriteSlots {
     /// Counts the second set of a partition that moves. In a sloppy quorum, an unreachable replica
     /// that has yet to fetch its data counts, too: a hint waits for it.
     pub(super) fn count_moving(&self, is_counted: impl Fn(SlotState) -> bool) -> usize {
-        let moving = self.slots.iter().filter(|slot| slot.is_moving);
-        moving.filter(|slot| slot.can_fetch_later(self.mode) || is_counted(slot.state)).count()
+        self.moving_slots()
+            .filter(|slot| slot.can_fetch_later(self.mode) || is_counted(slot.state))
+            .count()
     }
 
     /// Counts the stored copies; for a moving partition, the lower count of its two replica sets.
     pub(super) fn summarize_acks(&self) -> AckSummary {
-        let serving = self.count(SlotState::is_stored);
-        let moving = || self.slots.iter().filter(|slot| slot.is_moving);
-        if moving().next().is_none() {
+        let serving = self.count_serving(SlotState::is_stored);
+        if self.moving_slots().next().is_none() {
             return serving;
         }
         let all = self.count_moving(SlotState::is_stored);
-        let own = moving().filter(|slot| slot.is_stored_on_replica()).count();
+        let own = self.moving_slots().filter(|slot| slot.is_stored_on_replica()).count();
         AckSummary {
             acknowledgments: serving.acknowledgments.min(saturate_to_u8(all)),
             sloppy: serving.sloppy || own < all,

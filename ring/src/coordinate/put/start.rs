@@ -30,6 +30,13 @@ pub struct PutOptions {
     pub apply_timeout: Micros,
 }
 
+/// The result of a write that the issuing replica applied before its coordinator started.
+#[derive(Debug)]
+pub struct IssuerResponse {
+    pub from: NodeId,
+    pub body: ReplicaResponse,
+}
+
 impl PutCoordinator {
     /// Whether enough nodes are reachable. Otherwise [`start`](Self::start) fails and nothing may
     /// be applied.
@@ -70,11 +77,10 @@ impl PutCoordinator {
         put
     }
 
-    /// Starts with a write that the replica `issuer` has applied. `applied` is its response.
+    /// The write is already applied, so any failure leaves it in doubt.
     pub fn start_applied(
         options: PutOptions,
-        issuer: NodeId,
-        applied: ReplicaResponse,
+        applied: IssuerResponse,
         replicas: &ReplicaSet,
         now: Micros,
         effects: &mut Vec<Effect>,
@@ -84,11 +90,11 @@ impl PutCoordinator {
         let n = replicas.replicas.len();
         put.required = put.options.quorum.of(n).unwrap_or(n);
         put.maybe_applied = true;
-        match put.slots.find(issuer) {
+        match put.slots.find(applied.from) {
             Some(at) => {
                 put.issuer = at;
                 put.slots[at].state = SlotState::Pending;
-                put.on_response(issuer, applied, now, effects);
+                put.on_response(applied.from, applied.body, now, effects);
             }
             // The placement table changed after the issuer applied the write.
             None => {
@@ -128,9 +134,9 @@ impl PutCoordinator {
 
     /// Whether the nodes that have not failed can still form the quorum.
     fn has_enough_nodes(&self) -> bool {
-        let usable = self.slots.count(|state| state != SlotState::Failed);
+        let usable = self.slots.count_serving(SlotState::is_usable);
         usize::from(usable.acknowledgments) >= self.required
             && usable.racks >= self.options.min_racks
-            && self.is_moving_quorum(|state| state != SlotState::Failed)
+            && self.is_moving_quorum(SlotState::is_usable)
     }
 }

@@ -54,6 +54,12 @@ pub struct Change {
     pub lost: BTreeSet<NodeId>,
 }
 
+impl Change {
+    fn has_placement(&self, target: &PlacementTable, counts: &ReplicaCounts) -> bool {
+        self.other == *target && contains_counts(&self.counts, counts)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stage {
     /// The new replicas fetch their data.
@@ -213,7 +219,7 @@ impl Topology {
     }
 
     /// Partitions that a node still has to fetch, for keyspaces with some N.
-    pub fn unfilled(&self, node: NodeId) -> BTreeSet<PartitionId> {
+    pub fn list_unfilled(&self, node: NodeId) -> BTreeSet<PartitionId> {
         let partitions = (0..)
             .map(PartitionId)
             .take(self.target().map_or(0, PlacementTable::partitions) as usize);
@@ -237,14 +243,11 @@ impl Topology {
         match command {
             // Another operator's change may have taken the epoch.
             Command::Begin { target, counts, .. } => {
-                let is_planned = |table: &PlacementTable, present: &ReplicaCounts| {
-                    table == target && counts.iter().all(|(id, n)| present.get(id) == Some(n))
-                };
-                is_planned(&self.table, &self.counts)
-                    || self.change().is_some_and(|change| is_planned(&change.other, &change.counts))
+                (self.table == *target && contains_counts(&self.counts, counts))
+                    || self.change().is_some_and(|change| change.has_placement(target, counts))
             }
             Command::Filled { epoch, node, partitions } => {
-                self.has_reached(*epoch) || self.unfilled(*node).is_disjoint(partitions)
+                self.has_reached(*epoch) || self.list_unfilled(*node).is_disjoint(partitions)
             }
             Command::Finish { epoch } => self.has_reached(*epoch) && self.change.is_none(),
             Command::Cancel { epoch } => self.table.epoch() > *epoch,
@@ -338,7 +341,7 @@ impl Topology {
         node: NodeId,
         partitions: &BTreeSet<PartitionId>,
     ) -> Result<(), CommandError> {
-        let unfilled = self.unfilled(node);
+        let unfilled = self.list_unfilled(node);
         match &mut self.change {
             Some(Change { stage: Stage::Filling { filled }, other, .. })
                 if other.epoch() == epoch && !unfilled.is_disjoint(partitions) =>
@@ -354,7 +357,7 @@ impl Topology {
     /// Lets the target serve reads once every new replica has its data.
     fn switch_if_filled(&mut self) {
         let Some(target) = self.target() else { return };
-        if target.nodes().iter().all(|node| self.unfilled(node.id).is_empty())
+        if target.nodes().iter().all(|node| self.list_unfilled(node.id).is_empty())
             && let Some(change) = &mut self.change
         {
             std::mem::swap(&mut self.table, &mut change.other);
@@ -380,6 +383,10 @@ impl Topology {
             _ => Err(CommandError::Outdated),
         }
     }
+}
+
+fn contains_counts(present: &ReplicaCounts, planned: &ReplicaCounts) -> bool {
+    planned.iter().all(|(keyspace, n)| present.get(keyspace) == Some(n))
 }
 
 /// Whether two [origins](Topology::origin) are known to be those of different clusters.

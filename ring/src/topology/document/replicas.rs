@@ -30,8 +30,12 @@ impl Replication {
 }
 
 /// All preference lists of a placement table have the same length.
-fn measure_lists(table: &PlacementTable) -> usize {
+fn measure_preference_lists(table: &PlacementTable) -> usize {
     table.list(PartitionId(0)).count()
+}
+
+fn find_position(table: &PlacementTable, partition: PartitionId, node: NodeId) -> Option<usize> {
+    table.list(partition).position(|replica| replica.id == node)
 }
 
 impl Topology {
@@ -75,12 +79,12 @@ impl Topology {
     pub fn is_resizing(&self) -> bool {
         self.change.as_ref().is_some_and(|change| {
             change.counts != self.counts
-                || measure_lists(&change.other) != measure_lists(&self.table)
+                || measure_preference_lists(&change.other) != measure_preference_lists(&self.table)
         })
     }
 
     /// The oldest version whose quorums overlap the present ones in spite of changes of N. Unlike
-    /// [`compatible_since`](Self::compatible_since) it also binds nodes that have remained replicas.
+    /// [`compatible_since`](Self::compatible_since) it also binds nodes that remain replicas.
     pub fn sized_since(&self) -> u64 {
         self.sized_since
     }
@@ -107,8 +111,11 @@ impl Topology {
     /// Whether a node may have to fetch a partition of some keyspace: it enters the preference list
     /// or moves up in it, or the change is [resizing](Self::is_resizing).
     pub(super) fn is_gaining(&self, node: NodeId, partition: PartitionId) -> bool {
-        let position = |table: &PlacementTable| table.list(partition).position(|at| at.id == node);
-        let Some(new) = self.target().and_then(position) else { return false };
-        position(&self.table).is_none_or(|old| new < old) || self.is_resizing()
+        let Some(new) = self.target().and_then(|target| find_position(target, partition, node))
+        else {
+            return false;
+        };
+        find_position(&self.table, partition, node).is_none_or(|old| new < old)
+            || self.is_resizing()
     }
 }

@@ -6,7 +6,7 @@ use crate::placement::table::PlacementTable;
 
 impl Topology {
     /// The placement tables before and after the change that is under way.
-    pub fn old_and_new(&self) -> Option<(&PlacementTable, &PlacementTable)> {
+    pub fn old_and_new_tables(&self) -> Option<(&PlacementTable, &PlacementTable)> {
         self.change.as_ref().map(|change| match change.stage {
             Stage::Filling { .. } => (&self.table, &change.other),
             Stage::Settling => (&change.other, &self.table),
@@ -32,7 +32,7 @@ impl Topology {
 
     /// Whether the change under way removes a node once it has handed over its data.
     pub fn is_leaving(&self, node: NodeId) -> bool {
-        let Some((old, new)) = self.old_and_new() else { return false };
+        let Some((old, new)) = self.old_and_new_tables() else { return false };
         old.node(node).is_some() && new.node(node).is_none() && !self.is_lost(node)
     }
 
@@ -63,7 +63,7 @@ impl Topology {
 
     /// The replica that takes the place of `node`, if the change under way takes the partition from
     /// it. Distinct nodes have distinct successors, unless the partition gets fewer replicas.
-    pub fn successor(
+    pub fn find_successor(
         &self,
         node: NodeId,
         partition: PartitionId,

@@ -70,11 +70,12 @@ impl Topology {
         replication: Replication,
     ) -> Vec<NodeId> {
         let mut nodes = self.serving_replicas(partition, replication);
-        nodes.retain(|node| {
-            !self.is_lost(*node)
-                && self.stale_node(*node).is_none_or(|stale| stale.marked_in > marked_in)
-        });
+        nodes.retain(|node| self.is_collector_since(*node, marked_in));
         nodes
+    }
+
+    fn is_collector_since(&self, node: NodeId, cycle: Cycle) -> bool {
+        !self.is_lost(node) && self.stale_node(node).is_none_or(|stale| stale.marked_in > cycle)
     }
 
     pub(super) fn apply_stale_step(

@@ -17,7 +17,7 @@ fn plan_change(topology: &Topology, nodes: &[u128]) -> Command {
 fn report_filled(topology: &Topology, node: u128) -> Command {
     let epoch = topology.target().unwrap().epoch();
     let node = NodeId(node);
-    Command::Filled { epoch, node, partitions: topology.unfilled(node) }
+    Command::Filled { epoch, node, partitions: topology.list_unfilled(node) }
 }
 
 fn define_n(n: u8) -> Replication {
@@ -36,7 +36,10 @@ fn new_placement_table_serves_reads_once_every_new_replica_is_filled() {
     let filling = first.apply(&plan_change(&first, &[1, 2, 3])).unwrap();
     assert_eq!(filling.table(), first.table());
     let filling = filling.apply(&report_filled(&filling, 1)).unwrap();
-    assert_eq!((filling.unfilled(NodeId(2)).len(), filling.unfilled(NodeId(3)).len()), (16, 16));
+    assert_eq!(
+        (filling.list_unfilled(NodeId(2)).len(), filling.list_unfilled(NodeId(3)).len()),
+        (16, 16)
+    );
     let half = filling.apply(&report_filled(&filling, 2)).unwrap();
     assert_eq!((half.table().epoch(), half.filled_count(NodeId(2))), (Epoch(1), 16));
     assert_eq!(half.apply(&report_filled(&filling, 2)), Err(CommandError::Outdated), "repeated");
@@ -114,8 +117,8 @@ fn copy_is_needed_from_its_transfer_until_its_successor_alone_serves() {
     assert_eq!(needed(&settling), [true, true]);
     for stage in [&half, &settling] {
         assert_eq!(stage.changing_since(), Some(filling.version()));
-        assert_eq!(stage.successor(NodeId(1), PartitionId(0), define_n(1)), Some(NodeId(2)));
-        assert_eq!(stage.successor(NodeId(2), PartitionId(0), define_n(1)), None);
+        assert_eq!(stage.find_successor(NodeId(1), PartitionId(0), define_n(1)), Some(NodeId(2)));
+        assert_eq!(stage.find_successor(NodeId(2), PartitionId(0), define_n(1)), None);
         assert!(stage.is_leaving(NodeId(1)));
     }
     let last = settling.apply(&Command::Finish { epoch: Epoch(2) }).unwrap();

@@ -218,25 +218,26 @@ fn read_position(reader: &mut Reader<'_>) -> Option<LogPosition> {
 }
 
 fn write_config(config: &ClusterConfig, into: &mut Vec<u8>) {
-    for voters in [&config.voters, &config.new_voters, &config.non_voters] {
-        into.push(voters.len() as u8); // at most MAX_VOTERS
-        voters.iter().for_each(|id| put_u64(id.get(), into));
-    }
+    write_ids(&config.voters, into);
+    write_ids(&config.new_voters, into);
+    write_ids(&config.non_voters, into);
 }
 
 fn read_config(reader: &mut Reader<'_>) -> Option<ClusterConfig> {
-    let mut read_voters = || {
-        let count = Some(usize::from(reader.u8()?)).filter(|count| *count <= MAX_VOTERS)?;
-        let mut voters = BTreeSet::new();
-        for _ in 0..count {
-            voters.insert(noraft::NodeId::new(reader.u64()?));
-        }
-        Some(voters)
-    };
-    let voters = read_voters()?;
-    let new_voters = read_voters()?;
-    let non_voters = read_voters()?;
+    let voters = read_ids(reader)?;
+    let new_voters = read_ids(reader)?;
+    let non_voters = read_ids(reader)?;
     Some(ClusterConfig { voters, new_voters, non_voters })
+}
+
+fn write_ids(ids: &BTreeSet<noraft::NodeId>, into: &mut Vec<u8>) {
+    into.push(ids.len() as u8); // at most MAX_VOTERS
+    ids.iter().for_each(|id| put_u64(id.get(), into));
+}
+
+fn read_ids(reader: &mut Reader<'_>) -> Option<BTreeSet<noraft::NodeId>> {
+    let count = reader.u8().filter(|count| usize::from(*count) <= MAX_VOTERS)?;
+    (0..count).map(|_| reader.u64().map(noraft::NodeId::new)).collect()
 }
 
 fn write_entries(

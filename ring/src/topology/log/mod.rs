@@ -201,6 +201,10 @@ impl TopologyLog {
         self.node_ids.extend(topology.nodes().into_iter().map(|node| (to_raft_id(node), node)));
     }
 
+    fn last_index(&self) -> LogIndex {
+        self.raft.log().last_position().index
+    }
+
     pub fn is_leader(&self) -> bool {
         self.raft.role().is_leader()
     }
@@ -222,8 +226,7 @@ impl TopologyLog {
     /// On the leader: whether a majority of the voters has stored everything, and none joins or
     /// leaves them.
     pub fn is_settled(&self) -> bool {
-        self.raft.commit_index() == self.raft.log().last_position().index
-            && !self.raft.config().is_joint_consensus()
+        self.raft.commit_index() == self.last_index() && !self.raft.config().is_joint_consensus()
     }
 
     /// The newest version that this node's log has agreed on.
@@ -338,7 +341,7 @@ impl TopologyLog {
     /// entries that it removed.
     fn store_commands(&mut self, mut payloads: Payloads) {
         let Some(appended) = &self.raft.actions().append_log_entries else {
-            self.commands.split_off(&(self.raft.log().last_position().index.get() + 1));
+            self.commands.split_off(&(self.last_index().get() + 1));
             return;
         };
         self.commands.split_off(&(appended.prev_position().index.get() + 1));
@@ -353,7 +356,8 @@ impl TopologyLog {
         }
     }
 
-    /// Call this several times a second. `is_reachable`: the failure detector's opinion on a node.
+    /// Call this at least once per heartbeat interval (1 s). `is_reachable`: the failure
+    /// detector's opinion on a node.
     pub fn tick(
         &mut self,
         now: Micros,

@@ -15,7 +15,7 @@ const MAX_LOG_ENTRIES: usize = 32;
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 impl TopologyLog {
-    /// Collects what follows from the last input.
+    /// Drains the pending Raft actions; call this after every input.
     pub(super) fn take_output(&mut self) -> Output {
         let actions = std::mem::take(self.raft.actions_mut());
         let peers: Vec<_> = self.raft.peers().collect();
@@ -60,12 +60,13 @@ impl TopologyLog {
     /// Moves the snapshot forward once the topology log has 32 entries.
     fn discard_old_entries(&mut self) {
         let Some(documents) = &mut self.documents else { return };
-        if self.raft.log().entries().len() < MAX_LOG_ENTRIES {
+        let log = self.raft.log();
+        if log.entries().len() < MAX_LOG_ENTRIES {
             return;
         }
-        let start = self.raft.log().snapshot_position().index.get();
+        let start = log.snapshot_position().index.get();
         let index = documents.applied.saturating_sub(RETAINED_COMMANDS);
-        let found = self.raft.log().get_position_and_config(LogIndex::new(index));
+        let found = log.get_position_and_config(LogIndex::new(index));
         let Some((position, config)) = found.filter(|_| index > start) else { return };
         let config = config.clone();
         if self.raft.handle_snapshot_installed(position, config) {

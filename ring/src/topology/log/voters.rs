@@ -26,6 +26,11 @@ fn is_config(entry: &LogEntry) -> bool {
     matches!(entry, LogEntry::ClusterConfig(_))
 }
 
+/// Includes the next voters of a joint configuration.
+fn can_vote_in(config: &ClusterConfig, id: noraft::NodeId) -> bool {
+    config.voters.contains(&id) || config.new_voters.contains(&id)
+}
+
 fn is_voter_in(config: &ClusterConfig, node: NodeId) -> bool {
     config.voters.contains(&to_raft_id(node))
 }
@@ -45,8 +50,7 @@ impl TopologyLog {
     }
 
     fn is_up_to_date(&self, node: NodeId) -> bool {
-        let last = self.raft.log().last_position().index;
-        self.raft.follower_match_index(to_raft_id(node)) == Some(last)
+        self.raft.follower_match_index(to_raft_id(node)) == Some(self.last_index())
     }
 
     /// A leader that has replaced the voters, but not itself among them, may have stopped before
@@ -68,9 +72,7 @@ impl TopologyLog {
         let Some(newest) = configs.last().map(|(position, _)| position.index) else { return };
         let before = log.get_position_and_config(LogIndex::new(newest.get() - 1));
         let me = self.raft.id();
-        let was_voter = before.is_some_and(|(_, config)| {
-            config.voters.contains(&me) || config.new_voters.contains(&me)
-        });
+        let was_voter = before.is_some_and(|(_, config)| can_vote_in(config, me));
         if newest <= commit_index || !was_voter {
             return;
         }

@@ -6,9 +6,13 @@ use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
-use coronet_ring::coordinate::list::{ListCoordinator, ListPosition, ListRequest, ReplicaLookup};
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse, digest};
-use coronet_ring::coordinate::put::PutCoordinator;
+use coronet_ring::coordinate::list::{
+    ChunkResponse, ListCoordinator, ListPosition, ListRequest, ReplicaLookup,
+};
+use coronet_ring::coordinate::message::{
+    ReplicaError, ReplicaRequest, ReplicaResponse, hash_object,
+};
+use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
 use coronet_ring::coordinate::quorum::{
     CoordinationError, Peer, QuorumMode, QuorumSize, ReplicaSet, RequestOutcome,
 };
@@ -77,8 +81,7 @@ fn write_that_its_coordinator_has_applied_only_needs_the_others() {
     let start = |replicas: &ReplicaSet, effects: &mut Vec<Effect>| {
         PutCoordinator::start_applied(
             options.clone(),
-            NodeId(1),
-            build_applied(false),
+            IssuerResponse { from: NodeId(1), body: build_applied(false) },
             replicas,
             0,
             effects,

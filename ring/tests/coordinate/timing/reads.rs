@@ -7,7 +7,7 @@ fn own_copy_counts_toward_r() {
     let mut effects = Vec::new();
     let mut budgets = build_budgets(5);
     let own = Some(encode_object(1));
-    let other = digest(&encode_object(1));
+    let other = hash_object(&encode_object(1));
     let request = build_get_request(QuorumSize::Quorum, QuorumMode::Strict);
     let mut get = GetCoordinator::start_with_copy(
         request,
@@ -117,8 +117,8 @@ fn listing_of_a_stuck_replica_continues_with_the_others() {
     assert_eq!(list.next_tick(), Some(DEADLINE));
     for node in [1, 3] {
         let keys = ReplicaResponse::Keys { entries: Vec::new(), complete: true };
-        let partition = PartitionId(0);
-        list.on_response(NodeId(node), partition, keys, failover_at, &OnePartition, &mut effects);
+        let chunk = ChunkResponse { from: NodeId(node), partition: PartitionId(0), body: keys };
+        list.on_response(chunk, failover_at, &OnePartition, &mut effects);
     }
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Page(_))), "{reply:?}");

@@ -13,15 +13,15 @@ use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
 use coronet_ring::coordinate::list::{
-    ListCoordinator, ListPosition, ListRequest, Page, ReplicaLookup,
+    ChunkResponse, ListCoordinator, ListPosition, ListRequest, Page, ReplicaLookup,
 };
 use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse, digest,
+    ClientWrite, Durability, KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse, hash_object,
 };
 use coronet_ring::coordinate::put::{PutCoordinator, PutOptions, PutRequest};
 use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet, RequestOutcome};
 use coronet_ring::{
-    Actor, CausalContext, Conflicts, Dot, Hlc, Merged, NodeId, ObjectRef, PartitionId, merge,
+    Actor, CausalContext, Conflicts, Dot, Hlc, MergeOutcome, NodeId, ObjectRef, PartitionId, merge,
 };
 
 /// Deadline of every request, in microseconds; requests start at 0.
@@ -221,8 +221,9 @@ impl World {
                         get.on_response(from, response, 1, &mut self.budgets, &mut effects);
                     }
                     Coordinator::List(list) => {
-                        let partition = PartitionId(0);
-                        list.on_response(from, partition, response, 1, &*self, &mut effects);
+                        let chunk =
+                            ChunkResponse { from, partition: PartitionId(0), body: response };
+                        list.on_response(chunk, 1, &*self, &mut effects);
                     }
                 },
                 Message::Failure(node) => match &mut coordinator {
@@ -330,7 +331,7 @@ pub fn build_get_request(quorum: QuorumSize, mode: QuorumMode) -> GetRequest {
 pub fn decode_values(outcome: &RequestOutcome) -> Vec<Vec<u8>> {
     let RequestOutcome::Read { object: Some(object), .. } = outcome else { return Vec::new() };
     let object = ObjectRef::decode(object).unwrap();
-    let shown = coronet_ring::visible(&object, Conflicts::Siblings, 0);
+    let shown = coronet_ring::select_visible(&object, Conflicts::Siblings, 0);
     let mut values: Vec<_> = shown.map(|sibling| sibling.value.to_vec()).collect();
     values.sort();
     values

@@ -20,7 +20,7 @@ impl Node {
     pub fn merge_object(&mut self, key: &[u8], object: &[u8]) {
         let mut bytes = Vec::new();
         let merged = merge(self.store.get(key).map(Vec::as_slice), object, &mut bytes).unwrap();
-        if merged != Merged::Unchanged {
+        if merged != MergeOutcome::Unchanged {
             self.store.insert(key.to_vec(), bytes);
         }
     }
@@ -42,7 +42,7 @@ impl Node {
             }
             ReplicaRequest::Read { max_inline_bytes } => vec![match self.store.get(key) {
                 Some(copy) if copy.len() > max_inline_bytes as usize => {
-                    ReplicaResponse::Digest(digest(copy))
+                    ReplicaResponse::Digest(hash_object(copy))
                 }
                 copy => ReplicaResponse::Copy(copy.cloned()),
             }],

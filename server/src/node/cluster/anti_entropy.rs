@@ -10,7 +10,9 @@ use coronet_lsm::CompactionPolicy;
 use coronet_net::ErrorCode;
 use coronet_net::codec::StatsReply;
 use coronet_ring::anti_entropy::round::{Round, RoundScope, RoundStep};
-use coronet_ring::anti_entropy::session::{Pull, Session, SessionEffect, SessionReport};
+use coronet_ring::anti_entropy::session::{
+    Pull, Session, SessionEffect, SessionReport, SessionResponse,
+};
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::coordinate::Micros;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
@@ -19,7 +21,7 @@ use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Replication};
 
 use super::ClusterState;
 use super::copies::PartitionCopy;
-use super::pending_rpc::{BACKGROUND_RPC_TIMEOUT, RpcPurpose};
+use super::pending_rpc::{BACKGROUND_RPC_TIMEOUT, RpcPurpose, SessionRpc};
 use super::rpc::OutgoingRequest;
 use crate::node::keyspaces::EngineSettings;
 use crate::node::message::{RepairCommand, ReplyAddress};
@@ -137,6 +139,10 @@ impl AntiEntropy {
         sessions.filter(|running| running.session.paused_until().is_none()).count()
     }
 
+    fn is_off(&self) -> bool {
+        self.throttle.is_none()
+    }
+
     fn has_room(&self) -> bool {
         self.sessions.len() < MAX_SESSIONS && self.count_active_sessions() < MAX_ACTIVE_SESSIONS
     }
@@ -145,16 +151,17 @@ impl AntiEntropy {
     /// room.
     fn find_due_sessions(&self, now: Micros) -> Vec<u64> {
         let mut room = MAX_ACTIVE_SESSIONS.saturating_sub(self.count_active_sessions());
-        let admit_session = |(id, running): (&u64, &RunningSession)| {
+        let mut due = Vec::new();
+        for (id, running) in &self.sessions {
             if let Some(until) = running.session.paused_until() {
                 if until > now || room == 0 {
-                    return None;
+                    continue;
                 }
                 room -= 1;
             }
-            Some(*id)
-        };
-        self.sessions.iter().filter_map(admit_session).collect()
+            due.push(*id);
+        }
+        due
     }
 
     fn record_session(&mut self, session: &RunningSession, report: &SessionReport) {
@@ -206,9 +213,9 @@ pub(super) fn is_comparable(keyspace: &KeyspaceDefinition) -> bool {
 impl<E: NodeEnv> ClusterState<E> {
     /// All keyspaces that can be compared.
     fn build_repair_scope(&self) -> RoundScope {
-        let defined = self.members.gossip.keyspaces().filter(|keyspace| is_comparable(keyspace));
+        let defined = self.members.keyspaces().filter(|keyspace| is_comparable(keyspace));
         let mut keyspaces: Vec<_> = defined.map(|keyspace| (keyspace.id(), keyspace.n)).collect();
-        if self.members.gossip.keyspace(KeyspaceId::DEFAULT).is_none() {
+        if self.members.keyspace(KeyspaceId::DEFAULT).is_none() {
             keyspaces.push((KeyspaceId::DEFAULT, self.config.replicas));
         }
         keyspaces.sort_unstable();
@@ -222,7 +229,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.drive_session(id, Session::tick);
         }
         let has_placement = self.members.placement_table().is_some();
-        if self.anti_entropy.throttle.is_none() || !has_placement {
+        if self.anti_entropy.is_off() || !has_placement {
             return;
         }
         let result = match &self.anti_entropy.round {
@@ -404,11 +411,16 @@ impl<E: NodeEnv> ClusterState<E> {
                         deadline: Some(self.env.now().after(BACKGROUND_RPC_TIMEOUT)),
                         request,
                     };
-                    let purpose = RpcPurpose::AntiEntropy { session: id, key: key.clone(), cycle };
+                    let purpose = RpcPurpose::AntiEntropy(SessionRpc {
+                        session: id,
+                        key: key.clone(),
+                        cycle,
+                    });
                     if let Err(error) = self.coordination.send_request(to, request, purpose) {
                         let refused = ReplicaResponse::Refused(error);
                         queue.extend(self.step_session(id, |session, now, throttle, more| {
-                            session.on_response(to, &key, refused, now, throttle, more);
+                            let response = SessionResponse { from: to, key: &key, body: refused };
+                            session.on_response(response, now, throttle, more);
                         }));
                     }
                 }
@@ -419,14 +431,14 @@ impl<E: NodeEnv> ClusterState<E> {
 
     pub(super) fn on_session_response(
         &mut self,
-        id: u64,
+        rpc: &SessionRpc,
         from: NodeId,
-        key: &[u8],
-        cycle: Cycle,
         response: ReplicaResponse,
     ) {
+        let id = rpc.session;
+        let key = rpc.key.as_slice();
         if let Some(running) = self.anti_entropy.sessions.get_mut(&id) {
-            running.read_in = cycle;
+            running.read_in = rpc.cycle;
         }
         let purpose = self.anti_entropy.sessions.get(&id).map(|running| running.purpose);
         if matches!(
@@ -438,7 +450,8 @@ impl<E: NodeEnv> ClusterState<E> {
             self.transfer.fetched_bytes += object.len() as u64;
         }
         self.drive_session(id, |session, now, throttle, effects| {
-            session.on_response(from, key, response, now, throttle, effects);
+            let response = SessionResponse { from, key, body: response };
+            session.on_response(response, now, throttle, effects);
         });
     }
 
@@ -471,7 +484,7 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     fn start_urgent_round(&mut self, command: &RepairCommand) -> Result<u64, (ErrorCode, String)> {
-        if self.anti_entropy.throttle.is_none() {
+        if self.anti_entropy.is_off() {
             let text = "anti-entropy is off: set cluster.repair_rate and restart the node";
             return Err((ErrorCode::InvalidArgument, text.to_owned()));
         }

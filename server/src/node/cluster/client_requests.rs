@@ -4,7 +4,7 @@ use coronet_ring::Replication;
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::coordinate::put::PutCoordinator;
+use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
 use coronet_ring::coordinate::quorum::{CoordinationError, RequestOutcome};
 
 use super::coordination::Coordination;
@@ -77,15 +77,9 @@ impl<E: NodeEnv> Coordination<E> {
             }
             Operation::PutApplied { options, applied, rpc_id } => {
                 commit_rpc = Some(rpc_id);
-                let me = self.me;
-                let put = PutCoordinator::start_applied(
-                    options,
-                    me,
-                    applied,
-                    &replicas,
-                    now,
-                    &mut effects,
-                );
+                let applied = IssuerResponse { from: self.me, body: applied };
+                let put =
+                    PutCoordinator::start_applied(options, applied, &replicas, now, &mut effects);
                 Coordinator::Put(put)
             }
             Operation::List(list) => {

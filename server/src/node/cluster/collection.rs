@@ -17,7 +17,7 @@ use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::peer::PeerMessage;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::session::Pull;
-use coronet_ring::collection::cycles::Cycles;
+use coronet_ring::collection::cycles::{Cycles, Progress};
 use coronet_ring::{CoreId, Cycle, Hlc, Horizon, NodeId, PartitionId};
 
 use super::copies::{Copies, PartitionCopy};
@@ -73,12 +73,12 @@ impl<E: NodeEnv> Collection<E> {
     pub(super) fn new(env: E, config: &ClusterConfig, cores: u16, horizon: Horizon) -> Self {
         let mut collection = Collection {
             env,
-            me: config.me.id,
+            me: config.node_id(),
             data_dir: config.data_dir.clone(),
             cores,
             partitions: config.bootstrap.partitions,
             cycle_time: config.repair_interval / CYCLES_PER_ROUND,
-            cycles: Cycles::new(config.me.id, horizon),
+            cycles: Cycles::new(config.node_id(), horizon),
             copies: Copies::default(),
             phase: Phase::Finished,
             placed_since: 0,
@@ -97,6 +97,10 @@ impl<E: NodeEnv> Collection<E> {
 
     pub(super) fn cycle(&self) -> Cycle {
         self.cycles.cycle()
+    }
+
+    fn progress(&self) -> Progress {
+        self.cycles.progress()
     }
 
     pub(super) fn is_saving(&self) -> bool {
@@ -219,7 +223,7 @@ fn is_garbage_source(cycles: &Cycles, members: &Members, node: NodeId) -> bool {
 impl<E: NodeEnv> ClusterState<E> {
     /// Called about every 50 ms, and when a task or a session has ended.
     pub(super) fn continue_collection(&mut self) {
-        let before = self.collection.cycles.progress();
+        let before = self.collection.progress();
         let topology = self.members.topology();
         if let Some(topology) = topology.filter(|_| self.collection.running_tasks == 0) {
             self.collection.cycles.adopt_stale_version(topology.stale_version());
@@ -231,7 +235,7 @@ impl<E: NodeEnv> ClusterState<E> {
         } else if self.collection.follow_cluster() {
             self.advance_cycle();
         }
-        if self.collection.cycles.progress() != before {
+        if self.collection.progress() != before {
             for node in self.collection.cycles.find_recipients(&self.members.gossip) {
                 self.send_progress(node);
             }
@@ -240,9 +244,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// A report is lost only with its link, so each new link gets one.
     pub(super) fn send_progress(&mut self, to: NodeId) {
-        self.coordination
-            .links_mut()
-            .send(to, &PeerMessage::Progress(self.collection.cycles.progress()));
+        self.coordination.links_mut().send(to, &PeerMessage::Progress(self.collection.progress()));
     }
 
     fn advance_cycle(&mut self) {
@@ -271,7 +273,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 if self.coordination.refused_hints.is_empty()
                     && !self.secondaries.has_refused_hints() =>
             {
-                let collectable = collection.cycles.collectable();
+                let collectable = collection.cycles.collectable_cycle();
                 if collection.run_on_cores(CollectionTask::FinishCycle { collectable }) {
                     // Clients may repeat a write for one interval, even after `coronet repair`.
                     let interval = self.config.repair_interval.as_micros() as u64; // at most a day
@@ -320,7 +322,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 copies.insert(partition, planned);
             }
         }
-        let Some(cycle) = cycles.fetchable().filter(|_| !copies.is_empty()) else {
+        let Some(cycle) = cycles.fetchable_cycle().filter(|_| !copies.is_empty()) else {
             return self.collection.start_phase(Phase::Collecting, Duration::ZERO);
         };
         for copy in copies.start_due_copies(self.env.now(), |_| true) {

@@ -19,7 +19,7 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
-struct Progress {
+struct RepairProgress {
     copied_sources: Vec<NodeId>,
     backoff: Duration,
     next_attempt: Nanos,
@@ -28,13 +28,13 @@ struct Progress {
 /// Holds at most one repair per partition hint of the data cores.
 #[derive(Default)]
 pub(super) struct DirectedRepairs {
-    waiting: VecDeque<(PartitionHint, Progress)>,
-    running: BTreeMap<PartitionHint, Progress>,
+    waiting: VecDeque<(PartitionHint, RepairProgress)>,
+    running: BTreeMap<PartitionHint, RepairProgress>,
 }
 
 impl DirectedRepairs {
     pub(super) fn push(&mut self, hint: PartitionHint) {
-        self.waiting.push_back((hint, Progress::default()));
+        self.waiting.push_back((hint, RepairProgress::default()));
     }
 
     pub(super) fn finish_session(
@@ -54,8 +54,20 @@ impl DirectedRepairs {
         self.waiting.push_front((hint, progress));
     }
 
+    fn count_waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
+    fn start_repair(&mut self, hint: PartitionHint, progress: RepairProgress) {
+        self.running.insert(hint, progress);
+    }
+
+    fn postpone_repair(&mut self, hint: PartitionHint, progress: RepairProgress) {
+        self.waiting.push_back((hint, progress));
+    }
+
     /// Returns `None` while 8 repairs are running.
-    fn pop_waiting(&mut self) -> Option<(PartitionHint, Progress)> {
+    fn pop_waiting(&mut self) -> Option<(PartitionHint, RepairProgress)> {
         if self.running.len() < MAX_RUNNING_REPAIRS { self.waiting.pop_front() } else { None }
     }
 }
@@ -66,13 +78,13 @@ impl<E: NodeEnv> ClusterState<E> {
         if self.members.placement_table().is_none() {
             return;
         }
-        for _ in 0..self.directed_repairs.waiting.len().min(MAX_CHECKS_PER_TURN) {
+        for _ in 0..self.directed_repairs.count_waiting().min(MAX_CHECKS_PER_TURN) {
             let Some((hint, progress)) = self.directed_repairs.pop_waiting() else { break };
             self.continue_directed_repair(hint, progress);
         }
     }
 
-    fn continue_directed_repair(&mut self, hint: PartitionHint, progress: Progress) {
+    fn continue_directed_repair(&mut self, hint: PartitionHint, progress: RepairProgress) {
         let mut sources = self.find_repair_sources(hint);
         sources.retain(|source| !progress.copied_sources.contains(source));
         if sources.is_empty() {
@@ -83,10 +95,10 @@ impl<E: NodeEnv> ClusterState<E> {
             progress.next_attempt <= self.env.now() && self.members.is_reachable(hint.target);
         match sources.into_iter().find(|source| self.members.is_reachable(*source)) {
             Some(source) if is_due => {
-                self.directed_repairs.running.insert(hint, progress);
+                self.directed_repairs.start_repair(hint, progress);
                 self.start_directed_session(hint, source);
             }
-            _ => self.directed_repairs.waiting.push_back((hint, progress)),
+            _ => self.directed_repairs.postpone_repair(hint, progress),
         }
     }
 

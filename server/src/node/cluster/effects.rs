@@ -24,15 +24,13 @@ impl<E: NodeEnv> Coordination<E> {
 
     fn step_coordinator(&mut self, id: u64, input: Input) -> Vec<Effect> {
         let now = self.env.now();
-        let mut effects = Vec::new();
-        if let Some(info) = self.requests.get(id) {
-            let replication = Replication::new(info.keyspace, info.n);
-            let placement = KeyspacePlacement { sets: &self.replica_sets, replication };
-            let turn = ExplainedTurn::new(&self.env, info).map(|turn| turn.with_input(&input));
-            self.requests.handle_input(id, input, &placement, now, &mut effects);
-            if let Some(turn) = turn {
-                turn.send_steps(&self.env, &effects);
-            }
+        let Some(info) = self.requests.get(id) else { return Vec::new() };
+        let replication = Replication::new(info.keyspace, info.n);
+        let placement = KeyspacePlacement { sets: &self.replica_sets, replication };
+        let turn = ExplainedTurn::new(&self.env, info).map(|turn| turn.with_input(&input));
+        let effects = self.requests.handle_input(id, input, &placement, now);
+        if let Some(turn) = turn {
+            turn.send_steps(&self.env, &effects);
         }
         effects
     }

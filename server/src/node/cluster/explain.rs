@@ -28,7 +28,7 @@ impl ExplainedTurn {
     #[inline]
     pub(super) fn new(env: &impl NodeEnv, info: &RequestInfo) -> Option<Self> {
         let (to, key_index) = match info.reply_to.as_ref()? {
-            ReplyTo::Client(client) => (&client.reply.to, None),
+            ReplyTo::Client(client) => (client.address(), None),
             ReplyTo::MultiGet { index, explained, .. } => (explained.as_deref()?, Some(*index)),
         };
         to.tag.is_explained.then(|| ExplainedTurn {

@@ -117,9 +117,9 @@ impl<E: NodeEnv> ClusterState<E> {
         if gossip.topology().is_none()
             || self.coordination.links().connected_nodes().next().is_none()
         {
-            addresses.extend(self.config.bootstrap.addresses.iter().map(String::as_str));
+            addresses.extend(self.config.initial_addresses());
         }
-        addresses.remove(self.config.me.peer_address.as_str());
+        addresses.remove(self.config.peer_address());
         self.coordination.links_mut().set_targets(&addresses, now);
     }
 
@@ -127,7 +127,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// node need this node's own link.
     pub(super) fn dial_back(&mut self, node: NodeId) {
         let now = self.env.now();
-        if let Some(member) = self.members.gossip.member(node) {
+        if let Some(member) = self.members.member(node) {
             self.coordination.links_mut().dial_now(&member.peer_address, now);
         }
     }

@@ -31,7 +31,7 @@ impl<E: NodeEnv> ClusterState<E> {
         self.reroute_hints();
         let includes_absent = self.absences.take_hint_turn(now);
         let placed = self.members.topology().map(Topology::nodes).unwrap_or_default();
-        for target in self.members.gossip.members().map(|member| member.id) {
+        for target in self.members.iter().map(|member| member.id) {
             let is_rerouted = self.coordination.replica_sets.is_replaced(target)
                 || !placed.contains(&target)
                 || (includes_absent && self.members.is_absent(target));
@@ -100,6 +100,6 @@ impl<E: NodeEnv> ClusterState<E> {
         keyspace: KeyspaceId,
         partition: PartitionId,
     ) -> Option<NodeId> {
-        self.members.topology()?.successor(node, partition, self.replication(keyspace))
+        self.members.topology()?.find_successor(node, partition, self.replication(keyspace))
     }
 }

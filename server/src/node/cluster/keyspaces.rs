@@ -54,9 +54,9 @@ impl<E: NodeEnv> ClusterState<E> {
         request: &KeyspaceCommand,
     ) {
         if request.action == KeyspaceAction::List {
-            let is_undefined = self.members.gossip.keyspace(KeyspaceId::DEFAULT).is_none();
+            let is_undefined = self.members.keyspace(KeyspaceId::DEFAULT).is_none();
             let default = is_undefined.then(|| self.default_keyspace());
-            let all = default.iter().chain(self.members.gossip.keyspaces());
+            let all = default.iter().chain(self.members.keyspaces());
             let keyspaces = all
                 .filter(|keyspace| request.covers(&keyspace.name))
                 .map(|keyspace| resolve_definition(keyspace, self.members.topology()))

@@ -42,6 +42,12 @@ pub(super) struct Lane {
     pub inbound: InboundRequests,
 }
 
+impl Lane {
+    fn ends(&self) -> LinkEnds {
+        self.links.handshake.ends
+    }
+}
+
 pub(super) struct Lanes {
     control: ControlId,
     layout: ControlLayout,
@@ -70,7 +76,7 @@ impl Lanes {
         &self.plan
     }
 
-    /// The links among which a connection is.
+    /// The links of the lane that holds the connection.
     pub(super) fn find_links(&mut self, conn: ConnId) -> Option<&mut PeerLinks> {
         self.lanes.iter_mut().map(|lane| &mut lane.links).find(|links| links.contains(conn))
     }
@@ -108,7 +114,7 @@ impl Lanes {
     }
 
     fn find_lane(&self, peer_core: u8) -> Option<LaneId> {
-        self.ids().find(|lane| self[*lane].links.handshake.ends.receiver == peer_core)
+        self.ids().find(|lane| self[*lane].ends().receiver == peer_core)
     }
 
     fn open_lane(&mut self, peer_core: u8) -> LaneId {
@@ -141,7 +147,7 @@ impl Lanes {
             if self.is_primary(lane) {
                 continue;
             }
-            let ends = self[lane].links.handshake.ends;
+            let ends = self[lane].ends();
             let addresses = (self.plan.peers.values())
                 .filter(|peer| self.list_peer_cores(peer).any(|core| core == ends.receiver))
                 .map(|peer| peer.address.as_str())
@@ -214,7 +220,7 @@ mod tests {
             let control = layout.choose_control_core(partition, coronet_ring::CoreId(0));
             let mut lanes = Lanes::new(control, layout, handshake);
             lanes.set_plan(plan.clone(), Nanos(1));
-            let ends = lanes[lanes.choose_lane(PEER, partition)].links.handshake.ends;
+            let ends = lanes[lanes.choose_lane(PEER, partition)].ends();
             (ends.sender, ends.receiver)
         };
         (0..256).map(PartitionId).map(find_link).collect()

@@ -11,7 +11,7 @@ use crate::node::access::ClientOrigin;
 
 /// Bytes of requests that the receiver may leave unprocessed.
 pub(super) const WINDOW_BYTES: u64 = 16 << 20;
-/// A batch ends once it exceeds this size.
+/// A batch ends once it exceeds 1 MiB.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -109,6 +109,12 @@ impl PeerLink {
         self.node.is_none() && now.since(self.opened) > HANDSHAKE_TIMEOUT
     }
 
+    pub(super) fn has_stalled_for(&self, time: Duration, now: Nanos) -> bool {
+        self.undelivered_bytes() > 0
+            && !self.has_progressed
+            && now.since(self.last_progress) >= time
+    }
+
     fn has_credit(&self) -> bool {
         self.requested - self.confirmed.processed < WINDOW_BYTES
     }
@@ -151,7 +157,7 @@ impl PeerLink {
             processed: credit.processed.clamp(known.processed, self.requested),
             received: credit.received.clamp(known.received, self.written),
         };
-        self.drop_expired(now);
+        self.drop_expired_requests(now);
         while self.has_credit() {
             let Some(mut request) = self.queue.pop_front() else { break };
             self.queued_bytes -= request.message.len();
@@ -162,7 +168,7 @@ impl PeerLink {
                 );
             }
             self.append_request(|into| into.extend_from_slice(&request.message));
-            self.drop_expired(now);
+            self.drop_expired_requests(now);
         }
     }
 
@@ -187,7 +193,7 @@ impl PeerLink {
     }
 
     /// Drops the requests at the head of the queue whose coordinators have given up.
-    pub(super) fn drop_expired(&mut self, now: Nanos) {
+    pub(super) fn drop_expired_requests(&mut self, now: Nanos) {
         while let Some(request) = self.queue.pop_front_if(|request| request.is_expired(now)) {
             self.queued_bytes -= request.message.len();
         }
@@ -301,9 +307,9 @@ mod tests {
         let mut link = build_full_link();
         link.send_request(|into| into.extend(vec![0; 100]), Some(Nanos(5)));
         link.send_request(|into| into.extend(vec![0; 30]), None);
-        link.drop_expired(Nanos(4));
+        link.drop_expired_requests(Nanos(4));
         assert_eq!(link.queued_bytes(), 130);
-        link.drop_expired(Nanos(5));
+        link.drop_expired_requests(Nanos(5));
         assert_eq!(link.queued_bytes(), 30);
     }
 }

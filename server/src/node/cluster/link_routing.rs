@@ -13,12 +13,16 @@ use crate::node::message::LinkedPeer;
 impl PeerLinks {
     /// The nodes that this lane can send to.
     pub(super) fn list_peers(&self) -> BTreeMap<NodeId, LinkedPeer> {
-        let describe = |conn| {
-            let link = self.links.get(conn)?;
-            let LinkDirection::Outbound(address) = &link.direction else { return None };
-            Some(LinkedPeer { address: address.clone(), control_cores: link.control_cores })
-        };
-        self.outbound.iter().filter_map(|(node, conn)| Some((*node, describe(conn)?))).collect()
+        self.outbound
+            .iter()
+            .filter_map(|(node, conn)| Some((*node, self.describe_peer(*conn)?)))
+            .collect()
+    }
+
+    fn describe_peer(&self, conn: ConnId) -> Option<LinkedPeer> {
+        let link = self.links.get(&conn)?;
+        let LinkDirection::Outbound(address) = &link.direction else { return None };
+        Some(LinkedPeer { address: address.clone(), control_cores: link.control_cores })
     }
 
     /// The cores that an accepted connection links, if its first frame names another lane.

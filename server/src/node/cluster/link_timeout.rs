@@ -23,7 +23,7 @@ const LAG_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_TICK_GAP: Duration = Duration::from_millis(500);
 
 impl PeerLinks {
-    pub(super) fn close_stalled(&mut self, now: Nanos) {
+    pub(super) fn close_stalled_links(&mut self, now: Nanos) {
         let gap = now.since(self.last_tick.unwrap_or(now));
         self.last_tick = Some(now);
         let suspended = if gap > MAX_TICK_GAP { gap } else { Duration::ZERO };
@@ -35,13 +35,13 @@ impl PeerLinks {
                 link.last_progress = now;
             }
             link.has_progressed = false;
-            let silence = now.since(link.last_progress);
-            if silence >= STALL_TIMEOUT {
-                stalled.push((*node, silence));
+            let stalled_for = now.since(link.last_progress);
+            if stalled_for >= STALL_TIMEOUT {
+                stalled.push((*node, stalled_for));
             }
         }
-        for (node, silence) in stalled {
-            let seconds = silence.as_secs();
+        for (node, stalled_for) in stalled {
+            let seconds = stalled_for.as_secs();
             let text = format!(
                 "node {node} has received nothing for {seconds} s; reconnecting, its pending \
                  requests fail over; check its load and network"
@@ -56,8 +56,7 @@ impl PeerLinks {
         self.outbound
             .values()
             .filter_map(|conn| self.links.get(conn))
-            .filter(|link| link.undelivered_bytes() > 0 && !link.has_progressed)
-            .filter(|link| now.since(link.last_progress) >= LAG_TIMEOUT)
+            .filter(|link| link.has_stalled_for(LAG_TIMEOUT, now))
             .filter_map(|link| link.node)
             .collect()
     }

@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use coronet_lsm::env::Nanos;
-use coronet_net::Parsed;
+use coronet_net::ParseOutcome;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use coronet_net::peer::{
     Batch, Credit, Frame, FrameKind, HandshakeError, LinkEnds, PeerHandshake, PeerMessage,
@@ -191,7 +191,7 @@ impl PeerLinks {
         for conn in self.find_links(|link| link.is_handshake_overdue(now)) {
             self.close(conn);
         }
-        self.close_stalled(now);
+        self.close_stalled_links(now);
         for conn in self.find_links(PeerLink::owes_credit) {
             if let Some(link) = self.links.get_mut(&conn) {
                 link.report_credit();
@@ -199,7 +199,7 @@ impl PeerLinks {
             }
         }
         for link in self.links.values_mut() {
-            link.drop_expired(now);
+            link.drop_expired_requests(now);
         }
         self.dial_due_targets(now, jitter)
     }
@@ -268,7 +268,7 @@ impl PeerLinks {
         let mut at = 0;
         loop {
             match Frame::parse(&input[at..], MAX_FRAME_BYTES) {
-                Ok(Parsed::Frame { frame, consumed }) => {
+                Ok(ParseOutcome::Frame { frame, consumed }) => {
                     if let Some(ends) = self.find_other_ends(conn, &frame) {
                         self.events.push_back(LinkEvent::OtherLane { conn, ends });
                         break;
@@ -276,7 +276,7 @@ impl PeerLinks {
                     self.on_frame(conn, frame);
                     at += consumed;
                 }
-                Ok(Parsed::Incomplete { .. }) => break,
+                Ok(ParseOutcome::Incomplete { .. }) => break,
                 Err(error) => {
                     self.close_with_notice(conn, format!("a peer sent an invalid frame: {error}"));
                     break;

@@ -10,12 +10,13 @@ use coronet_probe::{Mark, mark};
 use coronet_ring::coordinate::quorum::ReplicaSet;
 use coronet_ring::gossip::ROUND_MICROS;
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget};
+use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::liveness::Liveness;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::message::Message;
 use coronet_ring::gossip::snapshot::SnapshotError;
 use coronet_ring::gossip::state::Gossip;
-use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Replication, Topology};
+use coronet_ring::{Epoch, KeyspaceId, NodeId, PartitionId, PlacementTable, Replication, Topology};
 
 use super::ClusterConfig;
 use super::coordination::Coordination;
@@ -135,6 +136,22 @@ impl Members {
         messages
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Member> {
+        self.gossip.members()
+    }
+
+    pub(super) fn member(&self, node: NodeId) -> Option<&Member> {
+        self.gossip.member(node)
+    }
+
+    pub(super) fn keyspaces(&self) -> impl Iterator<Item = &KeyspaceDefinition> {
+        self.gossip.keyspaces()
+    }
+
+    pub(super) fn keyspace(&self, id: KeyspaceId) -> Option<&KeyspaceDefinition> {
+        self.gossip.keyspace(id)
+    }
+
     pub(super) fn topology(&self) -> Option<&Topology> {
         self.gossip.topology()
     }
@@ -163,14 +180,10 @@ impl Members {
         let now = coordination.env.now();
         let is_overloaded = coordination.is_overloaded() || secondaries.has_overloaded_core();
         let is_rejected = coordination.links().is_rejected;
-        let has_all_links = |node| {
-            node == self.me
-                || (coordination.lanes.is_connected(node) && secondaries.is_connected(node))
-        };
         let describe = |member: &Member| MemberView {
             node: member.id,
             is_reachable: self.is_alive(member.id, coordination.links(), now)
-                && has_all_links(member.id),
+                && has_all_links(coordination, secondaries, member.id),
             latency_class: u8::max(
                 coordination.latencies.class(member.id),
                 secondaries.latency_class(member.id),
@@ -245,4 +258,13 @@ impl Members {
     ) -> Rc<ReplicaSet> {
         self.replica_sets.get(partition, replication)
     }
+}
+
+fn has_all_links(
+    coordination: &Coordination<impl NodeEnv>,
+    secondaries: &Secondaries,
+    node: NodeId,
+) -> bool {
+    node == coordination.me
+        || (coordination.lanes.is_connected(node) && secondaries.is_connected(node))
 }

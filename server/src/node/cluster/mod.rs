@@ -3,7 +3,7 @@
 //! The logic is in `coronet_ring`: coordinators, gossip, failure detector and placement are state
 //! machines without I/O. This module connects them to messages, links and time.
 //!
-//! A data core that cannot answer a client request alone sends it here, with its own part already
+//! A data core that cannot serve a client request alone sends it here, with its own part already
 //! done. [`client_requests`] starts a coordinator, whose effects [`effects`] carries out: requests
 //! to replicas, on this node's data cores or over a peer link ([`rpc`]), read repairs, hints, and
 //! the outcome, which the core of the connection encodes. [`requests`] holds the running
@@ -12,7 +12,7 @@
 //! copies exceed the 512 MiB. [`inbound`] holds the requests of other nodes until there is room for
 //! their responses.
 //!
-//! That work is [`coordination`]. With several control cores each does it for a share of the
+//! That work is [`coordination`]. With several control cores each does it for a subset of the
 //! partitions, within limits and over links of its own ([`lanes`]). All that follows runs only on
 //! the primary one, which publishes placement, cycle and linked nodes to each [`secondary`] one
 //! and gets its status in return ([`primary`]).
@@ -69,7 +69,7 @@ mod topology;
 mod topology_change;
 mod transfer;
 
-use std::cell::{Cell, RefCell, RefMut};
+use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -138,6 +138,18 @@ impl ClusterConfig {
         self.me.id
     }
 
+    fn peer_address(&self) -> &str {
+        &self.me.peer_address
+    }
+
+    fn initial_addresses(&self) -> impl Iterator<Item = &str> {
+        self.bootstrap.addresses.iter().map(String::as_str)
+    }
+
+    fn is_initial_node(&self) -> bool {
+        self.bootstrap.joined.is_none()
+    }
+
     fn to_control_layout(&self, map: PartitionMap) -> ControlLayout {
         ControlLayout {
             data_cores: map.cores(),
@@ -153,7 +165,7 @@ impl ClusterConfig {
 
 /// A handle; clones share its state.
 pub struct Cluster<E: NodeEnv> {
-    inner: Rc<Inner<E>>,
+    inner: Rc<ClusterInner<E>>,
 }
 
 impl<E: NodeEnv> Clone for Cluster<E> {
@@ -162,7 +174,7 @@ impl<E: NodeEnv> Clone for Cluster<E> {
     }
 }
 
-struct Inner<E: NodeEnv> {
+struct ClusterInner<E: NodeEnv> {
     env: E,
     state: RefCell<ClusterState<E>>,
     has_topology_task: Cell<bool>,
@@ -180,7 +192,7 @@ struct ClusterState<E: NodeEnv> {
     directed_repairs: DirectedRepairs,
     rollout: Rollout<E>,
     schema_agreements: Vec<SchemaAgreement>,
-    /// Saves of the cluster view.
+    /// Replies to keyspace changes wait until their save of the cluster view is durable.
     saves: SaveTracker,
     topology: TopologyDriver,
     transfer: Transfer,
@@ -231,7 +243,7 @@ impl<E: NodeEnv> Cluster<E> {
                 handshake,
             ),
             secondaries: Secondaries::new(config.to_control_layout(partition_map)),
-            cleanup: Cleanup::new(config.me.id, partition_map.cores(), &members.gossip),
+            cleanup: Cleanup::new(config.node_id(), partition_map.cores(), &members.gossip),
             members,
             anti_entropy: AntiEntropy::new(config.repair_rate, config.transfer_rate),
             next_hint_replay: Nanos(0),
@@ -239,7 +251,7 @@ impl<E: NodeEnv> Cluster<E> {
             rollout: Rollout::new(env.clone(), partition_map.cores()),
             schema_agreements: Vec::new(),
             saves: SaveTracker::default(),
-            topology: TopologyDriver::new(config.me.id, config.stored.topology_log.as_deref())?,
+            topology: TopologyDriver::new(config.node_id(), config.stored.topology_log.as_deref())?,
             transfer: Transfer::default(),
             rebuild: Rebuild::default(),
             collection: Collection::new(env.clone(), &config, partition_map.cores(), horizon),
@@ -265,7 +277,8 @@ impl<E: NodeEnv> Cluster<E> {
         state.publish_cycle();
         state.publish_link_plan();
         state.refresh_placement();
-        let inner = Inner { env, state: RefCell::new(state), has_topology_task: Cell::new(false) };
+        let inner =
+            ClusterInner { env, state: RefCell::new(state), has_topology_task: Cell::new(false) };
         Ok(Cluster { inner: Rc::new(inner) })
     }
 
@@ -282,7 +295,7 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     pub(super) fn set_repair_rate(&self, bytes_per_second: u64) {
-        self.inner.state.borrow_mut().anti_entropy.set_rate(bytes_per_second);
+        self.state_mut().anti_entropy.set_rate(bytes_per_second);
     }
 
     pub(super) fn on_keyspace_defined(&self, result: DefinitionResult) {
@@ -319,7 +332,7 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     pub(super) fn control_layout(&self) -> ControlLayout {
-        self.inner.state.borrow().secondaries.layout
+        self.state().secondaries.layout
     }
 
     pub(super) fn on_secondary_status(&self, from: ControlId, status: SecondaryStatus) {
@@ -329,18 +342,26 @@ impl<E: NodeEnv> Cluster<E> {
         });
     }
 
+    fn state(&self) -> Ref<'_, ClusterState<E>> {
+        self.inner.state.borrow()
+    }
+
+    fn state_mut(&self) -> RefMut<'_, ClusterState<E>> {
+        self.inner.state.borrow_mut()
+    }
+
     fn borrow_coordination(&self) -> RefMut<'_, Coordination<E>> {
-        RefMut::map(self.inner.state.borrow_mut(), |state| &mut state.coordination)
+        RefMut::map(self.state_mut(), |state| &mut state.coordination)
     }
 
     fn update_state(&self, action: impl FnOnce(&mut ClusterState<E>)) {
-        action(&mut self.inner.state.borrow_mut());
+        action(&mut self.state_mut());
         self.finish_update();
     }
 
     /// Handles what follows from an input: link events, output and timers.
     fn finish_update(&self) {
-        let mut state = self.inner.state.borrow_mut();
+        let mut state = self.state_mut();
         while let Some(event) = state.coordination.next_event() {
             state.on_coordination_event(event);
         }
@@ -399,7 +420,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// A keyspace without a definition has `cluster.replicas`.
     fn replication(&self, keyspace: KeyspaceId) -> Replication {
-        let defined = self.members.gossip.keyspace(keyspace);
+        let defined = self.members.keyspace(keyspace);
         Replication::new(keyspace, defined.map_or(self.config.replicas, |defined| defined.n))
     }
 

@@ -18,6 +18,13 @@ const SLOWEST_NETWORK_BYTES_PER_SECOND: usize = 128 << 10;
 /// core does not block requests to the other cores.
 const INBOUND_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
+pub(super) struct SessionRpc {
+    pub session: u64,
+    /// Empty if the request concerns the partition.
+    pub key: Vec<u8>,
+    pub cycle: Cycle,
+}
+
 pub(super) enum RpcPurpose {
     Request {
         id: u64,
@@ -29,12 +36,7 @@ pub(super) enum RpcPurpose {
     StoreHint(Box<OutgoingRequest>),
     HintDelivery(Box<HintDelivery>),
     /// A request of a session that compares or repairs replicas.
-    AntiEntropy {
-        session: u64,
-        /// Empty if the request concerns the partition.
-        key: Vec<u8>,
-        cycle: Cycle,
-    },
+    AntiEntropy(SessionRpc),
     /// Checks whether a data core of another node serves a new keyspace.
     KeyspaceCheck {
         keyspace: KeyspaceId,
@@ -84,7 +86,7 @@ impl PendingRpc {
         match &self.purpose {
             RpcPurpose::FireAndForget
             | RpcPurpose::StoreHint(_)
-            | RpcPurpose::AntiEntropy { .. }
+            | RpcPurpose::AntiEntropy(_)
             | RpcPurpose::KeyspaceCheck { .. } => age >= BACKGROUND_RPC_TIMEOUT,
             RpcPurpose::HintDelivery(delivery) => {
                 let seconds = delivery.object.len() / SLOWEST_NETWORK_BYTES_PER_SECOND;

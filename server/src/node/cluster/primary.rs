@@ -28,16 +28,16 @@ impl<E: NodeEnv> ClusterState<E> {
             CoordinationEvent::DialedBy(node) => self.dial_back(node),
             CoordinationEvent::Message { from, message } => self.on_peer_message(from, message),
             CoordinationEvent::Response { from, purpose, response } => match purpose {
-                RpcPurpose::AntiEntropy { session, key, cycle } => {
-                    self.on_session_response(session, from, &key, cycle, response);
+                RpcPurpose::AntiEntropy(rpc) => {
+                    self.on_session_response(&rpc, from, response);
                 }
                 RpcPurpose::KeyspaceCheck { keyspace, core } => {
                     self.on_keyspace_check(from, keyspace, core, &response);
                 }
                 _ => {}
             },
-            CoordinationEvent::ResponseLost(RpcPurpose::AntiEntropy { session, key, .. }) => {
-                self.on_session_response_lost(session, &key);
+            CoordinationEvent::ResponseLost(RpcPurpose::AntiEntropy(rpc)) => {
+                self.on_session_response_lost(rpc.session, &rpc.key);
             }
             CoordinationEvent::ResponseLost(_) => {}
         }

@@ -25,6 +25,14 @@ pub(super) struct Rebuild {
 }
 
 impl Rebuild {
+    /// A further loss in a partition invalidates the copies in progress.
+    fn record_loss(&mut self, loss: &Loss) {
+        let earlier = self.losses.insert(loss.partition, *loss);
+        if earlier != Some(*loss) && self.copies.contains(loss.partition) {
+            self.copies.cancel_all();
+        }
+    }
+
     pub(super) fn is_running(&self) -> bool {
         !self.losses.is_empty()
     }
@@ -38,17 +46,14 @@ impl<E: NodeEnv> ClusterState<E> {
             losses.len()
         ));
         for loss in losses {
-            let earlier = self.rebuild.losses.insert(loss.partition, *loss);
-            if earlier != Some(*loss) && self.rebuild.copies.contains(loss.partition) {
-                self.rebuild.copies.cancel_all();
-            }
+            self.rebuild.record_loss(loss);
         }
     }
 
     /// Called about every 50 ms, and when a copy has ended.
     pub(super) fn continue_rebuild(&mut self) {
         let Some(topology) = self.members.topology() else { return };
-        if self.rebuild.losses.is_empty() {
+        if !self.rebuild.is_running() {
             return;
         }
         if self.rebuild.placed_since != topology.placed_since() {
@@ -83,7 +88,7 @@ impl<E: NodeEnv> ClusterState<E> {
             .all(|other| self.rebuild.copies.is_remaining(&other));
         let do_both_serve =
             self.members.contains_me(&set) && serving.any(|node| node == copy.source);
-        let has_same_keys = self.members.gossip.keyspace(copy.keyspace).is_none_or(is_comparable);
+        let has_same_keys = self.members.keyspace(copy.keyspace).is_none_or(is_comparable);
         if is_first && do_both_serve && has_same_keys { Pull::TakeOver } else { Pull::Rebuild }
     }
 
@@ -93,7 +98,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 self.env.send(self.partition_map.core_of(partition), CoreMessage::Rebuilt(loss));
             }
         }
-        if self.rebuild.losses.is_empty() {
+        if !self.rebuild.is_running() {
             self.env.log("all partitions are rebuilt");
         }
     }

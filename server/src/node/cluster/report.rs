@@ -15,7 +15,7 @@ use crate::node::{NodeEnv, ReplyAddress};
 impl<E: NodeEnv> Cluster<E> {
     /// The counters that STATS reports under `cluster.`.
     pub fn counters(&self) -> Vec<(String, u64)> {
-        let state = self.inner.state.borrow();
+        let state = self.state();
         let config = &state.config;
         let cores = self.list_coordination_counters();
         [
@@ -36,19 +36,19 @@ impl<E: NodeEnv> Cluster<E> {
 
     /// One entry per control core; those of secondary cores may be 50 ms old.
     fn list_coordination_counters(&self) -> Vec<CoordinationCounters> {
-        let state = self.inner.state.borrow();
+        let state = self.state();
         std::iter::once(state.coordination.requests.counters())
             .chain(state.secondaries.counters())
             .collect()
     }
 
     pub(in crate::node) fn reply_topology(&self, reply_to: ReplyAddress) {
-        let state = self.inner.state.borrow();
+        let state = self.state();
         let mut table = Vec::new();
         if let Some(known) = state.members.placement_table() {
             known.encode(&mut table);
         }
-        let nodes = state.members.gossip.members().map(|member| TopologyNode {
+        let nodes = state.members.iter().map(|member| TopologyNode {
             id: member.id,
             alive: state.members.is_reachable(member.id),
             cores: member.cores,
@@ -67,15 +67,14 @@ impl<E: NodeEnv> Cluster<E> {
 
     /// Whether the coordinators of this node send requests to `node`.
     pub fn is_reachable(&self, node: NodeId) -> bool {
-        self.inner.state.borrow().members.is_reachable(node)
+        self.state().members.is_reachable(node)
     }
 
     pub(in crate::node) fn assess_health(&self) -> ClusterHealth {
-        let state = self.inner.state.borrow();
+        let state = self.state();
         let members = &state.members;
-        let Some(topology) = members.gossip.topology() else { return ClusterHealth::default() };
-        let mut behind =
-            members.gossip.members().filter(|member| member.topology < topology.version());
+        let Some(topology) = members.topology() else { return ClusterHealth::default() };
+        let mut behind = members.iter().filter(|member| member.topology < topology.version());
         let reachable =
             members.placement_view().members.iter().filter(|member| member.is_reachable);
         ClusterHealth {
@@ -93,7 +92,7 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     pub(in crate::node) fn build_report(&self) -> ClusterReport {
-        let state = self.inner.state.borrow();
+        let state = self.state();
         let gossip = &state.members.gossip;
         let topology = gossip.topology();
         let counted = topology

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use coronet_lsm::env::Nanos;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::GetCoordinator;
-use coronet_ring::coordinate::list::{ListCoordinator, ReplicaLookup};
+use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ReplicaLookup};
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::{CoordinationError, RequestOutcome};
@@ -309,22 +309,22 @@ impl Requests {
         input: Input,
         placement: &dyn ReplicaLookup,
         now: Nanos,
-        effects: &mut Vec<Effect>,
-    ) {
+    ) -> Vec<Effect> {
         let now = to_micros(now);
         let budgets = &mut self.budgets;
-        let Some(request) = self.running.get_mut(&id) else { return };
+        let Some(request) = self.running.get_mut(&id) else { return Vec::new() };
         if let Input::Response { response, .. } = &input {
             let bytes = count_object_bytes(response);
             let is_write = matches!(request.coordinator, Coordinator::Put(_));
             if !is_write && bytes > 0 && self.bytes.saturating_add(bytes) > MAX_RUNNING_BYTES {
                 let error = CoordinationError::Refused(ReplicaError::Busy);
-                effects.push(Effect::Reply(RequestOutcome::Failed(error)));
-                return effects.push(Effect::Done);
+                return vec![Effect::Reply(RequestOutcome::Failed(error)), Effect::Done];
             }
             request.bytes += bytes;
             self.bytes += bytes;
         }
+        let mut output = Vec::new();
+        let effects = &mut output;
         match (&mut request.coordinator, input) {
             (Coordinator::Put(put), Input::Response { from, response, .. }) => {
                 put.on_response(from, response, now, effects);
@@ -339,12 +339,14 @@ impl Requests {
             }
             (Coordinator::Get(get), Input::Tick) => get.tick(now, budgets, effects),
             (Coordinator::List(list), Input::Response { from, partition, response }) => {
-                list.on_response(from, partition, response, now, placement, effects);
+                let chunk = ChunkResponse { from, partition, body: response };
+                list.on_response(chunk, now, placement, effects);
             }
             (Coordinator::List(list), Input::NodeFailed(node)) => list.on_failed(node, effects),
             (Coordinator::List(list), Input::Tick) => list.tick(now, effects),
         }
         self.update_timer(id);
+        output
     }
 
     fn update_timer(&mut self, id: u64) {

@@ -1,7 +1,7 @@
 //! Delays the reply to CREATE until the other nodes serve the keyspace, so that the client can use
 //! it on any of them.
 //!
-//! The definition travels by gossip. To find out whether it has arrived, this node lists one key of
+//! The definition travels by gossip. To find out whether it has arrived, this node requests sums of
 //! the new keyspace on every data core of every reachable node; a core without the definition
 //! refuses the request.
 
@@ -44,7 +44,7 @@ impl<E: NodeEnv> ClusterState<E> {
     ) {
         let now = self.env.now();
         let first_check = now.after(CHECK_INTERVAL / 2);
-        let others = self.members.gossip.members().filter(|member| {
+        let others = self.members.iter().filter(|member| {
             member.id != self.config.node_id() && self.members.is_reachable(member.id)
         });
         let cores = others.flat_map(|member| {
@@ -80,7 +80,7 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     fn check_keyspace(&mut self, keyspace: KeyspaceId, node: NodeId, core: CoreId) {
-        let Some(cores) = self.members.gossip.member(node).map(|member| member.cores) else {
+        let Some(cores) = self.members.member(node).map(|member| member.cores) else {
             return;
         };
         let Ok(map) = PartitionMap::new(self.partition_map.partitions(), cores) else { return };

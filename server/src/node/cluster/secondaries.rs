@@ -29,12 +29,12 @@ impl Secondaries {
         self.statuses[usize::from(from.0) - 1] = status;
     }
 
-    /// Whether all of them have their links to a node.
+    /// Whether all secondary control cores have their links to a node.
     pub(super) fn is_connected(&self, node: NodeId) -> bool {
         self.statuses.iter().all(|status| status.connected.contains_key(&node))
     }
 
-    /// The slowest class that one of them has measured.
+    /// The slowest class that a secondary control core has measured.
     pub(super) fn latency_class(&self, node: NodeId) -> u8 {
         let classes = self.statuses.iter().filter_map(|status| status.connected.get(&node));
         classes.copied().max().unwrap_or(0)

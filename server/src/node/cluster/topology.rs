@@ -18,7 +18,7 @@ use super::{Cluster, ClusterState};
 use crate::node::state_file::TOPOLOGY_LOG;
 use crate::node::{NodeEnv, to_micros};
 
-/// Outputs that wait for the disk; further inputs are dropped.
+/// While 64 outputs wait for the disk, this node drops further inputs.
 const MAX_PENDING_OUTPUTS: usize = 64;
 /// Pause before the state is written again after an error.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -48,6 +48,14 @@ impl TopologyDriver {
         self.log.as_ref().is_some_and(TopologyLog::is_leader)
     }
 
+    fn is_settled(&self) -> bool {
+        self.log.as_ref().is_some_and(TopologyLog::is_settled)
+    }
+
+    fn pop_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
     fn push(&mut self, output: Output) {
         if output != Output::default() {
             self.outputs.push_back(output);
@@ -59,7 +67,7 @@ impl<E: NodeEnv> Cluster<E> {
     /// Carries out the outputs of the topology log until there are none.
     pub(super) async fn run_topology_outputs(&self) {
         loop {
-            let next = self.inner.state.borrow_mut().topology.outputs.pop_front();
+            let next = self.state_mut().topology.pop_output();
             let Some(output) = next else { break };
             if let Some(state) = &output.save {
                 self.save_topology_log(state).await;
@@ -71,7 +79,7 @@ impl<E: NodeEnv> Cluster<E> {
 
     /// Retries until the write succeeds: the rest of the output depends on a durable state.
     async fn save_topology_log(&self, log: &[u8]) {
-        let dir = self.inner.state.borrow().config.data_dir.clone();
+        let dir = self.state().config.data_dir.clone();
         let env = &self.inner.env;
         let mut is_reported = false;
         while let Err(error) = TOPOLOGY_LOG.write(env, &dir, log).await {
@@ -131,7 +139,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         let Some(topology) = self.members.topology() else { return };
         let me = self.config.node_id();
-        let is_bootstrapping = self.config.bootstrap.joined.is_none() && topology.version() == 1;
+        let is_bootstrapping = self.config.is_initial_node() && topology.version() == 1;
         self.topology.log = Some(match topology.table().node(me) {
             _ if is_bootstrapping => TopologyLog::bootstrap(me, topology.clone()),
             // A node in the placement table has stored a log before, so that log is lost.
@@ -188,7 +196,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let Some(topology) = self.members.topology() else { return };
         // A leader without a majority would append a command every second.
         let is_leader = self.topology.is_leader();
-        if is_leader && !self.topology.log.as_ref().is_some_and(TopologyLog::is_settled) {
+        if is_leader && !self.topology.is_settled() {
             return;
         }
         let command = match overdue.filter(|_| is_leader) {
@@ -208,7 +216,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let Some(topology) = self.members.topology() else { return false };
         let since = topology.placed_since();
         let now = self.env.now();
-        self.members.gossip.members().all(|member| {
+        self.members.iter().all(|member| {
             member.topology >= since
                 || !self.members.is_alive(member.id, self.coordination.links(), now)
         })

@@ -10,7 +10,7 @@ use super::ClusterState;
 use crate::node::NodeEnv;
 use crate::node::message::{ClusterCommand, ReplyAddress};
 
-/// How long an operator waits for the voters.
+/// After 8 s without a decision of the voters, the operator gets "in doubt".
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 
 const MAX_PENDING_CHANGES: usize = 16;

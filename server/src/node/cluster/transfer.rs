@@ -38,6 +38,14 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
+    fn begin_epoch(&mut self, epoch: Epoch) {
+        self.epoch = epoch;
+        self.starts_at = None;
+        self.filled.clear();
+        self.fetched_bytes = 0;
+        self.copies.cancel_all();
+    }
+
     /// The time left follows from the speed so far; it is 0 while that is unknown.
     pub(super) fn counters(&self, now: Nanos) -> [(&'static str, u64); 2] {
         let elapsed = self.starts_at.map_or(Duration::ZERO, |at| now.since(at));
@@ -57,13 +65,9 @@ impl<E: NodeEnv> ClusterState<E> {
             return self.transfer.copies.cancel_all();
         };
         if epoch != self.transfer.epoch {
-            self.transfer.epoch = epoch;
-            self.transfer.starts_at = None;
-            self.transfer.filled.clear();
-            self.transfer.fetched_bytes = 0;
-            self.transfer.copies.cancel_all();
+            self.transfer.begin_epoch(epoch);
         }
-        let unfilled = topology.unfilled(self.config.node_id());
+        let unfilled = topology.list_unfilled(self.config.node_id());
         self.transfer.remaining = unfilled.difference(&self.transfer.filled).count();
         if unfilled.is_empty() || !self.cleanup.is_done(topology) {
             return;
@@ -102,9 +106,9 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// All keyspaces with their N.
     pub(super) fn list_keyspace_replicas(&self) -> Vec<Replication> {
-        let defined = self.members.gossip.keyspaces();
+        let defined = self.members.keyspaces();
         let mut keyspaces: Vec<_> = defined.map(|keyspace| keyspace.replication()).collect();
-        if self.members.gossip.keyspace(KeyspaceId::DEFAULT).is_none() {
+        if self.members.keyspace(KeyspaceId::DEFAULT).is_none() {
             keyspaces.push(Replication::new(KeyspaceId::DEFAULT, self.config.replicas));
         }
         keyspaces
@@ -126,7 +130,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let Some(topology) = self.members.topology() else { return };
         let node = self.config.node_id();
         let epoch = self.transfer.epoch;
-        let unfilled = topology.unfilled(node);
+        let unfilled = topology.list_unfilled(node);
         let partitions: BTreeSet<_> =
             self.transfer.filled.intersection(&unfilled).copied().collect();
         if !partitions.is_empty() {

@@ -14,10 +14,16 @@ use crate::node::{CoreMessage, NodeEnv, ReplyAddress};
 const COLLECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_WAITING_CLIENTS: usize = 64;
 
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReportRequest {
+    pub reply_to: ReplyAddress,
+    pub kind: ReportKind,
+}
+
 /// Requests that arrive during a collection share its result.
 #[derive(Debug, Default)]
 pub(crate) struct Collector {
-    waiting: Vec<(ReplyAddress, ReportKind)>,
+    waiting: Vec<ReportRequest>,
     deadline: Nanos,
     /// Cores that owe a report get no further request, so that none pile up at a stuck core.
     pending_cores: Vec<CoreId>,
@@ -30,14 +36,14 @@ impl Collector {
         env: &impl NodeEnv,
         health: &mut Health,
         settings: &Config,
-        reply_to: ReplyAddress,
-        kind: ReportKind,
+        request: ReportRequest,
     ) {
-        match kind {
-            ReportKind::Liveness => send_text(env, &reply_to, health.liveness()),
+        let reply_to = request.reply_to;
+        match request.kind {
+            ReportKind::Liveness => send_text(env, &reply_to, health.describe_liveness()),
             ReportKind::Readiness => {
                 health.record_probe(env.now());
-                send_text(env, &reply_to, health.readiness());
+                send_text(env, &reply_to, health.describe_readiness());
             }
             ReportKind::Settings => {
                 send_text(env, &reply_to, &SettingStatus::encode_list(&settings.list_settings()));
@@ -51,7 +57,7 @@ impl Collector {
                 if self.waiting.is_empty() {
                     self.request_reports(env, health.cores.len());
                 }
-                self.waiting.push((reply_to, kind));
+                self.waiting.push(request);
             }
         }
     }
@@ -82,7 +88,7 @@ impl Collector {
         cores.sort_by_key(|report| report.core);
         let status = status::summarize_reports(&cores, cluster, health);
         let mut metrics = None;
-        for (reply_to, kind) in self.waiting.drain(..) {
+        for ReportRequest { reply_to, kind } in self.waiting.drain(..) {
             if kind == ReportKind::Metrics {
                 let render = || {
                     metrics::render_metrics(

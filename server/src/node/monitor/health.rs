@@ -115,7 +115,7 @@ impl Health {
     }
 
     /// Reports only failures that a restart may cure.
-    pub fn liveness(&self) -> &'static str {
+    pub fn describe_liveness(&self) -> &'static str {
         match self.cores.iter().max() {
             Some(CoreCondition::Stuck) => "a data core makes no progress: check its CPU and disk",
             Some(CoreCondition::Failed) => "the WAL has failed: check the disk, restart the node",
@@ -126,11 +126,11 @@ impl Health {
         }
     }
 
-    pub fn readiness(&self) -> &'static str {
+    pub fn describe_readiness(&self) -> &'static str {
         if self.is_stop_announced {
             "shutting down: use another node"
-        } else if self.liveness() != HEALTHY {
-            self.liveness()
+        } else if self.describe_liveness() != HEALTHY {
+            self.describe_liveness()
         } else if self.cores.contains(&CoreCondition::DiskFull) {
             "the disk is full: free space or delete keys"
         } else if self.cluster.is_removed {
@@ -167,13 +167,14 @@ mod tests {
         health.set_condition(CoreId(0), CoreCondition::Serving);
         for (reachable, expected) in [(2, "starting"), (3, HEALTHY), (2, HEALTHY), (1, "too few")] {
             health.tick(build_cluster_health(reachable), Nanos(0));
-            assert!(health.readiness().starts_with(expected), "{}", health.readiness());
-            assert_eq!(health.liveness(), HEALTHY);
+            let readiness = health.describe_readiness();
+            assert!(readiness.starts_with(expected), "{readiness}");
+            assert_eq!(health.describe_liveness(), HEALTHY);
         }
         let mut health = Health::new(1, 1, Nanos(0));
         health.set_condition(CoreId(0), CoreCondition::Serving);
         health.tick(build_cluster_health(2), Nanos(0).after(CONNECT_TIMEOUT));
-        assert_eq!(health.readiness(), HEALTHY);
+        assert_eq!(health.describe_readiness(), HEALTHY);
     }
 
     #[test]
@@ -189,7 +190,8 @@ mod tests {
         ] {
             health
                 .tick(ClusterHealth { is_rebuilding, ..build_cluster_health(reachable) }, Nanos(0));
-            assert!(health.readiness().starts_with(expected), "{}", health.readiness());
+            let readiness = health.describe_readiness();
+            assert!(readiness.starts_with(expected), "{readiness}");
         }
     }
 

@@ -25,10 +25,10 @@ mod slow_log;
 mod status;
 mod tag;
 
-pub(super) use collector::Collector;
+pub(super) use collector::{Collector, ReportRequest};
 pub use health::CoreCondition;
 pub(super) use health::Health;
-pub(super) use hot_keys::{HotKeys, LargestValues, Sampler};
+pub(super) use hot_keys::{CountedKey, HotKeys, LargestValues, Sampler};
 pub use report::CoreReport;
 pub(super) use report::{ClusterHealth, ClusterReport, HintBacklog};
 pub(super) use requests::RequestStats;

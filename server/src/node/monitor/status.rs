@@ -24,7 +24,7 @@ pub(super) fn summarize_reports(
         node: cluster.me.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_seconds: cluster.now.since(health.started).as_secs(),
-        readiness: health.readiness().to_owned(),
+        readiness: health.describe_readiness().to_owned(),
         data_cores: health.cores.len() as u64,
         connections: cores.iter().map(|core| core.node_stats().connections).sum(),
         ring: cluster.ring.clone(),

@@ -43,7 +43,7 @@ impl ClientSession {
     }
 }
 
-/// A HELLO that is not answered yet. Its connection executes nothing else.
+/// A HELLO that has no reply yet. Its connection executes nothing else.
 #[derive(Debug)]
 pub(super) struct PendingLogin {
     reply: PendingReply,
@@ -113,7 +113,7 @@ impl<E: NodeEnv> AccessControl<E> {
         users.get(name).filter(|user| user.password_hash.as_deref() == password_hash).cloned()
     }
 
-    /// Answers a HELLO now or later: with `welcome`, or with an error that closes the connection.
+    /// Replies to a HELLO now or later: with `welcome`, or an error that closes the connection.
     pub(super) fn start_login(
         &self,
         conn: &mut Connection,
@@ -145,7 +145,7 @@ impl<E: NodeEnv> AccessControl<E> {
         let ip = conn.session.as_ref().and_then(|session| Some(session.origin.address?.ip()));
         let verdict = match &user {
             Some(user) => {
-                self.directory.check_password(reply.to.conn, ip, user, credentials.password)
+                self.directory.check_password(reply.conn(), ip, user, credentials.password)
             }
             None => Some(PasswordVerdict::Wrong),
         };
@@ -167,7 +167,7 @@ impl<E: NodeEnv> AccessControl<E> {
         self.env.output_ready();
     }
 
-    /// Answers the pending login if it has succeeded; otherwise [`reject_failed_login`] does.
+    /// Replies to a successful login; [`reject_failed_login`] replies to a failed one.
     fn finish_login(&self, conn: &mut Connection, verdict: PasswordVerdict) {
         let Some(mut login) = conn.pending_login.take() else { return };
         // The users may have changed while the password was hashed.
@@ -281,7 +281,7 @@ fn mark_explained(conn: &Connection) {
     }
 }
 
-/// Answers a failed login once its delay has passed, and closes the connection. Returns whether it
+/// Rejects a failed login once its delay has passed, and closes the connection. Returns whether it
 /// did.
 pub(super) fn reject_failed_login(conn: &mut Connection, now: Nanos) -> bool {
     let Some(login) = conn.pending_login.as_ref().filter(|login| now >= login.fails_at) else {

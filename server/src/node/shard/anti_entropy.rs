@@ -13,6 +13,7 @@ use coronet_ring::coordinate::message::{
 };
 use coronet_ring::{Expiry, ObjectRef, PartitionId, key_hash};
 
+use super::garbage::ObjectStamp;
 use super::keyspaces::OpenKeyspace;
 use super::list::{ENTRIES_PER_YIELD, build_scan_options};
 use super::reply::to_replica_error;
@@ -24,6 +25,25 @@ const MAX_PAGE_BYTES: usize = 64 << 10;
 /// A page ends once 1 MiB was read for it, so that the throttle of the session that requests
 /// the pages can limit the load on the disk.
 const MAX_PAGE_READ_BYTES: u64 = 1 << 20;
+
+/// An object that replaces the stored one.
+#[derive(Clone, Copy)]
+pub(super) struct ObjectWrite<'a> {
+    /// Starts with the partition.
+    pub key: &'a [u8],
+    /// An empty object deletes the key.
+    pub bytes: &'a [u8],
+    /// The result of [`compute_stored_sum`] for the replaced object.
+    pub stored_sum: u64,
+}
+
+/// Selects one page of the keys of some leaves.
+pub(super) struct LeafListing {
+    pub partition: PartitionId,
+    pub leaves: LeafSet,
+    /// Exclusive lower bound of the keys.
+    pub after: Option<Vec<u8>>,
+}
 
 /// What the stored object of a key adds to the sum of its leaf. The next write of the key replaces
 /// it, see [`ShardInner::stage_object`].
@@ -48,8 +68,7 @@ impl<E: NodeEnv> OpenKeyspace<E> {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
-    /// Adds an object to a batch, with its part of the sums and its candidate for collection. An
-    /// empty object deletes the key. `stored_sum`: see [`compute_stored_sum`].
+    /// Adds an object to a batch, with its part of the sums and its candidate for collection.
     ///
     /// Returns the expiry. It depends on the object, not on this node's clock or settings, so all
     /// replicas drop the object at the same time, and none restores it on another one.
@@ -57,9 +76,9 @@ impl<E: NodeEnv> ShardInner<E> {
         &self,
         batch: &mut WriteBatch,
         keyspace: &OpenKeyspace<E>,
-        (key, bytes): (&[u8], &[u8]),
-        stored_sum: u64,
+        write: ObjectWrite<'_>,
     ) -> Option<Millis> {
+        let ObjectWrite { key, bytes, stored_sum } = write;
         batch.in_keyspace(keyspace.tree.id());
         update_sum(batch, key, bytes, stored_sum);
         let object = ObjectRef::decode(bytes).unwrap_or_default();
@@ -74,8 +93,9 @@ impl<E: NodeEnv> ShardInner<E> {
             self.expiring.record_write(batch, keyspace.id, key);
         }
         if !bytes.is_empty() && has_garbage(&object) {
-            let digest = message::digest(bytes);
-            self.garbage.record_candidate(batch, (keyspace.id, key), digest, object.latest_hlc());
+            let stamp =
+                ObjectStamp { digest: message::hash_object(bytes), written: object.latest_hlc() };
+            self.garbage.record_candidate(batch, keyspace.id, key, stamp);
         }
         if object.is_deleted() {
             batch.accept_when_full();
@@ -97,13 +117,11 @@ impl<E: NodeEnv> ShardInner<E> {
         self: &Rc<Self>,
         rpc_id: u64,
         keyspace: Rc<OpenKeyspace<E>>,
-        partition: PartitionId,
-        leaves: LeafSet,
-        after: Option<Vec<u8>>,
+        listing: LeafListing,
     ) {
         let shard = Rc::clone(self);
         self.env.spawn(TaskClass::Background, async move {
-            let page = shard.read_leaf_keys(&keyspace, partition, &leaves, after.as_deref()).await;
+            let page = shard.read_leaf_keys(&keyspace, listing).await;
             let response = page.map_or_else(ReplicaResponse::Refused, ReplicaResponse::LeafKeys);
             shard.send_response(rpc_id, response);
         });
@@ -112,10 +130,9 @@ impl<E: NodeEnv> ShardInner<E> {
     async fn read_leaf_keys(
         &self,
         keyspace: &OpenKeyspace<E>,
-        partition: PartitionId,
-        leaves: &LeafSet,
-        after: Option<&[u8]>,
+        listing: LeafListing,
     ) -> Result<LeafKeysPage, ReplicaError> {
+        let LeafListing { partition, leaves, after } = listing;
         // A transfer must not miss a write that is acknowledged later, but must be able to read
         // from a full disk.
         if after.is_none() && !self.wait_for_commits().await && self.engine.check_writable().is_ok()
@@ -124,15 +141,15 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         let mut range = ScanRange::prefix(&partition.0.to_be_bytes());
         if let Some(after) = after {
-            range.start.extend_from_slice(after);
+            range.start.extend_from_slice(&after);
             range.start.push(0); // the smallest greater key
         }
         let now = self.engine.wall_micros() / 1000;
         // Damaged keys must not block the repair of other keys. But a partition's only replica must
         // not move without its damaged keys before the operator has accepted their loss.
         let include_quarantined =
-            self.replica_sets.borrow().get(partition, keyspace.replication()).replicas.len() != 1;
-        let leaves = to_leaf_mask(leaves);
+            self.replicas(partition, keyspace.replication()).replicas.len() != 1;
+        let leaves = to_leaf_mask(&leaves);
         let options = ScanOptions { include_quarantined, leaves, ..build_scan_options(range) };
         let scan = keyspace.tree.scan(options).await;
         let mut scan = scan.map_err(|error| to_replica_error(&error))?;

@@ -61,11 +61,11 @@ impl Connections {
         self.open.borrow_mut().iter_mut().for_each(|(id, conn)| visit(*id, conn));
     }
 
-    /// Visits the next share of the connections: a visit of thousands would delay requests.
-    pub(super) fn sweep_share(&self, mut visit: impl FnMut(ConnId, &mut Connection)) {
+    /// Visits the next batch of the connections: a visit of thousands would delay requests.
+    pub(super) fn sweep_next_batch(&self, mut visit: impl FnMut(ConnId, &mut Connection)) {
         let mut order = self.sweep_order.borrow_mut();
-        let share = order.len().div_ceil(MAX_SWEEPS_PER_PASS).max(MIN_SWEEP_CONNECTIONS);
-        for _ in 0..share.min(order.len()) {
+        let batch_len = order.len().div_ceil(MAX_SWEEPS_PER_PASS).max(MIN_SWEEP_CONNECTIONS);
+        for _ in 0..batch_len.min(order.len()) {
             if let Some(id) = order.pop_front()
                 && let Some(mut conn) = self.get(id)
             {
@@ -128,7 +128,7 @@ mod tests {
         connections.remove(ConnId(0));
         let mut visited = Vec::new();
         for _ in 0..MAX_SWEEPS_PER_PASS {
-            connections.sweep_share(|id, _| visited.push(id.0));
+            connections.sweep_next_batch(|id, _| visited.push(id.0));
         }
         assert!(visited.into_iter().eq(1..10_000));
         assert_eq!(connections.sweep_order.borrow().len(), connections.len());

@@ -56,7 +56,7 @@ impl<E: NodeEnv> ShardInner<E> {
     /// A rebuild needs all other replicas. Without them the quarantine stays: it costs a few keys,
     /// not the partition.
     fn can_restore(&self, keyspace: &OpenKeyspace<E>, partition: PartitionId) -> bool {
-        let set = self.replica_sets.borrow().get(partition, keyspace.replication());
+        let set = self.replicas(partition, keyspace.replication());
         set.replicas.len() > 1 && set.replicas.iter().all(|replica| replica.alive)
     }
 
@@ -113,7 +113,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     fn list_own_partitions(&self, range: &ScanRange) -> impl Iterator<Item = PartitionId> + use<E> {
-        find_touched_partitions(range, &self.partition_map.range_of(self.me)).map(PartitionId)
+        find_touched_partitions(range, &self.own_partitions()).map(PartitionId)
     }
 }
 
@@ -121,11 +121,15 @@ fn has_damage<E: NodeEnv>(tree: &Keyspace<E>) -> bool {
     !tree.quarantined_ranges(1).is_empty()
 }
 
+/// Returns 0 for a key shorter than 2 bytes.
+fn decode_partition(engine_key: &[u8]) -> u16 {
+    engine_key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes))
+}
+
 /// The partitions of `own` that a range of engine keys touches.
 fn find_touched_partitions(range: &ScanRange, own: &Range<u16>) -> Range<u16> {
-    let partition = |key: &[u8]| key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
-    let end = range.end.as_deref().map_or(own.end, |end| partition(end).saturating_add(1));
-    partition(&range.start).max(own.start)..end.min(own.end)
+    let end = range.end.as_deref().map_or(own.end, |end| decode_partition(end).saturating_add(1));
+    decode_partition(&range.start).max(own.start)..end.min(own.end)
 }
 
 #[cfg(test)]

@@ -36,6 +36,13 @@ pub(super) struct HashedKey<'a> {
     pub partition: PartitionId,
 }
 
+/// A request for one key, on the core that owns the key.
+pub(super) struct RoutedRequest<'a, E: NodeEnv> {
+    pub request: &'a DecodedRequest<'a>,
+    pub keyspace: &'a Rc<OpenKeyspace<E>>,
+    pub key: HashedKey<'a>,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplyState {
     /// The reply is written.
@@ -83,12 +90,18 @@ impl<E: NodeEnv> ShardInner<E> {
         self.tracer.observe_request(request, reply);
         match &request.body {
             Request::Get { key } => match self.route_key(&keyspace, key, reply) {
-                Some(key) => self.execute_get(request, &keyspace, key, reply, out),
+                Some(key) => {
+                    let routed = RoutedRequest { request, keyspace: &keyspace, key };
+                    self.execute_get(&routed, reply, out)
+                }
                 None => self.forward_request(request, reply),
             },
             Request::Put(PutBody { key, .. }) | Request::Delete(DeleteBody { key, .. }) => {
                 match self.route_key(&keyspace, key, reply) {
-                    Some(key) => self.execute_write(request, &keyspace, key, reply),
+                    Some(key) => {
+                        let routed = RoutedRequest { request, keyspace: &keyspace, key };
+                        self.execute_write(&routed, reply)
+                    }
                     None => self.forward_request(request, reply),
                 }
             }
@@ -128,7 +141,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 self.send_to_control(ControlMessage::Keyspace { reply_to, command });
                 Ok(ReplyState::Pending)
             }
-            // The intake answers HELLO; a forwarded HELLO is an error.
+            // The intake handles HELLO; a forwarded HELLO is an error.
             Request::Hello(_) | Request::Ping(_) => Err(RequestError::new(
                 ErrorCode::InvalidArgument,
                 "the request cannot be forwarded: report this as a bug",
@@ -161,7 +174,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 count(&self.counters.requests_shed);
                 return Err(RequestError::overloaded());
             };
-            reply.to.tag.position = position;
+            reply.set_queue_position(position);
         }
         Ok(())
     }

@@ -70,8 +70,7 @@ impl<E: NodeEnv> ShardInner<E> {
             true => ("W", options.quorum),
             false => ("R", self.resolve_read_quorum(header, keyspace)),
         };
-        let n =
-            self.replica_sets.borrow().get(PartitionId(0), keyspace.replication()).replicas.len();
+        let n = self.replicas(PartitionId(0), keyspace.replication()).replicas.len();
         let mode = if options.mode == QuorumMode::Strict { "strict" } else { "sloppy" };
         match quorum.of(n) {
             Some(count) => format!("{name} = {count} of N = {n}, {mode}"),
@@ -81,21 +80,8 @@ impl<E: NodeEnv> ShardInner<E> {
 
     fn describe_replicas(&self, key: &[u8], replication: Replication) -> Vec<ExplainedReplica> {
         let partition = self.partition_map.partition_of(key);
-        let sets = self.replica_sets.borrow();
-        let set = sets.get(partition, replication);
-        let view = sets.view();
-        let describe = |node: NodeId, role: &str| {
-            let placed = view.topology.as_ref().and_then(|known| known.table().node(node));
-            let reason = match view.members.iter().find(|member| member.node == node) {
-                _ if node == self.config.node_id => format!("{role}, this node"),
-                Some(member) if member.is_reachable => {
-                    format!("{role}, reachable, latency class {}", member.latency_class)
-                }
-                _ => format!("{role}, unreachable"),
-            };
-            let rack = placed.map(|placed| placed.rack.clone()).unwrap_or_default();
-            ExplainedReplica { partition: partition.0, node: node.to_string(), rack, reason }
-        };
+        let set = self.replicas(partition, replication);
+        let describe = |node, role| self.describe_replica(partition, node, role);
         let unreachable = set.replicas.iter().filter(|peer| !peer.alive).count();
         let fallbacks = set.fallbacks.iter().filter(|peer| peer.alive).take(unreachable);
         let replicas = set.replicas.iter().map(|peer| describe(peer.node, "replica"));
@@ -105,6 +91,26 @@ impl<E: NodeEnv> ShardInner<E> {
             )
             .chain(fallbacks.map(|peer| describe(peer.node, "fallback replica")))
             .collect()
+    }
+
+    fn describe_replica(
+        &self,
+        partition: PartitionId,
+        node: NodeId,
+        role: &str,
+    ) -> ExplainedReplica {
+        let sets = self.replica_sets.borrow();
+        let view = sets.view();
+        let placed = view.topology.as_ref().and_then(|known| known.table().node(node));
+        let reason = match view.members.iter().find(|member| member.node == node) {
+            _ if node == self.config.node_id => format!("{role}, this node"),
+            Some(member) if member.is_reachable => {
+                format!("{role}, reachable, latency class {}", member.latency_class)
+            }
+            _ => format!("{role}, unreachable"),
+        };
+        let rack = placed.map(|placed| placed.rack.clone()).unwrap_or_default();
+        ExplainedReplica { partition: partition.0, node: node.to_string(), rack, reason }
     }
 
     /// Adds the step of a key of a MULTI_GET that this core has read without a coordinator.

@@ -42,12 +42,12 @@ pub(super) fn fence_request(
         return Err(ReplicaError::NotReplica);
     }
     if Some(request.topology) < topology.changing_since() {
-        // Added replicas succeed no other one, so no hint would bring them a write after their copy.
+        // Added replicas succeed no other one, so no hint brings them a write after their copy.
         if topology.is_resizing() && sets.listed_in.get() == topology.placed_since() {
             return Err(ReplicaError::NotReplica);
         }
 
-        *hint_for = topology.successor(sets.me(), request.partition, replication);
+        *hint_for = topology.find_successor(sets.me(), request.partition, replication);
     }
     Ok(())
 }

@@ -27,6 +27,16 @@ struct HintCount {
     since: u32,
 }
 
+impl HintCount {
+    fn to_backlog(self, wall_micros: u64) -> HintBacklog {
+        HintBacklog {
+            hints: self.hints,
+            bytes: self.bytes,
+            age_seconds: (wall_micros / 1_000_000).saturating_sub(self.since.into()),
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct HintCounts {
     counted: RefCell<BTreeMap<NodeId, HintCount>>,
@@ -38,12 +48,11 @@ pub(super) struct HintCounts {
 
 impl HintCounts {
     pub(super) fn list_backlogs(&self, wall_micros: u64) -> BTreeMap<NodeId, HintBacklog> {
-        let backlog = |count: &HintCount| HintBacklog {
-            hints: count.hints,
-            bytes: count.bytes,
-            age_seconds: (wall_micros / 1_000_000).saturating_sub(count.since.into()),
-        };
-        self.counted.borrow().iter().map(|(target, count)| (*target, backlog(count))).collect()
+        self.counted
+            .borrow()
+            .iter()
+            .map(|(target, count)| (*target, count.to_backlog(wall_micros)))
+            .collect()
     }
 
     /// Includes the hints that were replaced or delivered since the last count.
@@ -54,6 +63,11 @@ impl HintCounts {
 
     pub(super) fn record_write(&self, target: NodeId, value: HintValue) {
         *self.added_bytes.borrow_mut().entry(target).or_default() += u64::from(value.bytes);
+    }
+
+    fn finish_count(&self, started: Nanos, now: Nanos) {
+        self.next_count.set(now.after(now.since(started) * PAUSE_FACTOR));
+        self.is_counting.set(false);
     }
 
     /// `included`: what `added_bytes` was when the count began.
@@ -97,9 +111,7 @@ impl<E: NodeEnv> ShardInner<E> {
             if let Ok(counts) = shard.count_hints().await {
                 shard.hint_counts.replace_counts(counts, &included);
             }
-            let now = shard.env.now();
-            shard.hint_counts.next_count.set(now.after(now.since(started) * PAUSE_FACTOR));
-            shard.hint_counts.is_counting.set(false);
+            shard.hint_counts.finish_count(started, shard.env.now());
         });
     }
 

@@ -37,6 +37,10 @@ pub(super) struct PartitionHints {
 }
 
 impl PartitionHints {
+    fn record_write(&self, hint: PartitionHint, seq: Seq) {
+        self.written.borrow_mut().insert(hint, seq);
+    }
+
     /// Returns false if the hint is already being delivered.
     fn start_delivery(&self, hint: PartitionHint, committed: Seq) -> bool {
         let mut in_delivery = self.in_delivery.borrow_mut();
@@ -136,7 +140,7 @@ impl<E: NodeEnv> ShardInner<E> {
     fn choose_partition_hint(&self, request: &ShardRequest) -> Option<PartitionHint> {
         let target = find_hint_target(request)?;
         let keyspace = self.keyspaces.get(request.keyspace)?;
-        let set = self.replica_sets.borrow().get(request.partition, keyspace.replication());
+        let set = self.replicas(request.partition, keyspace.replication());
         // A sloppy quorum counts a new replica that is unreachable, because its hint will reach it.
         let is_serving = set.replicas.iter().any(|peer| peer.node == target);
         let is_replaced = request.key.is_empty() || (is_serving && self.is_at_hint_limit(target));
@@ -167,8 +171,8 @@ impl<E: NodeEnv> ShardInner<E> {
         let key = encode_hint_key(hint.target, hint.keyspace, &engine_key);
         let location = self.hints.put(&mut batch, &key, value, None);
         let commit = self.engine.write(&batch, SyncMode::Durable)?;
-        self.partition_hints.written.borrow_mut().insert(hint, self.engine.last_seq());
-        let deadline = self.env.now().after(self.live.get().commit_timeout);
+        self.partition_hints.record_write(hint, self.engine.last_seq());
+        let deadline = self.compute_commit_deadline();
         let waiter = CommitWaiter::Replica(ReplicaWrite { rpc_id, hint: location });
         self.commit_queue(SyncMode::Durable).push(commit, deadline, waiter);
         Ok(())

@@ -24,7 +24,7 @@ enum Position {
     End,
 }
 
-struct Refusal {
+struct RetrySchedule {
     next_attempt: Nanos,
     backoff: Duration,
 }
@@ -34,7 +34,7 @@ pub(super) struct HintReplay {
     is_reading: bool,
     in_flight_bytes: usize,
     /// Backoff of each refused hint, by hint key.
-    refused: BTreeMap<Vec<u8>, Refusal>,
+    refused: BTreeMap<Vec<u8>, RetrySchedule>,
 }
 
 impl Default for HintReplay {
@@ -95,19 +95,19 @@ impl HintReplay {
     pub(super) fn record_refused(&mut self, key: Vec<u8>, bytes: usize, now: Nanos) {
         self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
         let backoff = match self.refused.get(&key) {
-            Some(refusal) => (refusal.backoff * 2).min(MAX_BACKOFF),
+            Some(retry) => (retry.backoff * 2).min(MAX_BACKOFF),
             None => MIN_BACKOFF,
         };
         if self.refused.len() >= MAX_BACKED_OFF_HINTS {
-            self.refused.retain(|_, refusal| refusal.next_attempt > now);
+            self.refused.retain(|_, retry| retry.next_attempt > now);
         }
         if self.refused.len() < MAX_BACKED_OFF_HINTS {
-            self.refused.insert(key, Refusal { next_attempt: now.after(backoff), backoff });
+            self.refused.insert(key, RetrySchedule { next_attempt: now.after(backoff), backoff });
         }
     }
 
     pub(super) fn is_backed_off(&self, key: &[u8], now: Nanos) -> bool {
-        self.refused.get(key).is_some_and(|refusal| refusal.next_attempt > now)
+        self.refused.get(key).is_some_and(|retry| retry.next_attempt > now)
     }
 }
 

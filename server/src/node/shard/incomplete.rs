@@ -65,6 +65,18 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         Ok(())
     }
 
+    fn contains(&self, partition: PartitionId) -> bool {
+        self.losses.borrow().contains_key(&partition)
+    }
+
+    fn list_losses(&self) -> Vec<Loss> {
+        self.losses
+            .borrow()
+            .iter()
+            .map(|(&partition, &number)| Loss { partition, number })
+            .collect()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.losses.borrow().len()
     }
@@ -104,16 +116,15 @@ impl<E: NodeEnv> IncompletePartitions<E> {
 impl<E: NodeEnv> ShardInner<E> {
     /// Whether other replicas must serve reads in place of this one.
     pub(super) fn is_incomplete(&self, partition: PartitionId, keyspace: &OpenKeyspace<E>) -> bool {
-        self.incomplete.losses.borrow().contains_key(&partition)
+        self.incomplete.contains(partition)
             && self.replica_sets.borrow().has_other_copies(partition, keyspace.replication())
             && !seeded(Bug::EmptyReplicaAnswers)
     }
 
     pub(super) fn request_rebuild(&self) {
-        let losses = self.incomplete.losses.borrow();
+        let losses = self.incomplete.list_losses();
         if !losses.is_empty() {
-            let losses = losses.iter().map(|(&partition, &number)| Loss { partition, number });
-            self.send_to_control(ControlMessage::Rebuild(losses.collect()));
+            self.send_to_control(ControlMessage::Rebuild(losses));
         }
     }
 }

@@ -7,7 +7,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::codec::{Hello, HelloReply, Request, negotiate_version};
 use coronet_net::limits::PRE_HELLO_MAX_FRAME_BYTES;
 use coronet_net::{
-    ErrorCode, FrameError, FrameWriter, Limits, Op, Parsed, ReplyHeader, RequestFrame, Status,
+    ErrorCode, FrameError, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFrame, Status,
 };
 use coronet_ring::{KeyspaceId, key_hash};
 
@@ -21,16 +21,22 @@ use crate::node::counters::{add, count};
 use crate::node::message::ReplyAddress;
 use crate::node::{ConnId, CoreId, NodeEnv, RequestTag};
 
-/// Requests that are parsed before the first of them is executed, so that the engine can prefetch
+/// The core parses up to 16 requests before it executes the first, so that the engine can prefetch
 /// for all of them.
 const MAX_GROUP_REQUESTS: usize = 16;
 
 /// Bytes of a reply beyond the stored object.
 const REPLY_OVERHEAD_BYTES: u32 = 64 << 10;
 
-/// Frames from the front of a stream, each with its length.
+struct ReceivedFrame<'a> {
+    frame: RequestFrame<'a>,
+    /// The encoded frame, for forwarding to another core.
+    bytes: &'a [u8],
+}
+
+/// Up to 16 frames from the front of a stream.
 struct ParsedGroup<'a> {
-    frames: Vec<(RequestFrame<'a>, usize)>,
+    frames: Vec<ReceivedFrame<'a>>,
     end: GroupEnd,
 }
 
@@ -44,13 +50,13 @@ enum GroupEnd {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
-    pub(super) fn receive(self: &Rc<Self>, id: ConnId, bytes: &[u8]) {
+    pub(super) fn receive_input(self: &Rc<Self>, id: ConnId, bytes: &[u8]) {
         let Some(mut conn) = self.connections.get(id) else { return };
         let now = self.env.now();
         add(&self.counters.bytes_received, bytes.len() as u64);
         conn.record_arrival(now);
         conn.is_held = !self.startup.is_over();
-        if conn.has_input() || !conn.can_accept_requests(&self.config.limits) {
+        if conn.has_input() || !conn.can_accept_requests(self.limits()) {
             conn.buffer_input(bytes);
             self.execute_buffered(&mut conn, id, now);
         } else {
@@ -58,13 +64,13 @@ impl<E: NodeEnv> ShardInner<E> {
             let used = self.execute_input(&mut conn, id, bytes, now);
             conn.buffer_input(&bytes[used..]);
         }
-        if conn.has_output() || conn.has_pause_changed(&self.config.limits) {
+        if conn.has_output() || conn.has_pause_changed(self.limits()) {
             self.connections.mark_dirty(&mut conn, id);
         }
     }
 
     fn execute_buffered(self: &Rc<Self>, conn: &mut Connection, id: ConnId, now: Nanos) {
-        if conn.has_input() && conn.can_accept_requests(&self.config.limits) {
+        if conn.has_input() && conn.can_accept_requests(self.limits()) {
             let input = conn.take_input();
             let used = self.execute_input(conn, id, &input, now);
             conn.return_input(input, used, now);
@@ -96,31 +102,30 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> usize {
         let mut at = 0;
         let mut partial = false;
-        while conn.can_accept_requests(&self.config.limits) && at < bytes.len() && !partial {
+        while conn.can_accept_requests(self.limits()) && at < bytes.len() && !partial {
             let group = self.parse_group(conn, &bytes[at..]);
             // Prefetches for refused reads took 16 % of the CPU time in `perf/overload`.
             let is_worth_prefetching =
                 group.frames.len() > 1 && !self.shedder.borrow().is_shedding_reads();
             let prefetched = is_worth_prefetching.then(|| self.prefetch_group(&group.frames));
-            for (n, (frame, consumed)) in group.frames.iter().enumerate() {
-                if !conn.can_accept_requests(&self.config.limits) {
+            for (n, received) in group.frames.iter().enumerate() {
+                if !conn.can_accept_requests(self.limits()) {
                     break;
                 }
-                if let Some(core) = self.find_requested_core(conn, frame) {
-                    // The HELLO stays in the input: the other core answers it.
+                if let Some(core) = self.find_requested_core(conn, &received.frame) {
+                    // The HELLO stays in the input: the other core replies to it.
                     conn.hand_over = Some(core);
                     break;
                 }
-                let frame_bytes = &bytes[at..at + consumed];
-                at += consumed;
+                at += received.bytes.len();
                 count(&self.counters.requests);
                 if let Some(prefetched) = &prefetched {
                     self.engine.prefetch_next(prefetched, n);
                 }
-                self.execute_frame(conn, id, frame, frame_bytes, now);
+                self.execute_frame(conn, id, received, now);
             }
             // The group may not be used up: its end does not matter yet.
-            if !conn.can_accept_requests(&self.config.limits) {
+            if !conn.can_accept_requests(self.limits()) {
                 break;
             }
             match group.end {
@@ -147,10 +152,10 @@ impl<E: NodeEnv> ShardInner<E> {
                 break GroupEnd::Complete;
             }
             match RequestFrame::parse(&bytes[at..], max_bytes) {
-                Ok(Parsed::Incomplete { .. }) => break GroupEnd::Partial,
-                Ok(Parsed::Frame { frame, consumed }) => {
+                Ok(ParseOutcome::Incomplete { .. }) => break GroupEnd::Partial,
+                Ok(ParseOutcome::Frame { frame, consumed }) => {
+                    frames.push(ReceivedFrame { frame, bytes: &bytes[at..at + consumed] });
                     at += consumed;
-                    frames.push((frame, consumed));
                 }
                 Err(error) => break GroupEnd::Invalid(error),
             }
@@ -159,12 +164,12 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// Prefetches memory for the single-key requests of a group in the default keyspace.
-    fn prefetch_group(&self, frames: &[(RequestFrame<'_>, usize)]) -> PrefetchedGroup {
+    fn prefetch_group(&self, frames: &[ReceivedFrame<'_>]) -> PrefetchedGroup {
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
         let mut ends = [0; MAX_GROUP_REQUESTS];
-        for ((frame, _), end) in frames.iter().zip(&mut ends) {
-            if let Some(key) = self.find_prefetch_key(frame) {
+        for (received, end) in frames.iter().zip(&mut ends) {
+            if let Some(key) = self.find_prefetch_key(&received.frame) {
                 let partition = self.partition_map.partition_of_hash(key_hash(key));
                 if self.partition_map.core_of(partition) == self.me {
                     Self::write_engine_key(partition, key, &mut scratch.key);
@@ -218,17 +223,17 @@ impl<E: NodeEnv> ShardInner<E> {
         self: &Rc<Self>,
         conn: &mut Connection,
         id: ConnId,
-        frame: &RequestFrame<'_>,
-        frame_bytes: &[u8],
+        received: &ReceivedFrame<'_>,
         now: Nanos,
     ) {
+        let frame = &received.frame;
         let reply_to = ReplyAddress {
             core: self.me,
             conn: id,
             request_id: frame.header.request_id,
             op: frame.header.op.to_u8(),
             arrived: conn.arrived(),
-            cost: conn.estimate_cost(frame.header.op, frame_bytes.len()),
+            cost: conn.estimate_cost(frame.header.op, received.bytes.len()),
             tag: RequestTag::default(),
         };
         let mut reply = self.new_reply(reply_to, frame.header.deadline_us);
@@ -257,7 +262,7 @@ impl<E: NodeEnv> ShardInner<E> {
                     return reply.write_error(&error, &mut conn.output);
                 }
                 let token = frame.token;
-                let request = DecodedRequest { header, token, body, frame: frame_bytes, now };
+                let request = DecodedRequest { header, token, body, frame: received.bytes, now };
                 reply.to.tag = self.observe_request(conn, &request);
                 let start = conn.output.len();
                 match self.execute_request(&request, &mut reply, &mut conn.output) {
@@ -294,7 +299,7 @@ impl<E: NodeEnv> ShardInner<E> {
             incarnation: self.config.incarnation,
             features: 0,
             limits: Limits { max_reply: self.max_reply_bytes(), ..self.wire_limits },
-            in_flight: u32::try_from(self.config.limits.max_in_flight).unwrap_or(u32::MAX),
+            in_flight: u32::try_from(self.limits().max_in_flight).unwrap_or(u32::MAX),
             ports: vec![self.config.port; usize::from(self.config.cores)],
             wall_micros: self.engine.wall_micros(),
         };
@@ -317,7 +322,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// Executes a request that another core has forwarded.
     pub(super) fn execute_forwarded(self: &Rc<Self>, reply_to: ReplyAddress, bytes: &[u8]) {
-        let Ok(Parsed::Frame { frame, .. }) =
+        let Ok(ParseOutcome::Frame { frame, .. }) =
             RequestFrame::parse(bytes, self.wire_limits.max_frame)
         else {
             // The other core has parsed the same bytes.
@@ -359,7 +364,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    pub(super) fn disconnect(&self, id: ConnId) -> Option<Connection> {
+    pub(super) fn remove_connection(&self, id: ConnId) -> Option<Connection> {
         let conn = self.connections.remove(id)?;
         if let Some(access) = self.access.get() {
             access.close_session(&conn);
@@ -374,7 +379,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let Some(mut conn) = self.connections.get(id) else {
             return OutputState { close_after: true, ..OutputState::default() };
         };
-        let limits = &self.config.limits;
+        let limits = self.limits();
         let before = into.len();
         conn.translate_replies(self.engine.wall_micros());
         conn.drain_output(into);
@@ -411,16 +416,16 @@ impl<E: NodeEnv> ShardInner<E> {
         if let Some(access) = self.access.get() {
             access.tick(&self.connections);
         }
-        self.connections.sweep_share(|id, conn| {
+        self.connections.sweep_next_batch(|id, conn| {
             if reject_failed_login(conn, now) {
                 return self.connections.mark_dirty(conn, id);
             }
-            let Some(timeout) = conn.check_timeouts(&self.config.limits, now) else { return };
+            let Some(timeout) = conn.check_timeouts(self.limits(), now) else { return };
             count(&self.counters.connections_timed_out);
             if conn.end_front_end(timeout) {
                 return self.connections.mark_dirty(conn, id);
             }
-            let error = RequestError::from_timeout(timeout, &self.config.limits);
+            let error = RequestError::from_timeout(timeout, self.limits());
             let header = ReplyHeader::new(0, 0, error.code.into());
             write_error(&mut conn.output, &header, &error);
             conn.is_closing = true;

@@ -83,6 +83,15 @@ impl<E: NodeEnv> Keyspaces<E> {
         })
     }
 
+    fn enqueue_definition(&self, definition: KeyspaceDefinition) {
+        self.update_default_keyspace(&definition);
+        self.queue.borrow_mut().push_back(definition);
+    }
+
+    fn pop_definition(&self) -> Option<KeyspaceDefinition> {
+        self.queue.borrow_mut().pop_front()
+    }
+
     /// Applies N, quorums, conflict policy and time to live of the default keyspace at once: it is
     /// open from the start, and requests that arrive after the definition must follow it.
     fn update_default_keyspace(&self, definition: &KeyspaceDefinition) {
@@ -157,7 +166,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             return self.remove(definition.id()).await.map_err(|error| error.to_string());
         }
         let settings = EngineSettings::parse(&definition.options)?;
-        let text = |error: coronet_lsm::Error| error.to_string();
+        let to_text = |error: coronet_lsm::Error| error.to_string();
         let id = to_engine_id(definition.id());
         let present = self.engine.keyspaces().await.into_iter().find(|(known, _)| *known == id);
         let with_settings = |options: KeyspaceOptions| KeyspaceOptions {
@@ -171,20 +180,20 @@ impl<E: NodeEnv> Keyspaces<E> {
         match present {
             None => {
                 let options = with_settings(KeyspaceOptions::default());
-                self.engine.create_keyspace(id, options).await.map_err(text)?;
+                self.engine.create_keyspace(id, options).await.map_err(to_text)?;
             }
             Some((_, options)) => {
                 let new_options = with_settings(options.clone());
                 if new_options != options {
-                    self.engine.alter_keyspace(id, new_options).await.map_err(text)?;
+                    self.engine.alter_keyspace(id, new_options).await.map_err(to_text)?;
                 }
             }
         }
-        let tree = self.engine.keyspace(id).map_err(text)?;
+        let tree = self.engine.keyspace(id).map_err(to_text)?;
         if let Some(policy) = &settings.policy
             && tree.policy() != *policy
         {
-            tree.set_policy(policy.clone()).await.map_err(text)?;
+            tree.set_policy(policy.clone()).await.map_err(to_text)?;
         }
         let keyspace = Rc::new(OpenKeyspace {
             id: definition.id(),
@@ -206,17 +215,14 @@ impl<E: NodeEnv> Keyspaces<E> {
 impl<E: NodeEnv> ShardInner<E> {
     /// Applies a definition after those that arrived earlier, and reports the result.
     pub(super) fn define_keyspace(self: &Rc<Self>, definition: KeyspaceDefinition) {
-        self.keyspaces.update_default_keyspace(&definition);
-        self.keyspaces.queue.borrow_mut().push_back(definition);
-        if self.keyspaces.is_applying.get() {
+        self.keyspaces.enqueue_definition(definition);
+        if self.keyspaces.is_applying() {
             return;
         }
         self.keyspaces.is_applying.set(true);
         let shard = Rc::clone(self);
         self.env.spawn(TaskClass::Background, async move {
-            loop {
-                let next = shard.keyspaces.queue.borrow_mut().pop_front();
-                let Some(definition) = next else { break };
+            while let Some(definition) = shard.keyspaces.pop_definition() {
                 let error = shard.keyspaces.apply_definition(&definition).await.err();
                 shard.send_to_control(ControlMessage::KeyspaceDefined(DefinitionResult {
                     core: shard.me,

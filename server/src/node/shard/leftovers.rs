@@ -64,7 +64,7 @@ impl Leftovers {
 /// Starts this core's cleanup for a stage of the topology. Reports its end to the control core,
 /// which repeats the request until then.
 pub(super) fn start_cleanup<E: NodeEnv>(shard: &Rc<ShardInner<E>>, stage: u64) {
-    let topology = shard.replica_sets.borrow().view().topology.clone();
+    let topology = shard.topology();
     let Some(topology) = topology.filter(|topology| topology.placed_since() == stage) else {
         return;
     };
@@ -89,7 +89,7 @@ pub(super) fn start_cleanup<E: NodeEnv>(shard: &Rc<ShardInner<E>>, stage: u64) {
 
 /// Deletes the fallback copies whose hints are delivered. Returns whether none is left.
 pub(super) async fn delete_fallback_copies<E: NodeEnv>(shard: &Rc<ShardInner<E>>) -> bool {
-    let topology = shard.replica_sets.borrow().view().topology.clone();
+    let topology = shard.topology();
     let Some(topology) = topology.as_deref().filter(|known| known.change().is_none()) else {
         return false;
     };
@@ -118,7 +118,7 @@ impl<E: NodeEnv> Sweep<E> {
 
     fn is_current(&self) -> bool {
         let replica_sets = self.shard.replica_sets.borrow();
-        let stage = replica_sets.view().topology.as_deref().map(Topology::placed_since);
+        let stage = replica_sets.topology().map(Topology::placed_since);
         stage == Some(self.stage) && !self.shard.is_draining.get()
     }
 
@@ -126,7 +126,7 @@ impl<E: NodeEnv> Sweep<E> {
     async fn delete_all(&self, topology: &Topology) -> bool {
         let shard = &self.shard;
         for keyspace in shard.keyspaces.all() {
-            for partition in shard.partition_map.range_of(shard.me).map(PartitionId) {
+            for partition in shard.own_partitions().map(PartitionId) {
                 let is_needed = topology.is_copy_needed(
                     shard.config.node_id,
                     partition,

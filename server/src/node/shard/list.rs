@@ -15,7 +15,7 @@ use coronet_lsm::{Keyspace, Scan, ScanOptions, ScanRange};
 use coronet_net::codec::{Cursor, ListBody, ListEntry, ListPageWriter};
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, Status};
 use coronet_ring::coordinate::list::{ListPosition, ListRequest};
-use coronet_ring::{Conflicts, CoreId, Hlc, KeyspaceId, ObjectRef, PartitionId, visible};
+use coronet_ring::{Conflicts, CoreId, Hlc, KeyspaceId, ObjectRef, PartitionId, select_visible};
 
 use super::ShardInner;
 use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
@@ -33,7 +33,6 @@ const MAX_PAGE_BYTES: usize = 256 << 10;
 /// Entries read before other tasks get a turn.
 pub(super) const ENTRIES_PER_YIELD: u32 = 32;
 
-/// A listing in progress.
 struct Listing<E: NodeEnv> {
     reply: PendingReply,
     keyspace: KeyspaceId,
@@ -54,8 +53,9 @@ struct Listing<E: NodeEnv> {
     partition: u16,
     /// Body of the current page.
     page: Vec<u8>,
-    /// The last key listed, and its partition.
-    position: (PartitionId, Vec<u8>),
+    last_partition: PartitionId,
+    /// Empty until the listing has read a key of `last_partition`.
+    last_key: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -120,11 +120,12 @@ impl<E: NodeEnv> ShardInner<E> {
             page_limit: list.page_limit,
             // Only the core of the connection knows whether its output has room for more pages.
             credit: if reply.is_forwarded { 1 } else { list.credit },
-            partitions: self.partition_map.range_of(self.me),
+            partitions: self.own_partitions(),
             one_by_one: keyspace.settings.can_filter(list.prefix),
             partition: start.partition.0,
             page: Vec::new(),
-            position: (start.partition, start.last_key.to_vec()),
+            last_partition: start.partition,
+            last_key: start.last_key.to_vec(),
         };
         let shard = Rc::clone(self);
         self.env.spawn(TaskClass::Foreground, async move { shard.run_listing(listing).await });
@@ -221,14 +222,15 @@ impl<E: NodeEnv> ShardInner<E> {
             if let Some(entry) = to_list_entry(key, &object, listing.conflicts, wall_millis) {
                 page.push(entry);
             }
-            listing.position = (PartitionId(partition), key.to_vec());
+            listing.last_partition = PartitionId(partition);
+            listing.last_key = key.to_vec();
             if now >= listing.end_at {
                 listing.credit = 1;
                 break PageEnd::Full;
             }
         };
         let (partition, last_key) = match end {
-            PageEnd::Full => (listing.position.0, listing.position.1.as_slice()),
+            PageEnd::Full => (listing.last_partition, listing.last_key.as_slice()),
             PageEnd::CoreDone => (PartitionId(listing.partitions.end), &[][..]),
         };
         let partitions = self.partition_map.partitions();
@@ -247,7 +249,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// Sends a page that is not the last one; `false` if the connection has closed.
     fn send_page(&self, listing: &Listing<E>) -> bool {
-        let id = listing.reply.to.conn;
+        let id = listing.reply.conn();
         let Some(mut conn) = self.connections.get(id) else { return false };
         let mut header = listing.reply.build_header(Status::Ok);
         header.flags = header.flags | ReplyFlags::MORE;
@@ -262,7 +264,7 @@ impl<E: NodeEnv> ShardInner<E> {
     /// Sends the last page of this core. Its header names the partition and core that continue.
     fn send_last_page(&self, listing: &Listing<E>, end: PageEnd) {
         let next = match end {
-            PageEnd::Full => listing.position.0,
+            PageEnd::Full => listing.last_partition,
             PageEnd::CoreDone => PartitionId(listing.partitions.end),
         };
         let mut header = listing.reply.build_timed_header(Status::Ok, self.env.now());
@@ -279,10 +281,10 @@ impl<E: NodeEnv> ShardInner<E> {
     /// Waits until the connection has room for more output; `false` if it has closed.
     pub(super) async fn wait_for_room(&self, reply: &PendingReply) -> bool {
         poll_fn(|task| {
-            let Some(mut conn) = self.connections.get(reply.to.conn) else {
+            let Some(mut conn) = self.connections.get(reply.conn()) else {
                 return Poll::Ready(false);
             };
-            if conn.output.len() < self.config.limits.max_output_bytes {
+            if conn.output.len() < self.limits().max_output_bytes {
                 return Poll::Ready(true);
             }
             conn.wake_when_drained(task.waker());
@@ -293,9 +295,10 @@ impl<E: NodeEnv> ShardInner<E> {
 }
 
 impl<E: NodeEnv> Listing<E> {
-    /// The keys from the position to the end of the partition, or of all partitions of this core.
+    /// The keys after `last_key` to the end of the partition, or of all partitions of this core.
     fn build_remaining_range(&self) -> ScanRange {
-        let (partition, last_key) = &self.position;
+        let partition = self.last_partition;
+        let last_key = &self.last_key;
         let mut start = partition.0.to_be_bytes().to_vec();
         if last_key.is_empty() {
             start.extend_from_slice(&self.prefix);
@@ -329,7 +332,7 @@ fn to_list_entry<'a>(
     now: u64,
 ) -> Option<ListEntry<'a>> {
     let mut entry = ListEntry { key, siblings: 0, bytes: 0, hlc: Hlc::default() };
-    for sibling in visible(object, conflicts, now) {
+    for sibling in select_visible(object, conflicts, now) {
         entry.siblings = entry.siblings.saturating_add(1);
         entry.bytes += sibling.value.len() as u64;
         entry.hlc = entry.hlc.max(sibling.hlc);

@@ -6,11 +6,11 @@
 //!    requests in flight or unsent replies reach their [`Limits`].
 //! 2. `dispatch` checks the deadline and finds the owner of the key. A request for another core is
 //!    forwarded whole.
-//! 3. `quorums` decides whether the owning core can answer alone: its copy is enough for the
+//! 3. `quorums` decides whether the owning core can reply alone: its copy is enough for the
 //!    request, or this node is the only replica. A standalone node is a cluster of one, so it
 //!    always can.
 //! 4. A handler (`read`, `write`, `multi`, `list`) does this core's part. What the engine has in
-//!    memory is answered at once, in the call that received the bytes. Otherwise a task reads from
+//!    memory is returned at once, in the call that received the bytes. Otherwise a task reads from
 //!    disk, and replies may overtake each other.
 //! 5. A write is applied at once and waits in a commit queue (`commits`) for its group commit.
 //!    Updates of one key run one after the other (`key_locks`).
@@ -20,9 +20,9 @@
 //! 7. The reply goes to the output of the connection, through its core if the request was
 //!    forwarded. The shell takes the output when [`Shard::next_dirty`] reports the connection.
 //!
-//! Invariants: a request that was accepted is answered exactly once, unless its connection closes.
+//! Invariants: a request that was accepted gets exactly one reply, unless its connection closes.
 //! A dot is never issued twice (`incarnation`). A write whose commit fails or takes too long is
-//! answered "in doubt", never "failed". A partition that has lost data answers no read until it is
+//! reported "in doubt", never "failed". A partition that has lost data serves no read until it is
 //! rebuilt (`incomplete`, `damage`).
 
 mod access;
@@ -65,16 +65,19 @@ mod write;
 pub use connection::Limits;
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 
-use coronet_lsm::env::TaskClass;
+use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_lsm::{Engine, Options, Result, SyncMode};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_probe::{Bug, seeded};
+use coronet_ring::coordinate::quorum::ReplicaSet;
 use coronet_ring::{
-    Actor, CoreId, Dot, HybridClock, Incarnation, NodeId, PartitionId, PartitionMap,
-    PartitionMapError,
+    Actor, CoreId, Dot, Hlc, HybridClock, Incarnation, NodeId, PartitionId, PartitionMap,
+    PartitionMapError, Replication, Topology,
 };
 
 use super::access::{ClientOrigin, UserDirectory};
@@ -107,7 +110,7 @@ use write::CommitWaiter;
 /// Settings that all data cores of a node share.
 #[derive(Debug, Clone)]
 pub struct ShardConfig {
-    /// Number of data cores.
+    /// Counts only the data cores.
     pub cores: u16,
     pub control_cores: u8,
     /// Number of partitions, a power of two.
@@ -335,14 +338,14 @@ impl<E: NodeEnv> Shard<E> {
         }
     }
 
-    /// A client has connected.
+    /// Registers a client of the binary protocol, which must begin with HELLO.
     pub fn connect(&self, conn: ConnId) {
         let inner = &self.inner;
         count(&inner.counters.connections_opened);
         inner.connections.insert(conn, Connection::new(inner.env.now()));
     }
 
-    /// A client of another protocol has connected.
+    /// Registers an HTTP or Redis client, which needs no HELLO.
     pub fn connect_front_end(&self, conn: ConnId, protocol: FrontEndProtocol) {
         let inner = &self.inner;
         count(&inner.counters.connections_opened);
@@ -353,26 +356,26 @@ impl<E: NodeEnv> Shard<E> {
 
     /// Bytes have arrived: executes the requests in them.
     pub fn receive(&self, conn: ConnId, bytes: &[u8]) {
-        self.inner.receive(conn, bytes);
+        self.inner.receive_input(conn, bytes);
     }
 
     /// The client has closed its sending side and may still read: the connection closes once its
-    /// requests are answered.
+    /// requests have their replies.
     pub fn on_end_of_input(&self, conn: ConnId) {
         self.inner.on_end_of_input(conn);
     }
 
     /// The connection has closed; replies to its requests in flight are dropped.
     pub fn disconnect(&self, conn: ConnId) {
-        self.inner.disconnect(conn);
+        self.inner.remove_connection(conn);
     }
 
     /// Removes a connection that moves to another core and returns its unread input.
     pub fn release(&self, conn: ConnId) -> Vec<u8> {
-        self.inner.disconnect(conn).map(|mut conn| conn.take_input()).unwrap_or_default()
+        self.inner.remove_connection(conn).map(|mut conn| conn.take_input()).unwrap_or_default()
     }
 
-    /// A message from another core of this node.
+    /// Requests of other cores wait until the first placement view has arrived.
     pub fn on_core_message(&self, message: CoreMessage) {
         let inner = &self.inner;
         match message {
@@ -489,7 +492,7 @@ impl<E: NodeEnv> Shard<E> {
     /// Whether this core still writes under the incarnation with which it was opened. If not, the
     /// data directory must not be marked as cleanly shut down.
     pub fn has_initial_incarnation(&self) -> bool {
-        self.inner.actor.get() == self.inner.config.incarnation.into()
+        self.inner.has_initial_incarnation()
     }
 
     /// Syncs the WAL and closes the engine. Later requests are refused.
@@ -503,6 +506,36 @@ impl<E: NodeEnv> Shard<E> {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
+    fn limits(&self) -> &Limits {
+        &self.config.limits
+    }
+
+    fn own_partitions(&self) -> Range<u16> {
+        self.partition_map.range_of(self.me)
+    }
+
+    /// `None` until the cluster is bootstrapped.
+    fn topology(&self) -> Option<Arc<Topology>> {
+        self.replica_sets.borrow().shared_topology()
+    }
+
+    /// Empty until the cluster is bootstrapped.
+    fn replicas(&self, partition: PartitionId, replication: Replication) -> Rc<ReplicaSet> {
+        self.replica_sets.borrow().get(partition, replication)
+    }
+
+    fn stable_point(&self) -> Hlc {
+        self.garbage.horizon().stable_point
+    }
+
+    fn has_initial_incarnation(&self) -> bool {
+        self.actor.get() == self.config.incarnation.into()
+    }
+
+    fn compute_commit_deadline(&self) -> Nanos {
+        self.env.now().after(self.live.get().commit_timeout)
+    }
+
     fn commit_queue(&self, sync_mode: SyncMode) -> &CommitQueue<CommitWaiter> {
         match sync_mode {
             SyncMode::Durable => &self.durable_commits,

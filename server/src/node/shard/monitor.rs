@@ -13,8 +13,8 @@ use super::connection::Connection;
 use super::dispatch::{DecodedRequest, ReplyState};
 use crate::node::counters::{OpLatencies, TimedOp, add};
 use crate::node::monitor::{
-    AnsweredRequests, CoreCondition, CoreReport, HotKeys, KeyStart, LargestValues, RequestResult,
-    RequestStats, RequestTag, Sampler, SlowLog,
+    AnsweredRequests, CoreCondition, CoreReport, CountedKey, HotKeys, KeyStart, LargestValues,
+    RequestResult, RequestStats, RequestTag, Sampler, SlowLog,
 };
 use crate::node::{ControlMessage, CoreStats, NodeEnv, ReplyAddress};
 
@@ -39,6 +39,22 @@ struct SampledKeys {
 }
 
 impl SampledKeys {
+    fn tick(&mut self) {
+        self.sampler.tick();
+    }
+
+    fn start_window(&mut self) {
+        self.keys.start_window();
+    }
+
+    fn record_latency(&mut self, id: NonZeroU64, micros: u64) {
+        self.keys.record_latency(id, micros);
+    }
+
+    fn list_candidates(&self) -> Vec<CountedKey> {
+        self.keys.list_candidates()
+    }
+
     #[inline]
     fn sample_request(&mut self, keyspace: KeyspaceId, key: &[u8]) -> Option<NonZeroU64> {
         let weight = self.sampler.sample_request()?;
@@ -52,14 +68,14 @@ impl CoreMonitor {
     }
 
     pub(super) fn tick(&mut self, now: Nanos) {
-        self.reads.sampler.tick();
-        self.writes.sampler.tick();
+        self.reads.tick();
+        self.writes.tick();
         if now.since(self.window_start) >= WINDOW_DURATION {
             self.previous_window_start = self.window_start;
             self.window_start = now;
             self.requests.start_window();
-            self.reads.keys.start_window();
-            self.writes.keys.start_window();
+            self.reads.start_window();
+            self.writes.start_window();
             self.largest.expire(now);
         }
     }
@@ -153,9 +169,9 @@ impl<E: NodeEnv> ShardInner<E> {
             self.count_flags(&answered);
             match answered.tag.sample {
                 Some(id) if answered.op == Op::Get.to_u8() => {
-                    monitor.reads.keys.record_latency(id, micros)
+                    monitor.reads.record_latency(id, micros)
                 }
-                Some(id) => monitor.writes.keys.record_latency(id, micros),
+                Some(id) => monitor.writes.record_latency(id, micros),
                 None => {}
             }
             if latency >= slow_request && !slow_request.is_zero() {
@@ -188,8 +204,8 @@ impl<E: NodeEnv> ShardInner<E> {
             stats,
             requests: monitor.requests.clone(),
             window: window.max(Duration::from_secs(1)),
-            most_read: monitor.reads.keys.list_candidates(),
-            most_written: monitor.writes.keys.list_candidates(),
+            most_read: monitor.reads.list_candidates(),
+            most_written: monitor.writes.list_candidates(),
             largest: monitor.largest.clone(),
             slow_log: monitor.slow_log.clone(),
             hints: self.hint_counts.list_backlogs(self.env.wall_micros()),

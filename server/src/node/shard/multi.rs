@@ -5,7 +5,7 @@
 //! [`MAX_BATCH_BYTES`], the remaining keys move to the next batch. The next batch is sized for the
 //! largest object of the previous one, and waits until the client has read most of the reply.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -36,7 +36,7 @@ const MAX_FRAME_BODY_BYTES: usize = 256 << 10;
 const MAX_BATCH_KEYS: usize = 256;
 /// Bounds the objects of a batch; the last object may exceed the limit.
 pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
-/// Keys in one read of the engine.
+/// Bounds one read of the engine, whose objects are all in memory at once.
 const MAX_DISK_READ_KEYS: usize = 32;
 
 type KeyResult = Result<Option<Vec<u8>>, ErrorCode>;
@@ -59,16 +59,20 @@ struct KeyBatch {
 }
 
 #[derive(Default)]
-struct Running {
+struct RunningBatches {
     last_id: u64,
     batches: BTreeMap<u64, KeyBatch>,
 }
 
 /// The MULTI_GET requests of this core's connections.
 #[derive(Default)]
-pub(super) struct MultiGets(RefCell<Running>);
+pub(super) struct MultiGets(RefCell<RunningBatches>);
 
 impl MultiGets {
+    fn borrow_running(&self) -> RefMut<'_, RunningBatches> {
+        self.0.borrow_mut()
+    }
+
     fn start_batch(&self, batch: KeyBatch) -> u64 {
         let running = &mut *self.0.borrow_mut();
         running.last_id += 1;
@@ -122,7 +126,7 @@ struct MultiGet<E: NodeEnv> {
     request: GetRequest,
     conflicts: Conflicts,
     keys: Vec<Vec<u8>>,
-    /// Positions of the keys that are not answered yet, ascending.
+    /// Positions of the keys that have no result yet, ascending.
     remaining: VecDeque<u16>,
     /// Keys of the next batch.
     batch_keys: usize,
@@ -200,7 +204,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         let deadline = to_nanos(request.deadline);
         let id = self.multi_gets.start_batch(KeyBatch {
-            conn: multi_get.reply.to.conn,
+            conn: multi_get.reply.conn(),
             results: indexes.iter().map(|_| None).collect(),
             missing: count,
             bytes: 0,
@@ -223,7 +227,7 @@ impl<E: NodeEnv> ShardInner<E> {
             }
         }
         poll_fn(|task| {
-            let mut running = self.multi_gets.0.borrow_mut();
+            let mut running = self.multi_gets.borrow_running();
             let Some(batch) = running.batches.get_mut(&id) else { return Poll::Ready(None) };
             if batch.missing == 0 || deadline <= self.env.now() {
                 return Poll::Ready(running.batches.remove(&id));
@@ -257,7 +261,7 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             let hash = key_hash(&key);
             let partition = self.partition_map.partition_of_hash(hash);
-            let replicas = self.replica_sets.borrow().get(partition, keyspace.replication());
+            let replicas = self.replicas(partition, keyspace.replication());
             let path = match self.is_incomplete(partition, &keyspace) {
                 true => ReadPath::Remote,
                 false => self.choose_read_path(&request, &replicas),
@@ -353,7 +357,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// Writes frames flagged MORE; false if the connection has closed.
     fn send_results(&self, multi_get: &MultiGet<E>, batch: &KeyBatch) -> bool {
-        let conn_id = multi_get.reply.to.conn;
+        let conn_id = multi_get.reply.conn();
         let Some(mut conn) = self.connections.get(conn_id) else { return false };
         let acks = batch.acks.unwrap_or_default();
         let mut header = multi_get.reply.build_quorum_header(Status::Ok, &acks, self.env.now());
@@ -387,7 +391,7 @@ impl<E: NodeEnv> ShardInner<E> {
 }
 
 impl<E: NodeEnv> MultiGet<E> {
-    /// Moves keys that were refused as busy to the next batch, as long as others are answered.
+    /// Moves keys that were refused as busy to the next batch, as long as others get results.
     fn postpone_busy_keys(&mut self, batch: &mut KeyBatch) {
         self.acks = match (self.acks, batch.acks) {
             (Some(all), Some(acks)) => Some(combine_acks(all, acks)),
@@ -397,11 +401,11 @@ impl<E: NodeEnv> MultiGet<E> {
             return;
         }
         let results = std::mem::take(&mut batch.results);
-        let (busy, answered): (Vec<_>, Vec<_>) = std::mem::take(&mut batch.indexes)
+        let (busy, finished): (Vec<_>, Vec<_>) = std::mem::take(&mut batch.indexes)
             .into_iter()
             .zip(results)
             .partition(|(_, result)| is_busy(result));
-        (batch.indexes, batch.results) = answered.into_iter().unzip();
+        (batch.indexes, batch.results) = finished.into_iter().unzip();
         busy.into_iter().rev().for_each(|(index, _)| self.remaining.push_front(index));
     }
 }

@@ -14,8 +14,8 @@ use crate::node::message::{ClientReply, ReplyTo};
 
 impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn on_outcome(&self, reply_to: ReplyTo, outcome: RequestOutcome) {
-        let reply = match reply_to {
-            ReplyTo::Client(reply) => reply,
+        let client = match reply_to {
+            ReplyTo::Client(client) => client,
             ReplyTo::MultiGet { multi_get, index, .. } => {
                 return self.on_key_read(multi_get, index, outcome);
             }
@@ -23,28 +23,28 @@ impl<E: NodeEnv> ShardInner<E> {
         if matches!(&outcome, RequestOutcome::Failed(CoordinationError::InDoubt { .. })) {
             count(&self.counters.in_doubt);
         }
-        self.finish_request(&reply.reply.to, |out| self.write_outcome(&reply, &outcome, out));
+        self.finish_request(client.address(), |out| self.write_outcome(&client, &outcome, out));
     }
 
     fn write_outcome(&self, client: &ClientReply, outcome: &RequestOutcome, out: &mut Vec<u8>) {
         let now = self.env.now();
-        let header =
+        let build_header =
             |status, acks: &AckSummary| client.reply.build_quorum_header(status, acks, now);
         let write_failure = |error: &RequestError, acks: &AckSummary, out: &mut Vec<u8>| {
-            write_error(out, &header(error.code.into(), acks), error);
+            write_error(out, &build_header(error.code.into(), acks), error);
         };
         match outcome {
             RequestOutcome::Written { context, hlc, acks, .. } => {
-                let mut frame = FrameWriter::reply(out, &header(Status::Ok, acks));
+                let mut frame = FrameWriter::reply(out, &build_header(Status::Ok, acks));
                 PutReply::write(frame.body(), *hlc, |into| into.extend_from_slice(context));
                 frame.finish();
             }
             RequestOutcome::Read { object, acks } => {
-                let mut frame = FrameWriter::reply(out, &header(Status::Ok, acks));
+                let mut frame = FrameWriter::reply(out, &build_header(Status::Ok, acks));
                 let view = self.build_object_view(client.hash, client.conflicts, now);
                 match view.write_get_reply(object.as_deref(), GetReplyWriter::new(frame.body())) {
                     Ok(status) => {
-                        frame.set_reply_header(&header(status, acks));
+                        frame.set_reply_header(&build_header(status, acks));
                         frame.finish();
                     }
                     Err(error) => {
@@ -54,7 +54,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
             }
             RequestOutcome::Page(page) => {
-                let header = header(Status::Ok, &AckSummary::default());
+                let header = build_header(Status::Ok, &AckSummary::default());
                 let mut frame = FrameWriter::reply(out, &header);
                 write_page(frame.body(), page, client, self.partition_map.partitions());
                 frame.finish();

@@ -121,9 +121,9 @@ impl<E: NodeEnv> ShardInner<E> {
         partition: PartitionId,
         keyspace: &OpenKeyspace<E>,
     ) -> Result<Rc<ReplicaSet>, RequestError> {
-        let replicas = self.replica_sets.borrow().get(partition, keyspace.replication());
+        let replicas = self.replicas(partition, keyspace.replication());
         if replicas.replicas.is_empty() {
-            let text = describe_missing_nodes(&self.replica_sets.borrow().view().missing);
+            let text = describe_missing_nodes(self.replica_sets.borrow().missing_nodes());
             return Err(RequestError::new(ErrorCode::NotEnoughReplicas, text));
         }
         Ok(replicas)

@@ -11,7 +11,7 @@ use coronet_ring::coordinate::get::GetRequest;
 use futures_util::future::{Either, select};
 
 use super::ShardInner;
-use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
+use super::dispatch::{HashedKey, ReplyState, RoutedRequest};
 use super::keyspaces::OpenKeyspace;
 use super::quorums::{READ_FAILOVER_DELAY, ReadPath};
 use super::reply::RequestError;
@@ -21,7 +21,7 @@ use crate::node::message::{ClientReply, Operation};
 use crate::node::object_view::{ObjectView, resolve_conflict_policy};
 use crate::node::{NodeEnv, to_nanos};
 
-/// A read that this core can answer alone, once the disk has delivered the object.
+/// A read that this core can serve alone, once the disk has delivered the object.
 struct DiskRead<E: NodeEnv> {
     keyspace: Rc<OpenKeyspace<E>>,
     engine_key: Vec<u8>,
@@ -44,12 +44,11 @@ impl<E: NodeEnv> ShardInner<E> {
 
     pub(super) fn execute_get(
         self: &Rc<Self>,
-        request: &DecodedRequest<'_>,
-        keyspace: &Rc<OpenKeyspace<E>>,
-        key: HashedKey<'_>,
+        routed: &RoutedRequest<'_, E>,
         reply: &PendingReply,
         out: &mut Vec<u8>,
     ) -> Result<ReplyState, RequestError> {
+        let RoutedRequest { request, keyspace, key } = *routed;
         count(&self.counters.gets);
         let replicas = self.require_replicas(key.partition, keyspace)?;
         let get = self.build_get_request(request.header, keyspace, reply.to.arrived, request.now);
@@ -171,7 +170,7 @@ fn write_reply(
             if status != Status::Ok {
                 frame.set_reply_header(&reply.build_header(status));
             }
-            match reply.to.tag.is_translated {
+            match reply.is_translated() {
                 true => frame.finish_without_checksum(),
                 false => frame.finish(),
             };

@@ -55,8 +55,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    /// Waits until reads see all writes so far. Returns false if they do not commit within about 5
-    /// s.
+    /// Waits until reads see all writes so far. Returns false after about 5 s.
     pub(super) async fn wait_for_commits(&self) -> bool {
         let written = self.engine.last_seq();
         for _ in 0..MAX_COMMIT_POLLS {
@@ -131,7 +130,8 @@ impl<E: NodeEnv> ShardInner<E> {
             count(&self.counters.sums_corrected);
             self.env.log(&format!(
                 "corrected the sums by which {partition} of keyspace {} is compared with other \
-                 replicas; expected after damage and after a change from FIFO compaction",
+                 replicas; expected after damage and after a change from FIFO compaction; \
+                 otherwise check the disk",
                 keyspace.id
             ));
             keyspace.tree.write(&batch, SyncMode::Buffered)?.await?;

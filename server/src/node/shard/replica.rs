@@ -13,11 +13,11 @@ use coronet_ring::causality::resolve::summarize;
 use coronet_ring::causality::update::Change;
 use coronet_ring::collection::garbage::has_only_extra_ghosts;
 use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse, digest,
+    ClientWrite, Durability, KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse, hash_object,
 };
-use coronet_ring::{CausalContext, Cycle, Merged, NodeId, PartitionId, key_hash, merge};
+use coronet_ring::{CausalContext, Cycle, MergeOutcome, NodeId, PartitionId, key_hash, merge};
 
-use super::anti_entropy::compute_stored_sum;
+use super::anti_entropy::{LeafListing, ObjectWrite, compute_stored_sum};
 use super::garbage::{FORGOTTEN_CYCLE, remove_ghosts, send_candidates};
 use super::hint_format::{HintLocation, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
@@ -26,6 +26,7 @@ use super::reply::to_replica_error;
 use super::write::{CommitWaiter, to_sync_mode};
 use super::{ShardInner, to_user_key};
 use crate::node::counters::count;
+use crate::node::object_view::decode_object;
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
 
 /// A `Keys` response ends once its keys and summaries reach 256 KiB.
@@ -47,6 +48,15 @@ struct WriteOptions<E: NodeEnv> {
     durability: Durability,
     /// The replica that missed the write.
     hint_for: Option<NodeId>,
+}
+
+/// Selects one page of the keys with a prefix.
+struct PrefixListing {
+    partition: PartitionId,
+    prefix: Vec<u8>,
+    /// Exclusive lower bound of the keys.
+    after: Option<Vec<u8>>,
+    limit: u32,
 }
 
 impl<E: NodeEnv> ShardInner<E> {
@@ -144,14 +154,13 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             ReplicaRequest::RecountLeaves => self.recount_leaves(rpc_id, keyspace.id, partition),
             ReplicaRequest::ListLeaves { leaves, after } => {
-                self.list_leaves(rpc_id, keyspace, partition, leaves, after);
+                self.list_leaves(rpc_id, keyspace, LeafListing { partition, leaves, after });
             }
             ReplicaRequest::List { prefix, after, limit } => {
                 let shard = Rc::clone(self);
                 self.env.spawn(TaskClass::Foreground, async move {
-                    let keys = shard
-                        .list_partition(&keyspace, partition, &prefix, after.as_deref(), limit)
-                        .await;
+                    let listing = PrefixListing { partition, prefix, after, limit };
+                    let keys = shard.list_partition(&keyspace, &listing).await;
                     shard.send_response(rpc_id, keys.unwrap_or_else(ReplicaResponse::Refused));
                 });
             }
@@ -250,14 +259,14 @@ impl<E: NodeEnv> ShardInner<E> {
         if seeded(Bug::MergeOverwrites) {
             object.clear();
             object.extend_from_slice(incoming);
-        } else if merged == Merged::Unchanged {
+        } else if merged == MergeOutcome::Unchanged {
             object.extend_from_slice(stored.unwrap_or_default());
         } else {
             let keyspace = &options.keyspace;
             let seen = incoming_object.context();
             self.detect_lost_writes(keyspace, stored, &seen, Some(&incoming_object));
         }
-        let max_value_bytes = self.config.limits.max_value_bytes;
+        let max_value_bytes = self.limits().max_value_bytes;
         if object.len() > max_value_bytes && seeded(Bug::LargeMergeRefused) {
             return Err(ReplicaError::Invalid);
         }
@@ -275,11 +284,9 @@ impl<E: NodeEnv> ShardInner<E> {
         stored: Option<&[u8]>,
         copy: Option<Vec<u8>>,
     ) -> Result<Vec<u8>, ReplicaError> {
-        let decode = |bytes| Option::map_or(bytes, Ok(ObjectRef::default()), ObjectRef::decode);
-        let own = decode(stored).map_err(|_| ReplicaError::Corrupt)?;
-        let complete = decode(copy.as_deref()).map_err(|_| ReplicaError::Invalid)?;
-        let has_ghosts =
-            has_only_extra_ghosts(&own, &complete, self.garbage.horizon().stable_point);
+        let own = decode_object(stored).map_err(|_| ReplicaError::Corrupt)?;
+        let complete = decode_object(copy.as_deref()).map_err(|_| ReplicaError::Invalid)?;
+        let has_ghosts = has_only_extra_ghosts(&own, &complete, self.stable_point());
         if has_ghosts && !seeded(Bug::GhostsKept) {
             count(&self.counters.ghosts_dropped);
         } else if let Some(incoming) = copy.as_deref().or(stored) {
@@ -300,7 +307,8 @@ impl<E: NodeEnv> ShardInner<E> {
         let keyspace = &options.keyspace;
         let batch = &mut self.scratch.borrow_mut().batch;
         batch.clear();
-        let expiry = self.stage_object(batch, keyspace, (key, object), stored_sum);
+        let expiry =
+            self.stage_object(batch, keyspace, ObjectWrite { key, bytes: object, stored_sum });
         let hint = options.hint_for.and_then(|target| {
             let value = self.charge_hint(target, keyspace, key, object);
             self.hints.put(batch, &encode_hint_key(target, keyspace.id, key), value, expiry)
@@ -311,7 +319,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let sync_mode = to_sync_mode(options.durability);
         let commit =
             keyspace.tree.write(batch, sync_mode).map_err(|error| to_replica_error(&error))?;
-        let deadline = self.env.now().after(self.live.get().commit_timeout);
+        let deadline = self.compute_commit_deadline();
         let waiter = CommitWaiter::Replica(ReplicaWrite { rpc_id: options.rpc_id, hint });
         self.commit_queue(sync_mode).push(commit, deadline, waiter);
         Ok(())
@@ -340,7 +348,7 @@ impl<E: NodeEnv> ShardInner<E> {
     ) {
         let to_response = move |stored: Option<&[u8]>| match stored {
             Some(object) if object.len() > max_inline_bytes as usize => {
-                ReplicaResponse::Digest(digest(object))
+                ReplicaResponse::Digest(hash_object(object))
             }
             stored => ReplicaResponse::Copy(stored.map(<[u8]>::to_vec)),
         };
@@ -360,15 +368,15 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    /// Summaries of up to `limit` keys with a prefix, deleted ones included.
+    /// Summaries of up to `listing.limit` keys with a prefix, deleted ones included.
     async fn list_partition(
         &self,
         keyspace: &OpenKeyspace<E>,
-        partition: PartitionId,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: u32,
+        listing: &PrefixListing,
     ) -> Result<ReplicaResponse, ReplicaError> {
+        let partition = listing.partition;
+        let prefix = listing.prefix.as_slice();
+        let after = listing.after.as_deref();
         let mut start = partition.0.to_be_bytes().to_vec();
         start.extend_from_slice(after.unwrap_or(prefix));
         if after.is_some() {
@@ -385,7 +393,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut bytes = 0;
         let mut entries_read = 0_u32;
         let complete = loop {
-            if entries.len() >= limit as usize || bytes >= MAX_LIST_RESPONSE_BYTES {
+            if entries.len() >= listing.limit as usize || bytes >= MAX_LIST_RESPONSE_BYTES {
                 break false;
             }
             entries_read = entries_read.wrapping_add(1);

@@ -43,8 +43,7 @@ pub(super) fn advance_startup<E: NodeEnv>(shard: &ShardInner<E>) {
         Phase::Connecting { deadline } => deadline,
         Phase::AwaitingPlacement | Phase::Serving => return,
     };
-    let is_connected =
-        shard.replica_sets.borrow().view().members.iter().all(|member| member.is_reachable);
+    let is_connected = shard.replica_sets.borrow().can_reach_all_members();
     if (!is_connected || shard.keyspaces.is_applying()) && now < deadline {
         return shard.startup.phase.set(Phase::Connecting { deadline });
     }

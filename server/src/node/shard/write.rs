@@ -10,12 +10,13 @@ use std::time::Duration;
 use coronet_lsm::{CachedRead, Commit, Seq, SyncMode};
 use coronet_net::codec::{PutReply, Request};
 use coronet_net::{Durability, ErrorCode, FrameWriter, RequestFlags, Status};
-use coronet_ring::causality::update::{self, Applied, Attempt, Change, ChangeError};
+use coronet_ring::causality::update::{self, AppliedChange, Attempt, Change, ChangeError};
 use coronet_ring::coordinate::message::{ClientWrite, ReplicaResponse};
 use coronet_ring::coordinate::put::{PutOptions, PutRequest};
 use coronet_ring::{CausalContext, Conflicts, Expiry, Hlc, PartitionId, Token};
 
-use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
+use super::anti_entropy::ObjectWrite;
+use super::dispatch::{ReplyState, RoutedRequest};
 use super::hint_format::HintLocation;
 use super::key_locks::KeyUpdate;
 use super::keyspaces::OpenKeyspace;
@@ -29,7 +30,7 @@ use crate::node::message::Operation;
 use crate::node::object_view::resolve_conflict_policy;
 use crate::node::{BlindWrites, NodeEnv};
 
-/// What waits for a commit.
+/// Notified once, when the commit of its write completes or times out.
 #[derive(Debug)]
 pub(super) enum CommitWaiter {
     Client(ClientAck),
@@ -80,6 +81,14 @@ struct QueuedWrite<E: NodeEnv> {
     value: Option<Vec<u8>>,
 }
 
+/// A write that this core applies itself, as the issuing or the only replica.
+struct LocalWrite<'a, E: NodeEnv> {
+    keyspace: &'a OpenKeyspace<E>,
+    write: &'a ParsedWrite,
+    /// `None` for a deletion.
+    value: Option<&'a [u8]>,
+}
+
 impl ParsedWrite {
     fn to_change<'a>(&'a self, value: Option<&'a [u8]>) -> Change<'a> {
         let context = self.context.as_ref();
@@ -100,11 +109,10 @@ impl ParsedWrite {
 impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn execute_write(
         self: &Rc<Self>,
-        request: &DecodedRequest<'_>,
-        keyspace: &Rc<OpenKeyspace<E>>,
-        key: HashedKey<'_>,
+        routed: &RoutedRequest<'_, E>,
         reply: &PendingReply,
     ) -> Result<ReplyState, RequestError> {
+        let RoutedRequest { request, keyspace, key } = *routed;
         let (context, value) = match &request.body {
             Request::Put(put) => (put.context, Some(put.value)),
             Request::Delete(delete) => (delete.context, None),
@@ -115,16 +123,17 @@ impl<E: NodeEnv> ShardInner<E> {
                 ));
             }
         };
-        let write = self.parse_write(request, keyspace, key.hash, context, reply)?;
+        let write = self.parse_write(routed, context, reply)?;
         self.count_write(&write, value);
         let replicas = self.require_replicas(key.partition, keyspace)?;
         let path = self.choose_write_path(&write.options, &replicas);
         let mut scratch = self.scratch.borrow_mut();
         scratch.key.clear();
         Self::write_engine_key(key.partition, key.key, &mut scratch.key);
+        let local = LocalWrite { keyspace: keyspace.as_ref(), write: &write, value };
         let operation = match path {
             WritePath::Alone => {
-                match self.apply_to_only_copy(&mut scratch, keyspace, &write, value, reply) {
+                match self.apply_to_only_copy(&mut scratch, &local, reply) {
                     Ok(true) => return Ok(ReplyState::Pending),
                     Ok(false) => {
                         let update = Self::build_key_update(QueuedWrite {
@@ -144,9 +153,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
             }
             WritePath::First if self.is_incomplete(key.partition, keyspace) => None,
-            WritePath::First => {
-                self.apply_as_issuer(&mut scratch, keyspace, key.partition, &write, value)?
-            }
+            WritePath::First => self.apply_as_issuer(&mut scratch, &local, key.partition)?,
             WritePath::Remote => None,
         };
         // If this core has not applied the write, the coordinator chooses the issuing replica.
@@ -174,12 +181,12 @@ impl<E: NodeEnv> ShardInner<E> {
     /// the client never saw, or leave some that it meant to replace.
     fn parse_write(
         &self,
-        request: &DecodedRequest<'_>,
-        keyspace: &OpenKeyspace<E>,
-        hash: u64,
+        routed: &RoutedRequest<'_, E>,
         context: &[u8],
         reply: &PendingReply,
     ) -> Result<ParsedWrite, RequestError> {
+        let RoutedRequest { request, keyspace, key } = *routed;
+        let hash = key.hash;
         let context = match context {
             [] => None,
             bytes => Some(
@@ -206,7 +213,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// The age of a write, if its client has sent the time of its first attempt.
     pub(super) fn build_attempt(&self, first: Option<u64>) -> Option<Attempt> {
-        let stable_point = self.garbage.horizon().stable_point.micros();
+        let stable_point = self.stable_point().micros();
         first.map(|first| Attempt { first, now: self.engine.wall_micros(), stable_point })
     }
 
@@ -228,15 +235,15 @@ impl<E: NodeEnv> ShardInner<E> {
         stored: Option<&[u8]>,
         change: &Change<'_>,
         into: &mut Vec<u8>,
-    ) -> Result<Applied, ChangeError> {
+    ) -> Result<AppliedChange, ChangeError> {
         if let Some(context) = change.context {
             self.detect_lost_writes(keyspace, stored, context, None);
         }
         let now = self.clock.borrow_mut().tick(self.engine.wall_micros());
         // Under a slow clock, a rebuild would otherwise take the write for a ghost.
-        let now = now.max(Hlc(self.garbage.horizon().stable_point.0.saturating_add(1)));
+        let now = now.max(Hlc(self.stable_point().0.saturating_add(1)));
         let applied = update::apply(stored, change, self.last_dot(), now, into)?;
-        applied.check_size(change, into.len(), self.config.limits.max_value_bytes)?;
+        applied.check_size(change, into.len(), self.limits().max_value_bytes)?;
         if applied.is_retry {
             count(&self.counters.retries_deduplicated);
         }
@@ -246,7 +253,7 @@ impl<E: NodeEnv> ShardInner<E> {
         Ok(applied)
     }
 
-    fn encode_context(&self, hash: u64, applied: &Applied) -> Result<Vec<u8>, RequestError> {
+    fn encode_context(&self, hash: u64, applied: &AppliedChange) -> Result<Vec<u8>, RequestError> {
         let mut encoded = Vec::new();
         applied
             .context
@@ -260,15 +267,13 @@ impl<E: NodeEnv> ShardInner<E> {
     fn apply_to_only_copy(
         &self,
         scratch: &mut Scratch,
-        keyspace: &OpenKeyspace<E>,
-        write: &ParsedWrite,
-        value: Option<&[u8]>,
+        local: &LocalWrite<'_, E>,
         reply: &PendingReply,
     ) -> Result<bool, RequestError> {
-        let Some(applied) = self.apply_to_cached_copy(scratch, keyspace, write, value)? else {
+        let Some(applied) = self.apply_to_cached_copy(scratch, local)? else {
             return Ok(false);
         };
-        self.store_only_copy(scratch, keyspace, write, &applied?, reply)?;
+        self.store_only_copy(scratch, local, &applied?, reply)?;
         Ok(true)
     }
 
@@ -276,10 +281,9 @@ impl<E: NodeEnv> ShardInner<E> {
     fn apply_to_cached_copy(
         &self,
         Scratch { key, object, stored_sum, .. }: &mut Scratch,
-        keyspace: &OpenKeyspace<E>,
-        write: &ParsedWrite,
-        value: Option<&[u8]>,
-    ) -> coronet_lsm::Result<Option<Result<Applied, ChangeError>>> {
+        local: &LocalWrite<'_, E>,
+    ) -> coronet_lsm::Result<Option<Result<AppliedChange, ChangeError>>> {
+        let LocalWrite { keyspace, write, value } = *local;
         if self.key_locks.is_locked(keyspace.id, key) {
             return Ok(None);
         }
@@ -299,15 +303,14 @@ impl<E: NodeEnv> ShardInner<E> {
     fn apply_as_issuer(
         &self,
         scratch: &mut Scratch,
-        keyspace: &OpenKeyspace<E>,
+        local: &LocalWrite<'_, E>,
         partition: PartitionId,
-        write: &ParsedWrite,
-        value: Option<&[u8]>,
     ) -> Result<Option<Operation>, RequestError> {
-        let applied = match self.apply_to_cached_copy(scratch, keyspace, write, value) {
+        let applied = match self.apply_to_cached_copy(scratch, local) {
             Ok(Some(Err(ChangeError::Stored(_))) | None) | Err(_) => return Ok(None),
             Ok(Some(applied)) => applied?,
         };
+        let LocalWrite { keyspace, write, .. } = *local;
         let context = self.encode_context(write.hash, &applied)?;
         let sync_mode = to_sync_mode(write.options.durability);
         let Ok(commit) = self.write_object(scratch, keyspace, sync_mode) else {
@@ -316,7 +319,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let control = self.config.control_layout().choose_control_core(partition, self.me);
         let rpc_id = control.tag_rpc_id(self.next_rpc_id.get());
         self.next_rpc_id.update(|id| id + 1);
-        let deadline = self.env.now().after(self.live.get().commit_timeout);
+        let deadline = self.compute_commit_deadline();
         let waiter = CommitWaiter::Replica(ReplicaWrite { rpc_id, hint: None });
         self.commit_queue(sync_mode).push(commit, deadline, waiter);
         let applied = ReplicaResponse::Applied {
@@ -333,11 +336,11 @@ impl<E: NodeEnv> ShardInner<E> {
     fn store_only_copy(
         &self,
         scratch: &mut Scratch,
-        keyspace: &OpenKeyspace<E>,
-        write: &ParsedWrite,
-        applied: &Applied,
+        local: &LocalWrite<'_, E>,
+        applied: &AppliedChange,
         reply: &PendingReply,
     ) -> Result<(), RequestError> {
+        let LocalWrite { keyspace, write, .. } = *local;
         let encoded_context = self.encode_context(write.hash, applied)?;
         let sync_mode = to_sync_mode(write.options.durability);
         let commit = self.write_object(scratch, keyspace, sync_mode)?;
@@ -355,7 +358,11 @@ impl<E: NodeEnv> ShardInner<E> {
         sync_mode: SyncMode,
     ) -> coronet_lsm::Result<Commit> {
         batch.clear();
-        self.stage_object(batch, keyspace, (key, object), *stored_sum);
+        self.stage_object(
+            batch,
+            keyspace,
+            ObjectWrite { key, bytes: object, stored_sum: *stored_sum },
+        );
         keyspace.tree.write(batch, sync_mode)
     }
 
@@ -389,7 +396,8 @@ impl<E: NodeEnv> ShardInner<E> {
             self.apply_change(keyspace, stored, &write.to_change(value), &mut scratch.object)?;
         scratch.key.clear();
         scratch.key.extend_from_slice(engine_key);
-        self.store_only_copy(scratch, keyspace, write, &applied, reply)?;
+        let local = LocalWrite { keyspace: keyspace.as_ref(), write, value };
+        self.store_only_copy(scratch, &local, &applied, reply)?;
         Ok(scratch.object.clone())
     }
 

@@ -22,7 +22,7 @@ use crate::rt::dial::DIAL_TIMEOUT;
 use crate::rt::listener::{configure_accepted, raise_backlog};
 use crate::rt::log_line;
 use crate::security::certificate::CertificateInfo;
-use crate::security::{FairQueue, NodeTls, Reloadable, unix_seconds};
+use crate::security::{FairQueue, NodeTls, ReloadCell, unix_seconds};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_PEER_HANDSHAKES: usize = 256;
@@ -72,12 +72,12 @@ struct PendingPeer {
 }
 
 pub(super) struct Handshaker {
-    pub settings: Arc<Reloadable<NodeTls>>,
+    pub settings: Arc<ReloadCell<NodeTls>>,
     refusals: Mutex<RefusalLog>,
 }
 
 impl Handshaker {
-    pub(super) fn new(settings: Arc<Reloadable<NodeTls>>) -> Self {
+    pub(super) fn new(settings: Arc<ReloadCell<NodeTls>>) -> Self {
         Handshaker { settings, refusals: Mutex::default() }
     }
 

@@ -31,7 +31,7 @@ use super::helper::spawn_helper;
 use super::serve::ServeOptions;
 use crate::node::access::NodeName;
 use crate::node::{ConnKind, CoreId};
-use crate::security::{NodeTls, Reloadable};
+use crate::security::{NodeTls, ReloadCell};
 use handshake::{Handshaker, Port};
 
 /// A handle of the thread that performs handshakes. The thread ends with the process.
@@ -43,7 +43,7 @@ pub struct TlsThread {
 
 impl TlsThread {
     /// Call it on the main thread. Each handshake uses the `settings` current at its start.
-    pub fn start(settings: Arc<Reloadable<NodeTls>>, core_cpus: &[usize]) -> io::Result<Self> {
+    pub fn start(settings: Arc<ReloadCell<NodeTls>>, core_cpus: &[usize]) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handshaker = Arc::new(Handshaker::new(settings));
         let thread =

@@ -42,7 +42,7 @@ fn extract_context(body: &str) -> &str {
 
 /// Returns status and body of the only response.
 fn send_request(conn: &Conn<'_>, request: String) -> (u16, String) {
-    let mut responses = parse_responses(&conn.exchange(request));
+    let mut responses = parse_responses(&conn.exchange_text(request));
     assert_eq!(responses.len(), 1);
     responses.remove(0)
 }
@@ -99,7 +99,7 @@ fn pipelined_requests_take_effect_in_their_order() {
         requests += &format_get(&key);
         requests += &format_get("missing");
     }
-    let responses = parse_responses(&conn.exchange(requests));
+    let responses = parse_responses(&conn.exchange_text(requests));
     assert_eq!(responses.len(), 120);
     for (n, three) in responses.chunks(3).enumerate() {
         let statuses = [three[0].0, three[1].0, three[2].0];
@@ -118,7 +118,7 @@ fn reply_that_waits_for_an_earlier_one_leaves_the_core_idle() {
     let takes = std::iter::from_fn(|| conn.core().next_dirty()).take(10);
     let takes = takes.map(|id| conn.core().take_output(id, &mut output)).count();
     assert!(takes < 10 && output.is_empty(), "{takes}");
-    assert_eq!(parse_responses(&conn.exchange("")).len(), 2);
+    assert_eq!(parse_responses(&conn.exchange_text("")).len(), 2);
 }
 
 #[test]
@@ -126,9 +126,9 @@ fn input_is_paused_while_a_request_waits_for_its_key() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, HTTP);
     conn.send_bytes((format_put("a", "1", "") + &format_get("a")).as_bytes());
-    assert!(conn.take().1.paused, "the write is not durable yet");
-    assert_eq!(parse_responses(&conn.exchange("")).len(), 2);
-    assert!(!conn.take().1.paused);
+    assert!(conn.take_state().paused, "the write is not durable yet");
+    assert_eq!(parse_responses(&conn.exchange_text("")).len(), 2);
+    assert!(!conn.take_state().paused);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn client_that_reads_nothing_is_stopped() {
     let (first, state) = conn.take();
     assert!(first.len() < 40_000 && state.paused, "{} bytes", first.len());
     assert_eq!(
-        parse_responses(&(String::from_utf8(first).unwrap() + &conn.exchange(""))).len(),
+        parse_responses(&(String::from_utf8(first).unwrap() + &conn.exchange_text(""))).len(),
         20
     );
 }
@@ -153,18 +153,18 @@ fn slow_request_times_out_and_last_response_closes_the_connection() {
     let conn = node.connect_as(0, HTTP);
     conn.send_bytes(b"GET /kv/a HT");
     node.tick_after(Duration::from_secs(29));
-    assert!(!conn.take().1.close_after);
+    assert!(!conn.take_state().close_after);
     node.tick_after(Duration::from_secs(2));
     let (output, _) = conn.take();
     assert!(output.starts_with(b"HTTP/1.1 408 "), "{}", String::from_utf8_lossy(&output));
-    assert!(conn.take().1.close_after);
+    assert!(conn.take_state().close_after);
     let conn = node.connect_as(0, HTTP);
     let last = format_put("a", "1", "").replace("\r\n\r\n", "\r\nConnection: close\r\n\r\n");
     conn.send_bytes((last + &format_get("a")).as_bytes());
-    assert!(!conn.take().1.close_after, "the write is not durable yet");
+    assert!(!conn.take_state().close_after, "the write is not durable yet");
     node.settle();
     assert_eq!(parse_responses(&String::from_utf8(conn.take().0).unwrap()).len(), 1);
-    assert!(conn.take().1.close_after);
+    assert!(conn.take_state().close_after);
 }
 
 #[test]
@@ -189,9 +189,9 @@ fn redis_client_gets_the_newest_of_the_values_that_http_shows() {
     ] {
         assert_eq!(send_request(&conn, concurrent).0, 200);
     }
-    assert_eq!(redis.exchange("GET k\r\nMGET k\r\n"), "$3\r\nnew\r\n*1\r\n$3\r\nnew\r\n");
+    assert_eq!(redis.exchange_text("GET k\r\nMGET k\r\n"), "$3\r\nnew\r\n*1\r\n$3\r\nnew\r\n");
     assert_eq!(send_request(&conn, format_get("k")).0, 300);
-    assert_eq!(redis.exchange("EXPIRE k 100\r\nGET k\r\n"), ":1\r\n$3\r\nnew\r\n");
+    assert_eq!(redis.exchange_text("EXPIRE k 100\r\nGET k\r\n"), ":1\r\n$3\r\nnew\r\n");
 }
 
 #[test]
@@ -202,8 +202,8 @@ fn writes_that_would_wait_too_long_for_their_deadline_are_refused() {
         let write = |n| format_put(&format!("k{n}"), "a", "").replacen("\r\n", headers, 1);
         node.env().hang_disk(Duration::from_secs(1));
         conn.send_bytes((0..200).map(write).collect::<String>().as_bytes());
-        node.advance(Duration::from_millis(1100));
-        let responses = parse_responses(&conn.exchange(""));
+        node.advance_time(Duration::from_millis(1100));
+        let responses = parse_responses(&conn.exchange_text(""));
         assert_eq!(responses.len(), 200);
         responses.iter().filter(|(status, _)| *status == 429).count()
     };

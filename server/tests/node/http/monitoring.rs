@@ -24,7 +24,9 @@ fn status_and_metrics_sum_the_requests_of_all_cores() {
     let node = TestNode::new(2);
     let conns = [node.connect_as(0, HTTP), node.connect_as(1, HTTP)];
     for conn in &conns {
-        conn.exchange(format_put("large", &"x".repeat(900), "") + &format_put("small", "x", ""));
+        conn.exchange_text(
+            format_put("large", &"x".repeat(900), "") + &format_put("small", "x", ""),
+        );
         let refused = "GET /kv/cold HTTP/1.1\r\nR: 2\r\n\r\nGET /ks/none/kv/a HTTP/1.1\r\n\r\n";
         conn.send_bytes((format_get("h%22o%0At").repeat(100) + refused).as_bytes());
         while node.deliver_messages() || !conn.take().0.is_empty() {}
@@ -85,9 +87,9 @@ fn node_is_not_ready_while_it_starts_or_drains_but_serves() {
     assert_eq!(health(), [200, 200]);
     node.cores.iter().for_each(|core| core.announce_stop());
     assert_eq!(health(), [200, 503]);
-    let response = conn.exchange(format_put("a", "b", ""));
+    let response = conn.exchange_text(format_put("a", "b", ""));
     assert!(response.starts_with("HTTP/1.1 200") && response.contains("Connection: close"));
-    assert!(conn.take().1.close_after);
+    assert!(conn.take_state().close_after);
 }
 
 #[test]
@@ -99,7 +101,8 @@ fn node_with_a_full_disk_is_live_and_ready_again_without_a_write() {
     full.capacity = Some(disk.used());
     disk.set_faults(full);
     let value = "x".repeat(8000);
-    let write = |n: u32| node.connect_as(0, HTTP).exchange(format_put(&n.to_string(), &value, ""));
+    let write =
+        |n: u32| node.connect_as(0, HTTP).exchange_text(format_put(&n.to_string(), &value, ""));
     assert!((0..200).any(|n| write(n).starts_with("HTTP/1.1 507")));
     node.settle_and_tick();
     let conn = node.connect_as(0, HTTP);
@@ -119,7 +122,7 @@ fn stuck_core_fails_liveness_but_not_the_metrics() {
     assert_eq!(fetch_path(&conn, "/livez").0, 503);
     conn.send_bytes(b"GET /metrics HTTP/1.1\r\n\r\n");
     node.settle_and_tick();
-    let (_, metrics) = parse_responses(&conn.exchange("")).remove(0);
+    let (_, metrics) = parse_responses(&conn.exchange_text("")).remove(0);
     assert!(metrics.contains("coronet_core_stuck{core=\"1\"} 1"));
     assert!(metrics.contains("coronet_node_connections{core=\"0\"} 1"));
 }
@@ -148,7 +151,7 @@ fn only_slow_requests_are_in_the_slow_log() {
     send_request(&conn, format_put("fast", "a", ""));
     node.env().hang_disk(Duration::from_secs(6));
     conn.send_bytes(format_put("slow", "a", "").as_bytes());
-    node.advance(Duration::from_secs(7));
+    node.advance_time(Duration::from_secs(7));
     conn.take();
     let slow = fetch_status(&conn).slow_requests;
     assert!(slow.iter().map(|slow| (&*slow.op, &*slow.key)).eq([("put", "slow")]), "{slow:?}");
@@ -174,7 +177,7 @@ fn requests_of_both_front_ends_are_explained() {
     let refused = explain("GET /kv/a HTTP/1.1\r\nR: 2\r\n\r\n".into());
     assert_eq!(refused["explain"]["quorum"], "R is out of range for N = 1");
     let redis = node.connect_as(1, ConnKind::FrontEnd(FrontEndProtocol::Resp));
-    let reply = redis.exchange(format!("CORONET.EXPLAIN GET {key}\r\n"));
+    let reply = redis.exchange_text(format!("CORONET.EXPLAIN GET {key}\r\n"));
     assert!(reply.starts_with("*2\r\n*4\r\n") && reply.ends_with("$1\r\na\r\n"), "{reply}");
     assert!(reply.contains("read from memory"), "{reply}");
 }

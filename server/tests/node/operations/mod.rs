@@ -263,7 +263,7 @@ fn stats_are_summed_over_all_cores() {
 fn delayed_pongs_clear_the_stuck_state() {
     let node = TestNode::new(2);
     for _ in 0..8 {
-        node.advance(Duration::from_secs(1));
+        node.advance_time(Duration::from_secs(1));
         node.cores[0].tick(); // the pings are not delivered
     }
     node.settle(); // the pongs arrive late

@@ -9,7 +9,7 @@ fn expired_request_is_not_applied() {
     let key = node.find_key(1, 0);
     let header = RequestHeader { deadline_us: 1000, ..conn.header() };
     conn.send(&header, &Request::Put(PutBody { key: &key, context: b"", value: b"late" }));
-    node.advance(Duration::from_millis(2)); // in the queue between the cores
+    node.advance_time(Duration::from_millis(2)); // in the queue between the cores
     node.settle();
     assert_eq!(conn.take_replies()[0].status(), Status::Error(ErrorCode::DeadlineExceeded));
     assert_eq!(conn.get(&key).status(), Status::NotFound);
@@ -113,7 +113,7 @@ fn latencies_span_arrival_to_send_per_operation() {
         conn.send(&conn.header(), &Request::Get { key });
     }
     while node.deliver_messages() {}
-    node.advance(Duration::from_millis(7));
+    node.advance_time(Duration::from_millis(7));
     assert_eq!(conn.take_replies().len(), 2);
     // A reply that is sent at once.
     conn.send(&conn.header(), &Request::Get { key: &own });
@@ -152,7 +152,7 @@ fn listing_over_expired_keys_returns_a_cursor_before_its_deadline() {
     assert!(conn.take_replies().iter().all(|reply| reply.status() == Status::Ok));
     let list = ListBody { page_limit: 10, credit: 1, prefix: b"", cursor: b"" };
     conn.send(&RequestHeader { deadline_us: 1000, ..conn.header() }, &Request::List(list));
-    node.advance(Duration::from_micros(600)); // in the queue between the cores
+    node.advance_time(Duration::from_micros(600)); // in the queue between the cores
     node.settle();
     let reply = conn.take_replies().remove(0);
     assert_eq!(reply.header.owner.0, 0, "the page ends among the keys of the first core");

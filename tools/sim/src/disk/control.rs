@@ -39,7 +39,7 @@ impl Disk {
 
     /// Space used by files with a name or an open handle, bytes.
     pub fn used(&self) -> u64 {
-        self.state.borrow().used()
+        self.state.borrow().count_used_bytes()
     }
 
     pub fn open_files(&self) -> u32 {
@@ -99,7 +99,7 @@ impl Disk {
                 directory.into_iter().for_each(|directory| state.directories.sync(directory, upto));
             }
         }
-        state.free_unreachable();
+        state.free_unreachable_files();
     }
 
     pub fn image(&self) -> DiskImage {
@@ -115,6 +115,6 @@ impl Disk {
         state.inflight.clear();
         state.late.clear();
         state.inodes.values_mut().for_each(Inode::close_all);
-        state.free_unreachable();
+        state.free_unreachable_files();
     }
 }

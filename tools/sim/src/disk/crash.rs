@@ -22,7 +22,7 @@ impl Disk {
             file.lose_power(&mut state.rng);
         }
         state.directories.lose_power(&mut state.rng);
-        state.free_unreachable();
+        state.free_unreachable_files();
     }
 
     /// Closes all files. Writes in progress end complete, partial or absent, or stay in flight.
@@ -47,7 +47,7 @@ impl Disk {
             }
         }
         state.inodes.values_mut().for_each(Inode::close_all);
-        state.free_unreachable();
+        state.free_unreachable_files();
         late
     }
 
@@ -56,7 +56,7 @@ impl Disk {
         let state = &mut *self.state.borrow_mut();
         if let Some(write) = state.late.remove(&id) {
             state.inode(write.ino).write(to_usize(write.offset), &write.buf);
-            state.free_unreachable();
+            state.free_unreachable_files();
         }
     }
 }

@@ -76,6 +76,10 @@ impl Directories {
         self.pending.push((self.ops, op));
     }
 
+    fn has_entries(&self, dir: u64) -> bool {
+        self.current.get(&dir).is_some_and(|names| !names.is_empty())
+    }
+
     fn lookup(&self, dir: u64, name: &OsStr) -> Option<Entry> {
         self.current.get(&dir)?.get(name).copied()
     }
@@ -146,7 +150,7 @@ impl Directories {
 
     pub(crate) fn remove_dir(&mut self, path: &Path) -> io::Result<()> {
         let dir = self.resolve_directory(path)?;
-        if self.current.get(&dir).is_some_and(|names| !names.is_empty()) {
+        if self.has_entries(dir) {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         let entry_name = self.resolve_entry_name(path)?;
@@ -166,9 +170,7 @@ impl Directories {
             (Entry::Dir(_), Some(Entry::File(_))) => {
                 return Err(io::ErrorKind::NotADirectory.into());
             }
-            (Entry::Dir(_), Some(Entry::Dir(target)))
-                if self.current.get(&target).is_some_and(|names| !names.is_empty()) =>
-            {
+            (Entry::Dir(_), Some(Entry::Dir(target))) if self.has_entries(target) => {
                 return Err(io::ErrorKind::DirectoryNotEmpty.into());
             }
             _ => {}

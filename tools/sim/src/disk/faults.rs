@@ -126,8 +126,8 @@ pub(super) fn build_injected_error(what: &str, path: &Path) -> io::Error {
     io::Error::other(format!("injected {what} error in {}", path.display()))
 }
 
-/// Latency of operations: half to one and a half times the typical time, sometimes `slow_factor`
-/// times more.
+/// Latency of operations: half to one and a half times the typical time, and `slow_factor` times
+/// that for `slow` operations per million.
 #[derive(Debug, Clone)]
 pub struct Latency {
     pub read: Duration,

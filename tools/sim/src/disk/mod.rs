@@ -92,7 +92,7 @@ impl State {
         self.next
     }
 
-    fn used(&self) -> u64 {
+    fn count_used_bytes(&self) -> u64 {
         let named_files = self.directories.list_named_files();
         let live =
             self.inodes.iter().filter(|(ino, file)| file.open > 0 || named_files.contains(ino));
@@ -102,7 +102,7 @@ impl State {
     fn check_space(&mut self, ino: u64, len: u64) -> io::Result<()> {
         let Some(capacity) = self.faults.capacity else { return Ok(()) };
         let growth = len.saturating_sub(self.inode(ino).len() as u64);
-        if growth > 0 && self.used() + growth > capacity {
+        if growth > 0 && self.count_used_bytes() + growth > capacity {
             self.stats.faults += 1;
             self.trace_events.push((Tag::Fault, 9, ino));
             return Err(io::ErrorKind::StorageFull.into());
@@ -111,7 +111,7 @@ impl State {
     }
 
     /// Frees files without a name, handle or write in progress.
-    fn free_unreachable(&mut self) {
+    fn free_unreachable_files(&mut self) {
         let reachable = self.directories.list_reachable_files();
         let State { inodes, inflight, late, .. } = self;
         inodes.retain(|ino, file| {
@@ -195,7 +195,7 @@ impl Disk {
         file.open = file.open.saturating_sub(1);
         file.is_locked &= !is_writable;
         if file.open == 0 {
-            state.free_unreachable();
+            state.free_unreachable_files();
         }
     }
 
@@ -309,14 +309,14 @@ impl Disk {
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.borrow_mut();
         state.directories.remove_file(path)?;
-        state.free_unreachable();
+        state.free_unreachable_files();
         Ok(())
     }
 
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.borrow_mut();
         state.directories.rename(from, to)?;
-        state.free_unreachable();
+        state.free_unreachable_files();
         Ok(())
     }
 
@@ -357,7 +357,7 @@ impl Disk {
         }
         state.directories.sync(point.dir, point.upto);
         state.trace_events.push((Tag::Sync, point.dir, point.upto));
-        state.free_unreachable();
+        state.free_unreachable_files();
         Ok(())
     }
 }

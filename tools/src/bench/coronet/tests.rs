@@ -19,11 +19,11 @@ fn build_driver() -> CoronetDriver {
 
 fn decode_request(bytes: &[u8]) -> (RequestFrame<'_>, Request<'_>) {
     match RequestFrame::parse(bytes, 1 << 20).unwrap() {
-        Parsed::Frame { frame, .. } => {
+        ParseOutcome::Frame { frame, .. } => {
             let request = Request::decode(&frame, &Limits::default()).unwrap();
             (frame, request)
         }
-        Parsed::Incomplete { .. } => panic!("not a whole frame"),
+        ParseOutcome::Incomplete { .. } => panic!("not a whole frame"),
     }
 }
 

@@ -86,7 +86,8 @@ impl Progress {
 impl NodeProgress {
     fn new(view: &ClusterView, id: NodeId, stats: Option<&StatsReply>) -> NodeProgress {
         let topology = &view.topology;
-        let (old, new) = topology.old_and_new().unwrap_or((topology.table(), topology.table()));
+        let (old, new) =
+            topology.old_and_new_tables().unwrap_or((topology.table(), topology.table()));
         let state = match (old.node(id), new.node(id)) {
             _ if topology.is_lost(id) => "lost",
             _ if topology.is_removed(id) => "removed",
@@ -110,7 +111,7 @@ impl NodeProgress {
             reachable: view.reachable.contains(&id),
             cleanup: is_in_cleanup.then_some(cleanup),
             partitions_fetched: topology.filled_count(id),
-            partitions_left: topology.unfilled(id).len(),
+            partitions_left: topology.list_unfilled(id).len(),
             bytes_fetched: stats.and_then(|stats| stats.get("cluster.transfer_bytes")),
         }
     }

@@ -42,10 +42,8 @@ impl ClusterView {
                         coronetd with cluster.initial_nodes set to its own peer address";
             return Err(CliError::new(Exit::Failed, text));
         }
-        let (Some(topology), Some(seen)) = (view.delta.topology, client.topology().await?) else {
-            let text = "the cluster is not bootstrapped yet: start all of its initial nodes";
-            return Err(CliError::new(Exit::Unavailable, text));
-        };
+        let seen = client.topology().await?.ok_or_else(build_bootstrap_error)?;
+        let topology = view.delta.topology.ok_or_else(build_bootstrap_error)?;
         let mut replicas = BTreeMap::from([(KeyspaceId::DEFAULT, seen.replicas)]);
         let topology = Topology::decode(&topology).map_err(|error| failed(error.to_string()))?;
         let mut definitions = view.delta.keyspaces;
@@ -79,7 +77,7 @@ impl ClusterView {
 
     /// Whether the node gains partitions in the change that is under way.
     pub fn is_receiver(&self, node: NodeId) -> bool {
-        self.topology.filled_count(node) > 0 || !self.topology.unfilled(node).is_empty()
+        self.topology.filled_count(node) > 0 || !self.topology.list_unfilled(node).is_empty()
     }
 
     pub fn member(&self, id: NodeId) -> Option<&Member> {
@@ -113,4 +111,9 @@ impl ClusterView {
         };
         Err(CliError::new(Exit::Usage, text))
     }
+}
+
+fn build_bootstrap_error() -> CliError {
+    let text = "the cluster is not bootstrapped yet: start all of its initial nodes";
+    CliError::new(Exit::Unavailable, text)
 }

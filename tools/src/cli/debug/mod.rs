@@ -2,11 +2,11 @@
 //!
 //! `nodes` fetches the reports of every member of the cluster, `host` reads facts and the log of
 //! the machine on which the command runs. A bundle is needed when something is broken, so a part
-//! that fails is noted in `errors.txt` and the others are still collected.
+//! that fails is recorded in `errors.txt` and the others are still collected.
 //!
-//! Invariant: a bundle has no values, secrets or keys; a key may be a session token. Nothing here
-//! reads the data directory, the settings file or the environment, and nodes hide their secrets
-//! themselves. Addresses and the names of keyspaces and users remain.
+//! Invariant: a bundle has no values, secrets or keys; a key may be a session token. This module
+//! never reads the data directory, the settings file or the environment, and nodes hide their
+//! secrets themselves. Addresses and the names of keyspaces and users remain.
 
 mod host;
 mod nodes;

@@ -100,13 +100,14 @@ impl Shell {
         match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             [] => {}
             ["exit" | "quit"] => return Ok(None),
-            ["use", name] if self.fetch_keyspaces().iter().any(|known| known == name) => {
+            ["use", name] if self.has_keyspace(name) => {
                 self.keyspace = name.to_owned();
             }
             ["use", ..] => {
-                return Err(CliError::usage(
-                    "unknown keyspace: use a name that `keyspace ls` shows",
-                ));
+                return Err(CliError::usage(format!(
+                    "unknown keyspace {:?}: use a name that `keyspace ls` shows",
+                    words[1..].join(" ")
+                )));
             }
             _ => {
                 let status = self.build_command().args(&words).stdin(input).status();
@@ -128,6 +129,10 @@ impl Shell {
     fn capture_lines(&self, args: &[&str]) -> Vec<String> {
         let output = self.build_command().args(args).output().map(|output| output.stdout);
         String::from_utf8_lossy(&output.unwrap_or_default()).lines().map(String::from).collect()
+    }
+
+    fn has_keyspace(&self, name: &str) -> bool {
+        self.fetch_keyspaces().iter().any(|known| known == name)
     }
 
     fn fetch_keyspaces(&self) -> Vec<String> {

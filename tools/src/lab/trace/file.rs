@@ -53,6 +53,10 @@ pub fn encode(mut batch: TraceBatch, max_records: usize) -> Vec<u8> {
     bytes
 }
 
+fn describe_damage(cause: impl std::fmt::Display) -> String {
+    format!("it is damaged or incomplete ({cause}); copy or record it again")
+}
+
 impl Trace {
     pub fn read(path: &Path) -> Result<Trace, LabError> {
         let mut bytes = Vec::new();
@@ -62,19 +66,25 @@ impl Trace {
         Trace::decode(&bytes).map_err(|reason| LabError::unusable(path, reason))
     }
 
-    fn decode(bytes: &[u8]) -> Result<Trace, &'static str> {
-        const DAMAGED: &str = "it is damaged or incomplete; copy or record it again";
+    fn decode(bytes: &[u8]) -> Result<Trace, String> {
         let rest = bytes
             .strip_prefix(MAGIC)
             .ok_or("it is not a file of `coronet trace record`; record one")?;
-        let (body, stored) = rest.split_last_chunk().ok_or(DAMAGED)?;
+        let (body, stored) = rest
+            .split_last_chunk()
+            .ok_or_else(|| describe_damage(format_args!("only {} bytes", bytes.len())))?;
         let checksum = crc32c::crc32c(body);
-        if checksum != u32::from_le_bytes(*stored) {
-            return Err(DAMAGED);
+        let stored = u32::from_le_bytes(*stored);
+        if checksum != stored {
+            return Err(describe_damage(format_args!(
+                "checksum {checksum:08x}, expected {stored:08x}"
+            )));
         }
-        let mut batch = TraceBatch::decode(body).map_err(|_| DAMAGED)?;
+        let mut batch = TraceBatch::decode(body).map_err(describe_damage)?;
         if batch.records.is_empty() {
-            return Err("it has no requests; record while clients use the node and the keyspace");
+            return Err(
+                "it has no requests; record while clients use the node and the keyspace".into()
+            );
         }
         // Another program may have written the file.
         normalize_records(&mut batch.records);

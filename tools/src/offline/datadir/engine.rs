@@ -174,7 +174,8 @@ fn verify_table(path: &Path, uid: Option<TableUid>, out: &mut Report) {
         Err(error) => return out.add_unreadable(path, &error),
     };
     let mut report = check_table(&bytes, |_, _| {});
-    if let (Some(expected), Some(info)) = (uid, &report.info)
+    if let Some(expected) = uid
+        && let Some(info) = &report.info
         && info.uid != expected
     {
         let found = info.uid.0;

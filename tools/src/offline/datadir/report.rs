@@ -69,7 +69,7 @@ impl Report {
     pub fn add_unreadable(&mut self, file: &Path, error: &std::io::Error) {
         self.count_file(0);
         self.totals.damaged += 1;
-        self.print_damage(file, None, &error.to_string());
+        self.print_damage(file, None, &format!("{error}; check its permissions and the disk"));
     }
 
     pub fn add_missing(&mut self, path: &Path, why: &str) {

@@ -21,8 +21,8 @@ pub enum Verdict {
 /// Bit set of the operations done, and the value they left.
 type State = (Vec<u64>, u64);
 
-/// Checks a register that starts with zero; visits at most `limit` states.
-pub fn check(ops: &[Op], limit: usize) -> Verdict {
+/// The register starts with zero. The search visits at most `limit` states.
+pub fn check_register(ops: &[Op], limit: usize) -> Verdict {
     let found: BTreeSet<u64> = ops.iter().filter_map(Op::read_value).collect();
     let constraining = ops.iter().enumerate().filter(|(_, op)| op.is_constraining(&found));
     let (positions, ops): (Vec<usize>, Vec<Op>) = constraining.unzip();
@@ -61,13 +61,17 @@ fn list_missing(ops: &[Op], done: &[u64]) -> Vec<usize> {
     (0..ops.len()).filter(|at| ops[*at].ret.is_some() && !is_done(done, *at)).collect()
 }
 
+fn list_unplaced(count: usize, done: &[u64]) -> impl Iterator<Item = usize> {
+    (0..count).filter(move |at| !is_done(done, *at))
+}
+
 /// The states that one more operation can lead to.
 fn list_successors(ops: &[Op], (done, value): &State) -> Vec<State> {
-    let todo = || (0..ops.len()).filter(|at| !is_done(done, *at));
     // An operation that started after another one had ended cannot precede it.
-    let first_end = todo().map(|at| ops[at].end()).min().unwrap_or(u64::MAX);
+    let first_end =
+        list_unplaced(ops.len(), done).map(|at| ops[at].end()).min().unwrap_or(u64::MAX);
     let mut states = Vec::new();
-    for at in todo().filter(|at| ops[*at].call <= first_end) {
+    for at in list_unplaced(ops.len(), done).filter(|at| ops[*at].call <= first_end) {
         let left = match ops[at].kind {
             Kind::Write(written) => written,
             Kind::Read(found) if found == *value => found,
@@ -90,7 +94,7 @@ mod tests {
     const MAX_STATES: usize = 1_000_000;
 
     fn is_linearizable(ops: &[Op]) -> bool {
-        check(ops, MAX_STATES) == Verdict::Linearizable
+        check_register(ops, MAX_STATES) == Verdict::Linearizable
     }
 
     #[test]
@@ -112,13 +116,13 @@ mod tests {
         assert!(!is_linearizable(&back), "new, then old");
         let torn = [write(0, 9, 7), write(0, 9, 8), read(10, 11, 7), read(12, 13, 8)];
         assert!(!is_linearizable(&torn), "two reads after both writes that differ");
-        assert_eq!(check(&torn, 3), Verdict::Undecided);
+        assert_eq!(check_register(&torn, 3), Verdict::Undecided);
     }
 
     #[test]
     fn violation_lists_unplaced_operations() {
         let ops = [write(0, 1, 7), read(2, 3, 7), read(4, 5, 9)];
-        assert_eq!(check(&ops, MAX_STATES), Verdict::Violation(vec![2]));
+        assert_eq!(check_register(&ops, MAX_STATES), Verdict::Violation(vec![2]));
     }
 
     /// Tries every order of every subset that contains all operations with a response.

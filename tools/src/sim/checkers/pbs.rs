@@ -54,6 +54,13 @@ pub fn estimate_staleness(
     stale * 1_000_000 / u64::from(TRIALS_PER_READ)
 }
 
+fn draw_delay(from: NodeId, to: NodeId, delays: &[u64], rng: &mut Rng) -> u64 {
+    match from == to {
+        true => 0,
+        false => delays[rng.index(delays.len())],
+    }
+}
+
 /// Simulates the write and the read once, with random delays.
 fn is_stale_in_trial(
     access: &ReadAfterWrite,
@@ -64,24 +71,20 @@ fn is_stale_in_trial(
     let by = access.written_by;
     let (min, extra) =
         if access.is_durable { DURABLE_COMMIT_MICROS } else { BUFFERED_COMMIT_MICROS };
-    let wire = |from: NodeId, to: NodeId, rng: &mut Rng| match from == to {
-        true => 0,
-        false => delays[rng.index(delays.len())],
-    };
     let issuer = if preference_list.contains(&by) { by } else { preference_list[0] };
-    let request_arrived = wire(by, issuer, rng);
-    let issuer_responded = request_arrived + wire(issuer, by, rng);
+    let request_arrived = draw_delay(by, issuer, delays, rng);
+    let issuer_responded = request_arrived + draw_delay(issuer, by, delays, rng);
     let mut visible = Vec::new();
     let mut acknowledged = Vec::new();
     for replica in preference_list {
         let arrives = if *replica == issuer {
             request_arrived
         } else {
-            issuer_responded + wire(by, *replica, rng)
+            issuer_responded + draw_delay(by, *replica, delays, rng)
         };
         let commits = arrives + min + rng.below(extra + 1);
         visible.push(commits);
-        acknowledged.push(commits + wire(*replica, by, rng));
+        acknowledged.push(commits + draw_delay(*replica, by, delays, rng));
     }
     acknowledged.sort_unstable();
     let acked_at = acknowledged[usize::from(access.w).clamp(1, preference_list.len()) - 1];
@@ -89,9 +92,9 @@ fn is_stale_in_trial(
     let mut order: Vec<usize> = (0..preference_list.len()).collect();
     order.sort_by_key(|at| preference_list[*at] != access.read_by);
     let read_from = order.into_iter().take(usize::from(access.r));
-    !read_from
-        .into_iter()
-        .any(|at| read_at + wire(access.read_by, preference_list[at], rng) >= visible[at])
+    !read_from.into_iter().any(|at| {
+        read_at + draw_delay(access.read_by, preference_list[at], delays, rng) >= visible[at]
+    })
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub fn render_svg(staleness: &Staleness, min_reads: u64) -> Option<String> {
         .0
         .iter()
         .filter(|(_, count)| count.reads >= min_reads.max(1))
-        .map(Point::new)
+        .map(|(setting, count)| Point::new(setting, count))
         .collect();
     let max = points.iter().map(|point| point.expected.max(point.measured + point.error));
     let max = max.reduce(f64::max)?.max(0.01);
@@ -57,7 +57,7 @@ struct Point {
 }
 
 impl Point {
-    fn new((setting, count): (&Setting, &Count)) -> Point {
+    fn new(setting: &Setting, count: &Count) -> Point {
         let reads = count.reads as f64;
         let stale = count.stale as f64;
         // Adds one success and one failure, so that zero stale reads do not give a zero error.

@@ -14,10 +14,9 @@ pub fn find_irregular_reads(ops: &[Op]) -> Vec<(usize, u64)> {
 }
 
 fn is_allowed(ops: &[Op], read: &Op, value: u64) -> bool {
-    let writes = || ops.iter().filter(|op| op.is_write());
-    let initial = value == 0 && !writes().any(|write| write.is_before(read));
+    let initial = value == 0 && !ops.iter().any(|op| op.is_write() && op.is_before(read));
     initial
-        || writes().any(|write| write.kind == Kind::Write(value) && is_visible(ops, write, read))
+        || ops.iter().any(|write| write.kind == Kind::Write(value) && is_visible(ops, write, read))
 }
 
 /// Whether `write` started before `read` ended, and no other write lies entirely between the two.
@@ -83,7 +82,7 @@ mod tests {
     proptest! {
         #[test]
         fn linearizable_history_is_regular(ops in generate_history()) {
-            prop_assert_eq!(linear::check(&ops, 100_000), Verdict::Linearizable);
+            prop_assert_eq!(linear::check_register(&ops, 100_000), Verdict::Linearizable);
             prop_assert!(find_irregular_reads(&ops).is_empty());
         }
     }

@@ -29,18 +29,18 @@ impl Session {
         self.known.clear();
     }
 
-    /// Known writes that a strict read of `responses` of `replicas` should have returned: not
-    /// `shown`, and not covered by a later write.
+    /// Known writes that a strict read of `responses` of `replicas` should have returned.
+    /// `is_explained` selects the writes that the read returned or that a later write covers.
     pub fn find_missed_writes(
         &self,
         key: &[u8],
-        (responses, replicas): (u8, u8),
-        is_covered: impl Fn(u64) -> bool,
-        shown: impl Fn(u64) -> bool,
+        responses: u8,
+        replicas: u8,
+        is_explained: impl Fn(u64) -> bool,
     ) -> Vec<u64> {
         let known = self.known.get(key).into_iter().flatten();
         let must = known.filter(|(_, copies)| copies.saturating_add(responses) > replicas);
-        must.map(|(id, _)| *id).filter(|id| !shown(*id) && !is_covered(*id)).collect()
+        must.map(|(id, _)| *id).filter(|id| !is_explained(*id)).collect()
     }
 }
 
@@ -54,8 +54,9 @@ mod tests {
         shown: &[u64],
         covered: &[u64],
     ) -> Vec<u64> {
-        let read = (responses, 3);
-        session.find_missed_writes(b"k", read, |id| covered.contains(&id), |id| shown.contains(&id))
+        session.find_missed_writes(b"k", responses, 3, |id| {
+            shown.contains(&id) || covered.contains(&id)
+        })
     }
 
     #[test]

@@ -31,6 +31,10 @@ struct Disturbance {
 }
 
 impl Disturbance {
+    fn is_active_during(&self, from: Nanos, until: Nanos) -> bool {
+        self.from <= until && from <= self.until
+    }
+
     fn is_open_in(&self, scope: FaultScope) -> bool {
         self.scope == scope && self.until.0 == u64::MAX
     }
@@ -59,12 +63,16 @@ impl Disturbances {
         }
     }
 
-    /// Whether every key has a majority of `replicas` on hosts that nothing disturbs in the given
+    /// Whether every key has a majority of `replicas` on hosts that no fault disturbs in the given
     /// span, and `coordinator` is such a host.
-    fn has_healthy_majority(&self, coordinator: usize, replicas: u8, span: (Nanos, Nanos)) -> bool {
-        let (from, until) = span;
-        let meanwhile =
-            self.faults.iter().filter(|fault| fault.from <= until && from <= fault.until);
+    fn has_healthy_majority(
+        &self,
+        coordinator: usize,
+        replicas: u8,
+        from: Nanos,
+        until: Nanos,
+    ) -> bool {
+        let meanwhile = self.faults.iter().filter(|fault| fault.is_active_during(from, until));
         let scopes: BTreeSet<FaultScope> = meanwhile.map(|disturbance| disturbance.scope).collect();
         let spare = usize::from(replicas.saturating_sub(replicas / 2 + 1));
         !scopes.contains(&FaultScope::Network)
@@ -118,8 +126,7 @@ impl Disturbances {
         if !is_late && (!has_failed || ending == Ending::NoResponse) {
             return None;
         }
-        let span = (request.since, now);
-        self.has_healthy_majority(request.coordinator?, replicas, span).then(|| {
+        self.has_healthy_majority(request.coordinator?, replicas, request.since, now).then(|| {
             let what = request.what;
             let millis = took.as_millis();
             format!(

@@ -9,14 +9,14 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use coronet_net::Quorum;
 use coronet_ring::{
-    Conflicts, KeyspaceId, NodeId, ObjectRef, PartitionMap, PlacementTable, visible,
+    Conflicts, KeyspaceId, NodeId, ObjectRef, PartitionMap, PlacementTable, select_visible,
 };
 use coronet_sim::SimEnv;
 
 use super::clients::KEY_PREFIX;
 use super::history::{History, KeyStyle};
 use super::hosts::HostRole;
-use super::requests::{self, RESPONSE_TIMEOUT, connect, with_timeout};
+use super::requests::{self, GetRequest, RESPONSE_TIMEOUT, connect, with_timeout};
 use super::world::{PARTITIONS, World};
 use super::{copy_count, rebalance, reply_checks};
 use crate::sim::{Client, NodeTransport};
@@ -152,8 +152,7 @@ impl<'a> HealedCluster<'a> {
             for (at, key) in self.keys.iter().enumerate() {
                 let member = &self.members[(at + round) % self.members.len()];
                 let keyspace = self.history.borrow().rules(key).keyspace;
-                if read_from_all_replicas(self.env, &member.client, (keyspace, key)).await.is_none()
-                {
+                if read_from_all_replicas(self.env, &member.client, keyspace, key).await.is_none() {
                     let name = String::from_utf8_lossy(key).into_owned();
                     failed.push(format!("liveness: {name} cannot be read from all replicas"));
                 }
@@ -297,14 +296,13 @@ fn find_agreed_placement(members: &[Member], failed: &mut Vec<String>) -> Option
 async fn read_from_all_replicas(
     env: &SimEnv,
     client: &Client,
-    key: (KeyspaceId, &[u8]),
+    keyspace: KeyspaceId,
+    key: &[u8],
 ) -> Option<()> {
+    let read = GetRequest::new_strict(keyspace, key, Quorum::ALL);
     let end = env.now().after(SERVE_TIMEOUT);
     while env.now() < end {
-        if requests::get(env, client, key, Quorum::ALL, requests::build_strict_consistency())
-            .await
-            .is_ok()
-        {
+        if requests::get(env, client, &read).await.is_ok() {
             return Some(());
         }
         env.sleep(Duration::from_millis(100)).await;
@@ -331,5 +329,5 @@ async fn list_all_keys(
 
 fn decode_visible_values(copy: Option<&[u8]>, conflicts: Conflicts) -> Vec<Vec<u8>> {
     let Some(Ok(object)) = copy.map(ObjectRef::decode) else { return Vec::new() };
-    visible(&object, conflicts, 0).map(|sibling| sibling.value.to_vec()).collect()
+    select_visible(&object, conflicts, 0).map(|sibling| sibling.value.to_vec()).collect()
 }

@@ -40,6 +40,13 @@ struct HeldContext {
     seen: BTreeSet<WriteId>,
 }
 
+struct WriteDraft<'a, F> {
+    key: &'a [u8],
+    held: &'a HeldContext,
+    /// Builds the value from the id of the write; `None` deletes the key.
+    content: Option<F>,
+}
+
 struct ClientState {
     number: usize,
     step: u64,
@@ -121,14 +128,12 @@ impl Clients {
         done
     }
 
-    /// Whether the client performs its current step; records it if so.
-    fn select_step(&self, state: &ClientState, key: usize, at: Nanos) -> bool {
-        let step = state.step_id();
-        let is_selected = self.shared.selection.as_ref().is_none_or(|c| c.0.contains_key(&step));
-        if is_selected {
-            self.shared.done.borrow_mut().push(Operation { key, step, at });
-        }
-        is_selected
+    fn is_selected(&self, step: operations::StepId) -> bool {
+        self.shared.selection.as_ref().is_none_or(|selection| selection.0.contains_key(&step))
+    }
+
+    fn record_step(&self, operation: Operation) {
+        self.shared.done.borrow_mut().push(operation);
     }
 
     /// Pauses before a step: until its selected start time, or for a random time. Returns the end
@@ -180,11 +185,12 @@ impl Clients {
             state.step += 1;
             self.rng.replace(plan.fork());
             let start = self.pause(&state).await;
-            let (step, at) = {
-                let rng = &mut self.rng.borrow_mut();
-                (self.mix.draw_action(rng), self.mix.draw_key(rng, self.keys.len()))
-            };
-            let is_selected = self.select_step(&state, at, start);
+            let step = self.mix.draw_action(&mut self.rng.borrow_mut());
+            let at = self.mix.draw_key(&mut self.rng.borrow_mut(), self.keys.len());
+            let is_selected = self.is_selected(state.step_id());
+            if is_selected {
+                self.record_step(Operation { key: at, step: state.step_id(), at: start });
+            }
             // Drawn also for skipped steps, so that later steps use the same node.
             if self.draw_below(8) == 0 || client.as_ref().is_none_or(|client| !client.is_open()) {
                 client = self.connect_to_any_node().await;
@@ -198,7 +204,7 @@ impl Clients {
             let is_last_write_wins = self.history.borrow().is_last_write_wins(&key);
             let held = contexts.entry(key.clone()).or_default();
             match (step, style) {
-                (Action::List, _) => self.list(open, &key).await,
+                (Action::List, _) => self.check_listing(open, &key).await,
                 (Action::Probe, _) => self.probe_replica(&key).await,
                 (Action::Write, KeyStyle::Cart) => {
                     self.add_item(&mut client, &mut state, &key).await;
@@ -208,10 +214,10 @@ impl Clients {
                 }
                 (Action::Write, _) if style != KeyStyle::Register || is_last_write_wins => {
                     let old = held.clone();
-                    held.extend(self.write(&mut client, &mut state, &key, old).await);
+                    held.extend(self.write_key(&mut client, &mut state, &key, old).await);
                 }
                 _ => {
-                    let read = self.read(open, &mut state, &key).await;
+                    let read = self.read_key(open, &mut state, &key).await;
                     held.extend(read.map(|(seen, _)| seen));
                 }
             }
@@ -231,10 +237,11 @@ impl Clients {
 
     async fn add_item(&self, client: &mut Option<Rc<Client>>, state: &mut ClientState, key: &[u8]) {
         let Some(open) = client else { return };
-        let Some((held, values)) = self.read(open, state, key).await else { return };
+        let Some((held, values)) = self.read_key(open, state, key).await else { return };
         let items = values.iter().flat_map(|value| cart::decode_items(value)).collect();
         if self.history.borrow().write_count(key) < MAX_WRITES_PER_KEY {
-            self.send_write(client, state, key, &held, Some(|id| cart::encode(id, &items))).await;
+            let content = Some(|id| cart::encode(id, &items));
+            self.send_write(client, state, WriteDraft { key, held: &held, content }).await;
         }
     }
 
@@ -245,16 +252,17 @@ impl Clients {
         key: &[u8],
     ) {
         let Some(open) = client else { return };
-        let Some((held, _)) = self.read(open, state, key).await else { return };
+        let Some((held, _)) = self.read_key(open, state, key).await else { return };
         if self.history.borrow().write_count(key) < MAX_WRITES_PER_KEY {
+            let content = Some(|id| build_value(id, 9));
             let (id, _) =
-                self.send_write(client, state, key, &held, Some(|id| build_value(id, 9))).await;
+                self.send_write(client, state, WriteDraft { key, held: &held, content }).await;
             self.history.borrow().record_own_write(&mut state.session, key, id);
         }
     }
 
-    /// Writes a key; returns the new causal context.
-    async fn write(
+    /// Returns the new causal context.
+    async fn write_key(
         &self,
         client: &mut Option<Rc<Client>>,
         state: &mut ClientState,
@@ -280,7 +288,8 @@ impl Clients {
             style != KeyStyle::Register && self.mix.draw_delete(&mut self.rng.borrow_mut());
         let len = self.mix.draw_value_len(&mut self.rng.borrow_mut());
         let content = (!deletes).then_some(|id| build_value(id, len));
-        let (id, context) = self.send_write(client, state, key, &held, content).await;
+        let (id, context) =
+            self.send_write(client, state, WriteDraft { key, held: &held, content }).await;
         self.history.borrow().record_own_write(&mut state.session, key, id);
         let bytes = context.filter(|_| style == KeyStyle::Siblings)?;
         Some(HeldContext { bytes, seen: self.history.borrow().collect_causal_past(id) })
@@ -291,10 +300,9 @@ impl Clients {
         &self,
         client: &mut Option<Rc<Client>>,
         state: &ClientState,
-        key: &[u8],
-        held: &HeldContext,
-        content: Option<impl FnOnce(WriteId) -> Vec<u8>>,
+        draft: WriteDraft<'_, impl FnOnce(WriteId) -> Vec<u8>>,
     ) -> (WriteId, Option<Vec<u8>>) {
+        let WriteDraft { key, held, content } = draft;
         let rules = self.history.borrow().rules(key);
         // Registers get no token: a late retry might be applied as a new write.
         let is_register = rules.style == KeyStyle::Register;
@@ -338,8 +346,14 @@ impl Clients {
         });
         let mut history = self.history.borrow_mut();
         if let Outcome::Acknowledged(ack) = outcome {
-            let got = (ack.acks, ack.is_sloppy);
-            reply_checks::check_quorum(&mut history, key, "write", (w, consistency.mode), got);
+            let reply = reply_checks::QuorumReply {
+                operation: "write",
+                quorum: w,
+                mode: consistency.mode,
+                nodes: ack.acks,
+                is_sloppy: ack.is_sloppy,
+            };
+            reply_checks::check_quorum(&mut history, key, &reply);
         }
         history.end_write(id, outcome);
         (id, context)

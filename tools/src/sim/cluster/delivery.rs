@@ -103,6 +103,11 @@ impl Delivery<'_> {
         history.check_availability(&request, ending, self.clients.env.now());
     }
 
+    fn is_durable(&self) -> bool {
+        let consistency = self.header.consistency;
+        consistency.durability == Some(Durability::Durable)
+    }
+
     fn decode_acknowledgment(&self, reply: &Reply, by: &Client) -> (Acknowledgment, Vec<u8>) {
         let written = match PutReply::decode(&reply.body) {
             Ok(written) => written,
@@ -112,7 +117,7 @@ impl Delivery<'_> {
             at: self.clients.env.now(),
             acks: reply.header.acks,
             is_sloppy: is_sloppy(reply),
-            is_durable: self.header.consistency.durability == Some(Durability::Durable),
+            is_durable: self.is_durable(),
             is_applied_once: false,
             by: by.node_id(),
         };

@@ -148,8 +148,8 @@ impl Fault {
     }
 }
 
-/// Whether a seed adds [`MEMBERSHIP`] to the faults that it draws: 1 of 23 seeds, unless the options
-/// fix faults or nodes. Takes no draw, so the other seeds do not depend on it.
+/// Whether a seed adds [`MEMBERSHIP`] to the faults that it draws: 1 of 23 seeds, unless the
+/// options fix faults or nodes. Takes no draw, so the other seeds do not depend on it.
 pub fn has_membership_faults(seed: u64, options: &Options) -> bool {
     seed % 23 == 22 && options.faults.is_none() && options.nodes.is_none() && !options.is_queue
 }

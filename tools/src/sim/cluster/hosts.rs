@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_ring::{CoreId, NodeId};
+use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::DataDirOptions;
 use coronet_sim::{Faults, Latency, Rng, SimEnv};
 
@@ -50,20 +51,29 @@ pub struct Host {
 }
 
 impl Host {
-    /// Number of data cores of the next process.
+    /// Takes effect when the host's next process starts.
     pub fn set_cores(&mut self, cores: u16) {
         self.data_dir_options.cores = cores;
     }
 
+    pub(super) fn set_replicas(&mut self, replicas: u8) {
+        let settings = &mut self.membership.settings;
+        settings.replicas = replicas;
+    }
+
+    pub(super) fn settings(&self) -> &ClusterSettings {
+        &self.membership.settings
+    }
+
     pub fn is_anti_entropy_off(&self) -> bool {
-        self.membership.settings.repair_rate == 0
+        self.settings().repair_rate == 0
     }
 }
 
 impl World {
     /// Makes started nodes known to clients, and restarts processes that failed because of their
     /// disk.
-    pub(super) fn publish_started(&mut self) {
+    pub(super) fn publish_started_nodes(&mut self) {
         let mut failed = Vec::new();
         for (at, host) in self.hosts.iter_mut().enumerate() {
             let mut directory = self.directory.borrow_mut();
@@ -155,7 +165,7 @@ impl World {
         if self.hosts[at].is_paused {
             self.hosts[at].is_paused = false;
             self.sim.resume(&self.hosts[at].env);
-            self.peer_network.deliver_held();
+            self.peer_network.deliver_held_packets();
         }
     }
 

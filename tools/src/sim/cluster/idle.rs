@@ -24,7 +24,7 @@ impl IdleCluster {
         let options =
             Options { nodes: Some(nodes), faults: Some(Vec::new()), ..Options::default() };
         let mut world = World::new(SEED, &options);
-        world.hosts.iter_mut().for_each(|host| host.membership.settings.replicas = 3);
+        world.hosts.iter_mut().for_each(|host| host.set_replicas(3));
         world.bootstrap();
         world.run_for(SETTLE_TIME);
         IdleCluster { world }
@@ -46,7 +46,7 @@ impl IdleCluster {
         }
     }
 
-    /// Stalls a data core of a node whose control core keeps running, and returns its host.
+    /// Stalls a data core of a node whose control core continues to run, and returns its host.
     pub fn stall_data_core(&self, time: Duration) -> Option<usize> {
         let nodes = self.list_nodes();
         let host = nodes.iter().position(|node| !node.control_executors().contains(&CoreId(0)))?;

@@ -69,14 +69,14 @@ pub(super) struct Operator {
 }
 
 impl Operator {
+    fn has_newer_view(&self, view: &View) -> bool {
+        self.view.as_ref().is_some_and(|known| known.topology.version() > view.topology.version())
+    }
+
     /// Returns the change to begin: waiting nodes join, and the next one departs if `replicas`
     /// remain.
     fn plan_change(&mut self, view: View, replicas: usize) -> Option<Command> {
-        if self
-            .view
-            .as_ref()
-            .is_some_and(|known| known.topology.version() > view.topology.version())
-        {
+        if self.has_newer_view(&view) {
             return None;
         }
         let view = self.view.insert(view);

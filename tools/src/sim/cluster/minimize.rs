@@ -15,6 +15,12 @@ pub struct MinimizedRun {
     pub runs: u64,
 }
 
+impl MinimizedRun {
+    pub fn operations(&self) -> &[Operation] {
+        &self.report.operations
+    }
+}
+
 /// The first words of a violation, without keys and numbers.
 pub fn classify_violation(violation: &str) -> String {
     let (_, what) = violation.split_once(": ").unwrap_or(("", violation));
@@ -28,8 +34,8 @@ pub fn classify_violation(violation: &str) -> String {
         })
 }
 
-/// Minimizes a failing run with at most `max_runs` further runs.
-pub fn minimize(
+/// Calls `run` at most `max_runs` times.
+pub fn minimize_run(
     options: &Options,
     report: Report,
     max_runs: u64,
@@ -61,9 +67,13 @@ struct Minimizer<F> {
 }
 
 impl<F: FnMut(&Options) -> Report> Minimizer<F> {
+    fn options(&self) -> &Options {
+        &self.best.options
+    }
+
     fn size(&self) -> (Option<u64>, usize, usize) {
-        let Options { millis, fault_ids, .. } = &self.best.options;
-        (*millis, fault_ids.as_ref().map_or(0, BTreeSet::len), self.best.report.operations.len())
+        let Options { millis, fault_ids, .. } = self.options();
+        (*millis, fault_ids.as_ref().map_or(0, BTreeSet::len), self.best.operations().len())
     }
 
     /// Runs with `options` and adopts them if the run still fails with the same kind of violation.
@@ -84,10 +94,10 @@ impl<F: FnMut(&Options) -> Report> Minimizer<F> {
     /// Ends the chaos phase earlier. The time before its end does not change, so bisection works.
     fn shorten_chaos_phase(&mut self) {
         let mut passes = 0;
-        let mut fails = self.best.options.millis.unwrap_or(0);
+        let mut fails = self.options().millis.unwrap_or(0);
         while fails > passes + 1 + fails / 64 {
             let middle = passes + (fails - passes) / 2;
-            let shorter = Options { millis: Some(middle), ..self.best.options.clone() };
+            let shorter = Options { millis: Some(middle), ..self.options().clone() };
             match self.try_options(shorter) {
                 true => fails = middle,
                 false => passes = middle,
@@ -97,15 +107,15 @@ impl<F: FnMut(&Options) -> Report> Minimizer<F> {
 
     /// Leaves out planned faults: all, halves, quarters, down to single ones.
     fn drop_faults(&mut self) {
-        let mut part = self.best.options.fault_ids.as_ref().map_or(0, BTreeSet::len);
+        let mut part = self.options().fault_ids.as_ref().map_or(0, BTreeSet::len);
         while part > 0 {
-            let plan: Vec<u64> = self.best.options.fault_ids.iter().flatten().copied().collect();
+            let plan: Vec<u64> = self.options().fault_ids.iter().flatten().copied().collect();
             for drop in plan.chunks(part) {
-                let mut fewer = self.best.options.clone();
+                let mut fewer = self.options().clone();
                 if let Some(fault_ids) = &mut fewer.fault_ids {
                     fault_ids.retain(|number| !drop.contains(number));
                 }
-                if fewer.fault_ids != self.best.options.fault_ids {
+                if fewer.fault_ids != self.options().fault_ids {
                     self.try_options(fewer);
                 }
             }
@@ -117,17 +127,17 @@ impl<F: FnMut(&Options) -> Report> Minimizer<F> {
     /// by key, so operations on unrelated keys go first. Remaining operations retain their start
     /// times.
     fn drop_operations(&mut self) {
-        let mut part = self.best.report.operations.len();
+        let mut part = self.best.operations().len();
         while part > 0 {
-            let plan: Vec<Operation> = self.best.report.operations.clone();
+            let plan: Vec<Operation> = self.best.operations().to_vec();
             for drop in plan.chunks(part) {
                 let dropped: BTreeSet<_> = drop.iter().map(|operation| operation.step).collect();
-                let before = &self.best.report.operations;
+                let before = self.best.operations();
                 let kept: Vec<Operation> =
                     before.iter().filter(|op| !dropped.contains(&op.step)).copied().collect();
                 if kept.len() < before.len() {
                     let operations = Some(StepSelection::from_operations(&kept));
-                    self.try_options(Options { operations, ..self.best.options.clone() });
+                    self.try_options(Options { operations, ..self.options().clone() });
                 }
             }
             part /= 2;
@@ -178,8 +188,9 @@ mod tests {
     fn only_necessary_faults_and_operations_remain() {
         let whole = Options { fault_ids: Some((0..40).collect()), ..Options::default() };
         let first = build_report(&whole, true);
-        let found =
-            minimize(&whole, first, 1_000, |options| build_report(options, is_failing(options)));
+        let found = minimize_run(&whole, first, 1_000, |options| {
+            build_report(options, is_failing(options))
+        });
         assert_eq!(found.options.fault_ids, Some(BTreeSet::from([3, 17])));
         let left = [((2, 7), Some(Nanos(7_002))), ((3, 1), Some(Nanos(1_003)))];
         assert_eq!(found.options.operations, Some(StepSelection(left.into())));
@@ -198,7 +209,7 @@ mod tests {
             let violations = vec!["sim/01: phantom: value 7 was never written".to_owned()];
             Report { violations, ..build_report(options, false) }
         };
-        let found = minimize(&whole, first, 5, other);
+        let found = minimize_run(&whole, first, 5, other);
         assert_eq!(found.options.millis, Some(30_000));
         assert_eq!(found.runs, runs);
         assert!(runs <= 5);

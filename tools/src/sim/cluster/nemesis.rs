@@ -75,7 +75,8 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    /// Draws a plan for a chaos phase of length `chaos`, with the `added` kinds beside the drawn ones.
+    /// Draws a plan for a chaos phase of length `chaos`, with the `added` kinds beside the drawn
+    /// ones.
     pub fn draw(
         rng: &mut Rng,
         nodes: usize,
@@ -138,7 +139,7 @@ impl Nemesis {
     }
 
     /// Removes and returns the recoveries that are due at `now`.
-    pub fn take_due(&mut self, now: Duration) -> Vec<Recovery> {
+    pub fn take_due_recoveries(&mut self, now: Duration) -> Vec<Recovery> {
         let due = self.recoveries.extract_if(.., |(at, _)| *at <= now);
         due.map(|(_, recovery)| recovery).collect()
     }
@@ -221,7 +222,7 @@ impl Nemesis {
                 Some(Recovery::RepairDisk(host))
             }
             Fault::Kill | Fault::Power | Fault::Pause | Fault::Cores | Fault::EmptyDisk => {
-                inject_stop(world, fault, host, &mut rng)
+                inject_outage(world, fault, host, &mut rng)
             }
         };
         if let Some(recovery) = recovery {
@@ -238,7 +239,7 @@ fn draw_time(rng: &mut Rng, max: Duration) -> Duration {
 }
 
 /// Injects a fault that stops a process or a host.
-fn inject_stop(world: &mut World, fault: Fault, host: usize, rng: &mut Rng) -> Option<Recovery> {
+fn inject_outage(world: &mut World, fault: Fault, host: usize, rng: &mut Rng) -> Option<Recovery> {
     if fault == Fault::Pause {
         if !world.hosts[host].is_running {
             return None;

@@ -7,7 +7,7 @@ use coronet_net::Quorum;
 use coronet_ring::KeyspaceId;
 
 use super::Options;
-use super::requests::{self, connect};
+use super::requests::{self, GetRequest, connect};
 use super::world::World;
 
 const RESTARTED_HOST: usize = 0;
@@ -30,7 +30,7 @@ pub struct RecoveryTimes {
 ///
 /// # Panics
 /// If the node does not start.
-pub fn measure(seed: u64, downtime: Duration) -> RecoveryTimes {
+pub fn measure_restart(seed: u64, downtime: Duration) -> RecoveryTimes {
     let options = Options {
         nodes: Some(3),
         faults: Some(Vec::new()),
@@ -67,16 +67,8 @@ fn wait_for_reads(world: &World, host: usize) -> u32 {
         };
         for key in 0_u8..8 {
             let key = [b'k', key];
-            while requests::get(
-                &env,
-                &client,
-                (KeyspaceId::DEFAULT, &key),
-                Quorum::ALL,
-                requests::build_strict_consistency(),
-            )
-            .await
-            .is_err()
-            {
+            let read = GetRequest::new_strict(KeyspaceId::DEFAULT, &key, Quorum::ALL);
+            while requests::get(&env, &client, &read).await.is_err() {
                 retries += 1;
                 env.sleep(RETRY_PAUSE).await;
             }

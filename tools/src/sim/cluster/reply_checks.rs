@@ -7,7 +7,7 @@ use coronet_ring::KeyspaceId;
 use coronet_sim::SimEnv;
 
 use super::history::History;
-use super::requests::{self, RESPONSE_TIMEOUT, with_timeout};
+use super::requests::{self, GetRequest, RESPONSE_TIMEOUT, with_timeout};
 use crate::sim::Client;
 
 pub(super) fn resolve_quorum(quorum: Quorum, replicas: u8) -> u8 {
@@ -18,24 +18,30 @@ pub(super) fn resolve_quorum(quorum: Quorum, replicas: u8) -> u8 {
     }
 }
 
+/// The quorum that a request demanded, and the nodes that its reply counted.
+pub(super) struct QuorumReply {
+    /// "read" or "write".
+    pub operation: &'static str,
+    pub quorum: Quorum,
+    pub mode: Option<QuorumMode>,
+    pub nodes: u8,
+    /// Whether `nodes` includes fallback replicas.
+    pub is_sloppy: bool,
+}
+
 /// Checks that enough nodes responded, and that fallback replicas did so only in sloppy mode.
-/// `what` is "read" or "write".
-pub(super) fn check_quorum(
-    history: &mut History,
-    key: &[u8],
-    what: &str,
-    (quorum, mode): (Quorum, Option<QuorumMode>),
-    (nodes, is_sloppy): (u8, bool),
-) {
+pub(super) fn check_quorum(history: &mut History, key: &[u8], reply: &QuorumReply) {
+    let QuorumReply { operation, quorum, mode, nodes, is_sloppy } = *reply;
     let required = resolve_quorum(quorum, history.min_replicas());
     if nodes < required {
-        let text = format!("quorum: {nodes} nodes responded to a {what} that needs {required}");
+        let text =
+            format!("quorum: {nodes} nodes responded to a {operation} that needs {required}");
         history.report_violation(key, &text);
     }
     if history.is_strict_mode(mode) && is_sloppy {
         history.report_violation(
             key,
-            &format!("quorum: fallback replicas counted toward a strict {what}"),
+            &format!("quorum: fallback replicas counted toward a strict {operation}"),
         );
     }
 }
@@ -48,10 +54,8 @@ pub(super) async fn check_context_binding(
     from: &[u8],
     to: &[u8],
 ) -> Option<String> {
-    let from = (KeyspaceId::DEFAULT, from);
-    let found = requests::get(env, client, from, Quorum::ALL, requests::build_strict_consistency())
-        .await
-        .ok()?;
+    let read = GetRequest::new_strict(KeyspaceId::DEFAULT, from, Quorum::ALL);
+    let found = requests::get(env, client, &read).await.ok()?;
     let context = Some(&found.context).filter(|context| !context.is_empty())?;
     let request = Request::Put(PutBody { key: to, context, value: b"foreign" });
     let header = RequestHeader { w: Quorum(1), ..RequestHeader::new(Op::Put, 0) };

@@ -19,6 +19,7 @@ use super::availability::Ending;
 use crate::sim::{Client, NodeTransport, Reply};
 
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
+const GET_TIMEOUT_MICROS: u32 = 2_000_000;
 
 /// Awaits a future; `None`: it took longer than `time`.
 pub async fn with_timeout<T>(
@@ -44,6 +45,29 @@ pub async fn connect(env: &SimEnv, network: &Rc<NodeTransport>) -> Option<Rc<Cli
     Some(client)
 }
 
+pub struct GetRequest<'a> {
+    pub keyspace: KeyspaceId,
+    pub key: &'a [u8],
+    pub r: Quorum,
+    pub consistency: Consistency,
+}
+
+impl<'a> GetRequest<'a> {
+    pub fn new_strict(keyspace: KeyspaceId, key: &'a [u8], r: Quorum) -> Self {
+        GetRequest { keyspace, key, r, consistency: build_strict_consistency() }
+    }
+
+    fn to_header(&self) -> RequestHeader {
+        RequestHeader {
+            r: self.r,
+            consistency: self.consistency,
+            deadline_us: GET_TIMEOUT_MICROS,
+            keyspace: self.keyspace,
+            ..RequestHeader::new(Op::Get, 0)
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub struct GetResult {
     pub values: Vec<Vec<u8>>,
@@ -59,14 +83,10 @@ pub struct GetResult {
 pub async fn get(
     env: &SimEnv,
     client: &Client,
-    (keyspace, key): (KeyspaceId, &[u8]),
-    r: Quorum,
-    consistency: Consistency,
+    read: &GetRequest<'_>,
 ) -> Result<GetResult, Ending> {
-    let deadline_us = 2_000_000;
-    let header = RequestHeader::new(Op::Get, 0);
-    let header = RequestHeader { r, consistency, deadline_us, keyspace, ..header };
-    let request = Request::Get { key };
+    let header = read.to_header();
+    let request = Request::Get { key: read.key };
     let reply = with_timeout(env, RESPONSE_TIMEOUT, client.call(&request, &header, None)).await;
     let reply = reply.flatten().ok_or(Ending::NoResponse)?;
     if let Status::Error(code) = reply.header.status {

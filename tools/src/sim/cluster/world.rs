@@ -62,7 +62,7 @@ pub struct World {
 impl World {
     /// The hosts' settings differ only in their racks.
     pub(super) fn settings(&self) -> &ClusterSettings {
-        &self.hosts[0].membership.settings
+        self.hosts[0].settings()
     }
 
     pub(super) fn bootstrap(&mut self) {
@@ -132,9 +132,9 @@ impl World {
                 break;
             }
             self.sim.run_for(left.min(Duration::from_millis(20)));
-            self.publish_started();
+            self.publish_started_nodes();
             membership::retire_hosts(self);
-            let due = self.nemesis.take_due(self.sim.elapsed());
+            let due = self.nemesis.take_due_recoveries(self.sim.elapsed());
             due.into_iter().for_each(|recovery| recovery.apply(self));
         }
     }

@@ -117,7 +117,7 @@ impl World {
     }
 
     pub fn run(mut self) -> Report {
-        (0..self.hosts.len()).for_each(|host| self.start(host));
+        (0..self.hosts.len()).for_each(|host| self.start_process(host));
         self.report.bootstrap = self.wait_for_agreement("bootstrap");
         self.latest = self.placement_table_of(0);
         self.report
@@ -207,7 +207,7 @@ impl World {
         }
         let dead = nodes[self.rng.index(nodes.len())].id();
         let at = (0..self.hosts.len()).find(|host| to_node_id(*host) == dead).unwrap_or(0);
-        self.kill(at);
+        self.kill_process(at);
         self.removed.insert(at);
         let nodes = self.network.nodes();
         let died = self.sim.elapsed();
@@ -224,7 +224,7 @@ impl World {
         self.report.detection = self.sim.elapsed() - died;
     }
 
-    fn start(&mut self, at: usize) {
+    fn start_process(&mut self, at: usize) {
         if self.removed.contains(&at) || self.network.node(at).is_some() {
             return;
         }
@@ -232,7 +232,7 @@ impl World {
         GossipNode::start(at, &self.hosts[at], bootstrap_config, &self.network);
     }
 
-    fn kill(&mut self, at: usize) {
+    fn kill_process(&mut self, at: usize) {
         self.network.set_node(at, None);
         let host = &mut self.hosts[at];
         self.sim.resume(&host.env);
@@ -267,7 +267,7 @@ impl World {
             Disturbance::Heal => self.end_faults(),
             Disturbance::Kill | Disturbance::EmptyDisk => {
                 for at in self.draw_hosts() {
-                    self.kill(at);
+                    self.kill_process(at);
                     if matches!(disturbance, Disturbance::EmptyDisk) {
                         self.hosts[at].disk.take();
                     }
@@ -296,7 +296,7 @@ impl World {
         self.network.set_conditions(self.normal_conditions);
         for at in 0..self.hosts.len() {
             self.sim.resume(&self.hosts[at].env);
-            self.start(at);
+            self.start_process(at);
         }
     }
 
@@ -304,7 +304,9 @@ impl World {
     /// may have lost it with its disk.
     fn heal(&mut self) {
         self.end_faults();
-        if let (Some(latest), Some(node)) = (self.latest.clone(), self.draw_node()) {
+        if let Some(node) = self.draw_node()
+            && let Some(latest) = self.latest.clone()
+        {
             node.gossip.borrow_mut().adopt_topology(Topology::first(latest));
         }
     }
@@ -341,7 +343,7 @@ impl World {
     fn remove_node(&mut self) {
         if self.removed.len() < self.hosts.len() / 10 {
             let at = self.rng.index(self.hosts.len());
-            self.kill(at);
+            self.kill_process(at);
             self.removed.insert(at);
         }
     }

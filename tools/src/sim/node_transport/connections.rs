@@ -152,7 +152,9 @@ impl NodeTransport {
             Some(Connection { remote: RemoteEnd::Peer(pipe), .. }) => Some(*pipe),
             _ => None,
         };
-        if let (Some(pipe), Some((peer_network, _))) = (pipe, &self.peer_network) {
+        if let Some(pipe) = pipe
+            && let Some((peer_network, _)) = &self.peer_network
+        {
             return peer_network.send(pipe, bytes);
         }
         for chunk in self.split_randomly(bytes) {

@@ -49,7 +49,8 @@ impl PeerNetwork {
         let Some(here) = caller.upgrade() else { return };
         let there = self.hosts.borrow().get(to).and_then(|host| host.network.upgrade());
         let pipe = self.next_pipe.replace(self.next_pipe.get() + 1);
-        let [near, far] = [0, 1].map(|side| PipeEnd { pipe, side });
+        let near = PipeEnd { pipe, side: 0 };
+        let far = near.other();
         let Some(there) = there else { return here.on_dial_failed(dial) };
         let Some(far_conn) = there.connect_node(there.control_executors()[0], ConnKind::Peer, far)
         else {

@@ -56,6 +56,11 @@ struct Pipe {
 }
 
 impl Pipe {
+    /// The sending and the receiving host of packets that enter at `from`.
+    fn hosts(&self, from: PipeEnd) -> (usize, usize) {
+        (self.ends[from.side].host, self.ends[1 - from.side].host)
+    }
+
     fn has_held_packets(&self) -> bool {
         self.held.iter().any(|held| !held.is_empty())
     }
@@ -167,7 +172,7 @@ impl PeerNetwork {
             self.cuts.borrow_mut().remove(link);
             self.slowdowns.borrow_mut().remove(link);
         }
-        self.deliver_held();
+        self.deliver_held_packets();
     }
 
     pub fn set_conditions(&self, conditions: NetworkConditions) {
@@ -193,7 +198,7 @@ impl PeerNetwork {
                 self.reset(pipe);
             }
         }
-        self.deliver_held();
+        self.deliver_held_packets();
     }
 
     pub fn reset_between(self: &Rc<Self>, a: usize, b: usize) {
@@ -226,7 +231,7 @@ impl PeerNetwork {
     }
 
     /// Delivers held packets whose link is open and whose receiver runs.
-    pub fn deliver_held(self: &Rc<Self>) {
+    pub fn deliver_held_packets(self: &Rc<Self>) {
         let ends: Vec<PipeEnd> = {
             let pipes = self.pipes.borrow();
             let sides = |pipe: &u64| [0, 1].map(|side| PipeEnd { pipe: *pipe, side });
@@ -248,18 +253,14 @@ impl PeerNetwork {
 
     /// Whether packets from this end are held at present; `None`: the connection is gone.
     fn is_blocked(&self, from: PipeEnd) -> Option<bool> {
-        let (a, b) = {
-            let pipes = self.pipes.borrow();
-            let pipe = pipes.get(&from.pipe)?;
-            (pipe.ends[from.side].host, pipe.ends[1 - from.side].host)
-        };
+        let (sender, receiver) = self.pipes.borrow().get(&from.pipe)?.hosts(from);
         let is_receiver_paused = self
             .hosts
             .borrow()
-            .get(b)
+            .get(receiver)
             .and_then(|host| host.env.as_ref())
             .is_some_and(SimEnv::is_paused);
-        Some(is_receiver_paused || self.cuts.borrow().contains(&(a, b)))
+        Some(is_receiver_paused || self.cuts.borrow().contains(&(sender, receiver)))
     }
 
     fn draw_delay(&self, from: usize, to: usize) -> Duration {
@@ -301,11 +302,11 @@ impl PeerNetwork {
     }
 
     fn enqueue(self: &Rc<Self>, from: PipeEnd, packet: Packet) {
-        let hosts = match self.pipes.borrow().get(&from.pipe) {
-            Some(pipe) => (pipe.ends[from.side].host, pipe.ends[1 - from.side].host),
+        let (sender, receiver) = match self.pipes.borrow().get(&from.pipe) {
+            Some(pipe) => pipe.hosts(from),
             None => return,
         };
-        let due = self.env.now().after(self.draw_delay(hosts.0, hosts.1));
+        let due = self.env.now().after(self.draw_delay(sender, receiver));
         let at = match self.pipes.borrow_mut().get_mut(&from.pipe) {
             Some(pipe) => {
                 pipe.last_arrival[from.side] = due.max(pipe.last_arrival[from.side]);
@@ -336,8 +337,8 @@ impl PeerNetwork {
     fn record_message(&self, from: PipeEnd, bytes: &[u8]) {
         let pipes = self.pipes.borrow();
         if let Some(pipe) = pipes.get(&from.pipe) {
-            let hosts = (pipe.ends[from.side].host, pipe.ends[1 - from.side].host);
-            self.recorder.record_message(hosts, pipe.last_arrival[from.side], bytes);
+            let (sender, receiver) = pipe.hosts(from);
+            self.recorder.record_message(sender, receiver, pipe.last_arrival[from.side], bytes);
         }
     }
 

@@ -129,7 +129,7 @@ impl Workload {
                 let mode = [WriteMode::Replace, WriteMode::Context, WriteMode::Blind]
                     [(number % 3) as usize];
                 let key = format!("sim/{worker}/{number:03}").into_bytes();
-                model.add(key.clone(), mode);
+                model.add_key(key.clone(), mode);
                 key
             })
             .collect()

@@ -17,7 +17,7 @@ impl Workload {
         {
             let mut model = self.model.borrow_mut();
             let key_model = model.key(key);
-            key_model.check(key, &shown);
+            key_model.check_siblings(key, &shown);
             if self.draw_below(2) == 0 && key_model.mode == WriteMode::Context {
                 key_model.context = context;
             }
@@ -56,14 +56,16 @@ impl Workload {
             assert!(seen.insert(entry.index), "key {} is returned twice", entry.index);
             let key = &keys[usize::from(entry.index)];
             match entry.result {
-                Ok(found) => self.model.borrow_mut().key(key).check(key, &collect_values(&found)),
+                Ok(found) => {
+                    self.model.borrow_mut().key(key).check_siblings(key, &collect_values(&found))
+                }
                 Err(code) => assert!(code.is_retryable(), "a key of a multi-get: {code}"),
             }
         }
     }
 
-    /// Lists all keys. `None`: the connection broke or the node refused.
-    pub async fn list(&self, client: &Client) -> Option<BTreeSet<Vec<u8>>> {
+    /// `None`: the connection broke or the node refused.
+    pub async fn list_keys(&self, client: &Client) -> Option<BTreeSet<Vec<u8>>> {
         let mut found = BTreeSet::new();
         let mut cursor = Vec::new();
         loop {
@@ -110,7 +112,7 @@ impl Workload {
                 .map(|(key, _)| key.clone())
                 .collect()
         };
-        if let Some(found) = self.list(client).await {
+        if let Some(found) = self.list_keys(client).await {
             for key in must_exist {
                 let name = String::from_utf8_lossy(&key).into_owned();
                 assert!(found.contains(&key), "{name} is missing from the listing");
@@ -158,7 +160,7 @@ impl Workload {
             }
         }
         let listed = loop {
-            match self.list(&client).await {
+            match self.list_keys(&client).await {
                 Some(listed) => break listed,
                 None => self.pause(1_000).await,
             }

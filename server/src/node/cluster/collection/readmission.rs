@@ -7,8 +7,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use coronet_ring::anti_entropy::session::Pull;
+use coronet_ring::collection::cycles::Cycles;
 use coronet_ring::topology::{Command, StaleNode, StaleStep};
-use coronet_ring::{Cycle, Horizon, PartitionId, Replication, Topology};
+use coronet_ring::{Cycle, Horizon, NodeId, PartitionId, Replication, Topology};
 
 use super::{Collection, Phase};
 use crate::node::NodeEnv;
@@ -150,13 +151,9 @@ impl<E: NodeEnv> Collection<E> {
         cycle: Cycle,
     ) -> Option<Vec<(PartitionCopy, Pull)>> {
         let topology = members.topology()?;
-        // A source that knows of the return collects nothing, so its forgotten dots are final.
-        let is_ready = |node| {
-            members.is_reachable(node)
-                && !topology.is_stale(node)
-                && self.cycles.confirmed_horizon(node).is_some()
-        };
-        let due = self.copies.start_due_copies(self.env.now(), is_ready);
+        let due = self.copies.start_due_copies(self.env.now(), |node| {
+            is_ready_source(&self.cycles, members, topology, node)
+        });
         let add_pull = |copy: PartitionCopy| {
             let replication = keyspaces.iter().find(|known| known.keyspace == copy.keyspace);
             let is_replica = replication
@@ -165,4 +162,11 @@ impl<E: NodeEnv> Collection<E> {
         };
         Some(due.into_iter().map(add_pull).collect())
     }
+}
+
+/// A source that knows of the return collects nothing, so its forgotten dots are final.
+fn is_ready_source(cycles: &Cycles, members: &Members, topology: &Topology, node: NodeId) -> bool {
+    members.is_reachable(node)
+        && !topology.is_stale(node)
+        && cycles.confirmed_horizon(node).is_some()
 }

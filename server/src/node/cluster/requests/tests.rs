@@ -56,7 +56,7 @@ fn finished_requests_release_their_bytes() {
     // The response of a replica also counts.
     let response = ReplicaResponse::Copy(Some(vec![0; 60]));
     let input = Input::Response { from: NodeId(1), partition: PartitionId(0), response };
-    requests.handle_input(first, input, &ThreeReplicas, Nanos(1), &mut Vec::new());
+    requests.handle_input(first, input, &ThreeReplicas, Nanos(1));
     assert!(requests.has_room_for(40) && !requests.has_room_for(41));
     let second = start_get(&mut requests, 40);
     assert!(!requests.has_room_for(1));
@@ -76,9 +76,7 @@ fn read_is_busy_if_its_copy_does_not_fit() {
     let mut respond = |bytes| {
         let response = ReplicaResponse::Copy(Some(vec![0; bytes]));
         let input = Input::Response { from: NodeId(1), partition: PartitionId(0), response };
-        let mut effects = Vec::new();
-        requests.handle_input(small, input, &ThreeReplicas, Nanos(1), &mut effects);
-        effects
+        requests.handle_input(small, input, &ThreeReplicas, Nanos(1))
     };
     assert!(!respond(100).contains(&Effect::Done));
     let busy = CoordinationError::Refused(ReplicaError::Busy);
@@ -105,9 +103,8 @@ fn pending_rpcs_end_with_their_request() {
     assert!(requests.admit_response(rpcs[0], NodeId(1), me));
     assert!(!requests.admit_response(rpcs[0], NodeId(2), me), "sent to another node");
     let deadline = Nanos(1_000_000);
-    let mut effects = Vec::new();
     assert_eq!(requests.find_due_requests(deadline), [id]);
-    requests.handle_input(id, Input::Tick, &ThreeReplicas, deadline, &mut effects);
+    let effects = requests.handle_input(id, Input::Tick, &ThreeReplicas, deadline);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Done)), "{effects:?}");
     requests.finish_request(id);
     assert_eq!((requests.len(), requests.rpcs.len(), requests.next_tick()), (0, 0, None));

@@ -16,14 +16,14 @@ use crate::node::shard::ShardInner;
 /// Afterwards the core serves no ghost, even if it restarts: its partitions wait for a rebuild.
 pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Horizon) -> Result<()> {
     let has_objects = has_objects(shard).await?;
-    let topology = shard.replica_sets.borrow().view().topology.clone();
+    let topology = shard.topology();
     let is_serving =
         topology.is_some_and(|known| known.table().node(shard.config.node_id).is_some());
     if !has_objects && !is_serving {
         shard.garbage.set_horizon(horizon);
         return Ok(());
     }
-    let partitions = shard.partition_map.range_of(shard.me);
+    let partitions = shard.own_partitions();
     shard.incomplete.insert(partitions.map(PartitionId)).await?;
     shard.delete_hints_before(horizon.stable_point).await?;
     resume_cycles(shard, horizon).await?;
@@ -48,7 +48,7 @@ pub(super) async fn resume_cycles<E: NodeEnv>(
     for partition in shard.garbage.list_partitions().await? {
         shard.garbage.renew_candidates(build_cycle_range(partition, 0..horizon.cycle.0)).await?;
     }
-    let first = PartitionId(shard.partition_map.range_of(shard.me).start);
+    let first = PartitionId(shard.own_partitions().start);
     shard.garbage.commit(first, SyncMode::Durable).await
 }
 
@@ -66,7 +66,7 @@ pub(in crate::node::shard) fn remove_ghosts<E: NodeEnv>(
     ghosts: &[Dot],
 ) -> std::result::Result<Vec<u8>, ReplicaError> {
     let sets = shard.replica_sets.borrow();
-    if sets.view().topology.as_ref().is_none_or(|known| !known.is_stale(shard.config.node_id)) {
+    if sets.topology().is_none_or(|known| !known.is_stale(shard.config.node_id)) {
         return Err(ReplicaError::Invalid);
     }
     let Some(stored) = stored else { return Ok(Vec::new()) };

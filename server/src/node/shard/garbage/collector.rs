@@ -7,14 +7,14 @@ use std::time::Duration;
 use coronet_lsm::{Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::collection::garbage::{has_garbage, strip_garbage};
-use coronet_ring::coordinate::message::digest;
+use coronet_ring::coordinate::message::hash_object;
 use coronet_ring::{Cycle, Horizon, ObjectRef, PartitionId};
 
 use super::forgotten::{ForgottenRecords, delete_records};
-use super::index::{CANDIDATES, Candidate, build_cycle_range};
+use super::index::{CANDIDATES, Candidate, ObjectStamp, build_cycle_range};
 use crate::node::NodeEnv;
 use crate::node::counters::count;
-use crate::node::shard::anti_entropy::compute_stored_sum;
+use crate::node::shard::anti_entropy::{ObjectWrite, compute_stored_sum};
 use crate::node::shard::keyspaces::OpenKeyspace;
 use crate::node::shard::{ShardInner, leftovers};
 
@@ -23,6 +23,13 @@ const READ_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Held by each candidate in progress; has records only while nodes are stale.
 type SharedRecords = Rc<RefCell<Option<ForgottenRecords>>>;
+
+/// The state of a candidate's key while its lock is held.
+#[derive(Clone, Copy)]
+struct LockedEntry<'a> {
+    key: &'a [u8],
+    stored: Option<&'a [u8]>,
+}
 
 /// Returns false if the core may still hold ghosts: it has incomplete partitions, or fallback
 /// copies whose hints are not delivered. `collectable`: the newest cycle to collect.
@@ -46,7 +53,7 @@ pub(super) async fn finish_cycle<E: NodeEnv>(
         }
     }
     // The other replicas rely on the tombstones that this one has, buffered ones included.
-    let first = PartitionId(shard.partition_map.range_of(shard.me).start);
+    let first = PartitionId(shard.own_partitions().start);
     match index.commit(first, SyncMode::Durable).await {
         Err(coronet_lsm::Error::Busy { .. }) => Ok(false),
         committed => committed.map(|()| true),
@@ -83,13 +90,9 @@ pub(in crate::node::shard) async fn reindex_partition<E: NodeEnv>(
         while let Some((key, bytes)) = scan.entry() {
             if let Some(object) = ObjectRef::decode(bytes).ok().filter(has_garbage) {
                 let mut batch = WriteBatch::new();
-                let written = object.latest_hlc();
-                shard.garbage.record_candidate(
-                    &mut batch,
-                    (keyspace.id, key),
-                    digest(bytes),
-                    written,
-                );
+                let stamp =
+                    ObjectStamp { digest: hash_object(bytes), written: object.latest_hlc() };
+                shard.garbage.record_candidate(&mut batch, keyspace.id, key, stamp);
                 drop(shard.engine.write(&batch, SyncMode::Buffered)?);
             }
             shard.env.coop().await;
@@ -104,7 +107,7 @@ async fn prepare_records<E: NodeEnv>(
     shard: &ShardInner<E>,
     partition: PartitionId,
 ) -> Result<Option<ForgottenRecords>> {
-    let Some(topology) = shard.replica_sets.borrow().view().topology.clone() else {
+    let Some(topology) = shard.topology() else {
         return Ok(None);
     };
     if topology.has_stale_nodes() && !seeded(Bug::ForgottenDotsNotRecorded) {
@@ -165,7 +168,8 @@ fn start_candidate<E: NodeEnv>(
         engine_key,
         Box::new(move |shard, key, stored| {
             let mut records = records.borrow_mut();
-            collect_object(shard, &keyspace, &candidate, (key, stored.ok()?), records.as_mut())
+            let entry = LockedEntry { key, stored: stored.ok()? };
+            collect_object(shard, &keyspace, &candidate, entry, records.as_mut())
         }),
     );
     Ok(())
@@ -184,12 +188,14 @@ fn collect_object<E: NodeEnv>(
     shard: &ShardInner<E>,
     keyspace: &OpenKeyspace<E>,
     candidate: &Candidate,
-    (key, stored): (&[u8], Option<&[u8]>),
+    entry: LockedEntry<'_>,
     records: Option<&mut ForgottenRecords>,
 ) -> Option<Vec<u8>> {
+    let LockedEntry { key, stored } = entry;
     let mut batch = build_candidate_deletion(candidate);
     let is_bug = seeded(Bug::RewrittenKeyCollected);
-    let Some(stored) = stored.filter(|stored| digest(stored) == candidate.digest || is_bug) else {
+    let Some(stored) = stored.filter(|stored| hash_object(stored) == candidate.digest || is_bug)
+    else {
         shard.engine.write(&batch, SyncMode::Buffered).map(drop).ok()?;
         return None;
     };
@@ -198,12 +204,8 @@ fn collect_object<E: NodeEnv>(
     if let Some(records) = records {
         records.record_object(&mut batch, candidate, &object);
     }
-    shard.stage_object(
-        &mut batch,
-        keyspace,
-        (key, &stripped),
-        compute_stored_sum(key, Some(stored)),
-    );
+    let stored_sum = compute_stored_sum(key, Some(stored));
+    shard.stage_object(&mut batch, keyspace, ObjectWrite { key, bytes: &stripped, stored_sum });
     keyspace.tree.write(&batch, SyncMode::Buffered).map(drop).ok()?;
     shard.garbage.forget_dots(object.context().highest(shard.actor.get()));
     mark(Mark::GarbageCollected);

@@ -32,6 +32,14 @@ pub(super) struct Candidate {
     pub written: Hlc,
 }
 
+/// Identifies the state of an object that a candidate may collect.
+#[derive(Clone, Copy)]
+pub(in crate::node::shard) struct ObjectStamp {
+    pub digest: u64,
+    /// The newest timestamp of its siblings.
+    pub written: Hlc,
+}
+
 impl Candidate {
     pub(super) fn encode_index_key(&self) -> Vec<u8> {
         let prefix = encode_cycle_prefix(self.partition, self.cycle);
@@ -172,15 +180,23 @@ impl<E: NodeEnv> GarbageIndex<E> {
     pub fn record_candidate(
         &self,
         batch: &mut WriteBatch,
-        (keyspace, engine_key): (KeyspaceId, &[u8]),
-        digest: u64,
-        written: Hlc,
+        keyspace: KeyspaceId,
+        engine_key: &[u8],
+        stamp: ObjectStamp,
     ) {
         let Some((partition, key)) = engine_key.split_first_chunk() else { return };
         let partition = PartitionId(u16::from_be_bytes(*partition));
         let cycle = self.horizon().cycle;
         let key = key.to_vec();
-        self.put_candidate(batch, &Candidate { partition, cycle, keyspace, key, digest, written });
+        let candidate = Candidate {
+            partition,
+            cycle,
+            keyspace,
+            key,
+            digest: stamp.digest,
+            written: stamp.written,
+        };
+        self.put_candidate(batch, &candidate);
     }
 
     fn put_candidate(&self, batch: &mut WriteBatch, candidate: &Candidate) {

@@ -26,7 +26,7 @@ use crate::node::{ControlMessage, NodeEnv, ShardRequest};
 pub(super) use catch_up::remove_ghosts;
 pub(super) use collector::reindex_partition;
 pub(super) use forgotten::FORGOTTEN_CYCLE;
-pub(super) use index::{CANDIDATES, GarbageIndex};
+pub(super) use index::{CANDIDATES, GarbageIndex, ObjectStamp};
 
 /// Runs a task and reports its end. The control core sends one at a time and repeats a failed one.
 pub(super) fn start_task<E: NodeEnv>(shard: &Rc<ShardInner<E>>, task: CollectionTask) {

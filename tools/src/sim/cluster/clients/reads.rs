@@ -10,12 +10,11 @@ use super::{ClientState, Clients, HeldContext, KEY_PREFIX};
 use crate::sim::Client;
 use crate::sim::cluster::availability::{Ending, MajorityRequest};
 use crate::sim::cluster::history::{KeyStyle, ReadResult, format_key, parse_write_id};
-use crate::sim::cluster::requests::{self, GetResult, RESPONSE_TIMEOUT, with_timeout};
+use crate::sim::cluster::requests::{self, GetRequest, GetResult, RESPONSE_TIMEOUT, with_timeout};
 use crate::sim::cluster::world::PARTITIONS;
 use crate::sim::cluster::{describe, reply_checks};
 
 impl Clients {
-    /// Draws quorum and mode of a read.
     fn draw_read_options(&self, key: &[u8]) -> (Quorum, Consistency) {
         let history = self.history.borrow();
         if history.style(key) == KeyStyle::Register {
@@ -31,7 +30,7 @@ impl Clients {
         (self.draw_quorum(), Consistency { mode, monotonic, lww, ..Consistency::default() })
     }
 
-    pub(super) async fn read(
+    pub(super) async fn read_key(
         &self,
         client: &Client,
         state: &mut ClientState,
@@ -42,8 +41,9 @@ impl Clients {
         let mode = consistency.mode;
         let monotonic = consistency.monotonic;
         let keyspace = self.history.borrow().rules(key).keyspace;
-        let found = requests::get(&self.env, client, (keyspace, key), r, consistency).await;
-        self.check_read_availability(client, (r, monotonic), since, &found);
+        let read = GetRequest { keyspace, key, r, consistency };
+        let found = requests::get(&self.env, client, &read).await;
+        self.check_read_availability(client, &read, since, &found);
         self.record_operation(state, since, || match &found {
             Ok(found) => {
                 let ids: Vec<_> = found.values.iter().map(|value| parse_write_id(value)).collect();
@@ -61,7 +61,14 @@ impl Clients {
         });
         let GetResult { values, context, responses, is_sloppy, is_hedged } = found.ok()?;
         let mut history = self.history.borrow_mut();
-        reply_checks::check_quorum(&mut history, key, "read", (r, mode), (responses, is_sloppy));
+        let reply = reply_checks::QuorumReply {
+            operation: "read",
+            quorum: r,
+            mode,
+            nodes: responses,
+            is_sloppy,
+        };
+        reply_checks::check_quorum(&mut history, key, &reply);
         let ids = history.identify_writes(key, &values);
         let replicas = history.replicas;
         // With N - R + 1 copies, a second read of the same quorum overlaps one of them.
@@ -80,15 +87,15 @@ impl Clients {
     fn check_read_availability(
         &self,
         client: &Client,
-        (r, monotonic): (Quorum, bool),
+        read: &GetRequest<'_>,
         since: Nanos,
         found: &Result<GetResult, Ending>,
     ) {
         let mut history = self.history.borrow_mut();
         let replicas = history.replicas;
-        let r = reply_checks::resolve_quorum(r, replicas);
+        let r = reply_checks::resolve_quorum(read.r, replicas);
         // A monotonic read stores its result on enough replicas to overlap a later read.
-        let copies = if monotonic { replicas + 1 - r.min(replicas) } else { 1 };
+        let copies = if read.consistency.monotonic { replicas + 1 - r.min(replicas) } else { 1 };
         if r.max(copies) <= replicas / 2 + 1 {
             let request = MajorityRequest { what: "read", coordinator: client.host(), since };
             let ending = found.as_ref().err().copied().unwrap_or(Ending::Success);
@@ -112,8 +119,8 @@ impl Clients {
         }
     }
 
-    /// Lists the keyspace of a key.
-    pub(super) async fn list(&self, client: &Client, key: &[u8]) {
+    /// A listing of the key's keyspace may return only known keys, each at most once.
+    pub(super) async fn check_listing(&self, client: &Client, key: &[u8]) {
         let keyspace = self.history.borrow().rules(key).keyspace;
         if let Some(keys) = requests::list_keys(&self.env, client, keyspace, KEY_PREFIX).await {
             let distinct: BTreeSet<_> = keys.iter().collect();

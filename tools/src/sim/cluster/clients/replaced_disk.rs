@@ -8,7 +8,7 @@ use coronet_net::Quorum;
 
 use super::Clients;
 use crate::sim::cluster::history::{KeyStyle, ReadResult};
-use crate::sim::cluster::requests::{self, build_strict_consistency, connect};
+use crate::sim::cluster::requests::{self, GetRequest, connect};
 use crate::sim::{Client, NodeTransport};
 
 /// Longer than the rebuild of a simulated node without further faults.
@@ -35,14 +35,8 @@ impl Clients {
                 continue;
             }
             let since = self.env.now();
-            let found = requests::get(
-                &self.env,
-                client,
-                (rules.keyspace, key),
-                Quorum(1),
-                build_strict_consistency(),
-            );
-            let Ok(found) = found.await else { continue };
+            let read = GetRequest::new_strict(rules.keyspace, key, Quorum(1));
+            let Ok(found) = requests::get(&self.env, client, &read).await else { continue };
             let mut history = self.history.borrow_mut();
             let result = ReadResult {
                 since,

@@ -88,7 +88,7 @@ impl History {
             self.report_violation(key, &what);
         }
         let ops = self.select_linearizable_ops(ops);
-        if let linear::Verdict::Violation(unplaced) = linear::check(&ops, MAX_STATES) {
+        if let linear::Verdict::Violation(unplaced) = linear::check_register(&ops, MAX_STATES) {
             let unplaced: Vec<_> = unplaced.iter().take(4).map(|at| ops[*at]).collect();
             self.report_violation(key, &format!("not linearizable: cannot order {unplaced:?}"));
         }
@@ -134,13 +134,9 @@ impl History {
         if result.is_sloppy || self.rules(key).can_lose_values() {
             return;
         }
-        let read = (result.responses, self.replicas);
-        let missed = session.find_missed_writes(
-            key,
-            read,
-            |id| self.is_possibly_superseded(id),
-            |id| result.ids.contains(&id),
-        );
+        let missed = session.find_missed_writes(key, result.responses, self.replicas, |id| {
+            result.ids.contains(&id) || self.is_possibly_superseded(id)
+        });
         for id in missed {
             self.report_violation(
                 key,
@@ -304,7 +300,7 @@ impl History {
     /// Checks that a key whose last write wins still has a value.
     fn find_lost_last_write(&self, key: &[u8], ids: &BTreeSet<WriteId>) -> Vec<String> {
         let writes = || self.writes_of(key).map(|(_, write)| write);
-        let deleted = writes().any(|w| w.is_delete && w.outcome != Outcome::NotApplied);
+        let deleted = writes().any(|write| write.is_delete && write.is_possibly_applied());
         let lost = ids.is_empty() && writes().any(|write| self.is_stored(write)) && !deleted;
         lost.then(|| "lost: no acknowledged value remains".to_owned()).into_iter().collect()
     }

@@ -25,7 +25,7 @@ impl Write {
         ack.acks >= replicas && ack.is_durable && !ack.is_sloppy
     }
 
-    fn is_possibly_applied(&self) -> bool {
+    pub(super) fn is_possibly_applied(&self) -> bool {
         self.outcome != Outcome::NotApplied
     }
 
@@ -69,6 +69,10 @@ impl History {
         shown.is_possibly_applied() && self.can_follow(shown, missing)
     }
 
+    fn is_possibly_deleted(&self, write: &Write) -> bool {
+        self.writes_of(&write.key).any(|(_, later)| later.is_delete && self.can_hide(later, write))
+    }
+
     /// The writes that all replicas store. A strict replacing write certainly supersedes them.
     pub fn find_fully_replicated_writes(&self, key: &[u8]) -> BTreeSet<WriteId> {
         if !self.has_stable_disks || self.rules(key).can_lose_values() {
@@ -98,12 +102,11 @@ impl History {
         if !self.has_exact_clocks || self.style(key) != KeyStyle::LastWriteWins {
             return Vec::new();
         }
-        let deletes = || self.writes_of(key).filter(|(_, write)| write.is_delete);
         let mut found = Vec::new();
         for (id, write) in self.writes_of(key).filter(|(_, write)| must_be_visible(write)) {
             let is_explained = match ids.first().and_then(|shown| self.writes.get(shown)) {
                 Some(shown) => ids.contains(id) || self.can_hide(shown, write),
-                None => write.is_delete || deletes().any(|(_, later)| self.can_hide(later, write)),
+                None => write.is_delete || self.is_possibly_deleted(write),
             };
             if !is_explained {
                 let verb = if write.is_delete { "deletion" } else { "write" };

@@ -14,7 +14,7 @@ use crate::sim::Client;
 use crate::sim::cluster::check::HealedCluster;
 use crate::sim::cluster::clients::Directory;
 use crate::sim::cluster::history::History;
-use crate::sim::cluster::requests::{self, RESPONSE_TIMEOUT, connect, with_timeout};
+use crate::sim::cluster::requests::{self, GetRequest, RESPONSE_TIMEOUT, connect, with_timeout};
 use crate::sim::cluster::world::{PARTITIONS, World};
 
 const ITEMS_PER_INTERVAL: u32 = 6;
@@ -94,9 +94,13 @@ impl Items {
                 // Read repair moves copies, too.
                 let client = self.connect_to_any_node().await?;
                 let key = format_key(item);
-                let key = (KeyspaceId::DEFAULT, key.as_bytes());
-                let consistency = Consistency::default();
-                let _ = requests::get(&self.env, &client, key, Quorum::MAJORITY, consistency).await;
+                let read = GetRequest {
+                    keyspace: KeyspaceId::DEFAULT,
+                    key: key.as_bytes(),
+                    r: Quorum::MAJORITY,
+                    consistency: Consistency::default(),
+                };
+                let _ = requests::get(&self.env, &client, &read).await;
             }
         }
         Some(())
