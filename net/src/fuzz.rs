@@ -11,7 +11,9 @@ use crate::codec::{
     Cursor, ErrorReply, GetReply, Hello, HelloReply, KeyList, ListBody, ListPage, MultiGetResults,
     PutReply, Request, RouteReply, StatsReply, TopologyReply,
 };
-use crate::frame::{ParseOutcome, ReplyFrame, RequestFlags, RequestFrame, RequestHeader};
+use crate::frame::{
+    FrameSource, ParseOutcome, ReplyFrame, RequestFlags, RequestFrame, RequestHeader,
+};
 use crate::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use crate::limits::{Limits, PRE_HELLO_MAX_FRAME_BYTES};
 use crate::op::Op;
@@ -216,7 +218,7 @@ fn check_anonymous_stream(protocol: FrontEndProtocol, bytes: &[u8]) {
     assert!(front_end.output_len() <= 4096);
     let frames = front_end.take_frames();
     let Ok(ParseOutcome::Frame { frame, consumed }) =
-        RequestFrame::parse(&frames, limits.max_frame)
+        RequestFrame::parse_from(FrameSource::ThisProcess, &frames, limits.max_frame)
     else {
         return assert!(frames.is_empty());
     };
@@ -250,7 +252,7 @@ fn check_front_end_stream(protocol: FrontEndProtocol, bytes: &[u8]) {
     assert_eq!(frames, translate(&[front, back]));
     let mut rest = frames.as_slice();
     while let Ok(ParseOutcome::Frame { frame, consumed }) =
-        RequestFrame::parse(rest, limits.max_frame)
+        RequestFrame::parse_from(FrameSource::ThisProcess, rest, limits.max_frame)
     {
         let _ = Request::decode(&frame, &limits);
         rest = &rest[consumed..];

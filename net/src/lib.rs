@@ -29,8 +29,8 @@ pub use coronet_ring::coordinate::message::Durability;
 pub use coronet_ring::coordinate::quorum::QuorumMode;
 pub use error::{ErrorCode, Status};
 pub use frame::{
-    Consistency, FrameError, FrameWriter, ParseOutcome, Quorum, ReplyFlags, ReplyFrame,
-    ReplyHeader, RequestFlags, RequestFrame, RequestHeader,
+    Consistency, FrameError, FrameSource, FrameWriter, ParseOutcome, Quorum, ReplyFlags,
+    ReplyFrame, ReplyHeader, RequestFlags, RequestFrame, RequestHeader,
 };
 pub use limits::Limits;
 pub use op::Op;

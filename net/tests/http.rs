@@ -9,8 +9,8 @@ use coronet_net::codec::{
 };
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
-    Durability, ErrorCode, FrameWriter, Limits, Op, ParseOutcome, Quorum, QuorumMode, ReplyHeader,
-    RequestFrame, RequestHeader, Status, fuzz,
+    Durability, ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, Quorum, QuorumMode,
+    ReplyHeader, RequestFrame, RequestHeader, Status, fuzz,
 };
 use coronet_ring::{Expiry, Hlc, KeyspaceId};
 use proptest::prelude::*;
@@ -69,7 +69,7 @@ impl Connection {
 fn parse_frames(mut bytes: &[u8]) -> Vec<RequestFrame<'_>> {
     let mut frames = Vec::new();
     while let Ok(ParseOutcome::Frame { frame, consumed }) =
-        RequestFrame::parse(bytes, LIMITS.max_frame)
+        RequestFrame::parse_from(FrameSource::ThisProcess, bytes, LIMITS.max_frame)
     {
         frames.push(frame);
         bytes = &bytes[consumed..];

@@ -9,7 +9,8 @@ use coronet_net::codec::{
 };
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
-    ErrorCode, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFrame, Status,
+    ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFrame,
+    Status,
 };
 use coronet_ring::{Expiry, Hlc};
 use serde_json::Value;
@@ -74,7 +75,9 @@ fn send_request(request: &str, node_reply: NodeReply) -> (String, Value, Option<
     front_end.read_requests(request.as_bytes(), context);
     let frames = front_end.take_frames();
     let mut op = None;
-    if let Ok(ParseOutcome::Frame { frame, .. }) = RequestFrame::parse(&frames, LIMITS.max_frame) {
+    if let Ok(ParseOutcome::Frame { frame, .. }) =
+        RequestFrame::parse_from(FrameSource::ThisProcess, &frames, LIMITS.max_frame)
+    {
         op = Some(frame.header.op);
         let status = match node_reply {
             NodeReply::Values([]) => Status::NotFound,

@@ -8,8 +8,8 @@ use coronet_net::codec::{
 };
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
-    ErrorCode, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFlags, RequestFrame,
-    Status, fuzz,
+    ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFlags,
+    RequestFrame, Status, fuzz,
 };
 use coronet_ring::{Expiry, Hlc, KeyspaceId, PartitionMap};
 use proptest::prelude::*;
@@ -55,7 +55,7 @@ impl Node {
             let mut replies = Vec::new();
             let mut rest = frames.as_slice();
             while let Ok(ParseOutcome::Frame { frame, consumed }) =
-                RequestFrame::parse(rest, LIMITS.max_frame)
+                RequestFrame::parse_from(FrameSource::ThisProcess, rest, LIMITS.max_frame)
             {
                 self.serve_request(&frame, &mut replies);
                 rest = &rest[consumed..];
@@ -360,7 +360,7 @@ fn pipelined_commands_reply_in_order() {
     let mut node = Node::new();
     node.writes_are_ordered = true;
     let frames = node.translate_input(encode_command("SET a 1").repeat(3).as_bytes());
-    let one = RequestFrame::parse(&frames, LIMITS.max_frame);
+    let one = RequestFrame::parse_from(FrameSource::ThisProcess, &frames, LIMITS.max_frame);
     assert!(matches!(one, Ok(ParseOutcome::Frame { frame, consumed }) if
         frame.header.op == Op::Put && frames.len() == 3 * consumed));
 }

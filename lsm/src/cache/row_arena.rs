@@ -12,6 +12,8 @@ const MIN_CHUNK_BYTES: usize = 4 << 10;
 /// A chunk takes at most 1/16 of the cache budget.
 const CHUNKS_PER_BUDGET: usize = 16;
 const ROW_ALIGN_BYTES: usize = 8;
+/// Addresses per chunk of any size: a power of two, so that a lookup needs no division.
+const UNITS_PER_SLOT: u64 = (MAX_CHUNK_BYTES / ROW_ALIGN_BYTES) as u64;
 /// A row starts with hash, sequence number, namespace, two lengths and kind.
 const HEADER_BYTES: usize = 32;
 
@@ -142,23 +144,23 @@ impl RowArena {
         chunk.extend_from_slice(row.value);
         chunk.resize(at + bytes, 0);
         self.last_row_bytes = bytes;
-        RowPtr(self.first_unit(slot) + (at / ROW_ALIGN_BYTES) as u64)
+        RowPtr(Self::first_unit(slot) + (at / ROW_ALIGN_BYTES) as u64)
     }
 
     pub fn row(&self, ptr: RowPtr) -> Row<'_> {
-        let (slot, at) = self.locate_row(ptr);
+        let (slot, at) = Self::locate_row(ptr);
         decode_row(&self.slots[slot], at)
     }
 
     /// Prefetches the start of a row.
     pub fn prefetch_head(&self, ptr: RowPtr) {
-        let (slot, at) = self.locate_row(ptr);
+        let (slot, at) = Self::locate_row(ptr);
         prefetch(&self.slots[slot][at]);
     }
 
     /// Prefetches a row, assuming that it is as long as the newest one.
     pub fn prefetch(&self, ptr: RowPtr) {
-        let (slot, at) = self.locate_row(ptr);
+        let (slot, at) = Self::locate_row(ptr);
         let chunk = &self.slots[slot];
         prefetch_bytes(&chunk[at..chunk.len().min(at + self.last_row_bytes)]);
     }
@@ -167,23 +169,23 @@ impl RowArena {
     pub fn take_oldest(&mut self) -> Option<EvictedChunk> {
         let slot = self.order.pop_front()?;
         let bytes = std::mem::take(&mut self.slots[slot]);
-        Some(EvictedChunk { slot, first: self.first_unit(slot), bytes })
+        Some(EvictedChunk { slot, first: Self::first_unit(slot), bytes })
     }
 
     pub fn release(&mut self, chunk: EvictedChunk) {
         self.free.push(chunk.slot);
     }
 
-    fn first_unit(&self, slot: usize) -> u64 {
-        (slot * (self.chunk_bytes / ROW_ALIGN_BYTES)) as u64
+    fn first_unit(slot: usize) -> u64 {
+        slot as u64 * UNITS_PER_SLOT
     }
 
-    fn locate_row(&self, ptr: RowPtr) -> (usize, usize) {
-        let units = (self.chunk_bytes / ROW_ALIGN_BYTES) as u64;
-        ((ptr.0 / units) as usize, (ptr.0 % units) as usize * ROW_ALIGN_BYTES)
+    fn locate_row(ptr: RowPtr) -> (usize, usize) {
+        ((ptr.0 / UNITS_PER_SLOT) as usize, (ptr.0 % UNITS_PER_SLOT) as usize * ROW_ALIGN_BYTES)
     }
 }
 
+#[inline]
 fn decode_row(chunk: &[u8], at: usize) -> Row<'_> {
     let lengths = read_word(chunk, at + 20);
     let kind = chunk[at + 28];

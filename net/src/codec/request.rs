@@ -139,10 +139,31 @@ impl<'a> Request<'a> {
         token: Option<&[u8; TOKEN_BYTES]>,
         out: &mut Vec<u8>,
     ) -> usize {
+        self.start_frame(header, token, out).finish()
+    }
+
+    /// Like [`Self::encode`], for a front end.
+    #[inline]
+    pub(crate) fn encode_without_checksum(
+        &self,
+        header: &RequestHeader,
+        token: Option<&[u8; TOKEN_BYTES]>,
+        out: &mut Vec<u8>,
+    ) {
+        self.start_frame(header, token, out).finish_without_checksum();
+    }
+
+    #[inline]
+    fn start_frame<'b>(
+        &self,
+        header: &RequestHeader,
+        token: Option<&[u8; TOKEN_BYTES]>,
+        out: &'b mut Vec<u8>,
+    ) -> FrameWriter<'b> {
         let header = RequestHeader { op: self.op(), ..*header };
         let mut frame = FrameWriter::request(out, &header, token);
         self.write_body(frame.body());
-        frame.finish()
+        frame
     }
 
     fn write_body(&self, body: &mut Vec<u8>) {

@@ -31,6 +31,7 @@ pub struct FrameWriter<'a> {
 impl<'a> FrameWriter<'a> {
     /// Starts a request. Sets the flags TOKEN, FIRST_ATTEMPT, EXPIRY and KEYSPACE to match `token`
     /// and the header.
+    #[inline]
     pub fn request(
         out: &'a mut Vec<u8>,
         header: &RequestHeader,
@@ -105,7 +106,7 @@ impl<'a> FrameWriter<'a> {
         self.finish_without_checksum()
     }
 
-    /// Like [`Self::finish`], for a reply that does not leave this process: a front end reads it.
+    /// Like [`Self::finish`], for a frame to or from a front end, which stays in this process.
     #[inline]
     pub fn finish_without_checksum(mut self) -> usize {
         self.is_finished = true;

@@ -109,7 +109,7 @@ impl TokenSource {
 fn write_login(credentials: Credentials<'_>, request_id: u64, frames: &mut Vec<u8>) {
     let hello = Hello { credentials: Some(credentials), ..Hello::new(CoreId::ANY, "") };
     let request = Request::Hello(hello);
-    request.encode(&RequestHeader::new(request.op(), request_id), None, frames);
+    request.encode_without_checksum(&RequestHeader::new(request.op(), request_id), None, frames);
 }
 
 #[derive(Debug)]

@@ -36,9 +36,15 @@ pub(super) fn write_opaque(out: &mut Vec<u8>, bytes: &[u8]) {
     out.truncate(start + len);
 }
 
+#[inline]
 pub(super) fn write_decimal(out: &mut Vec<u8>, number: usize) {
-    if number >= 10 {
-        write_decimal(out, number / 10);
+    let start = out.len();
+    let mut rest = number;
+    loop {
+        out.push(b'0' + (rest % 10) as u8);
+        rest /= 10;
+        if rest == 0 {
+            return out[start..].reverse();
+        }
     }
-    out.push(b'0' + (number % 10) as u8);
 }

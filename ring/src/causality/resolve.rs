@@ -29,6 +29,7 @@ pub enum Conflicts {
 ///
 /// `now`: milliseconds since the Unix epoch. Expired values are not returned. Under
 /// [`Conflicts::LastWriteWins`] the newest one hides the others even then.
+#[inline]
 pub fn select_visible<'a>(
     object: &ObjectRef<'a>,
     conflicts: Conflicts,
@@ -36,7 +37,9 @@ pub fn select_visible<'a>(
 ) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
     // Most objects have one sibling. Reads of these allocate nothing.
     let (one, several) = match conflicts {
-        _ if object.len() <= 1 => (object.values().next(), Vec::new()),
+        _ if object.len() <= 1 => {
+            (object.siblings().next().filter(|only| !only.tombstone), Vec::new())
+        }
         Conflicts::LastWriteWins => {
             let siblings = object.current().filter(can_win);
             let newest = siblings.max_by_key(|sibling| (sibling.hlc, sibling.dot));

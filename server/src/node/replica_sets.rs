@@ -45,7 +45,7 @@ pub(super) struct ReplicaSets {
     me: NodeId,
     view: PlacementView,
     /// The sets computed from `view`, keyed by the serving N and the other one.
-    cached: RefCell<BTreeMap<[u8; 2], CachedSets>>,
+    cached: RefCell<BTreeMap<(u8, u8), CachedSets>>,
     /// The latest stage of the topology in which a data core has listed a whole partition.
     pub listed_in: Cell<u64>,
 }
@@ -150,7 +150,7 @@ impl ReplicaSets {
     /// is a placement table.
     pub fn get(&self, partition: PartitionId, replication: Replication) -> Rc<ReplicaSet> {
         let Some(topology) = &self.view.topology else { return Rc::default() };
-        let counts = [topology.serving_n(replication), topology.other_n(replication)];
+        let counts = (topology.serving_n(replication), topology.other_n(replication));
         let mut cached = self.cached.borrow_mut();
         let sets = cached.entry(counts).or_insert_with(|| CachedSets {
             distinct: Vec::new(),

@@ -200,7 +200,7 @@ impl HttpConnection {
             Ok(Some(Resource::Report(kind))) => {
                 let exchange = Exchange { options, report: Some(kind), ..Exchange::default() };
                 let header = RequestHeader::new(Op::Report, self.queue.push(exchange));
-                Request::Report(kind).encode(&header, None, frames);
+                Request::Report(kind).encode_without_checksum(&header, None, frames);
             }
             Err(refusal) => self.refuse_request(&refusal, options, output),
         }
@@ -244,7 +244,7 @@ impl HttpConnection {
                 header.first_attempt = call.token.is_none().then_some(context.now);
             }
         }
-        call.to_request().encode(&header, token.as_ref(), frames);
+        call.to_request().encode_without_checksum(&header, token.as_ref(), frames);
         true
     }
 
@@ -338,7 +338,7 @@ impl HttpConnection {
             let page_limit = listing.remaining;
             let prefix = listing.prefix.as_slice();
             let next = ListBody { page_limit, credit: 1, prefix, cursor };
-            Request::List(next).encode(&header, None::<&Token>, frames);
+            Request::List(next).encode_without_checksum(&header, None::<&Token>, frames);
             return;
         }
         self.queue.finish(id, output, |exchange, out| {

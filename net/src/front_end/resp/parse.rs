@@ -103,6 +103,7 @@ impl CommandParser {
     }
 
     /// Consumes a line; the result excludes its end.
+    #[inline(always)] // its result would go through memory three times per GET
     fn read_line(&mut self, input: &[u8]) -> Result<Option<Range<usize>>, String> {
         let unsearched = input.get(self.searched..).unwrap_or_default();
         let Some(newline) = unsearched.iter().position(|byte| *byte == b'\n') else {

@@ -23,14 +23,14 @@ impl Requests<'_> {
     }
 
     pub(super) fn send_request(&mut self, id: u64, request: &Request<'_>) {
-        request.encode(&self.build_header(request.op(), id), None, self.frames);
+        request.encode_without_checksum(&self.build_header(request.op(), id), None, self.frames);
     }
 
     /// Reads the siblings that the keyspace's policy makes visible.
     pub(super) fn send_get(&mut self, id: u64, key: &[u8], r: Quorum) {
         let request = Request::Get { key };
         let header = RequestHeader { r, ..self.build_header(request.op(), id) };
-        request.encode(&header, None, self.frames);
+        request.encode_without_checksum(&header, None, self.frames);
     }
 
     pub(super) fn send_delete(&mut self, id: u64, key: &[u8]) {
@@ -53,7 +53,7 @@ impl Requests<'_> {
         if options.if_unchanged {
             header.flags = header.flags | RequestFlags::IF_UNCHANGED;
         }
-        request.encode(&header, Some(&self.tokens.next()), self.frames);
+        request.encode_without_checksum(&header, Some(&self.tokens.next()), self.frames);
     }
 }
 

@@ -107,6 +107,7 @@ pub struct SiblingRef<'a> {
 }
 
 impl<'a> SiblingRef<'a> {
+    #[inline]
     fn read(reader: &mut Reader<'a>) -> Option<Self> {
         let dot = Dot::read(reader)?;
         let hlc = Hlc(reader.u64()?);
@@ -180,6 +181,7 @@ pub struct ObjectRef<'a> {
 
 impl<'a> ObjectRef<'a> {
     /// Validates the whole object and borrows it.
+    #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, ObjectError> {
         let mut reader = Reader::new(bytes);
         let version = reader.u8().ok_or(ObjectError::Length)?;
@@ -356,6 +358,7 @@ pub struct Siblings<'a> {
 impl<'a> Iterator for Siblings<'a> {
     type Item = SiblingRef<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<SiblingRef<'a>> {
         self.left = self.left.checked_sub(1)?;
         SiblingRef::read(&mut self.reader)

@@ -55,7 +55,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 front_end.return_frames(frames, used);
             }
             // A request may wait for one of these replies.
-            conn.translate_replies(self.engine.wall_micros());
+            conn.translate_replies(self.engine.wall_micros_at(now));
             if shares_buffer {
                 std::mem::swap(&mut conn.output, &mut self.scratch.borrow_mut().replies);
             }

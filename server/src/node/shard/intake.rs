@@ -7,7 +7,8 @@ use coronet_lsm::env::Nanos;
 use coronet_net::codec::{Hello, HelloReply, Request, negotiate_version};
 use coronet_net::limits::PRE_HELLO_MAX_FRAME_BYTES;
 use coronet_net::{
-    ErrorCode, FrameError, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFrame, Status,
+    ErrorCode, FrameError, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader,
+    RequestFrame, Status,
 };
 use coronet_ring::{KeyspaceId, key_hash};
 
@@ -145,13 +146,17 @@ impl<E: NodeEnv> ShardInner<E> {
         } else {
             (PRE_HELLO_MAX_FRAME_BYTES, 1)
         };
+        let source = match conn.front_end {
+            Some(_) => FrameSource::ThisProcess,
+            None => FrameSource::Network,
+        };
         let mut frames = Vec::with_capacity(max_frames);
         let mut at = 0;
         let end = loop {
             if frames.len() == max_frames || at == bytes.len() {
                 break GroupEnd::Complete;
             }
-            match RequestFrame::parse(&bytes[at..], max_bytes) {
+            match RequestFrame::parse_from(source, &bytes[at..], max_bytes) {
                 Ok(ParseOutcome::Incomplete { .. }) => break GroupEnd::Partial,
                 Ok(ParseOutcome::Frame { frame, consumed }) => {
                     frames.push(ReceivedFrame { frame, bytes: &bytes[at..at + consumed] });
@@ -323,7 +328,7 @@ impl<E: NodeEnv> ShardInner<E> {
     /// Executes a request that another core has forwarded.
     pub(super) fn execute_forwarded(self: &Rc<Self>, reply_to: ReplyAddress, bytes: &[u8]) {
         let Ok(ParseOutcome::Frame { frame, .. }) =
-            RequestFrame::parse(bytes, self.wire_limits.max_frame)
+            RequestFrame::parse_from(FrameSource::ThisProcess, bytes, self.wire_limits.max_frame)
         else {
             // The other core has parsed the same bytes.
             return self.env.log(
@@ -381,10 +386,10 @@ impl<E: NodeEnv> ShardInner<E> {
         };
         let limits = self.limits();
         let before = into.len();
-        conn.translate_replies(self.engine.wall_micros());
+        let now = self.env.now();
+        conn.translate_replies(self.engine.wall_micros_at(now));
         conn.drain_output(into);
         add(&self.counters.bytes_sent, (into.len() - before) as u64);
-        let now = self.env.now();
         self.record_sent_replies(&mut conn, now);
         // There is room again: execute buffered requests. Their replies go out next time.
         self.execute_buffered(&mut conn, id, now);
