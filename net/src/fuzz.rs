@@ -160,7 +160,8 @@ pub fn check_peer_message(bytes: &[u8]) {
     if let Ok(message) = PeerMessage::decode(bytes) {
         let mut reencoded = Vec::new();
         message.write(&mut reencoded);
-        assert_eq!(reencoded, bytes);
+        // The bytes may differ, because the decoder skips unknown optional extensions.
+        assert_eq!(PeerMessage::decode(&reencoded).ok(), Some(message));
     }
 }
 
