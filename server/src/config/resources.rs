@@ -37,6 +37,7 @@ impl Config {
             let cores = granted.clamp(1, self.count_data_cores(resources));
             self.set_default("cores.data", cores.to_string(), "CPU quota")?;
         }
+        self.reserve_handshake_cpu(resources)?;
         let cores = self.count_data_cores(resources);
         if let ControlCores::Shared(control) = self.control_cores
             && u64::from(control) > cores
@@ -55,6 +56,22 @@ impl Config {
             self.set_default("limits.connections", connections.to_string(), "limit of open files")?;
         }
         Ok(())
+    }
+
+    /// A handshake on the CPU of a data core would delay its requests.
+    fn reserve_handshake_cpu(&mut self, resources: &Resources) -> Result<(), ConfigError> {
+        let cores = self.count_data_cores(resources);
+        let min_cores = match self.control_cores {
+            ControlCores::Shared(control) => u64::from(control),
+            ControlCores::Cpus(_) => 1,
+        };
+        if self.security.tls_files().is_none()
+            || self.data_cores != DataCores::All
+            || cores <= min_cores
+        {
+            return Ok(());
+        }
+        self.set_default("cores.data", (cores - 1).to_string(), "one CPU for TLS handshakes")
     }
 
     /// Warning for the operator if cache and memtables alone can exhaust the memory.
@@ -136,6 +153,24 @@ mod tests {
         let config = load_fitted_config("", &machine);
         assert_eq!(config.block_cache_bytes, Some(64 << 30));
         assert_eq!(config.overrides.len(), 1);
+    }
+
+    #[test]
+    fn tls_takes_a_cpu_unless_it_is_the_only_one_or_the_cores_are_given() {
+        let tls = "tls = { cert = 'a', key = 'b', ca = 'c' }\n";
+        for (cpus, setting, expected) in [
+            (8, "", DataCores::Count(7)),
+            (8, "cores.control = 0", DataCores::Count(6)),
+            (8, "cores.data = 'all'", DataCores::All),
+            (1, "", DataCores::All),
+        ] {
+            let machine =
+                Resources { cpus: (0..cpus).collect(), cpu_quota: cpus, ..build_container() };
+            assert_eq!(
+                load_fitted_config(&format!("{tls}{setting}"), &machine).data_cores,
+                expected
+            );
+        }
     }
 
     #[test]

@@ -54,7 +54,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         .help("Users and their rights, from `coronet user`. The file reloads when it changes."),
     Setting::new("cores.data", |c, v| set_field(&mut c.data_cores, read_data_cores(v)))
         .default("all")
-        .help("Number of data cores, or their CPUs as in 0-3,6. A CPU quota lowers the default."),
+        .help("Number of data cores, or CPUs as in 0-3,6. A CPU quota or TLS lowers the default."),
     Setting::new("cores.control", |c, v| set_field(&mut c.control_cores, read_control_cores(v)))
         .default("shared")
         .help("CPUs of the control cores as in 6-7, or shared:N to run N of them on data cores."),
