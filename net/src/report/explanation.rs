@@ -32,6 +32,8 @@ pub struct ExplainedReplica {
     pub partition: u16,
     pub node: String,
     pub rack: String,
+    /// False for a fallback replica, and for a replica in the second set of a transfer.
+    pub is_serving: bool,
     /// Why the node has this position.
     pub reason: String,
 }
@@ -66,7 +68,7 @@ impl fmt::Display for Explanation {
         if !self.quorum.is_empty() {
             write!(f, ", {}", self.quorum)?;
         }
-        for ExplainedReplica { partition, node, rack, reason } in &self.replicas {
+        for ExplainedReplica { partition, node, rack, reason, .. } in &self.replicas {
             write!(
                 f,
                 "\n  partition {partition}: {} on rack {rack:?}: {reason}",

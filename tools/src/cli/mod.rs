@@ -21,6 +21,7 @@ pub mod keyspace;
 pub mod listing;
 mod manuals;
 pub mod options;
+mod quorum;
 pub mod render;
 pub mod repair;
 mod replace_file;
@@ -142,6 +143,9 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         }
         Command::Debug(command) => debug::run(addr, command).await,
         Command::Repair(args) => repair::repair_replicas(&client::connect(addr).await?, args).await,
+        Command::Quorum(command) => {
+            quorum::run(&client::connect(addr).await?.keyspace(&options.keyspace), command).await
+        }
         Command::Route(args) => verbs::print_route(&client::connect(addr).await?, args).await,
         Command::Keyspace(command) => keyspace::run(&client::connect(addr).await?, command).await,
         Command::Trace(command) => {

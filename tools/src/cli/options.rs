@@ -17,6 +17,7 @@ use super::debug::DebugCommand;
 use super::exit;
 use super::key::KeyArg;
 use super::keyspace::KeyspaceCommand;
+use super::quorum::QuorumCommand;
 use super::render::Token;
 use super::repair::RepairArgs;
 use super::sim_args::SimArgs;
@@ -113,6 +114,9 @@ pub enum Command {
     /// Compare all replicas now and repair those that differ; the nodes do this in the background,
     /// too. Exits with code 5 if a node is down, with code 8 if keys still differ.
     Repair(RepairArgs),
+    /// Compare the latency and staleness of other values of R and W.
+    #[command(subcommand)]
+    Quorum(QuorumCommand),
     /// Show the partition, core and node of a key.
     Route(RouteArgs),
     /// Measure the round trip to every core of a node.

@@ -100,3 +100,18 @@ async fn salted_key_spreads_writes_and_merges_reads() {
     salted.delete().await.unwrap();
     assert_eq!(salted.get().await.unwrap(), None);
 }
+
+#[test]
+fn what_if_compares_all_quorums_with_those_of_the_keyspace() {
+    let cluster = Cluster::start::<3>(3);
+    let addr = &cluster.addresses()[0];
+    let what_if = ["quorum", "what-if", "--seconds", "1", "--json"];
+    let report: serde_json::Value =
+        serde_json::from_slice(&expect_success(addr, &what_if)).expect("JSON");
+    let pairs = report["quorums"].as_array().expect("a list");
+    assert_eq!(pairs.len(), 9);
+    for pair in pairs {
+        assert_eq!(pair["is_overlapping"] == true, pair["stale_percent"] == 0.0, "{pair}");
+    }
+    assert_eq!(pairs.iter().filter(|pair| pair["is_default"] == true).count(), 1);
+}

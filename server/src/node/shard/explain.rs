@@ -110,7 +110,13 @@ impl<E: NodeEnv> ShardInner<E> {
             _ => format!("{role}, unreachable"),
         };
         let rack = placed.map(|placed| placed.rack.clone()).unwrap_or_default();
-        ExplainedReplica { partition: partition.0, node: node.to_string(), rack, reason }
+        ExplainedReplica {
+            partition: partition.0,
+            node: node.to_string(),
+            rack,
+            is_serving: role == "replica",
+            reason,
+        }
     }
 
     /// Adds the step of a key of a MULTI_GET that this core has read without a coordinator.
