@@ -69,6 +69,10 @@ impl ReplicaSets {
     }
 
     pub fn update(&mut self, view: PlacementView) {
+        if let (None, Some(first)) = (self.topology(), &view.topology) {
+            // A listing may have preceded the restart.
+            self.listed_in.set(first.placed_since());
+        }
         self.view = view;
         self.cached.get_mut().clear();
     }

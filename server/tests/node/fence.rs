@@ -1,9 +1,11 @@
 //! A data core fences coordinators whose topology is outdated, whichever control core they use.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
+    ClientWrite, Durability, KeyDigest, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
 use coronet_ring::topology::Command;
 use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
@@ -26,10 +28,9 @@ fn publish_topology(node: &TestNode, topology: &Topology) {
     }));
 }
 
-/// Returns the last response to a write whose coordinator knows `topology`.
-fn write_key(node: &TestNode, topology: &Topology) -> ReplicaResponse {
-    let write = ClientWrite { value: Some(vec![1]), ..ClientWrite::default() };
-    let request = ShardRequest {
+/// A request of a coordinator that knows `topology`.
+fn build_request(node: &TestNode, topology: &Topology, request: ReplicaRequest) -> ShardRequest {
+    ShardRequest {
         rpc_id: 1,
         keyspace: KeyspaceId::DEFAULT,
         partition: node.map.partition_of(b"k"),
@@ -37,9 +38,59 @@ fn write_key(node: &TestNode, topology: &Topology) -> ReplicaResponse {
         deadline: None,
         topology: topology.version(),
         cycle: Cycle(0),
-        request: ReplicaRequest::Apply { write, durability: Durability::Durable, hint_for: None },
-    };
-    node.send_shard_request(0, request).pop().unwrap()
+        request,
+    }
+}
+
+fn build_write() -> ReplicaRequest {
+    let write = ClientWrite { value: Some(vec![1]), ..ClientWrite::default() };
+    ReplicaRequest::Apply { write, durability: Durability::Durable, hint_for: None }
+}
+
+fn write_key(node: &TestNode, topology: &Topology) -> ReplicaResponse {
+    node.send_shard_request(0, build_request(node, topology, build_write())).pop().unwrap()
+}
+
+fn list_partition(node: &TestNode, topology: &Topology) -> Vec<KeyDigest> {
+    let list = ReplicaRequest::ListLeaves { leaves: LeafSet::ALL, after: None };
+    match node.send_shard_request(0, build_request(node, topology, list)).pop() {
+        Some(ReplicaResponse::LeafKeys(page)) => page.entries,
+        other => panic!("expected keys, got {other:?}"),
+    }
+}
+
+#[test]
+fn outdated_write_is_refused_once_an_added_replica_has_listed_the_partition() {
+    let node = TestNode::new(1);
+    let config = build_config(1);
+    let first = Topology::first(place_all_partitions(config.node_id, Epoch(1)));
+    let nodes =
+        [config.node_id, SUCCESSOR].map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
+    let target = PlacementTable::create(Epoch(2), config.partitions, 2, nodes.into()).unwrap();
+    let counts = [(KeyspaceId::DEFAULT, 2)].into();
+    let filling = first.apply(&Command::Begin { target, lost: [].into(), counts }).unwrap();
+    publish_topology(&node, &filling);
+    assert_eq!(write_key(&node, &first), ReplicaResponse::Stored);
+    assert_eq!(list_partition(&node, &filling).len(), 1);
+    assert_eq!(write_key(&node, &first), ReplicaResponse::Refused(ReplicaError::NotReplica));
+}
+
+#[test]
+fn listing_includes_a_write_that_waits_for_its_object() {
+    let node = TestNode::new(1);
+    let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    assert_eq!(write_key(&node, &topology), ReplicaResponse::Stored);
+    // After a flush and a restart, the object is only on disk.
+    let client = node.connect_client(0);
+    for filler in 0..16 {
+        client.put(&[filler], &[0; 8 << 10]);
+    }
+    node.advance_time(Duration::from_secs(1));
+    let node = node.restart();
+    let write = ShardRequest { rpc_id: 2, ..build_request(&node, &topology, build_write()) };
+    node.cores[0].on_core_message(CoreMessage::ShardRequest(write));
+    let during_write = list_partition(&node, &topology);
+    assert_eq!(during_write, list_partition(&node, &topology));
 }
 
 #[test]

@@ -46,8 +46,18 @@ impl<E: NodeEnv> Coordination<E> {
             Operation::List(list) => list.deadline,
         };
         let id = self.requests.next_request_id();
-        let info =
-            RequestInfo { reply_to: Some(reply_to), keyspace, n, partition, key, deadline, cycle };
+        let is_listing = matches!(operation, Operation::List(_));
+        let topology = (!is_listing).then(|| self.replica_sets.version());
+        let info = RequestInfo {
+            reply_to: Some(reply_to),
+            keyspace,
+            n,
+            partition,
+            key,
+            deadline,
+            cycle,
+            topology,
+        };
         let now = to_micros(self.env.now());
         let mut effects = Vec::new();
         let replication = Replication::new(keyspace, n);

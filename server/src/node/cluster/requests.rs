@@ -45,6 +45,9 @@ pub(super) enum Coordinator {
 pub(super) struct RequestInfo {
     /// The cycle in which the request began.
     pub cycle: Cycle,
+    /// The version of the topology by which the replicas were chosen. `None` for listings, which
+    /// choose them per partition.
+    pub topology: Option<u64>,
     /// `None` once the outcome was sent.
     pub reply_to: Option<ReplyTo>,
     pub keyspace: KeyspaceId,

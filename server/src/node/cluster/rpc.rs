@@ -87,7 +87,11 @@ impl<E: NodeEnv> Coordination<E> {
         purpose: RpcPurpose,
     ) -> Result<(), ReplicaError> {
         let now = self.env.now();
-        let topology = self.replica_sets.version();
+        let chosen_by = match purpose {
+            RpcPurpose::Request { id, .. } => self.requests.get(id).and_then(|info| info.topology),
+            _ => None,
+        };
+        let topology = chosen_by.unwrap_or_else(|| self.replica_sets.version());
         let lane = match purpose {
             RpcPurpose::Request { .. } | RpcPurpose::FireAndForget => {
                 self.lanes.choose_lane(to, request.partition)

@@ -133,6 +133,10 @@ impl<E: NodeEnv> ShardInner<E> {
         listing: LeafListing,
     ) -> Result<LeafKeysPage, ReplicaError> {
         let LeafListing { partition, leaves, after } = listing;
+        if after.is_none() {
+            // Updates that wait for the disk have passed the fence under an earlier topology.
+            self.key_locks.wait_for_updates(&self.env, partition).await;
+        }
         // A transfer must not miss a write that is acknowledged later, but must be able to read
         // from a full disk.
         if after.is_none() && !self.wait_for_commits().await && self.engine.check_writable().is_ok()

@@ -25,6 +25,9 @@ pub(super) fn fence_request(
     {
         sets.listed_in.set(topology.placed_since());
     }
+    if request.topology >= topology.version() {
+        return Ok(());
+    }
     let hint_for = match &mut request.request {
         ReplicaRequest::Apply { hint_for, .. } | ReplicaRequest::Merge { hint_for, .. } => hint_for,
         _ => &mut None,

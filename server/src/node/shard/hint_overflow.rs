@@ -104,8 +104,7 @@ impl<E: NodeEnv> ShardInner<E> {
     /// node is a fallback replica without room for the hint.
     pub(super) fn admit_replica_request(self: &Rc<Self>, mut request: ShardRequest) {
         let sets = self.replica_sets.borrow();
-        if request.topology < sets.version()
-            && let Some(keyspace) = self.keyspaces.get(request.keyspace)
+        if let Some(keyspace) = self.keyspaces.get(request.keyspace)
             && let Err(error) = fence_request(&sets, &mut request, keyspace.replication())
         {
             return self.refuse_rpc(request.rpc_id, error);

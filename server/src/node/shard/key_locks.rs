@@ -7,15 +7,18 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CachedRead, Error};
 use coronet_probe::{Mark, mark};
-use coronet_ring::KeyspaceId;
+use coronet_ring::{KeyspaceId, PartitionId};
 
 use super::keyspaces::OpenKeyspace;
 use super::{Map, ShardInner, new_map};
 use crate::node::NodeEnv;
+
+const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Receives the engine key and the stored object. Returns the object that it wrote, or `None` if it
 /// wrote nothing. An empty object means that it deleted the key.
@@ -38,6 +41,22 @@ impl<E: NodeEnv> KeyLocks<E> {
     pub(super) fn is_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
         let queues = self.queues.borrow();
         !queues.is_empty() && queues.contains_key(&(keyspace, key.to_vec()))
+    }
+
+    /// Waits for the updates of a partition that are queued now.
+    pub(super) async fn wait_for_updates(&self, env: &E, partition: PartitionId) {
+        let prefix = partition.0.to_be_bytes();
+        let mut locked: Vec<LockKey> = self
+            .queues
+            .borrow()
+            .keys()
+            .filter(|(_, key)| key.starts_with(&prefix))
+            .cloned()
+            .collect();
+        while !locked.is_empty() {
+            env.sleep(UNLOCK_POLL_INTERVAL).await;
+            locked.retain(|(keyspace, key)| self.is_locked(*keyspace, key));
+        }
     }
 
     /// Queues an update of a locked key; returns it if the key is not locked.

@@ -34,6 +34,7 @@ fn start_get(requests: &mut Requests, bytes: usize) -> u64 {
     let reply_to = ReplyTo::MultiGet { core: CoreId(0), multi_get: 0, index: 0, explained: None };
     let info = RequestInfo {
         cycle: Cycle(0),
+        topology: None,
         reply_to: Some(reply_to),
         keyspace: KeyspaceId::DEFAULT,
         n: 3,
