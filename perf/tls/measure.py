@@ -5,7 +5,6 @@ import itertools
 import json
 import multiprocessing
 import os
-import signal
 import socket
 import ssl
 import statistics
@@ -15,6 +14,8 @@ import tempfile
 import time
 from pathlib import Path
 
+from storm import Storm
+
 BIN = Path(os.environ.get("BIN", "target/dist")).resolve()
 ROUNDS = int(os.environ.get("ROUNDS", 3))
 SECONDS = os.environ.get("SECONDS_EACH", "1")
@@ -23,7 +24,8 @@ RATE = int(os.environ.get("RATE", 1000))
 PORT = int(os.environ.get("PORT", 24720))
 SERVER_CPU = os.environ.get("SERVER_CPU", "0")
 LOAD_CPU = os.environ.get("LOAD_CPU", "1")
-PARALLEL = int(os.environ.get("PARALLEL", 32))
+# A p99 needs some thousand requests.
+BASELINE_SECONDS = 4
 PROCESSES = multiprocessing.get_context("fork")
 SECURE_SETTINGS = {
     "CORONET_TLS_CERT": "node-127.0.0.1.crt",
@@ -79,22 +81,6 @@ def connect_resp(password):
     return client
 
 
-@contextlib.contextmanager
-def connect_storm(node, env):
-    """Enters once all clients are connected. Python's own handshakes would be ten times too slow."""
-    last_descriptor = Path(f"/proc/{node.pid}/fd/{CLIENTS}")
-    options = f"--connections {CLIENTS} --processes {PARALLEL} --depth 1 --keys 10000 --read-percent 100"
-    with start_coronet(f"bench --json --quiet {options} --rate {PARALLEL} --seconds 300", env) as storm:
-        try:
-            while not last_descriptor.exists():
-                assert storm.poll() is None, "the storm has failed"
-                time.sleep(0.02)
-            yield
-        finally:
-            storm.send_signal(signal.SIGINT)
-            storm.communicate()
-
-
 def send_probes(password, is_running, results):
     """Plays 16 connected clients. Unlike `coronet bench` it sleeps between requests and preempts the storm."""
     os.sched_setaffinity(0, {int(LOAD_CPU)})
@@ -136,23 +122,24 @@ def record_latency(figures, phase, password):
 
 def occupy_cpu():
     """An idle CPU wakes slowly, which would make the storm look harmless."""
-    end = time.monotonic() + float(SECONDS)
+    end = time.monotonic() + BASELINE_SECONDS
     while time.monotonic() < end:
         pass
 
 
-def measure_storm(node, env, password):
+def measure_storm(node, password):
     figures = {}
     with connect_resp(password) as client:
         client.sendall(b"SET probe " + b"x" * 1024 + b"\r\n")
         assert client.recv(100) == b"+OK\r\n"
     with record_latency(figures, "before the storm", password):
         occupy_cpu()
-    with contextlib.ExitStack() as connections:
+    with contextlib.closing(Storm(PORT + 3, password)) as storm:
         with record_latency(figures, "during the storm", password):
             cpu_before = {thread: read_cpu_micros(node.pid, thread) for thread in ("tls", "core")}
             started = time.monotonic()
-            connections.enter_context(connect_storm(node, env))
+            storm.connect_clients(CLIENTS)
+            figures["connections repeated"] = storm.retries
             figures[f"time to connect {CLIENTS} clients, s"] = time.monotonic() - started
             for thread, before in cpu_before.items():
                 micros = read_cpu_micros(node.pid, thread) - before
@@ -173,7 +160,7 @@ def measure_node(password, has_spare_cpu=True):
             figures[f"CPU per GET of 1 KiB at depth {depth}, us"] = cpu
         all_cpus = os.sched_getaffinity(0)
         os.sched_setaffinity(0, all_cpus - {int(SERVER_CPU), int(LOAD_CPU)} or {int(LOAD_CPU)})
-        figures.update(measure_storm(node, env, password))
+        figures.update(measure_storm(node, password))
         os.sched_setaffinity(0, all_cpus)
     print({name: round(value, 2) for name, value in figures.items()}, file=sys.stderr)
     return figures

@@ -13,7 +13,8 @@ const MIN_SWEEP_CONNECTIONS: usize = 128;
 const MAX_SWEEPS_PER_PASS: usize = 40;
 
 pub(super) struct Connections {
-    open: RefCell<Map<ConnId, Connection>>,
+    /// Boxed, so that the map moves few bytes when it grows.
+    open: RefCell<Map<ConnId, Box<Connection>>>,
     /// Connections with output or a new state, each once.
     dirty: RefCell<VecDeque<ConnId>>,
     /// The longest unvisited first. A closed connection stays until its turn.
@@ -41,7 +42,7 @@ impl Connections {
     }
 
     pub(super) fn insert(&self, id: ConnId, conn: Connection) {
-        self.open.borrow_mut().insert(id, conn);
+        self.open.borrow_mut().insert(id, Box::new(conn));
         self.sweep_order.borrow_mut().push_back(id);
     }
 
@@ -49,12 +50,12 @@ impl Connections {
     pub(super) fn remove(&self, id: ConnId) -> Option<Connection> {
         let conn = self.open.borrow_mut().remove(&id)?;
         self.in_flight.set(self.in_flight.get() - conn.in_flight());
-        Some(conn)
+        Some(*conn)
     }
 
     /// Borrows all connections until the guard is dropped.
     pub(super) fn get(&self, id: ConnId) -> Option<RefMut<'_, Connection>> {
-        RefMut::filter_map(self.open.borrow_mut(), |open| open.get_mut(&id)).ok()
+        RefMut::filter_map(self.open.borrow_mut(), |open| open.get_mut(&id).map(Box::as_mut)).ok()
     }
 
     pub(super) fn for_each(&self, mut visit: impl FnMut(ConnId, &mut Connection)) {

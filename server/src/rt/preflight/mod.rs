@@ -127,6 +127,9 @@ pub fn prepare_start(requirements: &Requirements) -> Result<StartResources, Star
         checked => drop(checked?),
     }
     let client_listener = requirements.client_address.map(bind_with_retry).transpose()?;
+    if let Some(socket) = &client_listener {
+        grow_descriptor_table(socket, requirements.open_files);
+    }
     let front_ends = requirements.front_end_addresses.iter();
     let front_end_listeners = front_ends
         .map(|(protocol, address)| Ok((*protocol, bind_with_retry(*address)?)))
@@ -268,6 +271,13 @@ fn check_open_files(need: u64) -> Result<String, StartError> {
         return Err(StartError::OpenFiles { have, need });
     }
     Ok(format!("{have}, {need} needed"))
+}
+
+/// The kernel doubles the table on demand, and blocks the thread that needs the descriptor for an
+/// RCU grace period of some milliseconds. If this call fails, it still does.
+fn grow_descriptor_table(socket: &TcpListener, descriptors: u64) {
+    let highest = i32::try_from(descriptors.saturating_sub(1)).unwrap_or(i32::MAX);
+    drop(rustix::io::fcntl_dupfd_cloexec(socket, highest));
 }
 
 /// Retries while the port is in use: after `kill -9` the kernel closes the ring, and the listening
