@@ -13,15 +13,14 @@
 //!
 //! A write can outlive its process: after a kill, the device may still store it when the next
 //! process has replayed the segment or uses it again. So replay opens every segment for writing
-//! before it reads the first one, and that waits for such writes ([`File`](crate::env::File)). On
-//! Linux 6.18 with 64 MiB in flight, reads after the kill returned old data, the lock was released
-//! 90 to 180 ms later, and nothing changed from then on. Segments are the only files that a later
-//! process writes again; all others are created new.
+//! before it reads the first one: the file's lock ([`File`](crate::env::File)) blocks until such
+//! writes have finished. On Linux 6.18 with 64 MiB in flight that took 90 to 180 ms, during which
+//! reads returned old data. Segments are the only files that a later process writes again.
 //!
-//! Limits: a group takes 4 MiB, larger batches one of their own; at most two of the largest
-//! batches, or 32 MiB, wait for the writer, then writes fail as busy. With fewer than two spare
-//! segments the disk may be full, and only writes that fit the space at hand are accepted; a failed
-//! attempt to prepare one is repeated.
+//! Limits: a commit group holds up to 4 MiB; a larger batch gets a group of its own. Writes fail as
+//! busy once the bytes that wait for the writer exceed two maximal batches (32 to 128 MiB).
+//! With fewer than two spare segments the disk may be full: the WAL then accepts only writes that
+//! fit its prepared space, and retries the preallocation.
 //!
 //! Invariants: a segment gets a successor only when it is durable as a whole; replay relies on this
 //! to distinguish a torn tail from damage. After a failed write or sync every further write fails

@@ -77,9 +77,9 @@ impl Gossip {
             let at = random as usize % others.len();
             targets.push((GossipTarget::Node(others[at]), summary.clone()));
         }
-        if !self.unknown_seeds.is_empty() {
-            let at = (random >> 32) as usize % self.unknown_seeds.len();
-            targets.push((GossipTarget::Seed(self.unknown_seeds[at].clone()), summary));
+        if !self.missing_nodes.is_empty() {
+            let at = (random >> 32) as usize % self.missing_nodes.len();
+            targets.push((GossipTarget::Seed(self.missing_nodes[at].clone()), summary));
         }
         targets
     }
@@ -204,7 +204,7 @@ impl Gossip {
             self.apply_member(from, member, events);
         }
         if has_members {
-            self.update_unknown_seeds();
+            self.update_missing_nodes();
         }
         for keyspace in delta.keyspaces {
             events.extend(self.adopt_keyspace(keyspace).map(GossipEvent::KeyspaceChanged));

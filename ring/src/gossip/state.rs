@@ -75,7 +75,7 @@ pub struct Gossip {
     pub(super) topology_hash: u64,
     /// Initial nodes that are not known members yet. Cached, because every round needs them and
     /// computing them is slow with a thousand members.
-    pub(super) unknown_seeds: Vec<String>,
+    pub(super) missing_nodes: Vec<String>,
 }
 
 impl Gossip {
@@ -83,7 +83,7 @@ impl Gossip {
     /// at once.
     pub fn new(me: Member, bootstrap: BootstrapConfig) -> Self {
         let mut gossip = Self::without_topology(me, bootstrap);
-        gossip.update_unknown_seeds();
+        gossip.update_missing_nodes();
         gossip.create_first_topology();
         gossip
     }
@@ -97,13 +97,13 @@ impl Gossip {
             keyspaces: BTreeMap::new(),
             topology: None,
             topology_hash: 0,
-            unknown_seeds: Vec::new(),
+            missing_nodes: Vec::new(),
         }
     }
 
     /// Peer addresses of initial nodes that have not joined yet.
     pub fn missing_nodes(&self) -> &[String] {
-        &self.unknown_seeds
+        &self.missing_nodes
     }
 
     /// All known members, this node included, ascending by id.
@@ -152,11 +152,11 @@ impl Gossip {
             me.id = self.me;
             me.version.revision += 1;
         }
-        self.update_unknown_seeds();
+        self.update_missing_nodes();
     }
 
     /// Publishes whether a data core of this node is stuck. Returns whether that is news.
-    pub fn publish_stuck(&mut self, is_stuck: bool) -> bool {
+    pub fn publish_stuck_status(&mut self, is_stuck: bool) -> bool {
         let is_news = self.is_stuck(self.me) != is_stuck;
         if is_news {
             let status = if is_stuck { MemberStatus::Stuck } else { MemberStatus::Up };
@@ -245,21 +245,21 @@ impl Gossip {
     }
 
     /// Must run after each change of a member's entry.
-    pub(super) fn update_unknown_seeds(&mut self) {
+    pub(super) fn update_missing_nodes(&mut self) {
         if self.topology.is_some() {
             // The initial nodes have found each other; some may have left since.
-            return self.unknown_seeds.clear();
+            return self.missing_nodes.clear();
         }
         let known: BTreeSet<&str> =
             self.members.values().map(|member| member.peer_address.as_str()).collect();
         let seeds = self.bootstrap.addresses.iter();
-        self.unknown_seeds = seeds.filter(|seed| !known.contains(seed.as_str())).cloned().collect();
+        self.missing_nodes = seeds.filter(|seed| !known.contains(seed.as_str())).cloned().collect();
     }
 
     /// Creates the first topology once all initial nodes are known. It depends only on the
     /// bootstrap settings and the entries of those nodes, so every node computes the same one.
     pub(super) fn create_first_topology(&mut self) -> Option<u64> {
-        let is_complete = self.unknown_seeds.is_empty() && self.bootstrap.joined.is_none();
+        let is_complete = self.missing_nodes.is_empty() && self.bootstrap.joined.is_none();
         if self.topology.is_some() || !is_complete {
             return None;
         }

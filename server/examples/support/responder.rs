@@ -4,28 +4,28 @@
 pub enum Responder {
     /// Returns every byte.
     Echo,
-    /// Returns `reply` for every `request` bytes.
-    Fixed { request: usize, reply: Vec<u8> },
+    /// Returns `reply` for every `request_bytes` of input.
+    Fixed { request_bytes: usize, reply: Vec<u8> },
 }
 
 impl Responder {
-    /// Sizes are in bytes; a `request` of 0 selects the echo.
-    pub fn new(request: usize, reply: usize) -> Self {
-        match request {
+    /// A `request_bytes` of 0 selects the echo.
+    pub fn new(request_bytes: usize, reply_bytes: usize) -> Self {
+        match request_bytes {
             0 => Responder::Echo,
-            request => Responder::Fixed { request, reply: vec![7; reply] },
+            _ => Responder::Fixed { request_bytes, reply: vec![7; reply_bytes] },
         }
     }
 
-    /// Appends the reply to `bytes`. `partial` counts the bytes of the connection's unfinished
-    /// request.
-    pub fn respond(&self, partial: &mut usize, bytes: &[u8], output: &mut Vec<u8>) {
+    /// Appends the replies for `input` to `output`. `partial` counts the bytes of the connection's
+    /// unfinished request.
+    pub fn respond(&self, partial: &mut usize, input: &[u8], output: &mut Vec<u8>) {
         match self {
-            Responder::Echo => output.extend_from_slice(bytes),
-            Responder::Fixed { request, reply } => {
-                *partial += bytes.len();
-                while *partial >= *request {
-                    *partial -= request;
+            Responder::Echo => output.extend_from_slice(input),
+            Responder::Fixed { request_bytes, reply } => {
+                *partial += input.len();
+                while *partial >= *request_bytes {
+                    *partial -= request_bytes;
                     output.extend_from_slice(reply);
                 }
             }

@@ -15,12 +15,18 @@ pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(3);
 /// The node logs an address that it has not reached within 5 s of the first attempt.
 const UNREACHED_NOTICE_AFTER: Duration = Duration::from_secs(5);
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DialState {
+    Idle,
+    Dialing,
+    Connected(ConnId),
+}
+
 /// An address to which this node maintains a link.
 pub(super) struct DialTarget {
     /// The node of the last handshake at this address.
     pub node: Option<NodeId>,
-    pub is_dialing: bool,
-    pub conn: Option<ConnId>,
+    pub state: DialState,
     pub next_attempt: Nanos,
     pub backoff: Duration,
     first_attempt: Nanos,
@@ -28,6 +34,16 @@ pub(super) struct DialTarget {
     pub failure_reported: bool,
     /// The log has reported that the node also has another address.
     pub duplicate_reported: bool,
+}
+
+impl DialTarget {
+    fn is_due(&self, now: Nanos) -> bool {
+        self.state == DialState::Idle && now >= self.next_attempt
+    }
+
+    fn is_unreached(&self, now: Nanos) -> bool {
+        self.node.is_none() && now.since(self.first_attempt) >= UNREACHED_NOTICE_AFTER
+    }
 }
 
 /// An address to dial now.
@@ -41,7 +57,7 @@ impl PeerLinks {
     /// that has left learns of it.
     pub(super) fn set_targets(&mut self, addresses: &BTreeSet<&str>, now: Nanos) {
         self.targets.retain(|address, target| {
-            target.is_dialing || target.conn.is_some() || addresses.contains(address.as_str())
+            target.state != DialState::Idle || addresses.contains(address.as_str())
         });
         addresses.iter().for_each(|address| self.add_target(address, now));
     }
@@ -51,8 +67,7 @@ impl PeerLinks {
         if !self.targets.contains_key(address) {
             let target = DialTarget {
                 node: None,
-                is_dialing: false,
-                conn: None,
+                state: DialState::Idle,
                 next_attempt: now,
                 backoff: MIN_BACKOFF,
                 first_attempt: now,
@@ -74,20 +89,18 @@ impl PeerLinks {
     pub(super) fn dial_due_targets(&mut self, now: Nanos, jitter: u64) -> Vec<Dial> {
         let mut dials = Vec::new();
         for (at, (address, target)) in self.targets.iter_mut().enumerate() {
-            if target.is_dialing || target.conn.is_some() || now < target.next_attempt {
+            if !target.is_due(now) {
                 continue;
             }
-            let is_unreached =
-                target.node.is_none() && now.since(target.first_attempt) >= UNREACHED_NOTICE_AFTER;
-            if is_unreached && !target.failure_reported {
+            if target.is_unreached(now) && !target.failure_reported {
                 target.failure_reported = true;
                 let text = format!(
-                    "peer {address} has been unreachable since this node started; still \
+                    "peer {address} has been unreachable for {UNREACHED_NOTICE_AFTER:?}; still \
                      retrying; check that it runs and can be reached"
                 );
                 self.events.push_back(LinkEvent::OperatorNotice(text));
             }
-            target.is_dialing = true;
+            target.state = DialState::Dialing;
             self.last_dial_id += 1;
             self.dials.insert(self.last_dial_id, address.clone());
             dials.push(Dial { id: self.last_dial_id, address: address.clone() });
@@ -102,7 +115,7 @@ impl PeerLinks {
     pub(super) fn on_dial_failed(&mut self, dial_id: u64) {
         let address = self.dials.remove(&dial_id);
         if let Some(target) = address.and_then(|address| self.targets.get_mut(&address)) {
-            target.is_dialing = false;
+            target.state = DialState::Idle;
         }
     }
 }

@@ -102,7 +102,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// A change goes to all nodes at once, so that on every link it precedes the next heartbeat.
     pub(super) fn publish_health(&mut self, is_healthy: bool) {
-        if self.members.gossip.publish_stuck(!is_healthy) {
+        if self.members.gossip.publish_stuck_status(!is_healthy) {
             let announcement = self.members.gossip.announce_self();
             let nodes: Vec<_> = self.members.gossip.other_nodes().collect();
             nodes.into_iter().for_each(|node| self.send_gossip(node, &announcement));

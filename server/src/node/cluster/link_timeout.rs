@@ -10,6 +10,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_ring::NodeId;
 
+use super::dialing::DialState;
 use super::link::LinkDirection;
 use super::links::{LinkEvent, PeerLinks};
 use crate::node::ConnId;
@@ -82,9 +83,9 @@ impl PeerLinks {
         let Some(link) = self.links.get(&conn) else { return };
         if let LinkDirection::Outbound(address) = &link.direction
             && let Some(target) = self.targets.get_mut(address)
-            && target.conn == Some(conn)
+            && target.state == DialState::Connected(conn)
         {
-            target.conn = None;
+            target.state = DialState::Idle;
         }
     }
 }

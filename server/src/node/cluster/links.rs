@@ -26,7 +26,7 @@ use coronet_net::peer::{
 use coronet_ring::NodeId;
 use coronet_ring::coordinate::message::ReplicaError;
 
-use super::dialing::{Dial, DialTarget};
+use super::dialing::{Dial, DialState, DialTarget};
 use super::link::{LinkDirection, PeerLink};
 use super::requests::MAX_UNANSWERED_BYTES;
 use crate::node::access::Impersonation;
@@ -213,8 +213,7 @@ impl PeerLinks {
             ConnKind::Dialed(dial_id) => {
                 let Some(address) = self.dials.remove(&dial_id) else { return };
                 if let Some(target) = self.targets.get_mut(&address) {
-                    target.is_dialing = false;
-                    target.conn = Some(conn);
+                    target.state = DialState::Connected(conn);
                 }
                 LinkDirection::Outbound(address)
             }

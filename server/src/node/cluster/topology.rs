@@ -166,7 +166,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.finish_change();
             self.report_filled_partitions();
             self.reply_to_changes();
-            self.repeat_changes();
+            self.retry_pending_changes();
             self.propose_stale_steps();
         }
         self.reply_to_changes();

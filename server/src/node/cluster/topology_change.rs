@@ -78,13 +78,13 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// Proposes the pending changes again, because a proposal may be lost.
-    pub(super) fn repeat_changes(&mut self) {
+    pub(super) fn retry_pending_changes(&mut self) {
         for change in std::mem::take(&mut self.pending_changes) {
             if let Err(error) = self.propose_command(&change.command) {
                 self.refuse_change(change.reply_to, &error);
             } else if self.env.now() >= change.deadline {
                 let text = "the change may still begin: a majority of the nodes that vote on \
-                            changes does not respond; see `coronet cluster status`";
+                            changes has not responded in 8 s; see `coronet cluster status`";
                 change.reply_to.send_error(&self.env, ErrorCode::InDoubt, text);
             } else {
                 self.pending_changes.push(change);

@@ -210,7 +210,7 @@ fn draw_engine_options(rng: &mut Rng, seed: u64) -> coronet_lsm::Options {
         memtable_bytes: 16 << (10 + rng.below(4)),
         max_key_bytes: (64 << 10) + 64,
         max_value_bytes: 2 << 20,
-        // Disabled, exactly partition id and common key prefix, one byte longer.
+        // Filter prefix: 0 disables it, 6 covers the partition id and `sim/`, 7 one more byte.
         filter_prefix_bytes: [0, 6, 7][(seed % 3) as usize],
         // In a quarter of the seeds most objects are blobs.
         blob_threshold: if seed % 4 == 1 { 80 } else { 16 << 10 },
