@@ -36,7 +36,7 @@ pub enum ErrorCode {
     Unsupported,
     /// The causal context is damaged, forged, or belongs to another key or cluster.
     BadContext,
-    /// The LIST cursor is damaged or belongs to another listing.
+    /// The LIST cursor or WATCH position is damaged, or belongs to another prefix or keyspace.
     BadCursor,
     /// The node is overloaded; nothing was done.
     Busy,
@@ -63,6 +63,10 @@ pub enum ErrorCode {
     TooOld,
     /// The write was conditional, and the key has changed since it was read; nothing was done.
     Changed,
+    /// The change feed no longer has all changes after the position.
+    PositionTooOld,
+    /// The keyspace has no change feed.
+    NoFeed,
     /// The node has users, and the client has not logged in as one; the connection closes.
     Unauthenticated,
     /// The user lacks the right for the request; nothing was done.
@@ -100,6 +104,8 @@ const ERROR_CODES: &[(ErrorCode, u16, &str)] = &[
     (ErrorCode::UnknownKeyspace, ERROR_BIT | RETRYABLE_BIT | 21, "unknown keyspace, not applied"),
     (ErrorCode::TooOld, ERROR_BIT | IN_DOUBT_BIT | 22, "too old, possibly applied before"),
     (ErrorCode::Changed, ERROR_BIT | 23, "changed since it was read, not applied"),
+    (ErrorCode::PositionTooOld, ERROR_BIT | 26, "position too old"),
+    (ErrorCode::NoFeed, ERROR_BIT | 27, "keyspace has no feed"),
     (ErrorCode::Unauthenticated, ERROR_BIT | 30, "not authenticated"),
     (ErrorCode::Denied, ERROR_BIT | 31, "permission denied"),
 ];

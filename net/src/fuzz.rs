@@ -9,7 +9,7 @@ use coronet_ring::{CausalContext, KeyspaceId, ObjectRef, PlacementTable};
 
 use crate::codec::{
     Cursor, ErrorReply, GetReply, Hello, HelloReply, KeyList, ListBody, ListPage, MultiGetResults,
-    PutReply, Request, RouteReply, StatsReply, TopologyReply,
+    PutReply, Request, RouteReply, StatsReply, TopologyReply, WatchPage,
 };
 use crate::frame::{
     FrameSource, ParseOutcome, ReplyFrame, RequestFlags, RequestFrame, RequestHeader,
@@ -100,6 +100,7 @@ pub fn check_reply_bodies(body: &[u8]) {
     let _ = RouteReply::decode(body);
     let _ = StatsReply::decode(body);
     let _ = TopologyReply::decode(body);
+    let _ = WatchPage::decode(body);
     if let Ok(reply) = GetReply::decode(body) {
         assert_eq!(reply.iter().count(), reply.len());
     }

@@ -32,10 +32,12 @@ pub enum Op {
     Report = 14,
     /// Records the requests that a data core receives, without keys and values.
     Trace = 15,
+    /// Returns a page of the change feed.
+    Watch = 20,
 }
 
 impl Op {
-    pub const ALL: [Op; 15] = [
+    pub const ALL: [Op; 16] = [
         Op::Ping,
         Op::Hello,
         Op::Put,
@@ -51,6 +53,7 @@ impl Op {
         Op::Cluster,
         Op::Report,
         Op::Trace,
+        Op::Watch,
     ];
 
     /// Returns `None` for a number this version does not know.
@@ -72,6 +75,7 @@ impl Op {
             13 => Op::Cluster,
             14 => Op::Report,
             15 => Op::Trace,
+            20 => Op::Watch,
             _ => return None,
         })
     }
@@ -99,12 +103,16 @@ impl Op {
             Op::Cluster => "CLUSTER",
             Op::Report => "REPORT",
             Op::Trace => "TRACE",
+            Op::Watch => "WATCH",
         }
     }
 
     /// Whether the operation uses the keyspace in its request's header; others ignore it.
     pub fn has_keyspace(self) -> bool {
-        matches!(self, Op::Put | Op::Get | Op::Delete | Op::MultiGet | Op::List | Op::Trace)
+        matches!(
+            self,
+            Op::Put | Op::Get | Op::Delete | Op::MultiGet | Op::List | Op::Trace | Op::Watch
+        )
     }
 
     /// Whether the operation changes data, so that a blind retry could apply it twice.

@@ -149,6 +149,9 @@ fn list_operations(document: &Value) -> Vec<(String, String, &Value, Vec<&Value>
 fn can_occur(code: ErrorCode, is_write: bool) -> bool {
     let is_write_only =
         matches!(code, ErrorCode::InDoubt | ErrorCode::TooOld | ErrorCode::DiskFull);
+    if code == ErrorCode::PositionTooOld {
+        return false; // only in event streams, which the document does not describe
+    }
     // Only the RESP front end makes the conditional writes that fail with `Changed`.
     code != ErrorCode::Changed && (is_write || !is_write_only)
 }

@@ -9,6 +9,7 @@ use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeyDigest, KeySummary, LeafKeysPage, ReplicaError, ReplicaRequest,
     ReplicaResponse,
 };
+use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
 use coronet_ring::{Actor, Cycle, Dot, Expiry, Hlc, Horizon, NodeId, PartitionId};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -64,6 +65,7 @@ fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
         any::<Option<u64>>().prop_map(|known_total| ReplicaRequest::SumLeaves { known_total }),
         Just(ReplicaRequest::RecountLeaves),
         Just(ReplicaRequest::Fetch),
+        generate_log_read().prop_map(ReplicaRequest::ReadFeed),
         proptest::option::of(generate_bytes()).prop_map(|copy| ReplicaRequest::TakeOver { copy }),
         proptest::option::of(generate_bytes())
             .prop_map(|after| ReplicaRequest::ListForgotten { after }),
@@ -77,6 +79,27 @@ fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
             ReplicaRequest::ListLeaves { leaves, after }
         }),
     ]
+}
+
+fn generate_offset() -> impl Strategy<Value = LogOffset> {
+    any::<[u64; 2]>().prop_map(|[index, stamp]| LogOffset { index, stamp })
+}
+
+fn generate_log_read() -> impl Strategy<Value = LogRead> {
+    let at = generate_offset().prop_map(LogStart::At);
+    let start = prop_oneof![Just(LogStart::Head), Just(LogStart::Oldest), at];
+    (any::<u16>().prop_map(PartitionId), start, generate_bytes(), any::<u32>())
+        .prop_map(|(log, start, prefix, max_bytes)| LogRead { log, start, prefix, max_bytes })
+}
+
+fn generate_chunk() -> impl Strategy<Value = LogChunk> {
+    let entry = (generate_offset(), generate_bytes(), generate_bytes())
+        .prop_map(|(offset, key, object)| LogEntry { offset, key, object });
+    let ends =
+        vec![ChunkEnd::Head, ChunkEnd::Limit { newest: Hlc(7) }, ChunkEnd::Gap, ChunkEnd::Rewound];
+    let logs = vec(any::<u16>().prop_map(PartitionId), 0..3);
+    (vec(entry, 0..3), generate_offset(), proptest::sample::select(ends), logs)
+        .prop_map(|(entries, next, end, other_logs)| LogChunk { entries, next, end, other_logs })
 }
 
 fn generate_sums() -> impl Strategy<Value = Box<[u64; LEAVES]>> {
@@ -123,6 +146,7 @@ fn generate_response() -> impl Strategy<Value = ReplicaResponse> {
             stored
         }),
         Just(ReplicaResponse::Stored),
+        generate_chunk().prop_map(|chunk| ReplicaResponse::FeedChunk(Box::new(chunk))),
         proptest::option::of(generate_bytes()).prop_map(ReplicaResponse::Copy),
         any::<u64>().prop_map(ReplicaResponse::Digest),
         (entries, any::<bool>())

@@ -12,6 +12,7 @@
 //! * [`topology`]: the cluster's nodes and placement while they change; the log that agrees on
 //!   them.
 //! * [`collection`]: when tombstones and retired actors may be forgotten.
+//! * [`feed`]: positions in the change feed, and the coordinator of its pages.
 //! * [`ids`], [`mod@hash`], [`bytes`], [`extensions`]: identifiers, the key hash, the
 //!   bounds-checked reader, optional fields of formats.
 
@@ -21,6 +22,7 @@ pub mod causality;
 pub mod collection;
 pub mod coordinate;
 pub mod extensions;
+pub mod feed;
 pub mod gossip;
 pub mod hash;
 pub mod ids;

@@ -291,3 +291,21 @@ fn reads_are_as_stale_as_predicted() {
     seen.0.values_mut().for_each(|count| count.expected = 0);
     assert!(seen.find_divergence().is_some(), "{:?}", seen.sum());
 }
+
+#[test]
+fn change_feed_misses_no_acknowledged_write() {
+    let crashes = [Fault::Power, Fault::Cores, Fault::Partition, Fault::Skew];
+    let faults = [&[][..], &crashes, &[Fault::Join, Fault::Leave], &[Fault::EmptyDisk]];
+    for (seed, faults) in (0..).zip(faults) {
+        let options = Options {
+            has_feed: true,
+            nodes: Some(3),
+            clients: Some(1),
+            millis: Some(8_000),
+            faults: Some(faults.to_vec()),
+            ..Options::default()
+        };
+        let report = run(seed, &options);
+        assert!(report.violations.is_empty(), "seed {seed}, {faults:?}: {:?}", report.violations);
+    }
+}

@@ -35,6 +35,13 @@ pub struct Checkpoint {
 }
 
 impl<E: Env> Engine<E> {
+    /// Waits until all earlier writes are committed and synced, buffered ones included.
+    pub async fn sync_wal(&self) -> Result<()> {
+        let written = self.last_seq();
+        self.inner.wal.wait_committed(written).await?;
+        self.inner.wal.wait_synced(written).await
+    }
+
     /// Copies all keyspaces to the new directory `dir`, from where [`Engine::open`] opens them.
     ///
     /// The copy is a prefix of the history: it includes everything committed before this call, and

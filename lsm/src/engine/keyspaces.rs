@@ -225,6 +225,11 @@ impl<E: Env> Keyspace<E> {
         self.tree.memtables.borrow().sums(group).copied().map(Box::new)
     }
 
+    /// One slot of [`Keyspace::sums`].
+    pub fn sum(&self, group: u16, slot: u8) -> u64 {
+        self.tree.memtables.borrow().sums(group).map_or(0, |sums| sums[usize::from(slot)])
+    }
+
     /// The sum of all slots of a group, wrapping.
     pub fn total(&self, group: u16) -> u64 {
         let memtables = self.tree.memtables.borrow();

@@ -30,8 +30,10 @@ from .errors import (
     ServerError,
     UnknownKeyspaceError,
 )
-from .options import ClientOptions, Quorum, RequestOptions, WriteOptions
+from .options import ClientOptions, FeedStart, Quorum, RequestOptions, WriteOptions
 from .responses import (
+    Change,
+    ChangeBatch,
     GetResponse,
     KeyspaceInfo,
     ListedKey,
@@ -49,6 +51,8 @@ __all__ = [
     "AccessError",
     "AsyncClient",
     "BusyError",
+    "Change",
+    "ChangeBatch",
     "Client",
     "ClientClosedError",
     "ClientOptions",
@@ -56,6 +60,7 @@ __all__ = [
     "ConnectionLostError",
     "CoronetError",
     "ErrorCode",
+    "FeedStart",
     "GetResponse",
     "InvalidSizeError",
     "KeyspaceInfo",

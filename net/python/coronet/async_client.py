@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
 from copy import copy
+from random import randrange
 from time import monotonic
 from typing import Self, Unpack
 
@@ -17,8 +18,17 @@ from ._core.update import Merge, Update
 from ._io.multi_get import MultiGet
 from ._io.session import Session
 from .errors import CoronetError, ProtocolError
-from .options import ClientOptions, RequestOptions, WriteOptions
-from .responses import GetResponse, KeyspaceInfo, ListedKey, Page, PutResponse, Route, Topology
+from .options import ClientOptions, FeedStart, RequestOptions, WriteOptions
+from .responses import (
+    ChangeBatch,
+    GetResponse,
+    KeyspaceInfo,
+    ListedKey,
+    Page,
+    PutResponse,
+    Route,
+    Topology,
+)
 
 
 class AsyncClient:
@@ -127,6 +137,21 @@ class AsyncClient:
         if page.next_position == position:
             raise ProtocolError("LIST cursor does not advance")
         return page
+
+    async def read_changes(
+        self, prefix: bytes | str = b"", position: FeedStart = "now"
+    ) -> ChangeBatch:
+        """Returns the changes after the `position` of an earlier batch; waits up to 1 s for one.
+
+        With `"now"` or `"oldest"` it returns only a first position. The keyspace needs the setting
+        `feed`. A change may arrive more than once.
+        """
+        cluster = await self._session.ensure_cluster()
+        prefix = requests.encode_field("prefix", prefix, 0, cluster.layout.limits.max_key)
+        # A fixed coordinator might be cut off from the other nodes.
+        target = Target(randrange(cluster.layout.partitions))
+        request = requests.build_watch(prefix, position)
+        return replies.decode_changes(await self._send_request(request, target, RequestSettings()))
 
     async def create_keyspace(self, name: str, **settings: str | int) -> KeyspaceInfo:
         """Takes settings such as `conflicts="lww"`. Succeeds if an equal keyspace exists."""

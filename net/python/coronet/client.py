@@ -10,8 +10,17 @@ from ._core.update import Merge, Update
 from ._io.loop_thread import LoopThread
 from .async_client import AsyncClient
 from .errors import CoronetError
-from .options import ClientOptions, RequestOptions, WriteOptions
-from .responses import GetResponse, KeyspaceInfo, ListedKey, Page, PutResponse, Route, Topology
+from .options import ClientOptions, FeedStart, RequestOptions, WriteOptions
+from .responses import (
+    ChangeBatch,
+    GetResponse,
+    KeyspaceInfo,
+    ListedKey,
+    Page,
+    PutResponse,
+    Route,
+    Topology,
+)
 
 
 class Client:
@@ -114,6 +123,14 @@ class Client:
         return self._thread.run_coroutine(
             self._client.list_page(prefix, position, page_size=page_size, **options)
         )
+
+    def read_changes(self, prefix: bytes | str = b"", position: FeedStart = "now") -> ChangeBatch:
+        """Returns the changes after the `position` of an earlier batch; waits up to 1 s for one.
+
+        With `"now"` or `"oldest"` it returns only a first position. The keyspace needs the setting
+        `feed`. A change may arrive more than once.
+        """
+        return self._thread.run_coroutine(self._client.read_changes(prefix, position))
 
     def create_keyspace(self, name: str, **settings: str | int) -> KeyspaceInfo:
         """Takes settings such as `conflicts="lww"`. Succeeds if an equal keyspace exists."""

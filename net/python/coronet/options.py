@@ -3,6 +3,7 @@
 from ssl import SSLContext
 from typing import Literal, TypedDict
 
+FeedStart = bytes | Literal["now", "oldest"]
 Quorum = int | Literal["one", "quorum", "all"]
 
 

@@ -122,3 +122,27 @@ class Topology:
     members: tuple[Member, ...]
     preference_lists: tuple[tuple[str, ...], ...] = field(repr=False)
     """The replicas of each partition, best first. Empty until the cluster has bootstrapped."""
+
+
+@dataclass(slots=True)
+class Change:
+    """The state of a key on one of its replicas after a change."""
+
+    key: bytes
+    siblings: list[Sibling]
+    """Empty after a deletion."""
+    context: bytes
+    """As in `GetResponse`."""
+    hlc: int
+    """Hybrid timestamp of the newest write."""
+
+
+@dataclass(slots=True)
+class ChangeBatch:
+    changes: list[Change]
+    position: bytes
+    """After these changes. Opaque; store it once they are processed."""
+    is_caught_up: bool
+    """The nodes that have responded have no further changes."""
+    missing_nodes: int
+    """Nodes that have not responded. Changes that only they have follow when they are back."""

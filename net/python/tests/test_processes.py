@@ -12,6 +12,7 @@ from unittest import IsolatedAsyncioTestCase, TestCase
 from coronet import (
     AccessError,
     AsyncClient,
+    Change,
     Client,
     ConnectError,
     CoronetError,
@@ -59,6 +60,25 @@ class StandaloneTest(TestCase):
         self.client.put("once", "new", context=first.context)
         self.client.put("once", "old", token=token)
         self.assertEqual([sibling.value for sibling in self.client.get("once").siblings], [b"new"])
+
+    def test_feed_reports_writes_and_deletions_with_their_contexts(self) -> None:
+        self.client.create_keyspace("watched", feed="1MiB")
+        watched = self.client.keyspace("watched")
+        position = watched.read_changes("a").position
+        written = watched.put("a", "1")
+        watched.put("b", "2")
+        watched.delete("a")
+        changes: list[Change] = []
+        while True:
+            batch = watched.read_changes("a", position)
+            changes += batch.changes
+            position = batch.position
+            if batch.is_caught_up and not batch.missing_nodes:
+                break
+        values = [(change.key, [found.value for found in change.siblings]) for change in changes]
+        self.assertEqual(values, [(b"a", [b"1"]), (b"a", [])])
+        self.assertEqual(changes[0].hlc, written.hlc)
+        self.assertEqual(changes[1].context, watched.get("a").context)
 
     def test_large_values_round_trip(self) -> None:
         value = os.urandom(4_000_000)

@@ -392,7 +392,9 @@ fn check_status(
     let retry = match code {
         ErrorCode::ShuttingDown => RetryDecision::NodeFailed,
         // A node that was down when the keyspace was created may not know it yet.
-        ErrorCode::NotEnoughReplicas | ErrorCode::UnknownKeyspace => RetryDecision::NodeRefused,
+        ErrorCode::NotEnoughReplicas | ErrorCode::UnknownKeyspace | ErrorCode::NoFeed => {
+            RetryDecision::NodeRefused
+        }
         ErrorCode::InDoubt if repeatable => after,
         ErrorCode::Busy => RetryDecision::Busy(delay),
         // The replicas that this coordinator chose are slow. A read also ends this way, long before
@@ -410,7 +412,12 @@ fn check_status(
     Err(AttemptError { error, retry })
 }
 
-fn check_size(what: &'static str, len: usize, min: usize, max: u32) -> Result<(), ClientError> {
+pub(super) fn check_size(
+    what: &'static str,
+    len: usize,
+    min: usize,
+    max: u32,
+) -> Result<(), ClientError> {
     let max = max as usize;
     if (min..=max).contains(&len) {
         return Ok(());

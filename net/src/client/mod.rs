@@ -75,6 +75,7 @@ mod topology;
 mod trace;
 mod types;
 mod update;
+mod watch;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -96,6 +97,7 @@ pub use options::{ListOptions, RequestOptions};
 pub use salted::SaltedKey;
 pub use topology::Topology;
 pub use types::{GetResponse, ListedKey, PutResponse, ReplyInfo, Sibling};
+pub use watch::{Change, ChangeBatch, FeedStart, Watch};
 
 use call::{ClientInner, Target};
 

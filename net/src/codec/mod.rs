@@ -23,6 +23,7 @@ mod reply;
 mod request;
 mod topology;
 mod trace;
+mod watch;
 
 pub use admin::{AdminRequest, MAX_CHECKPOINT_NAME_BYTES, is_valid_checkpoint_name};
 pub use cluster::ClusterRequest;
@@ -40,6 +41,7 @@ pub use reply::{RouteReply, StatsReply};
 pub use request::{DeleteBody, PutBody, Request};
 pub use topology::{TopologyNode, TopologyReply};
 pub use trace::{TraceAction, TraceBatch, TraceRecord, TraceRequest, TracedOp};
+pub use watch::{ChangeFormat, ChangedKey, WatchBody, WatchPage};
 
 use coronet_ring::bytes::Reader;
 

@@ -10,6 +10,7 @@ use super::keyspace::KeyspaceRequest;
 use super::list::ListBody;
 use super::multi::KeyList;
 use super::trace::TraceRequest;
+use super::watch::WatchBody;
 use super::{DecodeError, check_key_len, expect_end, read_key};
 use crate::frame::{FrameWriter, RequestFrame, RequestHeader, TOKEN_BYTES};
 use crate::limits::Limits;
@@ -48,6 +49,7 @@ pub enum Request<'a> {
     Delete(DeleteBody<'a>),
     MultiGet(KeyList<'a>),
     List(ListBody<'a>),
+    Watch(WatchBody<'a>),
     /// Empty body.
     Stats,
     /// Body: key (u32 length, bytes).
@@ -87,6 +89,7 @@ impl<'a> Request<'a> {
             }
             Op::MultiGet => Ok(Request::MultiGet(KeyList::decode(body, limits)?)),
             Op::List => Ok(Request::List(ListBody::decode(body, limits)?)),
+            Op::Watch => Ok(Request::Watch(WatchBody::decode(body, limits)?)),
             Op::Route => Ok(Request::Route { key: decode_key(body, limits)? }),
             Op::Ping => Ok(Request::Ping(body)),
             Op::Hello => Ok(Request::Hello(Hello::decode(body)?)),
@@ -120,6 +123,7 @@ impl<'a> Request<'a> {
             Request::Delete(_) => Op::Delete,
             Request::MultiGet(_) => Op::MultiGet,
             Request::List(_) => Op::List,
+            Request::Watch(_) => Op::Watch,
             Request::Stats => Op::Stats,
             Request::Topology => Op::Topology,
             Request::Keyspace(_) => Op::Keyspace,
@@ -178,6 +182,7 @@ impl<'a> Request<'a> {
             Request::Delete(delete) => write_key_and_context(body, delete.key, delete.context),
             Request::MultiGet(keys) => keys.write(body),
             Request::List(list) => list.write(body),
+            Request::Watch(watch) => watch.write(body),
             Request::Trace(trace) => trace.write(body),
             Request::Keyspace(request) => request.write(body),
             Request::Admin(admin) => admin.write(body),

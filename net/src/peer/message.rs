@@ -22,6 +22,8 @@ use coronet_ring::extensions::{self, ExtensionError, ExtensionWriter};
 use coronet_ring::{Actor, Cycle, Dot, Expiry, Hlc, NodeId, PartitionId};
 use thiserror::Error;
 
+use super::feed;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerMessage {
     /// A coordinator's request to a replica.
@@ -78,6 +80,7 @@ const REQUEST_LIST_GARBAGE: u8 = 9;
 const REQUEST_TAKE_OVER: u8 = 10;
 const REQUEST_LIST_FORGOTTEN: u8 = 11;
 const REQUEST_DROP_GHOSTS: u8 = 12;
+const REQUEST_READ_FEED: u8 = 13;
 const RESPONSE_APPLIED: u8 = 16;
 const RESPONSE_STORED: u8 = 17;
 const RESPONSE_COPY: u8 = 18;
@@ -86,6 +89,7 @@ const RESPONSE_KEYS: u8 = 20;
 const RESPONSE_REFUSED: u8 = 21;
 const RESPONSE_LEAF_SUMS: u8 = 22;
 const RESPONSE_LEAF_KEYS: u8 = 23;
+const RESPONSE_FEED_CHUNK: u8 = 24;
 const KIND_GOSSIP: u8 = 32;
 const KIND_TOPOLOGY_LOG: u8 = 33;
 const KIND_PROGRESS: u8 = 34;
@@ -140,6 +144,7 @@ impl PeerMessage {
                     ReplicaRequest::Read { .. } => REQUEST_READ,
                     ReplicaRequest::Fetch => REQUEST_FETCH,
                     ReplicaRequest::List { .. } => REQUEST_LIST,
+                    ReplicaRequest::ReadFeed(_) => REQUEST_READ_FEED,
                     ReplicaRequest::SumLeaves { .. } => REQUEST_SUM_LEAVES,
                     ReplicaRequest::ListLeaves { .. } => REQUEST_LIST_LEAVES,
                     ReplicaRequest::RecountLeaves => REQUEST_RECOUNT_LEAVES,
@@ -167,6 +172,7 @@ impl PeerMessage {
                     ReplicaResponse::Refused(_) => RESPONSE_REFUSED,
                     ReplicaResponse::LeafSums(_) => RESPONSE_LEAF_SUMS,
                     ReplicaResponse::LeafKeys(_) => RESPONSE_LEAF_KEYS,
+                    ReplicaResponse::FeedChunk(_) => RESPONSE_FEED_CHUNK,
                 });
                 into.extend_from_slice(&rpc_id.to_le_bytes());
                 write_response(response, into);
@@ -246,7 +252,7 @@ impl PeerMessage {
     }
 }
 
-fn write_bytes(bytes: &[u8], into: &mut Vec<u8>) {
+pub(super) fn write_bytes(bytes: &[u8], into: &mut Vec<u8>) {
     into.extend_from_slice(&(bytes.len() as u32).to_le_bytes()); // values are far below 4 GiB
     into.extend_from_slice(bytes);
 }
@@ -301,6 +307,7 @@ fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
             write_option(after.as_deref(), into, write_bytes)
         }
         ReplicaRequest::DropGhosts { dots } => write_dots(dots, into),
+        ReplicaRequest::ReadFeed(read) => feed::write_log_read(read, into),
         ReplicaRequest::ListGarbage { cycle, after } => {
             into.extend_from_slice(&cycle.0.to_le_bytes());
             write_option(after.as_deref(), into, write_bytes);
@@ -322,6 +329,7 @@ fn write_response(response: &ReplicaResponse, into: &mut Vec<u8>) {
             into.push(u8::from(*stored));
         }
         ReplicaResponse::Stored => {}
+        ReplicaResponse::FeedChunk(chunk) => feed::write_chunk(chunk, into),
         ReplicaResponse::Copy(copy) => write_option(copy.as_deref(), into, write_bytes),
         ReplicaResponse::Digest(digest) => into.extend_from_slice(&digest.to_le_bytes()),
         ReplicaResponse::Keys { entries, complete } => {
@@ -359,11 +367,11 @@ fn write_response(response: &ReplicaResponse, into: &mut Vec<u8>) {
 
 type DecodeResult<T> = Result<T, MessageError>;
 
-fn require_field<T>(value: Option<T>) -> DecodeResult<T> {
+pub(super) fn require_field<T>(value: Option<T>) -> DecodeResult<T> {
     value.ok_or(MessageError::Truncated)
 }
 
-fn read_bytes(reader: &mut Reader<'_>) -> DecodeResult<Vec<u8>> {
+pub(super) fn read_bytes(reader: &mut Reader<'_>) -> DecodeResult<Vec<u8>> {
     let len = require_field(reader.u32())?;
     Ok(require_field(reader.take(len as usize))?.to_vec())
 }
@@ -387,7 +395,7 @@ fn read_option<T>(
 fn read_message(reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
     let kind = require_field(reader.u8())?;
     match kind {
-        REQUEST_APPLY..=REQUEST_DROP_GHOSTS => {
+        REQUEST_APPLY..=REQUEST_READ_FEED => {
             let rpc_id = require_field(reader.u64())?;
             let topology = require_field(reader.u64())?;
             let timeout_us = require_field(reader.u32())?;
@@ -407,7 +415,7 @@ fn read_message(reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
                 request,
             })
         }
-        RESPONSE_APPLIED..=RESPONSE_LEAF_KEYS => {
+        RESPONSE_APPLIED..=RESPONSE_FEED_CHUNK => {
             let rpc_id = require_field(reader.u64())?;
             Ok(PeerMessage::Response { rpc_id, response: read_response(kind, reader)? })
         }
@@ -451,6 +459,7 @@ fn read_request(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<ReplicaReques
         },
         REQUEST_READ => ReplicaRequest::Read { max_inline_bytes: require_field(reader.u32())? },
         REQUEST_FETCH => ReplicaRequest::Fetch,
+        REQUEST_READ_FEED => ReplicaRequest::ReadFeed(feed::read_log_read(reader)?),
         REQUEST_LIST => ReplicaRequest::List {
             prefix: read_bytes(reader)?,
             after: read_option(reader, "position", read_bytes)?,
@@ -514,6 +523,7 @@ fn read_response(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<ReplicaRespo
             Ok(sums)
         })?),
         RESPONSE_LEAF_KEYS => ReplicaResponse::LeafKeys(read_leaf_keys(reader)?),
+        RESPONSE_FEED_CHUNK => ReplicaResponse::FeedChunk(Box::new(feed::read_chunk(reader)?)),
         _ => {
             let value = require_field(reader.u8())?;
             if value == REFUSED_TOO_LARGE {

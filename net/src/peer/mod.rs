@@ -18,7 +18,8 @@
 //! dialing node reconnects. This module only encodes and decodes: connections, credit and timeouts
 //! are the server's.
 
-pub mod frame;
+pub mod feed;
+mod frame;
 pub mod handshake;
 pub mod message;
 

@@ -12,6 +12,7 @@ use crate::causality::hlc::Hlc;
 use crate::causality::object::Token;
 use crate::causality::update::{ChangeError, MAX_WRITE_SIBLINGS};
 use crate::collection::cycles::Cycle;
+use crate::feed::log::{LogChunk, LogRead};
 use crate::hash::key_hash;
 use crate::ids::NodeId;
 
@@ -79,6 +80,8 @@ pub enum ReplicaRequest {
         /// Most keys to return.
         limit: u32,
     },
+    /// Read a feed log. The node responds with a [`FeedChunk`](ReplicaResponse::FeedChunk).
+    ReadFeed(LogRead),
     /// Return the sums by which anti-entropy compares the partition, unless their total is known.
     /// The replica responds with [`LeafSums`](ReplicaResponse::LeafSums).
     SumLeaves { known_total: Option<u64> },
@@ -127,6 +130,7 @@ impl ReplicaRequest {
             | ReplicaRequest::ListForgotten { .. }
             | ReplicaRequest::DropGhosts { .. }
             | ReplicaRequest::ListGarbage { .. }
+            | ReplicaRequest::ReadFeed(_)
             | ReplicaRequest::RecountLeaves
             | ReplicaRequest::ListLeaves { .. } => false,
         }
@@ -145,6 +149,7 @@ impl ReplicaRequest {
             | ReplicaRequest::ListForgotten { .. }
             | ReplicaRequest::ListGarbage { .. }
             | ReplicaRequest::SumLeaves { .. }
+            | ReplicaRequest::ReadFeed(_)
             | ReplicaRequest::RecountLeaves
             | ReplicaRequest::ListLeaves { .. } => false,
         }
@@ -215,6 +220,7 @@ pub enum ReplicaResponse {
     /// The sums of the partition; `None` if they add up to the request's `known_total`.
     LeafSums(Option<Box<LeafSums>>),
     LeafKeys(LeafKeysPage),
+    FeedChunk(Box<LogChunk>),
     Refused(ReplicaError),
 }
 

@@ -5,6 +5,7 @@ use thiserror::Error;
 use super::message::ReplicaError;
 use crate::causality::hlc::Hlc;
 use crate::causality::object::ObjectError;
+use crate::feed::coordinator::FeedPage;
 use crate::ids::NodeId;
 
 /// R or W of a request.
@@ -169,6 +170,7 @@ pub enum RequestOutcome {
         acks: AckSummary,
     },
     Page(super::list::Page),
+    Changes(Box<FeedPage>),
     Failed(CoordinationError),
 }
 
@@ -218,4 +220,11 @@ pub enum CoordinationError {
     /// The copies of a key were read, but together they exceed a limit of the object format.
     #[error("the copies of the key cannot be merged: {0}")]
     Unmergeable(ObjectError),
+    #[error(
+        "the feed no longer has all changes after this position: watch from now, then read the \
+         keys again; a larger `feed` of the keyspace allows longer pauses"
+    )]
+    PositionTooOld,
+    #[error("{missing_nodes} nodes do not serve the feed, too many to start a watch: retry")]
+    FeedUnavailable { missing_nodes: usize },
 }

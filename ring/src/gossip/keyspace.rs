@@ -24,6 +24,9 @@ pub const MAX_OPTION_BYTES: usize = 256;
 /// The keyspace that always exists.
 pub const DEFAULT_NAME: &str = "default";
 
+/// Arbitrary, but part of the format on disk.
+const FEED_ID_OFFSET: u32 = 0x9e37_79b9;
+
 /// Identifies a keyspace in messages and on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct KeyspaceId(pub u32);
@@ -40,6 +43,11 @@ impl KeyspaceId {
             return KeyspaceId::DEFAULT;
         }
         KeyspaceId(key_hash(name.as_bytes()) as u32) // the lower half
+    }
+
+    /// The id under which an engine stores the feed logs of this keyspace.
+    pub fn feed_id(self) -> KeyspaceId {
+        KeyspaceId(self.0.wrapping_add(FEED_ID_OFFSET))
     }
 
     /// Combines the hash of a key or prefix with the keyspace. Contexts and cursors are bound to
@@ -63,7 +71,7 @@ pub enum KeyspaceError {
         "invalid keyspace name: use 1 to {MAX_NAME_BYTES} letters (a to z), digits, '_', '-' or '.'"
     )]
     Name,
-    /// The name's hash is below [`KeyspaceId::FIRST_NAMED`].
+    /// The name's hash, or the id of its feed, is that of internal data.
     #[error("the id of this keyspace name is reserved: choose another name")]
     Reserved,
     #[error(
@@ -128,13 +136,18 @@ impl KeyspaceDefinition {
         if !self.has_valid_name() {
             return Err(KeyspaceError::Name);
         }
-        if self.name != DEFAULT_NAME && self.id() < KeyspaceId::FIRST_NAMED {
+        if self.name != DEFAULT_NAME && self.has_reserved_id() {
             return Err(KeyspaceError::Reserved);
         }
         if self.n > MAX_REPLICAS || !self.is_valid_quorum(self.r) || !self.is_valid_quorum(self.w) {
             return Err(KeyspaceError::Quorum);
         }
         if self.has_valid_options() { Ok(()) } else { Err(KeyspaceError::Options) }
+    }
+
+    fn has_reserved_id(&self) -> bool {
+        let id = self.id();
+        id.min(id.feed_id()) < KeyspaceId::FIRST_NAMED || id == KeyspaceId::DEFAULT.feed_id()
     }
 
     fn has_valid_name(&self) -> bool {

@@ -179,6 +179,11 @@ impl Gossip {
         keyspace.author = self.me;
         keyspace.validate()?;
         let id = keyspace.id();
+        for (other, known) in &self.keyspaces {
+            if other.feed_id() == id || id.feed_id() == *other {
+                return Err(KeyspaceError::Taken(known.name.clone()));
+            }
+        }
         if let Some(known) = self.keyspaces.get(&id) {
             if known.name != keyspace.name {
                 return Err(KeyspaceError::Taken(known.name.clone()));

@@ -35,6 +35,7 @@ pub(super) fn describe_request(request: &ReplicaRequest) -> String {
         ReplicaRequest::Apply { hint_for, .. } => ("apply the write", *hint_for),
         ReplicaRequest::Merge { hint_for, .. } => ("merge the object", *hint_for),
         ReplicaRequest::Read { .. } => ("read", None),
+        ReplicaRequest::ReadFeed(_) => ("read a feed log", None),
         _ => ("list a partition", None),
     };
     match hint_for {
@@ -52,6 +53,7 @@ pub(super) fn describe_response(response: &ReplicaResponse) -> String {
         ReplicaResponse::Copy(object) => describe_object(object.as_deref()),
         ReplicaResponse::Digest(digest) => format!("digest {digest:016x}"),
         ReplicaResponse::Keys { entries, .. } => format!("{} keys", entries.len()),
+        ReplicaResponse::FeedChunk(chunk) => format!("{} changes", chunk.entries.len()),
         ReplicaResponse::Refused(error) => format!("refused: {error}"),
         _ => "unexpected response".to_owned(),
     }

@@ -8,13 +8,14 @@ use std::fmt;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_net::codec::{ClusterRequest, KeyspaceAction, KeyspaceRequest};
+use coronet_net::codec::{ChangeFormat, ClusterRequest, KeyspaceAction, KeyspaceRequest};
 use coronet_net::report::{ReportKind, Step};
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::list::ListRequest;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::coordinate::put::{PutOptions, PutRequest};
 use coronet_ring::coordinate::quorum::RequestOutcome;
+use coronet_ring::feed::coordinator::FeedRequest;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Conflicts, CoreId, Cycle, Epoch, Horizon, KeyspaceId, NodeId, PartitionId};
 
@@ -245,6 +246,7 @@ pub enum Operation {
         rpc_id: u64,
     },
     List(ListRequest),
+    Watch(Box<FeedRequest>),
 }
 
 impl Operation {
@@ -289,6 +291,8 @@ impl From<ClientReply> for ReplyTo {
 /// A pending reply and what its encoding needs beyond the outcome.
 #[derive(Debug)]
 pub struct ClientReply {
+    /// Applies to WATCH only.
+    pub change_format: ChangeFormat,
     pub reply: PendingReply,
     pub keyspace: KeyspaceId,
     /// Hash of key and keyspace, to which causal contexts are bound.

@@ -100,6 +100,10 @@ crate::named_enum! {
         StaleWritesDropped = "stale-writes-dropped",
         /// Hints for a stale node wait for it, and so does garbage collection.
         StaleHintsKept = "stale-hints-kept",
+        /// A consumer of the change feed starts at the head of a log that is new to it.
+        FeedSkipsNewLogs = "feed-skips-new-logs",
+        /// Only the issuing replica adds a write to the change feed.
+        FeedOmitsMerges = "feed-omits-merges",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.

@@ -81,9 +81,11 @@ fn suggest_fix_for_code(code: ErrorCode) -> Option<&'static str> {
             return None;
         }
         ErrorCode::BadContext | ErrorCode::Changed => "`get --json` prints the key's context",
-        ErrorCode::Denied => return None,
+        ErrorCode::Denied | ErrorCode::NoFeed | ErrorCode::PositionTooOld => return None,
         ErrorCode::Unauthenticated => "check --ca, and --cert or --user (docs/SECURITY.md)",
-        ErrorCode::BadCursor => "copy all of what `ls --limit` prints, and use the same prefix",
+        ErrorCode::BadCursor => {
+            "copy all of what `ls --limit` or `watch` wrote, and use the same prefix"
+        }
         ErrorCode::DeadlineExceeded => "raise --deadline-ms, or see `coronet status`",
         ErrorCode::NotEnoughReplicas => "see `coronet status` for nodes that are down",
         ErrorCode::UnknownKeyspace => "`coronet keyspace ls` shows the keyspaces",
@@ -124,6 +126,7 @@ fn map_code_to_exit(code: ErrorCode) -> Exit {
         | ErrorCode::KeyTooLarge
         | ErrorCode::ValueTooLarge
         | ErrorCode::BadContext
+        | ErrorCode::NoFeed
         | ErrorCode::BadCursor => Exit::Usage,
         ErrorCode::Busy
         | ErrorCode::TooManyInFlight
@@ -133,7 +136,7 @@ fn map_code_to_exit(code: ErrorCode) -> Exit {
         | ErrorCode::UnknownKeyspace
         | ErrorCode::DiskFull => Exit::Unavailable,
         ErrorCode::Unauthenticated | ErrorCode::Denied => Exit::Denied,
-        ErrorCode::Corruption => Exit::Data,
+        ErrorCode::Corruption | ErrorCode::PositionTooOld => Exit::Data,
         ErrorCode::Unknown(_) if code.is_retryable() => Exit::Unavailable,
         ErrorCode::BadFrame
         | ErrorCode::UnsupportedVersion

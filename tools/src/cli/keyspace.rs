@@ -99,6 +99,10 @@ pub struct SettingArgs {
     /// Let a key expire this long after its last write, such as 90s, 12h or 30d. Empty disables it.
     #[arg(long, value_name = "TIME")]
     pub ttl: Option<String>,
+    /// Store this much of the latest changes on each node, for `coronet watch`: a size from 1MiB,
+    /// or off.
+    #[arg(long, value_name = "SIZE")]
+    pub feed: Option<String>,
     /// Print the keyspace as JSON.
     #[arg(long)]
     pub json: bool,
@@ -122,6 +126,7 @@ impl SettingArgs {
             ("blob_threshold", self.blob_threshold.as_deref()),
             ("filter_prefix", self.filter_prefix.as_deref()),
             ("ttl", self.ttl.as_deref()),
+            ("feed", self.feed.as_deref()),
         ];
         named.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }

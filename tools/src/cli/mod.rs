@@ -34,6 +34,7 @@ pub mod stats;
 mod top;
 mod user;
 pub mod verbs;
+mod watch;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -118,6 +119,10 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         }
         Command::Ls(args) => {
             listing::list_keys(&in_keyspace(&args.read.request).await?, args).await
+        }
+        Command::Watch(args) => {
+            watch::print_changes(&client::connect(addr).await?.keyspace(&options.keyspace), args)
+                .await
         }
         Command::Status(args) => {
             cluster::print_status(&client::connect_pinned(addr).await?, args).await

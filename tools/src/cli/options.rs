@@ -23,6 +23,7 @@ use super::repair::RepairArgs;
 use super::sim_args::SimArgs;
 use super::top::TopArgs;
 use super::user::UserArgs;
+use super::watch::WatchArgs;
 use crate::bench::args::BenchArgs;
 use crate::lab::LabArgs;
 use crate::lab::trace::TraceCommand;
@@ -74,6 +75,8 @@ pub enum Command {
     /// List keys, optionally those with a prefix. Keys are sorted within each core only.
     #[command(visible_alias = "list")]
     Ls(LsArgs),
+    /// Print the changes of keys as they happen. Needs `keyspace set NAME --feed SIZE`.
+    Watch(WatchArgs),
     /// Run commands at a prompt, with history and completion, or from standard input.
     Shell,
     /// Show the nodes of the cluster. Exits with code 5 if one is down.

@@ -54,6 +54,9 @@ pub struct SimArgs {
     /// never return.
     #[arg(long, conflicts_with = "without_anti_entropy")]
     pub queue: bool,
+    /// Follow the change feed; check that it misses no acknowledged write.
+    #[arg(long)]
+    pub feed: bool,
     /// Set `cluster.repair_interval` of the nodes.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(3..=3600))]
     pub repair_interval: Option<u64>,
@@ -137,6 +140,7 @@ impl SimArgs {
             operations: self.operations.clone(),
             without_anti_entropy: self.without_anti_entropy,
             is_queue: self.queue,
+            has_feed: self.feed,
             repair_interval: self.repair_interval,
             stale_after: self.stale_after,
             record: false,
@@ -169,6 +173,7 @@ pub(super) fn format_command(seed: u64, options: &Options) -> String {
     add("operations", options.operations.as_ref().map(StepSelection::to_string));
     add("without-anti-entropy", options.without_anti_entropy.then(String::new));
     add("queue", options.is_queue.then(String::new));
+    add("feed", options.has_feed.then(String::new));
     add("stale-after", options.stale_after.map(|seconds| seconds.to_string()));
     add("repair-interval", options.repair_interval.map(|seconds| seconds.to_string()));
     add("bug", options.bug.map(|bug| bug.to_string()));

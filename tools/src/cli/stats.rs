@@ -21,7 +21,11 @@ pub async fn print_stats(client: &Client, args: &StatsArgs) -> Result<Exit, CliE
         print(format_counters(&stats).as_bytes())?;
     } else {
         let keyspaces = client.keyspaces().await?;
-        let names = keyspaces.into_iter().map(|keyspace| (keyspace.id.0, keyspace.name)).collect();
+        let names = keyspaces.into_iter().flat_map(|keyspace| {
+            let feed = (keyspace.id.feed_id().0, format!("({} feed)", keyspace.name));
+            [feed, (keyspace.id.0, keyspace.name)]
+        });
+        let names = names.collect();
         let mut out = String::new();
         // Writing to a String cannot fail.
         let _ = Page { stats: &stats, names: &names, out: &mut out }.write_page();

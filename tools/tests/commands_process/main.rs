@@ -9,6 +9,7 @@ mod proxies;
 mod support;
 
 mod bench;
+mod feed;
 mod membership;
 mod operations;
 mod python;

@@ -64,6 +64,22 @@ fn user_reaches_only_what_is_granted() {
 }
 
 #[test]
+fn watch_needs_the_rights_to_list_and_read_its_prefix() {
+    let site = Site::create();
+    site.expect_success("user grant shop list:default/listed/");
+    site.expect_success("user grant shop read:default/read/");
+    let _node = site.start_node(&site.addr, &[]);
+    site.expect_success(&format!("keyspace set default --feed 1MiB {ADMIN}"));
+    site.expect_success(&format!("put shop/a 1 {ADMIN}"));
+    site.expect_success(&format!("put shopping 2 {ADMIN}"));
+    let watch = |prefix| format!("watch {prefix} --oldest --once {SHOP}");
+    assert_eq!(site.expect_success(&watch("shop/")), "put\tshop/a\t1\n");
+    for prefix in ["shop", "listed/", "read/"] {
+        site.expect_failure(&watch(prefix), 7, "lacks the right");
+    }
+}
+
+#[test]
 fn changed_users_apply_to_open_connections() {
     let site = Site::create();
     let node = site.start_node(&site.addr, &[]);

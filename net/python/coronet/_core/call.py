@@ -160,7 +160,7 @@ class Call:
                 return Failure.BUSY
             case ErrorCode.SHUTTING_DOWN:
                 return Failure.NODE_FAILED
-            case ErrorCode.NOT_ENOUGH_REPLICAS | ErrorCode.UNKNOWN_KEYSPACE:
+            case ErrorCode.NOT_ENOUGH_REPLICAS | ErrorCode.UNKNOWN_KEYSPACE | ErrorCode.NO_FEED:
                 return Failure.NODE_REFUSED
             case ErrorCode.DEADLINE_EXCEEDED:
                 # Another coordinator may choose faster replicas. A read also gets this error long

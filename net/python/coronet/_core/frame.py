@@ -45,6 +45,7 @@ class Op(IntEnum):
     ROUTE = 9
     TOPOLOGY = 10
     KEYSPACE = 11
+    WATCH = 20
 
 
 class Request(NamedTuple):

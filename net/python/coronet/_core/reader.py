@@ -10,6 +10,9 @@ class FieldReader:
         self._body = body
         self._offset = 0
 
+    def has_more(self) -> bool:
+        return self._offset < len(self._body)
+
     def read_exactly(self, length: int) -> bytes:
         start = self._offset
         self._offset += length

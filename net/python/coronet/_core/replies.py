@@ -6,6 +6,8 @@ from typing import Any
 
 from ..errors import ProtocolError, ServerError, create_server_error
 from ..responses import (
+    Change,
+    ChangeBatch,
     GetResponse,
     KeyspaceInfo,
     ListedKey,
@@ -19,6 +21,7 @@ from ..responses import (
 from .frame import STATUS_NOT_FOUND, Reply
 from .reader import FieldReader
 
+_WATCH_CAUGHT_UP = 1
 _SIBLING_TOMBSTONE = 1 << 0
 _SIBLING_EXPIRES = 1 << 1
 
@@ -84,6 +87,24 @@ def decode_page(reply: Reply) -> Page:
     ]
     cursor = reader.read_bytes(4)
     return Page(keys, reply.header.partition.to_bytes(2, "little") + cursor if cursor else None)
+
+
+def decode_changes(reply: Reply) -> ChangeBatch:
+    reader = FieldReader(reply.bodies[-1])
+    info = _decode_info(reply)
+    batch = ChangeBatch(
+        is_caught_up=bool(reader.read_int(1) & _WATCH_CAUGHT_UP),
+        missing_nodes=reader.read_int(2),
+        position=reader.read_bytes(4),
+        changes=[],
+    )
+    while reader.has_more():
+        key = reader.read_bytes(4)
+        state = FieldReader(reader.read_bytes(4))
+        hlc = state.read_int(8)
+        found = _read_siblings(state, info)
+        batch.changes.append(Change(key, found.siblings, found.context, hlc))
+    return batch
 
 
 def decode_stats(reply: Reply) -> dict[str, int]:

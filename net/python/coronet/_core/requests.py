@@ -6,6 +6,7 @@ from enum import IntEnum
 from struct import pack
 
 from ..errors import InvalidSizeError
+from ..options import FeedStart
 from .frame import VERSION, Op, Request
 from .settings import ClientSettings
 from .xxh3 import compute_xxh3
@@ -13,6 +14,10 @@ from .xxh3 import compute_xxh3
 _MAX_CONTEXT_BYTES = 5142
 _MAX_HELLO_FIELD_BYTES = 255
 _MAX_PAGE_KEYS = 10_000
+_MAX_POSITION_BYTES = 256 << 10
+_FEED_ORIGINS = {"now": 0, "oldest": 1}
+_FORMAT_GET_REPLY = 1
+_MAX_WATCH_WAIT_MS = 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +103,20 @@ def build_list(prefix: bytes, cursor: bytes, page_limit: int, credit: int = 1) -
         raise ValueError(f"page_size {page_limit} is out of range: use 1 to {_MAX_PAGE_KEYS}")
     fields = pack("<IHHII", page_limit, credit, 0, len(prefix), len(cursor))
     return Request(Op.LIST, fields + prefix + cursor)
+
+
+def build_watch(prefix: bytes, start: FeedStart) -> Request:
+    origin = 0
+    position = b""
+    if not isinstance(start, str):
+        # The node would take an empty position for a new start, and skip changes.
+        position = encode_field("position", start, 1, _MAX_POSITION_BYTES)
+    elif start in _FEED_ORIGINS:
+        origin = _FEED_ORIGINS[start]
+    else:
+        raise ValueError(f"position is {start!r}: use 'now', 'oldest' or that of a batch")
+    fields = pack("<BBHI", origin, _FORMAT_GET_REPLY, _MAX_WATCH_WAIT_MS, len(prefix))
+    return Request(Op.WATCH, fields + prefix + pack("<I", len(position)) + position)
 
 
 def build_keyspace(action: KeyspaceAction, name: str, settings: Mapping[str, str | int]) -> Request:

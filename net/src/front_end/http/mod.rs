@@ -3,7 +3,7 @@
 //! [`framing`] cuts requests from the stream, [`request`] decodes them into the typed requests of
 //! the binary protocol, [`response`] encodes the replies, [`refusal`] has the errors.
 //! [`monitoring`] serves the resources for operators. [`get_template`] spares most GETs the
-//! first two steps.
+//! first two steps. [`watch`] turns a connection into a stream of changes.
 
 mod framing;
 mod get_template;
@@ -13,6 +13,7 @@ mod monitoring;
 mod refusal;
 mod request;
 mod response;
+mod watch;
 
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -30,6 +31,7 @@ use monitoring::Resource;
 use refusal::Refusal;
 use request::{Action, Call};
 use response::{KeysJson, ResponseOptions, write_refusal, write_response};
+use watch::EventStream;
 
 /// Encodes values that are not UTF-8. Contexts and cursors use the URL-safe alphabet instead.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -55,6 +57,8 @@ pub(super) struct HttpConnection {
     queue: ReplyQueue<Exchange>,
     keys: KeysInUse,
     last_get: GetTemplate,
+    /// The last response of the connection, once a client watches.
+    stream: Option<Box<EventStream>>,
     tokens: TokenSource,
     /// No further requests are read: the client or an error ended the connection.
     is_closed: bool,
@@ -105,6 +109,7 @@ impl HttpConnection {
             queue: ReplyQueue::default(),
             keys: KeysInUse::default(),
             last_get: GetTemplate::default(),
+            stream: None,
             tokens,
             is_closed: false,
             is_next_request_last: false,
@@ -229,6 +234,12 @@ impl HttpConnection {
                 remaining: *limit,
                 keys: KeysJson::default(),
             })),
+            Action::Watch(_) if !self.queue.is_empty() => return false,
+            Action::Watch(query) => {
+                self.stream = Some(Box::new(EventStream::start(call.header, query, frames)));
+                self.is_closed = true;
+                return true;
+            }
             _ => None,
         };
         let options = ResponseOptions { is_raw: call.is_raw, ..options };
@@ -299,6 +310,12 @@ impl HttpConnection {
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
     ) {
+        if let Some(stream) = &mut self.stream {
+            if stream.write_events(reply, output) && !self.is_next_request_last {
+                stream.request_page(frames);
+            }
+            return;
+        }
         let id = reply.header.request_id;
         if reply.header.op == Op::Hello.to_u8() {
             if reply.header.status == Status::Ok {

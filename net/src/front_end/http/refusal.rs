@@ -45,6 +45,7 @@ pub(super) fn to_http_status(code: ErrorCode) -> u16 {
         ErrorCode::InDoubt | ErrorCode::TooOld => 504,
         ErrorCode::DiskFull => 507,
         ErrorCode::Changed => 409,
+        ErrorCode::PositionTooOld => 410,
         ErrorCode::Unauthenticated => 401,
         ErrorCode::Denied => 403,
         ErrorCode::BadFrame
@@ -55,6 +56,7 @@ pub(super) fn to_http_status(code: ErrorCode) -> u16 {
         | ErrorCode::Unsupported
         | ErrorCode::BadContext
         | ErrorCode::BadCursor
+        | ErrorCode::NoFeed
         | ErrorCode::UnknownKeyspace => 400,
         ErrorCode::Corruption | ErrorCode::Internal | ErrorCode::Unknown(_) => 500,
     }
@@ -70,6 +72,7 @@ pub(super) fn describe_status(status: u16) -> &'static str {
         405 => "Method Not Allowed",
         408 => "Request Timeout",
         409 => "Conflict",
+        410 => "Gone",
         413 => "Content Too Large",
         417 => "Expectation Failed",
         429 => "Too Many Requests",

@@ -11,6 +11,7 @@ use super::BASE64;
 use super::framing::{Field, Head, Message};
 use super::host::check_host;
 use super::refusal::Refusal;
+use super::watch::{self, WatchQuery};
 use crate::codec::{DeleteBody, ListBody, PutBody, Request};
 use crate::front_end::queue::KeyUse;
 use crate::front_end::text::{decode_opaque, parse_quorum};
@@ -20,7 +21,7 @@ use crate::{Durability, Op, Quorum, QuorumMode, RequestFlags, RequestHeader};
 const DEFAULT_LIST_LIMIT: u32 = 1000;
 const RAW_CONTENT_TYPE: &str = "application/octet-stream";
 const UNKNOWN_RESOURCE_ERROR: &str = "no such resource: use /kv/{key}, /kv?prefix=, \
-    /ks/{keyspace}/kv/{key}, /status, /metrics, /livez or /readyz";
+    /ks/{keyspace}/kv/{key}, /watch, /status, /metrics, /livez or /readyz";
 
 /// A request for the node, with its decoded fields.
 #[derive(Debug, Clone)]
@@ -39,12 +40,14 @@ pub(super) enum Action<'a> {
     Put { key: Cow<'a, [u8]>, context: Vec<u8>, value: Cow<'a, [u8]> },
     Delete { key: Cow<'a, [u8]>, context: Vec<u8> },
     List { prefix: Vec<u8>, cursor: Vec<u8>, limit: u32 },
+    Watch(WatchQuery),
 }
 
 impl Call<'_> {
     pub(super) fn to_request(&self) -> Request<'_> {
         match &self.action {
             Action::Get { key } => Request::Get { key },
+            Action::Watch(query) => query.to_request(),
             Action::Put { key, context, value } => Request::Put(PutBody { key, context, value }),
             Action::Delete { key, context } => Request::Delete(DeleteBody { key, context }),
             Action::List { prefix, cursor, limit } => {
@@ -60,7 +63,7 @@ impl Call<'_> {
             Action::Put { key, .. } | Action::Delete { key, .. } => {
                 Some((key_hash(key), KeyUse::Write))
             }
-            Action::List { .. } => None,
+            Action::List { .. } | Action::Watch(_) => None,
         }
     }
 }
@@ -100,6 +103,7 @@ pub(super) fn decode<'a>(
             Some(key) => Some(decode_key(key, limits)?),
             None => return Err(Refusal::new(400, UNKNOWN_RESOURCE_ERROR)),
         },
+        None if path == "watch" => return watch::decode(head, keyspace, query, limits),
         None => return Err(Refusal::new(400, UNKNOWN_RESOURCE_ERROR)),
     };
     let (action, is_raw) = match (head.method, key) {
@@ -118,6 +122,7 @@ pub(super) fn decode<'a>(
         Action::Put { .. } => Op::Put,
         Action::Delete { .. } => Op::Delete,
         Action::List { .. } => Op::List,
+        Action::Watch(_) => Op::Watch,
     };
     let mut header = RequestHeader { keyspace, ..RequestHeader::new(op, 0) };
     decode_options(head, &mut header)?;
@@ -150,7 +155,7 @@ fn decode_keyspace(name: &str) -> Result<KeyspaceId, Refusal> {
         .map_err(|_| Refusal::new(400, "the keyspace name is not UTF-8: use ASCII"))
 }
 
-fn decode_key<'a>(text: &'a str, limits: &Limits) -> Result<Cow<'a, [u8]>, Refusal> {
+pub(super) fn decode_key<'a>(text: &'a str, limits: &Limits) -> Result<Cow<'a, [u8]>, Refusal> {
     let key = percent_decode(text)?;
     if key.len() > limits.max_key as usize {
         let len = key.len();

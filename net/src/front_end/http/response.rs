@@ -208,7 +208,7 @@ fn write_node_error(out: &mut Vec<u8>, code: ErrorCode, body: &[u8], options: Re
     response.finish(|body| write_error_body(body, &format!("{prefix}{code}: {}", error.text)));
 }
 
-fn write_error_body(body: &mut Vec<u8>, text: &str) {
+pub(super) fn write_error_body(body: &mut Vec<u8>, text: &str) {
     body.extend_from_slice(b"{\"error\":");
     write_string(body, text);
     body.push(b'}');
@@ -247,7 +247,7 @@ impl KeysJson {
 }
 
 /// Writes a field as text, or as base64 if it is not UTF-8.
-fn write_bytes(body: &mut Vec<u8>, name: &str, value: &[u8]) {
+pub(super) fn write_bytes(body: &mut Vec<u8>, name: &str, value: &[u8]) {
     body.push(b'"');
     body.extend_from_slice(name.as_bytes());
     body.extend_from_slice(b"\":");

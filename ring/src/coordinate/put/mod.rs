@@ -125,6 +125,7 @@ impl PutCoordinator {
             | ReplicaResponse::Copy(_)
             | ReplicaResponse::Digest(_)
             | ReplicaResponse::Keys { .. }
+            | ReplicaResponse::FeedChunk(_)
             | ReplicaResponse::LeafSums(_)
             | ReplicaResponse::LeafKeys(_) => {}
         }

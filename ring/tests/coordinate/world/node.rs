@@ -52,6 +52,7 @@ impl Node {
             ReplicaRequest::SumLeaves { .. }
             | ReplicaRequest::Fetch
             | ReplicaRequest::TakeOver { .. }
+            | ReplicaRequest::ReadFeed(_)
             | ReplicaRequest::ListForgotten { .. }
             | ReplicaRequest::DropGhosts { .. }
             | ReplicaRequest::ListGarbage { .. }

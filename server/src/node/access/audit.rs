@@ -61,6 +61,7 @@ pub fn is_audited(request: &Request<'_>) -> bool {
         | Request::Delete(_)
         | Request::MultiGet(_)
         | Request::List(_)
+        | Request::Watch(_)
         | Request::Hello(_)
         | Request::Ping(_)
         | Request::Route { .. }
@@ -96,6 +97,7 @@ pub fn describe_request(keyspace: KeyspaceId, request: &Request<'_>) -> String {
             format!("{op} {:?} {}{}", request.action, request.name, settings.collect::<String>())
         }
         Request::List(list) => describe_key(list.prefix),
+        Request::Watch(watch) => describe_key(watch.prefix),
         _ => request.key().map_or_else(|| op.to_string(), describe_key),
     }
 }

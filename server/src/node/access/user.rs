@@ -39,6 +39,9 @@ impl User {
             Request::Delete(delete) => on_key(Right::Write, delete.key),
             Request::MultiGet(keys) => keys.iter().try_for_each(|key| on_key(Right::Read, key)),
             Request::List(list) => on_key(Right::List, list.prefix),
+            Request::Watch(watch) => {
+                on_key(Right::List, watch.prefix).and(on_key(Right::Read, watch.prefix))
+            }
             // Every client needs these to route its requests.
             Request::Hello(_) | Request::Ping(_) | Request::Route { .. } | Request::Topology => {
                 Ok(())

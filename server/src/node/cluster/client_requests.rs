@@ -6,6 +6,7 @@ use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
 use coronet_ring::coordinate::quorum::{CoordinationError, RequestOutcome};
+use coronet_ring::feed::coordinator::FeedCoordinator;
 
 use super::coordination::Coordination;
 use super::explain::ExplainedTurn;
@@ -25,6 +26,7 @@ impl Operation {
             Operation::Put(put) => put.write.value.as_ref().map_or(0, Vec::len),
             Operation::PutApplied { applied, .. } => count_object_bytes(applied),
             Operation::List(_) => 0,
+            Operation::Watch(watch) => watch.prefix.len(),
         }
     }
 }
@@ -44,6 +46,7 @@ impl<E: NodeEnv> Coordination<E> {
             Operation::Put(put) => put.options.deadline,
             Operation::PutApplied { options, .. } => options.deadline,
             Operation::List(list) => list.deadline,
+            Operation::Watch(watch) => watch.deadline,
         };
         let id = self.requests.next_request_id();
         let is_listing = matches!(operation, Operation::List(_));
@@ -91,6 +94,9 @@ impl<E: NodeEnv> Coordination<E> {
                 let put =
                     PutCoordinator::start_applied(options, applied, &replicas, now, &mut effects);
                 Coordinator::Put(put)
+            }
+            Operation::Watch(watch) => {
+                Coordinator::Feed(FeedCoordinator::start(*watch, now, &mut effects))
             }
             Operation::List(list) => {
                 let placement = KeyspacePlacement { sets: &self.replica_sets, replication };

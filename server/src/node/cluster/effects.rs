@@ -41,7 +41,9 @@ impl<E: NodeEnv> Coordination<E> {
         while let Some(effect) = queue.pop_front() {
             match effect {
                 Effect::Send { to, request } => {
-                    let Some(partition) = self.requests.current_partition(id) else { continue };
+                    let Some(partition) = self.requests.find_partition(id, &request) else {
+                        continue;
+                    };
                     let Some(info) = self.requests.get(id) else { continue };
                     let request = OutgoingRequest {
                         keyspace: info.keyspace,

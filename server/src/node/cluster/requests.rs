@@ -6,10 +6,12 @@ use coronet_lsm::env::Nanos;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ReplicaLookup};
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::{CoordinationError, RequestOutcome};
 use coronet_ring::coordinate::{Effect, Micros};
+use coronet_ring::feed::coordinator::FeedCoordinator;
+use coronet_ring::feed::log::{LogEntry, LogId};
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::lanes::LaneId;
@@ -39,6 +41,7 @@ pub(super) enum Coordinator {
     Put(PutCoordinator),
     Get(GetCoordinator),
     List(ListCoordinator),
+    Feed(FeedCoordinator),
 }
 
 /// What a request is about, and where its outcome goes.
@@ -160,12 +163,13 @@ impl Requests {
         self.running.get(&id).map(|request| &request.info)
     }
 
-    /// The partition of the next RPC: that of the key, or the one that a listing has reached.
-    pub(super) fn current_partition(&self, id: u64) -> Option<PartitionId> {
+    /// The partition of an RPC: that of the key or feed log, or the one that a listing has reached.
+    pub(super) fn find_partition(&self, id: u64, rpc: &ReplicaRequest) -> Option<PartitionId> {
         let request = self.running.get(&id)?;
-        Some(match &request.coordinator {
-            Coordinator::List(list) => list.partition(),
-            Coordinator::Put(_) | Coordinator::Get(_) => request.info.partition,
+        Some(match (&request.coordinator, rpc) {
+            (Coordinator::List(list), _) => list.partition(),
+            (_, ReplicaRequest::ReadFeed(read)) => read.log,
+            _ => request.info.partition,
         })
     }
 
@@ -347,6 +351,11 @@ impl Requests {
             }
             (Coordinator::List(list), Input::NodeFailed(node)) => list.on_failed(node, effects),
             (Coordinator::List(list), Input::Tick) => list.tick(now, effects),
+            (Coordinator::Feed(feed), Input::Response { from, partition, response }) => {
+                feed.on_response(LogId { node: from, partition }, response, now, effects);
+            }
+            (Coordinator::Feed(feed), Input::NodeFailed(id)) => feed.on_failed(id, now, effects),
+            (Coordinator::Feed(feed), Input::Tick) => feed.tick(now, effects),
         }
         self.update_timer(id);
         output
@@ -358,6 +367,7 @@ impl Requests {
             Coordinator::Put(put) => put.next_tick(),
             Coordinator::Get(get) => get.next_tick(),
             Coordinator::List(list) => list.next_tick(),
+            Coordinator::Feed(feed) => feed.next_tick(),
         };
         if next_tick == request.next_tick {
             return;
@@ -383,6 +393,7 @@ pub(super) fn count_object_bytes(response: &ReplicaResponse) -> usize {
         }
         ReplicaResponse::LeafSums(sums) => sums.as_ref().map_or(0, |sums| size_of_val(&**sums)),
         ReplicaResponse::LeafKeys(page) => page.bytes(),
+        ReplicaResponse::FeedChunk(chunk) => chunk.entries.iter().map(LogEntry::bytes).sum(),
         ReplicaResponse::Stored
         | ReplicaResponse::Copy(None)
         | ReplicaResponse::Digest(_)

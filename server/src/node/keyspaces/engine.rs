@@ -22,6 +22,9 @@ const MAX_FILTER_BITS: u32 = 32;
 /// Option: size at which a core flushes the memtable, if less than the node's `memory.memtable`.
 const MEMTABLE: &str = "memtable";
 const MIN_MEMTABLE_BYTES: usize = 64 << 10;
+/// Option: size of the change feed on each node, or `off`.
+const FEED: &str = "feed";
+const MIN_FEED_BYTES: u64 = 1 << 20;
 /// Option: lifetime of a key after its newest write, such as `90s` or `30d`.
 const TTL: &str = "ttl";
 /// Option: length of the key prefixes that are added to the filters, in bytes.
@@ -45,6 +48,8 @@ pub struct EngineSettings {
     /// Bits per key; applies to SSTables written from now on.
     pub filter_bits: Option<u32>,
     pub memtable_bytes: Option<usize>,
+    /// Size of the change feed on this node; `None` if the keyspace has none.
+    pub feed_bytes: Option<u64>,
     /// Lifetime of a key after its newest write.
     pub ttl: Option<Duration>,
     /// Prefix length in the filters, in bytes of the user key; 0 turns prefix filters off.
@@ -76,13 +81,14 @@ impl EngineSettings {
                 BLOB_THRESHOLD => settings.blob_threshold = Some(parse_blob_threshold(value)?),
                 FILTER_BITS => settings.filter_bits = Some(parse_filter_bits(value)?),
                 MEMTABLE => settings.memtable_bytes = Some(parse_memtable_bytes(value)?),
+                FEED => settings.feed_bytes = parse_feed_bytes(value)?,
                 TTL => settings.ttl = Some(parse_duration(value)?),
                 FILTER_PREFIX => settings.filter_prefix = Some(parse_prefix_bytes(value)?),
                 _ => {
                     return Err(format!(
                         "unknown setting `{name}`, use n, r, w, conflicts, {COMPACTION}, \
                          {COMPRESSION}, {BLOB_THRESHOLD}, {FILTER_BITS}, {FILTER_PREFIX}, \
-                         {MEMTABLE} or {TTL}"
+                         {FEED}, {MEMTABLE} or {TTL}"
                     ));
                 }
             }
@@ -101,6 +107,16 @@ fn parse_memtable_bytes(text: &str) -> Result<usize, String> {
     bytes.filter(|bytes| *bytes >= MIN_MEMTABLE_BYTES).ok_or_else(|| {
         format!("{MEMTABLE} is `{text}`, use a size of at least {}KiB", MIN_MEMTABLE_BYTES >> 10)
     })
+}
+
+fn parse_feed_bytes(text: &str) -> Result<Option<u64>, String> {
+    match parse_size(text).filter(|bytes| *bytes >= MIN_FEED_BYTES) {
+        None if text != "off" => Err(format!(
+            "{FEED} is `{text}`, use off or a size of at least {}MiB",
+            MIN_FEED_BYTES >> 20
+        )),
+        bytes => Ok(bytes),
+    }
 }
 
 fn parse_codecs(text: &str) -> Result<[Codec; LEVELS], String> {
@@ -182,6 +198,7 @@ mod tests {
             ("filter_bits", "0"),
             ("filter_bits", "33"),
             ("memtable", "63KiB"),
+            ("feed", "1023KiB"),
             ("ttl", "0s"),
             ("ttl", "5"),
             ("ttl", "s"),

@@ -88,6 +88,8 @@ impl RequestResult {
             | ErrorCode::Unsupported
             | ErrorCode::BadContext
             | ErrorCode::BadCursor
+            | ErrorCode::PositionTooOld
+            | ErrorCode::NoFeed
             | ErrorCode::UnknownKeyspace
             | ErrorCode::KeyTooLarge
             | ErrorCode::ValueTooLarge

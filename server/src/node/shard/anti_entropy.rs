@@ -61,6 +61,13 @@ fn update_sum(batch: &mut WriteBatch, engine_key: &[u8], object: &[u8], stored_s
     }
 }
 
+impl<'a> ObjectWrite<'a> {
+    /// `stored` is the object that `bytes` replace.
+    pub(super) fn new(key: &'a [u8], bytes: &'a [u8], stored: Option<&[u8]>) -> Self {
+        ObjectWrite { key, bytes, stored_sum: compute_stored_sum(key, stored) }
+    }
+}
+
 impl<E: NodeEnv> OpenKeyspace<E> {
     pub(super) fn leaf_sums(&self, partition: PartitionId) -> Box<LeafSums> {
         self.tree.sums(partition.0).unwrap_or_else(|| Box::new([0; LEAVES]))

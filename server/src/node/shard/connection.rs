@@ -9,6 +9,7 @@ use coronet_net::front_end::FrontEnd;
 
 use super::access::{ClientSession, PendingLogin};
 use super::explain::PendingExplanation;
+use super::feed::MAX_WATCH_PAGE_BYTES;
 use super::multi;
 use crate::node::CoreId;
 use crate::node::expected_size::ExpectedSize;
@@ -200,6 +201,7 @@ impl Connection {
         let reply_bytes = match op {
             Op::Get | Op::List => self.expected_reply.bytes(),
             Op::MultiGet => multi::MAX_BATCH_BYTES,
+            Op::Watch => MAX_WATCH_PAGE_BYTES,
             Op::Report => EXPECTED_REPORT_BYTES,
             _ => 0,
         };

@@ -50,7 +50,8 @@ impl<E: NodeEnv> ShardInner<E> {
 
     fn find_damaged_indexes(&self) -> Vec<Keyspace<E>> {
         let trees = [HINTS, CANDIDATES].into_iter().filter_map(|id| self.engine.keyspace(id).ok());
-        trees.filter(has_damage).collect()
+        let feeds = self.keyspaces.all().into_iter().filter_map(|keyspace| keyspace.feed.clone());
+        trees.chain(feeds.map(|feed| feed.tree.clone())).filter(has_damage).collect()
     }
 
     /// A rebuild needs all other replicas. Without them the quarantine stays: it costs a few keys,

@@ -3,11 +3,12 @@
 use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::{DeleteBody, PutBody, Request, RouteReply};
+use coronet_net::codec::{ChangeFormat, DeleteBody, PutBody, Request, RouteReply};
 use coronet_net::{ErrorCode, FrameWriter, RequestHeader, Status};
 use coronet_ring::{PartitionId, Token, key_hash};
 
 use super::ShardInner;
+use super::feed::execute_watch;
 use super::keyspaces::OpenKeyspace;
 use super::reply::RequestError;
 use crate::node::PendingReply;
@@ -107,6 +108,7 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             Request::MultiGet(keys) => Ok(self.execute_multi_get(request, keyspace, keys, reply)),
             Request::List(list) => self.execute_list(request, &keyspace, list, reply),
+            Request::Watch(watch) => execute_watch(self, request, &keyspace, watch, reply),
             Request::Route { key } => {
                 self.write_route_reply(key, reply, out);
                 Ok(ReplyState::Answered)
@@ -265,6 +267,7 @@ impl DecodedRequest<'_> {
             keyspace: keyspace.id,
             hash,
             conflicts: resolve_conflict_policy(self.header, keyspace.conflicts),
+            change_format: ChangeFormat::default(),
             prefix: match &self.body {
                 Request::List(list) => list.prefix.to_vec(),
                 _ => Vec::new(),

@@ -15,6 +15,7 @@ use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
 use coronet_ring::{Expiry, KeyspaceId, Replication};
 
+use super::feed::{FeedLogs, switch_off_feed};
 use super::reply::RequestError;
 use super::startup::advance_startup;
 use super::{Map, ShardInner, new_map};
@@ -33,6 +34,7 @@ pub(super) struct OpenKeyspace<E: NodeEnv> {
     pub quorums: Option<(u8, u8)>,
     pub conflicts: Conflicts,
     pub settings: EngineSettings,
+    pub feed: Option<Rc<FeedLogs<E>>>,
 }
 
 impl<E: NodeEnv> OpenKeyspace<E> {
@@ -72,7 +74,8 @@ impl<E: NodeEnv> Keyspaces<E> {
         let conflicts = Conflicts::default();
         let settings = EngineSettings::default();
         let name = DEFAULT_NAME.to_owned();
-        let default = OpenKeyspace { id, name, tree, n, quorums: None, conflicts, settings };
+        let default =
+            OpenKeyspace { id, name, tree, n, quorums: None, conflicts, settings, feed: None };
         Ok(Keyspaces {
             engine,
             default: RefCell::new(Rc::new(default)),
@@ -98,7 +101,8 @@ impl<E: NodeEnv> Keyspaces<E> {
         if definition.id() != KeyspaceId::DEFAULT {
             return;
         }
-        let Ok(EngineSettings { ttl, .. }) = EngineSettings::parse(&definition.options) else {
+        let Ok(EngineSettings { ttl, feed_bytes, .. }) = EngineSettings::parse(&definition.options)
+        else {
             return; // `apply_definition` reports the error
         };
         let mut default = self.default.borrow_mut();
@@ -109,7 +113,8 @@ impl<E: NodeEnv> Keyspaces<E> {
             n: definition.n,
             quorums: Some((definition.r, definition.w)),
             conflicts: definition.conflicts,
-            settings: EngineSettings { ttl, ..default.settings.clone() },
+            settings: EngineSettings { ttl, feed_bytes, ..default.settings.clone() },
+            feed: default.feed.clone(),
         });
     }
 
@@ -154,20 +159,21 @@ impl<E: NodeEnv> Keyspaces<E> {
     async fn remove(&self, id: KeyspaceId) -> coronet_lsm::Result<()> {
         self.others.borrow_mut().remove(&id.0);
         self.dropped.borrow_mut().insert(id);
-        if self.engine.keyspaces().await.iter().any(|(known, _)| *known == to_engine_id(id)) {
-            self.engine.drop_keyspace(to_engine_id(id)).await?;
+        for tree in [id.feed_id(), id].map(to_engine_id) {
+            if self.engine.keyspaces().await.iter().any(|(known, _)| *known == tree) {
+                self.engine.drop_keyspace(tree).await?;
+            }
         }
         Ok(())
     }
 
-    /// Creates or alters the keyspace in the engine and serves it, or drops it. Idempotent.
-    async fn apply_definition(&self, definition: &KeyspaceDefinition) -> Result<(), String> {
-        if definition.dropped {
-            return self.remove(definition.id()).await.map_err(|error| error.to_string());
-        }
-        let settings = EngineSettings::parse(&definition.options)?;
-        let to_text = |error: coronet_lsm::Error| error.to_string();
-        let id = to_engine_id(definition.id());
+    /// Creates or alters the tree of a keyspace's objects.
+    async fn open_tree(
+        &self,
+        id: KeyspaceId,
+        settings: &EngineSettings,
+    ) -> coronet_lsm::Result<Keyspace<E>> {
+        let id = to_engine_id(id);
         let present = self.engine.keyspaces().await.into_iter().find(|(known, _)| *known == id);
         let with_settings = |options: KeyspaceOptions| KeyspaceOptions {
             max_memtable_bytes: settings.memtable_bytes,
@@ -180,35 +186,57 @@ impl<E: NodeEnv> Keyspaces<E> {
         match present {
             None => {
                 let options = with_settings(KeyspaceOptions::default());
-                self.engine.create_keyspace(id, options).await.map_err(to_text)?;
+                self.engine.create_keyspace(id, options).await?;
             }
             Some((_, options)) => {
                 let new_options = with_settings(options.clone());
                 if new_options != options {
-                    self.engine.alter_keyspace(id, new_options).await.map_err(to_text)?;
+                    self.engine.alter_keyspace(id, new_options).await?;
                 }
             }
         }
-        let tree = self.engine.keyspace(id).map_err(to_text)?;
+        let tree = self.engine.keyspace(id)?;
         if let Some(policy) = &settings.policy
             && tree.policy() != *policy
         {
-            tree.set_policy(policy.clone()).await.map_err(to_text)?;
+            tree.set_policy(policy.clone()).await?;
         }
+        Ok(tree)
+    }
+
+    /// Creates or alters the keyspace in the engine and serves it, or drops it. Idempotent.
+    async fn apply_definition(
+        &self,
+        shard: &ShardInner<E>,
+        definition: &KeyspaceDefinition,
+    ) -> Result<(), String> {
+        let id = definition.id();
+        let to_text = |error: coronet_lsm::Error| error.to_string();
+        if definition.dropped {
+            return self.remove(id).await.map_err(to_text);
+        }
+        let settings = EngineSettings::parse(&definition.options)?;
+        let tree = self.open_tree(id, &settings).await.map_err(to_text)?;
+        let feed = match settings.feed_bytes {
+            Some(bytes) => Some(Rc::new(FeedLogs::open(shard, id, bytes).await.map_err(to_text)?)),
+            None => None,
+        };
+        let has_feed = feed.is_some();
         let keyspace = Rc::new(OpenKeyspace {
-            id: definition.id(),
+            id,
             name: definition.name.clone(),
             tree,
             n: definition.n,
             quorums: Some((definition.r, definition.w)),
             conflicts: definition.conflicts,
             settings,
+            feed,
         });
         match keyspace.id {
             KeyspaceId::DEFAULT => *self.default.borrow_mut() = keyspace,
             id => drop(self.others.borrow_mut().insert(id.0, keyspace)),
         }
-        Ok(())
+        if has_feed { Ok(()) } else { switch_off_feed(shard, id).await.map_err(to_text) }
     }
 }
 
@@ -223,7 +251,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let shard = Rc::clone(self);
         self.env.spawn(TaskClass::Background, async move {
             while let Some(definition) = shard.keyspaces.pop_definition() {
-                let error = shard.keyspaces.apply_definition(&definition).await.err();
+                let error = shard.keyspaces.apply_definition(&shard, &definition).await.err();
                 shard.send_to_control(ControlMessage::KeyspaceDefined(DefinitionResult {
                     core: shard.me,
                     keyspace: definition.id(),

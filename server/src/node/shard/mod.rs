@@ -35,6 +35,7 @@ mod damage;
 mod dispatch;
 mod expiring;
 mod explain;
+mod feed;
 mod fence;
 mod front_end;
 mod garbage;

@@ -348,9 +348,9 @@ impl<E: NodeEnv> ShardInner<E> {
         let (result, acks) = match outcome {
             RequestOutcome::Read { object, acks } => (Ok(object), Some(acks)),
             RequestOutcome::Failed(error) => (Err(RequestError::from(&error).code), None),
-            RequestOutcome::Written { .. } | RequestOutcome::Page(_) => {
-                (Err(ErrorCode::Internal), None)
-            }
+            RequestOutcome::Written { .. }
+            | RequestOutcome::Page(_)
+            | RequestOutcome::Changes(_) => (Err(ErrorCode::Internal), None),
         };
         self.multi_gets.finish_key(multi_get, index, result, acks);
     }

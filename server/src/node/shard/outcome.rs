@@ -7,6 +7,7 @@ use coronet_ring::coordinate::list::Page;
 use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError, RequestOutcome};
 
 use super::ShardInner;
+use super::feed::write_watch_page;
 use super::reply::{RequestError, write_error};
 use crate::node::NodeEnv;
 use crate::node::counters::count;
@@ -59,6 +60,17 @@ impl<E: NodeEnv> ShardInner<E> {
                 write_page(frame.body(), page, client, self.partition_map.partitions());
                 frame.finish();
             }
+            RequestOutcome::Changes(page) => {
+                let mut frame =
+                    FrameWriter::reply(out, &build_header(Status::Ok, &AckSummary::default()));
+                match write_watch_page(self, frame.body(), page, client) {
+                    Ok(()) => drop(frame.finish()),
+                    Err(error) => {
+                        drop(frame);
+                        client.reply.write_error(&RequestError::from_damaged_object(&error), out);
+                    }
+                }
+            }
             RequestOutcome::Failed(error) => {
                 write_failure(&RequestError::from(error), &count_known_acks(error), out);
             }
@@ -75,6 +87,8 @@ fn count_known_acks(error: &CoordinationError) -> AckSummary {
         | CoordinationError::TooFewRacks { .. }
         | CoordinationError::Unavailable { .. }
         | CoordinationError::Refused(_)
+        | CoordinationError::PositionTooOld
+        | CoordinationError::FeedUnavailable { .. }
         | CoordinationError::Unmergeable(_) => 0,
     };
     AckSummary { acknowledgments, ..AckSummary::default() }

@@ -17,7 +17,8 @@ use coronet_ring::coordinate::message::{
 };
 use coronet_ring::{CausalContext, Cycle, MergeOutcome, NodeId, PartitionId, key_hash, merge};
 
-use super::anti_entropy::{LeafListing, ObjectWrite, compute_stored_sum};
+use super::anti_entropy::{LeafListing, ObjectWrite};
+use super::feed::{Logging, choose_logging, send_chunk, stage_change};
 use super::garbage::{FORGOTTEN_CYCLE, remove_ghosts, send_candidates};
 use super::hint_format::{HintLocation, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
@@ -135,7 +136,11 @@ impl<E: NodeEnv> ShardInner<E> {
                 let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for: None };
                 self.update_replica(engine_key, options, move |shard, options, key, stored| {
                     let left = remove_ghosts(shard, stored, &dots)?;
-                    shard.put_object(options, key, &left, compute_stored_sum(key, stored))?;
+                    shard.put_object(
+                        options,
+                        ObjectWrite::new(key, &left, stored),
+                        Logging::Skipped,
+                    )?;
                     Ok(left)
                 });
             }
@@ -152,6 +157,7 @@ impl<E: NodeEnv> ShardInner<E> {
             ReplicaRequest::SumLeaves { known_total } => {
                 self.send_response(rpc_id, Self::sum_leaves(&keyspace, partition, known_total));
             }
+            ReplicaRequest::ReadFeed(read) => send_chunk(self, rpc_id, &keyspace, read),
             ReplicaRequest::RecountLeaves => self.recount_leaves(rpc_id, keyspace.id, partition),
             ReplicaRequest::ListLeaves { leaves, after } => {
                 self.list_leaves(rpc_id, keyspace, LeafListing { partition, leaves, after });
@@ -227,7 +233,7 @@ impl<E: NodeEnv> ShardInner<E> {
             .context
             .encode(hash, secret, &mut context)
             .map_err(|_| ReplicaError::TooManySiblings)?;
-        self.put_object(options, key, &object, compute_stored_sum(key, stored))?;
+        self.put_object(options, ObjectWrite::new(key, &object, stored), Logging::Logged)?;
         self.send_response(
             options.rpc_id,
             ReplicaResponse::Applied {
@@ -272,7 +278,11 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         let is_forgotten = seeded(Bug::SumsIgnoreMerges);
         let replaced = if is_forgotten { Some(&object[..]) } else { stored };
-        self.put_object(options, key, &object, compute_stored_sum(key, replaced))?;
+        let logging = match merged == MergeOutcome::Unchanged {
+            true => Logging::Skipped,
+            false => choose_logging(self, &options.keyspace, key, latest),
+        };
+        self.put_object(options, ObjectWrite::new(key, &object, replaced), logging)?;
         Ok(object)
     }
 
@@ -292,23 +302,30 @@ impl<E: NodeEnv> ShardInner<E> {
         } else if let Some(incoming) = copy.as_deref().or(stored) {
             return self.merge_object(options, key, stored, incoming);
         }
+        let latest = complete.latest_hlc();
         let object = copy.unwrap_or_default();
-        self.put_object(options, key, &object, compute_stored_sum(key, stored))?;
+        let logging = match object.is_empty() {
+            true => Logging::Skipped,
+            false => choose_logging(self, &options.keyspace, key, latest),
+        };
+        self.put_object(options, ObjectWrite::new(key, &object, stored), logging)?;
         Ok(object)
     }
 
     fn put_object(
         &self,
         options: &WriteOptions<E>,
-        key: &[u8],
-        object: &[u8],
-        stored_sum: u64,
+        write: ObjectWrite<'_>,
+        logging: Logging,
     ) -> Result<(), ReplicaError> {
         let keyspace = &options.keyspace;
+        let ObjectWrite { key, bytes: object, .. } = write;
         let batch = &mut self.scratch.borrow_mut().batch;
         batch.clear();
-        let expiry =
-            self.stage_object(batch, keyspace, ObjectWrite { key, bytes: object, stored_sum });
+        if logging == Logging::Logged {
+            stage_change(batch, keyspace, key, object).map_err(|error| to_replica_error(&error))?;
+        }
+        let expiry = self.stage_object(batch, keyspace, write);
         let hint = options.hint_for.and_then(|target| {
             let value = self.charge_hint(target, keyspace, key, object);
             self.hints.put(batch, &encode_hint_key(target, keyspace.id, key), value, expiry)

@@ -206,12 +206,13 @@ impl From<&CoordinationError> for RequestError {
     fn from(error: &CoordinationError) -> Self {
         let code = match error {
             CoordinationError::InvalidQuorum { .. } => ErrorCode::InvalidArgument,
-            CoordinationError::Unavailable { .. } | CoordinationError::TooFewRacks { .. } => {
-                ErrorCode::NotEnoughReplicas
-            }
+            CoordinationError::Unavailable { .. }
+            | CoordinationError::TooFewRacks { .. }
+            | CoordinationError::FeedUnavailable { .. } => ErrorCode::NotEnoughReplicas,
             CoordinationError::InDoubt { .. } => ErrorCode::InDoubt,
             CoordinationError::TooFewResponses { .. } => ErrorCode::DeadlineExceeded,
             CoordinationError::Refused(error) => to_error_code(*error),
+            CoordinationError::PositionTooOld => ErrorCode::PositionTooOld,
             CoordinationError::Unmergeable(_) => ErrorCode::Corruption,
         };
         let retry_after_ms = if code == ErrorCode::Busy { BUSY_RETRY_MS } else { 0 };

@@ -17,6 +17,7 @@ use coronet_ring::{CausalContext, Conflicts, Expiry, Hlc, PartitionId, Token};
 
 use super::anti_entropy::ObjectWrite;
 use super::dispatch::{ReplyState, RoutedRequest};
+use super::feed::stage_change;
 use super::hint_format::HintLocation;
 use super::key_locks::KeyUpdate;
 use super::keyspaces::OpenKeyspace;
@@ -358,6 +359,7 @@ impl<E: NodeEnv> ShardInner<E> {
         sync_mode: SyncMode,
     ) -> coronet_lsm::Result<Commit> {
         batch.clear();
+        stage_change(batch, keyspace, key, object)?;
         self.stage_object(
             batch,
             keyspace,

@@ -25,6 +25,7 @@
 //! * `rebalance`, `membership`, `leftovers`: changes of the topology, and what they must delete.
 //! * [`availability`]: requests succeed in time while a majority of the replicas is healthy.
 //! * `queue`: longer runs in which deleted keys must vanish for good.
+//! * `feed`: consumers of the change feed must receive every acknowledged write.
 //! * [`seeded`]: finds every seeded bug, as a test of the checkers.
 //! * [`recovery_time`]: how soon a restarted node serves again.
 
@@ -37,6 +38,7 @@ mod delivery;
 mod describe;
 mod equality;
 pub mod fault;
+mod feed;
 pub mod history;
 mod hosts;
 pub mod idle;
@@ -90,6 +92,8 @@ pub struct Options {
     pub without_anti_entropy: bool,
     /// Uses the cluster as a queue, long enough for tombstones to be collected.
     pub is_queue: bool,
+    /// Adds writers and consumers of a change feed.
+    pub has_feed: bool,
     /// The setting `cluster.repair_interval`, in seconds.
     pub repair_interval: Option<u64>,
     /// The setting `cluster.stale_after` of a queue, in seconds.

@@ -18,7 +18,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
 }
 
 /// Names of checkers and a part of the violations they report; the first match counts.
-const CHECKERS: [(&str, &str); 27] = [
+const CHECKERS: [(&str, &str); 28] = [
+    ("feed", "feed: "),
     ("garbage", "garbage: "),
     ("leftover", "leftover: "),
     ("reply quorum", "quorum: "),
@@ -101,6 +102,13 @@ fn choose_options(bug: Bug) -> Options {
             stale_after: Some(3),
             ..with_faults(&[Fault::Reset])
         },
+        Bug::FeedSkipsNewLogs | Bug::FeedOmitsMerges => Options {
+            nodes: Some(1),
+            clients: Some(1),
+            millis: Some(6_000),
+            has_feed: true,
+            ..with_faults(&[Fault::Join, Fault::Leave])
+        },
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),
@@ -182,6 +190,9 @@ fn format_arguments(options: &Options) -> String {
     }
     if options.is_queue {
         text.push_str(" --queue");
+    }
+    if options.has_feed {
+        text.push_str(" --feed");
     }
     if options.without_anti_entropy {
         text.push_str(" --without-anti-entropy");

@@ -143,6 +143,7 @@ impl World {
             clients: None,
             operator: has_operator.then(Rc::default),
             bug: options.bug,
+            has_feed: options.has_feed,
             max_value_bytes,
             special_keyspace: SpecialKeyspace::draw(&mut rng),
             watch,

@@ -11,6 +11,7 @@ use coronet_server::config::ClusterSettings;
 use coronet_sim::{Rng, Sim, SimEnv};
 
 use super::clients::{Clients, Directory};
+use super::feed::FeedRun;
 use super::history::History;
 use super::hosts::Host;
 use super::keyspaces::SpecialKeyspace;
@@ -52,6 +53,7 @@ pub struct World {
     pub(super) watch: Watch,
     pub(super) fault_ids: Vec<u64>,
     pub(super) bug: Option<Bug>,
+    pub(super) has_feed: bool,
     pub(super) chaos_time: Duration,
     pub(super) client_count: u64,
     /// Moved into `clients` when they start.
@@ -96,6 +98,7 @@ impl World {
         self.bootstrap();
         let client_env = self.sim.node_env("clients");
         self.create_keyspace(&client_env);
+        let feed = FeedRun::start(self, false);
         membership::start_operator(self);
         let rng = self.rng.fork();
         let step_selection = self.step_selection.take();
@@ -110,6 +113,7 @@ impl World {
         self.run_for((chaos_start + self.chaos_time).saturating_sub(self.sim.elapsed()));
         self.heal();
         clients.stop();
+        feed.iter().for_each(|feed| feed.stop_writers());
         self.run_for(QUIESCE_TIME);
         if !clients.has_ended() {
             self.run_for(QUIESCE_TIME * 3); // longer than any client timeout
@@ -119,6 +123,7 @@ impl World {
         }
         membership::wait_until_settled(self);
         check::check_cluster(self);
+        feed.iter().for_each(|feed| feed.check_consumers(self));
         leftovers::check_cleanup(self);
     }
 

@@ -76,8 +76,10 @@ pub(in crate::node::shard) fn remove_ghosts<E: NodeEnv>(
 }
 
 async fn has_objects<E: NodeEnv>(shard: &ShardInner<E>) -> Result<bool> {
-    for (id, _) in shard.engine.keyspaces().await {
-        let is_internal = (1..KeyspaceId::FIRST_NAMED.0).contains(&id.0);
+    let trees = shard.engine.keyspaces().await;
+    let feeds: Vec<_> = trees.iter().map(|(id, _)| KeyspaceId(id.0).feed_id().0).collect();
+    for (id, _) in trees {
+        let is_internal = (1..KeyspaceId::FIRST_NAMED.0).contains(&id.0) || feeds.contains(&id.0);
         let all = ScanOptions { include_quarantined: true, ..ScanOptions::default() };
         if !is_internal && shard.engine.keyspace(id)?.scan(all).await?.entry().is_some() {
             return Ok(true);

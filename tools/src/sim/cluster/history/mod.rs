@@ -183,6 +183,8 @@ pub struct History {
     pub has_exact_clocks: bool,
     /// Every disk lasts for the whole run.
     pub has_stable_disks: bool,
+    /// Keys that the writers of the feed have used; they count in the sums of the default keyspace.
+    pub feed_keys: Vec<Vec<u8>>,
     pub hosts: usize,
     /// Changes of the topology that were attempted.
     pub topology_changes: usize,

@@ -14,6 +14,7 @@ use std::time::Duration;
 use coronet_sim::DiskImage;
 
 use super::fault::Fault;
+use super::feed::FeedRun;
 use super::nemesis::MIN_REPLACEMENT_TIME;
 use super::world::World;
 use super::{membership, rebalance};
@@ -38,6 +39,7 @@ struct QueueRun<'a> {
 
 pub(super) fn run(world: &mut World, has_stale_nodes: bool) {
     world.bootstrap();
+    let feed = FeedRun::start(world, true);
     membership::start_operator(world);
     let interval = world.settings().repair_interval;
     // One replica must be left beside the victim and a stale node.
@@ -61,8 +63,10 @@ pub(super) fn run(world: &mut World, has_stale_nodes: bool) {
         run.world.run_for(interval * quiet as u32); // at most 5
     }
     items.stop();
+    feed.iter().for_each(|feed| feed.stop_writers());
     run.world.heal();
     run.check_items(&items);
+    feed.iter().for_each(|feed| feed.check_consumers(world));
     let violations = world.sim.block_on(items.check_sums());
     world.history.borrow_mut().violations.extend(violations);
 }

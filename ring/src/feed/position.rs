@@ -1,0 +1,144 @@
+//! What a consumer has read of each feed log.
+//!
+//! Format: version u8, origin u8, topology u64, horizon, copies u8, nodes, checksum u64. A node is
+//! its id u128, a flag u8 (1: unstarted), the number of its logs u16, and for each log its
+//! partition u16 and its offset.
+
+use std::collections::BTreeMap;
+
+use coronet_probe::{Bug, seeded};
+use thiserror::Error;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::is_copy_logged;
+use super::log::{LogId, LogOffset, LogStart};
+use crate::bytes::Reader;
+use crate::collection::cycles::Horizon;
+use crate::ids::{NodeId, PartitionId};
+
+const VERSION: u8 = 1;
+/// A tombstone is collected 6 cycles after its write, and two nodes differ by at most 1.
+const MAX_CYCLES_WITHOUT_COLLECTION: u64 = 3;
+/// Enough for 14,000 data cores.
+pub const MAX_POSITION_BYTES: usize = 256 << 10;
+
+/// Where a consumer without a position begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum FeedOrigin {
+    #[default]
+    Now = 0,
+    Oldest = 1,
+}
+
+impl FeedOrigin {
+    pub fn from_u8(number: u8) -> Option<Self> {
+        [FeedOrigin::Now, FeedOrigin::Oldest].get(usize::from(number)).copied()
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error(
+    "the position is damaged, or belongs to another prefix, keyspace or cluster: use one that this \
+     feed has returned"
+)]
+pub struct PositionError;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct NodePosition {
+    /// The node existed when the consumer began, and not all of its logs have responded since.
+    pub is_unstarted: bool,
+    pub offsets: BTreeMap<PartitionId, LogOffset>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct FeedPosition {
+    pub(super) origin: FeedOrigin,
+    /// The newest version of the topology among the consumer's coordinators.
+    pub(super) topology: u64,
+    /// The horizon when the consumer had last read everything.
+    pub(super) caught_up_at: Horizon,
+    /// N, minus the nodes that have lost their logs since `caught_up_at`.
+    pub(super) copies: u8,
+    /// Empty before the first page.
+    pub(super) nodes: BTreeMap<NodeId, NodePosition>,
+}
+
+impl FeedPosition {
+    pub fn new(origin: FeedOrigin) -> Self {
+        FeedPosition { origin, ..FeedPosition::default() }
+    }
+
+    /// A log that has appeared since the consumer began is read from its beginning.
+    pub(super) fn find_start(&self, log: LogId) -> LogStart {
+        let node = self.nodes.get(&log.node);
+        let is_unstarted =
+            node.is_some_and(|node| node.is_unstarted) || seeded(Bug::FeedSkipsNewLogs);
+        match (node.and_then(|node| node.offsets.get(&log.partition)), self.origin) {
+            (Some(offset), _) => LogStart::At(*offset),
+            (None, FeedOrigin::Now) if is_unstarted => LogStart::Head,
+            (None, FeedOrigin::Oldest) if is_unstarted => LogStart::Oldest,
+            (None, _) => LogStart::At(LogOffset::default()),
+        }
+    }
+
+    pub(super) fn set_offset(&mut self, log: LogId, offset: LogOffset) {
+        self.nodes.entry(log.node).or_default().offsets.insert(log.partition, offset);
+    }
+
+    /// Counts nodes that have lost their logs. Returns whether other logs have what was unread.
+    pub(super) fn record_lost_nodes(&mut self, nodes: usize, now: Horizon) -> bool {
+        self.copies = self.copies.saturating_sub(u8::try_from(nodes).unwrap_or(u8::MAX));
+        let cycles = now.cycle.0.saturating_sub(self.caught_up_at.cycle.0);
+        // Unread writes are newer than the stable point of that time, whatever the clocks show.
+        let is_logged_again = cycles <= MAX_CYCLES_WITHOUT_COLLECTION
+            && is_copy_logged(self.caught_up_at.stable_point, now.stable_point);
+        nodes == 0 || self.copies > 0 || is_logged_again
+    }
+
+    /// `binding` is a hash of cluster, keyspace and prefix; decoding requires the same.
+    pub fn encode(&self, binding: u64) -> Vec<u8> {
+        let mut bytes = vec![VERSION, self.origin as u8];
+        bytes.extend_from_slice(&self.topology.to_le_bytes());
+        self.caught_up_at.write(&mut bytes);
+        bytes.push(self.copies);
+        for (id, node) in &self.nodes {
+            bytes.extend_from_slice(&id.0.to_le_bytes());
+            bytes.push(u8::from(node.is_unstarted));
+            let logs = node.offsets.len() as u16; // at most one per partition
+            bytes.extend_from_slice(&logs.to_le_bytes());
+            for (partition, offset) in &node.offsets {
+                bytes.extend_from_slice(&partition.0.to_le_bytes());
+                offset.write(&mut bytes);
+            }
+        }
+        let checksum = xxh3_64_with_seed(&bytes, binding);
+        bytes.extend_from_slice(&checksum.to_le_bytes());
+        bytes
+    }
+
+    /// `partitions` is the number of partitions of the cluster.
+    pub fn decode(bytes: &[u8], binding: u64, partitions: u32) -> Result<Self, PositionError> {
+        let (payload, checksum) = bytes.split_last_chunk().ok_or(PositionError)?;
+        if xxh3_64_with_seed(payload, binding) != u64::from_le_bytes(*checksum) {
+            return Err(PositionError);
+        }
+        read_position(&mut Reader::new(payload), partitions).ok_or(PositionError)
+    }
+}
+
+fn read_position(reader: &mut Reader<'_>, partitions: u32) -> Option<FeedPosition> {
+    reader.u8().filter(|version| *version == VERSION)?;
+    let mut position = FeedPosition::new(FeedOrigin::from_u8(reader.u8()?)?);
+    position.topology = reader.u64()?;
+    position.caught_up_at = Horizon::read(reader)?;
+    position.copies = reader.u8()?;
+    while !reader.is_empty() {
+        let node = position.nodes.entry(NodeId(reader.u128()?)).or_default();
+        node.is_unstarted = reader.u8()? != 0;
+        for _ in 0..reader.u16()? {
+            let partition = reader.u16().filter(|id| u32::from(*id) < partitions)?;
+            node.offsets.insert(PartitionId(partition), LogOffset::read(reader)?);
+        }
+    }
+    Some(position)
+}

@@ -1,0 +1,115 @@
+//! WATCH: passes the request to a coordinator, and encodes its page.
+
+use coronet_net::ErrorCode;
+use coronet_net::codec::{ChangeFormat, ChangedKey, GetReplyWriter, WatchBody, WatchPage};
+use coronet_ring::coordinate::Micros;
+use coronet_ring::feed::coordinator::{FeedCluster, FeedPage, FeedRequest};
+use coronet_ring::feed::log::LogEntry;
+use coronet_ring::feed::position::FeedPosition;
+use coronet_ring::{ObjectError, ObjectRef, PartitionId, Topology, key_hash};
+
+use crate::node::message::{ClientReply, Operation};
+use crate::node::object_view::ObjectView;
+use crate::node::shard::ShardInner;
+use crate::node::shard::dispatch::{DecodedRequest, HashedKey, ReplyState};
+use crate::node::shard::keyspaces::OpenKeyspace;
+use crate::node::shard::quorums::compute_deadline;
+use crate::node::shard::reply::RequestError;
+use crate::node::{NodeEnv, PendingReply, to_micros};
+
+/// Bounds the keys and objects of a page, unless it has a single change.
+pub(in crate::node::shard) const MAX_WATCH_PAGE_BYTES: usize = 512 << 10;
+
+pub(in crate::node::shard) fn execute_watch<E: NodeEnv>(
+    shard: &ShardInner<E>,
+    request: &DecodedRequest<'_>,
+    keyspace: &OpenKeyspace<E>,
+    watch: &WatchBody<'_>,
+    reply: &PendingReply,
+) -> Result<ReplyState, RequestError> {
+    let cluster = describe_cluster(shard, keyspace)?;
+    if keyspace.settings.feed_bytes.is_none() {
+        let text = format!("run `coronet keyspace set {} --feed 1GiB`", keyspace.name);
+        return Err(RequestError::new(ErrorCode::NoFeed, text));
+    }
+    let origin = shard.replica_sets.borrow().topology().map_or(0, Topology::origin);
+    let binding =
+        keyspace.id.bind_hash(key_hash(watch.prefix)) ^ origin ^ shard.config.context_secret;
+    let position = match watch.position {
+        [] => FeedPosition::new(watch.origin),
+        bytes => FeedPosition::decode(bytes, binding, shard.partition_map.partitions())
+            .map_err(|error| RequestError::new(ErrorCode::BadCursor, error.to_string()))?,
+    };
+    let arrived = to_micros(reply.to.arrived);
+    let timeout = compute_deadline(request.header, reply.to.arrived).saturating_sub(arrived);
+    let wait = Micros::from(watch.wait_ms.min(WatchBody::MAX_WAIT_MS)) * 1000;
+    let operation = Operation::Watch(Box::new(FeedRequest {
+        prefix: watch.prefix.to_vec(),
+        position,
+        cluster,
+        max_bytes: MAX_WATCH_PAGE_BYTES.min(shard.wire_limits.max_frame as usize),
+        // The last poll gets 1/4 of the time, and so does the way of the page to the client.
+        wait_until: arrived + wait.min(timeout / 2),
+        deadline: arrived + timeout / 4 * 3,
+    }));
+    let key = HashedKey { key: &[], hash: binding, partition: PartitionId::NONE };
+    let mut client = request.build_client_reply(keyspace, binding, reply);
+    client.change_format = watch.format;
+    shard.start_coordinator(client.into(), keyspace, key, operation);
+    Ok(ReplyState::Pending)
+}
+
+fn describe_cluster<E: NodeEnv>(
+    shard: &ShardInner<E>,
+    keyspace: &OpenKeyspace<E>,
+) -> Result<FeedCluster, RequestError> {
+    let replicas = shard.require_replicas(PartitionId(0), keyspace)?.replicas.len();
+    let sets = shard.replica_sets.borrow();
+    let tables = sets.topology().map(|known| [Some(known.table()), known.other_table()]);
+    let nodes = tables.into_iter().flatten().flatten().flat_map(|table| table.nodes());
+    Ok(FeedCluster {
+        topology: sets.version(),
+        nodes: nodes.map(|placed| (placed.id, sets.is_reachable(placed.id))).collect(),
+        replicas: replicas as u8, // at most 16
+        horizon: shard.garbage.horizon(),
+    })
+}
+
+pub(in crate::node::shard) fn write_watch_page<E: NodeEnv>(
+    shard: &ShardInner<E>,
+    body: &mut Vec<u8>,
+    page: &FeedPage,
+    client: &ClientReply,
+) -> Result<(), ObjectError> {
+    let head = WatchPage {
+        is_caught_up: page.is_caught_up,
+        conflicts: client.conflicts,
+        missing_nodes: u16::try_from(page.missing_nodes).unwrap_or(u16::MAX),
+        position: &page.position.encode(client.hash),
+        changes: Vec::new(),
+    };
+    head.write(body);
+    for entry in &page.changes {
+        let object = match client.change_format {
+            ChangeFormat::Object => &entry.object,
+            ChangeFormat::GetReply => &encode_get_reply(shard, entry, client)?,
+        };
+        ChangedKey { key: &entry.key, object }.write(body);
+    }
+    Ok(())
+}
+
+/// See [`ChangeFormat::GetReply`].
+fn encode_get_reply<E: NodeEnv>(
+    shard: &ShardInner<E>,
+    entry: &LogEntry,
+    client: &ClientReply,
+) -> Result<Vec<u8>, ObjectError> {
+    let hlc = ObjectRef::decode(&entry.object)?.latest_hlc();
+    let hash = client.keyspace.bind_hash(key_hash(&entry.key));
+    let view = shard.build_object_view(hash, client.conflicts, shard.env.now());
+    let view = ObjectView { now: hlc.micros() / 1000, ..view };
+    let mut encoded = hlc.0.to_le_bytes().to_vec();
+    view.write_get_reply(Some(&entry.object), GetReplyWriter::new(&mut encoded))?;
+    Ok(encoded)
+}
