@@ -10,4 +10,4 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 ulimit -n "$(ulimit -Hn)"
-exec python3 perf/tls/measure.py
+exec python3 -B perf/tls/measure.py
