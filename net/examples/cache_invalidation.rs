@@ -14,6 +14,8 @@ use coronet_ring::Hlc;
 
 const PREFIX: &[u8] = b"price/";
 const KEY: &[u8] = b"price/tea";
+/// Each acknowledged write is on 2 nodes, so one may be missing.
+const WRITE_QUORUM: u16 = 2;
 
 /// The feed reports a write as soon as one replica has it, so a read that follows at once may still
 /// return the old value. Therefore an entry is replaced by the reported value, not just removed.
@@ -64,8 +66,7 @@ impl Cache {
                     entry.value = change.siblings.pop().map(|sibling| sibling.value);
                 }
             }
-            // Each write is on 2 nodes, so one may be missing.
-            if batch.is_caught_up && batch.missing_nodes < 2 {
+            if batch.is_caught_up && batch.missing_nodes < WRITE_QUORUM {
                 return Ok(());
             }
         }

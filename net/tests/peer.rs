@@ -95,8 +95,13 @@ fn generate_log_read() -> impl Strategy<Value = LogRead> {
 fn generate_chunk() -> impl Strategy<Value = LogChunk> {
     let entry = (generate_offset(), generate_bytes(), generate_bytes())
         .prop_map(|(offset, key, object)| LogEntry { offset, key, object });
-    let ends =
-        vec![ChunkEnd::Head, ChunkEnd::Limit { newest: Hlc(7) }, ChunkEnd::Gap, ChunkEnd::Rewound];
+    let ends = vec![
+        ChunkEnd::Head,
+        ChunkEnd::Limit { newest: Hlc(7) },
+        ChunkEnd::Large { written: Hlc(8), bytes: 9 },
+        ChunkEnd::Gap,
+        ChunkEnd::Rewound,
+    ];
     let logs = vec(any::<u16>().prop_map(PartitionId), 0..3);
     (vec(entry, 0..3), generate_offset(), proptest::sample::select(ends), logs)
         .prop_map(|(entries, next, end, other_logs)| LogChunk { entries, next, end, other_logs })

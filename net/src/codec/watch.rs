@@ -7,6 +7,8 @@ use coronet_ring::feed::position::{FeedOrigin, MAX_POSITION_BYTES};
 use super::{DecodeError, expect_end};
 use crate::limits::Limits;
 
+/// Each poll sends the prefix to every data core of the cluster.
+const MAX_PREFIX_BYTES: u32 = 1024;
 const FLAG_CAUGHT_UP: u8 = 1;
 const FLAG_LAST_WRITE_WINS: u8 = 2;
 
@@ -60,8 +62,9 @@ impl<'a> WatchBody<'a> {
         let prefix = read_field(&mut reader, "prefix")?;
         let position = read_field(&mut reader, "position")?;
         let len = prefix.len() as u32; // read from a u32
-        if len > limits.max_key {
-            return Err(DecodeError::KeyTooLarge { len, limit: limits.max_key });
+        let limit = limits.max_key.min(MAX_PREFIX_BYTES);
+        if len > limit {
+            return Err(DecodeError::KeyTooLarge { len, limit });
         }
         if position.len() > MAX_POSITION_BYTES {
             return Err(DecodeError::OutOfBounds("length of the position"));

@@ -47,6 +47,11 @@ pub(super) fn write_chunk(chunk: &LogChunk, into: &mut Vec<u8>) {
         }
         ChunkEnd::Gap => into.push(2),
         ChunkEnd::Rewound => into.push(3),
+        ChunkEnd::Large { written, bytes } => {
+            into.push(4);
+            into.extend_from_slice(&written.0.to_le_bytes());
+            into.extend_from_slice(&bytes.to_le_bytes());
+        }
     }
     into.extend_from_slice(&(chunk.other_logs.len() as u16).to_le_bytes()); // one per partition
     chunk.other_logs.iter().for_each(|log| into.extend_from_slice(&log.0.to_le_bytes()));
@@ -64,6 +69,10 @@ pub(super) fn read_chunk(reader: &mut Reader<'_>) -> Result<LogChunk, MessageErr
         1 => ChunkEnd::Limit { newest: Hlc(require_field(reader.u64())?) },
         2 => ChunkEnd::Gap,
         3 => ChunkEnd::Rewound,
+        4 => ChunkEnd::Large {
+            written: Hlc(require_field(reader.u64())?),
+            bytes: require_field(reader.u32())?,
+        },
         value => return Err(MessageError::Unknown { what: "end of a chunk", value }),
     };
     let other_logs = (0..require_field(reader.u16())?).map(|_| reader.u16().map(PartitionId));

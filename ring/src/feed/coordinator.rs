@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::interleave::interleave_chunks;
-use super::log::{ChunkEnd, LogChunk, LogEntry, LogId, LogRead};
-use super::position::FeedPosition;
+use super::log::{ChunkEnd, LogChunk, LogEntry, LogId, LogRead, LogStart};
+use super::position::{FeedPosition, TopologySummary};
 use crate::collection::cycles::Horizon;
 use crate::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use crate::coordinate::quorum::{CoordinationError, RequestOutcome};
@@ -15,17 +15,17 @@ use crate::ids::{NodeId, PartitionId};
 /// Pause after a poll without changes: the longest delay of a change on a healthy cluster.
 const POLL_INTERVAL: Micros = 50_000;
 /// How long the changes of other logs wait for a slow one.
-const SLOW_LOG_TIMEOUT: Micros = 250_000;
+const SLOW_LOG_TIMEOUT: Micros = 1_000_000;
 /// Smallest share of a log in a page.
-const MIN_CHUNK_BYTES: usize = 4 << 10;
+const MIN_CHUNK_BYTES: usize = 16 << 10;
 
 /// The cluster as the coordinator's node knows it when the request arrives.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FeedCluster {
-    /// Version of the topology.
-    pub topology: u64,
-    /// The nodes of the old and the new placement table, and whether each is reachable.
-    pub nodes: BTreeMap<NodeId, bool>,
+    pub topology: TopologySummary,
+    /// The nodes of the old and the new placement table.
+    pub nodes: BTreeSet<NodeId>,
+    pub unreachable: BTreeSet<NodeId>,
     /// Number of replicas of each partition.
     pub replicas: u8,
     pub horizon: Horizon,
@@ -49,7 +49,7 @@ pub struct FeedPage {
     pub changes: Vec<LogEntry>,
     /// The position after the changes.
     pub position: FeedPosition,
-    /// The logs that have responded have no further entries, and fewer than N nodes are missing.
+    /// The logs that have responded have no further entries, and cover all partitions.
     pub is_caught_up: bool,
     /// Nodes with a log that has not responded.
     pub missing_nodes: usize,
@@ -69,6 +69,8 @@ pub struct FeedCoordinator {
     is_first_page: bool,
     /// The logs of the current poll; empty between polls.
     logs: BTreeMap<LogId, LogState>,
+    /// The current poll has requested its large entries.
+    has_read_large_entries: bool,
     /// `None` after the reply.
     next_tick: Option<Micros>,
 }
@@ -76,8 +78,13 @@ pub struct FeedCoordinator {
 impl FeedCoordinator {
     pub fn start(request: FeedRequest, now: Micros, effects: &mut Vec<Effect>) -> Self {
         let is_first_page = request.position.nodes.is_empty();
-        let mut feed =
-            FeedCoordinator { request, is_first_page, logs: BTreeMap::new(), next_tick: None };
+        let mut feed = FeedCoordinator {
+            request,
+            is_first_page,
+            logs: BTreeMap::new(),
+            has_read_large_entries: false,
+            next_tick: None,
+        };
         match feed.follow_topology() {
             Ok(()) => feed.start_poll(now, effects),
             Err(error) => feed.send_reply(RequestOutcome::Failed(error), effects),
@@ -111,7 +118,7 @@ impl FeedCoordinator {
     /// Handles a node that became unreachable. It gets no further request, because a late response
     /// could be taken for that of a later poll.
     pub fn on_failed(&mut self, node: NodeId, now: Micros, effects: &mut Vec<Effect>) {
-        self.request.cluster.nodes.entry(node).and_modify(|is_reachable| *is_reachable = false);
+        self.request.cluster.unreachable.insert(node);
         for (_, state) in self.logs.iter_mut().filter(|(log, _)| log.node == node) {
             *state = LogState::Failed;
         }
@@ -128,6 +135,9 @@ impl FeedCoordinator {
         }
         // No poll follows, because responses to this one may still arrive.
         self.request.wait_until = now;
+        for state in self.logs.values_mut().filter(|state| **state == LogState::Pending) {
+            *state = LogState::Failed;
+        }
         self.finish_poll(now, effects);
     }
 
@@ -138,32 +148,29 @@ impl FeedCoordinator {
     /// Adds the nodes that have joined to the position, and removes those that have left.
     fn follow_topology(&mut self) -> Result<(), CoordinationError> {
         let FeedRequest { position, cluster, .. } = &mut self.request;
-        if cluster.topology < position.topology {
-            return Ok(());
-        }
-        position.topology = cluster.topology;
         if self.is_first_page {
+            position.topology = cluster.topology;
             position.caught_up_at = cluster.horizon;
             position.copies = cluster.replicas;
         }
-        for node in cluster.nodes.keys() {
+        if cluster.topology.version < position.topology.version {
+            return Ok(());
+        }
+        for node in &cluster.nodes {
             position.nodes.entry(*node).or_default().is_unstarted |= self.is_first_page;
         }
-        position.copies = position.copies.min(cluster.replicas);
-        let lost = position.nodes.len() - cluster.nodes.len();
-        position.nodes.retain(|node, _| cluster.nodes.contains_key(node));
-        self.check_lost_nodes(lost)
-    }
-
-    fn check_lost_nodes(&mut self, nodes: usize) -> Result<(), CoordinationError> {
-        match self.request.position.record_lost_nodes(nodes, self.request.cluster.horizon) {
-            true => Ok(()),
-            false => Err(CoordinationError::PositionTooOld),
+        position.nodes.retain(|node, _| cluster.nodes.contains(node));
+        if position.topology.sized_since != cluster.topology.sized_since {
+            position.copies = position.copies.min(1); // N may have been 1 in between
         }
+        let lost = cluster.topology.departures.saturating_sub(position.topology.departures);
+        position.topology = cluster.topology;
+        position.record_lost_nodes(lost, cluster.horizon)
     }
 
     fn start_poll(&mut self, now: Micros, effects: &mut Vec<Effect>) {
         self.next_tick = Some(self.request.deadline);
+        self.has_read_large_entries = false;
         let mut logs = BTreeSet::new();
         for (&node, known) in &self.request.position.nodes {
             logs.insert(LogId { node, partition: PartitionId(0) });
@@ -176,19 +183,48 @@ impl FeedCoordinator {
     /// Adds logs to the current poll, unless it has them.
     fn read_logs(&mut self, mut logs: BTreeSet<LogId>, effects: &mut Vec<Effect>) {
         logs.retain(|log| !self.logs.contains_key(log));
-        let FeedRequest { prefix, position, cluster, max_bytes, .. } = &self.request;
-        let share =
-            max_bytes * usize::from(cluster.replicas) / (self.logs.len() + logs.len()).max(1);
+        let share = self.max_poll_bytes() / (self.logs.len() + logs.len()).max(1);
         let max_bytes = u32::try_from(share.max(MIN_CHUNK_BYTES)).unwrap_or(u32::MAX);
-        for log in logs {
-            if cluster.nodes.get(&log.node) != Some(&true) {
-                self.logs.insert(log, LogState::Failed);
-                continue;
+        logs.into_iter().for_each(|log| self.read_log(log, max_bytes, effects));
+    }
+
+    /// N chunks have each change of a page.
+    fn max_poll_bytes(&self) -> usize {
+        self.request.max_bytes * usize::from(self.request.cluster.replicas)
+    }
+
+    fn read_log(&mut self, log: LogId, max_bytes: u32, effects: &mut Vec<Effect>) {
+        let FeedRequest { prefix, position, cluster, .. } = &self.request;
+        if !cluster.nodes.contains(&log.node) || cluster.unreachable.contains(&log.node) {
+            self.logs.insert(log, LogState::Failed);
+            return;
+        }
+        self.logs.insert(log, LogState::Pending);
+        let start = position.find_start(log);
+        let read = LogRead { log: log.partition, start, prefix: prefix.clone(), max_bytes };
+        effects.push(Effect::Send { to: log.node, request: ReplicaRequest::ReadFeed(read) });
+    }
+
+    /// Requests the oldest entries that have not fit into their chunks: N, or more if the page has
+    /// room.
+    fn read_large_entries(&mut self, effects: &mut Vec<Effect>) {
+        self.has_read_large_entries = true;
+        self.next_tick = Some(self.request.deadline);
+        let mut large = BTreeSet::new();
+        for (log, state) in &self.logs {
+            if let LogState::Read(chunk) = state
+                && let ChunkEnd::Large { written, bytes } = chunk.end
+            {
+                large.insert((written, *log, bytes));
             }
-            self.logs.insert(log, LogState::Pending);
-            let start = position.find_start(log);
-            let read = LogRead { log: log.partition, start, prefix: prefix.clone(), max_bytes };
-            effects.push(Effect::Send { to: log.node, request: ReplicaRequest::ReadFeed(read) });
+        }
+        let mut total = 0;
+        for (count, (_, log, bytes)) in large.into_iter().enumerate() {
+            total += bytes as usize;
+            if count >= self.request.cluster.replicas.into() && total > self.max_poll_bytes() {
+                break;
+            }
+            self.read_log(log, bytes, effects);
         }
     }
 
@@ -202,6 +238,10 @@ impl FeedCoordinator {
     }
 
     fn finish_poll(&mut self, now: Micros, effects: &mut Vec<Effect>) {
+        if !self.has_read_large_entries && !self.is_first_page {
+            self.read_large_entries(effects);
+            return self.finish_poll_if_complete(now, effects);
+        }
         let mut page = match self.build_page() {
             Ok(page) => page,
             Err(error) => return self.send_reply(RequestOutcome::Failed(error), effects),
@@ -211,12 +251,18 @@ impl FeedCoordinator {
             true => page.missing_nodes > 0,
             false => page.changes.is_empty() && page.is_caught_up,
         };
-        let has_all_partitions = page.missing_nodes < self.request.cluster.replicas.into();
-        page.is_caught_up &= has_all_partitions;
+        let FeedRequest { position, cluster, .. } = &mut self.request;
+        page.is_caught_up &= page.missing_nodes < position.copies.max(1).into();
+        if page.is_caught_up {
+            position.caught_up_at = cluster.horizon;
+            position.copies = cluster.replicas;
+            page.position = position.clone();
+        }
+        let is_majority_missing = page.missing_nodes > usize::from(cluster.replicas / 2);
         if is_worth_waiting && now + POLL_INTERVAL <= self.request.wait_until {
             self.next_tick = Some(now + POLL_INTERVAL);
-        } else if self.is_first_page && !has_all_partitions {
-            // No log of some partition may have started, so its next writes could be skipped.
+        } else if self.is_first_page && is_majority_missing {
+            // The missing nodes alone could acknowledge a write, before their logs have started.
             let error = CoordinationError::FeedUnavailable { missing_nodes: page.missing_nodes };
             self.send_reply(RequestOutcome::Failed(error), effects);
         } else {
@@ -227,7 +273,7 @@ impl FeedCoordinator {
     /// Ends the current poll and advances the position.
     fn build_page(&mut self) -> Result<FeedPage, CoordinationError> {
         let mut missing = BTreeSet::new();
-        let mut rewound = BTreeSet::new();
+        let mut lost = BTreeSet::new();
         let mut chunks = Vec::new();
         for (log, state) in std::mem::take(&mut self.logs) {
             let LogState::Read(mut chunk) = state else {
@@ -236,24 +282,26 @@ impl FeedCoordinator {
             };
             match chunk.end {
                 ChunkEnd::Gap => return Err(CoordinationError::PositionTooOld),
-                ChunkEnd::Rewound => drop(rewound.insert(log.node)),
-                ChunkEnd::Head | ChunkEnd::Limit { .. } => {}
+                ChunkEnd::Rewound => {
+                    lost.insert(log.node);
+                }
+                ChunkEnd::Head | ChunkEnd::Limit { .. } | ChunkEnd::Large { .. } => {}
             }
             if let Some(first) = chunk.entries.first().filter(|_| self.is_first_page) {
                 chunk.next = first.offset;
                 chunk.entries.clear();
             }
+            // A log that starts late skips entries, as if it had lost them.
+            if !self.is_first_page && self.request.position.find_start(log) == LogStart::Head {
+                lost.insert(log.node);
+            }
             chunks.push((log, chunk));
         }
-        self.check_lost_nodes(rewound.len())?;
         let FeedRequest { position, cluster, max_bytes, .. } = &mut self.request;
+        position.record_lost_nodes(lost.len() as u64, cluster.horizon)?;
         let interleaved = interleave_chunks(chunks, position, *max_bytes);
         for (node, known) in &mut position.nodes {
             known.is_unstarted &= missing.contains(node);
-        }
-        if interleaved.is_caught_up && missing.len() < cluster.replicas.into() {
-            position.caught_up_at = cluster.horizon;
-            position.copies = cluster.replicas;
         }
         Ok(FeedPage {
             changes: interleaved.changes,

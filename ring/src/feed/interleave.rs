@@ -35,7 +35,7 @@ pub(super) fn interleave_chunks(
     for (log, chunk) in chunks {
         position.set_offset(log, chunk.next);
         page.is_caught_up &= chunk.end == ChunkEnd::Head;
-        if let ChunkEnd::Limit { newest } = chunk.end {
+        if let ChunkEnd::Limit { newest } | ChunkEnd::Large { written: newest, .. } = chunk.end {
             read_until = read_until.min(newest);
         }
         let mut time = Hlc::default();

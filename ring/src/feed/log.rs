@@ -51,7 +51,7 @@ pub struct LogRead {
     pub start: LogStart,
     /// Entries of other keys are skipped.
     pub prefix: Vec<u8>,
-    /// Bounds the keys and objects of the chunk; a larger entry comes alone.
+    /// Bounds the keys and objects of the chunk; see [`ChunkEnd::Large`].
     pub max_bytes: u32,
 }
 
@@ -76,6 +76,9 @@ pub enum ChunkEnd {
     Head,
     /// The chunk is full. `newest` is the time of the newest write that was read for it.
     Limit { newest: Hlc },
+    /// The chunk is empty, because its first entry has too many `bytes`. Otherwise a poll could
+    /// collect the largest object from every log, to deliver one of them.
+    Large { written: Hlc, bytes: u32 },
     /// The next entry was dropped or damaged.
     Gap,
     /// The requested offset is from a log that was lost, or replaced by an older copy.

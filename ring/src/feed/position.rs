@@ -1,7 +1,7 @@
 //! What a consumer has read of each feed log.
 //!
-//! Format: version u8, origin u8, topology u64, horizon, copies u8, nodes, checksum u64. A node is
-//! its id u128, a flag u8 (1: unstarted), the number of its logs u16, and for each log its
+//! Format: version u8, origin u8, topology 3 x u64, horizon, copies u8, nodes, checksum u64. A node
+//! is its id u128, a flag u8 (1: unstarted), the number of its logs u16, and for each log its
 //! partition u16 and its offset.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,9 @@ use super::is_copy_logged;
 use super::log::{LogId, LogOffset, LogStart};
 use crate::bytes::Reader;
 use crate::collection::cycles::Horizon;
+use crate::coordinate::quorum::CoordinationError;
 use crate::ids::{NodeId, PartitionId};
+use crate::topology::Topology;
 
 const VERSION: u8 = 1;
 /// A tombstone is collected 6 cycles after its write, and two nodes differ by at most 1.
@@ -43,6 +45,28 @@ impl FeedOrigin {
 )]
 pub struct PositionError;
 
+/// Reveals changes of the topology that began and ended between two pages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct TopologySummary {
+    pub version: u64,
+    /// Nodes that have left since the bootstrap.
+    pub departures: u64,
+    /// Differs after each change of N.
+    pub sized_since: u64,
+}
+
+impl TopologySummary {
+    pub fn of(topology: &Topology) -> Self {
+        let is_placed = |node| topology.other_table().is_some_and(|old| old.node(node).is_some());
+        let departed = topology.removed().iter().filter(|node| !is_placed(**node));
+        TopologySummary {
+            version: topology.version(),
+            departures: departed.count() as u64,
+            sized_since: topology.sized_since(),
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct NodePosition {
     /// The node existed when the consumer began, and not all of its logs have responded since.
@@ -53,11 +77,12 @@ pub(super) struct NodePosition {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FeedPosition {
     pub(super) origin: FeedOrigin,
-    /// The newest version of the topology among the consumer's coordinators.
-    pub(super) topology: u64,
+    /// The newest topology among the consumer's coordinators.
+    pub(super) topology: TopologySummary,
     /// The horizon when the consumer had last read everything.
     pub(super) caught_up_at: Horizon,
-    /// N, minus the nodes that have lost their logs since `caught_up_at`.
+    /// Fewest logs with an unread write that is older than the stable point: N, minus the nodes
+    /// that have lost their logs since `caught_up_at`.
     pub(super) copies: u8,
     /// Empty before the first page.
     pub(super) nodes: BTreeMap<NodeId, NodePosition>,
@@ -85,20 +110,29 @@ impl FeedPosition {
         self.nodes.entry(log.node).or_default().offsets.insert(log.partition, offset);
     }
 
-    /// Counts nodes that have lost their logs. Returns whether other logs have what was unread.
-    pub(super) fn record_lost_nodes(&mut self, nodes: usize, now: Horizon) -> bool {
+    /// Counts nodes that have lost their logs. Fails unless other logs have what was unread.
+    pub(super) fn record_lost_nodes(
+        &mut self,
+        nodes: u64,
+        now: Horizon,
+    ) -> Result<(), CoordinationError> {
         self.copies = self.copies.saturating_sub(u8::try_from(nodes).unwrap_or(u8::MAX));
         let cycles = now.cycle.0.saturating_sub(self.caught_up_at.cycle.0);
         // Unread writes are newer than the stable point of that time, whatever the clocks show.
         let is_logged_again = cycles <= MAX_CYCLES_WITHOUT_COLLECTION
             && is_copy_logged(self.caught_up_at.stable_point, now.stable_point);
-        nodes == 0 || self.copies > 0 || is_logged_again
+        match nodes == 0 || self.copies > 0 || is_logged_again {
+            true => Ok(()),
+            false => Err(CoordinationError::PositionTooOld),
+        }
     }
 
     /// `binding` is a hash of cluster, keyspace and prefix; decoding requires the same.
     pub fn encode(&self, binding: u64) -> Vec<u8> {
         let mut bytes = vec![VERSION, self.origin as u8];
-        bytes.extend_from_slice(&self.topology.to_le_bytes());
+        bytes.extend_from_slice(&self.topology.version.to_le_bytes());
+        bytes.extend_from_slice(&self.topology.departures.to_le_bytes());
+        bytes.extend_from_slice(&self.topology.sized_since.to_le_bytes());
         self.caught_up_at.write(&mut bytes);
         bytes.push(self.copies);
         for (id, node) in &self.nodes {
@@ -129,7 +163,9 @@ impl FeedPosition {
 fn read_position(reader: &mut Reader<'_>, partitions: u32) -> Option<FeedPosition> {
     reader.u8().filter(|version| *version == VERSION)?;
     let mut position = FeedPosition::new(FeedOrigin::from_u8(reader.u8()?)?);
-    position.topology = reader.u64()?;
+    position.topology.version = reader.u64()?;
+    position.topology.departures = reader.u64()?;
+    position.topology.sized_since = reader.u64()?;
     position.caught_up_at = Horizon::read(reader)?;
     position.copies = reader.u8()?;
     while !reader.is_empty() {

@@ -47,7 +47,7 @@ struct Scenario {
 
 impl Scenario {
     fn new() -> Self {
-        let nodes = (0..3).map(|node| (NodeId(node), true)).collect();
+        let nodes = (0..3).map(NodeId).collect();
         let cluster = FeedCluster { nodes, replicas: 3, ..FeedCluster::default() };
         let request = FeedRequest { cluster, max_bytes: 200, ..FeedRequest::default() };
         Scenario { logs: vec![Some(Vec::new()); 6], request }
@@ -117,10 +117,10 @@ fn jump_of_a_clock_loses_nothing_and_preserves_the_order_of_each_log() {
 #[test]
 fn node_that_missed_the_start_begins_at_its_head_and_later_keeps_its_offset() {
     let mut scenario = Scenario::new();
-    scenario.logs.fill(None);
-    assert_eq!(scenario.catch_up(), Err(CoordinationError::FeedUnavailable { missing_nodes: 3 }));
+    scenario.logs[..2].fill(None);
+    assert_eq!(scenario.catch_up(), Err(CoordinationError::FeedUnavailable { missing_nodes: 2 }));
     scenario.logs[0] = Some(vec![1]);
-    assert_eq!(scenario.read_page().unwrap().missing_nodes, 2);
+    assert_eq!(scenario.read_page().unwrap().missing_nodes, 1);
     for (log, expected) in [(Some(vec![1]), vec![]), (None, vec![]), (Some(vec![1, 2]), vec![2])] {
         scenario.logs[1] = log;
         assert_eq!(scenario.catch_up(), Ok(expected));
@@ -134,7 +134,9 @@ fn position_is_too_old_after_n_nodes_have_left_and_tombstones_were_collected() {
         scenario.catch_up().unwrap();
         scenario.logs[3] = Some(vec![5]);
         let cluster = &mut scenario.request.cluster;
-        cluster.nodes = (left..left + 3).map(|node| (NodeId(node), true)).collect();
+        cluster.nodes = (1..4).map(NodeId).collect();
+        // The position has seen only one of the nodes that have left.
+        cluster.topology.departures = left;
         cluster.horizon.cycle = Cycle(cycles);
         let expected = if is_valid { Ok(vec![5]) } else { Err(CoordinationError::PositionTooOld) };
         assert_eq!(scenario.catch_up(), expected);
@@ -142,11 +144,34 @@ fn position_is_too_old_after_n_nodes_have_left_and_tombstones_were_collected() {
 }
 
 #[test]
+fn consumer_is_not_caught_up_while_the_last_old_log_is_missing() {
+    let mut scenario = Scenario::new();
+    scenario.catch_up().unwrap();
+    scenario.logs[0] = None;
+    scenario.request.cluster.horizon.cycle = Cycle(100);
+    scenario.request.cluster.topology.departures = 2;
+    assert!(!scenario.read_page().unwrap().is_caught_up);
+    scenario.request.cluster.topology.departures = 3;
+    assert_eq!(scenario.read_page(), Err(CoordinationError::PositionTooOld));
+}
+
+#[test]
+fn log_that_starts_late_counts_as_lost() {
+    let mut scenario = Scenario::new();
+    scenario.logs[0] = None;
+    scenario.catch_up().unwrap();
+    scenario.logs[0] = Some(vec![1]);
+    scenario.request.cluster.horizon.cycle = Cycle(100);
+    scenario.request.cluster.topology.departures = 2;
+    assert_eq!(scenario.read_page(), Err(CoordinationError::PositionTooOld));
+}
+
+#[test]
 fn coordinator_with_an_older_topology_keeps_the_offsets_of_new_nodes() {
     let mut scenario = Scenario::new();
-    scenario.request.cluster.topology = 2;
+    scenario.request.cluster.topology.version = 2;
     let position = scenario.read_page().unwrap().position;
-    scenario.request.cluster.topology = 1;
+    scenario.request.cluster.topology.version = 1;
     scenario.request.cluster.nodes.pop_last();
     let page = scenario.read_page().unwrap();
     assert_eq!(page.missing_nodes, 1);

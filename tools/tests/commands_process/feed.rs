@@ -71,6 +71,19 @@ fn watch_resumes_after_a_crash_but_not_after_the_feed_was_off() {
     assert_eq!(collect_changes(&node.addr, "watch --oldest --once", 1), ["put\ta/2\tafter"]);
 }
 
+#[test]
+fn values_that_exceed_a_page_arrive_in_order() {
+    let (_scratch, node) = start_node();
+    run_line(&node.addr, "keyspace set default --feed 64MiB");
+    let client = Client::connect(node.addr.as_str()).unwrap();
+    let values = [1, 600 << 10, 300 << 10, 300 << 9, 2].map(|len| "v".repeat(len));
+    for value in &values {
+        client.put(b"k", value.as_bytes()).unwrap();
+    }
+    let changes = collect_changes(&node.addr, "watch --oldest --once", values.len());
+    assert!(changes.ends_with(&values.map(|value| format!("put\tk\t{value}"))));
+}
+
 fn is_too_old(addr: &str, watch: &str) -> bool {
     let output = run_coronet(addr, &split_words(watch));
     String::from_utf8_lossy(&output.stderr).contains("position too old")

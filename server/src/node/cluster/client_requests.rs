@@ -37,7 +37,9 @@ impl<E: NodeEnv> Coordination<E> {
             request;
         let bytes = key.len() + operation.estimate_bytes();
         let is_applied = matches!(operation, Operation::PutApplied { .. });
-        if !is_applied && !self.requests.has_room_for(bytes) {
+        let is_excess_watch =
+            matches!(operation, Operation::Watch(_)) && !self.requests.has_room_for_watch();
+        if is_excess_watch || (!is_applied && !self.requests.has_room_for(bytes)) {
             let outcome = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
             return self.send_outcome(reply_to, outcome);
         }

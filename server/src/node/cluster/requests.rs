@@ -29,6 +29,8 @@ const HEDGE_MILLIS_PER_REQUEST: u32 = 50;
 
 /// With 100,000 requests running, the coordinator refuses new ones as "busy".
 const MAX_REQUESTS: usize = 100_000;
+/// Each running watch polls all data cores of the cluster; further ones are refused as "busy".
+const MAX_WATCHES: usize = 128;
 /// Bounds the running requests and their responses. New requests, and reads whose responses do not
 /// fit, are refused as "busy".
 const MAX_RUNNING_BYTES: usize = 512 << 20;
@@ -80,6 +82,7 @@ pub(super) struct Requests {
     /// Total size of the running requests.
     bytes: usize,
     unanswered_bytes: usize,
+    watches: usize,
     timers: BTreeSet<(Micros, u64)>,
     /// Code that iterates over the RPCs sorts by id: the order of a hash map depends on the
     /// processor.
@@ -103,6 +106,7 @@ impl Requests {
             running: new_map(),
             bytes: 0,
             unanswered_bytes: 0,
+            watches: 0,
             timers: BTreeSet::new(),
             rpcs: new_map(),
             last_id: control.tag_rpc_id(0),
@@ -131,6 +135,10 @@ impl Requests {
             && (unanswered <= MAX_UNANSWERED_BYTES || self.unanswered_bytes == 0)
     }
 
+    pub(super) fn has_room_for_watch(&self) -> bool {
+        self.watches < MAX_WATCHES
+    }
+
     pub(super) fn next_request_id(&mut self) -> u64 {
         self.last_id += 1;
         self.counters.requests_coordinated += 1;
@@ -147,6 +155,7 @@ impl Requests {
     ) {
         self.bytes += bytes;
         self.unanswered_bytes += bytes;
+        self.watches += usize::from(matches!(coordinator, Coordinator::Feed(_)));
         let request = RunningRequest {
             info,
             coordinator,
@@ -185,6 +194,7 @@ impl Requests {
         self.take_reply_address(id);
         let Some(request) = self.running.remove(&id) else { return Vec::new() };
         self.bytes -= request.bytes;
+        self.watches -= usize::from(matches!(request.coordinator, Coordinator::Feed(_)));
         if let Some(at) = request.next_tick {
             self.timers.remove(&(at, id));
         }

@@ -152,7 +152,10 @@ impl<E: NodeEnv> Coordination<E> {
                 }
             }
             RpcPurpose::Request { id, partition } => {
-                self.record_latency(from, rpc.sent_at);
+                // A sync and a scan say little about the time that a GET would take.
+                if !matches!(response, ReplicaResponse::FeedChunk(_)) {
+                    self.record_latency(from, rpc.sent_at);
+                }
                 self.handle_input(id, Input::Response { from, partition, response });
             }
             RpcPurpose::HintDelivery(delivery) => {

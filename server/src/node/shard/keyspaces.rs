@@ -95,8 +95,8 @@ impl<E: NodeEnv> Keyspaces<E> {
         self.queue.borrow_mut().pop_front()
     }
 
-    /// Applies N, quorums, conflict policy and time to live of the default keyspace at once: it is
-    /// open from the start, and requests that arrive after the definition must follow it.
+    /// Applies N, quorums, conflict policy, time to live and feed of the default keyspace at once:
+    /// it is open from the start, and requests that arrive after the definition must follow it.
     fn update_default_keyspace(&self, definition: &KeyspaceDefinition) {
         if definition.id() != KeyspaceId::DEFAULT {
             return;

@@ -23,7 +23,7 @@ const SLOT_STAMP: u8 = 1;
 const SLOT_FLOOR: u8 = 2;
 
 const MIN_CORE_BYTES: u64 = 256 << 10;
-/// A flush adds at most 1/4 of the size limit, so the newest entries are never the ones to go.
+/// Entries are dropped one flush at a time, so a full feed retains 3/4 of its size or more.
 const MEMTABLES_PER_LIMIT: u64 = 4;
 
 pub(in crate::node::shard) struct FeedLogs<E: NodeEnv> {

@@ -131,6 +131,11 @@ async fn fill_chunk<E: NodeEnv>(
             break;
         }
         newest = newest.max(ObjectRef::decode(object).unwrap_or_default().latest_hlc());
+        if bytes > read.max_bytes as usize {
+            chunk.next = offset;
+            chunk.end = ChunkEnd::Large { written: newest, bytes: bytes as u32 }; // one entry
+            break;
+        }
         if is_wanted {
             chunk.entries.push(LogEntry { offset, key: key.to_vec(), object: object.to_vec() });
         }

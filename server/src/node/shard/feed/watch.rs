@@ -1,11 +1,13 @@
 //! WATCH: passes the request to a coordinator, and encodes its page.
 
+use std::collections::BTreeSet;
+
 use coronet_net::ErrorCode;
 use coronet_net::codec::{ChangeFormat, ChangedKey, GetReplyWriter, WatchBody, WatchPage};
 use coronet_ring::coordinate::Micros;
 use coronet_ring::feed::coordinator::{FeedCluster, FeedPage, FeedRequest};
 use coronet_ring::feed::log::LogEntry;
-use coronet_ring::feed::position::FeedPosition;
+use coronet_ring::feed::position::{FeedPosition, TopologySummary};
 use coronet_ring::{ObjectError, ObjectRef, PartitionId, Topology, key_hash};
 
 use crate::node::message::{ClientReply, Operation};
@@ -67,9 +69,11 @@ fn describe_cluster<E: NodeEnv>(
     let sets = shard.replica_sets.borrow();
     let tables = sets.topology().map(|known| [Some(known.table()), known.other_table()]);
     let nodes = tables.into_iter().flatten().flatten().flat_map(|table| table.nodes());
+    let nodes: BTreeSet<_> = nodes.map(|placed| placed.id).collect();
     Ok(FeedCluster {
-        topology: sets.version(),
-        nodes: nodes.map(|placed| (placed.id, sets.is_reachable(placed.id))).collect(),
+        topology: sets.topology().map(TopologySummary::of).unwrap_or_default(),
+        unreachable: nodes.iter().copied().filter(|node| !sets.is_reachable(*node)).collect(),
+        nodes,
         replicas: replicas as u8, // at most 16
         horizon: shard.garbage.horizon(),
     })

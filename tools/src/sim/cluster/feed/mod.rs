@@ -36,6 +36,8 @@ const PREFIX: &str = "feed/";
 const WRITERS: usize = 2;
 const DELETION_STEP: u8 = 3;
 const MAX_VALUE_BYTES: u64 = 3000;
+/// In 1 of 5 seeds values are so large and the feed so small that slow consumers fall off its end.
+const MAX_OVERFLOWING_VALUE_BYTES: u64 = 60_000;
 const MAX_WRITER_PAUSE: Duration = Duration::from_millis(400);
 /// The longest pauses of the consumers between two pages; all end with the run.
 const MAX_CONSUMER_PAUSES: [Duration; 3] =
@@ -62,6 +64,7 @@ pub(super) struct FeedRun {
     can_lose_writes: bool,
     can_lose_logs: bool,
     is_fault_free: bool,
+    can_overflow: bool,
 }
 
 fn format_key(item: usize) -> Vec<u8> {
@@ -75,6 +78,7 @@ impl FeedRun {
             return None;
         }
         let can_lose_writes = is_queue || !world.history.borrow().has_stable_disks;
+        let can_overflow = world.sim.seed() % 5 == 3 && !is_queue;
         let run = Rc::new(FeedRun {
             env: world.sim.node_env("clients"),
             rng: RefCell::new(world.rng.fork()),
@@ -84,7 +88,8 @@ impl FeedRun {
             steps: RefCell::default(),
             running_consumers: Cell::new(MAX_CONSUMER_PAUSES.len()),
             can_lose_writes,
-            can_lose_logs: can_lose_writes || world.nemesis.has_any(&MEMBERSHIP),
+            can_overflow,
+            can_lose_logs: can_overflow || can_lose_writes || world.nemesis.has_any(&MEMBERSHIP),
             is_fault_free: !is_queue && world.fault_ids.is_empty(),
         });
         let started = with_timeout(&run.env, SERVE_TIMEOUT, run.switch_on_feed());
@@ -129,7 +134,8 @@ impl FeedRun {
     /// Returns the first position.
     async fn switch_on_feed(&self) -> Vec<u8> {
         let mut buffer = Vec::new();
-        let settings = Settings::encode([("feed", "1GiB")], &mut buffer);
+        let size = if self.can_overflow { "1MiB" } else { "1GiB" };
+        let settings = Settings::encode([("feed", size)], &mut buffer);
         let alter = KeyspaceRequest { action: KeyspaceAction::Alter, name: DEFAULT_NAME, settings };
         while self.fetch_body(&Request::Keyspace(alter)).await.is_none() {
             self.env.sleep(RETRY_PAUSE).await;
@@ -151,7 +157,7 @@ impl FeedRun {
         let mut context = Vec::new();
         for step in (1..=DELETION_STEP).take(1 + self.draw_below(DELETION_STEP.into()) as usize) {
             self.env.sleep(self.draw_pause(MAX_WRITER_PAUSE)).await;
-            let value = &vec![step; 1 + self.draw_below(MAX_VALUE_BYTES) as usize];
+            let value = &self.draw_value(step);
             let request = match step {
                 DELETION_STEP => Request::Delete(DeleteBody { key, context: &context }),
                 _ => Request::Put(PutBody { key, context: &context, value }),
@@ -192,6 +198,13 @@ impl FeedRun {
         let reply = with_timeout(&self.env, RESPONSE_TIMEOUT, reply).await;
         client.disconnect();
         reply?
+    }
+
+    /// The step, then bytes that do not compress.
+    fn draw_value(&self, step: u8) -> Vec<u8> {
+        let max = if self.can_overflow { MAX_OVERFLOWING_VALUE_BYTES } else { MAX_VALUE_BYTES };
+        let words = (0..self.draw_below(max / 8)).map(|_| self.draw_below(u64::MAX).to_le_bytes());
+        [&[step], words.collect::<Vec<_>>().as_flattened()].concat()
     }
 
     fn draw_below(&self, bound: u64) -> u64 {
