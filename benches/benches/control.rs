@@ -268,6 +268,7 @@ fn build_request(kind: Kind, n: usize, object: &[u8], deadline: u64) -> Coordina
             },
             applied: ReplicaResponse::Applied {
                 object: object.to_vec(),
+                delta: None,
                 context: vec![0; 24],
                 hlc: Hlc(1),
                 siblings: 1,

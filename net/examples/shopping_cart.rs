@@ -1,4 +1,5 @@
-//! Two clients add items to one shopping cart concurrently, and no item is lost.
+//! Two clients change one shopping cart concurrently. No item is lost, no removed item returns, and
+//! the application merges nothing: the cart is a map of counters.
 //!
 //! Start a cluster, then the example with the addresses of its nodes:
 //!
@@ -6,74 +7,57 @@
 //! coronetd dev --nodes 3
 //! cargo run -p coronet-net --example shopping_cart -- 127.0.0.1:4720,127.0.0.1:4730
 //! ```
-//!
-//! A cart is a text with one item per line. Two carts merge to the union of their items.
 #![allow(clippy::print_stdout)]
 
-use std::collections::BTreeSet;
-
-use coronet_net::client::{Client, ClientError, GetResponse, RequestOptions, Sibling};
+use coronet_net::client::{Client, ClientError, GetResponse, RequestOptions};
+use coronet_net::{Mutation, TypedValue};
 
 const KEY: &[u8] = b"cart/alice";
 
-fn decode_cart(value: &[u8]) -> BTreeSet<String> {
-    String::from_utf8_lossy(value).lines().map(str::to_owned).collect()
+async fn add_item(client: &Client, item: &str, quantity: i64) -> Result<(), ClientError> {
+    client.mutate(KEY, &Mutation::increment(quantity).at([item])).await.map(drop)
 }
 
-fn encode_cart(items: BTreeSet<String>) -> Vec<u8> {
-    items.into_iter().collect::<Vec<_>>().join("\n").into_bytes()
+/// Removes the quantity that the customer sees in `cart`; what was added since stays.
+async fn remove_item(client: &Client, item: &str, cart: &GetResponse) -> Result<(), ClientError> {
+    let options = RequestOptions::new().context(cart.context.clone());
+    client.mutate_with(KEY, &Mutation::remove_fields([item]), &options).await.map(drop)
 }
 
-fn merge_carts(siblings: &[Sibling]) -> BTreeSet<String> {
-    siblings.iter().flat_map(|sibling| decode_cart(&sibling.value)).collect()
-}
-
-/// The recommended way: `update` reads the cart, merges its siblings, adds the item and writes the
-/// result. Adding an item twice has no effect, so the closure may run several times.
-pub async fn add_item(client: &Client, key: &[u8], item: &str) -> Result<GetResponse, ClientError> {
-    let merge = |siblings: &[Sibling]| {
-        let mut items = merge_carts(siblings);
-        items.insert(item.to_owned());
-        Some(encode_cart(items))
-    };
-    client.update(key, merge).await
-}
-
-fn print_cart(client: &str, cart: &GetResponse) {
-    println!("{client} sees {} sibling(s):", cart.siblings.len());
-    for sibling in &cart.siblings {
-        println!("    {:?}", decode_cart(&sibling.value));
+fn format_cart(cart: &GetResponse) -> String {
+    let Some(TypedValue::Map(items)) = cart.typed_value() else { return "nothing".to_owned() };
+    let mut lines = Vec::new();
+    for (item, quantity) in items {
+        if let TypedValue::Counter(quantity) = quantity {
+            lines.push(format!("{quantity} {}", String::from_utf8_lossy(item)));
+        }
     }
+    lines.join(", ")
 }
 
-/// Returns the cart after two concurrent writes, and its final state.
-pub async fn fill_cart(addresses: &str) -> Result<(GetResponse, GetResponse), ClientError> {
+/// Returns the final content of the cart.
+pub async fn fill_cart(addresses: &str) -> Result<String, ClientError> {
     let phone = Client::connect(addresses).await?;
     let laptop = Client::connect(addresses).await?;
 
-    // Both clients read the cart, which need not exist yet, then both write it.
-    let phone_cart = phone.get(KEY).await?;
-    let laptop_cart = laptop.get(KEY).await?;
-    for (client, cart, item) in [(&phone, phone_cart, "eggs"), (&laptop, laptop_cart, "bread")] {
-        let mut items = merge_carts(&cart.siblings);
-        items.insert(item.to_owned());
-        let options = RequestOptions::new().context(cart.context);
-        client.put_with(KEY, &encode_cart(items), &options).await?;
-    }
+    tokio::try_join!(add_item(&phone, "eggs", 6), add_item(&laptop, "eggs", 4))?;
+    tokio::try_join!(add_item(&phone, "milk", 2), add_item(&laptop, "bread", 1))?;
+    let cart = phone.get(KEY).await?;
+    println!("the phone shows {}", format_cart(&cart));
 
-    // Neither write had seen the other, so the key now has two siblings.
-    let concurrent = phone.get(KEY).await?;
-    print_cart("phone", &concurrent);
-
-    // The next update replaces both with their union.
-    print_cart("laptop, with butter", &add_item(&laptop, KEY, "butter").await?);
-    let merged = phone.get(KEY).await?;
-    print_cart("phone", &merged);
-    Ok((concurrent, merged))
+    println!("the phone removes bread and milk, while the laptop adds 1 milk");
+    tokio::try_join!(
+        remove_item(&phone, "bread", &cart),
+        remove_item(&phone, "milk", &cart),
+        add_item(&laptop, "milk", 1),
+    )?;
+    Ok(format_cart(&laptop.get(KEY).await?))
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), ClientError> {
     let addresses = std::env::args().nth(1);
-    fill_cart(addresses.as_deref().unwrap_or("127.0.0.1:4720,127.0.0.1:4730")).await.map(drop)
+    let cart = fill_cart(addresses.as_deref().unwrap_or("127.0.0.1:4720,127.0.0.1:4730")).await?;
+    println!("the laptop shows {cart}");
+    Ok(())
 }

@@ -63,6 +63,8 @@ pub enum ErrorCode {
     TooOld,
     /// The write was conditional, and the key has changed since it was read; nothing was done.
     Changed,
+    /// The key or field holds another type of value; nothing was done.
+    WrongType,
     /// The change feed no longer has all changes after the position.
     PositionTooOld,
     /// The keyspace has no change feed.
@@ -104,6 +106,7 @@ const ERROR_CODES: &[(ErrorCode, u16, &str)] = &[
     (ErrorCode::UnknownKeyspace, ERROR_BIT | RETRYABLE_BIT | 21, "unknown keyspace, not applied"),
     (ErrorCode::TooOld, ERROR_BIT | IN_DOUBT_BIT | 22, "too old, possibly applied before"),
     (ErrorCode::Changed, ERROR_BIT | 23, "changed since it was read, not applied"),
+    (ErrorCode::WrongType, ERROR_BIT | 24, "wrong type, not applied"),
     (ErrorCode::PositionTooOld, ERROR_BIT | 26, "position too old"),
     (ErrorCode::NoFeed, ERROR_BIT | 27, "keyspace has no feed"),
     (ErrorCode::Unauthenticated, ERROR_BIT | 30, "not authenticated"),

@@ -24,9 +24,11 @@ pub mod limits;
 pub mod op;
 pub mod peer;
 pub mod report;
+pub mod typed_json;
 
 pub use coronet_ring::coordinate::message::Durability;
 pub use coronet_ring::coordinate::quorum::QuorumMode;
+pub use coronet_ring::data_types::{DataType, Mutation, MutationOp, TypedValue};
 pub use error::{ErrorCode, Status};
 pub use frame::{
     Consistency, FrameError, FrameSource, FrameWriter, ParseOutcome, Quorum, ReplyFlags,

@@ -13,6 +13,8 @@ pub enum Op {
     Put = 3,
     Get = 4,
     Delete = 5,
+    /// Changes a counter, set, register or map.
+    Mutate = 22,
     MultiGet = 6,
     /// Lists the keys that begin with a prefix, in pages.
     List = 7,
@@ -37,12 +39,13 @@ pub enum Op {
 }
 
 impl Op {
-    pub const ALL: [Op; 16] = [
+    pub const ALL: [Op; 17] = [
         Op::Ping,
         Op::Hello,
         Op::Put,
         Op::Get,
         Op::Delete,
+        Op::Mutate,
         Op::MultiGet,
         Op::List,
         Op::Stats,
@@ -76,6 +79,7 @@ impl Op {
             14 => Op::Report,
             15 => Op::Trace,
             20 => Op::Watch,
+            22 => Op::Mutate,
             _ => return None,
         })
     }
@@ -93,6 +97,7 @@ impl Op {
             Op::Put => "PUT",
             Op::Get => "GET",
             Op::Delete => "DELETE",
+            Op::Mutate => "MUTATE",
             Op::MultiGet => "MULTI_GET",
             Op::List => "LIST",
             Op::Stats => "STATS",
@@ -111,13 +116,20 @@ impl Op {
     pub fn has_keyspace(self) -> bool {
         matches!(
             self,
-            Op::Put | Op::Get | Op::Delete | Op::MultiGet | Op::List | Op::Trace | Op::Watch
+            Op::Put
+                | Op::Get
+                | Op::Delete
+                | Op::MultiGet
+                | Op::List
+                | Op::Trace
+                | Op::Watch
+                | Op::Mutate
         )
     }
 
     /// Whether the operation changes data, so that a blind retry could apply it twice.
     pub fn is_write(self) -> bool {
-        matches!(self, Op::Put | Op::Delete)
+        matches!(self, Op::Put | Op::Delete | Op::Mutate)
     }
 }
 

@@ -37,6 +37,7 @@ async fn multi_get_is_split_by_core_and_reassembled_in_order() {
                             found.push(ReplySibling {
                                 hlc: Hlc(1),
                                 tombstone: false,
+                                typed: false,
                                 expiry: Expiry::NEVER,
                                 value: key,
                             });

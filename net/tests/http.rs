@@ -90,7 +90,13 @@ fn parse_response(response: &str) -> (u16, Value) {
 fn write_siblings(body: &mut Vec<u8>, values: &[&[u8]]) {
     let mut reply = GetReplyWriter::new(body);
     for value in values {
-        reply.push(ReplySibling { hlc: Hlc(1), tombstone: false, expiry: Expiry::NEVER, value });
+        reply.push(ReplySibling {
+            hlc: Hlc(1),
+            tombstone: false,
+            typed: false,
+            expiry: Expiry::NEVER,
+            value,
+        });
     }
     reply.finish(|context| context.extend_from_slice(b"ctx"));
 }

@@ -63,6 +63,8 @@ fn check_schema(document: &Value, schema: &Value, value: &Value) {
                 check_schema(document, schema, field);
             }
         }
+        // The scripted node has only plain values.
+        None if schema["type"][0] == "string" => assert!(value.is_string(), "{value}"),
         other => assert!(other.is_none() && schema["enum"].is_array(), "{schema}"),
     }
 }
@@ -107,6 +109,7 @@ fn write_reply(body: &mut Vec<u8>, op: Op, node_reply: NodeReply) {
                 reply.push(ReplySibling {
                     hlc: Hlc(1),
                     tombstone: false,
+                    typed: false,
                     expiry: Expiry::NEVER,
                     value,
                 });
@@ -120,6 +123,7 @@ fn write_reply(body: &mut Vec<u8>, op: Op, node_reply: NodeReply) {
             }
             page.finish(|_| {});
         }
+        (_, Op::Mutate) => PutReply::write(body, Hlc(1), |result| result.extend([0; 8])),
         _ => PutReply::write(body, Hlc(1), |context| context.push(1)),
     }
 }
@@ -146,18 +150,25 @@ fn list_operations(document: &Value) -> Vec<(String, String, &Value, Vec<&Value>
     found
 }
 
-fn can_occur(code: ErrorCode, is_write: bool) -> bool {
+fn can_occur(code: ErrorCode, method: &str) -> bool {
+    if code == ErrorCode::WrongType {
+        return method == "PATCH";
+    }
     let is_write_only =
         matches!(code, ErrorCode::InDoubt | ErrorCode::TooOld | ErrorCode::DiskFull);
     if code == ErrorCode::PositionTooOld {
         return false; // only in event streams, which the document does not describe
     }
     // Only the RESP front end makes the conditional writes that fail with `Changed`.
-    code != ErrorCode::Changed && (is_write || !is_write_only)
+    code != ErrorCode::Changed && (method != "GET" || !is_write_only)
 }
 
 fn format_request(method: &str, url: &str, headers: &str) -> String {
-    let body = if method == "PUT" { r#"{"value":"a"}"# } else { "" };
+    let body = match method {
+        "PUT" => r#"{"value":"a"}"#,
+        "PATCH" => r#"{"increment":1}"#,
+        _ => "",
+    };
     let len = body.len();
     format!("{method} {url} HTTP/1.1\r\n{headers}Content-Length: {len}\r\n\r\n{body}")
 }
@@ -166,7 +177,7 @@ fn format_request(method: &str, url: &str, headers: &str) -> String {
 fn documented_responses_are_those_of_the_server() {
     let document = load_document();
     let operations = list_operations(&document);
-    assert_eq!(operations.len(), 8);
+    assert_eq!(operations.len(), 10);
     for (url, method, operation, _) in operations {
         let documented = operation["responses"].as_object().unwrap();
         let values: &[&[&[u8]]] = match method.as_str() {
@@ -174,9 +185,8 @@ fn documented_responses_are_those_of_the_server() {
             _ => &[&[b"a", b"\xff"]],
         };
         let node_replies = values.iter().map(|values| NodeReply::Values(values));
-        let is_write = method != "GET";
         let errors =
-            ErrorCode::all().filter(|code| can_occur(*code, is_write)).map(NodeReply::Error);
+            ErrorCode::all().filter(|code| can_occur(*code, &method)).map(NodeReply::Error);
         let mut seen = BTreeSet::new();
         for node_reply in node_replies.chain(errors) {
             let (status, body, _) = send_request(&format_request(&method, &url, ""), node_reply);

@@ -4,11 +4,13 @@
 use coronet_net::fuzz;
 use coronet_net::peer::{MessageError, PeerMessage};
 use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSet};
+use coronet_ring::causality::update::WriteKind;
 use coronet_ring::collection::cycles::Progress;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeyDigest, KeySummary, LeafKeysPage, ReplicaError, ReplicaRequest,
     ReplicaResponse,
 };
+use coronet_ring::data_types::MutationError;
 use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
 use coronet_ring::{Actor, Cycle, Dot, Expiry, Hlc, Horizon, NodeId, PartitionId};
 use proptest::collection::vec;
@@ -30,23 +32,27 @@ fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
     let token = proptest::option::of(any::<[u8; 16]>());
     let value = proptest::option::of(generate_bytes());
     let options = (any::<bool>(), any::<Option<u64>>(), any::<Option<u64>>(), any::<[bool; 2]>());
-    let write = (value, generate_bytes(), token, options).prop_map(
-        |(
-            value,
-            context,
-            token,
-            (replace, first_attempt, expiry, [if_unchanged, is_last_resort]),
-        )| ClientWrite {
-            value,
-            context,
-            replace,
-            token,
-            first_attempt,
-            expiry: expiry.map(Expiry),
-            if_unchanged,
-            is_last_resort,
-        },
-    );
+    let kinds = vec![WriteKind::Plain, WriteKind::Mutation, WriteKind::RetriedMutation];
+    let write = (proptest::sample::select(kinds), value, generate_bytes(), token, options)
+        .prop_map(
+            |(
+                kind,
+                value,
+                context,
+                token,
+                (replace, first_attempt, expiry, [if_unchanged, is_last_resort]),
+            )| ClientWrite {
+                kind,
+                value,
+                context,
+                replace,
+                token,
+                first_attempt,
+                expiry: expiry.map(Expiry),
+                if_unchanged,
+                is_last_resort,
+            },
+        );
     let after = proptest::option::of(generate_bytes());
     prop_oneof![
         (write, generate_durability(), generate_hint()).prop_map(
@@ -57,6 +63,11 @@ fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
         (generate_bytes(), generate_durability(), generate_hint()).prop_map(
             |(object, durability, hint_for)| {
                 ReplicaRequest::Merge { object, durability, hint_for }
+            }
+        ),
+        (generate_bytes(), generate_durability(), generate_hint()).prop_map(
+            |(delta, durability, hint_for)| {
+                ReplicaRequest::MergeDelta { delta, durability, hint_for }
             }
         ),
         any::<u32>().prop_map(|max_inline_bytes| ReplicaRequest::Read { max_inline_bytes }),
@@ -140,10 +151,17 @@ fn generate_response() -> impl Strategy<Value = ReplicaResponse> {
         ReplicaError::Outdated,
         ReplicaError::TooOld,
         ReplicaError::Changed,
+        ReplicaError::MissingBase,
+        ReplicaError::Mutation(MutationError::WrongType),
+        ReplicaError::Mutation(MutationError::Overflow),
+        ReplicaError::Mutation(MutationError::TooLarge),
+        ReplicaError::Mutation(MutationError::TooManyActors),
+        ReplicaError::Mutation(MutationError::Malformed),
         ReplicaError::TooLarge { bytes: 18 << 20, limit: 16 << 20 },
     ];
     prop_oneof![
         applied.prop_map(|(object, context, hlc, siblings, stored)| ReplicaResponse::Applied {
+            delta: object.get(20..).map(<[u8]>::to_vec),
             object,
             context,
             hlc: Hlc(hlc),
@@ -216,6 +234,7 @@ proptest! {
 #[test]
 fn apply_request_encodes_to_known_bytes() {
     let write = ClientWrite {
+        kind: WriteKind::Plain,
         is_last_resort: false,
         value: Some(b"v".to_vec()),
         context: b"cx".to_vec(),

@@ -99,7 +99,7 @@ impl Node {
                 if let Some((value, expiry)) = self.stored.get(key) {
                     let hlc = Hlc(1);
                     let expiry = *expiry;
-                    reply.push(ReplySibling { hlc, tombstone: false, expiry, value });
+                    reply.push(ReplySibling { hlc, tombstone: false, typed: false, expiry, value });
                 }
                 reply.finish(|context| context.extend_from_slice(b"ctx"));
             }
@@ -240,7 +240,7 @@ fn commands_of_a_refused_transaction_are_not_executed() {
 fn unsupported_commands_are_refused_with_the_reason() {
     let mut node = Node::new();
     for (command, reason) in [
-        ("INCR a", "CORONET.PUT"),
+        ("APPEND a b", "CORONET.PUT"),
         ("SET a 1 NX", "CORONET.PUT"),
         ("WATCH a", "transactions"),
         ("LPUSH a 1", "unknown command 'LPUSH'"),

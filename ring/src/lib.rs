@@ -6,6 +6,7 @@
 //!
 //! * [`placement`]: keys to partitions, partitions to nodes and cores.
 //! * [`causality`]: dotted version vectors, stored objects, client contexts, the hybrid clock.
+//! * [`data_types`]: counters, sets, registers and maps, which merge by themselves.
 //! * [`coordinate`]: state machines that run one client request against the replicas of its key.
 //! * [`anti_entropy`]: compares and repairs replicas in the background.
 //! * [`gossip`]: membership, keyspace definitions, the placement table; the failure detector.
@@ -21,6 +22,7 @@ pub mod bytes;
 pub mod causality;
 pub mod collection;
 pub mod coordinate;
+pub mod data_types;
 pub mod extensions;
 pub mod feed;
 pub mod gossip;

@@ -309,3 +309,19 @@ fn change_feed_misses_no_acknowledged_write() {
         assert!(report.violations.is_empty(), "seed {seed}, {faults:?}: {:?}", report.violations);
     }
 }
+
+#[test]
+fn mutations_count_once_despite_partitions_and_crashes() {
+    let options = Options {
+        has_data_types: true,
+        nodes: Some(4),
+        clients: Some(1),
+        millis: Some(8_000),
+        faults: Some(vec![Fault::Partition, Fault::Power, Fault::Pause]),
+        ..Options::default()
+    };
+    for seed in 0..4 {
+        let report = run(seed, &options);
+        assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
+    }
+}

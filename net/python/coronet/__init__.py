@@ -30,6 +30,7 @@ from .errors import (
     ServerError,
     UnknownKeyspaceError,
 )
+from .mutation import Mutation
 from .options import ClientOptions, FeedStart, Quorum, RequestOptions, WriteOptions
 from .responses import (
     Change,
@@ -38,6 +39,7 @@ from .responses import (
     KeyspaceInfo,
     ListedKey,
     Member,
+    MutateResponse,
     Page,
     PutResponse,
     ReplyFlags,
@@ -45,6 +47,8 @@ from .responses import (
     Route,
     Sibling,
     Topology,
+    TypedSibling,
+    TypedValue,
 )
 
 __all__ = [
@@ -66,6 +70,8 @@ __all__ = [
     "KeyspaceInfo",
     "ListedKey",
     "Member",
+    "MutateResponse",
+    "Mutation",
     "NotEnoughReplicasError",
     "Page",
     "ProtocolError",
@@ -79,6 +85,8 @@ __all__ = [
     "ServerError",
     "Sibling",
     "Topology",
+    "TypedSibling",
+    "TypedValue",
     "UnknownKeyspaceError",
     "WriteOptions",
 ]

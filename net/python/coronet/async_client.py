@@ -18,12 +18,14 @@ from ._core.update import Merge, Update
 from ._io.multi_get import MultiGet
 from ._io.session import Session
 from .errors import CoronetError, ProtocolError
+from .mutation import Mutation
 from .options import ClientOptions, FeedStart, RequestOptions, WriteOptions
 from .responses import (
     ChangeBatch,
     GetResponse,
     KeyspaceInfo,
     ListedKey,
+    MutateResponse,
     Page,
     PutResponse,
     Route,
@@ -80,6 +82,15 @@ class AsyncClient:
     async def delete(self, key: bytes | str, **options: Unpack[WriteOptions]) -> PutResponse:
         """Deletes a key. With a `context`, a concurrent write survives."""
         return await self._write_key(Op.DELETE, key, b"", RequestSettings(**options))
+
+    async def mutate(
+        self, key: bytes | str, mutation: Mutation, **options: Unpack[WriteOptions]
+    ) -> MutateResponse:
+        """Changes a counter, set, register or map. A removal should pass a read's `context`."""
+        reply = await self._write_key(Op.MUTATE, key, mutation.encode(), RequestSettings(**options))
+        # The reply is that of a PUT, with the result in place of the context.
+        result = int.from_bytes(reply.context, "little", signed=True)
+        return MutateResponse(result, reply.hlc, reply.info)
 
     async def update(
         self, key: bytes | str, merge: Merge, **options: Unpack[RequestOptions]

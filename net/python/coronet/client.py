@@ -10,12 +10,14 @@ from ._core.update import Merge, Update
 from ._io.loop_thread import LoopThread
 from .async_client import AsyncClient
 from .errors import CoronetError
+from .mutation import Mutation
 from .options import ClientOptions, FeedStart, RequestOptions, WriteOptions
 from .responses import (
     ChangeBatch,
     GetResponse,
     KeyspaceInfo,
     ListedKey,
+    MutateResponse,
     Page,
     PutResponse,
     Route,
@@ -74,6 +76,12 @@ class Client:
     def delete(self, key: bytes | str, **options: Unpack[WriteOptions]) -> PutResponse:
         """Deletes a key. With a `context`, a concurrent write survives."""
         return self._thread.run_coroutine(self._client.delete(key, **options))
+
+    def mutate(
+        self, key: bytes | str, mutation: Mutation, **options: Unpack[WriteOptions]
+    ) -> MutateResponse:
+        """Changes a counter, set, register or map. A removal should pass a read's `context`."""
+        return self._thread.run_coroutine(self._client.mutate(key, mutation, **options))
 
     def update(
         self, key: bytes | str, merge: Merge, **options: Unpack[RequestOptions]

@@ -2,7 +2,10 @@
 
 from dataclasses import dataclass, field
 from enum import IntFlag
-from typing import Any
+from typing import Any, TypeAlias
+
+TypedValue: TypeAlias = int | set[bytes] | bytes | dict[bytes, "TypedValue"]
+"""A counter, set, register or map."""
 
 
 class ReplyFlags(IntFlag):
@@ -42,6 +45,12 @@ class Sibling:
 
 
 @dataclass(slots=True)
+class TypedSibling(Sibling):
+    typed: TypedValue
+    """What `value` encodes."""
+
+
+@dataclass(slots=True)
 class GetResponse:
     siblings: list[Sibling]
     """Empty if the key has no value."""
@@ -56,6 +65,20 @@ class GetResponse:
             return None
         # Of equal timestamps the last counts, as in the Rust client.
         return max(reversed(self.siblings), key=lambda sibling: sibling.hlc).value
+
+    @property
+    def typed_value(self) -> TypedValue | None:
+        """`None` if the key has no value, or plain bytes."""
+        typed = (sibling.typed for sibling in self.siblings if isinstance(sibling, TypedSibling))
+        return next(typed, None)
+
+
+@dataclass(slots=True)
+class MutateResponse:
+    result: int
+    """See `Mutation`. Describes one replica, so two increments can return the same count."""
+    hlc: int
+    info: ReplyInfo
 
 
 @dataclass(slots=True)

@@ -18,6 +18,7 @@ from coronet import (
     CoronetError,
     ErrorCode,
     GetResponse,
+    Mutation,
     ReplyFlags,
     ServerError,
 )
@@ -79,6 +80,24 @@ class StandaloneTest(TestCase):
         self.assertEqual(values, [(b"a", [b"1"]), (b"a", [])])
         self.assertEqual(changes[0].hlc, written.hlc)
         self.assertEqual(changes[1].context, watched.get("a").context)
+
+    def test_repeated_mutations_change_a_typed_value_once(self) -> None:
+        for mutation, result in [
+            (Mutation.increment(-3).at("stats", "score"), -3),
+            (Mutation.add_members("a", "b").at("tags"), 2),
+            (Mutation.remove_members("a").at("tags"), 1),
+            (Mutation.assign_fields({"name": "ann", "city": "rome"}), 2),
+            (Mutation.assign("bea").at("name"), 0),
+            (Mutation.remove_fields("city"), 1),
+            (Mutation.touch(), 1),
+        ]:
+            for token in [os.urandom(16)] * 2:
+                self.assertEqual(self.client.mutate("user", mutation, token=token).result, result)
+        expected = {b"name": b"bea", b"stats": {b"score": -3}, b"tags": {b"b"}}
+        self.assertEqual(self.client.get("user").typed_value, expected)
+        with self.assertRaises(ServerError) as raised:
+            self.client.mutate("user", Mutation.increment())
+        self.assertEqual(raised.exception.code, ErrorCode.WRONG_TYPE)
 
     def test_large_values_round_trip(self) -> None:
         value = os.urandom(4_000_000)

@@ -27,9 +27,10 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 
 use super::{
-    Addresses, ClientBuilder, ClientError, GetResponse, Layout, ListOptions, ListedKey, Position,
-    PutResponse, RequestOptions, Sibling, Topology,
+    Addresses, ClientBuilder, ClientError, GetResponse, Layout, ListOptions, ListedKey,
+    MutateResponse, Position, PutResponse, RequestOptions, Sibling, Topology,
 };
+use crate::Mutation;
 use crate::codec::{KeyspaceInfo, RouteReply, StatsReply};
 
 /// Background thread with the runtime of the client's connections.
@@ -156,6 +157,21 @@ impl Client {
         options: &RequestOptions,
     ) -> Result<PutResponse, ClientError> {
         self.block_on(self.client.put_with(key, value, options))
+    }
+
+    /// Changes a counter, set, register or map. See [`super::Client::mutate`].
+    pub fn mutate(&self, key: &[u8], mutation: &Mutation) -> Result<MutateResponse, ClientError> {
+        self.block_on(self.client.mutate(key, mutation))
+    }
+
+    /// See [`super::Client::mutate_with`].
+    pub fn mutate_with(
+        &self,
+        key: &[u8],
+        mutation: &Mutation,
+        options: &RequestOptions,
+    ) -> Result<MutateResponse, ClientError> {
+        self.block_on(self.client.mutate_with(key, mutation, options))
     }
 
     /// Reads a key. See [`super::Client::get`].

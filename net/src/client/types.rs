@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use coronet_ring::{CoreId, Epoch, Hlc, NodeId};
 
+use crate::TypedValue;
 use crate::codec::{GetReply, ListEntry, PutReply};
 use crate::frame::{ReplyFlags, ReplyHeader};
 
@@ -74,6 +75,8 @@ pub struct Sibling {
     pub tombstone: bool,
     /// Empty for a tombstone.
     pub value: Vec<u8>,
+    /// The counter, set, register or map that `value` encodes; `None` for plain bytes.
+    pub typed: Option<TypedValue>,
 }
 
 /// Result of a read.
@@ -113,6 +116,7 @@ impl GetResponse {
                 hlc: sibling.hlc,
                 tombstone: sibling.tombstone,
                 value: sibling.value.to_vec(),
+                typed: sibling.decode_typed_value(),
             })
             .collect();
         Self { siblings, context, info }
@@ -128,6 +132,11 @@ impl GetResponse {
     pub fn into_value(mut self) -> Option<Vec<u8>> {
         self.siblings.retain(|sibling| !sibling.tombstone);
         self.siblings.into_iter().max_by_key(|sibling| sibling.hlc).map(|sibling| sibling.value)
+    }
+
+    /// The counter, set, register or map of the key; `None` if it has no value, or plain bytes.
+    pub fn typed_value(&self) -> Option<&TypedValue> {
+        self.siblings.iter().find_map(|sibling| sibling.typed.as_ref())
     }
 
     /// Whether the key has a value.

@@ -1,12 +1,14 @@
 //! Follows the change feed of a keyspace (`docs/CHANGE_FEED.md`).
 
+use coronet_ring::data_types::read_siblings;
 use coronet_ring::feed::position::{FeedOrigin, MAX_POSITION_BYTES};
 use coronet_ring::feed::repeats::RepeatFilter;
-use coronet_ring::{Conflicts, Hlc, ObjectRef, PartitionId, select_visible};
+use coronet_ring::{Conflicts, Hlc, ObjectRef, PartitionId};
 
 use super::call::{Target, check_size};
 use super::link::Replies;
 use super::{Client, ClientError, RequestOptions, Sibling};
+use crate::TypedValue;
 use crate::codec::{ChangeFormat, ChangedKey, Request, WatchBody, WatchPage};
 
 /// Where a [`Watch`] begins.
@@ -39,12 +41,14 @@ impl Change {
         let object = ObjectRef::decode(changed.object)
             .map_err(|error| ClientError::Protocol(error.to_string()))?;
         let hlc = object.latest_hlc();
-        let siblings =
-            select_visible(&object, conflicts, hlc.micros() / 1000).map(|sibling| Sibling {
-                hlc: sibling.hlc,
-                tombstone: sibling.tombstone,
-                value: sibling.value.to_vec(),
-            });
+        let siblings = read_siblings(&object, conflicts, hlc.micros() / 1000)
+            .map_err(|error| ClientError::Protocol(error.to_string()))?;
+        let siblings = siblings.into_iter().map(|(sibling, typed)| Sibling {
+            hlc: sibling.hlc,
+            tombstone: sibling.tombstone,
+            value: typed.as_ref().map_or_else(|| sibling.value.to_vec(), TypedValue::encode),
+            typed,
+        });
         let key = changed.key.to_vec();
         Ok(Change { key, siblings: siblings.collect(), hlc, object: changed.object.to_vec() })
     }

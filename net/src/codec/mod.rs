@@ -36,7 +36,7 @@ pub use keyspace::{
 };
 pub use list::{ListBody, ListEntries, ListEntry, ListPage, ListPageWriter};
 pub use multi::{KeyList, KeyListBuf, Keys, MultiGetResult, MultiGetResults, MultiGetWriter};
-pub use object::{GetReply, GetReplyWriter, PutReply, ReplySibling, ReplySiblings};
+pub use object::{GetReply, GetReplyWriter, MutateReply, PutReply, ReplySibling, ReplySiblings};
 pub use reply::{RouteReply, StatsReply};
 pub use request::{DeleteBody, PutBody, Request};
 pub use topology::{TopologyNode, TopologyReply};

@@ -1,15 +1,17 @@
-//! Replies to GET, PUT and DELETE.
+//! Replies to GET, PUT, DELETE and MUTATE.
 
 use coronet_ring::bytes::Reader;
 use coronet_ring::{Expiry, Hlc};
 
 use super::{DecodeError, expect_end, read_u16_bytes, write_u16_bytes};
+use crate::TypedValue;
 
 /// Flags, timestamp and length of a sibling.
 const SIBLING_HEADER_BYTES: usize = 1 + 8 + 4;
 const FLAG_TOMBSTONE: u8 = 1;
 /// Flag of a sibling whose expiry follows its timestamp.
 const FLAG_EXPIRES: u8 = 2;
+const FLAG_TYPED: u8 = 4;
 
 /// One of the values of a key, borrowed from a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,23 +19,38 @@ pub struct ReplySibling<'a> {
     pub hlc: Hlc,
     /// Whether the sibling is a deletion, concurrent with the other siblings.
     pub tombstone: bool,
+    /// The value is an encoded [`TypedValue`].
+    pub typed: bool,
     pub expiry: Expiry,
     pub value: &'a [u8],
 }
 
 impl<'a> ReplySibling<'a> {
+    /// `None` for plain bytes, and for a data type of a later version.
+    #[inline]
+    pub fn decode_typed_value(&self) -> Option<TypedValue> {
+        if self.typed { TypedValue::decode(self.value) } else { None }
+    }
+
     fn read(reader: &mut Reader<'a>) -> Option<Self> {
         let flags = reader.u8()?;
         let hlc = Hlc(reader.u64()?);
         let expiry = if flags & FLAG_EXPIRES != 0 { Expiry(reader.u64()?) } else { Expiry::NEVER };
         let len = usize::try_from(reader.u32()?).ok()?;
         let value = reader.take(len)?;
-        Some(Self { hlc, tombstone: flags & FLAG_TOMBSTONE != 0, expiry, value })
+        Some(Self {
+            hlc,
+            tombstone: flags & FLAG_TOMBSTONE != 0,
+            typed: flags & FLAG_TYPED != 0,
+            expiry,
+            value,
+        })
     }
 }
 
-/// Encodes the body of a GET reply: count u16; per sibling flags u8 (1 tombstone, 2 expires), hlc
-/// u64, expiry u64 if flagged, value (u32 length, bytes); causal context (u16 length, bytes).
+/// Encodes the body of a GET reply: count u16; per sibling flags u8 (1 tombstone, 2 expires,
+/// 4 typed), hlc u64, expiry u64 if flagged, value (u32 length, bytes); causal context (u16 length,
+/// bytes).
 ///
 /// ```
 /// use coronet_net::codec::{GetReply, GetReplyWriter, ReplySibling};
@@ -43,7 +60,7 @@ impl<'a> ReplySibling<'a> {
 /// let mut reply = GetReplyWriter::new(&mut body);
 /// let hlc = Hlc(1);
 /// let expiry = Expiry::NEVER;
-/// reply.push(ReplySibling { hlc, tombstone: false, expiry, value: b"v" });
+/// reply.push(ReplySibling { hlc, tombstone: false, typed: false, expiry, value: b"v" });
 /// reply.finish(|context| context.extend_from_slice(b"opaque"));
 /// let decoded = GetReply::decode(&body).unwrap();
 /// assert_eq!(decoded.iter().next().unwrap().value, b"v");
@@ -78,6 +95,7 @@ impl<'a> GetReplyWriter<'a> {
         self.body.reserve(SIBLING_HEADER_BYTES + len);
         let expires = sibling.expiry != Expiry::NEVER;
         let flags = if sibling.tombstone { FLAG_TOMBSTONE } else { 0 };
+        let flags = flags | if sibling.typed { FLAG_TYPED } else { 0 };
         self.body.push(flags | if expires { FLAG_EXPIRES } else { 0 });
         self.body.extend_from_slice(&sibling.hlc.0.to_le_bytes());
         if expires {
@@ -185,5 +203,21 @@ impl<'a> PutReply<'a> {
         let context = read_u16_bytes(&mut reader, "context")?;
         expect_end(&reader)?;
         Ok(Self { hlc, context })
+    }
+}
+
+/// The body of a MUTATE reply: that of a PUT, with the result as an i64 in place of the context.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MutateReply {
+    pub hlc: Hlc,
+    /// See [`MutationOp`](crate::MutationOp).
+    pub result: i64,
+}
+
+impl MutateReply {
+    pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
+        let reply = PutReply::decode(body)?;
+        let result = reply.context.try_into().map_err(|_| DecodeError::OutOfBounds("result"))?;
+        Ok(Self { hlc: reply.hlc, result: i64::from_le_bytes(result) })
     }
 }

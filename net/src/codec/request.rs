@@ -47,6 +47,8 @@ pub enum Request<'a> {
         key: &'a [u8],
     },
     Delete(DeleteBody<'a>),
+    /// The value is an encoded [`Mutation`](crate::Mutation), which the issuing replica validates.
+    Mutate(PutBody<'a>),
     MultiGet(KeyList<'a>),
     List(ListBody<'a>),
     Watch(WatchBody<'a>),
@@ -72,16 +74,8 @@ impl<'a> Request<'a> {
         let body = frame.body;
         match frame.header.op {
             Op::Get => Ok(Request::Get { key: decode_key(body, limits)? }),
-            Op::Put => {
-                let [key, context, value] = decode_key_and_context(body, limits)?;
-                if value.len() > limits.max_value as usize {
-                    return Err(DecodeError::ValueTooLarge {
-                        len: value.len(),
-                        limit: limits.max_value,
-                    });
-                }
-                Ok(Request::Put(PutBody { key, context, value }))
-            }
+            Op::Put => Ok(Request::Put(decode_put(body, limits)?)),
+            Op::Mutate => Ok(Request::Mutate(decode_put(body, limits)?)),
             Op::Delete => {
                 let [key, context, rest] = decode_key_and_context(body, limits)?;
                 expect_end(&Reader::new(rest))?;
@@ -103,12 +97,12 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The key of a GET, PUT or DELETE.
+    /// The key of a GET, PUT, DELETE or MUTATE.
     #[inline]
     pub fn key(&self) -> Option<&'a [u8]> {
         match self {
             Request::Get { key } => Some(key),
-            Request::Put(put) => Some(put.key),
+            Request::Put(put) | Request::Mutate(put) => Some(put.key),
             Request::Delete(delete) => Some(delete.key),
             _ => None,
         }
@@ -121,6 +115,7 @@ impl<'a> Request<'a> {
             Request::Put(_) => Op::Put,
             Request::Get { .. } => Op::Get,
             Request::Delete(_) => Op::Delete,
+            Request::Mutate(_) => Op::Mutate,
             Request::MultiGet(_) => Op::MultiGet,
             Request::List(_) => Op::List,
             Request::Watch(_) => Op::Watch,
@@ -174,7 +169,7 @@ impl<'a> Request<'a> {
         match self {
             Request::Ping(bytes) => body.extend_from_slice(bytes),
             Request::Hello(hello) => hello.write(body),
-            Request::Put(put) => {
+            Request::Put(put) | Request::Mutate(put) => {
                 write_key_and_context(body, put.key, put.context);
                 body.extend_from_slice(put.value);
             }
@@ -191,6 +186,15 @@ impl<'a> Request<'a> {
             Request::Stats | Request::Topology => {}
         }
     }
+}
+
+#[inline]
+fn decode_put<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
+    let [key, context, value] = decode_key_and_context(body, limits)?;
+    if value.len() > limits.max_value as usize {
+        return Err(DecodeError::ValueTooLarge { len: value.len(), limit: limits.max_value });
+    }
+    Ok(PutBody { key, context, value })
 }
 
 fn decode_key<'a>(body: &'a [u8], limits: &Limits) -> Result<&'a [u8], DecodeError> {

@@ -10,14 +10,17 @@
 //! | 2 | apply request | none: an incomplete replica applies the write, too |
 //! | 128 | apply request | expiry of the value, milliseconds since the Unix epoch u64 |
 //! | 129 | apply request | none: refuse the write if the context does not cover all earlier ones |
+//! | 130 | apply request | u8, 1 for a retry: the value is a mutation |
 
 use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSet};
 use coronet_ring::bytes::Reader;
+use coronet_ring::causality::update::WriteKind;
 use coronet_ring::collection::cycles::Progress;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeyDigest, KeySummary, LeafKeysPage, ReplicaError, ReplicaRequest,
     ReplicaResponse,
 };
+use coronet_ring::data_types::MutationError;
 use coronet_ring::extensions::{self, ExtensionError, ExtensionWriter};
 use coronet_ring::{Actor, Cycle, Dot, Expiry, Hlc, NodeId, PartitionId};
 use thiserror::Error;
@@ -81,6 +84,7 @@ const REQUEST_TAKE_OVER: u8 = 10;
 const REQUEST_LIST_FORGOTTEN: u8 = 11;
 const REQUEST_DROP_GHOSTS: u8 = 12;
 const REQUEST_READ_FEED: u8 = 13;
+const REQUEST_MERGE_DELTA: u8 = 15;
 const RESPONSE_APPLIED: u8 = 16;
 const RESPONSE_STORED: u8 = 17;
 const RESPONSE_COPY: u8 = 18;
@@ -98,12 +102,17 @@ const EXTENSION_FIRST_ATTEMPT: u8 = 1;
 const EXTENSION_LAST_RESORT: u8 = 2;
 const EXTENSION_EXPIRY: u8 = 128;
 const EXTENSION_IF_UNCHANGED: u8 = 129;
+const EXTENSION_MUTATION: u8 = 130;
+
+/// Flags in place of the field `stored`; a delta follows them.
+const APPLIED_STORED: u8 = 1;
+const APPLIED_HAS_DELTA: u8 = 2;
 
 /// Offset of `timeout_us` in an encoded request: after kind, `rpc_id` and `topology`.
 const TIMEOUT_OFFSET: usize = 1 + 8 + 8;
 
 /// Errors of replicas, indexed by their number on the wire.
-const REPLICA_ERRORS: [ReplicaError; 16] = [
+const REPLICA_ERRORS: [ReplicaError; 22] = [
     ReplicaError::Busy,
     ReplicaError::NotReplica,
     ReplicaError::DiskFull,
@@ -120,6 +129,12 @@ const REPLICA_ERRORS: [ReplicaError; 16] = [
     ReplicaError::TooLarge { bytes: 0, limit: 0 },
     ReplicaError::Incomplete,
     ReplicaError::Outdated,
+    ReplicaError::MissingBase,
+    ReplicaError::Mutation(MutationError::WrongType),
+    ReplicaError::Mutation(MutationError::Overflow),
+    ReplicaError::Mutation(MutationError::TooLarge),
+    ReplicaError::Mutation(MutationError::TooManyActors),
+    ReplicaError::Mutation(MutationError::Malformed),
 ];
 
 /// [`ReplicaError::TooLarge`], followed by its two numbers.
@@ -141,6 +156,7 @@ impl PeerMessage {
                 into.push(match request {
                     ReplicaRequest::Apply { .. } => REQUEST_APPLY,
                     ReplicaRequest::Merge { .. } => REQUEST_MERGE,
+                    ReplicaRequest::MergeDelta { .. } => REQUEST_MERGE_DELTA,
                     ReplicaRequest::Read { .. } => REQUEST_READ,
                     ReplicaRequest::Fetch => REQUEST_FETCH,
                     ReplicaRequest::List { .. } => REQUEST_LIST,
@@ -209,6 +225,10 @@ impl PeerMessage {
             if write.if_unchanged {
                 extensions.push(EXTENSION_IF_UNCHANGED, |_| {});
             }
+            if write.kind.is_mutation() {
+                let is_retry = write.kind == WriteKind::RetriedMutation;
+                extensions.push(EXTENSION_MUTATION, |into| into.push(u8::from(is_retry)));
+            }
         }
     }
 
@@ -238,7 +258,9 @@ impl PeerMessage {
                 EXTENSION_EXPIRY => write.expiry = Some(Expiry(number()?)),
                 EXTENSION_IF_UNCHANGED if body.is_empty() => write.if_unchanged = true,
                 EXTENSION_LAST_RESORT if body.is_empty() => write.is_last_resort = true,
-                EXTENSION_IF_UNCHANGED | EXTENSION_LAST_RESORT => {
+                EXTENSION_MUTATION if body == [0] => write.kind = WriteKind::Mutation,
+                EXTENSION_MUTATION if body == [1] => write.kind = WriteKind::RetriedMutation,
+                EXTENSION_IF_UNCHANGED | EXTENSION_LAST_RESORT | EXTENSION_MUTATION => {
                     return Err(ExtensionError::Malformed(kind));
                 }
                 _ => return Ok(false),
@@ -284,7 +306,8 @@ fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
             write_option(write.token.as_ref(), into, |token, into| into.extend_from_slice(token));
             write_target(*durability, *hint_for, into);
         }
-        ReplicaRequest::Merge { object, durability, hint_for } => {
+        ReplicaRequest::Merge { object, durability, hint_for }
+        | ReplicaRequest::MergeDelta { delta: object, durability, hint_for } => {
             write_bytes(object, into);
             write_target(*durability, *hint_for, into);
         }
@@ -321,12 +344,14 @@ fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
 
 fn write_response(response: &ReplicaResponse, into: &mut Vec<u8>) {
     match response {
-        ReplicaResponse::Applied { object, context, hlc, siblings, stored } => {
+        ReplicaResponse::Applied { object, delta, context, hlc, siblings, stored } => {
             write_bytes(object, into);
             write_bytes(context, into);
             into.extend_from_slice(&hlc.0.to_le_bytes());
             into.extend_from_slice(&siblings.to_le_bytes());
-            into.push(u8::from(*stored));
+            let flags = if *stored { APPLIED_STORED } else { 0 };
+            into.push(flags | if delta.is_some() { APPLIED_HAS_DELTA } else { 0 });
+            delta.iter().for_each(|delta| write_bytes(delta, into));
         }
         ReplicaResponse::Stored => {}
         ReplicaResponse::FeedChunk(chunk) => feed::write_chunk(chunk, into),
@@ -395,7 +420,7 @@ fn read_option<T>(
 fn read_message(reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
     let kind = require_field(reader.u8())?;
     match kind {
-        REQUEST_APPLY..=REQUEST_READ_FEED => {
+        REQUEST_APPLY..=REQUEST_READ_FEED | REQUEST_MERGE_DELTA => {
             let rpc_id = require_field(reader.u64())?;
             let topology = require_field(reader.u64())?;
             let timeout_us = require_field(reader.u32())?;
@@ -457,6 +482,11 @@ fn read_request(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<ReplicaReques
             durability: read_durability(reader)?,
             hint_for: read_hint_target(reader)?,
         },
+        REQUEST_MERGE_DELTA => ReplicaRequest::MergeDelta {
+            delta: read_bytes(reader)?,
+            durability: read_durability(reader)?,
+            hint_for: read_hint_target(reader)?,
+        },
         REQUEST_READ => ReplicaRequest::Read { max_inline_bytes: require_field(reader.u32())? },
         REQUEST_FETCH => ReplicaRequest::Fetch,
         REQUEST_READ_FEED => ReplicaRequest::ReadFeed(feed::read_log_read(reader)?),
@@ -492,13 +522,7 @@ fn read_request(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<ReplicaReques
 
 fn read_response(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<ReplicaResponse> {
     Ok(match kind {
-        RESPONSE_APPLIED => ReplicaResponse::Applied {
-            object: read_bytes(reader)?,
-            context: read_bytes(reader)?,
-            hlc: Hlc(require_field(reader.u64())?),
-            siblings: require_field(reader.u16())?,
-            stored: read_bool(reader, "stored")?,
-        },
+        RESPONSE_APPLIED => read_applied(reader)?,
         RESPONSE_STORED => ReplicaResponse::Stored,
         RESPONSE_COPY => ReplicaResponse::Copy(read_option(reader, "copy", read_bytes)?),
         RESPONSE_DIGEST => ReplicaResponse::Digest(require_field(reader.u64())?),
@@ -537,6 +561,20 @@ fn read_response(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<ReplicaRespo
             )
         }
     })
+}
+
+fn read_applied(reader: &mut Reader<'_>) -> DecodeResult<ReplicaResponse> {
+    let object = read_bytes(reader)?;
+    let context = read_bytes(reader)?;
+    let hlc = Hlc(require_field(reader.u64())?);
+    let siblings = require_field(reader.u16())?;
+    let flags = require_field(reader.u8())?;
+    if flags & !(APPLIED_STORED | APPLIED_HAS_DELTA) != 0 {
+        return Err(MessageError::Unknown { what: "flags", value: flags });
+    }
+    let stored = flags & APPLIED_STORED != 0;
+    let delta = (flags & APPLIED_HAS_DELTA != 0).then(|| read_bytes(reader)).transpose()?;
+    Ok(ReplicaResponse::Applied { object, delta, context, hlc, siblings, stored })
 }
 
 fn read_leaf_keys(reader: &mut Reader<'_>) -> DecodeResult<LeafKeysPage> {

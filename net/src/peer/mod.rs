@@ -30,8 +30,8 @@ pub use handshake::{HandshakeError, LinkEnds, PeerHandshake};
 pub use message::{MessageError, PeerMessage};
 
 /// Newest peer protocol version this crate speaks.
-pub const PEER_VERSION: u8 = 4;
+pub const PEER_VERSION: u8 = 5;
 /// Oldest peer protocol version this crate speaks.
-pub const MIN_PEER_VERSION: u8 = 4;
+pub const MIN_PEER_VERSION: u8 = 5;
 /// Default port for other nodes.
 pub const DEFAULT_PEER_PORT: u16 = 4721;

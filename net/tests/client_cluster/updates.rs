@@ -34,7 +34,13 @@ impl Register {
         let mut writer = GetReplyWriter::new(&mut body);
         for (number, value) in &self.siblings {
             let hlc = Hlc(u64::from(*number));
-            writer.push(ReplySibling { hlc, tombstone: false, expiry: Expiry::NEVER, value });
+            writer.push(ReplySibling {
+                hlc,
+                tombstone: false,
+                typed: false,
+                expiry: Expiry::NEVER,
+                value,
+            });
         }
         writer.finish(|context| context.push(self.written));
         body

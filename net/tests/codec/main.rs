@@ -279,7 +279,7 @@ proptest! {
         let mut writer = GetReplyWriter::new(&mut body);
         let expected = siblings.iter().map(|(hlc, tombstone, expiry, value)| ReplySibling {
             hlc: Hlc(*hlc),
-            tombstone: *tombstone,
+            tombstone: *tombstone, typed: false,
             expiry: expiry.map_or(Expiry::NEVER, Expiry),
             value,
         });

@@ -179,6 +179,7 @@ impl FakeConn {
             reply.push(ReplySibling {
                 hlc: Hlc(1),
                 tombstone: false,
+                typed: false,
                 expiry: Expiry::NEVER,
                 value,
             });

@@ -180,6 +180,7 @@ pub fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
                     reply.push(ReplySibling {
                         hlc: Hlc(0x0102),
                         tombstone: false,
+                        typed: false,
                         expiry: Expiry::NEVER,
                         value: b"value",
                     });
@@ -206,6 +207,7 @@ pub fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
                     found.push(ReplySibling {
                         hlc: Hlc(0x0102),
                         tombstone: false,
+                        typed: false,
                         expiry: Expiry::NEVER,
                         value: b"v",
                     });
@@ -319,8 +321,13 @@ fn encode_flagged_put(put: PutBody<'_>) -> Vec<u8> {
 }
 
 fn write_two_siblings(body: &mut Vec<u8>) {
-    let expiring =
-        ReplySibling { hlc: Hlc(0x0102), tombstone: false, expiry: Expiry(61_000), value: b"a" };
+    let expiring = ReplySibling {
+        hlc: Hlc(0x0102),
+        tombstone: false,
+        typed: false,
+        expiry: Expiry(61_000),
+        value: b"a",
+    };
     let mut reply = GetReplyWriter::new(body);
     reply.push(expiring);
     reply.push(ReplySibling { hlc: Hlc(0x0103), expiry: Expiry::NEVER, value: b"b", ..expiring });

@@ -39,7 +39,12 @@ pub fn subtract_sums(ours: &LeafSums, theirs: &LeafSums) -> Box<LeafSums> {
 /// What the object of the key with this hash adds to the sum of its leaf. An undecodable object
 /// adds 0.
 pub fn compute_contribution(hash: u64, object: Option<&[u8]>) -> u64 {
-    sum_dots(hash, object, |sibling| !sibling.tombstone && sibling.expiry == Expiry::NEVER)
+    let is_lasting = |sibling: &SiblingRef<'_>| sibling.expiry == Expiry::NEVER;
+    sum_dots(hash, object, |object, sibling| {
+        // Beside a value, a typed tombstone changes what readers see, and is never collected.
+        let has_value = || object.values().any(|value| is_lasting(&value));
+        is_lasting(sibling) && (!sibling.tombstone || (sibling.typed && has_value()))
+    })
 }
 
 /// Identifies the siblings of an object that have not expired; 0 if there are none. `now`:
@@ -47,12 +52,16 @@ pub fn compute_contribution(hash: u64, object: Option<&[u8]>) -> u64 {
 ///
 /// Includes tombstones: a new replica without them would accept deleted values from a late hint.
 pub fn compute_digest(hash: u64, object: &[u8], now: u64) -> u64 {
-    sum_dots(hash, Some(object), |sibling| !sibling.expiry.has_passed(now))
+    sum_dots(hash, Some(object), |_, sibling| !sibling.expiry.has_passed(now))
 }
 
-fn sum_dots(hash: u64, object: Option<&[u8]>, includes: impl Fn(&SiblingRef<'_>) -> bool) -> u64 {
+fn sum_dots(
+    hash: u64,
+    object: Option<&[u8]>,
+    includes: impl Fn(&ObjectRef<'_>, &SiblingRef<'_>) -> bool,
+) -> u64 {
     let Some(Ok(object)) = object.map(ObjectRef::decode) else { return 0 };
-    let siblings = object.current().filter(includes);
+    let siblings = object.current().filter(|sibling| includes(&object, sibling));
     siblings.fold(0, |sum, sibling| sum.wrapping_add(hash_dot(hash, sibling.dot)))
 }
 
@@ -207,6 +216,7 @@ mod tests {
                 let decoded = stored.as_deref().map(|bytes| ObjectRef::decode(bytes).unwrap());
                 let context = decoded.map(|object| object.context()).unwrap_or_default();
                 let change = Change {
+                    kind: Default::default(),
                     value: (!step.is_delete).then_some(b"v"),
                     context: (!step.is_blind).then_some(&context),
                     replace: false,
@@ -253,6 +263,7 @@ mod tests {
         let object = |value: Option<&[u8]>, ttl: Option<u64>| {
             let ttl = ttl.map(std::time::Duration::from_millis);
             let change = Change {
+                kind: Default::default(),
                 value,
                 context: None,
                 replace: false,

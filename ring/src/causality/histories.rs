@@ -176,6 +176,7 @@ impl World {
         let value = write.number.to_le_bytes();
         let token = to_token(write.number);
         let change = Change {
+            kind: Default::default(),
             value: (!write.delete).then_some(&value[..]),
             context: write.context.as_ref(),
             replace: write.replace,

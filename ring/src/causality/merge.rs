@@ -140,6 +140,7 @@ mod tests {
             hlc: Hlc(1),
             tombstone: false,
             repeated: false,
+            typed: false,
             token: None,
             expiry: Expiry::NEVER,
             value: value.to_vec(),

@@ -29,6 +29,9 @@ pub enum Conflicts {
 ///
 /// `now`: milliseconds since the Unix epoch. Expired values are not returned. Under
 /// [`Conflicts::LastWriteWins`] the newest one hides the others even then.
+///
+/// One typed sibling comes first and stands for all of them, which the reader merges with
+/// [`read_value`](crate::data_types::read_value). No tombstone hides it.
 #[inline]
 pub fn select_visible<'a>(
     object: &ObjectRef<'a>,
@@ -43,11 +46,18 @@ pub fn select_visible<'a>(
         Conflicts::LastWriteWins => {
             let siblings = object.current().filter(can_win);
             let newest = siblings.max_by_key(|sibling| (sibling.hlc, sibling.dot));
-            (newest.filter(|sibling| !sibling.tombstone), Vec::new())
+            let newest =
+                newest.filter(|sibling| !sibling.tombstone && !sibling.expiry.has_passed(now));
+            (newest.or_else(|| find_newest_typed(object, now)), Vec::new())
         }
-        Conflicts::Siblings => (None, collect_distinct_values(object)),
+        Conflicts::Siblings => (find_newest_typed(object, now), collect_distinct_values(object)),
     };
     one.into_iter().chain(several).filter(move |sibling| !sibling.expiry.has_passed(now))
+}
+
+fn find_newest_typed<'a>(object: &ObjectRef<'a>, now: u64) -> Option<SiblingRef<'a>> {
+    let typed = object.values().filter(|sibling| sibling.typed && !sibling.expiry.has_passed(now));
+    typed.max_by_key(|sibling| (sibling.hlc, sibling.dot))
 }
 
 fn can_win(sibling: &SiblingRef<'_>) -> bool {
@@ -55,7 +65,7 @@ fn can_win(sibling: &SiblingRef<'_>) -> bool {
 }
 
 fn collect_distinct_values<'a>(object: &ObjectRef<'a>) -> Vec<SiblingRef<'a>> {
-    let mut values: Vec<_> = object.values().collect();
+    let mut values: Vec<_> = object.values().filter(|sibling| !sibling.typed).collect();
     values.sort_by_key(|sibling| (sibling.token, Reverse(sibling.dot)));
     // Reversed, so that of equal tokens the smallest dot comes first and stays.
     values.reverse();
@@ -77,7 +87,7 @@ pub fn summarize(object: &ObjectRef<'_>) -> Result<Vec<u8>, ObjectError> {
         .siblings()
         .zip(&lengths)
         .map(|(sibling, length)| match sibling.tombstone {
-            true => sibling,
+            true => SiblingRef { value: &[], ..sibling },
             false => SiblingRef { value: length, ..sibling },
         })
         .collect();
@@ -121,6 +131,7 @@ mod tests {
                 hlc: Hlc(*hlc),
                 tombstone: value.is_none(),
                 repeated: false,
+                typed: false,
                 token: token.map(|byte| [byte; 16]),
                 expiry: Expiry(*hlc * 100),
                 value: value.unwrap_or_default().to_vec(),

@@ -104,7 +104,7 @@ impl SupersededWrites {
 
     /// Remembers a sibling. `by_later`: the write that supersedes it was first sent after this one
     /// had been applied.
-    pub(super) fn add(&mut self, sibling: &SiblingRef<'_>, by_later: bool) {
+    pub(crate) fn add(&mut self, sibling: &SiblingRef<'_>, by_later: bool) {
         let by_later = by_later || sibling.repeated;
         self.keep_until = self.keep_until.max(sibling.expiry);
         if let Some(token) = sibling.token
@@ -145,7 +145,7 @@ impl SupersededWrites {
     }
 
     /// Drops what no longer matters beside the object's siblings. To be called before encoding.
-    pub(super) fn prune_tokens(&mut self, siblings: &[SiblingRef<'_>]) {
+    pub(crate) fn prune_tokens(&mut self, siblings: &[SiblingRef<'_>]) {
         let last_expiry = siblings.iter().map(|sibling| sibling.expiry).max();
         if self.keep_until <= last_expiry.unwrap_or(Expiry::NEVER) {
             self.keep_until = Expiry(0);

@@ -17,12 +17,13 @@ use std::time::Duration;
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
-use super::context::CausalContext;
+use super::context::{CausalContext, ContextError};
 use super::dot::Dot;
 use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{self, ObjectError, ObjectRef, SiblingRef, Token};
 use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
+use crate::data_types::MutationError;
 
 /// A client write that would leave more siblings is refused. To resolve them, the client reads the
 /// key and writes with the context of that read. Merges between replicas are never refused.
@@ -31,7 +32,7 @@ pub const MAX_WRITE_SIBLINGS: usize = 64;
 /// A write that arrives this long after its first attempt is late: its client may have repeated it
 /// elsewhere, or given up and written again. Exceeds both the latency of a healthy node and the
 /// clock skew between nodes.
-const LATE_WRITE_AGE_MICROS: u64 = 2_000_000;
+pub(crate) const LATE_WRITE_AGE_MICROS: u64 = 2_000_000;
 
 /// The age of a write, in microseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,9 +58,27 @@ impl Attempt {
     }
 }
 
+/// What the value of a client write is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum WriteKind {
+    #[default]
+    Plain,
+    /// An encoded [`Mutation`](crate::data_types::Mutation).
+    Mutation,
+    /// A mutation of which some replica may have applied an earlier attempt.
+    RetriedMutation,
+}
+
+impl WriteKind {
+    pub fn is_mutation(self) -> bool {
+        self != WriteKind::Plain
+    }
+}
+
 /// A client write with its context decoded.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Change<'a> {
+    pub kind: WriteKind,
     /// `None` deletes.
     pub value: Option<&'a [u8]>,
     /// `None` for a blind write.
@@ -83,7 +102,7 @@ impl Change<'_> {
     }
 
     /// Whether the sibling is unexpired and outside the client's context.
-    fn has_missed(&self, old: &SiblingRef<'_>, now: Hlc) -> bool {
+    pub(crate) fn has_missed(&self, old: &SiblingRef<'_>, now: Hlc) -> bool {
         !self.has_seen(old.dot) && !old.expiry.has_passed(now.micros() / 1000)
     }
 
@@ -121,9 +140,21 @@ pub struct AppliedChange {
     pub dot: Option<Dot>,
     /// Above 1 if concurrent writes remain.
     pub siblings: usize,
+    /// The number that a mutation returns to its client.
+    pub result: Option<i64>,
 }
 
 impl AppliedChange {
+    /// What the client gets back: the result of a mutation, or else the context for its next write.
+    pub fn encode_reply(&self, key_hash: u64, secret: u64) -> Result<Vec<u8>, ContextError> {
+        if let Some(result) = self.result {
+            return Ok(result.to_le_bytes().to_vec());
+        }
+        let mut context = Vec::new();
+        self.context.encode(key_hash, secret, &mut context)?;
+        Ok(context)
+    }
+
     /// Checks the size of the new object. Only writes that add a value beside others are limited:
     /// resolving the siblings must always succeed, and so must merges between replicas, which may
     /// have accepted a value each.
@@ -174,6 +205,8 @@ pub enum ChangeError {
     CounterExhausted,
     #[error(transparent)]
     Stored(#[from] ObjectError),
+    #[error(transparent)]
+    Mutation(#[from] MutationError),
 }
 
 /// Applies `change` to the stored object and appends the new object to `into`. `last_dot` has the
@@ -219,6 +252,7 @@ pub fn apply(
         hlc,
         tombstone: change.value.is_none(),
         repeated: false,
+        typed: false,
         token: change.token,
         expiry: change.expiry.unwrap_or_else(|| {
             Expiry::after(hlc, change.ttl.filter(|_| !seeded(Bug::ExpirySkipped)))
@@ -242,11 +276,12 @@ pub fn apply(
         is_retry: false,
         dot: Some(dot),
         siblings: siblings.len(),
+        result: None,
     })
 }
 
 /// The result of an earlier attempt with the same token, if one was applied.
-fn find_earlier_attempt(
+pub(crate) fn find_earlier_attempt(
     stored: &ObjectRef<'_>,
     superseded: &SupersededWrites,
     change: &Change<'_>,
@@ -258,7 +293,14 @@ fn find_earlier_attempt(
         // The client has not seen what superseded its write.
         let hlc = superseded.find(token)?;
         let context = build_writer_context(change, []);
-        return Some(AppliedChange { context, hlc, is_retry: true, dot: None, siblings });
+        return Some(AppliedChange {
+            context,
+            hlc,
+            is_retry: true,
+            dot: None,
+            siblings,
+            result: None,
+        });
     };
     let context = match stored.len() {
         1 => stored.context(),
@@ -271,12 +313,13 @@ fn find_earlier_attempt(
         is_retry: true,
         dot: Some(first.dot),
         siblings,
+        result: None,
     })
 }
 
 /// Refuses a write whose token may have been forgotten, and a late one that would undo later
 /// writes: replace values, or bring back a deleted key.
-fn check_age(
+pub(crate) fn check_age(
     stored: &ObjectRef<'_>,
     superseded: &SupersededWrites,
     change: &Change<'_>,
@@ -296,7 +339,7 @@ fn check_age(
 }
 
 /// The context of the object after the write, and the dot of the write.
-fn issue_dot(
+pub(crate) fn issue_dot(
     mut context: CausalContext,
     change: &Change<'_>,
     last_dot: Dot,

@@ -1,11 +1,14 @@
 //! What an object stores only to reject ghosts, and what is left without it.
 
+use std::collections::BTreeSet;
+
 use crate::causality::context::CausalContext;
 use crate::causality::dot::Dot;
 use crate::causality::expiry::Expiry;
 use crate::causality::hlc::Hlc;
 use crate::causality::object::{self, ObjectError, ObjectRef};
 use crate::causality::superseded::SupersededWrites;
+use crate::{Actor, data_types};
 
 /// Most context entries without a sibling that an object retains. More than a key has replicas, so
 /// that only retired actors cause a rewrite.
@@ -21,17 +24,23 @@ pub fn has_garbage(object: &ObjectRef<'_>) -> bool {
 }
 
 fn has_retired_actors(object: &ObjectRef<'_>) -> bool {
-    list_context_entries(object).count() > MAX_IDLE_ENTRIES
-        && list_context_entries(object).filter(|entry| !has_sibling(object, entry)).count()
-            > MAX_IDLE_ENTRIES
+    if list_context_entries(object).count() <= MAX_IDLE_ENTRIES {
+        return false;
+    }
+    let active = collect_active_actors(object);
+    let idle = list_context_entries(object).filter(|entry| !active.contains(&entry.actor));
+    idle.count() > MAX_IDLE_ENTRIES
 }
 
 fn list_context_entries(object: &ObjectRef<'_>) -> impl Iterator<Item = Dot> {
     object.vector_entries().chain(object.dot_entries())
 }
 
-fn has_sibling(object: &ObjectRef<'_>, entry: &Dot) -> bool {
-    object.siblings().any(|sibling| sibling.dot.actor == entry.actor)
+/// Includes actors with a part in a typed value: the context of a removal must cover their dots.
+fn collect_active_actors(object: &ObjectRef<'_>) -> BTreeSet<Actor> {
+    let mut actors = data_types::collect_actors(object);
+    actors.extend(object.siblings().map(|sibling| sibling.dot.actor));
+    actors
 }
 
 /// Encodes the object without its garbage; `None` if nothing is left. Readers see no difference.
@@ -39,9 +48,10 @@ pub fn strip_garbage(object: &ObjectRef<'_>) -> Result<Option<Vec<u8>>, ObjectEr
     if object.is_deleted() {
         return Ok(None);
     }
-    let vector = object.vector_entries().filter(|entry| has_sibling(object, entry));
+    let active = collect_active_actors(object);
+    let vector = object.vector_entries().filter(|entry| active.contains(&entry.actor));
     let mut context = CausalContext::new(vector.collect());
-    let dots = object.dot_entries().filter(|dot| has_sibling(object, dot));
+    let dots = object.dot_entries().filter(|dot| active.contains(&dot.actor));
     dots.for_each(|dot| context.observe(dot));
     let siblings: Vec<_> = object.siblings().collect();
     let mut stripped = Vec::new();
@@ -83,6 +93,7 @@ mod tests {
     use crate::{Actor, Conflicts, merge_all, select_visible};
 
     const PUT: Change<'_> = Change {
+        kind: crate::causality::update::WriteKind::Plain,
         value: Some(b"v"),
         context: None,
         replace: true,

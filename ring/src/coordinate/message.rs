@@ -10,8 +10,9 @@ use crate::causality::dot::Dot;
 use crate::causality::expiry::Expiry;
 use crate::causality::hlc::Hlc;
 use crate::causality::object::Token;
-use crate::causality::update::{ChangeError, MAX_WRITE_SIBLINGS};
+use crate::causality::update::{ChangeError, MAX_WRITE_SIBLINGS, WriteKind};
 use crate::collection::cycles::Cycle;
+use crate::data_types::MutationError;
 use crate::feed::log::{LogChunk, LogRead};
 use crate::hash::key_hash;
 use crate::ids::NodeId;
@@ -28,6 +29,7 @@ pub enum Durability {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClientWrite {
+    pub kind: WriteKind,
     /// `None` deletes.
     pub value: Option<Vec<u8>>,
     /// The client's encoded context; empty for a blind write.
@@ -66,6 +68,8 @@ pub enum ReplicaRequest {
         /// The unreachable replica that the receiver is a fallback for.
         hint_for: Option<NodeId>,
     },
+    /// Like [`Merge`](Self::Merge), with the object as a [delta](super::delta) from the stored one.
+    MergeDelta { delta: Vec<u8>, durability: Durability, hint_for: Option<NodeId> },
     /// Read a key. The replica responds with a [`Copy`](ReplicaResponse::Copy), or with a
     /// [`Digest`](ReplicaResponse::Digest) of an object that exceeds `max_inline_bytes`.
     Read { max_inline_bytes: u32 },
@@ -125,6 +129,7 @@ impl ReplicaRequest {
             // A round would list and read what the rebuild is fetching anyway.
             ReplicaRequest::SumLeaves { .. } => true,
             ReplicaRequest::Merge { .. }
+            | ReplicaRequest::MergeDelta { .. }
             | ReplicaRequest::Fetch
             | ReplicaRequest::TakeOver { .. }
             | ReplicaRequest::ListForgotten { .. }
@@ -141,6 +146,7 @@ impl ReplicaRequest {
         match self {
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::Merge { .. }
+            | ReplicaRequest::MergeDelta { .. }
             | ReplicaRequest::Read { .. }
             | ReplicaRequest::TakeOver { .. }
             | ReplicaRequest::DropGhosts { .. }
@@ -197,7 +203,9 @@ pub enum ReplicaResponse {
     Applied {
         /// The encoded object for the other replicas to merge.
         object: Vec<u8>,
-        /// The client's next context, encoded.
+        /// The object as a [delta](super::delta) from the issuing replica's previous copy.
+        delta: Option<Vec<u8>>,
+        /// The client's next context, or the result of a mutation; encoded.
         context: Vec<u8>,
         hlc: Hlc,
         /// Above 1 if concurrent writes remain.
@@ -285,6 +293,10 @@ pub enum ReplicaError {
     /// that one of the two may hold a value whose tombstone is gone.
     #[error("request or replica is outdated: retry")]
     Outdated,
+    #[error("replica's copy is not the base of the delta: send the whole object")]
+    MissingBase,
+    #[error(transparent)]
+    Mutation(MutationError),
 }
 
 impl ReplicaError {
@@ -298,6 +310,7 @@ impl ReplicaError {
                 | ReplicaError::TooOld
                 | ReplicaError::Changed
                 | ReplicaError::Invalid
+                | ReplicaError::Mutation(_)
         )
     }
 }
@@ -311,6 +324,7 @@ impl From<ChangeError> for ReplicaError {
             ChangeError::Changed => ReplicaError::Changed,
             ChangeError::CounterExhausted => ReplicaError::Fenced,
             ChangeError::Stored(_) => ReplicaError::Corrupt,
+            ChangeError::Mutation(error) => ReplicaError::Mutation(error),
         }
     }
 }

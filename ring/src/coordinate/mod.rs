@@ -22,6 +22,7 @@
 //! twice. Hedges and repairs are bounded by [`budget`], so that they cannot amplify an overload.
 
 pub mod budget;
+pub mod delta;
 pub mod get;
 pub mod list;
 pub mod message;

@@ -72,6 +72,7 @@ impl MovingWrite {
         let mut object = Vec::new();
         Object::default().encode(&mut object).unwrap();
         let applied = ReplicaResponse::Applied {
+            delta: None,
             object,
             context: Vec::new(),
             hlc: Hlc(1),

@@ -56,6 +56,11 @@ counters! {
     /// GET requests that read from disk.
     gets_from_disk,
     deletes,
+    mutations,
+    /// Objects that this replica has received as a delta.
+    deltas_merged,
+    /// Deltas whose base this replica lacked, so that the whole object followed.
+    deltas_refused,
     multi_gets,
     lists,
     /// Writes without causal context.
@@ -112,12 +117,13 @@ pub(crate) fn count(counter: &Cell<u64>) {
 }
 
 /// Operations with a latency histogram, and their names in the statistics.
-const TIMED_OPS: [(Op, &str); 5] = [
+const TIMED_OPS: [(Op, &str); 6] = [
     (Op::Get, "get"),
     (Op::Put, "put"),
     (Op::Delete, "delete"),
     (Op::MultiGet, "multi_get"),
     (Op::List, "list"),
+    (Op::Mutate, "mutate"),
 ];
 
 /// An operation with a latency histogram.

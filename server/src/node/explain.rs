@@ -34,6 +34,7 @@ pub(super) fn describe_request(request: &ReplicaRequest) -> String {
     let (action, hint_for) = match request {
         ReplicaRequest::Apply { hint_for, .. } => ("apply the write", *hint_for),
         ReplicaRequest::Merge { hint_for, .. } => ("merge the object", *hint_for),
+        ReplicaRequest::MergeDelta { hint_for, .. } => ("merge the delta", *hint_for),
         ReplicaRequest::Read { .. } => ("read", None),
         ReplicaRequest::ReadFeed(_) => ("read a feed log", None),
         _ => ("list a partition", None),

@@ -4,7 +4,8 @@
 use coronet_net::codec::{GetReplyWriter, MultiGetWriter, ReplySibling};
 use coronet_net::{ErrorCode, RequestHeader, Status};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::{Conflicts, ObjectError, ObjectRef, select_visible};
+use coronet_ring::data_types::read_value;
+use coronet_ring::{Conflicts, ObjectError, ObjectRef, SiblingRef, select_visible};
 
 /// The keyspace's conflict policy applies, unless the request chooses last write wins.
 pub(super) fn resolve_conflict_policy(header: &RequestHeader, keyspace: Conflicts) -> Conflicts {
@@ -28,36 +29,53 @@ impl ObjectView {
     pub fn write_get_reply(
         &self,
         stored: Option<&[u8]>,
-        reply: GetReplyWriter<'_>,
+        mut reply: GetReplyWriter<'_>,
     ) -> Result<Status, ObjectError> {
-        Ok(self.write_object(&decode_object(stored)?, reply))
+        let object = decode_object(stored)?;
+        let mut status = Status::NotFound;
+        for sibling in select_visible(&object, self.conflicts, self.now) {
+            let typed = if sibling.typed { self.encode_typed_value(&object)? } else { None };
+            if let Some(sibling) = to_reply_sibling(&sibling, typed.as_deref()) {
+                status = Status::Ok;
+                reply.push(sibling);
+            }
+        }
+        reply.finish(|into| self.write_context(&object, into));
+        Ok(status)
     }
 
     /// Adds the result of one key to a MULTI_GET reply.
     pub fn write_result(&self, writer: &mut MultiGetWriter<'_>, index: u16, stored: Option<&[u8]>) {
-        let Ok(object) = decode_object(stored) else {
-            return writer.push_error(index, ErrorCode::Corruption);
-        };
-        if select_visible(&object, self.conflicts, self.now).next().is_some() {
-            self.write_object(&object, writer.push_found(index));
-        } else {
-            writer.push_not_found(index, |into| self.write_context(&object, into));
+        if self.try_write_result(writer, index, stored).is_err() {
+            writer.push_error(index, ErrorCode::Corruption);
         }
     }
 
-    fn write_object(&self, object: &ObjectRef<'_>, mut reply: GetReplyWriter<'_>) -> Status {
-        let mut status = Status::NotFound;
-        for sibling in select_visible(object, self.conflicts, self.now) {
-            status = Status::Ok;
-            reply.push(ReplySibling {
-                hlc: sibling.hlc,
-                tombstone: false,
-                expiry: sibling.expiry,
-                value: sibling.value,
-            });
+    /// Writes nothing if the object is damaged.
+    fn try_write_result(
+        &self,
+        writer: &mut MultiGetWriter<'_>,
+        index: u16,
+        stored: Option<&[u8]>,
+    ) -> Result<(), ObjectError> {
+        let object = decode_object(stored)?;
+        let is_typed = object.siblings().any(|sibling| sibling.typed);
+        let typed = if is_typed { self.encode_typed_value(&object)? } else { None };
+        let mut siblings = select_visible(&object, self.conflicts, self.now)
+            .filter_map(|sibling| to_reply_sibling(&sibling, typed.as_deref()))
+            .peekable();
+        if siblings.peek().is_some() {
+            let mut reply = writer.push_found(index);
+            siblings.for_each(|sibling| reply.push(sibling));
+            reply.finish(|into| self.write_context(&object, into));
+        } else {
+            writer.push_not_found(index, |into| self.write_context(&object, into));
         }
-        reply.finish(|into| self.write_context(object, into));
-        status
+        Ok(())
+    }
+
+    fn encode_typed_value(&self, object: &ObjectRef<'_>) -> Result<Option<Vec<u8>>, ObjectError> {
+        Ok(read_value(object, self.now)?.map(|value| value.encode()))
     }
 
     fn write_context(&self, object: &ObjectRef<'_>, into: &mut Vec<u8>) {
@@ -71,4 +89,18 @@ impl ObjectView {
 /// A key that was never written has the empty object.
 pub(super) fn decode_object(stored: Option<&[u8]>) -> Result<ObjectRef<'_>, ObjectError> {
     stored.map_or(Ok(ObjectRef::default()), ObjectRef::decode)
+}
+
+/// A typed sibling is replaced by the merged value, of which concurrent removals may leave nothing.
+fn to_reply_sibling<'a>(
+    sibling: &SiblingRef<'a>,
+    typed_value: Option<&'a [u8]>,
+) -> Option<ReplySibling<'a>> {
+    Some(ReplySibling {
+        hlc: sibling.hlc,
+        tombstone: false,
+        typed: sibling.typed,
+        expiry: sibling.expiry,
+        value: if sibling.typed { typed_value? } else { sibling.value },
+    })
 }

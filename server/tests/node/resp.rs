@@ -85,3 +85,79 @@ fn context_of_an_expired_value_renews_no_incarnation() {
     assert_eq!(decode_values(&conn.get(b"k")), [b"new".to_vec()]);
     assert!(node.cores[0].shard().unwrap().has_initial_incarnation());
 }
+
+/// Sends the commands as one pipeline. In the replies a space stands for a line break.
+fn check_pipeline(node: &TestNode, script: &[(&str, &str)]) {
+    let commands: String = script.iter().map(|(command, _)| encode_command(command)).collect();
+    let expected: String = script.iter().map(|(_, reply)| format!("{reply} ")).collect();
+    let replies = node.connect_as(0, RESP).exchange_text(commands).replace("\r\n", " ");
+    let explanation = " Operation against a key holding the wrong kind of value";
+    assert_eq!(replies.replace(explanation, ""), expected);
+}
+
+#[test]
+fn counters_sets_and_hashes_reply_as_in_redis() {
+    let script = [
+        ("INCR n", ":1"),
+        ("INCRBY n 10", ":11"),
+        ("DECR n", ":10"),
+        ("DECRBY n 15", ":-5"),
+        ("GET n", "$2 -5"),
+        ("TYPE n", "+string"),
+        ("SADD s a b a", ":2"),
+        ("SADD s b c", ":1"),
+        ("SREM s a x", ":1"),
+        ("SMEMBERS s", "*2 $1 b $1 c"),
+        ("SCARD s", ":2"),
+        ("SISMEMBER s b", ":1"),
+        ("SISMEMBER s a", ":0"),
+        ("TYPE s", "+set"),
+        ("HSET h a 1 b 2 a 3", ":2"),
+        ("HSET h a 1 b", "-ERR wrong number of arguments for 'hset' command"),
+        ("HINCRBY h c 7", ":7"),
+        ("HDEL h b x", ":1"),
+        ("HGET h a", "$1 3"),
+        ("HGET h b", "$-1"),
+        ("HGETALL h", "*4 $1 a $1 3 $1 c $1 7"),
+        ("HLEN h", ":2"),
+        ("HEXISTS h c", ":1"),
+        ("TYPE h", "+hash"),
+        ("MGET n s", "*2 $2 -5 $-1"),
+        ("SREM s b c", ":2"),
+        ("SREM s b", ":0"),
+        ("SCARD s", ":0"),
+        ("EXISTS s", ":0"),
+        ("DEL n s h", ":2"),
+        ("INCR h", ":1"),
+    ];
+    check_pipeline(&TestNode::new(2), &script);
+}
+
+#[test]
+fn command_for_another_type_is_refused_except_set() {
+    let script = [
+        ("SADD k a", ":1"),
+        ("GET k", "-WRONGTYPE"),
+        ("INCR k", "-WRONGTYPE"),
+        ("HGET k a", "-WRONGTYPE"),
+        ("HDEL k a", "-WRONGTYPE"),
+        ("SET k v GET", "-WRONGTYPE"),
+        ("CORONET.GET k", "-WRONGTYPE"),
+        ("SET k 1", "+OK"),
+        ("SCARD k", "-WRONGTYPE"),
+        ("INCR k", "-WRONGTYPE"),
+        ("GET k", "$1 1"),
+    ];
+    check_pipeline(&TestNode::new(1), &script);
+}
+
+#[test]
+fn expiry_of_a_counter_outlasts_increments_and_a_restart() {
+    let node = TestNode::new(1);
+    check_pipeline(&node, &[("INCR a", ":1"), ("EXPIRE a 600", ":1"), ("INCR a", ":2")]);
+    check_pipeline(&node, &[("SADD b x", ":1"), ("EXPIRE b 600", ":1"), ("PERSIST b", ":1")]);
+    let node = node.restart();
+    check_pipeline(&node, &[("INCR a", ":3")]);
+    node.advance_time(Duration::from_secs(601));
+    check_pipeline(&node, &[("INCR a", ":1"), ("TTL a", ":-1"), ("SCARD b", ":1")]);
+}

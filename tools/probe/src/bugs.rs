@@ -104,6 +104,10 @@ crate::named_enum! {
         FeedSkipsNewLogs = "feed-skips-new-logs",
         /// Only the issuing replica adds a write to the change feed.
         FeedOmitsMerges = "feed-omits-merges",
+        /// An increment that two replicas have applied counts twice.
+        IncrementCountedTwice = "increment-counted-twice",
+        /// Concurrent states of a typed value merge to the union of their entries.
+        RemovedMemberReturns = "removed-member-returns",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.

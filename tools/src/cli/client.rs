@@ -81,7 +81,10 @@ fn suggest_fix_for_code(code: ErrorCode) -> Option<&'static str> {
             return None;
         }
         ErrorCode::BadContext | ErrorCode::Changed => "`get --json` prints the key's context",
-        ErrorCode::Denied | ErrorCode::NoFeed | ErrorCode::PositionTooOld => return None,
+        ErrorCode::WrongType
+        | ErrorCode::Denied
+        | ErrorCode::NoFeed
+        | ErrorCode::PositionTooOld => return None,
         ErrorCode::Unauthenticated => "check --ca, and --cert or --user (docs/SECURITY.md)",
         ErrorCode::BadCursor => {
             "copy all of what `ls --limit` or `watch` wrote, and use the same prefix"
@@ -127,6 +130,7 @@ fn map_code_to_exit(code: ErrorCode) -> Exit {
         | ErrorCode::ValueTooLarge
         | ErrorCode::BadContext
         | ErrorCode::NoFeed
+        | ErrorCode::WrongType
         | ErrorCode::BadCursor => Exit::Usage,
         ErrorCode::Busy
         | ErrorCode::TooManyInFlight

@@ -20,6 +20,7 @@ mod key;
 pub mod keyspace;
 pub mod listing;
 mod manuals;
+mod mutate;
 pub mod options;
 mod quorum;
 pub mod render;
@@ -116,6 +117,9 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         Command::Get(args) => verbs::get_value(&in_keyspace(&args.read.request).await?, args).await,
         Command::Delete(args) => {
             verbs::delete_key(&in_keyspace(&args.write.request).await?, args).await
+        }
+        Command::Mutate(args) => {
+            mutate::mutate_value(&in_keyspace(&args.write.request).await?, args).await
         }
         Command::Ls(args) => {
             listing::list_keys(&in_keyspace(&args.read.request).await?, args).await

@@ -17,6 +17,7 @@ use super::debug::DebugCommand;
 use super::exit;
 use super::key::KeyArg;
 use super::keyspace::KeyspaceCommand;
+use super::mutate::MutateArgs;
 use super::quorum::QuorumCommand;
 use super::render::Token;
 use super::repair::RepairArgs;
@@ -67,11 +68,15 @@ pub enum Command {
     /// Store a value.
     #[command(visible_alias = "set")]
     Put(PutArgs),
-    /// Print the value of a key as raw bytes. Exits with code 3 if it has none.
+    /// Print the value of a key as raw bytes, a typed value as JSON. Exits with code 3 if it has
+    /// none.
     Get(GetArgs),
     /// Delete a key.
     #[command(visible_aliases = ["del", "rm"])]
     Delete(DeleteArgs),
+    /// Change a counter, set, register or map. Prints the new count, or how many members or fields
+    /// came or went.
+    Mutate(MutateArgs),
     /// List keys, optionally those with a prefix. Keys are sorted within each core only.
     #[command(visible_alias = "list")]
     Ls(LsArgs),
@@ -262,7 +267,7 @@ pub struct PutArgs {
     pub json: bool,
 }
 
-fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
     let ttl = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
     ttl.map_err(|_| "not a time: write seconds, or add a unit as in 30s or 2h")
 }

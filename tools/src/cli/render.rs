@@ -2,6 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use coronet_net::client::Sibling;
+use coronet_net::typed_json::TypedJson;
 use serde::Serialize;
 
 /// Bytes in JSON: text if they are UTF-8, else base64.
@@ -27,6 +29,30 @@ impl JsonBytes {
             _ => self.value.clone().into_bytes(),
         };
         bytes.escape_ascii().to_string()
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum ValueJson {
+    Plain(JsonBytes),
+    Typed(TypedJson),
+}
+
+impl ValueJson {
+    pub fn of(sibling: &Sibling) -> ValueJson {
+        match &sibling.typed {
+            Some(typed) => ValueJson::Typed(typed.into()),
+            None => ValueJson::Plain(JsonBytes::of(&sibling.value)),
+        }
+    }
+
+    /// The value on one line.
+    pub fn to_escaped(&self) -> String {
+        match self {
+            ValueJson::Plain(bytes) => bytes.to_escaped(),
+            ValueJson::Typed(typed) => typed.value.to_string(),
+        }
     }
 }
 

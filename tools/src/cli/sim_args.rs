@@ -57,6 +57,9 @@ pub struct SimArgs {
     /// Follow the change feed; check that it misses no acknowledged write.
     #[arg(long)]
     pub feed: bool,
+    /// Also mutate counters and sets, with retries; check that each mutation counts once.
+    #[arg(long, conflicts_with_all = ["queue", "without_anti_entropy"])]
+    pub data_types: bool,
     /// Set `cluster.repair_interval` of the nodes.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(3..=3600))]
     pub repair_interval: Option<u64>,
@@ -141,6 +144,7 @@ impl SimArgs {
             without_anti_entropy: self.without_anti_entropy,
             is_queue: self.queue,
             has_feed: self.feed,
+            has_data_types: self.data_types,
             repair_interval: self.repair_interval,
             stale_after: self.stale_after,
             record: false,
@@ -174,6 +178,7 @@ pub(super) fn format_command(seed: u64, options: &Options) -> String {
     add("without-anti-entropy", options.without_anti_entropy.then(String::new));
     add("queue", options.is_queue.then(String::new));
     add("feed", options.has_feed.then(String::new));
+    add("data-types", options.has_data_types.then(String::new));
     add("stale-after", options.stale_after.map(|seconds| seconds.to_string()));
     add("repair-interval", options.repair_interval.map(|seconds| seconds.to_string()));
     add("bug", options.bug.map(|bug| bug.to_string()));

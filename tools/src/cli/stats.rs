@@ -84,7 +84,16 @@ impl Page<'_> {
     }
 
     fn write_page(mut self) -> std::fmt::Result {
-        let node = ["connections", "requests", "puts", "gets", "deletes", "multi_gets", "lists"];
+        let node = [
+            "connections",
+            "requests",
+            "puts",
+            "gets",
+            "deletes",
+            "mutations",
+            "multi_gets",
+            "lists",
+        ];
         let counts: Vec<_> = node
             .iter()
             .map(|name| format!("{} {name}", self.get(&format!("node.{name}"))))

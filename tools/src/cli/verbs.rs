@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use anstream::eprintln;
 use coronet_net::client::{Client, PutResponse};
+use coronet_net::typed_json::TypedJson;
 use coronet_ring::CoreId;
 use serde::Serialize;
 
@@ -13,7 +14,7 @@ use super::client::print_reply_info;
 use super::exit::{CliError, Exit};
 use super::key::KeyArg;
 use super::options::{DeleteArgs, GetArgs, PutArgs, RouteArgs};
-use super::render::{JsonBytes, encode_token};
+use super::render::{JsonBytes, ValueJson, encode_token};
 use super::{print, print_json};
 
 pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError> {
@@ -98,7 +99,7 @@ struct GetJson {
 #[derive(Serialize)]
 struct SiblingJson {
     #[serde(flatten)]
-    value: JsonBytes,
+    value: ValueJson,
     hlc: u64,
     deleted: bool,
 }
@@ -118,7 +119,7 @@ pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError
     };
     if args.json {
         let siblings = found.siblings.iter().map(|sibling| SiblingJson {
-            value: JsonBytes::of(&sibling.value),
+            value: ValueJson::of(sibling),
             hlc: sibling.hlc.0,
             deleted: sibling.tombstone,
         });
@@ -127,6 +128,10 @@ pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError
             siblings: siblings.collect(),
             context: encode_token(&found.context),
         })?;
+    } else if exit == Exit::Ok
+        && let Some(typed) = found.siblings.first().and_then(|newest| newest.typed.as_ref())
+    {
+        print_typed_value(&typed.into())?;
     } else if exit == Exit::Ok {
         let value = found.value().unwrap_or_default();
         print(value)?;
@@ -139,6 +144,13 @@ pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError
         eprintln!("the key has no value");
     }
     Ok(exit)
+}
+
+fn print_typed_value(json: &TypedJson) -> Result<(), CliError> {
+    if let Some(encoding) = json.encoding {
+        eprintln!("a string of the value is not UTF-8, so all are in {encoding}");
+    }
+    print(format!("{}\n", json.value).as_bytes())
 }
 
 #[derive(Serialize)]

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::exit::{CliError, Exit};
 use super::key::{escape_key, parse_key};
-use super::render::{JsonBytes, Token, encode_token};
+use super::render::{JsonBytes, Token, ValueJson, encode_token};
 use super::replace_file::{PUBLIC_MODE, replace_file};
 use super::{print, print_json};
 
@@ -46,7 +46,7 @@ struct ChangeJson {
     encoding: &'static str,
     hlc: u64,
     /// Empty after a deletion.
-    siblings: Vec<JsonBytes>,
+    siblings: Vec<ValueJson>,
 }
 
 pub async fn print_changes(client: &Client, args: &WatchArgs) -> Result<Exit, CliError> {
@@ -94,7 +94,7 @@ async fn fetch_batch(watch: &mut Watch) -> Result<ChangeBatch, CliError> {
 }
 
 fn print_change(change: &Change, args: &WatchArgs) -> Result<(), CliError> {
-    let values = change.siblings.iter().map(|sibling| JsonBytes::of(&sibling.value));
+    let values = change.siblings.iter().map(ValueJson::of);
     if args.json {
         let JsonBytes { value: key, encoding } = JsonBytes::of(&change.key);
         let siblings = values.collect();

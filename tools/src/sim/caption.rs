@@ -61,6 +61,7 @@ fn describe_message(message: &PeerMessage) -> String {
                 ReplicaRequest::Apply { .. } => "apply a write to",
                 ReplicaRequest::Merge { hint_for: Some(_), .. } => "store a hint for",
                 ReplicaRequest::Merge { .. } => "merge",
+                ReplicaRequest::MergeDelta { .. } => "merge a delta of",
                 ReplicaRequest::Read { .. } => "read",
                 ReplicaRequest::Fetch => "fetch",
                 ReplicaRequest::ReadFeed(_) => "read a feed log",

@@ -59,9 +59,9 @@ fn watch_resumes_after_a_crash_but_not_after_the_feed_was_off() {
     }
     node.kill9();
     let node = Server::start(&scratch.path().join("data"));
-    run_line(&node.addr, "put a/1 z");
+    run_line(&node.addr, "mutate a/1 increment 7");
     let changes = collect_changes(&node.addr, &watch, 3);
-    assert_eq!(changes, ["put\ta/1\tx", "delete\ta/1", "put\ta/1\tz"]);
+    assert_eq!(changes, ["put\ta/1\tx", "delete\ta/1", "put\ta/1\t7"]);
     expect_failure(&node.addr, &watch.replacen("a/", "b/", 1), 2, "another prefix");
 
     run_line(&node.addr, "keyspace set default --feed off");

@@ -9,6 +9,7 @@ mod proxies;
 mod support;
 
 mod bench;
+mod data_types;
 mod feed;
 mod membership;
 mod operations;

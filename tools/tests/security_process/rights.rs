@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use coronet_net::codec::{AdminRequest, ClusterRequest, KeyListBuf, Request};
+use coronet_net::codec::{AdminRequest, ClusterRequest, KeyListBuf, PutBody, Request};
 use coronet_net::{ErrorCode, RequestHeader};
 use coronet_ring::KeyspaceId;
 use coronet_server::node::access::{Grant, Scope, User};
@@ -102,9 +102,12 @@ fn request_outside_the_scope_of_a_grant_is_denied() {
     let mut keys = KeyListBuf::new();
     assert!(keys.push(b"eu-1") && keys.push(b"us-1"));
     let repair = |keyspace| Request::Admin(AdminRequest::Repair { keyspace, is_full: false });
+    let mutate = Request::Mutate(PutBody { key: b"eu-1", context: b"", value: b"" });
     for (request, enough, too_little) in [
         (Request::MultiGet(keys.as_list()), "read:carts", "read:carts/eu-"),
         (Request::Get { key: b"eu-1" }, "all:*/eu-", "write,list,monitor,admin"),
+        (mutate, "read,write:carts/eu-", "write"),
+        (mutate, "read,write", "read"),
         (repair("carts"), "admin:carts", "all:carts/eu-"),
         (repair(""), "admin", "all:carts"),
         (Request::Stats, "monitor", "all:carts"),

@@ -72,7 +72,7 @@ class Call:
     ) -> None:
         options = operation.options
         self.operation = operation
-        self.is_write = operation.request.op in (Op.PUT, Op.DELETE)
+        self.is_write = operation.request.op in (Op.PUT, Op.DELETE, Op.MUTATE)
         self._clock = clock
         self._attempt_timeout = settings.attempt_timeout
         timeout = settings.request_timeout if options.timeout is None else options.timeout

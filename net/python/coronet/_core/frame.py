@@ -46,6 +46,7 @@ class Op(IntEnum):
     TOPOLOGY = 10
     KEYSPACE = 11
     WATCH = 20
+    MUTATE = 22
 
 
 class Request(NamedTuple):

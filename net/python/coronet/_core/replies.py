@@ -17,13 +17,16 @@ from ..responses import (
     ReplyInfo,
     Route,
     Sibling,
+    TypedSibling,
 )
 from .frame import STATUS_NOT_FOUND, Reply
 from .reader import FieldReader
+from .typed_value import read_typed_value
 
 _WATCH_CAUGHT_UP = 1
 _SIBLING_TOMBSTONE = 1 << 0
 _SIBLING_EXPIRES = 1 << 1
+_SIBLING_TYPED = 1 << 2
 
 
 def check_status(reply: Reply, *, is_write: bool = False) -> None:
@@ -140,7 +143,10 @@ def _read_siblings(reader: FieldReader, info: ReplyInfo) -> GetResponse:
         hlc = reader.read_int(8)
         expires_at = reader.read_int(8) / 1000 if flags & _SIBLING_EXPIRES else None
         value = reader.read_bytes(4)
-        if not flags & _SIBLING_TOMBSTONE:
+        if flags & _SIBLING_TYPED:
+            typed = read_typed_value(FieldReader(value))
+            siblings.append(TypedSibling(value, hlc, expires_at, typed))
+        elif not flags & _SIBLING_TOMBSTONE:
             siblings.append(Sibling(value, hlc, expires_at))
     return GetResponse(siblings, reader.read_bytes(2), info)
 

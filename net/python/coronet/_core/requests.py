@@ -88,7 +88,7 @@ def build_lookup(op: Op, key: bytes) -> Request:
 
 
 def build_write(op: Op, key: bytes, context: bytes, value: bytes = b"") -> Request:
-    """For PUT and DELETE."""
+    """For PUT, DELETE and MUTATE."""
     context = encode_field("context", context, 0, _MAX_CONTEXT_BYTES)
     return Request(op, pack("<IH", len(key), len(context)) + key + context + value)
 

@@ -10,6 +10,7 @@ mod get_template;
 mod host;
 mod login;
 mod monitoring;
+mod mutation;
 mod refusal;
 mod request;
 mod response;

@@ -44,7 +44,7 @@ pub(super) fn to_http_status(code: ErrorCode) -> u16 {
         // The write may have been applied, or may still be.
         ErrorCode::InDoubt | ErrorCode::TooOld => 504,
         ErrorCode::DiskFull => 507,
-        ErrorCode::Changed => 409,
+        ErrorCode::Changed | ErrorCode::WrongType => 409,
         ErrorCode::PositionTooOld => 410,
         ErrorCode::Unauthenticated => 401,
         ErrorCode::Denied => 403,

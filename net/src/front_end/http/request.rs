@@ -10,6 +10,7 @@ use serde::Deserialize;
 use super::BASE64;
 use super::framing::{Field, Head, Message};
 use super::host::check_host;
+use super::mutation::MutationBody;
 use super::refusal::Refusal;
 use super::watch::{self, WatchQuery};
 use crate::codec::{DeleteBody, ListBody, PutBody, Request};
@@ -38,6 +39,7 @@ pub(super) struct Call<'a> {
 pub(super) enum Action<'a> {
     Get { key: Cow<'a, [u8]> },
     Put { key: Cow<'a, [u8]>, context: Vec<u8>, value: Cow<'a, [u8]> },
+    Mutate { key: Cow<'a, [u8]>, context: Vec<u8>, value: Vec<u8> },
     Delete { key: Cow<'a, [u8]>, context: Vec<u8> },
     List { prefix: Vec<u8>, cursor: Vec<u8>, limit: u32 },
     Watch(WatchQuery),
@@ -49,6 +51,9 @@ impl Call<'_> {
             Action::Get { key } => Request::Get { key },
             Action::Watch(query) => query.to_request(),
             Action::Put { key, context, value } => Request::Put(PutBody { key, context, value }),
+            Action::Mutate { key, context, value } => {
+                Request::Mutate(PutBody { key, context, value })
+            }
             Action::Delete { key, context } => Request::Delete(DeleteBody { key, context }),
             Action::List { prefix, cursor, limit } => {
                 Request::List(ListBody { page_limit: *limit, credit: 1, prefix, cursor })
@@ -60,7 +65,7 @@ impl Call<'_> {
     pub(super) fn key_use(&self) -> Option<(u64, KeyUse)> {
         match &self.action {
             Action::Get { key } => Some((key_hash(key), KeyUse::Read)),
-            Action::Put { key, .. } | Action::Delete { key, .. } => {
+            Action::Put { key, .. } | Action::Mutate { key, .. } | Action::Delete { key, .. } => {
                 Some((key_hash(key), KeyUse::Write))
             }
             Action::List { .. } | Action::Watch(_) => None,
@@ -110,23 +115,27 @@ pub(super) fn decode<'a>(
         ("GET" | "HEAD", Some(key)) => (Action::Get { key }, is_raw_accepted(head)),
         ("GET" | "HEAD", None) => (decode_list(query, limits)?, false),
         ("PUT", Some(key)) => decode_put(message, key, limits)?,
+        ("PATCH", Some(key)) => (decode_patch(message, key, limits)?, false),
         ("DELETE", Some(key)) => {
             let context = decode_json_context(message)?;
             (Action::Delete { key, context }, is_raw_accepted(head))
         }
-        (_, Some(_)) => return Err(Refusal::method("GET, HEAD, PUT, DELETE")),
+        (_, Some(_)) => return Err(Refusal::method("GET, HEAD, PUT, PATCH, DELETE")),
         (_, None) => return Err(Refusal::method("GET, HEAD")),
     };
     let op = match &action {
         Action::Get { .. } => Op::Get,
         Action::Put { .. } => Op::Put,
+        Action::Mutate { .. } => Op::Mutate,
         Action::Delete { .. } => Op::Delete,
         Action::List { .. } => Op::List,
         Action::Watch(_) => Op::Watch,
     };
     let mut header = RequestHeader { keyspace, ..RequestHeader::new(op, 0) };
     decode_options(head, &mut header)?;
-    if let (Some(text), Action::Put { .. }) = (head.get(Field::Ttl), &action) {
+    if let (Some(text), Action::Put { .. } | Action::Mutate { .. }) =
+        (head.get(Field::Ttl), &action)
+    {
         let ttl = parse_duration(text).filter(|ttl| !ttl.is_zero());
         let ttl = ttl.and_then(|ttl| u64::try_from(ttl.as_millis()).ok());
         let at = ttl.and_then(|ttl| ttl.checked_add(now / 1000)).filter(|at| *at < Expiry::NEVER.0);
@@ -258,6 +267,16 @@ fn decode_put<'a>(
         ));
     }
     Ok((Action::Put { key, context, value }, is_raw))
+}
+
+fn decode_patch<'a>(
+    message: &Message<'a>,
+    key: Cow<'a, [u8]>,
+    limits: &Limits,
+) -> Result<Action<'a>, Refusal> {
+    let body = MutationBody::parse(&message.body)?;
+    let context = decode_context(&message.head, body.context.as_deref())?;
+    Ok(Action::Mutate { key, context, value: body.encode_mutation(limits)? })
 }
 
 fn decode_json_value<'a>(message: &Message<'a>) -> Result<(Cow<'a, [u8]>, Vec<u8>), Refusal> {

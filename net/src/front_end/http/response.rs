@@ -6,9 +6,10 @@ use base64::display::Base64Display;
 
 use super::BASE64;
 use super::refusal::{Refusal, describe_status, to_http_status};
-use crate::codec::{ErrorReply, GetReply, ListPage, PutReply};
+use crate::codec::{ErrorReply, GetReply, ListPage, MutateReply, PutReply};
 use crate::front_end::text::{encode_opaque, write_decimal, write_opaque};
-use crate::{ErrorCode, Op, ReplyFlags, ReplyFrame, Status};
+use crate::typed_json::TypedJson;
+use crate::{ErrorCode, Op, ReplyFlags, ReplyFrame, Status, TypedValue};
 
 /// Digits reserved for `Content-Length`, which is known only once the body is written.
 const LENGTH_DIGITS: usize = 10;
@@ -103,7 +104,7 @@ pub(super) fn write_refusal(out: &mut Vec<u8>, refusal: &Refusal, options: Respo
     response.finish(|body| write_error_body(body, &refusal.text));
 }
 
-/// Writes the response to a GET, PUT or DELETE, or to any request that has failed.
+/// Writes the response to a GET, PUT, PATCH or DELETE, or to any request that has failed.
 pub(super) fn write_response(
     out: &mut Vec<u8>,
     frame: &ReplyFrame<'_>,
@@ -115,6 +116,7 @@ pub(super) fn write_response(
         }
         (_, Some(Op::Get)) => write_get(out, frame, options),
         (_, Some(Op::Put | Op::Delete)) => write_put(out, frame, options),
+        (_, Some(Op::Mutate)) => write_patch(out, frame, options),
         _ => None,
     };
     if written.is_none() {
@@ -130,31 +132,32 @@ fn write_get(
     options: ResponseOptions<'_>,
 ) -> Option<()> {
     let reply = GetReply::decode(frame.body).ok()?;
-    let mut values = reply.iter().map(|sibling| sibling.value);
+    let mut values = reply.iter();
     let first = values.next();
     let is_single = reply.len() == 1;
+    let is_raw = options.is_raw && first.is_some_and(|sibling| !sibling.typed);
     let (status, content_type) = match first {
         None => (404, JSON_CONTENT_TYPE),
         Some(_) if !is_single => (300, JSON_CONTENT_TYPE),
-        Some(_) if options.is_raw => (200, RAW_CONTENT_TYPE),
+        Some(_) if is_raw => (200, RAW_CONTENT_TYPE),
         Some(_) => (200, JSON_CONTENT_TYPE),
     };
     let mut response = ResponseWriter::start(out, status, content_type, options);
     write_headers(&mut response, frame, reply.context());
     response.finish(|body| match first {
-        Some(value) if options.is_raw && is_single => body.extend_from_slice(value),
-        Some(value) if is_single => {
+        Some(sibling) if is_raw && is_single => body.extend_from_slice(sibling.value),
+        Some(sibling) if is_single => {
             body.push(b'{');
-            write_bytes(body, "value", value);
+            write_value(body, sibling.value, sibling.decode_typed_value());
             body.push(b',');
             write_context(body, reply.context());
             body.push(b'}');
         }
         Some(value) => {
             body.extend_from_slice(b"{\"versions\":[");
-            for (at, value) in std::iter::once(value).chain(values).enumerate() {
+            for (at, sibling) in std::iter::once(value).chain(values).enumerate() {
                 body.extend_from_slice(if at == 0 { b"{" } else { b",{" });
-                write_bytes(body, "value", value);
+                write_value(body, sibling.value, sibling.decode_typed_value());
                 body.push(b'}');
             }
             body.extend_from_slice(b"],");
@@ -184,6 +187,28 @@ fn write_put(
         body.push(b'}');
     });
     Some(())
+}
+
+fn write_patch(
+    out: &mut Vec<u8>,
+    frame: &ReplyFrame<'_>,
+    options: ResponseOptions<'_>,
+) -> Option<()> {
+    let reply = MutateReply::decode(frame.body).ok()?;
+    let mut response = ResponseWriter::start(out, 200, JSON_CONTENT_TYPE, options);
+    write_headers(&mut response, frame, &[]);
+    response.finish(|body| drop(write!(body, "{{\"result\":{}}}", reply.result)));
+    Some(())
+}
+
+/// Writes the fields of a value, without braces.
+pub(super) fn write_value(body: &mut Vec<u8>, plain: &[u8], typed: Option<TypedValue>) {
+    let Some(typed) = typed else {
+        return write_bytes(body, "value", plain);
+    };
+    if let Ok([b'{', fields @ .., b'}']) = serde_json::to_vec(&TypedJson::from(&typed)).as_deref() {
+        body.extend_from_slice(fields);
+    }
 }
 
 fn write_headers(response: &mut ResponseWriter<'_>, frame: &ReplyFrame<'_>, context: &[u8]) {

@@ -5,14 +5,17 @@
 
 use std::io::Write;
 
+use coronet_ring::data_types::read_siblings;
 use coronet_ring::feed::position::{FeedOrigin, MAX_POSITION_BYTES};
 use coronet_ring::feed::repeats::RepeatFilter;
-use coronet_ring::{Conflicts, KeyspaceId, ObjectRef, select_visible};
+use coronet_ring::{Conflicts, KeyspaceId, ObjectRef};
 
 use super::framing::{Field, Head};
 use super::refusal::Refusal;
 use super::request::{Action, Call, decode_key};
-use super::response::{ResponseOptions, write_bytes, write_error_body, write_response};
+use super::response::{
+    ResponseOptions, write_bytes, write_error_body, write_response, write_value,
+};
 use crate::codec::{ChangeFormat, ChangedKey, ErrorReply, Request, WatchBody, WatchPage};
 use crate::front_end::text::{decode_opaque, write_opaque};
 use crate::{Limits, Op, ReplyFrame, RequestHeader, Status};
@@ -147,9 +150,10 @@ fn write_change(out: &mut Vec<u8>, change: &ChangedKey<'_>, conflicts: Conflicts
     out.extend_from_slice(b"event: change\ndata: {");
     write_bytes(out, "key", change.key);
     let _ = write!(out, ",\"time\":{micros},\"versions\":[");
-    for (at, sibling) in select_visible(&object, conflicts, micros / 1000).enumerate() {
+    let siblings = read_siblings(&object, conflicts, micros / 1000).unwrap_or_default();
+    for (at, (sibling, typed)) in siblings.into_iter().enumerate() {
         out.extend_from_slice(if at == 0 { b"{" } else { b",{" });
-        write_bytes(out, "value", sibling.value);
+        write_value(out, sibling.value, typed);
         out.push(b'}');
     }
     out.extend_from_slice(b"]}\n\n");

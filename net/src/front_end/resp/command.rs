@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use coronet_ring::Expiry;
 
+use super::data_types::{TypedCommand, decode_typed};
 use super::table::{COMMANDS, describe_refusal};
 use crate::Quorum;
 use crate::front_end::text::{decode_opaque, parse_quorum};
@@ -44,7 +45,7 @@ impl<'a> Arguments<'a> {
         String::from_utf8_lossy(&bytes[..bytes.len().min(32)]).to_uppercase()
     }
 
-    fn iter_from(self, index: usize) -> impl Iterator<Item = &'a [u8]> {
+    pub(super) fn iter_from(self, index: usize) -> impl Iterator<Item = &'a [u8]> {
         (index..self.len()).map(move |index| self.get(index))
     }
 
@@ -136,6 +137,10 @@ pub(super) enum Command<'a> {
         key: &'a [u8],
         update: Update,
     },
+    Typed {
+        key: &'a [u8],
+        command: Box<TypedCommand>,
+    },
     Many {
         keys: Vec<&'a [u8]>,
         kind: ManyKeys,
@@ -213,7 +218,8 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
             _ => Err("ERR use CORONET.GET key [R one|quorum|all|N]".to_owned()),
         },
         "CORONET.PUT" => decode_put(args),
-        _ => Ok(Command::Session),
+        "HSET" if count % 2 == 1 => Err(describe_wrong_count(name)),
+        _ => Ok(decode_typed(name, args)?.unwrap_or(Command::Session)),
     }
 }
 
@@ -367,7 +373,7 @@ fn decode_scan<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {
                 count = number.ok_or(SYNTAX_ERROR)?.min(MAX_SCAN_COUNT);
             }
             "TYPE" if args.read_keyword(at + 1) == "STRING" => {}
-            "TYPE" => return Err("ERR all values are of type string: omit TYPE".to_owned()),
+            "TYPE" => return Err("ERR SCAN cannot filter by type: omit TYPE".to_owned()),
             _ => return Err(SYNTAX_ERROR.to_owned()),
         }
     }

@@ -5,6 +5,7 @@
 //! binary protocol, whose replies [`reply`] encodes.
 
 mod command;
+mod data_types;
 mod explain;
 mod glob;
 mod login;
@@ -23,6 +24,7 @@ use super::{FrontEndConfig, ReadContext, ReadOutcome, TokenSource, write_login};
 use crate::codec::PutBody;
 use crate::{Limits, ReplyFrame, Status};
 use command::{Arguments, Command, ManyKeys};
+use data_types::TypedCommand;
 use explain::Explanations;
 use login::{Admission, RespLogin};
 use parse::{CommandLimits, CommandParser};
@@ -277,6 +279,10 @@ impl RespConnection {
                 requests.send_get(first_id, key, crate::Quorum::DEFAULT);
                 Task::Update(Box::new(UpdateTask::new(key, update)))
             }
+            Command::Typed { key, command } => {
+                command.send_first_request(first_id, key, &mut requests);
+                Task::Typed(command)
+            }
             Command::Many { keys, kind } => {
                 for (id, key) in (first_id..).zip(&keys) {
                     requests.send_get(id, key, crate::Quorum::DEFAULT);
@@ -384,6 +390,7 @@ impl Command<'_> {
             Command::Read { key, .. }
             | Command::Write { key, .. }
             | Command::Put { key, .. }
+            | Command::Typed { key, .. }
             | Command::Update { key, .. } => visit(key),
             Command::Many { keys, .. } => keys.iter().for_each(|key| visit(key)),
             Command::WriteMany(writes) => writes.iter().for_each(|(key, _)| visit(key)),
@@ -396,6 +403,11 @@ impl Command<'_> {
         match self {
             Command::Write { .. } | Command::Put { .. } | Command::WriteMany(_) => KeyUse::Write,
             Command::Update { .. } | Command::Many { kind: ManyKeys::Delete, .. } => KeyUse::Update,
+            Command::Typed { command, .. } => match **command {
+                TypedCommand::ReadSet(_) | TypedCommand::ReadHash(_) => KeyUse::Read,
+                TypedCommand::Mutate(_) => KeyUse::Write,
+                TypedCommand::Remove { .. } => KeyUse::Update,
+            },
             _ => KeyUse::Read,
         }
     }
@@ -407,6 +419,7 @@ impl Command<'_> {
             Command::WriteMany(writes) => {
                 writes.iter().map(|(_, value)| value.len()).max().unwrap_or_default()
             }
+            Command::Typed { command, .. } => command.mutation().map_or(0, <[u8]>::len),
             _ => 0,
         }
     }

@@ -54,6 +54,11 @@ impl Encoder<'_> {
         let _ = write!(self.out, "*{len}\r\n");
     }
 
+    /// Starts a set; the caller appends `len` members.
+    pub(super) fn write_set(&mut self, len: usize) {
+        let _ = write!(self.out, "{}{len}\r\n", if self.is_resp3 { '~' } else { '*' });
+    }
+
     /// Starts a map; the caller appends `len` keys, each followed by its value.
     pub(super) fn write_map(&mut self, len: usize) {
         if self.is_resp3 {

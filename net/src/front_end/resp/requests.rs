@@ -45,6 +45,10 @@ impl Requests<'_> {
         self.send_write(id, &Request::Put(put), options);
     }
 
+    pub(super) fn send_mutation(&mut self, id: u64, body: PutBody<'_>, options: WriteOptions) {
+        self.send_write(id, &Request::Mutate(body), options);
+    }
+
     fn send_write(&mut self, id: u64, request: &Request<'_>, options: WriteOptions) {
         let mut header = self.build_header(request.op(), id);
         header.w = options.w;

@@ -55,6 +55,22 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     define_command("STRLEN", 2, false, ONE_KEY),
     define_command("TYPE", 2, false, ONE_KEY),
     define_command("UNLINK", -2, true, ALL_KEYS),
+    define_command("INCR", 2, true, ONE_KEY),
+    define_command("DECR", 2, true, ONE_KEY),
+    define_command("INCRBY", 3, true, ONE_KEY),
+    define_command("DECRBY", 3, true, ONE_KEY),
+    define_command("SADD", -3, true, ONE_KEY),
+    define_command("SREM", -3, true, ONE_KEY),
+    define_command("SMEMBERS", 2, false, ONE_KEY),
+    define_command("SCARD", 2, false, ONE_KEY),
+    define_command("SISMEMBER", 3, false, ONE_KEY),
+    define_command("HSET", -4, true, ONE_KEY),
+    define_command("HINCRBY", 4, true, ONE_KEY),
+    define_command("HDEL", -3, true, ONE_KEY),
+    define_command("HGET", 3, false, ONE_KEY),
+    define_command("HGETALL", 2, false, ONE_KEY),
+    define_command("HLEN", 2, false, ONE_KEY),
+    define_command("HEXISTS", 3, false, ONE_KEY),
     define_command("SCAN", -2, false, NO_KEYS),
     define_command("DBSIZE", 1, false, NO_KEYS),
     define_command("CORONET.GET", -2, false, ONE_KEY),
@@ -78,20 +94,7 @@ const REFUSED_COMMANDS: &[(&[&str], &str)] = &[
         "there are no transactions, because replicas accept writes independently",
     ),
     (
-        &[
-            "INCR",
-            "DECR",
-            "INCRBY",
-            "DECRBY",
-            "INCRBYFLOAT",
-            "APPEND",
-            "SETRANGE",
-            "GETSET",
-            "GETDEL",
-            "SETNX",
-            "MSETNX",
-            "SETBIT",
-        ],
+        &["INCRBYFLOAT", "APPEND", "SETRANGE", "GETSET", "GETDEL", "SETNX", "MSETNX", "SETBIT"],
         "two replicas could do it at the same time, and one result would be lost; read with \
          CORONET.GET, then write with CORONET.PUT and the context",
     ),
@@ -113,9 +116,6 @@ const REFUSED_COMMANDS: &[(&[&str], &str)] = &[
 pub(super) fn describe_refusal(name: &str) -> String {
     match REFUSED_COMMANDS.iter().find(|(names, _)| names.contains(&name)) {
         Some((_, reason)) => format!("ERR {name} is not supported: {reason}"),
-        None => format!(
-            "ERR unknown command '{name}': only reads and writes of whole strings are served; \
-             COMMAND lists them"
-        ),
+        None => format!("ERR unknown command '{name}': COMMAND lists those that are served"),
     }
 }

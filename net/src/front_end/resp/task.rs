@@ -1,14 +1,17 @@
 //! Commands that the node executes: the requests they consist of, and their replies.
 
+use std::borrow::Cow;
+
 use coronet_ring::Expiry;
 
 use super::command::{ManyKeys, NewExpiry, ReadReply, Update, UpdateReply};
+use super::data_types::{TypedCommand, WRONG_TYPE_ERROR, describe_type, read_string};
 use super::reply::Encoder;
 use super::requests::{Requests, WriteOptions};
 use super::scan::{KeyCount, Scan};
-use crate::codec::{ErrorReply, GetReply, ListPage, PutBody, PutReply, ReplySibling};
+use crate::codec::{ErrorReply, GetReply, ListPage, MutateReply, PutBody, PutReply, ReplySibling};
 use crate::front_end::text::encode_opaque;
-use crate::{ErrorCode, Quorum, ReplyFrame, Status};
+use crate::{ErrorCode, Mutation, MutationOp, Quorum, ReplyFrame, Status};
 
 /// Most attempts of a conditional write while other clients change the key.
 const MAX_UPDATE_ATTEMPTS: u32 = 10;
@@ -31,6 +34,7 @@ pub(super) enum Task {
     Put,
     Update(Box<UpdateTask>),
     Many(Box<ManyTask>),
+    Typed(Box<TypedCommand>),
     Scan(Box<Scan>),
     CountKeys(KeyCount),
     /// Precedes the command with the credentials, and has a reply of its own only if it fails.
@@ -84,7 +88,17 @@ impl UpdateTask {
             }
             (Status::Error(code), _) => Some(Err(format_error(code, reply.body))),
             (_, Ok(found)) if reply.header.op == crate::Op::Get.to_u8() => {
-                self.send_update(id, &found, requests).err().map(Ok)
+                let newest = find_newest_sibling(&found);
+                self.old = newest.as_ref().and_then(read_string).map(Cow::into_owned);
+                let is_collection = newest.is_some() && self.old.is_none();
+                if is_collection && self.update.reply == UpdateReply::OldValue {
+                    Some(Err(WRONG_TYPE_ERROR.to_owned()))
+                } else {
+                    self.send_update(id, &found, requests).err().map(Ok)
+                }
+            }
+            _ if reply.header.op == crate::Op::Mutate.to_u8() => {
+                Some(Ok(MutateReply::decode(reply.body).is_ok_and(|touch| touch.result == 1)))
             }
             _ => Some(Ok(true)),
         };
@@ -102,7 +116,6 @@ impl UpdateTask {
         requests: &mut Requests<'_>,
     ) -> Result<(), bool> {
         let sibling = find_newest_sibling(found);
-        self.old = sibling.map(|sibling| sibling.value.to_vec());
         let old_expiry = sibling.map_or(Expiry::NEVER, |sibling| sibling.expiry);
         let expiry = match self.update.expiry {
             NewExpiry::Default => None,
@@ -111,6 +124,13 @@ impl UpdateTask {
             NewExpiry::At(expiry) => Some(expiry),
         };
         let is_already_persistent = expiry == Some(Expiry::NEVER) && old_expiry == Expiry::NEVER;
+        let is_typed = sibling.is_some_and(|sibling| sibling.typed);
+        if is_typed && self.update.value.is_none() && !is_already_persistent {
+            let value = &Mutation::from(MutationOp::Touch).encode();
+            let options = WriteOptions { expiry, ..WriteOptions::default() };
+            requests.send_mutation(id, PutBody { key: &self.key, context: &[], value }, options);
+            return Ok(());
+        }
         let value = match (&self.update.value, &self.old) {
             (Some(value), _) => value,
             (None, Some(value)) if !is_already_persistent => value,
@@ -163,11 +183,9 @@ impl ManyTask {
             self.error.get_or_insert_with(|| format_error(code, reply.body));
         }
         let found = GetReply::decode(reply.body).ok();
-        let value =
-            found.and_then(|found| find_newest_sibling(&found)).map(|sibling| sibling.value);
-        match (&mut self.kind, value) {
-            (ManyKind::Values(values), Some(value)) if self.error.is_none() => {
-                self.collected_bytes += value.len();
+        match (&mut self.kind, found.as_ref().and_then(find_newest_sibling)) {
+            (ManyKind::Values(values), Some(sibling)) if self.error.is_none() => {
+                self.collected_bytes += sibling.value.len();
                 if self.collected_bytes > MAX_COLLECTED_BYTES {
                     let text = format!(
                         "ERR the values exceed {MAX_COLLECTED_BYTES} bytes: request fewer keys"
@@ -176,7 +194,7 @@ impl ManyTask {
                     *values = Vec::new();
                     self.collected_bytes = 0;
                 } else if let Some(slot) = values.get_mut(part) {
-                    *slot = Some(value.to_vec());
+                    *slot = read_string(&sibling).map(Cow::into_owned);
                 }
             }
             (ManyKind::Count(count), Some(_)) => *count += 1,
@@ -235,6 +253,7 @@ impl Task {
             (Task::Read(_) | Task::Write | Task::Put | Task::Login, _) => true,
             (Task::Update(update), _) => update.on_reply(reply, requests),
             (Task::Many(many), _) => many.on_reply(part, reply, requests),
+            (Task::Typed(command), _) => command.on_reply(reply, requests),
             (Task::Scan(scan), Some(page)) => scan.on_page(id, &page, requests),
             (Task::CountKeys(count), Some(page)) => count.on_page(id, &page, requests),
             (Task::Scan(_) | Task::CountKeys(_), None) => true,
@@ -261,6 +280,7 @@ impl Task {
                     encoder.write_error(&format!("ERR invalid reply: {error}; report this bug"))
                 }
             },
+            (Task::Typed(command), _) => command.write_reply(last, encoder),
             (Task::Login, _) => {}
             (Task::Write, _) => encoder.write_simple("OK"),
             (Task::Put, _) => {
@@ -277,13 +297,23 @@ impl Task {
 fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut Encoder<'_>) {
     let newest = find_newest_sibling(found);
     match (reply, newest) {
+        (ReadReply::Value | ReadReply::Length, Some(sibling)) if sibling.typed => {
+            match read_string(&sibling) {
+                Some(text) if reply == ReadReply::Value => encoder.write_bulk(&text),
+                Some(text) => encoder.write_integer(text.len() as i64),
+                None => encoder.write_error(WRONG_TYPE_ERROR),
+            }
+        }
+        (ReadReply::Siblings, _) if found.iter().any(|sibling| sibling.typed) => {
+            encoder.write_error(WRONG_TYPE_ERROR)
+        }
         (ReadReply::Value, newest) => encoder.write_optional(newest.map(|sibling| sibling.value)),
         (ReadReply::Length, newest) => {
             // The cast is safe: a value has at most 64 MiB.
             encoder.write_integer(newest.map_or(0, |sibling| sibling.value.len()) as i64);
         }
         (ReadReply::Type, newest) => {
-            encoder.write_simple(if newest.is_some() { "string" } else { "none" })
+            encoder.write_simple(newest.as_ref().map_or("none", describe_type))
         }
         (ReadReply::TimeToLive(_), None) => encoder.write_integer(-2),
         (ReadReply::TimeToLive(_), Some(sibling)) if sibling.expiry == Expiry::NEVER => {
@@ -302,6 +332,9 @@ fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut E
 }
 
 fn format_error(code: ErrorCode, body: &[u8]) -> String {
+    if code == ErrorCode::WrongType {
+        return WRONG_TYPE_ERROR.to_owned();
+    }
     let kind =
         ERROR_KINDS.iter().find(|(known, _)| *known == code).map_or("ERR", |(_, kind)| *kind);
     let text = ErrorReply::decode(body).map(|error| error.text).unwrap_or_default();
@@ -310,6 +343,6 @@ fn format_error(code: ErrorCode, body: &[u8]) -> String {
 
 /// The sibling for commands that know only one value. Siblings ascend by dot, so ties end as under
 /// last write wins.
-fn find_newest_sibling<'a>(found: &GetReply<'a>) -> Option<ReplySibling<'a>> {
+pub(super) fn find_newest_sibling<'a>(found: &GetReply<'a>) -> Option<ReplySibling<'a>> {
     found.iter().max_by_key(|sibling| sibling.hlc)
 }

@@ -14,7 +14,7 @@
 //! | … | | `s` times: |
 //! |   | 16 | dot: actor u64, counter u64 |
 //! |   | 8 | hybrid timestamp |
-//! |   | 1 | flags: 1 tombstone, 2 token follows, 4 expiry follows, 8 repeated |
+//! |   | 1 | flags: 1 tombstone, 2 token follows, 4 expiry follows, 8 repeated, 16 typed |
 //! |   | 4 | `n`, length of the value |
 //! |   | 0 or 16 | idempotency token |
 //! |   | 0 or 8 | expiry, milliseconds since the Unix epoch |
@@ -48,6 +48,7 @@ const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_TOKEN: u8 = 2;
 const FLAG_EXPIRY: u8 = 4;
 const FLAG_REPEATED: u8 = 8;
+const FLAG_TYPED: u8 = 16;
 
 /// Most siblings of a stored object. Far above the 64 that client writes may create, so that merges
 /// between replicas do not fail.
@@ -100,9 +101,11 @@ pub struct SiblingRef<'a> {
     pub tombstone: bool,
     /// A later write superseded this one under another dot, see [`ObjectRef::current`].
     pub repeated: bool,
+    /// The value is the state of a [data type](crate::data_types).
+    pub typed: bool,
     pub token: Option<&'a Token>,
     pub expiry: Expiry,
-    /// Empty for a tombstone.
+    /// Empty for a tombstone, unless it is typed.
     pub value: &'a [u8],
 }
 
@@ -124,9 +127,10 @@ impl<'a> SiblingRef<'a> {
         let value = reader.take(len)?;
         let tombstone = flags & FLAG_TOMBSTONE != 0;
         let repeated = flags & FLAG_REPEATED != 0;
-        let known = FLAG_TOMBSTONE | FLAG_TOKEN | FLAG_EXPIRY | FLAG_REPEATED;
+        let typed = flags & FLAG_TYPED != 0;
+        let known = FLAG_TOMBSTONE | FLAG_TOKEN | FLAG_EXPIRY | FLAG_REPEATED | FLAG_TYPED;
         let is_valid = flags & !known == 0 && dot.counter > 0;
-        is_valid.then_some(Self { dot, hlc, tombstone, repeated, token, expiry, value })
+        is_valid.then_some(Self { dot, hlc, tombstone, repeated, typed, token, expiry, value })
     }
 
     /// Includes 24 bytes for token and expiry.
@@ -143,6 +147,7 @@ impl<'a> SiblingRef<'a> {
         flags |= if self.token.is_some() { FLAG_TOKEN } else { 0 };
         flags |= if expires { FLAG_EXPIRY } else { 0 };
         flags |= if self.repeated { FLAG_REPEATED } else { 0 };
+        flags |= if self.typed { FLAG_TYPED } else { 0 };
         into.push(flags);
         into.extend_from_slice(&(self.value.len() as u32).to_le_bytes()); // bounded by `encode`
         if let Some(token) = self.token {
@@ -160,6 +165,7 @@ impl<'a> SiblingRef<'a> {
             hlc: self.hlc,
             tombstone: self.tombstone,
             repeated: self.repeated,
+            typed: self.typed,
             token: self.token.copied(),
             expiry: self.expiry,
             value: self.value.to_vec(),

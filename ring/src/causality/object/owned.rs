@@ -14,9 +14,10 @@ pub struct Sibling {
     pub hlc: Hlc,
     pub tombstone: bool,
     pub repeated: bool,
+    pub typed: bool,
     pub token: Option<Token>,
     pub expiry: Expiry,
-    /// Empty for a tombstone.
+    /// Empty for a tombstone, unless it is typed.
     pub value: Vec<u8>,
 }
 
@@ -27,6 +28,7 @@ impl Sibling {
             hlc: self.hlc,
             tombstone: self.tombstone,
             repeated: self.repeated,
+            typed: self.typed,
             token: self.token.as_ref(),
             expiry: self.expiry,
             value: &self.value,

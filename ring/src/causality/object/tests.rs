@@ -12,7 +12,7 @@ fn generate_sibling() -> impl Strategy<Value = Sibling> {
     let written = (any::<u64>().prop_map(Hlc), flags, any::<Option<Token>>(), expiry);
     (dot, written, value).prop_map(|(dot, (hlc, flags, token, expiry), value)| {
         let (tombstone, repeated) = flags;
-        Sibling { dot, hlc, tombstone, repeated, token, expiry, value }
+        Sibling { dot, hlc, tombstone, repeated, typed: false, token, expiry, value }
     })
 }
 
@@ -83,6 +83,7 @@ fn build_sibling(value: &[u8]) -> Sibling {
         hlc: Hlc(0x0102),
         tombstone: false,
         repeated: false,
+        typed: false,
         token: None,
         expiry: Expiry::NEVER,
         value: value.to_vec(),

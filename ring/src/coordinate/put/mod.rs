@@ -6,6 +6,8 @@
 //! other replicas at once; they merge it, so repeated messages do no harm. A coordinator may also
 //! start with a write that its own node has applied already ([`PutCoordinator::start_applied`]).
 //!
+//! After a mutation the replicas get a delta, and the whole object only if they lack its base.
+//!
 //! A busy replica gets the object again after a backoff while the quorum needs it, otherwise a
 //! hint.
 //!
@@ -26,6 +28,7 @@ use super::message::{ClientWrite, ReplicaError, ReplicaRequest, ReplicaResponse}
 use super::quorum::{CoordinationError, RequestOutcome, saturate_to_u8};
 use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::hlc::Hlc;
+use crate::causality::update::WriteKind;
 use crate::ids::NodeId;
 use slots::{SlotState, WriteSlots};
 
@@ -36,6 +39,7 @@ const MIN_BUSY_BACKOFF: Micros = 10_000;
 #[derive(Debug, Clone)]
 struct AppliedWrite {
     object: Vec<u8>,
+    delta: Option<Vec<u8>>,
     context: Vec<u8>,
     hlc: Hlc,
     siblings: u16,
@@ -82,8 +86,8 @@ impl PutCoordinator {
             return;
         }
         match response {
-            ReplicaResponse::Applied { object, context, hlc, siblings, stored } => {
-                let applied = AppliedWrite { object, context, hlc, siblings };
+            ReplicaResponse::Applied { object, delta, context, hlc, siblings, stored } => {
+                let applied = AppliedWrite { object, delta, context, hlc, siblings };
                 self.on_applied(at, applied, stored, effects);
             }
             ReplicaResponse::Stored if self.applied.is_some() => {
@@ -114,6 +118,11 @@ impl PutCoordinator {
                 if self.applied.is_none() && self.slots[at].state == SlotState::Pending {
                     self.slots[at].state = SlotState::Unsent;
                     self.send_apply(now, effects);
+                }
+            }
+            ReplicaResponse::Refused(ReplicaError::MissingBase) => {
+                if self.slots[at].state == SlotState::Pending {
+                    self.send_merge(at, effects);
                 }
             }
             ReplicaResponse::Refused(error) => {
@@ -211,7 +220,10 @@ impl PutCoordinator {
     /// Sends the client's write to the first node that has not received it, replicas before
     /// fallbacks.
     fn send_apply(&mut self, now: Micros, effects: &mut Vec<Effect>) {
-        let Some(write) = self.write.clone() else { return };
+        let Some(mut write) = self.write.clone() else { return };
+        if self.maybe_applied && write.kind.is_mutation() {
+            write.kind = WriteKind::RetriedMutation;
+        }
         let Some(at) = self.slots.find_unsent() else {
             self.apply_deadline = self.options.deadline;
             return;
@@ -254,13 +266,26 @@ impl PutCoordinator {
         self.slots[at].state = if stored { SlotState::Stored } else { SlotState::Pending };
         for at in 0..self.slots.len() {
             match self.slots[at].state {
-                SlotState::Unsent => self.send_merge(at, effects),
+                SlotState::Unsent => self.send_delta(at, effects),
                 // This replica's apply request timed out without a response.
                 SlotState::Pending if at != self.issuer => self.send_merge(at, effects),
                 SlotState::Failed => self.send_hint(at, effects),
                 SlotState::Pending | SlotState::Busy | SlotState::Stored => {}
             }
         }
+    }
+
+    /// A fallback gets the whole object, because it rarely has the base.
+    fn send_delta(&mut self, at: usize, effects: &mut Vec<Effect>) {
+        let slot = &mut self.slots[at];
+        let delta = self.applied.as_ref().and_then(|applied| applied.delta.clone());
+        let Some(delta) = delta.filter(|_| slot.hint_for().is_none()) else {
+            return self.send_merge(at, effects);
+        };
+        slot.state = SlotState::Pending;
+        let durability = self.options.durability;
+        let request = ReplicaRequest::MergeDelta { delta, durability, hint_for: None };
+        effects.push(Effect::Send { to: slot.assigned.node, request });
     }
 
     fn send_merge(&mut self, at: usize, effects: &mut Vec<Effect>) {

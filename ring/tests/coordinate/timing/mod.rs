@@ -3,6 +3,7 @@
 mod reads;
 
 use coronet_ring::causality::resolve::Conflicts;
+use coronet_ring::causality::update::WriteKind;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
@@ -37,6 +38,7 @@ fn encode_object(counter: u64) -> Vec<u8> {
         hlc: Hlc(1),
         tombstone: false,
         repeated: false,
+        typed: false,
         token: None,
         expiry: Expiry::NEVER,
         value: vec![counter as u8],
@@ -48,6 +50,7 @@ fn encode_object(counter: u64) -> Vec<u8> {
 
 fn build_applied(stored: bool) -> ReplicaResponse {
     ReplicaResponse::Applied {
+        delta: None,
         object: encode_object(1),
         context: vec![1],
         hlc: Hlc(1),
@@ -291,4 +294,33 @@ fn fallback_replaces_a_replica_that_fails_during_a_write() {
     put.on_response(NodeId(4), ReplicaResponse::Stored, 2, &mut effects);
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Written { acks, .. }) if acks.sloppy));
+}
+
+#[test]
+fn mutation_fails_over_as_a_retry_and_falls_back_from_delta_to_object() {
+    let mut effects = Vec::new();
+    let take_request = |effects: &mut Vec<Effect>| match effects.pop() {
+        Some(Effect::Send { request, .. }) => request,
+        other => panic!("{other:?}"),
+    };
+    let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+    request.write.kind = WriteKind::Mutation;
+    request.write.token = Some([1; 16]);
+    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+    put.on_failed(NodeId(1), 1, &mut effects);
+    let ReplicaRequest::Apply { write, .. } = take_request(&mut effects) else { panic!() };
+    assert_eq!(write.kind, WriteKind::RetriedMutation);
+    let mut applied = build_applied(true);
+    if let ReplicaResponse::Applied { delta, .. } = &mut applied {
+        *delta = Some(vec![1]);
+    }
+    put.on_response(NodeId(2), applied, 2, &mut effects);
+    assert!(matches!(take_request(&mut effects), ReplicaRequest::MergeDelta { .. }));
+    put.on_response(
+        NodeId(3),
+        ReplicaResponse::Refused(ReplicaError::MissingBase),
+        3,
+        &mut effects,
+    );
+    assert!(matches!(take_request(&mut effects), ReplicaRequest::Merge { .. }));
 }

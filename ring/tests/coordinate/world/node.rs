@@ -53,6 +53,7 @@ impl Node {
             | ReplicaRequest::Fetch
             | ReplicaRequest::TakeOver { .. }
             | ReplicaRequest::ReadFeed(_)
+            | ReplicaRequest::MergeDelta { .. }
             | ReplicaRequest::ListForgotten { .. }
             | ReplicaRequest::DropGhosts { .. }
             | ReplicaRequest::ListGarbage { .. }
@@ -98,6 +99,7 @@ impl Node {
         applied.context.encode(hash, SECRET, &mut context).unwrap();
         vec![
             ReplicaResponse::Applied {
+                delta: None,
                 object,
                 context,
                 hlc: applied.hlc,

@@ -59,6 +59,7 @@ pub fn is_audited(request: &Request<'_>) -> bool {
         Request::Get { .. }
         | Request::Put(_)
         | Request::Delete(_)
+        | Request::Mutate(_)
         | Request::MultiGet(_)
         | Request::List(_)
         | Request::Watch(_)

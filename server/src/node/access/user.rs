@@ -37,6 +37,8 @@ impl User {
             Request::Get { key } => on_key(Right::Read, key),
             Request::Put(put) => on_key(Right::Write, put.key),
             Request::Delete(delete) => on_key(Right::Write, delete.key),
+            // The result reveals the count, or whether a member exists.
+            Request::Mutate(put) => on_key(Right::Write, put.key).and(on_key(Right::Read, put.key)),
             Request::MultiGet(keys) => keys.iter().try_for_each(|key| on_key(Right::Read, key)),
             Request::List(list) => on_key(Right::List, list.prefix),
             Request::Watch(watch) => {

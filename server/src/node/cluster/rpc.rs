@@ -54,6 +54,7 @@ impl OutgoingRequest {
     pub(super) fn size(&self) -> usize {
         let object = match &self.request {
             ReplicaRequest::Merge { object, .. } => object.len(),
+            ReplicaRequest::MergeDelta { delta, .. } => delta.len(),
             _ => 0,
         };
         self.key.len() + object

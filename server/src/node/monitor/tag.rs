@@ -94,7 +94,8 @@ impl RequestResult {
             | ErrorCode::KeyTooLarge
             | ErrorCode::ValueTooLarge
             | ErrorCode::FrameTooLarge
-            | ErrorCode::Changed => Self::Invalid,
+            | ErrorCode::Changed
+            | ErrorCode::WrongType => Self::Invalid,
         }
     }
 

@@ -97,7 +97,9 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
                 None => self.forward_request(request, reply),
             },
-            Request::Put(PutBody { key, .. }) | Request::Delete(DeleteBody { key, .. }) => {
+            Request::Put(PutBody { key, .. })
+            | Request::Mutate(PutBody { key, .. })
+            | Request::Delete(DeleteBody { key, .. }) => {
                 match self.route_key(&keyspace, key, reply) {
                     Some(key) => {
                         let routed = RoutedRequest { request, keyspace: &keyspace, key };

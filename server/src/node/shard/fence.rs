@@ -29,7 +29,9 @@ pub(super) fn fence_request(
         return Ok(());
     }
     let hint_for = match &mut request.request {
-        ReplicaRequest::Apply { hint_for, .. } | ReplicaRequest::Merge { hint_for, .. } => hint_for,
+        ReplicaRequest::Apply { hint_for, .. }
+        | ReplicaRequest::Merge { hint_for, .. }
+        | ReplicaRequest::MergeDelta { hint_for, .. } => hint_for,
         _ => &mut None,
     };
     if request.topology < topology.sized_since() {

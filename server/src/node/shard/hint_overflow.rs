@@ -63,7 +63,9 @@ impl PartitionHints {
 
 fn find_hint_target(request: &ShardRequest) -> Option<NodeId> {
     match request.request {
-        ReplicaRequest::Apply { hint_for, .. } | ReplicaRequest::Merge { hint_for, .. } => hint_for,
+        ReplicaRequest::Apply { hint_for, .. }
+        | ReplicaRequest::Merge { hint_for, .. }
+        | ReplicaRequest::MergeDelta { hint_for, .. } => hint_for,
         _ => None,
     }
 }

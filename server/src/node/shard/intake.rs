@@ -193,7 +193,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     fn find_prefetch_key<'a>(&self, frame: &RequestFrame<'a>) -> Option<&'a [u8]> {
-        let has_one_key = matches!(frame.header.op, Op::Get | Op::Put | Op::Delete);
+        let has_one_key = matches!(frame.header.op, Op::Get | Op::Put | Op::Delete | Op::Mutate);
         if !has_one_key || frame.header.keyspace != KeyspaceId::DEFAULT {
             return None;
         }

@@ -97,7 +97,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let monitor = &mut *self.monitor.borrow_mut();
         let (key, sample) = match &request.body {
             Request::Get { key } => (*key, monitor.reads.sample_request(keyspace, key)),
-            Request::Put(put) => {
+            Request::Put(put) | Request::Mutate(put) => {
                 monitor.largest.record(keyspace, put.key, put.value.len(), request.now);
                 (put.key, monitor.writes.sample_request(keyspace, put.key))
             }

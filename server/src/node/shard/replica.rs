@@ -12,6 +12,7 @@ use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::causality::resolve::summarize;
 use coronet_ring::causality::update::Change;
 use coronet_ring::collection::garbage::has_only_extra_ghosts;
+use coronet_ring::coordinate::delta::apply_delta;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse, hash_object,
 };
@@ -24,9 +25,9 @@ use super::hint_format::{HintLocation, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
 use super::list::{ENTRIES_PER_YIELD, build_scan_options};
 use super::reply::to_replica_error;
-use super::write::{CommitWaiter, to_sync_mode};
+use super::write::{CommitWaiter, build_delta, to_sync_mode};
 use super::{ShardInner, to_user_key};
-use crate::node::counters::count;
+use crate::node::counters::{Counters, count};
 use crate::node::object_view::decode_object;
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
 
@@ -120,6 +121,13 @@ impl<E: NodeEnv> ShardInner<E> {
             ReplicaRequest::Merge { object, durability, hint_for } => {
                 let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for };
                 self.update_replica(engine_key, options, move |shard, options, key, stored| {
+                    shard.merge_object(options, key, stored, &object)
+                });
+            }
+            ReplicaRequest::MergeDelta { delta, durability, hint_for } => {
+                let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for };
+                self.update_replica(engine_key, options, move |shard, options, key, stored| {
+                    let object = expand_delta(&shard.counters, stored, &delta)?;
                     shard.merge_object(options, key, stored, &object)
                 });
             }
@@ -217,6 +225,7 @@ impl<E: NodeEnv> ShardInner<E> {
             ),
         };
         let change = Change {
+            kind: write.kind,
             value: write.value.as_deref(),
             context: client_context.as_ref(),
             replace: write.replace,
@@ -228,16 +237,14 @@ impl<E: NodeEnv> ShardInner<E> {
         };
         let mut object = Vec::new();
         let applied = self.apply_change(&options.keyspace, stored, &change, &mut object)?;
-        let mut context = Vec::new();
-        applied
-            .context
-            .encode(hash, secret, &mut context)
-            .map_err(|_| ReplicaError::TooManySiblings)?;
+        let context =
+            applied.encode_reply(hash, secret).map_err(|_| ReplicaError::TooManySiblings)?;
         self.put_object(options, ObjectWrite::new(key, &object, stored), Logging::Logged)?;
         self.send_response(
             options.rpc_id,
             ReplicaResponse::Applied {
                 object: object.clone(),
+                delta: build_delta(write.kind, stored, &object),
                 context,
                 hlc: applied.hlc,
                 siblings: u16::try_from(applied.siblings).unwrap_or(u16::MAX),
@@ -438,4 +445,14 @@ impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn refuse_rpc(&self, rpc_id: u64, error: ReplicaError) {
         self.send_response(rpc_id, ReplicaResponse::Refused(error));
     }
+}
+
+fn expand_delta(
+    counters: &Counters,
+    stored: Option<&[u8]>,
+    delta: &[u8],
+) -> Result<Vec<u8>, ReplicaError> {
+    let object = stored.and_then(|base| apply_delta(base, delta));
+    count(if object.is_some() { &counters.deltas_merged } else { &counters.deltas_refused });
+    object.ok_or(ReplicaError::MissingBase)
 }

@@ -10,6 +10,7 @@ use coronet_ring::ObjectError;
 use coronet_ring::causality::update::ChangeError;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::quorum::CoordinationError;
+use coronet_ring::data_types::MutationError;
 
 use super::ShardInner;
 use super::connection::{Limits, Timeout};
@@ -227,6 +228,7 @@ fn to_error_code(error: ReplicaError) -> ErrorCode {
         ReplicaError::NotReplica
         | ReplicaError::Fenced
         | ReplicaError::Incomplete
+        | ReplicaError::MissingBase
         | ReplicaError::Outdated => ErrorCode::NotEnoughReplicas,
         ReplicaError::DiskFull => ErrorCode::DiskFull,
         ReplicaError::ShuttingDown => ErrorCode::ShuttingDown,
@@ -236,6 +238,11 @@ fn to_error_code(error: ReplicaError) -> ErrorCode {
         ReplicaError::BadContext => ErrorCode::BadContext,
         ReplicaError::TooOld => ErrorCode::TooOld,
         ReplicaError::Changed => ErrorCode::Changed,
+        ReplicaError::Mutation(MutationError::WrongType) => ErrorCode::WrongType,
+        ReplicaError::Mutation(MutationError::TooLarge) => ErrorCode::ValueTooLarge,
+        ReplicaError::Mutation(
+            MutationError::Overflow | MutationError::TooManyActors | MutationError::Malformed,
+        ) => ErrorCode::InvalidArgument,
         ReplicaError::TooManySiblings | ReplicaError::TooLarge { .. } | ReplicaError::Invalid => {
             ErrorCode::InvalidArgument
         }

@@ -55,7 +55,9 @@ impl Tracer {
             Request::Get { key } => push(TracedOp::Get, key, 0),
             Request::MultiGet(keys) => keys.iter().for_each(|key| push(TracedOp::Get, key, 0)),
             // A frame is shorter than 4 GiB.
-            Request::Put(put) => push(TracedOp::Put, put.key, put.value.len() as u32),
+            Request::Put(put) | Request::Mutate(put) => {
+                push(TracedOp::Put, put.key, put.value.len() as u32)
+            }
             Request::Delete(delete) => push(TracedOp::Delete, delete.key, 0),
             Request::List(list) => {
                 let start = if list.cursor.is_empty() { list.prefix } else { list.cursor };

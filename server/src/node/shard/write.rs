@@ -1,4 +1,4 @@
-//! PUT and DELETE: apply the change to the stored object, write it, reply on commit.
+//! PUT, DELETE and MUTATE: apply the change to the stored object, write it, reply on commit.
 //!
 //! Every write of this node gets its dot in [`ShardInner::apply_change`], whether a client of this
 //! core or the coordinator of another node has sent it. If the partition has other replicas, the
@@ -9,10 +9,14 @@ use std::time::Duration;
 
 use coronet_lsm::{CachedRead, Commit, Seq, SyncMode};
 use coronet_net::codec::{PutReply, Request};
-use coronet_net::{Durability, ErrorCode, FrameWriter, RequestFlags, Status};
-use coronet_ring::causality::update::{self, AppliedChange, Attempt, Change, ChangeError};
+use coronet_net::{Durability, ErrorCode, FrameWriter, Op, RequestFlags, RequestHeader, Status};
+use coronet_ring::causality::update::{
+    self, AppliedChange, Attempt, Change, ChangeError, WriteKind,
+};
+use coronet_ring::coordinate::delta::encode_delta;
 use coronet_ring::coordinate::message::{ClientWrite, ReplicaResponse};
 use coronet_ring::coordinate::put::{PutOptions, PutRequest};
+use coronet_ring::data_types::{self, Issuer};
 use coronet_ring::{CausalContext, Conflicts, Expiry, Hlc, PartitionId, Token};
 
 use super::anti_entropy::ObjectWrite;
@@ -56,8 +60,26 @@ pub(super) fn to_sync_mode(durability: Durability) -> SyncMode {
     }
 }
 
+fn classify_write(header: &RequestHeader) -> WriteKind {
+    match header.op {
+        Op::Mutate if header.flags.contains(RequestFlags::RETRY) => WriteKind::RetriedMutation,
+        Op::Mutate => WriteKind::Mutation,
+        _ => WriteKind::Plain,
+    }
+}
+
+/// Only a mutation is known to leave most of the stored object unchanged.
+pub(super) fn build_delta(
+    kind: WriteKind,
+    stored: Option<&[u8]>,
+    object: &[u8],
+) -> Option<Vec<u8>> {
+    encode_delta(stored.filter(|_| kind.is_mutation())?, object)
+}
+
 /// A client's write without its value.
 struct ParsedWrite {
+    kind: WriteKind,
     context: Option<CausalContext>,
     token: Option<Token>,
     /// When the client first sent the write, in microseconds since the Unix epoch.
@@ -95,6 +117,7 @@ impl ParsedWrite {
         let context = self.context.as_ref();
         let token = self.token.as_ref();
         Change {
+            kind: self.kind,
             value,
             context,
             replace: self.replace,
@@ -115,7 +138,7 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> Result<ReplyState, RequestError> {
         let RoutedRequest { request, keyspace, key } = *routed;
         let (context, value) = match &request.body {
-            Request::Put(put) => (put.context, Some(put.value)),
+            Request::Put(put) | Request::Mutate(put) => (put.context, Some(put.value)),
             Request::Delete(delete) => (delete.context, None),
             _ => {
                 return Err(RequestError::new(
@@ -161,6 +184,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let operation = operation.unwrap_or_else(|| {
             Operation::Put(PutRequest {
                 write: ClientWrite {
+                    kind: write.kind,
                     value: value.map(<[u8]>::to_vec),
                     context: context.to_vec(),
                     replace: write.replace,
@@ -195,10 +219,13 @@ impl<E: NodeEnv> ShardInner<E> {
                     .map_err(|error| RequestError::new(ErrorCode::BadContext, error.to_string()))?,
             ),
         };
-        let blind_replace =
-            context.is_none() && self.live.get().blind_writes == BlindWrites::Replace;
+        let kind = classify_write(request.header);
+        let blind_replace = !kind.is_mutation()
+            && context.is_none()
+            && self.live.get().blind_writes == BlindWrites::Replace;
         let conflicts = resolve_conflict_policy(request.header, keyspace.conflicts);
         Ok(ParsedWrite {
+            kind,
             context,
             token: request.token.copied(),
             first_attempt: request.header.first_attempt,
@@ -219,6 +246,9 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     fn count_write(&self, write: &ParsedWrite, value: Option<&[u8]>) {
+        if write.kind.is_mutation() {
+            return count(&self.counters.mutations);
+        }
         count(match value {
             Some(_) => &self.counters.puts,
             None => &self.counters.deletes,
@@ -243,8 +273,15 @@ impl<E: NodeEnv> ShardInner<E> {
         let now = self.clock.borrow_mut().tick(self.engine.wall_micros());
         // Under a slow clock, a rebuild would otherwise take the write for a ghost.
         let now = now.max(Hlc(self.stable_point().0.saturating_add(1)));
-        let applied = update::apply(stored, change, self.last_dot(), now, into)?;
-        applied.check_size(change, into.len(), self.limits().max_value_bytes)?;
+        let last_dot = self.last_dot();
+        let max_value_bytes = self.limits().max_value_bytes;
+        let applied = match data_types::is_typed_write(stored, change) {
+            true => {
+                data_types::apply(stored, change, Issuer { last_dot, now, max_value_bytes }, into)?
+            }
+            false => update::apply(stored, change, last_dot, now, into)?,
+        };
+        applied.check_size(change, into.len(), max_value_bytes)?;
         if applied.is_retry {
             count(&self.counters.retries_deduplicated);
         }
@@ -255,12 +292,9 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     fn encode_context(&self, hash: u64, applied: &AppliedChange) -> Result<Vec<u8>, RequestError> {
-        let mut encoded = Vec::new();
         applied
-            .context
-            .encode(hash, self.config.context_secret, &mut encoded)
-            .map_err(|error| RequestError::new(ErrorCode::InvalidArgument, error.to_string()))?;
-        Ok(encoded)
+            .encode_reply(hash, self.config.context_secret)
+            .map_err(|error| RequestError::new(ErrorCode::InvalidArgument, error.to_string()))
     }
 
     /// Applies a write to the only copy; the reply follows at the commit. Returns false if the key
@@ -271,7 +305,7 @@ impl<E: NodeEnv> ShardInner<E> {
         local: &LocalWrite<'_, E>,
         reply: &PendingReply,
     ) -> Result<bool, RequestError> {
-        let Some(applied) = self.apply_to_cached_copy(scratch, local)? else {
+        let Some(applied) = self.apply_to_cached_copy(scratch, local, |_, _| ())? else {
             return Ok(false);
         };
         self.store_only_copy(scratch, local, &applied?, reply)?;
@@ -279,10 +313,12 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// Applies a write to the copy in memory, if there is one and the key is not locked.
+    /// `compare` receives the old and the new object.
     fn apply_to_cached_copy(
         &self,
         Scratch { key, object, stored_sum, .. }: &mut Scratch,
         local: &LocalWrite<'_, E>,
+        compare: impl FnOnce(Option<&[u8]>, &[u8]),
     ) -> coronet_lsm::Result<Option<Result<AppliedChange, ChangeError>>> {
         let LocalWrite { keyspace, write, value } = *local;
         if self.key_locks.is_locked(keyspace.id, key) {
@@ -291,7 +327,8 @@ impl<E: NodeEnv> ShardInner<E> {
         object.clear();
         let read = keyspace.tree.get_latest_cached(key, |stored| {
             *stored_sum = anti_entropy::compute_stored_sum(key, stored);
-            self.apply_change(keyspace, stored, &write.to_change(value), object)
+            let applied = self.apply_change(keyspace, stored, &write.to_change(value), object);
+            applied.inspect(|_| compare(stored, object))
         })?;
         Ok(match read {
             CachedRead::Done(applied) => Some(applied),
@@ -307,7 +344,11 @@ impl<E: NodeEnv> ShardInner<E> {
         local: &LocalWrite<'_, E>,
         partition: PartitionId,
     ) -> Result<Option<Operation>, RequestError> {
-        let applied = match self.apply_to_cached_copy(scratch, local) {
+        let mut delta = None;
+        let applied = self.apply_to_cached_copy(scratch, local, |old, new| {
+            delta = build_delta(local.write.kind, old, new);
+        });
+        let applied = match applied {
             Ok(Some(Err(ChangeError::Stored(_))) | None) | Err(_) => return Ok(None),
             Ok(Some(applied)) => applied?,
         };
@@ -325,6 +366,7 @@ impl<E: NodeEnv> ShardInner<E> {
         self.commit_queue(sync_mode).push(commit, deadline, waiter);
         let applied = ReplicaResponse::Applied {
             object: scratch.object.clone(),
+            delta,
             context,
             hlc: applied.hlc,
             siblings: u16::try_from(applied.siblings).unwrap_or(u16::MAX),

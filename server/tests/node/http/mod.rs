@@ -211,3 +211,41 @@ fn writes_that_would_wait_too_long_for_their_deadline_are_refused() {
     assert_eq!(count_refused("\r\n"), 0);
     assert!((50..150).contains(&count_refused("\r\nDeadline: 1200ms\r\n")));
 }
+
+fn format_patch(idempotency_key: usize, body: &str) -> String {
+    let headers = format!("Idempotency-Key: {idempotency_key}\r\nContent-Length: {}", body.len());
+    format!("PATCH /kv/k HTTP/1.1\r\n{headers}\r\n\r\n{body}")
+}
+
+#[test]
+fn repeated_patches_change_a_typed_value_once() {
+    let node = TestNode::new(1);
+    let conn = node.connect_as(0, HTTP);
+    let patches = [
+        (r#"{"path":["n"],"increment":-2}"#, -2),
+        (r#"{"path":["s"],"add":["a","b"]}"#, 2),
+        (r#"{"path":["s"],"remove":["a"]}"#, 1),
+        (r#"{"assign_fields":{"x":"1","y":"2"}}"#, 2),
+        (r#"{"remove_fields":["x"]}"#, 1),
+        (r#"{"touch":true}"#, 1),
+    ];
+    for (id, (body, result)) in patches.iter().enumerate().cycle().take(2 * patches.len()) {
+        assert_eq!(
+            send_request(&conn, format_patch(id, body)).1,
+            format!(r#"{{"result":{result}}}"#)
+        );
+    }
+    let found = send_request(&conn, format_get("k")).1;
+    assert!(found.starts_with(r#"{"type":"map","value":{"n":-2,"s":["b"],"y":"2"},"#), "{found}");
+    for (body, status) in [
+        ("{}", 400),
+        (r#"{"increment":1,"add":[]}"#, 400),
+        (r#"{"increment":1}"#, 409),
+        (r#"{"path":["eQ=="],"assign":"/w==","encoding":"base64"}"#, 200),
+    ] {
+        assert_eq!(send_request(&conn, format_patch(99, body)).0, status, "{body}");
+    }
+    assert!(
+        send_request(&conn, format_get("k")).1.contains(r#""eQ==":"/w=="},"encoding":"base64""#)
+    );
+}

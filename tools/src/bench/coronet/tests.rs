@@ -63,6 +63,7 @@ fn replies_are_parsed_and_truncated_ones_are_incomplete() {
         siblings.push(ReplySibling {
             hlc: Hlc(1),
             tombstone: false,
+            typed: false,
             expiry: Expiry::NEVER,
             value: b"value",
         });

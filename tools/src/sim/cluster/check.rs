@@ -43,10 +43,14 @@ pub fn check_cluster(world: &mut World) {
     let delays = world.peer_network.delays();
     let is_anti_entropy_off = world.hosts[0].is_anti_entropy_off();
     world.sim.block_on(async {
-        let Some(cluster) = HealedCluster::connect(&env, &networks, &history, &mut failed).await
+        let Some(mut cluster) =
+            HealedCluster::connect(&env, &networks, &history, &mut failed).await
         else {
             return;
         };
+        cluster
+            .other_keys
+            .extend(world.typed_clients.iter().flat_map(|clients| clients.list_keys()));
         cluster.evaluate_staleness(&delays);
         cluster.wait_for_expiry().await;
         // Copies are counted before the first read, because reads repair replicas.
@@ -59,6 +63,9 @@ pub fn check_cluster(world: &mut World) {
         let live = cluster.check_replicas().await;
         failed.extend(cluster.check_context_binding().await);
         failed.extend(cluster.check_listings(&live).await);
+        if let Some(clients) = &world.typed_clients {
+            failed.extend(clients.check_replicas(&cluster).await);
+        }
     });
     history.borrow_mut().violations.extend(failed);
 }
@@ -72,6 +79,8 @@ pub(super) struct HealedCluster<'a> {
     pub placement_table: PlacementTable,
     pub history: &'a RefCell<History>,
     pub keys: Vec<Vec<u8>>,
+    /// Keys of other workloads: absent from the history, but part of the sums.
+    pub other_keys: Vec<Vec<u8>>,
 }
 
 impl<'a> HealedCluster<'a> {
@@ -99,6 +108,7 @@ impl<'a> HealedCluster<'a> {
             placement_table,
             history,
             keys: history.borrow().keys(),
+            other_keys: Vec::new(),
         })
     }
 

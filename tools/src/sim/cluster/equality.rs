@@ -90,7 +90,7 @@ impl HealedCluster<'_> {
         let mut expected = Sums::new();
         let mut keyspaces = BTreeSet::from([KeyspaceId::DEFAULT]);
         let feed_keys = self.history.borrow().feed_keys.clone();
-        for key in self.keys.iter().chain(&feed_keys) {
+        for key in self.keys.iter().chain(&feed_keys).chain(&self.other_keys) {
             let rules = self.history.borrow().rules(key);
             if rules.is_fifo {
                 continue; // each replica drops old data on its own

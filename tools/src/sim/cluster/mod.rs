@@ -24,6 +24,7 @@
 //!   quorums.
 //! * `rebalance`, `membership`, `leftovers`: changes of the topology, and what they must delete.
 //! * [`availability`]: requests succeed in time while a majority of the replicas is healthy.
+//! * `data_types`: clients of counters and sets, and their checks.
 //! * `queue`: longer runs in which deleted keys must vanish for good.
 //! * `feed`: consumers of the change feed must receive every acknowledged write.
 //! * [`seeded`]: finds every seeded bug, as a test of the checkers.
@@ -34,6 +35,7 @@ pub mod cart;
 pub mod check;
 pub mod clients;
 mod copy_count;
+mod data_types;
 mod delivery;
 mod describe;
 mod equality;
@@ -94,6 +96,8 @@ pub struct Options {
     pub is_queue: bool,
     /// Adds writers and consumers of a change feed.
     pub has_feed: bool,
+    /// Adds clients of counters and sets.
+    pub has_data_types: bool,
     /// The setting `cluster.repair_interval`, in seconds.
     pub repair_interval: Option<u64>,
     /// The setting `cluster.stale_after` of a queue, in seconds.

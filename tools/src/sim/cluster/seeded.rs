@@ -18,8 +18,9 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
 }
 
 /// Names of checkers and a part of the violations they report; the first match counts.
-const CHECKERS: [(&str, &str); 28] = [
+const CHECKERS: [(&str, &str); 29] = [
     ("feed", "feed: "),
+    ("data type", "data type: "),
     ("garbage", "garbage: "),
     ("leftover", "leftover: "),
     ("reply quorum", "quorum: "),
@@ -109,6 +110,13 @@ fn choose_options(bug: Bug) -> Options {
             has_feed: true,
             ..with_faults(&[Fault::Join, Fault::Leave])
         },
+        Bug::IncrementCountedTwice | Bug::RemovedMemberReturns => Options {
+            nodes: Some(3),
+            clients: Some(1),
+            millis: Some(8_000),
+            has_data_types: true,
+            ..with_faults(&[Fault::Partition])
+        },
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),
@@ -193,6 +201,9 @@ fn format_arguments(options: &Options) -> String {
     }
     if options.has_feed {
         text.push_str(" --feed");
+    }
+    if options.has_data_types {
+        text.push_str(" --data-types");
     }
     if options.without_anti_entropy {
         text.push_str(" --without-anti-entropy");

@@ -141,6 +141,8 @@ impl World {
             client_count: options.clients.unwrap_or(clients),
             step_selection: options.operations.clone(),
             clients: None,
+            has_data_types: options.has_data_types,
+            typed_clients: None,
             operator: has_operator.then(Rc::default),
             bug: options.bug,
             has_feed: options.has_feed,

@@ -11,6 +11,7 @@ use coronet_server::config::ClusterSettings;
 use coronet_sim::{Rng, Sim, SimEnv};
 
 use super::clients::{Clients, Directory};
+use super::data_types::TypedClients;
 use super::feed::FeedRun;
 use super::history::History;
 use super::hosts::Host;
@@ -59,6 +60,8 @@ pub struct World {
     /// Moved into `clients` when they start.
     pub(super) step_selection: Option<StepSelection>,
     pub(super) clients: Option<Clients>,
+    pub(super) has_data_types: bool,
+    pub(super) typed_clients: Option<Rc<TypedClients>>,
 }
 
 impl World {
@@ -105,6 +108,7 @@ impl World {
         let clients = Clients::new(client_env, rng, self, step_selection);
         clients.start(self.client_count);
         self.clients = Some(clients.clone());
+        self.typed_clients = self.has_data_types.then(|| TypedClients::start(self));
         let chaos_start = self.sim.elapsed();
         while let Some(planned) = self.nemesis.take_next_fault() {
             self.run_for((chaos_start + planned.at).saturating_sub(self.sim.elapsed()));
@@ -114,6 +118,7 @@ impl World {
         self.heal();
         clients.stop();
         feed.iter().for_each(|feed| feed.stop_writers());
+        self.typed_clients.iter().for_each(|clients| clients.stop());
         self.run_for(QUIESCE_TIME);
         if !clients.has_ended() {
             self.run_for(QUIESCE_TIME * 3); // longer than any client timeout

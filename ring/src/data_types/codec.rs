@@ -1,0 +1,188 @@
+//! The value of a typed sibling. Little endian; lists follow a u32 count, bytes a u32 length.
+//!
+//! | field | content |
+//! |---|---|
+//! | version | u8, 1 |
+//! | seen | list of dots |
+//! | entries | list of path, dot, kind u8, the fields of that kind of [`Content`] |
+//! | removals | list of dot, timestamp u64, list of seen dots, list of prefixes |
+//! | receipts | list of dot and the fields of a [`Receipt`]; the two times of evicted ones, u64 |
+//! | expiry | list of at most one: timestamp u64, expiry u64 |
+
+use super::receipts::{Receipt, Receipts};
+use super::state::{ChosenExpiry, Content, EntryKey, Removal, TypedState};
+use crate::bytes::Reader;
+use crate::causality::dot::DOT_BYTES;
+use crate::{Actor, Dot, Expiry, Hlc, ObjectError, VersionVector};
+
+const VERSION: u8 = 1;
+
+/// Length of the path, dot and kind.
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 4 + DOT_BYTES + 1;
+
+const KIND_MEMBER: u8 = 1;
+const KIND_REGISTER: u8 = 2;
+const KIND_INCREMENT: u8 = 3;
+const KIND_CANCELED: u8 = 4;
+const KIND_SHARE: u8 = 5;
+
+pub(super) fn encode_state(state: &TypedState<'_>) -> Vec<u8> {
+    let mut bytes = vec![VERSION];
+    write_vector(&state.seen, &mut bytes);
+    write_list(state.entries.iter(), &mut bytes, |(key, content), into| {
+        write_bytes(key.path, into);
+        key.dot.write(into);
+        write_content(content, into);
+    });
+    write_list(state.removals.iter(), &mut bytes, |(dot, removal), into| {
+        dot.write(into);
+        write_u64(removal.hlc.0, into);
+        write_vector(&removal.seen, into);
+        write_list(removal.prefixes.iter(), into, write_bytes);
+    });
+    write_list(state.receipts.by_dot.iter(), &mut bytes, |(dot, receipt), into| {
+        dot.write(into);
+        write_receipt(receipt, into);
+    });
+    write_u64(state.receipts.evicted_until, &mut bytes);
+    write_u64(state.receipts.retries_evicted_until, &mut bytes);
+    write_list(state.expiry.iter(), &mut bytes, |chosen, into| {
+        write_u64(chosen.chosen_at.0, into);
+        write_u64(chosen.expiry.0, into);
+    });
+    bytes
+}
+
+pub(super) fn decode_state(bytes: &[u8]) -> Result<TypedState<'_>, ObjectError> {
+    decode_renamed_state(bytes, |actor| actor)
+}
+
+pub(super) fn decode_renamed_state(
+    bytes: &[u8],
+    rename: impl Fn(Actor) -> Actor,
+) -> Result<TypedState<'_>, ObjectError> {
+    let mut reader = Reader::new(bytes.strip_prefix(&[VERSION]).ok_or(ObjectError::Malformed)?);
+    let state = read_state(&mut reader, |reader| {
+        Dot::read(reader).map(|dot| Dot { actor: rename(dot.actor), ..dot })
+    });
+    state.filter(|_| reader.is_empty()).ok_or(ObjectError::Malformed)
+}
+
+fn read_state<'a>(
+    reader: &mut Reader<'a>,
+    read_dot: impl Fn(&mut Reader<'a>) -> Option<Dot>,
+) -> Option<TypedState<'a>> {
+    let seen = read_list(reader, &read_dot)?;
+    let entries = read_list(reader, |reader| {
+        let key = EntryKey { path: read_bytes(reader)?, dot: read_dot(reader)? };
+        Some((key, read_content(reader)?))
+    })?;
+    let removals = read_list(reader, |reader| {
+        let dot = read_dot(reader)?;
+        let hlc = Hlc(reader.u64()?);
+        let seen = read_list(reader, &read_dot)?;
+        Some((dot, Removal { hlc, seen, prefixes: read_list(reader, read_bytes)? }))
+    })?;
+    let receipts = Receipts {
+        by_dot: read_list(reader, |reader| Some((read_dot(reader)?, read_receipt(reader)?)))?,
+        evicted_until: reader.u64()?,
+        retries_evicted_until: reader.u64()?,
+    };
+    let expiry = match reader.u32()? {
+        0 => None,
+        1 => Some(ChosenExpiry { chosen_at: Hlc(reader.u64()?), expiry: Expiry(reader.u64()?) }),
+        _ => return None,
+    };
+    Some(TypedState { seen, entries, removals, receipts, expiry })
+}
+
+fn write_content(content: &Content<'_>, into: &mut Vec<u8>) {
+    match content {
+        Content::Member => into.push(KIND_MEMBER),
+        Content::Register { time, value } => {
+            into.push(KIND_REGISTER);
+            write_u64(*time, into);
+            write_bytes(value, into);
+        }
+        Content::Increment(amount) => {
+            into.push(KIND_INCREMENT);
+            write_u64(amount.cast_unsigned(), into);
+        }
+        Content::Canceled => into.push(KIND_CANCELED),
+        Content::Share { since, canceled, sum } => {
+            into.push(KIND_SHARE);
+            write_u64(*since, into);
+            into.extend_from_slice(&canceled.to_le_bytes());
+            into.extend_from_slice(&sum.to_le_bytes());
+        }
+    }
+}
+
+fn read_content<'a>(reader: &mut Reader<'a>) -> Option<Content<'a>> {
+    Some(match reader.u8()? {
+        KIND_MEMBER => Content::Member,
+        KIND_REGISTER => Content::Register { time: reader.u64()?, value: read_bytes(reader)? },
+        KIND_INCREMENT => Content::Increment(reader.u64()?.cast_signed()),
+        KIND_CANCELED => Content::Canceled,
+        KIND_SHARE => Content::Share {
+            since: reader.u64()?,
+            canceled: reader.u32()?,
+            sum: reader.u128()?.cast_signed(),
+        },
+        _ => return None,
+    })
+}
+
+fn write_receipt(receipt: &Receipt, into: &mut Vec<u8>) {
+    write_u64(receipt.token_hash, into);
+    write_u64(receipt.hlc.0, into);
+    write_u64(receipt.first_attempt, into);
+    write_u64(receipt.result.cast_unsigned(), into);
+    into.push(u8::from(receipt.is_retry));
+}
+
+fn read_receipt(reader: &mut Reader<'_>) -> Option<Receipt> {
+    Some(Receipt {
+        token_hash: reader.u64()?,
+        hlc: Hlc(reader.u64()?),
+        first_attempt: reader.u64()?,
+        result: reader.u64()?.cast_signed(),
+        is_retry: reader.u8()? != 0,
+    })
+}
+
+fn write_vector(vector: &VersionVector, into: &mut Vec<u8>) {
+    write_list(vector.entries().iter().copied(), into, Dot::write);
+}
+
+fn write_u64(number: u64, into: &mut Vec<u8>) {
+    into.extend_from_slice(&number.to_le_bytes());
+}
+
+pub(super) fn write_bytes(bytes: impl AsRef<[u8]>, into: &mut Vec<u8>) {
+    let bytes = bytes.as_ref();
+    into.extend_from_slice(&(bytes.len() as u32).to_le_bytes()); // a frame is below 4 GiB
+    into.extend_from_slice(bytes);
+}
+
+pub(super) fn read_bytes<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+    let len = reader.u32()?;
+    reader.take(len as usize)
+}
+
+pub(super) fn write_list<T>(
+    items: impl ExactSizeIterator<Item = T>,
+    into: &mut Vec<u8>,
+    write_item: impl Fn(T, &mut Vec<u8>),
+) {
+    into.extend_from_slice(&(items.len() as u32).to_le_bytes()); // a frame is below 4 GiB
+    items.for_each(|item| write_item(item, into));
+}
+
+/// Allocates per item that it has read, so a forged count reserves no memory.
+pub(super) fn read_list<'a, T, List: FromIterator<T>>(
+    reader: &mut Reader<'a>,
+    read_item: impl Fn(&mut Reader<'a>) -> Option<T>,
+) -> Option<List> {
+    (0..reader.u32()?).map(|_| read_item(reader)).collect()
+}

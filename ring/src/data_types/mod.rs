@@ -1,0 +1,82 @@
+//! Data types that merge by themselves: counter, add-wins set, register, and maps of all four.
+//!
+//! A typed value is an ordinary object whose siblings are flagged as typed. Each of them holds a
+//! whole *state*: the version vector of its write, and one entry per member, register or increment,
+//! under its path and the dot of the write that made it.
+//!
+//! * **Write** ([`apply`]): the issuing replica merges the states of its siblings, applies the
+//!   [`Mutation`], and stores the result as one sibling that supersedes them. A state without a
+//!   value is a tombstone.
+//! * **Replicate**: objects merge as always, without a look at the states. Concurrent mutations
+//!   leave one sibling per issuing replica.
+//! * **Read** ([`read_value`]): merges the states. An entry survives unless another state has seen
+//!   its dot and lacks it: the rule for siblings, one level down.
+//!
+//! A state has *receipts* of its recent mutations. By them a replica recognizes a retry, and a merge
+//! recognizes *twins*: one mutation that two replicas have applied. Increments without a receipt
+//! are folded into one *share* per actor.
+//!
+//! Invariants: a sibling never changes, so copies that have seen the same writes have the same
+//! bytes. The vector of an object retains every actor that has an entry. Of twin increments, all
+//! replicas count the same one.
+
+mod codec;
+mod mutation;
+mod path;
+mod receipts;
+mod state;
+mod value;
+mod write;
+
+#[cfg(test)]
+mod tests;
+
+pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
+pub use receipts::MAX_RECEIPTS;
+pub use value::{DataType, TypedValue};
+pub use write::{Issuer, apply, is_typed_write};
+
+use std::collections::BTreeSet;
+
+use crate::{Actor, ObjectError, ObjectRef};
+use state::TypedState;
+
+/// The merged value of the typed siblings, if any is left. `now`: milliseconds since the Unix epoch.
+pub fn read_value(object: &ObjectRef<'_>, now: u64) -> Result<Option<TypedValue>, ObjectError> {
+    Ok(TypedState::load(object, now)?.build_value())
+}
+
+/// Encodes the value of a typed sibling again with other actors. `rename` must be injective.
+pub fn rename_actors(
+    state: &[u8],
+    rename: impl Fn(Actor) -> Actor,
+) -> Result<Vec<u8>, ObjectError> {
+    Ok(codec::encode_state(&codec::decode_renamed_state(state, rename)?))
+}
+
+/// Like [`select_visible`], with the merged value beside a typed sibling. Omits that sibling if no
+/// value is left.
+pub fn read_siblings<'a>(
+    object: &ObjectRef<'a>,
+    conflicts: Conflicts,
+    now: u64,
+) -> Result<Vec<(SiblingRef<'a>, Option<TypedValue>)>, ObjectError> {
+    let mut siblings = Vec::new();
+    for sibling in select_visible(object, conflicts, now) {
+        if !sibling.typed {
+            siblings.push((sibling, None));
+        } else if let Some(value) = read_value(object, now)? {
+            siblings.push((sibling, Some(value)));
+        }
+    }
+    Ok(siblings)
+}
+
+/// The actors that have an entry in a typed sibling.
+pub(crate) fn collect_actors(object: &ObjectRef<'_>) -> BTreeSet<Actor> {
+    let typed = object.siblings().filter(|sibling| sibling.typed);
+    let states = typed.filter_map(|sibling| codec::decode_state(sibling.value).ok());
+    let mut actors = BTreeSet::new();
+    actors.extend(states.flat_map(|state| state.entries.into_keys()).map(|key| key.dot.actor));
+    actors
+}

@@ -1,0 +1,282 @@
+//! The content of a typed sibling, and how several of them merge to one value.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coronet_probe::{Bug, seeded};
+
+use super::codec::{ENTRY_OVERHEAD_BYTES, decode_state};
+use super::mutation::MAX_PATH_FIELDS;
+use super::path::read_step;
+use super::receipts::{Receipts, collect_seen_twins};
+use super::value::{DataType, TypedValue};
+use crate::{Actor, Dot, Expiry, Hlc, ObjectError, ObjectRef, VersionVector};
+
+/// A removal waits one day for entries that only its client has seen; their node is stale by then.
+const MAX_REMOVAL_WAIT_MICROS: u64 = 86_400_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct EntryKey<'a> {
+    pub path: &'a [u8],
+    pub dot: Dot,
+}
+
+/// If two states differ in one entry, the greater content wins: it was derived from the other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Content<'a> {
+    Member,
+    /// The latest `time` wins: the first attempt, in microseconds since the Unix epoch.
+    Register {
+        time: u64,
+        value: &'a [u8],
+    },
+    Increment(i64),
+    /// An increment whose twin counts, or was removed. The entry stays because another state may
+    /// have folded a share into it.
+    Canceled,
+    /// The sum of an actor's increments with counters from `since` up to that of the entry. Of two
+    /// sums, the one that leaves out more removed or `canceled` increments wins.
+    Share {
+        since: u64,
+        canceled: u32,
+        sum: i128,
+    },
+}
+
+impl Content<'_> {
+    fn amount(&self) -> i128 {
+        match self {
+            Content::Increment(amount) => i128::from(*amount),
+            Content::Share { sum, .. } => *sum,
+            Content::Member | Content::Register { .. } | Content::Canceled => 0,
+        }
+    }
+
+    fn is_counter(&self) -> bool {
+        !matches!(self, Content::Member | Content::Register { .. })
+    }
+}
+
+/// A recent removal. It also applies to entries that arrive later: those that its client has read
+/// from another replica, and twins of those that it has removed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Removal<'a> {
+    pub hlc: Hlc,
+    pub seen: VersionVector,
+    pub prefixes: Vec<&'a [u8]>,
+}
+
+/// An expiry that a client has set; later mutations retain it, and the latest one wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ChosenExpiry {
+    pub chosen_at: Hlc,
+    pub expiry: Expiry,
+}
+
+type Entry<'a> = (EntryKey<'a>, Content<'a>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct TypedState<'a> {
+    pub seen: VersionVector,
+    pub entries: BTreeMap<EntryKey<'a>, Content<'a>>,
+    pub removals: BTreeMap<Dot, Removal<'a>>,
+    pub receipts: Receipts,
+    pub expiry: Option<ChosenExpiry>,
+}
+
+impl<'a> TypedState<'a> {
+    /// Merges the unexpired typed siblings. `now`: milliseconds since the Unix epoch.
+    pub fn load(object: &ObjectRef<'a>, now: u64) -> Result<Self, ObjectError> {
+        let mut states = object
+            .siblings()
+            .filter(|sibling| sibling.typed && !sibling.expiry.has_passed(now))
+            .map(|sibling| decode_state(sibling.value));
+        let mut merged = states.next().transpose()?.unwrap_or_default();
+        for state in states {
+            merged.merge(state?);
+        }
+        if object.len() > 1 {
+            merged.cancel_twins();
+            merged.repeat_removals();
+        }
+        Ok(merged)
+    }
+
+    /// Commutative, associative and idempotent.
+    pub fn merge(&mut self, other: TypedState<'a>) {
+        let is_union = seeded(Bug::RemovedMemberReturns);
+        self.entries.retain(|key, _| {
+            !other.seen.contains(key.dot) || other.entries.contains_key(key) || is_union
+        });
+        for (key, content) in other.entries {
+            if let Some(own) = self.entries.get_mut(&key) {
+                *own = content.max(*own);
+            } else if !self.seen.contains(key.dot) || is_union {
+                self.entries.insert(key, content);
+            }
+        }
+        self.seen.merge(&other.seen);
+        self.removals.extend(other.removals);
+        self.receipts.merge(other.receipts);
+        self.expiry = self.expiry.max(other.expiry);
+    }
+
+    fn cancel_twins(&mut self) {
+        let twins = self.receipts.list_twins();
+        let surplus: BTreeSet<&Dot> = twins.iter().flat_map(|dots| &dots[1..]).collect();
+        if surplus.is_empty() || seeded(Bug::IncrementCountedTwice) {
+            return;
+        }
+        for (key, content) in &mut self.entries {
+            if matches!(content, Content::Increment(_)) && surplus.contains(&key.dot) {
+                *content = Content::Canceled;
+            }
+        }
+    }
+
+    fn repeat_removals(&mut self) {
+        if seeded(Bug::RemovedMemberReturns) {
+            return;
+        }
+        let twins = self.receipts.list_twins();
+        let removals = std::mem::take(&mut self.removals);
+        removals.values().for_each(|removal| self.apply_removal(removal, &twins));
+        self.removals = removals;
+    }
+
+    pub fn apply_removal(&mut self, removal: &Removal<'a>, twins: &[Vec<Dot>]) {
+        let seen_twins = collect_seen_twins(twins, &removal.seen);
+        let entries = removal.prefixes.iter().flat_map(|prefix| self.list_entries(prefix));
+        for (key, content) in entries.collect::<Vec<_>>() {
+            let is_twin = seen_twins.contains(&key.dot);
+            if removal.seen.contains(key.dot) || (is_twin && !content.is_counter()) {
+                self.entries.remove(&key);
+            } else if is_twin && matches!(content, Content::Increment(_)) {
+                self.entries.insert(key, Content::Canceled);
+            }
+        }
+    }
+
+    pub fn list_entries(&self, prefix: &'a [u8]) -> impl Iterator<Item = Entry<'a>> {
+        let first = EntryKey { path: prefix, dot: Dot::new(Actor(0), 0) };
+        let entries = self.entries.range(first..).map(|(key, content)| (*key, *content));
+        entries.take_while(move |(key, _)| key.path.starts_with(prefix))
+    }
+
+    fn list_visible(&self, prefix: &'a [u8]) -> impl Iterator<Item = Entry<'a>> {
+        self.list_entries(prefix).filter(|(_, content)| *content != Content::Canceled)
+    }
+
+    pub fn has_value(&self, prefix: &'a [u8]) -> bool {
+        self.list_visible(prefix).next().is_some()
+    }
+
+    /// Whether a reader sees a value of another type at some step of the path.
+    pub fn has_other_type(&self, path: &'a [u8]) -> bool {
+        let mut start = 0;
+        while let Some(step) = read_step(path, start) {
+            let Some((first, _)) = self.list_visible(&path[..start]).next() else { break };
+            if first.path.get(start) != path.get(start) {
+                return true;
+            }
+            start = step.end;
+        }
+        false
+    }
+
+    pub fn sum_counter(&self, path: &'a [u8]) -> i128 {
+        sum_amounts(self.list_entries(path))
+    }
+
+    /// Bytes of what no other limit bounds: the entries, and the removals that wait for some.
+    pub fn measure_size(&self) -> usize {
+        let entries = self.entries.iter().map(|(key, content)| match content {
+            Content::Register { value, .. } => key.path.len() + value.len(),
+            _ => key.path.len(),
+        });
+        let waiting = self.removals.values().filter(|removal| !self.seen.covers(&removal.seen));
+        let removals = waiting.map(|removal| {
+            let prefix_bytes: usize = removal.prefixes.iter().map(|prefix| prefix.len()).sum();
+            prefix_bytes + size_of_val(removal.seen.entries())
+        });
+        entries.chain(removals).map(|bytes| bytes + ENTRY_OVERHEAD_BYTES).sum()
+    }
+
+    /// Evicts old receipts, with the removals and single increments that depend on them.
+    pub fn trim_history(&mut self, now: Hlc, stable_point: u64) {
+        self.receipts.evict_oldest(stable_point);
+        self.removals.retain(|dot, removal| {
+            let age = now.micros().saturating_sub(removal.hlc.micros());
+            let is_waiting = !self.seen.covers(&removal.seen) && age < MAX_REMOVAL_WAIT_MICROS;
+            is_waiting || self.receipts.by_dot.contains_key(dot)
+        });
+        let counters: Vec<_> =
+            self.list_entries(&[]).filter(|(_, content)| content.is_counter()).collect();
+        let has_no_receipt = |(key, _): &Entry<'_>| !self.receipts.by_dot.contains_key(&key.dot);
+        for run in
+            counters.chunk_by(|(a, _), (b, _)| a.path == b.path && a.dot.actor == b.dot.actor)
+        {
+            let Some(last) = run.iter().rposition(has_no_receipt) else { continue };
+            for (key, _) in &run[..last] {
+                self.entries.remove(key);
+            }
+            self.entries.insert(run[last].0, fold_increments(&run[..=last]));
+        }
+    }
+
+    pub fn build_value(&self) -> Option<TypedValue> {
+        build_value(&self.list_visible(&[]).collect::<Vec<_>>(), 0, MAX_PATH_FIELDS + 1)
+    }
+}
+
+fn sum_amounts<'a>(entries: impl Iterator<Item = Entry<'a>>) -> i128 {
+    entries.fold(0, |sum, (_, content)| sum.saturating_add(content.amount()))
+}
+
+/// The content that replaces the oldest entries of one actor in one counter.
+fn fold_increments<'a>(run: &[Entry<'a>]) -> Content<'a> {
+    let mut earliest = None;
+    let mut left_out = 0_u32;
+    for (key, content) in run {
+        match *content {
+            Content::Share { since, canceled, .. } => {
+                earliest.get_or_insert(since);
+                left_out = left_out.saturating_add(canceled);
+            }
+            Content::Canceled => left_out = left_out.saturating_add(1),
+            _ => earliest = earliest.or(Some(key.dot.counter)),
+        }
+    }
+    let Some(since) = earliest else { return Content::Canceled };
+    Content::Share { since, canceled: left_out, sum: sum_amounts(run.iter().copied()) }
+}
+
+/// The value of sorted entries whose paths are equal up to the offset `start`.
+fn build_value<'a>(entries: &[Entry<'a>], start: usize, maps_left: usize) -> Option<TypedValue> {
+    let to_step = |(key, _): &Entry<'a>| read_step(key.path, start);
+    let data_type = to_step(entries.first()?)?.data_type;
+    let has_type = |entry: &Entry<'a>| to_step(entry).is_some_and(|s| s.data_type == data_type);
+    let entries = &entries[..entries.partition_point(has_type)];
+    Some(match data_type {
+        DataType::Map => {
+            let fields = entries.chunk_by(|a, b| to_step(a) == to_step(b)).filter_map(|field| {
+                let step = to_step(field.first()?)?;
+                Some((step.name.to_vec(), build_value(field, step.end, maps_left.checked_sub(1)?)?))
+            });
+            TypedValue::Map(fields.collect())
+        }
+        DataType::Set => {
+            let steps = entries.iter().filter_map(to_step);
+            TypedValue::Set(steps.map(|step| step.name.to_vec()).collect())
+        }
+        DataType::Counter => TypedValue::Counter(clamp_count(sum_amounts(entries.iter().copied()))),
+        DataType::Register => match entries.iter().map(|(_, content)| content).max()? {
+            Content::Register { value, .. } => TypedValue::Register(value.to_vec()),
+            _ => return None,
+        },
+    })
+}
+
+/// Concurrent increments can together exceed the range that each of them has checked.
+pub(super) fn clamp_count(sum: i128) -> i64 {
+    i64::try_from(sum).unwrap_or(if sum < 0 { i64::MIN } else { i64::MAX })
+}

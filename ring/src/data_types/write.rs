@@ -1,0 +1,296 @@
+//! Applies a mutation or a deletion to a typed value, on the issuing replica.
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::codec::encode_state;
+use super::mutation::{MAX_ACTORS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
+use super::path::{Targets, list_targets};
+use super::receipts::Receipt;
+use super::state::{ChosenExpiry, Content, EntryKey, Removal, TypedState, clamp_count};
+use crate::causality::object;
+use crate::causality::update::{
+    AppliedChange, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind, check_age,
+    find_earlier_attempt, issue_dot,
+};
+use crate::{CausalContext, Conflicts, Dot, Expiry, Hlc, ObjectRef, SiblingRef, select_visible};
+
+/// What a write needs to know of the issuing replica.
+#[derive(Debug, Clone, Copy)]
+pub struct Issuer {
+    /// The replica's actor, and the highest counter that it may have issued for any key.
+    pub last_dot: Dot,
+    pub now: Hlc,
+    pub max_value_bytes: usize,
+}
+
+/// Whether the write is a mutation, or deletes an object with typed siblings and no plain value.
+#[inline]
+pub fn is_typed_write(stored: Option<&[u8]>, change: &Change<'_>) -> bool {
+    if change.value.is_some() {
+        return change.kind.is_mutation();
+    }
+    let Some(Ok(object)) = stored.map(ObjectRef::decode) else { return false };
+    object.siblings().any(|sibling| sibling.typed) && object.values().all(|sibling| sibling.typed)
+}
+
+/// Appends the object after a [typed write](is_typed_write) to `into`.
+pub fn apply(
+    stored_bytes: Option<&[u8]>,
+    change: &Change<'_>,
+    issuer: Issuer,
+    into: &mut Vec<u8>,
+) -> Result<AppliedChange, ChangeError> {
+    let stored = stored_bytes.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
+    let mutation = change.value.map(Mutation::decode).transpose()?;
+    let mutation = mutation.as_ref();
+    // A deletion removes the empty prefix, which all entries have.
+    let targets = mutation.map_or_else(|| [(Vec::new(), &[][..])].into(), list_targets);
+    let state = TypedState::load(&stored, issuer.now.micros() / 1000)?;
+    if let Some(applied) = find_receipt(&stored, &state, change) {
+        into.extend_from_slice(stored_bytes.unwrap_or_default());
+        return Ok(applied);
+    }
+    // The context of a mutation supersedes no sibling, whose other entries would be lost.
+    let superseding = Change { context: change.context.filter(|_| mutation.is_none()), ..*change };
+    let (context, dot) = issue_dot(stored.context(), &superseding, issuer.last_dot)?;
+    let hlc = issuer.now.max(Hlc(stored.latest_hlc().0.saturating_add(1)));
+    let mut write = TypedWrite {
+        stored,
+        change,
+        issuer,
+        mutation,
+        targets: &targets,
+        state,
+        context,
+        dot,
+        hlc,
+    };
+    write.check_order()?;
+    write.check_type()?;
+    write.state.seen = write.context.vector().clone();
+    let old_size = write.state.measure_size();
+    let result = write.change_entries()?;
+    write.record_receipt(result);
+    write.check_limits(old_size)?;
+    write.encode_object(result, into)
+}
+
+/// The outcome of an earlier attempt with the same token.
+fn find_receipt(
+    stored: &ObjectRef<'_>,
+    state: &TypedState<'_>,
+    change: &Change<'_>,
+) -> Option<AppliedChange> {
+    if change.value.is_none()
+        && let Some(applied) = find_earlier_attempt(stored, &stored.superseded(), change)
+    {
+        return Some(applied);
+    }
+    let receipt = state.receipts.find_token(xxh3_64(change.token?))?;
+    Some(AppliedChange {
+        context: change.context.cloned().unwrap_or_default(),
+        hlc: receipt.hlc,
+        is_retry: true,
+        dot: None,
+        siblings: 1,
+        result: change.value.map(|_| receipt.result),
+    })
+}
+
+struct TypedWrite<'a> {
+    stored: ObjectRef<'a>,
+    change: &'a Change<'a>,
+    issuer: Issuer,
+    /// `None` deletes.
+    mutation: Option<&'a Mutation>,
+    targets: &'a Targets<'a>,
+    state: TypedState<'a>,
+    /// The context of the new object, which includes `dot`.
+    context: CausalContext,
+    dot: Dot,
+    hlc: Hlc,
+}
+
+impl<'a> TypedWrite<'a> {
+    /// Microseconds since the Unix epoch. Capped, because a time in the future would win every
+    /// register, and refuse all retries once its receipt is evicted.
+    fn first_attempt(&self) -> u64 {
+        let latest = self.hlc.micros().saturating_add(LATE_WRITE_AGE_MICROS);
+        self.change.attempt.map_or(self.hlc.micros(), |attempt| attempt.first.min(latest))
+    }
+
+    fn is_retry(&self) -> bool {
+        self.change.kind == WriteKind::RetriedMutation
+    }
+
+    /// Refuses a write that may have been applied before, or would undo later ones.
+    fn check_order(&self) -> Result<(), ChangeError> {
+        let change = self.change;
+        let replace = match self.mutation.map(|mutation| &mutation.op) {
+            Some(MutationOp::Increment(_) | MutationOp::Add(_)) => false,
+            Some(MutationOp::Assign(_) | MutationOp::AssignFields(_) | MutationOp::Touch) => true,
+            Some(MutationOp::Remove(_) | MutationOp::RemoveFields(_)) | None => {
+                change.context.is_none()
+            }
+        };
+        check_age(&self.stored, &self.stored.superseded(), &Change { replace, ..*change })?;
+        if self.state.receipts.can_have_evicted(self.first_attempt(), self.is_retry()) {
+            return Err(ChangeError::TooOld);
+        }
+        let is_missed = |old| change.has_missed(&old, self.issuer.now);
+        if change.if_unchanged && self.stored.siblings().any(is_missed) {
+            return Err(ChangeError::Changed);
+        }
+        Ok(())
+    }
+
+    fn check_type(&self) -> Result<(), MutationError> {
+        let conflicts =
+            if self.change.replace { Conflicts::LastWriteWins } else { Conflicts::Siblings };
+        let mut values = select_visible(&self.stored, conflicts, self.issuer.now.micros() / 1000);
+        if values.any(|sibling| !sibling.typed)
+            || self.targets.keys().any(|path| self.state.has_other_type(path))
+        {
+            return Err(MutationError::WrongType);
+        }
+        Ok(())
+    }
+
+    /// A write that does not grow the value always passes: merges may have exceeded the limits.
+    fn check_limits(&self, old_size: usize) -> Result<(), MutationError> {
+        let size = self.state.measure_size();
+        if size <= old_size {
+            return Ok(());
+        }
+        if size > MAX_TYPED_BYTES.min(self.issuer.max_value_bytes) {
+            return Err(MutationError::TooLarge);
+        }
+        let actors = self.context.vector().len();
+        if actors > MAX_ACTORS && actors > self.stored.vector_entries().count() {
+            return Err(MutationError::TooManyActors);
+        }
+        Ok(())
+    }
+
+    /// Returns the result for the client.
+    fn change_entries(&mut self) -> Result<i64, MutationError> {
+        let existed = self.count_existing_targets();
+        let time = self.first_attempt();
+        match self.mutation.map(|mutation| &mutation.op) {
+            Some(MutationOp::Increment(amount)) => return self.increment_counter(*amount),
+            Some(MutationOp::Touch) => return Ok(self.state.has_value(&[]).into()),
+            Some(MutationOp::Add(_)) => self.replace_entries(|_| Content::Member),
+            Some(MutationOp::Assign(_) | MutationOp::AssignFields(_)) => {
+                self.replace_entries(|value| Content::Register { time, value });
+            }
+            Some(MutationOp::Remove(_) | MutationOp::RemoveFields(_)) | None => {
+                self.remove_entries();
+            }
+        }
+        Ok(self.count_existing_targets().abs_diff(existed) as i64) // fewer than 2^20 targets
+    }
+
+    fn count_existing_targets(&self) -> usize {
+        self.targets.keys().filter(|path| self.state.has_value(path)).count()
+    }
+
+    fn increment_counter(&mut self, amount: i64) -> Result<i64, MutationError> {
+        let path = self.targets.keys().next().ok_or(MutationError::Malformed)?;
+        let count = clamp_count(self.state.sum_counter(path));
+        count.checked_add(amount).ok_or(MutationError::Overflow)?;
+        self.state.entries.insert(EntryKey { path, dot: self.dot }, Content::Increment(amount));
+        Ok(clamp_count(self.state.sum_counter(path)))
+    }
+
+    fn replace_entries(&mut self, build_content: impl Fn(&'a [u8]) -> Content<'a>) {
+        let first_attempt = self.first_attempt();
+        for (path, value) in self.targets {
+            for (key, content) in self.state.list_entries(path).collect::<Vec<_>>() {
+                // This addition may be the late twin of a removed one; a later addition must stay.
+                let receipt = self.state.receipts.by_dot.get(&key.dot);
+                let is_later = receipt.is_some_and(|other| other.first_attempt > first_attempt);
+                if content != Content::Member || !is_later {
+                    self.state.entries.remove(&key);
+                }
+            }
+            self.state.entries.insert(EntryKey { path, dot: self.dot }, build_content(value));
+        }
+    }
+
+    fn remove_entries(&mut self) {
+        let seen = match self.change.context {
+            Some(context) => context.vector().clone(),
+            None => self.stored.vector(),
+        };
+        let is_waiting = !self.stored.vector().covers(&seen);
+        let mut prefixes: Vec<&[u8]> = self.targets.keys().map(Vec::as_slice).collect();
+        prefixes.retain(|prefix| is_waiting || self.state.has_value(prefix));
+        if !prefixes.is_empty() {
+            let removal = Removal { hlc: self.hlc, seen, prefixes };
+            self.state.apply_removal(&removal, &self.state.receipts.list_twins());
+            self.state.removals.insert(self.dot, removal);
+        }
+    }
+
+    fn record_receipt(&mut self, result: i64) {
+        let token_hash = match self.change.token {
+            Some(token) => xxh3_64(token),
+            None => xxh3_64_with_seed(&self.dot.counter.to_le_bytes(), self.dot.actor.0),
+        };
+        let receipt = Receipt {
+            token_hash,
+            hlc: self.hlc,
+            first_attempt: self.first_attempt(),
+            result,
+            is_retry: self.is_retry(),
+        };
+        self.state.receipts.by_dot.insert(self.dot, receipt);
+        let stable_point = self.change.attempt.map_or(0, |attempt| attempt.stable_point);
+        self.state.trim_history(self.hlc, stable_point);
+    }
+
+    /// The expiry that a client has set lasts as long as the value; without one, each write starts
+    /// the keyspace's time to live again.
+    fn update_expiry(&mut self) -> Expiry {
+        let requested =
+            self.change.expiry.map(|expiry| ChosenExpiry { chosen_at: self.hlc, expiry });
+        self.state.expiry = requested.or(self.state.expiry).filter(|_| self.state.has_value(&[]));
+        self.state.expiry.map_or(Expiry::after(self.hlc, self.change.ttl), |chosen| chosen.expiry)
+    }
+
+    fn encode_object(
+        mut self,
+        result: i64,
+        into: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let expiry = self.update_expiry();
+        let tombstone = !self.state.has_value(&[]);
+        let siblings = [SiblingRef {
+            dot: self.dot,
+            hlc: self.hlc,
+            tombstone,
+            repeated: false,
+            typed: true,
+            // A twin would hide a sibling with a token, and with it the entries of other writes.
+            token: self.change.token.filter(|_| tombstone && self.mutation.is_none()),
+            expiry,
+            value: &encode_state(&self.state),
+        }];
+        let mut superseded = self.stored.superseded();
+        self.stored.siblings().for_each(|old| superseded.add(&old, false));
+        superseded.prune_tokens(&siblings);
+        object::encode(&self.context, &siblings, &superseded, into)?;
+        let context = match tombstone {
+            true => self.context.limit_dots(self.dot),
+            false => self.change.context.cloned().unwrap_or_default(),
+        };
+        Ok(AppliedChange {
+            context,
+            hlc: self.hlc,
+            is_retry: false,
+            dot: Some(self.dot),
+            siblings: 1,
+            result: self.mutation.map(|_| result),
+        })
+    }
+}

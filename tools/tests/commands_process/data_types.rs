@@ -1,0 +1,48 @@
+//! Typed values on real nodes: the command line, and deltas between replicas.
+
+use coronet_net::{Mutation, Quorum, TypedValue};
+
+use super::cluster::{Cluster, with_strict_quorum};
+use super::{expect_failure, run_line, start_node};
+
+#[test]
+fn mutations_build_a_map_that_get_prints_as_json() {
+    let (_scratch, node) = start_node();
+    for (line, output) in [
+        ("mutate user increment -5 --at stats --at score", "-5"),
+        ("mutate user add a b c --at tags", "3"),
+        ("mutate user remove b x --at tags", "1"),
+        ("mutate user assign-fields name ann city rome", "2"),
+        ("mutate user assign bea --at name", "0"),
+        ("mutate user remove-fields city", "1"),
+        ("mutate user touch --ttl 10h", "1"),
+    ] {
+        assert_eq!(run_line(&node.addr, line).trim(), output, "{line}");
+    }
+    let value = serde_json::json!({"name": "bea", "stats": {"score": -5}, "tags": ["a", "c"]});
+    let read = |line| run_line(&node.addr, line).parse::<serde_json::Value>().unwrap();
+    assert_eq!(read("get user"), value);
+    assert_eq!(read("get user --json")["siblings"][0]["type"], "map");
+    expect_failure(&node.addr, "mutate user increment", 2, "another type");
+    expect_failure(&node.addr, "mutate user assign-fields name", 2, "1 operands");
+}
+
+#[test]
+fn replicas_receive_a_large_set_as_deltas() {
+    let cluster = Cluster::start::<3>(3);
+    let clients = [0, 1, 2].map(|node| cluster.connect_client(node));
+    let options = with_strict_quorum().w(Quorum::ALL);
+    let members = (0..1000).map(|number| number.to_string());
+    clients[0].mutate_with(b"set", &Mutation::add_members(members), &options).unwrap();
+    for (number, client) in clients.iter().cycle().take(9).enumerate() {
+        let removal = Mutation::remove_members([number.to_string()]);
+        assert_eq!(client.mutate_with(b"set", &removal, &options).unwrap().result, 1);
+    }
+    let mut deltas = 0;
+    for client in &clients {
+        deltas += client.stats().unwrap().get("node.deltas_merged").unwrap();
+        let found = client.multi_get(&[b"set"]).remove(0).unwrap();
+        assert!(matches!(found.typed_value(), Some(TypedValue::Set(set)) if set.len() == 991));
+    }
+    assert!(deltas > 0);
+}
