@@ -48,7 +48,7 @@ impl Client {
     }
 
     /// Like [`mutate`](Client::mutate), with options. A removal with the
-    /// [context](RequestOptions::context) of a read removes exactly what that read has returned;
+    /// [context](RequestOptions::context) of a read removes what that read has returned;
     /// without one, what the issuing replica has.
     pub async fn mutate_with(
         &self,

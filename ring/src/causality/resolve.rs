@@ -46,8 +46,7 @@ pub fn select_visible<'a>(
         Conflicts::LastWriteWins => {
             let siblings = object.current().filter(can_win);
             let newest = siblings.max_by_key(|sibling| (sibling.hlc, sibling.dot));
-            let newest =
-                newest.filter(|sibling| !sibling.tombstone && !sibling.expiry.has_passed(now));
+            let newest = newest.filter(|sibling| !sibling.tombstone && !sibling.typed);
             (newest.or_else(|| find_newest_typed(object, now)), Vec::new())
         }
         Conflicts::Siblings => (find_newest_typed(object, now), collect_distinct_values(object)),

@@ -237,7 +237,10 @@ pub fn apply(
         // A later write removes a tombstone, whose dot stays in the context. An earlier write
         // leaves the tombstone, because that write may turn out to be a repeated one.
         let is_gone = (old.tombstone && is_later) || old.expiry.has_passed(now.micros() / 1000);
-        if is_gone || change.can_replace_unseen() || change.has_seen(old.dot) {
+        // Without this sibling, what it has removed from a concurrent typed value would return.
+        let is_needed =
+            old.typed && stored.values().any(|value| value.typed && change.has_missed(&value, now));
+        if (is_gone && !is_needed) || change.can_replace_unseen() || change.has_seen(old.dot) {
             superseded.add(&old, is_later);
         } else {
             siblings.push(old);

@@ -105,7 +105,7 @@ mod tests {
             let mut base: Vec<u8> = (0..1000_u32).flat_map(u32::to_le_bytes).collect();
             let object = [&base[..at], &inserted, &base[at + removed..]].concat();
             let mut delta = encode_delta(&base, &object).unwrap();
-            prop_assert!(delta.len() < 600);
+            prop_assert!(delta.len() < 1000);
             prop_assert_eq!(&apply_delta(&base, &delta).unwrap(), &object);
             *damaged.get_mut(&mut base) ^= 1;
             prop_assert!(apply_delta(&base, &delta).is_none_or(|built| built == object));

@@ -38,12 +38,18 @@ pub use write::{Issuer, apply, is_typed_write};
 
 use std::collections::BTreeSet;
 
-use crate::{Actor, ObjectError, ObjectRef};
+use crate::{Actor, Conflicts, Expiry, ObjectError, ObjectRef, SiblingRef, select_visible};
 use state::TypedState;
 
 /// The merged value of the typed siblings, if any is left. `now`: milliseconds since the Unix epoch.
 pub fn read_value(object: &ObjectRef<'_>, now: u64) -> Result<Option<TypedValue>, ObjectError> {
     Ok(TypedState::load(object, now)?.build_value())
+}
+
+/// The expiry that a client has set, if concurrent siblings may not have it yet.
+pub fn find_concurrent_expiry(object: &ObjectRef<'_>, now: u64) -> Option<Expiry> {
+    let state = (object.len() > 1).then(|| TypedState::load(object, now))?.ok()?;
+    state.expiry.map(|chosen| chosen.expiry)
 }
 
 /// Encodes the value of a typed sibling again with other actors. `rename` must be injective.

@@ -46,7 +46,8 @@ impl Receipts {
         self.by_dot.values().find(|receipt| receipt.token_hash == token_hash)
     }
 
-    /// Whether the receipt of another attempt may be gone. Only a retry can precede a first attempt.
+    /// Whether the receipt of another attempt may be gone. For a first attempt that arrives late,
+    /// all other attempts are retries.
     pub fn can_have_evicted(&self, first_attempt: u64, is_retry: bool) -> bool {
         first_attempt <= if is_retry { self.evicted_until } else { self.retries_evicted_until }
     }

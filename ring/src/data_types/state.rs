@@ -1,5 +1,6 @@
 //! The content of a typed sibling, and how several of them merge to one value.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use coronet_probe::{Bug, seeded};
@@ -13,6 +14,9 @@ use crate::{Actor, Dot, Expiry, Hlc, ObjectError, ObjectRef, VersionVector};
 
 /// A removal waits one day for entries that only its client has seen; their node is stale by then.
 const MAX_REMOVAL_WAIT_MICROS: u64 = 86_400_000_000;
+
+/// Bounds the removals that stay only in case a twin arrives.
+const MAX_FINISHED_REMOVAL_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct EntryKey<'a> {
@@ -65,6 +69,13 @@ pub(super) struct Removal<'a> {
     pub prefixes: Vec<&'a [u8]>,
 }
 
+impl Removal<'_> {
+    fn measure_size(&self) -> usize {
+        let prefix_bytes: usize = self.prefixes.iter().map(|prefix| 4 + prefix.len()).sum();
+        ENTRY_OVERHEAD_BYTES + size_of_val(self.seen.entries()) + prefix_bytes
+    }
+}
+
 /// An expiry that a client has set; later mutations retain it, and the latest one wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ChosenExpiry {
@@ -84,21 +95,38 @@ pub(super) struct TypedState<'a> {
 }
 
 impl<'a> TypedState<'a> {
-    /// Merges the unexpired typed siblings. `now`: milliseconds since the Unix epoch.
+    /// Merges the typed siblings. They expire together: one alone would take its removals with it.
+    /// `now`: milliseconds since the Unix epoch.
     pub fn load(object: &ObjectRef<'a>, now: u64) -> Result<Self, ObjectError> {
-        let mut states = object
-            .siblings()
-            .filter(|sibling| sibling.typed && !sibling.expiry.has_passed(now))
-            .map(|sibling| decode_state(sibling.value));
-        let mut merged = states.next().transpose()?.unwrap_or_default();
-        for state in states {
-            merged.merge(state?);
+        let mut siblings: Vec<_> = object.siblings().filter(|sibling| sibling.typed).collect();
+        siblings.sort_by_key(|sibling| sibling.hlc);
+        let mut merged = TypedState::default();
+        let mut last_expiry = None;
+        for (at, sibling) in siblings.iter().enumerate() {
+            let state = decode_state(sibling.value)?;
+            // A write after the expiry begins a new value.
+            if at == 0 || merged.has_expired(last_expiry, now.min(sibling.hlc.micros() / 1000)) {
+                merged = state;
+                last_expiry = None;
+            } else {
+                merged.merge(state);
+            }
+            last_expiry = last_expiry.max((!sibling.tombstone).then_some(sibling.expiry));
+        }
+        if merged.has_expired(last_expiry, now) {
+            return Ok(TypedState::default());
         }
         if object.len() > 1 {
             merged.cancel_twins();
             merged.repeat_removals();
         }
         Ok(merged)
+    }
+
+    /// `last_expiry`: the latest one of the siblings with a value.
+    fn has_expired(&self, last_expiry: Option<Expiry>, now: u64) -> bool {
+        let expiry = self.expiry.map(|chosen| chosen.expiry).or(last_expiry);
+        expiry.is_some_and(|expiry| expiry.has_passed(now))
     }
 
     /// Commutative, associative and idempotent.
@@ -187,28 +215,38 @@ impl<'a> TypedState<'a> {
         sum_amounts(self.list_entries(path))
     }
 
-    /// Bytes of what no other limit bounds: the entries, and the removals that wait for some.
-    pub fn measure_size(&self) -> usize {
+    pub fn measure_entries(&self) -> usize {
         let entries = self.entries.iter().map(|(key, content)| match content {
             Content::Register { value, .. } => key.path.len() + value.len(),
             _ => key.path.len(),
         });
+        entries.map(|bytes| bytes + ENTRY_OVERHEAD_BYTES).sum()
+    }
+
+    pub fn measure_waiting_removals(&self) -> usize {
         let waiting = self.removals.values().filter(|removal| !self.seen.covers(&removal.seen));
-        let removals = waiting.map(|removal| {
-            let prefix_bytes: usize = removal.prefixes.iter().map(|prefix| prefix.len()).sum();
-            prefix_bytes + size_of_val(removal.seen.entries())
-        });
-        entries.chain(removals).map(|bytes| bytes + ENTRY_OVERHEAD_BYTES).sum()
+        waiting.map(Removal::measure_size).sum()
+    }
+
+    fn evict_removals(&mut self, now: Hlc) {
+        let mut removals = Vec::from_iter(std::mem::take(&mut self.removals));
+        removals.sort_by_key(|(_, removal)| Reverse(removal.hlc));
+        let mut room = MAX_FINISHED_REMOVAL_BYTES;
+        for (dot, removal) in removals {
+            let age = now.micros().saturating_sub(removal.hlc.micros());
+            if !self.seen.covers(&removal.seen) && age < MAX_REMOVAL_WAIT_MICROS {
+                self.removals.insert(dot, removal);
+            } else if self.receipts.by_dot.contains_key(&dot) && removal.measure_size() <= room {
+                room -= removal.measure_size();
+                self.removals.insert(dot, removal);
+            }
+        }
     }
 
     /// Evicts old receipts, with the removals and single increments that depend on them.
     pub fn trim_history(&mut self, now: Hlc, stable_point: u64) {
         self.receipts.evict_oldest(stable_point);
-        self.removals.retain(|dot, removal| {
-            let age = now.micros().saturating_sub(removal.hlc.micros());
-            let is_waiting = !self.seen.covers(&removal.seen) && age < MAX_REMOVAL_WAIT_MICROS;
-            is_waiting || self.receipts.by_dot.contains_key(dot)
-        });
+        self.evict_removals(now);
         let counters: Vec<_> =
             self.list_entries(&[]).filter(|(_, content)| content.is_counter()).collect();
         let has_no_receipt = |(key, _): &Entry<'_>| !self.receipts.by_dot.contains_key(&key.dot);

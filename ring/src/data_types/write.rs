@@ -68,11 +68,12 @@ pub fn apply(
     write.check_order()?;
     write.check_type()?;
     write.state.seen = write.context.vector().clone();
-    let old_size = write.state.measure_size();
+    let old_size = write.state.measure_entries();
     let result = write.change_entries()?;
-    write.record_receipt(result);
+    let expiry = write.update_expiry();
+    write.record_receipt(result, expiry);
     write.check_limits(old_size)?;
-    write.encode_object(result, into)
+    write.encode_object(result, expiry, into)
 }
 
 /// The outcome of an earlier attempt with the same token.
@@ -156,17 +157,19 @@ impl<'a> TypedWrite<'a> {
         Ok(())
     }
 
-    /// A write that does not grow the value always passes: merges may have exceeded the limits.
+    /// Merges may exceed the limits, so a write that frees space passes.
     fn check_limits(&self, old_size: usize) -> Result<(), MutationError> {
-        let size = self.state.measure_size();
-        if size <= old_size {
-            return Ok(());
-        }
-        if size > MAX_TYPED_BYTES.min(self.issuer.max_value_bytes) {
+        let size = self.state.measure_entries();
+        let is_removal = self.mutation.is_none_or(Mutation::is_removal);
+        let is_waiting =
+            self.change.context.is_some_and(|seen| !self.state.seen.covers(seen.vector()));
+        if size > MAX_TYPED_BYTES.min(self.issuer.max_value_bytes).max(old_size)
+            || (is_removal && is_waiting && self.state.measure_waiting_removals() > MAX_TYPED_BYTES)
+        {
             return Err(MutationError::TooLarge);
         }
         let actors = self.context.vector().len();
-        if actors > MAX_ACTORS && actors > self.stored.vector_entries().count() {
+        if !is_removal && actors > MAX_ACTORS.max(self.stored.vector_entries().count()) {
             return Err(MutationError::TooManyActors);
         }
         Ok(())
@@ -232,7 +235,7 @@ impl<'a> TypedWrite<'a> {
         }
     }
 
-    fn record_receipt(&mut self, result: i64) {
+    fn record_receipt(&mut self, result: i64, expiry: Expiry) {
         let token_hash = match self.change.token {
             Some(token) => xxh3_64(token),
             None => xxh3_64_with_seed(&self.dot.counter.to_le_bytes(), self.dot.actor.0),
@@ -245,7 +248,9 @@ impl<'a> TypedWrite<'a> {
             is_retry: self.is_retry(),
         };
         self.state.receipts.by_dot.insert(self.dot, receipt);
-        let stable_point = self.change.attempt.map_or(0, |attempt| attempt.stable_point);
+        // Anti-entropy skips values that expire, so the stable point says nothing of their twins.
+        let attempt = self.change.attempt.filter(|_| expiry == Expiry::NEVER);
+        let stable_point = attempt.map_or(0, |attempt| attempt.stable_point);
         self.state.trim_history(self.hlc, stable_point);
     }
 
@@ -259,11 +264,11 @@ impl<'a> TypedWrite<'a> {
     }
 
     fn encode_object(
-        mut self,
+        self,
         result: i64,
+        expiry: Expiry,
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
-        let expiry = self.update_expiry();
         let tombstone = !self.state.has_value(&[]);
         let siblings = [SiblingRef {
             dot: self.dot,

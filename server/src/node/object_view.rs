@@ -4,8 +4,8 @@
 use coronet_net::codec::{GetReplyWriter, MultiGetWriter, ReplySibling};
 use coronet_net::{ErrorCode, RequestHeader, Status};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::data_types::read_value;
-use coronet_ring::{Conflicts, ObjectError, ObjectRef, SiblingRef, select_visible};
+use coronet_ring::data_types::{find_concurrent_expiry, read_value};
+use coronet_ring::{Conflicts, Expiry, ObjectError, ObjectRef, SiblingRef, select_visible};
 
 /// The keyspace's conflict policy applies, unless the request chooses last write wins.
 pub(super) fn resolve_conflict_policy(header: &RequestHeader, keyspace: Conflicts) -> Conflicts {
@@ -23,6 +23,13 @@ pub(super) struct ObjectView {
     pub now: u64,
 }
 
+/// What the typed siblings of an object amount to.
+struct MergedValue {
+    encoded: Vec<u8>,
+    /// `None`: that of the newest sibling.
+    expiry: Option<Expiry>,
+}
+
 impl ObjectView {
     /// Writes the body of a GET reply and returns its status. `stored` is `None` if the key was
     /// never written: its context has no entries, and a write with it supersedes nothing.
@@ -35,7 +42,7 @@ impl ObjectView {
         let mut status = Status::NotFound;
         for sibling in select_visible(&object, self.conflicts, self.now) {
             let typed = if sibling.typed { self.encode_typed_value(&object)? } else { None };
-            if let Some(sibling) = to_reply_sibling(&sibling, typed.as_deref()) {
+            if let Some(sibling) = to_reply_sibling(&sibling, typed.as_ref()) {
                 status = Status::Ok;
                 reply.push(sibling);
             }
@@ -62,7 +69,7 @@ impl ObjectView {
         let is_typed = object.siblings().any(|sibling| sibling.typed);
         let typed = if is_typed { self.encode_typed_value(&object)? } else { None };
         let mut siblings = select_visible(&object, self.conflicts, self.now)
-            .filter_map(|sibling| to_reply_sibling(&sibling, typed.as_deref()))
+            .filter_map(|sibling| to_reply_sibling(&sibling, typed.as_ref()))
             .peekable();
         if siblings.peek().is_some() {
             let mut reply = writer.push_found(index);
@@ -74,8 +81,14 @@ impl ObjectView {
         Ok(())
     }
 
-    fn encode_typed_value(&self, object: &ObjectRef<'_>) -> Result<Option<Vec<u8>>, ObjectError> {
-        Ok(read_value(object, self.now)?.map(|value| value.encode()))
+    fn encode_typed_value(
+        &self,
+        object: &ObjectRef<'_>,
+    ) -> Result<Option<MergedValue>, ObjectError> {
+        Ok(read_value(object, self.now)?.map(|value| MergedValue {
+            encoded: value.encode(),
+            expiry: find_concurrent_expiry(object, self.now),
+        }))
     }
 
     fn write_context(&self, object: &ObjectRef<'_>, into: &mut Vec<u8>) {
@@ -92,15 +105,17 @@ pub(super) fn decode_object(stored: Option<&[u8]>) -> Result<ObjectRef<'_>, Obje
 }
 
 /// A typed sibling is replaced by the merged value, of which concurrent removals may leave nothing.
+#[inline]
 fn to_reply_sibling<'a>(
     sibling: &SiblingRef<'a>,
-    typed_value: Option<&'a [u8]>,
+    merged: Option<&'a MergedValue>,
 ) -> Option<ReplySibling<'a>> {
+    let merged = if sibling.typed { Some(merged?) } else { None };
     Some(ReplySibling {
         hlc: sibling.hlc,
         tombstone: false,
         typed: sibling.typed,
-        expiry: sibling.expiry,
-        value: if sibling.typed { typed_value? } else { sibling.value },
+        expiry: merged.and_then(|merged| merged.expiry).unwrap_or(sibling.expiry),
+        value: merged.map_or(sibling.value, |merged| &merged.encoded),
     })
 }

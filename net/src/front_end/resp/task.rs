@@ -97,8 +97,14 @@ impl UpdateTask {
                     self.send_update(id, &found, requests).err().map(Ok)
                 }
             }
-            _ if reply.header.op == crate::Op::Mutate.to_u8() => {
-                Some(Ok(MutateReply::decode(reply.body).is_ok_and(|touch| touch.result == 1)))
+            // The issuing replica lacks the value; the next read repairs it, or finds no value.
+            _ if MutateReply::decode(reply.body).is_ok_and(|touch| touch.result == 0) => {
+                if self.attempts >= MAX_UPDATE_ATTEMPTS {
+                    Some(Err("ERR the replica does not have the value yet: retry".to_owned()))
+                } else {
+                    requests.send_get(id, &self.key, Quorum::DEFAULT);
+                    None
+                }
             }
             _ => Some(Ok(true)),
         };
@@ -126,6 +132,7 @@ impl UpdateTask {
         let is_already_persistent = expiry == Some(Expiry::NEVER) && old_expiry == Expiry::NEVER;
         let is_typed = sibling.is_some_and(|sibling| sibling.typed);
         if is_typed && self.update.value.is_none() && !is_already_persistent {
+            self.attempts += 1;
             let value = &Mutation::from(MutationOp::Touch).encode();
             let options = WriteOptions { expiry, ..WriteOptions::default() };
             requests.send_mutation(id, PutBody { key: &self.key, context: &[], value }, options);

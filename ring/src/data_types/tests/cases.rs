@@ -1,5 +1,7 @@
 //! Retries beyond the receipts, limits, and what typed values mean to other parts.
 
+use std::time::Duration;
+
 use super::*;
 use crate::anti_entropy::leaves::compute_contribution;
 use crate::collection::garbage::strip_garbage;
@@ -45,12 +47,16 @@ fn twin_counts_once_unless_the_first_replica_outruns_its_receipt() {
 }
 
 #[test]
-fn receipts_before_the_stable_point_are_evicted() {
+fn receipts_before_the_stable_point_are_evicted_unless_the_value_expires() {
     let [mut a] = create_replicas();
     increment_often(&mut a, 50);
     let now = 200_000_000;
     a.clock.set(now);
     let attempt = Some(Attempt { first: now, now, stable_point: now - 1 });
+    let mut expiring = a.clone();
+    let options = Change { attempt, expiry: Some(Expiry(now)), ..Change::default() };
+    expiring.mutate_with(&Mutation::increment(1), options).unwrap();
+    assert!(expiring.copy.unwrap().len() > 2000);
     assert_eq!(
         a.mutate_with(&Mutation::increment(1), Change { attempt, ..Change::default() }),
         Ok(51)
@@ -133,6 +139,8 @@ fn chosen_expiry_outlasts_concurrent_mutations_but_not_the_value() {
     a.mutate_with(&Mutation::increment(1), expiring).unwrap();
     increment_often(&mut b, 1);
     b.merge_copy(&a);
+    assert_eq!(find_concurrent_expiry(&b.object(), 0), Some(Expiry(5)));
+    assert_eq!(read_value(&b.object(), 5), Ok(None));
     assert_eq!(b.mutate(Mutation::increment(1)), Ok(3));
     b.clock.set(5000);
     assert_eq!(b.value(), None);
@@ -174,4 +182,40 @@ fn actors_and_depth_are_limited() {
     b.mutate(nest(MAX_PATH_FIELDS)).unwrap();
     let encoded = b.value().unwrap().encode();
     assert!(encoded.ends_with(b"v") && TypedValue::decode(&encoded) == b.value());
+}
+
+#[test]
+fn removal_outlasts_its_own_expiry_and_a_concurrent_plain_write() {
+    let [mut a, mut b] = create_replicas();
+    let options = Change { ttl: Some(Duration::from_millis(10)), ..Change::default() };
+    a.mutate_with(&Mutation::add_members(["x"]), options).unwrap();
+    b.merge_copy(&a);
+    a.mutate_with(&Mutation::remove_members(["x"]), options).unwrap();
+    b.clock.set(5_000);
+    b.mutate_with(&Mutation::add_members(["y"]), options).unwrap();
+    b.merge_copy(&a);
+    b.clock.set(12_000);
+    b.apply_change(Change { value: Some(b"plain"), ..options }).unwrap();
+    assert_eq!(b.value(), build_set(&["y"]));
+}
+
+#[test]
+fn expired_copy_does_not_affect_a_later_value() {
+    let [mut a, mut b] = create_replicas();
+    let expiring = Change { expiry: Some(Expiry(5)), ..Change::default() };
+    a.mutate_with(&Mutation::increment(10), expiring).unwrap();
+    b.clock.set(6_000);
+    increment_often(&mut b, 1);
+    b.merge_copy(&a);
+    assert_eq!(b.value(), Some(TypedValue::Counter(1)));
+}
+
+#[test]
+fn removed_members_take_bounded_space() {
+    let [mut a] = create_replicas();
+    for byte in 0..20 {
+        a.mutate(Mutation::add_members([vec![byte; 10_000]])).unwrap();
+        a.mutate(Mutation::remove_members([vec![byte; 10_000]])).unwrap();
+    }
+    assert!(a.copy.unwrap().len() < 20_000);
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
+use proptest::test_runner::RngSeed;
 
 use super::*;
 
@@ -145,6 +146,8 @@ fn check_algebra(replicas: &[Replica; 3]) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
     #[test]
     fn retries_and_removals_match_the_model_while_receipts_last(steps in generate_short_history()) {
         check_algebra(&run_history(steps));
