@@ -194,6 +194,12 @@ impl FrontEnd {
         self.is_blocked
     }
 
+    /// Whether the requests belong to a response without an end. Each has a deadline of its own.
+    #[inline]
+    pub fn is_streaming(&self) -> bool {
+        matches!(&self.connection, Connection::Http(http) if http.is_streaming())
+    }
+
     pub fn has_frames(&self) -> bool {
         !self.frames.is_empty()
     }

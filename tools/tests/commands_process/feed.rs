@@ -116,6 +116,8 @@ fn event_stream_resumes_until_its_changes_exceed_the_size_of_the_feed() {
     let mut changes = open_stream(&http, &resume).filter(|line| line.contains("\"key\""));
     let expected = format!(r#"data: {{"key":"a","time":{time},"versions":[{{"value":"1\n"}}]}}"#);
     assert_eq!(changes.next(), Some(expected));
+    // The stream must outlast the deadline of its first page.
+    std::thread::sleep(Duration::from_millis(2100));
     client.delete(b"a").unwrap();
     assert!(changes.next().unwrap().ends_with(r#""versions":[]}"#));
     drop(changes);

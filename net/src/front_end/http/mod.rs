@@ -125,6 +125,10 @@ impl HttpConnection {
         self.is_closed
     }
 
+    pub(super) fn is_streaming(&self) -> bool {
+        self.stream.is_some()
+    }
+
     pub(super) fn held_bytes(&self) -> usize {
         self.queue.held_bytes()
     }

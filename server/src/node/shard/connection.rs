@@ -223,6 +223,10 @@ impl Connection {
         }
     }
 
+    pub(super) fn restart_deadlines(&mut self, now: Nanos) {
+        self.arrived = now;
+    }
+
     pub(super) fn has_received_input(&self) -> bool {
         self.arrived > self.opened
     }

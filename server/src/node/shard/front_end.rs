@@ -44,6 +44,9 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
             }
             let frames = front_end.take_frames();
+            if front_end.is_streaming() {
+                conn.restart_deadlines(now);
+            }
             // One buffer for all connections stays in the processor's cache.
             let shares_buffer = conn.output.is_empty();
             if shares_buffer {
