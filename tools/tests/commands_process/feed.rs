@@ -31,16 +31,22 @@ fn cache_follows_the_feed_and_a_position_survives_a_node() {
     let mut cluster = Cluster::start_with::<3>(3, &[("CORONET_PARTITIONS", "16")]);
     let addr = &cluster.addresses().join(",");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let prices = runtime.block_on(example::change_price(addr)).unwrap();
-    assert_eq!(prices, ["3.50", "3.50", "3.90", "none"]);
+    // On a starved host the nodes may suspect each other for a moment.
+    wait_until("the cache has each price", || {
+        let prices = runtime.block_on(example::change_price(addr));
+        prices.is_ok_and(|prices| prices == ["3.50", "3.50", "3.90", "none"])
+    });
 
     let file = cluster.data_dir(0).with_file_name("position");
     let watch = format!("watch k --keyspace prices --once --position-file {}", file.display());
     collect_changes(addr, &watch, 0);
-    let put = |key| run_line(addr, &format!("put k{key} v --keyspace prices"));
-    (0..5).for_each(|key| drop(put(key)));
+    let put = |key| {
+        let line = format!("put k{key} v --keyspace prices");
+        wait_until(&line, || run_coronet(addr, &split_words(&line)).status.success());
+    };
+    (0..5).for_each(put);
     cluster.kill_node(2);
-    (5..10).for_each(|key| drop(put(key)));
+    (5..10).for_each(put);
     let expected: BTreeSet<_> = (0..10).map(|key| format!("put\tk{key}\tv")).collect();
     assert_eq!(BTreeSet::from_iter(collect_changes(addr, &watch, 10)), expected);
 }
