@@ -8,8 +8,8 @@ use coronet_ring::gossip::message::Message;
 use coronet_ring::{CausalContext, KeyspaceId, ObjectRef, PlacementTable};
 
 use crate::codec::{
-    Cursor, ErrorReply, GetReply, Hello, HelloReply, KeyList, ListBody, ListPage, MultiGetResults,
-    PutReply, Request, RouteReply, StatsReply, TopologyReply, WatchPage,
+    CheckpointFile, Cursor, ErrorReply, GetReply, Hello, HelloReply, KeyList, ListBody, ListPage,
+    MultiGetResults, PutReply, Request, RouteReply, StatsReply, TopologyReply, WatchPage,
 };
 use crate::frame::{
     FrameSource, ParseOutcome, ReplyFrame, RequestFlags, RequestFrame, RequestHeader,
@@ -101,6 +101,7 @@ pub fn check_reply_bodies(body: &[u8]) {
     let _ = StatsReply::decode(body);
     let _ = TopologyReply::decode(body);
     let _ = WatchPage::decode(body);
+    let _ = CheckpointFile::decode_page(body);
     if let Ok(reply) = GetReply::decode(body) {
         assert_eq!(reply.iter().count(), reply.len());
     }

@@ -15,6 +15,10 @@ pub enum Op {
     Delete = 5,
     /// Changes a counter, set, register or map.
     Mutate = 22,
+    /// Writes an object from a backup.
+    Restore = 28,
+    /// Lists and reads the files of a checkpoint.
+    Checkpoint = 29,
     MultiGet = 6,
     /// Lists the keys that begin with a prefix, in pages.
     List = 7,
@@ -39,13 +43,15 @@ pub enum Op {
 }
 
 impl Op {
-    pub const ALL: [Op; 17] = [
+    pub const ALL: [Op; 19] = [
         Op::Ping,
         Op::Hello,
         Op::Put,
         Op::Get,
         Op::Delete,
         Op::Mutate,
+        Op::Restore,
+        Op::Checkpoint,
         Op::MultiGet,
         Op::List,
         Op::Stats,
@@ -80,6 +86,8 @@ impl Op {
             15 => Op::Trace,
             20 => Op::Watch,
             22 => Op::Mutate,
+            28 => Op::Restore,
+            29 => Op::Checkpoint,
             _ => return None,
         })
     }
@@ -98,6 +106,8 @@ impl Op {
             Op::Get => "GET",
             Op::Delete => "DELETE",
             Op::Mutate => "MUTATE",
+            Op::Restore => "RESTORE",
+            Op::Checkpoint => "CHECKPOINT",
             Op::MultiGet => "MULTI_GET",
             Op::List => "LIST",
             Op::Stats => "STATS",
@@ -124,12 +134,13 @@ impl Op {
                 | Op::Trace
                 | Op::Watch
                 | Op::Mutate
+                | Op::Restore
         )
     }
 
     /// Whether the operation changes data, so that a blind retry could apply it twice.
     pub fn is_write(self) -> bool {
-        matches!(self, Op::Put | Op::Delete | Op::Mutate)
+        matches!(self, Op::Put | Op::Delete | Op::Mutate | Op::Restore)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The `coronet` command (client, administration, load generator, offline inspection) and the
 //! deterministic simulation of whole clusters.
 
+pub mod backup;
 pub mod bench;
 pub mod cli;
 pub mod fuzz;

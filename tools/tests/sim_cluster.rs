@@ -325,3 +325,13 @@ fn mutations_count_once_despite_partitions_and_crashes() {
         assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
     }
 }
+
+#[test]
+fn backups_under_faults_restore_all_acknowledged_writes() {
+    let options =
+        Options { has_backups: true, clients: Some(1), millis: Some(8_000), ..Options::default() };
+    for seed in 0..4 {
+        let report = run(seed, &options);
+        assert!(report.violations.is_empty(), "seed {seed}: {:#?}", report.violations);
+    }
+}

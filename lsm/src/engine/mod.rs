@@ -33,7 +33,7 @@ pub(crate) use health::Health;
 pub(crate) use inner::{EngineInner, FloorChange};
 pub(crate) use keyspace_tree::KeyspaceTree;
 pub use keyspaces::Keyspace;
-pub(crate) use memtables::{ImmutableMemtable, MemtableSet};
+pub(crate) use memtables::{ImmutableMemtable, MemtableSet, ReplayLimits};
 pub(crate) use open::{SEQ_GAP, create_dir};
 
 use crate::env::Env;

@@ -14,6 +14,7 @@
 //!
 //! After an error the position of a cursor is undefined until the next `seek`.
 
+mod checkpoint_reader;
 mod cursor;
 mod cursor_options;
 mod get;
@@ -26,6 +27,7 @@ mod seek;
 mod table_cursor;
 mod view;
 
+pub use checkpoint_reader::CheckpointReader;
 pub use cursor::{MemtableCursor, RunCursor, Source};
 pub use cursor_options::CursorOptions;
 pub use get::CachedRead;

@@ -1,8 +1,8 @@
 //! Ordered scans of one point in time.
 
 use super::{
-    CursorOptions, Direction, MemtableCursor, MergeCursor, RunCursor, ScanRange, Seek, Source,
-    TableCursor, VisibleCursor,
+    CheckpointReader, CursorOptions, Direction, MemtableCursor, MergeCursor, RunCursor, ScanRange,
+    Seek, Source, TableCursor, VisibleCursor,
 };
 use crate::blob::Caching;
 use crate::engine::KeyspaceTree;
@@ -74,6 +74,31 @@ pub struct Scan<E: Env> {
 }
 
 impl<E: Env> Scan<E> {
+    pub(super) async fn from_checkpoint(
+        reader: &CheckpointReader<E>,
+        version: Rc<Version<E>>,
+        sources: Vec<Source<E>>,
+        range: ScanRange,
+    ) -> Result<Self> {
+        let now = Millis(0);
+        let cursor =
+            VisibleCursor::new(reader.env.clone(), MergeCursor::new(sources), Seq(u64::MAX), now);
+        let mut scan = Scan {
+            cursor: cursor.with_end(range.end.clone()),
+            blob: None,
+            cache: reader.cache.clone(),
+            range,
+            direction: Direction::Forward,
+            remaining: u64::MAX,
+            now,
+            version,
+            dir: reader.dir.clone(),
+            scrubber: Rc::default(),
+        };
+        scan.seek_to_first(Direction::Forward).await?;
+        Ok(scan)
+    }
+
     /// Returns a copy of the current entry and advances; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
         let Some((key, value)) = self.entry() else { return Ok(None) };

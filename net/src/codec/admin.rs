@@ -119,7 +119,7 @@ fn read_text<'a>(reader: &mut Reader<'a>, field: &'static str) -> Result<&'a str
     std::str::from_utf8(read_u16_bytes(reader, field)?).map_err(|_| DecodeError::Text(field))
 }
 
-fn read_checkpoint_name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, DecodeError> {
+pub(super) fn read_checkpoint_name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, DecodeError> {
     let name = read_text(reader, "checkpoint name")?;
     if !is_valid_checkpoint_name(name) {
         return Err(DecodeError::OutOfBounds("checkpoint name"));

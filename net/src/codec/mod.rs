@@ -10,6 +10,7 @@
 //! HELLO, ROUTE replies and error replies may grow in later versions.
 
 mod admin;
+mod checkpoint;
 mod cluster;
 mod credentials;
 mod cursor;
@@ -26,6 +27,7 @@ mod trace;
 mod watch;
 
 pub use admin::{AdminRequest, MAX_CHECKPOINT_NAME_BYTES, is_valid_checkpoint_name};
+pub use checkpoint::{CheckpointAction, CheckpointFile, CheckpointRequest};
 pub use cluster::ClusterRequest;
 pub use credentials::{Credentials, CredentialsBuf, MAX_CREDENTIAL_BYTES};
 pub use cursor::{Cursor, CursorError};

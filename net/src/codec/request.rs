@@ -1,9 +1,11 @@
 //! Decodes and encodes requests of every operation.
 
+use coronet_ring::ObjectRef;
 use coronet_ring::bytes::Reader;
 use coronet_ring::causality::context::MAX_CONTEXT_BYTES;
 
 use super::admin::AdminRequest;
+use super::checkpoint::CheckpointRequest;
 use super::cluster::ClusterRequest;
 use super::hello::Hello;
 use super::keyspace::KeyspaceRequest;
@@ -49,6 +51,9 @@ pub enum Request<'a> {
     Delete(DeleteBody<'a>),
     /// The value is an encoded [`Mutation`](crate::Mutation), which the issuing replica validates.
     Mutate(PutBody<'a>),
+    /// The value is an encoded object; only the limit for frames bounds it.
+    Restore(PutBody<'a>),
+    Checkpoint(CheckpointRequest<'a>),
     MultiGet(KeyList<'a>),
     List(ListBody<'a>),
     Watch(WatchBody<'a>),
@@ -81,6 +86,8 @@ impl<'a> Request<'a> {
                 expect_end(&Reader::new(rest))?;
                 Ok(Request::Delete(DeleteBody { key, context }))
             }
+            Op::Restore => Ok(Request::Restore(decode_restore(body, limits)?)),
+            Op::Checkpoint => Ok(Request::Checkpoint(CheckpointRequest::decode(body)?)),
             Op::MultiGet => Ok(Request::MultiGet(KeyList::decode(body, limits)?)),
             Op::List => Ok(Request::List(ListBody::decode(body, limits)?)),
             Op::Watch => Ok(Request::Watch(WatchBody::decode(body, limits)?)),
@@ -97,12 +104,12 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The key of a GET, PUT, DELETE or MUTATE.
+    /// The key of a GET or a write.
     #[inline]
     pub fn key(&self) -> Option<&'a [u8]> {
         match self {
             Request::Get { key } => Some(key),
-            Request::Put(put) | Request::Mutate(put) => Some(put.key),
+            Request::Put(put) | Request::Mutate(put) | Request::Restore(put) => Some(put.key),
             Request::Delete(delete) => Some(delete.key),
             _ => None,
         }
@@ -116,6 +123,8 @@ impl<'a> Request<'a> {
             Request::Get { .. } => Op::Get,
             Request::Delete(_) => Op::Delete,
             Request::Mutate(_) => Op::Mutate,
+            Request::Restore(_) => Op::Restore,
+            Request::Checkpoint(_) => Op::Checkpoint,
             Request::MultiGet(_) => Op::MultiGet,
             Request::List(_) => Op::List,
             Request::Watch(_) => Op::Watch,
@@ -169,12 +178,13 @@ impl<'a> Request<'a> {
         match self {
             Request::Ping(bytes) => body.extend_from_slice(bytes),
             Request::Hello(hello) => hello.write(body),
-            Request::Put(put) | Request::Mutate(put) => {
+            Request::Put(put) | Request::Mutate(put) | Request::Restore(put) => {
                 write_key_and_context(body, put.key, put.context);
                 body.extend_from_slice(put.value);
             }
             Request::Get { key } | Request::Route { key } => write_key(body, key),
             Request::Delete(delete) => write_key_and_context(body, delete.key, delete.context),
+            Request::Checkpoint(request) => request.write(body),
             Request::MultiGet(keys) => keys.write(body),
             Request::List(list) => list.write(body),
             Request::Watch(watch) => watch.write(body),
@@ -195,6 +205,14 @@ fn decode_put<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, Decode
         return Err(DecodeError::ValueTooLarge { len: value.len(), limit: limits.max_value });
     }
     Ok(PutBody { key, context, value })
+}
+
+fn decode_restore<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
+    let [key, context, value] = decode_key_and_context(body, limits)?;
+    match ObjectRef::decode(value) {
+        Ok(object) if !object.is_empty() => Ok(PutBody { key, context, value }),
+        _ => Err(DecodeError::OutOfBounds("object")),
+    }
 }
 
 fn decode_key<'a>(body: &'a [u8], limits: &Limits) -> Result<&'a [u8], DecodeError> {

@@ -11,6 +11,7 @@
 //! | 128 | apply request | expiry of the value, milliseconds since the Unix epoch u64 |
 //! | 129 | apply request | none: refuse the write if the context does not cover all earlier ones |
 //! | 130 | apply request | u8, 1 for a retry: the value is a mutation |
+//! | 140 | apply request | none: the value is an object from a backup |
 
 use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSet};
 use coronet_ring::bytes::Reader;
@@ -103,6 +104,7 @@ const EXTENSION_LAST_RESORT: u8 = 2;
 const EXTENSION_EXPIRY: u8 = 128;
 const EXTENSION_IF_UNCHANGED: u8 = 129;
 const EXTENSION_MUTATION: u8 = 130;
+const EXTENSION_RESTORE: u8 = 140;
 
 /// Flags in place of the field `stored`; a delta follows them.
 const APPLIED_STORED: u8 = 1;
@@ -225,6 +227,9 @@ impl PeerMessage {
             if write.if_unchanged {
                 extensions.push(EXTENSION_IF_UNCHANGED, |_| {});
             }
+            if write.kind == WriteKind::Restore {
+                extensions.push(EXTENSION_RESTORE, |_| {});
+            }
             if write.kind.is_mutation() {
                 let is_retry = write.kind == WriteKind::RetriedMutation;
                 extensions.push(EXTENSION_MUTATION, |into| into.push(u8::from(is_retry)));
@@ -258,9 +263,13 @@ impl PeerMessage {
                 EXTENSION_EXPIRY => write.expiry = Some(Expiry(number()?)),
                 EXTENSION_IF_UNCHANGED if body.is_empty() => write.if_unchanged = true,
                 EXTENSION_LAST_RESORT if body.is_empty() => write.is_last_resort = true,
+                EXTENSION_RESTORE if body.is_empty() => write.kind = WriteKind::Restore,
                 EXTENSION_MUTATION if body == [0] => write.kind = WriteKind::Mutation,
                 EXTENSION_MUTATION if body == [1] => write.kind = WriteKind::RetriedMutation,
-                EXTENSION_IF_UNCHANGED | EXTENSION_LAST_RESORT | EXTENSION_MUTATION => {
+                EXTENSION_IF_UNCHANGED
+                | EXTENSION_LAST_RESORT
+                | EXTENSION_MUTATION
+                | EXTENSION_RESTORE => {
                     return Err(ExtensionError::Malformed(kind));
                 }
                 _ => return Ok(false),

@@ -41,6 +41,11 @@ pub const MAX_VECTOR_ENTRIES: usize = 256;
 /// Most single dots of an encoded context.
 pub const MAX_DOTS: usize = 64;
 
+/// The number of vector entries and single dots in a valid encoded context.
+pub fn count_entries(encoded: &[u8]) -> usize {
+    encoded.len().saturating_sub(HEADER_BYTES + CHECK_BYTES) / DOT_BYTES
+}
+
 pub const MAX_CONTEXT_BYTES: usize =
     HEADER_BYTES + (MAX_VECTOR_ENTRIES + MAX_DOTS) * DOT_BYTES + CHECK_BYTES;
 

@@ -32,6 +32,7 @@ pub mod hlc;
 pub mod merge;
 pub mod object;
 pub mod resolve;
+pub mod restore;
 pub mod superseded;
 pub mod update;
 pub mod vector;

@@ -67,11 +67,13 @@ pub enum WriteKind {
     Mutation,
     /// A mutation of which some replica may have applied an earlier attempt.
     RetriedMutation,
+    /// An encoded object from a backup, see [`restore`](super::restore).
+    Restore,
 }
 
 impl WriteKind {
     pub fn is_mutation(self) -> bool {
-        self != WriteKind::Plain
+        matches!(self, WriteKind::Mutation | WriteKind::RetriedMutation)
     }
 }
 

@@ -21,6 +21,14 @@ pub fn dir(data: &Path, name: &str) -> PathBuf {
     data.join("checkpoints").join(name)
 }
 
+/// The engine of `core` in a checkpoint. `running` is the directory of any engine of the node,
+/// `DIR/gen-N/core-N`.
+pub fn engine_dir(running: &Path, name: &str, core: u16) -> PathBuf {
+    let generation = running.parent().unwrap_or(running);
+    let checkpoint = dir(generation.parent().unwrap_or(generation), name);
+    checkpoint.join(generation.file_name().unwrap_or_default()).join(layout::format_core_name(core))
+}
+
 /// Whether the checkpoint is complete: its identity is written last.
 pub async fn is_sealed<E: Env>(env: &E, checkpoint: &Path) -> Result<bool, DataDirError> {
     Ok(Identity::read(env, checkpoint).await?.is_some())

@@ -12,7 +12,11 @@ pub fn generation_dir(dir: &Path, generation: u64) -> PathBuf {
 }
 
 pub fn core_dir(dir: &Path, generation: u64, core: u16) -> PathBuf {
-    generation_dir(dir, generation).join(format!("core-{core:03}"))
+    generation_dir(dir, generation).join(format_core_name(core))
+}
+
+pub(super) fn format_core_name(core: u16) -> String {
+    format!("core-{core:03}")
 }
 
 fn parse_generation(path: &Path) -> Option<u64> {

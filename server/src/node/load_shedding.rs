@@ -57,7 +57,7 @@ impl LoadShedder {
     pub fn select_queue(&mut self, op: u8) -> Option<&mut RequestQueue> {
         match Op::from_u8(op)? {
             Op::Get => Some(&mut self.reads),
-            Op::Put | Op::Delete | Op::Mutate => Some(&mut self.writes),
+            Op::Put | Op::Delete | Op::Mutate | Op::Restore => Some(&mut self.writes),
             _ => None,
         }
     }

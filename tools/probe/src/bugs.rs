@@ -108,6 +108,12 @@ crate::named_enum! {
         IncrementCountedTwice = "increment-counted-twice",
         /// Concurrent states of a typed value merge to the union of their entries.
         RemovedMemberReturns = "removed-member-returns",
+        /// A restore takes the copy of one node instead of merging all.
+        RestoreReadsOneCopy = "restore-reads-one-copy",
+        /// A restore takes a key that was just deleted for an unknown one.
+        RestoreIgnoresTombstone = "restore-ignores-tombstone",
+        /// A restore writes dots that the cluster has already superseded.
+        RestoreKeepsDots = "restore-keeps-dots",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.

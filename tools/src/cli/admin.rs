@@ -14,7 +14,7 @@ use super::options::parse_size;
 use super::{print, print_json};
 
 /// Allows for the slowest job, a checkpoint, which copies the WAL and links every SSTable.
-const ADMIN_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(600);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
@@ -47,7 +47,7 @@ pub struct AcceptLossArgs {
 }
 
 /// Returns bytes per second.
-fn parse_rate(text: &str) -> Result<u64, String> {
+pub(super) fn parse_rate(text: &str) -> Result<u64, String> {
     parse_size(text.strip_suffix("/s").unwrap_or(text))
 }
 

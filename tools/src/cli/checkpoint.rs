@@ -42,7 +42,7 @@ struct NameArg {
     name: String,
 }
 
-fn parse_name(text: &str) -> Result<String, String> {
+pub(super) fn parse_name(text: &str) -> Result<String, String> {
     if coronet_net::codec::is_valid_checkpoint_name(text) {
         return Ok(text.to_owned());
     }

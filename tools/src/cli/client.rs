@@ -43,7 +43,7 @@ pub async fn connect_pinned(addr: &str) -> Result<Client, CliError> {
     Ok(configure_client().pinned().connect(addr).await?)
 }
 
-fn configure_client() -> ClientBuilder {
+pub(super) fn configure_client() -> ClientBuilder {
     Login::current().client_builder().name(concat!("coronet/", env!("CARGO_PKG_VERSION")))
 }
 

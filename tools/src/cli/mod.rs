@@ -4,6 +4,7 @@
 //! returns an [`exit`] code. Results go to standard output, everything else to standard error.
 
 pub mod admin;
+mod backup;
 mod bench;
 mod certs;
 mod checkpoint;
@@ -150,6 +151,8 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         Command::Config(command) => {
             config::run(&client::connect_pinned(addr).await?, command).await
         }
+        Command::Backup(command) => backup::run(addr, command).await,
+        Command::Restore(args) => backup::restore::run(addr, &options.keyspace, args).await,
         Command::Debug(command) => debug::run(addr, command).await,
         Command::Repair(args) => repair::repair_replicas(&client::connect(addr).await?, args).await,
         Command::Quorum(command) => {

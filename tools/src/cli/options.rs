@@ -9,6 +9,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use coronet_net::Quorum;
 
 use super::admin::{AcceptLossArgs, ScrubArgs};
+use super::backup::BackupCommand;
+use super::backup::restore::RestoreArgs;
 use super::certs::CertsCommand;
 use super::checkpoint::CheckpointArgs;
 use super::cluster_change::ClusterCommand;
@@ -119,6 +121,11 @@ pub enum Command {
     AcceptLoss(AcceptLossArgs),
     /// Create, list and remove copies of a node's data directory from which a node can start.
     Checkpoint(CheckpointArgs),
+    /// Back the cluster up to a directory or to S3, and manage these backups.
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Write the keyspaces and keys of a backup to a running cluster of any size.
+    Restore(RestoreArgs),
     /// Compare all replicas now and repair those that differ; the nodes do this in the background,
     /// too. Exits with code 5 if a node is down, with code 8 if keys still differ.
     Repair(RepairArgs),

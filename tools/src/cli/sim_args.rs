@@ -60,6 +60,9 @@ pub struct SimArgs {
     /// Also mutate counters and sets, with retries; check that each mutation counts once.
     #[arg(long, conflicts_with_all = ["queue", "without_anti_entropy"])]
     pub data_types: bool,
+    /// Also take backups and restore them; check the restored values.
+    #[arg(long, conflicts_with = "queue")]
+    pub backups: bool,
     /// Set `cluster.repair_interval` of the nodes.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(3..=3600))]
     pub repair_interval: Option<u64>,
@@ -146,6 +149,7 @@ impl SimArgs {
             has_feed: self.feed,
             has_data_types: self.data_types,
             repair_interval: self.repair_interval,
+            has_backups: self.backups,
             stale_after: self.stale_after,
             record: false,
             bug: self.bug(),
@@ -181,6 +185,7 @@ pub(super) fn format_command(seed: u64, options: &Options) -> String {
     add("data-types", options.has_data_types.then(String::new));
     add("stale-after", options.stale_after.map(|seconds| seconds.to_string()));
     add("repair-interval", options.repair_interval.map(|seconds| seconds.to_string()));
+    add("backups", options.has_backups.then(String::new));
     add("bug", options.bug.map(|bug| bug.to_string()));
     text
 }

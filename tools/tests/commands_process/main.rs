@@ -8,6 +8,7 @@ mod proxies;
 #[path = "../support/mod.rs"]
 mod support;
 
+mod backup;
 mod bench;
 mod data_types;
 mod feed;

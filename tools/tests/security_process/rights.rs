@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 
-use coronet_net::codec::{AdminRequest, ClusterRequest, KeyListBuf, PutBody, Request};
+use coronet_net::codec::{
+    AdminRequest, CheckpointAction, CheckpointRequest, ClusterRequest, KeyListBuf, PutBody, Request,
+};
 use coronet_net::{ErrorCode, RequestHeader};
-use coronet_ring::KeyspaceId;
+use coronet_ring::{CoreId, KeyspaceId};
 use coronet_server::node::access::{Grant, Scope, User};
 use coronet_server::security::users_file::parse_users;
 
@@ -76,6 +78,27 @@ fn watch_needs_the_rights_to_list_and_read_its_prefix() {
     assert_eq!(site.expect_success(&watch("shop/")), "put\tshop/a\t1\n");
     for prefix in ["shop", "listed/", "read/"] {
         site.expect_failure(&watch(prefix), 7, "lacks the right");
+    }
+}
+
+#[test]
+fn backup_and_restore_need_the_admin_right_and_that_for_the_data() {
+    let action = CheckpointAction::List { skip: 0 };
+    let backup = Request::Checkpoint(CheckpointRequest { name: "a", core: CoreId(0), action });
+    let restore = Request::Restore(PutBody { key: b"a", context: b"", value: b"" });
+    for (grants, expected) in [
+        ("read,write", [false, false]),
+        ("admin", [false, false]),
+        ("admin read:default read:*/a write:other", [false, false]),
+        ("admin read", [true, false]),
+        ("admin write:default", [false, true]),
+    ] {
+        let user = User {
+            grants: grants.split(' ').map(|text| text.parse().unwrap()).collect(),
+            ..User::default()
+        };
+        let is_allowed = |request| user.check_request(Scope::Keyspace("default"), request).is_ok();
+        assert_eq!([&backup, &restore].map(is_allowed), expected, "{grants}");
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 
-use coronet_net::codec::{AdminRequest, ClusterRequest, KeyspaceAction, Request, TraceAction};
+use coronet_net::codec::{
+    AdminRequest, CheckpointAction, ClusterRequest, KeyspaceAction, Request, TraceAction,
+};
 use coronet_ring::KeyspaceId;
 use coronet_ring::topology::Command;
 
@@ -53,12 +55,16 @@ pub fn format_audit_line(
 pub fn is_audited(request: &Request<'_>) -> bool {
     match request {
         Request::Admin(_) => true,
+        Request::Checkpoint(request) => {
+            matches!(request.action, CheckpointAction::List { .. })
+        }
         Request::Cluster(request) => *request != ClusterRequest::View,
         Request::Keyspace(request) => request.action != KeyspaceAction::List,
         Request::Trace(request) => request.action == TraceAction::Start,
         Request::Get { .. }
         | Request::Put(_)
         | Request::Delete(_)
+        | Request::Restore(_)
         | Request::Mutate(_)
         | Request::MultiGet(_)
         | Request::List(_)
@@ -81,6 +87,7 @@ pub fn describe_request(keyspace: KeyspaceId, request: &Request<'_>) -> String {
     match request {
         // The value may be a secret.
         Request::Admin(AdminRequest::Set { name, .. }) => format!("{op} Set {name}"),
+        Request::Checkpoint(request) => format!("{op} {} of {}", request.name, request.core),
         Request::Admin(admin) => format!("{op} {admin:?}"),
         Request::Cluster(ClusterRequest::Change(command)) => match Command::decode(command) {
             Some(Command::Begin { target, lost, counts }) => {

@@ -39,6 +39,9 @@ impl User {
             Request::Delete(delete) => on_key(Right::Write, delete.key),
             // The result reveals the count, or whether a member exists.
             Request::Mutate(put) => on_key(Right::Write, put.key).and(on_key(Right::Read, put.key)),
+            // A restore chooses its timestamps, and a checkpoint has the data of all keyspaces.
+            Request::Restore(put) => on_node(Right::Admin).and(on_key(Right::Write, put.key)),
+            Request::Checkpoint(_) => on_node(Right::Admin).and(on_node(Right::Read)),
             Request::MultiGet(keys) => keys.iter().try_for_each(|key| on_key(Right::Read, key)),
             Request::List(list) => on_key(Right::List, list.prefix),
             Request::Watch(watch) => {

@@ -203,6 +203,7 @@ impl Connection {
             Op::MultiGet => multi::MAX_BATCH_BYTES,
             Op::Watch => MAX_WATCH_PAGE_BYTES,
             Op::Report => EXPECTED_REPORT_BYTES,
+            Op::Checkpoint => super::checkpoint_files::MAX_READ_BYTES,
             _ => 0,
         };
         frame_bytes.saturating_add(reply_bytes)

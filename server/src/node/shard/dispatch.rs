@@ -8,6 +8,7 @@ use coronet_net::{ErrorCode, FrameWriter, RequestHeader, Status};
 use coronet_ring::{PartitionId, Token, key_hash};
 
 use super::ShardInner;
+use super::checkpoint_files::start_query;
 use super::feed::execute_watch;
 use super::keyspaces::OpenKeyspace;
 use super::reply::RequestError;
@@ -99,6 +100,7 @@ impl<E: NodeEnv> ShardInner<E> {
             },
             Request::Put(PutBody { key, .. })
             | Request::Mutate(PutBody { key, .. })
+            | Request::Restore(PutBody { key, .. })
             | Request::Delete(DeleteBody { key, .. }) => {
                 match self.route_key(&keyspace, key, reply) {
                     Some(key) => {
@@ -115,6 +117,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 self.write_route_reply(key, reply, out);
                 Ok(ReplyState::Answered)
             }
+            Request::Checkpoint(query) => start_query(self, query, reply.clone()),
             Request::Trace(trace) => self.tracer.handle_request(request, *trace, reply, out),
             Request::Stats => {
                 self.send_to_control(ControlMessage::Stats(reply.to));

@@ -28,6 +28,7 @@
 mod access;
 mod admin;
 mod anti_entropy;
+mod checkpoint_files;
 mod commits;
 mod connection;
 mod connections;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use coronet_lsm::{CachedRead, Commit, Seq, SyncMode};
 use coronet_net::codec::{PutReply, Request};
 use coronet_net::{Durability, ErrorCode, FrameWriter, Op, RequestFlags, RequestHeader, Status};
+use coronet_ring::causality::restore;
 use coronet_ring::causality::update::{
     self, AppliedChange, Attempt, Change, ChangeError, WriteKind,
 };
@@ -64,6 +65,7 @@ fn classify_write(header: &RequestHeader) -> WriteKind {
     match header.op {
         Op::Mutate if header.flags.contains(RequestFlags::RETRY) => WriteKind::RetriedMutation,
         Op::Mutate => WriteKind::Mutation,
+        Op::Restore => WriteKind::Restore,
         _ => WriteKind::Plain,
     }
 }
@@ -138,7 +140,9 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> Result<ReplyState, RequestError> {
         let RoutedRequest { request, keyspace, key } = *routed;
         let (context, value) = match &request.body {
-            Request::Put(put) | Request::Mutate(put) => (put.context, Some(put.value)),
+            Request::Put(put) | Request::Mutate(put) | Request::Restore(put) => {
+                (put.context, Some(put.value))
+            }
             Request::Delete(delete) => (delete.context, None),
             _ => {
                 return Err(RequestError::new(
@@ -269,6 +273,9 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> Result<AppliedChange, ChangeError> {
         if let Some(context) = change.context {
             self.detect_lost_writes(keyspace, stored, context, None);
+        }
+        if change.kind == WriteKind::Restore {
+            return restore::apply(stored, change, into);
         }
         let now = self.clock.borrow_mut().tick(self.engine.wall_micros());
         // Under a slow clock, a rebuild would otherwise take the write for a ghost.

@@ -27,10 +27,12 @@
 //! * `data_types`: clients of counters and sets, and their checks.
 //! * `queue`: longer runs in which deleted keys must vanish for good.
 //! * `feed`: consumers of the change feed must receive every acknowledged write.
+//! * `backups`: an operator takes backups and restores them.
 //! * [`seeded`]: finds every seeded bug, as a test of the checkers.
 //! * [`recovery_time`]: how soon a restarted node serves again.
 
 pub mod availability;
+mod backups;
 pub mod cart;
 pub mod check;
 pub mod clients;
@@ -102,6 +104,8 @@ pub struct Options {
     pub repair_interval: Option<u64>,
     /// The setting `cluster.stale_after` of a queue, in seconds.
     pub stale_after: Option<u64>,
+    /// Adds an operator who takes backups and restores them.
+    pub has_backups: bool,
     /// Seeded bug of the nodes; without effect in builds without debug assertions.
     pub bug: Option<Bug>,
 }

@@ -18,11 +18,12 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
 }
 
 /// Names of checkers and a part of the violations they report; the first match counts.
-const CHECKERS: [(&str, &str); 29] = [
+const CHECKERS: [(&str, &str); 30] = [
     ("feed", "feed: "),
     ("data type", "data type: "),
     ("garbage", "garbage: "),
     ("leftover", "leftover: "),
+    ("restore", "restore: "),
     ("reply quorum", "quorum: "),
     ("context binding", "context: "),
     ("phantom", "phantom: "),
@@ -117,6 +118,15 @@ fn choose_options(bug: Bug) -> Options {
             has_data_types: true,
             ..with_faults(&[Fault::Partition])
         },
+        Bug::RestoreReadsOneCopy | Bug::RestoreIgnoresTombstone | Bug::RestoreKeepsDots => {
+            Options {
+                nodes: Some(3),
+                clients: Some(1),
+                millis: Some(8_000),
+                has_backups: true,
+                ..with_faults(&[Fault::Partition])
+            }
+        }
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),
@@ -204,6 +214,9 @@ fn format_arguments(options: &Options) -> String {
     }
     if options.has_data_types {
         text.push_str(" --data-types");
+    }
+    if options.has_backups {
+        text.push_str(" --backups");
     }
     if options.without_anti_entropy {
         text.push_str(" --without-anti-entropy");

@@ -144,6 +144,7 @@ impl World {
             has_data_types: options.has_data_types,
             typed_clients: None,
             operator: has_operator.then(Rc::default),
+            has_backups: options.has_backups,
             bug: options.bug,
             has_feed: options.has_feed,
             max_value_bytes,

@@ -10,6 +10,7 @@ use coronet_probe::{Bug, Watch};
 use coronet_server::config::ClusterSettings;
 use coronet_sim::{Rng, Sim, SimEnv};
 
+use super::backups::BackupOperator;
 use super::clients::{Clients, Directory};
 use super::data_types::TypedClients;
 use super::feed::FeedRun;
@@ -53,6 +54,7 @@ pub struct World {
     pub(super) operator: Option<Rc<RefCell<Operator>>>,
     pub(super) watch: Watch,
     pub(super) fault_ids: Vec<u64>,
+    pub(super) has_backups: bool,
     pub(super) bug: Option<Bug>,
     pub(super) has_feed: bool,
     pub(super) chaos_time: Duration,
@@ -109,6 +111,7 @@ impl World {
         clients.start(self.client_count);
         self.clients = Some(clients.clone());
         self.typed_clients = self.has_data_types.then(|| TypedClients::start(self));
+        let backups = self.has_backups.then(|| BackupOperator::start(self));
         let chaos_start = self.sim.elapsed();
         while let Some(planned) = self.nemesis.take_next_fault() {
             self.run_for((chaos_start + planned.at).saturating_sub(self.sim.elapsed()));
@@ -119,6 +122,7 @@ impl World {
         clients.stop();
         feed.iter().for_each(|feed| feed.stop_writers());
         self.typed_clients.iter().for_each(|clients| clients.stop());
+        backups.iter().for_each(|operator| operator.wait_for_end(self));
         self.run_for(QUIESCE_TIME);
         if !clients.has_ended() {
             self.run_for(QUIESCE_TIME * 3); // longer than any client timeout

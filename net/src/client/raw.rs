@@ -1,0 +1,46 @@
+//! Requests of operator tools for which the client has no method of their own.
+
+use coronet_ring::CoreId;
+
+use super::call::Target;
+use super::{Client, ClientError, RequestOptions};
+use crate::ReplyFlags;
+use crate::codec::Request;
+
+/// The last frame of a successful reply.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RawReply {
+    /// How the node has served the request.
+    pub flags: ReplyFlags,
+    /// Input for a decoder of [`codec`](crate::codec).
+    pub body: Vec<u8>,
+}
+
+impl Client {
+    /// Sends a request with the usual retries. One with a key goes to a replica, any other to the
+    /// node that this client connected to first.
+    ///
+    /// ```no_run
+    /// use coronet_net::client::RequestOptions;
+    /// use coronet_net::codec::Request;
+    ///
+    /// # async fn example(client: coronet_net::client::Client)
+    /// # -> Result<(), coronet_net::client::ClientError> {
+    /// let reply = client.send_raw(&Request::Ping(b"echo"), &RequestOptions::new()).await?;
+    /// assert_eq!(reply.body, b"echo");
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn send_raw(
+        &self,
+        request: &Request<'_>,
+        options: &RequestOptions,
+    ) -> Result<RawReply, ClientError> {
+        let target = match request {
+            Request::Checkpoint(request) => Target::Core(request.core),
+            _ => request.key().map_or(Target::Core(CoreId(0)), Target::Key),
+        };
+        let reply = self.inner.call(target, request, options).await?.last;
+        Ok(RawReply { flags: reply.header.flags, body: reply.body })
+    }
+}

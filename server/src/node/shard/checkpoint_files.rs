@@ -1,0 +1,106 @@
+//! CHECKPOINT: serves the files of this core's engine in a checkpoint, for backups.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use coronet_lsm::env::{Env, File, OpenMode, PAGE, TaskClass};
+use coronet_lsm::inspect::EngineFile;
+use coronet_net::codec::{CheckpointAction, CheckpointFile, CheckpointRequest};
+use coronet_net::{ErrorCode, FrameWriter, Status};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::ShardInner;
+use super::dispatch::ReplyState;
+use super::reply::RequestError;
+use crate::data_dir::checkpoint;
+use crate::node::{NodeEnv, PendingReply};
+
+/// Bounds the time for which copying one reply delays the other requests of the core.
+pub(super) const MAX_READ_BYTES: usize = 256 << 10;
+/// A page has at most 23 KiB, less than the smallest limit for replies.
+const MAX_PAGE_FILES: usize = 256;
+
+/// A request that has outlived its frame.
+enum FileQuery {
+    List { dir: PathBuf, skip: u64 },
+    Read { path: PathBuf, offset: u64 },
+}
+
+pub(super) fn start_query<E: NodeEnv>(
+    shard: &Rc<ShardInner<E>>,
+    request: &CheckpointRequest<'_>,
+    reply: PendingReply,
+) -> Result<ReplyState, RequestError> {
+    let dir = checkpoint::engine_dir(&shard.engine_dir, request.name, request.core.0);
+    let query = match request.action {
+        CheckpointAction::List { skip } => FileQuery::List { dir, skip },
+        CheckpointAction::Read { offset, .. } if !offset.is_multiple_of(PAGE as u64) => {
+            let text = format!("offset {offset} is not aligned: use a multiple of {PAGE}");
+            return Err(RequestError::new(ErrorCode::InvalidArgument, text));
+        }
+        CheckpointAction::Read { file, offset } => FileQuery::Read { path: dir.join(file), offset },
+    };
+    shard.env.spawn(TaskClass::Background, serve_query(Rc::clone(shard), query, reply));
+    Ok(ReplyState::Pending)
+}
+
+async fn serve_query<E: NodeEnv>(shard: Rc<ShardInner<E>>, query: FileQuery, reply: PendingReply) {
+    let send_body = |body: &[u8]| {
+        shard.send_reply(&reply, |out| {
+            let mut frame = FrameWriter::reply(out, &reply.build_header(Status::Ok));
+            frame.body().extend_from_slice(body);
+            frame.finish();
+        });
+    };
+    let len = MAX_READ_BYTES.min(shard.wire_limits.max_reply as usize / 2 / PAGE * PAGE);
+    let serve = async || {
+        match &query {
+            FileQuery::List { dir, skip } => send_body(&list_files(&shard.env, dir, *skip).await?),
+            FileQuery::Read { path, offset } => {
+                let file = shard.env.open(path, OpenMode::Read).await?;
+                send_body(&file.read_at(*offset, len).await?);
+            }
+        }
+        Ok(())
+    };
+    if let Err(error) = serve().await {
+        shard.send_error(&reply, &query.describe_failure(&error));
+    }
+}
+
+impl FileQuery {
+    fn describe_failure(&self, error: &io::Error) -> RequestError {
+        let (FileQuery::List { dir: path, .. } | FileQuery::Read { path, .. }) = self;
+        let path = path.display();
+        if error.kind() == io::ErrorKind::NotFound {
+            let text = format!("{path} does not exist: create a new checkpoint");
+            return RequestError::new(ErrorCode::InvalidArgument, text);
+        }
+        let text = format!("cannot read {path}: {error}; check the disk");
+        RequestError::new(ErrorCode::Internal, text)
+    }
+}
+
+/// Returns an encoded page.
+async fn list_files<E: Env>(env: &E, dir: &Path, skip: u64) -> io::Result<Vec<u8>> {
+    let mut page = Vec::new();
+    for path in env.list(dir).await?.iter().skip(skip as usize).take(MAX_PAGE_FILES) {
+        let file = env.open(path, OpenMode::Read).await?;
+        let bytes = file.len().await?;
+        let checksum = match EngineFile::of(path) {
+            Some(EngineFile::Table(_) | EngineFile::Blob(_)) => hash_ends(&file, bytes).await?,
+            _ => 0,
+        };
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        CheckpointFile { name, bytes, checksum }.write(&mut page);
+    }
+    Ok(page)
+}
+
+/// The first and the last page identify an immutable file, because one of them has its random id.
+async fn hash_ends(file: &impl File, bytes: u64) -> io::Result<u128> {
+    let first = file.read_at(0, PAGE).await?;
+    let last = file.read_at(bytes.saturating_sub(1) / PAGE as u64 * PAGE as u64, PAGE).await?;
+    Ok(xxh3_128(&[&first[..], &last[..]].concat()))
+}

@@ -1,0 +1,110 @@
+//! The description of a backup, stored as JSON.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::num::ParseIntError;
+use std::time::{Duration, UNIX_EPOCH};
+
+use coronet_ring::Conflicts;
+use serde::{Deserialize, Serialize};
+
+/// Size of all chunks of a file but the last.
+pub const CHUNK_BYTES: u64 = 1 << 20;
+
+/// The last microsecond of the year 9999, beyond which RFC 3339 has no notation.
+const MAX_FORMATTED_MICROS: u64 = 253_402_300_799_999_999;
+
+/// The keyed hash of a chunk's content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct ChunkId(pub u128);
+
+impl fmt::Display for ChunkId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl From<ChunkId> for String {
+    fn from(id: ChunkId) -> String {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for ChunkId {
+    type Error = ParseIntError;
+
+    fn try_from(text: String) -> Result<Self, ParseIntError> {
+        u128::from_str_radix(&text, 16).map(ChunkId)
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Catalog {
+    pub name: String,
+    /// The backup has all writes that were acknowledged before this time.
+    pub started_micros: u64,
+    /// The backup has no write that began after this time.
+    pub ended_micros: u64,
+    pub partitions: u32,
+    pub keyspaces: BTreeMap<String, KeyspaceSettings>,
+    /// Where the change log of each keyspace with a feed begins, in Base64.
+    pub feed_positions: BTreeMap<String, String>,
+    pub nodes: Vec<NodeCopy>,
+    /// One sentence for each node that was left out.
+    pub missing_nodes: Vec<String>,
+    /// Size of all files, including those shared with other backups.
+    pub total_bytes: u64,
+    /// Size of the files that no earlier backup had.
+    pub read_bytes: u64,
+    /// Size of the chunks that the repository lacked.
+    pub added_bytes: u64,
+}
+
+/// Values by name, as the KEYSPACE operation lists them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyspaceSettings(pub BTreeMap<String, String>);
+
+impl KeyspaceSettings {
+    pub fn conflicts(&self) -> Conflicts {
+        match self.0.get("conflicts").map(String::as_str) {
+            Some("lww") => Conflicts::LastWriteWins,
+            _ => Conflicts::Siblings,
+        }
+    }
+
+    pub fn replicas(&self) -> usize {
+        self.0.get("n").and_then(|n| n.parse().ok()).unwrap_or(1)
+    }
+}
+
+impl fmt::Display for KeyspaceSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let pairs: Vec<_> = self.0.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        f.write_str(&pairs.join(" "))
+    }
+}
+
+/// The checkpoint of one node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NodeCopy {
+    pub id: String,
+    pub address: String,
+    /// For each data core, the chunk that lists the [`StoredFile`]s of its engine.
+    pub engines: Vec<ChunkId>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct StoredFile {
+    pub name: String,
+    pub bytes: u64,
+    /// Identifies an SSTable or a blob file; 0 for files that change.
+    pub checksum: u128,
+    pub chunks: Vec<ChunkId>,
+}
+
+/// Formats microseconds since the Unix epoch as RFC 3339, rounded down to seconds.
+pub fn format_time(micros: u64) -> String {
+    let time = UNIX_EPOCH + Duration::from_micros(micros.min(MAX_FORMATTED_MICROS));
+    humantime::format_rfc3339_seconds(time).to_string()
+}

@@ -1,0 +1,252 @@
+//! Creates a backup: copies the files of the checkpoints that the repository lacks.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+
+use coronet_net::client::ClientError;
+use coronet_net::codec::{CheckpointAction, CheckpointFile, CheckpointRequest, Request};
+use coronet_net::report::MemberStatus;
+use coronet_ring::CoreId;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::PutMode;
+
+use super::catalog::{CHUNK_BYTES, Catalog, ChunkId, NodeCopy, StoredFile};
+use super::checkpoints::{NodeState, remove_checkpoints, take_checkpoints};
+use super::rate_limit::RateLimit;
+use super::repository::{encode_json, format_catalog_path, format_chunk_path};
+use super::transport::{Destination, Transport, retry_request};
+use super::{BackupError, Repository, Result};
+
+const MAX_CONCURRENT_NODES: usize = 8;
+const MAX_CONCURRENT_CHUNKS_PER_NODE: usize = 4;
+
+#[derive(Default)]
+pub struct BackupOptions {
+    pub name: String,
+    /// Limit for all nodes together; 0 means none.
+    pub bytes_per_second: u64,
+    pub max_missing_nodes: usize,
+    /// Reads all files, including those that the last backup has.
+    pub is_full: bool,
+    /// The cluster may differ from that of the last backup.
+    pub is_new_cluster: bool,
+    /// See [`Catalog::feed_positions`].
+    pub feed_positions: BTreeMap<String, String>,
+}
+
+/// Grows while the backup runs; the fields are those of the [`Catalog`].
+#[derive(Default)]
+pub struct BackupProgress {
+    pub total_bytes: Cell<u64>,
+    pub read_bytes: Cell<u64>,
+    pub added_bytes: Cell<u64>,
+}
+
+/// The caller holds the lock of the repository, and calls [`clean_up_nodes`] whatever the result.
+pub async fn create_backup(
+    transport: &impl Transport,
+    repository: &Repository,
+    options: &BackupOptions,
+    progress: &BackupProgress,
+) -> Result<Catalog> {
+    let earlier = repository.read_catalogs().await?;
+    check_earlier_backups(transport, &earlier, options).await?;
+    let started_micros = transport.wall_micros();
+    let prefix = format_checkpoint_prefix(repository);
+    let checkpoint = take_checkpoints(transport, &prefix, options.max_missing_nodes).await?;
+    let ended_micros = transport.wall_micros();
+    let upload = Upload {
+        transport,
+        repository,
+        progress,
+        checkpoint: &checkpoint.name,
+        earlier: if options.is_full { Vec::new() } else { earlier },
+        chunks: RefCell::new(repository.list_chunks().await?),
+        rate_limit: RateLimit::new(options.bytes_per_second),
+    };
+    let survey = &checkpoint.survey;
+    let copies = stream::iter(&survey.nodes).map(|node| upload.copy_node(node));
+    let nodes = copies.buffered(MAX_CONCURRENT_NODES).try_collect().await?;
+    let catalog = Catalog {
+        name: options.name.clone(),
+        started_micros,
+        ended_micros,
+        partitions: survey.nodes.first().map_or(0, |node| node.status.ring.partitions as u32),
+        keyspaces: survey.collect_keyspaces(),
+        nodes,
+        feed_positions: options.feed_positions.clone(),
+        missing_nodes: survey.missing.clone(),
+        total_bytes: progress.total_bytes.get(),
+        read_bytes: progress.read_bytes.get(),
+        added_bytes: progress.added_bytes.get(),
+    };
+    let path = format_catalog_path(&catalog.name);
+    repository.write_file(&path, encode_json(&catalog), PutMode::Create).await?;
+    Ok(catalog)
+}
+
+/// Scheduled backups of an empty replacement must not displace those of a lost cluster.
+async fn check_earlier_backups(
+    transport: &impl Transport,
+    earlier: &[Catalog],
+    options: &BackupOptions,
+) -> Result<()> {
+    if earlier.iter().any(|catalog| catalog.name == options.name) {
+        return Err(BackupError::Exists(options.name.clone()));
+    }
+    let Some(last) = earlier.last().filter(|_| !options.is_new_cluster) else { return Ok(()) };
+    let members = transport.fetch_status(Destination::Contact).await?.members;
+    match last.nodes.iter().any(|copy| members.iter().any(|member| member.node == copy.id)) {
+        true => Ok(()),
+        false => Err(BackupError::OtherCluster(last.name.clone())),
+    }
+}
+
+/// Removes the checkpoints for this repository. Returns the nodes that may still have one.
+pub async fn clean_up_nodes(transport: &impl Transport, repository: &Repository) -> Vec<String> {
+    let Ok(status) = transport.fetch_status(Destination::Contact).await else {
+        return vec!["each node".to_owned()];
+    };
+    remove_checkpoints(transport, &status.members, &format_checkpoint_prefix(repository)).await
+}
+
+fn format_checkpoint_prefix(repository: &Repository) -> String {
+    format!("backup-{}-", repository.id())
+}
+
+/// One engine of a checkpoint.
+#[derive(Clone, Copy)]
+struct EngineAddress<'a> {
+    member: &'a MemberStatus,
+    core: CoreId,
+}
+
+struct Upload<'a, T> {
+    transport: &'a T,
+    repository: &'a Repository,
+    progress: &'a BackupProgress,
+    checkpoint: &'a str,
+    /// Oldest first.
+    earlier: Vec<Catalog>,
+    /// The chunks that are stored or being stored.
+    chunks: RefCell<BTreeSet<ChunkId>>,
+    rate_limit: RateLimit,
+}
+
+impl<T: Transport> Upload<'_, T> {
+    async fn copy_node(&self, node: &NodeState) -> Result<NodeCopy> {
+        let member = &node.member;
+        let reusable = self.find_reusable_files(member).await?;
+        let mut engines = Vec::new();
+        for core in (0..=u16::MAX).take(node.status.data_cores as usize).map(CoreId) {
+            let engine = EngineAddress { member, core };
+            let mut files = Vec::new();
+            for file in self.list_files(engine).await? {
+                let chunks = match reusable.get(&file.checksum) {
+                    Some(known) if known.bytes == file.bytes => known.chunks.clone(),
+                    _ => self.copy_file(engine, &file).await?,
+                };
+                self.progress.total_bytes.update(|bytes| bytes + file.bytes);
+                let checksum = file.checksum;
+                files.push(StoredFile { name: file.name, bytes: file.bytes, checksum, chunks });
+            }
+            engines.push(self.store_chunk(encode_json(&files)).await?);
+        }
+        Ok(NodeCopy { id: member.node.clone(), address: member.address.clone(), engines })
+    }
+
+    /// The immutable files in the last backup of a node whose chunks all exist, by checksum.
+    async fn find_reusable_files(
+        &self,
+        member: &MemberStatus,
+    ) -> Result<BTreeMap<u128, StoredFile>> {
+        let mut copies = self.earlier.iter().rev().flat_map(|catalog| &catalog.nodes);
+        let last = copies.find(|copy| copy.id == member.node);
+        let is_stored = |chunk: &ChunkId| self.chunks.borrow().contains(chunk);
+        let mut reusable = BTreeMap::new();
+        for list in last.iter().flat_map(|copy| &copy.engines).copied().filter(is_stored) {
+            for file in self.repository.read_engine_files(list).await? {
+                if file.checksum != 0 && file.chunks.iter().all(is_stored) {
+                    reusable.insert(file.checksum, file);
+                }
+            }
+        }
+        Ok(reusable)
+    }
+
+    async fn list_files(&self, engine: EngineAddress<'_>) -> Result<Vec<CheckpointFile>> {
+        let mut files = Vec::new();
+        loop {
+            let action = CheckpointAction::List { skip: files.len() as u64 };
+            let page = CheckpointFile::decode_page(&self.query_engine(engine, action).await?)?;
+            if page.is_empty() {
+                return Ok(files);
+            }
+            files.extend(page);
+        }
+    }
+
+    async fn copy_file(
+        &self,
+        engine: EngineAddress<'_>,
+        file: &CheckpointFile,
+    ) -> Result<Vec<ChunkId>> {
+        let offsets = stream::iter((0..file.bytes).step_by(CHUNK_BYTES as usize));
+        let copies = offsets.map(|offset| async move {
+            self.store_chunk(self.fetch_chunk(engine, file, offset).await?).await
+        });
+        copies.buffered(MAX_CONCURRENT_CHUNKS_PER_NODE).try_collect().await
+    }
+
+    async fn fetch_chunk(
+        &self,
+        engine: EngineAddress<'_>,
+        file: &CheckpointFile,
+        start: u64,
+    ) -> Result<Vec<u8>> {
+        let len = CHUNK_BYTES.min(file.bytes - start) as usize;
+        if let Some(delay) = self.rate_limit.reserve_bytes(len, self.transport.now()) {
+            self.transport.sleep(delay).await;
+        }
+        let mut chunk = Vec::with_capacity(len);
+        while chunk.len() < len {
+            let offset = start + chunk.len() as u64;
+            let action = CheckpointAction::Read { file: &file.name, offset };
+            let bytes = self.query_engine(engine, action).await?;
+            if bytes.is_empty() {
+                let text = format!("{} ends at {offset} of {} bytes", file.name, file.bytes);
+                return Err(ClientError::Protocol(text).into());
+            }
+            chunk.extend(bytes);
+        }
+        chunk.truncate(len);
+        self.progress.read_bytes.update(|bytes| bytes + len as u64);
+        Ok(chunk)
+    }
+
+    async fn query_engine(
+        &self,
+        engine: EngineAddress<'_>,
+        action: CheckpointAction<'_>,
+    ) -> Result<Vec<u8>> {
+        let request = CheckpointRequest { name: self.checkpoint, core: engine.core, action };
+        let request = Request::Checkpoint(request);
+        let send =
+            async || self.transport.send_request(Destination::Node(engine.member), &request).await;
+        let reply = retry_request(self.transport, send).await.map_err(|source| {
+            let action = format!("cannot read the checkpoint of {}", engine.member.address);
+            BackupError::Request { action, source }
+        })?;
+        Ok(reply.body)
+    }
+
+    async fn store_chunk(&self, content: Vec<u8>) -> Result<ChunkId> {
+        let id = self.repository.name_chunk(&content);
+        let is_new = self.chunks.borrow_mut().insert(id);
+        if is_new {
+            self.progress.added_bytes.update(|bytes| bytes + content.len() as u64);
+            self.repository.write_file(&format_chunk_path(id), content, PutMode::Overwrite).await?;
+        }
+        Ok(id)
+    }
+}

@@ -1,0 +1,80 @@
+//! Errors of backups and restores.
+
+use coronet_net::client::ClientError;
+use coronet_net::codec::DecodeError;
+use thiserror::Error;
+
+pub type Result<T> = std::result::Result<T, BackupError>;
+
+#[derive(Debug, Error)]
+pub enum BackupError {
+    #[error("cannot use the repository: {0}; check its location, free space and credentials")]
+    Store(#[from] object_store::Error),
+    #[error("{0} is not a repository: check the location, or create a backup there")]
+    NoRepository(String),
+    #[error("{0} has other files and is not a repository: use an empty directory or prefix")]
+    NotEmpty(String),
+    #[error("the repository has format {0}, which this release cannot read: upgrade coronet")]
+    Format(u32),
+    #[error("the key file has {0} bytes, the minimum is 32: use `head -c 32 /dev/urandom`")]
+    ShortKey(usize),
+    #[error("the repository is encrypted: pass the --key-file with which it was created")]
+    WrongKey,
+    #[error("the repository is not encrypted: omit --key-file, or use a new location")]
+    NotEncrypted,
+    #[error("the cryptographic library failed: report this bug")]
+    Crypto(#[from] aws_lc_rs::error::Unspecified),
+    #[error("{0} is missing in the repository: create a new backup")]
+    Missing(String),
+    #[error("{0} is damaged: delete it from the repository, then create a new backup")]
+    Damaged(String),
+    #[error("cannot read the copy of node {node}: {reason}; to do without it, use --without-node")]
+    DamagedCopy { node: String, reason: String },
+    #[error("the backup has an object that cannot be read: {0}")]
+    Object(#[from] coronet_ring::ObjectError),
+    #[error("keyspace {0} has no change log: omit --until, or select others with --only")]
+    NoLog(String),
+    #[error("the change log of keyspace {keyspace} ends at {end}: choose an earlier time")]
+    LogEnds { keyspace: String, end: String },
+    #[error(
+        "no keyspace had a feed at the newest backup: use `coronet keyspace set NAME --feed \
+         SIZE`, then create a backup"
+    )]
+    NoFeed,
+    #[error(
+        "the feed of keyspace {0} no longer has the next changes: enlarge it, create a backup, and \
+         follow again"
+    )]
+    FeedLost(String),
+    #[error("there is no {0}: see `coronet backup ls --json`")]
+    Unknown(String),
+    #[error("backup {0} has none of these nodes: check --addr, or pass --new-cluster")]
+    OtherCluster(String),
+    #[error("backup {name} has lost {path}, so no chunk is deleted: remove that backup, too")]
+    Unreadable { name: String, path: String },
+    #[error("backup {0} exists: choose another name")]
+    Exists(String),
+    #[error("another command is changing the repository: wait, or if it was killed, delete {0}")]
+    Locked(String),
+    #[error("the lock could not be renewed for 3 minutes: repeat the command, which cleans up")]
+    LockExpired,
+    #[error(
+        "{reasons}; repeat the backup when all nodes serve, or pass --allow-missing {count} to \
+         do without the writes that no other node has"
+    )]
+    NodesMissing { count: usize, reasons: String },
+    #[error("the checkpoints do not fit together, because {0}: repeat the backup later")]
+    Unsettled(String),
+    #[error("{0}")]
+    Cluster(#[from] ClientError),
+    #[error("{action}: {source}")]
+    Request { action: String, source: ClientError },
+    #[error("interrupted: repeat the command, which skips what is done")]
+    Interrupted,
+}
+
+impl From<DecodeError> for BackupError {
+    fn from(error: DecodeError) -> Self {
+        BackupError::Cluster(error.into())
+    }
+}

@@ -1,0 +1,43 @@
+//! Backups of a whole cluster, and restores into any other (`docs/BACKUP.md`).
+//!
+//! A backup is physical. All nodes take a checkpoint ([`checkpoints`]), and their files are copied
+//! in *chunks* of 1 MiB ([`create`]) to a [`repository`]. Chunks are named by their content and
+//! shared between backups. The [`catalog`] is written last, and makes the backup exist. Afterwards
+//! the change feed can be appended to the backup's [`change_log`].
+//!
+//! A restore is logical. It scans the engines where they are, through a cache and without a local
+//! copy, and merges the copies of each key ([`reader`]). It reads the key in the target, and writes
+//! it like a client unless the target already knows it ([`restore`]). So the clusters may differ
+//! in nodes, cores and partitions.
+//!
+//! Both reach the cluster through a [`Transport`], so the simulator runs the same code.
+//!
+//! Limits: a reader holds the unflushed WAL of one core of each node, its cache, and a slice of the
+//! change log of the same size as the cache.
+//!
+//! Invariants: a catalog refers only to durable chunks. Chunks are added or deleted only under the
+//! [`lock`]. A restore supersedes no write that it has not read, and never deletes a key.
+
+pub mod catalog;
+pub mod change_log;
+pub mod checkpoints;
+mod chunk_cache;
+mod cipher;
+pub mod create;
+mod error;
+pub mod follow;
+pub mod keyspaces;
+pub mod lock;
+mod rate_limit;
+pub mod reader;
+pub mod remove;
+pub mod repository;
+pub mod restore;
+mod restore_key;
+mod stored_env;
+mod transport;
+pub mod verify;
+
+pub use error::{BackupError, Result};
+pub use repository::{Location, Repository};
+pub use transport::{Destination, Transport};

@@ -1,0 +1,57 @@
+//! Removes backups, and the files that no remaining backup uses.
+
+use super::catalog::Catalog;
+use super::change_log::format_log_dir;
+use super::repository::{format_catalog_path, format_chunk_path};
+use super::{BackupError, Repository, Result};
+
+/// The names of all backups before the newest `count` that lack no node. `catalogs` are sorted
+/// from old to new.
+pub fn select_old_backups(catalogs: &[Catalog], count: usize) -> Vec<String> {
+    let mut complete = 0;
+    let mut old = Vec::new();
+    for catalog in catalogs.iter().rev() {
+        if complete >= count {
+            old.push(catalog.name.clone());
+        }
+        complete += usize::from(catalog.missing_nodes.is_empty());
+    }
+    old
+}
+
+/// Returns the number of deleted chunks. The caller holds the lock of the repository. Catalogs go
+/// first, so that an interruption leaves no backup without its chunks.
+pub async fn remove_backups(repository: &Repository, names: &[String]) -> Result<usize> {
+    let known = repository.list_backup_names().await?;
+    if let Some(name) = names.iter().find(|name| !known.contains(name)) {
+        return Err(BackupError::Unknown(format!("backup {name}")));
+    }
+    let removed = known.iter().filter(|name| names.contains(name));
+    repository.delete_files(removed.map(|name| format_catalog_path(name).into()).collect()).await?;
+    let remaining = repository.read_catalogs().await?;
+    delete_unused_logs(repository, &remaining).await?;
+    let mut unused = repository.list_chunks().await?;
+    for catalog in &remaining {
+        for list in catalog.nodes.iter().flat_map(|node| &node.engines) {
+            let files = repository.read_engine_files(*list).await.map_err(|error| match error {
+                BackupError::Missing(path) | BackupError::Damaged(path) => {
+                    BackupError::Unreadable { name: catalog.name.clone(), path }
+                }
+                other => other,
+            })?;
+            for chunk in files.iter().flat_map(|file| &file.chunks).chain([list]) {
+                unused.remove(chunk);
+            }
+        }
+    }
+    let paths = unused.iter().map(|chunk| format_chunk_path(*chunk).into());
+    repository.delete_files(paths.collect()).await?;
+    Ok(unused.len())
+}
+
+async fn delete_unused_logs(repository: &Repository, remaining: &[Catalog]) -> Result<()> {
+    let dirs: Vec<_> = remaining.iter().map(format_log_dir).collect();
+    let paths = repository.list_files("logs").await?.into_iter().map(|file| file.location);
+    let unused = paths.filter(|path| !dirs.iter().any(|dir| path.as_ref().starts_with(dir)));
+    repository.delete_files(unused.collect()).await
+}

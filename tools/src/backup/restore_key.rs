@@ -1,0 +1,145 @@
+//! Restores one key: reads it in the target, decides, and writes with the context of that read.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+
+use coronet_net::client::ClientError;
+use coronet_net::codec::{GetReply, PutBody, Request};
+use coronet_net::{ErrorCode, Limits, ReplyFlags};
+use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::context::count_entries;
+use coronet_ring::causality::restore::{bind_to_run, encode_parts};
+use coronet_ring::data_types::read_value;
+use coronet_ring::{Conflicts, Expiry, Hlc, ObjectError, ObjectRef, select_visible};
+
+use super::{Destination, Transport};
+
+/// Allows for the header of a request and a context of 50 entries.
+const REQUEST_OVERHEAD_BYTES: usize = 1024;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyOutcome {
+    Restored,
+    Equal,
+    Kept,
+    TooLarge,
+}
+
+/// A sibling as a GET returns it.
+#[derive(PartialEq, Eq)]
+struct VisibleSibling<'a> {
+    hlc: Hlc,
+    expiry: Expiry,
+    value: Cow<'a, [u8]>,
+}
+
+pub struct RestoredValue<'a> {
+    siblings: Vec<VisibleSibling<'a>>,
+    /// The values of the RESTORE requests.
+    parts: Vec<Vec<u8>>,
+}
+
+impl<'a> RestoredValue<'a> {
+    /// `None` if a reader sees no value at `now`, in milliseconds since the Unix epoch.
+    pub fn prepare(
+        object: &'a [u8],
+        conflicts: Conflicts,
+        now: u64,
+        max_value_bytes: usize,
+        run_id: u64,
+    ) -> Result<Option<Self>, ObjectError> {
+        let object = ObjectRef::decode(object)?;
+        let mut siblings = Vec::new();
+        for sibling in select_visible(&object, conflicts, now) {
+            let value = match sibling.typed {
+                true => read_value(&object, now)?.map(|value| Cow::Owned(value.encode())),
+                false => Some(Cow::Borrowed(sibling.value)),
+            };
+            let to_visible =
+                |value| VisibleSibling { hlc: sibling.hlc, expiry: sibling.expiry, value };
+            siblings.extend(value.map(to_visible));
+        }
+        if siblings.is_empty() {
+            return Ok(None);
+        }
+        let parts = encode_parts(&object, conflicts, max_value_bytes)?;
+        let parts = parts.iter().map(|part| bind_to_run(part, run_id));
+        Ok(Some(Self { siblings, parts: parts.collect::<Result<_, _>>()? }))
+    }
+
+    pub fn is_too_large(&self, key: &[u8], limits: &Limits) -> bool {
+        let largest = self.parts.iter().map(Vec::len).max().unwrap_or(0);
+        key.len() > limits.max_key as usize
+            || REQUEST_OVERHEAD_BYTES + key.len() + largest > limits.max_frame as usize
+    }
+
+    fn has_all_of(&self, reply: &GetReply<'_>) -> bool {
+        reply.iter().all(|sibling| {
+            let value = Cow::Borrowed(sibling.value);
+            self.siblings.contains(&VisibleSibling {
+                hlc: sibling.hlc,
+                expiry: sibling.expiry,
+                value,
+            })
+        })
+    }
+}
+
+pub struct KeyRestore<'a> {
+    pub keyspace: &'a str,
+    pub key: &'a [u8],
+    pub value: RestoredValue<'a>,
+    pub overwrite: bool,
+    /// An earlier attempt may have written some parts.
+    pub has_written: Cell<bool>,
+}
+
+impl KeyRestore<'_> {
+    /// Can be repeated after any error.
+    pub async fn run(&self, transport: &impl Transport) -> Result<KeyOutcome, ClientError> {
+        let keyspace = Destination::Keyspace(self.keyspace);
+        let reply = transport.send_request(keyspace, &Request::Get { key: self.key }).await?;
+        let present = GetReply::decode(&reply.body)?;
+        match self.choose_outcome(&present) {
+            // An earlier attempt has reached only some replicas, so the key is not safe yet.
+            KeyOutcome::Equal if reply.flags.contains(ReplyFlags::REPAIRED) => {
+                let text = "the replicas still differ".to_owned();
+                return Err(ClientError::Server {
+                    code: ErrorCode::Busy,
+                    text,
+                    possibly_applied: false,
+                });
+            }
+            KeyOutcome::Restored => {}
+            outcome => return Ok(outcome),
+        }
+        self.has_written.set(true);
+        for value in &self.value.parts {
+            let body = PutBody { key: self.key, context: present.context(), value };
+            match transport.send_request(keyspace, &Request::Restore(body)).await {
+                Err(error) if error.code() == Some(ErrorCode::Changed) => {
+                    return Ok(KeyOutcome::Kept);
+                }
+                written => written?,
+            };
+        }
+        Ok(KeyOutcome::Restored)
+    }
+
+    fn choose_outcome(&self, present: &GetReply<'_>) -> KeyOutcome {
+        let count = present.iter().count();
+        let is_subset = count > 0 && self.value.has_all_of(present);
+        let entries = count_entries(present.context());
+        // Each part adds one entry to the context. A client that deletes a sibling leaves more.
+        let lacks_parts =
+            is_subset && self.value.parts.len() > 1 && (entries == count || self.has_written.get());
+        let is_unknown = entries == 0 || (count == 0 && seeded(Bug::RestoreIgnoresTombstone));
+        if is_subset && count == self.value.siblings.len() {
+            KeyOutcome::Equal
+        } else if is_unknown || lacks_parts || self.overwrite {
+            KeyOutcome::Restored
+        } else {
+            KeyOutcome::Kept
+        }
+    }
+}

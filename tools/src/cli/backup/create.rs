@@ -1,0 +1,93 @@
+//! `coronet backup create`.
+
+use anstream::eprintln;
+use clap::Args;
+use coronet_net::Quorum;
+use indicatif::HumanBytes;
+
+use super::location::{RepositoryArgs, draw_random};
+use super::run_with_progress;
+use super::transport::ClientTransport;
+use crate::backup::Transport;
+use crate::backup::catalog::{Catalog, format_time};
+use crate::backup::create::{BackupOptions, BackupProgress, clean_up_nodes, create_backup};
+use crate::backup::follow::fetch_feed_positions;
+use crate::backup::lock::run_locked;
+use crate::cli::admin::parse_rate;
+use crate::cli::checkpoint::parse_name;
+use crate::cli::exit::CliError;
+use crate::cli::{print, print_json};
+
+#[derive(Debug, Args)]
+pub struct CreateArgs {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    /// Name the backup; the default is the time.
+    #[arg(value_parser = parse_name)]
+    name: Option<String>,
+    /// Limit what is read from all nodes together; 0 means no limit.
+    #[arg(long, default_value = "100MiB/s", value_parser = parse_rate)]
+    rate: u64,
+    /// Leave out up to this many nodes that are down, stale or damaged. Writes that more nodes have
+    /// acknowledged are still included.
+    #[arg(long, value_name = "NODES", default_value_t = 0)]
+    allow_missing: usize,
+    /// Read all files again; chunks that the repository has are still shared.
+    #[arg(long)]
+    full: bool,
+    /// Use the repository although its last backup is of another cluster.
+    #[arg(long)]
+    new_cluster: bool,
+    /// Print the catalog of the backup as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+pub async fn run(addr: &str, args: &CreateArgs) -> Result<(), CliError> {
+    let transport = ClientTransport::connect(addr, Quorum::default()).await?;
+    let repository = args.repository.open_or_create().await?;
+    let time = format_time(transport.wall_micros()).replace(':', "");
+    let options = BackupOptions {
+        name: args.name.clone().unwrap_or(time),
+        bytes_per_second: args.rate,
+        max_missing_nodes: args.allow_missing,
+        is_full: args.full,
+        is_new_cluster: args.new_cluster,
+        feed_positions: fetch_feed_positions(&transport.cluster, |text| eprintln!("{text}"))
+            .await?,
+    };
+    let progress = BackupProgress::default();
+    let work = async {
+        let creation = create_backup(&transport, &repository, &options, &progress);
+        let created = run_with_progress(creation, || format_progress(&progress)).await;
+        for node in clean_up_nodes(&transport, &repository).await {
+            eprintln!("{node} may retain a checkpoint until the next backup: see `checkpoint ls`");
+        }
+        created
+    };
+    let catalog = run_locked(&repository, draw_random()?, work).await?;
+    warn_of_missing_nodes(&catalog);
+    if args.json {
+        return print_json(&catalog);
+    }
+    let nodes = catalog.nodes.len();
+    let sizes = format_progress(&progress);
+    print(format!("created backup {} of {nodes} nodes: {sizes}\n", catalog.name).as_bytes())
+}
+
+fn format_progress(progress: &BackupProgress) -> String {
+    format!(
+        "{} of files, {} read, {} added to the repository",
+        HumanBytes(progress.total_bytes.get()),
+        HumanBytes(progress.read_bytes.get()),
+        HumanBytes(progress.added_bytes.get()),
+    )
+}
+
+pub fn warn_of_missing_nodes(catalog: &Catalog) {
+    let count = catalog.missing_nodes.len();
+    if count > 0 {
+        let reasons = catalog.missing_nodes.join("; ");
+        eprintln!("backup {} may lack writes with W <= {count}: {reasons}", catalog.name);
+    }
+}

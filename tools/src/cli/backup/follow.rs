@@ -1,0 +1,36 @@
+//! `coronet backup follow`.
+
+use std::time::Duration;
+
+use anstream::eprintln;
+use clap::Args;
+
+use super::location::RepositoryArgs;
+use crate::backup::follow::Follower;
+use crate::cli::client::connect;
+use crate::cli::exit::CliError;
+
+#[derive(Debug, Args)]
+pub struct FollowArgs {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    /// Store the changes this often; a lost cluster takes the newer ones with it.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
+    interval: u64,
+    /// Count the log as complete while up to this many nodes are down.
+    #[arg(long, value_name = "NODES", default_value_t = 0)]
+    allow_missing: u16,
+}
+
+/// A signal may end the process at any time: the next one resumes after the last segment.
+pub async fn run(addr: &str, args: &FollowArgs) -> Result<(), CliError> {
+    let follower = Follower {
+        client: &connect(addr).await?,
+        repository: &args.repository.open().await?,
+        interval: Duration::from_secs(args.interval),
+        max_missing_nodes: args.allow_missing,
+        notify: &|message| eprintln!("{message}"),
+    };
+    Ok(follower.run().await?)
+}

@@ -1,0 +1,73 @@
+//! The arguments that name a repository.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use object_store::ObjectStore;
+use object_store::aws::AmazonS3Builder;
+use object_store::local::LocalFileSystem;
+use object_store::prefix::PrefixStore;
+
+use crate::backup::{BackupError, Location, Repository};
+use crate::cli::exit::CliError;
+
+#[derive(Debug, Args)]
+pub struct RepositoryArgs {
+    /// Use this directory, or s3://BUCKET/PREFIX with the AWS_* variables of the environment.
+    repository: String,
+    /// Encrypt and decrypt with this file of at least 32 random bytes.
+    #[arg(long, value_name = "FILE", env = "CORONET_BACKUP_KEY_FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl RepositoryArgs {
+    pub async fn open(&self) -> Result<Repository, CliError> {
+        Ok(Repository::open(&self.resolve_location()?).await?)
+    }
+
+    pub async fn open_or_create(&self) -> Result<Repository, CliError> {
+        if !self.repository.contains("://") {
+            // A repository has all data of the cluster, so other users get no access.
+            let mut builder = std::fs::DirBuilder::new();
+            std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+            let created = builder.recursive(true).create(&self.repository);
+            created.map_err(|error| CliError::local(&self.repository, &error))?;
+        }
+        Ok(Repository::open_or_create(&self.resolve_location()?, draw_random()?).await?)
+    }
+
+    fn resolve_location(&self) -> Result<Location, CliError> {
+        let name = self.repository.clone();
+        let store = match name.split_once("://") {
+            None => open_directory(&name)?,
+            Some(("s3", rest)) => open_bucket(rest)?,
+            Some((scheme, _)) => {
+                let text = format!("{scheme}:// is not supported: use s3:// or a directory");
+                return Err(CliError::usage(text));
+            }
+        };
+        let secret = self.key_file.as_ref().map(|path| {
+            std::fs::read(path).map_err(|error| CliError::local(path.display(), &error))
+        });
+        Ok(Location { name, store, secret: secret.transpose()? })
+    }
+}
+
+fn open_directory(path: &str) -> Result<Arc<dyn ObjectStore>, CliError> {
+    std::fs::read_dir(path).map_err(|error| CliError::local(path, &error))?;
+    let store = LocalFileSystem::new_with_prefix(path).map_err(BackupError::from)?;
+    Ok(Arc::new(store.with_fsync(true).with_automatic_cleanup(true)))
+}
+
+fn open_bucket(path: &str) -> Result<Arc<dyn ObjectStore>, BackupError> {
+    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+    let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build()?;
+    Ok(Arc::new(PrefixStore::new(store, prefix)))
+}
+
+pub fn draw_random() -> Result<u64, BackupError> {
+    let mut bytes = [0; 8];
+    aws_lc_rs::rand::fill(&mut bytes)?;
+    Ok(u64::from_le_bytes(bytes))
+}

@@ -1,0 +1,158 @@
+//! `coronet backup ls`, `verify` and `rm`, which need no cluster.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+
+use clap::Args;
+use indicatif::HumanBytes;
+use serde::Serialize;
+
+use super::create::warn_of_missing_nodes;
+use super::location::{RepositoryArgs, draw_random};
+use super::run_with_progress;
+use crate::backup::catalog::{Catalog, format_time};
+use crate::backup::change_log::ChangeLog;
+use crate::backup::lock::run_locked;
+use crate::backup::reader::BackupReader;
+use crate::backup::remove::{remove_backups, select_old_backups};
+use crate::backup::verify::verify_backup;
+use crate::backup::{BackupError, Repository};
+use crate::cli::checkpoint::parse_name;
+use crate::cli::exit::CliError;
+use crate::cli::options::parse_size;
+use crate::cli::{print, print_json};
+use crate::html::Table;
+
+#[derive(Debug, Args)]
+pub struct LsArgs {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    /// Print one JSON object per backup, with its nodes and keyspaces.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct SourceArgs {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    /// Read this backup; the default is the newest.
+    #[arg(value_parser = parse_name)]
+    name: Option<String>,
+    /// Ignore the copy of this node, and with it the writes that no other node had.
+    #[arg(long, value_name = "ID")]
+    without_node: Vec<String>,
+    /// Set the size of the cache, and of the slices in which the change log is read.
+    #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = parse_size::<u64>)]
+    memory: u64,
+}
+
+#[derive(Debug, Args)]
+pub struct RmArgs {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    /// Remove these backups.
+    #[arg(required_unless_present = "keep", conflicts_with = "keep")]
+    names: Vec<String>,
+    /// Remove all backups before the newest N that lack no node.
+    #[arg(long, value_name = "N")]
+    keep: Option<NonZeroUsize>,
+}
+
+impl SourceArgs {
+    /// Opens a backup that has no writes after `until`, in microseconds since the Unix epoch.
+    pub async fn open_reader(&self, until: Option<u64>) -> Result<BackupReader, CliError> {
+        let repository = self.repository.open().await?;
+        let mut catalogs = match &self.name {
+            Some(name) => vec![repository.read_catalog(name).await?],
+            None => repository.read_catalogs().await?,
+        };
+        catalogs.retain(|catalog| until.is_none_or(|until| catalog.ended_micros <= until));
+        let mut catalog = catalogs.pop().ok_or_else(|| {
+            let time = until.map(|until| format!(" before {}", format_time(until)));
+            BackupError::Unknown(format!("matching backup{}", time.unwrap_or_default()))
+        })?;
+        for id in &self.without_node {
+            let position = catalog.nodes.iter().position(|node| node.id == *id);
+            catalog
+                .nodes
+                .remove(position.ok_or_else(|| BackupError::Unknown(format!("node {id}")))?);
+            catalog.missing_nodes.push(format!("node {id} is ignored"));
+        }
+        if catalog.nodes.is_empty() {
+            return Err(CliError::usage("--without-node leaves no copy: name fewer nodes"));
+        }
+        warn_of_missing_nodes(&catalog);
+        Ok(BackupReader::new(&repository, catalog, self.memory)?)
+    }
+}
+
+#[derive(Serialize)]
+struct ListedBackup {
+    #[serde(flatten)]
+    catalog: Catalog,
+    /// For each keyspace with a change log.
+    logged_until_micros: BTreeMap<String, u64>,
+}
+
+impl ListedBackup {
+    async fn read(repository: &Repository, catalog: Catalog) -> Result<Self, BackupError> {
+        let mut logged_until_micros = BTreeMap::new();
+        for keyspace in catalog.feed_positions.keys() {
+            let until = ChangeLog::open(repository, &catalog, keyspace).await?.complete_until();
+            if until > 0 {
+                logged_until_micros.insert(keyspace.clone(), until);
+            }
+        }
+        Ok(ListedBackup { catalog, logged_until_micros })
+    }
+
+    fn format_row(&self) -> [String; 6] {
+        let catalog = &self.catalog;
+        let nodes = catalog.nodes.len();
+        [
+            catalog.name.clone(),
+            format_time(catalog.started_micros),
+            format!("{nodes} of {}", nodes + catalog.missing_nodes.len()),
+            HumanBytes(catalog.total_bytes).to_string(),
+            HumanBytes(catalog.added_bytes).to_string(),
+            self.logged_until_micros.values().min().map_or("-".into(), |until| format_time(*until)),
+        ]
+    }
+}
+
+pub async fn run_ls(args: &LsArgs) -> Result<(), CliError> {
+    let repository = args.repository.open().await?;
+    let mut table = Table::new(&["name", "time", "nodes", "size", "added", "logged until"]);
+    for catalog in repository.read_catalogs().await? {
+        let listed = ListedBackup::read(&repository, catalog).await?;
+        if args.json {
+            print_json(&listed)?;
+        }
+        table.add_row(listed.format_row());
+    }
+    if args.json { Ok(()) } else { print(table.format_text().as_bytes()) }
+}
+
+pub async fn run_verify(args: &SourceArgs) -> Result<(), CliError> {
+    let reader = args.open_reader(None).await?;
+    let name = reader.catalog.name.clone();
+    let keys = Cell::new(0);
+    run_with_progress(verify_backup(reader, &keys), || format!("{} keys read", keys.get())).await?;
+    print(format!("backup {name} is intact: {} keys\n", keys.get()).as_bytes())
+}
+
+pub async fn run_rm(args: &RmArgs) -> Result<(), CliError> {
+    let repository = args.repository.open().await?;
+    let removal = async {
+        let names = match args.keep {
+            Some(count) => select_old_backups(&repository.read_catalogs().await?, count.get()),
+            None => args.names.clone(),
+        };
+        let chunks = remove_backups(&repository, &names).await?;
+        Ok(format!("removed {} backups and {chunks} chunks\n", names.len()))
+    };
+    let work = run_with_progress(removal, || "removing unused chunks".to_owned());
+    print(run_locked(&repository, draw_random()?, work).await?.as_bytes())
+}

@@ -1,0 +1,107 @@
+//! `coronet backup` and `coronet restore`: arguments, connections and output.
+//!
+//! The logic is in [`crate::backup`]. Long commands print their progress every 5 s, and release the
+//! lock and the checkpoints after Ctrl-C.
+
+mod create;
+mod follow;
+mod location;
+mod manage;
+pub mod restore;
+mod transport;
+
+use std::time::{Duration, Instant};
+
+use anstream::eprintln;
+use clap::Subcommand;
+
+use super::exit::{CliError, Exit};
+use crate::backup::BackupError;
+use crate::interrupt;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Copy all that the cluster has acknowledged. Exits with code 5 if a node is down.
+    Create(create::CreateArgs),
+    /// Append the change feeds to the newest backup until stopped, for `restore --until`.
+    Follow(follow::FollowArgs),
+    /// List the backups, oldest first.
+    #[command(visible_alias = "list")]
+    Ls(manage::LsArgs),
+    /// Read a whole backup. Exits with code 8 if anything is damaged or missing.
+    Verify(manage::SourceArgs),
+    /// Remove backups, and the data that no other backup uses.
+    #[command(visible_aliases = ["remove", "delete"])]
+    Rm(manage::RmArgs),
+}
+
+pub async fn run(addr: &str, command: &BackupCommand) -> Result<Exit, CliError> {
+    match command {
+        BackupCommand::Create(args) => create::run(addr, args).await?,
+        BackupCommand::Follow(args) => follow::run(addr, args).await?,
+        BackupCommand::Ls(args) => manage::run_ls(args).await?,
+        BackupCommand::Verify(args) => manage::run_verify(args).await?,
+        BackupCommand::Rm(args) => manage::run_rm(args).await?,
+    }
+    Ok(Exit::Ok)
+}
+
+/// Runs `work` until it ends or a signal arrives. Call it once per process.
+async fn run_with_progress<T>(
+    work: impl Future<Output = Result<T, BackupError>>,
+    describe: impl Fn() -> String,
+) -> Result<T, BackupError> {
+    interrupt::defer_signals();
+    let reporting = async {
+        let mut printed_at = Instant::now();
+        while !interrupt::is_requested() {
+            tokio::time::sleep(SIGNAL_POLL_INTERVAL).await;
+            if printed_at.elapsed() >= PROGRESS_INTERVAL {
+                eprintln!("{}", describe());
+                printed_at = Instant::now();
+            }
+        }
+    };
+    tokio::select! {
+        result = work => result,
+        () = reporting => Err(BackupError::Interrupted),
+    }
+}
+
+impl From<BackupError> for CliError {
+    fn from(error: BackupError) -> CliError {
+        let exit = match &error {
+            BackupError::Cluster(source) => return source.clone().into(),
+            BackupError::Request { source, .. } => CliError::from(source.clone()).exit,
+            BackupError::NotEmpty(_)
+            | BackupError::ShortKey(_)
+            | BackupError::NotEncrypted
+            | BackupError::NoFeed
+            | BackupError::Unknown(_)
+            | BackupError::OtherCluster(_)
+            | BackupError::Exists(_) => Exit::Usage,
+            BackupError::WrongKey => Exit::Denied,
+            BackupError::Locked(_)
+            | BackupError::LockExpired
+            | BackupError::NodesMissing { .. }
+            | BackupError::Unsettled(_) => Exit::Unavailable,
+            BackupError::Store(_)
+            | BackupError::NoRepository(_)
+            | BackupError::Format(_)
+            | BackupError::Missing(_)
+            | BackupError::Damaged(_)
+            | BackupError::DamagedCopy { .. }
+            | BackupError::Object(_)
+            | BackupError::Unreadable { .. }
+            | BackupError::NoLog(_)
+            | BackupError::FeedLost(_)
+            | BackupError::LogEnds { .. } => Exit::Data,
+            BackupError::Crypto(_) => Exit::Failed,
+            BackupError::Interrupted => Exit::Interrupted,
+        };
+        CliError::new(exit, error.to_string())
+    }
+}

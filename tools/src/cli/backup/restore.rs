@@ -1,0 +1,195 @@
+//! `coronet restore`.
+
+use std::ffi::OsString;
+use std::ops::Range;
+use std::time::UNIX_EPOCH;
+
+use anstream::eprintln;
+use clap::Args;
+use coronet_net::Quorum;
+use coronet_ring::gossip::keyspace::DEFAULT_NAME;
+
+use super::location::draw_random;
+use super::manage::SourceArgs;
+use super::run_with_progress;
+use super::transport::ClientTransport;
+use crate::backup::catalog::format_time;
+use crate::backup::keyspaces::restore_definition;
+use crate::backup::reader::BackupReader;
+use crate::backup::restore::{RestoreOptions, RestoreProgress, restore_objects};
+use crate::backup::{BackupError, Destination, Transport};
+use crate::cli::admin::parse_rate;
+use crate::cli::exit::{CliError, Exit};
+use crate::cli::{print, print_json};
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Include the logged changes up to this time in UTC, as in 2027-01-31T12:00:00Z, or `latest`.
+    #[arg(long, value_name = "TIME", value_parser = parse_until)]
+    until: Option<Until>,
+    /// Restore only these keyspaces.
+    #[arg(long, value_name = "KEYSPACE,..", value_delimiter = ',')]
+    only: Vec<String>,
+    /// Restore the one keyspace of --only under this name.
+    #[arg(long, value_name = "KEYSPACE", requires = "only")]
+    into: Option<String>,
+    /// Restore only the keys with this prefix.
+    #[arg(long)]
+    prefix: Option<OsString>,
+    /// Replace other values and deletions that the cluster has for a key of the backup.
+    #[arg(long)]
+    overwrite: bool,
+    /// Read and write a majority of the replicas instead of all, so that a node may be down.
+    #[arg(long)]
+    majority: bool,
+    /// Limit the keys and values that are written; 0 means no limit.
+    #[arg(long, default_value = "100MiB/s", value_parser = parse_rate)]
+    rate: u64,
+    /// Restore only part I of N; run all parts at once for speed.
+    #[arg(long, value_name = "I/N", default_value = "1/1", value_parser = parse_part)]
+    part: Part,
+    /// Print the numbers of keys as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Until {
+    /// Since the Unix epoch; `None` is the end of each log.
+    micros: Option<u64>,
+}
+
+fn parse_until(text: &str) -> Result<Until, &'static str> {
+    if text == "latest" {
+        return Ok(Until { micros: None });
+    }
+    let time = humantime::parse_rfc3339_weak(text)
+        .map_err(|_| "use a time in UTC as in 2027-01-31T12:00:00Z, or latest")?;
+    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    Ok(Until { micros: Some(since_epoch.as_micros() as u64) })
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Part {
+    /// 1 to `count`.
+    number: u16,
+    count: u16,
+}
+
+impl Part {
+    fn select_partitions(self, partitions: u32) -> Range<u16> {
+        let find_end = |number| (partitions * u32::from(number) / u32::from(self.count)) as u16;
+        find_end(self.number - 1)..find_end(self.number)
+    }
+}
+
+fn parse_part(text: &str) -> Result<Part, &'static str> {
+    let part = text.split_once('/').and_then(|(number, count)| {
+        Some(Part { number: number.parse().ok()?, count: count.parse().ok()? })
+    });
+    part.filter(|part| (1..=part.count).contains(&part.number)).ok_or("use 1/N to N/N, as in 2/4")
+}
+
+/// `keyspace` is the global option, which must not seem to narrow a restore.
+pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit, CliError> {
+    if keyspace != DEFAULT_NAME && args.only.is_empty() {
+        return Err(CliError::usage("--keyspace does not apply to a restore: use --only"));
+    }
+    let reader = open_selection(args).await?;
+    let transport = connect_target(addr, args).await?;
+    restore_definitions(&transport, &reader, args).await?;
+    let options = RestoreOptions {
+        run_id: draw_random()?,
+        prefix: args.prefix.clone().unwrap_or_default().into_encoded_bytes(),
+        into: args.into.clone(),
+        overwrite: args.overwrite,
+        bytes_per_second: args.rate,
+    };
+    let progress = RestoreProgress::default();
+    let restore = restore_objects(&transport, &reader, &options, &progress);
+    let describe = || format!("backup {}: {}", reader.catalog.name, format_progress(&progress));
+    let result = run_with_progress(restore, describe).await;
+    result.inspect_err(|_| eprintln!("{} so far; a restore is safe to repeat", describe()))?;
+    if progress.kept.get() > 0 && !args.overwrite {
+        eprintln!("keys with other values or a deletion were kept; --overwrite replaces them");
+    }
+    match args.json {
+        true => print_json(&progress)?,
+        false => print(format!("{}\n", describe()).as_bytes())?,
+    }
+    let Some(key) = progress.first_too_large.get() else { return Ok(Exit::Ok) };
+    let text = format!(
+        "{} keys were skipped, first \"{}\": raise limits.key and limits.value, then repeat",
+        progress.too_large.get(),
+        key.escape_ascii(),
+    );
+    Err(CliError::new(Exit::Data, text))
+}
+
+async fn restore_definitions(
+    transport: &ClientTransport,
+    reader: &BackupReader,
+    args: &RestoreArgs,
+) -> Result<(), CliError> {
+    for (name, saved) in &reader.catalog.keyspaces {
+        let name = args.into.as_ref().unwrap_or(name);
+        // New settings, such as a time to live, would also apply to the keys of other clients.
+        let is_unused_default = name == DEFAULT_NAME
+            && transport.cluster.list(b"").next().await.is_ok_and(|key| key.is_none());
+        let settings = restore_definition(transport, name, saved, is_unused_default).await?;
+        match settings == *saved {
+            true => eprintln!("keyspace {name} has {settings}"),
+            false => eprintln!("keyspace {name} has {settings}; the backup has {saved}"),
+        }
+    }
+    Ok(())
+}
+
+async fn open_selection(args: &RestoreArgs) -> Result<BackupReader, CliError> {
+    if args.into.is_some() && args.only.len() > 1 {
+        return Err(CliError::usage("--into renames one keyspace: name only one with --only"));
+    }
+    let mut reader = args.source.open_reader(args.until.and_then(|until| until.micros)).await?;
+    let keyspaces = &mut reader.catalog.keyspaces;
+    if let Some(name) = args.only.iter().find(|name| !keyspaces.contains_key(*name)) {
+        return Err(BackupError::Unknown(format!("keyspace {name} in the backup")).into());
+    }
+    keyspaces.retain(|name, _| args.only.is_empty() || args.only.contains(name));
+    reader.partitions = args.part.select_partitions(reader.catalog.partitions);
+    if let Some(until) = args.until {
+        reader.include_logs(until.micros).await?;
+        for (keyspace, log) in reader.logs().iter().filter(|_| until.micros.is_none()) {
+            let time = format_time(log.complete_until().max(reader.catalog.started_micros));
+            eprintln!("keyspace {keyspace} is complete up to {time}");
+        }
+    }
+    Ok(reader)
+}
+
+/// Refuses at once if a node is down, instead of after the retries of some key.
+async fn connect_target(addr: &str, args: &RestoreArgs) -> Result<ClientTransport, CliError> {
+    if args.majority {
+        return Ok(ClientTransport::connect(addr, Quorum::MAJORITY).await?);
+    }
+    let transport = ClientTransport::connect(addr, Quorum::ALL).await?;
+    let members = transport.fetch_status(Destination::Contact).await?.members;
+    for member in members.iter().filter(|member| member.partitions > 0) {
+        transport.fetch_status(Destination::Node(member)).await.map_err(|error| {
+            let address = &member.address;
+            let text = format!("node {address} is down ({error}): start it, or pass --majority");
+            CliError::new(Exit::Unavailable, text)
+        })?;
+    }
+    Ok(transport)
+}
+
+fn format_progress(progress: &RestoreProgress) -> String {
+    format!(
+        "{} keys restored, {} already equal, {} kept",
+        progress.restored.get(),
+        progress.equal.get(),
+        progress.kept.get(),
+    )
+}

@@ -1,0 +1,74 @@
+//! The change log, and restores up to a point in time.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use coronet_net::Mutation;
+
+use super::{Contents, assert_same_contents, connect, read_samples, start_line, write_samples};
+use crate::cluster::wait_until;
+use crate::{expect_failure, run_line, start_node};
+
+/// Waits until the log of the newest backup reaches the present.
+fn wait_for_log(addr: &str, repository: &str) {
+    let now = UNIX_EPOCH.elapsed().unwrap().as_micros() as u64;
+    wait_until("the log is complete", || {
+        let listing = run_line(addr, &format!("backup ls {repository} --json"));
+        let newest: serde_json::Value = listing.lines().last().unwrap().parse().unwrap();
+        newest["logged_until_micros"]["default"].as_u64() >= Some(now)
+    });
+}
+
+/// Returns a time and the contents at that time. Reads separate it from the writes on both sides.
+fn mark_time(addr: &str) -> (String, Contents) {
+    read_samples(addr);
+    (humantime::format_rfc3339_micros(SystemTime::now()).to_string(), read_samples(addr))
+}
+
+#[test]
+fn each_time_is_restored_across_a_killed_follower_and_a_new_backup() {
+    let (scratch, node) = start_node();
+    let addr = &node.addr;
+    let repository = format!("{}/repository", scratch.path().display());
+    let client = connect(addr);
+    write_samples(&client);
+    client.alter_keyspace("default", &[("feed", "64MiB")]).unwrap();
+    run_line(addr, &format!("backup create {repository} first"));
+    let follow = format!("backup follow {repository} --interval 1");
+    let mut times = Vec::new();
+    let mut change_keys = |number: u8| {
+        client.put(b"sample/0", &[number]).unwrap();
+        client.put(format!("sample/new{number}").as_bytes(), &[number; 5000]).unwrap();
+        client.delete(format!("sample/{number}").as_bytes()).unwrap();
+        client.mutate(b"sample/counter", &Mutation::increment(1)).unwrap();
+        times.push(mark_time(addr));
+    };
+    change_keys(1);
+    change_keys(2);
+    let follower = start_line(addr, &follow);
+    wait_for_log(addr, &repository);
+    drop(follower);
+    change_keys(3);
+    let follower = start_line(addr, &follow);
+    wait_for_log(addr, &repository);
+    run_line(addr, &format!("backup create {repository} second"));
+    change_keys(4);
+    wait_for_log(addr, &repository);
+    drop(follower);
+
+    times.push(("latest".to_owned(), read_samples(addr)));
+    for (number, (time, expected)) in times.iter().enumerate() {
+        // With 4 KiB of memory the log is read in several slices.
+        let options = format!("--until {time} --only default --into at{number} --memory 4KiB");
+        run_line(addr, &format!("restore {repository} {options}"));
+        assert_same_contents(&super::read_contents(addr, &format!("at{number}"), ""), expected);
+    }
+    expect_failure(
+        addr,
+        &format!("restore {repository} --until 9000-01-01T00:00:00Z"),
+        8,
+        "ends at",
+    );
+    run_line(addr, &format!("backup rm {repository} first"));
+    assert_eq!(std::fs::read_dir(format!("{repository}/logs")).unwrap().count(), 1);
+    expect_failure(addr, &format!("restore {repository} --until {}", times[0].0), 2, "before");
+}
