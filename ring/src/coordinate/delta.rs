@@ -1,4 +1,4 @@
-//! Deltas: an object as its difference from the previous one, which the other replicas usually have.
+//! Deltas: an object as its difference from the previous one, which most replicas have.
 //!
 //! Format, little endian: digest u64 and length u32 of the new object, then runs of literal
 //! bytes (u32 length), each followed by offset u32 and length u32 of bytes to copy from the base.

@@ -12,7 +12,7 @@
 //! * **Read** ([`read_value`]): merges the states. An entry survives unless another state has seen
 //!   its dot and lacks it: the rule for siblings, one level down.
 //!
-//! A state has *receipts* of its recent mutations. By them a replica recognizes a retry, and a merge
+//! A state has *receipts* of recent mutations. By them a replica recognizes a retry, and a merge
 //! recognizes *twins*: one mutation that two replicas have applied. Increments without a receipt
 //! are folded into one *share* per actor.
 //!
@@ -41,7 +41,7 @@ use std::collections::BTreeSet;
 use crate::{Actor, Conflicts, Expiry, ObjectError, ObjectRef, SiblingRef, select_visible};
 use state::TypedState;
 
-/// The merged value of the typed siblings, if any is left. `now`: milliseconds since the Unix epoch.
+/// The merged value of the typed siblings, if any. `now`: milliseconds since the Unix epoch.
 pub fn read_value(object: &ObjectRef<'_>, now: u64) -> Result<Option<TypedValue>, ObjectError> {
     Ok(TypedState::load(object, now)?.build_value())
 }
