@@ -12,7 +12,8 @@ use coronet_ring::coordinate::message::{
 };
 use coronet_ring::data_types::MutationError;
 use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
-use coronet_ring::{Actor, Cycle, Dot, Expiry, Hlc, Horizon, NodeId, PartitionId};
+use coronet_ring::region::message::{KeyPage, RelayRequest, WrittenKey};
+use coronet_ring::{Actor, Cycle, Dot, Expiry, Hlc, Horizon, KeyspaceId, NodeId, PartitionId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -74,6 +75,7 @@ fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
         (generate_bytes(), after, any::<u32>())
             .prop_map(|(prefix, after, limit)| ReplicaRequest::List { prefix, after, limit }),
         any::<Option<u64>>().prop_map(|known_total| ReplicaRequest::SumLeaves { known_total }),
+        generate_relay_request().prop_map(ReplicaRequest::Relay),
         Just(ReplicaRequest::RecountLeaves),
         Just(ReplicaRequest::Fetch),
         generate_log_read().prop_map(ReplicaRequest::ReadFeed),
@@ -116,6 +118,36 @@ fn generate_chunk() -> impl Strategy<Value = LogChunk> {
     let logs = vec(any::<u16>().prop_map(PartitionId), 0..3);
     (vec(entry, 0..3), generate_offset(), proptest::sample::select(ends), logs)
         .prop_map(|(entries, next, end, other_logs)| LogChunk { entries, next, end, other_logs })
+}
+
+fn generate_relay_request() -> impl Strategy<Value = RelayRequest> {
+    prop_oneof![
+        (generate_bytes(), generate_hint()).prop_map(|(object, hint_for)| RelayRequest::Import {
+            object,
+            regions_version: 7,
+            hint_for
+        }),
+        generate_bytes().prop_map(|cursor| RelayRequest::ListJournal { cursor }),
+        generate_bytes().prop_map(|cursor| RelayRequest::ListCandidates { cycles: 3..9, cursor }),
+    ]
+}
+
+fn generate_key_page() -> impl Strategy<Value = KeyPage> {
+    let entry = generate_bytes().prop_map(|key| WrittenKey {
+        keyspace: KeyspaceId(17),
+        key,
+        digest: 5,
+        bytes: 6,
+    });
+    (vec(entry, 0..5), generate_bytes(), any::<[bool; 2]>()).prop_map(
+        |(entries, cursor, [has_more, has_gap])| KeyPage {
+            entries,
+            cursor,
+            has_more,
+            has_gap,
+            expiring: vec![KeyspaceId(18)],
+        },
+    )
 }
 
 fn generate_sums() -> impl Strategy<Value = Box<[u64; LEAVES]>> {
@@ -172,6 +204,7 @@ fn generate_response() -> impl Strategy<Value = ReplicaResponse> {
         generate_chunk().prop_map(|chunk| ReplicaResponse::FeedChunk(Box::new(chunk))),
         proptest::option::of(generate_bytes()).prop_map(ReplicaResponse::Copy),
         any::<u64>().prop_map(ReplicaResponse::Digest),
+        generate_key_page().prop_map(Box::new).prop_map(ReplicaResponse::KeyPage),
         (entries, any::<bool>())
             .prop_map(|(entries, complete)| ReplicaResponse::Keys { entries, complete }),
         proptest::option::of(generate_sums()).prop_map(ReplicaResponse::LeafSums),

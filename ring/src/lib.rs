@@ -29,6 +29,7 @@ pub mod gossip;
 pub mod hash;
 pub mod ids;
 pub mod placement;
+pub mod region;
 pub mod topology;
 
 pub use causality::amnesia::Amnesia;

@@ -75,6 +75,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has collected no tombstones for a day; see coronet status, restore or remove the nodes that are down"
+      - alert: CoronetRegionLags
+        expr: coronet_region_lag_seconds > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lacks the recent writes of region {{ $labels.region }}; see coronet region status and the log of the relay"
       - alert: CoronetGossipDiverges
         expr: coronet_gossip_convergence_seconds > 60 and delta(coronet_gossip_convergence_seconds[2m]) > 0
         for: 2m

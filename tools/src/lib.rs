@@ -10,5 +10,6 @@ mod interrupt;
 pub mod lab;
 mod login;
 pub mod offline;
+mod relay;
 pub mod sim;
 pub mod transfer;

@@ -103,6 +103,21 @@ fn stale_nodes_stop_no_collection_and_neither_resurrect_nor_lose_items() {
     });
 }
 
+#[test]
+fn two_regions_converge_and_collect_without_resurrecting_items() {
+    for_each_seed(0..2, |seed| {
+        let options = Options {
+            is_queue: true,
+            has_regions: true,
+            nodes: Some(2 + seed as usize),
+            faults: Some(vec![Fault::Kill, Fault::Partition]),
+            repair_interval: Some(3),
+            ..Options::default()
+        };
+        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+    });
+}
+
 /// Runs seeds derived from the clock; a failure names its seed.
 #[test]
 fn random_seeds_pass() {

@@ -69,6 +69,7 @@ mod mutate;
 mod node;
 mod options;
 mod raw;
+mod region;
 mod report;
 mod salted;
 pub mod tls;

@@ -23,6 +23,7 @@ use coronet_ring::coordinate::message::{
 };
 use coronet_ring::data_types::MutationError;
 use coronet_ring::extensions::{self, ExtensionError, ExtensionWriter};
+use coronet_ring::region::message::{KeyPage, RelayReport, RelayRequest};
 use coronet_ring::{Actor, Cycle, Dot, Expiry, Hlc, NodeId, PartitionId};
 use thiserror::Error;
 
@@ -56,6 +57,8 @@ pub enum PeerMessage {
     TopologyLog(Vec<u8>),
     /// The sender's part in [garbage collection](coronet_ring::collection).
     Progress(Progress),
+    /// What the relay of this [region](coronet_ring::region) has reported to the sender.
+    RelayReport(RelayReport),
 }
 
 /// Why a message could not be decoded.
@@ -98,6 +101,9 @@ const RESPONSE_FEED_CHUNK: u8 = 24;
 const KIND_GOSSIP: u8 = 32;
 const KIND_TOPOLOGY_LOG: u8 = 33;
 const KIND_PROGRESS: u8 = 34;
+const KIND_RELAY_REPORT: u8 = 35;
+const REQUEST_RELAY: u8 = 48;
+const RESPONSE_KEY_PAGE: u8 = 49;
 
 const EXTENSION_FIRST_ATTEMPT: u8 = 1;
 const EXTENSION_LAST_RESORT: u8 = 2;
@@ -161,6 +167,7 @@ impl PeerMessage {
                     ReplicaRequest::MergeDelta { .. } => REQUEST_MERGE_DELTA,
                     ReplicaRequest::Read { .. } => REQUEST_READ,
                     ReplicaRequest::Fetch => REQUEST_FETCH,
+                    ReplicaRequest::Relay(_) => REQUEST_RELAY,
                     ReplicaRequest::List { .. } => REQUEST_LIST,
                     ReplicaRequest::ReadFeed(_) => REQUEST_READ_FEED,
                     ReplicaRequest::SumLeaves { .. } => REQUEST_SUM_LEAVES,
@@ -186,6 +193,7 @@ impl PeerMessage {
                     ReplicaResponse::Stored => RESPONSE_STORED,
                     ReplicaResponse::Copy(_) => RESPONSE_COPY,
                     ReplicaResponse::Digest(_) => RESPONSE_DIGEST,
+                    ReplicaResponse::KeyPage(_) => RESPONSE_KEY_PAGE,
                     ReplicaResponse::Keys { .. } => RESPONSE_KEYS,
                     ReplicaResponse::Refused(_) => RESPONSE_REFUSED,
                     ReplicaResponse::LeafSums(_) => RESPONSE_LEAF_SUMS,
@@ -202,6 +210,10 @@ impl PeerMessage {
             PeerMessage::Progress(progress) => {
                 into.push(KIND_PROGRESS);
                 progress.write(into);
+            }
+            PeerMessage::RelayReport(report) => {
+                into.push(KIND_RELAY_REPORT);
+                report.write(into);
             }
             PeerMessage::TopologyLog(message) => {
                 into.push(KIND_TOPOLOGY_LOG);
@@ -334,6 +346,7 @@ fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
             });
         }
         ReplicaRequest::Fetch | ReplicaRequest::RecountLeaves => {}
+        ReplicaRequest::Relay(request) => request.write(into),
         ReplicaRequest::TakeOver { copy } => write_option(copy.as_deref(), into, write_bytes),
         ReplicaRequest::ListForgotten { after } => {
             write_option(after.as_deref(), into, write_bytes)
@@ -365,6 +378,7 @@ fn write_response(response: &ReplicaResponse, into: &mut Vec<u8>) {
         ReplicaResponse::Stored => {}
         ReplicaResponse::FeedChunk(chunk) => feed::write_chunk(chunk, into),
         ReplicaResponse::Copy(copy) => write_option(copy.as_deref(), into, write_bytes),
+        ReplicaResponse::KeyPage(page) => page.write(into),
         ReplicaResponse::Digest(digest) => into.extend_from_slice(&digest.to_le_bytes()),
         ReplicaResponse::Keys { entries, complete } => {
             into.extend_from_slice(&(entries.len() as u32).to_le_bytes());
@@ -429,7 +443,7 @@ fn read_option<T>(
 fn read_message(reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
     let kind = require_field(reader.u8())?;
     match kind {
-        REQUEST_APPLY..=REQUEST_READ_FEED | REQUEST_MERGE_DELTA => {
+        REQUEST_APPLY..=REQUEST_READ_FEED | REQUEST_MERGE_DELTA | REQUEST_RELAY => {
             let rpc_id = require_field(reader.u64())?;
             let topology = require_field(reader.u64())?;
             let timeout_us = require_field(reader.u32())?;
@@ -449,11 +463,14 @@ fn read_message(reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
                 request,
             })
         }
-        RESPONSE_APPLIED..=RESPONSE_FEED_CHUNK => {
+        RESPONSE_APPLIED..=RESPONSE_FEED_CHUNK | RESPONSE_KEY_PAGE => {
             let rpc_id = require_field(reader.u64())?;
             Ok(PeerMessage::Response { rpc_id, response: read_response(kind, reader)? })
         }
         KIND_PROGRESS => Ok(PeerMessage::Progress(require_field(Progress::read(reader))?)),
+        KIND_RELAY_REPORT => {
+            Ok(PeerMessage::RelayReport(require_field(RelayReport::read(reader))?))
+        }
         KIND_GOSSIP => Ok(PeerMessage::Gossip(read_bytes(reader)?)),
         KIND_TOPOLOGY_LOG => Ok(PeerMessage::TopologyLog(read_bytes(reader)?)),
         value => Err(MessageError::Unknown { what: "kind", value }),
@@ -497,6 +514,7 @@ fn read_request(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<ReplicaReques
             hint_for: read_hint_target(reader)?,
         },
         REQUEST_READ => ReplicaRequest::Read { max_inline_bytes: require_field(reader.u32())? },
+        REQUEST_RELAY => ReplicaRequest::Relay(require_field(RelayRequest::read(reader))?),
         REQUEST_FETCH => ReplicaRequest::Fetch,
         REQUEST_READ_FEED => ReplicaRequest::ReadFeed(feed::read_log_read(reader)?),
         REQUEST_LIST => ReplicaRequest::List {
@@ -534,6 +552,9 @@ fn read_response(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<ReplicaRespo
         RESPONSE_APPLIED => read_applied(reader)?,
         RESPONSE_STORED => ReplicaResponse::Stored,
         RESPONSE_COPY => ReplicaResponse::Copy(read_option(reader, "copy", read_bytes)?),
+        RESPONSE_KEY_PAGE => {
+            ReplicaResponse::KeyPage(Box::new(require_field(KeyPage::read(reader))?))
+        }
         RESPONSE_DIGEST => ReplicaResponse::Digest(require_field(reader.u64())?),
         RESPONSE_KEYS => {
             let count = require_field(reader.u32())?;

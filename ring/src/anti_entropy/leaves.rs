@@ -88,6 +88,10 @@ impl LeafSet {
         set
     }
 
+    pub fn find_differing(differences: &LeafSums) -> Self {
+        LeafSet::select(|leaf| differences[leaf] != 0)
+    }
+
     /// The leaves that have differed in two comparisons.
     pub fn find_differing_twice(first: &LeafSums, second: &LeafSums) -> Self {
         LeafSet::select(|leaf| first[leaf] != 0 && second[leaf] != 0)

@@ -16,6 +16,7 @@ use crate::data_types::MutationError;
 use crate::feed::log::{LogChunk, LogRead};
 use crate::hash::key_hash;
 use crate::ids::NodeId;
+use crate::region::message::{KeyPage, RelayRequest};
 
 /// When a replica acknowledges a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -116,6 +117,8 @@ pub enum ReplicaRequest {
     /// Remove siblings from the copy of a returning node, which responds with
     /// [`Stored`](ReplicaResponse::Stored).
     DropGhosts { dots: Vec<Dot> },
+    /// A request of the relay of this or another region.
+    Relay(RelayRequest),
 }
 
 impl ReplicaRequest {
@@ -128,6 +131,8 @@ impl ReplicaRequest {
             ReplicaRequest::Read { .. } | ReplicaRequest::List { .. } => true,
             // A round would list and read what the rebuild is fetching anyway.
             ReplicaRequest::SumLeaves { .. } => true,
+            // An import may be older than the stable point, and a rebuild would drop it as a ghost.
+            ReplicaRequest::Relay(_) => self.has_key(),
             ReplicaRequest::Merge { .. }
             | ReplicaRequest::MergeDelta { .. }
             | ReplicaRequest::Fetch
@@ -151,6 +156,7 @@ impl ReplicaRequest {
             | ReplicaRequest::TakeOver { .. }
             | ReplicaRequest::DropGhosts { .. }
             | ReplicaRequest::Fetch => true,
+            ReplicaRequest::Relay(request) => matches!(request, RelayRequest::Import { .. }),
             ReplicaRequest::List { .. }
             | ReplicaRequest::ListForgotten { .. }
             | ReplicaRequest::ListGarbage { .. }
@@ -229,6 +235,7 @@ pub enum ReplicaResponse {
     LeafSums(Option<Box<LeafSums>>),
     LeafKeys(LeafKeysPage),
     FeedChunk(Box<LogChunk>),
+    KeyPage(Box<KeyPage>),
     Refused(ReplicaError),
 }
 

@@ -26,6 +26,7 @@ use crate::extensions::{self, ExtensionError, ExtensionWriter};
 use crate::gossip::keyspace::KeyspaceId;
 use crate::ids::{Epoch, NodeId, PartitionId};
 use crate::placement::table::{MAX_NODES, MAX_REPLICAS, PlacementTable};
+use crate::region::partners::{RegionCommand, Regions};
 
 const MAGIC: &[u8; 4] = b"CRTP";
 const VERSION: u8 = 1;
@@ -33,6 +34,10 @@ const VERSION: u8 = 1;
 const EXTENSION_COUNTS: u8 = extensions::MIN_REQUIRED_TYPE;
 /// `stale_version` 8, a count 2, and for each node its id 16, cycle 8 and `returning_since` 8 or 0.
 const EXTENSION_STALE: u8 = extensions::MIN_REQUIRED_TYPE + 1;
+/// The encoded [`Regions`].
+const EXTENSION_REGIONS: u8 = extensions::MIN_REQUIRED_TYPE + 2;
+/// An encoded [`RegionCommand`] follows.
+const COMMAND_REGION: u8 = 16;
 
 /// Longest encoded document: two placement tables of 2^15 partitions with 16 replicas, 4096 nodes,
 /// and the filled partitions.
@@ -138,6 +143,9 @@ fn write_extensions(topology: &Topology, into: &mut Vec<u8>) {
     if topology.stale_version > 0 {
         writer.push(EXTENSION_STALE, |into| write_stale_nodes(topology, into));
     }
+    if topology.regions.version > 0 {
+        writer.push(EXTENSION_REGIONS, |into| topology.regions.write(into));
+    }
     if into[count_at] == 0 {
         into.pop();
     }
@@ -150,6 +158,7 @@ fn read_extensions(reader: &mut Reader<'_>, topology: &mut Topology) -> Result<(
         let read = match kind {
             EXTENSION_COUNTS => read_all_counts(&mut body, topology),
             EXTENSION_STALE => read_stale_nodes(&mut body, topology),
+            EXTENSION_REGIONS => Regions::read(&mut body).map(|regions| topology.regions = regions),
             _ => return Ok(false),
         };
         read.filter(|()| body.is_empty()).map(|()| true).ok_or(ExtensionError::Malformed(kind))
@@ -225,6 +234,10 @@ impl Command {
             Command::Filled { epoch, .. } => (2, epoch),
             Command::Finish { epoch } => (3, epoch),
             Command::Cancel { epoch } => (4, epoch),
+            Command::Region(command) => {
+                into.push(COMMAND_REGION);
+                return command.write(into);
+            }
             Command::Stale { node, step } => return write_stale_step(*node, *step, into),
         };
         into.push(kind);
@@ -250,6 +263,7 @@ impl Command {
             },
             3 => Command::Finish { epoch: Epoch(reader.u64()?) },
             4 => Command::Cancel { epoch: Epoch(reader.u64()?) },
+            COMMAND_REGION => Command::Region(RegionCommand::read(&mut reader)?),
             kind @ 5..=7 => Command::Stale {
                 node: NodeId(reader.u128()?),
                 step: match kind {

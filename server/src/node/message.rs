@@ -355,6 +355,14 @@ pub enum ClusterCommand {
     View,
     /// An encoded command for the topology log.
     Change(Vec<u8>),
+    RegionState {
+        known_version: u64,
+    },
+    Relay {
+        node: NodeId,
+        message: Vec<u8>,
+    },
+    RelayReport(Vec<u8>),
 }
 
 impl From<&ClusterRequest<'_>> for ClusterCommand {
@@ -362,6 +370,13 @@ impl From<&ClusterRequest<'_>> for ClusterCommand {
         match request {
             ClusterRequest::View => ClusterCommand::View,
             ClusterRequest::Change(command) => ClusterCommand::Change(command.to_vec()),
+            &ClusterRequest::RegionState { known_version } => {
+                ClusterCommand::RegionState { known_version }
+            }
+            &ClusterRequest::Relay { node, message } => {
+                ClusterCommand::Relay { node, message: message.to_vec() }
+            }
+            ClusterRequest::RelayReport(report) => ClusterCommand::RelayReport(report.to_vec()),
         }
     }
 }

@@ -7,6 +7,9 @@ use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeyDigest, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
+use coronet_ring::region::RegionId;
+use coronet_ring::region::message::RelayRequest;
+use coronet_ring::region::partners::{Partner, RegionCommand};
 use coronet_ring::topology::Command;
 use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
 use coronet_server::node::{CoreMessage, MemberView, PlacementView, ShardRequest};
@@ -111,4 +114,27 @@ fn outdated_write_gets_a_hint_during_a_change_and_is_refused_after_it() {
     let settling = filling.apply(&Command::Filled { epoch, node: SUCCESSOR, partitions }).unwrap();
     publish_topology(&node, &settling.apply(&Command::Finish { epoch }).unwrap());
     assert_eq!(write_key(&node, &first), ReplicaResponse::Refused(ReplicaError::NotReplica));
+}
+
+#[test]
+fn import_that_was_read_before_a_clearance_is_refused() {
+    let node = TestNode::new(1);
+    let first = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    let partner = Partner { name: "west".into(), addresses: "a:1".into(), floor: Cycle(0) };
+    let paired = first.apply(&Command::Region(RegionCommand::Add(RegionId(1), partner))).unwrap();
+    let clear = RegionCommand::Clear { before: Cycle(1), floors: [(RegionId(1), Cycle(9))].into() };
+    let cleared = paired.apply(&Command::Region(clear)).unwrap();
+    publish_topology(&node, &cleared);
+    let send =
+        |request| node.send_shard_request(0, build_request(&node, &cleared, request)).remove(0);
+    let ReplicaResponse::Applied { object, .. } = send(build_write()) else { panic!("no write") };
+    let import = |read_in: &Topology| {
+        send(ReplicaRequest::Relay(RelayRequest::Import {
+            object: object.clone(),
+            regions_version: read_in.regions().version,
+            hint_for: None,
+        }))
+    };
+    assert_eq!(import(&paired), ReplicaResponse::Refused(ReplicaError::Outdated));
+    assert_eq!(import(&cleared), ReplicaResponse::Stored);
 }

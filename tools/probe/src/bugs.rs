@@ -114,6 +114,10 @@ crate::named_enum! {
         RestoreIgnoresTombstone = "restore-ignores-tombstone",
         /// A restore writes dots that the cluster has already superseded.
         RestoreKeepsDots = "restore-keeps-dots",
+        /// A region collects tombstones without waiting for the other regions.
+        PartnersNotAwaited = "partners-not-awaited",
+        /// A relay does not compare the partitions whose journal has a gap.
+        JournalGapIgnored = "journal-gap-ignored",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.

@@ -12,6 +12,7 @@ use super::exit::{CliError, Exit};
 use super::health::Health;
 use super::key::parse_key;
 use super::options::{RingArgs, StatusArgs};
+use super::region::RegionStatus;
 use super::render::JsonBytes;
 use super::replica_status::ReplicaStatus;
 use super::ring_plan::RingPlan;
@@ -28,6 +29,8 @@ struct StatusJson {
     health: Health,
     #[serde(flatten)]
     replica_status: ReplicaStatus,
+    #[serde(flatten)]
+    regions: Option<RegionStatus>,
     nodes: Vec<NodeJson>,
 }
 
@@ -59,6 +62,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
         1 => ReplicaStatus::default(),
         _ => ReplicaStatus::fetch(&topology).await,
     };
+    let regions = RegionStatus::fetch(client).await;
     let is_complete = replica_status.is_complete();
     if args.json {
         print_json(&StatusJson {
@@ -68,6 +72,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
             partitions: count_partitions(client, &topology),
             health: Health::of(&topology),
             replica_status,
+            regions,
             nodes: topology.nodes.iter().map(NodeJson::new).collect(),
         })?;
     } else {
@@ -75,6 +80,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
         if topology.replicas > 1 && topology.table.is_some() {
             text.push_str(&replica_status.format_text());
         }
+        text.extend(regions.as_ref().map(RegionStatus::format_text));
         print((text + &format_replica_shortfall(&topology, configured)).as_bytes())?;
     }
     let all_alive = topology.nodes.iter().all(|node| node.alive) && topology.missing.is_empty();

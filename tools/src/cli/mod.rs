@@ -24,6 +24,7 @@ mod manuals;
 mod mutate;
 pub mod options;
 mod quorum;
+mod region;
 pub mod render;
 pub mod repair;
 mod replace_file;
@@ -135,6 +136,7 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         Command::Cluster(command) => {
             cluster_change::run(&client::connect_pinned(addr).await?, command).await
         }
+        Command::Region(action) => region::run(addr, action).await,
         Command::Dev(command) => dev::run(addr, *command).await,
         Command::Ring(args) => cluster::print_ring(&client::connect(addr).await?, args).await,
         Command::Stats(args) => stats::print_stats(&client::connect(addr).await?, args).await,

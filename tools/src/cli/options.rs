@@ -21,6 +21,7 @@ use super::key::KeyArg;
 use super::keyspace::KeyspaceCommand;
 use super::mutate::MutateArgs;
 use super::quorum::QuorumCommand;
+use super::region::RegionAction;
 use super::render::Token;
 use super::repair::RepairArgs;
 use super::sim_args::SimArgs;
@@ -94,6 +95,9 @@ pub enum Command {
     /// Add and remove nodes while the cluster serves requests.
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Replicate asynchronously between clusters in several regions.
+    #[command(subcommand)]
+    Region(RegionAction),
     /// Add, kill and restart nodes of `coronetd dev --nodes N`.
     #[command(subcommand)]
     Dev(coronet_server::daemon::DevCommand),

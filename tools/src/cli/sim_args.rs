@@ -69,6 +69,9 @@ pub struct SimArgs {
     /// Set `cluster.stale_after` of the nodes, and take some away for longer.
     #[arg(long, value_name = "SECONDS", requires = "queue", value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub stale_after: Option<u64>,
+    /// Simulate two regions with their relays, and cut them apart at times.
+    #[arg(long, requires = "queue")]
+    pub regions: bool,
     /// Simulate this many nodes without data: only gossip, failure detection and placement.
     #[arg(long, value_name = "NODES", value_parser = clap::value_parser!(u16).range(1..=2000))]
     pub gossip_only: Option<u16>,
@@ -151,6 +154,7 @@ impl SimArgs {
             repair_interval: self.repair_interval,
             has_backups: self.backups,
             stale_after: self.stale_after,
+            has_regions: self.regions,
             record: false,
             bug: self.bug(),
         }
@@ -183,6 +187,7 @@ pub(super) fn format_command(seed: u64, options: &Options) -> String {
     add("queue", options.is_queue.then(String::new));
     add("feed", options.has_feed.then(String::new));
     add("data-types", options.has_data_types.then(String::new));
+    add("regions", options.has_regions.then(String::new));
     add("stale-after", options.stale_after.map(|seconds| seconds.to_string()));
     add("repair-interval", options.repair_interval.map(|seconds| seconds.to_string()));
     add("backups", options.has_backups.then(String::new));

@@ -30,6 +30,7 @@ pub fn describe_frames(mut bytes: &[u8]) -> (String, bool) {
                         message,
                         Ok(PeerMessage::Gossip(_)
                             | PeerMessage::TopologyLog(_)
+                            | PeerMessage::RelayReport(_)
                             | PeerMessage::Progress(_))
                     );
                     concerns_clients |= !is_gossip;
@@ -55,6 +56,7 @@ fn describe_message(message: &PeerMessage) -> String {
     match message {
         PeerMessage::Gossip(_) => "gossip".to_owned(),
         PeerMessage::Progress(progress) => format!("in cycle {}", progress.horizon.cycle.0),
+        PeerMessage::RelayReport(_) => "report of the relay".to_owned(),
         PeerMessage::TopologyLog(_) => "topology log".to_owned(),
         PeerMessage::Request { rpc_id, key, request, .. } => {
             let verb = match request {
@@ -63,6 +65,7 @@ fn describe_message(message: &PeerMessage) -> String {
                 ReplicaRequest::Merge { .. } => "merge",
                 ReplicaRequest::MergeDelta { .. } => "merge a delta of",
                 ReplicaRequest::Read { .. } => "read",
+                ReplicaRequest::Relay(_) => "serve a relay",
                 ReplicaRequest::Fetch => "fetch",
                 ReplicaRequest::ReadFeed(_) => "read a feed log",
                 ReplicaRequest::TakeOver { .. } => "take over",
@@ -82,6 +85,7 @@ fn describe_message(message: &PeerMessage) -> String {
                 ReplicaResponse::Stored => "stored".to_owned(),
                 ReplicaResponse::Copy(Some(copy)) => format!("a copy of {} bytes", copy.len()),
                 ReplicaResponse::Copy(None) => "no copy".to_owned(),
+                ReplicaResponse::KeyPage(page) => format!("{} written keys", page.entries.len()),
                 ReplicaResponse::Digest(_) => "a digest".to_owned(),
                 ReplicaResponse::Keys { .. } => "keys".to_owned(),
                 ReplicaResponse::FeedChunk(chunk) => format!("{} changes", chunk.entries.len()),

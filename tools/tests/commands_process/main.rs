@@ -15,6 +15,7 @@ mod feed;
 mod membership;
 mod operations;
 mod python;
+mod regions;
 mod removal;
 mod verbs;
 

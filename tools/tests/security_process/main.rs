@@ -13,6 +13,7 @@ mod control_cores;
 mod floods;
 mod front_ends;
 mod peers;
+mod regions;
 mod rights;
 
 use std::io::{ErrorKind, Read, Write};

@@ -6,7 +6,7 @@ use coronet_net::codec::{
     AdminRequest, CheckpointAction, CheckpointRequest, ClusterRequest, KeyListBuf, PutBody, Request,
 };
 use coronet_net::{ErrorCode, RequestHeader};
-use coronet_ring::{CoreId, KeyspaceId};
+use coronet_ring::{CoreId, KeyspaceId, NodeId};
 use coronet_server::node::access::{Grant, Scope, User};
 use coronet_server::security::users_file::parse_users;
 
@@ -126,6 +126,7 @@ fn request_outside_the_scope_of_a_grant_is_denied() {
     assert!(keys.push(b"eu-1") && keys.push(b"us-1"));
     let repair = |keyspace| Request::Admin(AdminRequest::Repair { keyspace, is_full: false });
     let mutate = Request::Mutate(PutBody { key: b"eu-1", context: b"", value: b"" });
+    let relay = Request::Cluster(ClusterRequest::Relay { node: NodeId(1), message: b"" });
     for (request, enough, too_little) in [
         (Request::MultiGet(keys.as_list()), "read:carts", "read:carts/eu-"),
         (Request::Get { key: b"eu-1" }, "all:*/eu-", "write,list,monitor,admin"),
@@ -133,6 +134,7 @@ fn request_outside_the_scope_of_a_grant_is_denied() {
         (mutate, "read,write", "read"),
         (repair("carts"), "admin:carts", "all:carts/eu-"),
         (repair(""), "admin", "all:carts"),
+        (relay, "monitor,read,write,list", "admin"),
         (Request::Stats, "monitor", "all:carts"),
         (Request::Cluster(ClusterRequest::Change(b"")), "admin", "read,write,list,monitor"),
     ] {

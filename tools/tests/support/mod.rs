@@ -69,6 +69,34 @@ pub fn expect_success(addr: &str, args: &[&str]) -> Vec<u8> {
     output.stdout
 }
 
+/// A command that runs until it is dropped. Its standard error is printed if the test fails.
+pub struct Background {
+    child: Child,
+    log: NamedTempFile,
+}
+
+impl Background {
+    pub fn start(command: &mut Command) -> Background {
+        let log = NamedTempFile::new().expect("log");
+        let child = command.stderr(log.reopen().expect("log handle")).spawn().expect("start");
+        Background { child, log }
+    }
+
+    pub fn read_log(&self) -> String {
+        fs::read_to_string(self.log.path()).unwrap_or_default()
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            eprintln!("--- coronet printed ---\n{}", self.read_log());
+        }
+    }
+}
+
 /// A running `coronetd`. Dropping it kills the process.
 pub struct Server {
     child: Child,

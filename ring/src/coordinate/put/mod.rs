@@ -133,6 +133,7 @@ impl PutCoordinator {
             ReplicaResponse::Stored
             | ReplicaResponse::Copy(_)
             | ReplicaResponse::Digest(_)
+            | ReplicaResponse::KeyPage(_)
             | ReplicaResponse::Keys { .. }
             | ReplicaResponse::FeedChunk(_)
             | ReplicaResponse::LeafSums(_)

@@ -13,6 +13,7 @@ use thiserror::Error;
 use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId, PartitionId};
 use crate::placement::table::{MAX_NODES, PlacementTable, PlacementTableError};
+use crate::region::partners::{RegionCommand, RegionError, Regions};
 pub use replicas::{ReplicaCounts, Replication};
 pub use stale::{StaleNode, StaleStep};
 
@@ -40,6 +41,7 @@ pub struct Topology {
     pub(super) removed: BTreeSet<NodeId>,
     pub(super) stale: BTreeMap<NodeId, StaleNode>,
     pub(super) stale_version: u64,
+    pub(super) regions: Regions,
 }
 
 /// While the placement changes, writes go to the replicas of two placement tables.
@@ -87,6 +89,8 @@ pub enum Command {
     Cancel { epoch: Epoch },
     /// Garbage collection stops waiting for a node, or readmits it.
     Stale { node: NodeId, step: StaleStep },
+    /// Changes the other regions, or what may be collected in spite of them.
+    Region(RegionCommand),
 }
 
 /// The command changes nothing.
@@ -119,6 +123,8 @@ pub enum CommandError {
     TooManyRemoved,
     #[error(transparent)]
     Placement(#[from] PlacementTableError),
+    #[error(transparent)]
+    Region(#[from] RegionError),
 }
 
 impl Topology {
@@ -137,6 +143,7 @@ impl Topology {
             removed: BTreeSet::new(),
             stale: BTreeMap::new(),
             stale_version: 0,
+            regions: Regions::default(),
         }
     }
 
@@ -251,6 +258,7 @@ impl Topology {
             }
             Command::Finish { epoch } => self.has_reached(*epoch) && self.change.is_none(),
             Command::Cancel { epoch } => self.table.epoch() > *epoch,
+            Command::Region(command) => self.regions.has_applied(command),
             Command::Stale { .. } => self.apply(command).is_err(),
         }
     }
@@ -265,6 +273,7 @@ impl Topology {
                 next.record_filled(*epoch, *node, partitions)?
             }
             Command::Finish { epoch } => next.finish_change(*epoch)?,
+            Command::Region(command) => next.regions.apply_command(command, next.version)?,
             Command::Stale { node, step } => next.apply_stale_step(*node, *step)?,
             Command::Cancel { epoch } => {
                 if next.target().is_none_or(|target| target.epoch() != *epoch) {

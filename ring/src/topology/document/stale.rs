@@ -1,10 +1,11 @@
-//! Stale nodes, for which garbage collection does not wait (decision 0052).
+//! What garbage collection waits for: other regions, and all nodes but stale ones (decision 0052).
 
 use std::collections::BTreeSet;
 
 use super::{CommandError, Replication, Topology};
 use crate::collection::cycles::Cycle;
 use crate::ids::{NodeId, PartitionId};
+use crate::region::partners::Regions;
 
 /// A stale node is *absent* until it announces its return, then *returning* until it has dropped
 /// its ghosts.
@@ -45,6 +46,15 @@ impl Topology {
     /// The latest version that a [`StaleStep`] has made; 0 without one.
     pub fn stale_version(&self) -> u64 {
         self.stale_version
+    }
+
+    pub fn regions(&self) -> &Regions {
+        &self.regions
+    }
+
+    /// The latest version that has changed the replica sets, the stale nodes or the partners.
+    pub fn collection_version(&self) -> u64 {
+        self.placed_since.max(self.stale_version).max(self.regions.paired_since)
     }
 
     /// The nodes that must finish each cycle of garbage collection.

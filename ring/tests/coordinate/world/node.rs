@@ -54,6 +54,7 @@ impl Node {
             | ReplicaRequest::TakeOver { .. }
             | ReplicaRequest::ReadFeed(_)
             | ReplicaRequest::MergeDelta { .. }
+            | ReplicaRequest::Relay(_)
             | ReplicaRequest::ListForgotten { .. }
             | ReplicaRequest::DropGhosts { .. }
             | ReplicaRequest::ListGarbage { .. }

@@ -58,7 +58,7 @@ pub fn is_audited(request: &Request<'_>) -> bool {
         Request::Checkpoint(request) => {
             matches!(request.action, CheckpointAction::List { .. })
         }
-        Request::Cluster(request) => *request != ClusterRequest::View,
+        Request::Cluster(request) => matches!(request, ClusterRequest::Change(_)),
         Request::Keyspace(request) => request.action != KeyspaceAction::List,
         Request::Trace(request) => request.action == TraceAction::Start,
         Request::Get { .. }

@@ -57,8 +57,14 @@ impl User {
             Request::Admin(AdminRequest::Repair { keyspace, .. }) if !keyspace.is_empty() => {
                 on_keyspace(keyspace)
             }
-            Request::Stats | Request::Report(_) | Request::Cluster(ClusterRequest::View) => {
+            Request::Stats
+            | Request::Report(_)
+            | Request::Cluster(ClusterRequest::View | ClusterRequest::RegionState { .. }) => {
                 on_node(Right::Admin).or(on_node(Right::Monitor))
+            }
+            Request::Cluster(ClusterRequest::Relay { .. }) => {
+                on_node(Right::Admin).or(on_node(Right::Monitor))?;
+                [Right::Read, Right::Write, Right::List].into_iter().try_for_each(on_node)
             }
             Request::Admin(_) | Request::Cluster(_) | Request::Trace(_) => on_node(Right::Admin),
         }

@@ -250,7 +250,7 @@ impl<E: NodeEnv> ClusterState<E> {
     fn advance_cycle(&mut self) {
         let Some(topology) = self.members.topology() else { return };
         let collection = &mut self.collection;
-        let placed_since = topology.placed_since().max(topology.stale_version());
+        let placed_since = topology.collection_version();
         if collection.placed_since != placed_since {
             collection.placed_since = placed_since;
             collection.cycles.record_disturbance();

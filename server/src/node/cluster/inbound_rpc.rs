@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use coronet_net::peer::PeerMessage;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
-use coronet_ring::{KeyspaceId, NodeId};
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
 use super::coordination::Coordination;
 use super::inbound::InboundRequest;
@@ -53,13 +53,21 @@ impl<E: NodeEnv> Coordination<E> {
         self.send_to_shard(request);
     }
 
+    /// Whether the partition exists and, if the request has a key, contains it.
+    pub(super) fn is_valid_target(
+        &self,
+        partition: PartitionId,
+        key: &[u8],
+        request: &ReplicaRequest,
+    ) -> bool {
+        key.len() <= self.max_key_bytes
+            && u32::from(partition.0) < self.partition_map.partitions()
+            && (!request.has_key()
+                || (!key.is_empty() && self.partition_map.partition_of(key) == partition))
+    }
+
     fn check_request(&self, request: &ShardRequest) -> Result<(), ReplicaError> {
-        let key = &request.key;
-        let is_valid = key.len() <= self.max_key_bytes
-            && u32::from(request.partition.0) < self.partition_map.partitions()
-            && (!request.request.has_key()
-                || (!key.is_empty() && self.partition_map.partition_of(key) == request.partition));
-        match is_valid {
+        match self.is_valid_target(request.partition, &request.key, &request.request) {
             false => Err(ReplicaError::Invalid),
             true if self.cycle.is_outdated_in(request.cycle) => Err(ReplicaError::Outdated),
             true => Ok(()),

@@ -24,6 +24,7 @@
 //! [`links`] carries all messages between nodes. [`keyspaces`] and [`schema_agreement`] define
 //! keyspaces. [`cleanup`] deletes the partitions that this node gives up, [`collection`] the
 //! tombstones that no node needs any more. [`absences`] finds the nodes that are away for too long.
+//! [`gateway`] and [`region_state`] serve the relays between regions.
 //!
 //! Invariants: a node counts as alive only while messages can travel both ways. Its heartbeats
 //! count only while all its data cores make progress. A node whose stored view of the
@@ -40,6 +41,7 @@ mod dialing;
 mod directed_repair;
 mod effects;
 mod explain;
+mod gateway;
 mod gossip;
 mod handle;
 mod handshake;
@@ -58,6 +60,7 @@ mod pending_rpc;
 mod primary;
 mod rebuild;
 mod refused_hints;
+mod region_state;
 mod report;
 mod requests;
 mod rpc;
@@ -93,10 +96,12 @@ use cleanup::Cleanup;
 use collection::Collection;
 use coordination::Coordination;
 use directed_repair::DirectedRepairs;
+use gateway::Gateway;
 pub use gossip::ALL_REACHED;
 pub use handle::CoordinationHandle;
 use members::Members;
 use rebuild::Rebuild;
+use region_state::RelayStatus;
 use schema_agreement::SchemaAgreement;
 use secondaries::Secondaries;
 pub use secondary::SecondaryControl;
@@ -200,6 +205,8 @@ struct ClusterState<E: NodeEnv> {
     rebuild: Rebuild,
     collection: Collection<E>,
     absences: Absences,
+    gateway: Gateway,
+    relay_status: RelayStatus,
     /// Operators who wait for the beginning of a change.
     pending_changes: Vec<PendingChange>,
     /// This node takes no further part in the topology log.
@@ -256,6 +263,8 @@ impl<E: NodeEnv> Cluster<E> {
             rebuild: Rebuild::default(),
             collection: Collection::new(env.clone(), &config, partition_map.cores(), horizon),
             absences: Absences::new(&config),
+            gateway: Gateway::default(),
+            relay_status: RelayStatus::default(),
             pending_changes: Vec::new(),
             has_failed_topology_log: false,
             rerouted_hints: 0,

@@ -35,6 +35,8 @@ pub(super) enum RpcPurpose {
     /// Stores a hint on a data core of this node; holds the request for a retry.
     StoreHint(Box<OutgoingRequest>),
     HintDelivery(Box<HintDelivery>),
+    /// A request of a relay, with its number in the gateway.
+    Relay(u64),
     /// A request of a session that compares or repairs replicas.
     AntiEntropy(SessionRpc),
     /// Checks whether a data core of another node serves a new keyspace.
@@ -86,6 +88,7 @@ impl PendingRpc {
         match &self.purpose {
             RpcPurpose::FireAndForget
             | RpcPurpose::StoreHint(_)
+            | RpcPurpose::Relay(_)
             | RpcPurpose::AntiEntropy(_)
             | RpcPurpose::KeyspaceCheck { .. } => age >= BACKGROUND_RPC_TIMEOUT,
             RpcPurpose::HintDelivery(delivery) => {

@@ -16,7 +16,10 @@ impl<E: NodeEnv> ClusterState<E> {
                 self.publish_link_plan();
                 self.refresh_placement();
             }
-            CoordinationEvent::RpcsFailed(node) => self.abort_sessions_with(node),
+            CoordinationEvent::RpcsFailed(node) => {
+                self.abort_sessions_with(node);
+                self.gateway.fail_calls_to(&self.env, node);
+            }
             CoordinationEvent::Contact(node) => self.members.record_contact(node, self.env.now()),
             CoordinationEvent::Connected(node) => {
                 self.members.record_contact(node, self.env.now());
@@ -31,6 +34,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 RpcPurpose::AntiEntropy(rpc) => {
                     self.on_session_response(&rpc, from, response);
                 }
+                RpcPurpose::Relay(id) => self.gateway.finish_call(&self.env, id, response),
                 RpcPurpose::KeyspaceCheck { keyspace, core } => {
                     self.on_keyspace_check(from, keyspace, core, &response);
                 }
@@ -38,6 +42,9 @@ impl<E: NodeEnv> ClusterState<E> {
             },
             CoordinationEvent::ResponseLost(RpcPurpose::AntiEntropy(rpc)) => {
                 self.on_session_response_lost(rpc.session, &rpc.key);
+            }
+            CoordinationEvent::ResponseLost(RpcPurpose::Relay(id)) => {
+                self.gateway.fail_call(&self.env, id);
             }
             CoordinationEvent::ResponseLost(_) => {}
         }
@@ -59,6 +66,9 @@ impl<E: NodeEnv> ClusterState<E> {
             PeerMessage::Progress(progress) => {
                 self.collection.cycles.on_progress(from, progress);
                 self.continue_collection();
+            }
+            PeerMessage::RelayReport(report) => {
+                self.relay_status.record_report(&self.members, report, self.env.now());
             }
             PeerMessage::TopologyLog(message) => self.on_topology_message(from, &message),
         }

@@ -126,6 +126,7 @@ impl<E: NodeEnv> Cluster<E> {
             keyspaces,
             counters: self.counters(),
             control_cores: self.list_coordination_counters(),
+            region_lags: state.relay_status.list_lags(&state.members, state.env.now()),
             has_anti_entropy: state.config.repair_rate > 0,
             now: state.env.now(),
             wall_seconds: state.env.wall_micros() / 1_000_000,

@@ -401,6 +401,7 @@ pub(super) fn count_object_bytes(response: &ReplicaResponse) -> usize {
         ReplicaResponse::Keys { entries, .. } => {
             entries.iter().map(|entry| entry.key.len() + entry.object.len()).sum()
         }
+        ReplicaResponse::KeyPage(page) => page.bytes(),
         ReplicaResponse::LeafSums(sums) => sums.as_ref().map_or(0, |sums| size_of_val(&**sums)),
         ReplicaResponse::LeafKeys(page) => page.bytes(),
         ReplicaResponse::FeedChunk(chunk) => chunk.entries.iter().map(LogEntry::bytes).sum(),

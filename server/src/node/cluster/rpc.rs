@@ -163,7 +163,9 @@ impl<E: NodeEnv> Coordination<E> {
                 let is_stored = response == ReplicaResponse::Stored;
                 self.env.send(delivery.core, CoreMessage::HintResponse { delivery, is_stored });
             }
-            purpose @ (RpcPurpose::AntiEntropy(_) | RpcPurpose::KeyspaceCheck { .. }) => {
+            purpose @ (RpcPurpose::Relay(_)
+            | RpcPurpose::AntiEntropy(_)
+            | RpcPurpose::KeyspaceCheck { .. }) => {
                 self.events.push_back(CoordinationEvent::Response { from, purpose, response });
             }
             RpcPurpose::StoreHint(hint) => match response {

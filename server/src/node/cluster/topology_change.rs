@@ -6,7 +6,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_ring::topology::{Command, CommandError};
 
-use super::ClusterState;
+use super::{ClusterState, region_state};
 use crate::node::NodeEnv;
 use crate::node::message::{ClusterCommand, ReplyAddress};
 
@@ -29,6 +29,15 @@ impl<E: NodeEnv> ClusterState<E> {
                 let mut view = Vec::new();
                 self.members.gossip.encode_snapshot(&mut view);
                 reply_to.send_ok(&self.env, |body| body.extend_from_slice(&view));
+            }
+            ClusterCommand::RegionState { known_version } => {
+                region_state::send_state(self, reply_to, *known_version);
+            }
+            ClusterCommand::Relay { node, message } => {
+                self.gateway.start_call(&mut self.coordination, reply_to, *node, message);
+            }
+            ClusterCommand::RelayReport(report) => {
+                region_state::spread_report(self, reply_to, report)
             }
             ClusterCommand::Change(encoded) => match Command::decode(encoded) {
                 Some(command) => self.start_change(reply_to, command),

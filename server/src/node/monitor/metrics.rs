@@ -51,6 +51,7 @@ pub(super) fn render_metrics(
     write_hot_keys(&mut out, status);
     write_ring(&mut out, health, status);
     write_replication(&mut out, cluster, status);
+    write_regions(&mut out, cluster, status);
     write_cores(&mut out, cores, cluster);
     out.into_text()
 }
@@ -182,6 +183,15 @@ fn write_replication(out: &mut Exposition, cluster: &ClusterReport, status: &Nod
         let core = core.to_string();
         out.add_sample(&[("core", &core), ("from", "client")], counters.requests_coordinated);
         out.add_sample(&[("core", &core), ("from", "peer")], counters.peer_requests);
+    }
+}
+
+fn write_regions(out: &mut Exposition, cluster: &ClusterReport, status: &NodeStatus) {
+    let help = "Time since this region last had all writes of the other one, or since the start.";
+    out.start_gauge("region_lag_seconds", help);
+    for (name, lag) in &cluster.region_lags {
+        let seconds = lag.map_or(status.uptime_seconds as f64, |lag| lag.as_secs_f64());
+        out.add_sample(&[("region", name)], seconds);
     }
 }
 

@@ -70,6 +70,8 @@ pub(crate) struct ClusterReport {
     /// The cluster counters under their STATS names.
     pub counters: Vec<(String, u64)>,
     pub control_cores: Vec<CoordinationCounters>,
+    /// The name of each other region, and the lag behind it if that is known.
+    pub region_lags: Vec<(String, Option<Duration>)>,
     pub has_anti_entropy: bool,
     pub now: Nanos,
     /// Seconds since the Unix epoch.

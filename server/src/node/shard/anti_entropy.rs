@@ -104,6 +104,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 ObjectStamp { digest: message::hash_object(bytes), written: object.latest_hlc() };
             self.garbage.record_candidate(batch, keyspace.id, key, stamp);
         }
+        self.journal.record_write(&self.engine, keyspace.id, to_user_key(key), bytes);
         if object.is_deleted() {
             batch.accept_when_full();
         }

@@ -6,6 +6,7 @@
 use coronet_ring::Replication;
 use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
+use coronet_ring::region::message::RelayRequest;
 
 use crate::node::ShardRequest;
 use crate::node::replica_sets::ReplicaSets;
@@ -31,7 +32,8 @@ pub(super) fn fence_request(
     let hint_for = match &mut request.request {
         ReplicaRequest::Apply { hint_for, .. }
         | ReplicaRequest::Merge { hint_for, .. }
-        | ReplicaRequest::MergeDelta { hint_for, .. } => hint_for,
+        | ReplicaRequest::MergeDelta { hint_for, .. }
+        | ReplicaRequest::Relay(RelayRequest::Import { hint_for, .. }) => hint_for,
         _ => &mut None,
     };
     if request.topology < topology.sized_since() {

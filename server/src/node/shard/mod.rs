@@ -48,6 +48,7 @@ mod hints;
 mod incarnation;
 mod incomplete;
 mod intake;
+mod journal;
 mod key_locks;
 mod keyspaces;
 mod leftovers;
@@ -58,6 +59,7 @@ mod outcome;
 mod quorums;
 mod read;
 mod recount;
+mod relay;
 mod replica;
 mod reply;
 mod startup;
@@ -100,6 +102,7 @@ use hint_counts::HintCounts;
 use hint_overflow::PartitionHints;
 use hints::{HINTS, HintStore};
 use incomplete::IncompletePartitions;
+use journal::Journal;
 use key_locks::KeyLocks;
 use keyspaces::Keyspaces;
 use leftovers::Leftovers;
@@ -235,6 +238,7 @@ struct ShardInner<E: NodeEnv> {
     keyspaces: Keyspaces<E>,
     tracer: Tracer,
     recounts: Recounts,
+    journal: Journal,
     leftovers: Leftovers,
     incomplete: IncompletePartitions<E>,
     is_repairing_damage: Cell<bool>,
@@ -299,6 +303,7 @@ impl<E: NodeEnv> Shard<E> {
             keyspaces: Keyspaces::new(engine.clone(), config.replicas)?,
             tracer: Tracer::default(),
             recounts: Recounts::default(),
+            journal: Journal::default(),
             leftovers: Leftovers::default(),
             incomplete,
             is_repairing_damage: Cell::new(false),
@@ -436,6 +441,9 @@ impl<E: NodeEnv> Shard<E> {
         }
         for core in inner.config.control_layout().secondary_addresses() {
             inner.env.send(core, CoreMessage::Secondary(SecondaryMessage::Placement(view.clone())));
+        }
+        if view.topology.as_ref().is_some_and(|known| known.regions().partners.is_empty()) {
+            inner.journal.stop_recording();
         }
         inner.replica_sets.borrow_mut().update(view);
         startup::advance_startup(&self.inner);

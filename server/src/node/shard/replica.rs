@@ -26,7 +26,7 @@ use super::keyspaces::OpenKeyspace;
 use super::list::{ENTRIES_PER_YIELD, build_scan_options};
 use super::reply::to_replica_error;
 use super::write::{CommitWaiter, build_delta, to_sync_mode};
-use super::{ShardInner, to_user_key};
+use super::{ShardInner, relay, to_user_key};
 use crate::node::counters::{Counters, count};
 use crate::node::object_view::decode_object;
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
@@ -43,13 +43,13 @@ pub(super) struct ReplicaWrite {
 }
 
 /// How the object of a replica request is stored.
-struct WriteOptions<E: NodeEnv> {
-    rpc_id: u64,
-    cycle: Cycle,
-    keyspace: Rc<OpenKeyspace<E>>,
-    durability: Durability,
+pub(super) struct WriteOptions<E: NodeEnv> {
+    pub rpc_id: u64,
+    pub cycle: Cycle,
+    pub keyspace: Rc<OpenKeyspace<E>>,
+    pub durability: Durability,
     /// The replica that missed the write.
-    hint_for: Option<NodeId>,
+    pub hint_for: Option<NodeId>,
 }
 
 /// Selects one page of the keys with a prefix.
@@ -161,6 +161,7 @@ impl<E: NodeEnv> ShardInner<E> {
             ReplicaRequest::Read { max_inline_bytes } => {
                 self.read_copy(rpc_id, &keyspace, engine_key, max_inline_bytes);
             }
+            ReplicaRequest::Relay(_) => relay::execute_request(self, request, keyspace, engine_key),
             ReplicaRequest::Fetch => self.read_copy(rpc_id, &keyspace, engine_key, u32::MAX),
             ReplicaRequest::SumLeaves { known_total } => {
                 self.send_response(rpc_id, Self::sum_leaves(&keyspace, partition, known_total));
@@ -183,7 +184,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// Runs `update` on the stored object under the lock of its key; refuses the request if it
     /// fails.
-    fn update_replica(
+    pub(super) fn update_replica(
         self: &Rc<Self>,
         engine_key: Vec<u8>,
         options: WriteOptions<E>,
@@ -256,7 +257,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     /// Merges an object into this replica's copy. Writes the copy even if nothing changed, because
     /// the earlier write may not be durable.
-    fn merge_object(
+    pub(super) fn merge_object(
         &self,
         options: &WriteOptions<E>,
         key: &[u8],

@@ -106,6 +106,8 @@ pub struct Options {
     pub stale_after: Option<u64>,
     /// Adds an operator who takes backups and restores them.
     pub has_backups: bool,
+    /// Spreads the queue over two clusters that are paired as regions.
+    pub has_regions: bool,
     /// Seeded bug of the nodes; without effect in builds without debug assertions.
     pub bug: Option<Bug>,
 }
@@ -144,6 +146,7 @@ pub struct Report {
 pub fn run(seed: u64, options: &Options) -> Report {
     let mut world = World::new(seed, options);
     let outcome = catch_unwind(AssertUnwindSafe(|| match options.is_queue {
+        true if options.has_regions => queue::regions::run(&mut world, options),
         true => queue::run(&mut world, options.stale_after.is_some()),
         false => world.run(),
     }));

@@ -127,6 +127,13 @@ fn choose_options(bug: Bug) -> Options {
                 ..with_faults(&[Fault::Partition])
             }
         }
+        Bug::PartnersNotAwaited | Bug::JournalGapIgnored => Options {
+            nodes: Some(1),
+            is_queue: true,
+            has_regions: true,
+            repair_interval: Some(3),
+            ..with_faults(&[Fault::Kill])
+        },
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),
@@ -217,6 +224,9 @@ fn format_arguments(options: &Options) -> String {
     }
     if options.has_backups {
         text.push_str(" --backups");
+    }
+    if options.has_regions {
+        text.push_str(" --regions");
     }
     if options.without_anti_entropy {
         text.push_str(" --without-anti-entropy");

@@ -41,8 +41,17 @@ fn build_address(host: usize) -> SocketAddr {
 
 impl World {
     pub fn new(seed: u64, options: &Options) -> World {
-        let watch = Watch::start(options.bug);
-        let sim = Sim::new(seed);
+        let watch = Rc::new(Watch::start(options.bug));
+        World::draw(Rc::new(Sim::new(seed)), watch, "node", options)
+    }
+
+    /// Another cluster in the same simulation, with its own settings, network and faults.
+    pub(super) fn draw_partner(&self, options: &Options) -> World {
+        World::draw(Rc::clone(&self.sim), Rc::clone(&self.watch), "partner", options)
+    }
+
+    fn draw(sim: Rc<Sim>, watch: Rc<Watch>, host_prefix: &str, options: &Options) -> World {
+        let seed = sim.seed();
         let mut rng = sim.rng();
         let drawn = [1, 2, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7, 9][rng.index(16)];
         let initial_nodes = options.nodes.unwrap_or(drawn).clamp(1, MAX_NODES);
@@ -78,7 +87,7 @@ impl World {
         let host = |at: usize| Host {
             role: if at < initial_nodes { HostRole::Member } else { HostRole::Spare },
             node: None,
-            env: sim.node_env(&format!("node-{}", at + 1)),
+            env: sim.node_env(&format!("{host_prefix}-{}", at + 1)),
             start_result: Rc::default(),
             is_running: false,
             is_paused: false,
@@ -143,6 +152,7 @@ impl World {
             clients: None,
             has_data_types: options.has_data_types,
             typed_clients: None,
+            partner: None,
             operator: has_operator.then(Rc::default),
             has_backups: options.has_backups,
             bug: options.bug,

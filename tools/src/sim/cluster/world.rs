@@ -36,7 +36,7 @@ const KEYSPACE_TIMEOUT: Duration = Duration::from_secs(30);
 const QUIESCE_TIME: Duration = Duration::from_secs(20);
 
 pub struct World {
-    pub sim: Sim,
+    pub sim: Rc<Sim>,
     pub rng: Rng,
     pub hosts: Vec<Host>,
     pub peer_network: Rc<PeerNetwork>,
@@ -52,7 +52,7 @@ pub struct World {
     pub(super) nemesis: Nemesis,
     /// Present in runs whose nodes may join or leave.
     pub(super) operator: Option<Rc<RefCell<Operator>>>,
-    pub(super) watch: Watch,
+    pub(super) watch: Rc<Watch>,
     pub(super) fault_ids: Vec<u64>,
     pub(super) has_backups: bool,
     pub(super) bug: Option<Bug>,
@@ -64,12 +64,19 @@ pub struct World {
     pub(super) clients: Option<Clients>,
     pub(super) has_data_types: bool,
     pub(super) typed_clients: Option<Rc<TypedClients>>,
+    /// The other region, in the same simulation.
+    pub(super) partner: Option<Box<World>>,
 }
 
 impl World {
     /// The hosts' settings differ only in their racks.
     pub(super) fn settings(&self) -> &ClusterSettings {
         self.hosts[0].settings()
+    }
+
+    /// This cluster and its partner, if any.
+    pub(super) fn regions(&self) -> impl Iterator<Item = &World> {
+        std::iter::once(self).chain(self.partner.as_deref())
     }
 
     pub(super) fn bootstrap(&mut self) {
@@ -146,11 +153,16 @@ impl World {
                 break;
             }
             self.sim.run_for(left.min(Duration::from_millis(20)));
-            self.publish_started_nodes();
-            membership::retire_hosts(self);
-            let due = self.nemesis.take_due_recoveries(self.sim.elapsed());
-            due.into_iter().for_each(|recovery| recovery.apply(self));
+            self.update_hosts();
+            self.partner.iter_mut().for_each(|partner| partner.update_hosts());
         }
+    }
+
+    fn update_hosts(&mut self) {
+        self.publish_started_nodes();
+        membership::retire_hosts(self);
+        let due = self.nemesis.take_due_recoveries(self.sim.elapsed());
+        due.into_iter().for_each(|recovery| recovery.apply(self));
     }
 
     pub(super) fn inject_fault(&mut self, planned: &PlannedFault) {

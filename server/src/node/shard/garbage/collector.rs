@@ -45,6 +45,7 @@ pub(super) async fn finish_cycle<E: NodeEnv>(
     if !seeded(Bug::FallbackCopiesKept) && !leftovers::delete_fallback_copies(shard).await {
         return Ok(false);
     }
+    let collectable = collectable.and_then(|newest| limit_to_cleared(shard, newest));
     if let Some(newest) = collectable.filter(|_| !seeded(Bug::GarbageKept)) {
         match collect_cycles(shard, newest).await {
             // Client writes come first; the candidates stay for the next cycle.
@@ -60,12 +61,21 @@ pub(super) async fn finish_cycle<E: NodeEnv>(
     }
 }
 
+/// Uses the topology of this core, by which it also refuses outdated imports.
+fn limit_to_cleared<E: NodeEnv>(shard: &ShardInner<E>, newest: Cycle) -> Option<Cycle> {
+    shard.replica_sets.borrow().topology()?.regions().limit_collection(newest)
+}
+
 async fn collect_cycles<E: NodeEnv>(shard: &Rc<ShardInner<E>>, newest: Cycle) -> Result<()> {
     let index = &shard.garbage;
     let Horizon { cycle, stable_point } = index.horizon();
     let collected = index.collected.get();
     let start = if collected.stable_point == stable_point { collected.cycle.0 } else { 0 };
     let end = newest.0 + 1;
+    // A new partner lowers the limit below what was collected without it.
+    if end < start {
+        return Ok(());
+    }
     for partition in index.list_partitions().await? {
         // A node that was standalone has candidates of cycles that its cluster has not reached.
         index

@@ -168,7 +168,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
 
     /// Stores the forgotten counter with a partition, which it follows when the number of cores
     /// changes. Returns when all earlier writes of the core are committed in `sync_mode`.
-    pub(super) async fn commit(&self, partition: PartitionId, sync_mode: SyncMode) -> Result<()> {
+    pub async fn commit(&self, partition: PartitionId, sync_mode: SyncMode) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.in_keyspace(CANDIDATES);
         batch.accept_when_full();

@@ -5,11 +5,13 @@
 //! task, and this core deletes its fallback copies and collects the candidates that are old enough
 //! ([`collector`]). A node that has missed cycles first stops trusting its data ([`catch_up`]).
 //! While nodes are stale, the core records the dots that it collects ([`forgotten`]).
+//! With other regions it collects only what the relay has listed ([`export`]) and cleared.
 //!
 //! Invariant: an object is collected only if its bytes are still those of its candidate.
 
 mod catch_up;
 mod collector;
+mod export;
 mod forgotten;
 mod index;
 
@@ -25,6 +27,7 @@ use crate::node::message::{CollectionReport, CollectionTask};
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
 pub(super) use catch_up::remove_ghosts;
 pub(super) use collector::reindex_partition;
+pub(super) use export::list_core_candidates;
 pub(super) use forgotten::FORGOTTEN_CYCLE;
 pub(super) use index::{CANDIDATES, GarbageIndex, ObjectStamp};
 

@@ -10,18 +10,20 @@ use coronet_net::{Consistency, Op, Quorum, RequestHeader, Status};
 use coronet_ring::{Expiry, KeyspaceId, ObjectRef};
 use coronet_sim::{Rng, SimEnv};
 
-use crate::sim::Client;
 use crate::sim::cluster::check::HealedCluster;
 use crate::sim::cluster::clients::Directory;
 use crate::sim::cluster::history::History;
 use crate::sim::cluster::requests::{self, GetRequest, RESPONSE_TIMEOUT, connect, with_timeout};
 use crate::sim::cluster::world::{PARTITIONS, World};
+use crate::sim::{Client, NodeTransport};
 
 const ITEMS_PER_INTERVAL: u32 = 6;
 /// Large enough for the items of a run to fill several SSTables.
 const VALUE_BYTES: usize = 1500;
 /// Anti-entropy does not compare values that expire, however late.
 const DISTANT_EXPIRY: Expiry = Expiry(u64::MAX / 2);
+/// Repair intervals for which a deleted item is read; longer than a collection in two regions.
+const WATCHED_INTERVALS: u32 = 15;
 
 /// The last write of an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,10 +33,26 @@ enum ItemState {
     Deleted,
 }
 
+/// A cluster that must have the items.
+struct Region {
+    directory: Directory,
+    history: Rc<RefCell<History>>,
+}
+
+impl Region {
+    fn new(world: &World) -> Self {
+        Region { directory: Rc::clone(&world.directory), history: Rc::clone(&world.history) }
+    }
+
+    fn list_running_nodes(&self) -> Vec<Rc<NodeTransport>> {
+        self.directory.borrow().iter().flatten().cloned().collect()
+    }
+}
+
 pub(super) struct Items {
     env: SimEnv,
     rng: RefCell<Rng>,
-    directory: Directory,
+    regions: Vec<Region>,
     history: Rc<RefCell<History>>,
     interval: Duration,
     quorum: Quorum,
@@ -52,7 +70,7 @@ impl Items {
         let items = Rc::new(Items {
             env: world.sim.node_env("clients"),
             rng: RefCell::new(world.rng.fork()),
-            directory: Rc::clone(&world.directory),
+            regions: world.regions().map(Region::new).collect(),
             history: Rc::clone(&world.history),
             interval,
             quorum: if needs_majority { Quorum::MAJORITY } else { Quorum(1) },
@@ -81,7 +99,7 @@ impl Items {
     }
 
     /// Writes an item; deletes 5 of 6 items and writes 1 of 6 again. Ends at a failed write.
-    async fn run_item(&self) -> Option<()> {
+    async fn run_item(self: &Rc<Self>) -> Option<()> {
         let item = self.states.borrow().len();
         self.states.borrow_mut().push(ItemState::Unacknowledged);
         let written = ItemState::Written { expires: self.draw_below(2) == 0 };
@@ -107,13 +125,19 @@ impl Items {
     }
 
     async fn connect_to_any_node(&self) -> Option<Rc<Client>> {
-        let hosts = self.directory.borrow().len() as u64;
-        let network = self.directory.borrow()[self.draw_below(hosts) as usize].clone();
+        let hosts: Vec<_> =
+            self.regions.iter().flat_map(|region| region.directory.borrow().clone()).collect();
+        let network = hosts[self.draw_below(hosts.len() as u64) as usize].clone();
         connect(&self.env, &network?).await.filter(|_| !self.is_stopped.get())
     }
 
     /// Returns the context of the acknowledged write.
-    async fn write_item(&self, item: usize, state: ItemState, context: &[u8]) -> Option<Vec<u8>> {
+    async fn write_item(
+        self: &Rc<Self>,
+        item: usize,
+        state: ItemState,
+        context: &[u8],
+    ) -> Option<Vec<u8>> {
         let client = self.connect_to_any_node().await?;
         let key = format_key(item);
         let key = key.as_bytes();
@@ -128,7 +152,29 @@ impl Items {
         let reply = reply.await?.filter(|reply| reply.header.status == Status::Ok)?;
         self.states.borrow_mut()[item] = state;
         self.history.borrow_mut().acknowledged += 1;
+        let is_watched = self.regions.len() > 1 && item.is_multiple_of(2);
+        if is_watched && state == ItemState::Deleted && !requests::is_sloppy(&reply) {
+            self.env.spawn(TaskClass::Foreground, Rc::clone(self).watch_deleted_item(item, client));
+        }
         Some(PutReply::decode(&reply.body).ok()?.context.to_vec())
+    }
+
+    /// The final check would miss a value that returns only until the tombstone of the other
+    /// region follows it.
+    async fn watch_deleted_item(self: Rc<Self>, item: usize, client: Rc<Client>) {
+        let key = format_key(item);
+        let read = GetRequest::new_strict(KeyspaceId::DEFAULT, key.as_bytes(), Quorum::ALL);
+        for _ in 0..WATCHED_INTERVALS {
+            self.env.sleep(self.interval).await;
+            let found = requests::get(&self.env, &client, &read).await;
+            if self.states.borrow()[item] != ItemState::Deleted {
+                return;
+            }
+            if found.is_ok_and(|found| !found.values.is_empty()) {
+                let violation = format!("{key}: resurrected: the region that deleted it has it");
+                return self.history.borrow_mut().violations.push(violation);
+            }
+        }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -139,7 +185,9 @@ impl Items {
     pub(super) async fn has_collected_from(&self, first: usize) -> bool {
         for item in first..self.count() {
             let is_deleted = self.states.borrow()[item] == ItemState::Deleted;
-            if is_deleted && self.count_copies(&format_key(item)).await == Some((0, 0)) {
+            if is_deleted
+                && self.count_copies(&self.regions[0], &format_key(item)).await == Some((0, 0))
+            {
                 return true;
             }
         }
@@ -148,12 +196,20 @@ impl Items {
 
     /// Returns the violations that the copies on all nodes show.
     pub(super) async fn check_copies(&self) -> Vec<String> {
-        let replicas = usize::from(self.history.borrow().replicas);
+        let mut violations = Vec::new();
+        for region in &self.regions {
+            violations.extend(self.check_region(region).await);
+        }
+        violations
+    }
+
+    async fn check_region(&self, region: &Region) -> Vec<String> {
+        let replicas = usize::from(region.history.borrow().replicas);
         let states = self.states.borrow().clone();
         let mut violations = Vec::new();
         for (item, state) in states.into_iter().enumerate() {
             let key = format_key(item);
-            let violation = match (state, self.count_copies(&key).await) {
+            let violation = match (state, self.count_copies(region, &key).await) {
                 (_, None) => "liveness: a node cannot read it",
                 (ItemState::Deleted, Some((1.., _))) => "resurrected: it was deleted",
                 (ItemState::Written { .. }, Some((0, _))) => "lost: no node has its value",
@@ -171,7 +227,7 @@ impl Items {
 
     /// Returns the violations that the sums of the replicas and further rounds of repair show.
     pub(super) async fn check_sums(&self) -> Vec<String> {
-        let networks: Vec<_> = self.directory.borrow().iter().flatten().cloned().collect();
+        let networks = self.regions[0].list_running_nodes();
         let mut violations = Vec::new();
         let cluster = HealedCluster::connect(&self.env, &networks, &self.history, &mut violations);
         if let Some(mut cluster) = cluster.await {
@@ -183,11 +239,10 @@ impl Items {
     }
 
     /// The numbers of nodes with a value and with a tombstone; `None` if a node does not respond.
-    async fn count_copies(&self, key: &str) -> Option<(usize, usize)> {
-        let networks: Vec<_> = self.directory.borrow().iter().flatten().cloned().collect();
+    async fn count_copies(&self, region: &Region, key: &str) -> Option<(usize, usize)> {
         let mut values = 0;
         let mut tombstones = 0;
-        for network in networks {
+        for network in region.list_running_nodes() {
             let probe = network.fetch_copy(PARTITIONS, KeyspaceId::DEFAULT, key.as_bytes());
             let Some(copy) = with_timeout(&self.env, RESPONSE_TIMEOUT, probe).await?? else {
                 continue;

@@ -7,6 +7,8 @@
 
 mod absence;
 mod items;
+pub(super) mod regions;
+mod relays;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -42,11 +44,8 @@ pub(super) fn run(world: &mut World, has_stale_nodes: bool) {
     let feed = FeedRun::start(world, true);
     membership::start_operator(world);
     let interval = world.settings().repair_interval;
-    // One replica must be left beside the victim and a stale node.
-    let has_victim = world.history.borrow().min_replicas() > 1 + u8::from(has_stale_nodes)
-        && world.rng.below(3) > 0;
-    let victim = has_victim.then(|| world.rng.index(world.hosts.len()));
-    let items = Items::start(world, interval, has_victim);
+    let victim = draw_victim(world, has_stale_nodes);
+    let items = Items::start(world, interval, victim.is_some());
     let mut run = QueueRun { world, interval, victim, backup: None };
     run.world.run_for(interval);
     run.take_backup();
@@ -54,13 +53,7 @@ pub(super) fn run(world: &mut World, has_stale_nodes: bool) {
         absence::check_collection_continues(run.world, &items);
     }
     for _ in 0..EPISODES {
-        run.inject_faults();
-        match has_stale_nodes && run.victim.is_none() {
-            true => absence::split_off_minority(run.world),
-            false => run.run_episode(),
-        }
-        let quiet = run.world.rng.range(1, COLLECTION_INTERVALS.into());
-        run.world.run_for(interval * quiet as u32); // at most 5
+        run.run_faults_and_pause(has_stale_nodes);
     }
     items.stop();
     feed.iter().for_each(|feed| feed.stop_writers());
@@ -69,6 +62,13 @@ pub(super) fn run(world: &mut World, has_stale_nodes: bool) {
     feed.iter().for_each(|feed| feed.check_consumers(world));
     let violations = world.sim.block_on(items.check_sums());
     world.history.borrow_mut().violations.extend(violations);
+}
+
+fn draw_victim(world: &mut World, has_stale_nodes: bool) -> Option<usize> {
+    // One replica must be left beside the victim and a stale node.
+    let has_victim = world.history.borrow().min_replicas() > 1 + u8::from(has_stale_nodes)
+        && world.rng.below(3) > 0;
+    has_victim.then(|| world.rng.index(world.hosts.len()))
 }
 
 /// Returns the links that are cut.
@@ -80,6 +80,16 @@ fn cut_off_host(world: &World, host: usize) -> Vec<(usize, usize)> {
 }
 
 impl QueueRun<'_> {
+    fn run_faults_and_pause(&mut self, has_stale_nodes: bool) {
+        self.inject_faults();
+        match has_stale_nodes && self.victim.is_none() {
+            true => absence::split_off_minority(self.world),
+            false => self.run_episode(),
+        }
+        let quiet = self.world.rng.range(1, COLLECTION_INTERVALS.into());
+        self.world.run_for(self.interval * quiet as u32); // at most 5
+    }
+
     fn inject_faults(&mut self) {
         for _ in 0..FAULTS_PER_EPISODE {
             let Some(planned) = self.world.nemesis.take_next_fault() else { return };
@@ -171,12 +181,14 @@ impl QueueRun<'_> {
     fn check_items(&mut self, items: &Rc<Items>) {
         let world = &mut *self.world;
         // A tombstone from a clock that was ahead stays until that time.
-        let clock_error =
-            Duration::from_secs(1200) * u32::from(!world.history.borrow().has_exact_clocks);
+        let has_exact_clocks =
+            world.regions().all(|region| region.history.borrow().has_exact_clocks);
+        let clock_error = Duration::from_secs(1200) * u32::from(!has_exact_clocks);
         let end = world.sim.elapsed() + self.interval * 20 + SETTLE_TIMEOUT + clock_error;
         loop {
             world.run_for(self.interval * 2);
             membership::wait_until_settled(world);
+            world.partner.iter_mut().for_each(|partner| membership::wait_until_settled(partner));
             let violations = world.sim.block_on(items.check_copies());
             if violations.is_empty() || world.sim.elapsed() >= end {
                 return world.history.borrow_mut().violations.extend(violations);

@@ -1,0 +1,133 @@
+//! `coronet region`: pairs clusters as regions, shows their lag, and runs their relays.
+//!
+//! `add` and `remove` change only the topology of the region at `--addr`. Two regions exchange
+//! objects while each lists the other, so either operator can end that alone.
+
+mod relay_env;
+mod status;
+
+use std::hash::{BuildHasher, RandomState};
+
+use clap::Subcommand;
+use coronet_net::client::Client;
+use coronet_net::codec::ClusterRequest;
+use coronet_ring::region::partners::RegionCommand;
+use coronet_ring::topology::Command;
+
+use super::client::connect_pinned;
+use super::exit::{CliError, Exit};
+use super::{print, print_json};
+use crate::relay::{RegionView, Relay, RelayError};
+use relay_env::TokioRelayEnv;
+pub(super) use status::RegionStatus;
+
+#[derive(Debug, Subcommand)]
+pub enum RegionAction {
+    /// Replicate with another cluster, or change its addresses. Run it in both regions.
+    Add {
+        /// Call the other region by this name.
+        name: String,
+        /// Let relays connect to these of its nodes.
+        #[arg(value_name = "HOST:PORT,..")]
+        addresses: String,
+    },
+    /// Stop replicating with a region for good, and collect tombstones without it.
+    Remove {
+        name: String,
+        /// Confirm that its writes that have not arrived are lost, and that it can never return.
+        #[arg(long, required = true)]
+        yes: bool,
+    },
+    /// Show how far this region is behind each other one. Exits with code 5 if no relay is active.
+    Status {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Fetch the writes of the other regions until stopped. Further relays of a region stand by.
+    Relay,
+}
+
+impl From<RelayError> for CliError {
+    fn from(error: RelayError) -> CliError {
+        CliError::new(Exit::Failed, error.to_string())
+    }
+}
+
+pub async fn run(addr: &str, action: &RegionAction) -> Result<Exit, CliError> {
+    let client = connect_pinned(addr).await?;
+    let home = fetch_view(&client).await?;
+    match action {
+        RegionAction::Add { name, addresses } => {
+            add_region(&client, &home, name, addresses).await?
+        }
+        RegionAction::Remove { name, .. } => remove_region(&client, &home, name).await?,
+        RegionAction::Status { json } => return print_status(&RegionStatus::new(&home), *json),
+        RegionAction::Relay => {
+            drop(client);
+            let random = RandomState::new().hash_one(std::process::id());
+            Relay::new(&TokioRelayEnv::new(), addr, random).run().await;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+async fn fetch_view(client: &Client) -> Result<RegionView, CliError> {
+    let reply = client.call_cluster(ClusterRequest::RegionState { known_version: 0 }).await?;
+    Ok(RegionView::decode(&reply, None)?)
+}
+
+async fn add_region(
+    client: &Client,
+    home: &RegionView,
+    name: &str,
+    addresses: &str,
+) -> Result<(), CliError> {
+    let partner = fetch_view(&connect_pinned(addresses).await?).await?;
+    if partner.id() == home.id() {
+        let text = format!("{addresses} is this cluster or a copy of it: name another cluster");
+        return Err(CliError::usage(text));
+    }
+    if partner.regions().removed.contains(&home.id()) {
+        return Err(CliError::usage(format!(
+            "{addresses} has removed this region: bootstrap it again on empty data directories"
+        )));
+    }
+    let knows_removed =
+        |id| partner.regions().partners.contains_key(id) || partner.regions().removed.contains(id);
+    if !home.regions().partners.contains_key(&partner.id())
+        && home.regions().removed.iter().any(knows_removed)
+    {
+        return Err(CliError::usage(format!(
+            "{addresses} has the data of a region that was removed here, with keys deleted since: \
+             bootstrap it again on empty data directories"
+        )));
+    }
+    home.check_partitions(&partner)?;
+    let command = partner.build_addition(name, addresses);
+    if !home.regions().has_applied(&command) {
+        client.change_topology(&Command::Region(command)).await?;
+    }
+    let next = match partner.regions().partners.contains_key(&home.id()) {
+        true => "run `coronet region relay` in each region",
+        false => "now add this region there",
+    };
+    print(format!("added region {name}; {next}\n").as_bytes())
+}
+
+async fn remove_region(client: &Client, home: &RegionView, name: &str) -> Result<(), CliError> {
+    let id = home.regions().find_partner(name).ok_or_else(|| {
+        CliError::usage(format!("there is no region {name}: see `coronet region status`"))
+    })?;
+    client.change_topology(&Command::Region(RegionCommand::Remove(id))).await?;
+    print(format!("removed region {name}; remove it in all other regions, too\n").as_bytes())
+}
+
+fn print_status(status: &RegionStatus, json: bool) -> Result<Exit, CliError> {
+    match status.format_text() {
+        _ if json => print_json(status)?,
+        text if text.is_empty() => print(b"no other regions: see `coronet region add --help`\n")?,
+        text => print(text.as_bytes())?,
+    }
+    Ok(if status.is_relay_missing() { Exit::Unavailable } else { Exit::Ok })
+}

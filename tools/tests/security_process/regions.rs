@@ -1,0 +1,38 @@
+//! A relay between two regions that have TLS and users.
+
+use crate::cluster::wait_until;
+use crate::support::{Background, Server, build_command, find_free_addresses};
+use crate::{ADMIN, SHOP, Site};
+
+fn start_region(site: &Site, addr: &str) -> Server {
+    let [peers] = find_free_addresses();
+    let settings = [
+        ("CORONET_LISTEN_PEERS", peers.as_str()),
+        ("CORONET_CLUSTER_INITIAL_NODES", &peers),
+        ("CORONET_PARTITIONS", "16"),
+        ("CORONET_CLUSTER_REPAIR_INTERVAL", "3s"),
+    ];
+    site.start_node(addr, &settings)
+}
+
+#[test]
+fn relay_with_rights_fetches_values_and_exports_tombstones() {
+    let site = Site::create();
+    let east = start_region(&site, &site.addr);
+    let west = start_region(&site, &find_free_addresses::<1>()[0]);
+    for (home, other) in [(&east.addr, &west.addr), (&west.addr, &east.addr)] {
+        let add = format!("region add other {other} --addr {home} {ADMIN}");
+        wait_until("the topology log has a leader", || site.run_command(&add).status.success());
+    }
+    site.expect_failure(&format!("region relay {SHOP}"), 7, "lacks the right");
+    let mut relay = build_command(&west.addr, &["region", "relay"]);
+    let _relay = Background::start(relay.args(ADMIN.split(' ')).current_dir(&site.dir));
+    site.expect_success(&format!("put shop/a hello {SHOP}"));
+    let get = format!("get shop/a --addr {} {ADMIN}", west.addr);
+    wait_until("the value arrives", || site.run_command(&get).stdout.starts_with(b"hello"));
+
+    // The first region has no relay, so only the export can bring it the tombstone.
+    site.expect_success(&format!("delete shop/a --addr {} {ADMIN}", west.addr));
+    let get = format!("get shop/a {ADMIN}");
+    wait_until("the tombstone arrives", || site.run_command(&get).status.code() == Some(3));
+}
