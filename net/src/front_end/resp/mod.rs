@@ -182,6 +182,7 @@ impl RespConnection {
             return true;
         }
         if let Err(text) = self.session.check_transaction(args) {
+            self.session.login.iter_mut().for_each(RespLogin::count_refusal);
             self.refuse_command(text, output);
             return true;
         }
