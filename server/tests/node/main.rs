@@ -10,6 +10,7 @@ mod hints;
 mod http;
 mod keyspaces;
 mod operations;
+mod relay;
 mod replicas;
 mod resp;
 mod support;

@@ -96,7 +96,9 @@ impl<E: NodeEnv> ShardInner<E> {
             None if bytes.is_empty() => batch.delete(key),
             None => batch.put(key, bytes),
         }
-        if expiry.is_some() && keyspace.settings.ttl.is_none() {
+        // A value that expires is in no sum, even if its object lasts.
+        let has_expiring_value = object.siblings().any(|sibling| sibling.expiry != Expiry::NEVER);
+        if has_expiring_value && keyspace.settings.ttl.is_none() {
             self.expiring.record_write(batch, keyspace.id, key);
         }
         if !bytes.is_empty() && has_garbage(&object) {
