@@ -13,6 +13,8 @@ class Storm:
         self.port = port
         self.password = password
         self.tls = ssl.create_default_context(cafile="ca.crt")
+        # Some systems configure P-384, with which this process would be several times slower.
+        self.tls.set_ecdh_curve("X25519")
         self.connected = []
         self.retries = 0
 

@@ -108,10 +108,7 @@ fn build_server_config(
     verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(|error| {
         TlsFileError::new(&files.cert, format!("nodes that trust tls.ca would report: {error}"))
     })?;
-    let mut provider = default_provider();
-    // rustls prefers P-384 to X25519, which triples the cost of a handshake for OpenSSL 3.0 clients.
-    provider.kx_groups.sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
-    let mut config = ServerConfig::builder_with_provider(provider.into())
+    let mut config = ServerConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsFileError::new(&files.cert, error))?
         .with_client_cert_verifier(verifier)
