@@ -127,6 +127,11 @@ def occupy_cpu():
         pass
 
 
+def touch_memory():
+    """A virtual machine stalls on pages that its host has yet to provide, and the storm needs 100 KB per client."""
+    return len(b"x" * (CLIENTS * 200_000))
+
+
 def measure_storm(node, password):
     figures = {}
     with connect_resp(password) as client:
@@ -134,6 +139,7 @@ def measure_storm(node, password):
         assert client.recv(100) == b"+OK\r\n"
     with record_latency(figures, "before the storm", password):
         occupy_cpu()
+    touch_memory()
     with contextlib.closing(Storm(PORT + 3, password)) as storm:
         with record_latency(figures, "during the storm", password):
             cpu_before = {thread: read_cpu_micros(node.pid, thread) for thread in ("tls", "core")}
