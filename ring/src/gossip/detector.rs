@@ -115,7 +115,9 @@ impl FailureDetector {
 
     pub fn is_suspect(&self, node: NodeId, now: Micros) -> bool {
         self.watches.get(&node).is_some_and(|watch| {
-            watch.history.compute_phi(now.saturating_sub(watch.silent_since)) >= self.threshold
+            let silence = now.saturating_sub(watch.silent_since);
+            // Up to the mean, phi is below 0.31: a healthy node needs no logarithm.
+            silence as f64 > MIN_MEAN_MICROS && watch.history.compute_phi(silence) >= self.threshold
         })
     }
 

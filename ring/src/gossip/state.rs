@@ -52,6 +52,11 @@ impl BootstrapConfig {
     /// Placeholder for the peer address of a standalone node.
     pub const STANDALONE: &'static str = "standalone";
 
+    pub fn is_standalone(&self) -> bool {
+        let cluster_id = self.joined.map_or(self.cluster_id, |joined| joined.cluster_id);
+        cluster_id == ClusterFingerprint::STANDALONE_ID
+    }
+
     pub fn fingerprint(&self) -> ClusterFingerprint {
         if let Some(joined) = self.joined {
             return joined;

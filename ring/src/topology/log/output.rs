@@ -48,10 +48,10 @@ impl TopologyLog {
 
     fn apply_committed(&mut self) -> Option<Topology> {
         let commit = self.raft.commit_index().get();
-        let documents = self.documents.as_mut()?;
+        let documents = self.documents.as_mut().filter(|documents| documents.applied < commit)?;
         let before = documents.current.version();
         apply_commands(&mut documents.current, &self.commands, documents.applied, commit);
-        documents.applied = documents.applied.max(commit);
+        documents.applied = commit;
         let current = documents.current.clone();
         self.record_node_ids(&current);
         (current.version() != before).then_some(current)

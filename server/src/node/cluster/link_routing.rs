@@ -13,16 +13,26 @@ use crate::node::message::LinkedPeer;
 impl PeerLinks {
     /// The nodes that this lane can send to.
     pub(super) fn list_peers(&self) -> BTreeMap<NodeId, LinkedPeer> {
-        self.outbound
-            .iter()
-            .filter_map(|(node, conn)| Some((*node, self.describe_peer(*conn)?)))
-            .collect()
+        let peers = self.iter_peers().map(|(node, address, control_cores)| {
+            (node, LinkedPeer { address: address.to_owned(), control_cores })
+        });
+        peers.collect()
     }
 
-    fn describe_peer(&self, conn: ConnId) -> Option<LinkedPeer> {
-        let link = self.links.get(&conn)?;
-        let LinkDirection::Outbound(address) = &link.direction else { return None };
-        Some(LinkedPeer { address: address.clone(), control_cores: link.control_cores })
+    /// Whether [`Self::list_peers`] would return `peers`. Runs with every tick, so it allocates
+    /// nothing.
+    pub(super) fn has_peers(&self, peers: &BTreeMap<NodeId, LinkedPeer>) -> bool {
+        let peers = peers.iter().map(|(node, peer)| (*node, &*peer.address, peer.control_cores));
+        self.iter_peers().eq(peers)
+    }
+
+    /// Each linked node with its address and its number of control cores, ordered by id.
+    fn iter_peers(&self) -> impl Iterator<Item = (NodeId, &str, u8)> {
+        self.outbound.iter().filter_map(|(node, conn)| {
+            let link = self.links.get(conn)?;
+            let LinkDirection::Outbound(address) = &link.direction else { return None };
+            Some((*node, address.as_str(), link.control_cores))
+        })
     }
 
     /// The cores that an accepted connection links, if its first frame names another lane.

@@ -164,7 +164,7 @@ impl ClusterConfig {
     }
 
     fn is_standalone(&self) -> bool {
-        self.bootstrap.fingerprint().is_standalone()
+        self.bootstrap.is_standalone()
     }
 }
 

@@ -89,8 +89,9 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Lets the other lanes of all control cores follow the primary lane.
     pub(super) fn publish_link_plan(&mut self) {
         let links = self.coordination.links();
-        let plan = LinkPlan { handshake: links.handshake, peers: links.list_peers() };
-        if plan != *self.coordination.lanes.plan() {
+        let published = self.coordination.lanes.plan();
+        if links.handshake != published.handshake || !links.has_peers(&published.peers) {
+            let plan = LinkPlan { handshake: links.handshake, peers: links.list_peers() };
             let message = SecondaryMessage::Links(Box::new(plan.clone()));
             self.secondaries.send_to_all(&self.env, &message);
             self.coordination.lanes.set_plan(plan, self.env.now());

@@ -94,7 +94,7 @@ impl StoredView {
         if cluster == bootstrap.fingerprint() {
             return Ok(StoredView { snapshot: Some(bytes), keyspaces: Vec::new() });
         }
-        if !cluster.is_standalone() && !bootstrap.fingerprint().is_standalone() {
+        if !cluster.is_standalone() && !bootstrap.is_standalone() {
             return Err(SnapshotError::OtherCluster.into());
         }
         let was_standalone = cluster.is_standalone();
@@ -116,7 +116,7 @@ impl StoredView {
         let fewest_replicas = in_use.map(|keyspace| keyspace.n).fold(n, u8::min);
         let serves_all =
             bootstrap.joined.is_none() && bootstrap.addresses.len() <= fewest_replicas.into();
-        if !serves_all && !bootstrap.fingerprint().is_standalone() {
+        if !serves_all && !bootstrap.is_standalone() {
             return Err(ClusterError::StrandedData);
         }
         Ok(StoredView { snapshot: None, keyspaces })
