@@ -13,6 +13,7 @@ impl Disk {
     /// Preserves a random part of the unsynced changes and of the writes in progress.
     pub(crate) fn lose_power(&self) {
         let state = &mut *self.state.borrow_mut();
+        state.free_unreachable_files();
         state.reading = 0;
         let writes = std::mem::take(&mut state.late).into_values();
         for write in writes.chain(std::mem::take(&mut state.inflight).into_values()) {

@@ -59,6 +59,8 @@ pub(crate) struct DirSyncPoint {
 struct State {
     directories: Directories,
     inodes: BTreeMap<u64, Inode>,
+    /// Length of `inodes` after unreachable files were last freed.
+    reachable_inodes: usize,
     inflight: BTreeMap<u64, InflightWrite>,
     /// Writes that outlive the process that started them.
     late: BTreeMap<u64, InflightWrite>,
@@ -119,6 +121,14 @@ impl State {
                 || reachable.contains(ino)
                 || inflight.values().chain(late.values()).any(|write| write.ino == *ino)
         });
+        self.reachable_inodes = self.inodes.len();
+    }
+
+    /// The search visits all files, so it runs only after their number has grown by half.
+    fn limit_unreachable_files(&mut self) {
+        if self.inodes.len() > self.reachable_inodes + self.reachable_inodes / 2 {
+            self.free_unreachable_files();
+        }
     }
 
     /// Whether a process has the file open for writing, or a write of an earlier one is in flight.
@@ -143,6 +153,7 @@ impl Disk {
             state: RefCell::new(State {
                 directories: Directories::new(),
                 inodes: BTreeMap::new(),
+                reachable_inodes: 0,
                 inflight: BTreeMap::new(),
                 late: BTreeMap::new(),
                 next: directories::ROOT,
@@ -195,7 +206,7 @@ impl Disk {
         file.open = file.open.saturating_sub(1);
         file.is_locked &= !is_writable;
         if file.open == 0 {
-            state.free_unreachable_files();
+            state.limit_unreachable_files();
         }
     }
 
@@ -309,14 +320,14 @@ impl Disk {
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.borrow_mut();
         state.directories.remove_file(path)?;
-        state.free_unreachable_files();
+        state.limit_unreachable_files();
         Ok(())
     }
 
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.borrow_mut();
         state.directories.rename(from, to)?;
-        state.free_unreachable_files();
+        state.limit_unreachable_files();
         Ok(())
     }
 
@@ -357,7 +368,7 @@ impl Disk {
         }
         state.directories.sync(point.dir, point.upto);
         state.trace_events.push((Tag::Sync, point.dir, point.upto));
-        state.free_unreachable_files();
+        state.limit_unreachable_files();
         Ok(())
     }
 }
