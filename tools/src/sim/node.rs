@@ -6,7 +6,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm::env::{Env, TaskClass};
+use coronet_lsm::env::Env;
 use coronet_ring::PartitionMap;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::BootstrapConfig;
@@ -131,10 +131,10 @@ impl SimNode {
         for core in 0..config.cores {
             let core_env = SimNodeEnv::new(env.clone(), CoreId(core), Rc::clone(network));
             let shard = Shard::open(core_env, &data_dir.core_dir(core), config.clone()).await?;
-            self.start_core(CoreId(core), NodeCore::new(Some(shard), roles.remove(&CoreId(core))));
+            network.attach(CoreId(core), NodeCore::new(Some(shard), roles.remove(&CoreId(core))));
         }
         for (executor, role) in roles {
-            self.start_core(executor, NodeCore::new(None, Some(role)));
+            network.attach(executor, NodeCore::new(None, Some(role)));
         }
         Ok(())
     }
@@ -182,23 +182,6 @@ impl SimNode {
             shard.close().await?;
         }
         Ok(())
-    }
-
-    /// Connects a core to the transport and ticks it every 50 ms.
-    fn start_core(&self, core: CoreId, node: NodeCore<SimNodeEnv>) {
-        self.network.attach(core, node.clone());
-        let clock = self.network.env().clone();
-        let network = Rc::downgrade(&self.network);
-        self.network.env().spawn(TaskClass::Background, async move {
-            loop {
-                clock.sleep(Duration::from_millis(50)).await;
-                let Some(network) = network.upgrade() else { break };
-                if network.remaining_stall(core).is_none() {
-                    node.tick();
-                    network.schedule_pump(core);
-                }
-            }
-        });
     }
 }
 

@@ -22,6 +22,8 @@ use coronet_sim::{Rng, SimEnv};
 use super::env::SimNodeEnv;
 use super::peer_network::PeerNetwork;
 
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
+
 #[derive(Default)]
 struct CoreSlot {
     node: Option<NodeCore<SimNodeEnv>>,
@@ -151,7 +153,7 @@ impl NodeTransport {
         (!left.is_zero()).then_some(left)
     }
 
-    /// Connects a started core and delivers the messages that waited for it.
+    /// Connects a started core, delivers the messages that waited for it, and begins its ticks.
     pub(super) fn attach(self: &Rc<Self>, core: CoreId, node: NodeCore<SimNodeEnv>) {
         let undelivered = {
             let mut cores = self.cores.borrow_mut();
@@ -163,6 +165,20 @@ impl NodeTransport {
             node.on_core_message(message);
         }
         self.schedule_pump(core);
+        self.schedule_tick(core);
+    }
+
+    /// A tick that leaves output reports it, which schedules the pump.
+    fn schedule_tick(self: &Rc<Self>, core: CoreId) {
+        let this = Rc::downgrade(self);
+        self.env.after(TICK_INTERVAL, move || {
+            let Some(this) = this.upgrade() else { return };
+            let Some(node) = this.node_core(core) else { return };
+            if this.remaining_stall(core).is_none() {
+                node.tick();
+            }
+            this.schedule_tick(core);
+        });
     }
 
     /// Drops the cores. They hold this transport, which would otherwise never be freed.
