@@ -350,3 +350,32 @@ fn backups_under_faults_restore_all_acknowledged_writes() {
         assert!(report.violations.is_empty(), "seed {seed}: {:#?}", report.violations);
     }
 }
+
+/// Two bursts on small clusters; the quiet spans are 20 times shorter than by default.
+fn build_soak_options() -> Options {
+    Options {
+        is_soak: true,
+        nodes: Some(1),
+        clients: Some(1),
+        millis: Some(9_000),
+        faults: Some(vec![Fault::Power, Fault::Join]),
+        repair_interval: Some(3),
+        ..Options::default()
+    }
+}
+
+#[test]
+fn soak_run_on_two_regions_passes_with_all_workloads() {
+    let report = run(0, &Options { has_regions: true, ..build_soak_options() });
+    assert_eq!(report.violations, Vec::<String>::new());
+    let activity = report.activity;
+    let counts = [activity.mutations, activity.feed_changes, activity.restores, report.faults];
+    assert!(!counts.contains(&0), "{activity}");
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn soak_run_finds_seeded_bug() {
+    let report = run(4, &Options { bug: Some(Bug::RestoreKeepsDots), ..build_soak_options() });
+    assert!(report.violations.iter().any(|line| line.contains("restore: ")), "{report:?}");
+}

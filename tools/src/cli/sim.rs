@@ -12,6 +12,7 @@ use super::sim_args::{SimArgs, format_command};
 use crate::bench::process::read_cpu_micros;
 use crate::sim::checkers::plot;
 use crate::sim::checkers::staleness::Staleness;
+use crate::sim::cluster::activity::Activity;
 use crate::sim::cluster::{self, Options, Report, minimize};
 use crate::sim::{gossip_only, record, timeline};
 
@@ -34,6 +35,8 @@ struct Totals {
     acknowledged: u64,
     reads: u64,
     faults: u64,
+    /// `None` unless the runs are soak runs.
+    activity: Option<Activity>,
     hash: u64,
     marks: BTreeMap<Mark, u64>,
     staleness: Staleness,
@@ -46,6 +49,7 @@ impl Totals {
         self.acknowledged += report.acknowledged;
         self.reads += report.reads;
         self.faults += report.faults;
+        self.activity.iter_mut().for_each(|activity| activity.merge(&report.activity));
         for (mark, times) in &report.marks {
             *self.marks.entry(*mark).or_default() += times;
         }
@@ -63,12 +67,13 @@ impl Totals {
         let cpu = read_cpu_micros(std::process::id()).unwrap_or(0).max(1) as f64 / 3.6e9;
         format!(
             "{} seeds, {hours:.2} h simulated at {:.0} h per CPU hour; {} writes acknowledged, {} \
-             reads, {} faults",
+             reads, {} faults{}",
             self.seeds,
             hours / cpu,
             self.acknowledged,
             self.reads,
-            self.faults
+            self.faults,
+            self.activity.map(|activity| format!(", {activity}")).unwrap_or_default(),
         )
     }
 }
@@ -99,7 +104,7 @@ pub fn run(args: &SimArgs) -> Result<Exit, CliError> {
     let options = args.to_options();
     let began = Instant::now();
     let limit = args.time_limit();
-    let mut totals = Totals::default();
+    let mut totals = Totals { activity: args.soak.then(Activity::default), ..Totals::default() };
     let mut last_progress = began;
     // A panic of a simulated node is reported as a violation.
     let hook = std::panic::take_hook();

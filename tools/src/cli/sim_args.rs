@@ -52,8 +52,11 @@ pub struct SimArgs {
     pub without_anti_entropy: bool,
     /// Use the cluster as a queue, with long outages and restored disks; check that deleted keys
     /// never return.
-    #[arg(long, conflicts_with = "without_anti_entropy")]
+    #[arg(long, group = "long_run", conflicts_with = "without_anti_entropy")]
     pub queue: bool,
+    /// Run all workloads for some 40 minutes per seed: bursts of faults, with quiet spans between.
+    #[arg(long, group = "long_run", conflicts_with = "without_anti_entropy")]
+    pub soak: bool,
     /// Follow the change feed; check that it misses no acknowledged write.
     #[arg(long)]
     pub feed: bool,
@@ -70,7 +73,7 @@ pub struct SimArgs {
     #[arg(long, value_name = "SECONDS", requires = "queue", value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub stale_after: Option<u64>,
     /// Simulate two regions with their relays, and cut them apart at times.
-    #[arg(long, requires = "queue")]
+    #[arg(long, requires = "long_run")]
     pub regions: bool,
     /// Simulate this many nodes without data: only gossip, failure detection and placement.
     #[arg(long, value_name = "NODES", value_parser = clap::value_parser!(u16).range(1..=2000))]
@@ -149,6 +152,7 @@ impl SimArgs {
             operations: self.operations.clone(),
             without_anti_entropy: self.without_anti_entropy,
             is_queue: self.queue,
+            is_soak: self.soak,
             has_feed: self.feed,
             has_data_types: self.data_types,
             repair_interval: self.repair_interval,
@@ -185,6 +189,7 @@ pub(super) fn format_command(seed: u64, options: &Options) -> String {
     add("operations", options.operations.as_ref().map(StepSelection::to_string));
     add("without-anti-entropy", options.without_anti_entropy.then(String::new));
     add("queue", options.is_queue.then(String::new));
+    add("soak", options.is_soak.then(String::new));
     add("feed", options.has_feed.then(String::new));
     add("data-types", options.has_data_types.then(String::new));
     add("regions", options.has_regions.then(String::new));

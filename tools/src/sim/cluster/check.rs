@@ -34,18 +34,12 @@ pub(super) struct Member {
 /// Adds each violation to the world's history.
 pub fn check_cluster(world: &mut World) {
     let env = world.sim.node_env("clients");
-    let networks: Vec<_> = world.directory.borrow().iter().flatten().map(Rc::clone).collect();
     let mut failed = Vec::new();
-    if networks.len() < world.hosts.iter().filter(|host| host.role == HostRole::Member).count() {
-        failed.push(format!("liveness: only {} nodes serve", networks.len()));
-    }
     let history = Rc::clone(&world.history);
     let delays = world.peer_network.delays();
     let is_anti_entropy_off = world.hosts[0].is_anti_entropy_off();
     world.sim.block_on(async {
-        let Some(mut cluster) =
-            HealedCluster::connect(&env, &networks, &history, &mut failed).await
-        else {
+        let Some(mut cluster) = HealedCluster::connect_world(&env, world, &mut failed).await else {
             return;
         };
         cluster
@@ -84,6 +78,20 @@ pub(super) struct HealedCluster<'a> {
 }
 
 impl<'a> HealedCluster<'a> {
+    /// Also adds to `failed` that a member of the cluster does not serve.
+    pub(super) async fn connect_world(
+        env: &'a SimEnv,
+        world: &'a World,
+        failed: &mut Vec<String>,
+    ) -> Option<Self> {
+        let networks: Vec<_> = world.directory.borrow().iter().flatten().map(Rc::clone).collect();
+        if networks.len() < world.hosts.iter().filter(|host| host.role == HostRole::Member).count()
+        {
+            failed.push(format!("liveness: only {} nodes serve", networks.len()));
+        }
+        HealedCluster::connect(env, &networks, &world.history, failed).await
+    }
+
     /// Adds to `failed` what prevents the nodes from serving one placement.
     pub(super) async fn connect(
         env: &'a SimEnv,
@@ -102,6 +110,7 @@ impl<'a> HealedCluster<'a> {
             }
         }
         let placement_table = find_agreed_placement(&members, failed)?;
+        history.borrow_mut().activity.topology_changes = placement_table.epoch().0 - 1;
         Some(HealedCluster {
             env,
             members,
@@ -253,6 +262,14 @@ impl<'a> HealedCluster<'a> {
     /// Each replica's copy of a key.
     pub(super) async fn read_copies(&self, key: &[u8]) -> Vec<Option<Vec<u8>>> {
         let keyspace = self.history.borrow().rules(key).keyspace;
+        self.read_copies_in(keyspace, key).await
+    }
+
+    pub(super) async fn read_copies_in(
+        &self,
+        keyspace: KeyspaceId,
+        key: &[u8],
+    ) -> Vec<Option<Vec<u8>>> {
         let mut copies = Vec::new();
         for replica in self.preference_list(key) {
             if let Some(member) = self.members.iter().find(|member| member.id == replica) {
@@ -337,7 +354,7 @@ async fn list_all_keys(
     }
 }
 
-fn decode_visible_values(copy: Option<&[u8]>, conflicts: Conflicts) -> Vec<Vec<u8>> {
+pub(super) fn decode_visible_values(copy: Option<&[u8]>, conflicts: Conflicts) -> Vec<Vec<u8>> {
     let Some(Ok(object)) = copy.map(ObjectRef::decode) else { return Vec::new() };
     select_visible(&object, conflicts, 0).map(|sibling| sibling.value.to_vec()).collect()
 }

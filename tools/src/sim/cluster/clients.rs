@@ -18,6 +18,7 @@ use super::delivery::Delivery;
 use super::history::{History, Intent, KeyStyle, Outcome, WriteId, build_value, format_key};
 use super::mix::{Action, ContextChoice, Mix};
 use super::operations::{self, Operation, StepSelection};
+use super::pace::Pace;
 use super::reply_checks;
 use super::requests::connect;
 use super::world::World;
@@ -65,6 +66,8 @@ struct SharedClientState {
     running: Cell<usize>,
     /// If set, only these steps are performed.
     selection: Option<StepSelection>,
+    /// The keys from which steps draw.
+    keys: RefCell<Vec<Vec<u8>>>,
     done: RefCell<Vec<Operation>>,
 }
 
@@ -76,7 +79,7 @@ pub struct Clients {
     pub(super) rng: RefCell<Rng>,
     directory: Directory,
     pub(super) history: Rc<RefCell<History>>,
-    keys: Vec<Vec<u8>>,
+    pace: Rc<Pace>,
     shared: Rc<SharedClientState>,
     pub(super) mix: Mix,
     recorder: Rc<Recorder>,
@@ -85,15 +88,15 @@ pub struct Clients {
 impl Clients {
     /// `env` must not belong to a node.
     pub fn new(env: SimEnv, mut rng: Rng, world: &World, selection: Option<StepSelection>) -> Self {
-        let keys = world.history.borrow().keys();
+        let keys = RefCell::new(world.history.borrow().keys());
         let mix = Mix::draw(&mut rng, world.max_value_bytes);
         Clients {
             env,
             rng: RefCell::new(rng),
             directory: Rc::clone(&world.directory),
             history: Rc::clone(&world.history),
-            keys,
-            shared: Rc::new(SharedClientState { selection, ..SharedClientState::default() }),
+            pace: Rc::clone(&world.pace),
+            shared: Rc::new(SharedClientState { selection, keys, ..SharedClientState::default() }),
             mix,
             recorder: Rc::clone(&world.recorder),
         }
@@ -110,6 +113,10 @@ impl Clients {
                 this.shared.running.set(this.shared.running.get() - 1);
             });
         }
+    }
+
+    pub fn use_keys(&self, keys: Vec<Vec<u8>>) {
+        self.shared.keys.replace(keys);
     }
 
     /// Stops all clients after their current steps.
@@ -143,6 +150,7 @@ impl Clients {
         let selection = self.shared.selection.as_ref();
         let start = selection.and_then(|selection| *selection.0.get(&state.step_id())?);
         let now = self.env.now();
+        let drawn = self.pace.stretch_pause(now, drawn, Duration::from_micros(self.mix.pause));
         let pause = start.map_or(drawn, |start| start.since(now));
         self.env.sleep(pause).await;
         now.after(pause)
@@ -186,7 +194,9 @@ impl Clients {
             self.rng.replace(plan.fork());
             let start = self.pause(&state).await;
             let step = self.mix.draw_action(&mut self.rng.borrow_mut());
-            let at = self.mix.draw_key(&mut self.rng.borrow_mut(), self.keys.len());
+            let key_count = self.shared.keys.borrow().len();
+            let at = self.mix.draw_key(&mut self.rng.borrow_mut(), key_count);
+            let key = self.shared.keys.borrow()[at].clone();
             let is_selected = self.is_selected(state.step_id());
             if is_selected {
                 self.record_step(Operation { key: at, step: state.step_id(), at: start });
@@ -199,7 +209,6 @@ impl Clients {
                 continue;
             }
             let Some(open) = &client else { continue };
-            let key = self.keys[at].clone();
             let style = self.history.borrow().style(&key);
             let is_last_write_wins = self.history.borrow().is_last_write_wins(&key);
             let held = contexts.entry(key.clone()).or_default();

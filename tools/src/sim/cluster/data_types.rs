@@ -3,7 +3,7 @@
 //! A *round* has a key of its own and fewer mutations than a state has receipts, so its retries
 //! must be exact. Step `n` adds 4^n to a counter, which leaves a digit that shows how often it has
 //! counted, then adds a member to a set and may remove it. One *hot* counter gets more increments
-//! than receipts, without tokens.
+//! than receipts, without tokens. Each mutation goes to a random region, with its retries.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -18,6 +18,7 @@ use coronet_sim::{Rng, SimEnv};
 
 use super::check::{HealedCluster, SERVE_TIMEOUT};
 use super::clients::Directory;
+use super::history::History;
 use super::requests::{self, GetRequest, build_strict_consistency, connect, with_timeout};
 use super::world::World;
 use crate::sim::Client;
@@ -49,7 +50,8 @@ struct StepOutcomes {
 pub(super) struct TypedClients {
     env: SimEnv,
     rng: RefCell<Rng>,
-    directory: Directory,
+    regions: Vec<Directory>,
+    history: Rc<RefCell<History>>,
     /// Without them an acknowledged mutation may be lost.
     has_stable_disks: bool,
     steps: RefCell<Vec<Rc<StepOutcomes>>>,
@@ -62,11 +64,13 @@ impl TypedClients {
         let clients = Rc::new(TypedClients {
             env: world.sim.node_env("clients"),
             rng: RefCell::new(world.rng.fork()),
-            directory: Rc::clone(&world.directory),
-            has_stable_disks: world.history.borrow().has_stable_disks,
+            regions: world.regions().map(|region| Rc::clone(&region.directory)).collect(),
+            history: Rc::clone(&world.history),
+            has_stable_disks: world.has_stable_disks(),
             steps: RefCell::default(),
             is_stopped: Cell::new(false),
         });
+        let pace = Rc::clone(&world.pace);
         let starter = Rc::clone(&clients);
         clients.env.spawn(TaskClass::Foreground, async move {
             while !starter.is_stopped.get() {
@@ -76,8 +80,9 @@ impl TypedClients {
                         .env
                         .spawn(TaskClass::Foreground, async move { clients.run_step().await });
                 }
-                let pause = starter.draw_below(MAX_STEP_INTERVAL_MICROS);
-                starter.env.sleep(Duration::from_micros(pause)).await;
+                let pause = Duration::from_micros(starter.draw_below(MAX_STEP_INTERVAL_MICROS));
+                let max = Duration::from_micros(MAX_STEP_INTERVAL_MICROS);
+                starter.env.sleep(pace.stretch_pause(starter.env.now(), pause, max)).await;
             }
         });
         clients
@@ -121,15 +126,22 @@ impl TypedClients {
         step.hot_increment.set(self.send_mutation(HOT_KEY, increment, &[], None).await);
     }
 
-    async fn connect_to_any_node(&self) -> Option<Rc<Client>> {
-        let hosts = self.directory.borrow().len() as u64;
-        let network = self.directory.borrow()[self.draw_below(hosts) as usize].clone();
+    fn draw_region(&self) -> &Directory {
+        match self.regions.as_slice() {
+            [only] => only,
+            regions => &regions[self.draw_below(regions.len() as u64) as usize],
+        }
+    }
+
+    async fn connect_to_any_node(&self, region: &Directory) -> Option<Rc<Client>> {
+        let hosts = region.borrow().len() as u64;
+        let network = region.borrow()[self.draw_below(hosts) as usize].clone();
         connect(&self.env, &network?).await.filter(|_| !self.is_stopped.get())
     }
 
     /// The context of a read that has returned the member.
     async fn read_member(&self, key: &str, digit: usize) -> Option<Vec<u8>> {
-        let client = self.connect_to_any_node().await?;
+        let client = self.connect_to_any_node(self.draw_region()).await?;
         let read = GetRequest {
             keyspace: KeyspaceId::DEFAULT,
             key: key.as_bytes(),
@@ -153,9 +165,10 @@ impl TypedClients {
         let mut header = RequestHeader::new(Op::Mutate, 0);
         header.w = if self.draw_below(2) == 0 { Quorum(1) } else { Quorum::MAJORITY };
         header.first_attempt = token.map(|_| self.env.wall_micros());
+        let region = self.draw_region();
         let mut outcome = MutationOutcome::NotApplied;
         for _ in 0..if token.is_some() { MAX_ATTEMPTS } else { 1 } {
-            let Some(client) = self.connect_to_any_node().await else { continue };
+            let Some(client) = self.connect_to_any_node(region).await else { continue };
             let timeout = match token.is_some() && self.draw_below(3) == 0 {
                 true => self.draw_below(SHORT_TIMEOUT_MICROS),
                 false => ATTEMPT_TIMEOUT_MICROS,
@@ -163,7 +176,10 @@ impl TypedClients {
             let reply = client.call(&request, &header, token.as_ref());
             let reply = with_timeout(&self.env, Duration::from_micros(timeout), reply).await;
             match reply.flatten().map(|reply| reply.header.status) {
-                Some(Status::Ok) => return MutationOutcome::Acknowledged,
+                Some(Status::Ok) => {
+                    self.history.borrow_mut().activity.mutations += 1;
+                    return MutationOutcome::Acknowledged;
+                }
                 Some(Status::Error(code)) if !code.possibly_applied() => {}
                 _ => {
                     outcome = MutationOutcome::InDoubt;
@@ -176,7 +192,7 @@ impl TypedClients {
 
     /// Checks the replicas without read repair: hints and anti-entropy must have made them equal.
     pub(super) async fn check_replicas(&self, cluster: &HealedCluster<'_>) -> Vec<String> {
-        let steps = self.steps.take();
+        let steps = self.steps.borrow().clone();
         let end = self.env.now().after(SERVE_TIMEOUT);
         loop {
             let mut failed =

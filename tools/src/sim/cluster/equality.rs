@@ -89,8 +89,8 @@ impl HealedCluster<'_> {
         let mut found = Vec::new();
         let mut expected = Sums::new();
         let mut keyspaces = BTreeSet::from([KeyspaceId::DEFAULT]);
-        let feed_keys = self.history.borrow().feed_keys.clone();
-        for key in self.keys.iter().chain(&feed_keys).chain(&self.other_keys) {
+        let other_keys = self.history.borrow().other_keys.clone();
+        for key in self.keys.iter().chain(&other_keys).chain(&self.other_keys) {
             let rules = self.history.borrow().rules(key);
             if rules.is_fifo {
                 continue; // each replica drops old data on its own

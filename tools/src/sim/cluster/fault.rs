@@ -65,6 +65,9 @@ pub enum Fault {
 /// The faults that change the set of nodes.
 pub const MEMBERSHIP: [Fault; 3] = [Fault::Join, Fault::Leave, Fault::Remove];
 
+/// The faults that destroy the data of a node.
+pub const DISK_LOSSES: [Fault; 3] = [Fault::EmptyDisk, Fault::Rot, Fault::Remove];
+
 /// The faults from which a seed draws its own.
 pub const ALL: [Fault; 21] = [
     Fault::Partition,
@@ -148,10 +151,18 @@ impl Fault {
     }
 }
 
-/// Whether a seed adds [`MEMBERSHIP`] to the faults that it draws: 1 of 23 seeds, unless the
-/// options fix faults or nodes. Takes no draw, so the other seeds do not depend on it.
+/// Whether a seed adds [`MEMBERSHIP`] to the faults that it draws: 1 of 23 seeds, or 5 of 11 in
+/// soak runs, unless the options fix faults or nodes. Takes no draw, so the other seeds do not
+/// depend on it.
 pub fn has_membership_faults(seed: u64, options: &Options) -> bool {
-    seed % 23 == 22 && options.faults.is_none() && options.nodes.is_none() && !options.is_queue
+    let is_chosen = if options.is_soak { seed % 11 < 5 } else { seed % 23 == 22 };
+    is_chosen && options.faults.is_none() && options.nodes.is_none() && !options.is_queue
+}
+
+/// Whether a seed drops [`DISK_LOSSES`] from the faults that it draws: 8 of 17 soak runs, because
+/// lost disks weaken the checks of data types, the feed and restores.
+pub fn spares_disks(seed: u64, options: &Options) -> bool {
+    options.is_soak && options.faults.is_none() && seed % 17 < 8
 }
 
 /// Draws the kinds of faults of a seed, unless `requested` names them. A random subset per seed
@@ -165,7 +176,7 @@ pub fn draw_swarm(rng: &mut Rng, nodes: usize, requested: Option<&[Fault]>) -> V
     faults.retain(|fault| fault.is_possible(nodes));
     if faults.contains(&Fault::Replicas) {
         // N may become 1.
-        faults.retain(|fault| !matches!(fault, Fault::EmptyDisk | Fault::Rot | Fault::Remove));
+        faults.retain(|fault| !DISK_LOSSES.contains(fault));
     }
     faults
 }

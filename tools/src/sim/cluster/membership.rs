@@ -69,6 +69,11 @@ pub(super) struct Operator {
 }
 
 impl Operator {
+    fn has_pending_change(&self) -> bool {
+        !self.view.as_ref().is_some_and(View::is_settled)
+            || !(self.is_idle || self.departures.is_empty())
+    }
+
     fn has_newer_view(&self, view: &View) -> bool {
         self.view.as_ref().is_some_and(|known| known.topology.version() > view.topology.version())
     }
@@ -106,16 +111,22 @@ impl Operator {
     }
 }
 
-/// If the run has an operator, it polls a random node every 300 ms.
+/// If the run has an operator, it polls a random node every 300 ms; less often in a quiet span
+/// without a pending change.
 pub(super) fn start_operator(world: &World) {
     let Some(operator) = world.operator.clone() else { return };
     let directory = Rc::clone(&world.directory);
     let replicas = usize::from(world.history.borrow().min_replicas());
+    let pace = Rc::clone(&world.pace);
     let env = world.sim.node_env("operator");
     env.clone().spawn(TaskClass::Foreground, async move {
         loop {
             poll_node(&env, &directory, &operator, replicas).await;
-            env.sleep(POLL_INTERVAL).await;
+            let pause = match operator.borrow().has_pending_change() {
+                true => POLL_INTERVAL,
+                false => pace.stretch_pause(env.now(), POLL_INTERVAL, POLL_INTERVAL),
+            };
+            env.sleep(pause).await;
         }
     });
 }

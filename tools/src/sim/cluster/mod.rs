@@ -15,7 +15,7 @@
 //! has its own random generator, so a run can be repeated without some of them; [`mod@minimize`]
 //! uses this to shrink a failing run.
 //!
-//! * [`world`]: hosts, processes, phases.
+//! * [`world`], `workloads`: hosts, processes, phases.
 //! * [`fault`], [`nemesis`], `network_faults`: kinds of faults, their plan and effects.
 //! * [`clients`], [`operations`], [`requests`], `delivery`: what clients do, and how.
 //! * `keyspaces`: a keyspace with a time to live, FIFO compaction or last write wins.
@@ -28,9 +28,12 @@
 //! * `queue`: longer runs in which deleted keys must vanish for good.
 //! * `feed`: consumers of the change feed must receive every acknowledged write.
 //! * `backups`: an operator takes backups and restores them.
+//! * `relays`: the relays between two regions.
+//! * `soak`, `pace`: long runs with all of these workloads; [`activity`] counts their work.
 //! * [`seeded`]: finds every seeded bug, as a test of the checkers.
 //! * [`recovery_time`]: how soon a restarted node serves again.
 
+pub mod activity;
 pub mod availability;
 mod backups;
 pub mod cart;
@@ -54,19 +57,24 @@ mod mix;
 pub mod nemesis;
 mod network_faults;
 pub mod operations;
+mod pace;
 mod queue;
 mod rebalance;
 pub mod recovery_time;
+mod relays;
 mod reply_checks;
 pub mod requests;
 pub mod seeded;
 mod setup;
+mod soak;
+mod workloads;
 pub mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use activity::Activity;
 use coronet_probe::{Bug, Mark};
 use fault::Fault;
 use operations::{Operation, StepSelection};
@@ -96,6 +104,8 @@ pub struct Options {
     pub without_anti_entropy: bool,
     /// Uses the cluster as a queue, long enough for tombstones to be collected.
     pub is_queue: bool,
+    /// Runs all workloads in bursts, with quiet spans of minutes between them.
+    pub is_soak: bool,
     /// Adds writers and consumers of a change feed.
     pub has_feed: bool,
     /// Adds clients of counters and sets.
@@ -106,7 +116,7 @@ pub struct Options {
     pub stale_after: Option<u64>,
     /// Adds an operator who takes backups and restores them.
     pub has_backups: bool,
-    /// Spreads the queue over two clusters that are paired as regions.
+    /// Spreads a queue or a soak run over two clusters that are paired as regions.
     pub has_regions: bool,
     /// Seeded bug of the nodes; without effect in builds without debug assertions.
     pub bug: Option<Bug>,
@@ -127,6 +137,7 @@ pub struct Report {
     pub reads: u64,
     /// Number of injected faults.
     pub faults: u64,
+    pub activity: Activity,
     /// How often each coverage mark was passed.
     pub marks: BTreeMap<Mark, u64>,
     pub fault_ids: Vec<u64>,
@@ -144,10 +155,15 @@ pub struct Report {
 
 /// Runs a seed. A panic of a simulated node is a violation.
 pub fn run(seed: u64, options: &Options) -> Report {
+    let options = &match options.is_soak {
+        true => soak::complete_options(seed, options),
+        false => options.clone(),
+    };
     let mut world = World::new(seed, options);
     let outcome = catch_unwind(AssertUnwindSafe(|| match options.is_queue {
         true if options.has_regions => queue::regions::run(&mut world, options),
         true => queue::run(&mut world, options.stale_after.is_some()),
+        false if options.is_soak => soak::run(&mut world, options),
         false => world.run(),
     }));
     let mut report = world.build_report();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use coronet_sim::{Faults, Latency, Rng};
 
-use super::fault::{self, Fault};
+use super::fault::{self, DISK_LOSSES, Fault, MEMBERSHIP};
 use super::world::World;
 use super::{Options, membership, network_faults, rebalance};
 use crate::sim::record::Lane;
@@ -75,17 +75,21 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    /// Draws a plan for a chaos phase of length `chaos`, with the `added` kinds beside the drawn
-    /// ones.
+    /// Draws a plan for a chaos phase of length `chaos`.
     pub fn draw(
         rng: &mut Rng,
         nodes: usize,
         chaos: Duration,
         options: &Options,
-        added: &[Fault],
+        seed: u64,
     ) -> Nemesis {
         let mut faults = fault::draw_swarm(rng, nodes, options.faults.as_deref());
-        faults.extend(added.iter().filter(|fault| fault.is_possible(nodes)));
+        if fault::has_membership_faults(seed, options) {
+            faults.extend(MEMBERSHIP.iter().filter(|fault| fault.is_possible(nodes)));
+        }
+        if fault::spares_disks(seed, options) {
+            faults.retain(|fault| !DISK_LOSSES.contains(fault));
+        }
         let typical_interval = Duration::from_millis([300, 1_000, 4_000][rng.index(3)]);
         let max_duration = Duration::from_millis([500, 4_000, 15_000][rng.index(3)]);
         let mut plan = VecDeque::new();
@@ -127,6 +131,11 @@ impl Nemesis {
 
     pub fn take_next_fault(&mut self) -> Option<PlannedFault> {
         self.plan.pop_front()
+    }
+
+    pub fn take_faults_before(&mut self, end: Duration) -> Vec<PlannedFault> {
+        let count = self.plan.partition_point(|planned| planned.at < end);
+        self.plan.drain(..count).collect()
     }
 
     /// Whether the seed may inject a fault of these kinds.

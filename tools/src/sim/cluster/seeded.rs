@@ -18,7 +18,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
 }
 
 /// Names of checkers and a part of the violations they report; the first match counts.
-const CHECKERS: [(&str, &str); 30] = [
+const CHECKERS: [(&str, &str); 31] = [
     ("feed", "feed: "),
     ("data type", "data type: "),
     ("garbage", "garbage: "),
@@ -43,6 +43,7 @@ const CHECKERS: [(&str, &str); 30] = [
     ("copy count", "copies: "),
     ("equality", "equality: "),
     ("convergence", "replicas differ"),
+    ("regions", "regions differ"),
     ("listing", "listing"),
     ("panic", "panic: "),
     ("cart", "missing from the cart"),

@@ -15,15 +15,15 @@ use coronet_server::data_dir::DataDirOptions;
 use coronet_server::node::{BlindWrites, Limits};
 use coronet_sim::{Rng, Sim};
 
-use super::Options;
 use super::availability::FaultScope;
-use super::fault::{Fault, MEMBERSHIP, has_membership_faults};
+use super::fault::{DISK_LOSSES, Fault, MEMBERSHIP, has_membership_faults};
 use super::history::{History, KeyRules, KeyStyle};
 use super::hosts::{Host, HostRole};
 use super::keyspaces::SpecialKeyspace;
 use super::membership::SPARE_HOSTS;
 use super::nemesis::Nemesis;
 use super::world::{MAX_NODES, PARTITIONS, World};
+use super::{Options, soak};
 use crate::sim::Membership;
 use crate::sim::checkers::staleness::LATE_FACTOR;
 use crate::sim::peer_network::{NetworkConditions, PeerNetwork};
@@ -47,13 +47,17 @@ impl World {
 
     /// Another cluster in the same simulation, with its own settings, network and faults.
     pub(super) fn draw_partner(&self, options: &Options) -> World {
-        World::draw(Rc::clone(&self.sim), Rc::clone(&self.watch), "partner", options)
+        let mut partner =
+            World::draw(Rc::clone(&self.sim), Rc::clone(&self.watch), "partner", options);
+        partner.pace = Rc::clone(&self.pace);
+        partner
     }
 
     fn draw(sim: Rc<Sim>, watch: Rc<Watch>, host_prefix: &str, options: &Options) -> World {
         let seed = sim.seed();
         let mut rng = sim.rng();
         let drawn = [1, 2, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7, 9][rng.index(16)];
+        let drawn = if options.is_soak { soak::limit_nodes(drawn, options) } else { drawn };
         let initial_nodes = options.nodes.unwrap_or(drawn).clamp(1, MAX_NODES);
         let added = if has_membership_faults(seed, options) { &MEMBERSHIP[..] } else { &[] };
         let has_joins =
@@ -75,9 +79,12 @@ impl World {
             0 => BlindWrites::Siblings,
             _ => BlindWrites::Replace,
         };
-        let max_value_bytes = (rng.below(8) == 0).then_some(LOW_MAX_VALUE_BYTES);
-        // In a fifth of the seeds garbage is collected while the clients work.
-        let repair_interval = options.repair_interval.or((seed % 5 == 4).then_some(3));
+        // Siblings that together exceed the limit do not cross between regions.
+        let has_low_limit = rng.below(8) == 0 && !(options.is_soak && options.has_regions);
+        let max_value_bytes = has_low_limit.then_some(LOW_MAX_VALUE_BYTES);
+        // In a fifth of the short runs garbage is collected while the clients work.
+        let has_short_cycles = seed % 5 == 4 && !options.is_soak;
+        let repair_interval = options.repair_interval.or(has_short_cycles.then_some(3));
         let repair_interval =
             repair_interval.map_or(ClusterSettings::default().repair_interval, Duration::from_secs);
         let max_hint_bytes = match options.is_queue && seed % 4 == 3 {
@@ -133,11 +140,15 @@ impl World {
         let drawn = Duration::from_secs(rng.range(5, 40));
         let chaos_time = options.millis.map_or(drawn, Duration::from_millis);
         let clients = rng.range(2, 6);
-        let nemesis = Nemesis::draw(&mut rng.fork(), nodes, chaos_time, options, added);
+        let nemesis = Nemesis::draw(&mut rng.fork(), nodes, chaos_time, options, seed);
         let mut history = new_history(&nemesis, normal_conditions);
         history.recorder = Some(Rc::clone(&recorder));
         history.hosts = nodes;
-        history.cycles = (3 * chaos_time.as_secs() / repair_interval.as_secs()) as usize + 1;
+        let write_time = match options.is_soak {
+            true => soak::compute_max_duration(chaos_time, repair_interval),
+            false => chaos_time,
+        };
+        history.cycles = (3 * write_time.as_secs() / repair_interval.as_secs()) as usize + 1;
         for spare in initial_nodes..nodes {
             history.disturbances.begin(FaultScope::Host(spare), Nanos(0), None);
         }
@@ -147,6 +158,8 @@ impl World {
         let mut world = World {
             directory: Rc::new(RefCell::new((0..nodes).map(|_| None).collect())),
             chaos_time,
+            is_soak: options.is_soak,
+            pace: Rc::default(),
             client_count: options.clients.unwrap_or(clients),
             step_selection: options.operations.clone(),
             clients: None,
@@ -183,19 +196,28 @@ impl World {
         };
         history.is_strict = self.settings().quorum_mode == QuorumMode::Strict;
         history.has_monotonic_reads = self.rng.below(2) == 0;
+        drop(history);
         let drawn = self.rng.range(2, 12);
-        for number in 0..drawn.min(max_keys.unwrap_or(drawn)) {
-            let style = match self.rng.below(8) {
-                0 | 1 => KeyStyle::LastWriteWins,
-                2 => KeyStyle::Cart,
-                3 => KeyStyle::Register,
-                4 | 5 if history.is_resizing => KeyStyle::Register,
-                _ => KeyStyle::Siblings,
-            };
-            let special = self.special_keyspace.filter(|_| self.rng.below(3) == 0);
-            let rules = special.map_or(KeyRules::new(style), |special| special.to_rules(style));
-            history.add_key(format!("sim/{number:02}").as_bytes(), rules);
+        for _ in 0..drawn.min(max_keys.unwrap_or(drawn)) {
+            self.add_key();
         }
+    }
+
+    /// Adds a key with random rules to the history.
+    pub(super) fn add_key(&mut self) -> Vec<u8> {
+        let mut history = self.history.borrow_mut();
+        let style = match self.rng.below(8) {
+            0 | 1 => KeyStyle::LastWriteWins,
+            2 => KeyStyle::Cart,
+            3 => KeyStyle::Register,
+            4 | 5 if history.is_resizing => KeyStyle::Register,
+            _ => KeyStyle::Siblings,
+        };
+        let special = self.special_keyspace.filter(|_| self.rng.below(3) == 0);
+        let rules = special.map_or(KeyRules::new(style), |special| special.to_rules(style));
+        let key = format!("sim/{:02}", history.keys().len()).into_bytes();
+        history.add_key(&key, rules);
+        key
     }
 }
 
@@ -237,7 +259,7 @@ fn new_history(nemesis: &Nemesis, conditions: NetworkConditions) -> History {
     let mut history = History::default();
     history.is_resizing = nemesis.has_any(&[Fault::Replicas]);
     history.has_exact_clocks = !nemesis.has_any(&[Fault::Skew, Fault::Drift]);
-    history.has_stable_disks = !nemesis.has_any(&[Fault::EmptyDisk, Fault::Rot, Fault::Remove]);
+    history.has_stable_disks = !nemesis.has_any(&DISK_LOSSES);
     let is_fault_free = nemesis.fault_ids().is_empty();
     history.staleness_conditions = is_fault_free.then_some((conditions.delay, conditions.late));
     history

@@ -8,20 +8,20 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use coronet_probe::{Bug, Watch};
 use coronet_server::config::ClusterSettings;
-use coronet_sim::{Rng, Sim, SimEnv};
+use coronet_sim::{Rng, Sim};
 
-use super::backups::BackupOperator;
+use super::Report;
+use super::activity::Activity;
 use super::clients::{Clients, Directory};
 use super::data_types::TypedClients;
-use super::feed::FeedRun;
 use super::history::History;
 use super::hosts::Host;
 use super::keyspaces::SpecialKeyspace;
 use super::membership::{self, Operator};
 use super::nemesis::{Nemesis, PlannedFault};
 use super::operations::StepSelection;
+use super::pace::Pace;
 use super::requests::connect;
-use super::{Report, check, leftovers};
 use crate::sim::peer_network::{NetworkConditions, PeerNetwork};
 use crate::sim::record::Recorder;
 
@@ -32,8 +32,6 @@ pub const MAX_NODES: usize = 250;
 const BOOTSTRAP_TIME: Duration = Duration::from_secs(3);
 /// Longest time to create a keyspace in the new cluster.
 const KEYSPACE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time without faults and clients before the final checks.
-const QUIESCE_TIME: Duration = Duration::from_secs(20);
 
 pub struct World {
     pub sim: Rc<Sim>,
@@ -58,6 +56,8 @@ pub struct World {
     pub(super) bug: Option<Bug>,
     pub(super) has_feed: bool,
     pub(super) chaos_time: Duration,
+    pub(super) is_soak: bool,
+    pub(super) pace: Rc<Pace>,
     pub(super) client_count: u64,
     /// Moved into `clients` when they start.
     pub(super) step_selection: Option<StepSelection>,
@@ -79,6 +79,11 @@ impl World {
         std::iter::once(self).chain(self.partner.as_deref())
     }
 
+    /// Whether every disk of all regions lasts for the whole run.
+    pub(super) fn has_stable_disks(&self) -> bool {
+        self.regions().all(|region| region.history.borrow().has_stable_disks)
+    }
+
     pub(super) fn bootstrap(&mut self) {
         for host in 0..self.hosts.len() {
             let env = self.hosts[host].env.clone();
@@ -92,8 +97,9 @@ impl World {
         self.run_for(BOOTSTRAP_TIME);
     }
 
-    fn create_keyspace(&mut self, env: &SimEnv) {
+    pub(super) fn create_keyspace(&mut self) {
         let Some(special) = self.special_keyspace else { return };
+        let env = &self.sim.node_env("clients");
         let network = self.directory.borrow()[0].clone();
         let is_created = self.sim.block_on(async {
             let client = connect(env, &network?).await?;
@@ -108,39 +114,20 @@ impl World {
 
     pub fn run(&mut self) {
         self.bootstrap();
-        let client_env = self.sim.node_env("clients");
-        self.create_keyspace(&client_env);
-        let feed = FeedRun::start(self, false);
-        membership::start_operator(self);
-        let rng = self.rng.fork();
-        let step_selection = self.step_selection.take();
-        let clients = Clients::new(client_env, rng, self, step_selection);
-        clients.start(self.client_count);
-        self.clients = Some(clients.clone());
-        self.typed_clients = self.has_data_types.then(|| TypedClients::start(self));
-        let backups = self.has_backups.then(|| BackupOperator::start(self));
+        let workloads = self.start_workloads();
         let chaos_start = self.sim.elapsed();
         while let Some(planned) = self.nemesis.take_next_fault() {
-            self.run_for((chaos_start + planned.at).saturating_sub(self.sim.elapsed()));
+            self.run_until(chaos_start + planned.at);
             self.inject_fault(&planned);
         }
-        self.run_for((chaos_start + self.chaos_time).saturating_sub(self.sim.elapsed()));
+        self.run_until(chaos_start + self.chaos_time);
         self.heal();
-        clients.stop();
-        feed.iter().for_each(|feed| feed.stop_writers());
-        self.typed_clients.iter().for_each(|clients| clients.stop());
-        backups.iter().for_each(|operator| operator.wait_for_end(self));
-        self.run_for(QUIESCE_TIME);
-        if !clients.has_ended() {
-            self.run_for(QUIESCE_TIME * 3); // longer than any client timeout
-        }
-        if !clients.has_ended() {
-            self.history.borrow_mut().report_violation(b"", "liveness: a client waits forever");
-        }
-        membership::wait_until_settled(self);
-        check::check_cluster(self);
-        feed.iter().for_each(|feed| feed.check_consumers(self));
-        leftovers::check_cleanup(self);
+        workloads.stop(self);
+        workloads.check_results(self);
+    }
+
+    pub(super) fn run_until(&mut self, end: Duration) {
+        self.run_for(end.saturating_sub(self.sim.elapsed()));
     }
 
     /// Runs the simulation for a span of virtual time; publishes started nodes and applies due
@@ -171,6 +158,7 @@ impl World {
         self.nemesis = nemesis;
     }
 
+    /// Ends the faults of all regions.
     pub(super) fn heal(&mut self) {
         self.nemesis.clear_recoveries();
         self.operator.iter().for_each(|operator| operator.borrow_mut().is_idle = true);
@@ -181,15 +169,23 @@ impl World {
             self.repair_disk(at);
             self.start_process(at);
         }
+        self.partner.iter_mut().for_each(|partner| partner.heal());
+    }
+
+    fn describe_as_partner(&self) -> String {
+        let replicas = self.settings().effective_replicas();
+        format!(", second region of {} nodes, N={replicas}, {}", self.hosts.len(), self.nemesis)
     }
 
     pub fn build_report(&self) -> Report {
         let history = self.history.borrow();
         let settings = self.settings();
+        let mut activity = Activity::default();
+        self.regions().for_each(|region| activity.merge(&region.history.borrow().activity));
         Report {
             seed: self.sim.seed(),
             setting: format!(
-                "{} nodes, N={}, {:?}, {} clients, {} keys{}, {:?} of {}{}",
+                "{} nodes, N={}, {:?}, {} clients, {} keys{}, {:?} of {}{}{}",
                 self.hosts.len(),
                 settings.effective_replicas(),
                 settings.quorum_mode,
@@ -198,13 +194,15 @@ impl World {
                 self.special_keyspace.map(|s| format!(" ({s:?})")).unwrap_or_default(),
                 self.chaos_time,
                 self.nemesis,
+                self.partner.as_deref().map(World::describe_as_partner).unwrap_or_default(),
                 self.bug.map(|bug| format!(", bug {bug}")).unwrap_or_default(),
             ),
             hash: self.sim.trace_hash(),
             simulated: self.sim.elapsed(),
             acknowledged: history.acknowledged,
             reads: history.reads,
-            faults: self.nemesis.injected_count(),
+            faults: self.regions().map(|region| region.nemesis.injected_count()).sum(),
+            activity,
             marks: self.watch.marks(),
             fault_ids: self.fault_ids.clone(),
             events: self.recorder.events(),

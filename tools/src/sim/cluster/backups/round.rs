@@ -12,7 +12,7 @@ use crate::backup::restore::{RestoreOptions, restore_objects};
 use crate::backup::{Destination, Repository, Result, Transport};
 
 pub(super) const SOURCE_KEYSPACE: &str = "backed-up";
-pub(super) const TARGET_KEYSPACE: &str = "restored";
+pub const TARGET_KEYSPACE: &str = "restored";
 /// Large enough for the keys of a run to fill several SSTables.
 pub(super) const VALUE_BYTES: usize = 1000;
 /// Covers each of the 4 ways to write a key with each of the 3 ways to change it.
@@ -30,11 +30,23 @@ struct KnownKey {
 
 pub(super) struct Round<'a> {
     pub operator: &'a BackupOperator,
-    /// Names the backup and begins the keys.
-    pub name: String,
+    pub number: u32,
 }
 
 impl Round<'_> {
+    /// Names the backup and begins the keys.
+    fn name(&self) -> String {
+        format!("round-{}", self.number)
+    }
+
+    fn format_key(&self, number: usize) -> Vec<u8> {
+        format!("{}/{number}", self.name()).into_bytes()
+    }
+
+    pub fn list_keys(&self) -> Vec<Vec<u8>> {
+        (0..KEYS).map(|number| self.format_key(number)).collect()
+    }
+
     pub async fn run(&self, repository: &Repository) -> Result<()> {
         let written = join_all((0..KEYS).map(|number| self.write_key(number))).await;
         let mut saved: Vec<_> = written.into_iter().flatten().collect();
@@ -46,6 +58,9 @@ impl Round<'_> {
         let changed = join_all(saved.iter().map(|known| self.change_key(known))).await;
         let mut changed: Vec<_> = changed.into_iter().flatten().collect();
         saved.retain(|known| changed.iter().any(|changed| changed.key == known.key));
+        if self.number % 2 == 1 {
+            self.operator.sleep_in_bursts(self.operator.aging_time).await;
+        }
         self.restore_backup(&reader, false).await?;
         if self.operator.transport.now() > changed_at + self.operator.repair_interval {
             changed.retain(|known| !known.values.is_empty());
@@ -59,7 +74,7 @@ impl Round<'_> {
 
     /// Leaves one value, a replaced one, two siblings or a deletion, with W = 1.
     async fn write_key(&self, number: usize) -> Option<KnownKey> {
-        let key = format!("{}/{number}", self.name).into_bytes();
+        let key = self.format_key(number);
         let absent = self.call_source(&Request::Get { key: &key }).await?;
         let absent = GetReply::decode(&absent).ok()?.context();
         let first = self.call_source(&build_put(&key, absent, &[1; VALUE_BYTES])).await?;
@@ -102,11 +117,8 @@ impl Round<'_> {
 
     async fn take_backup(&self, repository: &Repository) -> Result<BackupReader> {
         let transport = &self.operator.transport;
-        let options = BackupOptions {
-            name: self.name.clone(),
-            is_new_cluster: true,
-            ..BackupOptions::default()
-        };
+        let options =
+            BackupOptions { name: self.name(), is_new_cluster: true, ..BackupOptions::default() };
         let create =
             async || create_backup(transport, repository, &options, &Default::default()).await;
         let mut catalog = self.operator.repeat_command(create).await?;
@@ -119,7 +131,7 @@ impl Round<'_> {
         let transport = &self.operator.transport;
         let options = RestoreOptions {
             run_id: transport.env.random(),
-            prefix: self.name.clone().into_bytes(),
+            prefix: self.name().into_bytes(),
             into: Some(TARGET_KEYSPACE.to_owned()),
             overwrite,
             bytes_per_second: 0,
@@ -142,6 +154,7 @@ impl Round<'_> {
                 self.operator.report_violation(key, &text);
             }
         }
+        self.operator.count_checked_restore();
         Ok(())
     }
 }

@@ -128,8 +128,10 @@ impl Clients {
             if distinct.len() != keys.len() {
                 history.report_violation(KEY_PREFIX, "listing: a key is returned twice");
             }
-            for key in distinct.into_iter().filter(|key| !self.keys.contains(*key)) {
-                history.report_violation(key, "listing: the key was never written");
+            for key in distinct {
+                if !history.has_key(key) {
+                    history.report_violation(key, "listing: the key was never written");
+                }
             }
         }
     }

@@ -47,7 +47,9 @@ impl Consumer {
             let end = run.env.now().after(run.draw_pause(max_pause));
             run.env.sleep(run.draw_pause(RETRY_PAUSE)).await;
             while run.env.now() < end && run.phase.get() != Phase::Checking {
-                run.env.sleep(RETRY_PAUSE).await;
+                run.env
+                    .sleep(run.pace.stretch_pause(run.env.now(), RETRY_PAUSE, RETRY_PAUSE))
+                    .await;
             }
             if self.read_page().await.is_break() {
                 return run.running_consumers.update(|count| count - 1);
@@ -92,6 +94,7 @@ impl Consumer {
         };
         if self.repeats.admit_change(change.key, change.object) {
             self.received.entry(change.key.to_vec()).or_default().push(step);
+            self.run.history.borrow_mut().activity.feed_changes += 1;
         }
         ControlFlow::Continue(())
     }

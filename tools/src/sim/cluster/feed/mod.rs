@@ -27,6 +27,7 @@ use super::check::SERVE_TIMEOUT;
 use super::clients::Directory;
 use super::fault::MEMBERSHIP;
 use super::history::History;
+use super::pace::Pace;
 use super::requests::{RESPONSE_TIMEOUT, connect, with_timeout};
 use super::world::World;
 use crate::sim::Reply;
@@ -57,6 +58,7 @@ pub(super) struct FeedRun {
     rng: RefCell<Rng>,
     directory: Directory,
     history: Rc<RefCell<History>>,
+    pace: Rc<Pace>,
     phase: Cell<Phase>,
     /// The last acknowledged step of each key; 0 for none.
     steps: RefCell<Vec<u8>>,
@@ -84,6 +86,7 @@ impl FeedRun {
             rng: RefCell::new(world.rng.fork()),
             directory: Rc::clone(&world.directory),
             history: Rc::clone(&world.history),
+            pace: Rc::clone(&world.pace),
             phase: Cell::new(Phase::Writing),
             steps: RefCell::default(),
             running_consumers: Cell::new(MAX_CONSUMER_PAUSES.len()),
@@ -153,7 +156,7 @@ impl FeedRun {
         let item = self.steps.borrow().len();
         self.steps.borrow_mut().push(0);
         let key = &format_key(item);
-        self.history.borrow_mut().feed_keys.push(key.clone());
+        self.history.borrow_mut().other_keys.push(key.clone());
         let mut context = Vec::new();
         for step in (1..=DELETION_STEP).take(1 + self.draw_below(DELETION_STEP.into()) as usize) {
             self.env.sleep(self.draw_pause(MAX_WRITER_PAUSE)).await;
@@ -164,6 +167,7 @@ impl FeedRun {
             };
             context = PutReply::decode(&self.fetch_body(&request).await?).ok()?.context.to_vec();
             self.steps.borrow_mut()[item] = step;
+            self.history.borrow_mut().acknowledged += 1;
         }
         Some(())
     }
@@ -212,7 +216,8 @@ impl FeedRun {
     }
 
     fn draw_pause(&self, max: Duration) -> Duration {
-        Duration::from_millis(1 + self.draw_below(max.as_millis() as u64))
+        let pause = Duration::from_millis(1 + self.draw_below(max.as_millis() as u64));
+        self.pace.stretch_pause(self.env.now(), pause, max)
     }
 
     fn report_violation(&self, key: &[u8], what: &str) {

@@ -20,6 +20,7 @@ use coronet_net::QuorumMode;
 use coronet_ring::{Dot, KeyspaceId, NodeId};
 use coronet_sim::Rng;
 
+use super::activity::Activity;
 use super::availability::{Disturbances, Ending, MajorityRequest};
 use crate::sim::checkers::Op;
 use crate::sim::checkers::pbs::ReadAfterWrite;
@@ -183,8 +184,8 @@ pub struct History {
     pub has_exact_clocks: bool,
     /// Every disk lasts for the whole run.
     pub has_stable_disks: bool,
-    /// Keys that the writers of the feed have used; they count in the sums of the default keyspace.
-    pub feed_keys: Vec<Vec<u8>>,
+    /// Keys of the feed and the queue; they count in the sums of the default keyspace.
+    pub other_keys: Vec<Vec<u8>>,
     pub hosts: usize,
     /// Changes of the topology that were attempted.
     pub topology_changes: usize,
@@ -195,6 +196,7 @@ pub struct History {
     pub violations: Vec<String>,
     pub acknowledged: u64,
     pub reads: u64,
+    pub activity: Activity,
 }
 
 /// The value of a write: its id and `len` bytes that are generated from the id.
@@ -223,6 +225,10 @@ impl History {
 
     pub fn keys(&self) -> Vec<Vec<u8>> {
         self.rules.keys().cloned().collect()
+    }
+
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        self.rules.contains_key(key)
     }
 
     pub fn rules(&self, key: &[u8]) -> KeyRules {

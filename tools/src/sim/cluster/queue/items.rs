@@ -49,7 +49,7 @@ impl Region {
     }
 }
 
-pub(super) struct Items {
+pub(in crate::sim::cluster) struct Items {
     env: SimEnv,
     rng: RefCell<Rng>,
     regions: Vec<Region>,
@@ -66,7 +66,11 @@ fn format_key(item: usize) -> String {
 
 impl Items {
     /// Starts to add items; each has a task of its own.
-    pub(super) fn start(world: &mut World, interval: Duration, needs_majority: bool) -> Rc<Self> {
+    pub(in crate::sim::cluster) fn start(
+        world: &mut World,
+        interval: Duration,
+        needs_majority: bool,
+    ) -> Rc<Self> {
         let items = Rc::new(Items {
             env: world.sim.node_env("clients"),
             rng: RefCell::new(world.rng.fork()),
@@ -90,7 +94,11 @@ impl Items {
         items
     }
 
-    pub(super) fn stop(&self) {
+    pub(in crate::sim::cluster) fn list_keys(&self) -> Vec<Vec<u8>> {
+        (0..self.count()).map(|item| format_key(item).into_bytes()).collect()
+    }
+
+    pub(in crate::sim::cluster) fn stop(&self) {
         self.is_stopped.set(true);
     }
 
@@ -231,8 +239,7 @@ impl Items {
         let mut violations = Vec::new();
         let cluster = HealedCluster::connect(&self.env, &networks, &self.history, &mut violations);
         if let Some(mut cluster) = cluster.await {
-            let items = 0..self.states.borrow().len();
-            cluster.keys = items.map(|item| format_key(item).into_bytes()).collect();
+            cluster.keys = self.list_keys();
             violations.extend(cluster.check_anti_entropy().await);
         }
         violations

@@ -8,19 +8,18 @@
 mod absence;
 mod items;
 pub(super) mod regions;
-mod relays;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_sim::DiskImage;
 
-use super::fault::Fault;
+use super::fault::{DISK_LOSSES, Fault};
 use super::feed::FeedRun;
 use super::nemesis::MIN_REPLACEMENT_TIME;
 use super::world::World;
 use super::{membership, rebalance};
-use items::Items;
+pub(super) use items::Items;
 
 const EPISODES: usize = 3;
 const FAULTS_PER_EPISODE: usize = 3;
@@ -58,7 +57,7 @@ pub(super) fn run(world: &mut World, has_stale_nodes: bool) {
     items.stop();
     feed.iter().for_each(|feed| feed.stop_writers());
     run.world.heal();
-    run.check_items(&items);
+    check_items(world, &items);
     feed.iter().for_each(|feed| feed.check_consumers(world));
     let violations = world.sim.block_on(items.check_sums());
     world.history.borrow_mut().violations.extend(violations);
@@ -93,7 +92,7 @@ impl QueueRun<'_> {
     fn inject_faults(&mut self) {
         for _ in 0..FAULTS_PER_EPISODE {
             let Some(planned) = self.world.nemesis.take_next_fault() else { return };
-            if !matches!(planned.fault, Fault::EmptyDisk | Fault::Rot | Fault::Remove) {
+            if !DISK_LOSSES.contains(&planned.fault) {
                 self.world.inject_fault(&planned);
                 self.world.run_for(planned.duration / 2);
             }
@@ -177,22 +176,22 @@ impl QueueRun<'_> {
         self.world.hosts[victim].set_cores(cores);
         self.world.start_process(victim);
     }
+}
 
-    fn check_items(&mut self, items: &Rc<Items>) {
-        let world = &mut *self.world;
-        // A tombstone from a clock that was ahead stays until that time.
-        let has_exact_clocks =
-            world.regions().all(|region| region.history.borrow().has_exact_clocks);
-        let clock_error = Duration::from_secs(1200) * u32::from(!has_exact_clocks);
-        let end = world.sim.elapsed() + self.interval * 20 + SETTLE_TIMEOUT + clock_error;
-        loop {
-            world.run_for(self.interval * 2);
-            membership::wait_until_settled(world);
-            world.partner.iter_mut().for_each(|partner| membership::wait_until_settled(partner));
-            let violations = world.sim.block_on(items.check_copies());
-            if violations.is_empty() || world.sim.elapsed() >= end {
-                return world.history.borrow_mut().violations.extend(violations);
-            }
+/// Runs the healed regions until the deleted items are collected.
+pub(super) fn check_items(world: &mut World, items: &Rc<Items>) {
+    let interval = world.settings().repair_interval;
+    // A tombstone from a clock that was ahead stays until that time.
+    let has_exact_clocks = world.regions().all(|region| region.history.borrow().has_exact_clocks);
+    let clock_error = Duration::from_secs(1200) * u32::from(!has_exact_clocks);
+    let end = world.sim.elapsed() + interval * 20 + SETTLE_TIMEOUT + clock_error;
+    loop {
+        world.run_for(interval * 2);
+        membership::wait_until_settled(world);
+        world.partner.iter_mut().for_each(|partner| membership::wait_until_settled(partner));
+        let violations = world.sim.block_on(items.check_copies());
+        if violations.is_empty() || world.sim.elapsed() >= end {
+            return world.history.borrow_mut().violations.extend(violations);
         }
     }
 }

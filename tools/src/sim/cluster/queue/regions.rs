@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use super::items::Items;
-use super::relays::Relays;
-use super::{COLLECTION_INTERVALS, QueueRun, draw_victim};
+use super::{COLLECTION_INTERVALS, QueueRun, check_items, draw_victim};
 use crate::sim::cluster::feed::FeedRun;
+use crate::sim::cluster::relays::Relays;
 use crate::sim::cluster::world::World;
 use crate::sim::cluster::{Options, membership};
 
@@ -42,8 +42,7 @@ pub(in crate::sim::cluster) fn run(world: &mut World, options: &Options) {
         return;
     }
     world.heal();
-    world.partner.iter_mut().for_each(|partner| partner.heal());
-    QueueRun { world, interval, victim: None, backup: None }.check_items(&items);
+    check_items(world, &items);
     feed.iter().for_each(|feed| feed.check_consumers(world));
     let of_partner =
         world.partner.iter().flat_map(|other| other.history.borrow().violations.clone());
@@ -60,9 +59,9 @@ fn swap_regions(world: &mut World) {
 
 fn disturb_relays(world: &mut World, relays: &mut Relays, duration: Duration) {
     match world.rng.below(4) {
-        0 => relays.pause_one_relay(world, duration * 2),
-        1 => relays.stop_relays(world, duration),
-        _ => relays.cut_regions_apart(world, duration),
+        0 => relays.pause_one_relay(world, |world| world.run_for(duration * 2)),
+        1 => relays.stop_relays(world, |world| world.run_for(duration)),
+        _ => relays.cut_regions_apart(world, |world| world.run_for(duration)),
     }
     world.run_for(duration);
 }

@@ -9,12 +9,12 @@ use coronet_net::codec::ClusterRequest;
 use coronet_ring::topology::Command;
 use coronet_sim::SimEnv;
 
+use super::clients::Directory;
+use super::rebalance::{send_command, send_request};
+use super::requests::connect;
+use super::world::World;
 use crate::relay::{RegionView, Relay, RelayEnv, RelayError};
 use crate::sim::Client;
-use crate::sim::cluster::clients::Directory;
-use crate::sim::cluster::rebalance::{send_command, send_request};
-use crate::sim::cluster::requests::connect;
-use crate::sim::cluster::world::World;
 use crate::sim::record::{EventKind, Lane, Recorder};
 
 /// An active relay and a standby for each of the two regions.
@@ -82,27 +82,27 @@ impl Relays {
         });
     }
 
-    pub(super) fn cut_regions_apart(&self, world: &mut World, duration: Duration) {
+    pub(super) fn cut_regions_apart(&self, world: &mut World, meanwhile: impl FnOnce(&mut World)) {
         self.network.is_cut.set(true);
-        world.run_for(duration);
+        meanwhile(world);
         self.network.is_cut.set(false);
     }
 
     /// The relay later imports objects that it has read before the pause.
-    pub(super) fn pause_one_relay(&self, world: &mut World, duration: Duration) {
+    pub(super) fn pause_one_relay(&self, world: &mut World, meanwhile: impl FnOnce(&mut World)) {
         let process = &self.processes[world.rng.index(RELAYS)];
         world.sim.pause(process);
-        world.run_for(duration);
+        meanwhile(world);
         world.sim.resume(process);
     }
 
     /// Stops each relay with a chance of 2 in 3.
-    pub(super) fn stop_relays(&mut self, world: &mut World, duration: Duration) {
+    pub(super) fn stop_relays(&mut self, world: &mut World, meanwhile: impl FnOnce(&mut World)) {
         let stopped: Vec<_> = (0..RELAYS).filter(|_| world.rng.below(3) > 0).collect();
         for &index in &stopped {
             self.processes[index] = world.sim.kill(&self.processes[index]);
         }
-        world.run_for(duration);
+        meanwhile(world);
         stopped.into_iter().for_each(|index| self.start_relay(index));
     }
 }

@@ -1,0 +1,90 @@
+//! Checks that the second region ends with equal replicas and with the values of the first.
+
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_ring::{Conflicts, KeyspaceId};
+
+use crate::sim::cluster::backups::TARGET_KEYSPACE;
+use crate::sim::cluster::check::{HealedCluster, decode_visible_values};
+use crate::sim::cluster::history::{KeyRules, KeyStyle, format_key};
+use crate::sim::cluster::workloads::Workloads;
+use crate::sim::cluster::world::World;
+use crate::sim::cluster::{leftovers, membership};
+
+/// Comparisons before a difference counts: the relays repeat their own once per minute.
+const MAX_COMPARISONS: usize = 4;
+const COMPARISON_BACKOFF: Duration = Duration::from_secs(30);
+
+/// Moves the partner's violations to the history of the first region.
+pub(super) fn check_partner(world: &mut World, workloads: &Workloads) {
+    membership::wait_until_settled(world);
+    let Some(mut partner) = world.partner.take() else { return };
+    membership::wait_until_settled(&mut partner);
+    add_replicated_keys(world, &partner, workloads);
+    let mut failed = Vec::new();
+    world.sim.block_on(check_replicas(world, &partner, &mut failed));
+    leftovers::check_cleanup(&mut partner);
+    failed.append(&mut partner.history.borrow_mut().violations);
+    let failed = failed.iter().map(|violation| format!("{violation} (second region)"));
+    world.history.borrow_mut().violations.extend(failed);
+    world.partner = Some(partner);
+}
+
+fn add_replicated_keys(world: &World, partner: &World, workloads: &Workloads) {
+    let first = world.history.borrow();
+    let mut second = partner.history.borrow_mut();
+    for key in first.keys().iter().chain(&first.other_keys) {
+        // FIFO keyspaces are not replicated.
+        if !first.rules(key).is_fifo {
+            second.add_key(key, first.rules(key));
+        }
+    }
+    let keyspace = KeyspaceId::of(TARGET_KEYSPACE);
+    for key in workloads.backups.iter().flat_map(|operator| operator.list_keys()) {
+        second.add_key(&key, KeyRules { keyspace, ..KeyRules::new(KeyStyle::Siblings) });
+    }
+}
+
+async fn check_replicas(world: &World, partner: &World, failed: &mut Vec<String>) -> Option<()> {
+    let env = world.sim.node_env("clients");
+    let first = HealedCluster::connect_world(&env, world, failed).await?;
+    let mut second = HealedCluster::connect_world(&env, partner, failed).await?;
+    second.keys.extend(world.typed_clients.iter().flat_map(|clients| clients.list_keys()));
+    let mut differences = Vec::new();
+    for _ in 0..MAX_COMPARISONS {
+        differences = find_differences(&first, &second).await;
+        if differences.is_empty() {
+            break;
+        }
+        env.sleep(COMPARISON_BACKOFF).await;
+    }
+    failed.extend(differences);
+    failed.extend(second.check_anti_entropy().await);
+    failed.extend(second.check_corrections().await);
+    failed.extend(world.typed_clients.as_ref()?.check_replicas(&second).await);
+    Some(())
+}
+
+/// All replicas of both regions must have the same siblings. Values with a time to live are left
+/// out, because they have expired.
+async fn find_differences(first: &HealedCluster<'_>, second: &HealedCluster<'_>) -> Vec<String> {
+    let mut found = Vec::new();
+    for key in &second.keys {
+        let rules = second.history.borrow().rules(key);
+        if rules.can_lose_values() {
+            continue;
+        }
+        let mut copies = first.read_copies_in(rules.keyspace, key).await;
+        copies.extend(second.read_copies_in(rules.keyspace, key).await);
+        let values: Vec<_> = copies
+            .iter()
+            .map(|copy| decode_visible_values(copy.as_deref(), Conflicts::Siblings))
+            .collect();
+        if values.windows(2).any(|pair| pair[0] != pair[1]) {
+            let counts: Vec<_> = values.iter().map(Vec::len).collect();
+            found.push(format!("{}: regions differ: {counts:?} values", format_key(key)));
+        }
+    }
+    found
+}
