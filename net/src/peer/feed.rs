@@ -4,7 +4,8 @@ use coronet_ring::bytes::Reader;
 use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
 use coronet_ring::{Hlc, PartitionId};
 
-use super::message::{MessageError, read_bytes, require_field, write_bytes};
+use super::fields::{read_bytes, require_field, write_bytes};
+use super::message::MessageError;
 
 pub(super) fn write_log_read(read: &LogRead, into: &mut Vec<u8>) {
     into.extend_from_slice(&read.log.0.to_le_bytes());

@@ -19,9 +19,13 @@
 //! are the server's.
 
 pub mod feed;
+mod fields;
 mod frame;
 pub mod handshake;
+mod kinds;
 pub mod message;
+mod request;
+mod response;
 
 pub use frame::{
     Batch, Credit, FRAME_HEADER_BYTES, Frame, FrameKind, PeerFrameError, begin_batch, finish_frame,

@@ -1,0 +1,48 @@
+//! Encodes the byte strings, booleans and options that all messages use.
+
+use coronet_ring::bytes::Reader;
+
+use super::message::MessageError;
+
+pub(super) type DecodeResult<T> = Result<T, MessageError>;
+
+pub(super) fn write_bytes(bytes: &[u8], into: &mut Vec<u8>) {
+    into.extend_from_slice(&(bytes.len() as u32).to_le_bytes()); // values are far below 4 GiB
+    into.extend_from_slice(bytes);
+}
+
+pub(super) fn write_option<T: ?Sized>(
+    value: Option<&T>,
+    into: &mut Vec<u8>,
+    write: impl Fn(&T, &mut Vec<u8>),
+) {
+    into.push(u8::from(value.is_some()));
+    if let Some(value) = value {
+        write(value, into);
+    }
+}
+
+pub(super) fn require_field<T>(value: Option<T>) -> DecodeResult<T> {
+    value.ok_or(MessageError::Truncated)
+}
+
+pub(super) fn read_bytes(reader: &mut Reader<'_>) -> DecodeResult<Vec<u8>> {
+    let len = require_field(reader.u32())?;
+    Ok(require_field(reader.take(len as usize))?.to_vec())
+}
+
+pub(super) fn read_bool(reader: &mut Reader<'_>, what: &'static str) -> DecodeResult<bool> {
+    match require_field(reader.u8())? {
+        0 => Ok(false),
+        1 => Ok(true),
+        value => Err(MessageError::Unknown { what, value }),
+    }
+}
+
+pub(super) fn read_option<T>(
+    reader: &mut Reader<'_>,
+    what: &'static str,
+    read: impl FnOnce(&mut Reader<'_>) -> DecodeResult<T>,
+) -> DecodeResult<Option<T>> {
+    if read_bool(reader, what)? { read(reader).map(Some) } else { Ok(None) }
+}

@@ -1,0 +1,31 @@
+//! The first byte of each message between nodes.
+
+pub(super) const REQUEST_APPLY: u8 = 1;
+pub(super) const REQUEST_MERGE: u8 = 2;
+pub(super) const REQUEST_READ: u8 = 3;
+pub(super) const REQUEST_LIST: u8 = 4;
+pub(super) const REQUEST_SUM_LEAVES: u8 = 5;
+pub(super) const REQUEST_LIST_LEAVES: u8 = 6;
+pub(super) const REQUEST_RECOUNT_LEAVES: u8 = 7;
+pub(super) const REQUEST_FETCH: u8 = 8;
+pub(super) const REQUEST_LIST_GARBAGE: u8 = 9;
+pub(super) const REQUEST_TAKE_OVER: u8 = 10;
+pub(super) const REQUEST_LIST_FORGOTTEN: u8 = 11;
+pub(super) const REQUEST_DROP_GHOSTS: u8 = 12;
+pub(super) const REQUEST_READ_FEED: u8 = 13;
+pub(super) const REQUEST_MERGE_DELTA: u8 = 15;
+pub(super) const RESPONSE_APPLIED: u8 = 16;
+pub(super) const RESPONSE_STORED: u8 = 17;
+pub(super) const RESPONSE_COPY: u8 = 18;
+pub(super) const RESPONSE_DIGEST: u8 = 19;
+pub(super) const RESPONSE_KEYS: u8 = 20;
+pub(super) const RESPONSE_REFUSED: u8 = 21;
+pub(super) const RESPONSE_LEAF_SUMS: u8 = 22;
+pub(super) const RESPONSE_LEAF_KEYS: u8 = 23;
+pub(super) const RESPONSE_FEED_CHUNK: u8 = 24;
+pub(super) const KIND_GOSSIP: u8 = 32;
+pub(super) const KIND_TOPOLOGY_LOG: u8 = 33;
+pub(super) const KIND_PROGRESS: u8 = 34;
+pub(super) const KIND_RELAY_REPORT: u8 = 35;
+pub(super) const REQUEST_RELAY: u8 = 48;
+pub(super) const RESPONSE_KEY_PAGE: u8 = 49;
