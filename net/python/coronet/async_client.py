@@ -88,9 +88,7 @@ class AsyncClient:
     ) -> MutateResponse:
         """Changes a counter, set, register or map. A removal should pass a read's `context`."""
         reply = await self._write_key(Op.MUTATE, key, mutation.encode(), RequestSettings(**options))
-        # The reply is that of a PUT, with the result in place of the context.
-        result = int.from_bytes(reply.context, "little", signed=True)
-        return MutateResponse(result, reply.hlc, reply.info)
+        return replies.decode_mutated(reply)
 
     async def update(
         self, key: bytes | str, merge: Merge, **options: Unpack[RequestOptions]

@@ -1,8 +1,9 @@
 """Which requests are repeated on one node, and when."""
 
 import pickle
+from struct import pack
 
-from coronet import BusyError, ConnectionLostError, ErrorCode, ProtocolError, ServerError
+from coronet import BusyError, ConnectionLostError, ErrorCode, Mutation, ProtocolError, ServerError
 
 from .fake import Received, follow_script, refuse_with
 from .support import ScriptedTest
@@ -53,6 +54,21 @@ class RetryTest(ScriptedTest):
         self.assertTrue(error.possibly_applied and error.is_retryable)
         self.assertEqual(len(self.log), 1)
         await client.put("k", "v")
+
+    async def test_lost_mutation_is_retried_with_its_token(self) -> None:
+        body = pack("<QHq", 7, 8, -2)
+        script = follow_script(Received.disconnect, lambda request: request.reply(body))
+        client = await self.connect(await self.start_node(script))
+        self.assertEqual((await client.mutate("k", Mutation.increment(-2))).result, -2)
+        first, second = (request.header for request in self.log)
+        self.assertIsNotNone(first.token)
+        self.assertEqual(first.token, second.token)
+        self.assertEqual((first.is_retry, second.is_retry), (False, True))
+
+    async def test_mutation_without_a_result_fails_in_doubt(self) -> None:
+        client = await self.connect(await self.start_node())
+        error = await self.expect_error(ProtocolError, client.mutate("k", Mutation.increment()))
+        self.assertTrue(error.possibly_applied)
 
     async def test_read_that_lost_a_replica_is_retried_if_it_sets_max_retries(self) -> None:
         node = await self.start_node(follow_script(refuse_with(ErrorCode.DEADLINE_EXCEEDED)))

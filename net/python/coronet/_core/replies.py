@@ -11,6 +11,7 @@ from ..responses import (
     GetResponse,
     KeyspaceInfo,
     ListedKey,
+    MutateResponse,
     Page,
     PutResponse,
     ReplyFlags,
@@ -53,6 +54,16 @@ def decode_written(reply: Reply) -> PutResponse:
     except ProtocolError as error:
         error.possibly_applied = True
         raise
+
+
+def decode_mutated(written: PutResponse) -> MutateResponse:
+    """The reply to a MUTATE is that of a PUT, with the result in place of the context."""
+    if len(written.context) != 8:
+        error = ProtocolError(f"MUTATE result has {len(written.context)} bytes, expected are 8")
+        error.possibly_applied = True
+        raise error
+    result = int.from_bytes(written.context, "little", signed=True)
+    return MutateResponse(result, written.hlc, written.info)
 
 
 def decode_siblings(reply: Reply) -> GetResponse:
@@ -137,7 +148,7 @@ def decode_keyspaces(reply: Reply) -> list[KeyspaceInfo]:
 
 
 def _read_siblings(reader: FieldReader, info: ReplyInfo) -> GetResponse:
-    siblings = []
+    siblings: list[Sibling] = []
     for _ in range(reader.read_int(2)):
         flags = reader.read_int(1)
         hlc = reader.read_int(8)
