@@ -8,7 +8,17 @@ from pathlib import Path
 from typing import Any
 from unittest import TestCase
 
-from coronet import CoronetError, ErrorCode, Page, ProtocolError, ServerError
+from coronet import (
+    CoronetError,
+    ErrorCode,
+    FeedStart,
+    Mutation,
+    Page,
+    ProtocolError,
+    ServerError,
+    TypedSibling,
+    TypedValue,
+)
 from coronet._core import layout, replies, requests
 from coronet._core.crc32c import compute_crc32c
 from coronet._core.frame import (
@@ -27,15 +37,28 @@ from coronet.errors import create_server_error
 
 VECTORS = json.loads((Path(__file__).parents[3] / "docs/protocol-vectors.json").read_bytes())
 DECODERS: dict[int, Callable[[Reply], object]] = {
+    Op.PING: lambda reply: {"payload": reply.bodies[-1]},
     Op.HELLO: layout.decode_layout,
     Op.PUT: replies.decode_written,
     Op.GET: replies.decode_siblings,
+    Op.DELETE: replies.decode_written,
     Op.MULTI_GET: lambda reply: replies.decode_results(reply, 2),
     Op.LIST: replies.decode_page,
     Op.STATS: replies.decode_stats,
     Op.ROUTE: replies.decode_route,
     Op.TOPOLOGY: layout.decode_topology,
     Op.KEYSPACE: replies.decode_keyspaces,
+    Op.WATCH: replies.decode_changes,
+    Op.MUTATE: lambda reply: replies.decode_mutated(replies.decode_written(reply)),
+}
+MUTATIONS: dict[str, Callable[[Any], Mutation]] = {
+    "increment": Mutation.increment,
+    "add": lambda members: Mutation.add_members(*members),
+    "remove": lambda members: Mutation.remove_members(*members),
+    "assign": Mutation.assign,
+    "assign_fields": Mutation.assign_fields,
+    "remove_fields": lambda names: Mutation.remove_fields(*names),
+    "touch": lambda _: Mutation.touch(),
 }
 
 
@@ -43,6 +66,11 @@ def encode_texts(values: dict[str, Any]) -> dict[str, Any]:
     return {
         name: value.encode() if isinstance(value, str) else value for name, value in values.items()
     }
+
+
+def build_mutation(mutation: dict[str, Any]) -> Mutation:
+    (name,) = mutation.keys() - {"path"}
+    return MUTATIONS[name](mutation[name]).at(*mutation.get("path", []))
 
 
 def build_request(op: Op, body: dict[str, Any]) -> Request:
@@ -60,6 +88,13 @@ def build_request(op: Op, body: dict[str, Any]) -> Request:
             return requests.build_list(**encode_texts(body))
         case Op.KEYSPACE:
             return requests.build_keyspace(**body)
+        case Op.WATCH:
+            origin: FeedStart = "oldest" if body["origin"] else "now"
+            position = body["position"].encode()
+            return requests.build_watch(body["prefix"].encode(), position or origin)
+        case Op.MUTATE:
+            value = build_mutation(body["mutation"]).encode()
+            return requests.build_write(op, body["key"].encode(), body["context"].encode(), value)
         case _:
             return Request(op, body.get("payload", "").encode())
 
@@ -81,11 +116,20 @@ def decode_body(reply: Reply) -> object:
     return DECODERS[reply.header.op](reply)
 
 
+def convert_typed_value(typed: TypedValue) -> object:
+    if isinstance(typed, dict):
+        return {name.decode(): convert_typed_value(value) for name, value in typed.items()}
+    return sorted(typed) if isinstance(typed, set) else typed
+
+
 def convert_to_json(value: object) -> object:
     if isinstance(value, bytes):
         return value.decode()
     if isinstance(value, ServerError):
         return {"status": value.code}
+    if isinstance(value, TypedSibling):
+        typed = convert_typed_value(value.typed)
+        return {"typed": typed, "hlc": value.hlc, "expires_at": value.expires_at}
     if isinstance(value, Page):
         return {
             "keys": value.keys,
@@ -111,6 +155,15 @@ class VectorTest(TestCase):
             self.assertEqual(reply.header._asdict(), vector["header"])
             body = json.dumps(decode_body(reply), default=convert_to_json)
             self.assertEqual(json.loads(body), vector["body"])
+
+    def test_vectors_have_exactly_the_operations_of_the_client(self) -> None:
+        self.assertEqual({vector["op"] for vector in VECTORS["requests"]}, set(Op))
+        self.assertEqual({vector["header"]["op"] for vector in VECTORS["replies"]}, set(Op))
+
+    def test_vectors_have_each_kind_of_mutation(self) -> None:
+        bodies = (vector["body"] for vector in VECTORS["requests"] if vector["op"] == Op.MUTATE)
+        names = {name for body in bodies for name in body["mutation"]}
+        self.assertEqual(names, {"path", *MUTATIONS})
 
     def test_invalid_replies_are_refused(self) -> None:
         for vector in VECTORS["invalid_replies"]:

@@ -15,7 +15,7 @@ use coronet_ring::{
     PlacementTable,
 };
 
-fn encode_request(
+pub fn encode_request(
     request: Request<'_>,
     token: Option<[u8; 16]>,
     change: impl FnOnce(&mut RequestHeader),
@@ -27,7 +27,7 @@ fn encode_request(
     out
 }
 
-fn encode_reply(
+pub fn encode_reply(
     op: Op,
     status: Status,
     change: impl FnOnce(&mut ReplyHeader),
@@ -156,16 +156,13 @@ pub fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
     };
     let ok = Status::Ok;
     vec![
+        ("ping reply", encode_reply(Op::Ping, ok, |_| {}, |body| body.extend_from_slice(b"hi"))),
+        ("delete reply", encode_reply(Op::Delete, ok, |_| {}, write_acknowledgment)),
         (
             "hello reply",
             encode_reply(Op::Hello, ok, |_| {}, |body| build_hello_reply().write(body)),
         ),
-        (
-            "put reply",
-            encode_reply(Op::Put, ok, set_route, |body| {
-                PutReply::write(body, Hlc(0x0102), |context| context.extend_from_slice(b"ctx"));
-            }),
-        ),
+        ("put reply", encode_reply(Op::Put, ok, set_route, write_acknowledgment)),
         (
             "get reply",
             encode_reply(
@@ -318,6 +315,10 @@ fn encode_flagged_put(put: PutBody<'_>) -> Vec<u8> {
         header.expiry = Some(Expiry(61_000));
         header.keyspace = KeyspaceId::of("carts");
     })
+}
+
+fn write_acknowledgment(body: &mut Vec<u8>) {
+    PutReply::write(body, Hlc(0x0102), |context| context.extend_from_slice(b"ctx"));
 }
 
 fn write_two_siblings(body: &mut Vec<u8>) {

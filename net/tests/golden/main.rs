@@ -1,18 +1,24 @@
 //! Checks `docs/protocol-vectors.json` and `docs/PROTOCOL.md` against this crate.
 #![allow(clippy::unwrap_used)]
 
+mod bodies;
+mod data_types;
+mod feed;
 mod frames;
 
 use std::collections::BTreeMap;
 
 use coronet_net::codec::{HelloReply, Request, TopologyReply};
-use coronet_net::{ErrorCode, Limits, Op, ParseOutcome, ReplyFrame, RequestFrame};
+use coronet_net::{ErrorCode, Limits, Mutation, Op, ParseOutcome, ReplyFrame, RequestFrame};
 use coronet_ring::{KeyspaceId, PartitionMap, key_hash};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 const SPECIFICATION: &str = include_str!("../../../docs/PROTOCOL.md");
 const VECTORS: &str = include_str!("../../../docs/protocol-vectors.json");
+/// Only the tools of operators send these, so a client library needs no vectors for them.
+const OPERATOR_OPS: [Op; 6] =
+    [Op::Admin, Op::Cluster, Op::Report, Op::Trace, Op::Checkpoint, Op::Restore];
 
 fn read_field<T: DeserializeOwned>(vector: &Value, name: &str) -> T {
     T::deserialize(&vector[name]).unwrap()
@@ -49,9 +55,10 @@ fn parse_examples() -> BTreeMap<&'static str, Vec<u8>> {
 
 #[test]
 fn encoded_frames_match_the_vectors() {
-    for (section, encoded) in
-        [("requests", frames::encode_requests()), ("replies", frames::encode_replies())]
-    {
+    let requests =
+        [frames::encode_requests(), data_types::encode_requests(), feed::encode_requests()];
+    let replies = [frames::encode_replies(), data_types::encode_replies(), feed::encode_replies()];
+    for (section, encoded) in [("requests", requests.concat()), ("replies", replies.concat())] {
         let mut vectors = read_frames(section);
         for (name, bytes) in encoded {
             let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -68,7 +75,9 @@ fn frames_of_the_vectors_decode() {
         let parsed = RequestFrame::parse(&bytes, limits.max_frame);
         let Ok(ParseOutcome::Frame { frame, consumed }) = parsed else { panic!("{name}") };
         assert_eq!(consumed, bytes.len());
-        Request::decode(&frame, &limits).unwrap();
+        if let Request::Mutate(body) = Request::decode(&frame, &limits).unwrap() {
+            assert_eq!(Mutation::decode(body.value).unwrap().encode(), body.value, "{name}");
+        }
     }
     for (name, bytes) in read_frames("replies") {
         let parsed = ReplyFrame::parse(&bytes, limits.max_reply);
@@ -78,6 +87,35 @@ fn frames_of_the_vectors_decode() {
         } else if frame.header.op == Op::Topology.to_u8() {
             assert_eq!(TopologyReply::decode(frame.body), Ok(frames::build_topology_reply()));
         }
+    }
+}
+
+#[test]
+fn replies_to_get_mutate_and_watch_decode_to_their_fields() {
+    let encoded = read_frames("replies");
+    for vector in read_vectors("replies") {
+        let name: String = read_field(&vector, "name");
+        let parsed = ReplyFrame::parse(&encoded[&name], Limits::default().max_reply);
+        let Ok(ParseOutcome::Frame { frame, .. }) = parsed else { panic!("{name}") };
+        if let Some(body) = bodies::decode_body(Op::from_u8(frame.header.op).unwrap(), frame.body) {
+            assert_eq!(body, vector["body"], "{name}");
+        }
+    }
+}
+
+#[test]
+fn every_operation_has_vectors_or_is_for_operators() {
+    let requests = read_vectors("requests");
+    let replies = read_vectors("replies");
+    for op in Op::ALL.into_iter().filter(|op| !OPERATOR_OPS.contains(op)) {
+        let has_request = requests.iter().any(|vector| vector["op"] == op.to_u8());
+        let mut headers = replies.iter().map(|vector| &vector["header"]);
+        let has_reply = headers.any(|header| header["op"] == op.to_u8() && header["status"] == 0);
+        assert!(
+            has_request && has_reply,
+            "{op} needs a request and a reply in docs/protocol-vectors.json, or an entry in \
+             OPERATOR_OPS"
+        );
     }
 }
 
