@@ -5,22 +5,26 @@
 use std::collections::BTreeSet;
 
 use coronet_net::codec::{
-    ErrorReply, GetReplyWriter, ListEntry, ListPageWriter, PutReply, ReplySibling,
+    ChangedKey, ErrorReply, GetReplyWriter, ListEntry, ListPageWriter, PutReply, ReplySibling,
+    WatchPage,
 };
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
     ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFrame,
-    Status,
+    Status, TypedValue,
 };
-use coronet_ring::{Expiry, Hlc};
-use serde_json::Value;
+use coronet_ring::{Actor, Dot, Expiry, Hlc, Object, Sibling};
+use serde_json::{Value, json};
 
 const LIMITS: Limits = Limits::new(64, 4096);
+const EVENT_STREAM: &str = "text/event-stream";
 
 /// The scripted reply of the node.
 #[derive(Debug, Clone, Copy)]
-enum NodeReply {
+enum NodeReply<'a> {
     Values(&'static [&'static [u8]]),
+    /// Only for a GET of a key.
+    Typed(&'a TypedValue),
     Error(ErrorCode),
 }
 
@@ -39,83 +43,108 @@ fn resolve_ref<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
 /// Checks the parts of JSON Schema that the document uses.
 fn check_schema(document: &Value, schema: &Value, value: &Value) {
     let schema = resolve_ref(document, schema);
+    if let Some(name) = schema["discriminator"]["propertyName"].as_str() {
+        let path = &schema["discriminator"]["mapping"][value[name].as_str().unwrap()];
+        return check_schema(document, &json!({ "$ref": path }), value);
+    }
     if let Some(allowed) = schema["enum"].as_array() {
         assert!(allowed.contains(value), "{value} is none of {allowed:?}");
+        return;
     }
-    match schema["type"].as_str() {
-        Some("string") => assert!(value.is_string(), "{value}"),
-        Some("integer") => assert!(value.is_u64(), "{value}"),
-        Some("array") => {
-            value
-                .as_array()
-                .unwrap()
-                .iter()
-                .for_each(|v| check_schema(document, &schema["items"], v));
+    let json_type = name_json_type(value);
+    if let Some(allowed) = schema["type"].as_array() {
+        assert!(allowed.contains(&json!(json_type)), "{value} is none of {allowed:?}");
+        return;
+    }
+    assert_eq!(schema["type"], json_type, "{value}");
+    match value {
+        Value::String(text) if schema["contentSchema"].is_object() => {
+            let content: Value = serde_json::from_str(text).unwrap();
+            check_schema(document, &schema["contentSchema"], &content);
         }
-        Some("object") => {
-            let fields = value.as_object().unwrap();
-            for name in schema["required"].as_array().unwrap() {
+        Value::Array(items) => {
+            items.iter().for_each(|item| check_schema(document, &schema["items"], item));
+        }
+        Value::Object(fields) => {
+            for name in schema["required"].as_array().into_iter().flatten() {
                 assert!(fields.contains_key(name.as_str().unwrap()), "{value} lacks {name}");
             }
             for (name, field) in fields {
-                let schema = &schema["properties"][name];
-                assert!(!schema.is_null(), "{name} is not documented");
+                let schema =
+                    schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+                assert!(schema.is_object(), "{name} is not documented");
                 check_schema(document, schema, field);
             }
         }
-        // The scripted node has only plain values.
-        None if schema["type"][0] == "string" => assert!(value.is_string(), "{value}"),
-        other => assert!(other.is_none() && schema["enum"].is_array(), "{schema}"),
+        _ => {}
     }
 }
 
-/// Sends one request. Returns status and body, and the operation if the node got one.
-fn send_request(request: &str, node_reply: NodeReply) -> (String, Value, Option<Op>) {
+fn name_json_type(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(number) if number.is_f64() => "number",
+        Value::Number(_) => "integer",
+        Value::String(_) => "string",
+        Value::Array(_) => "array",
+        Value::Object(_) => "object",
+    }
+}
+
+/// Sends one request. Returns status and body, and the operation if the node got one. The body of
+/// an event stream is an array of its events.
+fn send_request(request: &str, node_reply: NodeReply<'_>) -> (String, Value, Option<Op>) {
     let config = FrontEndConfig { limits: LIMITS, partitions: 64 };
     let mut front_end = FrontEnd::new(FrontEndProtocol::Http, config, [0; 2]);
     let context = ReadContext { now: 0, writes_are_ordered: false };
     front_end.read_requests(request.as_bytes(), context);
-    let frames = front_end.take_frames();
-    let mut op = None;
-    if let Ok(ParseOutcome::Frame { frame, .. }) =
-        RequestFrame::parse_from(FrameSource::ThisProcess, &frames, LIMITS.max_frame)
-    {
-        op = Some(frame.header.op);
-        let status = match node_reply {
-            NodeReply::Values([]) => Status::NotFound,
-            NodeReply::Values(_) => Status::Ok,
-            NodeReply::Error(code) => Status::Error(code),
-        };
-        let header = ReplyHeader::new(frame.header.op.to_u8(), frame.header.request_id, status);
-        let mut reply = Vec::new();
-        let mut writer = FrameWriter::reply(&mut reply, &header);
-        write_reply(writer.body(), frame.header.op, node_reply);
-        writer.finish();
-        front_end.read_replies(&mut reply, 0);
+    let op = serve_frame(&mut front_end, node_reply);
+    if front_end.is_streaming() {
+        // A stream requests pages until one fails.
+        serve_frame(&mut front_end, NodeReply::Error(ErrorCode::PositionTooOld));
     }
     let mut output = Vec::new();
     front_end.drain_output(&mut output);
     let output = String::from_utf8(output).unwrap();
     let (head, body) = output.split_once("\r\n\r\n").unwrap();
-    (head[9..12].to_owned(), serde_json::from_str(body).unwrap(), op)
+    let body: Value = if head.contains(EVENT_STREAM) {
+        body.split_terminator("\n\n").map(parse_event).collect()
+    } else {
+        serde_json::from_str(body).unwrap()
+    };
+    (head[9..12].to_owned(), body, op)
 }
 
-fn write_reply(body: &mut Vec<u8>, op: Op, node_reply: NodeReply) {
+fn parse_event(event: &str) -> Value {
+    event.lines().map(|line| line.split_once(": ").unwrap()).collect()
+}
+
+/// Replies to the request of the front end, if it has one, and returns its operation.
+fn serve_frame(front_end: &mut FrontEnd, node_reply: NodeReply<'_>) -> Option<Op> {
+    let frames = front_end.take_frames();
+    let parsed = RequestFrame::parse_from(FrameSource::ThisProcess, &frames, LIMITS.max_frame);
+    let Ok(ParseOutcome::Frame { frame, .. }) = parsed else { return None };
+    let op = frame.header.op;
+    let status = match node_reply {
+        NodeReply::Values([]) if op == Op::Get => Status::NotFound,
+        NodeReply::Values(_) | NodeReply::Typed(_) => Status::Ok,
+        NodeReply::Error(code) => Status::Error(code),
+    };
+    let header = ReplyHeader::new(op.to_u8(), frame.header.request_id, status);
+    let mut reply = Vec::new();
+    let mut writer = FrameWriter::reply(&mut reply, &header);
+    write_reply(writer.body(), op, node_reply);
+    writer.finish();
+    front_end.read_replies(&mut reply, 0);
+    Some(op)
+}
+
+fn write_reply(body: &mut Vec<u8>, op: Op, node_reply: NodeReply<'_>) {
     match (node_reply, op) {
         (NodeReply::Error(_), _) => ErrorReply { retry_after_ms: 0, text: "text" }.write(body),
-        (NodeReply::Values(values), Op::Get) => {
-            let mut reply = GetReplyWriter::new(body);
-            for value in values {
-                reply.push(ReplySibling {
-                    hlc: Hlc(1),
-                    tombstone: false,
-                    typed: false,
-                    expiry: Expiry::NEVER,
-                    value,
-                });
-            }
-            reply.finish(|context| context.push(1));
-        }
+        (NodeReply::Typed(typed), _) => write_siblings(body, &[typed.encode().as_slice()], true),
+        (NodeReply::Values(values), Op::Get) => write_siblings(body, values, false),
         (NodeReply::Values(values), Op::List) => {
             let mut page = ListPageWriter::new(body);
             for key in values {
@@ -123,9 +152,53 @@ fn write_reply(body: &mut Vec<u8>, op: Op, node_reply: NodeReply) {
             }
             page.finish(|_| {});
         }
-        (_, Op::Mutate) => PutReply::write(body, Hlc(1), |result| result.extend([0; 8])),
+        (NodeReply::Values(values), Op::Watch) => {
+            let object = encode_object(values);
+            let changes = vec![
+                ChangedKey { key: b"k", object: &object },
+                ChangedKey { key: b"\xff", object: &object },
+            ];
+            WatchPage { position: &[1], changes, ..WatchPage::default() }.write(body);
+        }
+        (_, Op::Mutate) => PutReply::write(body, Hlc(1), |result| result.extend([0xff; 8])),
         _ => PutReply::write(body, Hlc(1), |context| context.push(1)),
     }
+}
+
+fn write_siblings(body: &mut Vec<u8>, values: &[&[u8]], typed: bool) {
+    let mut reply = GetReplyWriter::new(body);
+    for value in values {
+        reply.push(ReplySibling {
+            hlc: Hlc(1),
+            tombstone: false,
+            typed,
+            expiry: Expiry::NEVER,
+            value,
+        });
+    }
+    reply.finish(|context| context.push(1));
+}
+
+/// Encodes a stored object with one sibling per value.
+fn encode_object(values: &[&[u8]]) -> Vec<u8> {
+    let mut object = Object::default();
+    for (actor, value) in (1_u64..).zip(values) {
+        let dot = Dot::new(Actor(actor), 1);
+        object.context.observe_through(dot);
+        object.siblings.push(Sibling {
+            dot,
+            hlc: Hlc(1),
+            tombstone: false,
+            repeated: false,
+            typed: false,
+            token: None,
+            expiry: Expiry::NEVER,
+            value: value.to_vec(),
+        });
+    }
+    let mut encoded = Vec::new();
+    object.encode(&mut encoded).unwrap();
+    encoded
 }
 
 /// All operations: URL with example parameters, method, operation, parameters.
@@ -150,14 +223,14 @@ fn list_operations(document: &Value) -> Vec<(String, String, &Value, Vec<&Value>
     found
 }
 
-fn can_occur(code: ErrorCode, method: &str) -> bool {
+fn can_occur(code: ErrorCode, method: &str, url: &str) -> bool {
     if code == ErrorCode::WrongType {
         return method == "PATCH";
     }
     let is_write_only =
         matches!(code, ErrorCode::InDoubt | ErrorCode::TooOld | ErrorCode::DiskFull);
     if code == ErrorCode::PositionTooOld {
-        return false; // only in event streams, which the document does not describe
+        return url.ends_with("/watch");
     }
     // Only the RESP front end makes the conditional writes that fail with `Changed`.
     code != ErrorCode::Changed && (method != "GET" || !is_write_only)
@@ -169,6 +242,10 @@ fn format_request(method: &str, url: &str, headers: &str) -> String {
         "PATCH" => r#"{"increment":1}"#,
         _ => "",
     };
+    format_request_with_body(method, url, headers, body)
+}
+
+fn format_request_with_body(method: &str, url: &str, headers: &str, body: &str) -> String {
     let len = body.len();
     format!("{method} {url} HTTP/1.1\r\n{headers}Content-Length: {len}\r\n\r\n{body}")
 }
@@ -177,22 +254,23 @@ fn format_request(method: &str, url: &str, headers: &str) -> String {
 fn documented_responses_are_those_of_the_server() {
     let document = load_document();
     let operations = list_operations(&document);
-    assert_eq!(operations.len(), 10);
+    assert_eq!(operations.len(), 12);
     for (url, method, operation, _) in operations {
         let documented = operation["responses"].as_object().unwrap();
         let values: &[&[&[u8]]] = match method.as_str() {
-            "GET" if url.contains("/kv/") => &[&[], &[b"a"], &[b"\xff"], &[b"a", b"\xff"]],
+            "GET" if !url.ends_with("/kv") => &[&[], &[b"a"], &[b"\xff"], &[b"a", b"\xff"]],
             _ => &[&[b"a", b"\xff"]],
         };
         let node_replies = values.iter().map(|values| NodeReply::Values(values));
         let errors =
-            ErrorCode::all().filter(|code| can_occur(*code, &method)).map(NodeReply::Error);
+            ErrorCode::all().filter(|code| can_occur(*code, &method, &url)).map(NodeReply::Error);
         let mut seen = BTreeSet::new();
         for node_reply in node_replies.chain(errors) {
             let (status, body, _) = send_request(&format_request(&method, &url, ""), node_reply);
             let response = documented.get(&status);
             let response = response.unwrap_or_else(|| panic!("{method} {url}: {status}"));
-            let content = &resolve_ref(&document, response)["content"]["application/json"];
+            let media_type = if body.is_array() { EVENT_STREAM } else { "application/json" };
+            let content = &resolve_ref(&document, response)["content"][media_type];
             check_schema(&document, &content["schema"], &body);
             seen.insert(status);
         }
@@ -221,6 +299,60 @@ fn documented_parameters_are_understood() {
             assert_eq!(status == "400", !takes_any_text, "{method} {url}, {name}: !");
         }
     }
+}
+
+#[test]
+fn documented_mutations_are_understood() {
+    let document = load_document();
+    let schema = &document["components"]["schemas"]["Mutation"];
+    let examples = schema["examples"].as_array().unwrap();
+    for example in examples {
+        check_schema(&document, schema, example);
+        let request = format_request_with_body("PATCH", "/kv/k", "", &example.to_string());
+        let (status, body, op) = send_request(&request, NodeReply::Values(&[]));
+        assert_eq!((status.as_str(), op), ("200", Some(Op::Mutate)), "{example}: {body}");
+    }
+    for name in schema["properties"].as_object().unwrap().keys() {
+        assert!(
+            examples.iter().any(|example| example.get(name).is_some()),
+            "no example has {name}"
+        );
+    }
+}
+
+#[test]
+fn documented_data_types_are_those_of_the_server() {
+    let document = load_document();
+    let schemas = &document["components"]["schemas"];
+    let mut seen = Vec::new();
+    for typed in [
+        TypedValue::Counter(-2),
+        TypedValue::Set([b"a".to_vec()].into()),
+        TypedValue::Register(b"\xff".to_vec()),
+        TypedValue::Map([(b"a".to_vec(), TypedValue::Counter(1))].into()),
+    ] {
+        let request = format_request("GET", "/kv/k", "");
+        let (_, mut body, _) = send_request(&request, NodeReply::Typed(&typed));
+        check_schema(&document, &schemas["Value"], &body);
+        // Siblings and changes have the same fields, except for the context.
+        body.as_object_mut().unwrap().remove("context");
+        check_schema(&document, &schemas["Version"], &body);
+        seen.push(body["type"].clone());
+    }
+    assert_eq!(schemas["Value"]["properties"]["type"]["enum"], Value::Array(seen));
+}
+
+#[test]
+fn documented_events_are_those_of_the_server() {
+    let document = load_document();
+    let request = format_request("GET", "/watch", "");
+    let (_, body, _) = send_request(&request, NodeReply::Values(&[b"a"]));
+    assert!(body[0]["data"].as_str().unwrap().contains(r#"[{"value":"a"}]"#), "{body}");
+    let events = body.as_array().unwrap().iter();
+    let seen: BTreeSet<&str> = events.map(|event| event["event"].as_str().unwrap()).collect();
+    let mapping = &document["components"]["schemas"]["Event"]["discriminator"]["mapping"];
+    let documented = mapping.as_object().unwrap().keys().map(String::as_str);
+    assert_eq!(seen, documented.collect::<BTreeSet<_>>());
 }
 
 #[test]
