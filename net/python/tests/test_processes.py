@@ -81,6 +81,22 @@ class StandaloneTest(TestCase):
         self.assertEqual(changes[0].hlc, written.hlc)
         self.assertEqual(changes[1].context, watched.get("a").context)
 
+    def test_oldest_position_is_valid_until_the_feed_is_switched_off(self) -> None:
+        self.client.create_keyspace("paused", feed="1MiB")
+        paused = self.client.keyspace("paused")
+        paused.put("a", "1")
+        position = paused.read_changes("a", "oldest").position
+        for _ in poll_for("the feed reports the write"):
+            if changes := paused.read_changes("a", position).changes:
+                break
+        self.assertEqual([change.key for change in changes], [b"a"])
+        for feed, code in [("off", ErrorCode.NO_FEED), ("1MiB", ErrorCode.POSITION_TOO_OLD)]:
+            self.client.alter_keyspace("paused", feed=feed)
+            paused.put("a", feed)
+            with self.assertRaises(ServerError) as raised:
+                paused.read_changes("a", position)
+            self.assertEqual(raised.exception.code, code)
+
     def test_repeated_mutations_change_a_typed_value_once(self) -> None:
         for mutation, result in [
             (Mutation.increment(-3).at("stats", "score"), -3),
