@@ -10,8 +10,6 @@
 //! would lose acknowledged writes. Once a token has been forgotten, a repeated write may be marked
 //! in one order of merges and not in another; the next merge of the results marks it.
 
-use std::cmp::Ordering;
-
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::object::{self, ObjectError, ObjectRef, SiblingRef};
@@ -81,27 +79,18 @@ fn merge_objects(
     let mut superseded = ours.superseded();
     superseded.merge(theirs.superseded());
     let mut siblings = Vec::with_capacity(ours.len() + theirs.len());
-    let ours: Vec<_> = ours.siblings().collect();
-    let theirs: Vec<_> = theirs.siblings().collect();
-    let mut i = 0;
-    let mut j = 0;
-    while i < ours.len() || j < theirs.len() {
-        let order = match (ours.get(i), theirs.get(j)) {
-            (Some(x), Some(y)) => x.dot.cmp(&y.dot),
-            (Some(_), None) => Ordering::Less,
-            _ => Ordering::Greater,
-        };
-        match order {
-            Ordering::Less if !their_context.contains(ours[i].dot) => siblings.push(ours[i]),
-            Ordering::Less if seeded(Bug::MergeKeepsReplaced) => siblings.push(ours[i]),
-            Ordering::Greater if !our_context.contains(theirs[j].dot) => siblings.push(theirs[j]),
-            Ordering::Equal => siblings.push(resolve_same_dot(ours[i], theirs[j])),
+    let mut theirs = theirs.siblings().peekable();
+    let mut ours = ours.siblings().peekable();
+    while let Some(dot) = ours.peek().into_iter().chain(theirs.peek()).map(|next| next.dot).min() {
+        match (ours.next_if(|next| next.dot == dot), theirs.next_if(|next| next.dot == dot)) {
+            (Some(own), Some(other)) => siblings.push(resolve_same_dot(own, other)),
+            (Some(own), None) if !their_context.contains(dot) => siblings.push(own),
+            (Some(own), None) if seeded(Bug::MergeKeepsReplaced) => siblings.push(own),
+            (None, Some(other)) if !our_context.contains(dot) => siblings.push(other),
             // Only the replica that superseded a sibling knows whether a later write did.
-            Ordering::Less => superseded.add(&ours[i], false),
-            Ordering::Greater => superseded.add(&theirs[j], false),
+            (Some(old), None) | (None, Some(old)) => superseded.add(&old, false),
+            (None, None) => break,
         }
-        i += usize::from(order != Ordering::Greater);
-        j += usize::from(order != Ordering::Less);
     }
     if siblings.len() > 1 && seeded(Bug::MergeDropsSibling) {
         siblings.pop();

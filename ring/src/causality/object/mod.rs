@@ -319,8 +319,10 @@ impl<'a> ObjectRef<'a> {
     /// When the whole object may be dropped: all siblings have expired, and so have those that they
     /// superseded and that a replica may still have.
     pub fn expiry(&self) -> Expiry {
-        let last = self.siblings().map(|sibling| sibling.expiry).max();
-        last.map_or(Expiry::NEVER, |last| last.max(self.superseded().keep_until()))
+        match self.siblings().map(|sibling| sibling.expiry).max() {
+            None | Some(Expiry::NEVER) => Expiry::NEVER,
+            Some(last) => last.max(self.superseded().keep_until()),
+        }
     }
 
     pub fn to_owned(&self) -> Object {

@@ -153,7 +153,7 @@ impl GetCoordinator {
                 self.fail_slot(at, effects);
             }
             ReplicaResponse::Copy(copy) if slot.state != SlotState::Failed => {
-                slot.state = SlotState::Copy(copy);
+                slot.record_copy(copy);
             }
             ReplicaResponse::Digest(digest) if slot.state == SlotState::Pending => {
                 slot.state = SlotState::Digest(digest);
@@ -350,7 +350,8 @@ impl GetCoordinator {
             None => self.count_acks(),
         };
         let has_stale_replica = object.as_deref().is_some_and(|merged| {
-            self.slots.list_counted().any(|slot| !slot.is_fallback && !slot.has_object(merged))
+            let mut counted = self.slots.list_counted();
+            counted.any(|slot| !slot.is_fallback && !self.slots.has_object(slot, merged))
         });
         self.repaired |= has_stale_replica;
         acks.repaired = self.repaired;
@@ -364,7 +365,7 @@ impl GetCoordinator {
             for slot in self.slots.replicas() {
                 let has_responded = matches!(slot.state, SlotState::Copy(_) | SlotState::Digest(_));
                 let is_stale = has_responded
-                    && !slot.has_object(&merged)
+                    && !self.slots.has_object(slot, &merged)
                     && slot.write_back == WriteBackState::Unsent;
                 if is_stale && !seeded(Bug::RepairSkipped) && budgets.repair.try_withdraw(now) {
                     mark(Mark::ReadRepair);

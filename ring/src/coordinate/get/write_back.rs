@@ -28,7 +28,7 @@ impl GetCoordinator {
         if let Some(object) = &merged {
             for at in 0..self.slots.replica_count() {
                 let slot = &self.slots[at];
-                if slot.has_object(object) {
+                if self.slots.has_object(slot, object) {
                     self.slots[at].write_back = WriteBackState::Stored;
                 } else if slot.state != SlotState::Failed {
                     self.repaired |= matches!(slot.state, SlotState::Copy(_));
