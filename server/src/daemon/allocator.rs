@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam_utils::CachePadded;
-use libmimalloc_sys::{mi_option_set_default, mi_option_t};
+use libmimalloc_sys::{mi_malloc, mi_option_set_default, mi_option_t};
 use mimalloc::MiMalloc;
 
 /// `mi_option_purge_delay`, which the bindings lack: milliseconds until unused memory returns to
@@ -13,6 +13,8 @@ use mimalloc::MiMalloc;
 const PURGE_DELAY: mi_option_t = 15;
 /// Smaller allocations are not counted: blocks, memtable chunks and buffers are what grows.
 const MIN_COUNTED_BYTES: usize = 4096;
+/// Like `malloc`, `mi_malloc` aligns a block to 16 bytes unless it is smaller.
+const MALLOC_ALIGNMENT_BYTES: usize = 16;
 /// A power of two. Threads beyond this number share counters.
 const THREAD_COUNTERS: usize = 64;
 
@@ -68,11 +70,16 @@ fn record_usage(freed: usize, allocated: usize) {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Allocator;
 
-// SAFETY: all calls go to mimalloc unchanged; counting neither allocates nor panics.
+// SAFETY: all calls go to mimalloc; counting neither allocates nor panics.
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         record_usage(0, layout.size());
+        // `MiMalloc` always takes the path for aligned blocks, which was 2 % of a quorum write.
+        if layout.align() <= layout.size().min(MALLOC_ALIGNMENT_BYTES) {
+            // SAFETY: the block is aligned enough, and `MiMalloc` frees any block of mimalloc.
+            return unsafe { mi_malloc(layout.size()).cast() };
+        }
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.alloc(layout) }
     }
@@ -111,6 +118,24 @@ mod tests {
         assert_eq!(purge_delay(), 1000, "the options of mimalloc or their defaults have changed");
         disable_purge();
         assert_eq!(purge_delay(), -1);
+    }
+
+    #[test]
+    #[allow(unsafe_code)]
+    fn blocks_of_all_sizes_are_aligned() {
+        // Below `MIN_COUNTED_BYTES`, so that the count of another test stays exact.
+        for size in 1..MIN_COUNTED_BYTES {
+            for align in [1, 8, 16, 64] {
+                let layout = Layout::from_size_align(size, align).unwrap();
+                // SAFETY: the layout is not empty.
+                let neighbors = [(); 3].map(|()| unsafe { Allocator.alloc(layout) });
+                for block in neighbors {
+                    assert!(!block.is_null() && block.addr().is_multiple_of(align), "{layout:?}");
+                    // SAFETY: the block is freed once, with the layout of its allocation.
+                    unsafe { Allocator.dealloc(block, layout) };
+                }
+            }
+        }
     }
 
     #[test]

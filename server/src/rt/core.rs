@@ -104,12 +104,26 @@ pub(super) struct Core {
     pub(super) main_done: Cell<bool>,
     /// Socket counters as of the last turn, for calls made while the driver borrows `sockets`.
     pub(super) last_stats: Cell<NetStats>,
+    /// The time while the driver passes a batch of input to the handler.
+    pub(super) batch_time: Cell<Option<Nanos>>,
     /// State of SplitMix64.
     pub(super) random: Cell<u64>,
 }
 
 impl Core {
     pub(super) fn now(&self) -> Nanos {
+        self.batch_time.get().unwrap_or_else(|| self.read_clock())
+    }
+
+    /// Time stands still during `handle_batch`, as it does during a step of the simulator. Reading
+    /// the clock for each message took 3 % of a quorum read.
+    pub(super) fn run_batch(&self, handle_batch: impl FnOnce()) {
+        self.batch_time.set(Some(self.read_clock()));
+        handle_batch();
+        self.batch_time.set(None);
+    }
+
+    fn read_clock(&self) -> Nanos {
         let elapsed = self.process.origin.elapsed();
         Nanos(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX))
     }

@@ -88,7 +88,7 @@ impl Driver {
                         waker.wake();
                     }
                 }
-                OpKind::Receive => sockets.on_receive(core, completion),
+                OpKind::Receive => core.run_batch(|| sockets.on_receive(core, completion)),
                 OpKind::Send => sockets.on_send(core, completion),
                 OpKind::Accept => sockets.on_accept(core, completion),
                 OpKind::Doorbell => {
@@ -100,9 +100,9 @@ impl Driver {
         }
         if sockets.can_accept_messages() && core.mesh.borrow_mut().receive(&mut self.inbox) > 0 {
             worked = true;
-            for envelope in self.inbox.drain(..) {
-                sockets.deliver(core, envelope);
-            }
+            core.run_batch(|| {
+                self.inbox.drain(..).for_each(|message| sockets.deliver(core, message))
+            });
         }
         let now = core.now();
         core.timers.wake_expired(now);

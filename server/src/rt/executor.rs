@@ -259,6 +259,7 @@ where
         main_done: Cell::new(false),
         random: Cell::new(draw_random_seed()?),
         last_stats: Cell::default(),
+        batch_time: Cell::new(None),
     });
 
     // Not counted as runnable, because it serves the executor, not the core. It never ends: the
