@@ -64,7 +64,7 @@ impl<E: NodeEnv> Coordination<E> {
             topology,
         };
         let now = to_micros(self.env.now());
-        let mut effects = Vec::new();
+        let mut effects = self.requests.take_effect_buffer();
         let replication = Replication::new(keyspace, n);
         let replicas = self.replica_sets.get(partition, replication);
         let turn = ExplainedTurn::new(&self.env, &info);

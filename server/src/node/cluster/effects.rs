@@ -86,6 +86,7 @@ impl<E: NodeEnv> Coordination<E> {
                 }
             }
         }
+        self.requests.recycle_effect_buffer(queue.into());
     }
 
     fn is_placed(&self) -> bool {

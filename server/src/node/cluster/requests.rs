@@ -91,6 +91,8 @@ pub(super) struct Requests {
     last_id: u64,
     counters: CoordinationCounters,
     budgets: Budgets,
+    /// Empty; spares each input of a coordinator an allocation.
+    spare_effects: Vec<Effect>,
 }
 
 /// An input of a coordinator.
@@ -115,7 +117,16 @@ impl Requests {
                 repair: Budget::new(READ_REPAIRS_PER_SECOND, READ_REPAIR_BURST),
                 hedge: Budget::new(0, HEDGE_BURST),
             },
+            spare_effects: Vec::new(),
         }
+    }
+
+    pub(super) fn take_effect_buffer(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.spare_effects)
+    }
+
+    pub(super) fn recycle_effect_buffer(&mut self, empty: Vec<Effect>) {
+        self.spare_effects = empty;
     }
 
     pub(super) fn budgets(&mut self) -> &mut Budgets {
@@ -340,7 +351,7 @@ impl Requests {
             request.bytes += bytes;
             self.bytes += bytes;
         }
-        let mut output = Vec::new();
+        let mut output = std::mem::take(&mut self.spare_effects);
         let effects = &mut output;
         match (&mut request.coordinator, input) {
             (Coordinator::Put(put), Input::Response { from, response, .. }) => {
