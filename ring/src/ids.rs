@@ -72,8 +72,8 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// The writer in a dot: a replica in one incarnation. Dots are compared only within one key, so
-/// the incarnation alone identifies the actor.
+/// The writer in a dot: one tenure of one replica of one partition. Dots are compared only within
+/// one key, so partitions may share an id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Actor(pub u64);
 

@@ -11,7 +11,7 @@
 //!
 //! Invariant: the stored object has seen all dots that this actor ever issued for the key, because
 //! adding the new dot to the version vector claims just that. A replica that lost data, or a
-//! fallback replica that deleted its copy after handing it off, must write under a new incarnation.
+//! fallback replica that deleted its copy after handing it off, must write under a new actor.
 
 use std::time::Duration;
 
@@ -201,9 +201,7 @@ pub enum ChangeError {
     #[error("others have written the key since it was read: read it again")]
     Changed,
     /// The actor's counter reached its maximum, which only a corrupt dot can cause.
-    #[error(
-        "the write counter of this incarnation is exhausted at 2^64 - 1: retry on another node"
-    )]
+    #[error("the write counter of this actor is exhausted at 2^64 - 1: retry on another node")]
     CounterExhausted,
     #[error(transparent)]
     Stored(#[from] ObjectError),

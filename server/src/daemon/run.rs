@@ -377,7 +377,7 @@ async fn close_shard(
     shard: Shard<RtEnv>,
 ) -> Result<(), DaemonError> {
     shard.close().await.map_err(|cause| DaemonError::Close { core: env.core(), cause })?;
-    if !shard.has_initial_incarnation() {
+    if !shard.can_retain_incarnation() {
         setup.incarnation_renewed.store(true, Ordering::SeqCst);
     }
     let closed = setup.closed_shards.fetch_add(1, Ordering::SeqCst) + 1;

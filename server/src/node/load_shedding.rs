@@ -49,7 +49,7 @@ impl LoadShedder {
 
     /// Whether the latest read was refused, as the next ones probably are.
     pub fn is_shedding_reads(&self) -> bool {
-        self.reads.is_shedding && self.reads.newest_answered < self.reads.newest_started
+        self.reads.is_shedding && self.reads.newest_replied < self.reads.newest_started
     }
 
     /// `None` for operations whose latency depends on their size or their client.
@@ -68,7 +68,7 @@ pub(crate) struct RequestQueue {
     wait_divisor: u32,
     is_shedding: bool,
     newest_started: u64,
-    newest_answered: u64,
+    newest_replied: u64,
     last_start: Nanos,
     last_reply: Nanos,
     mean_latency_seconds: f64,
@@ -79,7 +79,7 @@ impl RequestQueue {
     /// The position of a request that starts now; `None` if it must be refused.
     #[inline]
     pub fn admit_request(&mut self, deadline: Option<Nanos>, now: Nanos) -> Option<QueuePosition> {
-        let requests_ahead = self.newest_started.saturating_sub(self.newest_answered);
+        let requests_ahead = self.newest_started.saturating_sub(self.newest_replied);
         let is_admitted = requests_ahead < MIN_QUEUE_REQUESTS
             || now.since(self.last_start) >= PROBE_INTERVAL
             || self.is_wait_acceptable(requests_ahead, deadline, now);
@@ -111,7 +111,7 @@ impl RequestQueue {
         let requests_ahead = position.requests_ahead.max(MIN_QUEUE_REQUESTS) as f64;
         self.mean_latency_seconds += (latency_seconds - self.mean_latency_seconds) * weight;
         self.mean_requests_ahead += (requests_ahead - self.mean_requests_ahead) * weight;
-        self.newest_answered = self.newest_answered.max(position.number);
+        self.newest_replied = self.newest_replied.max(position.number);
         self.last_reply = now;
     }
 }

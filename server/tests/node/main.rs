@@ -2,6 +2,8 @@
 //! take 30 s to compile the generic node again.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod actors;
+mod allocations;
 mod amnesia;
 mod connections;
 mod data_dir;

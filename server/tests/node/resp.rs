@@ -83,7 +83,7 @@ fn context_of_an_expired_value_renews_no_incarnation() {
     assert!(decode_values(&conn.get(b"k")).is_empty());
     conn.call(&put(b"new", &seen));
     assert_eq!(decode_values(&conn.get(b"k")), [b"new".to_vec()]);
-    assert!(node.cores[0].shard().unwrap().has_initial_incarnation());
+    assert!(node.cores[0].shard().unwrap().can_retain_incarnation());
 }
 
 /// Sends the commands as one pipeline. In the replies a space stands for a line break.

@@ -102,8 +102,9 @@ pub struct TestNode {
     pub map: PartitionMap,
     /// Messages for the core with this address are dropped.
     pub stuck_core: std::cell::Cell<Option<usize>>,
+    /// Changes take effect at a restart.
+    pub config: ShardConfig,
     base: SimEnv,
-    config: ShardConfig,
     messages: Rc<RefCell<VecDeque<(CoreId, CoreMessage)>>>,
     next_conn: std::cell::Cell<u64>,
 }

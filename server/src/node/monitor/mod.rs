@@ -34,4 +34,4 @@ pub(super) use report::{ClusterHealth, ClusterReport, HintBacklog};
 pub(super) use requests::RequestStats;
 pub(super) use slow_log::SlowLog;
 pub use tag::RequestTag;
-pub(super) use tag::{AnsweredRequests, KeyStart, RequestResult};
+pub(super) use tag::{KeyStart, ReplyGroup, RequestResult};

@@ -6,7 +6,7 @@ use coronet_net::Quorum;
 use coronet_ring::KeyspaceId;
 use coronet_ring::placement::table::MAX_REPLICAS;
 
-use super::tag::{AnsweredRequests, RequestResult};
+use super::tag::{ReplyGroup, RequestResult};
 use crate::node::counters::{OpLatencies, TimedOp};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,14 +45,14 @@ pub(crate) struct RequestStats {
 
 impl RequestStats {
     /// The keyspace of the requests must exist.
-    pub fn record(&mut self, op: TimedOp, answered: &AnsweredRequests, micros: u64) {
-        let count = u64::from(answered.count);
-        let quorum = match answered.tag.quorum {
+    pub fn record(&mut self, op: TimedOp, replies: &ReplyGroup, micros: u64) {
+        let count = u64::from(replies.count);
+        let quorum = match replies.tag.quorum {
             named @ (Quorum::MAJORITY | Quorum::ALL) => named.0,
             Quorum(number) => number.min(MAX_REPLICAS + 1),
         };
-        let kind = RequestKind { op, quorum, result: answered.result };
-        let keyspace = self.keyspaces.entry(answered.tag.keyspace).or_default();
+        let kind = RequestKind { op, quorum, result: replies.result };
+        let keyspace = self.keyspaces.entry(replies.tag.keyspace).or_default();
         *keyspace.counts.entry(kind).or_default() += count;
         keyspace.latencies.record(op, micros, count);
         self.recent[0].record(op, micros, count);

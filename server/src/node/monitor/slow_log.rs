@@ -6,7 +6,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_ring::KeyspaceId;
 
-use super::tag::AnsweredRequests;
+use super::tag::ReplyGroup;
 use crate::node::counters::TimedOp;
 
 pub(super) const MAX_SLOW_REQUESTS: usize = 32;
@@ -16,8 +16,8 @@ const MIN_LINE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SlowEntry {
     pub op: TimedOp,
-    pub requests: AnsweredRequests,
-    pub answered: Nanos,
+    pub requests: ReplyGroup,
+    pub replied_at: Nanos,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -30,14 +30,9 @@ pub(crate) struct SlowLog {
 
 impl SlowLog {
     /// Returns a line for the log if one is due.
-    pub fn record(
-        &mut self,
-        op: TimedOp,
-        requests: &AnsweredRequests,
-        now: Nanos,
-    ) -> Option<String> {
+    pub fn record(&mut self, op: TimedOp, requests: &ReplyGroup, now: Nanos) -> Option<String> {
         self.entries.truncate(MAX_SLOW_REQUESTS - 1);
-        self.entries.push_front(SlowEntry { op, requests: *requests, answered: now });
+        self.entries.push_front(SlowEntry { op, requests: *requests, replied_at: now });
         self.unlogged += u64::from(requests.count);
         if now < self.next_line {
             return None;

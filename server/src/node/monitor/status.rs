@@ -135,14 +135,14 @@ fn combine_largest_values(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<
 
 fn combine_slow_logs(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<SlowRequest> {
     let mut entries: Vec<_> = cores.iter().flat_map(|core| &core.slow_log.entries).collect();
-    entries.sort_by_key(|entry| std::cmp::Reverse(entry.answered));
-    let describe = |SlowEntry { op, requests, answered }: &SlowEntry| SlowRequest {
-        age_seconds: cluster.now.since(*answered).as_secs(),
+    entries.sort_by_key(|entry| std::cmp::Reverse(entry.replied_at));
+    let describe = |SlowEntry { op, requests, replied_at }: &SlowEntry| SlowRequest {
+        age_seconds: cluster.now.since(*replied_at).as_secs(),
         op: op.name().to_owned(),
         keyspace: cluster.keyspace_name(requests.tag.keyspace),
         key: requests.tag.key.to_string(),
         result: requests.result.name().to_owned(),
-        micros: to_micros(*answered).saturating_sub(to_micros(requests.arrived)),
+        micros: to_micros(*replied_at).saturating_sub(to_micros(requests.arrived)),
         requests: requests.count.into(),
     };
     entries.into_iter().take(MAX_SLOW_REQUESTS).map(describe).collect()

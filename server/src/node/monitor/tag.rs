@@ -112,9 +112,9 @@ impl RequestResult {
     }
 }
 
-/// Requests that arrived together and differ only in their keys.
+/// Replies to requests that arrived together and differ only in their keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct AnsweredRequests {
+pub(crate) struct ReplyGroup {
     pub op: u8,
     pub arrived: Nanos,
     /// Tag of the first request; the other requests are never in the sample.
@@ -124,9 +124,9 @@ pub(crate) struct AnsweredRequests {
     pub count: u32,
 }
 
-impl AnsweredRequests {
+impl ReplyGroup {
     #[inline]
-    pub fn can_include(&self, next: &AnsweredRequests) -> bool {
+    pub fn can_include(&self, next: &ReplyGroup) -> bool {
         self.op == next.op
             && self.arrived == next.arrived
             && self.tag.keyspace == next.tag.keyspace

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use coronet_lsm::env::{Env, File, OpenMode, PAGE, TaskClass};
+use coronet_lsm::env::{Env, File, OpenMode, PAGE_BYTES, TaskClass};
 use coronet_lsm::inspect::EngineFile;
 use coronet_net::codec::{CheckpointAction, CheckpointFile, CheckpointRequest};
 use coronet_net::{ErrorCode, FrameWriter, Status};
@@ -35,8 +35,8 @@ pub(super) fn start_query<E: NodeEnv>(
     let dir = checkpoint::engine_dir(&shard.engine_dir, request.name, request.core.0);
     let query = match request.action {
         CheckpointAction::List { skip } => FileQuery::List { dir, skip },
-        CheckpointAction::Read { offset, .. } if !offset.is_multiple_of(PAGE as u64) => {
-            let text = format!("offset {offset} is not aligned: use a multiple of {PAGE}");
+        CheckpointAction::Read { offset, .. } if !offset.is_multiple_of(PAGE_BYTES as u64) => {
+            let text = format!("offset {offset} is not aligned: use a multiple of {PAGE_BYTES}");
             return Err(RequestError::new(ErrorCode::InvalidArgument, text));
         }
         CheckpointAction::Read { file, offset } => FileQuery::Read { path: dir.join(file), offset },
@@ -53,7 +53,8 @@ async fn serve_query<E: NodeEnv>(shard: Rc<ShardInner<E>>, query: FileQuery, rep
             frame.finish();
         });
     };
-    let len = MAX_READ_BYTES.min(shard.wire_limits.max_reply as usize / 2 / PAGE * PAGE);
+    let len =
+        MAX_READ_BYTES.min(shard.wire_limits.max_reply as usize / 2 / PAGE_BYTES * PAGE_BYTES);
     let serve = async || {
         match &query {
             FileQuery::List { dir, skip } => send_body(&list_files(&shard.env, dir, *skip).await?),
@@ -100,7 +101,9 @@ async fn list_files<E: Env>(env: &E, dir: &Path, skip: u64) -> io::Result<Vec<u8
 
 /// The first and the last page identify an immutable file, because one of them has its random id.
 async fn hash_ends(file: &impl File, bytes: u64) -> io::Result<u128> {
-    let first = file.read_at(0, PAGE).await?;
-    let last = file.read_at(bytes.saturating_sub(1) / PAGE as u64 * PAGE as u64, PAGE).await?;
+    let first = file.read_at(0, PAGE_BYTES).await?;
+    let last = file
+        .read_at(bytes.saturating_sub(1) / PAGE_BYTES as u64 * PAGE_BYTES as u64, PAGE_BYTES)
+        .await?;
     Ok(xxh3_128(&[&first[..], &last[..]].concat()))
 }

@@ -13,7 +13,7 @@ use super::feed::MAX_WATCH_PAGE_BYTES;
 use super::multi;
 use crate::node::CoreId;
 use crate::node::expected_size::ExpectedSize;
-use crate::node::monitor::AnsweredRequests;
+use crate::node::monitor::ReplyGroup;
 
 #[derive(Debug, Clone)]
 pub struct Limits {
@@ -98,8 +98,8 @@ pub(super) struct Connection {
     opened: Nanos,
     /// Arrival of the oldest input that is not executed yet.
     arrived: Nanos,
-    /// Requests answered since the shell took the output.
-    answered: Vec<AnsweredRequests>,
+    /// Replies written since the shell took the output.
+    reply_groups: Vec<ReplyGroup>,
     /// One entry per explained request in flight.
     pub(super) explanations: Vec<PendingExplanation>,
     /// Tasks that wait for space in the output.
@@ -128,7 +128,7 @@ impl Connection {
             reported_pause: false,
             opened: now,
             arrived: now,
-            answered: Vec::new(),
+            reply_groups: Vec::new(),
             explanations: Vec::new(),
             blocked_writers: Vec::new(),
             partial_since: None,
@@ -196,7 +196,7 @@ impl Connection {
         start + self.translated_len() == 0 || self.output_len() <= max_bytes
     }
 
-    /// What a request is expected to hold until it is answered, and its reply until it is sent.
+    /// What a request is expected to hold until it has its reply, and the reply until it is sent.
     pub(super) fn estimate_cost(&self, op: Op, frame_bytes: usize) -> usize {
         let reply_bytes = match op {
             Op::Get | Op::List => self.expected_reply.bytes(),
@@ -301,15 +301,15 @@ impl Connection {
     /// The latency of a request ends when the shell takes the output: replies that leave together
     /// share one reading of the clock.
     #[inline]
-    pub(super) fn record_reply(&mut self, answered: AnsweredRequests) {
-        match self.answered.last_mut() {
-            Some(last) if last.can_include(&answered) => last.count += 1,
-            _ => self.answered.push(answered),
+    pub(super) fn record_reply(&mut self, replies: ReplyGroup) {
+        match self.reply_groups.last_mut() {
+            Some(last) if last.can_include(&replies) => last.count += 1,
+            _ => self.reply_groups.push(replies),
         }
     }
 
-    pub(super) fn take_answered(&mut self) -> impl Iterator<Item = AnsweredRequests> + '_ {
-        self.answered.drain(..)
+    pub(super) fn take_reply_groups(&mut self) -> impl Iterator<Item = ReplyGroup> + '_ {
+        self.reply_groups.drain(..)
     }
 
     pub(super) fn in_flight(&self) -> usize {

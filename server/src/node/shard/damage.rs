@@ -14,10 +14,11 @@ use coronet_lsm::{Keyspace, Result, ScanRange};
 use coronet_probe::{Mark, mark};
 use coronet_ring::PartitionId;
 
-use super::ShardInner;
+use super::actors::ACTORS;
 use super::garbage::{CANDIDATES, reindex_partition};
 use super::hints::HINTS;
 use super::keyspaces::OpenKeyspace;
+use super::{ShardInner, to_partition};
 use crate::node::NodeEnv;
 
 /// Pause between two repairs. Each costs an incarnation, and a failing disk damages many blocks.
@@ -49,7 +50,8 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     fn find_damaged_indexes(&self) -> Vec<Keyspace<E>> {
-        let trees = [HINTS, CANDIDATES].into_iter().filter_map(|id| self.engine.keyspace(id).ok());
+        let trees =
+            [HINTS, CANDIDATES, ACTORS].into_iter().filter_map(|id| self.engine.keyspace(id).ok());
         let feeds = self.keyspaces.all().into_iter().filter_map(|keyspace| keyspace.feed.clone());
         trees.chain(feeds.map(|feed| feed.tree.clone())).filter(has_damage).collect()
     }
@@ -122,15 +124,10 @@ fn has_damage<E: NodeEnv>(tree: &Keyspace<E>) -> bool {
     !tree.quarantined_ranges(1).is_empty()
 }
 
-/// Returns 0 for a key shorter than 2 bytes.
-fn decode_partition(engine_key: &[u8]) -> u16 {
-    engine_key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes))
-}
-
 /// The partitions of `own` that a range of engine keys touches.
 fn find_touched_partitions(range: &ScanRange, own: &Range<u16>) -> Range<u16> {
-    let end = range.end.as_deref().map_or(own.end, |end| decode_partition(end).saturating_add(1));
-    decode_partition(&range.start).max(own.start)..end.min(own.end)
+    let end = range.end.as_deref().map_or(own.end, |end| to_partition(end).0.saturating_add(1));
+    to_partition(&range.start).0.max(own.start)..end.min(own.end)
 }
 
 #[cfg(test)]

@@ -47,8 +47,8 @@ pub(super) struct RoutedRequest<'a, E: NodeEnv> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplyState {
-    /// The reply is written.
-    Answered,
+    /// The reply is in the output.
+    Written,
     /// The reply follows through [`ShardInner::send_reply`].
     Pending,
 }
@@ -64,7 +64,7 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> ReplyState {
         let state = self.dispatch_request(request, reply, out).unwrap_or_else(|error| {
             reply.write_error(&error, out);
-            ReplyState::Answered
+            ReplyState::Written
         });
         if state == ReplyState::Pending
             && !reply.is_forwarded
@@ -85,7 +85,7 @@ impl<E: NodeEnv> ShardInner<E> {
             let mut frame = FrameWriter::reply(out, &reply.build_header(Status::Ok));
             frame.body().extend_from_slice(bytes);
             frame.finish();
-            return Ok(ReplyState::Answered);
+            return Ok(ReplyState::Written);
         }
         self.admit_request(request, reply)?;
         let keyspace = self.keyspaces.require_keyspace(request.header.effective_keyspace())?;
@@ -115,7 +115,7 @@ impl<E: NodeEnv> ShardInner<E> {
             Request::Watch(watch) => execute_watch(self, request, &keyspace, watch, reply),
             Request::Route { key } => {
                 self.write_route_reply(key, reply, out);
-                Ok(ReplyState::Answered)
+                Ok(ReplyState::Written)
             }
             Request::Checkpoint(query) => start_query(self, query, reply.clone()),
             Request::Trace(trace) => self.tracer.handle_request(request, *trace, reply, out),

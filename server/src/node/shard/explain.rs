@@ -195,7 +195,7 @@ fn describe_local(header: &ReplyHeader, state: ReplyState) -> &'static str {
     match state {
         _ if header.op != Op::Get.to_u8() => "applied and committed; there is no other replica",
         _ if header.flags.contains(ReplyFlags::FORWARDED) => "read; one copy is enough",
-        ReplyState::Answered => "read from memory; one copy is enough",
+        ReplyState::Written => "read from memory; one copy is enough",
         ReplyState::Pending => "read from disk; one copy is enough",
     }
 }

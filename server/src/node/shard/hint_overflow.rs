@@ -87,8 +87,7 @@ impl<E: NodeEnv> ShardInner<E> {
         engine_key: &[u8],
         object: &[u8],
     ) -> HintValue {
-        let partition = engine_key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
-        let copy_bytes = match self.is_write_target(keyspace, PartitionId(partition)) {
+        let copy_bytes = match self.is_write_target(keyspace, super::to_partition(engine_key)) {
             true => 0,
             false => engine_key.len() + object.len(),
         };

@@ -391,19 +391,15 @@ impl<E: NodeEnv> ShardInner<E> {
     fn delete_delivered_hint(self: &Rc<Self>, delivery: HintDelivery, engine_key: Vec<u8>) {
         let Some(keyspace) = self.keyspaces.get(delivery.keyspace) else { return };
         // Under the lock of the key nothing else writes the object or its hints.
-        self.update_key(
-            &keyspace,
-            engine_key,
-            Box::new(move |shard, key, stored| {
-                if stored.is_ok_and(|stored| stored.unwrap_or_default() == delivery.object) {
-                    mark(Mark::HintDelivered);
-                    shard.hints.delete(&encode_hint_key(delivery.target, delivery.keyspace, key));
-                } else {
-                    mark(Mark::HintOutdated);
-                }
-                None
-            }),
-        );
+        self.update_key(&keyspace, &engine_key, move |shard, key, stored| {
+            if stored.is_ok_and(|stored| stored.unwrap_or_default() == delivery.object) {
+                mark(Mark::HintDelivered);
+                shard.hints.delete(&encode_hint_key(delivery.target, delivery.keyspace, key));
+            } else {
+                mark(Mark::HintOutdated);
+            }
+            None
+        });
     }
 }
 

@@ -13,28 +13,28 @@ use coronet_lsm::Millis;
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::causality::amnesia;
 use coronet_ring::causality::object::ObjectRef;
-use coronet_ring::{Actor, Amnesia, CausalContext, CoreId, Dot, Expiry, Incarnation};
+use coronet_ring::{Amnesia, CausalContext, CoreId, Dot, Expiry};
 
-use super::ShardInner;
 use super::keyspaces::OpenKeyspace;
+use super::{ShardInner, StoredEntry, to_partition};
 use crate::node::counters::count;
 use crate::node::{CoreMessage, NodeEnv};
 
 impl<E: NodeEnv> ShardInner<E> {
-    /// Checks what a client or replica has seen of a key against `stored`, the copy of this node.
+    /// Checks what a client or replica has seen of a key against `entry`, the copy of this node.
     /// `incoming`: the object that a replica has sent. Call before the key is written.
     pub(super) fn detect_lost_writes(
         &self,
         keyspace: &OpenKeyspace<E>,
-        stored: Option<&[u8]>,
+        entry: StoredEntry<'_>,
         seen: &CausalContext,
         incoming: Option<&ObjectRef<'_>>,
     ) {
-        let me = self.actor.get();
+        let me = self.actors.get(to_partition(entry.key));
         if seen.highest(me) == 0 || seeded(Bug::OldIncarnation) {
             return;
         }
-        let stored = stored.and_then(|object| ObjectRef::decode(object).ok());
+        let stored = entry.stored.and_then(|object| ObjectRef::decode(object).ok());
         let stored = stored.map(|object| object.context());
         // No dot of this node exceeds the engine's sequence number: each write advances both.
         match amnesia::detect(me, self.engine.last_seq().0, stored.as_ref(), seen) {
@@ -68,12 +68,7 @@ impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn renew_incarnation(&self) {
         mark(Mark::IncarnationRenewed);
         count(&self.counters.incarnation_renewals);
-        self.replace_actor();
-    }
-
-    /// Issues this core's further dots under an actor that no object has yet.
-    pub(super) fn replace_actor(&self) {
-        self.actor.set(Actor::from(Incarnation(self.env.random().max(1))));
+        self.actors.retire_after_loss();
     }
 }
 

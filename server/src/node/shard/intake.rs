@@ -37,8 +37,19 @@ struct ReceivedFrame<'a> {
 
 /// Up to 16 frames from the front of a stream.
 struct ParsedGroup<'a> {
-    frames: Vec<ReceivedFrame<'a>>,
+    /// On the stack, so that a GET from memory allocates nothing.
+    slots: [Option<ReceivedFrame<'a>>; MAX_GROUP_REQUESTS],
     end: GroupEnd,
+}
+
+impl<'a> ParsedGroup<'a> {
+    fn frames(&self) -> impl Iterator<Item = &ReceivedFrame<'a>> {
+        self.slots.iter().map_while(Option::as_ref)
+    }
+
+    fn has_several_frames(&self) -> bool {
+        self.slots[1].is_some()
+    }
 }
 
 /// Why a group has no further frame.
@@ -107,9 +118,9 @@ impl<E: NodeEnv> ShardInner<E> {
             let group = self.parse_group(conn, &bytes[at..]);
             // Prefetches for refused reads took 16 % of the CPU time in `perf/overload`.
             let is_worth_prefetching =
-                group.frames.len() > 1 && !self.shedder.borrow().is_shedding_reads();
-            let prefetched = is_worth_prefetching.then(|| self.prefetch_group(&group.frames));
-            for (n, received) in group.frames.iter().enumerate() {
+                group.has_several_frames() && !self.shedder.borrow().is_shedding_reads();
+            let prefetched = is_worth_prefetching.then(|| self.prefetch_group(&group));
+            for (n, received) in group.frames().enumerate() {
                 if !conn.can_accept_requests(self.limits()) {
                     break;
                 }
@@ -150,30 +161,31 @@ impl<E: NodeEnv> ShardInner<E> {
             Some(_) => FrameSource::ThisProcess,
             None => FrameSource::Network,
         };
-        let mut frames = Vec::with_capacity(max_frames);
+        let mut slots = [const { None }; MAX_GROUP_REQUESTS];
+        let mut free_slots = slots[..max_frames].iter_mut();
         let mut at = 0;
         let end = loop {
-            if frames.len() == max_frames || at == bytes.len() {
+            let Some(slot) = free_slots.next().filter(|_| at < bytes.len()) else {
                 break GroupEnd::Complete;
-            }
+            };
             match RequestFrame::parse_from(source, &bytes[at..], max_bytes) {
                 Ok(ParseOutcome::Incomplete { .. }) => break GroupEnd::Partial,
                 Ok(ParseOutcome::Frame { frame, consumed }) => {
-                    frames.push(ReceivedFrame { frame, bytes: &bytes[at..at + consumed] });
+                    *slot = Some(ReceivedFrame { frame, bytes: &bytes[at..at + consumed] });
                     at += consumed;
                 }
                 Err(error) => break GroupEnd::Invalid(error),
             }
         };
-        ParsedGroup { frames, end }
+        ParsedGroup { slots, end }
     }
 
     /// Prefetches memory for the single-key requests of a group in the default keyspace.
-    fn prefetch_group(&self, frames: &[ReceivedFrame<'_>]) -> PrefetchedGroup {
+    fn prefetch_group(&self, group: &ParsedGroup<'_>) -> PrefetchedGroup {
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
         let mut ends = [0; MAX_GROUP_REQUESTS];
-        for (received, end) in frames.iter().zip(&mut ends) {
+        for (received, end) in group.frames().zip(&mut ends) {
             if let Some(key) = self.find_prefetch_key(&received.frame) {
                 let partition = self.partition_map.partition_of_hash(key_hash(key));
                 if self.partition_map.core_of(partition) == self.me {
@@ -271,8 +283,8 @@ impl<E: NodeEnv> ShardInner<E> {
                 reply.to.tag = self.observe_request(conn, &request);
                 let start = conn.output.len();
                 match self.execute_request(&request, &mut reply, &mut conn.output) {
-                    ReplyState::Answered => {
-                        self.observe_reply(conn, &reply.to, start, ReplyState::Answered)
+                    ReplyState::Written => {
+                        self.observe_reply(conn, &reply.to, start, ReplyState::Written)
                     }
                     ReplyState::Pending => self.connections.start_request(conn, reply_to.cost),
                 }
@@ -350,10 +362,10 @@ impl<E: NodeEnv> ShardInner<E> {
             Err(error) => {
                 let error = RequestError::new(error.code(), error.to_string());
                 reply.write_error(&error, &mut output);
-                ReplyState::Answered
+                ReplyState::Written
             }
         };
-        if state == ReplyState::Answered {
+        if state == ReplyState::Written {
             self.send_reply(&reply, |out| out.append(&mut output));
         }
     }

@@ -4,7 +4,7 @@
 //! between. If the object is in memory, both happen without a pause and no lock is needed. If it
 //! is on disk, the key is locked during the read and further updates queue.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,10 +20,13 @@ use crate::node::NodeEnv;
 
 const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The stored object of a key, or why it cannot be read.
+type ObjectRead<'a> = Result<Option<&'a [u8]>, &'a Error>;
+
 /// Receives the engine key and the stored object. Returns the object that it wrote, or `None` if it
 /// wrote nothing. An empty object means that it deleted the key.
 pub(super) type KeyUpdate<E> =
-    Box<dyn FnOnce(&ShardInner<E>, &[u8], Result<Option<&[u8]>, &Error>) -> Option<Vec<u8>>>;
+    Box<dyn FnOnce(&ShardInner<E>, &[u8], ObjectRead<'_>) -> Option<Vec<u8>>>;
 
 /// Keyspace and engine key.
 type LockKey = (KeyspaceId, Vec<u8>);
@@ -31,11 +34,13 @@ type LockKey = (KeyspaceId, Vec<u8>);
 /// The locked keys, with the updates that wait for the object.
 pub(super) struct KeyLocks<E: NodeEnv> {
     queues: RefCell<Map<LockKey, VecDeque<KeyUpdate<E>>>>,
+    /// Reused for the stored object, which an update cannot borrow from the engine that it writes.
+    stored_copy: Cell<Vec<u8>>,
 }
 
 impl<E: NodeEnv> KeyLocks<E> {
     pub(super) fn new() -> Self {
-        KeyLocks { queues: RefCell::new(new_map()) }
+        KeyLocks { queues: RefCell::new(new_map()), stored_copy: Cell::default() }
     }
 
     pub(super) fn is_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
@@ -60,7 +65,7 @@ impl<E: NodeEnv> KeyLocks<E> {
     }
 
     /// Queues an update of a locked key; returns it if the key is not locked.
-    pub(super) fn enqueue_update(
+    fn enqueue_update(
         &self,
         keyspace: KeyspaceId,
         key: &[u8],
@@ -90,24 +95,31 @@ impl<E: NodeEnv> KeyLocks<E> {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
-    /// Runs an update at once if the key is not locked and its object is in memory, else later.
+    /// Runs a [`KeyUpdate`] at once if the key is not locked and its object is in memory, else
+    /// later.
     pub(super) fn update_key(
         self: &Rc<Self>,
         keyspace: &OpenKeyspace<E>,
-        key: Vec<u8>,
-        update: KeyUpdate<E>,
+        key: &[u8],
+        update: impl FnOnce(&Self, &[u8], ObjectRead<'_>) -> Option<Vec<u8>> + 'static,
     ) {
-        let Err(update) = self.key_locks.enqueue_update(keyspace.id, &key, update) else { return };
-        let read = keyspace.tree.get_latest_cached(&key, |stored| stored.map(<[u8]>::to_vec));
-        match read {
-            Ok(CachedRead::Done(stored)) => {
-                update(self, &key, Ok(stored.as_deref()));
-            }
-            Ok(CachedRead::NeedsIo(_)) => self.lock_and_read(keyspace, key, update),
-            Err(error) => {
-                update(self, &key, Err(&error));
-            }
+        if self.key_locks.is_locked(keyspace.id, key) {
+            return self.update_after_read(keyspace, key, Box::new(update));
         }
+        let mut copy = self.key_locks.stored_copy.take();
+        let read = keyspace
+            .tree
+            .get_latest_cached(key, |stored| stored.map(|object| object.clone_into(&mut copy)))
+            .map(|read| match read {
+                CachedRead::Done(stored) => Some(stored.is_some()),
+                CachedRead::NeedsIo(_) => None,
+            });
+        match read {
+            Ok(Some(is_stored)) => drop(update(self, key, Ok(is_stored.then_some(&copy)))),
+            Ok(None) => self.update_after_read(keyspace, key, Box::new(update)),
+            Err(error) => drop(update(self, key, Err(&error))),
+        }
+        self.key_locks.stored_copy.set(copy);
     }
 
     /// Runs an update once its object, which is not in memory, was read.

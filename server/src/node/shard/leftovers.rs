@@ -213,24 +213,20 @@ impl<E: NodeEnv> Sweep<E> {
     /// Deletes a key under its lock, and adds the result to the page.
     fn start_deletion(&self, keyspace: &Rc<OpenKeyspace<E>>, key: Vec<u8>) {
         let tree = keyspace.tree.clone();
-        self.shard.update_key(
-            keyspace,
-            key,
-            Box::new(move |shard, key, stored| {
-                let mut page = shard.leftovers.page.borrow_mut();
-                let page = page.as_mut()?;
-                let result = match stored {
-                    Ok(Some(object)) if !page.spared.contains(key) => {
-                        delete_object(shard, &tree, page.partition, key, object).map(Some)
-                    }
-                    Ok(_) => Ok(None),
-                    Err(error) => Err(error.clone()),
-                };
-                let is_deleted = matches!(result, Ok(Some(_)));
-                page.results.push(result);
-                is_deleted.then(Vec::new)
-            }),
-        );
+        self.shard.update_key(keyspace, &key, move |shard, key, stored| {
+            let mut page = shard.leftovers.page.borrow_mut();
+            let page = page.as_mut()?;
+            let result = match stored {
+                Ok(Some(object)) if !page.spared.contains(key) => {
+                    delete_object(shard, &tree, page.partition, key, object).map(Some)
+                }
+                Ok(_) => Ok(None),
+                Err(error) => Err(error.clone()),
+            };
+            let is_deleted = matches!(result, Ok(Some(_)));
+            page.results.push(result);
+            is_deleted.then(Vec::new)
+        });
     }
 }
 
@@ -266,8 +262,8 @@ fn delete_object<E: NodeEnv>(
     object: &[u8],
 ) -> coronet_lsm::Result<Commit> {
     // The next dot of an actor covers its earlier ones, so it would replace the forgotten writes.
-    if has_dot_of(object, shard.actor.get()) {
-        shard.replace_actor();
+    if has_dot_of(object, shard.actors.get(partition)) && !seeded(Bug::ActorNotRetired) {
+        shard.actors.retire(partition);
     }
     let mut batch = WriteBatch::new();
     batch.in_keyspace(tree.id());

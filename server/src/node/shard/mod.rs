@@ -21,11 +21,12 @@
 //!    forwarded. The shell takes the output when [`Shard::next_dirty`] reports the connection.
 //!
 //! Invariants: a request that was accepted gets exactly one reply, unless its connection closes.
-//! A dot is never issued twice (`incarnation`). A write whose commit fails or takes too long is
-//! reported "in doubt", never "failed". A partition that has lost data serves no read until it is
-//! rebuilt (`incomplete`, `damage`).
+//! A dot is never issued twice (`actors`, `incarnation`). A write whose commit fails or takes too
+//! long is reported "in doubt", never "failed". A partition that has lost data serves no read until
+//! it is rebuilt (`incomplete`, `damage`).
 
 mod access;
+mod actors;
 mod admin;
 mod anti_entropy;
 mod checkpoint_files;
@@ -80,7 +81,7 @@ use coronet_net::front_end::FrontEndProtocol;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::quorum::ReplicaSet;
 use coronet_ring::{
-    Actor, CoreId, Dot, Hlc, HybridClock, Incarnation, NodeId, PartitionId, PartitionMap,
+    CoreId, Dot, Hlc, HybridClock, Incarnation, NodeId, PartitionId, PartitionMap,
     PartitionMapError, Replication, Topology,
 };
 
@@ -93,6 +94,7 @@ use super::message::{Operation, SecondaryMessage};
 use super::replica_sets::{PlacementView, ReplicaSets};
 use super::{ConnId, ControlMessage, CoreMessage, CoreStats, LiveSettings, NodeEnv};
 use access::AccessControl;
+use actors::Actors;
 use commits::CommitQueue;
 use connection::Connection;
 use connections::Connections;
@@ -121,7 +123,7 @@ pub struct ShardConfig {
     /// Number of partitions, a power of two.
     pub partitions: u32,
     pub node_id: NodeId,
-    /// The actor of the dots that this node issues.
+    /// The first actor of each partition.
     pub incarnation: Incarnation,
     /// The node has never run before. Otherwise a missing engine is a lost one.
     pub is_new_node: bool,
@@ -213,8 +215,7 @@ struct ShardInner<E: NodeEnv> {
     live: Cell<LiveSettings>,
     engine: Engine<E>,
     engine_dir: PathBuf,
-    /// The actor of the dots that this node issues.
-    actor: Cell<Actor>,
+    actors: Actors<E>,
     partition_map: PartitionMap,
     replica_sets: RefCell<ReplicaSets>,
     /// Requests of other cores that arrived before the first placement, when the node starts.
@@ -271,6 +272,8 @@ impl<E: NodeEnv> Shard<E> {
         // The keyspace of the hints is created last, so it shows that the engine has been in use.
         let is_engine_lost = !config.is_new_node && engine.keyspace(HINTS).is_err();
         let own = partition_map.range_of(env.core());
+        let actors = Actors::open(env.clone(), engine.clone(), config.incarnation, own.clone());
+        let actors = actors.await?;
         let incomplete = IncompletePartitions::open(engine.clone(), own, is_engine_lost).await?;
         let garbage = GarbageIndex::open(&engine).await?;
         let expiring = ExpiringKeyspaces::default();
@@ -280,7 +283,7 @@ impl<E: NodeEnv> Shard<E> {
         let inner = Rc::new(ShardInner {
             me: env.core(),
             live: Cell::new(config.live),
-            actor: Cell::new(config.incarnation.into()),
+            actors,
             partition_map,
             replica_sets: RefCell::new(ReplicaSets::new(config.node_id)),
             early_messages: RefCell::default(),
@@ -499,15 +502,16 @@ impl<E: NodeEnv> Shard<E> {
         CoreStats { node, engine: self.inner.engine.stats(), keyspaces, latencies }
     }
 
-    /// Whether this core still writes under the incarnation with which it was opened. If not, the
-    /// data directory must not be marked as cleanly shut down.
-    pub fn has_initial_incarnation(&self) -> bool {
-        self.inner.has_initial_incarnation()
+    /// Whether the next start may use the same incarnation; call it after [`Shard::close`]. If not,
+    /// the data directory must not be marked as cleanly shut down.
+    pub fn can_retain_incarnation(&self) -> bool {
+        self.inner.actors.can_retain_incarnation()
     }
 
     /// Syncs the WAL and closes the engine. Later requests are refused.
     pub async fn close(&self) -> Result<()> {
         self.inner.is_draining.set(true);
+        self.inner.actors.save_successors().await;
         let result = self.inner.engine.close().await;
         self.inner.durable_commits.close();
         self.inner.buffered_commits.close();
@@ -538,10 +542,6 @@ impl<E: NodeEnv> ShardInner<E> {
         self.garbage.horizon().stable_point
     }
 
-    fn has_initial_incarnation(&self) -> bool {
-        self.actor.get() == self.config.incarnation.into()
-    }
-
     fn compute_commit_deadline(&self) -> Nanos {
         self.env.now().after(self.live.get().commit_timeout)
     }
@@ -553,13 +553,13 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    /// The actor of this node and the engine's last sequence number, which is at least as high as
-    /// the counter of any dot issued so far: each dot uses up a sequence number, and the engine
+    /// The actor of the partition and the engine's last sequence number, which is at least as high
+    /// as the counter of any dot issued so far: each dot uses up a sequence number, and the engine
     /// never reuses one. So a new dot is new even if the object of an earlier one has expired.
-    fn last_dot(&self) -> Dot {
+    fn last_dot(&self, partition: PartitionId) -> Dot {
         let is_reissued = seeded(Bug::OldIncarnation) || seeded(Bug::DotsReissuedAfterExpiry);
         let counter = if is_reissued { 0 } else { self.engine.last_seq().0 };
-        Dot { actor: self.actor.get(), counter }
+        Dot { actor: self.actors.get(partition), counter }
     }
 
     /// Whether the control core has sent a placement view, even one without a placement table.
@@ -586,6 +586,18 @@ impl<E: NodeEnv> ShardInner<E> {
         into.extend_from_slice(&partition.0.to_be_bytes());
         into.extend_from_slice(key);
     }
+}
+
+/// The partition of an engine key; 0 for a bound of a range that is shorter than 2 bytes.
+fn to_partition(engine_key: &[u8]) -> PartitionId {
+    PartitionId(engine_key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes)))
+}
+
+/// An engine key with the object that is stored under it.
+#[derive(Clone, Copy)]
+struct StoredEntry<'a> {
+    key: &'a [u8],
+    stored: Option<&'a [u8]>,
 }
 
 /// The part of an engine key after the partition.

@@ -13,13 +13,15 @@ use super::connection::Connection;
 use super::dispatch::{DecodedRequest, ReplyState};
 use crate::node::counters::{OpLatencies, TimedOp, add};
 use crate::node::monitor::{
-    AnsweredRequests, CoreCondition, CoreReport, CountedKey, HotKeys, KeyStart, LargestValues,
+    CoreCondition, CoreReport, CountedKey, HotKeys, KeyStart, LargestValues, ReplyGroup,
     RequestResult, RequestStats, RequestTag, Sampler, SlowLog,
 };
 use crate::node::{ControlMessage, CoreStats, NodeEnv, ReplyAddress};
 
 /// Rates and recent latencies cover the current window and the one before.
 const WINDOW_DURATION: Duration = Duration::from_secs(5);
+/// Smooths the rates of a node that has just started.
+const MIN_RATE_WINDOW: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct CoreMonitor {
@@ -141,7 +143,7 @@ impl<E: NodeEnv> ShardInner<E> {
         state: ReplyState,
     ) {
         let Some((reply, _)) = ReplyFrame::split_own(&conn.output[start..]) else { return };
-        conn.record_reply(AnsweredRequests {
+        conn.record_reply(ReplyGroup {
             op: to.op,
             arrived: to.arrived,
             tag: to.tag,
@@ -158,40 +160,40 @@ impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn record_sent_replies(&self, conn: &mut Connection, now: Nanos) {
         let monitor = &mut *self.monitor.borrow_mut();
         let slow_request = self.live.get().slow_request;
-        for mut answered in conn.take_answered() {
-            let Some(op) = TimedOp::of(answered.op) else { continue };
-            if self.keyspaces.get(answered.tag.keyspace).is_none() {
-                answered.tag.keyspace = KeyspaceId::DEFAULT; // bounds memory for unknown ids
+        for mut replies in conn.take_reply_groups() {
+            let Some(op) = TimedOp::of(replies.op) else { continue };
+            if self.keyspaces.get(replies.tag.keyspace).is_none() {
+                replies.tag.keyspace = KeyspaceId::DEFAULT; // bounds memory for unknown ids
             }
-            let latency = now.since(answered.arrived);
+            let latency = now.since(replies.arrived);
             let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-            monitor.requests.record(op, &answered, micros);
-            self.count_flags(&answered);
-            match answered.tag.sample {
-                Some(id) if answered.op == Op::Get.to_u8() => {
+            monitor.requests.record(op, &replies, micros);
+            self.count_flags(&replies);
+            match replies.tag.sample {
+                Some(id) if replies.op == Op::Get.to_u8() => {
                     monitor.reads.record_latency(id, micros)
                 }
                 Some(id) => monitor.writes.record_latency(id, micros),
                 None => {}
             }
             if latency >= slow_request && !slow_request.is_zero() {
-                add(&self.counters.slow_requests, answered.count.into());
-                if let Some(line) = monitor.slow_log.record(op, &answered, now) {
+                add(&self.counters.slow_requests, replies.count.into());
+                if let Some(line) = monitor.slow_log.record(op, &replies, now) {
                     self.env.log(&line);
                 }
             }
         }
     }
 
-    fn count_flags(&self, answered: &AnsweredRequests) {
-        let requests = u64::from(answered.count);
-        if answered.flags.contains(ReplyFlags::SLOPPY) {
+    fn count_flags(&self, replies: &ReplyGroup) {
+        let requests = u64::from(replies.count);
+        if replies.flags.contains(ReplyFlags::SLOPPY) {
             add(&self.counters.sloppy_requests, requests);
         }
-        if answered.flags.contains(ReplyFlags::REPAIRED) {
+        if replies.flags.contains(ReplyFlags::REPAIRED) {
             add(&self.counters.repaired_reads, requests);
         }
-        if answered.flags.contains(ReplyFlags::HEDGED) {
+        if replies.flags.contains(ReplyFlags::HEDGED) {
             add(&self.counters.hedged_reads, requests);
         }
     }
@@ -203,7 +205,7 @@ impl<E: NodeEnv> ShardInner<E> {
             core: self.me,
             stats,
             requests: monitor.requests.clone(),
-            window: window.max(Duration::from_secs(1)),
+            window: window.max(MIN_RATE_WINDOW),
             most_read: monitor.reads.list_candidates(),
             most_written: monitor.writes.list_candidates(),
             largest: monitor.largest.clone(),

@@ -75,7 +75,7 @@ impl<E: NodeEnv> ShardInner<E> {
             keyspace.tree.get_cached(&scratch.key, |stored| write_reply(reply, view, stored, out));
         let has_others = replicas.replicas.len() > 1;
         match read {
-            Ok(CachedRead::Done(Ok(()))) => Ok(ReplyState::Answered),
+            Ok(CachedRead::Done(Ok(()))) => Ok(ReplyState::Written),
             Ok(CachedRead::Done(Err(error))) if !has_others => Err(error),
             Err(error) if !has_others => Err(error.into()),
             Ok(_) | Err(_) => {

@@ -26,7 +26,7 @@ use super::keyspaces::OpenKeyspace;
 use super::list::{ENTRIES_PER_YIELD, build_scan_options};
 use super::reply::to_replica_error;
 use super::write::{CommitWaiter, build_delta, to_sync_mode};
-use super::{ShardInner, relay, to_user_key};
+use super::{ShardInner, StoredEntry, relay, to_user_key};
 use crate::node::counters::{Counters, count};
 use crate::node::object_view::decode_object;
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
@@ -196,16 +196,12 @@ impl<E: NodeEnv> ShardInner<E> {
         ) -> Result<Vec<u8>, ReplicaError>
         + 'static,
     ) {
-        self.update_key(
-            &Rc::clone(&options.keyspace),
-            engine_key,
-            Box::new(move |shard, key, stored| {
-                // Cycles may have passed while the object was read.
-                let stored = shard.check_cycle(options.cycle).and(stored.map_err(to_replica_error));
-                let written = stored.and_then(|stored| update(shard, &options, key, stored));
-                written.map_err(|error| shard.refuse_rpc(options.rpc_id, error)).ok()
-            }),
-        );
+        self.update_key(&Rc::clone(&options.keyspace), &engine_key, move |shard, key, stored| {
+            // Cycles may have passed while the object was read.
+            let stored = shard.check_cycle(options.cycle).and(stored.map_err(to_replica_error));
+            let written = stored.and_then(|stored| update(shard, &options, key, stored));
+            written.map_err(|error| shard.refuse_rpc(options.rpc_id, error)).ok()
+        });
     }
 
     /// Applies a client write. Responds before the commit, so that the other replicas need not wait
@@ -237,7 +233,8 @@ impl<E: NodeEnv> ShardInner<E> {
             if_unchanged: write.if_unchanged,
         };
         let mut object = Vec::new();
-        let applied = self.apply_change(&options.keyspace, stored, &change, &mut object)?;
+        let entry = StoredEntry { key, stored };
+        let applied = self.apply_change(&options.keyspace, entry, &change, &mut object)?;
         let context =
             applied.encode_reply(hash, secret).map_err(|_| ReplicaError::TooManySiblings)?;
         self.put_object(options, ObjectWrite::new(key, &object, stored), Logging::Logged)?;
@@ -278,7 +275,8 @@ impl<E: NodeEnv> ShardInner<E> {
         } else {
             let keyspace = &options.keyspace;
             let seen = incoming_object.context();
-            self.detect_lost_writes(keyspace, stored, &seen, Some(&incoming_object));
+            let entry = StoredEntry { key, stored };
+            self.detect_lost_writes(keyspace, entry, &seen, Some(&incoming_object));
         }
         let max_value_bytes = self.limits().max_value_bytes;
         if object.len() > max_value_bytes && seeded(Bug::LargeMergeRefused) {

@@ -79,7 +79,7 @@ impl Tracer {
         let mut frame = FrameWriter::reply(out, &reply.build_header(Status::Ok));
         batch.write(frame.body());
         frame.finish();
-        Ok(ReplyState::Answered)
+        Ok(ReplyState::Written)
     }
 
     fn execute_action(

@@ -29,7 +29,7 @@ use super::keyspaces::OpenKeyspace;
 use super::quorums::WritePath;
 use super::replica::ReplicaWrite;
 use super::reply::RequestError;
-use super::{Scratch, ShardInner, anti_entropy};
+use super::{Scratch, ShardInner, StoredEntry, anti_entropy, to_partition};
 use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::Operation;
@@ -267,12 +267,13 @@ impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn apply_change(
         &self,
         keyspace: &OpenKeyspace<E>,
-        stored: Option<&[u8]>,
+        entry: StoredEntry<'_>,
         change: &Change<'_>,
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
+        let StoredEntry { key, stored } = entry;
         if let Some(context) = change.context {
-            self.detect_lost_writes(keyspace, stored, context, None);
+            self.detect_lost_writes(keyspace, entry, context, None);
         }
         if change.kind == WriteKind::Restore {
             return restore::apply(stored, change, into);
@@ -280,7 +281,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let now = self.clock.borrow_mut().tick(self.engine.wall_micros());
         // Under a slow clock, a rebuild would otherwise take the write for a ghost.
         let now = now.max(Hlc(self.stable_point().0.saturating_add(1)));
-        let last_dot = self.last_dot();
+        let last_dot = self.last_dot(to_partition(key));
         let max_value_bytes = self.limits().max_value_bytes;
         let applied = match data_types::is_typed_write(stored, change) {
             true => {
@@ -334,7 +335,8 @@ impl<E: NodeEnv> ShardInner<E> {
         object.clear();
         let read = keyspace.tree.get_latest_cached(key, |stored| {
             *stored_sum = anti_entropy::compute_stored_sum(key, stored);
-            let applied = self.apply_change(keyspace, stored, &write.to_change(value), object);
+            let entry = StoredEntry { key, stored };
+            let applied = self.apply_change(keyspace, entry, &write.to_change(value), object);
             applied.inspect(|_| compare(stored, object))
         })?;
         Ok(match read {
@@ -443,8 +445,9 @@ impl<E: NodeEnv> ShardInner<E> {
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.object.clear();
         scratch.stored_sum = anti_entropy::compute_stored_sum(engine_key, stored);
+        let entry = StoredEntry { key: engine_key, stored };
         let applied =
-            self.apply_change(keyspace, stored, &write.to_change(value), &mut scratch.object)?;
+            self.apply_change(keyspace, entry, &write.to_change(value), &mut scratch.object)?;
         scratch.key.clear();
         scratch.key.extend_from_slice(engine_key);
         let local = LocalWrite { keyspace: keyspace.as_ref(), write, value };

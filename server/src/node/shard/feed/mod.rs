@@ -21,8 +21,8 @@ pub(super) use watch::{MAX_WATCH_PAGE_BYTES, execute_watch, write_watch_page};
 
 use coronet_lsm::{Error, Result, WriteBatch};
 use coronet_probe::{Bug, seeded};
+use coronet_ring::Hlc;
 use coronet_ring::feed::is_copy_logged;
-use coronet_ring::{Hlc, PartitionId};
 
 use super::keyspaces::OpenKeyspace;
 use super::{ShardInner, to_user_key};
@@ -67,7 +67,7 @@ pub(super) fn choose_logging<E: NodeEnv>(
     if keyspace.settings.feed_bytes.is_none() || seeded(Bug::FeedOmitsMerges) {
         return Logging::Skipped;
     }
-    let partition = PartitionId(engine_key.first_chunk().copied().map_or(0, u16::from_be_bytes));
+    let partition = super::to_partition(engine_key);
     let is_logged = is_copy_logged(written, shard.garbage.horizon().stable_point)
         || shard.is_replica(partition, keyspace) && !shard.is_incomplete(partition, keyspace);
     if is_logged { Logging::Logged } else { Logging::Skipped }

@@ -38,12 +38,12 @@ pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Hori
     Ok(())
 }
 
-/// Enters the cycle of the cluster under a new actor, and offers this core's garbage in it.
+/// Enters the cycle of the cluster under new actors, and offers this core's garbage in it.
 pub(super) async fn resume_cycles<E: NodeEnv>(
     shard: &ShardInner<E>,
     horizon: Horizon,
 ) -> Result<()> {
-    shard.replace_actor();
+    shard.actors.retire_all();
     shard.garbage.set_horizon(horizon);
     for partition in shard.garbage.list_partitions().await? {
         shard.garbage.renew_candidates(build_cycle_range(partition, 0..horizon.cycle.0)).await?;
@@ -53,10 +53,10 @@ pub(super) async fn resume_cycles<E: NodeEnv>(
 }
 
 /// Refuses the requests of other stale nodes from now on: they could bring dropped ghosts back.
-/// Retires the actor, whose next dot would cover the dropped ones.
+/// Retires the actors, whose next dots would cover the dropped ones.
 pub(super) fn raise_fence<E: NodeEnv>(shard: &ShardInner<E>, cycle: Cycle) {
     shard.garbage.fence.set(cycle);
-    shard.replace_actor();
+    shard.actors.retire_all();
 }
 
 /// The stored object of a returning node without its ghosts; empty if nothing is left.

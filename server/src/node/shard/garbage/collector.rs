@@ -16,20 +16,13 @@ use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::shard::anti_entropy::{ObjectWrite, compute_stored_sum};
 use crate::node::shard::keyspaces::OpenKeyspace;
-use crate::node::shard::{ShardInner, leftovers};
+use crate::node::shard::{ShardInner, StoredEntry, leftovers};
 
 /// Pause between two checks whether the objects of a page have been read from disk.
 const READ_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Held by each candidate in progress; has records only while nodes are stale.
 type SharedRecords = Rc<RefCell<Option<ForgottenRecords>>>;
-
-/// The state of a candidate's key while its lock is held.
-#[derive(Clone, Copy)]
-struct LockedEntry<'a> {
-    key: &'a [u8],
-    stored: Option<&'a [u8]>,
-}
 
 /// Returns false if the core may still hold ghosts: it has incomplete partitions, or fallback
 /// copies whose hints are not delivered. `collectable`: the newest cycle to collect.
@@ -173,15 +166,11 @@ fn start_candidate<E: NodeEnv>(
     };
     let mut engine_key = Vec::new();
     ShardInner::<E>::write_engine_key(candidate.partition, &candidate.key, &mut engine_key);
-    shard.update_key(
-        &Rc::clone(&keyspace),
-        engine_key,
-        Box::new(move |shard, key, stored| {
-            let mut records = records.borrow_mut();
-            let entry = LockedEntry { key, stored: stored.ok()? };
-            collect_object(shard, &keyspace, &candidate, entry, records.as_mut())
-        }),
-    );
+    shard.update_key(&Rc::clone(&keyspace), &engine_key, move |shard, key, stored| {
+        let mut records = records.borrow_mut();
+        let entry = StoredEntry { key, stored: stored.ok()? };
+        collect_object(shard, &keyspace, &candidate, entry, records.as_mut())
+    });
     Ok(())
 }
 
@@ -198,10 +187,10 @@ fn collect_object<E: NodeEnv>(
     shard: &ShardInner<E>,
     keyspace: &OpenKeyspace<E>,
     candidate: &Candidate,
-    entry: LockedEntry<'_>,
+    entry: StoredEntry<'_>,
     records: Option<&mut ForgottenRecords>,
 ) -> Option<Vec<u8>> {
-    let LockedEntry { key, stored } = entry;
+    let StoredEntry { key, stored } = entry;
     let mut batch = build_candidate_deletion(candidate);
     let is_bug = seeded(Bug::RewrittenKeyCollected);
     let Some(stored) = stored.filter(|stored| hash_object(stored) == candidate.digest || is_bug)
@@ -217,7 +206,7 @@ fn collect_object<E: NodeEnv>(
     let stored_sum = compute_stored_sum(key, Some(stored));
     shard.stage_object(&mut batch, keyspace, ObjectWrite { key, bytes: &stripped, stored_sum });
     keyspace.tree.write(&batch, SyncMode::Buffered).map(drop).ok()?;
-    shard.garbage.forget_dots(object.context().highest(shard.actor.get()));
+    shard.garbage.forget_dots(object.context().highest(shard.actors.get(candidate.partition)));
     mark(Mark::GarbageCollected);
     count(&shard.counters.keys_collected);
     Some(stripped)

@@ -1,0 +1,143 @@
+//! The actors under which a core issues dots: one per partition and tenure.
+//!
+//! The next dot of an actor covers all its earlier ones. So a core that forgets a dot of its own
+//! must retire the actor of that partition; the other partitions retain theirs, and their version
+//! vectors do not grow. The first actor of each partition is the node's incarnation.
+//!
+//! Invariant: an actor outlives its process only if it is durable. Successors are stored when the
+//! engine closes, and are valid for the incarnation that stored them, which only a clean shutdown
+//! preserves.
+
+use std::cell::Cell;
+use std::ops::Range;
+
+use coronet_lsm::{Engine, KeyspaceOptions, Result, ScanRange, SyncMode, WriteBatch};
+use coronet_ring::bytes::Reader;
+use coronet_ring::{Actor, Incarnation, PartitionId};
+
+use super::to_partition;
+use crate::node::NodeEnv;
+
+/// Created when the first successor is stored. The key is the partition, so a record follows it
+/// when the number of cores changes.
+pub(super) const ACTORS: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(4);
+
+pub(super) struct Actors<E: NodeEnv> {
+    env: E,
+    engine: Engine<E>,
+    incarnation: Incarnation,
+    partitions: Range<u16>,
+    /// One per partition of this core.
+    current: Vec<Cell<Actor>>,
+    has_unsaved_actors: Cell<bool>,
+    /// The node may have lost writes of any of its actors.
+    has_lost_writes: Cell<bool>,
+}
+
+impl<E: NodeEnv> Actors<E> {
+    /// `partitions`: those of this core.
+    pub(super) async fn open(
+        env: E,
+        engine: Engine<E>,
+        incarnation: Incarnation,
+        partitions: Range<u16>,
+    ) -> Result<Self> {
+        let actors = Actors {
+            env,
+            engine,
+            incarnation,
+            current: vec![Cell::new(incarnation.into()); partitions.len()],
+            partitions,
+            has_unsaved_actors: Cell::new(false),
+            has_lost_writes: Cell::new(false),
+        };
+        match actors.load_successors().await {
+            Ok(()) => {}
+            // The damaged block may have retired any actor.
+            Err(coronet_lsm::Error::Corruption { .. }) => actors.retire_all(),
+            Err(error) => return Err(error),
+        }
+        Ok(actors)
+    }
+
+    async fn load_successors(&self) -> Result<()> {
+        let Ok(records) = self.engine.keyspace(ACTORS) else { return Ok(()) };
+        let mut scan = records.scan(ScanRange::default()).await?;
+        while let Some((key, record)) = scan.next().await? {
+            let mut record = Reader::new(&record);
+            if record.u64() == Some(self.incarnation.0)
+                && let Some(actor) = record.u64()
+            {
+                // Stored again at the shutdown, because the scrub may drop a damaged record.
+                self.set(to_partition(&key), Actor(actor));
+            }
+        }
+        Ok(())
+    }
+
+    fn find_slot(&self, partition: PartitionId) -> Option<&Cell<Actor>> {
+        self.current.get(usize::from(partition.0.checked_sub(self.partitions.start)?))
+    }
+
+    pub(super) fn get(&self, partition: PartitionId) -> Actor {
+        self.find_slot(partition).map_or(self.incarnation.into(), Cell::get)
+    }
+
+    fn set(&self, partition: PartitionId, actor: Actor) {
+        if let Some(slot) = self.find_slot(partition) {
+            slot.set(actor);
+            self.has_unsaved_actors.set(true);
+        }
+    }
+
+    fn draw_actor(&self) -> Actor {
+        Actor(self.env.random().max(1))
+    }
+
+    /// Issues the further dots of a partition under an actor that no object has yet.
+    pub(super) fn retire(&self, partition: PartitionId) {
+        self.set(partition, self.draw_actor());
+    }
+
+    /// Partitions may share a successor, because dots of different keys are never compared.
+    pub(super) fn retire_all(&self) {
+        let successor = self.draw_actor();
+        self.partitions.clone().for_each(|partition| self.set(PartitionId(partition), successor));
+    }
+
+    /// Also gives up the incarnation, so that the next start retires the actors of all cores.
+    pub(super) fn retire_after_loss(&self) {
+        self.has_lost_writes.set(true);
+        self.retire_all();
+    }
+
+    /// Whether a restart under the same incarnation would find the present actors.
+    pub(super) fn can_retain_incarnation(&self) -> bool {
+        !self.has_lost_writes.get() && !self.has_unsaved_actors.get()
+    }
+
+    /// A failure costs a new incarnation at the next start, and nothing else.
+    pub(super) async fn save_successors(&self) {
+        if self.has_lost_writes.get() || !self.has_unsaved_actors.replace(false) {
+            return;
+        }
+        if self.write_successors().await.is_err() {
+            self.has_unsaved_actors.set(true);
+        }
+    }
+
+    async fn write_successors(&self) -> Result<()> {
+        if self.engine.keyspace(ACTORS).is_err() {
+            self.engine.create_keyspace(ACTORS, KeyspaceOptions::default()).await?;
+        }
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(ACTORS);
+        for (partition, actor) in self.partitions.clone().zip(&self.current) {
+            if actor.get() != self.incarnation.into() {
+                let record = [self.incarnation.0, actor.get().0].map(u64::to_le_bytes);
+                batch.put(&partition.to_be_bytes(), record.as_flattened());
+            }
+        }
+        self.engine.write(&batch, SyncMode::Durable)?.await.map(drop)
+    }
+}

@@ -1,0 +1,90 @@
+//! Giving up a partition retires the actor of that partition, and no other.
+
+use std::sync::Arc;
+
+use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaRequest, ReplicaResponse};
+use coronet_ring::{
+    Actor, Cycle, Epoch, Incarnation, KeyspaceId, NodeId, ObjectRef, PlacedNode, PlacementTable,
+    Replication, Topology,
+};
+use coronet_server::node::{CoreMessage, MemberView, PlacementView, ShardRequest};
+
+use crate::support::{TestNode, build_config};
+
+const FIRST_ACTOR: Actor = Actor(77);
+
+/// Returns the actor of the write's dot.
+fn write_key(node: &TestNode, key: &[u8]) -> Actor {
+    let write = ClientWrite { value: Some(vec![1]), replace: true, ..ClientWrite::default() };
+    let request = ShardRequest {
+        rpc_id: 1,
+        keyspace: KeyspaceId::DEFAULT,
+        partition: node.map.partition_of(key),
+        key: key.to_vec(),
+        deadline: None,
+        topology: u64::MAX,
+        cycle: Cycle(0),
+        request: ReplicaRequest::Apply { write, durability: Durability::Durable, hint_for: None },
+    };
+    let responses = node.send_shard_request(0, request);
+    let ReplicaResponse::Applied { object, .. } = &responses[0] else { panic!("{responses:?}") };
+    ObjectRef::decode(object).unwrap().siblings().next().unwrap().dot.actor
+}
+
+/// Writes two keys and gives the partition of the second to another node. Returns both keys.
+fn give_up_partition(node: &TestNode) -> [Vec<u8>; 2] {
+    let config = build_config(1);
+    let ids = [config.node_id, NodeId(101)];
+    let placed = ids.map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
+    let table = PlacementTable::create(Epoch(1), config.partitions, 1, placed.into()).unwrap();
+    let topology = Topology::first(table);
+    let keys = ids.map(|id| {
+        let is_served = |key: &Vec<u8>| {
+            let replication = Replication::new(KeyspaceId::DEFAULT, 1);
+            topology.is_copy_needed(id, node.map.partition_of(key), replication)
+        };
+        (0..).map(|salt| node.find_key(0, salt)).find(is_served).unwrap()
+    });
+    assert_eq!(keys.each_ref().map(|key| write_key(node, key)), [FIRST_ACTOR; 2]);
+    let stage = topology.placed_since();
+    node.cores[0].on_core_message(CoreMessage::Placement(PlacementView {
+        topology: Some(Arc::new(topology)),
+        members: ids.map(|node| MemberView { node, is_reachable: true, latency_class: 0 }).into(),
+        ..PlacementView::default()
+    }));
+    node.cores[0].on_core_message(CoreMessage::CleanUp { stage });
+    node.settle();
+    assert_eq!(node.cores[0].shard().unwrap().stats().node.leftovers_deleted, 1);
+    keys
+}
+
+#[test]
+fn deleted_partition_gets_a_new_actor_and_others_retain_theirs() {
+    let node = TestNode::new(1);
+    let [retained, deleted] = give_up_partition(&node);
+    assert_eq!(write_key(&node, &retained), FIRST_ACTOR);
+    assert_ne!(write_key(&node, &deleted), FIRST_ACTOR);
+}
+
+#[test]
+fn actors_survive_clean_restarts() {
+    let mut node = TestNode::new(1);
+    let [retained, deleted] = give_up_partition(&node);
+    let successor = write_key(&node, &deleted);
+    for _ in 0..2 {
+        let closed = node.cores[0].shard().unwrap().clone();
+        assert!(!closed.can_retain_incarnation(), "the successor is not stored yet");
+        node = node.restart();
+        assert!(closed.can_retain_incarnation());
+        assert_eq!(write_key(&node, &retained), FIRST_ACTOR);
+        assert_eq!(write_key(&node, &deleted), successor);
+    }
+}
+
+#[test]
+fn new_incarnation_ignores_stored_actors() {
+    let mut node = TestNode::new(1);
+    let [_, deleted] = give_up_partition(&node);
+    node.config.incarnation = Incarnation(78);
+    assert_eq!(write_key(&node.restart(), &deleted), Actor(78));
+}

@@ -1,0 +1,92 @@
+//! Allocations per request: a measure of cost that is the same on every machine.
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+
+use coronet_net::Status;
+use coronet_net::codec::{PutBody, Request};
+
+use crate::support::{Conn, TestNode, parse_replies};
+
+/// Requests that arrive together, as from a client that pipelines them.
+const PIPELINE_DEPTH: usize = 16;
+const ROUNDS: usize = 64;
+
+thread_local! {
+    /// Per thread, because other tests run at the same time.
+    static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
+}
+
+struct CountingAllocator;
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+// SAFETY: all calls go to the system allocator unchanged; counting neither allocates nor panics.
+#[allow(unsafe_code)]
+unsafe impl GlobalAlloc for CountingAllocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
+        unsafe { System.dealloc(block, layout) }
+    }
+}
+
+/// Allocations per request from its bytes to those of its reply, without the work of other tasks.
+fn count_allocations(
+    node: &TestNode,
+    conn: &Conn<'_>,
+    request: &Request<'_>,
+    status: Status,
+) -> f64 {
+    let mut input = Vec::new();
+    for _ in 0..PIPELINE_DEPTH {
+        request.encode(&conn.header(), None, &mut input);
+    }
+    let mut output = Vec::new();
+    let mut run_round = || {
+        let before = ALLOCATIONS.get();
+        conn.send_bytes(&input);
+        let received = ALLOCATIONS.get() - before;
+        node.settle();
+        output.clear();
+        let before = ALLOCATIONS.get();
+        while conn.core().next_dirty().is_some() {
+            conn.core().take_output(conn.id, &mut output);
+        }
+        let sent = ALLOCATIONS.get() - before;
+        let statuses: Vec<_> = parse_replies(&output).iter().map(|reply| reply.status()).collect();
+        assert_eq!(statuses, [status; PIPELINE_DEPTH]);
+        received + sent
+    };
+    // Buffers grow and the row cache admits the key.
+    for _ in 0..ROUNDS {
+        run_round();
+    }
+    let allocations: usize = (0..ROUNDS).map(|_| run_round()).sum();
+    allocations as f64 / (ROUNDS * PIPELINE_DEPTH) as f64
+}
+
+#[test]
+fn get_from_memory_allocates_nothing() {
+    let node = TestNode::new(1);
+    let conn = node.connect_client(0);
+    conn.put(b"present", &[1; 1024]);
+    assert_eq!(count_allocations(&node, &conn, &Request::Get { key: b"present" }, Status::Ok), 0.0);
+    let absent = Request::Get { key: b"absent" };
+    assert_eq!(count_allocations(&node, &conn, &absent, Status::NotFound), 0.0);
+}
+
+#[test]
+fn put_allocates_a_few_blocks() {
+    let node = TestNode::new(1);
+    let conn = node.connect_client(0);
+    let put = Request::Put(PutBody { key: b"k", context: b"", value: &[1; 16] });
+    let allocations = count_allocations(&node, &conn, &put, Status::Ok);
+    assert!((1.0..8.0).contains(&allocations), "{allocations} allocations per PUT");
+}
