@@ -7,7 +7,7 @@
 
 mod buffer;
 
-pub use buffer::{AlignedBuf, PAGE};
+pub use buffer::{AlignedBuf, PAGE_BYTES};
 
 use std::future::Future;
 use std::io;
@@ -62,10 +62,10 @@ pub enum OpenMode {
 /// opens the file for writing waits until the last write has completed.
 ///
 /// Direct I/O: offsets and lengths of reads are multiples of [`File::read_unit`], those of writes
-/// are multiples of [`PAGE`].
+/// are multiples of [`PAGE_BYTES`].
 #[allow(clippy::len_without_is_empty)] // `len` is a system call
 pub trait File: Clone + 'static {
-    /// Granularity of reads in bytes: a power of two, at most [`PAGE`]. Constant while the file is
+    /// Granularity of reads in bytes: a power of two, at most [`PAGE_BYTES`]. Constant while the file is
     /// open.
     fn read_unit(&self) -> usize;
 

@@ -91,7 +91,7 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     fn has_tombstones_to_flush(&self) -> bool {
-        if self.compactor.policy().tree().is_none() {
+        if self.compactor.policy().is_fifo() {
             return false;
         }
         let mut share = self.versions.with(TombstoneShare::of);

@@ -4,7 +4,7 @@
 //! canonical, decoded values must encode to the same bytes. Formats with a checksum are fuzzed
 //! behind it, because random bytes never pass.
 
-use crate::env::PAGE;
+use crate::env::PAGE_BYTES;
 use crate::inspect::{check_blob_file, check_manifest, check_segment, check_table};
 use crate::sums::Addition;
 use crate::table::raw;
@@ -37,9 +37,9 @@ pub fn fuzz_table_file(bytes: &[u8]) {
 
 /// Seals the bytes as a footer, so that they pass the checksum.
 pub fn fuzz_table_footer(bytes: &[u8]) {
-    let mut file = vec![0; 2 * PAGE];
-    let footer = &mut file[PAGE..];
-    let used = bytes.len().min(PAGE);
+    let mut file = vec![0; 2 * PAGE_BYTES];
+    let footer = &mut file[PAGE_BYTES..];
+    let used = bytes.len().min(PAGE_BYTES);
     footer[..used].copy_from_slice(&bytes[..used]);
     raw::seal_footer(&mut file);
     fuzz_table_file(&file);

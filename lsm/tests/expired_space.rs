@@ -3,7 +3,7 @@
 
 use crate::engine_support;
 
-use coronet_lsm::env::{Env, PAGE};
+use coronet_lsm::env::{Env, PAGE_BYTES};
 use coronet_lsm::{Engine, Millis, Options, ScanRange, WriteBatch};
 use coronet_sim::{Faults, Rng, Sim, SimEnv, for_each_seed};
 use engine_support::{
@@ -179,7 +179,7 @@ fn expired_table_is_dropped_although_a_rewrite_waits_for_space() {
         flush_puts(&env, &engine, 100..200, Some(second)).await;
         env.sleep(Duration::from_secs(1)).await;
         // Enough space for version edits, but not for an SSTable.
-        let capacity = Some(env.disk().used() + 3 * PAGE as u64);
+        let capacity = Some(env.disk().used() + 3 * PAGE_BYTES as u64);
         env.disk().set_faults(Faults { capacity, ..Faults::none() });
         let full = sum_table_bytes(&engine);
         sleep_until(&env, first).await;

@@ -1,4 +1,4 @@
-//! A cache in front of Coronet, which the change feed keeps fresh, whichever client writes.
+//! A cache in front of Coronet, which the change feed invalidates, whichever client writes.
 //!
 //! ```text
 //! coronetd dev --nodes 3

@@ -150,7 +150,7 @@ fn to_file_error(unreadable: FormatError) -> FileError {
 
 #[cfg(test)]
 mod tests {
-    use coronet_lsm::env::PAGE;
+    use coronet_lsm::env::PAGE_BYTES;
     use coronet_ring::gossip::keyspace::KeyspaceDefinition;
     use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
     use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
@@ -242,10 +242,10 @@ mod tests {
                 changed[at] ^= 0x10;
                 assert!(kind.read(&changed).is_err(), "{kind:?}, byte {at}");
             }
-            for len in 0..PAGE {
+            for len in 0..PAGE_BYTES {
                 assert!(kind.read(&bytes[..len]).is_err(), "{kind:?}, {len} bytes");
             }
-            let zeros = kind.read(&[0; PAGE]).unwrap_err();
+            let zeros = kind.read(&[0; PAGE_BYTES]).unwrap_err();
             assert_eq!(zeros, FileError::new(0, FileErrorKind::Zeros));
         }
     }

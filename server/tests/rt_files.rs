@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE, TaskClass};
+use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES, TaskClass};
 use coronet_server::rt::{self, CoresConfig, RtEnv};
 
 fn run_on_core<F, Fut, T>(test: F) -> T
@@ -27,7 +27,7 @@ where
 }
 
 fn fill_pattern(pages: usize, salt: u8) -> AlignedBuf {
-    let mut buf = AlignedBuf::zeroed(pages * PAGE);
+    let mut buf = AlignedBuf::zeroed(pages * PAGE_BYTES);
     for (at, byte) in buf.iter_mut().enumerate() {
         *byte = (at / 7) as u8 ^ salt;
     }
@@ -54,25 +54,31 @@ fn written_data_is_read_back() {
         let file = env.open(&path, OpenMode::CreateNew).await.unwrap();
         let taken = env.open(&path, OpenMode::CreateNew).await.err().unwrap();
         assert_eq!(taken.kind(), io::ErrorKind::AlreadyExists);
-        assert!(file.read_at(0, PAGE).await.unwrap().is_empty());
+        assert!(file.read_at(0, PAGE_BYTES).await.unwrap().is_empty());
 
         let written = fill_pattern(9, 3);
-        let (result, back) = file.write_at(PAGE as u64, written.clone()).await;
+        let (result, back) = file.write_at(PAGE_BYTES as u64, written.clone()).await;
         result.unwrap();
         assert_eq!(&back[..], &written[..]);
         file.sync().await.unwrap();
         env.sync_dir(dir).await.unwrap();
-        assert_eq!(file.len().await.unwrap(), 10 * PAGE as u64);
-        assert_eq!(&file.read_at(PAGE as u64, 9 * PAGE).await.unwrap()[..], &written[..]);
+        assert_eq!(file.len().await.unwrap(), 10 * PAGE_BYTES as u64);
+        assert_eq!(
+            &file.read_at(PAGE_BYTES as u64, 9 * PAGE_BYTES).await.unwrap()[..],
+            &written[..]
+        );
         // A read across the end is short, one beyond it empty.
-        assert_eq!(file.read_at(9 * PAGE as u64, 8 * PAGE).await.unwrap().len(), PAGE);
-        assert!(file.read_at(64 * PAGE as u64, PAGE).await.unwrap().is_empty());
+        assert_eq!(
+            file.read_at(9 * PAGE_BYTES as u64, 8 * PAGE_BYTES).await.unwrap().len(),
+            PAGE_BYTES
+        );
+        assert!(file.read_at(64 * PAGE_BYTES as u64, PAGE_BYTES).await.unwrap().is_empty());
 
-        file.set_len(32 * PAGE as u64).await.unwrap();
-        let zeros = file.read_at(10 * PAGE as u64, 22 * PAGE).await.unwrap();
-        assert!(zeros.len() == 22 * PAGE && zeros.iter().all(|byte| *byte == 0));
-        file.set_len(PAGE as u64).await.unwrap();
-        assert_eq!(file.len().await.unwrap(), PAGE as u64);
+        file.set_len(32 * PAGE_BYTES as u64).await.unwrap();
+        let zeros = file.read_at(10 * PAGE_BYTES as u64, 22 * PAGE_BYTES).await.unwrap();
+        assert!(zeros.len() == 22 * PAGE_BYTES && zeros.iter().all(|byte| *byte == 0));
+        file.set_len(PAGE_BYTES as u64).await.unwrap();
+        assert_eq!(file.len().await.unwrap(), PAGE_BYTES as u64);
     });
 }
 
@@ -112,9 +118,9 @@ fn dropped_operations_own_their_memory_until_completion() {
         let file = env.open(&path, OpenMode::CreateNew).await.unwrap();
         file.write_at(0, fill_pattern(256, 1)).await.0.unwrap();
         for round in 0..200u8 {
-            assert!(poll_once(file.read_at(0, 256 * PAGE)).await.is_none());
+            assert!(poll_once(file.read_at(0, 256 * PAGE_BYTES)).await.is_none());
             assert!(
-                poll_once(file.write_at(512 * PAGE as u64, fill_pattern(16, round)))
+                poll_once(file.write_at(512 * PAGE_BYTES as u64, fill_pattern(16, round)))
                     .await
                     .is_none()
             );
@@ -125,7 +131,10 @@ fn dropped_operations_own_their_memory_until_completion() {
             env.sleep(Duration::from_micros(50)).await;
             assert_eq!(&canary[..], &fill_pattern(256, round)[..]);
         }
-        assert_eq!(&file.read_at(0, 256 * PAGE).await.unwrap()[..], &fill_pattern(256, 1)[..]);
+        assert_eq!(
+            &file.read_at(0, 256 * PAGE_BYTES).await.unwrap()[..],
+            &fill_pattern(256, 1)[..]
+        );
     });
     let open = std::fs::read_dir("/proc/self/fd").unwrap().flatten().filter(|fd| {
         std::fs::read_link(fd.path()).is_ok_and(|to| to.ends_with("dropped-in-flight"))
@@ -146,7 +155,7 @@ fn opening_for_writing_waits_for_the_last_write() {
         assert!(poll_once(file.write_at(0, fill_pattern(pages, 2))).await.is_none());
         drop(file);
         let file = env.open(&path, OpenMode::ReadWrite).await.unwrap();
-        let found = file.read_at(0, pages * PAGE).await.unwrap();
+        let found = file.read_at(0, pages * PAGE_BYTES).await.unwrap();
         assert!(found[..] == fill_pattern(pages, 2)[..], "the write was still in flight");
         // Readers need no lock.
         env.open(&path, OpenMode::Read).await.unwrap();
@@ -160,10 +169,13 @@ fn operations_beyond_the_ring_size_complete() {
     run_on_core(|env| async move {
         let file = env.open(&path, OpenMode::CreateNew).await.unwrap();
         let pages = 2000; // several times the ring's depth
-        let writes = (0..pages).map(|page| {
-            let file = file.clone();
-            async move { file.write_at((page * PAGE) as u64, fill_pattern(1, page as u8)).await.0 }
-        });
+        let writes =
+            (0..pages).map(|page| {
+                let file = file.clone();
+                async move {
+                    file.write_at((page * PAGE_BYTES) as u64, fill_pattern(1, page as u8)).await.0
+                }
+            });
         for result in futures_util::future::join_all(writes).await {
             result.unwrap();
         }
@@ -175,7 +187,7 @@ fn operations_beyond_the_ring_size_complete() {
             let send = send.clone();
             let class = [TaskClass::Foreground, TaskClass::Flush, TaskClass::Compaction][page % 3];
             env.clone().spawn(class, async move {
-                let got = file.read_at((page * PAGE) as u64, PAGE).await.unwrap();
+                let got = file.read_at((page * PAGE_BYTES) as u64, PAGE_BYTES).await.unwrap();
                 env.coop().await;
                 send.send(got[..] == fill_pattern(1, page as u8)[..]).unwrap();
             });

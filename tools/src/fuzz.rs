@@ -7,7 +7,7 @@ use std::error::Error;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use coronet_lsm::env::PAGE;
+use coronet_lsm::env::PAGE_BYTES;
 use coronet_ring::PlacementTable;
 use coronet_ring::gossip::message::Message;
 use coronet_server::config::Config;
@@ -109,7 +109,7 @@ fn fuzz_clean_shutdown(bytes: &[u8]) {
 
 /// Builds a page from the first `body_len` bytes, zero-padded, followed by a valid checksum.
 fn build_checksummed_page(bytes: &[u8], body_len: usize) -> Vec<u8> {
-    let mut page = vec![0; PAGE];
+    let mut page = vec![0; PAGE_BYTES];
     let used = bytes.len().min(body_len);
     page[..used].copy_from_slice(&bytes[..used]);
     let sum = crc32c::crc32c(&page[..body_len]);
@@ -130,7 +130,7 @@ fn build_checksummed_file(magic: &[u8; 8], content: &[u8]) -> Vec<u8> {
     let len = u32::try_from(content.len()).unwrap_or(u32::MAX).to_le_bytes();
     let sum = crc32c::crc32c(content).to_le_bytes();
     let mut file = [magic, &len[..], &sum, content].concat();
-    file.resize(file.len().next_multiple_of(PAGE), 0);
+    file.resize(file.len().next_multiple_of(PAGE_BYTES), 0);
     file
 }
 

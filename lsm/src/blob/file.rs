@@ -2,7 +2,7 @@
 
 use super::{BlobHandle, BlobRef, HEADER_BYTES, PIECE_BYTES, blob_path};
 use crate::block::{Block, BlockKey};
-use crate::env::{Env, PAGE};
+use crate::env::{Env, PAGE_BYTES};
 use crate::table::{OpenFiles, TableFile, read_range};
 use crate::trash::Trash;
 use crate::{BlockCache, Error, Result, Seq, TableUid};
@@ -62,7 +62,7 @@ impl<E: Env> BlobFile<E> {
     pub async fn is_unreadable(&self, total_bytes: u64) -> bool {
         let Ok(file) = self.file.get().await else { return true };
         let last_byte = HEADER_BYTES as u64 + total_bytes - 1;
-        last_byte >= PAGE as u64
+        last_byte >= PAGE_BYTES as u64
             && read_range(&file, &self.path, 0..1).await.is_err()
             && read_range(&file, &self.path, last_byte..last_byte + 1).await.is_err()
     }

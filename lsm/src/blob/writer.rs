@@ -3,7 +3,7 @@
 use super::{BlobFile, BlobHandle, HEADER_BYTES, MAGIC, PIECE_BYTES, VERSION};
 use crate::block::{Block, BlockBuilder, BlockKey, Compressor};
 use crate::engine::KeyspaceTree;
-use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
+use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::stats::LEVELS;
 use crate::version::Expiry;
 use crate::{BlockCache, EntryKind, EntryRef, Error, Result, TableUid};
@@ -107,7 +107,7 @@ impl<E: Env> BlobWriter<E> {
 
     /// Writes the whole pages of the buffer; the rest stays in it.
     async fn write_pages(&mut self) -> Result<()> {
-        let whole = self.buffer.len() / PAGE * PAGE;
+        let whole = self.buffer.len() / PAGE_BYTES * PAGE_BYTES;
         if whole == 0 {
             return Ok(());
         }

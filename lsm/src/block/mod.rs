@@ -39,7 +39,7 @@ pub(crate) use reverse_cursor::ReverseBlockCursor;
 pub(crate) use search::SearchResult;
 
 use crate::Seq;
-use crate::env::{AlignedBuf, PAGE};
+use crate::env::{AlignedBuf, PAGE_BYTES};
 use crate::prefetch::prefetch;
 use codec::decompress_payload;
 use frame::decode_header;
@@ -128,7 +128,7 @@ impl Block {
     pub fn shrink_to_fit(self) -> Block {
         let start = self.start as usize;
         let len = self.payload_len();
-        let freed = self.buf.capacity().saturating_sub(len.next_multiple_of(PAGE));
+        let freed = self.buf.capacity().saturating_sub(len.next_multiple_of(PAGE_BYTES));
         if freed <= self.buf.capacity() / MIN_FREED_DIVISOR {
             return self;
         }

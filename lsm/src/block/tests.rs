@@ -167,18 +167,18 @@ fn shrink_to_fit_frees_pages_around_the_block() {
         buf.extend_from_slice(&frame);
         buf.extend_from_slice(&vec![9; after]);
         let block = Block::open(Rc::new(buf), before, frame.len(), KEY).unwrap().shrink_to_fit();
-        assert_eq!(block.buf.capacity(), 2 * PAGE, "{before} before, {after} after");
+        assert_eq!(block.buf.capacity(), 2 * PAGE_BYTES, "{before} before, {after} after");
         let Ok(SearchResult::Found { value: found, .. }) = block.search(b"key", Seq(5)) else {
             panic!()
         };
         assert_eq!(Some(block.value(found).to_vec()), value);
     }
     // One surplus page is not worth copying a large block.
-    let large = Entries::from([((b"key".to_vec(), Reverse(1)), Some(vec![3; 16 * PAGE]))]);
+    let large = Entries::from([((b"key".to_vec(), Reverse(1)), Some(vec![3; 16 * PAGE_BYTES]))]);
     let frame = build_frame(&large, Codec::None);
-    let mut buf = AlignedBuf::with_capacity(frame.len() + PAGE);
+    let mut buf = AlignedBuf::with_capacity(frame.len() + PAGE_BYTES);
     buf.extend_from_slice(&frame);
-    buf.extend_from_slice(&[9; PAGE]);
+    buf.extend_from_slice(&[9; PAGE_BYTES]);
     let before = buf.as_ptr();
     let block = Block::open(Rc::new(buf), 0, frame.len(), KEY).unwrap().shrink_to_fit();
     assert_eq!(block.buf.as_ptr(), before);

@@ -239,7 +239,7 @@ impl<E: Env> KeyspaceTree<E> {
         // Dropping SSTables writes only an edit. It goes first on a full disk, because it frees
         // space, and under FIFO, where data must not outlive its time because a compaction takes
         // long.
-        let drops_first = self.compaction_health().is_disk_full() || policy.tree().is_none();
+        let drops_first = self.compaction_health().is_disk_full() || policy.is_fifo();
         if !is_level0_urgent
             && !drops_first
             && let Some(job) = suspended.pop()

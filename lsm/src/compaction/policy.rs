@@ -134,6 +134,10 @@ impl CompactionPolicy {
         self
     }
 
+    pub(crate) fn is_fifo(&self) -> bool {
+        matches!(self, CompactionPolicy::Fifo(_))
+    }
+
     /// The parameters of the levels; `None` for FIFO.
     pub fn tree(&self) -> Option<&TreePolicy> {
         match self {

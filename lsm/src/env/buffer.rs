@@ -10,19 +10,19 @@ use std::ops::{Deref, DerefMut};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout};
 
 /// Alignment and granularity of direct I/O, in bytes.
-pub const PAGE: usize = 4096;
+pub const PAGE_BYTES: usize = 4096;
 
 #[derive(Clone, Copy, FromBytes, IntoBytes, KnownLayout, Immutable)]
 #[repr(C, align(4096))]
-struct Page([u8; PAGE]);
+struct Page([u8; PAGE_BYTES]);
 
 /// Buffers below 64 KiB are pooled by exact size.
 const MIN_LARGE_BUFFER_PAGES: usize = 16;
 /// Buffers above 1 MiB are freed when dropped.
 const MAX_POOLED_BUFFER_PAGES: usize = 256;
 /// Pooled pages per thread: 4 MiB in large buffers, 1 MiB in small ones.
-const MAX_LARGE_PAGES: usize = 1024;
-const MAX_SMALL_PAGES: usize = 256;
+const MAX_LARGE_POOL_PAGES: usize = 1024;
+const MAX_SMALL_POOL_PAGES: usize = 256;
 
 /// Memory of dropped buffers, with arbitrary contents.
 struct BufferPool {
@@ -68,7 +68,7 @@ impl BufferPool {
             pages @ 1..MIN_LARGE_BUFFER_PAGES => {
                 self.small_pages += pages;
                 self.small[pages].push(memory);
-                while self.small_pages > MAX_SMALL_PAGES {
+                while self.small_pages > MAX_SMALL_POOL_PAGES {
                     let largest = self
                         .small
                         .iter_mut()
@@ -79,7 +79,7 @@ impl BufferPool {
             pages @ MIN_LARGE_BUFFER_PAGES..=MAX_POOLED_BUFFER_PAGES => {
                 self.large_pages += pages;
                 self.large.push_back(memory);
-                while self.large_pages > MAX_LARGE_PAGES {
+                while self.large_pages > MAX_LARGE_POOL_PAGES {
                     self.large_pages -= self.large.pop_front().map_or(0, |oldest| oldest.len());
                 }
             }
@@ -92,7 +92,7 @@ fn take_pooled(pages: usize) -> Option<Vec<Page>> {
     POOL.with_borrow_mut(|pool| pool.take(pages))
 }
 
-/// A growable byte buffer whose memory starts on a [`PAGE`] boundary.
+/// A growable byte buffer whose memory starts on a [`PAGE_BYTES`] boundary.
 ///
 /// The allocation is a whole number of pages. Bytes beyond the length are arbitrary until
 /// [`AlignedBuf::pad_to_page`] zeroes the rest of the last page.
@@ -112,19 +112,20 @@ impl AlignedBuf {
 
     /// Creates a buffer of `len` zero bytes.
     pub fn zeroed(len: usize) -> Self {
-        let pages = len.div_ceil(PAGE);
-        let pages = Page::new_vec_zeroed(pages).unwrap_or_else(|_| vec![Page([0; PAGE]); pages]);
+        let pages = len.div_ceil(PAGE_BYTES);
+        let pages =
+            Page::new_vec_zeroed(pages).unwrap_or_else(|_| vec![Page([0; PAGE_BYTES]); pages]);
         AlignedBuf { pages, len }
     }
 
     /// Copies `bytes` and pads them with zeros to whole pages. Unlike filling an empty buffer, this
     /// writes the memory only once.
     pub fn copy_of(bytes: &[u8]) -> Self {
-        let (whole, rest) = bytes.as_chunks::<PAGE>();
-        let mut pages = Vec::with_capacity(bytes.len().div_ceil(PAGE));
+        let (whole, rest) = bytes.as_chunks::<PAGE_BYTES>();
+        let mut pages = Vec::with_capacity(bytes.len().div_ceil(PAGE_BYTES));
         pages.extend(whole.iter().map(|page| Page(*page)));
         if !rest.is_empty() {
-            let mut last = Page([0; PAGE]);
+            let mut last = Page([0; PAGE_BYTES]);
             last.0[..rest.len()].copy_from_slice(rest);
             pages.push(last);
         }
@@ -133,17 +134,17 @@ impl AlignedBuf {
 
     /// Size of the allocation in bytes.
     pub fn capacity(&self) -> usize {
-        self.pages.len() * PAGE
+        self.pages.len() * PAGE_BYTES
     }
 
     /// The length rounded up to whole pages.
     pub fn padded_len(&self) -> usize {
-        self.len.next_multiple_of(PAGE)
+        self.len.next_multiple_of(PAGE_BYTES)
     }
 
     /// Makes room for `additional` bytes beyond the current length. Their contents are arbitrary.
     pub fn reserve(&mut self, additional: usize) {
-        let pages = (self.len + additional).div_ceil(PAGE);
+        let pages = (self.len + additional).div_ceil(PAGE_BYTES);
         if pages > self.pages.len() {
             let pages = pages.max(self.pages.len() * 2);
             // Zeroed memory from the allocator is cheaper than filling it here.
@@ -153,7 +154,7 @@ impl AlignedBuf {
                     bigger[..self.pages.len()].copy_from_slice(&self.pages);
                     self.pages = bigger;
                 }
-                None => self.pages.resize(pages, Page([0; PAGE])),
+                None => self.pages.resize(pages, Page([0; PAGE_BYTES])),
             }
         }
     }
@@ -240,16 +241,16 @@ mod tests {
         buf.reserve(100_000);
         buf.extend_from_slice(b" world");
         assert_eq!(&buf[..], b"hello world");
-        assert_eq!(buf.as_ptr() as usize % PAGE, 0);
+        assert_eq!(buf.as_ptr() as usize % PAGE_BYTES, 0);
     }
 
     #[test]
     fn copy_is_padded_with_zeros() {
-        for len in [0, 1, PAGE - 1, PAGE, PAGE + 1, 3 * PAGE] {
+        for len in [0, 1, PAGE_BYTES - 1, PAGE_BYTES, PAGE_BYTES + 1, 3 * PAGE_BYTES] {
             let bytes: Vec<u8> = (0..len).map(|at| (at % 251) as u8 + 1).collect();
             let mut buf = AlignedBuf::copy_of(&bytes);
             assert_eq!(&buf[..], &bytes[..]);
-            assert_eq!(buf.capacity(), len.next_multiple_of(PAGE));
+            assert_eq!(buf.capacity(), len.next_multiple_of(PAGE_BYTES));
             buf.pad_to_page();
             assert!(buf[len..].iter().all(|byte| *byte == 0));
         }
@@ -257,21 +258,21 @@ mod tests {
 
     #[test]
     fn large_memory_is_reused_for_similar_sizes() {
-        let size = 20 * PAGE;
+        let size = 20 * PAGE_BYTES;
         let mut used = AlignedBuf::with_capacity(size);
         used.set_len(size);
         used.fill(7);
         let address = used.as_ptr();
         drop(used);
-        let mut again = AlignedBuf::with_capacity(size - PAGE);
+        let mut again = AlignedBuf::with_capacity(size - PAGE_BYTES);
         assert_eq!(again.as_ptr(), address);
         assert_eq!(again.len(), 0);
         again.extend_from_slice(b"x");
         again.pad_to_page();
-        assert!(again.len() == PAGE && again[1..].iter().all(|byte| *byte == 0));
+        assert!(again.len() == PAGE_BYTES && again[1..].iter().all(|byte| *byte == 0));
         drop(again);
         // Not reused for much smaller or for larger buffers.
-        assert_ne!(AlignedBuf::with_capacity(PAGE).as_ptr(), address);
+        assert_ne!(AlignedBuf::with_capacity(PAGE_BYTES).as_ptr(), address);
         assert_ne!(AlignedBuf::with_capacity(2 * size).as_ptr(), address);
         assert_eq!(AlignedBuf::with_capacity(size).as_ptr(), address);
         assert!(AlignedBuf::zeroed(size).iter().all(|byte| *byte == 0));
@@ -279,23 +280,23 @@ mod tests {
 
     #[test]
     fn small_memory_is_reused_for_the_same_size() {
-        let mut used = AlignedBuf::with_capacity(2 * PAGE);
-        used.extend_from_slice(&[7; 2 * PAGE]);
+        let mut used = AlignedBuf::with_capacity(2 * PAGE_BYTES);
+        used.extend_from_slice(&[7; 2 * PAGE_BYTES]);
         let address = used.as_ptr();
         drop(used);
-        assert_ne!(AlignedBuf::with_capacity(PAGE).as_ptr(), address);
-        assert_ne!(AlignedBuf::with_capacity(3 * PAGE).as_ptr(), address);
-        let mut again = AlignedBuf::with_capacity(PAGE + 1);
+        assert_ne!(AlignedBuf::with_capacity(PAGE_BYTES).as_ptr(), address);
+        assert_ne!(AlignedBuf::with_capacity(3 * PAGE_BYTES).as_ptr(), address);
+        let mut again = AlignedBuf::with_capacity(PAGE_BYTES + 1);
         assert_eq!(again.as_ptr(), address);
         assert_eq!(again.len(), 0);
         again.extend_from_slice(b"x");
         again.pad_to_page();
-        assert!(again.len() == PAGE && again[1..].iter().all(|byte| *byte == 0));
+        assert!(again.len() == PAGE_BYTES && again[1..].iter().all(|byte| *byte == 0));
     }
 
     #[test]
     fn dropped_buffers_beyond_the_limit_are_freed() {
-        let make = |pages: usize| move |_| AlignedBuf::with_capacity(pages * PAGE);
+        let make = |pages: usize| move |_| AlignedBuf::with_capacity(pages * PAGE_BYTES);
         let large: Vec<_> = (0..40).map(make(64)).collect();
         let small: Vec<_> = (0..300).map(make(2)).collect();
         drop((large, small));
@@ -308,18 +309,19 @@ mod tests {
                 counted
             })
         };
-        assert_eq!(count(), (MAX_SMALL_PAGES, MAX_LARGE_PAGES));
-        drop(AlignedBuf::with_capacity(300 * PAGE));
+        assert_eq!(count(), (MAX_SMALL_POOL_PAGES, MAX_LARGE_POOL_PAGES));
+        drop(AlignedBuf::with_capacity(300 * PAGE_BYTES));
         drop(AlignedBuf::default());
-        assert_eq!(count(), (MAX_SMALL_PAGES, MAX_LARGE_PAGES));
+        assert_eq!(count(), (MAX_SMALL_POOL_PAGES, MAX_LARGE_POOL_PAGES));
         // A new size displaces the most frequent one.
-        drop(AlignedBuf::with_capacity(8 * PAGE));
-        drop(AlignedBuf::with_capacity(100 * PAGE));
+        drop(AlignedBuf::with_capacity(8 * PAGE_BYTES));
+        drop(AlignedBuf::with_capacity(100 * PAGE_BYTES));
         assert_eq!(POOL.with_borrow(|pool| pool.small[8].len()), 1);
         assert_eq!(POOL.with_borrow(|pool| pool.large.back().map(Vec::len)), Some(100));
-        assert!(count() <= (MAX_SMALL_PAGES, MAX_LARGE_PAGES));
+        assert!(count() <= (MAX_SMALL_POOL_PAGES, MAX_LARGE_POOL_PAGES));
         let before = count();
-        let taken = (AlignedBuf::with_capacity(2 * PAGE), AlignedBuf::with_capacity(64 * PAGE));
+        let taken =
+            (AlignedBuf::with_capacity(2 * PAGE_BYTES), AlignedBuf::with_capacity(64 * PAGE_BYTES));
         assert_eq!(count(), (before.0 - 2, before.1 - 64));
         drop(taken);
         assert_eq!(count(), before);
@@ -327,12 +329,12 @@ mod tests {
 
     #[test]
     fn padding_is_zero_after_reuse() {
-        let mut buf = AlignedBuf::zeroed(PAGE);
+        let mut buf = AlignedBuf::zeroed(PAGE_BYTES);
         buf.fill(7);
         buf.clear();
         buf.extend_from_slice(b"x");
         buf.pad_to_page();
-        assert_eq!(buf.len(), PAGE);
+        assert_eq!(buf.len(), PAGE_BYTES);
         assert!(buf[1..].iter().all(|b| *b == 0));
     }
 }

@@ -3,7 +3,7 @@
 use super::Finding;
 use crate::blob::{HEADER_BYTES, MAGIC, VERSION};
 use crate::block::{Block, BlockCursor, BlockKey, Damage, FRAME_HEADER_BYTES, read_u32, read_u64};
-use crate::env::{AlignedBuf, PAGE};
+use crate::env::{AlignedBuf, PAGE_BYTES};
 use crate::{EntryRef, TableUid};
 use std::rc::Rc;
 
@@ -48,15 +48,15 @@ pub fn check_blob_file(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -
         }
         at += frame.len();
     }
-    if !bytes.len().is_multiple_of(PAGE) {
-        let what = format!("the file is truncated inside a page of {PAGE} bytes");
+    if !bytes.len().is_multiple_of(PAGE_BYTES) {
+        let what = format!("the file is truncated inside a page of {PAGE_BYTES} bytes");
         report.findings.push(Finding::damage(bytes.len() as u64, &what));
     }
     report
 }
 
 fn is_padding(rest: &[u8]) -> bool {
-    rest.len() < PAGE && rest.iter().all(|byte| *byte == 0)
+    rest.len() < PAGE_BYTES && rest.iter().all(|byte| *byte == 0)
 }
 
 fn open_piece(frame: &[u8], key: BlockKey) -> Result<BlockCursor, Damage> {

@@ -1,7 +1,7 @@
 //! Checks a manifest, record by record.
 
 use super::Finding;
-use crate::env::PAGE;
+use crate::env::PAGE_BYTES;
 use crate::version::edit::VersionEdit;
 use crate::version::manifest::{RECORD_HEADER_BYTES, decode_header, read_record};
 use crate::version::manifest_state::ManifestState;
@@ -128,7 +128,7 @@ pub fn check_manifest(
     };
     report.uid = Some(uid);
     let mut state = ManifestState::default();
-    let mut at = PAGE;
+    let mut at = PAGE_BYTES;
     while let Some(payload) = read_record(bytes, at, uid, Some(report.records)) {
         match VersionEdit::decode(payload) {
             Ok(edit) => {
@@ -142,7 +142,7 @@ pub fn check_manifest(
                 report.findings.push(Finding::damage(at, "manifest edit cannot be decoded"));
             }
         }
-        at += (RECORD_HEADER_BYTES + payload.len()).next_multiple_of(PAGE);
+        at += (RECORD_HEADER_BYTES + payload.len()).next_multiple_of(PAGE_BYTES);
         report.records += 1;
     }
     report.end = at as u64;
@@ -152,8 +152,9 @@ pub fn check_manifest(
     report.quarantined_ranges = state.damaged.len() as u64;
     let tail = bytes.get(at..).unwrap_or_default();
     report.has_torn_tail = tail.iter().any(|byte| *byte != 0);
-    let later =
-        (PAGE..tail.len()).step_by(PAGE).find(|n| read_record(tail, *n, uid, None).is_some());
+    let later = (PAGE_BYTES..tail.len())
+        .step_by(PAGE_BYTES)
+        .find(|n| read_record(tail, *n, uid, None).is_some());
     if let Some(later) = later {
         let what = format!("manifest record is damaged, an intact one follows at {}", at + later);
         report.findings.push(Finding::damage(at as u64, &what));
@@ -163,8 +164,8 @@ pub fn check_manifest(
             .findings
             .push(Finding::damage(at as u64, "the first record is truncated or damaged"));
     }
-    if !bytes.len().is_multiple_of(PAGE) {
-        let what = format!("the file is truncated inside a page of {PAGE} bytes");
+    if !bytes.len().is_multiple_of(PAGE_BYTES) {
+        let what = format!("the file is truncated inside a page of {PAGE_BYTES} bytes");
         report.findings.push(Finding::damage(bytes.len() as u64, &what));
     }
     report

@@ -1,7 +1,7 @@
 //! Checks a WAL segment, batch by batch.
 
 use super::Finding;
-use crate::env::PAGE;
+use crate::env::PAGE_BYTES;
 use crate::sums::Addition;
 use crate::wal::format::{BATCH_HEADER_BYTES, BatchHeader, SegmentHeader};
 use crate::write::{Record, RecordChange, Records};
@@ -55,26 +55,29 @@ pub struct WalReport {
 /// use of the file left behind.
 pub fn check_segment(bytes: &[u8], mut visit: impl FnMut(WalItem<'_>)) -> WalReport {
     let mut report = WalReport::default();
-    let header = match SegmentHeader::decode(bytes.get(..PAGE).unwrap_or(bytes), Path::new("")) {
-        Ok(Some(header)) => header,
-        Ok(None) => {
-            if bytes.len() < PAGE {
-                report.findings.push(Finding::damage(0, "the file is truncated inside its header"));
-            } else if bytes[..PAGE].iter().any(|byte| *byte != 0) {
-                report.findings.push(Finding::damage(0, "the header page is damaged or torn"));
+    let header =
+        match SegmentHeader::decode(bytes.get(..PAGE_BYTES).unwrap_or(bytes), Path::new("")) {
+            Ok(Some(header)) => header,
+            Ok(None) => {
+                if bytes.len() < PAGE_BYTES {
+                    report
+                        .findings
+                        .push(Finding::damage(0, "the file is truncated inside its header"));
+                } else if bytes[..PAGE_BYTES].iter().any(|byte| *byte != 0) {
+                    report.findings.push(Finding::damage(0, "the header page is damaged or torn"));
+                }
+                return report;
             }
-            return report;
-        }
-        Err(error) => {
-            report.findings.push(Finding::new(8, error.to_string()));
-            return report;
-        }
-    };
+            Err(error) => {
+                report.findings.push(Finding::new(8, error.to_string()));
+                return report;
+            }
+        };
     report.uid = Some(header.uid);
     report.generation = header.generation;
     report.before = header.previous_seq;
     report.last = header.previous_seq;
-    let mut at = PAGE;
+    let mut at = PAGE_BYTES;
     let mut chain = header.compute_chain_seed();
     while let Some((batch, whole)) = decode_batch(bytes, at, &header) {
         let is_next = if report.batches == 0 {
@@ -161,7 +164,7 @@ fn check_tail(
     report: &mut WalReport,
 ) {
     report.has_torn_tail = bytes.get(end..).is_some_and(|rest| expected.matches_torn_write(rest));
-    for at in (end..bytes.len()).step_by(PAGE) {
+    for at in (end..bytes.len()).step_by(PAGE_BYTES) {
         let later = decode_batch(bytes, at, segment);
         if later.is_some_and(|(batch, _)| batch.synced_to > end as u64) {
             let what = format!("WAL batch is damaged, an intact one follows at {at}");
@@ -169,8 +172,8 @@ fn check_tail(
             return;
         }
     }
-    if !bytes.len().is_multiple_of(PAGE) {
-        let what = format!("the file is truncated inside a page of {PAGE} bytes");
+    if !bytes.len().is_multiple_of(PAGE_BYTES) {
+        let what = format!("the file is truncated inside a page of {PAGE_BYTES} bytes");
         report.findings.push(Finding::damage(bytes.len() as u64, &what));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{CursorOptions, Direction, Seek};
 use crate::block::{Block, BlockCursor, Damage, ReverseBlockCursor};
-use crate::env::{Env, PAGE};
+use crate::env::{Env, PAGE_BYTES};
 use crate::table::{BlockSpan, Index, Table, VirtualTable};
 use crate::{EntryRef, Error, LeafMask, Result};
 use std::ops::{Bound, Range};
@@ -362,14 +362,14 @@ impl<E: Env> TableCursor<E> {
         match self.direction {
             Direction::Forward => {
                 let start = index.offset(next);
-                let limit = start - start % PAGE as u64 + self.readahead as u64;
+                let limit = start - start % PAGE_BYTES as u64 + self.readahead as u64;
                 let last = (next + 1..self.blocks_left.end)
                     .take_while(|i| index.handle(*i).end() <= limit && self.is_selected(*i))
                     .last();
                 next..last.map_or(next + 1, |i| i + 1)
             }
             Direction::Backward => {
-                let end = index.handle(next).end().next_multiple_of(PAGE as u64);
+                let end = index.handle(next).end().next_multiple_of(PAGE_BYTES as u64);
                 let limit = end.saturating_sub(self.readahead as u64);
                 let first = (self.blocks_left.start..next)
                     .rev()

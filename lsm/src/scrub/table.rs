@@ -3,7 +3,7 @@
 use crate::blob::Caching;
 use crate::block::BlockCursor;
 use crate::engine::KeyspaceTree;
-use crate::env::{Env, PAGE};
+use crate::env::{Env, PAGE_BYTES};
 use crate::table::{BlockSpan, Index};
 use crate::version::LiveTable;
 use crate::{Error, Result};
@@ -140,7 +140,7 @@ impl<E: Env> KeyspaceTree<E> {
         let index = scrub.index.clone();
         let first = scrub.blocks_left.start;
         let start = index.offset(first);
-        let limit = start - start % PAGE as u64 + MAX_READ_BYTES;
+        let limit = start - start % PAGE_BYTES as u64 + MAX_READ_BYTES;
         let others = first + 1..scrub.blocks_left.end;
         let mut end = others
             .take_while(|i| scrub.can_extend_read(*i, limit))

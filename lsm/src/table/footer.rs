@@ -3,7 +3,7 @@
 use super::TableInfo;
 use super::filter::compute_frame_bytes;
 use crate::block::{BlockKey, Damage, FRAME_HEADER_BYTES, compute_checksum, read_u32, read_u64};
-use crate::env::PAGE;
+use crate::env::PAGE_BYTES;
 use crate::{LeafMask, Seq, TableUid};
 use std::ops::Range;
 
@@ -55,7 +55,7 @@ impl From<Damage> for BadFooter {
 impl Footer {
     /// File offset of the footer itself.
     pub fn offset(&self) -> u64 {
-        self.file_bytes - PAGE as u64
+        self.file_bytes - PAGE_BYTES as u64
     }
 
     /// File offset behind the filter, where the second copy of the index blocks begins.
@@ -82,8 +82,8 @@ impl Footer {
         start..start + u64::from(self.top_len)
     }
 
-    pub fn encode(&self) -> [u8; PAGE] {
-        let mut page = [0; PAGE];
+    pub fn encode(&self) -> [u8; PAGE_BYTES] {
+        let mut page = [0; PAGE_BYTES];
         page[..8].copy_from_slice(&MAGIC);
         page[8..12].copy_from_slice(&VERSION.to_le_bytes());
         let words = [
@@ -135,13 +135,13 @@ impl Footer {
     /// offsets in every format version, and the checksum is verified before the version: a damaged
     /// version number is reported as damage, not as an unknown format.
     pub fn decode(page: &[u8], file_bytes: u64) -> Result<Footer, BadFooter> {
-        if page.len() != PAGE || page[..8] != MAGIC {
+        if page.len() != PAGE_BYTES || page[..8] != MAGIC {
             return Err("no footer: not an SSTable, or truncated".into());
         }
         let read_u32 = |at| read_u32(page, at).ok_or("footer is truncated");
         let read_u64 = |at| read_u64(page, at).ok_or("footer is truncated");
         let uid = TableUid(read_u64(16)?);
-        let end = file_bytes.saturating_sub(PAGE as u64);
+        let end = file_bytes.saturating_sub(PAGE_BYTES as u64);
         if read_u32(12)?
             != compute_checksum(BlockKey { uid, offset: end }, &[&page[..12], &page[16..]])
         {
@@ -186,7 +186,7 @@ impl Footer {
         let index_end = self.index_offset.checked_add(self.index_len.into());
         let rest = [self.filter_len, self.index_len, self.top_len].map(u64::from);
         let end = self.filter_offset.checked_add(rest.iter().sum::<u64>() + self.leaf_map_bytes());
-        let footer = end.and_then(|end| end.checked_next_multiple_of(PAGE as u64));
+        let footer = end.and_then(|end| end.checked_next_multiple_of(PAGE_BYTES as u64));
         if index_end == Some(self.filter_offset)
             && footer == Some(self.offset())
             && self.blocks > 0
@@ -236,7 +236,7 @@ mod tests {
     fn footer_with_any_flipped_byte_is_rejected() {
         let page = build_footer().encode();
         assert_eq!(Footer::decode(&page, 5 * 4096), Ok(build_footer()));
-        for at in 0..PAGE {
+        for at in 0..PAGE_BYTES {
             let mut flipped = page;
             flipped[at] ^= 1;
             assert!(Footer::decode(&flipped, 5 * 4096).is_err(), "flip at {at} was not detected");

@@ -10,7 +10,7 @@ use crate::block::{
     ReverseBlockCursor, SearchResult, compute_checksum, read_u32, read_u64, seal_frame,
     verify_frame,
 };
-use crate::env::{AlignedBuf, PAGE};
+use crate::env::{AlignedBuf, PAGE_BYTES};
 use crate::{Error, LeafMask, Seq, TableUid};
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -67,20 +67,20 @@ impl TableMetadata {
 /// Decodes footer, index and filter. An error comes with the file offset of the damage.
 pub(crate) fn decode_metadata(bytes: &[u8]) -> Result<TableMetadata, (u64, String)> {
     let len = bytes.len() as u64;
-    if bytes.len() < 2 * PAGE || !bytes.len().is_multiple_of(PAGE) {
+    if bytes.len() < 2 * PAGE_BYTES || !bytes.len().is_multiple_of(PAGE_BYTES) {
         return Err((
             0,
             format!(
-                "the file has {len} bytes, an SSTable has 2 or more whole pages of {PAGE}: it is \
+                "the file has {len} bytes, an SSTable has 2 or more whole pages of {PAGE_BYTES}: it is \
                  truncated, or another kind of file"
             ),
         ));
     }
-    let page = &bytes[bytes.len() - PAGE..];
+    let page = &bytes[bytes.len() - PAGE_BYTES..];
     let footer = Footer::decode(page, len).map_err(|bad| match bad {
-        BadFooter::Damaged(what) => (len - PAGE as u64, what.to_owned()),
+        BadFooter::Damaged(what) => (len - PAGE_BYTES as u64, what.to_owned()),
         BadFooter::Version(found) => (
-            len - PAGE as u64 + 8,
+            len - PAGE_BYTES as u64 + 8,
             format!("format version {found}, this release reads up to {VERSION}: upgrade"),
         ),
     })?;
@@ -135,7 +135,7 @@ fn describe_error(error: Error) -> (u64, String) {
 /// Writes a footer's magic, file length and checksum, so that fuzzing gets past them.
 pub(crate) fn seal_footer(file: &mut [u8]) {
     let len = file.len() as u64;
-    let page = file.len() - PAGE;
+    let page = file.len() - PAGE_BYTES;
     file[page..page + 8].copy_from_slice(&super::footer::MAGIC);
     file[page + 24..page + 32].copy_from_slice(&len.to_le_bytes());
     let uid = TableUid(read_u64(file, page + 16).unwrap_or(0));

@@ -10,7 +10,7 @@ use super::metadata::MetadataSlots;
 use super::open_files::{OpenFiles, TableFile};
 use crate::blob::{Blob, BlobHandle, TableBlobs};
 use crate::block::{Block, BlockKey, Damage};
-use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
+use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::{BlockCache, EntryRef, Error, Result, TableUid};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -83,7 +83,7 @@ impl<E: Env> Table<E> {
             }
         })?;
         let bytes = file.len().await.map_err(|e| Error::io("read length of", path, &e))?;
-        let page = PAGE as u64;
+        let page = PAGE_BYTES as u64;
         if bytes < 2 * page || !bytes.is_multiple_of(page) {
             return Err(Error::corruption(
                 path,
@@ -261,7 +261,7 @@ impl<E: Env> Table<E> {
     pub(crate) async fn probe_disk(&self) -> Result<()> {
         let end = self.info.file_bytes;
         let file = self.file.get().await?;
-        read_range(&file, self.path(), end - PAGE as u64..end).await.map(drop)
+        read_range(&file, self.path(), end - PAGE_BYTES as u64..end).await.map(drop)
     }
 
     /// Verifies block `i` of a span.

@@ -10,7 +10,7 @@ use crate::block::{
     seal_frame,
 };
 use crate::cache::BlockCache;
-use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
+use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::{EntryKind, EntryRef, Error, LeafMask, Options, Result, Seq, TableUid, leaf_of_key};
 use coronet_probe::{Bug, seeded};
 use std::path::PathBuf;
@@ -204,7 +204,7 @@ impl<E: Env> TableWriter<E> {
     pub fn bytes(&self) -> u64 {
         let filter = self.hashes.as_slice().len() as u64 * u64::from(self.bits_per_key) / 8;
         let leaf_maps = self.leaf_masks.len() * LeafMask::BYTES;
-        let rest = self.block.bytes() + 2 * self.index.bytes + leaf_maps + PAGE;
+        let rest = self.block.bytes() + 2 * self.index.bytes + leaf_maps + PAGE_BYTES;
         self.offset() + rest as u64 + filter
     }
 
@@ -255,7 +255,7 @@ impl<E: Env> TableWriter<E> {
     /// Writes the whole pages of the buffer; the rest stays in it.
     async fn write_buffer(&mut self) -> Result<()> {
         let mut pages = std::mem::take(&mut self.buffer);
-        let whole = pages.len() / PAGE * PAGE;
+        let whole = pages.len() / PAGE_BYTES * PAGE_BYTES;
         let rest = pages[whole..].to_vec();
         pages.truncate(whole);
         let (result, mut pages) = self.file.write_at(self.written_bytes, pages).await;
@@ -297,7 +297,7 @@ impl<E: Env> TableWriter<E> {
 
         let footer = Footer {
             uid: self.uid,
-            file_bytes: self.offset() + PAGE as u64,
+            file_bytes: self.offset() + PAGE_BYTES as u64,
             index_offset,
             index_len: (filter_offset - index_offset) as u32,
             filter_offset,

@@ -12,7 +12,7 @@ use super::TABLES_PER_YIELD;
 use super::edit::{EditEncoder, TableMeta, VersionEdit};
 use super::manifest_state::ManifestState;
 use crate::blob::parse_blob_uid;
-use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
+use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::wal::parse_segment_id;
 use crate::{Error, Result};
 use coronet_probe::{Bug, seeded};
@@ -87,11 +87,11 @@ async fn load_manifest_file<E: Env>(
 ) -> Result<Option<ManifestState>> {
     let file = env.open(path, OpenMode::Read).await.map_err(|e| Error::io("open", path, &e))?;
     let len = file.len().await.map_err(|e| Error::io("length", path, &e))?;
-    let len = usize::try_from(len).unwrap_or(0).next_multiple_of(PAGE);
+    let len = usize::try_from(len).unwrap_or(0).next_multiple_of(PAGE_BYTES);
     let bytes = file.read_at(0, len).await.map_err(|e| Error::io("read", path, &e))?;
     let Some(uid) = decode_header(&bytes, path, Some(number))? else { return Ok(None) };
     let mut state = None;
-    let mut at = PAGE;
+    let mut at = PAGE_BYTES;
     let mut index = 0;
     while let Some(payload) = read_record(&bytes, at, uid, Some(index)) {
         let edit = VersionEdit::decode(payload).map_err(|offset| {
@@ -100,12 +100,12 @@ async fn load_manifest_file<E: Env>(
         })?;
         (state.get_or_insert_with(ManifestState::default).apply(&edit))
             .map_err(|what| Error::corruption(path, at as u64, what))?;
-        at += (RECORD_HEADER_BYTES + payload.len()).next_multiple_of(PAGE);
+        at += (RECORD_HEADER_BYTES + payload.len()).next_multiple_of(PAGE_BYTES);
         index += 1;
     }
     // Each record was synced before the next was written, so an intact one after a broken one
     // proves damage. Otherwise the broken one is an edit that never took effect.
-    let mut later = at + PAGE;
+    let mut later = at + PAGE_BYTES;
     while later < bytes.len() {
         if read_record(&bytes, later, uid, None).is_some() {
             return Err(Error::corruption(
@@ -114,13 +114,13 @@ async fn load_manifest_file<E: Env>(
                 format!("manifest record is damaged, an intact one follows at {later}"),
             ));
         }
-        later += PAGE;
+        later += PAGE_BYTES;
     }
     Ok(state)
 }
 
 fn encode_header(uid: u64, number: u64) -> AlignedBuf {
-    let mut page = AlignedBuf::zeroed(PAGE);
+    let mut page = AlignedBuf::zeroed(PAGE_BYTES);
     page[..8].copy_from_slice(&MAGIC);
     page[8..12].copy_from_slice(&VERSION.to_le_bytes());
     page[16..24].copy_from_slice(&uid.to_le_bytes());
@@ -133,9 +133,9 @@ fn encode_header(uid: u64, number: u64) -> AlignedBuf {
 /// The uid in a manifest's header page; `None` if the page is incomplete. With `number`, the header
 /// must carry that number.
 pub(crate) fn decode_header(bytes: &[u8], path: &Path, number: Option<u64>) -> Result<Option<u64>> {
-    if bytes.len() < PAGE
+    if bytes.len() < PAGE_BYTES
         || bytes[..8] != MAGIC
-        || crc32c::crc32c(&bytes[16..PAGE]) != read_u32(bytes, 12)
+        || crc32c::crc32c(&bytes[16..PAGE_BYTES]) != read_u32(bytes, 12)
     {
         return Ok(None);
     }

@@ -7,7 +7,7 @@ use super::{
     LiveTable, ManifestStore, PlacedTable, RunId, TABLES_PER_YIELD, Version, WalBounds, table_path,
 };
 use crate::blob::{BlobFile, BlobSet, TableBlobs};
-use crate::env::{Env, File, OpenMode, PAGE};
+use crate::env::{Env, File, OpenMode, PAGE_BYTES};
 use crate::sums::Sums;
 use crate::table::{Bounds, OpenFiles, Table, VirtualTable};
 use crate::trash::Trash;
@@ -304,7 +304,7 @@ async fn open_table<E: Env>(
 
 async fn can_read_start<E: Env>(env: &E, path: &Path) -> bool {
     match env.open(path, OpenMode::Read).await {
-        Ok(file) => file.read_at(0, PAGE).await.is_ok(),
+        Ok(file) => file.read_at(0, PAGE_BYTES).await.is_ok(),
         Err(_) => false,
     }
 }

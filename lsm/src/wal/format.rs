@@ -1,6 +1,6 @@
 //! Encoding of WAL segment headers and batches (`docs/FORMATS.md`); no I/O.
 
-use crate::env::{AlignedBuf, PAGE};
+use crate::env::{AlignedBuf, PAGE_BYTES};
 use crate::{Error, Result, Seq};
 use std::path::Path;
 
@@ -25,7 +25,7 @@ pub struct SegmentHeader {
 
 impl SegmentHeader {
     pub fn encode(&self) -> AlignedBuf {
-        let mut page = AlignedBuf::zeroed(PAGE);
+        let mut page = AlignedBuf::zeroed(PAGE_BYTES);
         page[..8].copy_from_slice(&SEGMENT_MAGIC);
         put_u32(&mut page, 8, FORMAT_VERSION);
         put_u64(&mut page, 16, self.uid);
@@ -38,10 +38,10 @@ impl SegmentHeader {
 
     /// Decodes a header page; `None` if the segment was never used or its header was torn.
     pub fn decode(page: &[u8], path: &Path) -> Result<Option<Self>> {
-        if page.len() < PAGE || page[..8] != SEGMENT_MAGIC {
+        if page.len() < PAGE_BYTES || page[..8] != SEGMENT_MAGIC {
             return Ok(None);
         }
-        if crc32c::crc32c(&page[16..PAGE]) != read_u32(page, 12) {
+        if crc32c::crc32c(&page[16..PAGE_BYTES]) != read_u32(page, 12) {
             return Ok(None);
         }
         let found = read_u32(page, 8);
@@ -108,7 +108,7 @@ impl BatchHeader {
 
     /// Bytes that the batch occupies in the segment, padding included.
     pub fn disk_len(&self) -> u64 {
-        (BATCH_HEADER_BYTES as u64 + u64::from(self.len)).next_multiple_of(PAGE as u64)
+        (BATCH_HEADER_BYTES as u64 + u64::from(self.len)).next_multiple_of(PAGE_BYTES as u64)
     }
 
     /// Writes the header in front of the records that `batch` already holds, pads the batch to
@@ -244,7 +244,7 @@ mod tests {
         let path = Path::new("000001.wal");
         let page = build_segment_header().encode();
         assert_eq!(SegmentHeader::decode(&page, path).unwrap(), Some(build_segment_header()));
-        assert_eq!(SegmentHeader::decode(&[0; PAGE], path).unwrap(), None);
+        assert_eq!(SegmentHeader::decode(&[0; PAGE_BYTES], path).unwrap(), None);
         let mut torn = page.clone();
         torn[30] ^= 1;
         assert_eq!(SegmentHeader::decode(&torn, path).unwrap(), None);

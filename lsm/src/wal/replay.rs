@@ -8,7 +8,7 @@ use super::segments::{
     MAX_SPARE_SEGMENTS, SealedSegment, Segment, TARGET_SPARE_SEGMENTS, parse_segment_id,
 };
 use super::state::WalContext;
-use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
+use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::stats::Counters;
 use crate::write::{Record, Records};
 use crate::{Error, Options, Result, Seq};
@@ -113,8 +113,8 @@ async fn find_segments<E: Env>(
             env.open(&path, OpenMode::ReadWrite).await.map_err(|e| Error::io("open", &path, &e))?;
         // A crash while the segment was being prepared leaves any length.
         let len = file.len().await.map_err(|e| Error::io("length", &path, &e))?;
-        let len = len / PAGE as u64 * PAGE as u64;
-        let page = file.read_at(0, PAGE).await.map_err(|e| Error::io("read", &path, &e))?;
+        let len = len / PAGE_BYTES as u64 * PAGE_BYTES as u64;
+        let page = file.read_at(0, PAGE_BYTES).await.map_err(|e| Error::io("read", &path, &e))?;
         let header = SegmentHeader::decode(&page, &path)?;
         found.push((Segment { id, path, file, len }, header));
     }
@@ -143,9 +143,9 @@ async fn check_missing_header<E: Env>(
     stats: &Counters,
 ) -> Result<()> {
     let mut reader = SegmentReader::new(segment, true);
-    let mut at = PAGE as u64;
+    let mut at = PAGE_BYTES as u64;
     let mut torn_bytes = 0;
-    while at + PAGE as u64 <= segment.len {
+    while at + PAGE_BYTES as u64 <= segment.len {
         let found = SegmentHeader::from_batch(reader.read_bytes(at, BATCH_HEADER_BYTES).await?);
         let Some(header) = found.filter(|header| header.generation >= floor) else {
             break;
@@ -232,7 +232,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
         let end = at + len as u64;
         if at < self.buf_start || end > self.buf_start + self.buf.len() as u64 {
             let rest = self.segment.len.saturating_sub(at);
-            let want = (len.next_multiple_of(PAGE).max(READ_CHUNK_BYTES) as u64).min(rest);
+            let want = (len.next_multiple_of(PAGE_BYTES).max(READ_CHUNK_BYTES) as u64).min(rest);
             self.buf = self.segment.read_at(at, want as usize).await?;
             self.buf_start = at;
         }
@@ -250,7 +250,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
         header: &SegmentHeader,
         sink: &mut RecordSink<'_, impl FnMut(Seq, Record<'_>, u64)>,
     ) -> Result<SegmentEnd> {
-        let mut at = PAGE as u64;
+        let mut at = PAGE_BYTES as u64;
         let mut chain = header.compute_chain_seed();
         let mut last = header.previous_seq;
         let mut synced_to = 0;
@@ -283,7 +283,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
     /// Writes the bytes from `from` to `to` again, unchanged. After a failed sync the page cache
     /// may return data that no later sync makes durable.
     async fn rewrite_range<E: Env>(&self, env: &E, from: u64, to: u64) -> Result<()> {
-        let mut at = from / PAGE as u64 * PAGE as u64;
+        let mut at = from / PAGE_BYTES as u64 * PAGE_BYTES as u64;
         while at < to {
             let len = usize::try_from(to - at).unwrap_or(READ_CHUNK_BYTES).min(READ_CHUNK_BYTES);
             let bytes = self.segment.read_at(at, len).await?;
@@ -300,7 +300,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
         at: u64,
         header: &SegmentHeader,
     ) -> Result<Option<BatchHeader>> {
-        if at + PAGE as u64 > self.segment.len {
+        if at + PAGE_BYTES as u64 > self.segment.len {
             return Ok(None);
         }
         let Some(batch) =
@@ -361,10 +361,10 @@ impl<'a, F: File> SegmentReader<'a, F> {
     ) -> Result<u64> {
         let mut torn_bytes = 0;
         let mut at = end;
-        while at + PAGE as u64 <= self.segment.len {
+        while at + PAGE_BYTES as u64 <= self.segment.len {
             let page = self.read_bytes(at, BATCH_HEADER_BYTES).await?;
             if at == end && expected.matches_torn_write(page) {
-                torn_bytes += PAGE as u64;
+                torn_bytes += PAGE_BYTES as u64;
             }
             if let Some(batch) = BatchHeader::decode(page, header) {
                 torn_bytes += batch.disk_len().min(self.segment.len - at);
@@ -373,7 +373,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
                     return Err(Error::corruption(&self.segment.path, end, what));
                 }
             }
-            at += PAGE as u64;
+            at += PAGE_BYTES as u64;
             if at.is_multiple_of(READ_CHUNK_BYTES as u64) {
                 env.coop().await;
             }

@@ -1,7 +1,7 @@
 //! Segment files: preparation, activation and sealing.
 
 use super::format::SegmentHeader;
-use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE};
+use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::{Error, Result, Seq};
 use std::path::{Path, PathBuf};
 
@@ -72,7 +72,7 @@ impl<F: File> ActiveSegment<F> {
         segment.write_at(0, header.encode()).await?;
         Ok(ActiveSegment {
             segment,
-            offset: PAGE as u64,
+            offset: PAGE_BYTES as u64,
             chain: header.compute_chain_seed(),
             last: header.previous_seq,
             header,

@@ -5,7 +5,7 @@ use super::pin::{ActiveExtent, Pins};
 use super::replay::RecoveredWal;
 use super::segments::{SealedSegment, Segment, TARGET_SPARE_SEGMENTS};
 use super::syncer::SyncState;
-use crate::env::{AlignedBuf, Env, Nanos, PAGE};
+use crate::env::{AlignedBuf, Env, Nanos, PAGE_BYTES};
 use crate::pacing::{Pacer, WriteThrottle};
 use crate::signal::{Completion, Signal};
 use crate::stats::Counters;
@@ -256,13 +256,13 @@ impl<E: Env> WalInner<E> {
     /// Whether `bytes` more may wait for the writer. An accepted write cannot be refused later, so
     /// while spare segments are missing and the disk may be full, it has to fit the space at hand.
     pub fn has_room(&self, state: &WalState<E::File>, bytes: usize) -> bool {
-        let padding = 2 * PAGE * (state.full_groups.len() + 2);
+        let padding = 2 * PAGE_BYTES * (state.full_groups.len() + 2);
         let need = (state.pending_bytes + bytes + padding) as u64;
         let spare = state.spare_segments.iter().map(|segment| segment.len).max().unwrap_or(0);
         let available = spare.max(state.active_room);
         // A batch larger than a segment gets a segment of its own, created when it is written. A
         // full disk has no space for that.
-        let segment_bytes = (BATCH_HEADER_BYTES + bytes).next_multiple_of(PAGE) + PAGE;
+        let segment_bytes = (BATCH_HEADER_BYTES + bytes).next_multiple_of(PAGE_BYTES) + PAGE_BYTES;
         let is_oversized = segment_bytes as u64 > self.options.wal_segment_bytes;
         let has_segment = state.spare_segments.len() >= TARGET_SPARE_SEGMENTS
             || need <= available

@@ -9,7 +9,7 @@ use super::pin::ActiveExtent;
 use super::segments::{ActiveSegment, Segment};
 use super::state::{CommitGroup, Phase, WalInner};
 use super::syncer::{SyncTarget, UnsyncedGroup};
-use crate::env::{AlignedBuf, Env, PAGE};
+use crate::env::{AlignedBuf, Env, PAGE_BYTES};
 use crate::{Result, Seq};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use std::rc::Rc;
@@ -160,7 +160,7 @@ impl<E: Env> Writer<E> {
         let active = match self.active.take() {
             Some(active) if active.has_room(len) => active,
             full => {
-                let spare = self.wait_spare(len + PAGE as u64).await?;
+                let spare = self.wait_spare(len + PAGE_BYTES as u64).await?;
                 self.rotate_segment(full, spare).await?
             }
         };

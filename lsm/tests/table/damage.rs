@@ -19,7 +19,7 @@ fn flipped_byte_is_detected_and_never_yields_a_wrong_value() {
         assert_eq!(good.len() as u64, info.file_bytes);
         check_reads(&env, &model).await.unwrap();
         // Damage in the padding before the footer is harmless and not checked.
-        let ends = good.len() - PAGE;
+        let ends = good.len() - PAGE_BYTES;
         let padding = good[..ends].iter().rposition(|byte| *byte != 0).unwrap() + 1..ends;
         assert!(padding.len() > 61);
         for at in (0..good.len()).filter(|at| is_worth_flipping(&good, *at)) {
@@ -47,15 +47,17 @@ fn misplaced_page_is_detected() {
         let path = Path::new("/t");
         let good = env.disk().read_raw(path).unwrap();
         let other = env.disk().read_raw(Path::new("/other")).unwrap();
-        let pages = good.len() / PAGE;
+        let pages = good.len() / PAGE_BYTES;
         for a in 0..pages {
             for b in 0..pages {
                 let mut bytes = good.clone();
                 if a == b {
                     // Substitute the same page of an SSTable with equal content and another uid.
-                    bytes[a * PAGE..][..PAGE].copy_from_slice(&other[a * PAGE..][..PAGE]);
+                    bytes[a * PAGE_BYTES..][..PAGE_BYTES]
+                        .copy_from_slice(&other[a * PAGE_BYTES..][..PAGE_BYTES]);
                 } else {
-                    bytes[a * PAGE..][..PAGE].copy_from_slice(&good[b * PAGE..][..PAGE]);
+                    bytes[a * PAGE_BYTES..][..PAGE_BYTES]
+                        .copy_from_slice(&good[b * PAGE_BYTES..][..PAGE_BYTES]);
                 }
                 env.disk().write_raw(path, bytes).unwrap();
                 let result = check_reads(&env, &model).await;
@@ -76,15 +78,17 @@ fn truncated_foreign_and_unknown_files_are_rejected() {
         write_table(&env, "/t", UID, &build_small_model()).await;
         let path = Path::new("/t");
         let good = env.disk().read_raw(path).unwrap();
-        for len in (0..good.len()).step_by(PAGE).chain([1, 100, PAGE + 1, good.len() - 1]) {
+        for len in
+            (0..good.len()).step_by(PAGE_BYTES).chain([1, 100, PAGE_BYTES + 1, good.len() - 1])
+        {
             env.disk().write_raw(path, good[..len].to_vec()).unwrap();
             let result = open_table(&env, "/t").await;
             assert!(matches!(result, Err(Error::Corruption { .. })), "{len} bytes: {result:?}");
         }
-        env.disk().write_raw(path, vec![7; 8 * PAGE]).unwrap();
+        env.disk().write_raw(path, vec![7; 8 * PAGE_BYTES]).unwrap();
         assert!(matches!(open_table(&env, "/t").await, Err(Error::Corruption { .. })));
         let mut newer = good.clone();
-        let footer = good.len() - PAGE;
+        let footer = good.len() - PAGE_BYTES;
         newer[footer + 8] = 99;
         env.disk().write_raw(path, newer.clone()).unwrap();
         let damaged = open_table(&env, "/t").await;

@@ -5,7 +5,7 @@
 mod damage;
 mod reads;
 
-use coronet_lsm::env::{Env, File, OpenMode, PAGE};
+use coronet_lsm::env::{Env, File, OpenMode, PAGE_BYTES};
 use coronet_lsm::inspect::check_table;
 use coronet_lsm::read::{CursorOptions, TableCursor};
 use coronet_lsm::table::{Bounds, Hit, Lookup, Table, TableInfo, TableWriter, VirtualTable};
@@ -51,7 +51,7 @@ async fn write_prefixed_table(
     }
     let estimate = writer.bytes();
     let info = writer.finish().await.unwrap();
-    assert!(info.file_bytes.abs_diff(estimate) <= 4 * PAGE as u64);
+    assert!(info.file_bytes.abs_diff(estimate) <= 4 * PAGE_BYTES as u64);
     info
 }
 
@@ -240,7 +240,7 @@ fn write_to_a_full_disk_fails_with_disk_full() {
     let env = sim.node_env("a");
     sim.block_on(async {
         let mut faults = env.disk().faults();
-        faults.capacity = Some(2 * PAGE as u64);
+        faults.capacity = Some(2 * PAGE_BYTES as u64);
         env.disk().set_faults(faults);
         let options = Options::tiny();
         let path = "/t".into();
@@ -262,7 +262,7 @@ fn same_entries_produce_the_pinned_bytes() {
     sim.block_on(async {
         write_table(&env, "/t", UID, &build_small_model()).await;
         let bytes = env.disk().read_raw(Path::new("/t")).unwrap();
-        assert_eq!(bytes.len() / PAGE, 6);
+        assert_eq!(bytes.len() / PAGE_BYTES, 6);
         assert_eq!(crc32c::crc32c(&bytes), 0xa6cb632c);
     });
 }

@@ -47,6 +47,10 @@ impl ClusterView {
         Self { topology: None, contact, members: HashMap::new() }
     }
 
+    pub(super) fn is_clustered(&self) -> bool {
+        self.topology.is_some()
+    }
+
     /// Takes over the nodes of the `previous` view, so that their connections stay open.
     fn new(
         contact: Arc<Node>,
@@ -254,7 +258,7 @@ impl Cluster {
         first: Option<&Arc<Node>>,
         is_outdated: bool,
     ) {
-        if view.topology.is_none() {
+        if !view.is_clustered() {
             return;
         }
         let max_age = match is_outdated {

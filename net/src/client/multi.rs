@@ -43,7 +43,7 @@ pub(super) async fn multi_get<K: AsRef<[u8]>>(
             Err(ClientError::Protocol("MULTI_GET reply lacks a key: report this bug".to_owned()))
         })
         .collect();
-    if inner.cluster().view().topology.is_some() {
+    if inner.cluster().view().is_clustered() {
         get_each_key(inner, keys, options, &mut results).await;
         return results;
     }

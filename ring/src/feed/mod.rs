@@ -7,7 +7,7 @@
 //! writes, and drops the [`repeats`] that the N replicas of a write cause.
 //!
 //! Because all logs are read, there is no failover: an acknowledged write is in W logs, and an
-//! unreachable log keeps its offset until it is back. Clocks affect only the order between logs.
+//! unreachable log retains its offset until it is back. Clocks affect only the order between logs.
 //!
 //! A log can vanish unread, with its node or its disk. That loses nothing while fewer than N nodes
 //! have lost theirs: a write older than the stable point has reached N logs, and a newer one is

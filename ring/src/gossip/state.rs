@@ -245,6 +245,11 @@ impl Gossip {
             .filter(|member| self.topology().is_some_and(|known| member.is_in_cleanup(known)))
     }
 
+    /// See [`Self::members_in_cleanup`].
+    pub fn has_members_in_cleanup(&self) -> bool {
+        self.members_in_cleanup().next().is_some()
+    }
+
     pub(super) fn is_removed(&self, node: NodeId) -> bool {
         self.topology.as_ref().is_some_and(|topology| topology.is_removed(node))
     }

@@ -13,7 +13,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE};
+use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use coronet_ring::Incarnation;
 use coronet_ring::bytes::Reader;
 
@@ -42,7 +42,7 @@ impl CleanShutdown {
     /// Layout, little endian: magic 8, version u32, zero u32, incarnation u64, wall clock in
     /// microseconds u64, crc32c u32 of these 32 bytes, zeros up to the page's end.
     pub(crate) fn encode(&self) -> AlignedBuf {
-        let mut page = AlignedBuf::with_capacity(PAGE);
+        let mut page = AlignedBuf::with_capacity(PAGE_BYTES);
         page.extend_from_slice(MAGIC);
         page.extend_from_slice(&VERSION.to_le_bytes());
         page.extend_from_slice(&[0; 4]);
@@ -59,7 +59,7 @@ impl CleanShutdown {
     pub fn parse(page: &[u8]) -> Result<Self, FileError> {
         FileError::check_magic(page, MAGIC, "a clean shutdown record")?;
         let truncated = || FileError::new(page.len(), FileErrorKind::CutOff);
-        let page = page.get(..PAGE).ok_or_else(truncated)?;
+        let page = page.get(..PAGE_BYTES).ok_or_else(truncated)?;
         let mut reader = Reader::new(&page[MAGIC.len()..]);
         let found = reader.u32().ok_or_else(truncated)?;
         if found != VERSION {
@@ -104,7 +104,7 @@ pub(super) async fn consume_record<E: Env>(
     let path = path(dir);
     let page = match env.open(&path, OpenMode::Read).await {
         // An unreadable or truncated record counts as invalid.
-        Ok(file) => file.read_at(0, PAGE).await.ok(),
+        Ok(file) => file.read_at(0, PAGE_BYTES).await.ok(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(DataDirError::io("open", &path, &error)),
     };

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE};
+use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use coronet_ring::bytes::Reader;
 use coronet_ring::{Incarnation, NodeId, PartitionMap};
 
@@ -34,7 +34,7 @@ impl Identity {
     /// generation u64, cores u16, zeros up to 64, crc32c u32 of these 64 bytes, zeros up to the
     /// page's end.
     pub(crate) fn encode(&self) -> AlignedBuf {
-        let mut page = AlignedBuf::with_capacity(PAGE);
+        let mut page = AlignedBuf::with_capacity(PAGE_BYTES);
         page.extend_from_slice(MAGIC);
         page.extend_from_slice(&VERSION.to_le_bytes());
         page.extend_from_slice(&self.partitions.to_le_bytes());
@@ -59,7 +59,7 @@ impl Identity {
     pub fn parse(page: &[u8]) -> Result<Self, FileError> {
         FileError::check_magic(page, MAGIC, "an identity file")?;
         let truncated = || FileError::new(page.len(), FileErrorKind::CutOff);
-        let page = page.get(..PAGE).ok_or_else(truncated)?;
+        let page = page.get(..PAGE_BYTES).ok_or_else(truncated)?;
         let mut reader = Reader::new(&page[MAGIC.len()..]);
         let found = reader.u32().ok_or_else(truncated)?;
         if found != VERSION {
@@ -100,8 +100,10 @@ impl Identity {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(DataDirError::io("open", &path, &error)),
         };
-        let page =
-            file.read_at(0, PAGE).await.map_err(|error| DataDirError::io("read", &path, &error))?;
+        let page = file
+            .read_at(0, PAGE_BYTES)
+            .await
+            .map_err(|error| DataDirError::io("read", &path, &error))?;
         Self::decode(&path, &page).map(Some)
     }
 
@@ -154,7 +156,7 @@ mod tests {
     #[test]
     fn identity_survives_a_round_trip() {
         let page = build_identity().encode();
-        assert_eq!(page.len(), PAGE);
+        assert_eq!(page.len(), PAGE_BYTES);
         assert_eq!(Identity::decode(Path::new("node"), &page).unwrap(), build_identity());
     }
 
@@ -173,9 +175,12 @@ mod tests {
         let page = build_identity().encode();
         let error = |bytes: &[u8]| Identity::parse(bytes).unwrap_err();
         assert_eq!(error(&page[..20]), FileError::new(20, FileErrorKind::CutOff));
-        assert_eq!(error(&page[..PAGE - 1]), FileError::new(PAGE - 1, FileErrorKind::CutOff));
+        assert_eq!(
+            error(&page[..PAGE_BYTES - 1]),
+            FileError::new(PAGE_BYTES - 1, FileErrorKind::CutOff)
+        );
         assert_eq!(error(b""), FileError::new(0, FileErrorKind::Empty));
-        assert_eq!(error(&[0; PAGE]), FileError::new(0, FileErrorKind::Zeros));
+        assert_eq!(error(&[0; PAGE_BYTES]), FileError::new(0, FileErrorKind::Zeros));
         let no_generation = Identity { generation: 0, ..build_identity() };
         assert_eq!(error(&no_generation.encode()).offset, 40);
         let no_cores = Identity { cores: 0, ..build_identity() };

@@ -23,7 +23,7 @@ pub struct LiveSettings {
     pub blind_writes: BlindWrites,
     /// Quorum mode of requests that do not choose one.
     pub quorum_mode: QuorumMode,
-    /// Bytes per second that all cores together may read to recount sums; 0 disables recounts.
+    /// Bytes per second that anti-entropy and the recounts of sums may read; 0 turns both off.
     pub repair_rate: u64,
     /// Longest wait for the commit of a write without a deadline; then the client gets "in
     /// doubt". The write stays in the WAL and may still be committed: a full disk, for example,

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE};
+use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use coronet_ring::Horizon;
 use coronet_ring::bytes::Reader;
 
@@ -56,7 +56,7 @@ pub(crate) fn decode_horizon(content: &[u8]) -> Result<Horizon, FileError> {
 
 impl StateFile {
     pub fn encode(&self, content: &[u8]) -> AlignedBuf {
-        let mut bytes = AlignedBuf::with_capacity(HEADER_BYTES + content.len() + PAGE);
+        let mut bytes = AlignedBuf::with_capacity(HEADER_BYTES + content.len() + PAGE_BYTES);
         bytes.extend_from_slice(self.magic);
         bytes.extend_from_slice(&(content.len() as u32).to_le_bytes()); // below MAX_CONTENT_BYTES
         bytes.extend_from_slice(&crc32c::crc32c(content).to_le_bytes());
@@ -105,9 +105,9 @@ impl StateFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        let first = file.read_at(0, PAGE).await?;
+        let first = file.read_at(0, PAGE_BYTES).await?;
         let (len, _) = self.parse_header(&first).map_err(damaged)?;
-        let whole = file.read_at(0, (HEADER_BYTES + len).next_multiple_of(PAGE)).await?;
+        let whole = file.read_at(0, (HEADER_BYTES + len).next_multiple_of(PAGE_BYTES)).await?;
         self.decode_content(&whole).map(|content| Some(content.to_vec())).map_err(damaged)
     }
 
@@ -116,7 +116,7 @@ impl StateFile {
         let (len, sum) = self.parse_header(bytes)?;
         let truncated = || FileError::new(bytes.len(), FileErrorKind::CutOff);
         let page =
-            bytes.get(..(HEADER_BYTES + len).next_multiple_of(PAGE)).ok_or_else(truncated)?;
+            bytes.get(..(HEADER_BYTES + len).next_multiple_of(PAGE_BYTES)).ok_or_else(truncated)?;
         let content = &page[HEADER_BYTES..HEADER_BYTES + len];
         match crc32c::crc32c(content) == sum {
             true => Ok(content),
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(CLUSTER_VIEW.decode_content(&file), Ok(&[7; 5000][..]));
         let error = |bytes: &[u8]| CLUSTER_VIEW.decode_content(bytes).unwrap_err();
         assert_eq!(error(&file[..12]), FileError::new(12, FileErrorKind::CutOff));
-        assert_eq!(error(&file[..PAGE]), FileError::new(PAGE, FileErrorKind::CutOff));
+        assert_eq!(error(&file[..PAGE_BYTES]), FileError::new(PAGE_BYTES, FileErrorKind::CutOff));
         let mut changed = file.to_vec();
         changed[HEADER_BYTES + 100] ^= 1;
         assert_eq!(error(&changed), FileError::new(HEADER_BYTES, FileErrorKind::Checksum));

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
 
-use coronet_lsm::env::{AlignedBuf, File, PAGE};
+use coronet_lsm::env::{AlignedBuf, File, PAGE_BYTES};
 use io_uring::{opcode, types};
 
 use super::op::{Op, OpResources};
@@ -35,7 +35,7 @@ fn query_direct_io_unit(fd: &OwnedFd) -> usize {
     // SAFETY: the descriptor is open, the path is an empty C string, `stat` outlives the call.
     let status = unsafe { libc::statx(fd.as_raw_fd(), c"".as_ptr(), flags, mask, &raw mut stat) };
     if status != 0 || stat.stx_mask & mask == 0 {
-        return PAGE;
+        return PAGE_BYTES;
     }
     choose_io_unit(stat.stx_dio_offset_align, stat.stx_dio_mem_align)
 }
@@ -43,13 +43,17 @@ fn query_direct_io_unit(fd: &OwnedFd) -> usize {
 /// The larger of both alignments. File systems without direct I/O report zeros.
 fn choose_io_unit(on_disk: u32, in_memory: u32) -> usize {
     let unit = on_disk.max(in_memory) as usize;
-    if unit.is_power_of_two() && (MIN_IO_UNIT..PAGE).contains(&unit) { unit } else { PAGE }
+    if unit.is_power_of_two() && (MIN_IO_UNIT..PAGE_BYTES).contains(&unit) {
+        unit
+    } else {
+        PAGE_BYTES
+    }
 }
 
 impl RtFile {
     /// `direct` is false for directories.
     pub(super) fn new(ring: Rc<Ring>, fd: OwnedFd, direct: bool) -> Self {
-        let read_unit = if direct { query_direct_io_unit(&fd) } else { PAGE };
+        let read_unit = if direct { query_direct_io_unit(&fd) } else { PAGE_BYTES };
         Self { ring, fd: Rc::new(fd), read_unit }
     }
 
@@ -183,7 +187,7 @@ impl File for RtFile {
             buf = back;
             match result {
                 // The rest must start at a page boundary.
-                Ok(count) if done + count < len => match count / PAGE * PAGE {
+                Ok(count) if done + count < len => match count / PAGE_BYTES * PAGE_BYTES {
                     0 => return (Err(io::ErrorKind::WriteZero.into()), buf),
                     whole => done += whole,
                 },
@@ -225,9 +229,9 @@ mod tests {
         assert_eq!(choose_io_unit(512, 4), 512);
         assert_eq!(choose_io_unit(512, 512), 512);
         assert_eq!(choose_io_unit(512, 1024), 1024);
-        assert_eq!(choose_io_unit(4096, 512), PAGE);
+        assert_eq!(choose_io_unit(4096, 512), PAGE_BYTES);
         for odd in [(0, 0), (8, 4), (768, 4), (8192, 512)] {
-            assert_eq!(choose_io_unit(odd.0, odd.1), PAGE, "{odd:?}");
+            assert_eq!(choose_io_unit(odd.0, odd.1), PAGE_BYTES, "{odd:?}");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm::env::{AlignedBuf, Env, File, Nanos, OpenMode, PAGE, TaskClass};
+use coronet_lsm::env::{AlignedBuf, Env, File, Nanos, OpenMode, PAGE_BYTES, TaskClass};
 
 use crate::completion::Completion;
 use crate::disk::{Disk, Op};
@@ -24,7 +24,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Granularity of reads, bytes: half of the disks have sectors of 512 bytes.
 fn choose_read_unit(seed: u64, node: u32) -> usize {
-    if (seed ^ u64::from(node)).is_multiple_of(2) { 512 } else { PAGE }
+    if (seed ^ u64::from(node)).is_multiple_of(2) { 512 } else { PAGE_BYTES }
 }
 
 /// What survives a node's processes.
@@ -357,7 +357,7 @@ impl File for SimFile {
     }
 
     async fn write_at(&self, offset: u64, buf: AlignedBuf) -> (io::Result<()>, AlignedBuf) {
-        self.check_alignment(PAGE, offset, buf.len());
+        self.check_alignment(PAGE_BYTES, offset, buf.len());
         if let Err(error) = self.check_writable() {
             return (Err(error), buf);
         }

@@ -47,7 +47,7 @@ mod sim;
 mod trace;
 mod waker;
 
-pub use disk::{Disk, DiskImage, DiskStats, Faults, Latency, SECTOR};
+pub use disk::{Disk, DiskImage, DiskStats, Faults, Latency, SECTOR_BYTES};
 pub use env::{SimEnv, SimFile};
 pub use rng::Rng;
 pub use seeds::for_each_seed;

@@ -9,11 +9,11 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE, TaskClass};
+use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES, TaskClass};
 use coronet_sim::{Faults, Sim, SimEnv, SimFile};
 
 fn build_page(byte: u8) -> AlignedBuf {
-    let mut buf = AlignedBuf::zeroed(PAGE);
+    let mut buf = AlignedBuf::zeroed(PAGE_BYTES);
     buf.fill(byte);
     buf
 }
@@ -159,17 +159,17 @@ fn power_failure_may_lose_only_unsynced_bytes_and_names() {
             synced.write_at(0, build_page(1)).await.0.unwrap();
             synced.sync().await.unwrap();
             env.sync_dir(Path::new("/")).await.unwrap();
-            synced.write_at(PAGE as u64, build_page(2)).await.0.unwrap();
+            synced.write_at(PAGE_BYTES as u64, build_page(2)).await.0.unwrap();
             let nameless = create_file(&env, "/nameless").await;
             nameless.write_at(0, build_page(3)).await.0.unwrap();
             nameless.sync().await.unwrap();
         });
         let env = sim.crash(&env);
         let bytes = env.disk().read_raw(Path::new("/synced")).unwrap();
-        assert_eq!(bytes[..PAGE], build_page(1)[..], "seed={seed}");
-        let rest = &bytes[PAGE..];
+        assert_eq!(bytes[..PAGE_BYTES], build_page(1)[..], "seed={seed}");
+        let rest = &bytes[PAGE_BYTES..];
         assert!(rest.iter().all(|b| *b == 0 || *b == 2), "seed={seed}");
-        let data_kept = rest.len() == PAGE && rest.iter().all(|b| *b == 2);
+        let data_kept = rest.len() == PAGE_BYTES && rest.iter().all(|b| *b == 2);
         let named = env.disk().read_raw(Path::new("/nameless"));
         if let Ok(bytes) = &named {
             assert_eq!(bytes[..], build_page(3)[..], "data was synced, only its name was not");
@@ -193,7 +193,7 @@ fn killed_process_loses_no_completed_write() {
             let file = create_file(&node, "/f").await;
             file.write_at(0, build_page(1)).await.0.unwrap();
             node.spawn(TaskClass::Foreground, async move {
-                drop(file.write_at(PAGE as u64, build_page(2)).await);
+                drop(file.write_at(PAGE_BYTES as u64, build_page(2)).await);
             });
             std::future::pending::<()>().await;
         });
@@ -203,8 +203,8 @@ fn killed_process_loses_no_completed_write() {
         sim.run_events(2);
         let env = sim.kill(&env);
         let bytes = env.disk().read_raw(Path::new("/f")).unwrap();
-        assert_eq!(bytes[..PAGE], build_page(1)[..]);
-        assert!(bytes[PAGE..].iter().all(|b| *b == 2));
+        assert_eq!(bytes[..PAGE_BYTES], build_page(1)[..]);
+        assert!(bytes[PAGE_BYTES..].iter().all(|b| *b == 2));
     }
 }
 
@@ -247,7 +247,7 @@ fn hard_link_shares_bytes_and_outlives_first_name() {
         drop(file);
         env.remove(Path::new("/one")).await.unwrap();
         let two = env.open(Path::new("/two"), OpenMode::Read).await.unwrap();
-        assert_eq!(two.read_at(0, PAGE).await.unwrap()[..], build_page(9)[..]);
+        assert_eq!(two.read_at(0, PAGE_BYTES).await.unwrap()[..], build_page(9)[..]);
         let denied = two.write_at(0, build_page(1)).await.0.unwrap_err();
         assert_eq!(denied.kind(), io::ErrorKind::PermissionDenied);
     });
@@ -260,10 +260,10 @@ fn read_ends_at_unaligned_end_of_file() {
     let env = sim.node_env("a");
     sim.block_on(async {
         let file = create_file(&env, "/f").await;
-        file.set_len(PAGE as u64 + 100).await.unwrap();
-        assert_eq!(file.len().await.unwrap(), PAGE as u64 + 100);
-        assert_eq!(file.read_at(0, 3 * PAGE).await.unwrap().len(), PAGE + 100);
-        assert_eq!(file.read_at(8 * PAGE as u64, PAGE).await.unwrap().len(), 0);
+        file.set_len(PAGE_BYTES as u64 + 100).await.unwrap();
+        assert_eq!(file.len().await.unwrap(), PAGE_BYTES as u64 + 100);
+        assert_eq!(file.read_at(0, 3 * PAGE_BYTES).await.unwrap().len(), PAGE_BYTES + 100);
+        assert_eq!(file.read_at(8 * PAGE_BYTES as u64, PAGE_BYTES).await.unwrap().len(), 0);
     });
 }
 
@@ -274,7 +274,7 @@ fn unaligned_read_panics() {
     let env = sim.node_env("a");
     sim.block_on(async {
         let file = create_file(&env, "/f").await;
-        drop(file.read_at(100, PAGE).await);
+        drop(file.read_at(100, PAGE_BYTES).await);
     });
 }
 
@@ -292,17 +292,18 @@ fn faults_are_reported_and_counted() {
             sync_error: always,
             ..Faults::none()
         });
-        assert!(file.read_at(0, PAGE).await.is_err());
+        assert!(file.read_at(0, PAGE_BYTES).await.is_err());
         assert!(file.write_at(0, build_page(2)).await.0.is_err());
         assert!(file.sync().await.is_err());
         assert!(env.sync_dir(Path::new("/")).await.is_err());
         env.disk().set_faults(Faults { bit_flip: always, ..Faults::none() });
         file.write_at(0, build_page(0)).await.0.unwrap();
-        let ones: u32 = file.read_at(0, PAGE).await.unwrap().iter().map(|b| b.count_ones()).sum();
+        let ones: u32 =
+            file.read_at(0, PAGE_BYTES).await.unwrap().iter().map(|b| b.count_ones()).sum();
         assert_eq!(ones, 1);
         let only = Some("/other".to_owned());
         env.disk().set_faults(Faults { read_error: always, path_contains: only, ..Faults::none() });
-        file.read_at(0, PAGE).await.unwrap();
+        file.read_at(0, PAGE_BYTES).await.unwrap();
     });
     assert_eq!(env.disk().stats().faults, 5);
 }
@@ -312,21 +313,21 @@ fn full_disk_refuses_only_growth_until_space_is_freed() {
     let sim = Sim::new(7);
     let env = sim.node_env("a");
     sim.block_on(async {
-        let capacity = Some(2 * PAGE as u64);
+        let capacity = Some(2 * PAGE_BYTES as u64);
         env.disk().set_faults(Faults { capacity, ..Faults::none() });
         let a = create_file(&env, "/a").await;
         let b = create_file(&env, "/b").await;
         a.write_at(0, build_page(1)).await.0.unwrap();
         b.write_at(0, build_page(1)).await.0.unwrap();
-        let full = b.write_at(PAGE as u64, build_page(1)).await.0.unwrap_err();
+        let full = b.write_at(PAGE_BYTES as u64, build_page(1)).await.0.unwrap_err();
         assert_eq!(full.kind(), io::ErrorKind::StorageFull);
-        assert_eq!(b.len().await.unwrap(), PAGE as u64);
+        assert_eq!(b.len().await.unwrap(), PAGE_BYTES as u64);
         b.write_at(0, build_page(2)).await.0.unwrap();
         drop(a);
         env.remove(Path::new("/a")).await.unwrap();
-        b.write_at(PAGE as u64, build_page(1)).await.0.unwrap();
+        b.write_at(PAGE_BYTES as u64, build_page(1)).await.0.unwrap();
     });
-    assert_eq!(env.disk().used(), 2 * PAGE as u64);
+    assert_eq!(env.disk().used(), 2 * PAGE_BYTES as u64);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm::env::{AlignedBuf, Env, File, Nanos, OpenMode, PAGE, TaskClass};
+use coronet_lsm::env::{AlignedBuf, Env, File, Nanos, OpenMode, PAGE_BYTES, TaskClass};
 
 use super::catalog::{CHUNK_BYTES, StoredFile};
 use super::chunk_cache::ChunkCache;
@@ -36,7 +36,7 @@ fn refuse_change() -> io::Result<()> {
 
 impl File for OpenFile {
     fn read_unit(&self) -> usize {
-        PAGE
+        PAGE_BYTES
     }
 
     async fn read_at(&self, mut offset: u64, len: usize) -> io::Result<AlignedBuf> {

@@ -99,7 +99,13 @@ pub async fn control_scrub(client: &Client, args: &ScrubArgs) -> Result<Exit, Cl
     }
     let quarantined = stats.get("engine.quarantined_ranges").unwrap_or(0);
     print(format!("the pass is complete; {quarantined} key ranges are quarantined\n").as_bytes())?;
-    Ok(if quarantined > 0 { Exit::Data } else { Exit::Ok })
+    if quarantined == 0 {
+        return Ok(Exit::Ok);
+    }
+    print(
+        b"this node serves no keys of them until other replicas restore them; see docs/DAMAGE.md\n",
+    )?;
+    Ok(Exit::Data)
 }
 
 pub async fn accept_loss(client: &Client, args: &AcceptLossArgs) -> Result<Exit, CliError> {

@@ -114,9 +114,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let mut addresses: BTreeSet<_> =
             gossip.members().map(|member| member.peer_address.as_str()).collect();
         // All members may have moved while this node was down.
-        if gossip.topology().is_none()
-            || self.coordination.links().connected_nodes().next().is_none()
-        {
+        if gossip.topology().is_none() || self.coordination.links().is_isolated() {
             addresses.extend(self.config.initial_addresses());
         }
         addresses.remove(self.config.peer_address());

@@ -118,6 +118,11 @@ impl PeerLinks {
         self.outbound.keys().copied()
     }
 
+    /// Whether this node can send to no other one.
+    pub(super) fn is_isolated(&self) -> bool {
+        self.outbound.is_empty()
+    }
+
     pub(super) fn contains(&self, conn: ConnId) -> bool {
         self.links.contains_key(&conn)
     }

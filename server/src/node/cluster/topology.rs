@@ -178,7 +178,7 @@ impl<E: NodeEnv> ClusterState<E> {
     /// and no cleanup is pending.
     fn finish_change(&mut self) {
         let Some(topology) = self.members.topology() else { return };
-        let has_cleanup = self.members.gossip.members_in_cleanup().next().is_some();
+        let has_cleanup = self.members.gossip.has_members_in_cleanup();
         if topology.is_settling()
             && !has_cleanup
             && self.topology.is_leader()

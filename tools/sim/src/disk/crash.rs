@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::inode::{Inode, SECTOR};
+use super::inode::{Inode, SECTOR_BYTES};
 use super::{Disk, to_usize};
 
 /// Bounds in microseconds for the delay of writes that outlive their process; one is drawn. The
@@ -32,13 +32,13 @@ impl Disk {
         state.reading = 0;
         let mut late = Vec::new();
         for (id, write) in std::mem::take(&mut state.inflight) {
-            let sectors = write.buf.len() / SECTOR;
+            let sectors = write.buf.len() / SECTOR_BYTES;
             let written = match state.rng.below(3) {
                 0 => 0,
                 1 => sectors,
                 _ => state.rng.index(sectors + 1),
             };
-            let data = &write.buf[..written * SECTOR];
+            let data = &write.buf[..written * SECTOR_BYTES];
             state.inodes.entry(write.ino).or_default().write(to_usize(write.offset), data);
             if state.rng.chance(300_000) {
                 let bound = MAX_LATE_MICROS[state.rng.index(MAX_LATE_MICROS.len())];

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use coronet_lsm::env::PAGE;
+use coronet_lsm::env::PAGE_BYTES;
 
 use super::{State, to_usize};
 use crate::rng::Rng;
@@ -108,8 +108,8 @@ impl State {
         let mut offset = to_usize(offset);
         if self.draw_fault(path, |faults| faults.misdirected, 5) {
             ino = self.draw_misdirected_target(ino);
-            let pages = (self.inode(ino).len() / PAGE).max(2);
-            offset = self.rng.index(pages) * PAGE;
+            let pages = (self.inode(ino).len() / PAGE_BYTES).max(2);
+            offset = self.rng.index(pages) * PAGE_BYTES;
         }
         if !data.is_empty() && self.draw_fault(path, |faults| faults.bit_flip, 6) {
             let mut wrong = data.to_vec();

@@ -6,7 +6,7 @@ use std::ops::Range;
 use crate::rng::Rng;
 
 /// Unit of torn writes, bytes.
-pub const SECTOR: usize = 512;
+pub const SECTOR_BYTES: usize = 512;
 
 #[derive(Debug, Clone)]
 enum Change {
@@ -94,7 +94,7 @@ impl Inode {
         }
         write_bytes(&mut self.content, offset, data);
         // The device remaps a bad sector when it is written.
-        self.bad_sectors.retain(|at| !(offset..offset + data.len()).contains(&(at * SECTOR)));
+        self.bad_sectors.retain(|at| !(offset..offset + data.len()).contains(&(at * SECTOR_BYTES)));
         self.record_change(Change::Write { offset, data: data.to_vec() });
     }
 
@@ -118,7 +118,7 @@ impl Inode {
 
     /// Makes a sector unreadable until it is written.
     pub(crate) fn break_sector(&mut self, offset: usize) {
-        self.bad_sectors.insert(offset / SECTOR);
+        self.bad_sectors.insert(offset / SECTOR_BYTES);
     }
 
     pub(crate) fn repair_sectors(&mut self) {
@@ -126,7 +126,10 @@ impl Inode {
     }
 
     pub(crate) fn has_bad_sector(&self, bytes: Range<usize>) -> bool {
-        self.bad_sectors.range(bytes.start / SECTOR..bytes.end.div_ceil(SECTOR)).next().is_some()
+        self.bad_sectors
+            .range(bytes.start / SECTOR_BYTES..bytes.end.div_ceil(SECTOR_BYTES))
+            .next()
+            .is_some()
     }
 
     /// Inverts bits of one stored byte, durable or not.
@@ -169,9 +172,9 @@ impl Inode {
             let chance = keep.sector_chance(position);
             match change {
                 Change::Write { offset, data } => {
-                    for (at, sector) in data.chunks(SECTOR).enumerate() {
+                    for (at, sector) in data.chunks(SECTOR_BYTES).enumerate() {
                         if rng.chance(chance) {
-                            write_bytes(&mut self.durable, offset + at * SECTOR, sector);
+                            write_bytes(&mut self.durable, offset + at * SECTOR_BYTES, sector);
                         }
                     }
                 }
@@ -234,8 +237,8 @@ mod tests {
             inode.sync(inode.last_change_number());
             inode.write(0, &[2; 4096]);
             inode.lose_power(&mut Rng::new(seed));
-            let sectors: Vec<u8> = inode.content().chunks(SECTOR).map(|s| s[0]).collect();
-            assert!(inode.content().chunks(SECTOR).all(|s| s.iter().all(|b| *b == s[0])));
+            let sectors: Vec<u8> = inode.content().chunks(SECTOR_BYTES).map(|s| s[0]).collect();
+            assert!(inode.content().chunks(SECTOR_BYTES).all(|s| s.iter().all(|b| *b == s[0])));
             assert!(sectors.iter().all(|b| *b == 1 || *b == 2));
             torn |= sectors.contains(&1) && sectors.contains(&2);
             lost |= !sectors.contains(&2);

@@ -11,7 +11,7 @@ mod inode;
 pub use control::DiskImage;
 pub(crate) use faults::Op;
 pub use faults::{Faults, Latency};
-pub use inode::SECTOR;
+pub use inode::SECTOR_BYTES;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use coronet_lsm::env::{AlignedBuf, OpenMode, PAGE};
+use coronet_lsm::env::{AlignedBuf, OpenMode, PAGE_BYTES};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::rng::Rng;
@@ -240,8 +240,8 @@ impl Disk {
             return Err(build_injected_error("read", path));
         }
         if state.draw_fault(path, |faults| faults.misdirected_read, 7) {
-            let pages = (state.inode(ino).len() / PAGE).max(1);
-            offset = state.rng.index(pages) * PAGE;
+            let pages = (state.inode(ino).len() / PAGE_BYTES).max(1);
+            offset = state.rng.index(pages) * PAGE_BYTES;
         }
         let content = state.inode(ino).content();
         let start = offset.min(content.len());
@@ -278,8 +278,8 @@ impl Disk {
             return (Err(error), buf);
         }
         if state.draw_fault(path, |faults| faults.write_error, 2) {
-            let sectors = state.rng.index(buf.len() / SECTOR + 1);
-            state.inode(ino).write(to_usize(offset), &buf[..sectors * SECTOR]);
+            let sectors = state.rng.index(buf.len() / SECTOR_BYTES + 1);
+            state.inode(ino).write(to_usize(offset), &buf[..sectors * SECTOR_BYTES]);
             return (Err(build_injected_error("write", path)), buf);
         }
         state.store_write(ino, path, offset, &buf);

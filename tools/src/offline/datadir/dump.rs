@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use coronet_lsm::env::PAGE;
+use coronet_lsm::env::PAGE_BYTES;
 use coronet_lsm::inspect::Finding;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::{Member, MemberStatus};
@@ -134,7 +134,9 @@ fn describe_foreign(bytes: &[u8]) -> Finding {
         "contains only zeros".to_owned()
     } else if let Some((verb, _)) = verb {
         format!("is a file of an engine: read it with `coronet {verb} dump`")
-    } else if bytes.len() >= PAGE && bytes[bytes.len() - PAGE..].starts_with(b"CORTABLE") {
+    } else if bytes.len() >= PAGE_BYTES
+        && bytes[bytes.len() - PAGE_BYTES..].starts_with(b"CORTABLE")
+    {
         "is an SSTable: read it with `coronet sst dump`".to_owned()
     } else {
         let names = FileKind::ALL.map(FileKind::name).join(", ");
@@ -353,8 +355,8 @@ mod tests {
 
     #[test]
     fn foreign_files_are_described() {
-        let mut table = vec![1; 2 * PAGE];
-        table[PAGE..PAGE + 8].copy_from_slice(b"CORTABLE");
+        let mut table = vec![1; 2 * PAGE_BYTES];
+        table[PAGE_BYTES..PAGE_BYTES + 8].copy_from_slice(b"CORTABLE");
         for (bytes, words) in [
             (&b""[..], "is empty"),
             (&[0; 9], "only zeros"),

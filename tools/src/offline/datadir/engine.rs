@@ -78,8 +78,10 @@ fn verify_manifests(dir: &Path, files: &Files, out: &mut Report) -> Option<Manif
         }
         if report.quarantined_ranges > 0 {
             let ranges = report.quarantined_ranges;
-            let what =
-                format!("{ranges} key ranges are quarantined (`coronet manifest dump` lists them)");
+            let what = format!(
+                "{ranges} key ranges are quarantined (`coronet manifest dump` lists them); reads of \
+                 them fail on this node; see docs/DAMAGE.md"
+            );
             report.findings.push(Finding::new(report.end, what));
         }
         let what = format!("manifest with {} SSTables", report.live.len());

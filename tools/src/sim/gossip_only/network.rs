@@ -58,6 +58,14 @@ impl GossipNetwork {
         })
     }
 
+    pub fn report_violation(&self, violation: String) {
+        self.violations.borrow_mut().push(violation);
+    }
+
+    pub fn record_false_suspicion(&self) {
+        self.false_suspicions.update(|count| count + 1);
+    }
+
     pub fn find_host(&self, address: &str) -> Option<usize> {
         self.hosts.get(address).copied()
     }

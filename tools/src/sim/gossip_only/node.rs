@@ -78,7 +78,7 @@ impl GossipNode {
             None => Ok(Gossip::new(me.clone(), bootstrap_config.clone())),
         };
         let gossip = gossip.unwrap_or_else(|error| {
-            network.violations.borrow_mut().push(format!("node {index} does not start: {error}"));
+            network.report_violation(format!("node {index} does not start: {error}"));
             Gossip::new(me, bootstrap_config)
         });
         let node = Rc::new(GossipNode {
@@ -141,9 +141,8 @@ impl GossipNode {
     }
 
     pub(super) fn receive(&self, network: &Rc<GossipNetwork>, from: usize, bytes: &[u8]) {
-        let report_violation = |what: String| {
-            network.violations.borrow_mut().push(format!("node {}: {what}", self.host));
-        };
+        let report_violation =
+            |what: String| network.report_violation(format!("node {}: {what}", self.host));
         let Some(message) = Message::decode(bytes) else {
             return report_violation(format!("a message from node {from} is malformed"));
         };
@@ -172,13 +171,12 @@ impl GossipNode {
         }
     }
 
-    /// Records a heartbeat. It ends a suspicion of the node, which was therefore false and is
-    /// counted.
+    /// A heartbeat from a suspect shows that the suspicion was false.
     fn record_contact(&self, id: NodeId, network: &GossipNetwork) {
         let mut liveness = self.liveness.borrow_mut();
         let now = self.now_micros();
         if network.counts_suspicions.get() && liveness.is_suspect(id, now) {
-            network.false_suspicions.set(network.false_suspicions.get() + 1);
+            network.record_false_suspicion();
         }
         liveness.record_contact(id, now);
     }
