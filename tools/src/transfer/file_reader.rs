@@ -11,8 +11,9 @@ use super::budget::{ByteBudget, ReservedBytes};
 use super::walk::{SkipReason, TreeFile, walk_tree};
 
 const MAX_QUEUED_FILES: usize = 64;
-/// Limit for the contents of all files that are queued or in flight.
-const MAX_BUFFERED_BYTES: usize = 64 << 20;
+/// Limit for the contents of all files that are queued or in flight. A cluster that stores
+/// 30 MB/s replies within 0.6 s, well before the client library repeats a write elsewhere.
+const MAX_BUFFERED_BYTES: usize = 16 << 20;
 
 #[derive(Debug)]
 pub struct FileContent {

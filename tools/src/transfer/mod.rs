@@ -1,7 +1,7 @@
 //! `coronet load` stores the files of a directory tree; `coronet verify` compares them with the
 //! store.
 //!
-//! A thread walks the tree and reads files ahead, up to 64 files or 64 MiB (`file_reader`). The
+//! A thread walks the tree and reads files ahead, up to 64 files or 16 MiB (`file_reader`). The
 //! async side sends them with a fixed number of requests in flight. `load` can append each
 //! acknowledged key to a journal, and `verify` can check the keys of that journal, for example
 //! after a crash.
