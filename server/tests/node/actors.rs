@@ -1,13 +1,18 @@
 //! Giving up a partition retires the actor of that partition, and no other.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use coronet_lsm::env::Env;
 use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaRequest, ReplicaResponse};
 use coronet_ring::{
     Actor, Cycle, Epoch, Incarnation, KeyspaceId, NodeId, ObjectRef, PlacedNode, PlacementTable,
     Replication, Topology,
 };
 use coronet_server::node::{CoreMessage, MemberView, PlacementView, ShardRequest};
+use coronet_sim::Faults;
+use futures_util::future::{Either, select};
 
 use crate::support::{TestNode, build_config};
 
@@ -87,4 +92,15 @@ fn new_incarnation_ignores_stored_actors() {
     let [_, deleted] = give_up_partition(&node);
     node.config.incarnation = Incarnation(78);
     assert_eq!(write_key(&node.restart(), &deleted), Actor(78));
+}
+
+#[test]
+fn shutdown_on_a_full_disk_ends_and_gives_up_the_incarnation() {
+    let node = TestNode::new(1);
+    give_up_partition(&node);
+    node.env().disk().set_faults(Faults { capacity: Some(0), ..Faults::none() });
+    let shard = node.cores[0].shard().unwrap();
+    let timeout = pin!(node.env().sleep(Duration::from_secs(60)));
+    assert!(matches!(node.sim.block_on(select(pin!(shard.close()), timeout)), Either::Left(_)));
+    assert!(!shard.can_retain_incarnation());
 }

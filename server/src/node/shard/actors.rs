@@ -10,10 +10,13 @@
 
 use std::cell::Cell;
 use std::ops::Range;
+use std::pin::pin;
+use std::time::Duration;
 
 use coronet_lsm::{Engine, KeyspaceOptions, Result, ScanRange, SyncMode, WriteBatch};
 use coronet_ring::bytes::Reader;
 use coronet_ring::{Actor, Incarnation, PartitionId};
+use futures_util::future::{Either, join, select};
 
 use super::to_partition;
 use crate::node::NodeEnv;
@@ -21,6 +24,8 @@ use crate::node::NodeEnv;
 /// Created when the first successor is stored. The key is the partition, so a record follows it
 /// when the number of cores changes.
 pub(super) const ACTORS: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(4);
+/// On a full disk the save would wait until the engine closes.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Actors<E: NodeEnv> {
     env: E,
@@ -116,8 +121,16 @@ impl<E: NodeEnv> Actors<E> {
         !self.has_lost_writes.get() && !self.has_unsaved_actors.get()
     }
 
+    /// Stores the successors first, if the disk allows it.
+    pub(super) async fn close_engine(&self) -> Result<()> {
+        match select(pin!(self.save_successors()), pin!(self.env.sleep(SAVE_TIMEOUT))).await {
+            Either::Left(_) => self.engine.close().await,
+            Either::Right(((), save)) => join(save, self.engine.close()).await.1,
+        }
+    }
+
     /// A failure costs a new incarnation at the next start, and nothing else.
-    pub(super) async fn save_successors(&self) {
+    async fn save_successors(&self) {
         if self.has_lost_writes.get() || !self.has_unsaved_actors.replace(false) {
             return;
         }
@@ -138,6 +151,8 @@ impl<E: NodeEnv> Actors<E> {
                 batch.put(&partition.to_be_bytes(), record.as_flattened());
             }
         }
+        // Twice, because replay takes damage in the last batch of the WAL for a torn write.
+        self.engine.write(&batch, SyncMode::Durable)?.await?;
         self.engine.write(&batch, SyncMode::Durable)?.await.map(drop)
     }
 }

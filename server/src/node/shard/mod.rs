@@ -511,8 +511,7 @@ impl<E: NodeEnv> Shard<E> {
     /// Syncs the WAL and closes the engine. Later requests are refused.
     pub async fn close(&self) -> Result<()> {
         self.inner.is_draining.set(true);
-        self.inner.actors.save_successors().await;
-        let result = self.inner.engine.close().await;
+        let result = self.inner.actors.close_engine().await;
         self.inner.durable_commits.close();
         self.inner.buffered_commits.close();
         result
