@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
-use std::time::Instant;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use coronet_lsm::env::{Nanos, TaskClass};
 use glommio::TaskQueueHandle;
@@ -86,6 +86,18 @@ impl TaskQueues {
     }
 }
 
+/// Both clocks at one moment.
+#[derive(Clone, Copy)]
+pub(super) struct ClockReading {
+    monotonic: Nanos,
+    wall_micros: u64,
+}
+
+fn read_wall_clock() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+}
+
 pub(super) struct Core {
     pub(super) id: CoreId,
     pub(super) ring: Rc<Ring>,
@@ -105,20 +117,27 @@ pub(super) struct Core {
     /// Socket counters as of the last turn, for calls made while the driver borrows `sockets`.
     pub(super) last_stats: Cell<NetStats>,
     /// The time while the driver passes a batch of input to the handler.
-    pub(super) batch_time: Cell<Option<Nanos>>,
+    pub(super) batch_time: Cell<Option<ClockReading>>,
     /// State of SplitMix64.
     pub(super) random: Cell<u64>,
 }
 
 impl Core {
     pub(super) fn now(&self) -> Nanos {
-        self.batch_time.get().unwrap_or_else(|| self.read_clock())
+        self.batch_time.get().map_or_else(|| self.read_clock(), |time| time.monotonic)
+    }
+
+    /// Stands still together with [`Self::now`]: the engine takes a difference between the two for
+    /// a step of the wall clock.
+    pub(super) fn wall_micros(&self) -> u64 {
+        self.batch_time.get().map_or_else(read_wall_clock, |time| time.wall_micros)
     }
 
     /// Time stands still during `handle_batch`, as it does during a step of the simulator. Reading
     /// the clock for each message took 3 % of a quorum read.
     pub(super) fn run_batch(&self, handle_batch: impl FnOnce()) {
-        self.batch_time.set(Some(self.read_clock()));
+        let time = ClockReading { monotonic: self.read_clock(), wall_micros: read_wall_clock() };
+        self.batch_time.set(Some(time));
         handle_batch();
         self.batch_time.set(None);
     }

@@ -8,7 +8,7 @@ use std::os::fd::{FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use coronet_lsm::env::{Env, Nanos, OpenMode, TaskClass};
 use io_uring::{opcode, squeue, types};
@@ -111,8 +111,7 @@ impl Env for RtEnv {
     }
 
     fn wall_micros(&self) -> u64 {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+        self.core.wall_micros()
     }
 
     fn random(&self) -> u64 {
