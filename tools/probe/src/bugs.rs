@@ -56,8 +56,6 @@ crate::named_enum! {
         DropTakenForLoss = "drop-taken-for-loss",
         /// A node retains its incarnation after a crash and issues dots a second time.
         OldIncarnation = "old-incarnation",
-        /// A node retains the actor of a partition after it has deleted objects with its dots.
-        ActorNotRetired = "actor-not-retired",
         /// A replica overwrites its copy instead of merging.
         MergeOverwrites = "merge-overwrites",
         /// A replica refuses a merge whose result is longer than a client may write.

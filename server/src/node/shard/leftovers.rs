@@ -262,7 +262,7 @@ fn delete_object<E: NodeEnv>(
     object: &[u8],
 ) -> coronet_lsm::Result<Commit> {
     // The next dot of an actor covers its earlier ones, so it would replace the forgotten writes.
-    if has_dot_of(object, shard.actors.get(partition)) && !seeded(Bug::ActorNotRetired) {
+    if has_dot_of(object, shard.actors.get(partition)) {
         shard.actors.retire(partition);
     }
     let mut batch = WriteBatch::new();
