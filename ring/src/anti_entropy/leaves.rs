@@ -7,7 +7,6 @@ use coronet_probe::{Bug, seeded};
 
 use crate::bytes::Reader;
 use crate::causality::dot::Dot;
-use crate::causality::expiry::Expiry;
 use crate::causality::object::{ObjectRef, SiblingRef};
 use crate::hash::key_hash;
 
@@ -39,11 +38,10 @@ pub fn subtract_sums(ours: &LeafSums, theirs: &LeafSums) -> Box<LeafSums> {
 /// What the object of the key with this hash adds to the sum of its leaf. An undecodable object
 /// adds 0.
 pub fn compute_contribution(hash: u64, object: Option<&[u8]>) -> u64 {
-    let is_lasting = |sibling: &SiblingRef<'_>| sibling.expiry == Expiry::NEVER;
     sum_dots(hash, object, |object, sibling| {
         // Beside a value, a typed tombstone changes what readers see, and is never collected.
-        let has_value = || object.values().any(|value| is_lasting(&value));
-        is_lasting(sibling) && (!sibling.tombstone || (sibling.typed && has_value()))
+        sibling.is_lasting()
+            && (!sibling.tombstone || (sibling.typed && object.has_lasting_value()))
     })
 }
 
@@ -142,6 +140,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::causality::expiry::Expiry;
     use crate::causality::hlc::Hlc;
     use crate::causality::merge::merge_all;
     use crate::causality::update::{Change, apply};
@@ -298,10 +297,8 @@ mod tests {
         assert_eq!(compute_contribution(7, Some(&expiring)), 0);
         assert_ne!(compute_digest(7, &expiring, 99), 0);
         assert_eq!(compute_digest(7, &expiring, 100), 0);
-        assert_eq!(
-            (compute_contribution(7, None), compute_contribution(7, Some(b"damaged"))),
-            (0, 0)
-        );
+        assert_eq!(compute_contribution(7, None), 0);
+        assert_eq!(compute_contribution(7, Some(b"damaged")), 0);
     }
 
     #[test]
@@ -317,13 +314,15 @@ mod tests {
         second[63] = 5;
         let twice = LeafSet::find_differing_twice(&first, &second);
         let unchanged = LeafSet::find_unchanged(&first, &second);
-        assert_eq!((twice.len(), unchanged.len()), (254, 253));
+        assert_eq!(twice.len(), 254);
+        assert_eq!(unchanged.len(), 253);
         assert!(twice.contains(63) && !unchanged.contains(63) && unchanged.contains(255));
         unchanged.retain(&mut second);
         assert_eq!((second[1], second[63], second[64]), (0, 0, 2));
         let mut bytes = Vec::new();
         twice.write(&mut bytes);
-        assert_eq!((bytes.len(), bytes[0], bytes[31]), (32, 0xfc, 0xff));
+        assert_eq!(bytes.len(), 32);
+        assert_eq!([bytes[0], bytes[31]], [0xfc, 0xff]);
         assert_eq!(LeafSet::read(&mut Reader::new(&bytes)), Some(twice));
         assert_eq!(LeafSet::read(&mut Reader::new(&bytes[1..])), None);
     }

@@ -4,8 +4,6 @@
 //! the next write supersedes what was read. So copies converge under either policy, and a keyspace
 //! can switch between them.
 
-use std::cmp::Reverse;
-
 use coronet_probe::{Bug, seeded};
 
 use super::object::{self, ObjectError, ObjectRef, SiblingRef};
@@ -28,9 +26,9 @@ pub enum Conflicts {
 /// except under [`Conflicts::LastWriteWins`], where a newest tombstone hides all values.
 ///
 /// `now`: milliseconds since the Unix epoch. Expired values are not returned. Under
-/// [`Conflicts::LastWriteWins`] the newest one hides the others even then.
+/// [`Conflicts::LastWriteWins`] the newest value hides older ones even after it expires.
 ///
-/// One typed sibling comes first and stands for all of them, which the reader merges with
+/// One typed sibling comes first and represents all typed siblings, which the reader merges with
 /// [`read_value`](crate::data_types::read_value). No tombstone hides it.
 #[inline]
 pub fn select_visible<'a>(
@@ -65,9 +63,8 @@ fn can_win(sibling: &SiblingRef<'_>) -> bool {
 
 fn collect_distinct_values<'a>(object: &ObjectRef<'a>) -> Vec<SiblingRef<'a>> {
     let mut values: Vec<_> = object.values().filter(|sibling| !sibling.typed).collect();
-    values.sort_by_key(|sibling| (sibling.token, Reverse(sibling.dot)));
-    // Reversed, so that of equal tokens the smallest dot comes first and stays.
-    values.reverse();
+    // Of equal tokens, the smallest dot stays.
+    values.sort_by_key(|sibling| (sibling.token, sibling.dot));
     values.dedup_by(|next, first| {
         let is_retry = next.token.is_some() && next.token == first.token;
         is_retry && !seeded(Bug::RetryShownTwice)

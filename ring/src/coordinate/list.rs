@@ -250,7 +250,7 @@ impl ListCoordinator {
             return self.reply_page(None, effects);
         }
         let replicas = placement.replicas(self.partition()).replicas;
-        let Some(required) = self.request.quorum.of(replicas.len()) else {
+        let Some(required) = self.request.quorum.count_required(replicas.len()) else {
             let error = self.request.quorum.to_out_of_range_error(replicas.len());
             return self.fail_request(error, effects);
         };

@@ -20,8 +20,8 @@ pub enum QuorumSize {
 }
 
 impl QuorumSize {
-    /// The meaning of R or W in a definition with `n` replicas, for any actual number of them:
-    /// 3 of 5 must become neither 3 of 3 nor 3 of 7.
+    /// The meaning of R or W in a definition with `n` replicas: a majority of them stays a majority
+    /// when the cluster has fewer or more.
     pub fn from_setting(count: u8, n: u8) -> QuorumSize {
         match count {
             _ if count == n / 2 + 1 => QuorumSize::Quorum,
@@ -31,7 +31,7 @@ impl QuorumSize {
     }
 
     /// The number of nodes for `n` replicas; `None` if it is 0 or above `n`.
-    pub fn of(self, n: usize) -> Option<usize> {
+    pub fn count_required(self, n: usize) -> Option<usize> {
         let count = match self {
             QuorumSize::Quorum => n / 2 + 1,
             QuorumSize::All => n,
@@ -41,7 +41,7 @@ impl QuorumSize {
         (1..=n).contains(&count).then_some(count)
     }
 
-    /// The error if [`of`](QuorumSize::of) returns `None` for `n` replicas. With `n` = 0 the
+    /// The error if [`Self::count_required`] returns `None` for `n` replicas. With `n` = 0 the
     /// placement is not known yet, so a retry may succeed.
     pub(super) fn to_out_of_range_error(self, n: usize) -> CoordinationError {
         let requested = match self {
@@ -136,7 +136,7 @@ impl AckSummary {
     /// Counts distinct nodes and racks. The flag of a node says whether it is a fallback replica.
     pub(super) fn count(nodes: impl Iterator<Item = (Peer, bool)> + Clone) -> AckSummary {
         let mut acks = AckSummary::default();
-        // Quadratic, but there are at most 48 nodes, and sets would allocate at every response.
+        // Quadratic in at most 48 nodes.
         for (at, (peer, is_fallback)) in nodes.clone().enumerate() {
             let earlier = || nodes.clone().take(at).map(|(other, _)| other);
             acks.acknowledgments += u8::from(earlier().all(|other| other.node != peer.node));

@@ -127,7 +127,9 @@ impl KeyspaceDefinition {
     /// The definition with another N. A majority remains a majority, and "all" remains all.
     pub fn resized_to(&self, n: u8) -> KeyspaceDefinition {
         let resize = |count| {
-            QuorumSize::from_setting(count, self.n).of(n.into()).map_or(n, |count| count as u8)
+            QuorumSize::from_setting(count, self.n)
+                .count_required(n.into())
+                .map_or(n, |count| count as u8)
         };
         KeyspaceDefinition { n, r: resize(self.r), w: resize(self.w), ..self.clone() }
     }

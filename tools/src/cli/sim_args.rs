@@ -110,8 +110,9 @@ fn parse_millis(text: &str) -> Result<u64, String> {
     let seconds: f64 = text
         .parse()
         .map_err(|_| format!("{text:?} is not a number of seconds: use one such as 1.25"))?;
-    let millis = Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())?;
-    u64::try_from(millis.as_millis()).map_err(|error| error.to_string())
+    let time = Duration::try_from_secs_f64(seconds).ok();
+    time.and_then(|time| u64::try_from(time.as_millis()).ok())
+        .ok_or_else(|| format!("{text} seconds is out of range: use 0 to 10^16, such as 1.25"))
 }
 
 #[cfg(debug_assertions)]

@@ -133,6 +133,11 @@ impl<'a> SiblingRef<'a> {
         is_valid.then_some(Self { dot, hlc, tombstone, repeated, typed, token, expiry, value })
     }
 
+    /// Whether the sibling never expires.
+    pub(crate) fn is_lasting(&self) -> bool {
+        self.expiry == Expiry::NEVER
+    }
+
     /// Includes 24 bytes for token and expiry.
     fn max_encoded_len(&self) -> usize {
         SIBLING_HEADER_BYTES + 24 + self.value.len()
@@ -243,6 +248,10 @@ impl<'a> ObjectRef<'a> {
     /// The current siblings that have a value.
     pub fn values(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
         self.current().filter(|sibling| !sibling.tombstone)
+    }
+
+    pub(crate) fn has_lasting_value(&self) -> bool {
+        self.values().any(|value| value.is_lasting())
     }
 
     /// Whether every current sibling is a tombstone; true for an empty object.

@@ -99,7 +99,7 @@ impl GetCoordinator {
     ) -> GetCoordinator {
         let slots = ReadSlots::new(replicas, request.mode);
         let replica_count = slots.replica_count();
-        let required = request.quorum.of(replica_count);
+        let required = request.quorum.count_required(replica_count);
         let mut get = GetCoordinator {
             required: required.unwrap_or(0),
             slots,

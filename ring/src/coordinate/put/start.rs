@@ -41,7 +41,9 @@ impl PutCoordinator {
     /// Whether enough nodes are reachable. Otherwise [`start`](Self::start) fails and nothing may
     /// be applied.
     pub fn can_succeed(options: &PutOptions, replicas: &ReplicaSet) -> bool {
-        let Some(required) = options.quorum.of(replicas.replicas.len()) else { return false };
+        let Some(required) = options.quorum.count_required(replicas.replicas.len()) else {
+            return false;
+        };
         let mut moving = replicas.moving.iter();
         if options.min_racks <= 1
             && replicas.replicas.iter().all(|peer| peer.alive)
@@ -62,7 +64,7 @@ impl PutCoordinator {
         let PutRequest { write, options } = request;
         let mut put = PutCoordinator::new(options, Some(write), replicas, now);
         let n = replicas.replicas.len();
-        let Some(required) = put.options.quorum.of(n) else {
+        let Some(required) = put.options.quorum.count_required(n) else {
             put.fail_request(put.options.quorum.to_out_of_range_error(n), effects);
             put.finish_request(effects);
             return put;
@@ -88,7 +90,7 @@ impl PutCoordinator {
         let mut put = PutCoordinator::new(options, None, replicas, now);
         // The issuer has checked the quorum.
         let n = replicas.replicas.len();
-        put.required = put.options.quorum.of(n).unwrap_or(n);
+        put.required = put.options.quorum.count_required(n).unwrap_or(n);
         put.maybe_applied = true;
         match put.slots.find(applied.from) {
             Some(at) => {
@@ -117,7 +119,7 @@ impl PutCoordinator {
         PutCoordinator {
             write,
             required: 0,
-            required_moving: options.quorum.of(n_moving).unwrap_or(n_moving),
+            required_moving: options.quorum.count_required(n_moving).unwrap_or(n_moving),
             slots: WriteSlots::new(replicas, options.mode),
             issuer: 0,
             apply_deadline: now,

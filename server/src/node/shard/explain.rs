@@ -72,7 +72,7 @@ impl<E: NodeEnv> ShardInner<E> {
         };
         let n = self.replicas(PartitionId(0), keyspace.replication()).replicas.len();
         let mode = if options.mode == QuorumMode::Strict { "strict" } else { "sloppy" };
-        match quorum.of(n) {
+        match quorum.count_required(n) {
             Some(count) => format!("{name} = {count} of N = {n}, {mode}"),
             None => format!("{name} is out of range for N = {n}"),
         }

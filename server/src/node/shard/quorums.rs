@@ -141,7 +141,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         // A sloppy read also goes to the fallbacks of unreachable replicas.
         let is_complete = request.mode == QuorumMode::Strict || nodes.iter().all(|peer| peer.alive);
-        let is_enough = request.quorum.of(nodes.len()) == Some(1) && is_complete;
+        let is_enough = request.quorum.count_required(nodes.len()) == Some(1) && is_complete;
         match is_enough && (!request.monotonic || nodes.len() == 1) {
             true => ReadPath::Alone,
             false => ReadPath::First,
@@ -172,7 +172,8 @@ mod tests {
 
     #[test]
     fn default_majority_tolerates_a_failure_with_fewer_nodes_than_replicas() {
-        let of_three_nodes = |default| to_quorum_size(Quorum::DEFAULT, Some(default), 5).of(3);
+        let of_three_nodes =
+            |default| to_quorum_size(Quorum::DEFAULT, Some(default), 5).count_required(3);
         assert_eq!([1, 3, 5].map(of_three_nodes), [Some(1), Some(2), Some(3)]);
     }
 }
