@@ -140,7 +140,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::causality::expiry::Expiry;
     use crate::causality::hlc::Hlc;
     use crate::causality::merge::merge_all;
     use crate::causality::update::{Change, apply};
