@@ -109,13 +109,7 @@ async fn restore_object(
         return Ok(Some(KeyOutcome::TooLarge));
     }
     let keyspace = options.into.as_deref().unwrap_or(found.keyspace);
-    let restore = KeyRestore {
-        keyspace,
-        key: &found.key,
-        value,
-        overwrite: options.overwrite,
-        has_written: Cell::new(false),
-    };
+    let restore = KeyRestore { keyspace, key: &found.key, value, overwrite: options.overwrite };
     let outcome = retry_request(transport, async || restore.run(transport).await).await;
     outcome.map(Some).map_err(|source| {
         let action = format!("cannot restore \"{}\" in {keyspace}", found.key.escape_ascii());

@@ -1,7 +1,6 @@
 //! Restores one key: reads it in the target, decides, and writes with the context of that read.
 
 use std::borrow::Cow;
-use std::cell::Cell;
 
 use coronet_net::client::ClientError;
 use coronet_net::codec::{GetReply, PutBody, Request};
@@ -12,6 +11,7 @@ use coronet_ring::causality::restore::{bind_to_run, encode_parts};
 use coronet_ring::data_types::read_value;
 use coronet_ring::{Conflicts, Expiry, Hlc, ObjectError, ObjectRef, select_visible};
 
+use super::transport::retry_request;
 use super::{Destination, Transport};
 
 /// Allows for the header of a request and a context of 50 entries.
@@ -90,8 +90,6 @@ pub struct KeyRestore<'a> {
     pub key: &'a [u8],
     pub value: RestoredValue<'a>,
     pub overwrite: bool,
-    /// An earlier attempt may have written some parts.
-    pub has_written: Cell<bool>,
 }
 
 impl KeyRestore<'_> {
@@ -113,10 +111,13 @@ impl KeyRestore<'_> {
             KeyOutcome::Restored => {}
             outcome => return Ok(outcome),
         }
-        self.has_written.set(true);
         for value in &self.value.parts {
             let body = PutBody { key: self.key, context: present.context(), value };
-            match transport.send_request(keyspace, &Request::Restore(body)).await {
+            let request = Request::Restore(body);
+            // The same request gets the same dots. After a new read, each attempt would add an
+            // actor to the key's context.
+            let send = async || transport.send_request(keyspace, &request).await;
+            match retry_request(transport, send).await {
                 Err(error) if error.code() == Some(ErrorCode::Changed) => {
                     return Ok(KeyOutcome::Kept);
                 }
@@ -130,9 +131,9 @@ impl KeyRestore<'_> {
         let count = present.iter().count();
         let is_subset = count > 0 && self.value.has_all_of(present);
         let entries = count_entries(present.context());
-        // Each part adds one entry to the context. A client that deletes a sibling leaves more.
-        let lacks_parts =
-            is_subset && self.value.parts.len() > 1 && (entries == count || self.has_written.get());
+        // An interrupted restore looks like the deletion of one sibling. Restoring that sibling
+        // does less harm than losing a saved one.
+        let lacks_parts = is_subset && self.value.parts.len() > 1;
         let is_unknown = entries == 0 || (count == 0 && seeded(Bug::RestoreIgnoresTombstone));
         if is_subset && count == self.value.siblings.len() {
             KeyOutcome::Equal
