@@ -23,6 +23,7 @@ use super::ShardInner;
 use super::expiring::ExpiringKeyspaces;
 use super::hint_format::{HintLocation, HintValue, decode_hint, encode_hint_key};
 use super::hint_replay::{HintReplay, NextRead};
+use super::write_engine_key;
 use crate::node::{ControlMessage, HintDelivery, NodeEnv, PartitionHint};
 
 pub(super) const HINTS: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(1);
@@ -326,7 +327,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 continue; // the object may hold a ghost
             }
             let mut engine_key = Vec::new();
-            Self::write_engine_key(partition, key, &mut engine_key);
+            write_engine_key(partition, key, &mut engine_key);
             let cycle = self.garbage.horizon().cycle;
             let object = match keyspace.tree.get(&engine_key).await {
                 Ok(object) => object.unwrap_or_default(),
@@ -356,7 +357,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let target = delivery.target;
         let bytes = estimate_delivery_bytes(&delivery);
         let mut engine_key = Vec::new();
-        Self::write_engine_key(delivery.partition, &delivery.key, &mut engine_key);
+        write_engine_key(delivery.partition, &delivery.key, &mut engine_key);
         let hint_key = encode_hint_key(target, delivery.keyspace, &engine_key);
         if is_stored {
             self.hints.with_replay(target, |replay| replay.record_stored(&hint_key, bytes));

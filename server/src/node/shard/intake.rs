@@ -16,7 +16,7 @@ use super::access::reject_failed_login;
 use super::connection::Connection;
 use super::dispatch::{DecodedRequest, ReplyState};
 use super::reply::{RequestError, write_error};
-use super::{OutputState, ShardInner};
+use super::{OutputState, ShardInner, write_engine_key};
 use crate::node::PendingReply;
 use crate::node::counters::{add, count};
 use crate::node::message::ReplyAddress;
@@ -189,7 +189,7 @@ impl<E: NodeEnv> ShardInner<E> {
             if let Some(key) = self.find_prefetch_key(&received.frame) {
                 let partition = self.partition_map.partition_of_hash(key_hash(key));
                 if self.partition_map.core_of(partition) == self.me {
-                    Self::write_engine_key(partition, key, &mut scratch.key);
+                    write_engine_key(partition, key, &mut scratch.key);
                 }
             }
             *end = scratch.key.len();

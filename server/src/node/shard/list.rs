@@ -22,6 +22,7 @@ use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
 use super::keyspaces::OpenKeyspace;
 use super::quorums::compute_deadline;
 use super::reply::RequestError;
+use super::write_engine_key;
 use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::Operation;
@@ -211,7 +212,7 @@ impl<E: NodeEnv> ShardInner<E> {
                     break PageEnd::CoreDone;
                 }
                 let mut target = Vec::new();
-                Self::write_engine_key(PartitionId(partition), &listing.prefix, &mut target);
+                write_engine_key(PartitionId(partition), &listing.prefix, &mut target);
                 scan.seek(&target).await?;
                 continue;
             }

@@ -35,6 +35,7 @@ mod connection;
 mod connections;
 mod damage;
 mod dispatch;
+mod engine_key;
 mod expiring;
 mod explain;
 mod feed;
@@ -98,6 +99,7 @@ use actors::Actors;
 use commits::CommitQueue;
 use connection::Connection;
 use connections::Connections;
+use engine_key::{StoredEntry, to_partition, to_user_key, write_engine_key};
 use expiring::ExpiringKeyspaces;
 use garbage::GarbageIndex;
 use hint_counts::HintCounts;
@@ -579,27 +581,4 @@ impl<E: NodeEnv> ShardInner<E> {
         };
         self.env.send(layout.address_of(control), CoreMessage::Control(message));
     }
-
-    /// Engine keys are the partition, big-endian, and the user key.
-    fn write_engine_key(partition: PartitionId, key: &[u8], into: &mut Vec<u8>) {
-        into.extend_from_slice(&partition.0.to_be_bytes());
-        into.extend_from_slice(key);
-    }
-}
-
-/// The partition of an engine key; 0 for a bound of a range that is shorter than 2 bytes.
-fn to_partition(engine_key: &[u8]) -> PartitionId {
-    PartitionId(engine_key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes)))
-}
-
-/// An engine key with the object that is stored under it.
-#[derive(Clone, Copy)]
-struct StoredEntry<'a> {
-    key: &'a [u8],
-    stored: Option<&'a [u8]>,
-}
-
-/// The part of an engine key after the partition.
-fn to_user_key(engine_key: &[u8]) -> &[u8] {
-    &engine_key[2..]
 }

@@ -25,6 +25,7 @@ use super::explain::MAX_EXPLAINED_KEYS;
 use super::keyspaces::OpenKeyspace;
 use super::quorums::{DEFAULT_REQUEST_TIMEOUT, HEDGE_DELAY, READ_FAILOVER_DELAY, ReadPath};
 use super::reply::{RequestError, to_replica_error};
+use super::write_engine_key;
 use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::{KeyReads, Operation, ReplyTo};
@@ -275,7 +276,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 (ReadPath::Alone, Some(object)) => self.send_own_copy(reply_to, object),
                 (ReadPath::Alone, None) if replicas.replicas.len() == 1 => {
                     let mut engine_key = Vec::new();
-                    Self::write_engine_key(partition, &key, &mut engine_key);
+                    write_engine_key(partition, &key, &mut engine_key);
                     disk_reads.push((reply_to, engine_key));
                 }
                 (_, own_copy) => {

@@ -15,6 +15,7 @@ use super::dispatch::{HashedKey, ReplyState, RoutedRequest};
 use super::keyspaces::OpenKeyspace;
 use super::quorums::{READ_FAILOVER_DELAY, ReadPath};
 use super::reply::RequestError;
+use super::write_engine_key;
 use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, Operation};
@@ -70,7 +71,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let view = self.build_object_view(key.hash, conflicts, request.now);
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
-        Self::write_engine_key(key.partition, key.key, &mut scratch.key);
+        write_engine_key(key.partition, key.key, &mut scratch.key);
         let read =
             keyspace.tree.get_cached(&scratch.key, |stored| write_reply(reply, view, stored, out));
         let has_others = replicas.replicas.len() > 1;
@@ -103,7 +104,7 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> Option<Option<Vec<u8>>> {
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
-        Self::write_engine_key(key.partition, key.key, &mut scratch.key);
+        write_engine_key(key.partition, key.key, &mut scratch.key);
         let copy = keyspace.tree.get_cached(&scratch.key, |stored| stored.map(<[u8]>::to_vec));
         match copy {
             Ok(CachedRead::Done(copy)) => Some(copy),

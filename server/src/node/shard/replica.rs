@@ -26,7 +26,7 @@ use super::keyspaces::OpenKeyspace;
 use super::list::{ENTRIES_PER_YIELD, build_scan_options};
 use super::reply::to_replica_error;
 use super::write::{CommitWaiter, build_delta, to_sync_mode};
-use super::{ShardInner, StoredEntry, relay, to_user_key};
+use super::{ShardInner, StoredEntry, relay, to_user_key, write_engine_key};
 use crate::node::counters::{Counters, count};
 use crate::node::object_view::decode_object;
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
@@ -110,7 +110,7 @@ impl<E: NodeEnv> ShardInner<E> {
     ) {
         let ShardRequest { rpc_id, partition, cycle, .. } = request;
         let mut engine_key = Vec::with_capacity(request.key.len() + 2);
-        Self::write_engine_key(partition, &request.key, &mut engine_key);
+        write_engine_key(partition, &request.key, &mut engine_key);
         match request.request {
             ReplicaRequest::Apply { write, durability, hint_for } => {
                 let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for };
@@ -408,7 +408,7 @@ impl<E: NodeEnv> ShardInner<E> {
         // The range ends with the prefix: filters exclude SSTables only if all keys of the range
         // share it.
         let mut engine_prefix = Vec::new();
-        Self::write_engine_key(partition, prefix, &mut engine_prefix);
+        write_engine_key(partition, prefix, &mut engine_prefix);
         let range = ScanRange { start, ..ScanRange::prefix(&engine_prefix) };
         let scan = keyspace.tree.scan(build_scan_options(range)).await;
         let mut scan = scan.map_err(|error| to_replica_error(&error))?;

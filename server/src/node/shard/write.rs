@@ -29,7 +29,7 @@ use super::keyspaces::OpenKeyspace;
 use super::quorums::WritePath;
 use super::replica::ReplicaWrite;
 use super::reply::RequestError;
-use super::{Scratch, ShardInner, StoredEntry, anti_entropy, to_partition};
+use super::{Scratch, ShardInner, StoredEntry, anti_entropy, to_partition, write_engine_key};
 use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::Operation;
@@ -157,7 +157,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let path = self.choose_write_path(&write.options, &replicas);
         let mut scratch = self.scratch.borrow_mut();
         scratch.key.clear();
-        Self::write_engine_key(key.partition, key.key, &mut scratch.key);
+        write_engine_key(key.partition, key.key, &mut scratch.key);
         let local = LocalWrite { keyspace: keyspace.as_ref(), write: &write, value };
         let operation = match path {
             WritePath::Alone => {

@@ -16,6 +16,7 @@ use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::shard::anti_entropy::{ObjectWrite, compute_stored_sum};
 use crate::node::shard::keyspaces::OpenKeyspace;
+use crate::node::shard::write_engine_key;
 use crate::node::shard::{ShardInner, StoredEntry, leftovers};
 
 /// Pause between two checks whether the objects of a page have been read from disk.
@@ -165,7 +166,7 @@ fn start_candidate<E: NodeEnv>(
             .map(drop);
     };
     let mut engine_key = Vec::new();
-    ShardInner::<E>::write_engine_key(candidate.partition, &candidate.key, &mut engine_key);
+    write_engine_key(candidate.partition, &candidate.key, &mut engine_key);
     shard.update_key(&Rc::clone(&keyspace), &engine_key, move |shard, key, stored| {
         let mut records = records.borrow_mut();
         let entry = StoredEntry { key, stored: stored.ok()? };
