@@ -92,9 +92,9 @@ fn bench_streams(c: &mut Criterion) {
     group.sample_size(10);
     group.bench_function("write", |b| {
         b.iter(|| {
-            let env = Sim::new(1);
-            let node = env.node_env("bench");
-            env.block_on(write_table(&node, TableUid(1), &keys, &value))
+            let sim = Sim::new(1);
+            let env = sim.node_env("bench");
+            sim.block_on(write_table(&env, TableUid(1), &keys, &value))
         });
     });
     let tables = sim.block_on(async {

@@ -155,6 +155,10 @@ mod tests {
         }
     }
 
+    fn has_chunk(list: &ChunkList<Vec<u8>>, chunk: &Rc<Vec<u8>>) -> bool {
+        list.chunks().iter().any(|own| Rc::ptr_eq(own, chunk))
+    }
+
     proptest! {
         #[test]
         fn changed_copy_shares_the_other_chunks(
@@ -169,9 +173,8 @@ mod tests {
                 expected[at] = vec![n as u8; len];
                 let next = list.replace(BTreeMap::from([(at, expected[at].clone())]));
                 prop_assert!(next.iter().eq(expected.iter().flatten()));
-                let is_new = |chunk: &&Rc<Vec<u8>>| !list.chunks().iter().any(|o| Rc::ptr_eq(o, chunk));
-                let copied = next.chunks().iter().filter(is_new).map(|chunk| chunk.len());
-                prop_assert!(copied.sum::<usize>() <= len + MAX_ITEMS);
+                let copied = next.chunks().iter().filter(|chunk| !has_chunk(&list, chunk));
+                prop_assert!(copied.map(|chunk| chunk.len()).sum::<usize>() <= len + MAX_ITEMS);
                 let sizes: Vec<usize> = next.chunks().iter().map(|chunk| chunk.len()).collect();
                 prop_assert!(sizes.iter().all(|size| (1..=MAX_ITEMS).contains(size)));
                 prop_assert!(sizes.iter().skip(1).all(|size| *size >= MIN_ITEMS), "{:?}", sizes);

@@ -65,8 +65,8 @@ pub enum OpenMode {
 /// are multiples of [`PAGE_BYTES`].
 #[allow(clippy::len_without_is_empty)] // `len` is a system call
 pub trait File: Clone + 'static {
-    /// Granularity of reads in bytes: a power of two, at most [`PAGE_BYTES`]. Constant while the file is
-    /// open.
+    /// Granularity of reads, bytes: a power of two, at most [`PAGE_BYTES`]. Constant while the file
+    /// is open.
     fn read_unit(&self) -> usize;
 
     /// Reads `len` bytes at `offset`. The result is shorter than `len` only when the file ends

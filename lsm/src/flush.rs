@@ -6,7 +6,7 @@
 //! of another. Only the newest version of each key is written; readers of older versions hold the
 //! memtable itself.
 //!
-//! The version edit also has what the memtable adds to the sums ([`crate::sums`]). If only sums
+//! The version edit also records what the memtable adds to the sums ([`crate::sums`]). If only sums
 //! changed, there is no SSTable.
 
 use crate::compaction::TombstoneShare;

@@ -2,7 +2,7 @@
 //!
 //! A decoder must not panic or allocate more memory than the input has bytes. Where the format is
 //! canonical, decoded values must encode to the same bytes. Formats with a checksum are fuzzed
-//! behind it, because random bytes never pass.
+//! with a valid one, because random bytes never pass the check.
 
 use crate::env::PAGE_BYTES;
 use crate::inspect::{check_blob_file, check_manifest, check_segment, check_table};

@@ -101,7 +101,8 @@ mod tests {
             for a in seen.iter().chain(&others) {
                 for b in seen.iter().chain(&others) {
                     if a <= b {
-                        prop_assert!(abbreviator.abbreviate(a) <= abbreviator.abbreviate(b), "{a:?} {b:?}");
+                        let is_ordered = abbreviator.abbreviate(a) <= abbreviator.abbreviate(b);
+                        prop_assert!(is_ordered, "{a:?} {b:?}");
                     }
                 }
             }

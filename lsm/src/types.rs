@@ -89,7 +89,7 @@ pub struct EntryRef<'a> {
     pub key: &'a [u8],
     /// Orders the versions of a key; higher is newer.
     pub seq: Seq,
-    /// Put, tombstone, or put with an expiry.
+    /// Determines how `value` is encoded.
     pub kind: EntryKind,
     /// The stored value: empty for a tombstone, preceded by the expiry if there is one.
     pub value: &'a [u8],

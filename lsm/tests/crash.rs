@@ -80,7 +80,7 @@ impl World {
         let workload =
             Workload::with_width(&self.env, engine, &self.model, self.rng.fork(), self.is_wide);
         if self.is_faulty {
-            workload.read_errors_allowed.set(true);
+            workload.can_reads_fail.set(true);
             self.env.disk().set_faults(Faults::io_errors(&mut self.rng));
         }
         workload.start();

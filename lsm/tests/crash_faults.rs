@@ -41,7 +41,7 @@ fn failed_wal_sync_ends_all_acknowledgments() {
             open_engine(&env, &options).await
         });
         let workload = Workload::new(&env, engine.clone(), &model, rng.fork());
-        workload.read_errors_allowed.set(true);
+        workload.can_reads_fail.set(true);
         workload.start();
         sim.run_events(rng.range(200, 3_000));
         env.disk().set_faults(Faults { sync_error: 1_000_000, ..Faults::none() });

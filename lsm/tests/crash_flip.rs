@@ -84,7 +84,7 @@ fn choose_offsets(bytes: &[u8], rng: &mut Rng) -> BTreeSet<u64> {
 
 /// Checks that every get returns the correct value or an error; returns whether a get failed.
 async fn has_failing_get(engine: &Engine<SimEnv>, expected: &Contents, flip: &str) -> bool {
-    let mut reported = false;
+    let mut is_reported = false;
     for keyspace in [KeyspaceId::DEFAULT, TIERED] {
         let Ok(handle) = engine.keyspace(keyspace) else {
             panic!("{flip}: keyspace {keyspace} is gone")
@@ -98,11 +98,11 @@ async fn has_failing_get(engine: &Engine<SimEnv>, expected: &Contents, flip: &st
                         "{flip}: get"
                     );
                 }
-                Err(_) => reported = true,
+                Err(_) => is_reported = true,
             }
         }
     }
-    reported
+    is_reported
 }
 
 struct DamagedEngine<'a> {
@@ -129,7 +129,7 @@ impl FlipCounts {
 }
 
 impl DamagedEngine<'_> {
-    fn try_flip(&mut self, path: &Path, offset: u64, mask: u8, outcome: &mut FlipCounts) {
+    fn check_flip(&mut self, path: &Path, offset: u64, mask: u8, outcome: &mut FlipCounts) {
         self.env = self.sim.kill(&self.env);
         self.env.disk().restore(&self.image);
         self.env.disk().flip(path, offset, mask).unwrap();
@@ -149,21 +149,21 @@ impl DamagedEngine<'_> {
             }
             return;
         }
-        let mut reported = false;
+        let mut is_reported = false;
         // Compaction must not copy wrong data. To save time, only 1 flip in 16 checks that.
         let is_compacted = self.sim.rng().below(16) == 0;
         for round in 0..=u32::from(is_compacted) {
             match self.sim.block_on(scan_keyspaces(&engine)) {
                 Ok(found) => assert!(found == self.expected, "{flip}: scan {round} is wrong"),
-                Err(_) => reported = true,
+                Err(_) => is_reported = true,
             }
-            reported |= self.sim.block_on(has_failing_get(&engine, &self.expected, &flip));
+            is_reported |= self.sim.block_on(has_failing_get(&engine, &self.expected, &flip));
             if is_compacted {
                 self.sim.block_on(compact_keyspaces(&engine));
             }
         }
-        outcome.reported += u64::from(reported);
-        outcome.unharmed += u64::from(!reported);
+        outcome.reported += u64::from(is_reported);
+        outcome.unharmed += u64::from(!is_reported);
     }
 }
 
@@ -194,7 +194,7 @@ fn flip_all_files(is_closed: bool) -> Vec<(PathBuf, FlipCounts)> {
         let bytes = damaged.env.disk().read_raw(&path).unwrap();
         let mut outcome = FlipCounts::default();
         for offset in choose_offsets(&bytes, &mut rng) {
-            damaged.try_flip(&path, offset, 1 << rng.below(8), &mut outcome);
+            damaged.check_flip(&path, offset, 1 << rng.below(8), &mut outcome);
         }
         outcomes.push((path, outcome));
     }

@@ -49,7 +49,7 @@ impl World<'_> {
         let open = || Engine::open(self.env.clone(), Path::new(DIR), self.options.clone());
         let mut opened = self.sim.block_on(open());
         if let Err(Error::Io { op: "read", .. }) = opened {
-            // Without footer, index and filter of every SSTable the engine does not open.
+            // The engine does not open while an SSTable is unreadable as a whole.
             self.env.disk().repair_sectors();
             opened = self.sim.block_on(open());
         }
@@ -127,7 +127,7 @@ fn run_history(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> 
     }
     let engine = world.open_engine();
     let workload = Workload::new(&world.env, engine.clone(), &world.model, rng.fork());
-    workload.read_errors_allowed.set(true);
+    workload.can_reads_fail.set(true);
     workload.start();
     world.env.disk().set_faults(draw(&mut rng));
     world.sim.run_events(rng.range(2_000, 20_000));

@@ -53,8 +53,8 @@ fn split_at_keys(model: &Model, len: usize) -> Vec<Model> {
     let mut parts = vec![Model::new()];
     for ((key, seq), value) in model {
         let part = parts.last().unwrap();
-        let same_key = part.last_key_value().is_some_and(|((k, _), _)| k == key);
-        if part.len() >= len && !same_key {
+        let is_same_key = part.last_key_value().is_some_and(|((k, _), _)| k == key);
+        if part.len() >= len && !is_same_key {
             parts.push(Model::new());
         }
         parts.last_mut().unwrap().insert((key.clone(), *seq), value.clone());
@@ -131,7 +131,9 @@ fn is_within(key: &[u8], bound: Bound<&[u8]>) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 64, failure_persistence: None, ..Default::default()
+    })]
 
     #[test]
     fn merge_cursor_yields_every_version_in_order(

@@ -60,17 +60,17 @@ fn restart_engine(
     sim: &Sim,
     env: &mut SimEnv,
     engine: TestEngine,
-    power_fails: bool,
+    is_power_failure: bool,
 ) -> TestEngine {
     drop(engine);
-    *env = if power_fails { sim.crash(env) } else { sim.kill(env) };
+    *env = if is_power_failure { sim.crash(env) } else { sim.kill(env) };
     sim.block_on(open_engine(env, build_fifo_options()))
 }
 
 /// No run of the engine lasts long enough to flush a memtable by its age since the opening.
 #[test]
 fn entry_expires_in_time_despite_frequent_restarts() {
-    for power_fails in [false, true] {
+    for is_power_failure in [false, true] {
         let sim = Sim::new(2);
         let mut env = sim.node_env("a");
         let mut engine = sim.block_on(open_engine(&env, build_fifo_options()));
@@ -81,7 +81,7 @@ fn entry_expires_in_time_despite_frequent_restarts() {
                 put_entry(&env, &engine, &make_key(run), b"v").await;
                 env.sleep(Duration::from_secs(3)).await;
             });
-            engine = restart_engine(&sim, &mut env, engine, power_fails);
+            engine = restart_engine(&sim, &mut env, engine, is_power_failure);
             // 2 s are enough for the flush that follows the opening.
             sim.run_for(Duration::from_secs(2));
             for n in [0, run / 2, run] {

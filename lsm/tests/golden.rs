@@ -142,8 +142,8 @@ fn engine_writes_the_golden_bytes() {
     let golden = read_golden_files();
     assert!(written.keys().eq(golden.keys()), "{:?}, not {:?}", written.keys(), golden.keys());
     for (name, bytes) in &written {
-        let differs = bytes.iter().zip(&golden[name]).position(|(new, old)| new != old);
-        assert_eq!(differs, None, "{name} differs at this offset");
+        let mismatch = bytes.iter().zip(&golden[name]).position(|(new, old)| new != old);
+        assert_eq!(mismatch, None, "{name} differs at this offset");
         assert_eq!(bytes.len(), golden[name].len(), "length of {name}");
     }
 }

@@ -120,7 +120,9 @@ async fn run_steps(env: &coronet_sim::SimEnv, steps: Vec<Step>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 128, failure_persistence: None, ..Default::default()
+    })]
 
     #[test]
     fn scans_match_a_map_while_the_prefix_length_changes(

@@ -342,8 +342,8 @@ fn scrub_finds_unread_damage_at_the_configured_rate() {
     });
 }
 
-/// Footer, index and filter of an open SSTable are in memory, so the table can be rewritten
-/// completely when the scrub finds them damaged on disk.
+/// The footer of an open SSTable is in memory and its index blocks are stored twice, so the table
+/// can be rewritten completely when the scrub finds footer, index or filter damaged on disk.
 #[test]
 fn table_with_damaged_metadata_is_rewritten_without_loss() {
     // Damage the footer, or the filter or index frame, whose offsets are at bytes 40 and 32 of the

@@ -227,20 +227,20 @@ fn default_ttl_applies_at_the_time_of_the_write() {
         a.flush().await.unwrap();
         engine.alter_keyspace(A, KeyspaceOptions::default()).await.unwrap();
         a.put(b"no expiry", b"v").unwrap().await.unwrap();
-        let visible = async || {
+        let read_visibility = async || {
             let keys =
                 [b"short".to_vec(), b"long".to_vec(), b"own".to_vec(), b"no expiry".to_vec()];
             let values = a.multi_get(&keys).await.unwrap();
             values.iter().map(|value| value.is_some()).collect::<Vec<_>>()
         };
         sleep_until(&env, Millis(written.0 + 499)).await;
-        assert_eq!(visible().await, [true; 4]);
+        assert_eq!(read_visibility().await, [true; 4]);
         sleep_until(&env, Millis(altered.0 + 600)).await;
-        assert_eq!(visible().await, [false, true, true, true]);
+        assert_eq!(read_visibility().await, [false, true, true, true]);
         sleep_until(&env, Millis(altered.0 + 2_100)).await;
-        assert_eq!(visible().await, [false, false, true, true]);
+        assert_eq!(read_visibility().await, [false, false, true, true]);
         sleep_until(&env, Millis(written.0 + 5_000)).await;
-        assert_eq!(visible().await, [false, false, false, true]);
+        assert_eq!(read_visibility().await, [false, false, false, true]);
         assert_eq!(read_key(&engine, b"default keyspace").await, Some(b"v".to_vec()));
     });
 }

@@ -1,4 +1,4 @@
-//! A cache in front of Coronet, which the change feed invalidates, whichever client writes.
+//! A cache in front of Coronet that the change feed invalidates after writes by any client.
 //!
 //! ```text
 //! coronetd dev --nodes 3
@@ -48,7 +48,7 @@ impl Cache {
         Ok(String::from_utf8_lossy(value).into_owned())
     }
 
-    /// Applies the changes up to now. A server would do so all the time.
+    /// Applies all changes so far. A real server would do this continuously.
     async fn catch_up(&mut self) -> Result<(), ClientError> {
         loop {
             let batch = match self.watch.next().await {

@@ -53,10 +53,12 @@ pub fn check_request_stream(mut bytes: &[u8]) {
             let mut reencoded = Vec::new();
             request.encode(&frame.header, frame.token, &mut reencoded);
             // Encoding drops the id of the default keyspace, and fields of a later HELLO.
-            let names_default = frame.header.flags.contains(RequestFlags::KEYSPACE)
+            let has_default_keyspace_id = frame.header.flags.contains(RequestFlags::KEYSPACE)
                 && frame.header.keyspace == KeyspaceId::DEFAULT;
             assert!(
-                names_default || frame.header.op == Op::Hello || reencoded == bytes[..consumed]
+                has_default_keyspace_id
+                    || frame.header.op == Op::Hello
+                    || reencoded == bytes[..consumed]
             );
         }
         bytes = &bytes[consumed..];

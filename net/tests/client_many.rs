@@ -79,11 +79,11 @@ async fn serve_listing(mut conn: FakeConn, map: PartitionMap, pages_sent: Arc<At
         let end = map.range_of(conn.core).end;
         for page in 0..list.credit {
             let to = (partition + list.page_limit as u16).min(end);
-            let last = page + 1 == list.credit || to == end;
+            let is_last = page + 1 == list.credit || to == end;
             let mut header =
                 ReplyHeader::new(Op::List.to_u8(), request.header.request_id, Status::Ok);
             header.partition = PartitionId(to);
-            header.flags = if last { ReplyFlags::NONE } else { ReplyFlags::MORE };
+            header.flags = if is_last { ReplyFlags::NONE } else { ReplyFlags::MORE };
             let bytes = encode_frame(&header, |body| {
                 let mut page = ListPageWriter::new(body);
                 for partition in partition..to {
@@ -91,9 +91,9 @@ async fn serve_listing(mut conn: FakeConn, map: PartitionMap, pages_sent: Arc<At
                     key.extend_from_slice(&partition.to_le_bytes());
                     page.push(ListEntry { key: &key, siblings: 1, bytes: 5, hlc: Hlc(1) });
                 }
-                let over = u32::from(to) == map.partitions();
+                let is_finished = u32::from(to) == map.partitions();
                 page.finish(|cursor| {
-                    if !over {
+                    if !is_finished {
                         cursor.extend_from_slice(&to.to_le_bytes());
                     }
                 });
@@ -103,7 +103,7 @@ async fn serve_listing(mut conn: FakeConn, map: PartitionMap, pages_sent: Arc<At
             if pages_sent.fetch_add(1, Ordering::SeqCst) == 3 {
                 return;
             }
-            if last {
+            if is_last {
                 break;
             }
         }
@@ -148,5 +148,5 @@ async fn listing_resumes_from_a_position() {
     let mut second = client.list_with(b"", options);
     let next = second.next().await.unwrap().unwrap();
     let next = u16::from_le_bytes(next.key.try_into().unwrap());
-    assert!((28..=33).contains(&next), "the page of key 33 comes again, began at {next}");
+    assert!((28..=33).contains(&next), "expected the page of key 33 again, resumed at {next}");
 }

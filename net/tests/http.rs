@@ -116,11 +116,15 @@ fn put_becomes_the_typed_request() {
     let bytes = Connection::new().send_bytes(request);
     let frame = parse_frames(&bytes)[0];
     let header = frame.header;
-    assert_eq!((header.op, header.w, header.r), (Op::Put, Quorum::ALL, Quorum::DEFAULT));
-    assert_eq!((header.keyspace, header.deadline_us), (KeyspaceId::of("carts"), 20_000));
+    assert_eq!(header.op, Op::Put);
+    assert_eq!(header.w, Quorum::ALL);
+    assert_eq!(header.r, Quorum::DEFAULT);
+    assert_eq!(header.keyspace, KeyspaceId::of("carts"));
+    assert_eq!(header.deadline_us, 20_000);
     assert_eq!(header.consistency.mode, Some(QuorumMode::Strict));
     assert_eq!(header.consistency.durability, Some(Durability::Buffered));
-    assert_eq!((header.first_attempt, frame.token.is_some()), (Some(NOW.now), true));
+    assert_eq!(header.first_attempt, Some(NOW.now));
+    assert!(frame.token.is_some());
     assert_eq!(header.expiry, Some(Expiry(6_000)));
     let put = PutBody { key: b"a/b/c", context: b"ctx", value: "caf\u{e9}".as_bytes() };
     assert_eq!(Request::decode(&frame, &LIMITS), Ok(Request::Put(put)));
@@ -452,7 +456,8 @@ proptest! {
     #[test]
     fn arbitrary_bytes_cause_no_panic(
         start in prop::sample::select(vec![
-            "", "GET /kv/", "PUT /kv/k HTTP/1.1\r\n", "PUT /kv/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n",
+            "", "GET /kv/", "PUT /kv/k HTTP/1.1\r\n",
+            "PUT /kv/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n",
         ]),
         bytes in prop::collection::vec(any::<u8>(), 0..200),
     ) {
@@ -461,7 +466,7 @@ proptest! {
 }
 
 #[test]
-fn get_is_decoded_alike_after_another_with_the_same_headers() {
+fn get_with_repeated_headers_decodes_like_a_parsed_one() {
     let forms = [
         ("GET /kv/", " HTTP/1.1\r\n\r\n"),
         ("GET /ks/a/kv/", " HTTP/1.1\r\nR: 2\r\nAccept: application/octet-stream\r\n\r\n"),

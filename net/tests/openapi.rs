@@ -293,7 +293,8 @@ fn documented_parameters_are_understood() {
                 _ => format_request(&method, &url, &format!("{name}: {value}\r\n")),
             };
             let (status, body, found) = send_request(&send(&example), NodeReply::Values(&[b"a"]));
-            assert_eq!((status.as_str(), found), ("200", op), "{name}: {example}: {body}");
+            assert_eq!(status.as_str(), "200", "{name}: {example}: {body}");
+            assert_eq!(found, op, "{name}: {example}: {body}");
             let takes_any_text = matches!(name, "prefix" | "Idempotency-Key");
             let (status, ..) = send_request(&send("!"), NodeReply::Values(&[b"a"]));
             assert_eq!(status == "400", !takes_any_text, "{method} {url}, {name}: !");
@@ -310,7 +311,8 @@ fn documented_mutations_are_understood() {
         check_schema(&document, schema, example);
         let request = format_request_with_body("PATCH", "/kv/k", "", &example.to_string());
         let (status, body, op) = send_request(&request, NodeReply::Values(&[]));
-        assert_eq!((status.as_str(), op), ("200", Some(Op::Mutate)), "{example}: {body}");
+        assert_eq!(status.as_str(), "200", "{example}: {body}");
+        assert_eq!(op, Some(Op::Mutate), "{example}: {body}");
     }
     for name in schema["properties"].as_object().unwrap().keys() {
         assert!(

@@ -322,7 +322,8 @@ fn scan_returns_each_key_once() {
         let all = keys.len();
         keys.sort();
         keys.dedup();
-        assert_eq!((keys.len(), all), (count, count), "{options}");
+        assert_eq!(keys.len(), count, "{options}");
+        assert_eq!(all, count, "{options}");
         assert!(calls >= 5, "{options}: {calls}");
     }
 }

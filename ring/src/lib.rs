@@ -14,6 +14,7 @@
 //!   them.
 //! * [`collection`]: when tombstones and retired actors may be forgotten.
 //! * [`feed`]: positions in the change feed, and the coordinator of its pages.
+//! * [`region`]: asynchronous replication between clusters.
 //! * [`ids`], [`mod@hash`], [`bytes`], [`extensions`]: identifiers, the key hash, the
 //!   bounds-checked reader, optional fields of formats.
 

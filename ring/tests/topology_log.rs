@@ -363,7 +363,6 @@ fn all_nodes_see_the_same_versions_and_none_is_lost() {
             (0..STEPS_PER_SEED).for_each(|_| world.run_step());
             let published = world.versions.keys().max().copied().unwrap_or(0);
             world.heal_cluster();
-            // Every version up to the newest was published once, with one content.
             assert!(world.find_newest_topology().version() > published);
             published
         });

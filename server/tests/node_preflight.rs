@@ -1,4 +1,4 @@
-//! `coronetd` where the kernel prevents its start: old release, forbidden `io_uring`, few
+//! `coronetd` refuses to start on an old kernel, without `io_uring`, or with too few file
 //! descriptors.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -40,17 +40,17 @@ fn old_kernel_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let release = dir.path().join("osrelease");
     std::fs::write(&release, "5.15.0-91-generic\n").unwrap();
-    let over = format!("mount --bind '{}' /proc/sys/kernel/osrelease", release.display());
-    let within = |script: &str| {
+    let mount = format!("mount --bind '{}' /proc/sys/kernel/osrelease", release.display());
+    let run_in_namespace = |script: &str| {
         let mut unshare = Command::new("unshare");
         unshare.args(["-r", "-m", "sh", "-c", script, "sh", env!("CARGO_BIN_EXE_coronetd")]);
         unshare.args(build_dev_args(dir.path())).output()
     };
-    if !within(&over).is_ok_and(|made| made.status.success()) {
-        eprintln!("SKIPPED: this machine permits no namespaces to its users");
+    if !run_in_namespace(&mount).is_ok_and(|output| output.status.success()) {
+        eprintln!("SKIPPED: this machine forbids user namespaces");
         return;
     }
-    let output = within(&format!("{over} && exec \"$@\"")).unwrap();
+    let output = run_in_namespace(&format!("{mount} && exec \"$@\"")).unwrap();
     assert_refusal(&output, 70, &["Linux 5.15.0-91-generic", "; fix: ", "6.1"]);
 }
 
@@ -70,11 +70,11 @@ fn forbid_io_uring() -> io::Result<()> {
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: both calls take numbers and a pointer to a program that outlives the call; the kernel
     // copies it.
-    let made = unsafe {
+    let is_installed = unsafe {
         libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0
             && libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) == 0
     };
-    if made { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if is_installed { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 #[test]

@@ -130,7 +130,7 @@ fn dev_cluster_serves_and_ends_with_its_parent() {
     assert!(Client::connect(at(0)).unwrap().topology().unwrap().unwrap().table.is_some());
     let started = Instant::now();
     while Client::connect(at(0)).unwrap().put_with(b"k", b"v", &all).is_err() {
-        assert!(started.elapsed() < PROCESS_TIMEOUT, "the nodes form no cluster");
+        assert!(started.elapsed() < PROCESS_TIMEOUT, "the nodes did not form a cluster");
         std::thread::sleep(Duration::from_millis(20));
     }
     for node in 0..3 {
@@ -142,7 +142,8 @@ fn dev_cluster_serves_and_ends_with_its_parent() {
             }
             std::thread::sleep(Duration::from_millis(20));
         };
-        assert_eq!((found.value(), found.info.racks), (Some(&b"v"[..]), 3));
+        assert_eq!(found.value(), Some(&b"v"[..]));
+        assert_eq!(found.info.racks, 3);
         assert!(dir.path().join(format!("node-{}", node + 1)).join("node").exists());
     }
     assert_eq!(DevCommand::Add.send(port).unwrap(), at(3));
@@ -211,7 +212,7 @@ fn assert_refusal(output: &Output, code: i32, words: &[&str]) {
 }
 
 #[test]
-fn port_and_data_directory_in_use_have_own_exit_codes() {
+fn port_and_data_directory_in_use_have_distinct_exit_codes() {
     let dir = create_dir();
     let node = Node::start(dir.path(), "1");
     let in_use = dir.path().to_str().unwrap();
@@ -227,7 +228,7 @@ fn port_and_data_directory_in_use_have_own_exit_codes() {
 
 /// Uses only limits that any user can set.
 #[test]
-fn failed_checks_of_the_machine_have_own_exit_codes() {
+fn failed_preflight_checks_have_distinct_exit_codes() {
     let dir = create_dir();
     let data = dir.path().join("data");
     let data = data.to_str().unwrap();
@@ -246,26 +247,26 @@ fn failed_checks_of_the_machine_have_own_exit_codes() {
     std::fs::write(&file, "").unwrap();
     let file = file.to_str().unwrap();
     assert_refused(&["dev", "--data-dir", file, "--port", &port], 74, &["; fix: ", file]);
-    let mut lost = build_command();
-    let output = run_to_end(lost.args(["dev", "--port", &port]).env("TMPDIR", file));
+    let mut command = build_command();
+    let output = run_to_end(command.args(["dev", "--port", &port]).env("TMPDIR", file));
     assert_refusal(&output, 68, &["--data-dir DIR"]);
     assert_eq!(run_daemon(&["--no-such-flag"]).status.code(), Some(2));
 }
 
 #[test]
-fn damaged_data_directory_has_own_exit_codes() {
+fn damaged_data_directory_has_distinct_exit_codes() {
     let dir = create_dir();
     let data = dir.path().to_str().unwrap();
     let port = reserve_port().to_string();
     let start = ["dev", "--data-dir", data, "--port", &port];
     Node::start(dir.path(), "1").stop();
     let manifest = dir.path().join("gen-000001/core-000/MANIFEST-000001");
-    let sound = std::fs::read(&manifest).unwrap();
-    let mut changed = sound.clone();
+    let intact = std::fs::read(&manifest).unwrap();
+    let mut changed = intact.clone();
     changed[20] ^= 0x10;
     std::fs::write(&manifest, changed).unwrap();
     assert_refused(&start, 66, &["core 0", manifest.to_str().unwrap(), "offset"]);
-    std::fs::write(&manifest, sound).unwrap();
+    std::fs::write(&manifest, intact).unwrap();
     let identity = dir.path().join("node");
     let mut changed = std::fs::read(&identity).unwrap();
     changed[20] ^= 0x10;
@@ -286,9 +287,9 @@ fn invalid_settings_prevent_the_start() {
     write("data_dir = '/x'\n[listen]\nclients = '0.0.0.0:4720'\n");
     assert_refused(&["check-config", path], 64, &["insecure"]);
     write("data_dir = '/x'\n[memory]\nblock_cache = '1 GiB'\n");
-    let fine = run_daemon(&["check-config", path]);
-    assert!(fine.status.success());
-    assert!(String::from_utf8_lossy(&fine.stdout).contains("1 GiB"));
+    let valid = run_daemon(&["check-config", path]);
+    assert!(valid.status.success());
+    assert!(String::from_utf8_lossy(&valid.stdout).contains("1 GiB"));
     let version = run_daemon(&["--version"]);
     assert!(String::from_utf8_lossy(&version.stdout).contains(env!("CARGO_PKG_VERSION")));
 }

@@ -159,7 +159,7 @@ fn nodes_of_a_killed_dev_cluster_end_and_free_their_ports() {
 
 /// The second node's port is taken.
 #[test]
-fn dev_cluster_that_is_not_complete_ends_with_the_code_of_the_failed_node() {
+fn incomplete_dev_cluster_exits_with_the_code_of_the_failed_node() {
     let dir = create_dir();
     let port = reserve_cluster_ports();
     let _taken = TcpListener::bind(("127.0.0.1", port + 10)).unwrap();

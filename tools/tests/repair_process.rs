@@ -86,10 +86,8 @@ fn replicas_without_data_or_hints_are_repaired() {
         }
     }
     let second_repair = run_repair(&addr);
-    assert_eq!(
-        (second_repair["nodes"].as_u64(), second_repair["keys_repaired"].as_u64()),
-        (Some(3), Some(0))
-    );
+    assert_eq!(second_repair["nodes"], 3);
+    assert_eq!(second_repair["keys_repaired"], 0);
     let status = expect_success(&cluster.addresses()[1], &["status"]);
     let status = String::from_utf8(status).unwrap();
     assert!(status.contains("replicas: all equal as of"), "{status}");

@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 /// Pieces of one value that are read at the same time.
 const MAX_CONCURRENT_PIECES: usize = 4;
-/// Pieces that a read from the cache concatenates without a yield: 1 MiB, some 0.1 to 0.3 ms.
+/// Pieces that a read from the cache concatenates without a yield: 1 MiB, about 0.1 to 0.3 ms.
 const MAX_PIECES_PER_STEP: usize = 16;
 
 /// Shared by all SSTables that refer to the file, in all versions.
@@ -58,7 +58,7 @@ impl<E: Env> BlobFile<E> {
     }
 
     /// Whether the disk fails to return both the first and the last page. False for a file of one
-    /// page, where that is a single bad sector. `total_bytes` are those of all pieces.
+    /// page, where that is a single bad sector. `total_bytes` is the size of all pieces.
     pub async fn is_unreadable(&self, total_bytes: u64) -> bool {
         let Ok(file) = self.file.get().await else { return true };
         let last_byte = HEADER_BYTES as u64 + total_bytes - 1;

@@ -70,8 +70,8 @@ impl BlobSet {
         true
     }
 
-    /// The files with the highest shares of garbage: those that hold half of it, as far as their
-    /// live bytes fit `max_live_bytes`. At least one, if there is garbage.
+    /// The files with the highest shares of garbage: enough to hold half of all garbage, limited to
+    /// `max_live_bytes` of live data. Selects at least one file if there is garbage.
     pub fn select_victims(&self, max_live_bytes: u64) -> BTreeSet<TableUid> {
         let mut files: Vec<_> = (self.files.iter())
             .filter(|(_, file)| file.garbage_bytes() > 0)

@@ -5,10 +5,10 @@ use super::{BlockKey, Codec, Compressor, FRAME_HEADER_BYTES, FrameCounts, FrameK
 use crate::EntryRef;
 use crate::prefix::measure_common_prefix;
 
-/// Most entries from one restart point to the next.
+/// Maximum number of entries from one restart point to the next.
 const RESTART_ENTRIES: u32 = 16;
-/// Most bytes from a restart point to the start of another entry of its interval, so that searches
-/// skip large values.
+/// Maximum number of bytes from a restart point to the start of another entry of its interval, so
+/// that searches skip large values.
 const RESTART_BYTES: usize = 1024;
 
 /// Builds one data block after another in the same buffer.

@@ -4,7 +4,7 @@
 use super::{Damage, read_u64};
 use crate::{EntryKind, EntryRef, Seq};
 
-/// Most bytes an entry takes besides key and value.
+/// Maximum number of bytes an entry takes besides key and value.
 pub(super) const MAX_OVERHEAD_BYTES: usize = 3 * 5 + 1 + 8;
 
 /// Position of a value within the entries of its block.

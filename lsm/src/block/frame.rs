@@ -1,4 +1,4 @@
-//! The frame around every data block, index and filter: a header with a checksum.
+//! The frame around every data block, index, filter and leaf map: a header with a checksum.
 
 use super::Codec;
 use crate::TableUid;

@@ -1,9 +1,9 @@
 //! Data blocks, and the frame that protects every part of an SSTable.
 //!
-//! A *frame* is a 20-byte header and a payload. The header holds a CRC-32C, the kind (data, index
-//! or filter), the codec, the payload length and two counts. The checksum covers header and payload
-//! and also the table's uid and the file offset: a frame that the device wrote to or read from the
-//! wrong place fails its check like one with a flipped bit.
+//! A *frame* is a 20-byte header and a payload. The header holds a CRC-32C, the kind (data, index,
+//! filter or leaf map), the codec, the payload length and two counts. The checksum covers header
+//! and payload and also the table's uid and the file offset: a frame that the device wrote to or
+//! read from the wrong place fails its check like one with a flipped bit.
 //!
 //! The payload of a data block is a sequence of entries, ascending by key and newest version first,
 //! followed by the offsets of its *restart points*. An entry stores only the bytes of its key that

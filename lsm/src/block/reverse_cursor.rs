@@ -8,8 +8,8 @@ use super::{Block, Damage, ValueRange};
 use crate::{EntryKind, EntryRef, Seq};
 use std::ops::Bound;
 
-/// Most entries accepted in one restart interval; the writer stops at 16. Bounds the memory that
-/// the reconstructed keys of a malformed block can take.
+/// Maximum number of entries accepted in one restart interval; the writer stops at 16. Bounds the
+/// memory that the reconstructed keys of a malformed block can take.
 const MAX_INTERVAL_ENTRIES: usize = 256;
 
 #[derive(Debug)]

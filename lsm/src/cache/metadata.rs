@@ -1,18 +1,18 @@
 //! Index blocks and filter blocks in the cache budget.
 //!
-//! Their table holds them in [`MetadataSlot`]s, so a hit needs no hash lookup. The cache only
-//! counts their bytes and chooses which to evict, by CLOCK.
+//! An open SSTable holds its blocks in [`MetadataSlot`]s, so a hit needs no hash lookup. The cache
+//! only counts their bytes and chooses which to evict, by CLOCK.
 
 use super::{BlockCache, MAX_ROWS_DIVISOR};
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::VecDeque;
 use std::rc::Weak;
 
-/// Data blocks and rows keep at least 1/4 of the total.
+/// Data blocks and rows keep at least 1/4 of the cache.
 const MIN_BUDGET_DIVISOR: usize = 4;
-/// Metadata is preloaded while it takes at most 1/2 of the total.
+/// Metadata is preloaded while it takes at most 1/2 of the cache.
 const PRELOAD_DIVISOR: usize = 2;
-/// Most used blocks that one eviction skips; bounds its time when all blocks are in use.
+/// One eviction skips at most 32 used blocks, which bounds its time when all blocks are in use.
 const MAX_SPARED_BLOCKS: usize = 32;
 
 /// Holds one index block or filter block while it is cached.

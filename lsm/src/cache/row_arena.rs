@@ -82,7 +82,7 @@ pub(super) struct RowArena {
 }
 
 impl RowArena {
-    /// `budget` is that of the whole cache, in bytes.
+    /// `budget` is the size of the whole cache, in bytes.
     pub fn new(budget: usize) -> Self {
         let fitting = (budget / CHUNKS_PER_BUDGET).min(MAX_CHUNK_BYTES) & !(ROW_ALIGN_BYTES - 1);
         let chunk_bytes = if fitting < MIN_CHUNK_BYTES { 0 } else { fitting };

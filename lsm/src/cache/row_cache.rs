@@ -63,7 +63,7 @@ fn extract_tag(hash: u64) -> u64 {
 }
 
 impl RowCache {
-    /// `budget` is that of the whole cache, in bytes.
+    /// `budget` is the size of the whole cache, in bytes.
     pub fn new(budget: usize) -> Self {
         let arena = RowArena::new(budget);
         let set_count = match arena.chunk_bytes() {

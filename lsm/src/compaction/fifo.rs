@@ -182,7 +182,7 @@ mod tests {
 
     /// Measurements of one simulated series of flushes.
     struct Measurements {
-        /// Most runs at one time: a read of an absent key searches all of them.
+        /// Peak number of runs: a read of an absent key searches all of them.
         max_runs: usize,
         /// Bytes written per byte flushed, the flush included.
         write_amplification: f64,

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
-/// Most SSTables that one version edit moves or drops.
+/// Maximum number of SSTables that one version edit moves or drops.
 const MAX_EDIT_TABLES: usize = 128;
 
 /// Consecutive SSTables of one run that a job still has to read.

@@ -12,7 +12,7 @@ use crate::stats::LEVELS;
 use crate::{Millis, TableId};
 use std::collections::BTreeSet;
 
-/// Most runs compacted at once. The others wait for the next compaction.
+/// Maximum number of runs compacted at once. The others wait for the next compaction.
 pub(super) const MAX_INPUT_RUNS: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

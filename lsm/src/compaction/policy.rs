@@ -33,7 +33,7 @@ pub enum CompactionPolicy {
 pub struct LevelShape {
     /// Ratio of the next level's capacity to this one's, 2 to 100.
     pub fanout: u32,
-    /// Most sorted runs while the level is not the last one, 1 to 99.
+    /// Maximum number of sorted runs while the level is not the last one, 1 to 99.
     pub runs: u32,
 }
 
@@ -48,7 +48,7 @@ pub struct TreePolicy {
     pub table_bytes: u64,
     /// Shapes of level 1, 2 and so on, 1 to 6. The last one applies to all deeper levels.
     pub levels: Vec<LevelShape>,
-    /// Most sorted runs in the last level, the deepest that has SSTables, 1 to 99.
+    /// Maximum number of sorted runs in the last level, the deepest that has SSTables, 1 to 99.
     pub last_runs: u32,
 }
 
@@ -59,8 +59,8 @@ pub struct FifoPolicy {
     pub ttl: Option<Duration>,
     /// Drops the oldest tables while all together are larger; `None` for no limit.
     pub max_bytes: Option<u64>,
-    /// Most time between the writes in one sorted run: an entry may outlive `ttl` by this. `None`
-    /// for no limit.
+    /// Maximum time between the writes in one sorted run: an entry may outlive `ttl` by this.
+    /// `None` for no limit.
     pub window: Option<Duration>,
 }
 
@@ -198,7 +198,7 @@ impl TreePolicy {
         })
     }
 
-    /// Most runs in a level from 1 on, where `last` is the last level.
+    /// Maximum number of runs in a level from 1 on, where `last` is the last level.
     pub fn runs(&self, level: usize, last: usize) -> usize {
         if level >= last { self.last_runs as usize } else { self.shape(level).runs as usize }
     }

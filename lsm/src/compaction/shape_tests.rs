@@ -42,6 +42,10 @@ fn generate_run() -> impl Strategy<Value = Vec<TableShape>> {
     })
 }
 
+fn has_overlap(table: &TableShape, others: &[TableShape]) -> bool {
+    others.iter().any(|other| other.first <= table.last && table.first <= other.last)
+}
+
 proptest! {
     #[test]
     fn spans_behave_like_vectors(
@@ -60,10 +64,8 @@ proptest! {
         let span = run_a.span(from..to.max(from));
         prop_assert!(span.iter().eq(selected));
         prop_assert_eq!(span.bytes(), selected.len() as u64 * TABLE_BYTES);
-        let overlaps = |table: &TableShape| {
-            b.iter().any(|other| other.first <= table.last && table.first <= other.last)
-        };
-        prop_assert_eq!(span.overlaps(&run_b.all()), selected.iter().any(overlaps));
+        let expected = selected.iter().any(|table| has_overlap(table, &b));
+        prop_assert_eq!(span.overlaps(&run_b.all()), expected);
         let expiry = a.iter().chain(&b).filter_map(|table| table.expiry.next(Millis(now))).min();
         let newest = a.iter().chain(&b).map(|t| t.newest_entry).filter(|time| *time > now).min();
         let shape = Shape { levels: vec![vec![run_a], vec![run_b]] };

@@ -379,7 +379,7 @@ fn cut_input<E: Env>(input: &JobInput<E>, through: Option<&[u8]>, change: &mut C
         change.removed.push((input.id, live.clone()));
         match through {
             Some(through) if live.largest() > through => {
-                change.added.push((input.id, live.after(through)));
+                change.added.push((input.id, live.clip_after(through)));
             }
             _ => finished += 1,
         }

@@ -33,7 +33,7 @@ struct Step {
 
 impl Step {
     /// Whether a reading that is `distance` microseconds off belongs to this jump.
-    fn matches(&self, is_ahead: bool, distance: u64) -> bool {
+    fn is_continued_by(&self, is_ahead: bool, distance: u64) -> bool {
         self.is_ahead == is_ahead && distance <= self.micros.saturating_add(to_micros(MAX_STEP))
     }
 }
@@ -63,7 +63,7 @@ impl ExpiryClock {
             let wall_micros = wall_micros.max(last.wall_micros);
             Reading { monotonic, wall_micros, step: None }
         } else {
-            let step = match last.step.filter(|step| step.matches(is_ahead, distance)) {
+            let step = match last.step.filter(|step| step.is_continued_by(is_ahead, distance)) {
                 Some(step) => Step { micros: step.micros.min(distance), ..step },
                 None => Step { since: monotonic, is_ahead, micros: distance },
             };

@@ -196,7 +196,7 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Makes the active memtable immutable and requests its flush, unless
-    /// [`Options::max_immutable_memtables`] wait already.
+    /// [`Options::max_immutable_memtables`] is reached.
     pub fn rotate_memtable_if_room(&self) {
         let mut memtables = self.memtables.borrow_mut();
         if memtables.immutable_count() >= self.options.borrow().max_immutable_memtables {

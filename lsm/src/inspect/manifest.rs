@@ -9,7 +9,6 @@ use crate::{GroupSums, KeyspaceId, ScanRange, Seq, TableId, TableUid};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// An element of a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ManifestItem<'a> {
     /// Start of a record.
@@ -40,9 +39,9 @@ pub enum ManifestItem<'a> {
         run: u64,
         id: TableId,
         uid: TableUid,
-        /// First key that exists for the engine.
+        /// Inclusive lower bound of the visible keys.
         first: &'a [u8],
-        /// Last key that exists for the engine.
+        /// Inclusive upper bound of the visible keys.
         last: &'a [u8],
     },
     Removed {
@@ -102,7 +101,7 @@ pub struct ManifestReport {
     pub is_unfinished: bool,
     /// End of the intact records.
     pub end: u64,
-    /// An edit that was never committed was partly written behind the end.
+    /// An edit that was never committed was partly written after the last intact record.
     pub has_torn_tail: bool,
     pub findings: Vec<Finding>,
 }

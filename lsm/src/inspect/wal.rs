@@ -8,7 +8,6 @@ use crate::write::{Record, RecordChange, Records};
 use crate::{EntryKind, KeyspaceId, Seq};
 use std::path::Path;
 
-/// An element of a WAL segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WalItem<'a> {
     Batch {
@@ -19,7 +18,7 @@ pub enum WalItem<'a> {
         /// Bytes of the segment that were synced when the batch was written.
         synced_to: u64,
     },
-    /// A put or delete of the last batch.
+    /// A put or delete of the preceding [`WalItem::Batch`].
     Record {
         keyspace: KeyspaceId,
         seq: Seq,
@@ -28,7 +27,7 @@ pub enum WalItem<'a> {
         /// Empty for a tombstone.
         value: &'a [u8],
     },
-    /// A record of the last batch that changes a sum.
+    /// A record of the preceding [`WalItem::Batch`] that changes a sum.
     Addition { keyspace: KeyspaceId, seq: Seq, group: u16, slot: u8, delta: u64 },
 }
 
@@ -46,7 +45,7 @@ pub struct WalReport {
     pub last: Seq,
     /// End of the intact batches.
     pub end: u64,
-    /// An unacknowledged batch was partly written behind the end.
+    /// An unacknowledged batch was partly written after the last intact one.
     pub has_torn_tail: bool,
     pub findings: Vec<Finding>,
 }
@@ -154,7 +153,7 @@ fn read_batch(
     report.records += found;
 }
 
-/// Finds damage behind the intact batches. A crash can tear only what was not synced, so a later
+/// Finds damage after the intact batches. A crash can tear only what was not synced, so a later
 /// batch that was written after a sync of this position proves that it was intact before.
 fn check_tail(
     bytes: &[u8],
@@ -163,7 +162,7 @@ fn check_tail(
     expected: &BatchHeader,
     report: &mut WalReport,
 ) {
-    report.has_torn_tail = bytes.get(end..).is_some_and(|rest| expected.matches_torn_write(rest));
+    report.has_torn_tail = bytes.get(end..).is_some_and(|rest| expected.is_torn_in(rest));
     for at in (end..bytes.len()).step_by(PAGE_BYTES) {
         let later = decode_batch(bytes, at, segment);
         if later.is_some_and(|(batch, _)| batch.synced_to > end as u64) {

@@ -79,8 +79,8 @@ struct SplitNode {
     child: u32,
 }
 
-/// Most inner levels; suffices for 2^32 keys: all nodes are at least half full, except the last of
-/// each level.
+/// Maximum number of inner levels; suffices for 2^32 keys: all nodes are at least half full, except
+/// the last of each level.
 const MAX_HEIGHT: usize = 32;
 
 #[derive(Debug, Default)]

@@ -123,14 +123,16 @@ proptest! {
             for bound in [Bound::Included(&key[..]), Bound::Excluded(&key[..]), Bound::Unbounded] {
                 let mut rest = model.keys().rev().map(|(k, _)| k).filter(|k| is_within(k, bound));
                 let newest = table.seek_for_prev(bound);
-                prop_assert_eq!(newest.map(|pos| table.entry(pos).key), rest.next().map(|k| &k[..]));
+                let newest_key = newest.map(|pos| table.entry(pos).key);
+                prop_assert_eq!(newest_key, rest.next().map(|k| &k[..]));
                 let versions = std::iter::successors(newest, |pos| table.older(*pos));
                 let seqs: Vec<u64> = versions.map(|pos| table.entry(pos).seq.0).collect();
                 let last = newest.map(|pos| table.entry(pos).key.to_vec());
                 let of_last = model.keys().filter(|(k, _)| last.as_ref() == Some(k));
                 prop_assert_eq!(seqs, of_last.map(|(_, Reverse(seq))| *seq).collect::<Vec<_>>());
             }
-            let found = table.get(&key, key_hash(&key), Seq(at)).map(|e| (e.seq.0, e.kind, e.value));
+            let found =
+                table.get(&key, key_hash(&key), Seq(at)).map(|e| (e.seq.0, e.kind, e.value));
             let expected = model.range((key.clone(), Reverse(at))..).next()
                 .filter(|((k, _), _)| *k == key)
                 .map(|((_, s), (kind, v))| (s.0, *kind, v.as_slice()));

@@ -57,7 +57,7 @@ impl Pacer {
         self.record_latency(micros, now);
     }
 
-    /// Most bytes that a flush or compaction may read or write in one operation.
+    /// Maximum number of bytes that a flush or compaction may read or write in one operation.
     pub fn max_io_bytes(&self, now: Nanos) -> usize {
         let has_reads =
             self.last_disk_read.get().is_some_and(|last| now.since(last) < LATENCY_MAX_AGE);

@@ -22,7 +22,7 @@ pub struct ScanOptions {
     pub range: ScanRange,
     /// A forward scan starts at the first key of the range, a backward scan at the last.
     pub direction: Direction,
-    /// Most entries to return; `None` for all.
+    /// Maximum number of entries to return; `None` for all.
     pub limit: Option<u64>,
     /// Returns what is left of quarantined keys instead of failing: perhaps nothing, an older
     /// version, or a value that was deleted.

@@ -14,7 +14,7 @@ pub enum Direction {
 
 impl Direction {
     /// The first position in this direction; there must be one.
-    pub(super) fn first_of(self, positions: &Range<usize>) -> usize {
+    pub(super) fn peek_position(self, positions: &Range<usize>) -> usize {
         match self {
             Direction::Forward => positions.start,
             Direction::Backward => positions.end - 1,
@@ -22,7 +22,7 @@ impl Direction {
     }
 
     /// Removes the first position in this direction.
-    pub(super) fn pop(self, positions: &mut Range<usize>) {
+    pub(super) fn pop_position(self, positions: &mut Range<usize>) {
         match self {
             Direction::Forward => positions.start += 1,
             Direction::Backward => positions.end -= 1,

@@ -167,7 +167,7 @@ impl<E: Env> TableCursor<E> {
             let table = self.table.file().clone();
             match &self.options.cache {
                 cache if self.blocks_left.is_empty() => {
-                    let n = self.direction.first_of(&self.index_blocks_left);
+                    let n = self.direction.peek_position(&self.index_blocks_left);
                     let index = match cache {
                         Some(_) => table.load_index(n).await?,
                         None => table.read_index(n).await?,
@@ -220,12 +220,12 @@ impl<E: Env> TableCursor<E> {
 
     /// The next block to enter; there must be one left.
     fn next_block(&self) -> usize {
-        self.direction.first_of(&self.blocks_left)
+        self.direction.peek_position(&self.blocks_left)
     }
 
     /// Enters the next index block.
     fn enter_index(&mut self, index: Rc<Index>) {
-        self.direction.pop(&mut self.index_blocks_left);
+        self.direction.pop_position(&mut self.index_blocks_left);
         self.blocks_left = self.select_blocks(&index);
         if index.offset(0) != self.index.offset(0) {
             self.span = None;
@@ -235,10 +235,10 @@ impl<E: Env> TableCursor<E> {
 
     /// Enters or skips the next index block; false if that needs I/O.
     fn try_enter_index(&mut self) -> bool {
-        let n = self.direction.first_of(&self.index_blocks_left);
+        let n = self.direction.peek_position(&self.index_blocks_left);
         let table = self.table.file();
         if self.is_skipped(table.top_index(), n) {
-            self.direction.pop(&mut self.index_blocks_left);
+            self.direction.pop_position(&mut self.index_blocks_left);
             return true;
         }
         if self.options.leaves.is_some() {
@@ -263,7 +263,7 @@ impl<E: Env> TableCursor<E> {
             }
             let next = self.next_block();
             if !self.is_selected(next) {
-                self.direction.pop(&mut self.blocks_left);
+                self.direction.pop_position(&mut self.blocks_left);
                 continue;
             }
             let Some(block) = self.find_block_in_memory(next)? else {
@@ -305,7 +305,7 @@ impl<E: Env> TableCursor<E> {
     /// Enters the next block; false if it has no entry at or after the target.
     fn enter_block(&mut self, block: Block) -> Result<bool> {
         self.block = self.next_block();
-        self.direction.pop(&mut self.blocks_left);
+        self.direction.pop_position(&mut self.blocks_left);
         self.is_warm = self.is_in_warm_cache();
         let found = match (self.direction, &self.target) {
             (Direction::Forward, Some(target)) => self.forward.seek(block, &target.key),

@@ -102,7 +102,7 @@ impl<E: Env> VisibleCursor<E> {
     }
 
     /// Stops skipping forward at `end`; the caller must ignore an entry from there on. Otherwise
-    /// the scan of a short range would walk all deleted keys behind it.
+    /// the scan of a short range would walk all deleted keys after it.
     pub fn with_end(self, end: Option<Vec<u8>>) -> Self {
         VisibleCursor { end, ..self }
     }

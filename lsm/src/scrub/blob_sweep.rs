@@ -40,7 +40,7 @@ impl<E: Env> BlobSweep<E> {
         self.parts.pop()
     }
 
-    /// Enters the key range up to the next end of a table; false behind the last table.
+    /// Enters the key range up to the next end of a table; false after the last table.
     pub fn enter_next_range(&mut self, version: &Version<E>) -> bool {
         let tables =
             || version.runs().filter_map(|run| run.tables().get(run.position(&self.next_key)));
@@ -48,7 +48,7 @@ impl<E: Env> BlobSweep<E> {
         let range = Bounds { first: self.next_key.clone(), last: last.into() };
         let unchecked =
             tables().filter(|live| live.smallest() <= last && self.has_unchecked_blobs(live));
-        self.parts = unchecked.map(|live| live.within(&range)).collect();
+        self.parts = unchecked.map(|live| live.clip_to(&range)).collect();
         self.next_key = key_after(last);
         true
     }

@@ -1,7 +1,7 @@
 //! Bloom filter in cache-line blocks: a lookup reads one cache line.
 //!
 //! The upper half of a key's hash selects a line of 512 bits, the lower half the bits within it.
-//! At 10 bits per key about 1.2 % of absent keys pass (a plain bloom filter: 0.8 %).
+//! At 10 bits per key about 1.2 % of absent keys pass (a plain Bloom filter: 0.8 %).
 //!
 //! On disk and in the cache the lines are grouped into filter blocks, so the hash selects the
 //! block, too.
@@ -14,7 +14,7 @@ use crate::prefetch::prefetch;
 use crate::types::hash_prefix;
 use coronet_probe::{Bug, seeded};
 
-/// Most bits set per key; 32 bits of hash do not yield more independent ones.
+/// Maximum number of bits set per key; 32 bits of hash do not yield more independent ones.
 const MAX_PROBES: u32 = 16;
 const LINE_BYTES: usize = 64;
 /// A filter block takes 8 KiB.

@@ -58,7 +58,7 @@ impl Footer {
         self.file_bytes - PAGE_BYTES as u64
     }
 
-    /// File offset behind the filter, where the second copy of the index blocks begins.
+    /// File offset of the end of the filter, where the second copy of the index blocks begins.
     pub fn filter_end(&self) -> u64 {
         self.filter_offset + u64::from(self.filter_len)
     }
@@ -180,8 +180,8 @@ impl Footer {
         Ok(footer)
     }
 
-    /// All frames follow each other without a gap; the footer begins on the next page.
-    /// Every block has an entry, and the counters fit together.
+    /// Checks that the frames follow each other without a gap, that the footer begins on the next
+    /// page, that every block has an entry, and that the counters agree.
     fn check_consistency(&self) -> Result<(), Damage> {
         let index_end = self.index_offset.checked_add(self.index_len.into());
         let rest = [self.filter_len, self.index_len, self.top_len].map(u64::from);

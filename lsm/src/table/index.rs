@@ -21,7 +21,7 @@ pub(crate) struct BlockHandle {
 }
 
 impl BlockHandle {
-    /// File offset behind the frame.
+    /// File offset of the first byte after the frame.
     pub fn end(self) -> u64 {
         self.offset + self.len as u64
     }

@@ -117,7 +117,7 @@ impl Drop for MetadataSlots {
 }
 
 impl<E: Env> Table<E> {
-    /// Memory of index and filter, as far as they are cached, bytes.
+    /// Memory of the top-level index and of the cached index blocks and filter blocks, bytes.
     pub fn memory_bytes(&self) -> usize {
         self.slots.memory_bytes()
     }
@@ -259,7 +259,7 @@ impl<E: Env> Table<E> {
         .await
     }
 
-    /// Verifies the filter and both copies of the index, and caches them as far as there is room.
+    /// Verifies the filter and both copies of the index, and caches them while there is room.
     async fn load_metadata(&self, env: &E) -> Result<()> {
         let layout = &self.layout;
         let offset = layout.footer.index_offset;

@@ -1,6 +1,6 @@
 //! SSTables: immutable files of sorted entries.
 //!
-//! A file holds data blocks, an index with one separator key per block, a bloom filter and a footer
+//! A file holds data blocks, an index with one separator key per block, a Bloom filter and a footer
 //! (`docs/FORMATS.md`, "SSTable"). [`TableWriter`] writes it as a stream; index and filter are cut
 //! into blocks. An open [`Table`] holds only the *top-level index*, with one separator per index
 //! block, and reads all blocks through the cache. Index blocks are stored twice, because the loss
@@ -173,7 +173,7 @@ pub trait RunTables<E: Env> {
     /// Number of tables.
     fn count(&self) -> usize;
 
-    /// The table at a position; `None` behind the last one.
+    /// The table at a position; `None` after the last one.
     fn get(&self, position: usize) -> Option<&VirtualTable<E>>;
 }
 

@@ -71,8 +71,8 @@ pub(crate) fn decode_metadata(bytes: &[u8]) -> Result<TableMetadata, (u64, Strin
         return Err((
             0,
             format!(
-                "the file has {len} bytes, an SSTable has 2 or more whole pages of {PAGE_BYTES}: it is \
-                 truncated, or another kind of file"
+                "the file has {len} bytes, an SSTable has 2 or more whole pages of {PAGE_BYTES}: \
+                 it is truncated, or another kind of file"
             ),
         ));
     }

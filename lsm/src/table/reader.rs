@@ -1,6 +1,6 @@
 //! An open SSTable: its data blocks, through the block cache, and its damage.
 //!
-//! A block is named by an [`Index`] and its position there.
+//! A block is identified by an [`Index`] and its position there.
 
 use super::TableInfo;
 use super::footer::{BadFooter, Footer, VERSION};
@@ -229,8 +229,8 @@ impl<E: Env> Table<E> {
         self.skipped.borrow_mut().extend(self.damaged.borrow().iter());
     }
 
-    /// The operator accepted the loss of the damaged block at this file offset. A compaction may
-    /// quarantine it at the same time, so that it is not marked as damaged yet.
+    /// Lets reads skip the block at this file offset, whose loss the operator accepted. Also marks
+    /// it as damaged, which a concurrent quarantine may not have done yet.
     pub(crate) fn skip_block_at(&self, offset: u64) {
         self.damaged.borrow_mut().insert(offset);
         self.skipped.borrow_mut().insert(offset);

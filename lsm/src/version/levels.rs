@@ -86,12 +86,12 @@ impl<E: Env> LiveTable<E> {
     }
 
     /// The same file without the keys up to and including `key`, which lies within its bounds.
-    pub fn after(&self, key: &[u8]) -> Rc<Self> {
-        self.within(&Bounds { first: key_after(key), last: self.bounds().last.clone() })
+    pub fn clip_after(&self, key: &[u8]) -> Rc<Self> {
+        self.clip_to(&Bounds { first: key_after(key), last: self.bounds().last.clone() })
     }
 
     /// The same file without the keys outside `range`, which overlaps its bounds.
-    pub fn within(&self, range: &Bounds) -> Rc<Self> {
+    pub fn clip_to(&self, range: &Bounds) -> Rc<Self> {
         let bounds = Bounds {
             first: self.bounds().first.clone().max(range.first.clone()),
             last: self.bounds().last.clone().min(range.last.clone()),

@@ -42,6 +42,18 @@ fn has_overlap(a: &TableMeta, b: &TableMeta) -> bool {
         && b.first <= a.last
 }
 
+/// The tables that an edit removes, one by one or with their keyspace.
+struct Removals<'a> {
+    tables: &'a BTreeSet<TableId>,
+    keyspaces: &'a BTreeSet<KeyspaceId>,
+}
+
+impl Removals<'_> {
+    fn contains(&self, table: &TableMeta) -> bool {
+        self.tables.contains(&table.id) || self.keyspaces.contains(&table.keyspace)
+    }
+}
+
 impl ManifestTables {
     pub fn len(&self) -> usize {
         self.by_id.len()
@@ -76,16 +88,12 @@ impl ManifestTables {
         !tables.is_empty()
     }
 
-    /// A table of the same run that overlaps `table`, unless `is_removed`.
-    fn find_overlap(
-        &self,
-        table: &TableMeta,
-        is_removed: impl Fn(&TableMeta) -> bool,
-    ) -> Option<&TableMeta> {
+    /// A table of the same run that overlaps `table` and is not among the `removals`.
+    fn find_overlap(&self, table: &TableMeta, removals: &Removals<'_>) -> Option<&TableMeta> {
         let key = build_table_key(table);
         // The tables of a run do not overlap, so only the next one on each side can.
         let kept =
-            |(_, id): (&TableKey, &TableId)| self.get(*id).filter(|other| !is_removed(other));
+            |(_, id): (&TableKey, &TableId)| self.get(*id).filter(|live| !removals.contains(live));
         let before = self.by_key.range(..&key).rev().find_map(kept);
         let after = self.by_key.range(&key..).find_map(kept);
         before.into_iter().chain(after).find(|other| has_overlap(table, other))
@@ -207,11 +215,10 @@ impl ManifestState {
                 return Err(format!("edit removes table {}, which is not live", id.0));
             }
         }
-        let is_removed =
-            |table: &TableMeta| removed.contains(&table.id) || dropped.contains(&table.keyspace);
+        let removals = Removals { tables: &removed, keyspaces: dropped };
         let mut ids = BTreeSet::new();
         for table in &edit.added {
-            let is_live = self.tables.get(table.id).is_some_and(|live| !is_removed(live));
+            let is_live = self.tables.get(table.id).is_some_and(|live| !removals.contains(live));
             if is_live || !ids.insert(table.id) {
                 return Err(format!("edit adds table {} twice", table.id.0));
             }
@@ -221,7 +228,7 @@ impl ManifestState {
         let between = added.windows(2).find(|pair| has_overlap(pair[0], pair[1]));
         let with_live = || {
             let mut pairs =
-                added.iter().map(|new| (*new, self.tables.find_overlap(new, is_removed)));
+                added.iter().map(|new| (*new, self.tables.find_overlap(new, &removals)));
             pairs.find_map(|(new, live)| Some((new, live?)))
         };
         match between.map(|pair| (pair[0], pair[1])).or_else(with_live) {

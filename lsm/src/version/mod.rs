@@ -26,7 +26,7 @@ pub(crate) mod quarantine;
 mod run;
 pub(crate) mod set;
 
-/// SSTables whose metadata a long loop visits between two yields: some 20 microseconds.
+/// SSTables whose metadata a long loop visits between two yields: about 20 microseconds.
 pub(crate) const TABLES_PER_YIELD: usize = 64;
 
 pub(crate) use expiry::{Expiry, ExpiryBuilder};

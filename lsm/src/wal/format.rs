@@ -132,7 +132,7 @@ impl BatchHeader {
     }
 
     /// The predictable fields of the batch that follows sequence number `last` and checksum
-    /// `chain`. [`BatchHeader::matches_torn_write`] recognizes a torn write by them.
+    /// `chain`. [`BatchHeader::is_torn_in`] recognizes a torn write by them.
     pub fn predict_successor(segment: &SegmentHeader, chain: u32, last: Seq) -> Self {
         BatchHeader {
             len: 0,
@@ -149,7 +149,7 @@ impl BatchHeader {
 
     /// Whether the invalid batch in `bytes` is a torn write of this batch: at least one of the 4
     /// predictable fields has reached the disk.
-    pub fn matches_torn_write(&self, bytes: &[u8]) -> bool {
+    pub fn is_torn_in(&self, bytes: &[u8]) -> bool {
         bytes.len() >= BATCH_HEADER_BYTES
             && (read_u64(bytes, 16) == self.first.0
                 || read_u64(bytes, 24) == self.generation
@@ -180,7 +180,7 @@ impl BatchHeader {
         (is_ours && is_valid).then_some(header)
     }
 
-    /// `batch` holds header and records, without padding.
+    /// `batch` must consist of the header and the records, without padding.
     pub fn has_valid_checksum(&self, batch: &[u8]) -> bool {
         batch.len() == BATCH_HEADER_BYTES + self.len as usize
             && crc32c::crc32c(&batch[4..]) == self.crc

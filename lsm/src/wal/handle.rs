@@ -25,7 +25,7 @@ impl<E: Env> Clone for Wal<E> {
 }
 
 impl<E: Env> Wal<E> {
-    /// Continues after a replay and starts the WAL's tasks. New writes follow `last`, the highest
+    /// Opens the WAL after a replay and starts its tasks. New writes follow `last`, the highest
     /// sequence number in use.
     pub async fn start(
         context: &WalContext<'_, E>,
@@ -220,8 +220,8 @@ impl<E: Env> Wal<E> {
         }
     }
 
-    /// Closes the files, so that the next engine of this process can open them. Only after a close,
-    /// when no flush needs [`Wal::find_floor_after`].
+    /// Closes the files, so that the next engine of this process can open them. Call it only after
+    /// [`Wal::close`], when no flush needs [`Wal::find_floor_after`].
     pub fn close_files(&self) {
         let mut state = self.state_mut();
         state.active_segment = None;

@@ -11,7 +11,7 @@ pub(super) struct ActiveExtent<F> {
     pub file: F,
     pub path: PathBuf,
     pub generation: u64,
-    /// Bytes written, in whole batches; zero before the first.
+    /// Bytes written, in whole batches; zero until the first batch.
     pub written: u64,
 }
 
@@ -42,7 +42,7 @@ impl Pins {
     }
 }
 
-/// A segment with data.
+/// A segment that holds data and is not recycled until the last unpin.
 pub(crate) struct PinnedSegment<F> {
     pub file: F,
     pub path: Rc<Path>,
@@ -52,8 +52,8 @@ pub(crate) struct PinnedSegment<F> {
 }
 
 impl<E: Env> Wal<E> {
-    /// The segments from generation `floor` on, oldest first. None is recycled until every `pin` is
-    /// followed by an [`Wal::unpin`].
+    /// The segments from generation `floor` on, oldest first. They are recycled only after every
+    /// `pin` has had its [`Wal::unpin`].
     pub fn pin(&self, floor: u64) -> Vec<PinnedSegment<E::File>> {
         let mut state = self.state_mut();
         state.pins.count += 1;

@@ -363,7 +363,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
         let mut at = end;
         while at + PAGE_BYTES as u64 <= self.segment.len {
             let page = self.read_bytes(at, BATCH_HEADER_BYTES).await?;
-            if at == end && expected.matches_torn_write(page) {
+            if at == end && expected.is_torn_in(page) {
                 torn_bytes += PAGE_BYTES as u64;
             }
             if let Some(batch) = BatchHeader::decode(page, header) {

@@ -5,8 +5,8 @@ use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::{Error, Result, Seq};
 use std::path::{Path, PathBuf};
 
-/// Spare segments prepared in advance. If the disk proves full while the second is prepared, the
-/// first takes the writes accepted until then.
+/// Spare segments prepared in advance. If the disk fills up while the second is being prepared, the
+/// first holds the writes that were already accepted.
 pub const TARGET_SPARE_SEGMENTS: usize = 2;
 /// Spare segments kept for reuse, unless the reserve needs more; further ones are deleted.
 pub const MAX_SPARE_SEGMENTS: usize = 4;
@@ -110,8 +110,8 @@ pub async fn prepare_segment<E: Env>(
     match prepared {
         Ok(()) => Ok(Segment { id, path, file, len }),
         Err(error) => {
-            // A partial segment only takes space. If the removal fails too, the next opening
-            // deletes the file.
+            // A partial segment only takes space. If the removal fails too, the next open deletes
+            // the file.
             drop(file);
             let _ = env.remove(&path).await;
             Err(Error::io("prepare", &path, &error))

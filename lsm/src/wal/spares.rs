@@ -1,10 +1,11 @@
 //! Spare segments: prepared for the writer, and in reserve for a full disk.
 //!
-//! Beside the spares that the writer needs, `reserve_segments` more are kept ready. When the disk
-//! is full, puts are refused, and deletes may use all spares. A flush or compaction that finds no
-//! space gets that of the reserve, because its result frees more. So does an accepted batch that
+//! Besides the spares that the writer needs, `reserve_segments` more are kept ready. When the disk
+//! is full, puts are refused, and deletes may use all spares. A flush or compaction that runs out
+//! of space gets the reserve's space, because its result frees more; so does an accepted batch that
 //! needs a segment of its own. The reserve is prepared again 10 probe intervals after the last such
-//! failure, but not while the flush or compaction still writes; then puts are accepted.
+//! failure, but not while the flush or compaction is still writing. After that, puts are accepted
+//! again.
 
 use super::handle::Wal;
 use super::segments::{Segment, TARGET_SPARE_SEGMENTS, prepare_segment};
@@ -23,12 +24,12 @@ const RELEASE_INTERVALS: u32 = 10;
 const SPARES_FOR_DELETES: usize = 1;
 
 impl<E: Env> WalInner<E> {
-    /// Spare segments that a disk with free space has.
+    /// Number of spare segments, including the reserve, while the disk has free space.
     pub fn target_spares(&self) -> usize {
         TARGET_SPARE_SEGMENTS + self.options.reserve_segments
     }
 
-    /// Time until the reserve may be prepared again; zero if it may now.
+    /// Time until the reserve may be prepared again; zero unless the reserve is released.
     pub fn reserve_pause(&self, state: &WalState<E::File>) -> Duration {
         state.reserve_released_until.since(self.env.now())
     }
@@ -43,7 +44,7 @@ impl<E: Env> WalInner<E> {
         state.spare_segments.len() >= self.required_spares(&state)
     }
 
-    /// Task that prepares spare segments. A failure, such as too many open files, concerns no
+    /// Task that prepares spare segments. A failure, such as too many open files, affects no
     /// written data, so the task retries until the WAL closes.
     pub async fn prepare_spares(self: Rc<Self>) {
         let mut backoff = MIN_PREPARE_BACKOFF;
@@ -132,7 +133,7 @@ impl<E: Env> WalInner<E> {
         released
     }
 
-    /// When a release that starts or is extended now ends.
+    /// The deadline of a release that starts or is extended now.
     fn compute_release_end(&self) -> Nanos {
         self.env.now().after(self.options.full_probe_interval * RELEASE_INTERVALS)
     }

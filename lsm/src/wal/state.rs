@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Bounds the time of one write.
+/// Limits a commit group to 4 MiB, which bounds the duration of one WAL write.
 const MAX_GROUP_BYTES: usize = 4 << 20;
 /// Group buffers kept for reuse.
 const MAX_POOLED_BUFFERS: usize = 3;
@@ -69,7 +69,7 @@ impl CommitGroup {
 pub(super) struct WalState<F> {
     pub phase: Phase,
     pub next_seq: u64,
-    /// Takes new writes.
+    /// The group that accepts new writes.
     pub open_group: Option<CommitGroup>,
     /// Groups that wait for the writer, oldest first.
     pub full_groups: VecDeque<CommitGroup>,
@@ -247,14 +247,14 @@ impl<E: Env> WalInner<E> {
         half.min(MAX_GROUP_BYTES)
     }
 
-    /// Bytes that may wait for the writer before further writes are refused. The last batch may
-    /// exceed them, whatever its size.
+    /// Bytes that may wait for the writer before further writes are refused. The last accepted
+    /// batch may exceed this limit by any amount.
     fn max_pending_bytes(&self) -> usize {
         (self.options.max_batch_bytes() * 2).clamp(32 << 20, 128 << 20)
     }
 
     /// Whether `bytes` more may wait for the writer. An accepted write cannot be refused later, so
-    /// while spare segments are missing and the disk may be full, it has to fit the space at hand.
+    /// while spare segments are missing and the disk may be full, it has to fit the prepared space.
     pub fn has_room(&self, state: &WalState<E::File>, bytes: usize) -> bool {
         let padding = 2 * PAGE_BYTES * (state.full_groups.len() + 2);
         let need = (state.pending_bytes + bytes + padding) as u64;
@@ -317,8 +317,8 @@ impl<E: Env> WalInner<E> {
         self.pacer.record_latency(micros, now);
     }
 
-    /// Records a group of `len` bytes that was written from `buf` and left the active segment with
-    /// `written` and `room` bytes.
+    /// Records a group of `len` bytes that was written from `buf`. Afterwards the active segment
+    /// has `written` bytes in use and `room` bytes free.
     pub fn record_write(&self, len: u64, buf: AlignedBuf, written: u64, room: u64) {
         self.stats.update(|stats| {
             stats.wal_writes += 1;

@@ -1,7 +1,7 @@
 //! The syncer task: makes written groups durable and completes their writers.
 //!
-//! It runs beside the writer, so that the next group is written while the previous one is synced.
-//! One sync runs at a time and covers everything written before it started.
+//! It runs concurrently with the writer, so that the next group is written while the previous one
+//! is synced. One sync runs at a time and covers everything written before it started.
 
 use super::state::{Phase, WalInner};
 use crate::env::{Env, File, Nanos};
@@ -48,7 +48,7 @@ pub(super) struct SyncState<F> {
     /// Written groups that have not committed, in commit order.
     unsynced: RefCell<VecDeque<UnsyncedGroup>>,
     target: RefCell<Option<SyncTarget<F>>>,
-    /// When the oldest write arrived that no sync covers.
+    /// Arrival time of the oldest write that no sync covers.
     dirty_since: Cell<Option<Nanos>>,
     /// Newest entry covered by the running sync.
     running: Cell<Option<Seq>>,
@@ -120,7 +120,7 @@ pub(super) async fn run_syncs<E: Env>(inner: Rc<WalInner<E>>) {
 }
 
 impl<E: Env> WalInner<E> {
-    /// Takes over a written group, after which the active segment extends to `target`.
+    /// Queues a written group for its commit. `target` is the active segment up to the group's end.
     pub fn add_unsynced(&self, group: UnsyncedGroup, target: SyncTarget<E::File>) {
         if let Err(error) = self.check_failure() {
             return group.completion.complete(Err(error));

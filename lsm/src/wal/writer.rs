@@ -217,14 +217,14 @@ impl<E: Env> Writer<E> {
         }
     }
 
-    /// Deletes the reserve, so that a segment of unusual size finds space, and waits for `pause` or
-    /// until segments change.
+    /// Deletes the reserve, to make room for an oversized segment, and waits for `pause` or until
+    /// segments change.
     async fn free_reserve(&self, pause: Duration) {
         let inner = &*self.inner;
         let reserve = inner.release_reserve();
         let epoch = inner.segments_changed.epoch();
         for path in reserve {
-            // If the removal fails, the next opening deletes the file.
+            // If the removal fails, the next open deletes the file.
             let _ = inner.env.remove(&path).await;
         }
         inner.segments_changed.wait_changed_within(&inner.env, epoch, pause).await;

@@ -37,8 +37,8 @@ fn fifo_drop_invalidates_cached_rows() {
         for n in 0..40 {
             put_entry(&env, &engine, &make_key(n), &make_value(n, 100)).await;
         }
-        for flushed in [false, true] {
-            if flushed {
+        for is_flushed in [false, true] {
+            if is_flushed {
                 engine.flush().await.unwrap();
             }
             for n in (0..40).chain(0..40) {

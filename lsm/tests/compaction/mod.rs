@@ -256,15 +256,15 @@ fn level_0_preempts_a_long_compaction() {
             writer_engine.flush().await.unwrap();
         }
     });
-    let mut level_0_went_first = false;
+    let mut has_level_0_finished = false;
     while engine.stats().level_runs[1] > 1 {
         sim.run_events(20);
         let stats = engine.stats();
-        level_0_went_first |= stats.compactions + stats.trivial_moves
+        has_level_0_finished |= stats.compactions + stats.trivial_moves
             > start.compactions + start.trivial_moves
             && stats.level_runs[1] > 1;
     }
-    assert!(level_0_went_first, "no compaction of level 0 finished before the long one");
+    assert!(has_level_0_finished, "no compaction of level 0 finished before the long one");
 }
 
 /// A compaction within level 1 is preempted by one of level 0 whose keys it has not reached yet.

@@ -43,17 +43,17 @@ pub enum End {
 pub struct Batch {
     pub ops: Vec<Op>,
     durability: SyncMode,
-    acked: bool,
+    is_acked: bool,
     /// A reader has returned a value of this batch.
-    seen: bool,
+    is_seen: bool,
 }
 
 impl Batch {
     fn is_required_after(&self, end: End) -> bool {
         match end {
             End::Closed => true,
-            End::Process => self.acked || self.seen,
-            End::Power => self.durability == SyncMode::Durable && (self.acked || self.seen),
+            End::Process => self.is_acked || self.is_seen,
+            End::Power => self.durability == SyncMode::Durable && (self.is_acked || self.is_seen),
         }
     }
 }
@@ -76,7 +76,7 @@ impl Model {
         assert!(seq > self.newest_seq, "{seq:?} was assigned after {:?}", self.newest_seq);
         self.newest_seq = seq;
         self.total += 1;
-        self.history.push(Batch { ops, durability, acked: false, seen: false });
+        self.history.push(Batch { ops, durability, is_acked: false, is_seen: false });
         self.history.len() - 1
     }
 
@@ -87,10 +87,10 @@ impl Model {
                 if let Some(failed) = self.first_failed {
                     assert!(at < failed, "write {at} acknowledged although write {failed} failed");
                 }
-                self.history[at].acked = true;
+                self.history[at].is_acked = true;
             }
             Err(_) => {
-                assert!(!self.history[at].acked);
+                assert!(!self.history[at].is_acked);
                 self.first_failed = Some(self.first_failed.map_or(at, |first| first.min(at)));
             }
         }
@@ -102,12 +102,12 @@ impl Model {
     }
 
     pub fn count_acked(&self) -> usize {
-        self.history.iter().filter(|batch| batch.acked).count()
+        self.history.iter().filter(|batch| batch.is_acked).count()
     }
 
     /// Length of the prefix that is visible to every reader that starts now.
     pub fn committed_len(&self) -> usize {
-        self.history.iter().rposition(|batch| batch.acked).map_or(0, |at| at + 1)
+        self.history.iter().rposition(|batch| batch.is_acked).map_or(0, |at| at + 1)
     }
 
     /// Length of the prefix that must survive.
@@ -134,7 +134,7 @@ impl Model {
         });
         match shown {
             // An absent value does not identify which of several deletes was read.
-            Some(batch) => batch.seen |= value.is_some(),
+            Some(batch) => batch.is_seen |= value.is_some(),
             None => panic!(
                 "get {} returned {}, expected {} or a later value",
                 String::from_utf8_lossy(key),

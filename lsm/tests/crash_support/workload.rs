@@ -28,11 +28,11 @@ pub struct Workload {
     window: Option<Cell<u64>>,
     /// Writes to several keyspaces, with and without an expiry.
     is_wide: bool,
-    stop: Cell<bool>,
+    is_stopping: Cell<bool>,
     running: Cell<usize>,
     uncommitted: Cell<usize>,
     /// Reads may fail, because the test injects faults.
-    pub read_errors_allowed: Cell<bool>,
+    pub can_reads_fail: Cell<bool>,
 }
 
 /// A unique value: the number of the write as text, then pseudo-random bytes.
@@ -73,10 +73,10 @@ impl Workload {
             keys,
             window: is_clustered.then(Cell::default),
             is_wide,
-            stop: Cell::new(false),
+            is_stopping: Cell::new(false),
             running: Cell::new(0),
             uncommitted: Cell::new(0),
-            read_errors_allowed: Cell::new(false),
+            can_reads_fail: Cell::new(false),
         })
     }
 
@@ -93,7 +93,7 @@ impl Workload {
 
     /// Waits until all tasks have finished their current operation.
     pub async fn stop(&self) {
-        self.stop.set(true);
+        self.is_stopping.set(true);
         while self.running.get() > 0 || self.uncommitted.get() > 0 {
             self.env.sleep(Duration::from_millis(1)).await;
         }
@@ -142,7 +142,7 @@ impl Workload {
 
     async fn write_until_stopped(self: Rc<Self>) {
         let is_pipelined = self.draw_below(2) == 0;
-        while !self.stop.get() {
+        while !self.is_stopping.get() {
             match self.write_batch() {
                 Ok(result) if is_pipelined => {
                     let this = Rc::clone(&self);
@@ -212,7 +212,7 @@ impl Workload {
     }
 
     async fn read_until_stopped(self: Rc<Self>) {
-        while !self.stop.get() {
+        while !self.is_stopping.get() {
             match self.draw_below(20) {
                 0 => self.verify_scan().await,
                 1..=3 => self.verify_multi_get().await,
@@ -223,7 +223,7 @@ impl Workload {
     }
 
     fn accept_read_error(&self, error: &Error) {
-        assert!(self.read_errors_allowed.get(), "read failed: {error}");
+        assert!(self.can_reads_fail.get(), "read failed: {error}");
     }
 
     async fn verify_get(&self) {
@@ -274,7 +274,7 @@ impl Workload {
     }
 
     async fn maintain_until_stopped(self: Rc<Self>) {
-        while !self.stop.get() {
+        while !self.is_stopping.get() {
             self.pause(40_000).await;
             // Maintenance may fail if the test injects faults.
             let done = match self.draw_below(8) {
@@ -304,7 +304,7 @@ impl Workload {
 
     /// Creates, fills, checks and drops a keyspace repeatedly.
     async fn recreate_until_stopped(self: Rc<Self>) {
-        while !self.stop.get() {
+        while !self.is_stopping.get() {
             self.pause(20_000).await;
             let done = match self.engine.keyspace(RECREATED) {
                 Ok(_) if self.draw_below(2) == 0 => {

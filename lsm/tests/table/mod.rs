@@ -124,7 +124,9 @@ fn generate_model() -> impl Strategy<Value = Model> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 96, failure_persistence: None, ..Default::default()
+    })]
 
     #[test]
     fn reads_match_the_written_entries(
@@ -161,9 +163,9 @@ proptest! {
                     Lookup::Absent => assert_eq!(want, None),
                     Lookup::NeedsIo => assert!(cache_bytes < 8 << 20),
                 }
-                let inside = first <= *key && *key <= last;
+                let is_inside = first <= *key && *key <= last;
                 let got = bounded.get(&cache, key, hash, Seq(*at)).await.unwrap();
-                assert_eq!(got.as_ref().map(copy_hit), want.filter(|_| inside));
+                assert_eq!(got.as_ref().map(copy_hit), want.filter(|_| is_inside));
             }
             for options in [CursorOptions::scan(cache.clone()), CursorOptions::compaction()] {
                 let whole = VirtualTable::whole(table.clone());

@@ -191,8 +191,8 @@ impl ClientInner {
             let AttemptError { error, retry } = match attempt {
                 Ok(replies) => {
                     let epoch = replies.epoch();
-                    let outdated = view.epoch().is_some_and(|known| known < epoch);
-                    self.cluster.refresh_if_stale(&view, Some(&node), outdated);
+                    let is_outdated = view.epoch().is_some_and(|known| known < epoch);
+                    self.cluster.refresh_if_stale(&view, Some(&node), is_outdated);
                     return Ok(replies);
                 }
                 Err(failed) => failed,
@@ -235,9 +235,9 @@ impl ClientInner {
                 }
                 _ => {
                     // A node's error reply is more informative than a later connection failure.
-                    let unreachable = matches!(error, ClientError::Connect { .. });
+                    let is_unreachable = matches!(error, ClientError::Connect { .. });
                     let error =
-                        if unreachable { last_server_error.unwrap_or(error) } else { error };
+                        if is_unreachable { last_server_error.unwrap_or(error) } else { error };
                     return Err(self
                         .add_keyspace_name(error, request)
                         .with_earlier_doubt(call.in_doubt));
@@ -264,8 +264,8 @@ impl ClientInner {
     ) -> Result<Replies, AttemptError> {
         let settings = self.cluster.settings();
         let is_write = call.request.op().is_write();
-        let repeatable = !is_write || call.token.is_some();
-        let deadline = match has_alternative && repeatable {
+        let is_repeatable = !is_write || call.token.is_some();
+        let deadline = match has_alternative && is_repeatable {
             true => {
                 // A stuck node must leave time for another one.
                 let time_left = call.deadline.saturating_duration_since(Instant::now());
@@ -309,13 +309,13 @@ impl ClientInner {
         match result {
             Ok(Ok(mut replies)) => {
                 call.options.explain.iter().for_each(|sink| sink.take_explanations(&mut replies));
-                check_status(replies, repeatable, is_write, deadline < call.deadline)
+                check_status(replies, is_repeatable, is_write, deadline < call.deadline)
             }
             Ok(Err(LinkError { sent })) => {
                 let error = ClientError::ConnectionLost { possibly_applied: sent && is_write };
                 Err(AttemptError {
                     error,
-                    retry: RetryDecision::from_node_failure(!sent || repeatable),
+                    retry: RetryDecision::from_node_failure(!sent || is_repeatable),
                 })
             }
             Err(_) => {
@@ -377,11 +377,11 @@ impl Call<'_> {
     }
 }
 
-/// Turns an error reply into an error with its retry decision. `has_time`: the request may take
-/// longer than this attempt.
+/// Turns an error reply into an error with its retry decision. `has_time` is set if the request's
+/// deadline is later than that of this attempt.
 fn check_status(
     replies: Replies,
-    repeatable: bool,
+    is_repeatable: bool,
     is_write: bool,
     has_time: bool,
 ) -> Result<Replies, AttemptError> {
@@ -395,11 +395,11 @@ fn check_status(
         ErrorCode::NotEnoughReplicas | ErrorCode::UnknownKeyspace | ErrorCode::NoFeed => {
             RetryDecision::NodeRefused
         }
-        ErrorCode::InDoubt if repeatable => after,
+        ErrorCode::InDoubt if is_repeatable => after,
         ErrorCode::Busy => RetryDecision::Busy(delay),
         // The replicas that this coordinator chose are slow. A read also ends this way, long before
         // its deadline, if the link to a replica breaks.
-        ErrorCode::DeadlineExceeded if !is_write || (has_time && repeatable) => {
+        ErrorCode::DeadlineExceeded if !is_write || (has_time && is_repeatable) => {
             RetryDecision::NodeRefused
         }
         // The client's own deadline is about to pass.

@@ -1,4 +1,4 @@
-//! The servers' clocks, as this client knows them.
+//! The client's estimate of the servers' clocks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -51,7 +51,7 @@ impl ClusterView {
         self.topology.is_some()
     }
 
-    /// Takes over the nodes of the `previous` view, so that their connections stay open.
+    /// Reuses the nodes of the `previous` view, so that their connections stay open.
     fn new(
         contact: Arc<Node>,
         topology: Topology,

@@ -32,7 +32,7 @@
 //! reached:
 //!
 //! * if it was never sent, or the node refused it before doing anything (shutdown);
-//! * if the cluster is busy: the request then waits its turn, which does not count as a retry;
+//! * if the cluster is busy: the request backs off, which does not count as a retry;
 //! * if the connection broke, the node took longer than [`ClientBuilder::attempt_timeout`], or the
 //!   outcome is in doubt, and a repetition is harmless: for every read, and for every write that
 //!   carries an idempotency token.

@@ -1,4 +1,4 @@
-//! Counters, sets, registers and maps: values that merge by themselves.
+//! Counters, sets, registers and maps: values whose concurrent writes merge automatically.
 
 use coronet_ring::Hlc;
 use tokio::time::Instant;
@@ -11,8 +11,8 @@ use crate::codec::{MutateReply, PutBody, Request};
 /// Result of [`Client::mutate`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MutateResponse {
-    /// The new count, or the number of members or fields that came or went: see
-    /// [`MutationOp`](crate::MutationOp). Leaves out writes that the issuing replica lacks, so two
+    /// The new count, or the number of members or fields added or removed: see
+    /// [`MutationOp`](crate::MutationOp). Excludes writes that the issuing replica lacks, so two
     /// increments can return the same count.
     pub result: i64,
     /// Hybrid logical timestamp of the write.

@@ -131,7 +131,7 @@ impl RequestOptions {
     /// siblings that response covers; concurrent ones survive.
     ///
     /// The node refuses a context of another key ([`ErrorCode::BadContext`](crate::ErrorCode)). An
-    /// empty context makes the write blind, like none.
+    /// empty context makes the write blind.
     #[must_use]
     pub fn context(mut self, context: impl Into<Vec<u8>>) -> Self {
         self.context = context.into();

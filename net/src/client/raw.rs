@@ -1,4 +1,4 @@
-//! Requests of operator tools for which the client has no method of their own.
+//! Requests of operator tools for which the client has no dedicated method.
 
 use coronet_ring::CoreId;
 
@@ -10,7 +10,7 @@ use crate::codec::Request;
 /// The last frame of a successful reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RawReply {
-    /// How the node has served the request.
+    /// How the node served the request.
     pub flags: ReplyFlags,
     /// Input for a decoder of [`codec`](crate::codec).
     pub body: Vec<u8>,

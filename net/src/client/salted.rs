@@ -85,7 +85,7 @@ impl SaltedKey {
         Ok(siblings)
     }
 
-    /// Deletes one salt after the other. Until it has succeeded, reads may return older values.
+    /// Deletes the salted keys one at a time. Until it succeeds, reads may return older values.
     pub async fn delete(&self) -> Result<(), ClientError> {
         for (done, key) in self.keys.iter().enumerate() {
             let deleted = self.client.delete_with(key, &self.options).await;

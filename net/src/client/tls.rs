@@ -21,7 +21,7 @@ pub const TLS_ALERT: [u8; 5] = [21, 3, 3, 0, 2];
 
 /// A file with certificates or a key cannot be used.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("cannot use {}: {cause}; `coronet certs create` makes suitable files", path.display())]
+#[error("cannot use {}: {cause}; `coronet certs create` generates suitable files", path.display())]
 pub struct TlsFileError {
     path: PathBuf,
     cause: String,
@@ -34,7 +34,7 @@ impl TlsFileError {
     }
 }
 
-/// Settings that accept nodes whose certificates an authority in the file `ca` has signed.
+/// Loads settings that accept nodes whose certificates are signed by an authority in the file `ca`.
 pub fn load_config(ca: &Path) -> Result<Arc<ClientConfig>, TlsFileError> {
     Ok(Arc::new(start_config(ca)?.with_no_client_auth()))
 }

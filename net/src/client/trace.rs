@@ -11,7 +11,7 @@ impl Client {
     /// core receives. The core ends a recording that is not read for 10 s.
     ///
     /// Use a [pinned](super::ClientBuilder::pinned) client to choose the node of a cluster. The
-    /// request is never retried, because the records of a lost reply would be missing unnoticed.
+    /// request is never retried, because the records of a lost reply would be silently lost.
     ///
     /// ```no_run
     /// use coronet_net::codec::{TraceAction, TraceRequest};

@@ -31,8 +31,8 @@ pub struct Change {
     pub siblings: Vec<Sibling>,
     /// Time of the newest write, by the clock of its issuing replica.
     pub hlc: Hlc,
-    /// The encoded object, with dots and tombstones. [`coronet_ring::merge`] joins the objects of a
-    /// key in any order.
+    /// The encoded object, with dots and tombstones. [`coronet_ring::merge`] merges the objects of
+    /// a key in any order.
     pub object: Vec<u8>,
 }
 
@@ -105,7 +105,7 @@ impl Client {
             FeedStart::Now => FeedOrigin::Now,
             FeedStart::Oldest => FeedOrigin::Oldest,
             FeedStart::At(position) => {
-                // The node would take an empty position for a new start, and skip changes.
+                // The node would treat an empty position as a new watch and skip changes.
                 check_size("position", position.len(), 1, MAX_POSITION_BYTES as u32)?;
                 return Ok(Watch { position, ..watch });
             }

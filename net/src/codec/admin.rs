@@ -1,4 +1,4 @@
-//! ADMIN: commands of an operator to one node.
+//! ADMIN: operator commands to one node.
 
 use coronet_ring::bytes::Reader;
 
@@ -17,8 +17,8 @@ pub const MAX_CHECKPOINT_NAME_BYTES: usize = 64;
 
 /// The body of an ADMIN request: action u8, then its argument.
 ///
-/// All data cores of the node run the command, [`Repair`](AdminRequest::Repair) excepted. The reply
-/// has the format of a STATS reply and sums the results over the cores.
+/// All data cores of the node run the command, except for [`Repair`](AdminRequest::Repair). The
+/// reply has the format of a STATS reply and sums the results over the cores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AdminRequest<'a> {
     /// Sets the scrub rate in bytes per second, for all cores together and until the node restarts;
@@ -41,7 +41,7 @@ pub enum AdminRequest<'a> {
     Repair {
         /// An empty name selects all keyspaces.
         keyspace: &'a str,
-        /// Compares each key, whatever the sums of its leaf are.
+        /// Compares every key, even in leaves whose sums are equal.
         is_full: bool,
     },
     /// Changes a live setting until the node restarts.

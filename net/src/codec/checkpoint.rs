@@ -23,7 +23,7 @@ pub struct CheckpointRequest<'a> {
 pub enum CheckpointAction<'a> {
     /// The reply is a page of [`CheckpointFile`]s, sorted by name; it is empty after the last.
     List { skip: u64 },
-    /// The reply has some bytes from `offset` on; it is empty at the end of the file. `file` obeys
+    /// The reply has the next bytes at `offset`; it is empty at the end of the file. `file` follows
     /// the rules of checkpoint names, so it cannot contain a path.
     Read { file: &'a str, offset: u64 },
 }

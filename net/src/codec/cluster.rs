@@ -21,10 +21,10 @@ pub enum ClusterRequest<'a> {
     /// topology shows its effect. The reply is empty.
     Change(&'a [u8]),
     /// Returns an encoded [`RegionState`](coronet_ring::region::message::RegionState), without the
-    /// topology if that has this version u64.
+    /// topology if its version is `known_version` (u64).
     RegionState { known_version: u64 },
-    /// Passes an encoded request of the [peer protocol](crate::peer) to a node u128, and returns its
-    /// response.
+    /// Passes an encoded request of the [peer protocol](crate::peer) to `node` (u128), and returns
+    /// its response.
     Relay { node: NodeId, message: &'a [u8] },
     /// Passes an encoded [`RelayReport`](coronet_ring::region::message::RelayReport) to all nodes.
     /// The reply is empty.

@@ -133,7 +133,7 @@ pub struct KeyspaceInfo {
 /// UTF-8), settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyspaceReply {
-    /// The listed keyspaces, or the one that was created or altered.
+    /// The listed keyspaces, or the one that was created, altered or dropped.
     pub keyspaces: Vec<KeyspaceInfo>,
 }
 

@@ -82,9 +82,9 @@ impl<'a> Request<'a> {
             Op::Put => Ok(Request::Put(decode_put(body, limits)?)),
             Op::Mutate => Ok(Request::Mutate(decode_put(body, limits)?)),
             Op::Delete => {
-                let [key, context, rest] = decode_key_and_context(body, limits)?;
-                expect_end(&Reader::new(rest))?;
-                Ok(Request::Delete(DeleteBody { key, context }))
+                let write = decode_write(body, limits)?;
+                expect_end(&Reader::new(write.value))?;
+                Ok(Request::Delete(DeleteBody { key: write.key, context: write.context }))
             }
             Op::Restore => Ok(Request::Restore(decode_restore(body, limits)?)),
             Op::Checkpoint => Ok(Request::Checkpoint(CheckpointRequest::decode(body)?)),
@@ -150,7 +150,7 @@ impl<'a> Request<'a> {
         self.start_frame(header, token, out).finish()
     }
 
-    /// Like [`Self::encode`], for a front end.
+    /// Like [`Self::encode`], for a front end, whose frames stay in this process.
     #[inline]
     pub(crate) fn encode_without_checksum(
         &self,
@@ -200,17 +200,17 @@ impl<'a> Request<'a> {
 
 #[inline]
 fn decode_put<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
-    let [key, context, value] = decode_key_and_context(body, limits)?;
-    if value.len() > limits.max_value as usize {
-        return Err(DecodeError::ValueTooLarge { len: value.len(), limit: limits.max_value });
+    let put = decode_write(body, limits)?;
+    if put.value.len() > limits.max_value as usize {
+        return Err(DecodeError::ValueTooLarge { len: put.value.len(), limit: limits.max_value });
     }
-    Ok(PutBody { key, context, value })
+    Ok(put)
 }
 
 fn decode_restore<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
-    let [key, context, value] = decode_key_and_context(body, limits)?;
-    match ObjectRef::decode(value) {
-        Ok(object) if !object.is_empty() => Ok(PutBody { key, context, value }),
+    let put = decode_write(body, limits)?;
+    match ObjectRef::decode(put.value) {
+        Ok(object) if !object.is_empty() => Ok(put),
         _ => Err(DecodeError::OutOfBounds("object")),
     }
 }
@@ -222,11 +222,8 @@ fn decode_key<'a>(body: &'a [u8], limits: &Limits) -> Result<&'a [u8], DecodeErr
     Ok(key)
 }
 
-/// Returns key, context and the remaining bytes.
-fn decode_key_and_context<'a>(
-    body: &'a [u8],
-    limits: &Limits,
-) -> Result<[&'a [u8]; 3], DecodeError> {
+/// Decodes key and context. The remaining bytes become the value, without a check of their length.
+fn decode_write<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
     let mut reader = Reader::new(body);
     let key = reader.u32().ok_or(DecodeError::Truncated("lengths"))?;
     let context = reader.u16().ok_or(DecodeError::Truncated("lengths"))?;
@@ -237,7 +234,7 @@ fn decode_key_and_context<'a>(
     }
     let key = reader.take(key as usize).ok_or(DecodeError::Truncated("key"))?;
     let context = reader.take(context).ok_or(DecodeError::Truncated("context"))?;
-    Ok([key, context, reader.rest()])
+    Ok(PutBody { key, context, value: reader.rest() })
 }
 
 fn write_key(body: &mut Vec<u8>, key: &[u8]) {

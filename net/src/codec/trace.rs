@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_has_exact_bytes_and_a_cut_record_is_refused() {
+    fn batch_has_exact_bytes_and_a_truncated_record_is_refused() {
         let record = TraceRecord { micros: 5, key_id: 6, key_bytes: 7, size: 8, op: TracedOp::Put };
         let batch = TraceBatch { dropped: 4, records: vec![record] };
         let mut body = Vec::new();

@@ -7,7 +7,7 @@ use coronet_ring::feed::position::{FeedOrigin, MAX_POSITION_BYTES};
 use super::{DecodeError, expect_end};
 use crate::limits::Limits;
 
-/// Each poll sends the prefix to every data core of the cluster.
+/// Small, because each poll sends the prefix to every data core of the cluster.
 const MAX_PREFIX_BYTES: u32 = 1024;
 const FLAG_CAUGHT_UP: u8 = 1;
 const FLAG_LAST_WRITE_WINS: u8 = 2;

@@ -76,8 +76,8 @@ flag_set! {
         TOKEN = 0,
         /// An earlier attempt under the same token may have been applied.
         RETRY = 1,
-        /// A keyspace id precedes the body, after the token. Without it the request uses the
-        /// default keyspace.
+        /// A keyspace id directly precedes the body. Without it the request uses the default
+        /// keyspace.
         KEYSPACE = 2,
         /// The time of the first attempt precedes the body, after the token.
         FIRST_ATTEMPT = 3,

@@ -80,7 +80,7 @@ pub struct RequestHeader {
     /// When the client first sent this write: microseconds since the Unix epoch, by the servers'
     /// clocks. Sent in front of the body if known.
     pub first_attempt: Option<u64>,
-    /// When the written value expires. Sent in front of the body if it is not left to the keyspace.
+    /// Expiry of the written value. Sent in front of the body unless the keyspace's TTL applies.
     pub expiry: Option<Expiry>,
 }
 

@@ -1,7 +1,7 @@
 //! Framing of the client protocol.
 //!
 //! A frame is a fixed header of 40 bytes, optionally an idempotency token, the time of the first
-//! attempt and a keyspace id, and the body, which [`codec`](crate::codec) encodes and decodes.
+//! attempt, an expiry and a keyspace id, and the body, which [`codec`](crate::codec) handles.
 //! Length and CRC-32C come first in the header, so any reader can skip or reject a frame without
 //! understanding the rest.
 //!

@@ -85,7 +85,7 @@ pub struct RequestFrame<'a> {
     pub header: RequestHeader,
     /// The same in all attempts of one write, so that replicas apply it once.
     pub token: Option<&'a [u8; TOKEN_BYTES]>,
-    /// The body without token, time and keyspace.
+    /// The body without token, first attempt, expiry and keyspace.
     pub body: &'a [u8],
 }
 

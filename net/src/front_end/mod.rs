@@ -81,7 +81,7 @@ pub struct ReadContext {
 enum ReadOutcome {
     /// A request of this length was translated or refused.
     Bytes(usize),
-    /// The rest of the request is still to come.
+    /// The rest of the request has not arrived.
     Incomplete,
     /// The request waits for the reply to an earlier one.
     Blocked,
@@ -194,7 +194,7 @@ impl FrontEnd {
         self.is_blocked
     }
 
-    /// Whether the requests belong to a response without an end. Each has a deadline of its own.
+    /// Whether the requests belong to an endless response. Each has its own deadline.
     #[inline]
     pub fn is_streaming(&self) -> bool {
         matches!(&self.connection, Connection::Http(http) if http.is_streaming())
@@ -233,7 +233,7 @@ impl FrontEnd {
             }
             rest = next;
         }
-        debug_assert!(rest.is_empty(), "the node wrote half a frame");
+        debug_assert!(rest.is_empty(), "the node wrote an incomplete frame");
         self.is_blocked &= replies.is_empty();
         replies.clear();
         if replies.capacity() > MAX_IDLE_BUFFER_BYTES {
@@ -277,14 +277,14 @@ impl FrontEnd {
     }
 
     /// The node is about to stop: HTTP ends the connection with the next response, so that the
-    /// client connects elsewhere. The protocol of Redis has no way to say so.
+    /// client connects elsewhere. The Redis protocol has no equivalent.
     pub fn announce_stop(&mut self) {
         if let Connection::Http(http) = &mut self.connection {
             http.is_next_request_last = true;
         }
     }
 
-    /// The client has not sent the rest of a request in time.
+    /// Refuses a request whose remainder did not arrive in time, and closes the connection.
     pub fn on_timeout(&mut self) {
         match &mut self.connection {
             Connection::Http(http) => http.on_timeout(&mut self.output),

@@ -184,10 +184,12 @@ mod tests {
         queue.push_reply(&mut output, |into| into.push(b'd'));
         queue.finish(ids[2], &mut output, encode);
         queue.finish(ids[1], &mut output, encode);
-        assert_eq!((output.len(), queue.held_bytes()), (0, 3));
+        assert_eq!(output.len(), 0);
+        assert_eq!(queue.held_bytes(), 3);
         queue.finish(ids[1], &mut output, encode);
         queue.finish(ids[0], &mut output, encode);
-        assert_eq!((output.as_slice(), queue.held_bytes()), (&b"abcd"[..], 0));
+        assert_eq!(output.as_slice(), &b"abcd"[..]);
+        assert_eq!(queue.held_bytes(), 0);
         queue.push_reply(&mut output, |into| into.push(b'e'));
         let last = queue.push("f");
         queue.finish(ids[0], &mut output, encode);

@@ -7,7 +7,7 @@
 //! | type | message | content |
 //! |---|---|---|
 //! | 1 | apply request | the client's first attempt, microseconds since the Unix epoch u64 |
-//! | 2 | apply request | none: an incomplete replica applies the write, too |
+//! | 2 | apply request | none: even an incomplete replica applies the write |
 //! | 128 | apply request | expiry of the value, milliseconds since the Unix epoch u64 |
 //! | 129 | apply request | none: refuse the write if the context does not cover all earlier ones |
 //! | 130 | apply request | u8, 1 for a retry: the value is a mutation |
@@ -53,7 +53,7 @@ pub enum PeerMessage {
     Gossip(Vec<u8>),
     /// An encoded message for the receiver's [`topology log`](coronet_ring::topology::log).
     TopologyLog(Vec<u8>),
-    /// The sender's part in [garbage collection](coronet_ring::collection).
+    /// The sender's progress in [garbage collection](coronet_ring::collection).
     Progress(Progress),
     /// What the relay of this [region](coronet_ring::region) has reported to the sender.
     RelayReport(RelayReport),

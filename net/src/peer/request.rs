@@ -12,7 +12,7 @@ use super::fields::{
 use super::message::MessageError;
 use super::{feed, kinds};
 
-fn write_target(durability: Durability, hint_for: Option<NodeId>, into: &mut Vec<u8>) {
+fn write_durability_and_hint(durability: Durability, hint_for: Option<NodeId>, into: &mut Vec<u8>) {
     into.push(durability as u8);
     write_option(hint_for.as_ref(), into, |node, into| {
         into.extend_from_slice(&node.0.to_le_bytes());
@@ -26,12 +26,12 @@ pub(super) fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
             write_bytes(&write.context, into);
             into.push(u8::from(write.replace));
             write_option(write.token.as_ref(), into, |token, into| into.extend_from_slice(token));
-            write_target(*durability, *hint_for, into);
+            write_durability_and_hint(*durability, *hint_for, into);
         }
         ReplicaRequest::Merge { object, durability, hint_for }
         | ReplicaRequest::MergeDelta { delta: object, durability, hint_for } => {
             write_bytes(object, into);
-            write_target(*durability, *hint_for, into);
+            write_durability_and_hint(*durability, *hint_for, into);
         }
         ReplicaRequest::Read { max_inline_bytes } => {
             into.extend_from_slice(&max_inline_bytes.to_le_bytes());

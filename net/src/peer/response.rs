@@ -15,7 +15,7 @@ use super::fields::{
 use super::message::MessageError;
 use super::{feed, kinds};
 
-/// Flags in place of the field `stored`; a delta follows them.
+/// Bits of the flags byte of `Applied`. The delta, if any, follows that byte.
 const APPLIED_STORED: u8 = 1;
 const APPLIED_HAS_DELTA: u8 = 2;
 
@@ -45,7 +45,7 @@ const REPLICA_ERRORS: [ReplicaError; 22] = [
     ReplicaError::Mutation(MutationError::Malformed),
 ];
 
-/// [`ReplicaError::TooLarge`], followed by its two numbers.
+/// Wire number of [`ReplicaError::TooLarge`], which is followed by `bytes` and `limit`.
 const REFUSED_TOO_LARGE: u8 = 13;
 
 pub(super) fn write_response(response: &ReplicaResponse, into: &mut Vec<u8>) {

@@ -1,4 +1,4 @@
-//! How a node has served one request.
+//! How a node served one request.
 
 use std::fmt;
 
@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::shorten_id;
 
-/// Covers the time from the arrival of a request to its reply.
+/// The steps of one request, from its arrival to its reply.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Explanation {
-    /// The node that has received the request.
+    /// The node that received the request.
     pub node: String,
     pub op: String,
     /// Epoch of the node's placement table.
@@ -34,7 +34,7 @@ pub struct ExplainedReplica {
     pub rack: String,
     /// False for a fallback replica, and for a replica in the second set of a transfer.
     pub is_serving: bool,
-    /// Why the node has this position.
+    /// Why the node has this position in the order of preference.
     pub reason: String,
 }
 

@@ -1,4 +1,4 @@
-//! The state of a node, as `/status`, the page and `coronet top` show it.
+//! The state of a node, as `/status`, the status page and `coronet top` show it.
 //!
 //! Rates and quantiles cover the last 5 to 10 seconds. Keys are escaped to printable ASCII.
 
@@ -39,7 +39,7 @@ impl NodeStatus {
 pub struct RingStatus {
     pub epoch: u64,
     pub partitions: u64,
-    /// N of keyspaces that do not choose it, at most the number of nodes.
+    /// N of keyspaces that do not set their own, at most the number of nodes.
     pub replicas: u64,
     /// Partitions whose replicas differ between the two placements of a running change.
     pub moving_partitions: u64,

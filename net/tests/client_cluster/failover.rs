@@ -80,7 +80,7 @@ async fn read_that_timed_out_on_one_node_is_retried_on_another() {
 }
 
 #[tokio::test]
-async fn read_that_failed_early_is_repeated_on_request() {
+async fn read_that_failed_early_is_retried_if_max_retries_is_set() {
     let cluster = Cluster::start(1, |_, _: &_| Action::Refuse(ErrorCode::DeadlineExceeded)).await;
     let options = RequestOptions::new().max_retries(2);
     cluster.connect_pinned(0).await.get_with(b"key", &options).await.unwrap_err();

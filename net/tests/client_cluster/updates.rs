@@ -1,4 +1,4 @@
-//! `update` reads, merges and writes a key until no write came in between.
+//! `update` reads, merges and writes a key until no concurrent write intervenes.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -130,14 +130,14 @@ pub fn build_hello_reply() -> HelloReply {
 
 /// Two nodes with two partitions; the second node is down.
 pub fn build_topology_reply() -> TopologyReply {
-    let [one, two] = [(1, "a", true), (2, "b", false)].map(|(id, rack, alive)| TopologyNode {
+    let nodes = [(1, "a", true), (2, "b", false)].map(|(id, rack, alive)| TopologyNode {
         id: NodeId(id),
         alive,
         cores: 1,
         address: format!("10.0.0.{id}:4720"),
         rack: rack.to_owned(),
     });
-    let nodes = vec![one, two];
+    let nodes = nodes.to_vec();
     let placed =
         nodes.iter().map(|node| PlacedNode { id: node.id, rack: node.rack.clone(), weight: 1 });
     let mut table = Vec::new();

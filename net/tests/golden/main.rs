@@ -16,7 +16,7 @@ use serde_json::Value;
 
 const SPECIFICATION: &str = include_str!("../../../docs/PROTOCOL.md");
 const VECTORS: &str = include_str!("../../../docs/protocol-vectors.json");
-/// Only the tools of operators send these, so a client library needs no vectors for them.
+/// Only operator tools send these operations, so a client library needs no vectors for them.
 const OPERATOR_OPS: [Op; 6] =
     [Op::Admin, Op::Cluster, Op::Report, Op::Trace, Op::Checkpoint, Op::Restore];
 

@@ -67,7 +67,7 @@ struct KeyRepair {
 pub enum Pull {
     /// This node gains the partition.
     Transfer,
-    /// This replica is incomplete, and the other one may be so, too.
+    /// This replica is incomplete, and the other one may be as well.
     Rebuild,
     /// A rebuild that also drops ghosts, as long as the other replica is complete.
     TakeOver,

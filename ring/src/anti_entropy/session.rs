@@ -100,9 +100,9 @@ pub struct Session {
 impl Session {
     /// Compares the sums of `me` and `peer` and repairs the leaves that differ.
     ///
-    /// A missed write changes the difference of its leaf once, writes in flight change it again and
-    /// again. `lists_written_leaves`: lists leaves of the second kind, too; costly, but without it
-    /// a write that a permanently written leaf has missed would never be found.
+    /// A missed write leaves a constant difference in its leaf; writes in flight make it vary.
+    /// `lists_written_leaves`: also lists leaves whose difference varies. That is costly, but
+    /// otherwise a missed write in a continuously written leaf would never be found.
     pub fn start(
         me: NodeId,
         peer: NodeId,
@@ -265,8 +265,7 @@ impl Session {
         effects.push(SessionEffect::Done(SessionReport { is_aborted: true, ..report }));
     }
 
-    /// Continues after a pause, or when the throttle is open again. To be called about 20 times per
-    /// second.
+    /// Continues after a pause, or when the throttle is open again. Call this every 50 ms.
     pub fn tick(&mut self, now: Micros, throttle: &mut Throttle, effects: &mut Vec<SessionEffect>) {
         let comparison = match &mut self.phase {
             Phase::Pause { until, differences } if now >= *until => {

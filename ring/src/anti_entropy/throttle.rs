@@ -6,7 +6,7 @@ use crate::coordinate::Micros;
 /// allowance each check would admit one key, whatever the rate.
 const MAX_BURST: Micros = 100_000;
 
-/// Work starts while the throttle is open; its bytes close it for as long as they take at the rate.
+/// Work starts while the throttle is open; spending bytes closes it for `bytes / rate` seconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Throttle {
     bytes_per_second: u64,
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn throttle_opens_after_the_time_of_its_bytes() {
+    fn spent_bytes_close_the_throttle_for_their_transfer_time() {
         let mut throttle = Throttle::new(1000);
         assert!(throttle.is_open(0));
         throttle.spend(500, MAX_BURST + 100);

@@ -56,7 +56,7 @@ pub fn encode_parts(
 /// Drops tokens, which the cluster may remember as superseded, and the siblings that they hide.
 fn select_siblings<'a>(object: &ObjectRef<'a>, conflicts: Conflicts) -> Vec<SiblingRef<'a>> {
     let visible: Vec<Dot> = select_visible(object, conflicts, 0).map(|value| value.dot).collect();
-    // A read that asks for last write wins needs the tombstones.
+    // A read that requests last write wins needs the tombstones.
     let has_tombstones = conflicts == Conflicts::Siblings;
     let selected = object.siblings().filter(|sibling| {
         sibling.typed
@@ -88,8 +88,8 @@ pub fn apply(
     // The salt ignores counters, so that many keys share few actors.
     let actors = seen.vector().entries().iter().chain(seen.dots()).map(|dot| dot.actor);
     let mut restored = rename_object(&part, actors.fold(0, hash_actor))?;
-    let is_known = |dot: Dot| seen.contains(dot) || restored.context.highest(dot.actor) > 0;
-    if !stored.siblings().all(|old| is_known(old.dot)) {
+    let mut unseen = stored.siblings().filter(|old| !seen.contains(old.dot));
+    if unseen.any(|old| restored.context.highest(old.dot.actor) == 0) {
         return Err(ChangeError::Changed);
     }
     check_age(&stored, &stored.superseded(), change)?;
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_add_up_on_one_replica_and_on_two() {
+    fn parts_on_one_replica_or_on_two_restore_all_siblings() {
         let (parts, _) = build_backup(1);
         let first = restore_part(None, None, &parts[0]).unwrap();
         assert_restored(&restore_part(Some(&first), None, &parts[1]).unwrap());

@@ -170,7 +170,7 @@ impl Cycles {
         self.cycle().checked_sub(COLLECTION_DELAY).filter(|cycle| *cycle >= self.own.disturbed_in)
     }
 
-    /// This node has done its work of the cycle for a placement.
+    /// Records that this node has finished the cycle under the placement version `placed_since`.
     pub fn finish_cycle(&mut self, placed_since: u64, equal_at: Hlc) {
         self.own.finished_for = placed_since;
         self.own.equal_at = equal_at;

@@ -10,7 +10,7 @@ use crate::causality::object::{self, ObjectError, ObjectRef};
 use crate::causality::superseded::SupersededWrites;
 use crate::{Actor, data_types};
 
-/// Most context entries without a sibling that an object retains. More than a key has replicas, so
+/// Most context entries without a sibling that an object retains. Exceeds the usual N, so
 /// that only retired actors cause a rewrite.
 const MAX_IDLE_ENTRIES: usize = 8;
 

@@ -26,7 +26,7 @@
 //! point.
 //!
 //! The cycles continue without a *stale* node. Meanwhile each replica records the dots that it
-//! collects. When the node returns, the cycles stand still until it has dropped the values whose
+//! collects. When the node returns, the cycles pause until it has dropped the values whose
 //! dots are [`forgotten`].
 //!
 //! Invariant: a complete replica never discards a value. A late message is refused, not dropped.

@@ -16,9 +16,8 @@ use std::collections::BTreeMap;
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::message::{KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse};
-use super::quorum::{
-    AckSummary, CoordinationError, Peer, QuorumSize, ReplicaSet, RequestOutcome, saturate_to_u8,
-};
+use super::outcome::{ListPosition, LiveKey, Page, RequestOutcome};
+use super::quorum::{AckSummary, CoordinationError, Peer, QuorumSize, ReplicaSet, saturate_to_u8};
 use super::{Effect, Micros};
 use crate::causality::hlc::Hlc;
 use crate::causality::merge::merge_all;
@@ -33,34 +32,6 @@ const CHUNK_TIMEOUT: Micros = 500_000;
 pub trait ReplicaLookup {
     fn partitions(&self) -> u32;
     fn replicas(&self, partition: PartitionId) -> ReplicaSet;
-}
-
-/// Where a listing continues.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct ListPosition {
-    pub partition: u32,
-    /// The last key of the partition that was listed.
-    pub after: Option<Vec<u8>>,
-}
-
-/// A live key, with what a read would return.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LiveKey {
-    pub key: Vec<u8>,
-    /// Excludes tombstones and expired values.
-    pub siblings: u16,
-    /// Total size of the siblings' values.
-    pub bytes: u64,
-    /// Time of the newest write, which may be a concurrent deletion.
-    pub hlc: Hlc,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
-    /// In order within each partition.
-    pub keys: Vec<LiveKey>,
-    /// `None` at the end of the listing.
-    pub next: Option<ListPosition>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -288,7 +259,8 @@ impl ListCoordinator {
         let mut bound: Option<Vec<u8>> = None;
         for (_, state) in std::mem::take(&mut self.replicas) {
             let ReplicaState::Keys { entries, complete } = state else { continue };
-            if let (false, Some(last)) = (complete, entries.last())
+            if !complete
+                && let Some(last) = entries.last()
                 && bound.as_ref().is_none_or(|bound| *bound > last.key)
             {
                 bound = Some(last.key.clone());

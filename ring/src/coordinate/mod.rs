@@ -18,7 +18,7 @@
 //!
 //! Invariants: "not applied" is reported only if no replica can have applied the write; otherwise
 //! the client gets "in doubt". A write whose outcome is unknown is applied by a second replica only
-//! if it has an idempotency token. A node counts once per request, also if its response arrives
+//! if it has an idempotency token. A node counts once per request, even if its response arrives
 //! twice. Hedges and repairs are bounded by [`budget`], so that they cannot amplify an overload.
 
 pub mod budget;
@@ -26,8 +26,13 @@ pub mod delta;
 pub mod get;
 pub mod list;
 pub mod message;
+pub mod outcome;
 pub mod put;
 pub mod quorum;
+
+use crate::ids::NodeId;
+use message::ReplicaRequest;
+use outcome::RequestOutcome;
 
 /// A point in the caller's monotonic time, or a duration, in microseconds.
 pub type Micros = u64;
@@ -35,10 +40,6 @@ pub type Micros = u64;
 /// How long a coordinator waits for late responses after its reply. Until then it holds the
 /// request's objects, so a stuck replica would otherwise pin them until the deadline.
 const LATE_RESPONSE_TIMEOUT: Micros = 2_000_000;
-
-use crate::ids::NodeId;
-use message::ReplicaRequest;
-use quorum::RequestOutcome;
 
 /// Life cycle of a read or write coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

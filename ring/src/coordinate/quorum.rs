@@ -1,11 +1,9 @@
-//! Quorum sizes, replica sets, and the outcome of a request.
+//! Quorum sizes, replica sets, and the errors of a request.
 
 use thiserror::Error;
 
 use super::message::ReplicaError;
-use crate::causality::hlc::Hlc;
 use crate::causality::object::ObjectError;
-use crate::feed::coordinator::FeedPage;
 use crate::ids::NodeId;
 
 /// R or W of a request.
@@ -149,29 +147,6 @@ impl AckSummary {
 
 pub(super) fn saturate_to_u8(count: usize) -> u8 {
     u8::try_from(count).unwrap_or(u8::MAX)
-}
-
-/// The reply to the client.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RequestOutcome {
-    /// W nodes stored the write.
-    Written {
-        /// The client's next context, encoded.
-        context: Vec<u8>,
-        hlc: Hlc,
-        /// Above 1 if concurrent writes remain.
-        siblings: u16,
-        acks: AckSummary,
-    },
-    Read {
-        /// The merged object, encoded; `None` if no replica has one.
-        /// [`select_visible`](crate::select_visible) selects what the client sees of it.
-        object: Option<Vec<u8>>,
-        acks: AckSummary,
-    },
-    Page(super::list::Page),
-    Changes(Box<FeedPage>),
-    Failed(CoordinationError),
 }
 
 /// The request failed, or its outcome is unknown.

@@ -7,7 +7,7 @@
 //! * **Write** ([`apply`]): the issuing replica merges the states of its siblings, applies the
 //!   [`Mutation`], and stores the result as one sibling that supersedes them. A state without a
 //!   value is a tombstone.
-//! * **Replicate**: objects merge as always, without a look at the states. Concurrent mutations
+//! * **Replicate**: objects merge as always, without decoding the states. Concurrent mutations
 //!   leave one sibling per issuing replica.
 //! * **Read** ([`read_value`]): merges the states. An entry survives unless another state has seen
 //!   its dot and lacks it: the rule for siblings, one level down.

@@ -1,4 +1,4 @@
-//! What a client asks of a typed value.
+//! Mutations: the operations that clients apply to a typed value.
 
 use thiserror::Error;
 

@@ -95,7 +95,7 @@ pub(super) struct TypedState<'a> {
 }
 
 impl<'a> TypedState<'a> {
-    /// Merges the typed siblings. They expire together: one alone would take its removals with it.
+    /// Merges the typed siblings. They expire together, or the removals of one would be undone.
     /// `now`: milliseconds since the Unix epoch.
     pub fn load(object: &ObjectRef<'a>, now: u64) -> Result<Self, ObjectError> {
         let mut siblings: Vec<_> = object.siblings().filter(|sibling| sibling.typed).collect();
@@ -228,6 +228,10 @@ impl<'a> TypedState<'a> {
         waiting.map(Removal::measure_size).sum()
     }
 
+    fn has_receipt(&self, dot: Dot) -> bool {
+        self.receipts.by_dot.contains_key(&dot)
+    }
+
     fn evict_removals(&mut self, now: Hlc) {
         let mut removals = Vec::from_iter(std::mem::take(&mut self.removals));
         removals.sort_by_key(|(_, removal)| Reverse(removal.hlc));
@@ -236,7 +240,7 @@ impl<'a> TypedState<'a> {
             let age = now.micros().saturating_sub(removal.hlc.micros());
             if !self.seen.covers(&removal.seen) && age < MAX_REMOVAL_WAIT_MICROS {
                 self.removals.insert(dot, removal);
-            } else if self.receipts.by_dot.contains_key(&dot) && removal.measure_size() <= room {
+            } else if self.has_receipt(dot) && removal.measure_size() <= room {
                 room -= removal.measure_size();
                 self.removals.insert(dot, removal);
             }
@@ -249,11 +253,11 @@ impl<'a> TypedState<'a> {
         self.evict_removals(now);
         let counters: Vec<_> =
             self.list_entries(&[]).filter(|(_, content)| content.is_counter()).collect();
-        let has_no_receipt = |(key, _): &Entry<'_>| !self.receipts.by_dot.contains_key(&key.dot);
         for run in
             counters.chunk_by(|(a, _), (b, _)| a.path == b.path && a.dot.actor == b.dot.actor)
         {
-            let Some(last) = run.iter().rposition(has_no_receipt) else { continue };
+            let last = run.iter().rposition(|(key, _)| !self.has_receipt(key.dot));
+            let Some(last) = last else { continue };
             for (key, _) in &run[..last] {
                 self.entries.remove(key);
             }
@@ -292,8 +296,8 @@ fn fold_increments<'a>(run: &[Entry<'a>]) -> Content<'a> {
 fn build_value<'a>(entries: &[Entry<'a>], start: usize, maps_left: usize) -> Option<TypedValue> {
     let to_step = |(key, _): &Entry<'a>| read_step(key.path, start);
     let data_type = to_step(entries.first()?)?.data_type;
-    let has_type = |entry: &Entry<'a>| to_step(entry).is_some_and(|s| s.data_type == data_type);
-    let entries = &entries[..entries.partition_point(has_type)];
+    let end = entries.partition_point(|e| to_step(e).is_some_and(|s| s.data_type == data_type));
+    let entries = &entries[..end];
     Some(match data_type {
         DataType::Map => {
             let fields = entries.chunk_by(|a, b| to_step(a) == to_step(b)).filter_map(|field| {

@@ -138,8 +138,8 @@ impl<'a> TypedWrite<'a> {
         if self.state.receipts.can_have_evicted(self.first_attempt(), self.is_retry()) {
             return Err(ChangeError::TooOld);
         }
-        let is_missed = |old| change.has_missed(&old, self.issuer.now);
-        if change.if_unchanged && self.stored.siblings().any(is_missed) {
+        let now = self.issuer.now;
+        if change.if_unchanged && self.stored.siblings().any(|old| change.has_missed(&old, now)) {
             return Err(ChangeError::Changed);
         }
         Ok(())

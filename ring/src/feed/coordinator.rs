@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::interleave::interleave_chunks;
-use super::log::{ChunkEnd, LogChunk, LogEntry, LogId, LogRead, LogStart};
+use super::log::{ChunkEnd, LogChunk, LogId, LogRead, LogStart};
 use super::position::{FeedPosition, TopologySummary};
 use crate::collection::cycles::Horizon;
 use crate::coordinate::message::{ReplicaRequest, ReplicaResponse};
-use crate::coordinate::quorum::{CoordinationError, RequestOutcome};
+use crate::coordinate::outcome::{FeedPage, RequestOutcome};
+use crate::coordinate::quorum::CoordinationError;
 use crate::coordinate::{Effect, Micros};
 use crate::ids::{NodeId, PartitionId};
 
@@ -45,17 +46,6 @@ pub struct FeedRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FeedPage {
-    pub changes: Vec<LogEntry>,
-    /// The position after the changes.
-    pub position: FeedPosition,
-    /// The logs that have responded have no further entries, and cover all partitions.
-    pub is_caught_up: bool,
-    /// Nodes with a log that has not responded.
-    pub missing_nodes: usize,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
 enum LogState {
     Pending,
     Read(LogChunk),
@@ -65,7 +55,7 @@ enum LogState {
 #[derive(Debug, Clone)]
 pub struct FeedCoordinator {
     request: FeedRequest,
-    /// The consumer has no position yet. Its page has only one, and no changes.
+    /// The consumer has no position yet. The first page returns a position and no changes.
     is_first_page: bool,
     /// The logs of the current poll; empty between polls.
     logs: BTreeMap<LogId, LogState>,
@@ -180,7 +170,7 @@ impl FeedCoordinator {
         self.finish_poll_if_complete(now, effects);
     }
 
-    /// Adds logs to the current poll, unless it has them.
+    /// Reads the `logs` that are not part of the current poll yet.
     fn read_logs(&mut self, mut logs: BTreeSet<LogId>, effects: &mut Vec<Effect>) {
         logs.retain(|log| !self.logs.contains_key(log));
         let share = self.max_poll_bytes() / (self.logs.len() + logs.len()).max(1);
@@ -188,7 +178,7 @@ impl FeedCoordinator {
         logs.into_iter().for_each(|log| self.read_log(log, max_bytes, effects));
     }
 
-    /// N chunks have each change of a page.
+    /// N times the size of a page, because each change arrives from N logs.
     fn max_poll_bytes(&self) -> usize {
         self.request.max_bytes * usize::from(self.request.cluster.replicas)
     }

@@ -1,4 +1,4 @@
-//! Joins the chunks of several logs into one page.
+//! Interleaves the chunks of several logs into one page.
 //!
 //! The page ends at the time up to which all logs were read. So the logs advance together, and the
 //! repeats of a change meet in one page or in neighboring ones, however far the consumer is behind.

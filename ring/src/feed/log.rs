@@ -12,7 +12,7 @@ pub struct LogId {
     pub partition: PartitionId,
 }
 
-/// The place before an entry of a log. The default is the beginning.
+/// The position before an entry of a log. The default is the beginning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogOffset {
     /// Number of earlier entries.
@@ -72,11 +72,11 @@ impl LogEntry {
 /// Why a chunk has no further entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChunkEnd {
-    /// The log has no more.
+    /// The chunk includes the newest entry of the log.
     Head,
     /// The chunk is full. `newest` is the time of the newest write that was read for it.
     Limit { newest: Hlc },
-    /// The chunk is empty, because its first entry has too many `bytes`. Otherwise a poll could
+    /// The chunk is empty, because its first entry exceeds `max_bytes`. Otherwise a poll could
     /// collect the largest object from every log, to deliver one of them.
     Large { written: Hlc, bytes: u32 },
     /// The next entry was dropped or damaged.

@@ -21,7 +21,7 @@ use crate::topology::Topology;
 const VERSION: u8 = 1;
 /// A tombstone is collected 6 cycles after its write, and two nodes differ by at most 1.
 const MAX_CYCLES_WITHOUT_COLLECTION: u64 = 3;
-/// Enough for 14,000 data cores.
+/// Longest encoded position; holds the offsets of 14,000 data cores.
 pub const MAX_POSITION_BYTES: usize = 256 << 10;
 
 /// Where a consumer without a position begins.
@@ -57,8 +57,9 @@ pub struct TopologySummary {
 
 impl TopologySummary {
     pub fn of(topology: &Topology) -> Self {
-        let is_placed = |node| topology.other_table().is_some_and(|old| old.node(node).is_some());
-        let departed = topology.removed().iter().filter(|node| !is_placed(**node));
+        let other = topology.other_table();
+        let removed = topology.removed().iter();
+        let departed = removed.filter(|node| other.is_none_or(|old| old.node(**node).is_none()));
         TopologySummary {
             version: topology.version(),
             departures: departed.count() as u64,

@@ -8,7 +8,7 @@ use crate::causality::context::CausalContext;
 use crate::causality::object::ObjectRef;
 use crate::coordinate::message::hash_object;
 
-/// The filter remembers between one and two times as many changes, in about 3 MiB.
+/// The filter remembers the last 8,192 to 16,384 changes, in about 3 MiB.
 const MAX_GENERATION_CHANGES: usize = 8192;
 
 /// Keys are stored as hashes, so that their length does not matter.

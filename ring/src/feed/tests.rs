@@ -1,13 +1,14 @@
 //! Consumers of scripted logs: one log per node, three nodes, N = 3.
 
-use super::coordinator::{FeedCluster, FeedCoordinator, FeedPage, FeedRequest};
+use super::coordinator::{FeedCluster, FeedCoordinator, FeedRequest};
 use super::log::{ChunkEnd, LogChunk, LogEntry, LogId, LogOffset, LogStart};
 use super::position::{FeedOrigin, FeedPosition, PositionError};
 use super::repeats::RepeatFilter;
 use crate::causality::update::{Change, apply};
 use crate::coordinate::Effect;
 use crate::coordinate::message::{ReplicaRequest, ReplicaResponse};
-use crate::coordinate::quorum::{CoordinationError, RequestOutcome};
+use crate::coordinate::outcome::{FeedPage, RequestOutcome};
+use crate::coordinate::quorum::CoordinationError;
 use crate::{Actor, Cycle, Dot, Hlc, NodeId, ObjectRef};
 
 /// An object that covers those with lower times.
@@ -115,7 +116,7 @@ fn jump_of_a_clock_loses_nothing_and_preserves_the_order_of_each_log() {
 }
 
 #[test]
-fn node_that_missed_the_start_begins_at_its_head_and_later_keeps_its_offset() {
+fn node_that_missed_the_start_begins_at_its_head_and_later_retains_its_offset() {
     let mut scenario = Scenario::new();
     scenario.logs[..2].fill(None);
     assert_eq!(scenario.catch_up(), Err(CoordinationError::FeedUnavailable { missing_nodes: 2 }));
@@ -167,7 +168,7 @@ fn log_that_starts_late_counts_as_lost() {
 }
 
 #[test]
-fn coordinator_with_an_older_topology_keeps_the_offsets_of_new_nodes() {
+fn coordinator_with_an_older_topology_retains_the_offsets_of_new_nodes() {
     let mut scenario = Scenario::new();
     scenario.request.cluster.topology.version = 2;
     let position = scenario.read_page().unwrap().position;

@@ -160,7 +160,7 @@ impl Gossip {
         self.update_missing_nodes();
     }
 
-    /// Publishes whether a data core of this node is stuck. Returns whether that is news.
+    /// Publishes whether a data core of this node is stuck. Returns whether the status changed.
     pub fn publish_stuck_status(&mut self, is_stuck: bool) -> bool {
         let is_news = self.is_stuck(self.me) != is_stuck;
         if is_news {
@@ -250,7 +250,6 @@ impl Gossip {
             .filter(|member| self.topology().is_some_and(|known| member.is_in_cleanup(known)))
     }
 
-    /// See [`Self::members_in_cleanup`].
     pub fn has_members_in_cleanup(&self) -> bool {
         self.members_in_cleanup().next().is_some()
     }

@@ -8,7 +8,7 @@ use thiserror::Error;
 use super::RegionId;
 use crate::Cycle;
 
-/// These four limits bound the size of the topology.
+// Limits on regions; together they bound the size of the topology.
 pub const MAX_PARTNERS: usize = 15;
 const MAX_REGION_IDS: usize = 1024;
 const MAX_NAME_BYTES: usize = 64;
@@ -102,7 +102,7 @@ impl Regions {
         }
     }
 
-    /// `version`: that of the topology which the command makes.
+    /// `version`: the version of the topology after the command.
     pub(crate) fn apply_command(
         &mut self,
         command: &RegionCommand,

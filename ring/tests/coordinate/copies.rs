@@ -5,8 +5,9 @@ use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::quorum::{
-    CoordinationError, Peer, QuorumMode, QuorumSize, ReplicaSet, RequestOutcome,
+    CoordinationError, Peer, QuorumMode, QuorumSize, ReplicaSet,
 };
 use coronet_ring::{Actor, CausalContext, Dot, NodeId, Object};
 

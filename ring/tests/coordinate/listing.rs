@@ -1,7 +1,7 @@
 //! Listings return every live key once, while nodes fail.
 
-use coronet_ring::coordinate::list::{ListPosition, Page};
-use coronet_ring::coordinate::quorum::{CoordinationError, QuorumMode, QuorumSize, RequestOutcome};
+use coronet_ring::coordinate::outcome::{ListPosition, Page, RequestOutcome};
+use coronet_ring::coordinate::quorum::{CoordinationError, QuorumMode, QuorumSize};
 use proptest::prelude::*;
 
 use crate::world::{World, build_put_request};

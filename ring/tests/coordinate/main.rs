@@ -9,7 +9,8 @@ mod timing;
 mod world;
 
 use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::coordinate::quorum::{CoordinationError, QuorumMode, QuorumSize, RequestOutcome};
+use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::coordinate::quorum::{CoordinationError, QuorumMode, QuorumSize};
 use proptest::prelude::*;
 use world::{NetworkConditions, World, build_get_request, build_put_request, decode_values};
 

@@ -2,9 +2,10 @@
 
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::{
-    CoordinationError, MovingReplica, Peer, QuorumMode, QuorumSize, ReplicaSet, RequestOutcome,
+    CoordinationError, MovingReplica, Peer, QuorumMode, QuorumSize, ReplicaSet,
 };
 use coronet_ring::{Hlc, NodeId, Object};
 

@@ -17,9 +17,9 @@ use io_uring::{IoUring, cqueue, opcode, squeue, types};
 const BUFFER_COUNT: u16 = 256;
 const BUFFER_BYTES: usize = 16 * 1024;
 const BUFFER_GROUP: u16 = 0;
-const ACCEPT: u64 = 0;
-const RECEIVE: u64 = 1;
-const SEND: u64 = 2;
+const TAG_ACCEPT: u64 = 0;
+const TAG_RECEIVE: u64 = 1;
+const TAG_SEND: u64 = 2;
 
 struct Connection {
     socket: OwnedFd,
@@ -120,8 +120,8 @@ impl BareRing {
             for (tag, result, flags) in batch.drain(..) {
                 let index = (tag >> 8) as usize;
                 match tag & 0xff {
-                    ACCEPT => self.on_accepted(result, flags),
-                    RECEIVE => self.on_received(index, result, flags, &mut on_bytes),
+                    TAG_ACCEPT => self.on_accepted(result, flags),
+                    TAG_RECEIVE => self.on_received(index, result, flags, &mut on_bytes),
                     _ => self.on_sent(index, result),
                 }
             }
@@ -208,20 +208,20 @@ impl BareRing {
         let entry = opcode::Send::new(fd, rest.as_ptr(), rest.len() as u32)
             .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
             .build();
-        self.push_entry(entry.user_data((index as u64) << 8 | SEND));
+        self.push_entry(entry.user_data((index as u64) << 8 | TAG_SEND));
     }
 
     fn submit_receive(&mut self, index: usize) {
         let fd = types::Fd(self.connections[index].socket.as_raw_fd());
         let entry = opcode::RecvMulti::new(fd, BUFFER_GROUP).build();
-        self.push_entry(entry.user_data((index as u64) << 8 | RECEIVE));
+        self.push_entry(entry.user_data((index as u64) << 8 | TAG_RECEIVE));
     }
 
     fn submit_accept(&mut self) {
         let Some(listener) = &self.listener else { return };
         let fd = types::Fd(listener.as_raw_fd());
         let entry = opcode::AcceptMulti::new(fd).flags(libc::SOCK_CLOEXEC).build();
-        self.push_entry(entry.user_data(ACCEPT));
+        self.push_entry(entry.user_data(TAG_ACCEPT));
     }
 
     fn push_entry(&mut self, entry: squeue::Entry) {

@@ -87,7 +87,8 @@ impl ClusterSettings {
         !self.initial_nodes.is_empty() || self.join.is_some()
     }
 
-    /// N of keyspaces that do not choose it. Keys get fewer while there are fewer nodes.
+    /// N of keyspaces that do not set it. While there are fewer than N nodes, keys get one replica
+    /// per node.
     pub fn default_replicas(&self) -> u8 {
         if self.is_clustered() { self.replicas.clamp(1, MAX_REPLICAS as u8) } else { 1 }
     }
@@ -127,7 +128,7 @@ impl ClusterSettings {
         ))
     }
 
-    /// All initial nodes must arrive at the same result, or they refuse each other.
+    /// All initial nodes must derive the same configuration, or they refuse each other.
     pub fn to_bootstrap_config(&self, partitions: u32) -> BootstrapConfig {
         if !self.is_clustered() {
             return BootstrapConfig::standalone(partitions);
@@ -146,7 +147,7 @@ impl ClusterSettings {
         }
     }
 
-    /// Nodes with another `cluster.name` have another id.
+    /// The cluster id depends only on `cluster.name`.
     pub fn derive_cluster_id(&self) -> u128 {
         let half = |salt: &str| u128::from(key_hash(format!("{salt}{}", self.name).as_bytes()));
         half("cluster ") << 64 | half("name ")

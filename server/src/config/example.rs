@@ -13,7 +13,8 @@ const HEADER: &str = "\
 # Flags and environment variables (cluster.rack is CORONET_CLUSTER_RACK) override this file.
 ";
 
-/// The file has dotted names instead of tables, so that a line means the same wherever it is added.
+/// The example file uses dotted names instead of tables, so that a line means the same wherever it
+/// is added.
 pub fn render_example_file() -> String {
     let mut file = HEADER.to_owned();
     for setting in SETTINGS {

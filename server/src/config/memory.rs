@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-/// Assumed if `/proc/meminfo` cannot be read, bytes.
+/// Size of the machine's memory that is assumed if `/proc/meminfo` cannot be read.
 const FALLBACK_MEMORY_BYTES: u64 = 2 << 30;
 
-/// In bytes; the lower of the machine's memory and the cgroup limits.
+/// The lower of the machine's memory and the cgroup limits, in bytes.
 pub(crate) fn read_memory_limit() -> u64 {
     read_available_memory(Path::new("/proc"), Path::new("/sys/fs/cgroup"))
 }

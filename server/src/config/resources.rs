@@ -12,7 +12,8 @@ const MAX_DEFAULT_CACHE_MIB: u64 = 64 << 10;
 const MEMTABLE_DIVISOR: u64 = 4;
 /// Two immutable memtables, and an active one that may grow to twice its size.
 const MEMTABLES_PER_CORE: u64 = 4;
-/// With room for fewer connections, the start fails and names the limit to raise.
+/// If the limit of open files leaves room for fewer than 1,000 connections, startup fails and names
+/// the limit to raise.
 const MIN_DEFAULT_CONNECTIONS: u64 = 1000;
 
 /// What the machine, or the container on it, grants this process.

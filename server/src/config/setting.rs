@@ -40,7 +40,7 @@ impl Setting {
         Setting { sample, has_default: true, ..self }
     }
 
-    /// For a setting that is unset by default.
+    /// Sets the sample value of a setting that is unset by default.
     pub const fn example(self, sample: &'static str) -> Self {
         Setting { sample, ..self }
     }

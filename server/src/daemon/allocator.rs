@@ -10,12 +10,13 @@ use mimalloc::MiMalloc;
 
 /// `mi_option_purge_delay`, which the bindings lack: milliseconds until unused memory returns to
 /// the system; never if negative.
-const PURGE_DELAY: mi_option_t = 15;
-/// Smaller allocations are not counted: blocks, memtable chunks and buffers are what grows.
+const PURGE_DELAY_OPTION: mi_option_t = 15;
+/// Allocations below 4 KiB are not counted: memory grows through blocks, memtable chunks and
+/// buffers.
 const MIN_COUNTED_BYTES: usize = 4096;
 /// Like `malloc`, `mi_malloc` aligns a block to 16 bytes unless it is smaller.
 const MALLOC_ALIGNMENT_BYTES: usize = 16;
-/// A power of two. Threads beyond this number share counters.
+/// Threads beyond the first 64 share counters.
 const THREAD_COUNTERS: usize = 64;
 
 static IN_USE: [CachePadded<AtomicUsize>; THREAD_COUNTERS] =
@@ -39,7 +40,7 @@ thread_local! {
 pub(super) fn disable_purge() {
     // SAFETY: the option exists (a test below checks its default), and no other thread runs that
     // could change options at the same time.
-    unsafe { mi_option_set_default(PURGE_DELAY, -1) };
+    unsafe { mi_option_set_default(PURGE_DELAY_OPTION, -1) };
 }
 
 /// Bytes in allocations of at least 4 KiB.
@@ -113,7 +114,7 @@ mod tests {
     #[allow(unsafe_code)]
     fn purge_delay_option_has_its_known_number() {
         // SAFETY: no other test of this program changes options.
-        let purge_delay = || unsafe { mi_option_get(PURGE_DELAY) };
+        let purge_delay = || unsafe { mi_option_get(PURGE_DELAY_OPTION) };
         // The options before and after it have the default 0.
         assert_eq!(purge_delay(), 1000, "the options of mimalloc or their defaults have changed");
         disable_purge();

@@ -13,10 +13,10 @@ use super::allocator::bytes_in_use;
 use crate::config::memory::read_memory_limit;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Prefaulting starts at 32 MiB in use, which spares tools, tests and empty nodes.
+/// Prefaulting starts at 32 MiB in use, so that tools, tests and empty nodes skip it.
 const MIN_USED_BYTES: usize = 32 << 20;
-/// Populated beyond 9/8 of the memory in use. The allocator starts a segment of 32 MiB per size
-/// class, and writes at full speed take 100 MiB per second.
+/// Bytes to populate beyond 9/8 of the memory in use. The allocator starts a segment of 32 MiB per
+/// size class, and writes at full speed take 100 MiB per second.
 const RESERVE_BYTES: usize = 256 << 20;
 /// At most 1/8 of the memory that the process may still use is populated ahead, which leaves room
 /// in small containers.

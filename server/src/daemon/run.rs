@@ -131,7 +131,7 @@ pub(super) fn run_node(
     result
 }
 
-/// Opens the data directory on an executor of its own, because the number of cores may change here.
+/// Opens the data directory on a temporary executor, because the number of cores may change here.
 /// Also returns the encoded state of the cluster as of the last run.
 fn open_data_dir(
     config: &Config,
@@ -369,8 +369,8 @@ async fn open_core(setup: &NodeSetup, env: &RtEnv) -> Result<NodeCore<RtEnv>, Da
     Ok(NodeCore::new(shard, role))
 }
 
-/// Closes the engine. The last core to do so records the clean shutdown, unless a core renewed its
-/// incarnation: then the one in the data directory is not valid for a restart.
+/// Closes the engine. The last core to do so records the clean shutdown, unless a core has renewed
+/// its incarnation, which invalidates the stored one.
 async fn close_shard(
     setup: &NodeSetup,
     env: &RtEnv,

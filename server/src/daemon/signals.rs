@@ -16,7 +16,7 @@ pub(super) fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Dr
     for signal in &mut signals {
         if signal == SIGHUP {
             reopen_log();
-            log_line("coronetd: received SIGHUP and continues; to stop, send SIGTERM");
+            log_line("coronetd: received SIGHUP; still running; to stop, send SIGTERM");
             continue;
         }
         if stopping {

@@ -1,4 +1,4 @@
-//! The data directory of a node: identity, engines of all cores, and the change to another number
+//! The data directory of a node: its identity, the engines of all cores, and changes in the number
 //! of cores.
 //!
 //! ```text
@@ -9,9 +9,9 @@
 //! DIR/checkpoints/NAME/       a checkpoint, itself a data directory
 //! ```
 //!
-//! Another number of cores means a new generation: the engines are flushed, their SSTables are
-//! linked into new engines by partition, and a new identity file switches to them atomically. A
-//! crash leaves either generation valid; the next start removes the other
+//! A change in the number of cores creates a new generation: the engines are flushed, their
+//! SSTables are linked into new engines by partition, and a new identity file switches to them
+//! atomically. A crash leaves either generation valid; the next start removes the other
 //! (`docs/decisions/0002-change-of-cores.md`).
 //!
 //! Generic over the engine's environment, so that the simulator can crash it at every step.
@@ -101,7 +101,7 @@ impl DataDir {
     }
 
     /// Gives an empty directory the id of a node that has lost its disk. Returns the id that the
-    /// directory has afterwards, which is another one if it was not empty.
+    /// directory has afterwards, which is its existing id if it was not empty.
     pub async fn adopt_node_id<E: Env>(
         env: &E,
         dir: &Path,

@@ -9,7 +9,7 @@ use coronet_ring::{CoreId, PartitionMap};
 
 use super::{DataDirError, DataDirOptions, Identity, layout};
 
-/// A start fails after it has met damage in 16 SSTables; the next start continues behind them.
+/// Startup fails after quarantining damage in 16 SSTables; the next start continues with the rest.
 const MAX_DAMAGED_TABLES: usize = 16;
 
 /// Links the SSTables into a new generation of engines and switches to it by replacing the

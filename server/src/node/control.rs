@@ -1,8 +1,8 @@
 //! The primary control core: node-wide work.
 //!
 //! It dispatches messages to the cluster, sums the counters of the data cores, runs admin jobs and
-//! pings all other cores. While one of them is stuck, the member entry of this node says so,
-//! so that the other nodes stop using it although its control core still responds.
+//! pings all other cores. While one of them is stuck, the member entry of this node reports it, so
+//! that the other nodes stop using it although its control core still responds.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

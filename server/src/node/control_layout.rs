@@ -4,7 +4,8 @@ use coronet_ring::{CoreId, PartitionId};
 
 /// An RPC id has 4 bits for its control core.
 pub const MAX_CONTROL_CORES: u8 = 16;
-/// Position of these bits, above the ranges of ids that the data cores use.
+/// Position of the control core's 4 bits in an RPC id, above the ranges of ids that the data cores
+/// use.
 const RPC_ID_SHIFT: u32 = 59;
 
 /// One of the control cores of a node, counted from 0.

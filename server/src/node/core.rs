@@ -56,7 +56,7 @@ impl<E: NodeEnv> NodeCore<E> {
         }
     }
 
-    /// Says who is at the other end of a connection, before any input and again after a move.
+    /// Identifies the other end of a connection, before any input and again after a move.
     pub fn identify_client(&self, conn: ConnId, origin: &dyn Fn() -> ClientOrigin) {
         match self.find_link_owner(conn) {
             Some(coordination) => coordination.identify_peer(conn, origin()),
@@ -174,7 +174,7 @@ impl<E: NodeEnv> NodeCore<E> {
         }
     }
 
-    /// The coordination, if the connection is one of its peer links.
+    /// This core's coordination handle, if the connection is one of its peer links.
     fn find_link_owner(&self, conn: ConnId) -> Option<&CoordinationHandle<E>> {
         self.coordination.as_ref().filter(|coordination| coordination.has_link(conn))
     }

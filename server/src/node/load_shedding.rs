@@ -1,10 +1,10 @@
 //! Load shedding: refuses a request as "busy" if it would wait for too much of its deadline.
 //!
-//! Without it queues grow until every request expires half done. The core of the connection numbers
-//! the requests that it cannot answer at once. Its *queue* consists of the requests after the
-//! newest answered one, so requests that wait for a stuck replica stop counting once another
-//! overtakes them. A new request is expected to wait as long per request ahead as the recent ones
-//! did. See `docs/decisions/0038-load-shedding.md`.
+//! Without shedding, queues grow until every request expires midway. The core of the connection
+//! numbers the requests that it cannot reply to at once. Its *queue* consists of the requests after
+//! the newest one with a reply, so requests that wait for a stuck replica stop counting once
+//! another overtakes them. A new request is expected to wait as long per request ahead as the
+//! recent ones did. See `docs/decisions/0038-load-shedding.md`.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const DEFAULT_MAX_WAIT: Duration = Duration::from_secs(5);
 const MIN_QUEUE_REQUESTS: u64 = 64;
 /// The expected wait is at most 4 times the measured one, because batching absorbs bursts.
 const MAX_EXTRAPOLATION: f64 = 4.0;
-/// Weight of one answered request in the moving averages.
+/// Weight of one completed request in the moving averages.
 const SAMPLE_WEIGHT: f64 = 1.0 / 32.0;
 /// One request per interval is admitted anyway; it may overtake a queue that is stuck.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
@@ -98,7 +98,7 @@ impl RequestQueue {
         now.since(self.last_reply) > DEFAULT_MAX_WAIT
     }
 
-    /// The request that was admitted last could not be answered at once.
+    /// The request that was admitted last did not get its reply at once.
     pub fn record_start(&mut self, now: Nanos) {
         self.newest_started += 1;
         self.last_start = now;
@@ -125,7 +125,7 @@ mod tests {
     const DEADLINE: Duration = Duration::from_millis(500);
     const SERVED_PER_MILLI: usize = 10;
 
-    /// A server that answers in order, at a fixed rate.
+    /// A server that replies in order, at a fixed rate.
     #[derive(Default)]
     struct Server {
         queue: RequestQueue,

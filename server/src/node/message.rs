@@ -13,8 +13,8 @@ use coronet_net::report::{ReportKind, Step};
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::list::ListRequest;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::{PutOptions, PutRequest};
-use coronet_ring::coordinate::quorum::RequestOutcome;
 use coronet_ring::feed::coordinator::FeedRequest;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Conflicts, CoreId, Cycle, Epoch, Horizon, KeyspaceId, NodeId, PartitionId};
@@ -322,7 +322,7 @@ pub struct KeyReads {
     pub explained: Option<Box<ReplyAddress>>,
 }
 
-/// A KEYSPACE request.
+/// An owned copy of a KEYSPACE request, which outlives its frame.
 #[derive(Debug, Clone)]
 pub struct KeyspaceCommand {
     pub action: KeyspaceAction,
@@ -333,7 +333,7 @@ pub struct KeyspaceCommand {
 }
 
 impl KeyspaceCommand {
-    pub(super) fn covers(&self, name: &str) -> bool {
+    pub(super) fn is_for_keyspace(&self, name: &str) -> bool {
         self.name.is_empty() || self.name == name
     }
 }
@@ -349,7 +349,7 @@ impl From<&KeyspaceRequest<'_>> for KeyspaceCommand {
     }
 }
 
-/// A CLUSTER request.
+/// An owned copy of a CLUSTER request, which outlives its frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterCommand {
     View,
@@ -461,7 +461,7 @@ pub struct DefinitionResult {
     pub error: Option<String>,
 }
 
-/// An operator's command.
+/// An ADMIN request, classified by the cores that run it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdminCommand {
     /// Runs on all data cores.

@@ -10,7 +10,7 @@
 //! around it (`rt` in production, the simulator in tests) moves bytes between sockets and
 //! [`NodeCore`]. With the same environment and seed a node behaves the same, byte for byte.
 //!
-//! `message` and `counters` are plain data and import nothing from their siblings above.
+//! `message` and `counters` are plain data; the other modules hold the code that handles them.
 
 pub mod access;
 mod admin;

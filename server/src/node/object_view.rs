@@ -23,10 +23,10 @@ pub(super) struct ObjectView {
     pub now: u64,
 }
 
-/// What the typed siblings of an object amount to.
+/// The result of merging the typed siblings of an object.
 struct MergedValue {
     encoded: Vec<u8>,
-    /// `None`: that of the newest sibling.
+    /// `None` if the expiry of the newest sibling applies.
     expiry: Option<Expiry>,
 }
 
@@ -104,7 +104,8 @@ pub(super) fn decode_object(stored: Option<&[u8]>) -> Result<ObjectRef<'_>, Obje
     stored.map_or(Ok(ObjectRef::default()), ObjectRef::decode)
 }
 
-/// A typed sibling is replaced by the merged value, of which concurrent removals may leave nothing.
+/// A typed sibling is replaced by the merged value; `None` if concurrent removals have emptied that
+/// value.
 #[inline]
 fn to_reply_sibling<'a>(
     sibling: &SiblingRef<'a>,

@@ -255,8 +255,8 @@ impl ReplicaLookup for KeyspacePlacement<'_> {
     }
 }
 
-/// Whether only a minority of absent nodes is missing. Fallbacks for them would always hold copies,
-/// and so stop garbage collection.
+/// Whether the absent replicas are a minority and all others are reachable. Fallbacks for absent
+/// nodes would always hold copies, which would block garbage collection.
 fn is_majority_enough(topology: &Topology, replicas: &[Peer]) -> bool {
     let absent = replicas.iter().filter(|peer| topology.is_absent(peer.node)).count();
     (1..replicas.len().div_ceil(2)).contains(&absent)

@@ -20,8 +20,8 @@ pub(crate) struct StateFile {
     pub description: &'static str,
 }
 
-/// Members, keyspaces and placement as this node last knew them, so that it can start while it
-/// reaches no other node.
+/// Members, keyspaces and placement as this node last knew them, so that it can start while all
+/// other nodes are unreachable.
 pub(crate) const CLUSTER_VIEW: StateFile =
     StateFile { name: "cluster", magic: b"CORONETC", description: "a cluster state file" };
 

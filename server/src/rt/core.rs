@@ -127,14 +127,14 @@ impl Core {
         self.batch_time.get().map_or_else(|| self.read_clock(), |time| time.monotonic)
     }
 
-    /// Stands still together with [`Self::now`]: the engine takes a difference between the two for
-    /// a step of the wall clock.
+    /// Frozen together with [`Self::now`], because the engine interprets a difference between the
+    /// two as a step of the wall clock.
     pub(super) fn wall_micros(&self) -> u64 {
         self.batch_time.get().map_or_else(read_wall_clock, |time| time.wall_micros)
     }
 
-    /// Time stands still during `handle_batch`, as it does during a step of the simulator. Reading
-    /// the clock for each message took 3 % of a quorum read.
+    /// Freezes the clocks during `handle_batch`, as the simulator does during a step. Reading the
+    /// clock for each message took 3 % of a quorum read.
     pub(super) fn run_batch(&self, handle_batch: impl FnOnce()) {
         let time = ClockReading { monotonic: self.read_clock(), wall_micros: read_wall_clock() };
         self.batch_time.set(Some(time));

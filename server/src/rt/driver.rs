@@ -184,7 +184,7 @@ impl Driver {
     }
 }
 
-/// Lets a ring of the doorbell end a wait.
+/// Polls the doorbell's eventfd, so that ringing it wakes this core.
 #[allow(unsafe_code)]
 fn arm_doorbell(core: &Core) {
     let doorbell = core.mesh.borrow().doorbell().as_raw_fd();

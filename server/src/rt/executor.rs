@@ -31,7 +31,7 @@ const TIME_SLICE: Duration = Duration::from_millis(4);
 /// Time slice before the core's first step. An executor that is preempted before that step parks
 /// forever, because the watchdog does not have its waker yet.
 const STARTUP_TIME_SLICE: Duration = Duration::from_secs(3600);
-/// Registered I/O buffers of glommio, bytes: the least it accepts, as file I/O runs on our ring.
+/// Size of glommio's registered I/O buffers: its minimum, because file I/O runs on our ring.
 const EXECUTOR_IO_BYTES: usize = 64 * 1024;
 /// Depth of glommio's own rings, which carry only its timers.
 const EXECUTOR_RING_DEPTH: usize = 32;
@@ -75,7 +75,6 @@ pub fn available_cpus() -> Vec<usize> {
     cpus
 }
 
-/// Argument of a core's main function.
 pub struct CoreContext {
     pub env: RtEnv,
     /// The CPU that the core is pinned to.
@@ -198,7 +197,7 @@ where
 }
 
 thread_local! {
-    /// Dropped when the core's thread ends, also by panic.
+    /// Dropped when the core's thread ends, even after a panic.
     static EXIT_GUARD: RefCell<Option<ExitGuard>> = const { RefCell::new(None) };
 }
 

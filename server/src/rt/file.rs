@@ -13,7 +13,7 @@ use super::ring::Ring;
 
 /// Largest single operation; the kernel's limit is just below 2 GiB.
 const MAX_IO_BYTES: usize = 1 << 30;
-/// Smallest alignment of direct I/O that is used, bytes.
+/// Lower bound of the alignment used for direct I/O, in bytes.
 const MIN_IO_UNIT: usize = 512;
 
 /// The file closes when its last clone is dropped and its last operation has completed.

@@ -16,7 +16,7 @@ use rtrb::{Consumer, Producer, RingBuffer};
 
 use super::ring::{create_eventfd, write_eventfd};
 
-/// Messages that a queue holds; further ones wait at the sender.
+/// A queue holds 1,024 messages; the rest wait at the sender.
 const RING_CAPACITY: usize = 1024;
 /// Messages received from one core per turn, so that a flood does not starve the sockets.
 const MAX_RECEIVED_PER_PEER: usize = 512;

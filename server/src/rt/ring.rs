@@ -260,7 +260,8 @@ fn build_cpu_set(cpu: usize) -> libc::cpu_set_t {
     }
 }
 
-/// The eventfd blocks, because `io_uring` fails reads of non-blocking ones instead of waiting.
+/// Creates a blocking eventfd, because `io_uring` fails reads of non-blocking ones instead of
+/// waiting.
 #[allow(unsafe_code)]
 pub(super) fn create_eventfd() -> io::Result<OwnedFd> {
     use std::os::fd::FromRawFd;

@@ -61,7 +61,7 @@ pub trait ConnectionHandler: 'static {
 pub struct ServeOptions {
     /// Accepts clients; on one core only.
     pub client_listener: Option<TcpListener>,
-    /// Accept clients of other protocols, on the same core.
+    /// Accept HTTP and Redis clients, on the core of `client_listener`.
     pub front_end_listeners: Vec<(FrontEndProtocol, TcpListener)>,
     /// Accepts other nodes, whose connections stay on this core.
     pub peer_listener: Option<TcpListener>,

@@ -1,9 +1,9 @@
 //! The files that secure a node: certificates and users. `docs/SECURITY.md` guides operators.
 //!
-//! [`certificate`] says whom a certificate names, [`NodeTls`] turns PEM files into settings
-//! of rustls, [`users_file`] reads and writes the users, and [`password`] hashes their passwords.
+//! [`certificate`] finds whom a certificate names, [`NodeTls`] turns PEM files into settings of
+//! rustls, [`users_file`] reads and writes the users, and [`password`] hashes their passwords.
 //! `coronet certs` and `coronet user` use the same code as the node. [`FairQueue`] bounds the work
-//! that one client can order before its login.
+//! that one client can cause before its login.
 //!
 //! Everything here may block or take milliseconds, so it runs at the start or on helper threads
 //! (`daemon/security.rs`), which publish their results as [`ReloadCell`] values. The runtime

@@ -4,11 +4,11 @@ use argon2::{Algorithm, Argon2, Params, PasswordHash, PasswordHasher, PasswordVe
 
 use crate::node::access::{PasswordVerdict, User, compute_sha256};
 
-/// Bounds of a hash that another tool has made. Ours use 19 MiB and 2 passes.
-const MAX_MEMORY_KIB: u32 = 256 << 10;
-const MAX_PASSES: u32 = 16;
+/// Cost limits for hashes that other tools have created. Coronet's own use 19 MiB and 2 passes.
+const MAX_HASH_MEMORY_KIB: u32 = 256 << 10;
+const MAX_HASH_PASSES: u32 = 16;
 
-/// Uses a random salt.
+/// Hashes with Argon2id and a random salt; returns the PHC string.
 pub fn hash_password(password: &[u8]) -> Result<String, argon2::password_hash::Error> {
     Ok(Argon2::default().hash_password(password)?.to_string())
 }
@@ -21,10 +21,10 @@ pub(super) fn is_valid_hash(text: &str) -> bool {
 }
 
 fn has_bounded_cost(params: &Params) -> bool {
-    params.m_cost() <= MAX_MEMORY_KIB && params.t_cost() <= MAX_PASSES
+    params.m_cost() <= MAX_HASH_MEMORY_KIB && params.t_cost() <= MAX_HASH_PASSES
 }
 
-fn matches_hash(password: &[u8], hash: &PasswordHash) -> bool {
+fn is_valid_password(password: &[u8], hash: &PasswordHash) -> bool {
     Argon2::default().verify_password(password, hash).is_ok()
 }
 
@@ -36,10 +36,10 @@ pub fn check_digest(user: &User, password: &[u8]) -> Option<PasswordVerdict> {
     Some(if is_correct { PasswordVerdict::Correct } else { PasswordVerdict::Wrong })
 }
 
-/// Takes tens of milliseconds. After a success, [`check_digest`] has the verdicts for this user.
+/// Takes tens of milliseconds. After a success, [`check_digest`] can verify this user's passwords.
 pub fn check_hash(user: &User, password: &[u8]) -> PasswordVerdict {
     let Some(text) = &user.password_hash else { return PasswordVerdict::Wrong };
-    if !PasswordHash::new(text).is_ok_and(|hash| matches_hash(password, &hash)) {
+    if !PasswordHash::new(text).is_ok_and(|hash| is_valid_password(password, &hash)) {
         return PasswordVerdict::Wrong;
     }
     user.password_digest.get_or_init(|| compute_digest(text, password));

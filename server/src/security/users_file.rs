@@ -38,7 +38,8 @@ pub fn parse_users(text: &str) -> Result<Users, String> {
     Ok(users)
 }
 
-/// Names become parts of file names, and HTTP ends them at a colon.
+/// The alphabet is restricted, because user names become part of file names and HTTP authentication
+/// ends them at a colon.
 pub fn parse_name(name: &str) -> Result<String, String> {
     if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_name_byte) {
         return Ok(name.to_owned());

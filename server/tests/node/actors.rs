@@ -36,6 +36,16 @@ fn write_key(node: &TestNode, key: &[u8]) -> Actor {
     ObjectRef::decode(object).unwrap().siblings().next().unwrap().dot.actor
 }
 
+fn find_served_key(node: &TestNode, topology: &Topology, id: NodeId) -> Vec<u8> {
+    (0..)
+        .map(|salt| node.find_key(0, salt))
+        .find(|key| {
+            let replication = Replication::new(KeyspaceId::DEFAULT, 1);
+            topology.is_copy_needed(id, node.map.partition_of(key), replication)
+        })
+        .unwrap()
+}
+
 /// Writes two keys and gives the partition of the second to another node. Returns both keys.
 fn give_up_partition(node: &TestNode) -> [Vec<u8>; 2] {
     let config = build_config(1);
@@ -43,13 +53,7 @@ fn give_up_partition(node: &TestNode) -> [Vec<u8>; 2] {
     let placed = ids.map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
     let table = PlacementTable::create(Epoch(1), config.partitions, 1, placed.into()).unwrap();
     let topology = Topology::first(table);
-    let keys = ids.map(|id| {
-        let is_served = |key: &Vec<u8>| {
-            let replication = Replication::new(KeyspaceId::DEFAULT, 1);
-            topology.is_copy_needed(id, node.map.partition_of(key), replication)
-        };
-        (0..).map(|salt| node.find_key(0, salt)).find(is_served).unwrap()
-    });
+    let keys = ids.map(|id| find_served_key(node, &topology, id));
     assert_eq!(keys.each_ref().map(|key| write_key(node, key)), [FIRST_ACTOR; 2]);
     let stage = topology.placed_since();
     node.cores[0].on_core_message(CoreMessage::Placement(PlacementView {

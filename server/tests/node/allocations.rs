@@ -83,7 +83,7 @@ fn get_from_memory_allocates_nothing() {
 }
 
 #[test]
-fn put_allocates_a_few_blocks() {
+fn put_allocates_fewer_than_8_times() {
     let node = TestNode::new(1);
     let conn = node.connect_client(0);
     let put = Request::Put(PutBody { key: b"k", context: b"", value: &[1; 16] });

@@ -104,7 +104,8 @@ fn undetected_amnesia_issues_a_dot_twice() {
     let after = start_node(1);
     let (old, _) = apply_write(&before, b"k", b"old", b"");
     let (new, _) = apply_write(&after, b"k", b"new", b"");
-    assert_eq!((decode_dots(&old), merge_values(&old, &new).len()), (decode_dots(&new), 1));
+    assert_eq!(decode_dots(&old), decode_dots(&new));
+    assert_eq!(merge_values(&old, &new).len(), 1);
 }
 
 #[test]
@@ -213,7 +214,7 @@ fn define_keyspace(node: &TestNode, options: &[(&str, &str)]) -> KeyspaceId {
 
 /// The copy was dropped as configured. Nothing is lost, so the incarnation stays.
 #[test]
-fn object_dropped_by_age_is_no_lost_write() {
+fn object_dropped_by_age_is_not_a_lost_write() {
     let hour = Duration::from_secs(3600);
     for (options, renewals) in [
         (&[("compaction", "fifo(ttl=1h)")][..], 0),

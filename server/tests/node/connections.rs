@@ -15,7 +15,9 @@ fn hello_is_required_and_returns_the_layout() {
     assert_eq!(conn.get(b"k").status(), Status::Error(ErrorCode::HelloRequired));
     let reply = conn.call(&Request::Hello(Hello::new(CoreId::ANY, "t")));
     let hello = HelloReply::decode(&reply.body).unwrap();
-    assert_eq!((hello.core, hello.partitions, hello.ports.len()), (CoreId(1), 64, 2));
+    assert_eq!(hello.core, CoreId(1));
+    assert_eq!(hello.partitions, 64);
+    assert_eq!(hello.ports.len(), 2);
     assert_eq!(conn.get(b"k").status(), Status::NotFound);
 }
 
@@ -266,7 +268,7 @@ fn reads_in_flight_are_bounded_by_their_replies() {
 }
 
 #[test]
-fn value_without_room_among_unread_replies_is_busy() {
+fn read_without_room_for_its_reply_is_refused_as_busy() {
     let mut config = build_config(2);
     config.limits.max_in_flight_bytes = 100_000;
     config.limits.max_output_bytes = 20_000;

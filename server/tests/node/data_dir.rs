@@ -80,7 +80,7 @@ async fn check_keys(env: &SimEnv, data: &DataDir, keys: u32) {
 }
 
 #[test]
-fn identity_and_partitions_stay_after_creation() {
+fn reopening_preserves_identity_and_partitions() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
     sim.block_on(async {
@@ -219,7 +219,7 @@ fn change_of_cores_preserves_the_incarnation_after_a_clean_shutdown() {
 }
 
 /// A backup of a stopped node contains its record of a clean shutdown. With the same incarnation
-/// the node would issue dots again that later writes had.
+/// the node would reissue the dots of later writes.
 #[test]
 fn restored_backup_renews_the_incarnation() {
     let dir = TestDir::new();
@@ -234,7 +234,7 @@ fn restored_backup_renews_the_incarnation() {
     assert_ne!(restored.identity().incarnation, first.identity().incarnation);
 }
 
-/// Engines are lost, while identity and record remain.
+/// The engines are lost, but the identity and the record of the clean shutdown remain.
 #[test]
 fn clean_shutdown_without_engines_is_invalid() {
     let dir = TestDir::new();
@@ -255,8 +255,7 @@ fn damaged_or_foreign_clean_shutdown_is_invalid() {
         dir.shut_down(&first);
         dir.env.disk().flip(Path::new("/data/clean_shutdown"), offset, mask).unwrap();
         let second = dir.open(1);
-        let same = second.identity().incarnation == first.identity().incarnation;
-        assert!(!same, "byte {offset} changed");
+        assert_ne!(second.identity().incarnation, first.identity().incarnation, "byte {offset}");
     }
     let dir = TestDir::new();
     let first = dir.open(1);

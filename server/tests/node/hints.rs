@@ -44,7 +44,8 @@ fn fallback_at_the_limit_refuses_writes_for_that_target() {
     let refused = (0..30).find(|n| !try_write_as_fallback(&node, *n, NodeId(101))).unwrap();
     assert!(refused >= 4);
     let stats = node.cores[0].shard().unwrap().stats().node;
-    assert_eq!((stats.fallback_writes_refused, stats.hint_overflows), (1, 0));
+    assert_eq!(stats.fallback_writes_refused, 1);
+    assert_eq!(stats.hint_overflows, 0);
     assert!(try_write_as_fallback(&node, refused, NodeId(102)));
 
     let node = node.restart();

@@ -32,7 +32,8 @@ fn send_keyspace_request(
 fn create_keyspace(node: &TestNode, name: &str, settings: &[(&str, &str)]) {
     let conn = node.connect_client(0);
     let made = send_keyspace_request(node, &conn, KeyspaceAction::Create, name, settings).unwrap();
-    assert_eq!((made.len(), made[0].name.as_str()), (1, name));
+    assert_eq!(made.len(), 1);
+    assert_eq!(made[0].name.as_str(), name);
 }
 
 fn send_request(conn: &Conn<'_>, keyspace: &str, request: &Request<'_>) -> Reply {
@@ -109,7 +110,8 @@ fn keyspaces_have_separate_keys() {
     }
     assert_eq!(put_value(&conn, "carts", b"only here", b"v").status(), Status::Ok);
     assert_eq!(get_value(&conn, "users", b"only here").status(), Status::NotFound);
-    assert_eq!((list_keys(&conn, "carts").len(), list_keys(&conn, "users").len()), (3, 2));
+    assert_eq!(list_keys(&conn, "carts").len(), 3);
+    assert_eq!(list_keys(&conn, "users").len(), 2);
     let delete = coronet_net::codec::DeleteBody { key: b"only here", context: b"" };
     assert_eq!(send_request(&conn, "carts", &Request::Delete(delete)).status(), Status::Ok);
     assert_eq!(list_keys(&conn, "carts").len(), 2);

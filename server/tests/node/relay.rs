@@ -26,7 +26,7 @@ fn list_expiring_keyspaces(node: &TestNode) -> Vec<KeyspaceId> {
 }
 
 #[test]
-fn lasting_value_that_gets_an_expiry_marks_its_keyspace() {
+fn persistent_value_that_gets_an_expiry_marks_its_keyspace() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, ConnKind::FrontEnd(FrontEndProtocol::Resp));
     assert_eq!(conn.exchange_text("INCR visits\r\n"), ":1\r\n");

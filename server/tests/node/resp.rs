@@ -58,7 +58,7 @@ fn value_with_a_ttl_expires_unless_persisted() {
     }
     assert_eq!(conn.exchange_text(encode_command("PERSIST b")), ":1\r\n");
     assert_eq!(conn.exchange_text(encode_command("SET c w KEEPTTL")), "+OK\r\n");
-    // Each exchange takes some seconds of the node's time.
+    // Each exchange takes a few seconds of the node's time.
     let left = conn.exchange_text(encode_command("TTL c"));
     let seconds: u64 = left[1..].trim().parse().unwrap();
     assert!((500..600).contains(&seconds), "{left}");

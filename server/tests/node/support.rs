@@ -126,7 +126,7 @@ impl TestNode {
         Self::with(build_config(cores))
     }
 
-    /// The control cores share the first data cores.
+    /// Starts a node whose control cores share the first data cores.
     pub fn with(config: ShardConfig) -> Self {
         let sim = Sim::new(1);
         let base = sim.node_env("node");
@@ -264,7 +264,7 @@ impl TestNode {
         conn
     }
 
-    /// Also completes the HELLO exchange.
+    /// Connects and completes the HELLO exchange.
     pub fn connect_client(&self, core: u16) -> Conn<'_> {
         let conn = self.connect(core);
         let hello = Request::Hello(Hello::new(CoreId::ANY, "test"));
@@ -351,7 +351,7 @@ impl Conn<'_> {
         (out, state)
     }
 
-    /// Discards the connection's output.
+    /// Returns the connection's state and discards its output.
     pub fn take_state(&self) -> OutputState {
         self.take().1
     }
@@ -409,7 +409,7 @@ pub fn parse_replies(mut bytes: &[u8]) -> Vec<Reply> {
                 found.push(Reply { header: frame.header, body: frame.body.to_vec() });
                 bytes = &bytes[consumed..];
             }
-            ParseOutcome::Incomplete { .. } => panic!("cut reply"),
+            ParseOutcome::Incomplete { .. } => panic!("truncated reply"),
         }
     }
     found

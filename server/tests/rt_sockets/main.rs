@@ -112,7 +112,9 @@ fn each_connection_gets_its_own_bytes_back() {
         .collect();
     let bytes: u64 = clients.into_iter().map(|client| client.join().unwrap()).sum();
     let stats = stop_server(cores);
-    assert_eq!((stats.accepted, stats.received, stats.sent), (100, bytes, bytes));
+    assert_eq!(stats.accepted, 100);
+    assert_eq!(stats.received, bytes);
+    assert_eq!(stats.sent, bytes);
 }
 
 #[test]
@@ -198,7 +200,7 @@ fn input_pauses_while_output_is_unread() {
             }
             Err(error) => panic!("{error}"),
         }
-        assert!(sent < 256 << 20, "the server swallows everything");
+        assert!(sent < 256 << 20, "the server never stops reading");
     }
     stream.set_nonblocking(false).unwrap();
     let mut reader = stream.try_clone().unwrap();
@@ -224,10 +226,10 @@ fn connection_above_the_limit_is_closed() {
     assert!(matches!(refused.read(&mut [0]), Ok(0) | Err(_)));
     accepted.pop();
     // A new client is accepted once the server has seen the disconnect.
-    let mut served = false;
-    while !served {
+    let mut is_served = false;
+    while !is_served {
         let mut stream = connect(address);
-        served = stream.write_all(b"y").is_ok() && matches!(stream.read(&mut [0]), Ok(1));
+        is_served = stream.write_all(b"y").is_ok() && matches!(stream.read(&mut [0]), Ok(1));
     }
     assert!(stop_server(cores).refused >= 1);
 }
@@ -249,7 +251,7 @@ fn panic_of_one_core_stops_the_others() {
     let cpu = executor::available_cpus()[0];
     let cores = executor::start(&CoresConfig { cpus: vec![cpu; 2] }, |context| async move {
         let env = context.env;
-        assert_eq!(env.core(), CoreId(0), "core 1 panics, as this test wants");
+        assert_eq!(env.core(), CoreId(0), "core 1 panics, on purpose");
         env.serve(Rc::new(EchoHandler::new(Responder::new(0, 0))), ServeOptions::default()).await;
     })
     .unwrap();

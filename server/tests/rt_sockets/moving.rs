@@ -2,11 +2,18 @@
 
 use super::*;
 
+#[derive(Default)]
+struct Connection {
+    input: Vec<u8>,
+    output: Vec<u8>,
+    moving_to: Option<CoreId>,
+}
+
 /// Collects input. `>` and a digit move the connection to that core; `?` returns the core's number
 /// and the input since the last command.
 struct MovingHandler {
     env: RtEnv,
-    inputs: RefCell<BTreeMap<ConnId, (Vec<u8>, Vec<u8>, Option<CoreId>)>>,
+    inputs: RefCell<BTreeMap<ConnId, Connection>>,
     dirty: RefCell<VecDeque<ConnId>>,
 }
 
@@ -20,14 +27,14 @@ impl ConnectionHandler for MovingHandler {
     fn on_dial_failed(&self, _: u64) {}
 
     fn connect(&self, conn: ConnId, _: ConnKind) {
-        self.inputs.borrow_mut().insert(conn, Default::default());
+        self.inputs.borrow_mut().insert(conn, Connection::default());
     }
 
     fn receive(&self, conn: ConnId, bytes: &[u8]) {
         let mut inputs = self.inputs.borrow_mut();
-        let (input, output, moving) = inputs.get_mut(&conn).unwrap();
+        let Connection { input, output, moving_to } = inputs.get_mut(&conn).unwrap();
         input.extend_from_slice(bytes);
-        while moving.is_none() {
+        while moving_to.is_none() {
             let Some(at) = input.iter().position(|byte| b">?".contains(byte)) else { break };
             if input[at] == b'?' {
                 output.push(b'0' + self.env.core().0 as u8);
@@ -36,7 +43,7 @@ impl ConnectionHandler for MovingHandler {
                 let to = CoreId(u16::from(digit - b'0'));
                 input.drain(at..at + 2);
                 // A connection does not move to its own core, as with HELLO.
-                *moving = (to != self.env.core()).then_some(to);
+                *moving_to = (to != self.env.core()).then_some(to);
             } else {
                 break;
             }
@@ -53,7 +60,7 @@ impl ConnectionHandler for MovingHandler {
     }
 
     fn release(&self, conn: ConnId) -> Vec<u8> {
-        self.inputs.borrow_mut().remove(&conn).unwrap().0
+        self.inputs.borrow_mut().remove(&conn).unwrap().input
     }
 
     fn on_core_message(&self, _: CoreMessage) {}
@@ -64,11 +71,11 @@ impl ConnectionHandler for MovingHandler {
 
     fn take_output(&self, conn: ConnId, into: &mut Vec<u8>) -> OutputState {
         let mut inputs = self.inputs.borrow_mut();
-        let Some((_, output, moving)) = inputs.get_mut(&conn) else {
+        let Some(Connection { output, moving_to, .. }) = inputs.get_mut(&conn) else {
             return OutputState::default();
         };
         into.append(output);
-        OutputState { hand_over: *moving, ..OutputState::default() }
+        OutputState { hand_over: *moving_to, ..OutputState::default() }
     }
 
     fn tick(&self) {}

@@ -126,14 +126,14 @@ impl SimEnv {
         self.node.disk_hangs_until.set(self.now().after(duration));
     }
 
-    /// Runs `action` after `delay`, unless the process ends before. Simulated networks deliver with
+    /// Runs `action` after `delay`, unless the process ends first. Simulated networks deliver with
     /// this.
     pub fn after(&self, delay: Duration, action: impl FnOnce() + 'static) {
         let at = self.now().after(delay).0;
         self.executor.schedule(self.owner, at, Box::new(action));
     }
 
-    /// Completes a disk operation after a random latency, also if the caller no longer waits. Fails
+    /// Completes a disk operation after a random latency, even if the caller no longer waits. Fails
     /// if the process has ended.
     async fn run_disk_op<T: 'static>(
         &self,

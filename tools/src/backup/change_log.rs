@@ -17,7 +17,7 @@ const MAX_CONCURRENT_READS: usize = 8;
 /// Encoded objects by engine key: the partition, big endian, then the key.
 pub(super) type LoggedObjects = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// What the name and size of a segment's file say.
+/// A segment as described by the name and size of its file.
 struct SegmentFile {
     path: String,
     number: u64,
@@ -176,7 +176,7 @@ impl LogWriter {
     }
 }
 
-/// The time distinguishes a backup from a removed one with the same name.
+/// The start time in the path distinguishes a backup from a removed one with the same name.
 pub(super) fn format_log_dir(backup: &Catalog) -> String {
     format!("logs/{}-{}/", backup.name, backup.started_micros)
 }

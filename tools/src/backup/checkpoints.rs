@@ -14,7 +14,7 @@ use super::transport::{Destination, Transport};
 use super::{BackupError, Result};
 
 const MAX_ATTEMPTS: u32 = 10;
-/// Multiplied by the number of failed attempts.
+/// The pause before a retry is 1 s times the number of failed attempts.
 const ATTEMPT_BACKOFF: Duration = Duration::from_secs(1);
 /// A tombstone is collected 4 cycles after the last one in which a replica can have its ghost.
 const MAX_CYCLE_SPREAD: u64 = 3;
@@ -45,7 +45,7 @@ pub struct ClusterCheckpoint {
     pub survey: Survey,
 }
 
-/// `prefix` begins the name of the checkpoints. The caller removes them, also after an error.
+/// The checkpoint names start with `prefix`. The caller removes them, even after an error.
 pub async fn take_checkpoints(
     transport: &impl Transport,
     prefix: &str,
@@ -92,14 +92,14 @@ async fn try_checkpoints(
     }
 }
 
-/// Returns the addresses of the nodes that have failed.
+/// Returns the addresses of the nodes on which the removal failed.
 pub async fn remove_checkpoints(
     transport: &impl Transport,
     members: &[MemberStatus],
     prefix: &str,
 ) -> Vec<String> {
     let removals = members.iter().map(async |member| {
-        // A node that hangs would take the long timeout of a command.
+        // STATS detects a hung node sooner than an admin command, whose timeout is 10 minutes.
         transport.send_request(Destination::Node(member), &Request::Stats).await?;
         let listing = send_command(transport, member, AdminRequest::ListCheckpoints).await?;
         let names = listing.counters.iter().filter_map(|(name, _)| name.strip_prefix("bytes."));

@@ -34,7 +34,7 @@ pub struct BackupOptions {
     pub feed_positions: BTreeMap<String, String>,
 }
 
-/// Grows while the backup runs; the fields are those of the [`Catalog`].
+/// Running totals of a backup, which end up in the [`Catalog`] fields of the same names.
 #[derive(Default)]
 pub struct BackupProgress {
     pub total_bytes: Cell<u64>,
@@ -155,23 +155,27 @@ impl<T: Transport> Upload<'_, T> {
         Ok(NodeCopy { id: member.node.clone(), address: member.address.clone(), engines })
     }
 
-    /// The immutable files in the last backup of a node whose chunks all exist, by checksum.
+    /// The immutable files of a node's last backup, by checksum. Omits files that lack a chunk.
     async fn find_reusable_files(
         &self,
         member: &MemberStatus,
     ) -> Result<BTreeMap<u128, StoredFile>> {
         let mut copies = self.earlier.iter().rev().flat_map(|catalog| &catalog.nodes);
         let last = copies.find(|copy| copy.id == member.node);
-        let is_stored = |chunk: &ChunkId| self.chunks.borrow().contains(chunk);
+        let lists = last.iter().flat_map(|copy| &copy.engines).copied();
         let mut reusable = BTreeMap::new();
-        for list in last.iter().flat_map(|copy| &copy.engines).copied().filter(is_stored) {
+        for list in lists.filter(|list| self.has_chunk(*list)) {
             for file in self.repository.read_engine_files(list).await? {
-                if file.checksum != 0 && file.chunks.iter().all(is_stored) {
+                if file.checksum != 0 && file.chunks.iter().all(|chunk| self.has_chunk(*chunk)) {
                     reusable.insert(file.checksum, file);
                 }
             }
         }
         Ok(reusable)
+    }
+
+    fn has_chunk(&self, id: ChunkId) -> bool {
+        self.chunks.borrow().contains(&id)
     }
 
     async fn list_files(&self, engine: EngineAddress<'_>) -> Result<Vec<CheckpointFile>> {

@@ -28,9 +28,9 @@ pub enum BackupError {
     Missing(String),
     #[error("{0} is damaged: delete it from the repository, then create a new backup")]
     Damaged(String),
-    #[error("cannot read the copy of node {node}: {reason}; to do without it, use --without-node")]
+    #[error("cannot read the copy of node {node}: {reason}; to skip it, use --without-node")]
     DamagedCopy { node: String, reason: String },
-    #[error("the backup has an object that cannot be read: {0}")]
+    #[error("the backup has an object that cannot be read: {0}; restore another backup")]
     Object(#[from] coronet_ring::ObjectError),
     #[error("keyspace {0} has no change log: omit --until, or select others with --only")]
     NoLog(String),
@@ -60,10 +60,10 @@ pub enum BackupError {
     LockExpired,
     #[error(
         "{reasons}; repeat the backup when all nodes serve, or pass --allow-missing {count} to \
-         do without the writes that no other node has"
+         give up the writes that no other node has"
     )]
     NodesMissing { count: usize, reasons: String },
-    #[error("the checkpoints do not fit together, because {0}: repeat the backup later")]
+    #[error("the checkpoints are inconsistent, because {0}: repeat the backup later")]
     Unsettled(String),
     #[error("{0}")]
     Cluster(#[from] ClientError),

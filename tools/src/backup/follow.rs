@@ -18,7 +18,7 @@ use super::{BackupError, Repository, Result};
 const MAX_SEGMENT_BYTES: usize = 16 << 20;
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The present positions of all feeds, for [`Catalog::feed_positions`]. Call it before the backup.
+/// The current positions of all feeds, for [`Catalog::feed_positions`]. Call it before the backup.
 /// A feed that fails does not prevent the backup; `notify` receives its error.
 pub async fn fetch_feed_positions(
     client: &Client,
@@ -140,11 +140,12 @@ impl Follower<'_> {
                         .changes
                         .iter()
                         .for_each(|change| writer.add_change(&change.key, &change.object));
-                    let lacks_nodes = batch.missing_nodes > self.max_missing_nodes;
-                    if batch.is_caught_up && !lacks_nodes {
+                    let is_missing_nodes = batch.missing_nodes > self.max_missing_nodes;
+                    if batch.is_caught_up && !is_missing_nodes {
                         writer.complete_until = requested_at;
                     }
-                    lacks_nodes.then(|| format!("{} nodes do not respond", batch.missing_nodes))
+                    is_missing_nodes
+                        .then(|| format!("{} nodes do not respond", batch.missing_nodes))
                 }
                 Err(error) if error.is_retryable() => {
                     tokio::time::sleep(RETRY_BACKOFF).await;

@@ -36,7 +36,7 @@ pub async fn restore_definition(
     Ok(settings)
 }
 
-/// With another N, R and W become a majority.
+/// If `n` differs from the saved N, both R and W become a majority of `n`.
 fn with_replicas(saved: &KeyspaceSettings, n: usize) -> KeyspaceSettings {
     let mut settings = saved.clone();
     if n != saved.replicas() {

@@ -14,7 +14,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 /// A holder stops if it has not renewed its lock for 3 minutes.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(180);
 /// Other commands ignore a lock after 10 minutes, when the holder's last requests have ended.
-const EXPIRY_SECONDS: i64 = 600;
+const LOCK_EXPIRY_SECONDS: i64 = 600;
 
 /// Runs `work` unless another command holds a lock. `random` names this command's lock file.
 pub async fn run_locked<T>(
@@ -30,7 +30,7 @@ pub async fn run_locked<T>(
         check_other_locks(repository, &path).await?;
         work.await
     });
-    // Each step checks the wall clock, because timers stand still while a machine is suspended.
+    // Each step checks the wall clock, because timers stop while a machine is suspended.
     let guarded = poll_fn(|context| {
         if renewed_at.get().elapsed().is_ok_and(|age| age > HOLD_TIMEOUT) {
             return Poll::Ready(Err(BackupError::LockExpired));
@@ -44,13 +44,13 @@ pub async fn run_locked<T>(
     result
 }
 
-/// Each command writes its lock before it lists the others, so of two at least one fails. Ages are
-/// measured by the clock of the store.
+/// Each command writes its lock before it lists the others, so at least one of two concurrent
+/// commands fails. Ages are measured by the clock of the store.
 async fn check_other_locks(repository: &Repository, path: &str) -> Result<()> {
     let mut locks = repository.list_files("locks").await?;
     let own = locks.iter().position(|lock| lock.location.as_ref() == path);
     let now = locks.remove(own.ok_or(BackupError::LockExpired)?).last_modified;
-    match locks.iter().find(|lock| (now - lock.last_modified).num_seconds() < EXPIRY_SECONDS) {
+    match locks.iter().find(|lock| (now - lock.last_modified).num_seconds() < LOCK_EXPIRY_SECONDS) {
         Some(lock) => Err(BackupError::Locked(lock.location.to_string())),
         None => {
             repository.delete_files(locks.into_iter().map(|lock| lock.location).collect()).await

@@ -28,7 +28,7 @@ pub struct BackupObject<'a> {
 /// Reads the keyspaces and nodes that its catalog lists.
 pub struct BackupReader {
     pub catalog: Catalog,
-    /// All at first; several restores can divide them.
+    /// The partitions to read, by default all. Parallel restores each take a part.
     pub partitions: Range<u16>,
     pub(super) repository: Repository,
     pub(super) cache: Rc<ChunkCache>,
@@ -63,7 +63,8 @@ impl BackupReader {
         })
     }
 
-    /// Includes the logged changes up to a time that every log must reach, or else all.
+    /// Includes the logged changes up to `until_micros`, or all if it is `None`. Fails if a log
+    /// ends before that time.
     pub async fn include_logs(&mut self, until_micros: Option<u64>) -> Result<()> {
         for keyspace in self.catalog.keyspaces.keys() {
             let mut log = ChangeLog::open(&self.repository, &self.catalog, keyspace).await?;

@@ -13,9 +13,9 @@ use super::catalog::{Catalog, ChunkId, StoredFile};
 use super::cipher::Cipher;
 use super::{BackupError, Result};
 
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 const HEADER_PATH: &str = "repository.json";
-/// Its name as a chunk distinguishes a wrong key from damage.
+/// The header stores the chunk id of this text, which distinguishes a wrong key from damage.
 const KEY_CHECK: &[u8] = b"key check";
 
 /// The only file without a seal.
@@ -48,7 +48,7 @@ impl Repository {
         let bytes = bytes.ok_or_else(|| BackupError::NoRepository(location.name.clone()))?;
         let header: Header = serde_json::from_slice(&bytes)
             .map_err(|_| BackupError::NotEmpty(location.name.clone()))?;
-        if header.format != FORMAT {
+        if header.format != FORMAT_VERSION {
             return Err(BackupError::Format(header.format));
         }
         let cipher = Arc::new(Cipher::new(&header.id, location.secret.as_deref())?);
@@ -71,7 +71,7 @@ impl Repository {
         let id = format!("{random:016x}");
         let cipher = Cipher::new(&id, location.secret.as_deref())?;
         let key_check = location.secret.as_ref().map(|_| cipher.name_chunk(KEY_CHECK));
-        let header = encode_json(&Header { format: FORMAT, id, key_check });
+        let header = encode_json(&Header { format: FORMAT_VERSION, id, key_check });
         location.store.put_opts(&HEADER_PATH.into(), header.into(), PutMode::Create.into()).await?;
         Self::open(location).await
     }

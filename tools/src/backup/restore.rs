@@ -31,7 +31,7 @@ pub struct RestoreOptions {
     pub bytes_per_second: u64,
 }
 
-/// Numbers of keys; they grow while the restore runs.
+/// Key counts, updated while the restore runs.
 #[derive(Debug, Default, Serialize)]
 pub struct RestoreProgress {
     pub restored: Cell<u64>,

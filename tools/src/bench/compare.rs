@@ -40,7 +40,12 @@ pub enum Verdict {
 
 impl From<Verdict> for &str {
     fn from(verdict: Verdict) -> &'static str {
-        ["no difference", "better", "worse", "mixed"][verdict as usize]
+        match verdict {
+            Verdict::NoDifference => "no difference",
+            Verdict::Better => "better",
+            Verdict::Worse => "worse",
+            Verdict::Mixed => "mixed",
+        }
     }
 }
 
@@ -212,7 +217,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// A side that fails requests or stands still must not win by the latency of the rest.
+    /// A side that fails requests or stalls must not win by the latency of the rest.
     fn compare_failures(&mut self, a: &[&Report], b: &[&Report]) {
         let a = a.iter().copied().map(compute_failure_percent).sum::<f64>() / a.len() as f64;
         let b = b.iter().copied().map(compute_failure_percent).sum::<f64>() / b.len() as f64;

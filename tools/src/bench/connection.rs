@@ -26,7 +26,7 @@ pub const READ_BUFFER_BYTES: usize = 256 * 1024;
 pub struct Connection {
     /// `None` from a failure until the replacement.
     stream: Option<Stream<TcpStream>>,
-    pub accepts_requests: bool,
+    pub can_accept_requests: bool,
     /// Index into [`Driver::nodes`].
     pub node: usize,
     /// Server core whose keys the connection requests.
@@ -51,7 +51,7 @@ impl Connection {
     pub fn new(node: usize, core: usize, depth: usize) -> Connection {
         Connection {
             stream: None,
-            accepts_requests: false,
+            can_accept_requests: false,
             node,
             core,
             sent_bytes: 0,
@@ -70,13 +70,13 @@ impl Connection {
     pub fn attach_stream(&mut self, stream: Stream<TcpStream>, node: usize) {
         self.stream = Some(stream);
         self.node = node;
-        self.accepts_requests = true;
+        self.can_accept_requests = true;
     }
 
     /// Returns the requests that were in flight.
     pub fn close(&mut self) -> Vec<Request> {
         self.stream = None;
-        self.accepts_requests = false;
+        self.can_accept_requests = false;
         self.partial_len = 0;
         self.output.clear();
         self.written = 0;
@@ -90,7 +90,7 @@ impl Connection {
 
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.accepts_requests && !self.free_slots.is_empty()
+        self.can_accept_requests && !self.free_slots.is_empty()
     }
 
     /// Appends a request to the output buffer; requires fewer than `depth` in flight.
@@ -142,9 +142,9 @@ impl Connection {
         loop {
             let Some(stream) = &mut self.stream else { return Ok(()) };
             let is_encrypted = stream.is_encrypted();
-            let use_scratch = self.partial_len == 0;
+            let is_in_scratch = self.partial_len == 0;
             let target: &mut [u8] =
-                if use_scratch { &mut *scratch } else { &mut self.partial[self.partial_len..] };
+                if is_in_scratch { &mut *scratch } else { &mut self.partial[self.partial_len..] };
             let capacity = target.len();
             let read = match stream.read(target) {
                 Ok(0) => return Err(build_closed_error()),
@@ -154,7 +154,7 @@ impl Connection {
                 Err(e) => return Err(BenchError::io("reading replies", e)),
             };
             self.received_bytes += read as u64;
-            if use_scratch {
+            if is_in_scratch {
                 let (used, need) =
                     self.complete_replies(driver, &scratch[..read], &mut complete)?;
                 if used < read {

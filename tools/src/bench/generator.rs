@@ -19,8 +19,8 @@ use super::workload::Workload;
 const UPKEEP_INTERVAL_NANOS: u64 = 20_000_000;
 /// The loop spins instead of sleeping for the last 2 ms before a scheduled send, because epoll
 /// sleeps in whole milliseconds.
-const SPIN_NANOS: u64 = 2_000_000;
-/// A core that owns hardly any of the drawn keys gets a foreign one after 32 draws per core.
+const MAX_SPIN_NANOS: u64 = 2_000_000;
+/// After 32 draws per core without a key that it owns, a core is sent another core's key.
 const MAX_DRAWS_PER_CORE: usize = 32;
 /// With fewer than 256 keys per core, one source serves all connections, and the server forwards
 /// requests.
@@ -208,7 +208,7 @@ impl<D: Driver> Generator<D> {
         let timeout = match rate.map(|rate| phase.next_send(rate).saturating_sub(now)) {
             // A request is overdue, so all connections are full until a reply arrives.
             None | Some(0) => UPKEEP_INTERVAL_NANOS,
-            Some(wait) => wait.saturating_sub(SPIN_NANOS).min(UPKEEP_INTERVAL_NANOS),
+            Some(wait) => wait.saturating_sub(MAX_SPIN_NANOS).min(UPKEEP_INTERVAL_NANOS),
         };
         match self.pool.poll.poll(events, Some(Duration::from_nanos(timeout))) {
             Err(e) if e.kind() == std::io::ErrorKind::Interrupted => return Ok(()),
@@ -354,7 +354,7 @@ fn find_reply_error<'a>(
         (Op::Get | Op::Rmw, Outcome::Value(value)) => {
             if value.len() != values.size() {
                 Ok(Some("wrong-length"))
-            } else if checks_content && !values.matches(request.key, value) {
+            } else if checks_content && !values.is_value_of(request.key, value) {
                 Ok(Some("wrong-content"))
             } else {
                 Ok(None)

@@ -151,8 +151,8 @@ impl Values {
         self.size
     }
 
-    /// Returns the key number, how many bytes of it the value starts with, and the rest of the
-    /// value.
+    /// Returns the stamp (the encoded key number), the number of stamp bytes that start the value,
+    /// and the rest of the value.
     #[inline]
     pub fn derive_parts(&self, number: u64) -> ([u8; STAMP_BYTES], usize, &[u8]) {
         let stamp = STAMP_BYTES.min(self.size);
@@ -171,8 +171,7 @@ impl Values {
         value.extend_from_slice(body);
     }
 
-    /// Whether `value` is the value of key `number`.
-    pub fn matches(&self, number: u64, value: &[u8]) -> bool {
+    pub fn is_value_of(&self, number: u64, value: &[u8]) -> bool {
         let (number, stamp, body) = self.derive_parts(number);
         value.len() == self.size && value[..stamp] == number[..stamp] && value[stamp..] == *body
     }
@@ -259,13 +258,13 @@ mod tests {
             let mut value = Vec::new();
             values.write(77, &mut value);
             assert_eq!(value.len(), size);
-            assert!(values.matches(77, &value));
+            assert!(values.is_value_of(77, &value));
             if size >= STAMP_BYTES {
-                assert!(!values.matches(78, &value));
+                assert!(!values.is_value_of(78, &value));
             }
             if let Some(last) = value.last_mut() {
                 *last ^= 1;
-                assert!(!values.matches(77, &value));
+                assert!(!values.is_value_of(77, &value));
             }
         }
     }

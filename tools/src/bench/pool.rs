@@ -90,7 +90,7 @@ impl Pool {
             if self.connections[index].oldest_request().is_none() {
                 self.attach_stream(dialed)?;
             } else {
-                self.connections[index].accepts_requests = false;
+                self.connections[index].can_accept_requests = false;
                 self.replacements.insert(index, dialed);
             }
         }

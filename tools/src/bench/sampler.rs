@@ -13,7 +13,7 @@ use super::server_side::{Counters, to_mib};
 
 const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one node did during a measurement, as far as it responded.
+/// The work of one node during a measurement, from the readings that succeeded.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct NodeWork {
     pub addr: String,

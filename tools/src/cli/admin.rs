@@ -103,7 +103,8 @@ pub async fn control_scrub(client: &Client, args: &ScrubArgs) -> Result<Exit, Cl
         return Ok(Exit::Ok);
     }
     print(
-        b"this node serves no keys of them until other replicas restore them; see docs/DAMAGE.md\n",
+        b"this node cannot serve these keys until other replicas restore them; see \
+          docs/DAMAGE.md\n",
     )?;
     Ok(Exit::Data)
 }

@@ -32,7 +32,7 @@ const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 pub enum CertsCommand {
     /// Create or renew certificates. Creates the authority first if the directory has none.
     Create(CreateArgs),
-    /// Show whom certificates name and when they expire. Exits with code 8 if one has expired.
+    /// Show the subject and expiry of certificates. Exits with code 8 if one has expired.
     Show {
         #[arg(required = true)]
         files: Vec<PathBuf>,

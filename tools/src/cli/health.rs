@@ -26,11 +26,11 @@ impl Health {
         for partition in 0..table.partitions() {
             let partition = PartitionId(partition as u16); // at most 2^15
             let replicas = table.preference_list(partition, topology.replicas);
-            let living = replicas.iter().filter(|id| is_alive(topology, **id)).count();
-            match living {
+            let alive = replicas.iter().filter(|id| is_alive(topology, **id)).count();
+            match alive {
                 0 => health.without_replica += 1,
-                _ if living == replicas.len() => health.complete += 1,
-                _ if living > replicas.len() / 2 => health.degraded += 1,
+                _ if alive == replicas.len() => health.complete += 1,
+                _ if alive > replicas.len() / 2 => health.degraded += 1,
                 _ => health.without_majority += 1,
             }
         }

@@ -31,7 +31,7 @@ pub fn parse_key(text: &OsStr, is_escaped: bool) -> Result<Vec<u8>, CliError> {
     })
 }
 
-/// Leaves only bytes that neither a shell nor the parser of arguments interprets.
+/// Leaves only bytes that neither a shell nor the argument parser interprets.
 pub fn escape_key(key: &[u8], out: &mut Vec<u8>) {
     for (at, &byte) in key.iter().enumerate() {
         if byte.is_ascii_alphanumeric() || b"/:._".contains(&byte) || byte == b'-' && at > 0 {

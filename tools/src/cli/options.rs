@@ -78,7 +78,7 @@ pub enum Command {
     #[command(visible_aliases = ["del", "rm"])]
     Delete(DeleteArgs),
     /// Change a counter, set, register or map. Prints the new count, or how many members or fields
-    /// came or went.
+    /// were added or removed.
     Mutate(MutateArgs),
     /// List keys, optionally those with a prefix. Keys are sorted within each core only.
     #[command(visible_alias = "list")]
@@ -267,7 +267,7 @@ pub struct PutArgs {
     /// Value to store, or `-` for standard input. Defaults to piped input that is not empty.
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
-    /// Let the value expire after this time, whatever the keyspace says: seconds, or with a unit as
+    /// Let the value expire after this time, overriding the keyspace: seconds, or with a unit as
     /// in `30s` and `2h`.
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     pub ttl: Option<Duration>,
@@ -316,7 +316,7 @@ pub struct LsArgs {
     /// List only keys with this prefix.
     #[arg(default_value = "")]
     pub prefix: OsString,
-    /// Print unusual bytes of keys as %XX, and read them so in the prefix. Without this or --json,
+    /// Print unusual bytes of keys as %XX, and decode %XX in the prefix. Without this or --json,
     /// keys with control characters are left out and the exit code is 8.
     #[arg(long, short)]
     pub escaped: bool,

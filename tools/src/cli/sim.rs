@@ -148,8 +148,8 @@ pub fn run(args: &SimArgs) -> Result<Exit, CliError> {
     Ok(if passed { Exit::Ok } else { Exit::Data })
 }
 
-/// Default time with faults: shorter above 300 nodes, because the cost grows quadratically.
 const SMALL_CLUSTER_FAULT_MILLIS: u64 = 30_000;
+/// Above 300 nodes the default time with faults is shorter, because the cost grows quadratically.
 const LARGE_CLUSTER_FAULT_MILLIS: u64 = 10_000;
 const MAX_SMALL_CLUSTER_NODES: usize = 300;
 

@@ -150,7 +150,7 @@ fn format_micros(micros: u64) -> String {
     }
 }
 
-/// Leaves out the middle of a long key, so that its numbers fit 80 columns. JSON has it whole.
+/// Leaves out the middle of a long key, so that its row fits 80 columns. JSON has the full key.
 fn shorten_key(key: &str) -> String {
     const CHARS_PER_END: usize = 19;
     let mut chars: Vec<char> = key.chars().collect();

@@ -16,7 +16,7 @@ use super::render::{JsonBytes, Token, ValueJson, encode_token};
 use super::replace_file::{PUBLIC_MODE, replace_file};
 use super::{print, print_json};
 
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct WatchArgs {
@@ -85,8 +85,8 @@ async fn fetch_batch(watch: &mut Watch) -> Result<ChangeBatch, CliError> {
             Err(error)
                 if error.is_retryable() && error.code() != Some(ErrorCode::UnknownKeyspace) =>
             {
-                eprintln!("{error}; retrying in {RETRY_PAUSE:?}");
-                tokio::time::sleep(RETRY_PAUSE).await;
+                eprintln!("{error}; retrying in {RETRY_BACKOFF:?}");
+                tokio::time::sleep(RETRY_BACKOFF).await;
             }
             result => return Ok(result?),
         }

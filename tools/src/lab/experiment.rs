@@ -25,11 +25,10 @@ const MAX_QUICK_SECONDS: u64 = 10;
 const REQUESTS_PER_KEY: u64 = 4;
 /// Leaves a slow virtual core the time to compact ten times what is written.
 const MAX_DEFAULT_RATE: u64 = 4_000;
-/// Bytes per second. Above 16 MiB/s the engine sees a burst and postpones compactions, which hides
-/// the differences between strategies.
-const MAX_DEFAULT_WRITE_RATE: u64 = 6 << 20;
-/// Bytes per second.
-const MAX_DEFAULT_READ_RATE: u64 = 40 << 20;
+/// Above 16 MiB/s the engine detects a burst and postpones compactions, which hides the
+/// differences between strategies.
+const MAX_DEFAULT_WRITE_BYTES_PER_SECOND: u64 = 6 << 20;
+const MAX_DEFAULT_READ_BYTES_PER_SECOND: u64 = 40 << 20;
 /// The default rate is derived from the first 100,000 requests.
 const SAMPLED_REQUESTS: u64 = 100_000;
 
@@ -165,8 +164,8 @@ fn choose_default_rate(requests: impl Iterator<Item = TraceRecord>, mean_entry_b
             TracedOp::List => read += mean_entry_bytes * u64::from(request.size),
         }
     }
-    let by_writes = MAX_DEFAULT_WRITE_RATE * SAMPLED_REQUESTS / written;
-    let by_reads = MAX_DEFAULT_READ_RATE * SAMPLED_REQUESTS / read;
+    let by_writes = MAX_DEFAULT_WRITE_BYTES_PER_SECOND * SAMPLED_REQUESTS / written;
+    let by_reads = MAX_DEFAULT_READ_BYTES_PER_SECOND * SAMPLED_REQUESTS / read;
     by_writes.min(by_reads).clamp(1, MAX_DEFAULT_RATE)
 }
 

@@ -16,7 +16,7 @@ use super::source::Source;
 use crate::interrupt;
 use crate::login::Login;
 
-/// A prime number, so that samples do not follow the rhythm of flushes.
+/// A prime number, so that samples do not synchronize with flushes.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(97);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -94,7 +94,7 @@ async fn run_phases(
     let pace = Pace::Rate(experiment.rate);
     sender.send_requests(requests.take(experiment.warmup_requests() as usize), pace).await?;
     let measured = requests.take(experiment.requests as usize);
-    let mut figures = measure_steady(client, &sender, measured, pace).await?;
+    let mut figures = measure_steady_state(client, &sender, measured, pace).await?;
 
     let before = Snapshot::take(client).await?;
     let burst = requests.take(experiment.burst_requests() as usize);
@@ -119,7 +119,7 @@ async fn wait_for_compaction(client: &Client) -> Result<(), LabError> {
     Err(LabError::Unsettled(SETTLE_TIMEOUT.as_secs()))
 }
 
-async fn measure_steady(
+async fn measure_steady_state(
     client: &Client,
     sender: &Sender,
     requests: impl Iterator<Item = TraceRecord>,

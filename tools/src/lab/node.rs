@@ -38,7 +38,7 @@ impl Node {
         let child = Command::new(&server)
             .args(["dev", "--cores", "1", "--port", &port.to_string(), "--data-dir"])
             .arg(dir)
-            // Settings in the user's environment would change the experiment unrecorded.
+            // Settings in the user's environment would change the experiment without a record.
             .env_clear()
             .env("CORONET_LISTEN_PEERS", address(1))
             .env("CORONET_LISTEN_HTTP", address(2))

@@ -130,7 +130,7 @@ impl Report<'_> {
         let mut header = vec!["configuration", "frontier", "fits"];
         header.extend(metrics.iter().map(|metric| metric.title()));
         let mut table = Table::new(&header);
-        let mark = |is_so: bool| if is_so { "yes" } else { "" }.to_owned();
+        let mark = |is_marked: bool| if is_marked { "yes" } else { "" }.to_owned();
         for row in self.rows {
             let mut cells = vec![
                 row.configuration.name.clone(),

@@ -7,7 +7,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use coronet_net::codec::ClusterRequest;
-use coronet_ring::region::RegionId;
 use coronet_ring::region::partners::RegionCommand;
 use coronet_ring::topology::Command;
 use coronet_ring::{Cycle, KeyspaceId};
@@ -21,11 +20,11 @@ use super::{RegionView, Relay, RelayEnv, RelayError};
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a failure, because an export starts again from its beginning.
 const EXPORT_BACKOFF: Duration = Duration::from_secs(3);
-/// The 2 cycles before the present one may still get candidates, or have ghosts on replicas.
+/// The 2 cycles before the current one may still get candidates, or have ghosts on replicas.
 const OPEN_CYCLES: u64 = 2;
-/// A failure repeats the export of 16 cycles, or of more after cycles without garbage.
+/// One export covers up to 16 cycles, or more after cycles without garbage; a failure repeats it.
 const MIN_EXPORTED_CYCLES: u64 = 16;
-/// A further export replaces the newest one, which it includes.
+/// With 64 exports waiting, a new one replaces the newest, whose cycles it includes.
 const MAX_WAITING_EXPORTS: usize = 64;
 
 /// What an export to one partner relies on. After a change all uncleared garbage is exported again.
@@ -136,8 +135,7 @@ fn build_scope<E: RelayEnv>(route: &Route<'_, E>) -> Result<ExportScope, RelayEr
     let home = &route.home.view;
     let partner = &route.partner.view;
     // A region that only the partner knows could be added here later, with its ghosts.
-    let is_known = |id: &RegionId| *id == home.id() || home.regions().partners.contains_key(id);
-    if !partner.regions().partners.keys().all(is_known) {
+    if !partner.regions().partners.keys().all(|id| home.is_self_or_partner(id)) {
         return Err(RelayError::NotPaired);
     }
     Ok(ExportScope {

@@ -20,7 +20,7 @@ use super::view::KeyspacePartition;
 use super::{RegionView, RelayEnv, RelayError};
 
 /// Most comparisons take one round trip between the regions and find equal sums.
-const MAX_COMPARISONS: usize = 128;
+const MAX_CONCURRENT_COMPARISONS: usize = 128;
 /// The pause between two passes over the gaps doubles while comparisons fail.
 const MIN_GAP_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_GAP_BACKOFF: Duration = Duration::from_secs(8);
@@ -38,7 +38,7 @@ pub(super) struct PartnerReplica {
 /// The replicas of a partner with writes that the relay has missed.
 #[derive(Default)]
 pub(super) struct Gaps {
-    /// The number distinguishes a further gap during the comparison.
+    /// The number of each replica's latest gap; it changes if a gap opens during the comparison.
     open: RefCell<BTreeMap<PartnerReplica, u64>>,
     last_gap: Cell<u64>,
     /// Keyspaces with values that expire, which no sum covers.
@@ -70,7 +70,7 @@ impl Gaps {
 /// Which leaves a comparison lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Depth {
-    /// Those whose sums have the same difference twice.
+    /// The leaves whose sums differ by the same amount in two readings, 2 s apart.
     Unchanged,
     Differing,
     All,
@@ -83,7 +83,7 @@ pub(super) async fn close_gaps<E: RelayEnv>(inflow: &Inflow<'_, E>) {
         inflow.env.sleep(backoff).await;
         let gaps = inflow.gaps.open.borrow().clone();
         let steps = gaps.into_iter().map(|(replica, number)| close_gap(inflow, replica, number));
-        backoff = match run_all(steps, MAX_COMPARISONS).await {
+        backoff = match run_steps(steps, MAX_CONCURRENT_COMPARISONS).await {
             Ok(()) | Err(RelayError::Disconnected) => MIN_GAP_BACKOFF,
             Err(error) => {
                 inflow.log_failure(&error);
@@ -136,7 +136,7 @@ pub(super) async fn run_rounds<E: RelayEnv>(inflow: &Inflow<'_, E>) {
                 let has_gap = inflow.gaps.open.borrow().contains_key(&replica);
                 (!has_gap).then(|| compare_replica(inflow, replica, depth))
             });
-            if let Err(error) = run_all(steps, MAX_COMPARISONS).await {
+            if let Err(error) = run_steps(steps, MAX_CONCURRENT_COMPARISONS).await {
                 inflow.log_failure(&error);
             }
         }
@@ -144,7 +144,7 @@ pub(super) async fn run_rounds<E: RelayEnv>(inflow: &Inflow<'_, E>) {
 }
 
 /// Runs every step, `limit` at a time, and returns the first error.
-async fn run_all(
+async fn run_steps(
     steps: impl Iterator<Item = impl Future<Output = Result<(), RelayError>>>,
     limit: usize,
 ) -> Result<(), RelayError> {
@@ -171,6 +171,11 @@ async fn compare_replica<E: RelayEnv>(
         }
     }
     result
+}
+
+/// `end` is the last key that both pages cover; `None` if both listings are complete.
+fn is_covered(entry: &KeyDigest, end: Option<&[u8]>) -> bool {
+    end.is_none_or(|end| entry.key.as_slice() <= end)
 }
 
 struct Comparison<'a, E: RelayEnv> {
@@ -219,16 +224,16 @@ impl<E: RelayEnv> Comparison<'_, E> {
     async fn copy_leaves(&self, leaves: LeafSet) -> Result<(), RelayError> {
         let _permit = self.inflow.listings.acquire().await;
         let mut result = Ok(());
-        let mut after = None;
+        let mut after: Option<Vec<u8>> = None;
         loop {
             let request = ReplicaRequest::ListLeaves { leaves, after };
             let (ours, theirs) = retry_step(self.inflow.env, || self.fetch_pages(&request)).await?;
             // Both pages cover the keys up to the earlier end.
             after = ours.next.iter().chain(&theirs.next).min().cloned();
-            let is_covered = |entry: &KeyDigest| after.as_ref().is_none_or(|end| entry.key <= *end);
-            let entries = theirs.entries.into_iter().filter(is_covered);
+            let entries =
+                theirs.entries.into_iter().filter(|entry| is_covered(entry, after.as_deref()));
             let steps = entries.map(|entry| self.copy_entry(entry, &ours.entries));
-            result = result.and(run_all(steps, MAX_KEYS_IN_FLIGHT).await);
+            result = result.and(run_steps(steps, MAX_KEYS_IN_FLIGHT).await);
             if after.is_none() {
                 return result;
             }

@@ -17,7 +17,7 @@ use super::{RelayEnv, RelayError};
 const MAX_EXPORTS_IN_FLIGHT: usize = 256;
 /// Larger objects are exported one at a time.
 const MAX_SMALL_OBJECT_BYTES: u32 = 8 << 10;
-/// Each replica lists the same keys. Beyond 64 MiB of them, some are exported more than once.
+/// All replicas list the same keys; duplicates are detected for only the first 64 MiB of keys.
 const MAX_REMEMBERED_BYTES: usize = 64 << 20;
 
 #[derive(Default)]
@@ -87,11 +87,11 @@ async fn export_key<E: RelayEnv>(
     if targets.is_empty() {
         return Err(RelayError::TooFewNodes);
     }
-    let _turn;
+    let _guard;
     let copies = match read_small_copies(&route.home, &sources, written).await? {
         Some(copies) => copies,
         None => {
-            _turn = inflow.large_export.lock().await;
+            _guard = inflow.large_export.lock().await;
             try_join_all(sources.iter().map(|node| route.home.read_copy(*node, written))).await?
         }
     };

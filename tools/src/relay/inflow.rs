@@ -18,12 +18,12 @@ use super::gateway::GatewayClient;
 use super::route::{Route, RouteEnd, retry_step};
 use super::{RelayEnv, RelayError, journals};
 
-/// Objects in flight from one partner. A larger object is copied alone.
+/// Limit for all objects in flight from one partner. A larger object is copied alone.
 const MAX_COPY_BYTES: u32 = 8 << 20;
 pub(super) const MAX_KEYS_IN_FLIGHT: usize = 512;
 const MIN_COPY_BYTES: u32 = MAX_COPY_BYTES / MAX_KEYS_IN_FLIGHT as u32;
 /// Each listing holds one page of keys of both regions.
-const MAX_LISTINGS: usize = 16;
+const MAX_CONCURRENT_LISTINGS: usize = 16;
 
 /// Why a key is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl<'a, E: RelayEnv> Inflow<'a, E> {
             partner: GatewayClient::new(env, label, &partner.addresses, Some(id)),
             gaps: Gaps::default(),
             caught_up_at: Cell::default(),
-            listings: Semaphore::new(MAX_LISTINGS),
+            listings: Semaphore::new(MAX_CONCURRENT_LISTINGS),
             large_export: Mutex::new(()),
             copy_bytes: Semaphore::new(MAX_COPY_BYTES as usize),
         }

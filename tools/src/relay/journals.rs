@@ -25,7 +25,7 @@ struct PartnerCore {
     end_partition: u16,
 }
 
-/// Each write with the nodes that list it: the journals of all its replicas do.
+/// Each write with the nodes whose journals list it, normally all of its replicas.
 type Writes = BTreeMap<WrittenKey, Vec<NodeId>>;
 
 struct JournalFollower<'a, E: RelayEnv> {

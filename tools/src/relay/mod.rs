@@ -78,10 +78,10 @@ impl<'a, E: RelayEnv> Relay<'a, E> {
 
     /// Never returns: every failure is logged and retried.
     pub async fn run(&self) {
-        join(self.home.follow_view(), self.take_turns()).await;
+        join(self.home.follow_view(), self.serve_or_stand_by()).await;
     }
 
-    async fn take_turns(&self) {
+    async fn serve_or_stand_by(&self) {
         let mut is_standby = false;
         loop {
             self.env.sleep(REPORT_INTERVAL).await;
@@ -110,12 +110,13 @@ impl<'a, E: RelayEnv> Relay<'a, E> {
         select(pin!(join(imports, exports)), pin!(reports)).await;
     }
 
+    fn is_superseded(&self, view: &RegionView, paired_since: u64) -> bool {
+        view.regions().paired_since != paired_since
+            || view.state.report.has_precedence_over(self.id)
+    }
+
     async fn send_reports(&self, inflows: &[Inflow<'_, E>], paired_since: u64) {
-        let is_superseded = |view: &RegionView| {
-            view.regions().paired_since != paired_since
-                || view.state.report.has_precedence_over(self.id)
-        };
-        while !self.home.view().is_ok_and(|view| is_superseded(&view)) {
+        while !self.home.view().is_ok_and(|view| self.is_superseded(&view, paired_since)) {
             let lags = inflows.iter().filter_map(|inflow| Some((inflow.id, inflow.lag()?)));
             let exported_before = self.exported_before.get();
             let report = RelayReport { relay: self.id, exported_before, lags: lags.collect() };

@@ -13,7 +13,7 @@ use super::gateway::{GatewayClient, VIEW_INTERVAL};
 use super::view::KeyspacePartition;
 use super::{RegionView, RelayEnv, RelayError};
 
-/// Each clearance outdates the routes in use, so a single failure means nothing.
+/// Each clearance outdates the routes in use, so single failures are expected.
 const MAX_ATTEMPTS: u32 = 4;
 
 /// The relay's own region and one partner, which accept each other's objects.

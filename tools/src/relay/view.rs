@@ -44,6 +44,14 @@ impl RegionView {
         self.topology.regions()
     }
 
+    pub fn has_ever_paired_with(&self, id: &RegionId) -> bool {
+        self.regions().partners.contains_key(id) || self.regions().removed.contains(id)
+    }
+
+    pub(super) fn is_self_or_partner(&self, id: &RegionId) -> bool {
+        *id == self.id() || self.regions().partners.contains_key(id)
+    }
+
     pub(super) fn partitions(&self) -> u32 {
         self.partition_map.partitions()
     }
@@ -68,7 +76,7 @@ impl RegionView {
         }
     }
 
-    /// Whether this region may take objects from `other`.
+    /// Fails unless this region may take objects from `other`.
     pub(super) fn check_partner(&self, other: &RegionView) -> Result<(), RelayError> {
         let partner = self.regions().partners.get(&other.id()).ok_or(RelayError::NotPaired)?;
         if other.state.cycle < partner.floor {

@@ -7,7 +7,7 @@ use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 /// Messages of one batch that are described; the others are counted.
 const MAX_DESCRIBED_MESSAGES: usize = 6;
 
-/// Returns the description and whether a client's request is concerned: gossip, handshakes and
+/// Returns the description and whether the bytes carry client traffic: gossip, handshakes and
 /// credit do not count.
 pub fn describe_frames(mut bytes: &[u8]) -> (String, bool) {
     let mut parts = Vec::new();

@@ -73,7 +73,7 @@ impl Model {
         self.next
     }
 
-    /// Puts acknowledged writes in doubt that `stop` may have lost.
+    /// Marks the acknowledged writes that `stop` may have lost as in doubt.
     pub fn on_stop(&mut self, stop: StopKind) {
         for key in self.keys.values_mut() {
             for attempt in &mut key.attempts {

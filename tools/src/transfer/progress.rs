@@ -27,6 +27,7 @@ pub enum Total<'a> {
 pub struct Progress {
     verb: &'static str,
     bar: Option<ProgressBar>,
+    is_quiet: bool,
     started: Instant,
     last_line: Instant,
     files: u64,
@@ -34,9 +35,9 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Each line starts with `verb`. With `quiet`, only notes are printed.
-    pub fn new(verb: &'static str, quiet: bool, total: Total<'_>) -> Progress {
-        let bar = (!quiet && std::io::stderr().is_terminal()).then(|| {
+    /// Each line starts with `verb`. With `is_quiet`, only notes are printed.
+    pub fn new(verb: &'static str, is_quiet: bool, total: Total<'_>) -> Progress {
+        let bar = (!is_quiet && std::io::stderr().is_terminal()).then(|| {
             let bar = ProgressBar::no_length();
             set_style(&bar, STYLE_WITHOUT_TOTAL);
             bar.set_prefix(verb);
@@ -44,9 +45,7 @@ impl Progress {
             bar
         });
         let now = Instant::now();
-        // Quiet: the next line is due in 136 years.
-        let last_line = if quiet { now + Duration::from_secs(u64::from(u32::MAX)) } else { now };
-        Progress { verb, bar, started: now, last_line, files: 0, bytes: 0 }
+        Progress { verb, bar, is_quiet, started: now, last_line: now, files: 0, bytes: 0 }
     }
 
     pub fn add_file(&mut self, bytes: u64) {
@@ -55,7 +54,7 @@ impl Progress {
         if let Some(bar) = &self.bar {
             bar.set_position(self.files);
             bar.set_message(self.format_amount());
-        } else if self.last_line.elapsed() >= LINE_INTERVAL {
+        } else if !self.is_quiet && self.last_line.elapsed() >= LINE_INTERVAL {
             self.last_line = Instant::now();
             eprintln!("{} {} files  {}", self.verb, self.files, self.format_amount());
         }

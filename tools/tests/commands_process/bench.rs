@@ -27,7 +27,8 @@ fn ycsb_workloads_run_their_operations() {
         ("f", &[Op::Get, Op::Rmw]),
     ] {
         let report = run_bench(&server.addr, &format!("--workload {name} --requests 200"));
-        assert_eq!((report.requests, report.failed()), (200, 0), "{}", report.format_text());
+        assert_eq!(report.requests, 200, "{}", report.format_text());
+        assert_eq!(report.failed(), 0, "{}", report.format_text());
         assert_eq!(report.ops().map(|(op, _)| op).collect::<Vec<_>>(), ops);
         assert!(report.ops().all(|(_, op)| op.missing < op.count), "{}", report.format_text());
         assert!(report.nodes[0].cpu_percent["0"] > 0.0);

@@ -1,4 +1,4 @@
-//! The benchmark, the conveniences of the command line and the Python client, against real nodes.
+//! Commands of `coronet` and the Python client, against real nodes.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // helpers of tests
 
 #[path = "../support/cluster.rs"]

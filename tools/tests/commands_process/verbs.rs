@@ -95,7 +95,8 @@ fn shell_script_remembers_its_keyspace_and_ends_at_a_failure() {
     run_line(&server.addr, "keyspace create carts --compaction fifo(max=1GB)");
     let script = "use carts\n# note\nput 'a b' \"c d\"\nget a\\ b\nuse default\nget 'a b'\nping\n";
     let output = pipe_input(&server.addr, "shell", script);
-    assert_eq!((output.status.code(), &output.stdout[..]), (Some(3), &b"c d"[..]));
+    assert_eq!(output.status.code(), Some(3));
+    assert_eq!(output.stdout, b"c d");
 }
 
 #[test]

@@ -97,8 +97,10 @@ fn backup_and_restore_need_the_admin_right_and_that_for_the_data() {
             grants: grants.split(' ').map(|text| text.parse().unwrap()).collect(),
             ..User::default()
         };
-        let is_allowed = |request| user.check_request(Scope::Keyspace("default"), request).is_ok();
-        assert_eq!([&backup, &restore].map(is_allowed), expected, "{grants}");
+        for (request, is_allowed) in [&backup, &restore].into_iter().zip(expected) {
+            let result = user.check_request(Scope::Keyspace("default"), request);
+            assert_eq!(result.is_ok(), is_allowed, "{grants}: {request:?}");
+        }
     }
 }
 
@@ -152,7 +154,7 @@ fn request_outside_the_scope_of_a_grant_is_denied() {
     }
 }
 
-/// Takes about 80,000 tries.
+/// Finds two keyspace names whose ids collide, in about 80,000 tries.
 fn find_names_with_one_id() -> (String, String) {
     let mut seen = HashMap::new();
     let mut names = (0..u32::MAX).map(|number| format!("tenant{number}"));

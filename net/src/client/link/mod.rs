@@ -82,7 +82,7 @@ struct PendingRequest {
 struct State {
     /// Encoded requests that the connection's task has not taken yet.
     output: Vec<u8>,
-    /// Length of the output stream up to `output`.
+    /// Bytes that the connection's task has taken so far: the stream offset of `output`.
     taken_bytes: u64,
     pending: HashMap<u64, PendingRequest>,
     next_id: u64,

@@ -1,4 +1,4 @@
-//! Cuts requests from the byte stream of a connection: head, `Content-Length` and chunked bodies.
+//! Splits a connection's byte stream into requests: head, `Content-Length` and chunked bodies.
 //!
 //! Strict where two parsers could disagree about the end of a request, because a proxy in front of
 //! the node would then pass on requests that it has not seen: a request with both lengths, a
@@ -226,7 +226,10 @@ impl<'a> Head<'a> {
         let len = match request.parse_with_uninit_headers(input, &mut headers) {
             Ok(Status::Complete(len)) => len,
             Ok(Status::Partial) => return Ok(None),
-            Err(error) => return Err(Refusal::fatal(400, format!("not an HTTP request: {error}"))),
+            Err(error) => {
+                let text = format!("not an HTTP request: {error}; check the protocol and the port");
+                return Err(Refusal::fatal(400, text));
+            }
         };
         let mut head = Head {
             method: request.method.unwrap_or_default(),
@@ -351,7 +354,7 @@ impl ChunkScan {
 }
 
 /// Length of the line with the size of a chunk, and that size: hex digits, an extension that is
-/// ignored, CRLF. `httparse` takes a line without digits for the last chunk.
+/// ignored, CRLF. `httparse` would mistake a line without digits for the last chunk.
 fn parse_chunk_line(bytes: &[u8]) -> Result<Option<(usize, usize)>, Refusal> {
     let invalid = || Refusal::fatal(400, "invalid length of a chunk: send hex digits and CRLF");
     let bytes = &bytes[..bytes.len().min(MAX_CHUNK_LINE_BYTES)];

@@ -15,7 +15,7 @@ const ANONYMOUS_LIMITS: MessageLimits =
 const LOGIN_REQUIRED_ERROR: &str =
     "authentication required: send a user and password (Basic), or a client certificate";
 
-/// What has to happen to the next request.
+/// Result of authenticating the next request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Admission<'a> {
     /// The end of the request's head has not arrived.

@@ -1,8 +1,8 @@
 //! HTTP/1.1: `docs/HTTP.md` describes the resources for clients.
 //!
-//! [`framing`] cuts requests from the stream, [`request`] decodes them into the typed requests of
+//! [`framing`] splits the stream into requests, [`request`] decodes them into typed requests of
 //! the binary protocol, [`response`] encodes the replies, [`refusal`] has the errors.
-//! [`monitoring`] serves the resources for operators. [`get_template`] spares most GETs the
+//! [`monitoring`] serves the resources for operators. [`get_template`] lets most GETs skip the
 //! first two steps. [`watch`] turns a connection into a stream of changes.
 
 mod framing;
@@ -255,7 +255,7 @@ impl HttpConnection {
         if let Some((hash, key_use)) = key_use {
             self.keys.add(hash, key_use);
             if key_use == KeyUse::Write {
-                // Without the client's key each attempt is a write of its own, first sent now.
+                // Without an idempotency key, each attempt is a new write, first sent now.
                 token = Some(call.token.unwrap_or_else(|| self.tokens.next()));
                 header.first_attempt = call.token.is_none().then_some(context.now);
             }
@@ -264,7 +264,7 @@ impl HttpConnection {
         true
     }
 
-    /// `None` if the next request may be read.
+    /// Authenticates the next request; `None` if it may be read.
     fn check_login(
         &mut self,
         input: &[u8],

@@ -40,7 +40,7 @@ impl MutationBody {
     pub(super) fn parse(body: &[u8]) -> Result<Self, Refusal> {
         check_size(body.len(), MAX_BODY_BYTES)?;
         serde_json::from_slice(body).map_err(|error| {
-            Refusal::new(400, format!("the body must be like {{\"increment\": 1}}: {error}"))
+            Refusal::new(400, format!("the body must look like {{\"increment\": 1}}: {error}"))
         })
     }
 

@@ -212,7 +212,7 @@ fn decode_list(query: &str, limits: &Limits) -> Result<Action<'static>, Refusal>
                 let valid = decoded
                     .filter(|cursor| cursor.len() <= ListBody::max_cursor_bytes(limits) as usize);
                 cursor = valid.ok_or_else(|| {
-                    Refusal::new(400, "invalid cursor: use that of the last response, or none")
+                    Refusal::new(400, "invalid cursor: use the one from the last response")
                 })?;
             }
             "limit" => {
@@ -296,11 +296,10 @@ fn decode_json_value<'a>(message: &Message<'a>) -> Result<(Cow<'a, [u8]>, Vec<u8
     let value = match (body.encoding.as_deref(), value) {
         (None, Cow::Borrowed(text)) => Cow::Borrowed(text.as_bytes()),
         (None, Cow::Owned(text)) => Cow::Owned(text.into_bytes()),
-        (Some("base64"), text) => Cow::Owned(
-            BASE64
-                .decode(text.as_bytes())
-                .map_err(|error| Refusal::new(400, format!("\"value\" is not base64: {error}")))?,
-        ),
+        (Some("base64"), text) => Cow::Owned(BASE64.decode(text.as_bytes()).map_err(|error| {
+            let text = format!("\"value\" is not base64: {error}; correct it");
+            Refusal::new(400, text)
+        })?),
         (Some(encoding), _) => {
             return Err(Refusal::new(
                 400,
@@ -344,7 +343,7 @@ fn decode_context(head: &Head<'_>, in_body: Option<&str>) -> Result<Vec<u8>, Ref
         }
         (header, body) => header.or(body).unwrap_or_default(),
     };
-    let damaged = || Refusal::new(400, "invalid context: use one that a response has returned");
+    let damaged = || Refusal::new(400, "invalid context: use one from an earlier response");
     decode_opaque(text).ok_or_else(damaged)
 }
 

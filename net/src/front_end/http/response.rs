@@ -18,7 +18,7 @@ const UNAUTHORIZED_HEAD: &[u8] =
     b"HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"coronet\"";
 const RAW_CONTENT_TYPE: &str = "application/octet-stream";
 
-/// What a response depends on besides the reply.
+/// Properties of a request that determine the format of its response.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ResponseOptions<'a> {
     /// The client wants the value as the body and the causal context as a header.
@@ -302,7 +302,7 @@ fn write_string(body: &mut Vec<u8>, text: &str) {
 }
 
 /// Whether the bytes are ASCII that JSON need not escape. Without an early exit the compiler checks
-/// 16 at once; `serde_json` takes them singly.
+/// 16 at once; `serde_json` checks one at a time.
 fn is_plain_text(bytes: &[u8]) -> bool {
     bytes.iter().fold(0, |found, byte| found | u8::from(is_special(*byte))) == 0
 }

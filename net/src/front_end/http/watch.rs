@@ -1,4 +1,4 @@
-//! The change feed as server-sent events: one WATCH after the other, until the connection closes.
+//! The change feed as server-sent events: one WATCH after another, until the connection closes.
 //!
 //! The node executes the next request only while the output has room, so a slow client holds a
 //! bounded amount of memory.
@@ -22,7 +22,7 @@ use crate::{Limits, Op, ReplyFrame, RequestHeader, Status};
 
 const STREAM_HEAD: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\
     Cache-Control: no-store\r\nConnection: close\r\n\r\n";
-/// Bounds the silence of a stream while some node hangs.
+/// Longest gap between two events while a node is unresponsive.
 const PAGE_TIMEOUT_MICROS: u32 = 2_000_000;
 
 #[derive(Debug, Clone, Default)]
@@ -66,7 +66,7 @@ pub(super) fn decode(
             }
         }
     }
-    // A browser reconnects with its first URL.
+    // A browser reconnects with its original URL, so the header takes precedence.
     if let Some(text) = head.get(Field::LastEventId) {
         query.position = decode_position(text, limits)?;
     }

@@ -249,7 +249,8 @@ fn describe_invalid_expiry(args: Arguments<'_>) -> String {
     format!("ERR invalid expire time in '{}' command", args.read_keyword(0).to_lowercase())
 }
 
-/// The argument `at` in units of `unit` milliseconds after `base`; it may be negative.
+/// Adds the argument at index `at`, in units of `unit` milliseconds, to `base`. The argument may be
+/// negative.
 fn add_time(args: Arguments<'_>, at: usize, base: u64, unit: i64) -> Result<Expiry, String> {
     let time =
         args.decode_number(at)?.checked_mul(unit).and_then(|time| time.checked_add_unsigned(base));
@@ -275,7 +276,7 @@ fn decode_expire(args: Arguments<'_>, base: u64, unit: i64) -> Result<Command<'_
     if args.len() > 3 {
         return Err(format!(
             "ERR the options of {} are not supported: two replicas could find their condition true \
-             at the same time",
+             at the same time; omit them",
             args.read_keyword(0)
         ));
     }

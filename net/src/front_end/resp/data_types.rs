@@ -20,7 +20,7 @@ pub(super) enum TypedCommand {
     ReadHash(HashQuery),
     /// An encoded mutation.
     Mutate(Vec<u8>),
-    /// Reads first, to remove also what the issuing replica has not received yet.
+    /// Reads first, so that the removal also covers writes that the issuing replica lacks.
     Remove {
         key: Vec<u8>,
         mutation: Vec<u8>,
@@ -42,7 +42,7 @@ pub(super) enum HashQuery {
     Field(Vec<u8>),
 }
 
-/// `None` if `name` is no command for a data type. The caller has checked the number of arguments.
+/// `None` if `name` is not a data type command. The caller has checked the number of arguments.
 pub(super) fn decode_typed<'a>(
     name: &str,
     args: Arguments<'a>,
@@ -110,7 +110,7 @@ impl TypedCommand {
         true
     }
 
-    /// `last` is the node's last reply, and no error.
+    /// `last` is the node's last reply and must not be an error.
     pub(super) fn write_reply(&self, last: &ReplyFrame<'_>, encoder: &mut Encoder<'_>) {
         if self.mutation().is_some() {
             // A removal from a key without a value ends after its read.

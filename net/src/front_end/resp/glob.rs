@@ -13,10 +13,10 @@ pub(super) fn is_match(pattern: &[u8], text: &[u8]) -> bool {
         } else if let Some(next) = match_byte(&pattern[p..], text[t]) {
             p += next;
             t += 1;
-        } else if let Some((after, swallowed)) = star {
+        } else if let Some((after, matched_to)) = star {
             p = after;
-            t = swallowed + 1;
-            star = Some((after, swallowed + 1));
+            t = matched_to + 1;
+            star = Some((after, matched_to + 1));
         } else {
             return false;
         }
@@ -24,7 +24,7 @@ pub(super) fn is_match(pattern: &[u8], text: &[u8]) -> bool {
     pattern[p..].iter().all(|byte| *byte == b'*')
 }
 
-/// Matches one byte with the front of a pattern. Returns the length of that front.
+/// Matches one byte against the first element of a pattern. Returns that element's length.
 fn match_byte(pattern: &[u8], byte: u8) -> Option<usize> {
     match *pattern {
         [] => None,
@@ -64,7 +64,7 @@ fn match_set(set: &[u8], byte: u8) -> Option<usize> {
     (is_member != is_inverted).then_some(at)
 }
 
-/// The start that all matches have in common.
+/// The prefix that all matches share.
 pub(super) fn find_literal_prefix(pattern: &[u8]) -> &[u8] {
     let end = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
     &pattern[..end]

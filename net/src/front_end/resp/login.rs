@@ -9,7 +9,7 @@ const MAX_ANONYMOUS_COMMANDS: u32 = 16;
 /// The user of `AUTH password`, as in Redis.
 const DEFAULT_USER: &[u8] = b"default";
 
-/// What has to happen to the next command.
+/// Result of authenticating the next command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Admission<'a> {
     Execute,
@@ -79,7 +79,7 @@ impl RespLogin {
         self.phase = Phase::LoggingIn;
     }
 
-    /// Empty commands count too: they get no reply, but take the time of a data core.
+    /// Empty commands count too: they get no reply, but cost CPU time on a data core.
     pub(super) fn count_refusal(&mut self) {
         self.refused_commands = self.refused_commands.saturating_add(1);
     }

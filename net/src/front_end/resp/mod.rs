@@ -1,6 +1,6 @@
 //! RESP2 and RESP3, the protocols of Redis: `docs/REDIS.md` lists the commands.
 //!
-//! [`parse`] cuts commands from the stream, [`command`] decodes them, [`session`] handles those
+//! [`parse`] splits the stream into commands, [`command`] decodes them, [`session`] handles those
 //! that concern only the connection. The others become a [`task`] of one or more requests of the
 //! binary protocol, whose replies [`reply`] encodes.
 
@@ -176,7 +176,7 @@ impl RespConnection {
     ) -> bool {
         let name = args.get(0);
         if name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:") {
-            // A web page makes a browser send HTTP here, with commands in the body.
+            // A malicious web page can make a browser send HTTP here, with commands in the body.
             self.refuse_command("ERR this is not an HTTP port: use a Redis client", output);
             self.is_closed = true;
             return true;

@@ -1,4 +1,4 @@
-//! Cuts commands from the byte stream of a connection: arrays of bulk strings, or lines of text.
+//! Splits a connection's byte stream into commands: arrays of bulk strings, or lines of text.
 
 use std::ops::Range;
 
@@ -18,7 +18,7 @@ pub(super) struct CommandLimits {
 #[derive(Debug, Default)]
 pub(super) struct CommandParser {
     arguments: Vec<Range<usize>>,
-    /// Arguments still to come; `None` before the length of the array is known.
+    /// Arguments not yet parsed; `None` before the length of the array is known.
     remaining: Option<usize>,
     /// Offset of the first unparsed byte.
     at: usize,

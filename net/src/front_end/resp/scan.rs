@@ -1,9 +1,9 @@
-//! SCAN and DBSIZE: walks through the keys of all partitions.
+//! SCAN and DBSIZE, which iterate over the keys of all partitions.
 //!
 //! Redis clients expect a cursor of 64 bits, which has no room for a key. So a reply ends with a
-//! whole partition, and the cursor names the next one. A partition that continues after
-//! [`MAX_REPLY_KEYS`] keys is walked 256 times: each reply has the keys whose hash ends with one
-//! byte. Either way a key that exists during the whole scan is returned, and the node stores no
+//! whole partition, and the cursor names the next one. A partition with more than
+//! [`MAX_REPLY_KEYS`] keys is scanned 256 times, once for each value of the last byte of the key
+//! hash. Either way a key that exists during the whole scan is returned, and the node stores no
 //! state.
 
 use coronet_ring::{KeyspaceId, PartitionId, key_hash};
@@ -83,8 +83,7 @@ impl Scan {
     pub(super) fn new(cursor: u64, pattern: Vec<u8>, count: u32, partitions: u32) -> Option<Self> {
         let start = Position::from_cursor(cursor, partitions)?;
         let count = count as usize;
-        let keys = Vec::new();
-        Some(Scan { partitions, start, pattern, count, keys, next: None })
+        Some(Scan { partitions, start, pattern, count, keys: Vec::new(), next: None })
     }
 
     pub(super) fn request_first_page(&self, id: u64, requests: &mut Requests<'_>) {
@@ -197,10 +196,8 @@ impl KeyCount {
     }
 
     pub(super) fn request_page(&self, id: u64, cursor: &[u8], requests: &mut Requests<'_>) {
-        let page_limit = MAX_PAGE_KEYS;
-        let prefix = &[][..];
-        requests
-            .send_request(id, &Request::List(ListBody { page_limit, credit: 1, prefix, cursor }));
+        let list = ListBody { page_limit: MAX_PAGE_KEYS, credit: 1, prefix: &[], cursor };
+        requests.send_request(id, &Request::List(list));
     }
 
     /// Adds a page; true if the count is complete.

@@ -41,9 +41,8 @@ impl Session {
             self.is_in_transaction = false;
             return Ok(());
         }
-        Err(
-            "ERR not executed, there are no transactions: send DISCARD, then repeat it without MULTI",
-        )
+        Err("ERR not executed, there are no transactions: send DISCARD, then repeat it without \
+             MULTI")
     }
 
     /// Appends the reply to a command without keys.
@@ -139,12 +138,12 @@ impl Session {
     }
 
     fn execute_client_command(&mut self, args: Arguments<'_>, out: &mut Vec<u8>) {
-        let is_valid_name = match args.read_keyword(1).as_str() {
+        let name_result = match args.read_keyword(1).as_str() {
             "SETNAME" => self.set_name(args.get(2)),
             _ => Ok(()),
         };
         let mut encoder = self.new_encoder(out);
-        match (args.read_keyword(1).as_str(), is_valid_name) {
+        match (args.read_keyword(1).as_str(), name_result) {
             (_, Err(error)) => encoder.write_error(&error),
             ("SETNAME" | "SETINFO" | "NO-EVICT" | "NO-TOUCH", _) => encoder.write_simple("OK"),
             ("ID", _) => encoder.write_integer(self.client_id),
@@ -182,8 +181,10 @@ fn write_hello_reply(encoder: &mut Encoder<'_>, client_id: i64) {
 /// The text of the INFO reply. Clients wait until `loading` is 0.
 fn format_info() -> String {
     format!(
-        "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\ncoronet_version:{}\r\n\
-         \r\n# Persistence\r\nloading:0\r\n\r\n# Replication\r\nrole:master\r\nconnected_slaves:0\r\n",
+        "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\n\
+         coronet_version:{}\r\n\
+         \r\n# Persistence\r\nloading:0\r\n\r\n# Replication\r\nrole:master\r\n\
+         connected_slaves:0\r\n",
         env!("CARGO_PKG_VERSION")
     )
 }

@@ -1,4 +1,4 @@
-//! The commands that are served, and why others are not.
+//! The supported commands, and the reasons for refusing others.
 
 /// A command's metadata, as COMMAND reports it.
 #[derive(Debug, Clone, Copy)]
@@ -108,7 +108,7 @@ const REFUSED_COMMANDS: &[(&[&str], &str)] = &[
     ),
     (
         &["KEYS", "RANDOMKEY", "FLUSHALL", "FLUSHDB"],
-        "it would take long in a large database; use SCAN",
+        "it would take too long in a large database; use SCAN",
     ),
 ];
 
@@ -116,6 +116,6 @@ const REFUSED_COMMANDS: &[(&[&str], &str)] = &[
 pub(super) fn describe_refusal(name: &str) -> String {
     match REFUSED_COMMANDS.iter().find(|(names, _)| names.contains(&name)) {
         Some((_, reason)) => format!("ERR {name} is not supported: {reason}"),
-        None => format!("ERR unknown command '{name}': COMMAND lists those that are served"),
+        None => format!("ERR unknown command '{name}': COMMAND lists the supported ones"),
     }
 }

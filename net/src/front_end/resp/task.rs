@@ -66,7 +66,7 @@ pub(super) struct ManyTask {
 enum ManyKind {
     Values(Vec<Option<Vec<u8>>>),
     Count(usize),
-    /// Keys, and whether they exist.
+    /// Each key, and whether it exists.
     Delete(Vec<(Vec<u8>, bool)>),
     /// Number of keys that existed.
     Deleting(usize),
@@ -94,7 +94,8 @@ impl UpdateTask {
                 if is_collection && self.update.reply == UpdateReply::OldValue {
                     Some(Err(WRONG_TYPE_ERROR.to_owned()))
                 } else {
-                    self.send_update(id, &found, requests).err().map(Ok)
+                    let is_sent = self.send_update(id, &found, requests);
+                    if is_sent { None } else { Some(Ok(false)) }
                 }
             }
             // The issuing replica lacks the value; the next read repairs it, or finds no value.
@@ -111,16 +112,9 @@ impl UpdateTask {
         self.result.is_some()
     }
 
-    /// Sends the conditional write that updates the value in `found`.
-    ///
-    /// # Errors
-    /// `false`, for "unchanged", if the key has no value to rewrite or is already persistent.
-    fn send_update(
-        &mut self,
-        id: u64,
-        found: &GetReply<'_>,
-        requests: &mut Requests<'_>,
-    ) -> Result<(), bool> {
+    /// Sends the conditional write that updates the value in `found`. Sends nothing and returns
+    /// false if the key has no value to rewrite or is already persistent.
+    fn send_update(&mut self, id: u64, found: &GetReply<'_>, requests: &mut Requests<'_>) -> bool {
         let sibling = find_newest_sibling(found);
         let old_expiry = sibling.map_or(Expiry::NEVER, |sibling| sibling.expiry);
         let expiry = match self.update.expiry {
@@ -136,18 +130,18 @@ impl UpdateTask {
             let value = &Mutation::from(MutationOp::Touch).encode();
             let options = WriteOptions { expiry, ..WriteOptions::default() };
             requests.send_mutation(id, PutBody { key: &self.key, context: &[], value }, options);
-            return Ok(());
+            return true;
         }
         let value = match (&self.update.value, &self.old) {
             (Some(value), _) => value,
             (None, Some(value)) if !is_already_persistent => value,
-            (None, _) => return Err(false),
+            (None, _) => return false,
         };
         self.attempts += 1;
         let put = PutBody { key: &self.key, context: found.context(), value };
         let options = WriteOptions { expiry, if_unchanged: true, ..WriteOptions::default() };
         requests.send_put(id, put, options);
-        Ok(())
+        true
     }
 
     fn write_reply(&self, encoder: &mut Encoder<'_>) {
@@ -348,8 +342,8 @@ fn format_error(code: ErrorCode, body: &[u8]) -> String {
     format!("{kind} {code}: {text}")
 }
 
-/// The sibling for commands that know only one value. Siblings ascend by dot, so ties end as under
-/// last write wins.
+/// The sibling for commands that return one value. Siblings are sorted by dot, so ties are
+/// broken as under last write wins.
 pub(super) fn find_newest_sibling<'a>(found: &GetReply<'a>) -> Option<ReplySibling<'a>> {
     found.iter().max_by_key(|sibling| sibling.hlc)
 }

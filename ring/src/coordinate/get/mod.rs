@@ -20,9 +20,9 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::budget::Budgets;
 use super::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use super::outcome::RequestOutcome;
 use super::quorum::{
-    AckSummary, CoordinationError, QuorumMode, QuorumSize, ReplicaSet, RequestOutcome,
-    saturate_to_u8,
+    AckSummary, CoordinationError, QuorumMode, QuorumSize, ReplicaSet, saturate_to_u8,
 };
 use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::object::ObjectRef;

@@ -25,7 +25,8 @@ pub use start::{IssuerResponse, PutOptions, PutRequest};
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::message::{ClientWrite, ReplicaError, ReplicaRequest, ReplicaResponse};
-use super::quorum::{CoordinationError, RequestOutcome, saturate_to_u8};
+use super::outcome::RequestOutcome;
+use super::quorum::{CoordinationError, saturate_to_u8};
 use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::hlc::Hlc;
 use crate::causality::update::WriteKind;

@@ -114,7 +114,10 @@ pub enum CommandError {
     OtherShape,
     #[error("N = {n} is out of range: use 1 to {max}")]
     ReplicaCount { n: u8, max: u8 },
-    #[error("N has been changed for {MAX_REPLICA_COUNTS} keyspaces, the limit: create a new one")]
+    #[error(
+        "N has been changed for {MAX_REPLICA_COUNTS} keyspaces, the limit: create a new keyspace \
+         with that N"
+    )]
     TooManyCounts,
     #[error(
         "present and removed nodes exceed the limit of {MAX_NODE_IDS}: move the data to a new \
@@ -225,7 +228,7 @@ impl Topology {
         ids.filter(move |id| target.is_none_or(|target| target.node(*id).is_some()))
     }
 
-    /// Partitions that a node still has to fetch, for keyspaces with some N.
+    /// Partitions that a node still has to fetch for at least one possible N.
     pub fn list_unfilled(&self, node: NodeId) -> BTreeSet<PartitionId> {
         let partitions = (0..)
             .map(PartitionId)
@@ -245,7 +248,7 @@ impl Topology {
         })
     }
 
-    /// Whether a command has changed this version or an earlier one.
+    /// Whether this version already shows the effect of a command.
     pub fn has_applied(&self, command: &Command) -> bool {
         match command {
             // Another operator's change may have taken the epoch.

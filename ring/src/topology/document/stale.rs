@@ -13,7 +13,7 @@ use crate::region::partners::Regions;
 pub struct StaleNode {
     /// The cycle in which the cluster stopped waiting for the node.
     pub marked_in: Cycle,
-    /// The version of the topology since which the cycles stand still for the node's return.
+    /// The version of the topology since which the cycles are paused for the node's return.
     pub returning_since: Option<u64>,
 }
 

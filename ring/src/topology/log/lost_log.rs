@@ -5,9 +5,9 @@ use noraft::Message;
 use super::TopologyLog;
 
 impl TopologyLog {
-    /// `noraft` takes a reply that is behind an earlier one for a late duplicate, and would send
-    /// its sender nothing for the rest of the term. After a real duplicate this sends one needless
-    /// message.
+    /// `noraft` treats a reply with a lower index than an earlier one as a late duplicate, and
+    /// would send its sender nothing for the rest of the term. After a real duplicate this sends
+    /// one needless message.
     pub(super) fn resend_lost_entries(&mut self, reply: &Message) {
         let Message::AppendEntriesReply { from, term, last_position } = *reply else { return };
         let Some(acknowledged) = self.raft.follower_match_index(from) else { return };

@@ -223,8 +223,8 @@ impl TopologyLog {
         nodes
     }
 
-    /// On the leader: whether a majority of the voters has stored everything, and none joins or
-    /// leaves them.
+    /// On the leader: whether a majority of the voters has stored everything, and the set of
+    /// voters is not changing.
     pub fn is_settled(&self) -> bool {
         self.raft.commit_index() == self.last_index() && !self.raft.config().is_joint_consensus()
     }

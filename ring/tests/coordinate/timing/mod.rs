@@ -7,15 +7,14 @@ use coronet_ring::causality::update::WriteKind;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
-use coronet_ring::coordinate::list::{
-    ChunkResponse, ListCoordinator, ListPosition, ListRequest, ReplicaLookup,
-};
+use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ListRequest, ReplicaLookup};
 use coronet_ring::coordinate::message::{
     ReplicaError, ReplicaRequest, ReplicaResponse, hash_object,
 };
+use coronet_ring::coordinate::outcome::{ListPosition, RequestOutcome};
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
 use coronet_ring::coordinate::quorum::{
-    CoordinationError, Peer, QuorumMode, QuorumSize, ReplicaSet, RequestOutcome,
+    CoordinationError, Peer, QuorumMode, QuorumSize, ReplicaSet,
 };
 use coronet_ring::{Actor, CausalContext, Dot, Expiry, Hlc, NodeId, Object, PartitionId, Sibling};
 

@@ -12,14 +12,13 @@ use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
-use coronet_ring::coordinate::list::{
-    ChunkResponse, ListCoordinator, ListPosition, ListRequest, Page, ReplicaLookup,
-};
+use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ListRequest, ReplicaLookup};
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse, hash_object,
 };
+use coronet_ring::coordinate::outcome::{ListPosition, Page, RequestOutcome};
 use coronet_ring::coordinate::put::{PutCoordinator, PutOptions, PutRequest};
-use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet, RequestOutcome};
+use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::{
     Actor, CausalContext, Conflicts, Dot, Hlc, MergeOutcome, NodeId, ObjectRef, PartitionId, merge,
 };

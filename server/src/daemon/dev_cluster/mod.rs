@@ -32,7 +32,7 @@ use crate::rt::log_line;
 use control::send_reply;
 use process::{compute_client_port, node_dir, spawn_node, terminate_node};
 
-/// Most nodes, added ones included.
+/// Includes the nodes from `coronet dev add`.
 const MAX_NODES: u16 = 16;
 
 /// Nodes are identified by their index, which is their number minus 1.
@@ -55,7 +55,7 @@ struct DevCluster<'a> {
     args: &'a DevArgs,
     dir: &'a Path,
     events: Sender<Event>,
-    /// Includes the nodes that do not run.
+    /// Includes stopped nodes.
     node_count: u16,
     running: BTreeMap<u16, RunningNode>,
     /// Nodes that the announcement of the cluster waits for.

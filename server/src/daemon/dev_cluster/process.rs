@@ -10,7 +10,7 @@ use signal_hook::consts::SIGTERM;
 use crate::daemon::DevArgs;
 use crate::rt::executor::available_cpus;
 
-/// Distance of two nodes' client ports.
+/// Distance between the client ports of consecutive nodes.
 const PORT_STRIDE: u16 = 10;
 
 pub(super) fn compute_client_port(args: &DevArgs, index: u16) -> u16 {

@@ -7,8 +7,8 @@ use coronet_ring::NodeId;
 use super::{compute_sha256, format_audit_line};
 use crate::node::NodeEnv;
 
-/// Bytes of a derived id that the node chooses. The other 12 are a hash, so that a node cannot aim
-/// at the 64 bits that identify another one in the topology log.
+/// Bytes of a derived id that the node chooses. The other 12 are a hash, so that a node cannot
+/// forge the 64 bits that identify another node in the topology log.
 const NONCE_BYTES: usize = 4;
 
 /// The common name of a node's certificate.

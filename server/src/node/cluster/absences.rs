@@ -11,13 +11,14 @@ use super::ClusterConfig;
 use super::members::Members;
 use crate::node::NodeEnv;
 
-/// Twice per cycle. Each replay scans the hints that no replica can take, too.
+/// Hints for absent nodes are replayed only twice per cycle, because each replay also scans the
+/// hints that no replica can accept.
 const HINT_REPLAYS_PER_ROUND: u32 = 6;
 
 pub(super) struct Absences {
     me: NodeId,
     stale_after: Duration,
-    /// Counts from the start of this process at the earliest.
+    /// When each node became unreachable; at the earliest, the start of this process.
     unreachable_since: BTreeMap<NodeId, Nanos>,
     /// The stale nodes as last written to the log.
     reported: Vec<NodeId>,
@@ -46,7 +47,7 @@ impl Absences {
         let unreachable = nodes.iter().map(|node| node.id).filter(|id| !members.is_reachable(*id));
         let since = |id| (id, self.unreachable_since.get(&id).copied().unwrap_or(now));
         self.unreachable_since = unreachable.map(since).collect();
-        // Without a majority, this node may be the one that is away.
+        // Without a majority, this node may be the one that is cut off.
         if self.unreachable_since.len() * 2 >= nodes.len() || topology.is_stale(self.me) {
             self.unreachable_since.clear();
         }

@@ -34,7 +34,7 @@ const MAX_SESSIONS: usize = 1024;
 /// Partitions to check before other work of the control core gets a turn; most have no session to
 /// start on the node with the highest id.
 const MAX_STEPS_PER_TURN: usize = 1000;
-/// In one of 8 rounds, sessions also list the leaves that are written all the time.
+/// In every 8th round, sessions also list the leaves that are written all the time.
 const ROUNDS_PER_THOROUGH_ROUND: u64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -247,7 +247,8 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Starts further sessions if some have ended.
     pub(super) fn continue_anti_entropy(&mut self) {
-        if std::mem::take(&mut self.anti_entropy.has_ended_sessions) {
+        if self.anti_entropy.has_ended_sessions {
+            self.anti_entropy.has_ended_sessions = false;
             self.continue_transfer();
             self.continue_rebuild();
             self.continue_collection();
@@ -455,7 +456,7 @@ impl<E: NodeEnv> ClusterState<E> {
         });
     }
 
-    /// A request of a session gets no response.
+    /// Notifies a session that its request for `key` will get no response.
     pub(super) fn on_session_response_lost(&mut self, id: u64, key: &[u8]) {
         self.drive_session(id, |session, now, throttle, effects| {
             session.on_no_response(key, now, throttle, effects);

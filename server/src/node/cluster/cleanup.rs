@@ -27,7 +27,7 @@ const DELETION_DELAY: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 enum Phase {
-    /// These cores have not finished.
+    /// Holds the data cores that have not finished.
     Running(BTreeSet<CoreId>),
     /// The save with this number will record the end.
     Saving(u64),
@@ -49,7 +49,7 @@ impl Cleanup {
         Cleanup { me, cores, stage, phase: Phase::Done, next_attempt: Nanos(0) }
     }
 
-    /// Whether the cleanup of the present stage has ended, and no restart would repeat it.
+    /// Whether the cleanup of the current stage has ended, and no restart would repeat it.
     pub(super) fn is_done(&self, topology: &Topology) -> bool {
         self.stage >= topology.placed_since() && matches!(self.phase, Phase::Done)
     }

@@ -4,8 +4,9 @@ use coronet_ring::Replication;
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
-use coronet_ring::coordinate::quorum::{CoordinationError, RequestOutcome};
+use coronet_ring::coordinate::quorum::CoordinationError;
 use coronet_ring::feed::coordinator::FeedCoordinator;
 
 use super::coordination::Coordination;

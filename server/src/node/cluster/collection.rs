@@ -28,7 +28,8 @@ use crate::node::state_file::{HORIZON, encode_horizon};
 use crate::node::{CoreMessage, NodeEnv};
 use readmission::{ReturnPlan, ReturnStep};
 
-/// Garbage waits for six cycles and for up to two rounds of anti-entropy: both take equally long.
+/// Garbage waits for 6 cycles and for up to 2 rounds of anti-entropy; with 3 cycles per round, both
+/// waits are equally long.
 const CYCLES_PER_ROUND: u32 = 3;
 /// A node that is behind serves no other node, so it retries sooner than after a cycle.
 const CATCH_UP_BACKOFF: Duration = Duration::from_millis(500);
@@ -63,7 +64,7 @@ pub(super) struct Collection<E: NodeEnv> {
     /// The phase starts no work before this time.
     paused_until: Nanos,
     next_save: Nanos,
-    /// Cores that have yet to succeed with the task of the phase, and how many are running it.
+    /// Data cores that have not completed the task of the phase yet.
     unfinished_cores: BTreeSet<CoreId>,
     running_tasks: usize,
 }
@@ -141,7 +142,7 @@ impl<E: NodeEnv> Collection<E> {
         self.env.now() < self.paused_until
     }
 
-    /// Returns whether all data cores have succeeded with the task; starts it on the others.
+    /// Returns whether all data cores have completed the task; starts it on those that have not.
     fn run_on_cores(&mut self, task: CollectionTask) -> bool {
         if !self.is_paused() {
             self.running_tasks = self.unfinished_cores.len();

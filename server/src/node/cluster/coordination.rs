@@ -22,7 +22,7 @@ use crate::node::{ConnId, ControlId, NodeEnv};
 /// How often RPCs expire, latencies decay and refused hints are stored again.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What concerns the node as a whole.
+/// An event that concerns the whole node, which the owner of the coordination handles.
 pub(super) enum CoordinationEvent {
     /// A link of any lane has come up or gone down.
     LinksChanged,
@@ -149,7 +149,9 @@ impl<E: NodeEnv> Coordination<E> {
         let is_primary = self.lanes.is_primary(lane);
         match event {
             LinkEvent::Up(node) => {
-                self.events.extend(is_primary.then_some(CoordinationEvent::Connected(node)));
+                if is_primary {
+                    self.events.push_back(CoordinationEvent::Connected(node));
+                }
                 self.events.push_back(CoordinationEvent::LinksChanged);
             }
             LinkEvent::Down(node) => {
@@ -159,7 +161,7 @@ impl<E: NodeEnv> Coordination<E> {
                          fail over; if this repeats, check that node and the network"
                     ));
                 }
-                // The node has noticed, too, and does not wait for responses.
+                // The other node also notices the loss and stops waiting for responses.
                 let bytes = self.drop_inbound_requests(lane, node);
                 self.lanes[lane].links.record_consumed(node, bytes);
                 self.on_link_lost(node);

@@ -31,8 +31,8 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    /// How many further partitions may begin. Partitions that wait for an unreachable source do not
-    /// count.
+    /// How many more partitions may start copying. Partitions that wait for an unreachable source
+    /// do not count.
     pub(super) fn count_free_slots(&self, is_reachable: impl Fn(NodeId) -> bool) -> usize {
         let runnable =
             self.remaining.values().filter_map(|copies| find_reachable_copy(copies, &is_reachable));

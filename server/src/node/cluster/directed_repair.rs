@@ -12,7 +12,7 @@ use super::ClusterState;
 use crate::node::{CoreMessage, NodeEnv, PartitionHint};
 
 const MAX_RUNNING_REPAIRS: usize = 8;
-/// Waiting repairs that are checked before other work of the control core gets a turn.
+/// The control core checks at most 64 waiting repairs before it turns to other work.
 const MAX_CHECKS_PER_TURN: usize = 64;
 /// Pause after a failed session. Doubles with each failure, because a session lists the partition.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);

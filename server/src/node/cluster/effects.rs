@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use coronet_ring::Replication;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::message::ReplicaResponse;
-use coronet_ring::coordinate::quorum::RequestOutcome;
+use coronet_ring::coordinate::outcome::RequestOutcome;
 
 use super::coordination::Coordination;
 use super::explain::ExplainedTurn;
@@ -71,7 +71,7 @@ impl<E: NodeEnv> Coordination<E> {
                 // A stale node compares all keys when it returns.
                 Effect::Hint { target, .. } if self.replica_sets.is_absent(target) => {}
                 // Garbage collection does not wait for a node that is not placed yet, so its hints
-                // could become ghosts. Anti-entropy makes up for them.
+                // could become ghosts. Anti-entropy repairs the target instead.
                 Effect::Hint { .. } if !self.is_placed() => {}
                 Effect::Hint { target, object } => {
                     let Some(info) = self.requests.get(id) else { continue };

@@ -12,7 +12,7 @@ use super::pending_rpc::{BACKGROUND_RPC_TIMEOUT, RpcPurpose};
 use super::rpc::OutgoingRequest;
 use crate::node::{NodeEnv, ReplyAddress};
 
-/// Further calls are refused as "busy"; a connection has at most 1,024 in flight.
+/// Calls beyond 16,384 are refused as "busy"; one connection has at most 1,024 in flight.
 const MAX_PENDING_CALLS: usize = 16_384;
 
 #[derive(Default)]

@@ -86,15 +86,15 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// Introduces this node to connected nodes that are not known as members yet.
-    pub(super) fn gossip_with_strangers(&mut self) {
+    pub(super) fn gossip_with_unknown_nodes(&mut self) {
         let gossip = &self.members.gossip;
-        let strangers: Vec<_> = self
+        let unknown_nodes: Vec<_> = self
             .coordination
             .links()
             .connected_nodes()
             .filter(|node| gossip.member(*node).is_none())
             .collect();
-        for node in strangers {
+        for node in unknown_nodes {
             let summary = self.members.gossip.build_summary();
             self.send_gossip(node, &summary);
         }

@@ -100,14 +100,15 @@ impl<E: NodeEnv> CoordinationHandle<E> {
         self.with_links(conn, |links| links.take_output(conn, into)).unwrap_or(closed)
     }
 
-    /// Running requests, including those that were answered and finish in the background, and
+    /// Running requests, including those that have their reply and finish in the background, and
     /// their hints that are not stored yet.
     pub fn in_flight(&self) -> usize {
         let requests = &self.borrow().requests;
         requests.len() + requests.count_unstored_hints()
     }
 
-    /// Starts a task that ticks requests at their time until none has a timer.
+    /// Starts a task that ticks each request when its timer expires, and ends when no timer is
+    /// left.
     pub(super) fn start_timer_task(self) {
         let env = self.borrow().env.clone();
         env.clone().spawn(TaskClass::Foreground, async move {

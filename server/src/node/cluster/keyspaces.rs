@@ -58,7 +58,7 @@ impl<E: NodeEnv> ClusterState<E> {
             let default = is_undefined.then(|| self.default_keyspace());
             let all = default.iter().chain(self.members.keyspaces());
             let keyspaces = all
-                .filter(|keyspace| request.covers(&keyspace.name))
+                .filter(|keyspace| request.is_for_keyspace(&keyspace.name))
                 .map(|keyspace| resolve_definition(keyspace, self.members.topology()))
                 .map(|keyspace| to_keyspace_info(&keyspace))
                 .collect();

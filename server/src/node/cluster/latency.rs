@@ -27,8 +27,8 @@ impl NodeLatency {
     }
 }
 
-/// Each class is 16 times as slow as the one before, so that the order of replicas changes only for
-/// a reason: a pause or a distant node, not the usual noise.
+/// Each class is 16 times as slow as the one before, so that a pause or a distant node changes the
+/// order of replicas, but normal jitter does not.
 fn classify_latency(micros: u64) -> u8 {
     (micros / 1000).checked_ilog2().map_or(0, |log| 1 + (log / 4) as u8) // at most 14
 }

@@ -44,7 +44,7 @@ pub(super) struct PeerLink {
     pub direction: LinkDirection,
     /// The other node, known after the handshake.
     pub node: Option<NodeId>,
-    /// From the handshake of the node that this one has dialed.
+    /// Outbound: hash of the other node's peer address, from its handshake.
     pub address_hash: u64,
     /// Outbound: how many control cores the other node has.
     pub control_cores: u8,
@@ -66,7 +66,7 @@ pub(super) struct PeerLink {
     written: u64,
     /// Outbound: what the receiver has reported.
     confirmed: Credit,
-    /// Outbound: when bytes last arrived, or all had arrived.
+    /// Outbound: when the receiver last confirmed bytes, or none were outstanding.
     pub last_progress: Nanos,
     /// Outbound: bytes have arrived since the last tick.
     pub has_progressed: bool,

@@ -2,8 +2,8 @@
 //!
 //! Messages from a node show that it is alive, but not that it receives anything: the network may
 //! be cut in one direction, or its process may not read. Only the bytes that it reports as received
-//! show that. They count within a message, so that a large one may take as long as it needs on a
-//! slow network, and before a request is processed, which can take long.
+//! show that. Partial messages count, so that a large message may take as long as it needs on a
+//! slow network. So do unprocessed requests, because processing can be slow.
 
 use std::time::Duration;
 

@@ -7,10 +7,10 @@
 //!
 //! All messages of one turn leave in one batch. The receiver returns credit as it processes
 //! requests: 16 MiB of them may be unprocessed (`WINDOW_BYTES`). Further requests wait here until
-//! their deadline, up to 128 MiB (`MAX_QUEUED_BYTES`); beyond, the node is treated as a busy
-//! replica. Responses and gossip need no credit and pass waiting requests: a node starts requests
-//! of another only while there is room for the responses (`inbound`). A link on which no byte
-//! arrives for 5 s is closed and dialed again (`link_timeout`).
+//! their deadline, up to 128 MiB (`MAX_QUEUED_BYTES`); beyond that, the node is treated as a busy
+//! replica. Responses and gossip need no credit and overtake waiting requests: a node starts
+//! requests of another only while there is room for the responses (`inbound`). A link on which no
+//! byte arrives for 5 s is closed and dialed again (`link_timeout`).
 //!
 //! Invariant: a response travels on the responder's own connection, so a node that cannot dial back
 //! is not used.
@@ -36,8 +36,8 @@ use crate::node::{ConnId, ConnKind};
 /// Bounds the requests that wait for credit on one link. The limit is twice that of pending client
 /// requests, so only the slowest replica's queue fills and writes still reach their quorum.
 const MAX_QUEUED_BYTES: usize = 2 * MAX_UNANSWERED_BYTES;
-/// A frame holds at least the largest object. Independent of this node's `limits.value`, because
-/// other nodes may have a higher one. An object may have several siblings.
+/// Fits the largest object, which may have several siblings. Independent of this node's
+/// `limits.value`, because other nodes may have a higher limit.
 const MAX_FRAME_BYTES: u32 = 4 * MAX_VALUE_LIMIT_BYTES + (4 << 20);
 
 #[derive(Debug)]
@@ -179,8 +179,8 @@ impl PeerLinks {
         self.report_credit_if_urgent(conn);
     }
 
-    /// Reports credit at once when it has become a quarter of the window; the rest is reported with
-    /// the next tick.
+    /// Reports credit at once when it exceeds 1/4 of the window; the rest is reported with the next
+    /// tick.
     fn report_credit_if_urgent(&mut self, conn: ConnId) {
         if let Some(link) = self.links.get_mut(&conn)
             && link.owes_much_credit()

@@ -121,7 +121,7 @@ impl Members {
             .collect()
     }
 
-    /// Returns the gossip to send in turn. Ignores a malformed message.
+    /// Returns the gossip to send in response. Ignores a malformed message.
     pub(super) fn on_gossip(
         &mut self,
         bytes: &[u8],

@@ -20,9 +20,9 @@
 //! [`anti_entropy`] compares the replicas of all partitions in the background and repairs them.
 //! [`members`] and [`gossip`] exchange gossip every 300 ms and decide which nodes coordinators can
 //! rely on. [`topology`] takes part in the log that changes the cluster, [`transfer`] fetches the
-//! data of partitions that this node gains, [`rebuild`] that of partitions that have lost data.
-//! [`links`] carries all messages between nodes. [`keyspaces`] and [`schema_agreement`] define
-//! keyspaces. [`cleanup`] deletes the partitions that this node gives up, [`collection`] the
+//! data of partitions that this node gains, and [`rebuild`] restores partitions that have lost
+//! data. [`links`] carries all messages between nodes. [`keyspaces`] and [`schema_agreement`]
+//! define keyspaces. [`cleanup`] deletes the partitions that this node gives up, [`collection`] the
 //! tombstones that no node needs any more. [`absences`] finds the nodes that are away for too long.
 //! [`gateway`] and [`region_state`] serve the relays between regions.
 //!
@@ -121,7 +121,7 @@ pub struct ClusterConfig {
     /// The member entry that this node gossips about itself.
     pub me: Member,
     pub stored: StoredCluster,
-    /// N of keyspaces that do not choose it. May exceed the number of nodes.
+    /// N of keyspaces that do not set it. May exceed the number of nodes.
     pub replicas: u8,
     pub data_dir: PathBuf,
     pub max_key_bytes: usize,
@@ -133,7 +133,7 @@ pub struct ClusterConfig {
     pub stale_after: Duration,
     /// Bytes per second that transfers and rebuilds may list, read and fetch.
     pub transfer_rate: u64,
-    /// The phi from which a node is a suspect.
+    /// A node is a suspect at or above this phi.
     pub phi_threshold: u8,
     pub control_cores: u8,
 }
@@ -207,7 +207,7 @@ struct ClusterState<E: NodeEnv> {
     absences: Absences,
     gateway: Gateway,
     relay_status: RelayStatus,
-    /// Operators who wait for the beginning of a change.
+    /// Commands of operators whose change has not begun yet.
     pending_changes: Vec<PendingChange>,
     /// This node takes no further part in the topology log.
     has_failed_topology_log: bool,
@@ -237,7 +237,7 @@ impl<E: NodeEnv> Cluster<E> {
             members.gossip.adopt_keyspace(keyspace);
         }
         let handshake = handshake::introduce_node(&config, members.epoch());
-        // The horizon of a standalone node says nothing about the cluster that it enters.
+        // The horizon of a standalone node is meaningless in the cluster that it enters.
         let is_new_cluster = snapshot.is_none() && config.stored.view.is_some();
         let horizon = if is_new_cluster { Horizon::default() } else { config.stored.horizon };
         let mut state = ClusterState {
@@ -412,7 +412,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.coordination.links_mut().reset_link(node);
         }
         self.refresh_placement();
-        self.gossip_with_strangers();
+        self.gossip_with_unknown_nodes();
         self.report_all_reached();
         self.publish_link_plan();
         self.coordination.tick(now);

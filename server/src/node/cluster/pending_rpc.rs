@@ -14,8 +14,8 @@ use crate::node::HintDelivery;
 pub(super) const BACKGROUND_RPC_TIMEOUT: Duration = Duration::from_secs(30);
 /// At 1 Mbit/s, each MiB of a hinted object extends the timeout by 8 s.
 const SLOWEST_NETWORK_BYTES_PER_SECOND: usize = 128 << 10;
-/// How long after its deadline a request of another node counts as processed, so that a stuck data
-/// core does not block requests to the other cores.
+/// A request of another node counts as processed 1 s after its deadline, so that a stuck data core
+/// does not block requests to the other cores.
 const INBOUND_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) struct SessionRpc {

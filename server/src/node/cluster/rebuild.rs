@@ -25,7 +25,7 @@ pub(super) struct Rebuild {
 }
 
 impl Rebuild {
-    /// A further loss in a partition invalidates the copies in progress.
+    /// Another loss in the same partition invalidates the copies in progress.
     fn record_loss(&mut self, loss: &Loss) {
         let earlier = self.losses.insert(loss.partition, *loss);
         if earlier != Some(*loss) && self.copies.contains(loss.partition) {

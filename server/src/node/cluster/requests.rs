@@ -7,8 +7,9 @@ use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ReplicaLookup};
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::PutCoordinator;
-use coronet_ring::coordinate::quorum::{CoordinationError, RequestOutcome};
+use coronet_ring::coordinate::quorum::CoordinationError;
 use coronet_ring::coordinate::{Effect, Micros};
 use coronet_ring::feed::coordinator::FeedCoordinator;
 use coronet_ring::feed::log::{LogEntry, LogId};
@@ -91,11 +92,10 @@ pub(super) struct Requests {
     last_id: u64,
     counters: CoordinationCounters,
     budgets: Budgets,
-    /// Empty; spares each input of a coordinator an allocation.
+    /// An empty buffer that saves one allocation per input of a coordinator.
     spare_effects: Vec<Effect>,
 }
 
-/// An input of a coordinator.
 pub(super) enum Input {
     Response { from: NodeId, partition: PartitionId, response: ReplicaResponse },
     NodeFailed(NodeId),
@@ -133,7 +133,7 @@ impl Requests {
         &mut self.budgets
     }
 
-    /// Includes requests that were answered and finish in the background.
+    /// Includes requests that have their reply and finish in the background.
     pub(super) fn len(&self) -> usize {
         self.running.len()
     }
@@ -260,7 +260,8 @@ impl Requests {
     }
 
     /// Whether `from` may respond to this RPC: only the node that got the request, and this node to
-    /// requests of others. Counts the rest, which are mostly responses after the end of a request.
+    /// requests of others. Counts all other responses as late: most arrive after their request has
+    /// ended.
     pub(super) fn admit_response(&mut self, rpc_id: u64, from: NodeId, me: NodeId) -> bool {
         let is_expected = self
             .rpcs

@@ -153,7 +153,7 @@ impl<E: NodeEnv> Coordination<E> {
                 }
             }
             RpcPurpose::Request { id, partition } => {
-                // A sync and a scan say little about the time that a GET would take.
+                // A feed read syncs and scans, so its latency does not predict that of a GET.
                 if !matches!(response, ReplicaResponse::FeedChunk(_)) {
                     self.record_latency(from, rpc.sent_at);
                 }
@@ -208,7 +208,6 @@ impl<E: NodeEnv> Coordination<E> {
         }
     }
 
-    /// Stores a hint on this node.
     pub(super) fn store_hint(&mut self, hint: OutgoingRequest) {
         let purpose = RpcPurpose::StoreHint(Box::new(hint.clone()));
         let rpc = PendingRpc { node: self.me, purpose, sent_at: self.env.now() };

@@ -1,4 +1,4 @@
-//! A secondary control core: coordinates requests by what the primary one publishes.
+//! A secondary control core: coordinates requests using the views that the primary one publishes.
 
 use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
@@ -97,7 +97,7 @@ impl<E: NodeEnv> State<E> {
             }
             SecondaryMessage::Cycle(cycle) => coordination.cycle = cycle,
             SecondaryMessage::CollectStats { collection } => {
-                // On the executor of a data core, the time is part of that core's.
+                // On the executor of a data core, this CPU time is counted for that core.
                 let micros =
                     coordination.env.cpu_micros().filter(|_| coordination.env.core() == core);
                 let cpu_micros = micros.map(|micros| (core, micros));

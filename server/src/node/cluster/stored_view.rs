@@ -53,9 +53,9 @@ pub enum ClusterError {
     #[error(transparent)]
     Log(#[from] LogError),
     #[error(
-        "this node was standalone, and in this cluster it would be no replica of some of its keys \
-         and delete them: start it as the only initial node and let the others join, or give it an \
-         empty data directory"
+        "this node was standalone, and in this cluster it would not be a replica of some of its \
+         keys and would delete them: start it as the only initial node and let the others join, or \
+         give it an empty data directory"
     )]
     StrandedData,
 }

@@ -1,7 +1,7 @@
 //! Transfers: fetches the data of partitions that this node gains.
 //!
 //! A transfer begins once every reachable node sends its writes to the new replicas, too. For each
-//! partition and keyspace this node then lists all keys on each of the old replicas and itself, and
+//! partition and keyspace this node then lists all keys on each old replica and on itself, and
 //! fetches what it lacks (a session of `anti_entropy`). After that it lacks nothing: what was
 //! written before is on one of the old replicas, what is written later reaches it directly or as a
 //! hint. It reports the partition to the topology log; a restart or a lost connection repeats at
@@ -46,7 +46,8 @@ impl Transfer {
         self.copies.cancel_all();
     }
 
-    /// The time left follows from the speed so far; it is 0 while that is unknown.
+    /// The remaining time is extrapolated from the speed so far; it is 0 until a partition is
+    /// copied.
     pub(super) fn counters(&self, now: Nanos) -> [(&'static str, u64); 2] {
         let elapsed = self.starts_at.map_or(Duration::ZERO, |at| now.since(at));
         let per_partition = elapsed.checked_div(self.filled.len() as u32).unwrap_or_default();

@@ -8,7 +8,7 @@ use coronet_ring::CoreId;
 
 use super::report::ClusterHealth;
 
-/// How long a node that starts waits for links to all others. Without this wait, a rolling restart
+/// How long a starting node waits for links to all others. Without this wait, a rolling restart
 /// could stop the only node that it has reached.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A load balancer checks readiness at least once per minute.
@@ -26,7 +26,7 @@ pub enum CoreCondition {
     Stuck,
 }
 
-/// How far the node has come since its start.
+/// The node's progress through startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Starting,

@@ -8,7 +8,7 @@ use coronet_lsm::env::Nanos;
 use coronet_lsm::histogram::Histogram;
 use coronet_ring::{KeyspaceId, key_hash};
 
-/// A key with more than 1/128 of the sample is certain to be among the counted ones.
+/// A key with more than 1/128 of the sample is guaranteed to be counted.
 const MAX_COUNTED_KEYS: usize = 128;
 pub(super) const MAX_REPORTED_KEYS: usize = 10;
 const MAX_NAME_BYTES: usize = 128;
@@ -23,7 +23,8 @@ const LARGE_VALUE_LIFETIME: Duration = Duration::from_secs(3600);
 #[derive(Debug)]
 pub(crate) struct Sampler {
     remaining: u32,
-    /// Requests that the next sample stands for. Random, or a periodic load could hide a key.
+    /// Requests that the next sample stands for. Random, because a periodic load could hide a key
+    /// from a fixed gap.
     gap: u32,
     /// Mean of the gaps.
     interval: u32,
@@ -101,7 +102,7 @@ impl fmt::Display for KeyName {
     }
 }
 
-/// The requests for a key since it was last admitted to the counted ones.
+/// The requests for a key since it last entered the window's counted keys.
 #[derive(Debug, Clone)]
 pub(crate) struct CountedKey {
     pub name: KeyName,

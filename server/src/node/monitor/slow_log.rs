@@ -10,7 +10,7 @@ use super::tag::ReplyGroup;
 use crate::node::counters::TimedOp;
 
 pub(super) const MAX_SLOW_REQUESTS: usize = 32;
-/// An overloaded core must not flood the log as well.
+/// At most one line per second, so that an overloaded core does not flood the log.
 const MIN_LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]

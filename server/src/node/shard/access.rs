@@ -62,7 +62,7 @@ pub(super) struct AccessControl<E> {
     directory: Box<dyn UserDirectory>,
     users: RefCell<Arc<Users>>,
     failed_logins: RefCell<RefusalLog>,
-    /// Separate from `failed_logins`, so that strangers cannot hide the refusals of a user.
+    /// Separate from `failed_logins`, so that anonymous clients cannot hide the refusals of a user.
     denials: RefCell<RefusalLog>,
 }
 
@@ -154,7 +154,7 @@ impl<E: NodeEnv> AccessControl<E> {
         }
     }
 
-    /// The password of a pending login has been hashed.
+    /// Finishes a pending login whose password has been hashed.
     pub(super) fn on_verdict(
         &self,
         connections: &Connections,
@@ -190,7 +190,7 @@ impl<E: NodeEnv> AccessControl<E> {
         conn.pending_login = Some(login);
     }
 
-    /// Checks the rights for a request and writes it to the audit log if it belongs there.
+    /// Checks the rights for a request and writes denied and audited requests to the audit log.
     pub(super) fn authorize_request(
         &self,
         conn: &Connection,

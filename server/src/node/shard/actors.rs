@@ -24,7 +24,8 @@ use crate::node::NodeEnv;
 /// Created when the first successor is stored. The key is the partition, so a record follows it
 /// when the number of cores changes.
 pub(super) const ACTORS: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(4);
-/// On a full disk the save would wait until the engine closes.
+/// Longest wait for the successors to be stored: on a full disk the write waits until the engine
+/// closes.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Actors<E: NodeEnv> {
@@ -110,18 +111,19 @@ impl<E: NodeEnv> Actors<E> {
         self.partitions.clone().for_each(|partition| self.set(PartitionId(partition), successor));
     }
 
-    /// Also gives up the incarnation, so that the next start retires the actors of all cores.
+    /// Retires all actors and gives up the incarnation, so that the next start retires the actors
+    /// of all cores.
     pub(super) fn retire_after_loss(&self) {
         self.has_lost_writes.set(true);
         self.retire_all();
     }
 
-    /// Whether a restart under the same incarnation would find the present actors.
+    /// Whether a restart under the same incarnation would find the current actors.
     pub(super) fn can_retain_incarnation(&self) -> bool {
         !self.has_lost_writes.get() && !self.has_unsaved_actors.get()
     }
 
-    /// Stores the successors first, if the disk allows it.
+    /// Stores the successors before the engine closes; waits at most 2 s for the disk.
     pub(super) async fn close_engine(&self) -> Result<()> {
         match select(pin!(self.save_successors()), pin!(self.env.sleep(SAVE_TIMEOUT))).await {
             Either::Left(_) => self.engine.close().await,
@@ -131,9 +133,10 @@ impl<E: NodeEnv> Actors<E> {
 
     /// A failure costs a new incarnation at the next start, and nothing else.
     async fn save_successors(&self) {
-        if self.has_lost_writes.get() || !self.has_unsaved_actors.replace(false) {
+        if self.has_lost_writes.get() || !self.has_unsaved_actors.get() {
             return;
         }
+        self.has_unsaved_actors.set(false);
         if self.write_successors().await.is_err() {
             self.has_unsaved_actors.set(true);
         }
@@ -151,7 +154,7 @@ impl<E: NodeEnv> Actors<E> {
                 batch.put(&partition.to_be_bytes(), record.as_flattened());
             }
         }
-        // Twice, because replay takes damage in the last batch of the WAL for a torn write.
+        // Twice, because replay mistakes damage in the last batch of the WAL for a torn write.
         self.engine.write(&batch, SyncMode::Durable)?.await?;
         self.engine.write(&batch, SyncMode::Durable)?.await.map(drop)
     }

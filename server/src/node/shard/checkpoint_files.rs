@@ -21,7 +21,7 @@ pub(super) const MAX_READ_BYTES: usize = 256 << 10;
 /// A page has at most 23 KiB, less than the smallest limit for replies.
 const MAX_PAGE_FILES: usize = 256;
 
-/// A request that has outlived its frame.
+/// An owned copy of a CHECKPOINT request, for the task that serves it.
 enum FileQuery {
     List { dir: PathBuf, skip: u64 },
     Read { path: PathBuf, offset: u64 },

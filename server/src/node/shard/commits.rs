@@ -69,7 +69,7 @@ impl<T, C: Future<Output = Result<Seq>> + Unpin> CommitQueue<T, C> {
             }
         }
         for (at, waiter) in expired {
-            // `on_timeout` may push further writes; they follow behind, so `at` stays valid.
+            // `on_timeout` may push further writes; they are appended, so `at` stays valid.
             let next_waiter = on_timeout(waiter);
             if let Some(write) = self.pending.borrow_mut().get_mut(at) {
                 write.waiter = next_waiter;

@@ -27,7 +27,7 @@ pub struct Limits {
     pub max_output_bytes: usize,
     /// Longest time from connecting to a complete HELLO.
     pub hello_timeout: Duration,
-    /// Longest time a frame may stay incomplete, besides 1 s per 32 KiB received.
+    /// Longest time a frame may stay incomplete, plus 1 s per 32 KiB received.
     pub frame_timeout: Duration,
     /// Idle connections are closed after this time; zero: never.
     pub idle_timeout: Duration,
@@ -72,7 +72,7 @@ pub(super) struct Connection {
     input: Vec<u8>,
     /// Reply frames that the shell or the front end has not taken yet.
     pub(super) output: Vec<u8>,
-    /// Translates another protocol than the binary one.
+    /// Translates HTTP or the Redis protocol; `None` for the binary protocol.
     pub(super) front_end: Option<Box<FrontEnd>>,
     /// HELLO was accepted.
     pub(super) has_greeted: bool,
@@ -104,7 +104,7 @@ pub(super) struct Connection {
     pub(super) explanations: Vec<PendingExplanation>,
     /// Tasks that wait for space in the output.
     blocked_writers: Vec<Waker>,
-    /// Since when `input` starts with the same incomplete frame.
+    /// When the incomplete frame at the start of `input` began to arrive.
     partial_since: Option<Nanos>,
 }
 
@@ -181,8 +181,8 @@ impl Connection {
         self.can_accept_requests(limits) && self.translated_len() < limits.max_output_bytes
     }
 
-    /// Whether the requests that the front end has translated may be executed. Replies to later
-    /// requests may wait for them: then they are executed although the output is full.
+    /// Whether the requests that the front end has translated may be executed. They are executed
+    /// despite a full output if the replies in it are waiting for them.
     pub(super) fn can_accept_translated(&self, limits: &Limits) -> bool {
         self.can_accept_input(limits)
             || (self.can_accept_requests(limits)
@@ -263,8 +263,8 @@ impl Connection {
             }
         } else if used > 0 {
             input.drain(..used);
-            // The remaining input counts from now. Otherwise the requests of a connection whose
-            // input is never empty would seem ever older.
+            // The remaining input counts from now. Otherwise the arrival time of a connection whose
+            // input is never empty would never advance.
             self.arrived = now;
         }
         self.input = input;
@@ -316,7 +316,7 @@ impl Connection {
         self.in_flight
     }
 
-    /// Whether the shell does not know the current paused state.
+    /// Whether the paused state differs from the one last reported to the shell.
     pub(super) fn has_pause_changed(&self, limits: &Limits) -> bool {
         self.reported_pause != self.is_paused(limits)
     }

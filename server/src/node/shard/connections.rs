@@ -8,7 +8,8 @@ use super::{Map, new_map};
 use crate::node::ConnId;
 use crate::node::message::ReplyAddress;
 
-/// A sweep visits at least 128 connections, and all in about 40 sweeps, which take 2 s.
+/// A sweep visits at least 128 connections; a pass over all of them takes at most about 40 sweeps,
+/// or 2 s.
 const MIN_SWEEP_CONNECTIONS: usize = 128;
 const MAX_SWEEPS_PER_PASS: usize = 40;
 
@@ -17,7 +18,7 @@ pub(super) struct Connections {
     open: RefCell<Map<ConnId, Box<Connection>>>,
     /// Connections with output or a new state, each once.
     dirty: RefCell<VecDeque<ConnId>>,
-    /// The longest unvisited first. A closed connection stays until its turn.
+    /// Least recently visited first. A closed connection is removed when its turn comes.
     sweep_order: RefCell<VecDeque<ConnId>>,
     /// Requests in flight on all connections.
     in_flight: Cell<usize>,
@@ -62,7 +63,8 @@ impl Connections {
         self.open.borrow_mut().iter_mut().for_each(|(id, conn)| visit(*id, conn));
     }
 
-    /// Visits the next batch of the connections: a visit of thousands would delay requests.
+    /// Visits the next batch of connections, because visiting thousands at once would delay
+    /// requests.
     pub(super) fn sweep_next_batch(&self, mut visit: impl FnMut(ConnId, &mut Connection)) {
         let mut order = self.sweep_order.borrow_mut();
         let batch_len = order.len().div_ceil(MAX_SWEEPS_PER_PASS).max(MIN_SWEEP_CONNECTIONS);

@@ -83,7 +83,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         for tree in self.find_damaged_indexes() {
             for range in tree.quarantined_ranges(usize::MAX) {
-                // Anti-entropy makes up for lost hints, but not for lost candidates.
+                // Anti-entropy compensates for lost hints, but not for lost candidates.
                 for partition in
                     self.list_own_partitions(&range).filter(|_| tree.id() == CANDIDATES)
                 {

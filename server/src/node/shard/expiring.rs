@@ -1,9 +1,9 @@
 //! Tracks which keyspaces have had values with an expiry of their own.
 //!
 //! The engine drops expired objects, so a context may then cover writes that this node no longer
-//! has. That is no sign of lost writes ([`incarnation`](super::incarnation)). Keyspaces with a time
-//! to live say so in their settings. For the others the first such write of each core adds a marker
-//! to the keyspace of the hints, which the next start finds.
+//! has. That does not indicate lost writes ([`incarnation`](super::incarnation)). A time to live is
+//! visible in the settings of a keyspace. In other keyspaces, the first expiring write of each core
+//! adds a marker to the keyspace of the hints, which the next start finds.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

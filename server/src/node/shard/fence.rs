@@ -14,8 +14,8 @@ use crate::node::replica_sets::ReplicaSets;
 /// Adds a hint to a write whose coordinator leaves out the new replicas.
 ///
 /// # Errors
-/// When the coordinator takes this node for a replica, or uses an outdated N: it would miss what
-/// the present replicas have.
+/// When the coordinator mistakes this node for a replica, or uses an outdated N: it would miss what
+/// the current replicas have.
 pub(super) fn fence_request(
     sets: &ReplicaSets,
     request: &mut ShardRequest,
@@ -49,7 +49,8 @@ pub(super) fn fence_request(
         return Err(ReplicaError::NotReplica);
     }
     if Some(request.topology) < topology.changing_since() {
-        // Added replicas succeed no other one, so no hint brings them a write after their copy.
+        // An added replica is not the successor of any node, so no hint would deliver a write that
+        // follows its transfer.
         if topology.is_resizing() && sets.listed_in.get() == topology.placed_since() {
             return Err(ReplicaError::NotReplica);
         }

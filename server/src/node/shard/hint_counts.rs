@@ -1,5 +1,5 @@
-//! Counts the stored hints in the background. A counter beside the writes would be wrong: hints for
-//! one key replace each other, expire, and survive restarts.
+//! Counts the stored hints in the background. A counter that each write increments would be wrong:
+//! hints for one key replace each other, expire, and survive restarts.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@ use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
 const FORMAT_VERSION: u8 = 3;
 const VALUE_BYTES: usize = 9;
-/// What the key of a hint has beyond the engine key of its object: target and keyspace.
+/// Bytes that the key of a hint adds to the engine key of its object: target and keyspace.
 const KEY_OVERHEAD_BYTES: usize = 20;
 
 /// Where the hints for one target in one partition are stored.
@@ -51,7 +51,7 @@ pub(super) struct HintValue {
 }
 
 impl HintValue {
-    /// `copy_bytes`: what the node stores only for the sake of this hint.
+    /// `copy_bytes`: what the node stores only because of this hint.
     pub(super) fn new(engine_key: &[u8], copy_bytes: usize, wall_micros: u64) -> Self {
         let bytes = engine_key.len() + KEY_OVERHEAD_BYTES + VALUE_BYTES + copy_bytes;
         HintValue {

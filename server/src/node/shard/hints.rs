@@ -31,7 +31,7 @@ pub(super) const HINTS: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(1);
 const HINT_OVERHEAD_BYTES: usize = 64;
 /// Hints read before other tasks of the core may run.
 const HINTS_PER_YIELD: usize = 64;
-/// A start fails after it has met damage in 16 SSTables; the next start continues behind them.
+/// Startup fails after quarantining damage in 16 SSTables; the next start continues with the rest.
 const MAX_DAMAGED_TABLES: usize = 16;
 
 pub(super) struct HintStore<E: NodeEnv> {
@@ -147,7 +147,7 @@ impl<E: NodeEnv> HintStore<E> {
             && !self.replays.borrow().values().any(HintReplay::is_reading)
     }
 
-    /// The engine keys that have no committed hint.
+    /// Removes the engine keys that have a committed hint and returns the others.
     pub(super) async fn remove_hinted_keys(
         &self,
         keyspace: KeyspaceId,

@@ -30,8 +30,8 @@ pub(super) struct IncompletePartitions<E: NodeEnv> {
 }
 
 impl<E: NodeEnv> IncompletePartitions<E> {
-    /// `own`: the partitions of this core. `is_engine_lost`: the engine is new, but the node is
-    /// not.
+    /// `own`: the partitions of this core. `is_engine_lost`: the node has run before, but its
+    /// engine was just created.
     pub(super) async fn open(
         engine: Engine<E>,
         own: Range<u16>,

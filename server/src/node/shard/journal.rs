@@ -1,4 +1,4 @@
-//! The keys that this core has written lately, for the relays of other regions.
+//! The keys that this core has written recently, for the relays of other regions.
 //!
 //! The journal is in memory and begins with the first request for it. A relay that finds a gap
 //! compares the partitions instead.
@@ -103,7 +103,7 @@ impl RecentWrites {
         }
     }
 
-    /// The cursor passes only readable writes, because the relay reads each key just once.
+    /// The cursor advances only over readable writes, because the relay reads each key just once.
     fn read_page(&self, cursor: &[u8], visible_seq: u64) -> Result<KeyPage, ReplicaError> {
         if visible_seq < self.gap_seq {
             return Err(ReplicaError::Busy);

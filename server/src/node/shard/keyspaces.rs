@@ -42,8 +42,8 @@ impl<E: NodeEnv> OpenKeyspace<E> {
         Replication::new(self.id, self.n)
     }
 
-    /// Whether the engine may have dropped an object by its age, or by the size of the keyspace.
-    /// `expiry` is the expiry of a sibling of the object, if known.
+    /// Whether the engine may have dropped an object because of its age or the size of the
+    /// keyspace. `expiry` is the expiry of a sibling of the object, if known.
     pub(super) fn can_have_dropped(&self, expiry: Option<Expiry>, now: Millis) -> bool {
         matches!(self.tree.policy(), CompactionPolicy::Fifo(_)) && !seeded(Bug::DropTakenForLoss)
             || expiry.map_or(self.settings.ttl.is_some(), |expiry| expiry.has_passed(now.0))

@@ -107,7 +107,7 @@ pub(super) async fn delete_fallback_copies<E: NodeEnv>(shard: &Rc<ShardInner<E>>
 struct Sweep<E: NodeEnv> {
     shard: Rc<ShardInner<E>>,
     stage: u64,
-    /// An object has stayed because of its hint.
+    /// At least one object was not deleted because it has a hint.
     has_spared: Cell<bool>,
 }
 
@@ -175,7 +175,7 @@ impl<E: NodeEnv> Sweep<E> {
         Ok(())
     }
 
-    /// Returns false if nothing was deleted, because earlier writes do not commit.
+    /// Returns false if nothing was deleted, because earlier writes have not committed.
     async fn delete_page(
         &self,
         keyspace: &Rc<OpenKeyspace<E>>,

@@ -14,7 +14,8 @@ use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_lsm::{Keyspace, Scan, ScanOptions, ScanRange};
 use coronet_net::codec::{Cursor, ListBody, ListEntry, ListPageWriter};
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, Status};
-use coronet_ring::coordinate::list::{ListPosition, ListRequest};
+use coronet_ring::coordinate::list::ListRequest;
+use coronet_ring::coordinate::outcome::ListPosition;
 use coronet_ring::{Conflicts, CoreId, Hlc, KeyspaceId, ObjectRef, PartitionId, select_visible};
 
 use super::ShardInner;

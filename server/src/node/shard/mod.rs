@@ -119,7 +119,7 @@ use write::CommitWaiter;
 /// Settings that all data cores of a node share.
 #[derive(Debug, Clone)]
 pub struct ShardConfig {
-    /// Counts only the data cores.
+    /// Number of data cores; excludes control cores.
     pub cores: u16,
     pub control_cores: u8,
     /// Number of partitions, a power of two.
@@ -127,7 +127,7 @@ pub struct ShardConfig {
     pub node_id: NodeId,
     /// The first actor of each partition.
     pub incarnation: Incarnation,
-    /// The node has never run before. Otherwise a missing engine is a lost one.
+    /// The node has never run before. On any other node, a missing engine means data loss.
     pub is_new_node: bool,
     /// Authenticates causal contexts.
     pub context_secret: u64,
@@ -171,7 +171,7 @@ impl ShardConfig {
     }
 }
 
-/// What the shell has to do with a connection after it has taken the output.
+/// What the shell must do with a connection after it has taken the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OutputState {
     /// Close the connection once the output is sent.

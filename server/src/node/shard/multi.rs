@@ -16,7 +16,8 @@ use coronet_net::codec::{KeyList, MultiGetWriter};
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, Status};
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError, RequestOutcome};
+use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
 use coronet_ring::{Conflicts, CoreId, key_hash};
 
 use super::ShardInner;
@@ -129,7 +130,7 @@ struct MultiGet<E: NodeEnv> {
     keys: Vec<Vec<u8>>,
     /// Positions of the keys that have no result yet, ascending.
     remaining: VecDeque<u16>,
-    /// Keys of the next batch.
+    /// Number of keys in the next batch.
     batch_keys: usize,
     acks: Option<AckSummary>,
 }

@@ -3,8 +3,8 @@
 use coronet_net::codec::{Cursor, GetReplyWriter, ListEntry, ListPageWriter, PutReply};
 use coronet_net::{FrameWriter, Status};
 use coronet_ring::PartitionId;
-use coronet_ring::coordinate::list::Page;
-use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError, RequestOutcome};
+use coronet_ring::coordinate::outcome::{Page, RequestOutcome};
+use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
 
 use super::ShardInner;
 use super::feed::write_watch_page;

@@ -15,9 +15,9 @@ use super::keyspaces::OpenKeyspace;
 use super::reply::RequestError;
 use crate::node::{NodeEnv, to_micros};
 
-/// Applies to requests without a deadline.
+/// Timeout of requests that carry no deadline.
 pub(super) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause before a write tries another replica as the issuing one.
+/// Longest wait for the issuing replica before a write tries another one.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause before a read is hedged.
 pub(super) const HEDGE_DELAY: Duration = Duration::from_millis(20);
@@ -159,7 +159,8 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         match replicas.replicas.len() {
             1 if replicas.moving.is_empty() => WritePath::Alone,
-            // The control core would have to take the write although it has no room.
+            // Once this core has applied a write, the overloaded control core could no longer
+            // refuse it.
             _ if sets.view().is_overloaded => WritePath::Remote,
             _ => WritePath::First,
         }

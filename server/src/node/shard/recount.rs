@@ -1,4 +1,4 @@
-//! Counts the sums of a partition again and corrects them.
+//! Recomputes the sums of a partition and corrects them.
 //!
 //! Sums follow the writes. They no longer match the data if objects vanish without a write: a
 //! damaged block was dropped, or the keyspace had FIFO compaction before.
@@ -22,7 +22,7 @@ use super::{ShardInner, to_user_key};
 use crate::node::counters::count;
 use crate::node::{NodeEnv, to_micros};
 
-/// Time for the writes in flight to become visible.
+/// Pause between two checks whether the writes in flight have become visible.
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A partition that is written without a pause for 5,000 polls (at least 5 s), or whose writes do
 /// not commit, is left for the next round.
@@ -36,7 +36,7 @@ const MAX_QUEUED_PARTITIONS: usize = 4096;
 pub(super) type Recounts = RefCell<BTreeSet<(KeyspaceId, PartitionId)>>;
 
 impl<E: NodeEnv> ShardInner<E> {
-    /// Responds at once, because counting takes long.
+    /// Queues the recount and responds at once, because a recount is slow.
     pub(super) fn recount_leaves(
         self: &Rc<Self>,
         rpc_id: u64,

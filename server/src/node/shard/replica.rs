@@ -262,7 +262,8 @@ impl<E: NodeEnv> ShardInner<E> {
         incoming: &[u8],
     ) -> Result<Vec<u8>, ReplicaError> {
         let incoming_object = ObjectRef::decode(incoming).map_err(|_| ReplicaError::Invalid)?;
-        // The error means a timestamp far ahead of this clock: it is stored, but the clock stays.
+        // An error means that the timestamp is far ahead of this clock: the object is stored, but
+        // the clock does not advance.
         let latest = incoming_object.latest_hlc();
         let _ = self.clock.borrow_mut().observe(latest, self.engine.wall_micros());
         let mut object = Vec::new();
@@ -349,7 +350,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// A write was committed, or failed, or timed out. After a failure it may or may not survive,
-    /// so the coordinator gets no response and runs into its own deadline.
+    /// so the coordinator gets no response and times out.
     pub(super) fn complete_replica_write(&self, write: &ReplicaWrite, committed: bool) {
         let rpc_id = write.rpc_id;
         if let Some(location) = write.hint {

@@ -19,7 +19,8 @@ use crate::node::PendingReply;
 use crate::node::message::ReplyAddress;
 use crate::node::{CoreMessage, NodeEnv};
 
-/// When a client should repeat a request that was refused as "busy". Clients back off further.
+/// Suggested pause before a client retries a request that was refused as "busy"; clients add their
+/// own backoff.
 const BUSY_RETRY_MS: u32 = 10;
 
 impl PendingReply {
@@ -147,7 +148,7 @@ impl RequestError {
         RequestError { code: ErrorCode::Busy, retry_after_ms: BUSY_RETRY_MS, text: text.into() }
     }
 
-    /// The engine takes no writes now.
+    /// Whether the engine refuses writes for now.
     pub(super) fn is_full_or_busy(&self) -> bool {
         matches!(self.code, ErrorCode::Busy | ErrorCode::DiskFull)
     }

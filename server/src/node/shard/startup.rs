@@ -10,7 +10,7 @@ use coronet_lsm::env::Nanos;
 use super::ShardInner;
 use crate::node::NodeEnv;
 
-/// Longest delay, which a start takes while another node is down.
+/// Longest wait for links and keyspaces; startup takes this long while another node is down.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -35,7 +35,7 @@ impl Startup {
 }
 
 /// Called with each placement view and tick, and after keyspaces are applied. Resumes the
-/// connections once the start is over.
+/// connections once startup is over.
 pub(super) fn advance_startup<E: NodeEnv>(shard: &ShardInner<E>) {
     let now = shard.env.now();
     let deadline = match shard.startup.phase.get() {

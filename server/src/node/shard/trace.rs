@@ -16,7 +16,7 @@ use crate::node::PendingReply;
 
 /// Limits the buffer to 2 MiB; requests that do not fit are only counted.
 const MAX_BUFFERED_RECORDS: usize = 1 << 16;
-/// Fits 64 KiB, the lowest limit of replies that a node can have.
+/// 2,500 records fit 64 KiB, the lowest reply limit that a node can have.
 const MAX_REPLY_RECORDS: usize = 2_500;
 /// A recording ends if its client does not read it for 10 s.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);

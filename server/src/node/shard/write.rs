@@ -279,7 +279,7 @@ impl<E: NodeEnv> ShardInner<E> {
             return restore::apply(stored, change, into);
         }
         let now = self.clock.borrow_mut().tick(self.engine.wall_micros());
-        // Under a slow clock, a rebuild would otherwise take the write for a ghost.
+        // Under a slow clock, a rebuild would otherwise mistake the write for a ghost.
         let now = now.max(Hlc(self.stable_point().0.saturating_add(1)));
         let last_dot = self.last_dot(to_partition(key));
         let max_value_bytes = self.limits().max_value_bytes;

@@ -59,7 +59,7 @@ impl CreatedPaths {
         CreatedPaths { dirs, lock: (!lock.exists()).then_some(lock) }
     }
 
-    /// A directory that another process uses is not empty and stays.
+    /// Leaves directories that are not empty, because another process uses them.
     pub(super) fn remove(self) {
         if let Some(lock) = self.lock {
             let _ = fs::remove_file(lock);

@@ -1,4 +1,4 @@
-//! Checks before the start whether this machine can run a node.
+//! Checks at startup whether this machine can run a node.
 //!
 //! Each failure is one line with cause and fix, and has its own exit code:
 //!
@@ -138,7 +138,7 @@ pub fn prepare_start(requirements: &Requirements) -> Result<StartResources, Star
     Ok(StartResources { client_listener, front_end_listeners, peer_listener, lock })
 }
 
-/// Runs all checks, also after a failure, and leaves nothing behind.
+/// Runs all checks, even after a failure, and leaves nothing behind.
 pub fn check_all(requirements: &Requirements) -> Vec<Finding> {
     let dir = &requirements.data_dir;
     let mut findings = vec![
@@ -274,7 +274,7 @@ fn check_open_files(need: u64) -> Result<String, StartError> {
 }
 
 /// The kernel doubles the table on demand, and blocks the thread that needs the descriptor for an
-/// RCU grace period of some milliseconds. If this call fails, it still does.
+/// RCU grace period of some milliseconds. If this call fails, the table still grows on demand.
 fn grow_descriptor_table(socket: &TcpListener, descriptors: u64) {
     let highest = i32::try_from(descriptors.saturating_sub(1)).unwrap_or(i32::MAX);
     drop(rustix::io::fcntl_dupfd_cloexec(socket, highest));

@@ -32,7 +32,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Where the connections of a listener go.
 pub(super) struct Port {
     pub kind: ConnKind,
-    /// Receive the connections round-robin.
+    /// The cores that receive the connections, round-robin.
     pub cores: Vec<CoreId>,
     pub connection_limit: usize,
     pub process: Arc<ProcessState>,
@@ -119,7 +119,8 @@ impl Handshaker {
             if !port.kind.is_client() {
                 self.admit_peer(&mut peers, PendingPeer { address, task });
             }
-            // Started handshakes and other ports come before the rest of a storm on this one.
+            // Yields, so that a connection storm on this port does not starve running handshakes
+            // and other ports.
             tokio::task::yield_now().await;
         }
     }
@@ -190,7 +191,7 @@ impl Handshaker {
         }
     }
 
-    /// Never returns.
+    /// Logs once per second how many failures were omitted; never returns.
     pub(super) async fn log_omitted_failures(&self) {
         loop {
             sleep(Duration::from_secs(1)).await;

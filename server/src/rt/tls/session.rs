@@ -6,8 +6,8 @@ use rustls::Connection;
 
 use crate::node::access::Principal;
 
-/// Most plain bytes of a TLS record. Larger output is encrypted record by record, so that rustls
-/// never holds a copy of all of it.
+/// A TLS record holds at most 16 KiB of plaintext. Larger output is encrypted record by record, so
+/// that rustls never holds a copy of all of it.
 const RECORD_BYTES: usize = 16 << 10;
 
 #[derive(Debug)]

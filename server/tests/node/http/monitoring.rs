@@ -32,7 +32,8 @@ fn status_and_metrics_sum_the_requests_of_all_cores() {
         while node.deliver_messages() || !conn.take().0.is_empty() {}
     }
     let status = fetch_status(&conns[0]);
-    assert_eq!((status.requests[0].total, status.requests[0].errors), (204, 4));
+    assert_eq!(status.requests[0].total, 204);
+    assert_eq!(status.requests[0].errors, 4);
     assert_eq!(status.most_read[0].key, r#"h\"o\nt"#);
     assert_eq!(status.most_written.len(), 2);
     let largest = status.largest_values.iter().map(|value| (value.key.as_str(), value.bytes));
@@ -78,7 +79,7 @@ fn dashboard_alerts_and_manual_name_only_metrics_that_exist() {
 }
 
 #[test]
-fn node_is_not_ready_while_it_starts_or_drains_but_serves() {
+fn starting_or_draining_node_serves_but_is_not_ready() {
     let node = TestNode::new(2);
     let conn = node.connect_as(1, HTTP);
     let health = || ["/livez", "/readyz"].map(|path| fetch_path(&node.connect_as(0, HTTP), path).0);

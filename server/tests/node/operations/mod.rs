@@ -73,8 +73,8 @@ fn blind_writes_replace_or_add_siblings_as_configured() {
     conn.put(b"k", b"a");
     conn.put(b"k", b"b");
     assert_eq!(decode_values(&conn.get(b"k")), [b"b"]);
-    let keeping = start_node_with_siblings();
-    let conn = keeping.connect_client(0);
+    let with_siblings = start_node_with_siblings();
+    let conn = with_siblings.connect_client(0);
     conn.put(b"k", b"a");
     conn.put(b"k", b"b");
     assert_eq!(decode_values(&conn.get(b"k")), [b"a", b"b"]);
@@ -90,7 +90,8 @@ fn context_of_an_absent_key_supersedes_nothing() {
     let node = TestNode::new(1);
     let conn = node.connect_client(0);
     let absent = conn.get(b"k");
-    assert_eq!((absent.status(), decode_values(&absent).len()), (Status::NotFound, 0));
+    assert_eq!(absent.status(), Status::NotFound);
+    assert_eq!(decode_values(&absent).len(), 0);
     let mut keys = KeyListBuf::new();
     assert!(keys.push(b"k"));
     let found = conn.call(&Request::MultiGet(keys.as_list()));
@@ -120,7 +121,8 @@ fn last_write_wins_read_sees_a_newer_deletion() {
     let consistency = Consistency { lww: true, ..Consistency::default() };
     let latest = RequestHeader { consistency, ..conn.header() };
     let found = conn.call_with(&latest, &Request::Get { key: b"k" });
-    assert_eq!((found.status(), decode_values(&found).len()), (Status::NotFound, 0));
+    assert_eq!(found.status(), Status::NotFound);
+    assert_eq!(decode_values(&found).len(), 0);
     let list = ListBody { page_limit: 10, credit: 1, prefix: b"", cursor: b"" };
     for (header, keys) in [(latest, 0), (conn.header(), 1)] {
         let header = RequestHeader { request_id: conn.header().request_id, ..header };
@@ -130,7 +132,7 @@ fn last_write_wins_read_sees_a_newer_deletion() {
 }
 
 #[test]
-fn concurrent_values_are_limited_together() {
+fn siblings_that_together_exceed_the_value_limit_are_refused() {
     let node = start_node_with_siblings();
     let conn = node.connect_client(0);
     conn.put(b"k", &[1; 9 << 10]);
@@ -196,7 +198,8 @@ fn request_at_the_wrong_core_is_forwarded_and_flagged() {
     let conn = node.connect_client(0);
     let key = node.find_key(2, 0);
     let put = conn.put(&key, b"v");
-    assert_eq!((put.status(), put.header.owner), (Status::Ok, CoreId(2)));
+    assert_eq!(put.status(), Status::Ok);
+    assert_eq!(put.header.owner, CoreId(2));
     assert!(put.header.flags.contains(ReplyFlags::FORWARDED));
     assert_eq!(put.header.partition, node.map.partition_of(&key));
     let found = conn.get(&key);
@@ -205,7 +208,8 @@ fn request_at_the_wrong_core_is_forwarded_and_flagged() {
     let direct = node.connect_client(2).get(&key);
     assert!(!direct.header.flags.contains(ReplyFlags::FORWARDED));
     let route = RouteReply::decode(&conn.call(&Request::Route { key: &key }).body).unwrap();
-    assert_eq!((route.core, route.partition), (CoreId(2), node.map.partition_of(&key)));
+    assert_eq!(route.core, CoreId(2));
+    assert_eq!(route.partition, node.map.partition_of(&key));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::trace::Tag;
 pub struct Faults {
     pub read_error: u32,
     /// A read hits a sector that went bad: this and all later reads of the sector fail until it is
-    /// written, also when faults are switched off.
+    /// written, even after faults are switched off.
     pub bad_sector: u32,
     /// A write fails after a random prefix of its sectors was written.
     pub write_error: u32,
@@ -45,7 +45,7 @@ impl Faults {
     }
 
     /// Random silent corruption of files whose path contains `path_contains`: operations report
-    /// success, but use wrong bytes or a wrong place.
+    /// success, but use wrong bytes or a wrong offset.
     pub fn silent_corruption(rng: &mut Rng, path_contains: &str) -> Self {
         let mut draw = |max: u64| u32::try_from(rng.below(max)).unwrap_or(0);
         Faults {

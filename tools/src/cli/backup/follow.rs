@@ -14,7 +14,7 @@ use crate::cli::exit::CliError;
 pub struct FollowArgs {
     #[command(flatten)]
     repository: RepositoryArgs,
-    /// Store the changes this often; a lost cluster takes the newer ones with it.
+    /// Store the changes this often; newer ones are lost if the cluster is lost.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     interval: u64,

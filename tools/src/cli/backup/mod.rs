@@ -24,7 +24,7 @@ const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Copy all that the cluster has acknowledged. Exits with code 5 if a node is down.
+    /// Copy every write that the cluster has acknowledged. Exits with code 5 if a node is down.
     Create(create::CreateArgs),
     /// Append the change feeds to the newest backup until stopped, for `restore --until`.
     Follow(follow::FollowArgs),

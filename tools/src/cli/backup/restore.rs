@@ -92,7 +92,7 @@ fn parse_part(text: &str) -> Result<Part, &'static str> {
     part.filter(|part| (1..=part.count).contains(&part.number)).ok_or("use 1/N to N/N, as in 2/4")
 }
 
-/// `keyspace` is the global option, which must not seem to narrow a restore.
+/// Refuses the global option `keyspace` without --only, because it does not narrow a restore.
 pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit, CliError> {
     if keyspace != DEFAULT_NAME && args.only.is_empty() {
         return Err(CliError::usage("--keyspace does not apply to a restore: use --only"));
@@ -168,7 +168,7 @@ async fn open_selection(args: &RestoreArgs) -> Result<BackupReader, CliError> {
     Ok(reader)
 }
 
-/// Refuses at once if a node is down, instead of after the retries of some key.
+/// Fails immediately if a node is down, instead of after a key has used up its retries.
 async fn connect_target(addr: &str, args: &RestoreArgs) -> Result<ClientTransport, CliError> {
     if args.majority {
         return Ok(ClientTransport::connect(addr, Quorum::MAJORITY).await?);

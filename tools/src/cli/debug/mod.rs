@@ -28,8 +28,8 @@ const OWNER_ONLY_MODE: u32 = 0o600;
 
 #[derive(Debug, Subcommand)]
 pub enum DebugCommand {
-    /// Write the settings, status and counters of all nodes, and facts and log of this machine, to
-    /// a tar archive. It has no keys, values or secrets.
+    /// Write the settings, status and counters of all nodes, and this machine's details and log,
+    /// to a tar archive. It has no keys, values or secrets.
     Bundle(BundleArgs),
 }
 

@@ -46,7 +46,7 @@ pub(super) async fn collect_samples(
     let prober = Prober { client, options, value: vec![b'?'; args.value_size as usize] };
     let build_key = |number| format!("{}coronet-what-if/{number}", args.prefix).into_bytes();
     let mut samples = prober.find_defaults(&build_key(0)).await?;
-    // The first request to a core opens a connection, which is no part of the latency.
+    // The first request to a core opens a connection, which must not count as latency.
     for number in 0..PROBE_KEYS {
         client.get_with(&build_key(number), &prober.options).await?;
     }

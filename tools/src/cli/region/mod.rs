@@ -31,7 +31,7 @@ pub enum RegionAction {
         #[arg(value_name = "HOST:PORT,..")]
         addresses: String,
     },
-    /// Stop replicating with a region for good, and collect tombstones without it.
+    /// Stop replicating with a region permanently, and collect tombstones without it.
     Remove {
         name: String,
         /// Confirm that its writes that have not arrived are lost, and that it can never return.
@@ -93,10 +93,8 @@ async fn add_region(
             "{addresses} has removed this region: bootstrap it again on empty data directories"
         )));
     }
-    let knows_removed =
-        |id| partner.regions().partners.contains_key(id) || partner.regions().removed.contains(id);
     if !home.regions().partners.contains_key(&partner.id())
-        && home.regions().removed.iter().any(knows_removed)
+        && home.regions().removed.iter().any(|id| partner.has_ever_paired_with(id))
     {
         return Err(CliError::usage(format!(
             "{addresses} has the data of a region that was removed here, with keys deleted since: \

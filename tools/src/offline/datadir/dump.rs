@@ -1,5 +1,6 @@
 //! Prints the files of a data directory that are not part of an engine.
 
+use std::fmt;
 use std::path::Path;
 
 use coronet_lsm::env::PAGE_BYTES;
@@ -15,13 +16,36 @@ use serde::Serialize;
 use super::time::format_utc;
 use crate::offline::Output;
 
+/// The start of the first item of each file.
+#[derive(Serialize)]
+struct FileHeader {
+    file: String,
+    kind: &'static str,
+    format: u32,
+}
+
+impl FileHeader {
+    fn new(file: &Path, kind: FileKind) -> Self {
+        FileHeader {
+            file: file.display().to_string(),
+            kind: kind.description(),
+            format: kind.version(),
+        }
+    }
+}
+
+impl fmt::Display for FileHeader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}, format {}", self.file, self.kind, self.format)
+    }
+}
+
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Item {
     Identity {
-        file: String,
-        kind: &'static str,
-        format: u32,
+        #[serde(flatten)]
+        header: FileHeader,
         node: String,
         incarnation: String,
         partitions: u32,
@@ -29,30 +53,26 @@ enum Item {
         generation: u64,
     },
     CleanShutdown {
-        file: String,
-        kind: &'static str,
-        format: u32,
+        #[serde(flatten)]
+        header: FileHeader,
         incarnation: String,
         at_micros: u64,
         at: String,
     },
     TopologyLog {
-        file: String,
-        kind: &'static str,
-        format: u32,
+        #[serde(flatten)]
+        header: FileHeader,
         node: String,
     },
     Horizon {
-        file: String,
-        kind: &'static str,
-        format: u32,
+        #[serde(flatten)]
+        header: FileHeader,
         cycle: u64,
         stable_point: String,
     },
     View {
-        file: String,
-        kind: &'static str,
-        format: u32,
+        #[serde(flatten)]
+        header: FileHeader,
         cluster: String,
         bootstrap_settings: String,
         seen_by: String,
@@ -108,7 +128,7 @@ pub fn dump_file(file: &Path, bytes: &[u8], out: &mut Output) -> Vec<Finding> {
     let kind = FileKind::from_magic(bytes).or_else(|| FileKind::from_path(file));
     let content = match kind {
         Some(kind) => read_content(kind, bytes),
-        None => Err(describe_foreign(bytes)),
+        None => Err(describe_foreign_file(bytes)),
     };
     match content {
         Ok(content) => {
@@ -125,7 +145,7 @@ pub fn read_content(kind: FileKind, bytes: &[u8]) -> Result<Content, Finding> {
 }
 
 /// Describes a file whose magic bytes and name are both unknown.
-fn describe_foreign(bytes: &[u8]) -> Finding {
+fn describe_foreign_file(bytes: &[u8]) -> Finding {
     let engine = [("wal", &b"CRNTLOG\0"[..]), ("manifest", b"CRNTMAN\0")];
     let verb = engine.into_iter().find(|(_, magic)| bytes.starts_with(magic));
     let what = if bytes.is_empty() {
@@ -146,28 +166,21 @@ fn describe_foreign(bytes: &[u8]) -> Finding {
 }
 
 fn emit_content(file: &Path, content: &Content, emit: &mut impl FnMut(Item)) {
-    let file = file.display().to_string();
     match content {
         Content::Identity(identity) => emit(Item::from_identity(file, identity)),
-        Content::CleanShutdown(mark) => emit(Item::CleanShutdown {
-            file,
-            kind: FileKind::CleanShutdown.description(),
-            format: FileKind::CleanShutdown.version(),
-            incarnation: mark.incarnation.to_string(),
-            at_micros: mark.at_micros,
-            at: format_utc(mark.at_micros),
+        Content::CleanShutdown(shutdown) => emit(Item::CleanShutdown {
+            header: FileHeader::new(file, FileKind::CleanShutdown),
+            incarnation: shutdown.incarnation.to_string(),
+            at_micros: shutdown.at_micros,
+            at: format_utc(shutdown.at_micros),
         }),
         Content::Horizon(horizon) => emit(Item::Horizon {
-            file,
-            kind: FileKind::Horizon.description(),
-            format: FileKind::Horizon.version(),
+            header: FileHeader::new(file, FileKind::Horizon),
             cycle: horizon.cycle.0,
             stable_point: format_utc(horizon.stable_point.micros()),
         }),
         Content::TopologyLog(node) => emit(Item::TopologyLog {
-            file,
-            kind: FileKind::TopologyLog.description(),
-            format: FileKind::TopologyLog.version(),
+            header: FileHeader::new(file, FileKind::TopologyLog),
             node: node.to_string(),
         }),
         Content::ClusterView(view, topology) => {
@@ -177,15 +190,13 @@ fn emit_content(file: &Path, content: &Content, emit: &mut impl FnMut(Item)) {
 }
 
 fn emit_view(
-    file: String,
+    file: &Path,
     view: &Snapshot,
     table: Option<&PlacementTable>,
     emit: &mut impl FnMut(Item),
 ) {
     emit(Item::View {
-        file,
-        kind: FileKind::ClusterView.description(),
-        format: FileKind::ClusterView.version(),
+        header: FileHeader::new(file, FileKind::ClusterView),
         cluster: format!("{:032x}", view.cluster.cluster_id),
         bootstrap_settings: format!("{:016x}", view.cluster.bootstrap_hash),
         seen_by: view.from.to_string(),
@@ -199,9 +210,11 @@ fn emit_view(
         replicas: table.max_replicas(),
     });
     for node in table.nodes() {
-        let rack = node.rack.clone();
-        let weight = node.weight;
-        emit(Item::Placed { placed: node.id.to_string(), rack, weight });
+        emit(Item::Placed {
+            placed: node.id.to_string(),
+            rack: node.rack.clone(),
+            weight: node.weight,
+        });
     }
     let partitions = table.partitions() as u16; // at most 2^15
     for partition in 0..partitions {
@@ -212,11 +225,9 @@ fn emit_view(
 }
 
 impl Item {
-    fn from_identity(file: String, identity: &Identity) -> Self {
+    fn from_identity(file: &Path, identity: &Identity) -> Self {
         Item::Identity {
-            file,
-            kind: FileKind::Identity.description(),
-            format: FileKind::Identity.version(),
+            header: FileHeader::new(file, FileKind::Identity),
             node: identity.node_id.to_string(),
             incarnation: identity.incarnation.to_string(),
             partitions: identity.partitions,
@@ -266,39 +277,33 @@ impl Item {
 
     fn format_text(&self) -> String {
         match self {
-            Item::Identity {
-                file,
-                kind,
-                format,
-                node,
-                incarnation,
-                partitions,
-                data_cores,
-                generation,
-            } => format!(
-                "{file}: {kind}, format {format}\n\x20 node {node}\n\x20 incarnation \
-                 {incarnation}\n\x20 {partitions} partitions\n\x20 {data_cores} data cores\n\x20 \
-                 generation {generation}: the engines are in gen-{generation:06}"
-            ),
-            Item::CleanShutdown { file, kind, format, incarnation, at_micros, at } => format!(
-                "{file}: {kind}, format {format}\n\x20 incarnation {incarnation}\n\x20 stopped at \
+            Item::Identity { header, node, incarnation, partitions, data_cores, generation } => {
+                format!(
+                    "{header}\n  node {node}\n  incarnation {incarnation}\n  {partitions} \
+                     partitions\n  {data_cores} data cores\n  generation {generation}: the engines \
+                     are in gen-{generation:06}"
+                )
+            }
+            Item::CleanShutdown { header, incarnation, at_micros, at } => format!(
+                "{header}\n\x20 incarnation {incarnation}\n\x20 stopped at \
                  {at} ({at_micros} microseconds since the Unix epoch)"
             ),
-            Item::TopologyLog { file, kind, format, node } => {
-                format!("{file}: {kind}, format {format}\n  stored by node {node}")
+            Item::TopologyLog { header, node } => {
+                format!("{header}\n  stored by node {node}")
             }
-            Item::Horizon { file, kind, format, cycle, stable_point } => format!(
-                "{file}: {kind}, format {format}\n  cycle {cycle}\n  stable point {stable_point}"
-            ),
-            Item::View { file, kind, format, cluster, bootstrap_settings, seen_by } => format!(
-                "{file}: {kind}, format {format}\n\x20 cluster {cluster}\n\x20 bootstrap settings \
+            Item::Horizon { header, cycle, stable_point } => {
+                format!("{header}\n  cycle {cycle}\n  stable point {stable_point}")
+            }
+            Item::View { header, cluster, bootstrap_settings, seen_by } => format!(
+                "{header}\n\x20 cluster {cluster}\n\x20 bootstrap settings \
                  {bootstrap_settings}\n\x20 seen by node {seen_by}"
             ),
             Item::Member(member) => member.format_text(),
             Item::Keyspace(keyspace) => keyspace.format_text(),
             Item::Placement { epoch, partitions, replicas } => {
                 format!(
-                    "  placement of epoch {epoch}: {partitions} partitions, {replicas} replicas each"
+                    "  placement of epoch {epoch}: {partitions} partitions, {replicas} replicas \
+                     each"
                 )
             }
             Item::Placed { placed, rack, weight } => {
@@ -365,7 +370,7 @@ mod tests {
             (&table, "coronet sst dump"),
             (b"#!/bin/sh", "node, clean_shutdown, cluster, topology, horizon of"),
         ] {
-            let Finding { offset, what } = describe_foreign(bytes);
+            let Finding { offset, what } = describe_foreign_file(bytes);
             assert_eq!(offset, 0);
             assert!(what.contains(words), "{what}");
         }

@@ -19,7 +19,8 @@ use crate::cli::exit::{CliError, Exit};
 
 #[derive(Debug, Subcommand)]
 pub enum DatadirCommand {
-    /// Print the contents of the files `node`, `clean_shutdown` and `cluster`.
+    /// Print the contents of the files `node`, `clean_shutdown`, `cluster`, `topology` and
+    /// `horizon`.
     ///
     /// The type of a file is detected from its first bytes, then from its name. Exits with code 8
     /// if a file is damaged, written by a later release or of another type.

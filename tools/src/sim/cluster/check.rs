@@ -78,7 +78,7 @@ pub(super) struct HealedCluster<'a> {
 }
 
 impl<'a> HealedCluster<'a> {
-    /// Also adds to `failed` that a member of the cluster does not serve.
+    /// Connects to all running nodes of `world`; adds a violation to `failed` if a member is down.
     pub(super) async fn connect_world(
         env: &'a SimEnv,
         world: &'a World,
@@ -92,7 +92,7 @@ impl<'a> HealedCluster<'a> {
         HealedCluster::connect(env, &networks, &world.history, failed).await
     }
 
-    /// Adds to `failed` what prevents the nodes from serving one placement.
+    /// Connects to the nodes; adds violations to `failed` unless all serve the same placement.
     pub(super) async fn connect(
         env: &'a SimEnv,
         networks: &[Rc<NodeTransport>],

@@ -52,7 +52,7 @@ pub(super) struct TypedClients {
     rng: RefCell<Rng>,
     regions: Vec<Directory>,
     history: Rc<RefCell<History>>,
-    /// Without them an acknowledged mutation may be lost.
+    /// If a disk may be lost, so may an acknowledged mutation.
     has_stable_disks: bool,
     steps: RefCell<Vec<Rc<StepOutcomes>>>,
     is_stopped: Cell<bool>,
@@ -196,7 +196,7 @@ impl TypedClients {
         let end = self.env.now().after(SERVE_TIMEOUT);
         loop {
             let mut failed =
-                check_key(cluster, HOT_KEY, |value| self.check_hot(&steps, value)).await;
+                check_key(cluster, HOT_KEY, |value| self.check_hot_counter(&steps, value)).await;
             for (number, round) in steps.chunks(STEPS_PER_ROUND).enumerate() {
                 let key = format_key(number);
                 failed
@@ -213,7 +213,11 @@ impl TypedClients {
         outcome.get() == MutationOutcome::Acknowledged && self.has_stable_disks
     }
 
-    fn check_hot(&self, steps: &[Rc<StepOutcomes>], value: Option<&TypedValue>) -> Option<String> {
+    fn check_hot_counter(
+        &self,
+        steps: &[Rc<StepOutcomes>],
+        value: Option<&TypedValue>,
+    ) -> Option<String> {
         let least = steps.iter().filter(|step| self.is_certain(&step.hot_increment)).count() as i64;
         let most = steps.iter().filter(|step| is_possible(&step.hot_increment)).count() as i64;
         let count = read_count(value);

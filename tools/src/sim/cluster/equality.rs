@@ -12,10 +12,10 @@ use super::check::{HealedCluster, SERVE_TIMEOUT};
 use super::requests::{self, RESPONSE_TIMEOUT, with_timeout};
 use super::world::PARTITIONS;
 
-/// A replica that is suspected for a moment is compared in the next round only.
+/// A briefly suspected replica is not compared until the next round.
 const MAX_REPAIR_ROUNDS: usize = 5;
 
-/// Sums of one replica, by node and partition.
+/// Leaf sums by keyspace, partition and position of the replica in the preference list.
 type Sums = BTreeMap<(KeyspaceId, PartitionId, usize), Box<LeafSums>>;
 
 impl HealedCluster<'_> {

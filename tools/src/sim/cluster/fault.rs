@@ -161,7 +161,7 @@ pub fn has_membership_faults(seed: u64, options: &Options) -> bool {
 
 /// Whether a seed drops [`DISK_LOSSES`] from the faults that it draws: 8 of 17 soak runs, because
 /// lost disks weaken the checks of data types, the feed and restores.
-pub fn spares_disks(seed: u64, options: &Options) -> bool {
+pub fn is_disk_loss_excluded(seed: u64, options: &Options) -> bool {
     options.is_soak && options.faults.is_none() && seed % 17 < 8
 }
 

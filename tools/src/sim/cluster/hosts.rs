@@ -134,7 +134,7 @@ impl World {
         if !self.hosts[at].is_running {
             return;
         }
-        self.resume(at);
+        self.resume_process(at);
         let now = self.hosts[at].env.now();
         {
             let mut history = self.history.borrow_mut();
@@ -144,7 +144,7 @@ impl World {
         let what = if is_power_failure { "power failure" } else { "killed" };
         self.recorder.record_instant(EventKind::Fault, Lane::Host(at), || what.to_owned());
         self.peer_network.on_host_down(at, !is_power_failure);
-        // A node that is dropped forgets its connections.
+        // Disconnect the clients first: dropping the node discards its connections silently.
         if let Some(network) = self.directory.borrow_mut()[at].take() {
             network.disconnect_clients();
         }
@@ -156,12 +156,12 @@ impl World {
         drop(node);
     }
 
-    pub fn pause(&mut self, at: usize) {
+    pub fn pause_process(&mut self, at: usize) {
         self.hosts[at].is_paused = true;
         self.sim.pause(&self.hosts[at].env);
     }
 
-    pub fn resume(&mut self, at: usize) {
+    pub fn resume_process(&mut self, at: usize) {
         if self.hosts[at].is_paused {
             self.hosts[at].is_paused = false;
             self.sim.resume(&self.hosts[at].env);

@@ -53,7 +53,7 @@ impl Recovery {
     pub fn apply(self, world: &mut World) {
         match self {
             Recovery::StartProcess(host) => world.start_process(host),
-            Recovery::ResumeProcess(host) => world.resume(host),
+            Recovery::ResumeProcess(host) => world.resume_process(host),
             Recovery::HealLinks(links) => world.peer_network.heal_links(&links),
             Recovery::NormalConditions => {
                 world.peer_network.set_conditions(world.normal_conditions)
@@ -87,7 +87,7 @@ impl Nemesis {
         if fault::has_membership_faults(seed, options) {
             faults.extend(MEMBERSHIP.iter().filter(|fault| fault.is_possible(nodes)));
         }
-        if fault::spares_disks(seed, options) {
+        if fault::is_disk_loss_excluded(seed, options) {
             faults.retain(|fault| !DISK_LOSSES.contains(fault));
         }
         let typical_interval = Duration::from_millis([300, 1_000, 4_000][rng.index(3)]);
@@ -253,7 +253,7 @@ fn inject_outage(world: &mut World, fault: Fault, host: usize, rng: &mut Rng) ->
         if !world.hosts[host].is_running {
             return None;
         }
-        world.pause(host);
+        world.pause_process(host);
         return Some(Recovery::ResumeProcess(host));
     }
     world.stop_process(host, matches!(fault, Fault::Power | Fault::EmptyDisk));

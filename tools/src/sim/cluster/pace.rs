@@ -11,12 +11,12 @@ pub(super) const MAX_QUIET_PAUSE: Duration = Duration::from_secs(40);
 #[derive(Default)]
 pub(super) struct Pace {
     quiet_until: Cell<Nanos>,
-    /// Sum of all quiet spans, with the rest of the present one.
+    /// Sum of all quiet spans, including the remainder of the current one.
     quiet_time: Cell<Duration>,
 }
 
 impl Pace {
-    /// Lets the present quiet span, or a new one, end after `time`.
+    /// Starts a quiet span that ends after `time`, or moves the end of the current one.
     pub(super) fn set_quiet_span(&self, now: Nanos, time: Duration) {
         self.quiet_time.set(self.quiet_time.get() - self.quiet_time_left(now) + time);
         self.quiet_until.set(now.after(time));
@@ -31,7 +31,7 @@ impl Pace {
         Duration::from_nanos(now.0) + self.quiet_time_left(now) - self.quiet_time.get()
     }
 
-    /// Scales a pause of at most `max` to the present pace. No pause misses the next burst.
+    /// Scales a pause of at most `max` to the current pace. No pause misses the next burst.
     pub(super) fn stretch_pause(&self, now: Nanos, pause: Duration, max: Duration) -> Duration {
         let factor = (MAX_QUIET_PAUSE.as_micros() / max.as_micros()).max(1) as u32; // below 2^26
         (pause * factor).min(pause + self.quiet_time_left(now))

@@ -29,7 +29,7 @@ enum Goal {
     Replicas(u8),
 }
 
-/// Begins or cancels a change through a random node that runs. The change sets `new_n` for all
+/// Begins or cancels a change through a random running node. The change sets `new_n` for all
 /// keyspaces, or else new weights.
 pub fn start_change(world: &World, rng: &mut Rng, new_n: Option<u8>) {
     let running: Vec<_> = world.directory.borrow().iter().flatten().map(Rc::clone).collect();
@@ -82,12 +82,12 @@ fn plan_change(table: &PlacementTable, goal: Goal, rng: &mut Rng) -> Option<Comm
     Some(Command::Begin { target, lost: BTreeSet::new(), counts })
 }
 
-fn draw_weights(nodes: &mut [PlacedNode], replicas: usize, rng: &mut Rng) {
+fn draw_weights(nodes: &mut [PlacedNode], min_nodes: usize, rng: &mut Rng) {
     nodes.iter_mut().for_each(|node| node.weight = rng.below(3) as u32); // below 3
     let count = nodes.len();
     let first = rng.index(count);
     for at in (0..count).map(|at| (first + at) % count) {
-        if nodes.iter().filter(|node| node.weight > 0).count() < replicas {
+        if nodes.iter().filter(|node| node.weight > 0).count() < min_nodes {
             nodes[at].weight = nodes[at].weight.max(1);
         }
     }

@@ -52,7 +52,7 @@ impl WideAreaNetwork {
 
 pub(super) struct Relays {
     network: Rc<WideAreaNetwork>,
-    /// The even ones belong to the first region.
+    /// Relays with an even index belong to the first region.
     processes: [SimEnv; RELAYS],
 }
 
@@ -88,7 +88,7 @@ impl Relays {
         self.network.is_cut.set(false);
     }
 
-    /// The relay later imports objects that it has read before the pause.
+    /// Pauses a random relay, which afterwards imports objects that it read before the pause.
     pub(super) fn pause_one_relay(&self, world: &mut World, meanwhile: impl FnOnce(&mut World)) {
         let process = &self.processes[world.rng.index(RELAYS)];
         world.sim.pause(process);

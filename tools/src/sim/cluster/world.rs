@@ -164,7 +164,7 @@ impl World {
         self.operator.iter().for_each(|operator| operator.borrow_mut().is_idle = true);
         self.peer_network.heal(self.normal_conditions);
         for at in 0..self.hosts.len() {
-            self.resume(at);
+            self.resume_process(at);
             self.hosts[at].env.hang_disk(Duration::ZERO);
             self.repair_disk(at);
             self.start_process(at);

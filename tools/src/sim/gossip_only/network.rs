@@ -34,10 +34,10 @@ pub struct GossipNetwork {
     hosts: BTreeMap<String, usize>,
     messages: Cell<u64>,
     bytes: Cell<u64>,
-    pub counts_suspicions: Cell<bool>,
+    pub is_counting_suspicions: Cell<bool>,
     /// Suspicions of live nodes while they are counted.
     pub false_suspicions: Cell<u64>,
-    /// Gossip events that must not occur here.
+    /// Gossip events that must never occur in this simulation, and failed starts.
     pub violations: RefCell<Vec<String>>,
 }
 
@@ -52,7 +52,7 @@ impl GossipNetwork {
             hosts,
             messages: Cell::new(0),
             bytes: Cell::new(0),
-            counts_suspicions: Cell::new(false),
+            is_counting_suspicions: Cell::new(false),
             false_suspicions: Cell::new(0),
             violations: RefCell::default(),
         })

@@ -175,7 +175,7 @@ impl GossipNode {
     fn record_contact(&self, id: NodeId, network: &GossipNetwork) {
         let mut liveness = self.liveness.borrow_mut();
         let now = self.now_micros();
-        if network.counts_suspicions.get() && liveness.is_suspect(id, now) {
+        if network.is_counting_suspicions.get() && liveness.is_suspect(id, now) {
             network.record_false_suspicion();
         }
         liveness.record_contact(id, now);

@@ -178,9 +178,9 @@ impl World {
     /// Measures false suspicions and gossip traffic without faults.
     fn measure_fault_free(&mut self) {
         let (_, before) = self.network.sent_totals();
-        self.network.counts_suspicions.set(true);
+        self.network.is_counting_suspicions.set(true);
         self.sim.run_for(FAULT_FREE_TIME);
-        self.network.counts_suspicions.set(false);
+        self.network.is_counting_suspicions.set(false);
         let nodes = self.network.nodes().len() as f64;
         let period = FaultFreePeriod {
             node_hours: nodes * FAULT_FREE_TIME.as_secs_f64() / 3600.0,

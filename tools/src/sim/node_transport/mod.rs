@@ -168,7 +168,8 @@ impl NodeTransport {
         self.schedule_tick(core);
     }
 
-    /// A tick that leaves output reports it, which schedules the pump.
+    /// Ticks the core every 50 ms. A core with output calls `output_ready`, which schedules the
+    /// pump.
     fn schedule_tick(self: &Rc<Self>, core: CoreId) {
         let this = Rc::downgrade(self);
         self.env.after(TICK_INTERVAL, move || {

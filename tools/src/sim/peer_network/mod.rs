@@ -251,7 +251,7 @@ impl PeerNetwork {
         self.pipes.borrow_mut().get_mut(&from.pipe)?.held[from.side].pop_front()
     }
 
-    /// Whether packets from this end are held at present; `None`: the connection is gone.
+    /// Whether packets from this end are currently held; `None`: the connection is gone.
     fn is_blocked(&self, from: PipeEnd) -> Option<bool> {
         let (sender, receiver) = self.pipes.borrow().get(&from.pipe)?.hosts(from);
         let is_receiver_paused = self

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use coronet_net::client::RequestOptions;
+use coronet_net::client::blocking::Client;
 use coronet_net::{Mutation, QuorumMode};
 
 use super::{
@@ -71,7 +72,8 @@ fn three_nodes_under_load_are_restored_into_five_under_load() {
     run_line(addr, &format!("backup create {repository}"));
     load.stop();
     let samples = read_samples(addr);
-    assert_eq!((samples.len(), samples["sample/siblings"].len()), (SAMPLE_KEYS, 2));
+    assert_eq!(samples.len(), SAMPLE_KEYS);
+    assert_eq!(samples["sample/siblings"].len(), 2);
     let docs = read_contents(addr, "docs", "");
     drop(source);
 
@@ -89,7 +91,8 @@ fn three_nodes_under_load_are_restored_into_five_under_load() {
     let restored = connect(addr).keyspaces().unwrap();
     assert!(restored.iter().any(|keyspace| keyspace.settings == definition.settings));
     let repeated = run_json(addr, &format!("restore {repository}"));
-    assert!(repeated["restored"] == 0 && repeated["kept"] == 0, "{repeated}");
+    assert_eq!(repeated["restored"], 0, "{repeated}");
+    assert_eq!(repeated["kept"], 0, "{repeated}");
 }
 
 #[test]
@@ -141,6 +144,10 @@ fn restore_into_the_source_undoes_changes_only_with_overwrite() {
     assert!(read_contents(addr, "copy", "").keys().eq(["sample/set", "sample/siblings"]));
 }
 
+fn has_ttl(client: &Client) -> bool {
+    client.keyspaces().unwrap()[0].settings.iter().any(|(name, _)| name == "ttl")
+}
+
 #[test]
 fn other_cluster_retains_its_settings_and_limits_and_cannot_displace_backups() {
     let (scratch, source) = start_node();
@@ -153,12 +160,12 @@ fn other_cluster_retains_its_settings_and_limits_and_cannot_displace_backups() {
         Server::start_with(&scratch.path().join("other"), &[("CORONET_LIMITS_VALUE", "1 MiB")]);
     run_line(&source.addr, &format!("backup create {repository}"));
     let client = connect(&target.addr);
-    let has_ttl = || client.keyspaces().unwrap()[0].settings.iter().any(|(name, _)| name == "ttl");
     client.put(b"own", b"1").unwrap();
     run_line(&target.addr, &format!("restore {repository} --prefix none"));
-    assert!(!has_ttl());
+    assert!(!has_ttl(&client));
     client.delete(b"own").unwrap();
     expect_failure(&target.addr, &format!("restore {repository}"), 8, "first \"large\"");
-    assert!(has_ttl() && client.get(b"at-limit").unwrap().exists());
+    assert!(has_ttl(&client));
+    assert!(client.get(b"at-limit").unwrap().exists());
     expect_failure(&target.addr, &format!("backup create {repository} other"), 2, "--new-cluster");
 }

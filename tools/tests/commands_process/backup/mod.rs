@@ -31,7 +31,7 @@ struct StoredValue {
 
 type Contents = BTreeMap<String, Vec<StoredValue>>;
 
-/// Dropping it kills the process.
+/// A child process that is killed on drop.
 struct Background(Child);
 
 impl Drop for Background {
@@ -76,7 +76,7 @@ fn write_samples(client: &blocking::Client) {
     client.put_with(b"sample/ttl", b"plain text", &all.ttl(Duration::from_secs(86_400))).unwrap();
 }
 
-/// Waits until the node has SSTables and blob files that do not change for now.
+/// Waits until the node has SSTables and no flush is pending.
 fn wait_for_tables(addr: &str) {
     let client = connect(addr);
     wait_until("the memtables are flushed", || {
@@ -86,7 +86,7 @@ fn wait_for_tables(addr: &str) {
     });
 }
 
-/// All that a client can read of the keys with a prefix.
+/// Reads all siblings of the keys with a prefix.
 fn read_contents(addr: &str, keyspace: &str, prefix: &str) -> Contents {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

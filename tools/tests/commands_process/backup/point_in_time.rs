@@ -18,7 +18,7 @@ fn wait_for_log(addr: &str, repository: &str) {
     });
 }
 
-/// Returns a time and the contents at that time. Reads separate it from the writes on both sides.
+/// Returns the current time and contents. Reads before and after separate that time from any write.
 fn mark_time(addr: &str) -> (String, Contents) {
     read_samples(addr);
     (humantime::format_rfc3339_micros(SystemTime::now()).to_string(), read_samples(addr))

@@ -44,13 +44,21 @@ fn backups_share_tables_and_survive_the_removal_of_others() {
         expect_failure(addr, &verify, 8, chunk.file_name().unwrap().to_str().unwrap());
         fs::write(&chunk, intact).unwrap();
     }
-    let is_large = |chunk: &PathBuf| chunk.metadata().unwrap().len() > 500_000;
-    list_chunks(&repository).into_iter().filter(is_large).try_for_each(fs::remove_file).unwrap();
+    for chunk in list_chunks(&repository) {
+        if chunk.metadata().unwrap().len() > 500_000 {
+            fs::remove_file(chunk).unwrap();
+        }
+    }
     expect_failure(addr, &verify, 8, "is missing");
     run_line(addr, &format!("backup create {repository} third"));
     run_line(addr, &verify);
     let full = run_json(addr, &format!("backup create {repository} full --full"));
     assert_eq!(full["read_bytes"], full["total_bytes"]);
+}
+
+fn has_plain_text(repository: &str, text: &str) -> bool {
+    let mut chunks = list_chunks(repository).into_iter().map(fs::read);
+    chunks.any(|chunk| String::from_utf8_lossy(&chunk.unwrap()).contains(text))
 }
 
 #[test]
@@ -62,11 +70,8 @@ fn encrypted_repository_has_no_plain_text_and_needs_its_key() {
     run_line(&node.addr, "put name confidential");
     run_line(&node.addr, &format!("backup create {dir}/plain"));
     run_line(&node.addr, &format!("backup create {dir}/sealed --key-file {dir}/key"));
-    let has_value = |repository: &str| {
-        let mut chunks = list_chunks(&format!("{dir}/{repository}")).into_iter().map(fs::read);
-        chunks.any(|chunk| String::from_utf8_lossy(&chunk.unwrap()).contains("confidential"))
-    };
-    assert!(has_value("plain") && !has_value("sealed"));
+    assert!(has_plain_text(&format!("{dir}/plain"), "confidential"));
+    assert!(!has_plain_text(&format!("{dir}/sealed"), "confidential"));
     run_line(&node.addr, &format!("backup verify {dir}/sealed --key-file {dir}/key"));
     for (arguments, code, message) in [
         (format!("{dir}/sealed"), 7, "is encrypted"),

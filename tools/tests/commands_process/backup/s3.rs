@@ -12,7 +12,7 @@ use crate::{split_words, start_node};
 
 const MOTO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/moto/bin/moto_server");
 
-/// Has the bucket `backups`. Dropping it kills the process.
+/// A moto process with the bucket `backups`; killed on drop.
 struct S3Server {
     _process: Background,
     addr: String,

@@ -32,7 +32,7 @@ pub(in crate::node::shard) struct FeedLogs<E: NodeEnv> {
     own: PartitionId,
     /// This core's log, and those that it has inherited when the number of cores changed.
     pub(super) stored: Vec<PartitionId>,
-    /// What each entry adds to the stamp; random for each opening.
+    /// What each entry adds to the stamp; drawn at random whenever the feed is opened.
     stamp_step: u64,
     pub(super) reads: RunningReads,
 }
@@ -103,7 +103,7 @@ async fn open_tree<E: NodeEnv>(
     let id = to_tree_id(id);
     let options = KeyspaceOptions {
         max_memtable_bytes: usize::try_from(max_bytes / MEMTABLES_PER_LIMIT).ok(),
-        // Entries are only scanned, and rarely compacted: filters and blobs would not pay.
+        // Entries are only scanned, and rarely compacted: filters and blobs would not pay off.
         filter_bits_per_key: Some(1),
         filter_prefix_bytes: Some(0),
         blob_threshold: Some(0),

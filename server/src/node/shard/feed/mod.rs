@@ -1,4 +1,4 @@
-//! The change feed on a data core; [`coronet_ring::feed`] explains the whole.
+//! The change feed on a data core; [`coronet_ring::feed`] has the overview.
 //!
 //! A keyspace with a feed has a second LSM tree, whose FIFO compaction bounds its size. Each write
 //! that changes an object adds an entry to it in the same batch (`logs`), whether it comes from a
@@ -57,7 +57,8 @@ pub(super) fn stage_change<E: NodeEnv>(
     Ok(())
 }
 
-/// Decides on the copy of another replica that changes this one. `written` is its newest write.
+/// Decides whether a merge that changes this node's copy appears in the feed. `written` is the
+/// newest write of the incoming copy.
 pub(super) fn choose_logging<E: NodeEnv>(
     shard: &ShardInner<E>,
     keyspace: &OpenKeyspace<E>,

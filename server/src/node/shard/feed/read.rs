@@ -103,7 +103,8 @@ async fn read_chunk<E: NodeEnv>(
     Ok(chunk)
 }
 
-/// Adds the entries from `first_index` up to `chunk.next`, or ends the chunk before.
+/// Adds the entries from `first_index` up to `chunk.next`, or ends the chunk early at a limit or
+/// gap.
 async fn fill_chunk<E: NodeEnv>(
     env: &E,
     scan: &mut Scan<E>,

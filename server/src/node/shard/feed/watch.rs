@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use coronet_net::ErrorCode;
 use coronet_net::codec::{ChangeFormat, ChangedKey, GetReplyWriter, WatchBody, WatchPage};
 use coronet_ring::coordinate::Micros;
-use coronet_ring::feed::coordinator::{FeedCluster, FeedPage, FeedRequest};
+use coronet_ring::coordinate::outcome::FeedPage;
+use coronet_ring::feed::coordinator::{FeedCluster, FeedRequest};
 use coronet_ring::feed::log::LogEntry;
 use coronet_ring::feed::position::{FeedPosition, TopologySummary};
 use coronet_ring::{ObjectError, ObjectRef, PartitionId, Topology, key_hash};
@@ -50,7 +51,8 @@ pub(in crate::node::shard) fn execute_watch<E: NodeEnv>(
         position,
         cluster,
         max_bytes: MAX_WATCH_PAGE_BYTES.min(shard.wire_limits.max_frame as usize),
-        // The last poll gets 1/4 of the time, and so does the way of the page to the client.
+        // The last poll gets 1/4 of the time, and another 1/4 is left for sending the page to the
+        // client.
         wait_until: arrived + wait.min(timeout / 2),
         deadline: arrived + timeout / 4 * 3,
     }));

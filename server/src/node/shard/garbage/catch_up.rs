@@ -13,7 +13,7 @@ use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::shard::ShardInner;
 
-/// Afterwards the core serves no ghost, even if it restarts: its partitions wait for a rebuild.
+/// Marks this core's partitions for a rebuild, so that it serves no ghost even after a restart.
 pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Horizon) -> Result<()> {
     let has_objects = has_objects(shard).await?;
     let topology = shard.topology();
@@ -38,7 +38,8 @@ pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Hori
     Ok(())
 }
 
-/// Enters the cycle of the cluster under new actors, and offers this core's garbage in it.
+/// Enters the cycle of the cluster under new actors, and moves this core's candidates to that
+/// cycle.
 pub(super) async fn resume_cycles<E: NodeEnv>(
     shard: &ShardInner<E>,
     horizon: Horizon,

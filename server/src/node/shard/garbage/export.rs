@@ -13,7 +13,7 @@ use crate::node::shard::ShardInner;
 /// A page ends once it has 64 KiB, about 1,500 short keys.
 const MAX_PAGE_BYTES: usize = 64 << 10;
 
-/// `cursor` is the lowest index key to list. That of the last page leads to the next core.
+/// `cursor` is the lowest index key to list. The cursor of the last page points to the next core.
 pub(in crate::node::shard) async fn list_core_candidates<E: NodeEnv>(
     shard: &ShardInner<E>,
     cycles: Range<u64>,

@@ -84,7 +84,8 @@ pub(in crate::node::shard) struct GarbageIndex<E: NodeEnv> {
     last_garbage: Cell<Cycle>,
     is_disturbed: Cell<bool>,
     forgotten_counter: Cell<u64>,
-    /// The candidates that are left before this cycle are newer than this stable point.
+    /// Progress of the collector: the remaining candidates of cycles before `cycle` are all newer
+    /// than `stable_point`.
     pub(super) collected: Cell<Horizon>,
 }
 
@@ -176,7 +177,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
         self.tree.write(&batch, sync_mode)?.await.map(drop)
     }
 
-    /// Adds a candidate of the present cycle to the batch that stores its object.
+    /// Adds a candidate of the current cycle to the batch that stores its object.
     pub fn record_candidate(
         &self,
         batch: &mut WriteBatch,
@@ -220,7 +221,8 @@ impl<E: NodeEnv> GarbageIndex<E> {
         Ok((bytes > 0).then_some(page))
     }
 
-    /// Moves candidates to the present cycle, because the other replicas will not fetch theirs.
+    /// Moves candidates to the current cycle, because the other replicas no longer fetch their
+    /// original cycle.
     pub(super) async fn renew_candidates(&self, mut range: ScanRange) -> Result<()> {
         while let Some(page) = self.read_page(&mut range).await? {
             let mut batch = WriteBatch::new();

@@ -73,7 +73,8 @@ impl BackupOperator {
         operator
     }
 
-    /// Lets the relays copy what is restored.
+    /// Creates the target keyspace in the partner region, so that the relays can copy restored
+    /// keys.
     fn create_target_in_partner(&self, partner: &World) {
         let env = self.transport.env.clone();
         let transport = SimTransport { env, directory: Rc::clone(&partner.directory) };
@@ -117,7 +118,7 @@ impl BackupOperator {
         Ok(())
     }
 
-    /// Quiet spans do not count, unless the run is ending.
+    /// Sleeps for `time`, not counting quiet spans; returns early once the cluster is healed.
     async fn sleep_in_bursts(&self, time: Duration) {
         let env = &self.transport.env;
         let end = self.pace.busy_time(env.now()) + time;

@@ -16,7 +16,7 @@ pub const TARGET_KEYSPACE: &str = "restored";
 /// Large enough for the keys of a run to fill several SSTables.
 pub(super) const VALUE_BYTES: usize = 1000;
 /// Covers each of the 4 ways to write a key with each of the 3 ways to change it.
-const KEYS: usize = 12;
+const KEYS_PER_ROUND: usize = 12;
 const CACHE_BYTES: u64 = 1 << 30;
 
 /// A key whose writes were all acknowledged. Each value repeats one byte.
@@ -24,7 +24,7 @@ const CACHE_BYTES: u64 = 1 << 30;
 struct KnownKey {
     number: usize,
     key: Vec<u8>,
-    /// Sorted.
+    /// The repeated byte of each sibling, sorted.
     values: Vec<u8>,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Names the backup and begins the keys.
+    /// Name of the backup, and prefix of the round's keys.
     fn name(&self) -> String {
         format!("round-{}", self.number)
     }
@@ -44,11 +44,11 @@ impl Round<'_> {
     }
 
     pub fn list_keys(&self) -> Vec<Vec<u8>> {
-        (0..KEYS).map(|number| self.format_key(number)).collect()
+        (0..KEYS_PER_ROUND).map(|number| self.format_key(number)).collect()
     }
 
     pub async fn run(&self, repository: &Repository) -> Result<()> {
-        let written = join_all((0..KEYS).map(|number| self.write_key(number))).await;
+        let written = join_all((0..KEYS_PER_ROUND).map(|number| self.write_key(number))).await;
         let mut saved: Vec<_> = written.into_iter().flatten().collect();
         let reader = self.take_backup(repository).await?;
         self.restore_backup(&reader, false).await?;

@@ -17,7 +17,7 @@ use crate::sim::cluster::requests::{
     RESPONSE_TIMEOUT, build_strict_consistency, connect, with_timeout,
 };
 
-/// Two siblings exceed it, so they are restored in parts.
+/// Two siblings together exceed this limit, so they are restored in parts.
 const MAX_VALUE_BYTES: usize = 2 * super::round::VALUE_BYTES;
 
 pub(super) struct SimTransport {

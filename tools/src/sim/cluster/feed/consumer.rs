@@ -14,7 +14,7 @@ use coronet_ring::feed::repeats::RepeatFilter;
 use super::{DELETION_STEP, FeedRun, PREFIX, Phase, RETRY_PAUSE, format_key};
 
 /// Long enough for a second poll.
-const WAIT_MS: u16 = 80;
+const WATCH_WAIT_MILLIS: u16 = 80;
 
 pub(super) struct Consumer {
     run: Rc<FeedRun>,
@@ -26,10 +26,15 @@ pub(super) struct Consumer {
 
 fn build_request(position: &[u8]) -> Request<'_> {
     let prefix = PREFIX.as_bytes();
-    Request::Watch(WatchBody { wait_ms: WAIT_MS, prefix, position, ..WatchBody::default() })
+    Request::Watch(WatchBody {
+        wait_ms: WATCH_WAIT_MILLIS,
+        prefix,
+        position,
+        ..WatchBody::default()
+    })
 }
 
-/// `None` unless all nodes serve the feed.
+/// Returns the position at which a new watch starts; `None` unless all nodes serve the feed.
 pub(super) async fn fetch_first_position(run: &FeedRun) -> Option<Vec<u8>> {
     let body = run.fetch_body(&build_request(&[])).await?;
     let page = WatchPage::decode(&body).ok()?;

@@ -74,7 +74,8 @@ fn format_key(item: usize) -> Vec<u8> {
 }
 
 impl FeedRun {
-    /// `None` if the run has no feed. A queue damages and restores disks besides its faults.
+    /// Starts writers and consumers; `None` if the run has no feed. A queue run may lose writes
+    /// even without disk faults, because it damages and restores disks itself.
     pub(super) fn start(world: &mut World, is_queue: bool) -> Option<Rc<Self>> {
         if !world.has_feed {
             return None;
@@ -95,7 +96,7 @@ impl FeedRun {
             can_lose_logs: can_overflow || can_lose_writes || world.nemesis.has_any(&MEMBERSHIP),
             is_fault_free: !is_queue && world.fault_ids.is_empty(),
         });
-        let started = with_timeout(&run.env, SERVE_TIMEOUT, run.switch_on_feed());
+        let started = with_timeout(&run.env, SERVE_TIMEOUT, run.enable_feed());
         let Some(consumer_position) = world.sim.block_on(started) else {
             run.report_violation(b"", "no watch starts in the new cluster");
             return None;
@@ -134,8 +135,8 @@ impl FeedRun {
         }
     }
 
-    /// Returns the first position.
-    async fn switch_on_feed(&self) -> Vec<u8> {
+    /// Enables the feed of the default keyspace and returns its first position.
+    async fn enable_feed(&self) -> Vec<u8> {
         let mut buffer = Vec::new();
         let size = if self.can_overflow { "1MiB" } else { "1GiB" };
         let settings = Settings::encode([("feed", size)], &mut buffer);
@@ -151,7 +152,7 @@ impl FeedRun {
         }
     }
 
-    /// Ends at a step that is not acknowledged.
+    /// Writes the steps of a new key; stops at the first one that is not acknowledged.
     async fn write_key(&self) -> Option<()> {
         let item = self.steps.borrow().len();
         self.steps.borrow_mut().push(0);

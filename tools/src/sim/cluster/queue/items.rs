@@ -20,7 +20,7 @@ use crate::sim::{Client, NodeTransport};
 const ITEMS_PER_INTERVAL: u32 = 6;
 /// Large enough for the items of a run to fill several SSTables.
 const VALUE_BYTES: usize = 1500;
-/// Anti-entropy does not compare values that expire, however late.
+/// Never reached in a run, but anti-entropy skips every value that has an expiry.
 const DISTANT_EXPIRY: Expiry = Expiry(u64::MAX / 2);
 /// Repair intervals for which a deleted item is read; longer than a collection in two regions.
 const WATCHED_INTERVALS: u32 = 15;
@@ -167,8 +167,8 @@ impl Items {
         Some(PutReply::decode(&reply.body).ok()?.context.to_vec())
     }
 
-    /// The final check would miss a value that returns only until the tombstone of the other
-    /// region follows it.
+    /// Reads a deleted item once per interval: the final check would miss a value that reappears
+    /// only until the other region's tombstone arrives.
     async fn watch_deleted_item(self: Rc<Self>, item: usize, client: Rc<Client>) {
         let key = format_key(item);
         let read = GetRequest::new_strict(KeyspaceId::DEFAULT, key.as_bytes(), Quorum::ALL);

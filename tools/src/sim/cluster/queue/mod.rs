@@ -28,7 +28,7 @@ const COLLECTION_INTERVALS: u32 = 5;
 /// Allows for the backoff of hints; the last collection may take this plus 20 repair intervals.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Shorter than the failure detector takes to suspect a node.
-const UNNOTICED_CUT: Duration = Duration::from_millis(1200);
+const UNNOTICED_CUT_TIME: Duration = Duration::from_millis(1200);
 
 struct QueueRun<'a> {
     world: &'a mut World,
@@ -70,7 +70,7 @@ fn draw_victim(world: &mut World, has_stale_nodes: bool) -> Option<usize> {
     has_victim.then(|| world.rng.index(world.hosts.len()))
 }
 
-/// Returns the links that are cut.
+/// Cuts all links from and to a host, and returns them.
 fn cut_off_host(world: &World, host: usize) -> Vec<(usize, usize)> {
     let others = (0..world.hosts.len()).filter(|other| *other != host);
     let links: Vec<_> = others.flat_map(|other| [(host, other), (other, host)]).collect();
@@ -116,11 +116,11 @@ impl QueueRun<'_> {
         let world = &mut *self.world;
         let hosts = 0..world.hosts.len();
         let links: Vec<_> = hosts.clone().flat_map(|host| cut_off_host(world, host)).collect();
-        world.run_for(UNNOTICED_CUT);
+        world.run_for(UNNOTICED_CUT_TIME);
         hosts.clone().for_each(|host| world.stop_process(host, true));
         world.peer_network.heal_links(&links);
         hosts.for_each(|host| world.start_process(host));
-        world.run_for(UNNOTICED_CUT);
+        world.run_for(UNNOTICED_CUT_TIME);
         let mut rng = world.rng.fork();
         rebalance::start_change(world, &mut rng, Some(1));
     }

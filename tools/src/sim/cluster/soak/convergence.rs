@@ -12,7 +12,7 @@ use crate::sim::cluster::workloads::Workloads;
 use crate::sim::cluster::world::World;
 use crate::sim::cluster::{leftovers, membership};
 
-/// Comparisons before a difference counts: the relays repeat their own once per minute.
+/// Comparisons before a difference is a violation; the relays compare the regions once per minute.
 const MAX_COMPARISONS: usize = 4;
 const COMPARISON_BACKOFF: Duration = Duration::from_secs(30);
 

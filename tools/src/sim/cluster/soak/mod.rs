@@ -23,20 +23,20 @@ use super::world::World;
 use super::{Options, membership};
 
 pub(super) const BURST_TIME: Duration = Duration::from_secs(8);
-/// A repair interval is a minute by default.
+/// Longest quiet span, in repair intervals (one minute by default).
 const MAX_QUIET_INTERVALS: u64 = 20;
 /// Longer than the collection of a tombstone takes in two regions.
 const MAX_OUTAGE_INTERVALS: u64 = 6;
 /// A key takes a bounded number of writes, so each burst adds some.
 const NEW_KEYS_PER_BURST: usize = 3;
-/// Keys that a burst or quiet span draws from all earlier ones; the others rest.
+/// Existing keys that a burst or quiet span uses; the others stay idle.
 const OLD_KEYS_IN_USE: usize = 3;
 /// Longer than the queue's check waits for the last collection.
 const LAST_QUIET_SPAN: Duration = Duration::from_secs(86_400);
-/// Repair intervals in which the last tombstones are collected, so that no final check races that.
+/// Repair intervals to collect the last tombstones, so that no final check races their collection.
 const SETTLE_INTERVALS: u32 = 4;
 
-/// Adds what a soak run of this seed consists of: two regions in 4 of 13 seeds.
+/// Enables all workloads, and a second region in 4 of 13 seeds.
 pub(super) fn complete_options(seed: u64, options: &Options) -> Options {
     Options {
         has_feed: true,

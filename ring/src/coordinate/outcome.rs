@@ -1,0 +1,68 @@
+//! What a coordinator returns to its client, as plain data.
+
+use super::quorum::{AckSummary, CoordinationError};
+use crate::causality::hlc::Hlc;
+use crate::feed::log::LogEntry;
+use crate::feed::position::FeedPosition;
+
+/// The reply to the client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RequestOutcome {
+    /// W nodes stored the write.
+    Written {
+        /// The client's next context, encoded.
+        context: Vec<u8>,
+        hlc: Hlc,
+        /// Above 1 if concurrent writes remain.
+        siblings: u16,
+        acks: AckSummary,
+    },
+    Read {
+        /// The merged object, encoded; `None` if no replica has one.
+        /// [`select_visible`](crate::select_visible) selects what the client sees of it.
+        object: Option<Vec<u8>>,
+        acks: AckSummary,
+    },
+    Page(Page),
+    Changes(Box<FeedPage>),
+    Failed(CoordinationError),
+}
+
+/// Where a listing continues.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct ListPosition {
+    pub partition: u32,
+    /// The last key of the partition that was listed.
+    pub after: Option<Vec<u8>>,
+}
+
+/// A live key, with what a read would return.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LiveKey {
+    pub key: Vec<u8>,
+    /// Excludes tombstones and expired values.
+    pub siblings: u16,
+    /// Total size of the siblings' values.
+    pub bytes: u64,
+    /// Time of the newest write, which may be a concurrent deletion.
+    pub hlc: Hlc,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Page {
+    /// In order within each partition.
+    pub keys: Vec<LiveKey>,
+    /// `None` at the end of the listing.
+    pub next: Option<ListPosition>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FeedPage {
+    pub changes: Vec<LogEntry>,
+    /// The position after the changes.
+    pub position: FeedPosition,
+    /// The logs that have responded have no further entries, and cover all partitions.
+    pub is_caught_up: bool,
+    /// Nodes with a log that has not responded.
+    pub missing_nodes: usize,
+}
