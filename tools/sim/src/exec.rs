@@ -57,6 +57,7 @@ struct State {
     /// Paused nodes and their deferred work.
     paused: BTreeMap<u32, DeferredWork>,
     is_closed: bool,
+    are_polls_instant: bool,
 }
 
 impl State {
@@ -103,6 +104,7 @@ impl Executor {
                 processes: BTreeMap::from([(KERNEL.node, KERNEL.number)]),
                 paused: BTreeMap::new(),
                 is_closed: false,
+                are_polls_instant: false,
             }),
         }
     }
@@ -113,6 +115,10 @@ impl Executor {
 
     pub(crate) fn now(&self) -> u64 {
         self.state.borrow().now
+    }
+
+    pub(crate) fn make_polls_instant(&self) {
+        self.state.borrow_mut().are_polls_instant = true;
     }
 
     pub(crate) fn fork_rng(&self) -> Rng {
@@ -305,7 +311,7 @@ impl Executor {
                 return;
             }
             // Each poll costs 0.1 to 2.1 µs, so that a loop of yields cannot stop the clock.
-            let cost = 100 + state.rng.below(2_000);
+            let cost = if state.are_polls_instant { 1 } else { 100 + state.rng.below(2_000) };
             state.now += cost;
             let now = state.now;
             state.trace.record_event(Tag::Poll, id, now);
@@ -317,7 +323,7 @@ impl Executor {
         };
         let Some((mut future, waker)) = taken else { return };
         let waker = Waker::from(waker);
-        let done = future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready();
+        let done = poll_task(&mut future, &waker).is_ready();
         let gone = {
             let mut state = self.state.borrow_mut();
             match state.tasks.get_mut(&id) {
@@ -369,4 +375,10 @@ impl Executor {
         }
         text
     }
+}
+
+/// `perf/counts` finds the instructions of tasks by the name of this function.
+#[inline(never)]
+fn poll_task(task: &mut LocalTask, waker: &Waker) -> Poll<()> {
+    task.as_mut().poll(&mut Context::from_waker(waker))
 }

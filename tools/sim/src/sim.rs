@@ -29,6 +29,12 @@ impl Sim {
         self.executor.seed()
     }
 
+    /// From now on the poll of a task takes 1 ns instead of about 1 µs. All nodes share one clock, so
+    /// longer polls limit the whole simulation to a million per second.
+    pub fn make_polls_instant(&self) {
+        self.executor.make_polls_instant();
+    }
+
     /// A generator for the test's own choices.
     pub fn rng(&self) -> Rng {
         self.executor.fork_rng()

@@ -33,6 +33,7 @@ mod ring_plan;
 mod shell;
 pub mod sim;
 pub mod sim_args;
+mod sim_load;
 pub mod stats;
 mod top;
 mod user;

@@ -8,7 +8,8 @@ use anstream::eprintln;
 use coronet_probe::{AVAILABLE, Mark};
 
 use super::exit::{CliError, Exit};
-use super::sim_args::{SimArgs, format_command};
+use super::sim_args::{SimArgs, SimCommand, format_command};
+use super::sim_load;
 use crate::bench::process::read_cpu_micros;
 use crate::sim::checkers::plot;
 use crate::sim::checkers::staleness::Staleness;
@@ -93,6 +94,9 @@ fn find_all_bugs() -> Result<Exit, CliError> {
 }
 
 pub fn run(args: &SimArgs) -> Result<Exit, CliError> {
+    if let Some(SimCommand::Load(load)) = &args.command {
+        return sim_load::run(load);
+    }
     #[cfg(debug_assertions)]
     if args.all_bugs {
         return find_all_bugs();
@@ -274,7 +278,7 @@ fn plot_staleness(args: &SimArgs, staleness: &Staleness) -> Result<(), CliError>
     print_line(&format!("wrote {}", path.display()))
 }
 
-fn print_line(text: &str) -> Result<(), CliError> {
+pub(super) fn print_line(text: &str) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{text}").map_err(|e| CliError::local("cannot write to standard output", &e))
 }

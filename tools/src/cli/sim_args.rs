@@ -5,15 +5,25 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use coronet_probe::Bug;
 
+use super::sim_load::LoadArgs;
 use crate::sim::cluster::Options;
 use crate::sim::cluster::fault::Fault;
 use crate::sim::cluster::operations::StepSelection;
 
+#[derive(Debug, Subcommand)]
+pub enum SimCommand {
+    /// Measure latency and traffic of up to 250 simulated nodes whose work takes time.
+    Load(LoadArgs),
+}
+
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct SimArgs {
+    #[command(subcommand)]
+    pub command: Option<SimCommand>,
     /// Run this seed.
     #[arg(long, value_name = "N", conflicts_with = "seeds")]
     pub seed: Option<u64>,

@@ -23,12 +23,15 @@ pub struct Reply {
 /// breaks.
 pub type Replies = mpsc::UnboundedReceiver<Reply>;
 
+/// Receives each frame of a response, or `None` if the connection breaks before the last one.
+type ReplyHandler = Box<dyn FnMut(Option<Reply>)>;
+
 pub struct Client {
     network: Rc<NodeTransport>,
     this: Weak<Client>,
     conn: Cell<Option<ConnId>>,
     input: RefCell<Vec<u8>>,
-    pending: RefCell<BTreeMap<u64, mpsc::UnboundedSender<Reply>>>,
+    pending: RefCell<BTreeMap<u64, ReplyHandler>>,
     next_request_id: Cell<u64>,
     max_reply: Cell<u32>,
 }
@@ -90,14 +93,30 @@ impl Client {
         token: Option<&[u8; TOKEN_BYTES]>,
     ) -> Replies {
         let (sender, replies) = mpsc::unbounded_channel();
+        self.send_with_handler(request, header, token, move |reply| {
+            if let Some(reply) = reply {
+                // A receiver that timed out has dropped its channel.
+                let _ = sender.send(reply);
+            }
+        });
+        replies
+    }
+
+    /// Like [`Client::send`], without a task that waits. Does nothing on a closed connection.
+    pub fn send_with_handler(
+        &self,
+        request: &Request<'_>,
+        header: &RequestHeader,
+        token: Option<&[u8; TOKEN_BYTES]>,
+        handler: impl FnMut(Option<Reply>) + 'static,
+    ) {
         let request_id = self.next_request_id.replace(self.next_request_id.get() + 1);
         if let Some(conn) = self.conn.get() {
             let mut bytes = Vec::new();
             request.encode(&RequestHeader { request_id, ..*header }, token, &mut bytes);
-            self.pending.borrow_mut().insert(request_id, sender);
+            self.pending.borrow_mut().insert(request_id, Box::new(handler));
             self.network.send_to_node(conn, bytes);
         }
-        replies
     }
 
     /// Sends a request and waits for the first frame of its response. `None`: the connection broke.
@@ -128,7 +147,7 @@ impl Client {
     pub(super) fn on_disconnect(&self) {
         self.conn.set(None);
         let pending = std::mem::take(&mut *self.pending.borrow_mut());
-        drop(pending);
+        pending.into_values().for_each(|mut handler| handler(None));
     }
 
     pub(super) fn on_bytes(&self, bytes: &[u8]) {
@@ -153,20 +172,18 @@ impl Client {
     }
 
     fn dispatch_reply(&self, reply: Reply) {
-        let mut pending = self.pending.borrow_mut();
         let id = reply.header.request_id;
-        let more = reply.header.has_more();
-        match pending.get(&id) {
-            // A receiver that timed out has dropped its channel.
-            Some(waiter) => drop(waiter.send(reply)),
+        let has_more = reply.header.has_more();
+        let Some(mut handler) = self.pending.borrow_mut().remove(&id) else {
             // An error about the connection itself carries no request id.
-            None => assert!(
+            return assert!(
                 matches!(reply.header.status, Status::Error(_)),
                 "reply to request {id}, which was never sent or is already complete"
-            ),
-        }
-        if !more {
-            pending.remove(&id);
+            );
+        };
+        handler(Some(reply));
+        if has_more {
+            self.pending.borrow_mut().insert(id, handler);
         }
     }
 }

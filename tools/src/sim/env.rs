@@ -30,6 +30,8 @@ impl NodeEnv for SimNodeEnv {
         self.core
     }
 
+    // `perf/counts` excludes this function by its name.
+    #[inline(never)]
     fn send(&self, to: CoreId, message: CoreMessage) {
         self.network.send_to_core(self.core, to, message);
     }

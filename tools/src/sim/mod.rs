@@ -12,6 +12,8 @@
 //!   checked (`tests/sim_cluster.rs`, `coronet sim`). Kinds of faults are in `cluster/fault.rs`,
 //!   clients in `cluster/clients.rs`, checks in `cluster/history` and [`checkers`].
 //! * [`gossip_only`] runs up to 2000 nodes without data (`tests/sim_gossip_only.rs`).
+//! * [`load`] measures latency and traffic of up to 250 nodes whose work takes time
+//!   (`tests/sim_cluster.rs`, `coronet sim load`).
 //!
 //! One seed replays one history: each delay, fault, client operation and scheduling decision is
 //! drawn from a generator that derives from the seed. Simulated code must therefore not read the
@@ -34,12 +36,14 @@ pub mod client;
 pub mod cluster;
 pub mod env;
 pub mod gossip_only;
+pub mod load;
 pub mod model;
 pub mod node;
 pub mod node_transport;
 pub mod peer_network;
 mod peers;
 pub mod record;
+pub mod service_times;
 pub mod timeline;
 pub mod workload;
 

@@ -21,7 +21,7 @@ use coronet_sim::{Rng, SimEnv};
 use thiserror::Error;
 
 use super::env::SimNodeEnv;
-use super::node_transport::NodeTransport;
+use super::node_transport::{CoreLayout, CpuModel, NodeTransport};
 use super::peer_network::PeerNetwork;
 
 /// Why a simulated node does not start.
@@ -59,6 +59,8 @@ pub struct Membership {
     /// Longest value that a client may write.
     pub max_value_bytes: usize,
     pub control_cores: u8,
+    /// `None`: work takes no time.
+    pub cpu_model: Option<CpuModel>,
 }
 
 impl SimNode {
@@ -75,7 +77,12 @@ impl SimNode {
         view.view = view.view.or_else(|| membership.joined_view.clone());
         let peers = Some((Rc::clone(&membership.peer_network), membership.host));
         let control_cores = membership.control_cores;
-        let network = NodeTransport::new(env.clone(), rng, options.cores, control_cores, peers);
+        let layout = CoreLayout {
+            data_cores: options.cores,
+            control_cores,
+            cpu_model: membership.cpu_model,
+        };
+        let network = NodeTransport::new(env.clone(), rng, layout, peers);
         network.set_node_id(data_dir.identity().node_id);
         let node = SimNode { network: Rc::clone(&network) };
         let mut config = ShardConfig {
@@ -107,7 +114,8 @@ impl SimNode {
         options: DataDirOptions,
     ) -> Result<Self, StartError> {
         let data_dir = DataDir::open(&env, dir, &options).await?;
-        let network = NodeTransport::new(env.clone(), rng, options.cores, 1, None);
+        let layout = CoreLayout { data_cores: options.cores, control_cores: 1, cpu_model: None };
+        let network = NodeTransport::new(env.clone(), rng, layout, None);
         let node = SimNode { network: Rc::clone(&network) };
         let settings = ClusterSettings::default();
         let config = build_shard_config(data_dir.identity(), &options, &settings);

@@ -131,6 +131,7 @@ impl World {
                 address: build_address(at),
                 joined_view: None,
                 control_cores: count_control_cores(seed, at),
+                cpu_model: None,
                 blind_writes,
                 max_value_bytes: max_value_bytes
                     .unwrap_or_else(|| Limits::default().max_value_bytes),

@@ -69,10 +69,17 @@ impl NodeTransport {
         else {
             return;
         };
-        if let Some(node) = self.node_core(core) {
+        if let Some(cores) = &self.timed_cores {
+            cores.post_bytes(self, core, conn, bytes);
+        } else if let Some(node) = self.node_core(core) {
             node.receive(conn, bytes);
             self.schedule_pump(core);
         }
+    }
+
+    pub(super) fn is_peer_link(&self, conn: ConnId) -> bool {
+        let connections = self.connections.borrow();
+        matches!(connections.get(&conn), Some(Connection { remote: RemoteEnd::Peer(_), .. }))
     }
 
     pub(in crate::sim) fn move_connection(self: &Rc<Self>, conn: ConnId, from: CoreId, to: CoreId) {
@@ -155,7 +162,10 @@ impl NodeTransport {
         if let Some(pipe) = pipe
             && let Some((peer_network, _)) = &self.peer_network
         {
-            return peer_network.send(pipe, bytes);
+            return match self.timed_cores {
+                Some(_) => peer_network.send_whole(pipe, bytes),
+                None => peer_network.send(pipe, bytes),
+            };
         }
         for chunk in self.split_randomly(bytes) {
             let delay = self.draw_delay(30);
@@ -219,7 +229,10 @@ impl NodeTransport {
     }
 
     fn split_randomly(&self, bytes: Vec<u8>) -> Vec<Vec<u8>> {
-        split_randomly(&mut self.rng.borrow_mut(), bytes)
+        match self.timed_cores {
+            Some(_) if !bytes.is_empty() => vec![bytes],
+            _ => split_randomly(&mut self.rng.borrow_mut(), bytes),
+        }
     }
 }
 

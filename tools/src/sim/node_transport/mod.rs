@@ -2,11 +2,14 @@
 //!
 //! Bytes arrive in order, in chunks of random size after random delays. For each core this does
 //! what the event loop in `server/src/rt` does: it moves bytes, pauses reads, closes connections
-//! and moves them between cores.
+//! and moves them between cores. With a [`CpuModel`] the work of a core takes time instead, and
+//! sends arrive whole.
 
 mod connections;
+mod timed_cores;
 
 pub(in crate::sim) use connections::{Connection, RemoteEnd, split_randomly};
+pub use timed_cores::{CpuModel, Usage};
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,8 +19,9 @@ use std::time::Duration;
 use coronet_lsm::env::{Env, Nanos};
 use coronet_ring::NodeId;
 use coronet_ring::coordinate::message::ReplicaResponse;
-use coronet_server::node::{ConnId, ControlMessage, CoreId, CoreMessage, NodeCore};
+use coronet_server::node::{ConnId, ControlMessage, CoreId, CoreMessage, NodeCore, OutputState};
 use coronet_sim::{Rng, SimEnv};
+use timed_cores::TimedCores;
 
 use super::env::SimNodeEnv;
 use super::peer_network::PeerNetwork;
@@ -34,6 +38,15 @@ struct CoreSlot {
     stalled_until: Nanos,
 }
 
+/// The cores of one process.
+#[derive(Debug, Clone, Copy)]
+pub struct CoreLayout {
+    pub data_cores: u16,
+    pub control_cores: u8,
+    /// `None`: work takes no time.
+    pub cpu_model: Option<CpuModel>,
+}
+
 /// All connections of one process.
 pub struct NodeTransport {
     env: SimEnv,
@@ -42,6 +55,7 @@ pub struct NodeTransport {
     /// Executor of each control core: its own, or that of the data core with the same number.
     control_executors: Vec<CoreId>,
     cores: RefCell<Vec<CoreSlot>>,
+    timed_cores: Option<TimedCores>,
     pub(super) connections: RefCell<BTreeMap<ConnId, Connection>>,
     /// Arrival time of the last message per pair of cores, so that messages arrive in order.
     last_message: RefCell<BTreeMap<(CoreId, CoreId), Nanos>>,
@@ -58,19 +72,22 @@ pub struct NodeTransport {
 pub(super) const FIRST_PROBE_ID: u64 = 1 << 63;
 
 impl NodeTransport {
-    /// Draws from `rng` whether the control cores have their own executors.
+    /// Without a CPU model, draws from `rng` whether the control cores have their own executors.
     pub fn new(
         env: SimEnv,
         mut rng: Rng,
-        cores: u16,
-        control_cores: u8,
+        layout: CoreLayout,
         peer_network: Option<(Rc<PeerNetwork>, usize)>,
     ) -> Rc<Self> {
-        let control_cores = u16::from(control_cores);
+        let cores = layout.data_cores;
+        let control_cores = u16::from(layout.control_cores);
         let slots = (0..cores + control_cores).map(|_| CoreSlot::default()).collect();
-        let is_shared = rng.below(2) == 0 && control_cores <= cores;
-        let first = if is_shared { 0 } else { cores };
+        let is_shared =
+            layout.cpu_model.map_or_else(|| rng.below(2) == 0, |model| model.is_control_shared);
+        let first = if is_shared && control_cores <= cores { 0 } else { cores };
+        let syncs = env.disk().stats().syncs;
         Rc::new(NodeTransport {
+            timed_cores: layout.cpu_model.map(|model| TimedCores::new(model.service_times, syncs)),
             env,
             rng: RefCell::new(rng),
             data_cores: cores,
@@ -117,9 +134,9 @@ impl NodeTransport {
         self.rng.borrow_mut().below(bound)
     }
 
-    /// A delay of up to twice the typical one; one in 50 is 40 times longer.
+    /// A delay of up to twice the typical one; without a CPU model, one in 50 is 40 times longer.
     fn draw_delay(&self, typical_micros: u64) -> Duration {
-        let factor = if self.draw_below(50) == 0 { 40 } else { 1 };
+        let factor = if self.timed_cores.is_none() && self.draw_below(50) == 0 { 40 } else { 1 };
         Duration::from_nanos(self.draw_below(typical_micros * 2_000) * factor)
     }
 
@@ -212,6 +229,11 @@ impl NodeTransport {
         };
         let from = self.find_executor(from);
         let to = self.find_executor(to);
+        if let Some(cores) = self.timed_cores.as_ref().filter(|_| self.node_core(to).is_some()) {
+            // A task that sends a message has woken its core.
+            cores.wake(self, from);
+            return cores.post_message(self, to, message);
+        }
         let delay = self.draw_delay(3);
         let at = {
             let mut last = self.last_message.borrow_mut();
@@ -247,8 +269,17 @@ impl NodeTransport {
             Some(slot) if !slot.is_pump_scheduled => slot.is_pump_scheduled = true,
             _ => return,
         }
+        if let Some(cores) = &self.timed_cores {
+            return cores.wake(self, core);
+        }
         let this = Rc::clone(self);
         self.env.after(self.draw_delay(5), move || this.pump_output(core));
+    }
+
+    /// Returns whether the core has reported output since the last call.
+    fn take_pump_request(&self, core: CoreId) -> bool {
+        let mut cores = self.cores.borrow_mut();
+        cores.get_mut(core.index()).is_some_and(|slot| std::mem::take(&mut slot.is_pump_scheduled))
     }
 
     fn pump_output(self: &Rc<Self>, core: CoreId) {
@@ -256,23 +287,30 @@ impl NodeTransport {
             let this = Rc::clone(self);
             return self.env.after(left, move || this.pump_output(core));
         }
-        if let Some(slot) = self.cores.borrow_mut().get_mut(core.index()) {
-            slot.is_pump_scheduled = false;
-        }
+        self.take_pump_request(core);
         let Some(node) = self.node_core(core) else { return };
         while let Some(conn) = node.next_dirty() {
             let mut output = Vec::new();
             let state = node.take_output(conn, &mut output);
-            self.send_output(conn, output);
-            self.set_paused(conn, state.paused);
-            if state.close_after {
-                self.close_connection(conn);
-            } else if let Some(target) = state.hand_over {
-                let target = self.find_executor(target);
-                let this = Rc::clone(self);
-                self.env
-                    .after(self.draw_delay(20), move || this.move_connection(conn, core, target));
-            }
+            self.apply_output(core, conn, output, state);
+        }
+    }
+
+    fn apply_output(
+        self: &Rc<Self>,
+        core: CoreId,
+        conn: ConnId,
+        bytes: Vec<u8>,
+        state: OutputState,
+    ) {
+        self.send_output(conn, bytes);
+        self.set_paused(conn, state.paused);
+        if state.close_after {
+            self.close_connection(conn);
+        } else if let Some(target) = state.hand_over {
+            let target = self.find_executor(target);
+            let this = Rc::clone(self);
+            self.env.after(self.draw_delay(20), move || this.move_connection(conn, core, target));
         }
     }
 }

@@ -296,6 +296,13 @@ impl PeerNetwork {
         }
     }
 
+    /// Sends bytes that arrive intact and in one piece.
+    pub(super) fn send_whole(self: &Rc<Self>, from: PipeEnd, bytes: Vec<u8>) {
+        if !bytes.is_empty() {
+            self.enqueue(from, Packet::Bytes(bytes));
+        }
+    }
+
     /// Closes one end. Bytes sent before still arrive.
     pub(super) fn close(self: &Rc<Self>, from: PipeEnd) {
         self.enqueue(from, Packet::Close);

@@ -1,0 +1,133 @@
+//! `coronet sim load`: prints latency and traffic of a simulated cluster under load.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::value_parser;
+use coronet_net::Quorum;
+
+use super::exit::{CliError, Exit};
+use super::options::parse_quorum;
+use super::sim::print_line;
+use crate::sim::load::{self, Options, Pace, Window};
+use crate::sim::service_times::ServiceTimes;
+
+#[derive(Debug, clap::Args)]
+pub struct LoadArgs {
+    /// Read the cost model from this output of perf/model/run.py. Defaults to round figures.
+    #[arg(long, value_name = "FILE")]
+    costs: Option<PathBuf>,
+    /// Simulate this many nodes.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=250))]
+    nodes: u8,
+    /// Spread the nodes over this many racks.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
+    racks: u8,
+    /// Give each node this many data cores.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=64))]
+    data_cores: u16,
+    /// Give each node this many control cores with a CPU of their own; with 0, one shares the CPU
+    /// of a data core.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(0..=16))]
+    control_cores: u8,
+    /// Open this many client connections to each data core.
+    #[arg(long, default_value_t = 4, value_parser = value_parser!(u16).range(1..=1000))]
+    connections: u16,
+    /// Send this many requests per second at random times (open loop).
+    #[arg(long, value_parser = value_parser!(u32).range(1..=100_000_000))]
+    rate: Option<u32>,
+    /// Keep this many requests in flight per connection (closed loop).
+    #[arg(long, default_value_t = 16, value_parser = value_parser!(u16).range(1..=1000))]
+    #[arg(conflicts_with = "rate")]
+    depth: u16,
+    /// Use this many keys.
+    #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(1..))]
+    keys: u32,
+    /// Start without values instead of writing every key first.
+    #[arg(long)]
+    empty: bool,
+    /// Set the percentage of reads; the rest are durable writes.
+    #[arg(long, default_value_t = 90, value_parser = value_parser!(u8).range(0..=100))]
+    read_percent: u8,
+    /// Set the value size in bytes.
+    #[arg(long, default_value_t = 1024, value_parser = value_parser!(u16).range(1..))]
+    value_size: u16,
+    /// Set how many replicas must respond to a read.
+    #[arg(long, value_name = "N|quorum|all", default_value = "quorum", value_parser = parse_quorum)]
+    r: Quorum,
+    /// Set how many replicas must store a write.
+    #[arg(long, value_name = "N|quorum|all", default_value = "quorum", value_parser = parse_quorum)]
+    w: Quorum,
+    /// Measure each window for this many simulated milliseconds.
+    #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=600_000))]
+    millis: u32,
+    /// Cut the power of a node, then of its rack, and restore it; measure each stage.
+    #[arg(long)]
+    failures: bool,
+    /// Run this seed.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Print one line of JSON per window.
+    #[arg(long)]
+    json: bool,
+}
+
+impl LoadArgs {
+    fn to_options(&self) -> Result<Options, CliError> {
+        Ok(Options {
+            seed: self.seed,
+            nodes: self.nodes.into(),
+            racks: self.racks.into(),
+            data_cores: self.data_cores,
+            control_cores: self.control_cores,
+            service_times: self.costs.as_deref().map(read_costs).transpose()?.unwrap_or_default(),
+            connections: self.connections.into(),
+            pace: self.rate.map_or(Pace::Depth(self.depth.into()), |rate| Pace::Rate(rate.into())),
+            keys: self.keys.into(),
+            has_fill: !self.empty,
+            read_percent: self.read_percent.into(),
+            value_bytes: self.value_size.into(),
+            r: self.r,
+            w: self.w,
+            window: Duration::from_millis(self.millis.into()),
+            has_failures: self.failures,
+        })
+    }
+
+    fn print_window(&self, window: &Window) -> Result<(), CliError> {
+        match self.json {
+            true => print_line(&serde_json::json!(window).to_string()),
+            false => print_line(&window.format_row()),
+        }
+    }
+}
+
+fn read_costs(path: &Path) -> Result<ServiceTimes, CliError> {
+    let name = path.display();
+    let text =
+        std::fs::read(path).map_err(|e| CliError::local(format!("cannot read {name}"), &e))?;
+    let refuse = |reason: &dyn std::fmt::Display| {
+        CliError::usage(format!(
+            "{name} is no cost model: {reason}; fit one with perf/model/run.py"
+        ))
+    };
+    let times: ServiceTimes = serde_json::from_slice(&text).map_err(|error| refuse(&error))?;
+    times.is_valid().then_some(times).ok_or_else(|| refuse(&"a time is outside 0 to 1e6 µs"))
+}
+
+pub fn run(args: &LoadArgs) -> Result<Exit, CliError> {
+    let options = args.to_options()?;
+    if !args.json {
+        print_line(Window::TABLE_HEAD)?;
+    }
+    let mut printed = Ok(());
+    let simulated = load::run(&options, |window| {
+        if printed.is_ok() {
+            printed = args.print_window(&window);
+        }
+    });
+    simulated.map_err(|error| {
+        CliError::new(Exit::Data, format!("{error}: check --r and --w, or try another --seed"))
+    })?;
+    printed.map(|()| Exit::Ok)
+}

@@ -1,0 +1,204 @@
+//! The hosts of a simulation of load, and what it assumes about their disks and their network.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::env::{Env, TaskClass};
+use coronet_ring::PlacementTable;
+use coronet_server::config::ClusterSettings;
+use coronet_server::data_dir::DataDirOptions;
+use coronet_server::node::{BlindWrites, Limits};
+use coronet_sim::{Latency, Sim, SimEnv};
+use futures_util::future::join_all;
+use tokio::sync::oneshot;
+
+use super::Options;
+use crate::sim::cluster::requests::{connect, fetch_topology};
+use crate::sim::node_transport::{CpuModel, Usage};
+use crate::sim::peer_network::{NetworkConditions, PeerNetwork};
+use crate::sim::record::Recorder;
+use crate::sim::{Membership, NodeTransport, SimNode};
+
+/// The default of the setting `partitions`.
+const PARTITIONS: u32 = 1024;
+/// Time for the nodes to find each other, and for the gossip about that to end.
+const BOOTSTRAP_TIME: Duration = Duration::from_secs(10);
+
+/// One data center: 25 to 75 µs one way, and ten times that for one send in 1000.
+const NETWORK: NetworkConditions =
+    NetworkConditions { delay: 50, late: 1_000, late_factor: 10, reset: 0, corrupt: 0 };
+
+/// An SSD that writes in 40 µs and syncs in 200; one operation in 1000 takes ten times as long.
+fn build_disk_latency() -> Latency {
+    Latency { slow: 1_000, slow_factor: 10, ..Latency::default() }
+}
+
+/// Smaller than the defaults, because the simulated disks of all nodes are in one memory.
+fn build_engine_options() -> coronet_lsm::Options {
+    coronet_lsm::Options {
+        memtable_bytes: 16 << 20,
+        wal_segment_bytes: 2 << 20,
+        max_wal_bytes: 32 << 20,
+        reserve_segments: 0,
+        ..coronet_lsm::Options::default()
+    }
+}
+
+struct Host {
+    env: SimEnv,
+    membership: Membership,
+    /// `None` while the host has no power.
+    node: Option<SimNode>,
+    /// The counter `cluster.repair_bytes` at the last [`Cluster::take_usage`].
+    repair_bytes: Cell<u64>,
+}
+
+/// What a running node has done in a window.
+pub(super) struct NodeUsage {
+    pub cores: Usage,
+    pub data_cores: u16,
+    pub repair_bytes: u64,
+}
+
+pub(super) struct Cluster {
+    pub sim: Sim,
+    hosts: Vec<Host>,
+    peer_network: Rc<PeerNetwork>,
+    data_dir_options: DataDirOptions,
+}
+
+impl Cluster {
+    pub fn start(options: &Options) -> Result<Cluster, String> {
+        let sim = Sim::new(options.seed);
+        sim.make_polls_instant();
+        let addresses: Vec<SocketAddr> =
+            (1..=u8::MAX).take(options.nodes).map(|n| ([10, 0, 0, n], 4721).into()).collect();
+        let recorder = Recorder::new(sim.node_env("recorder"), false);
+        let peer_network =
+            PeerNetwork::new(sim.node_env("wires"), sim.rng(), &addresses, NETWORK, &recorder);
+        let hosts = (0..options.nodes).map(|host| Host {
+            env: sim.node_env(&format!("node-{}", host + 1)),
+            membership: build_membership(options, &peer_network, &addresses, host),
+            node: None,
+            repair_bytes: Cell::new(0),
+        });
+        let hosts = hosts.collect();
+        let data_dir_options = DataDirOptions {
+            cores: options.data_cores,
+            partitions: PARTITIONS,
+            engine: build_engine_options(),
+        };
+        let mut cluster = Cluster { sim, hosts, peer_network, data_dir_options };
+        cluster.start_processes(&Vec::from_iter(0..options.nodes))?;
+        cluster.sim.run_for(BOOTSTRAP_TIME);
+        Ok(cluster)
+    }
+
+    /// Returns when all of these hosts serve.
+    pub fn start_processes(&mut self, hosts: &[usize]) -> Result<(), String> {
+        let starts: Vec<_> = hosts.iter().map(|host| self.spawn_start(*host)).collect();
+        for (host, started) in hosts.iter().zip(self.sim.block_on(join_all(starts))) {
+            let node = started.unwrap_or_else(|error| Err(error.to_string()));
+            let node =
+                node.map_err(|error| format!("node {} does not start: {error}", host + 1))?;
+            self.hosts[*host].node = Some(node);
+        }
+        Ok(())
+    }
+
+    fn spawn_start(&self, host: usize) -> oneshot::Receiver<Result<SimNode, String>> {
+        let (sender, started) = oneshot::channel();
+        let host = &self.hosts[host];
+        host.env.disk().set_latency(build_disk_latency());
+        let env = host.env.clone();
+        let rng = self.sim.rng();
+        let options = self.data_dir_options.clone();
+        let membership = host.membership.clone();
+        host.env.spawn(TaskClass::Foreground, async move {
+            let node = SimNode::start_member(env, rng, Path::new("/node"), options, &membership);
+            let _ = sender.send(node.await.map_err(|error| error.to_string()));
+        });
+        started
+    }
+
+    /// The other nodes get no reset: to them the host falls silent.
+    pub fn cut_power(&mut self, host: usize) {
+        self.peer_network.on_host_down(host, false);
+        let host = &mut self.hosts[host];
+        host.node.iter().for_each(|node| node.network().disconnect_clients());
+        host.env = self.sim.crash(&host.env);
+        host.node = None;
+        host.repair_bytes.set(0);
+    }
+
+    /// `None` while the host has no power.
+    pub fn transport(&self, host: usize) -> Option<&Rc<NodeTransport>> {
+        self.hosts[host].node.as_ref().map(SimNode::network)
+    }
+
+    /// Returns the placement table of the first node, and N.
+    pub fn fetch_placement(&self) -> Option<(PlacementTable, u8)> {
+        let env = self.sim.node_env("clients");
+        let topology = self.sim.block_on(async {
+            fetch_topology(&env, &*connect(&env, self.transport(0)?).await?).await
+        })?;
+        Some((PlacementTable::decode(&topology.table).ok()?, topology.replicas))
+    }
+
+    /// Returns what each running node has done since the last call.
+    pub fn take_usage(&self) -> Vec<NodeUsage> {
+        self.hosts.iter().filter_map(Host::take_usage).collect()
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        // Ends the tasks and timers that hold the transports.
+        for host in &self.hosts {
+            self.sim.kill(&host.env);
+        }
+    }
+}
+
+impl Host {
+    fn take_usage(&self) -> Option<NodeUsage> {
+        let transport = self.node.as_ref()?.network();
+        let primary = transport.node_core(transport.control_executors()[0])?;
+        let counters = primary.control()?.cluster().counters();
+        let (_, total) = counters.into_iter().find(|(name, _)| name == "cluster.repair_bytes")?;
+        Some(NodeUsage {
+            cores: transport.take_usage(),
+            data_cores: transport.data_cores(),
+            repair_bytes: total - self.repair_bytes.replace(total),
+        })
+    }
+}
+
+fn build_membership(
+    options: &Options,
+    peer_network: &Rc<PeerNetwork>,
+    addresses: &[SocketAddr],
+    host: usize,
+) -> Membership {
+    Membership {
+        peer_network: Rc::clone(peer_network),
+        host,
+        settings: ClusterSettings {
+            initial_nodes: addresses.iter().copied().map(Into::into).collect(),
+            rack: format!("rack-{}", host % options.racks),
+            ..ClusterSettings::default()
+        },
+        address: addresses[host],
+        joined_view: None,
+        blind_writes: BlindWrites::default(),
+        max_value_bytes: Limits::default().max_value_bytes,
+        control_cores: options.control_cores.max(1),
+        cpu_model: Some(CpuModel {
+            service_times: options.service_times,
+            is_control_shared: options.control_cores == 0,
+        }),
+    }
+}

@@ -1,0 +1,137 @@
+//! Simulation of load: how a cluster that does not fit on this machine performs.
+//!
+//! The nodes run the production code, but the work of their cores takes the virtual time that the
+//! [cost model](super::service_times) assigns to it. So quorums, hedges, batches, group commits,
+//! failure detection and repair emerge from the code, while only the price of each step is assumed.
+//! `cluster` has the hosts and the assumptions about disks and network, `clients` the load.
+//!
+//! A run is a sequence of *windows*, each with one line in the report. A request takes far longer
+//! to simulate than to serve, so windows under full load are short, and the long waits for failure
+//! detection and repair run at 1/500 of the rate.
+//!
+//! Limits: all keys are in memory; flushes and compactions cost CPU time per write but never delay
+//! a request; links and disks have no limit on bandwidth; clients notice a lost node at once.
+
+mod clients;
+mod cluster;
+mod window;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use clients::Clients;
+use cluster::Cluster;
+use coronet_net::Quorum;
+pub use window::Window;
+
+use super::service_times::ServiceTimes;
+
+/// Queues and the latency estimates of the coordinators settle within this time.
+const WARM_UP_TIME: Duration = Duration::from_millis(20);
+/// The failure detectors suspect a silent node within this time.
+const DETECTION_TIME: Duration = Duration::from_secs(20);
+/// Covers one round of anti-entropy at the default `cluster.repair_interval`.
+const REPAIR_TIME: Duration = Duration::from_secs(70);
+const QUIET_RATE_DIVISOR: f64 = 500.0;
+
+#[derive(Debug, Clone)]
+pub struct Options {
+    pub seed: u64,
+    /// 1 to 250. N is 3, or the number of nodes if that is lower.
+    pub nodes: usize,
+    pub racks: usize,
+    pub data_cores: u16,
+    /// With 0, one control core shares the executor of the first data core.
+    pub control_cores: u8,
+    pub service_times: ServiceTimes,
+    /// Client connections per data core.
+    pub connections: usize,
+    pub pace: Pace,
+    pub keys: u64,
+    /// Writes all keys before the first window; otherwise reads find no value at first.
+    pub has_fill: bool,
+    pub read_percent: u64,
+    pub value_bytes: usize,
+    pub r: Quorum,
+    pub w: Quorum,
+    /// Length of a window under full load.
+    pub window: Duration,
+    /// Cuts the power of a node, then of its rack, and restores it.
+    pub has_failures: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Pace {
+    /// Open loop: requests per second of all clients, with Poisson arrivals.
+    Rate(f64),
+    /// Closed loop: requests in flight per connection, on average.
+    Depth(usize),
+}
+
+/// Runs the simulation and passes each window to `report` when it ends. Fails if the cluster does
+/// not form.
+pub fn run(options: &Options, mut report: impl FnMut(Window)) -> Result<(), String> {
+    let mut cluster = Cluster::start(options)?;
+    let clients = Clients::connect(&cluster, options)?;
+    if options.has_fill {
+        clients.fill(&cluster.sim)?;
+    }
+    clients.set_pace(options.pace);
+    cluster.sim.run_for(WARM_UP_TIME);
+    let calm = measure_window(&cluster, &clients, "calm", options.window);
+    let quiet_rate = calm.rate / QUIET_RATE_DIVISOR;
+    report(calm);
+    if options.has_failures {
+        let mut failures = Failures { options, clients: &clients, quiet_rate, report: &mut report };
+        failures.run(&mut cluster)?;
+    }
+    Ok(())
+}
+
+struct Failures<'a> {
+    options: &'a Options,
+    clients: &'a Rc<Clients>,
+    quiet_rate: f64,
+    report: &'a mut dyn FnMut(Window),
+}
+
+impl Failures<'_> {
+    fn run(&mut self, cluster: &mut Cluster) -> Result<(), String> {
+        let rack: Vec<usize> = (0..self.options.nodes).step_by(self.options.racks).collect();
+        for (what, hosts) in [("node", &rack[..1]), ("rack", &rack[1..])] {
+            hosts.iter().for_each(|host| cluster.cut_power(*host));
+            self.measure(cluster, &format!("{what} just lost"), self.options.window);
+            self.wait(cluster, &format!("{what} being detected"), DETECTION_TIME);
+            self.measure(cluster, &format!("{what} down"), self.options.window);
+        }
+        self.clients.set_pace(Pace::Rate(self.quiet_rate));
+        cluster.start_processes(&rack)?;
+        self.clients.connect_hosts(cluster, &rack)?;
+        self.clients.set_pace(self.options.pace);
+        self.measure(cluster, "rack just back", self.options.window);
+        self.wait(cluster, "rack being repaired", REPAIR_TIME);
+        self.measure(cluster, "calm again", self.options.window);
+        Ok(())
+    }
+
+    fn measure(&mut self, cluster: &Cluster, name: &str, time: Duration) {
+        (self.report)(measure_window(cluster, self.clients, name, time));
+    }
+
+    /// Runs a window at the quiet rate, and warms up for the next one.
+    fn wait(&mut self, cluster: &Cluster, name: &str, time: Duration) {
+        self.clients.set_pace(Pace::Rate(self.quiet_rate));
+        self.measure(cluster, name, time);
+        self.clients.set_pace(self.options.pace);
+        cluster.sim.run_for(WARM_UP_TIME);
+    }
+}
+
+/// `perf/counts` starts to count at the name of this function.
+#[inline(never)]
+fn measure_window(cluster: &Cluster, clients: &Clients, name: &str, time: Duration) -> Window {
+    cluster.take_usage();
+    clients.take_results();
+    cluster.sim.run_for(time);
+    Window::new(name, time, &clients.take_results(), &cluster.take_usage())
+}

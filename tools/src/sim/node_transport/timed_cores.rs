@@ -1,0 +1,191 @@
+//! Cores whose work takes virtual time, so that requests queue for them.
+//!
+//! As in `server/src/rt`, a core runs in turns: it takes all input that has arrived, processes it,
+//! and sends once per connection. Hence batches grow with the load. Tasks and ticks take no time
+//! of their own; the price of a write includes them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_server::node::{ConnId, CoreId, CoreMessage, OutputState};
+
+use super::NodeTransport;
+use crate::sim::service_times::{PeerTraffic, ServiceTimes};
+
+/// The cores of a node in a simulation of load.
+#[derive(Debug, Clone, Copy)]
+pub struct CpuModel {
+    pub service_times: ServiceTimes,
+    /// The control cores run on the executors of data cores.
+    pub is_control_shared: bool,
+}
+
+/// What a node has done since the last [`NodeTransport::take_usage`].
+#[derive(Debug, Default)]
+pub struct Usage {
+    /// Microseconds of work, by executor.
+    pub busy: BTreeMap<CoreId, f64>,
+    pub traffic: PeerTraffic,
+}
+
+#[derive(Default)]
+struct Inbox {
+    bytes: BTreeMap<ConnId, Vec<u8>>,
+    messages: Vec<CoreMessage>,
+}
+
+struct Output {
+    conn: ConnId,
+    bytes: Vec<u8>,
+    state: OutputState,
+}
+
+pub(super) struct TimedCores {
+    times: ServiceTimes,
+    /// The input for the next turn of each core that is in a turn; the other cores are idle.
+    inboxes: RefCell<BTreeMap<CoreId, Inbox>>,
+    /// Syncs of the node's disk that a data core has paid for.
+    paid_syncs: Cell<u64>,
+    usage: RefCell<Usage>,
+}
+
+impl TimedCores {
+    pub(super) fn new(times: ServiceTimes, earlier_syncs: u64) -> Self {
+        TimedCores {
+            times,
+            inboxes: RefCell::default(),
+            paid_syncs: Cell::new(earlier_syncs),
+            usage: RefCell::default(),
+        }
+    }
+
+    /// Starts a turn of the core, unless it is in one.
+    pub(super) fn wake(&self, node: &Rc<NodeTransport>, core: CoreId) {
+        if self.inboxes.borrow().contains_key(&core) {
+            return;
+        }
+        self.inboxes.borrow_mut().insert(core, Inbox::default());
+        self.spend(node, core, self.times.wakeup, move |cores, node| cores.start_turn(node, core));
+    }
+
+    pub(super) fn post_bytes(
+        &self,
+        node: &Rc<NodeTransport>,
+        core: CoreId,
+        conn: ConnId,
+        bytes: &[u8],
+    ) {
+        self.wake(node, core);
+        let mut inboxes = self.inboxes.borrow_mut();
+        inboxes.entry(core).or_default().bytes.entry(conn).or_default().extend_from_slice(bytes);
+    }
+
+    pub(super) fn post_message(
+        &self,
+        node: &Rc<NodeTransport>,
+        core: CoreId,
+        message: CoreMessage,
+    ) {
+        self.wake(node, core);
+        self.inboxes.borrow_mut().entry(core).or_default().messages.push(message);
+    }
+
+    /// Keeps the core busy for `micros`, then continues with `next`.
+    fn spend(
+        &self,
+        node: &Rc<NodeTransport>,
+        core: CoreId,
+        micros: f64,
+        next: impl FnOnce(&TimedCores, &Rc<NodeTransport>) + 'static,
+    ) {
+        *self.usage.borrow_mut().busy.entry(core).or_default() += micros;
+        let this = Rc::clone(node);
+        node.env.after(Duration::from_nanos((micros * 1e3) as u64), move || {
+            if let Some(cores) = &this.timed_cores {
+                next(cores, &this);
+            }
+        });
+    }
+
+    fn start_turn(&self, node: &Rc<NodeTransport>, core: CoreId) {
+        let inbox = self.inboxes.borrow_mut().insert(core, Inbox::default()).unwrap_or_default();
+        let micros = self.price_inbox(node, &inbox) + self.price_new_syncs(node, core);
+        self.spend(node, core, micros, move |cores, node| {
+            let outputs = run_node_turn(node, core, inbox);
+            cores.send_outputs(node, core, outputs);
+        });
+    }
+
+    fn price_inbox(&self, node: &NodeTransport, inbox: &Inbox) -> f64 {
+        let times = &self.times;
+        let mut micros = inbox.messages.iter().map(|m| times.price_core_message(m)).sum();
+        for (conn, bytes) in &inbox.bytes {
+            micros += times.price_socket_call(bytes.len());
+            micros += match node.is_peer_link(*conn) {
+                true => times.price_peer_input(bytes, &mut self.usage.borrow_mut().traffic),
+                false => times.price_client_input(bytes),
+            };
+        }
+        micros
+    }
+
+    /// The disk does not know which data core has synced, so the next one to run pays.
+    fn price_new_syncs(&self, node: &NodeTransport, core: CoreId) -> f64 {
+        if core.0 >= node.data_cores {
+            return 0.0;
+        }
+        let syncs = node.env.disk().stats().syncs;
+        (syncs - self.paid_syncs.replace(syncs)) as f64 * self.times.sync
+    }
+
+    fn send_outputs(&self, node: &Rc<NodeTransport>, core: CoreId, outputs: Vec<Output>) {
+        let sends = outputs.iter().filter(|output| !output.bytes.is_empty());
+        let micros = sends.map(|output| self.times.price_socket_call(output.bytes.len())).sum();
+        self.spend(node, core, micros, move |cores, node| {
+            for Output { conn, bytes, state } in outputs {
+                node.apply_output(core, conn, bytes, state);
+            }
+            cores.end_turn(node, core);
+        });
+    }
+
+    fn end_turn(&self, node: &Rc<NodeTransport>, core: CoreId) {
+        let has_input = self.inboxes.borrow().get(&core).is_some_and(Inbox::has_input);
+        if node.take_pump_request(core) || has_input {
+            self.start_turn(node, core);
+        } else {
+            self.inboxes.borrow_mut().remove(&core);
+        }
+    }
+}
+
+impl Inbox {
+    fn has_input(&self) -> bool {
+        !self.bytes.is_empty() || !self.messages.is_empty()
+    }
+}
+
+/// `perf/counts` finds the node's own instructions by the name of this function.
+#[inline(never)]
+fn run_node_turn(node: &NodeTransport, core: CoreId, inbox: Inbox) -> Vec<Output> {
+    let Some(node_core) = node.node_core(core) else { return Vec::new() };
+    inbox.bytes.iter().for_each(|(conn, bytes)| node_core.receive(*conn, bytes));
+    inbox.messages.into_iter().for_each(|message| node_core.on_core_message(message));
+    node.take_pump_request(core);
+    let mut outputs = Vec::new();
+    while let Some(conn) = node_core.next_dirty() {
+        let mut bytes = Vec::new();
+        let state = node_core.take_output(conn, &mut bytes);
+        outputs.push(Output { conn, bytes, state });
+    }
+    outputs
+}
+
+impl NodeTransport {
+    /// Empty without a [`CpuModel`].
+    pub fn take_usage(&self) -> Usage {
+        self.timed_cores.as_ref().map(|cores| cores.usage.take()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,134 @@
+//! The cost model: CPU time per unit of work. `perf/model/run.py` fits it to real nodes.
+
+use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
+use coronet_net::{Op, ParseOutcome, RequestFrame};
+use coronet_ring::coordinate::message::ReplicaRequest;
+use coronet_server::node::CoreMessage;
+use serde::Deserialize;
+
+/// Microseconds of CPU time, the kernel's included.
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ServiceTimes {
+    /// A replica reads a key from memory.
+    pub read: f64,
+    /// A replica writes a key, with the share of the key in flushes and compactions.
+    pub write: f64,
+    /// A replica writes 1 KiB.
+    pub written_kib: f64,
+    /// The control cores of two nodes exchange a request and its response.
+    pub rpc: f64,
+    /// A node sends or receives on a socket.
+    pub socket_call: f64,
+    /// A node sends or receives 1 KiB.
+    pub wire_kib: f64,
+    /// An idle core wakes up.
+    pub wakeup: f64,
+    /// A data core writes and syncs a commit group.
+    pub sync: f64,
+}
+
+impl Default for ServiceTimes {
+    /// Round figures of the right magnitude. `perf/counts` depends on the batches that they cause.
+    fn default() -> Self {
+        ServiceTimes {
+            read: 1.0,
+            write: 8.0,
+            written_kib: 6.0,
+            rpc: 6.0,
+            socket_call: 8.0,
+            wire_kib: 0.5,
+            wakeup: 8.0,
+            sync: 50.0,
+        }
+    }
+}
+
+/// Bytes that nodes have received from other nodes.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PeerTraffic {
+    pub all: u64,
+    /// Includes the topology log and the progress of garbage collection.
+    pub gossip: u64,
+    /// Hints and read repairs, the only requests without a timeout.
+    pub hints: u64,
+}
+
+impl ServiceTimes {
+    /// One second per unit of work is beyond any machine, and keeps virtual time from overflowing.
+    pub fn is_valid(&self) -> bool {
+        let ServiceTimes { read, write, written_kib, rpc, socket_call, wire_kib, wakeup, sync } =
+            *self;
+        [read, write, written_kib, rpc, socket_call, wire_kib, wakeup, sync]
+            .iter()
+            .all(|micros| (0.0..=1e6).contains(micros))
+    }
+
+    pub(super) fn price_socket_call(&self, bytes: usize) -> f64 {
+        self.socket_call + self.wire_kib * to_kib(bytes)
+    }
+
+    fn price_write(&self, bytes: usize) -> f64 {
+        self.write + self.written_kib * to_kib(bytes)
+    }
+
+    /// Assumes that the client has sent each request to a replica of its key.
+    pub(super) fn price_client_input(&self, mut bytes: &[u8]) -> f64 {
+        let mut micros = 0.0;
+        while let Ok(ParseOutcome::Frame { frame, consumed }) = RequestFrame::parse(bytes, u32::MAX)
+        {
+            bytes = &bytes[consumed..];
+            micros += match frame.header.op {
+                Op::Put => self.price_write(frame.body.len()),
+                _ => self.read,
+            };
+        }
+        micros
+    }
+
+    /// Each message costs its receiver half an RPC. Also adds the messages to `traffic`.
+    pub(super) fn price_peer_input(&self, mut bytes: &[u8], traffic: &mut PeerTraffic) -> f64 {
+        traffic.all += bytes.len() as u64;
+        let mut micros = 0.0;
+        while let Ok(ParseOutcome::Frame { frame, consumed }) = Frame::parse(bytes, u32::MAX) {
+            bytes = &bytes[consumed..];
+            if frame.kind != FrameKind::Batch {
+                continue;
+            }
+            for message in Batch::new(frame.body) {
+                micros += self.rpc / 2.0;
+                traffic.add_message(message);
+            }
+        }
+        micros
+    }
+
+    /// Other messages between cores are part of the price of an RPC.
+    pub(super) fn price_core_message(&self, message: &CoreMessage) -> f64 {
+        let (CoreMessage::ShardRequest(request) | CoreMessage::StoreHint(request)) = message else {
+            return 0.0;
+        };
+        match &request.request {
+            ReplicaRequest::Apply { write, .. } => {
+                self.price_write(write.value.as_ref().map_or(0, Vec::len))
+            }
+            ReplicaRequest::Merge { object, .. } => self.price_write(object.len()),
+            _ => self.read,
+        }
+    }
+}
+
+impl PeerTraffic {
+    fn add_message(&mut self, encoded: &[u8]) {
+        let bytes = encoded.len() as u64;
+        match PeerMessage::decode(encoded) {
+            Ok(PeerMessage::Request { timeout_us: 0, .. }) => self.hints += bytes,
+            Ok(PeerMessage::Request { .. } | PeerMessage::Response { .. }) | Err(_) => {}
+            Ok(_) => self.gossip += bytes,
+        }
+    }
+}
+
+fn to_kib(bytes: usize) -> f64 {
+    bytes as f64 / 1024.0
+}
