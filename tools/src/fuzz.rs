@@ -91,7 +91,7 @@ fn build_tls_config() -> Result<ServerConfig, Box<dyn Error>> {
 
 fn fuzz_resp_reply(mut bytes: &[u8]) {
     let mut driver = RespDriver::new("unused");
-    while let Ok(ParsedReply::Reply { consumed, .. }) = driver.parse(bytes) {
+    while let Ok(ParsedReply::Reply { consumed, .. }) = driver.parse(&mut (), bytes) {
         assert!(consumed > 0);
         bytes = &bytes[consumed..];
     }

@@ -9,14 +9,18 @@ use super::coronet::RequestSettings;
 use super::driver::Quorums;
 use super::generator::Setup;
 use super::keys::Distribution;
+use super::memcached;
 use super::phase::{Part, Plan};
 use super::worker::{Job, Protocol};
 use super::workload::{Mix, Workload};
 use crate::cli::exit::CliError;
 use crate::cli::options::{DurabilityArg, parse_quorum, parse_size};
+use crate::login::Login;
 
 /// A measurement that would exceed 3600 intervals gets longer ones.
 const MAX_INTERVALS: f64 = 3600.0;
+/// Options that memcached and etcd have no equivalent for.
+const REPLICATION_OPTIONS: [&str; 4] = ["durability", "r", "w", "strict"];
 
 #[derive(Debug, clap::Args)]
 pub struct BenchArgs {
@@ -60,10 +64,23 @@ pub struct CompareArgs {
 #[derive(Clone, Debug, clap::Args)]
 pub struct RunArgs {
     /// Measure the RESP server (Redis) at this address instead.
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", group = "other_server")]
     pub resp: Option<String>,
+    /// Let writes over RESP wait for this many replicas, with one WAIT per batch.
+    #[arg(long, value_name = "REPLICAS", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(requires = "resp", conflicts_with_all = ["memcached", "etcd", "raw"])]
+    pub wait: Option<u16>,
+    /// Measure the memcached (1.6.10 or later) at this address instead.
+    #[arg(long, value_name = "HOST:PORT", group = "other_server")]
+    #[arg(conflicts_with_all = REPLICATION_OPTIONS)]
+    pub memcached: Option<String>,
+    /// Measure the etcd members at these addresses instead, over gRPC without TLS.
+    #[arg(long, value_name = "HOST:PORT,..", group = "other_server")]
+    #[arg(conflicts_with_all = REPLICATION_OPTIONS)]
+    pub etcd: Option<String>,
     /// Measure a server of fixed-size frames at this address instead; reads only.
-    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["resp", "load", "load_only"])]
+    #[arg(long, value_name = "HOST:PORT", group = "other_server")]
+    #[arg(conflicts_with_all = ["load", "load_only"])]
     pub raw: Option<String>,
     /// Set the request size for --raw, in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 68, requires = "raw")]
@@ -131,7 +148,8 @@ pub struct RunArgs {
     #[arg(long, default_value_t = 15.0, value_parser = parse_positive)]
     pub timeout: f64,
     /// Let the server fail requests that it cannot complete within this time, as in 200ms.
-    #[arg(long, value_name = "TIME", value_parser = parse_deadline, conflicts_with_all = ["resp", "raw"])]
+    #[arg(long, value_name = "TIME", value_parser = parse_deadline)]
+    #[arg(conflicts_with = "other_server")]
     pub deadline: Option<u32>,
     /// Store every key once before the measurement.
     #[arg(long)]
@@ -152,7 +170,7 @@ pub struct RunArgs {
     pub w: Quorum,
     /// Measure each of these pairs of R and W in turn, as in 1/1,2/2,1/all.
     #[arg(long, value_name = "R/W,..", value_delimiter = ',', value_parser = parse_quorums)]
-    #[arg(conflicts_with_all = ["r", "w", "resp", "raw"])]
+    #[arg(conflicts_with_all = ["r", "w", "other_server"])]
     pub quorums: Vec<Quorums>,
     /// Count only replicas of the key toward the quorum.
     #[arg(long)]
@@ -185,28 +203,8 @@ impl RunArgs {
     /// Only Coronet servers use `addr` and `keyspace`.
     pub fn build_job(&self, addr: &str, keyspace: &str) -> Result<Job, CliError> {
         let workload = self.resolve_workload()?;
-        let (addr, protocol) = match (&self.resp, &self.raw) {
-            (Some(_), _) if workload.mix.scan > 0 => {
-                return Err(CliError::usage(
-                    "RESP cannot scan from a key: use a workload without scans",
-                ));
-            }
-            (Some(resp), _) => (resp.clone(), Protocol::Resp),
-            (None, Some(raw)) => {
-                let request_bytes = self.raw_request as usize;
-                (raw.clone(), Protocol::Raw { request_bytes, reply_bytes: self.raw_reply as usize })
-            }
-            (None, None) => {
-                let keyspace = keyspace.to_owned();
-                let settings = RequestSettings {
-                    durability: self.durability,
-                    is_strict: self.strict,
-                    deadline_us: self.deadline.unwrap_or(0),
-                    keyspace,
-                };
-                (addr.to_owned(), Protocol::Coronet(settings))
-            }
-        };
+        let (addr, protocol) = self.select_target(addr, keyspace);
+        self.check_support(&protocol, &workload).map_err(CliError::usage)?;
         if self.connections < self.processes {
             return Err(CliError::usage(format!(
                 "--connections is {}, but each process needs a connection: use at least {}",
@@ -223,7 +221,47 @@ impl RunArgs {
             checks_content: self.check,
             timeout: Duration::from_secs_f64(self.timeout),
         };
-        Ok(Job { addr, protocol, setup, cpu: None })
+        Ok(Job { addr: addr.to_owned(), protocol, setup, cpu: None })
+    }
+
+    fn select_target<'a>(&'a self, addr: &'a str, keyspace: &str) -> (&'a str, Protocol) {
+        if let Some(resp) = &self.resp {
+            (resp, self.wait.map_or(Protocol::Resp, |replicas| Protocol::RespWait { replicas }))
+        } else if let Some(memcached) = &self.memcached {
+            (memcached, Protocol::Memcached)
+        } else if let Some(etcd) = &self.etcd {
+            (etcd, Protocol::Etcd)
+        } else if let Some(raw) = &self.raw {
+            let request_bytes = self.raw_request as usize;
+            (raw, Protocol::Raw { request_bytes, reply_bytes: self.raw_reply as usize })
+        } else {
+            let settings = RequestSettings {
+                durability: self.durability,
+                is_strict: self.strict,
+                deadline_us: self.deadline.unwrap_or(0),
+                keyspace: keyspace.to_owned(),
+            };
+            (addr, Protocol::Coronet(settings))
+        }
+    }
+
+    /// Refuses a run that the driver of `protocol` cannot perform.
+    fn check_support(&self, protocol: &Protocol, workload: &Workload) -> Result<(), String> {
+        let login = Login::current();
+        match protocol {
+            Protocol::Coronet(_) | Protocol::Raw { .. } => Ok(()),
+            _ if workload.mix.scan > 0 => {
+                Err("only Coronet is measured with scans: use a workload without scans".into())
+            }
+            Protocol::Memcached | Protocol::Etcd
+                if login.tls.is_some() || login.credentials.is_some() =>
+            {
+                Err("--memcached and --etcd support neither TLS nor users: omit --ca and --user"
+                    .into())
+            }
+            Protocol::Memcached => memcached::check_keys(&self.prefix, workload.key_size as usize),
+            Protocol::Resp | Protocol::RespWait { .. } | Protocol::Etcd => Ok(()),
+        }
     }
 
     fn resolve_workload(&self) -> Result<Workload, CliError> {
@@ -315,4 +353,52 @@ fn parse_deadline(text: &str) -> Result<u32, String> {
 fn parse_quorums(text: &str) -> Result<Quorums, String> {
     let (r, w) = text.split_once('/').ok_or("use R/W, as in 1/all")?;
     Ok(Quorums { r: parse_quorum(r)?.0, w: parse_quorum(w)?.0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        run: RunArgs,
+    }
+
+    fn select_protocol(options: &str) -> Option<Protocol> {
+        let command = Command::try_parse_from(format!("bench {options}").split(' ')).ok()?;
+        Some(command.run.build_job("node:1", "default").ok()?.protocol)
+    }
+
+    #[test]
+    fn option_of_a_server_selects_its_protocol() {
+        assert!(matches!(select_protocol("--etcd a:1,b:1"), Some(Protocol::Etcd)));
+        assert!(matches!(select_protocol("--memcached a:1"), Some(Protocol::Memcached)));
+        assert!(matches!(select_protocol("--resp a:1"), Some(Protocol::Resp)));
+        let waiting = select_protocol("--resp a:1 --wait 2");
+        assert!(matches!(waiting, Some(Protocol::RespWait { replicas: 2 })));
+    }
+
+    #[test]
+    fn option_without_meaning_for_the_server_is_refused() {
+        for options in [
+            "--wait 1",
+            "--resp a:1 --wait 0",
+            "--resp a:1 --raw b:1",
+            "--resp a:1 --quorums 1/1",
+            "--resp a:1 --workload e",
+            "--etcd a:1 --wait 1",
+            "--etcd a:1 --memcached b:1",
+            "--etcd a:1 --w 2",
+            "--etcd a:1 --deadline 1s",
+            "--etcd a:1 --workload e",
+            "--memcached a:1 --durability durable",
+            "--memcached a:1 --key-size 251",
+            "--memcached a:1 --workload e",
+        ] {
+            assert!(select_protocol(options).is_none(), "{options}");
+        }
+    }
 }

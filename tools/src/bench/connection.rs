@@ -6,7 +6,7 @@ use std::io::{ErrorKind, Read, Write};
 
 use mio::net::TcpStream;
 
-use super::driver::{BenchError, Driver, Op, Outcome, ParsedReply, WireRequest};
+use super::driver::{BenchError, Driver, Op, Outcome, Output, ParsedReply, WireRequest};
 use super::stream::Stream;
 
 /// Times are in nanoseconds since the generator started.
@@ -23,7 +23,7 @@ pub struct Request {
 /// Size of one read, and the minimum capacity of `Connection::partial`.
 pub const READ_BUFFER_BYTES: usize = 256 * 1024;
 
-pub struct Connection {
+pub struct Connection<D: Driver> {
     /// `None` from a failure until the replacement.
     stream: Option<Stream<TcpStream>>,
     pub accepts_requests: bool,
@@ -37,18 +37,14 @@ pub struct Connection {
     partial: Vec<u8>,
     partial_len: usize,
     /// Encoded requests; the socket has accepted the first `written` bytes.
-    output: Vec<u8>,
+    output: Output<D::State>,
     written: usize,
-    /// Requests in flight; the index is the id on the wire.
-    slots: Vec<Option<Request>>,
-    free_slots: Vec<usize>,
-    /// Used slots, oldest request first, for protocols whose replies carry no id.
-    send_order: VecDeque<usize>,
+    in_flight: InFlight,
 }
 
-impl Connection {
+impl<D: Driver> Connection<D> {
     /// `depth` is the maximum number of requests in flight.
-    pub fn new(node: usize, core: usize, depth: usize) -> Connection {
+    pub fn new(node: usize, core: usize, depth: usize) -> Self {
         Connection {
             stream: None,
             accepts_requests: false,
@@ -58,16 +54,17 @@ impl Connection {
             received_bytes: 0,
             partial: Vec::new(),
             partial_len: 0,
-            output: Vec::new(),
+            output: Output::default(),
             written: 0,
-            slots: vec![None; depth],
-            free_slots: (0..depth).rev().collect(),
-            send_order: VecDeque::with_capacity(depth),
+            in_flight: InFlight::new(depth),
         }
     }
 
     /// Requires that no request is in flight.
     pub fn attach_stream(&mut self, stream: Stream<TcpStream>, node: usize) {
+        self.partial_len = 0;
+        self.output = Output::default();
+        self.written = 0;
         self.stream = Some(stream);
         self.node = node;
         self.accepts_requests = true;
@@ -77,42 +74,37 @@ impl Connection {
     pub fn close(&mut self) -> Vec<Request> {
         self.stream = None;
         self.accepts_requests = false;
-        self.partial_len = 0;
-        self.output.clear();
-        self.written = 0;
-        self.free_slots.extend(self.send_order.drain(..));
-        self.slots.iter_mut().filter_map(Option::take).collect()
+        self.in_flight.take_all()
     }
 
     pub fn oldest_request(&self) -> Option<&Request> {
-        self.slots[*self.send_order.front()?].as_ref()
+        self.in_flight.oldest_request()
     }
 
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.accepts_requests && !self.free_slots.is_empty()
+        self.accepts_requests && self.in_flight.has_room()
     }
 
     /// Appends a request to the output buffer; requires fewer than `depth` in flight.
     #[inline]
-    pub fn enqueue_request<D: Driver>(
+    pub fn enqueue_request(
         &mut self,
         driver: &mut D,
         request: Request,
         key: &[u8],
         wire: WireRequest<'_>,
     ) {
-        let Some(slot) = self.free_slots.pop() else { unreachable!("enqueue without room") };
-        self.slots[slot] = Some(request);
-        self.send_order.push_back(slot);
-        driver.encode(&mut self.output, slot as u64, key, wire);
+        let id = self.in_flight.add_request(request);
+        driver.encode(&mut self.output, id, key, wire);
     }
 
     /// Writes as much output as the socket accepts; the rest is sent when it is writable again.
-    pub fn flush(&mut self) -> Result<(), BenchError> {
+    pub fn flush(&mut self, driver: &mut D) -> Result<(), BenchError> {
         let Some(stream) = &mut self.stream else { return Ok(()) };
-        while self.written < self.output.len() {
-            match stream.write(&self.output[self.written..]) {
+        driver.finish_batch(&mut self.output)?;
+        while self.written < self.output.bytes.len() {
+            match stream.write(&self.output.bytes[self.written..]) {
                 Ok(0) => return Err(build_closed_error()),
                 Ok(written) => self.written += written,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(()),
@@ -125,15 +117,15 @@ impl Connection {
         {
             return Err(BenchError::io("sending requests", error));
         }
-        self.sent_bytes += self.output.len() as u64;
-        self.output.clear();
+        self.sent_bytes += self.output.bytes.len() as u64;
+        self.output.bytes.clear();
         self.written = 0;
         Ok(())
     }
 
     /// Reads until the socket is empty and passes request, outcome and reply to `complete`. All
     /// connections share `scratch`, so that it stays in the CPU cache.
-    pub fn receive_replies<D: Driver>(
+    pub fn receive_replies(
         &mut self,
         driver: &mut D,
         scratch: &mut [u8],
@@ -179,7 +171,7 @@ impl Connection {
 
     /// Completes the requests of all whole replies in `input`. Returns the bytes consumed and the
     /// total length of the incomplete reply behind them, 0 if there is none.
-    fn complete_replies<D: Driver>(
+    fn complete_replies(
         &mut self,
         driver: &mut D,
         input: &[u8],
@@ -187,9 +179,9 @@ impl Connection {
     ) -> Result<(usize, usize), BenchError> {
         let mut used = 0;
         while used < input.len() {
-            match driver.parse(&input[used..])? {
+            match driver.parse(&mut self.output.state, &input[used..])? {
                 ParsedReply::Reply { consumed, id, outcome } => {
-                    let request = self.take_request(id)?;
+                    let request = self.in_flight.take_request(id)?;
                     complete(request, outcome, &input[used..used + consumed])?;
                     used += consumed;
                 }
@@ -198,6 +190,57 @@ impl Connection {
             }
         }
         Ok((used, 0))
+    }
+
+    fn save_partial(&mut self, rest: &[u8], need: usize) {
+        self.reserve_partial(need.max(rest.len()));
+        self.partial[..rest.len()].copy_from_slice(rest);
+        self.partial_len = rest.len();
+    }
+
+    /// Makes room in `partial` for a reply of `need` bytes, and for at least a quarter of a read
+    /// behind the bytes it holds.
+    fn reserve_partial(&mut self, need: usize) {
+        let len = need.max(self.partial_len).max(READ_BUFFER_BYTES) + READ_BUFFER_BYTES / 4;
+        if self.partial_len > 0 || need > 0 {
+            self.partial.resize(len.max(self.partial.len()), 0);
+        }
+    }
+}
+
+struct InFlight {
+    /// The index is the id on the wire.
+    slots: Vec<Option<Request>>,
+    free_slots: Vec<usize>,
+    /// Used slots, oldest request first, for protocols whose replies carry no id.
+    send_order: VecDeque<usize>,
+}
+
+impl InFlight {
+    fn new(depth: usize) -> InFlight {
+        InFlight {
+            slots: vec![None; depth],
+            free_slots: (0..depth).rev().collect(),
+            send_order: VecDeque::with_capacity(depth),
+        }
+    }
+
+    #[inline]
+    fn has_room(&self) -> bool {
+        !self.free_slots.is_empty()
+    }
+
+    fn oldest_request(&self) -> Option<&Request> {
+        self.slots[*self.send_order.front()?].as_ref()
+    }
+
+    /// Returns the id on the wire.
+    #[inline]
+    fn add_request(&mut self, request: Request) -> u64 {
+        let Some(slot) = self.free_slots.pop() else { unreachable!("enqueue without room") };
+        self.slots[slot] = Some(request);
+        self.send_order.push_back(slot);
+        slot as u64
     }
 
     fn take_request(&mut self, id: Option<u64>) -> Result<Request, BenchError> {
@@ -220,19 +263,9 @@ impl Connection {
         })
     }
 
-    fn save_partial(&mut self, rest: &[u8], need: usize) {
-        self.reserve_partial(need.max(rest.len()));
-        self.partial[..rest.len()].copy_from_slice(rest);
-        self.partial_len = rest.len();
-    }
-
-    /// Makes room in `partial` for a reply of `need` bytes, and for at least a quarter of a read
-    /// behind the bytes it holds.
-    fn reserve_partial(&mut self, need: usize) {
-        let len = need.max(self.partial_len).max(READ_BUFFER_BYTES) + READ_BUFFER_BYTES / 4;
-        if self.partial_len > 0 || need > 0 {
-            self.partial.resize(len.max(self.partial.len()), 0);
-        }
+    fn take_all(&mut self) -> Vec<Request> {
+        self.free_slots.extend(self.send_order.drain(..));
+        self.slots.iter_mut().filter_map(Option::take).collect()
     }
 }
 

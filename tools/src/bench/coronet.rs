@@ -19,7 +19,7 @@ use coronet_net::{
 use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId, PartitionMap, PlacementTable};
 use serde::{Deserialize, Serialize};
 
-use super::driver::{BenchError, Driver, Outcome, ParsedReply, Quorums, WireRequest, dial};
+use super::driver::{BenchError, Driver, Outcome, Output, ParsedReply, Quorums, WireRequest, dial};
 use super::server_side::Counters;
 use super::stream::Stream;
 use crate::cli::options::DurabilityArg;
@@ -263,6 +263,8 @@ fn check_status(header: &ReplyHeader) -> Result<(), BenchError> {
 }
 
 impl Driver for CoronetDriver {
+    type State = ();
+
     fn nodes(&self) -> Vec<String> {
         self.targets.iter().map(|target| target.addr.clone()).collect()
     }
@@ -293,7 +295,8 @@ impl Driver for CoronetDriver {
     }
 
     #[inline]
-    fn encode(&mut self, out: &mut Vec<u8>, id: u64, key: &[u8], request: WireRequest<'_>) {
+    fn encode(&mut self, out: &mut Output, id: u64, key: &[u8], request: WireRequest<'_>) {
+        let out = &mut out.bytes;
         self.get_header.request_id = id;
         let write = match request {
             WireRequest::Get => {
@@ -312,7 +315,7 @@ impl Driver for CoronetDriver {
         write.encode(&self.put_header, Some(&self.token), out);
     }
 
-    fn parse<'a>(&mut self, input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError> {
+    fn parse<'a>(&mut self, _: &'a mut (), input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError> {
         let (frame, consumed) = match parse_frame(input, self.max_reply)? {
             ParseOutcome::Incomplete { need } => return Ok(ParsedReply::Incomplete(need)),
             ParseOutcome::Frame { frame, consumed } => (frame, consumed),

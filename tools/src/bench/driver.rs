@@ -81,16 +81,24 @@ pub enum Outcome<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub enum ParsedReply<'a> {
     Reply {
-        /// Length of the reply.
+        /// Length of the reply; 0 if the same bytes complete another request as well.
         consumed: usize,
         /// Id that the request was encoded with; `None` means the oldest request in flight.
         id: Option<u64>,
         outcome: Outcome<'a>,
     },
-    /// Length of a message that belongs to no request.
+    /// Length of a message that completes no request.
     Skip(usize),
     /// The reply is cut off; it has at least this many bytes in total.
     Incomplete(usize),
+}
+
+/// The sending side of a connection.
+#[derive(Default)]
+pub struct Output<S = ()> {
+    pub bytes: Vec<u8>,
+    /// See [`Driver::State`].
+    pub state: S,
 }
 
 /// An error that aborts the run.
@@ -130,6 +138,9 @@ impl BenchError {
 
 /// A wire protocol. The default methods suit a single server that does not expose its cores.
 pub trait Driver: Clone + Send + 'static {
+    /// Protocol state of one connection; it starts from the default on each new socket.
+    type State: Default;
+
     /// Addresses of the servers.
     fn nodes(&self) -> Vec<String>;
 
@@ -153,10 +164,26 @@ pub trait Driver: Clone + Send + 'static {
 
     fn set_quorums(&mut self, _quorums: Quorums) {}
 
-    fn encode(&mut self, out: &mut Vec<u8>, id: u64, key: &[u8], request: WireRequest<'_>);
+    fn encode(
+        &mut self,
+        out: &mut Output<Self::State>,
+        id: u64,
+        key: &[u8],
+        request: WireRequest<'_>,
+    );
+
+    /// Appends what the protocol sends besides requests. Called before each write to the socket and
+    /// after each read; an error replaces the connection.
+    fn finish_batch(&mut self, _out: &mut Output<Self::State>) -> Result<(), BenchError> {
+        Ok(())
+    }
 
     /// Parses the first reply in `input`.
-    fn parse<'a>(&mut self, input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError>;
+    fn parse<'a>(
+        &mut self,
+        state: &'a mut Self::State,
+        input: &'a [u8],
+    ) -> Result<ParsedReply<'a>, BenchError>;
 
     /// The causal context in the reply to a read.
     fn causal_context(_reply: &[u8]) -> &[u8] {

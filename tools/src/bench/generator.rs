@@ -56,10 +56,10 @@ impl Setup {
     }
 }
 
-pub struct Generator<D> {
+pub struct Generator<D: Driver> {
     driver: D,
     setup: Setup,
-    pool: Pool,
+    pool: Pool<D>,
     /// One key source per server core.
     sources: Vec<KeySource>,
     format: KeyFormat,
@@ -260,7 +260,7 @@ impl<D: Driver> Generator<D> {
     }
 
     fn flush_connection(&mut self, index: usize, phase: &mut Phase) {
-        if self.pool.connections[index].flush().is_err() {
+        if self.pool.connections[index].flush(&mut self.driver).is_err() {
             self.fail_connection(index, "connection-lost", phase);
         }
     }

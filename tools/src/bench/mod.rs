@@ -2,10 +2,10 @@
 //!
 //! A `session` runs phases (fill, warm-up, measurement) on one or more generator processes
 //! (`workers` in the parent, `worker` in the child). In each of them one thread drives all its
-//! connections (`generator`), and a [`driver::Driver`] encodes the requests for Coronet, Redis or
-//! the raw baseline. The processes return histograms, which the parent adds up, while its `sampler`
-//! reads the counters of the nodes. Each measurement becomes a [`report::Report`], from which text,
-//! JSON, the `page` and the verdict of `compare` are derived.
+//! connections (`generator`), and a [`driver::Driver`] encodes the requests for Coronet, Redis,
+//! memcached, etcd or the raw baseline. The processes return histograms, which the parent adds up,
+//! while its `sampler` reads the counters of the nodes. Each measurement becomes a
+//! [`report::Report`], from which text, JSON, the `page` and the verdict of `compare` are derived.
 //!
 //! In an open loop latency is measured from the scheduled send time, so a stalled server is charged
 //! for all requests that were due while it stood still (no coordinated omission).
@@ -19,9 +19,11 @@ mod connection;
 mod coronet;
 mod dialer;
 pub mod driver;
+mod etcd;
 mod generator;
 pub mod histogram;
 pub mod keys;
+mod memcached;
 pub mod page;
 mod phase;
 mod pool;
@@ -31,6 +33,7 @@ mod raw;
 pub mod record;
 pub mod report;
 pub mod resp;
+mod resp_wait;
 mod sampler;
 mod search;
 mod series;
@@ -39,6 +42,7 @@ pub mod session;
 mod source;
 mod statistics;
 mod stream;
+mod text;
 pub mod worker;
 mod workers;
 pub mod workload;

@@ -14,9 +14,9 @@ use super::phase::Event;
 /// A phase reports its first 200 events and drops the rest.
 const MAX_EVENTS_PER_PHASE: usize = 200;
 
-pub struct Pool {
+pub struct Pool<D: Driver> {
     pub poll: Poll,
-    pub connections: Vec<Connection>,
+    pub connections: Vec<Connection<D>>,
     pub events: Vec<Event>,
     /// Number of the first connection among those of all processes.
     first_number: usize,
@@ -27,8 +27,8 @@ pub struct Pool {
     replacements: BTreeMap<usize, DialedConnection>,
 }
 
-impl Pool {
-    pub fn open<D: Driver>(driver: &D, setup: &Setup) -> Result<Pool, BenchError> {
+impl<D: Driver> Pool<D> {
+    pub fn open(driver: &D, setup: &Setup) -> Result<Self, BenchError> {
         let numbers = setup.part.range(setup.connections as u64);
         let mut pool = Pool {
             poll: Poll::new().map_err(|e| BenchError::io("creating the poller", e))?,

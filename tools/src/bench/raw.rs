@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::driver::{BenchError, Driver, Outcome, ParsedReply, WireRequest, dial};
+use super::driver::{BenchError, Driver, Outcome, Output, ParsedReply, WireRequest, dial};
 use super::stream::Stream;
 
 /// Drives a responder that returns `reply_bytes` for each request.
@@ -37,6 +37,8 @@ impl RawDriver {
 }
 
 impl Driver for RawDriver {
+    type State = ();
+
     fn nodes(&self) -> Vec<String> {
         vec![self.addr.clone()]
     }
@@ -45,11 +47,11 @@ impl Driver for RawDriver {
         dial(&self.addr, timeout)
     }
 
-    fn encode(&mut self, out: &mut Vec<u8>, _id: u64, _key: &[u8], _request: WireRequest<'_>) {
-        out.extend_from_slice(&self.request);
+    fn encode(&mut self, out: &mut Output, _id: u64, _key: &[u8], _request: WireRequest<'_>) {
+        out.bytes.extend_from_slice(&self.request);
     }
 
-    fn parse<'a>(&mut self, input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError> {
+    fn parse<'a>(&mut self, _: &'a mut (), input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError> {
         match input.get(..self.reply_bytes) {
             None => Ok(ParsedReply::Incomplete(self.reply_bytes)),
             Some(reply) => {
@@ -67,12 +69,12 @@ mod tests {
     #[test]
     fn replies_are_split_by_size() {
         let mut driver = RawDriver::new("unused", 10, 8, 3).unwrap();
-        let mut out = Vec::new();
+        let mut out = Output::default();
         driver.encode(&mut out, 0, b"any", WireRequest::Get);
-        assert_eq!(out.len(), 10);
-        assert_eq!(driver.parse(b"1234567").unwrap(), ParsedReply::Incomplete(8));
+        assert_eq!(out.bytes.len(), 10);
+        assert_eq!(driver.parse(&mut (), b"1234567").unwrap(), ParsedReply::Incomplete(8));
         let whole = ParsedReply::Reply { consumed: 8, id: None, outcome: Outcome::Value(b"678") };
-        assert_eq!(driver.parse(b"12345678more").unwrap(), whole);
+        assert_eq!(driver.parse(&mut (), b"12345678more").unwrap(), whole);
         assert!(RawDriver::new("unused", 10, 2, 3).is_err());
     }
 }

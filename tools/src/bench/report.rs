@@ -22,7 +22,7 @@ const SATURATED_PERCENT: f64 = 90.0;
 pub struct Report {
     /// The command line of the run.
     pub command: String,
-    /// `coronet`, `resp` or `raw`.
+    /// `coronet`, `resp`, `memcached`, `etcd` or `raw`.
     pub target: String,
     pub addr: String,
     /// `closed` or `open`.

@@ -1,11 +1,11 @@
 //! RESP2, the protocol of Redis: GET, SET and DEL, replies in request order.
 
 use std::borrow::Cow;
-use std::io::{BufRead, BufReader, Read, Write};
 use std::time::Duration;
 
-use super::driver::{BenchError, Driver, Outcome, ParsedReply, WireRequest, dial};
+use super::driver::{BenchError, Driver, Outcome, Output, ParsedReply, WireRequest, dial};
 use super::stream::Stream;
+use super::text::{exchange_line, read_line, write_decimal};
 use crate::login::Login;
 
 #[derive(Clone)]
@@ -13,8 +13,6 @@ pub struct RespDriver {
     addr: String,
 }
 
-/// Longest accepted header line of a reply.
-const MAX_LINE_BYTES: usize = 64 * 1024;
 /// Longest accepted bulk string, the limit of Redis.
 const MAX_BULK_BYTES: usize = 512 << 20;
 
@@ -24,41 +22,12 @@ impl RespDriver {
     }
 }
 
-fn write_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(super) fn write_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'$');
     write_decimal(out, bytes.len());
     out.extend_from_slice(b"\r\n");
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
-}
-
-/// Avoids `format!`, which shows up in the generator's profile.
-fn write_decimal(out: &mut Vec<u8>, value: usize) {
-    let mut digits = [0u8; 20];
-    let mut at = digits.len();
-    let mut remaining = value;
-    loop {
-        at -= 1;
-        digits[at] = b'0' + (remaining % 10) as u8;
-        remaining /= 10;
-        if remaining == 0 {
-            break;
-        }
-    }
-    out.extend_from_slice(&digits[at..]);
-}
-
-/// Returns the first line of `input` without its terminator, and its length with the terminator.
-fn read_line(input: &[u8]) -> Result<Option<(&[u8], usize)>, BenchError> {
-    let search = &input[..input.len().min(MAX_LINE_BYTES)];
-    match search.iter().position(|&byte| byte == b'\n') {
-        Some(end) if end > 0 && search[end - 1] == b'\r' => Ok(Some((&search[..end - 1], end + 1))),
-        Some(_) => Err(BenchError::Protocol("a line without carriage return".into())),
-        None if input.len() >= MAX_LINE_BYTES => {
-            Err(BenchError::Protocol(format!("a line exceeds {MAX_LINE_BYTES} bytes")))
-        }
-        None => Ok(None),
-    }
 }
 
 fn parse_bulk_length(digits: &[u8]) -> Result<Option<usize>, BenchError> {
@@ -74,19 +43,66 @@ fn parse_bulk_length(digits: &[u8]) -> Result<Option<usize>, BenchError> {
     }
 }
 
-/// Sends a command whose reply is one line.
-fn exchange_line(stream: &mut Stream, command: &[u8]) -> Result<String, BenchError> {
-    stream.write_all(command).map_err(|e| BenchError::io("sending AUTH or PING", e))?;
-    let mut line = Vec::new();
-    let result = BufReader::new(stream.take(MAX_LINE_BYTES as u64)).read_until(b'\n', &mut line);
-    if line.is_empty() {
-        let error = result.err().unwrap_or_else(|| std::io::ErrorKind::UnexpectedEof.into());
-        return Err(BenchError::io("waiting for the reply to AUTH or PING", error));
+#[inline]
+pub(super) fn write_command(out: &mut Vec<u8>, key: &[u8], request: WireRequest<'_>) {
+    out.extend_from_slice(match request {
+        WireRequest::Get => b"*2\r\n$3\r\nGET\r\n",
+        WireRequest::Put { .. } => b"*3\r\n$3\r\nSET\r\n",
+        WireRequest::Delete => b"*2\r\n$3\r\nDEL\r\n",
+        WireRequest::Scan { .. } => {
+            unreachable!("`RunArgs::build_job` refuses scans over RESP")
+        }
+    });
+    write_bulk(out, key);
+    if let WireRequest::Put { value, .. } = request {
+        write_bulk(out, value);
     }
-    Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
+}
+
+pub(super) fn parse_reply(input: &[u8]) -> Result<ParsedReply<'_>, BenchError> {
+    let Some((head, head_length)) = read_line(input)? else {
+        return Ok(ParsedReply::Incomplete(input.len() + 1));
+    };
+    let (kind, remaining) = match head.split_first() {
+        Some((kind, remaining)) => (*kind, remaining),
+        None => return Err(BenchError::Protocol("an empty line".into())),
+    };
+    let (consumed, outcome) = match kind {
+        b'+' | b':' => (head_length, Outcome::Stored),
+        b'_' => (head_length, Outcome::Missing),
+        b'-' => {
+            let text = String::from_utf8_lossy(remaining);
+            let word = text.split(' ').next().unwrap_or_default().to_owned();
+            (head_length, Outcome::Failed(Cow::Owned(word)))
+        }
+        b'$' => match parse_bulk_length(remaining)? {
+            None => (head_length, Outcome::Missing),
+            Some(length) => {
+                let whole = head_length + length + 2;
+                if input.len() < whole {
+                    return Ok(ParsedReply::Incomplete(whole));
+                }
+                if &input[whole - 2..whole] != b"\r\n" {
+                    return Err(BenchError::Protocol(format!(
+                        "a bulk string of {length} bytes without CRLF"
+                    )));
+                }
+                (whole, Outcome::Value(&input[head_length..head_length + length]))
+            }
+        },
+        other => {
+            return Err(BenchError::Protocol(format!(
+                "reply type {:?}, expected one of + : _ - $",
+                char::from(other)
+            )));
+        }
+    };
+    Ok(ParsedReply::Reply { consumed, id: None, outcome })
 }
 
 impl Driver for RespDriver {
+    type State = ();
+
     fn nodes(&self) -> Vec<String> {
         vec![self.addr.clone()]
     }
@@ -117,66 +133,19 @@ impl Driver for RespDriver {
     }
 
     #[inline]
-    fn encode(&mut self, out: &mut Vec<u8>, _id: u64, key: &[u8], request: WireRequest<'_>) {
-        out.extend_from_slice(match request {
-            WireRequest::Get => b"*2\r\n$3\r\nGET\r\n",
-            WireRequest::Put { .. } => b"*3\r\n$3\r\nSET\r\n",
-            WireRequest::Delete => b"*2\r\n$3\r\nDEL\r\n",
-            WireRequest::Scan { .. } => {
-                unreachable!("`RunArgs::build_job` refuses scans over RESP")
-            }
-        });
-        write_bulk(out, key);
-        if let WireRequest::Put { value, .. } = request {
-            write_bulk(out, value);
-        }
+    fn encode(&mut self, out: &mut Output, _id: u64, key: &[u8], request: WireRequest<'_>) {
+        write_command(&mut out.bytes, key, request);
     }
 
-    fn parse<'a>(&mut self, input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError> {
-        let Some((head, head_length)) = read_line(input)? else {
-            return Ok(ParsedReply::Incomplete(input.len() + 1));
-        };
-        let (kind, remaining) = match head.split_first() {
-            Some((kind, remaining)) => (*kind, remaining),
-            None => return Err(BenchError::Protocol("an empty line".into())),
-        };
-        let (consumed, outcome) = match kind {
-            b'+' | b':' => (head_length, Outcome::Stored),
-            b'_' => (head_length, Outcome::Missing),
-            b'-' => {
-                let text = String::from_utf8_lossy(remaining);
-                let word = text.split(' ').next().unwrap_or_default().to_owned();
-                (head_length, Outcome::Failed(Cow::Owned(word)))
-            }
-            b'$' => match parse_bulk_length(remaining)? {
-                None => (head_length, Outcome::Missing),
-                Some(length) => {
-                    let whole = head_length + length + 2;
-                    if input.len() < whole {
-                        return Ok(ParsedReply::Incomplete(whole));
-                    }
-                    if &input[whole - 2..whole] != b"\r\n" {
-                        return Err(BenchError::Protocol(format!(
-                            "a bulk string of {length} bytes without CRLF"
-                        )));
-                    }
-                    (whole, Outcome::Value(&input[head_length..head_length + length]))
-                }
-            },
-            other => {
-                return Err(BenchError::Protocol(format!(
-                    "reply type {:?}, expected one of + : _ - $",
-                    char::from(other)
-                )));
-            }
-        };
-        Ok(ParsedReply::Reply { consumed, id: None, outcome })
+    fn parse<'a>(&mut self, _: &'a mut (), input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError> {
+        parse_reply(input)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bench::text::MAX_LINE_BYTES;
 
     fn build_reply(consumed: usize, outcome: Outcome<'_>) -> ParsedReply<'_> {
         ParsedReply::Reply { consumed, id: None, outcome }
@@ -185,25 +154,28 @@ mod tests {
     #[test]
     fn requests_are_resp_arrays() {
         let mut driver = RespDriver::new("unused");
-        let mut out = Vec::new();
+        let mut out = Output::default();
         driver.encode(&mut out, 1, b"key", WireRequest::Get);
-        assert_eq!(out, b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n");
-        out.clear();
+        assert_eq!(out.bytes, b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n");
+        out.bytes.clear();
         driver.encode(&mut out, 1, b"k", WireRequest::Put { value: b"0123456789", context: &[] });
-        assert_eq!(out, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$10\r\n0123456789\r\n");
+        assert_eq!(out.bytes, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$10\r\n0123456789\r\n");
     }
 
     #[test]
     fn each_reply_type_is_parsed() {
         let mut driver = RespDriver::new("unused");
-        assert_eq!(driver.parse(b"+OK\r\n+OK\r\n").unwrap(), build_reply(5, Outcome::Stored));
-        assert_eq!(driver.parse(b"$-1\r\n").unwrap(), build_reply(5, Outcome::Missing));
         assert_eq!(
-            driver.parse(b"$3\r\nabc\r\nrest").unwrap(),
+            driver.parse(&mut (), b"+OK\r\n+OK\r\n").unwrap(),
+            build_reply(5, Outcome::Stored)
+        );
+        assert_eq!(driver.parse(&mut (), b"$-1\r\n").unwrap(), build_reply(5, Outcome::Missing));
+        assert_eq!(
+            driver.parse(&mut (), b"$3\r\nabc\r\nrest").unwrap(),
             build_reply(9, Outcome::Value(b"abc"))
         );
         assert_eq!(
-            driver.parse(b"-OOM command not allowed\r\n").unwrap(),
+            driver.parse(&mut (), b"-OOM command not allowed\r\n").unwrap(),
             build_reply(26, Outcome::Failed("OOM".into()))
         );
     }
@@ -213,7 +185,7 @@ mod tests {
         let mut driver = RespDriver::new("unused");
         let whole = b"$5\r\nhello\r\n";
         for cut in 0..whole.len() {
-            match driver.parse(&whole[..cut]).unwrap() {
+            match driver.parse(&mut (), &whole[..cut]).unwrap() {
                 ParsedReply::Incomplete(need) => assert!(need > cut && need <= whole.len()),
                 other => panic!("{cut} bytes gave {other:?}"),
             }
@@ -224,9 +196,9 @@ mod tests {
     fn malformed_reply_is_an_error() {
         let mut driver = RespDriver::new("unused");
         for bad in [&b"$9999999999999\r\n"[..], b"$x\r\n", b"\r\n", b"!what\r\n", b"+OK\n"] {
-            assert!(driver.parse(bad).is_err(), "{bad:?}");
+            assert!(driver.parse(&mut (), bad).is_err(), "{bad:?}");
         }
-        assert!(driver.parse(&[b'+'; MAX_LINE_BYTES]).is_err());
-        assert!(driver.parse(b"$1\r\nabc").is_err());
+        assert!(driver.parse(&mut (), &[b'+'; MAX_LINE_BYTES]).is_err());
+        assert!(driver.parse(&mut (), b"$1\r\nabc").is_err());
     }
 }

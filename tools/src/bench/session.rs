@@ -127,7 +127,9 @@ impl Session<'_> {
         let workload = &setup.workload;
         let target = match self.job.protocol {
             Protocol::Coronet(_) => "coronet",
-            Protocol::Resp => "resp",
+            Protocol::Resp | Protocol::RespWait { .. } => "resp",
+            Protocol::Memcached => "memcached",
+            Protocol::Etcd => "etcd",
             Protocol::Raw { .. } => "raw",
         };
         let arguments = std::env::args_os().skip(1).map(|word| format!(" {}", word.display()));

@@ -9,17 +9,23 @@ use serde::{Deserialize, Serialize};
 
 use super::coronet::{CoronetDriver, RequestSettings};
 use super::driver::{BenchError, Driver};
+use super::etcd::EtcdDriver;
 use super::generator::{Generator, Setup};
+use super::memcached::MemcachedDriver;
 use super::phase::{PhaseResult, Plan};
 use super::process::read_cpu_micros;
 use super::raw::RawDriver;
 use super::record::Interval;
 use super::resp::RespDriver;
+use super::resp_wait::RespWaitDriver;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Protocol {
     Coronet(RequestSettings),
     Resp,
+    RespWait { replicas: u16 },
+    Memcached,
+    Etcd,
     Raw { request_bytes: usize, reply_bytes: usize },
 }
 
@@ -93,6 +99,11 @@ fn run_job(job: Job, commands: &Receiver<WorkerCommand>) -> Result<(), BenchErro
             run_plans(driver, setup, commands)
         }
         Protocol::Resp => run_plans(RespDriver::new(&addr), setup, commands),
+        Protocol::RespWait { replicas } => {
+            run_plans(RespWaitDriver::new(&addr, replicas, setup.timeout), setup, commands)
+        }
+        Protocol::Memcached => run_plans(MemcachedDriver::new(&addr), setup, commands),
+        Protocol::Etcd => run_plans(EtcdDriver::new(&addr), setup, commands),
         Protocol::Raw { request_bytes, reply_bytes } => {
             let value_bytes = setup.workload.value_size as usize;
             let driver = RawDriver::new(&addr, request_bytes, reply_bytes, value_bytes)?;

@@ -30,16 +30,16 @@ fn decode_request(bytes: &[u8]) -> (RequestFrame<'_>, Request<'_>) {
 #[test]
 fn requests_decode_and_each_write_has_its_own_token() {
     let mut driver = build_driver();
-    let mut out = Vec::new();
+    let mut out = Output::default();
     driver.encode(&mut out, 5, b"key", WireRequest::Get);
-    let (frame, decoded) = decode_request(&out);
+    let (frame, decoded) = decode_request(&out.bytes);
     assert_eq!(frame.header.request_id, 5);
     assert_eq!(decoded, Request::Get { key: b"key" });
     let mut tokens = Vec::new();
     for _ in 0..2 {
-        out.clear();
+        out.bytes.clear();
         driver.encode(&mut out, 6, b"key", WireRequest::Put { value: b"value", context: b"seen" });
-        let (frame, decoded) = decode_request(&out);
+        let (frame, decoded) = decode_request(&out.bytes);
         tokens.push(*frame.token.unwrap());
         let put = PutBody { key: b"key", context: b"seen", value: b"value" };
         assert_eq!(decoded, Request::Put(put));
@@ -71,21 +71,24 @@ fn replies_are_parsed_and_truncated_ones_are_incomplete() {
     });
     assert_eq!(CoronetDriver::causal_context(&found), b"seen");
     for end in 0..found.len() {
-        assert!(
-            matches!(driver.parse(&found[..end]).unwrap(), ParsedReply::Incomplete(n) if n > end)
-        );
+        let mut state = ();
+        let parsed = driver.parse(&mut state, &found[..end]).unwrap();
+        assert!(matches!(parsed, ParsedReply::Incomplete(n) if n > end));
     }
     let whole = |outcome, consumed| ParsedReply::Reply { consumed, id: Some(3), outcome };
-    assert_eq!(driver.parse(&found).unwrap(), whole(Outcome::Value(b"value"), found.len()));
+    assert_eq!(
+        driver.parse(&mut (), &found).unwrap(),
+        whole(Outcome::Value(b"value"), found.len())
+    );
     let stored = encode_reply(Op::Put, Status::Ok, |body| PutReply::write(body, Hlc(1), |_| {}));
-    assert_eq!(driver.parse(&stored).unwrap(), whole(Outcome::Stored, stored.len()));
+    assert_eq!(driver.parse(&mut (), &stored).unwrap(), whole(Outcome::Stored, stored.len()));
     let missing = encode_reply(Op::Get, Status::NotFound, |body| {
         GetReplyWriter::new(body).finish(|_| {});
     });
-    assert_eq!(driver.parse(&missing).unwrap(), whole(Outcome::Missing, missing.len()));
+    assert_eq!(driver.parse(&mut (), &missing).unwrap(), whole(Outcome::Missing, missing.len()));
     let busy = encode_reply(Op::Put, ErrorCode::Busy.into(), |_| {});
     let failed = Outcome::Failed(ErrorCode::Busy.text().into());
-    assert_eq!(driver.parse(&busy).unwrap(), whole(failed, busy.len()));
+    assert_eq!(driver.parse(&mut (), &busy).unwrap(), whole(failed, busy.len()));
 }
 
 #[test]
@@ -122,5 +125,5 @@ fn damaged_reply_is_an_error() {
     let mut driver = build_driver();
     let mut damaged = encode_reply(Op::Get, Status::NotFound, |_| {});
     *damaged.last_mut().unwrap() ^= 1;
-    assert!(driver.parse(&damaged).is_err());
+    assert!(driver.parse(&mut (), &damaged).is_err());
 }
