@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares builds under the loads of perf/single_node and perf/cluster, in turn, and prints a table.
+"""Compares builds under the loads of perf/peers and perf/cluster, in turn, and prints a table.
 
     perf/builds/run.py DIR DIR...      each DIR has a coronetd and a coronet that speaks its protocol
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Compares a node with one core with a plain io_uring responder and Redis: cached GET, durable PUT,
-# GET latency at half load during compactions, and CPU usage when idle. Takes about five minutes on
-# an otherwise idle machine.
+# Measures a node with one core: GET latency at half load during compactions, and CPU usage when
+# idle. Takes about three minutes on an otherwise idle machine. For throughput and CPU per request,
+# see perf/peers.
 #
 #   perf/single_node/run.sh            writes perf/results/<date>-single_node.md
 #
@@ -20,7 +20,6 @@ DEPTH=16
 KEYS=100000
 SIZE=1024
 
-command -v redis-server >/dev/null || { apt-get update -qq; apt-get install -y -qq redis-server; }
 command -v python3 >/dev/null || { apt-get update -qq; apt-get install -y -qq python3; }
 [ "$(nproc)" -ge 2 ] || { echo "two processors are needed: one for the server, one for the load"; exit 1; }
 
@@ -66,18 +65,11 @@ start() {
 }
 
 start_coronet() { rm -rf "$scratch/data"; start coronetd "$target/dist/coronetd" dev --data-dir "$scratch/data" --port "$PORT"; }
-# The responder uses the request and reply sizes of the preceding run of coronetd.
+# The responder uses the request and reply sizes of coronetd in the run with reads only.
 start_bare() {
-  read -r request reply < <(python3 perf/single_node/table.py sizes "$out/get-coronet-1.json")
+  read -r request reply < <(python3 perf/single_node/table.py sizes "$out/half-quiet-1.json")
   raw=(--raw "127.0.0.1:$PORT" --raw-request "$request" --raw-reply "$reply")
   start bare "$target/dist/examples/bare_responder" "$PORT" "$request" "$reply"
-}
-# start_redis FSYNC: the appendfsync policy, or "none" to disable persistence.
-start_redis() {
-  rm -rf "$scratch/redis"; mkdir "$scratch/redis"
-  local persist=(--appendonly no)
-  [ "$1" = none ] || persist=(--appendonly yes --appendfsync "$1")
-  start redis redis-server --port "$PORT" --bind 127.0.0.1 --dir "$scratch/redis" --save '' "${persist[@]}"
 }
 
 # bench FILE ARGS...: runs the load generator and writes its result to FILE.
@@ -87,25 +79,6 @@ bench() {
     --connections "$CONNECTIONS" --depth "$DEPTH" --keys "$KEYS" --value-size "$SIZE" "$@" >"$out/$file.json"
   python3 perf/single_node/table.py line "$out/$file.json"
 }
-resp=(--resp "127.0.0.1:$PORT")
-only_get=(--read-percent 100 --warmup 1 --seconds "$SECONDS_EACH")
-get=(--load "${only_get[@]}")
-# The warm-up is long enough for memory to be allocated and for compaction debt to reach a steady
-# state.
-put=(--read-percent 0 --warmup 8 --seconds $((SECONDS_EACH * 2)))
-
-for round in $(seq "$ROUNDS"); do
-  echo "== GET, round $round of $ROUNDS"
-  start_coronet;    bench "get-coronet-$round" "${get[@]}"; stop
-  start_bare;       bench "get-bare-$round" "${raw[@]}" "${only_get[@]}"; stop
-  start_redis none; bench "get-redis-$round" "${resp[@]}" "${get[@]}"; stop
-done
-for round in $(seq "$ROUNDS"); do
-  echo "== PUT, round $round of $ROUNDS"
-  start_coronet;        bench "put-coronet-$round" --durability durable "${put[@]}"; stop
-  start_redis everysec; bench "put-redis_everysec-$round" "${resp[@]}" "${put[@]}"; stop
-  start_redis always;   bench "put-redis_always-$round" "${resp[@]}" "${put[@]}"; stop
-done
 
 # An open loop sends each request in a message of its own, which costs the server more than the
 # batches of a closed loop at its peak. A quarter of the peak without pipelining therefore uses

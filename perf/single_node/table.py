@@ -8,7 +8,7 @@ import statistics
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(__file__), os.pardir))
-from machine import build, output, processor
+from machine import build, processor
 
 
 def load(directory, name):
@@ -37,10 +37,6 @@ def generator_percent(result):
     return result["generator"]["percent"]
 
 
-def p99(operation, kind="service_us"):
-    return lambda result: result[operation][kind]["p99"]
-
-
 def line(path):
     with open(path, encoding="utf-8") as file:
         result = json.load(file)
@@ -61,31 +57,6 @@ def sizes(path):
     with open(path, encoding="utf-8") as file:
         result = json.load(file)
     print(round(result["request_bytes"]), round(result["reply_bytes"]))
-
-
-def table(directory, operation, subjects):
-    """Returns the rows of a comparison; ratios refer to the first server."""
-    lines = [
-        "| | throughput | server CPU per request | p99 | generator busy | throughput, ours / theirs | CPU, ours / theirs |",
-        "|---|---|---|---|---|---|---|",
-    ]
-    ours = None
-    for name, label in subjects:
-        results = load(directory, f"{operation}-{name}")
-        if not results:
-            continue
-        row = (
-            median(results, throughput),
-            median(results, server_micros),
-            median(results, p99(operation)),
-            median(results, generator_percent),
-        )
-        ours = ours or row
-        lines.append(
-            f"| {label} | {row[0]:,.0f}/s | {row[1]:.3f} us | {row[2]:,.0f} us | {row[3]:.0f} % "
-            f"| {ours[0] / row[0]:.2f} | {ours[1] / row[1]:.2f} |"
-        )
-    return lines
 
 
 def latencies(directory):
@@ -114,23 +85,14 @@ def latencies(directory):
     return lines
 
 
-def storage(directory):
-    results = [result for result in load(directory, "put-coronet") if result["storage"]]
-    if not results:
-        return []
-    factor = median(results, lambda result: result["storage"]["write_amplification"] or 0)
-    return ["", f"Write amplification during the PUT runs: {factor:.2f} (median)."]
-
-
 def machine():
     with open("/proc/meminfo", encoding="utf-8") as file:
         memory = int(file.readline().split()[1]) / 2**20
     return [
         f"- {processor()}, {memory:.0f} GiB memory",
-        f"- {output('redis-server', '--version')}",
         f"- {build()}",
         "- 1024 byte values, 24 byte keys, 100,000 keys, 50 connections x 16 deep, uniform keys,"
-        " server on processor 0, generator on processor 1, medians of all rounds",
+        " server on processor 0, generator on processor 1, one row per round",
         "- repeat with `perf/single_node/run.sh`",
     ]
 
@@ -140,23 +102,6 @@ def write(directory, path):
         idle = int(file.read()) / 10_000 * 100
     lines = ["# One node on one core", ""]
     lines += machine()
-    lines += ["", "## Cached GET", ""]
-    lines += table(
-        directory,
-        "get",
-        (("coronet", "coronetd"), ("bare", "bare io_uring responder"), ("redis", "Redis GET")),
-    )
-    lines += ["", "## Durable PUT", ""]
-    lines += table(
-        directory,
-        "put",
-        (
-            ("coronet", "coronetd, durable"),
-            ("redis_everysec", "Redis, appendfsync everysec"),
-            ("redis_always", "Redis, appendfsync always"),
-        ),
-    )
-    lines += storage(directory)
     lines += ["", "## GET at about half load, one request a message, open loop unless said", ""]
     lines += latencies(directory)
     lines += ["", "## Idle", "", f"{idle:.2f} % of a core over 10 s.", ""]
