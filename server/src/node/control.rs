@@ -17,7 +17,8 @@ use coronet_ring::CoreId;
 use super::admin::AdminJobs;
 use super::control_layout::ControlLayout;
 use super::message::{AdminCommand, AdminTask, ReplyAddress, SecondaryMessage};
-use super::monitor::{Collector, CoreCondition, Health, ReportRequest};
+use super::monitor::{CoreCondition, Health};
+use super::report_collector::{Collector, ReportRequest};
 use super::{Cluster, ControlMessage, CoreMessage, CoreStats, NodeEnv};
 use crate::config::Config;
 

@@ -19,7 +19,6 @@ use coronet_ring::feed::coordinator::FeedRequest;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Conflicts, CoreId, Cycle, Epoch, Horizon, KeyspaceId, NodeId, PartitionId};
 
-use super::access::PasswordVerdict;
 use super::control_layout::ControlId;
 use super::counters::CoreStats;
 use super::live_settings::LiveSettings;
@@ -66,6 +65,14 @@ pub struct PendingReply {
     pub owner: CoreId,
     /// Epoch of the placement table that this node uses.
     pub epoch: Epoch,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PasswordVerdict {
+    Correct,
+    Wrong,
+    /// Too many passwords wait to be hashed.
+    Busy,
 }
 
 #[derive(Debug)]

@@ -10,7 +10,7 @@
 //! around it (`rt` in production, the simulator in tests) moves bytes between sockets and
 //! [`NodeCore`]. With the same environment and seed a node behaves the same, byte for byte.
 //!
-//! `message` and `counters` are plain data; the other modules hold the code that handles them.
+//! `message` and `counters` are plain data, and import no module that handles messages.
 
 pub mod access;
 mod admin;
@@ -31,6 +31,7 @@ mod monitor;
 mod object_view;
 mod replica_sets;
 mod reply;
+mod report_collector;
 pub mod shard;
 pub(crate) mod state_file;
 mod stats;

@@ -7,9 +7,9 @@ use coronet_net::ErrorCode;
 use coronet_net::report::{ReportKind, SettingStatus};
 use coronet_ring::CoreId;
 
-use super::{ClusterReport, CoreReport, Health, metrics, status};
+use super::monitor::{ClusterReport, CoreReport, Health, metrics, status};
+use super::{CoreMessage, NodeEnv, ReplyAddress};
 use crate::config::Config;
-use crate::node::{CoreMessage, NodeEnv, ReplyAddress};
 
 const COLLECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_WAITING_CLIENTS: usize = 64;

@@ -28,6 +28,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::ConnId;
+pub use super::message::PasswordVerdict;
 
 /// The node or user that a verified certificate of this cluster names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,14 +43,6 @@ pub struct ClientOrigin {
     /// `None` if the client has disconnected already.
     pub address: Option<SocketAddr>,
     pub principal: Option<Principal>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PasswordVerdict {
-    Correct,
-    Wrong,
-    /// Too many passwords wait to be hashed.
-    Busy,
 }
 
 /// One core's access to the users of its node. No method blocks.

@@ -39,7 +39,7 @@ enum Phase {
 #[derive(Debug)]
 pub(crate) struct Health {
     pub(super) started: Nanos,
-    pub(super) cores: Vec<CoreCondition>,
+    pub(crate) cores: Vec<CoreCondition>,
     /// Control cores 1 and above.
     pub(super) secondary_cores: Vec<CoreCondition>,
     cluster: ClusterHealth,

@@ -34,7 +34,7 @@ const CLUSTER_COUNTERS: [(&str, &str); 7] = [
     ("repair_bytes", "Bytes that anti-entropy has listed, read and sent."),
 ];
 
-pub(super) fn render_metrics(
+pub(crate) fn render_metrics(
     cores: &[CoreReport],
     cluster: &ClusterReport,
     health: &Health,

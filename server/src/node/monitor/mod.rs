@@ -7,25 +7,23 @@
 //! request.
 //!
 //! The control core serves REPORT and tracks [`health`] itself. For [`status`] and [`metrics`] the
-//! [`collector`] gets a [`CoreReport`] from each data core; after 2 s it replies without the cores
-//! that are stuck, because that is when operators need the others most.
+//! [collector](super::report_collector) gets a [`CoreReport`] from each data core; after 2 s it
+//! replies without the cores that are stuck, because that is when operators need the others most.
 //!
 //! Invariants: memory is bounded whatever keys, keyspaces and quorums clients name. Observing draws
 //! no randomness from the environment and sends no message unless a client requests a report, so it
 //! does not change a simulated history.
 
-mod collector;
 mod exposition;
 mod health;
 mod hot_keys;
-mod metrics;
+pub(super) mod metrics;
 mod report;
 mod requests;
 mod slow_log;
-mod status;
+pub(super) mod status;
 mod tag;
 
-pub(super) use collector::{Collector, ReportRequest};
 pub use health::CoreCondition;
 pub(super) use health::Health;
 pub(super) use hot_keys::{CountedKey, HotKeys, LargestValues, Sampler};

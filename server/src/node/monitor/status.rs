@@ -14,7 +14,7 @@ use super::{ClusterReport, CoreReport, Health, LargestValues, RequestResult};
 use crate::node::counters::TimedOp;
 use crate::node::to_micros;
 
-pub(super) fn summarize_reports(
+pub(crate) fn summarize_reports(
     cores: &[CoreReport],
     cluster: &ClusterReport,
     health: &Health,
