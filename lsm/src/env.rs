@@ -81,6 +81,14 @@ pub trait File: Clone + 'static {
         buf: AlignedBuf,
     ) -> impl Future<Output = (io::Result<()>, AlignedBuf)>;
 
+    /// Like [`File::write_at`], and makes this write durable (`RWF_DSYNC`). Earlier writes may stay
+    /// unsynced.
+    fn write_synced_at(
+        &self,
+        offset: u64,
+        buf: AlignedBuf,
+    ) -> impl Future<Output = (io::Result<()>, AlignedBuf)>;
+
     /// Makes every completed write and the file's length durable (`fdatasync`). After an error the
     /// state of earlier unsynced writes is unknown.
     fn sync(&self) -> impl Future<Output = io::Result<()>>;

@@ -74,6 +74,10 @@ fn written_data_is_read_back() {
         );
         assert!(file.read_at(64 * PAGE_BYTES as u64, PAGE_BYTES).await.unwrap().is_empty());
 
+        let (result, synced) = file.write_synced_at(0, fill_pattern(1, 5)).await;
+        result.unwrap();
+        assert_eq!(&file.read_at(0, PAGE_BYTES).await.unwrap()[..], &synced[..]);
+
         file.set_len(32 * PAGE_BYTES as u64).await.unwrap();
         let zeros = file.read_at(10 * PAGE_BYTES as u64, 22 * PAGE_BYTES).await.unwrap();
         assert!(zeros.len() == 22 * PAGE_BYTES && zeros.iter().all(|byte| *byte == 0));

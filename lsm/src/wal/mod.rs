@@ -2,8 +2,8 @@
 //!
 //! [`Wal::append`] assigns sequence numbers and adds the batch to the open commit group. The writer
 //! task writes one group at a time to the active segment while the next one fills (group commit);
-//! the syncer task makes written groups durable. A group with a durable write commits when it is
-//! synced, one with only buffered writes when it is written; those are synced within
+//! the syncer task makes groups durable whose write has not. A group with a durable write commits
+//! when it is synced, one with only buffered writes when it is written; those are synced within
 //! [`Options::sync_interval`](crate::Options::sync_interval). Groups commit in order, so readers
 //! see a prefix of the WAL.
 //!

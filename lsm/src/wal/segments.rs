@@ -41,6 +41,13 @@ impl<F: File> Segment<F> {
         written.map_err(|e| Error::io("write", &self.path, &e))?;
         Ok(buf)
     }
+
+    /// See [`File::write_synced_at`].
+    pub async fn write_synced_at(&self, offset: u64, buf: AlignedBuf) -> Result<AlignedBuf> {
+        let (written, buf) = self.file.write_synced_at(offset, buf).await;
+        written.map_err(|e| Error::io("write and sync", &self.path, &e))?;
+        Ok(buf)
+    }
 }
 
 /// A full segment. It is needed until all of its entries are in SSTables.

@@ -1,7 +1,7 @@
 //! The syncer task: makes written groups durable and completes their writers.
 //!
-//! It runs concurrently with the writer, so that the next group is written while the previous one
-//! is synced. One sync runs at a time and covers everything written before it started.
+//! It runs concurrently with the writer, so that buffered groups are written while earlier ones
+//! are synced. One sync runs at a time and covers everything written before it started.
 
 use super::state::{Phase, WalInner};
 use crate::env::{Env, File, Nanos};
@@ -34,20 +34,23 @@ impl UnsyncedGroup {
     }
 }
 
-/// What the next sync covers: the active segment up to `end`.
-pub(super) struct SyncTarget<F> {
+/// The active segment up to `end`.
+pub(super) struct WrittenExtent<F> {
     pub file: F,
     pub path: PathBuf,
     pub generation: u64,
     pub end: u64,
     /// Newest entry before `end`.
     pub last: Seq,
+    /// The last write has made all of it durable.
+    pub is_synced: bool,
 }
 
 pub(super) struct SyncState<F> {
     /// Written groups that have not committed, in commit order.
     unsynced: RefCell<VecDeque<UnsyncedGroup>>,
-    target: RefCell<Option<SyncTarget<F>>>,
+    /// What the next sync covers.
+    target: RefCell<Option<WrittenExtent<F>>>,
     /// Arrival time of the oldest write that no sync covers.
     dirty_since: Cell<Option<Nanos>>,
     /// Newest entry covered by the running sync.
@@ -121,14 +124,17 @@ pub(super) async fn run_syncs<E: Env>(inner: Rc<WalInner<E>>) {
 
 impl<E: Env> WalInner<E> {
     /// Queues a written group for its commit. `target` is the active segment up to the group's end.
-    pub fn add_unsynced(&self, group: UnsyncedGroup, target: SyncTarget<E::File>) {
+    pub fn add_written(&self, group: UnsyncedGroup, target: WrittenExtent<E::File>) {
         if let Err(error) = self.check_failure() {
             return group.completion.complete(Err(error));
         }
         let sync = &self.sync;
+        sync.unsynced.borrow_mut().push_back(group);
+        if target.is_synced {
+            return self.record_sync(&target);
+        }
         sync.dirty_since.set(sync.dirty_since.get().or_else(|| Some(self.env.now())));
         *sync.target.borrow_mut() = Some(target);
-        sync.unsynced.borrow_mut().push_back(group);
         self.commit_ready_groups();
         self.sync_wake.notify();
     }
@@ -160,21 +166,22 @@ impl<E: Env> WalInner<E> {
         let Some(target) = self.sync.target.take() else { return Ok(()) };
         self.sync.dirty_since.set(None);
         self.sync.running.set(Some(target.last));
-        // The writer may write the next group now.
-        self.wake.notify();
         let synced = target.file.sync().await;
         self.sync.running.set(None);
         synced.map_err(|error| Error::io("sync", &target.path, &error))?;
-        if self.check_failure().is_err() {
-            return Ok(());
+        if self.check_failure().is_ok() {
+            self.record_sync(&target);
         }
+        Ok(())
+    }
+
+    fn record_sync(&self, target: &WrittenExtent<E::File>) {
         self.sync.synced_extent.set((target.generation, target.end));
         self.synced.set(target.last);
         self.stats.update(|stats| stats.wal_syncs += 1);
         self.commit_ready_groups();
         self.committed.notify();
         self.wake.notify();
-        Ok(())
     }
 
     /// Commits groups in order, up to the first that still needs a sync.

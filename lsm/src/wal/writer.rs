@@ -1,14 +1,14 @@
 //! The writer task: group commit.
 //!
-//! The writer owns the active segment and writes one group at a time. The open group grows until it
-//! is worth a sync: while a sync runs, at most one durable group waits for the next sync, and it is
-//! written early only if it is at least half as large as the previous one.
+//! The writer owns the active segment and writes one group at a time. A durable group grows until
+//! the previous one is synced. If nothing before it is unsynced, one operation writes and syncs it
+//! (`docs/decisions/0064-synced-writes.md`); otherwise the syncer follows the write.
 
 use super::format::{BATCH_HEADER_BYTES, BatchHeader, SegmentHeader};
 use super::pin::ActiveExtent;
 use super::segments::{ActiveSegment, Segment};
 use super::state::{CommitGroup, Phase, WalInner};
-use super::syncer::{SyncTarget, UnsyncedGroup};
+use super::syncer::{UnsyncedGroup, WrittenExtent};
 use crate::env::{AlignedBuf, Env, PAGE_BYTES};
 use crate::{Result, Seq};
 use coronet_probe::{Bug, Mark, mark, seeded};
@@ -27,14 +27,12 @@ pub(super) struct Writer<E: Env> {
     active: Option<ActiveSegment<E::File>>,
     /// Newest entry before the active segment.
     previous_seq: Seq,
-    /// Size of the last durable group.
-    last_durable_bytes: usize,
 }
 
 impl<E: Env> Writer<E> {
     /// The first segment follows the entry `previous_seq`.
     pub fn new(inner: Rc<WalInner<E>>, previous_seq: Seq) -> Self {
-        Writer { inner, active: None, previous_seq, last_durable_bytes: 0 }
+        Writer { inner, active: None, previous_seq }
     }
 
     /// Writes until the WAL is closed or fails.
@@ -85,28 +83,25 @@ impl<E: Env> Writer<E> {
     /// Whether to write the open group now rather than let it grow during the running sync.
     fn is_due(&self, open: &CommitGroup) -> bool {
         let sync = &self.inner.sync;
-        let is_large = open.buf.len() * 2 >= self.last_durable_bytes;
-        !open.is_durable || (!sync.has_backlog() && (is_large || !sync.is_running()))
+        !open.is_durable || (!sync.has_backlog() && !sync.is_running())
     }
 
     /// Writes a group and hands it to the syncer, which commits it.
     async fn write_group(&mut self, mut group: CommitGroup) -> Result<()> {
         let bytes = group.buf.len() - BATCH_HEADER_BYTES;
         let buf = std::mem::take(&mut group.buf);
+        group.is_durable &= !seeded(Bug::AckBeforeSync);
         let written = self.write_batch(&group, buf).await;
         self.inner.release_pending(bytes);
-        if group.is_durable {
-            self.last_durable_bytes = bytes;
-        }
         match written {
             Ok(target) => {
                 let unsynced = UnsyncedGroup {
                     last: target.last,
-                    is_durable: group.is_durable && !seeded(Bug::AckBeforeSync),
+                    is_durable: group.is_durable,
                     opened_at: group.opened_at,
                     completion: group.completion,
                 };
-                self.inner.add_unsynced(unsynced, target);
+                self.inner.add_written(unsynced, target);
                 Ok(())
             }
             Err(error) => {
@@ -121,10 +116,11 @@ impl<E: Env> Writer<E> {
         &mut self,
         group: &CommitGroup,
         mut buf: AlignedBuf,
-    ) -> Result<SyncTarget<E::File>> {
+    ) -> Result<WrittenExtent<E::File>> {
         let inner = self.inner.clone();
         let len = buf.padded_len() as u64;
         let active = self.ensure_segment_room(len).await?;
+        let synced_to = inner.sync.synced_bytes(active.header.generation);
         let header = BatchHeader {
             len: (buf.len() - BATCH_HEADER_BYTES) as u32,
             count: group.count,
@@ -132,21 +128,27 @@ impl<E: Env> Writer<E> {
             generation: active.header.generation,
             uid: active.header.uid,
             chain: active.chain,
-            synced_to: inner.sync.synced_bytes(active.header.generation),
+            synced_to,
             written_at: inner.env.wall_micros(),
             crc: 0,
         };
         active.chain = header.seal_batch(&mut buf);
-        let buf = active.segment.write_at(active.offset, buf).await?;
+        // A synced write covers neither earlier buffered groups nor the header of a new segment.
+        let is_synced = group.is_durable && synced_to == active.offset;
+        let buf = match is_synced {
+            true => active.segment.write_synced_at(active.offset, buf).await?,
+            false => active.segment.write_at(active.offset, buf).await?,
+        };
         active.offset += len;
         active.last = group.last();
         inner.record_write(len, buf, active.offset, active.segment.len - active.offset);
-        Ok(SyncTarget {
+        Ok(WrittenExtent {
             file: active.segment.file.clone(),
             path: active.segment.path.clone(),
             generation: active.header.generation,
             end: active.offset,
             last: active.last,
+            is_synced,
         })
     }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
 
@@ -100,18 +101,20 @@ impl RtFile {
         (result.map(|n| n as usize), resources.buffer.unwrap_or_default())
     }
 
-    /// One write of `buf[at..at + len]`; returns the count.
+    /// One write of `buf[part]`; returns the count.
     #[allow(unsafe_code)]
     async fn write_once(
         &self,
         offset: u64,
         buf: AlignedBuf,
-        at: usize,
-        len: usize,
+        part: Range<usize>,
+        flags: i32,
     ) -> (io::Result<usize>, AlignedBuf) {
-        let memory = &buf[at..at + len];
-        let entry =
-            opcode::Write::new(self.ring_fd(), memory.as_ptr(), len as u32).offset(offset).build();
+        let memory = &buf[part];
+        let entry = opcode::Write::new(self.ring_fd(), memory.as_ptr(), memory.len() as u32)
+            .offset(offset)
+            .rw_flags(flags)
+            .build();
         let resources = OpResources {
             buffer: Some(buf),
             _file: Some(Rc::clone(&self.fd)),
@@ -120,6 +123,34 @@ impl RtFile {
         // SAFETY: the pointer is into the buffer that `resources` owns.
         let (result, resources) = unsafe { Op::submit(&self.ring, entry, resources) }.await;
         (result.map(|n| n as usize), resources.buffer.unwrap_or_default())
+    }
+
+    /// `flags` are those of `pwritev2`.
+    async fn write_all(
+        &self,
+        offset: u64,
+        mut buf: AlignedBuf,
+        flags: i32,
+    ) -> (io::Result<()>, AlignedBuf) {
+        let len = buf.len();
+        let mut done = 0;
+        while done < len {
+            let part = (len - done).min(MAX_IO_BYTES);
+            let (result, back) =
+                self.write_once(offset + done as u64, buf, done..done + part, flags).await;
+            buf = back;
+            match result {
+                // The rest must start at a page boundary.
+                Ok(count) if done + count < len => match count / PAGE_BYTES * PAGE_BYTES {
+                    0 => return (Err(io::ErrorKind::WriteZero.into()), buf),
+                    whole => done += whole,
+                },
+                Ok(count) => done += count,
+                Err(error) if is_retryable(&error) => {}
+                Err(error) => return (Err(error), buf),
+            }
+        }
+        (Ok(()), buf)
     }
 
     #[allow(unsafe_code)]
@@ -178,25 +209,11 @@ impl File for RtFile {
     }
 
     async fn write_at(&self, offset: u64, buf: AlignedBuf) -> (io::Result<()>, AlignedBuf) {
-        let len = buf.len();
-        let mut buf = buf;
-        let mut done = 0;
-        while done < len {
-            let part = (len - done).min(MAX_IO_BYTES);
-            let (result, back) = self.write_once(offset + done as u64, buf, done, part).await;
-            buf = back;
-            match result {
-                // The rest must start at a page boundary.
-                Ok(count) if done + count < len => match count / PAGE_BYTES * PAGE_BYTES {
-                    0 => return (Err(io::ErrorKind::WriteZero.into()), buf),
-                    whole => done += whole,
-                },
-                Ok(count) => done += count,
-                Err(error) if is_retryable(&error) => {}
-                Err(error) => return (Err(error), buf),
-            }
-        }
-        (Ok(()), buf)
+        self.write_all(offset, buf, 0).await
+    }
+
+    async fn write_synced_at(&self, offset: u64, buf: AlignedBuf) -> (io::Result<()>, AlignedBuf) {
+        self.write_all(offset, buf, libc::RWF_DSYNC).await
     }
 
     async fn sync(&self) -> io::Result<()> {

@@ -329,6 +329,18 @@ impl SimFile {
         );
     }
 
+    /// Syncs the completed changes of the file from the one with this number on.
+    async fn sync_from(&self, first_change: u64) -> io::Result<()> {
+        if !self.env().is_alive() {
+            return Err(build_crash_error());
+        }
+        let handle = Rc::clone(&self.handle);
+        let changes = first_change..=handle.disk().last_change_number(handle.ino);
+        self.env()
+            .run_disk_op(Op::Sync, move |disk| disk.finish_sync(handle.ino, &handle.path, changes))
+            .await?
+    }
+
     fn check_writable(&self) -> io::Result<()> {
         if self.handle.is_writable {
             return Ok(());
@@ -376,15 +388,16 @@ impl File for SimFile {
         }
     }
 
-    async fn sync(&self) -> io::Result<()> {
-        if !self.env().is_alive() {
-            return Err(build_crash_error());
+    async fn write_synced_at(&self, offset: u64, buf: AlignedBuf) -> (io::Result<()>, AlignedBuf) {
+        let first_change = self.handle.disk().last_change_number(self.handle.ino) + 1;
+        match self.write_at(offset, buf).await {
+            (Ok(()), buf) => (self.sync_from(first_change).await, buf),
+            failed => failed,
         }
-        let handle = Rc::clone(&self.handle);
-        let point = handle.disk().begin_sync(handle.ino);
-        self.env()
-            .run_disk_op(Op::Sync, move |disk| disk.finish_sync(handle.ino, &handle.path, point))
-            .await?
+    }
+
+    async fn sync(&self) -> io::Result<()> {
+        self.sync_from(0).await
     }
 
     async fn len(&self) -> io::Result<u64> {

@@ -63,6 +63,14 @@ impl File for OpenFile {
         (result, buffer)
     }
 
+    async fn write_synced_at(
+        &self,
+        offset: u64,
+        buffer: AlignedBuf,
+    ) -> (io::Result<()>, AlignedBuf) {
+        self.write_at(offset, buffer).await
+    }
+
     async fn sync(&self) -> io::Result<()> {
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The content of one file: what reads return, what is durable, and the changes between them.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use crate::rng::Rng;
 
@@ -148,10 +148,9 @@ impl Inode {
         }
     }
 
-    /// Makes changes up to number `upto` durable.
-    pub(crate) fn sync(&mut self, upto: u64) {
-        let split = self.pending.partition_point(|(number, _)| *number <= upto);
-        for (_, change) in self.pending.drain(..split) {
+    /// Makes the changes with these numbers durable.
+    pub(crate) fn sync(&mut self, changes: &RangeInclusive<u64>) {
+        for (_, change) in self.pending.extract_if(.., |(number, _)| changes.contains(number)) {
             match change {
                 Change::Write { offset, data } => write_bytes(&mut self.durable, offset, &data),
                 Change::SetLen(len) => self.durable.resize(len, 0),
@@ -159,10 +158,10 @@ impl Inode {
         }
     }
 
-    /// Drops a random half of the changes up to number `upto`, although reads still return them:
+    /// Drops a random half of these changes, although reads still return them:
     /// after a failed sync the kernel marks the pages clean and never writes them.
-    pub(crate) fn fail_sync(&mut self, upto: u64, rng: &mut Rng) {
-        self.pending.retain(|(number, _)| *number > upto || rng.chance(500_000));
+    pub(crate) fn fail_sync(&mut self, changes: &RangeInclusive<u64>, rng: &mut Rng) {
+        self.pending.retain(|(number, _)| !changes.contains(number) || rng.chance(500_000));
     }
 
     /// Preserves a random part of the unsynced changes, torn at sectors.
@@ -204,9 +203,18 @@ mod tests {
         inode.write(0, &[1; 512]);
         let point = inode.last_change_number();
         inode.write(512, &[2; 512]);
-        inode.sync(point);
+        inode.sync(&(0..=point));
         assert_eq!(inode.durable, vec![1; 512]);
         assert_eq!(inode.len(), 1024);
+    }
+
+    #[test]
+    fn sync_of_one_write_leaves_earlier_ones_unsynced() {
+        let mut inode = Inode::default();
+        inode.write(0, &[1; 512]);
+        inode.write(512, &[2; 512]);
+        inode.sync(&(2..=2));
+        assert_eq!(inode.durable, [[0; 512], [2; 512]].concat());
     }
 
     #[test]
@@ -234,7 +242,7 @@ mod tests {
         for seed in 0..200 {
             let mut inode = Inode::default();
             inode.write(0, &[1; 4096]);
-            inode.sync(inode.last_change_number());
+            inode.sync(&(0..=inode.last_change_number()));
             inode.write(0, &[2; 4096]);
             inode.lose_power(&mut Rng::new(seed));
             let sectors: Vec<u8> = inode.content().chunks(SECTOR_BYTES).map(|s| s[0]).collect();
@@ -256,8 +264,8 @@ mod tests {
             let mut rng = Rng::new(seed);
             let mut inode = Inode::default();
             inode.write(0, &[1; 512]);
-            inode.fail_sync(inode.last_change_number(), &mut rng);
-            inode.sync(inode.last_change_number());
+            inode.fail_sync(&(0..=inode.last_change_number()), &mut rng);
+            inode.sync(&(0..=inode.last_change_number()));
             assert_eq!(inode.content(), [1; 512]);
             forgotten |= inode.durable.is_empty();
         }

@@ -16,6 +16,7 @@ pub use inode::SECTOR_BYTES;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -300,20 +301,25 @@ impl Disk {
         (Ok(()), buf)
     }
 
-    pub(crate) fn begin_sync(&self, ino: u64) -> u64 {
+    pub(crate) fn last_change_number(&self, ino: u64) -> u64 {
         self.state.borrow_mut().inode(ino).last_change_number()
     }
 
-    pub(crate) fn finish_sync(&self, ino: u64, path: &Path, point: u64) -> io::Result<()> {
+    pub(crate) fn finish_sync(
+        &self,
+        ino: u64,
+        path: &Path,
+        changes: RangeInclusive<u64>,
+    ) -> io::Result<()> {
         let state = &mut *self.state.borrow_mut();
         if state.draw_fault(path, |faults| faults.sync_error, 3) {
             let file = state.inodes.entry(ino).or_default();
-            file.fail_sync(point, &mut state.rng);
+            file.fail_sync(&changes, &mut state.rng);
             return Err(build_injected_error("sync", path));
         }
-        state.inode(ino).sync(point);
+        state.inode(ino).sync(&changes);
         state.stats.syncs += 1;
-        state.trace_events.push((Tag::Sync, ino, point));
+        state.trace_events.push((Tag::Sync, ino, *changes.end()));
         Ok(())
     }
 
