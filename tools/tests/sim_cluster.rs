@@ -374,13 +374,6 @@ fn soak_run_on_two_regions_passes_with_all_workloads() {
 }
 
 #[cfg(debug_assertions)]
-/// In this seed a restore fails between the siblings of a key, and is repeated.
-#[test]
-fn repeated_restore_completes_siblings() {
-    let report = run(1_000_025, &Options { is_soak: true, ..Options::default() });
-    assert!(report.violations.is_empty(), "{:#?}", report.violations);
-}
-
 #[test]
 fn soak_run_finds_seeded_bug() {
     let report = run(4, &Options { bug: Some(Bug::RestoreKeepsDots), ..build_soak_options() });

@@ -144,3 +144,35 @@ impl KeyRestore<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use coronet_net::codec::{GetReplyWriter, ReplySibling};
+
+    use super::*;
+
+    /// The target has the first of two saved siblings, and a context of many actors.
+    fn choose_outcome_with_one_sibling(parts: usize) -> KeyOutcome {
+        let expiry = Expiry::NEVER;
+        let saved = [1, 2].map(|hlc| VisibleSibling { hlc: Hlc(hlc), expiry, value: b"v".into() });
+        let value = RestoredValue { siblings: saved.into(), parts: vec![Vec::new(); parts] };
+        let mut body = Vec::new();
+        let mut reply = GetReplyWriter::new(&mut body);
+        reply.push(ReplySibling {
+            hlc: Hlc(1),
+            tombstone: false,
+            typed: false,
+            expiry,
+            value: b"v",
+        });
+        reply.finish(|context| context.extend([0; 200]));
+        let restore = KeyRestore { keyspace: "default", key: b"k", value, overwrite: false };
+        restore.choose_outcome(&GetReply::decode(&body).unwrap())
+    }
+
+    #[test]
+    fn missing_sibling_is_restored_only_if_it_has_a_request_of_its_own() {
+        assert_eq!(choose_outcome_with_one_sibling(2), KeyOutcome::Restored);
+        assert_eq!(choose_outcome_with_one_sibling(1), KeyOutcome::Kept);
+    }
+}
