@@ -1,4 +1,4 @@
-"""Local nodes with keys of 1 KiB, and the loads that `perf/builds` and `perf/steps` put on them."""
+"""Local nodes with keys of 1 KiB, and the loads that the scripts in `perf` put on them."""
 
 import contextlib
 import json
@@ -31,13 +31,19 @@ class Nodes:
         self.build = build
         self.pids = []
 
-    def run_command(self, arguments, check=True):
-        command = [self.build / "coronet", "--addr", f"127.0.0.1:{PORT}", *arguments.split()]
-        return subprocess.run(command, capture_output=True, check=check)
+    def build_command(self, arguments, node=0):
+        return [self.build / "coronet", "--addr", f"127.0.0.1:{int(PORT) + 10 * node}", *arguments.split()]
+
+    def run_command(self, arguments, check=True, node=0):
+        return subprocess.run(self.build_command(arguments, node), capture_output=True, check=check)
+
+    def build_bench(self, options):
+        pids = ",".join(self.pids)
+        shape = SHAPES[len(self.pids)]
+        return self.build_command(f"bench --json --quiet --strict --server-pid {pids} {shape} {options}")
 
     def run_bench(self, options):
-        pids = ",".join(self.pids)
-        return self.run_command(f"bench --json --quiet --strict --server-pid {pids} {SHAPES[len(self.pids)]} {options}")
+        return subprocess.run(self.build_bench(options), capture_output=True, check=True)
 
     def measure_cost(self, load):
         """Returns the CPU time of all nodes per request, in microseconds."""
@@ -47,11 +53,12 @@ class Nodes:
 
 
 @contextlib.contextmanager
-def start_nodes(build, count):
-    """Yields nodes that have all keys."""
+def start_empty_nodes(build, count, cores=1, settings=None):
+    """Yields nodes that serve. `settings` maps environment variables to their values."""
     nodes = Nodes(build)
-    command = [build / "coronetd", "dev", "--nodes", str(count), "--port", PORT]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as parent:
+    command = [build / "coronetd", "dev", "--nodes", str(count), "--cores", str(cores), "--port", PORT]
+    environment = os.environ | (settings or {})
+    with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as parent:
         try:
             for _ in range(100):
                 if nodes.run_command("put probe x --w all --strict", check=False).returncode == 0:
@@ -60,8 +67,15 @@ def start_nodes(build, count):
             time.sleep(1)  # until the other nodes have met, too
             children = pathlib.Path(f"/proc/{parent.pid}/task/{parent.pid}/children").read_text()
             nodes.pids = children.split() or [str(parent.pid)]
-            nodes.run_bench("--load-only --w all")
-            time.sleep(SETTLE_SECONDS)
             yield nodes
         finally:
             parent.terminate()
+
+
+@contextlib.contextmanager
+def start_nodes(build, count):
+    """Yields nodes that have all keys."""
+    with start_empty_nodes(build, count) as nodes:
+        nodes.run_bench("--load-only --w all")
+        time.sleep(SETTLE_SECONDS)
+        yield nodes

@@ -131,3 +131,23 @@ pub fn run(args: &LoadArgs) -> Result<Exit, CliError> {
     })?;
     printed.map(|()| Exit::Ok)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_text(text: &str) -> Result<ServiceTimes, CliError> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        read_costs(file.path())
+    }
+
+    #[test]
+    fn costs_with_a_missing_or_negative_time_are_refused() {
+        let rest = r#""write": 1, "written_kib": 1, "rpc": 1, "socket_call": 1, "wire_kib": 1,
+            "wakeup": 1, "sync": 1"#;
+        assert_eq!(read_text(&format!(r#"{{"read": 2, {rest}}}"#)).unwrap().read, 2.0);
+        assert!(read_text(&format!(r#"{{"read": -2, {rest}}}"#)).is_err());
+        assert!(read_text(&format!("{{{rest}}}")).is_err());
+    }
+}

@@ -13,7 +13,7 @@
 //!   clients in `cluster/clients.rs`, checks in `cluster/history` and [`checkers`].
 //! * [`gossip_only`] runs up to 2000 nodes without data (`tests/sim_gossip_only.rs`).
 //! * [`load`] measures latency and traffic of up to 250 nodes whose work takes time
-//!   (`tests/sim_cluster.rs`, `coronet sim load`).
+//!   (`coronet sim load`).
 //!
 //! One seed replays one history: each delay, fault, client operation and scheduling decision is
 //! drawn from a generator that derives from the seed. Simulated code must therefore not read the

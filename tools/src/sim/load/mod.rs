@@ -135,3 +135,6 @@ fn measure_window(cluster: &Cluster, clients: &Clients, name: &str, time: Durati
     cluster.sim.run_for(time);
     Window::new(name, time, &clients.take_results(), &cluster.take_usage())
 }
+
+#[cfg(test)]
+mod tests;

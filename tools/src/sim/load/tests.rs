@@ -1,0 +1,101 @@
+//! The simulation agrees with queueing theory, and a cluster serves through the loss of a rack.
+
+use super::*;
+
+/// Only reads take time: 100 µs each, so a core serves 10,000 per second.
+const ONLY_READS: ServiceTimes = ServiceTimes {
+    read: 100.0,
+    write: 0.0,
+    written_kib: 0.0,
+    rpc: 0.0,
+    socket_call: 0.0,
+    wire_kib: 0.0,
+    wakeup: 0.0,
+    sync: 0.0,
+};
+
+fn build_options(nodes: usize, pace: Pace) -> Options {
+    Options {
+        seed: 1,
+        nodes,
+        racks: 3,
+        data_cores: 1,
+        control_cores: 1,
+        service_times: ONLY_READS,
+        connections: 4,
+        pace,
+        keys: 500,
+        has_fill: true,
+        read_percent: 100,
+        value_bytes: 100,
+        r: Quorum::MAJORITY,
+        w: Quorum::MAJORITY,
+        window: Duration::from_millis(300),
+        has_failures: false,
+    }
+}
+
+fn run_windows(options: &Options) -> Vec<Window> {
+    let mut windows = Vec::new();
+    run(options, |window| windows.push(window)).unwrap();
+    windows
+}
+
+fn assert_near(measured: f64, expected: f64) {
+    assert!((measured / expected - 1.0).abs() < 0.06, "{measured}, expected {expected}");
+}
+
+#[test]
+fn closed_loop_saturates_the_core_at_its_service_rate() {
+    let window = &run_windows(&build_options(1, Pace::Depth(8)))[0];
+    assert_near(window.rate, 10_000.0);
+    assert_near(window.data_core, 1.0);
+    assert_eq!(window.misses + window.failed, 0);
+}
+
+#[test]
+fn quorum_read_costs_two_reads() {
+    let window = &run_windows(&build_options(3, Pace::Rate(6_000.0)))[0];
+    assert_near(window.rate, 6_000.0);
+    assert_near(window.micros_per_request, 200.0);
+}
+
+#[test]
+fn latency_grows_with_utilization() {
+    let p99_at =
+        |rate| run_windows(&build_options(1, Pace::Rate(rate)))[0].get.as_ref().unwrap().p99;
+    assert!(p99_at(9_000.0) > 3.0 * p99_at(1_000.0));
+}
+
+#[test]
+fn reads_miss_without_a_fill() {
+    let options = Options { has_fill: false, ..build_options(1, Pace::Rate(1_000.0)) };
+    let window = &run_windows(&options)[0];
+    assert!(window.requests > 0);
+    assert_eq!(window.misses, window.requests);
+}
+
+#[test]
+fn equal_seeds_give_equal_windows() {
+    let options = Options { read_percent: 50, ..build_options(3, Pace::Rate(2_000.0)) };
+    let format_run = |seed| format!("{:?}", run_windows(&Options { seed, ..options.clone() }));
+    assert_eq!(format_run(1), format_run(1));
+    assert_ne!(format_run(1), format_run(2));
+}
+
+#[test]
+fn loss_of_a_rack_fails_no_request_and_causes_hints() {
+    let windows = run_windows(&Options {
+        service_times: ServiceTimes::default(),
+        read_percent: 50,
+        has_failures: true,
+        ..build_options(6, Pace::Rate(5_000.0))
+    });
+    assert_eq!(windows.len(), 10);
+    for window in &windows {
+        assert!(window.requests > 0 && window.failed == 0, "{window:?}");
+    }
+    let repair = windows.iter().find(|window| window.name == "rack being repaired").unwrap();
+    assert!(repair.gossip_bytes > 0.0 && repair.anti_entropy_bytes > 0.0, "{repair:?}");
+    assert!(windows[7..].iter().any(|window| window.hint_bytes > 0.0), "{windows:?}");
+}
