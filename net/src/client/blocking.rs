@@ -27,8 +27,9 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 
 use super::{
-    Addresses, ClientBuilder, ClientError, GetResponse, Layout, ListOptions, ListedKey,
-    MutateResponse, Position, PutResponse, RequestOptions, Sibling, Topology,
+    Addresses, ChangeBatch, ClientBuilder, ClientError, FeedStart, GetResponse, Layout,
+    ListOptions, ListedKey, MutateResponse, Position, PutResponse, RequestOptions, Sibling,
+    Topology,
 };
 use crate::Mutation;
 use crate::codec::{KeyspaceInfo, RouteReply, StatsReply};
@@ -227,6 +228,12 @@ impl Client {
         Listing { listing, has_failed: false, driver: Arc::clone(&self.driver) }
     }
 
+    /// Follows the changes of the keys with a prefix. See [`super::Client::watch`].
+    pub fn watch(&self, prefix: &[u8], start: FeedStart) -> Result<Watch, ClientError> {
+        let watch = self.block_on(self.client.watch(prefix, start))?;
+        Ok(Watch { watch, driver: Arc::clone(&self.driver) })
+    }
+
     /// Reads the counters of the node this client connected to first, summed over its cores.
     pub fn stats(&self) -> Result<StatsReply, ClientError> {
         self.block_on(self.client.stats())
@@ -327,5 +334,24 @@ impl Iterator for Listing {
         let next = self.driver.handle.block_on(self.listing.next());
         self.has_failed = next.is_err();
         next.transpose()
+    }
+}
+
+/// A consumer of the change feed, from [`Client::watch`].
+#[derive(Debug)]
+pub struct Watch {
+    watch: super::Watch,
+    driver: Arc<Driver>,
+}
+
+impl Watch {
+    /// Returns the next changes; waits up to 1 s for the first. See [`super::Watch::next`].
+    pub fn next_batch(&mut self) -> Result<ChangeBatch, ClientError> {
+        self.driver.handle.block_on(self.watch.next())
+    }
+
+    /// The position after the last batch, to resume with [`FeedStart::At`].
+    pub fn position(&self) -> &[u8] {
+        self.watch.position()
     }
 }

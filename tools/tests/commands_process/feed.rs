@@ -9,6 +9,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use coronet_net::client::FeedStart;
 use coronet_net::client::blocking::Client;
 
 use crate::cluster::{Cluster, wait_until};
@@ -49,6 +50,25 @@ fn cache_follows_the_feed_and_a_position_survives_a_node() {
     (5..10).for_each(put);
     let expected: BTreeSet<_> = (0..10).map(|key| format!("put\tk{key}\tv")).collect();
     assert_eq!(BTreeSet::from_iter(collect_changes(addr, &watch, 10)), expected);
+}
+
+#[test]
+fn blocking_watch_resumes_at_its_position() {
+    let (_scratch, node) = start_node();
+    run_line(&node.addr, "keyspace set default --feed 1MiB");
+    let client = Client::connect(node.addr.as_str()).unwrap();
+    let mut start = FeedStart::Now;
+    for key in [b"a/1", b"a/2"] {
+        let mut watch = client.watch(b"a/", start).unwrap();
+        client.put(key, b"v").unwrap();
+        let mut keys = Vec::new();
+        wait_until("the watch returns a change", || {
+            keys.extend(watch.next_batch().unwrap().changes.into_iter().map(|change| change.key));
+            !keys.is_empty()
+        });
+        assert_eq!(keys, [key]);
+        start = FeedStart::At(watch.position().to_vec());
+    }
 }
 
 #[test]
