@@ -134,7 +134,9 @@ impl<E: Env> Writer<E> {
         };
         active.chain = header.seal_batch(&mut buf);
         // A synced write covers neither earlier buffered groups nor the header of a new segment.
-        let is_synced = group.is_durable && synced_to == active.offset;
+        // In a backlog of full groups, one sync for several is faster.
+        let has_backlog = !inner.state.borrow().full_groups.is_empty();
+        let is_synced = group.is_durable && synced_to == active.offset && !has_backlog;
         let buf = match is_synced {
             true => active.segment.write_synced_at(active.offset, buf).await?,
             false => active.segment.write_at(active.offset, buf).await?,
