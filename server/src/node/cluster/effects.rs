@@ -108,6 +108,11 @@ impl<E: NodeEnv> Coordination<E> {
 
     pub(super) fn tick_requests(&mut self) {
         for id in self.requests.find_due_requests(self.env.now()) {
+            // A read ends 2 s after its reply if a replica is silent. Until then that replica would
+            // keep its rank, and delay each read that chooses it.
+            for (node, sent_at) in self.requests.list_pending_reads(id) {
+                self.record_latency(node, sent_at);
+            }
             self.handle_input(id, Input::Tick);
         }
     }

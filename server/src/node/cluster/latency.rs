@@ -34,7 +34,7 @@ fn classify_latency(micros: u64) -> u8 {
 }
 
 impl Latencies {
-    /// Records the time until a node responded, or until the coordinator stopped waiting.
+    /// Records the time until a node responded, or for which the coordinator has waited in vain.
     pub(super) fn record(&mut self, node: NodeId, micros: u64) {
         let first = || NodeLatency { average: micros, class: 0 };
         let latency = self.0.entry(node).or_insert_with(first);

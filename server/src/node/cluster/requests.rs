@@ -327,6 +327,14 @@ impl Requests {
         self.timers.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| *id).collect()
     }
 
+    /// The replicas that have not responded to a read, and when it was sent to them.
+    pub(super) fn list_pending_reads(&self, id: u64) -> Vec<(NodeId, Nanos)> {
+        let request = self.running.get(&id);
+        let read = request.filter(|request| matches!(request.coordinator, Coordinator::Get(_)));
+        let rpc_ids = read.into_iter().flat_map(|read| &read.pending_rpcs);
+        rpc_ids.filter_map(|id| self.rpcs.get(id)).map(|rpc| (rpc.node, rpc.sent_at)).collect()
+    }
+
     pub(super) fn next_tick(&self) -> Option<Micros> {
         self.timers.first().map(|(at, _)| *at)
     }

@@ -182,7 +182,7 @@ impl<E: NodeEnv> Coordination<E> {
         }
     }
 
-    /// Records the time until a node responded, or until the coordinator stopped waiting.
+    /// Records the time until a node responded, or for which the coordinator has waited in vain.
     pub(super) fn record_latency(&mut self, node: NodeId, sent_at: Nanos) {
         if node != self.me {
             let elapsed = self.env.now().since(sent_at).as_micros();
