@@ -13,7 +13,7 @@ use crate::version::edit::{ManifestCounters, TableMeta, VersionEdit};
 use crate::version::manifest::Manifest;
 use crate::version::manifest_state::ManifestState;
 use crate::version::set::Change;
-use crate::version::{Expiry, LiveTable, RunId, Version, WriteTimes, table_path};
+use crate::version::{Expiry, LiveTable, RunId, Version, WriteTimes, build_table_path};
 use crate::{
     CompactionPolicy, Engine, EntryKind, EntryRef, Error, KeyspaceId, Options, Result, Seq,
     TableId, TableUid,
@@ -40,7 +40,7 @@ impl<E: Env> LargeTree<E> {
         create_dir(env, dir).await?;
         let first = encode_key(0);
         let last = encode_key(tables);
-        let path = table_path(dir, TableId(1));
+        let path = build_table_path(dir, TableId(1));
         let mut writer =
             TableWriter::create(env.clone(), path.clone(), UID, &Options::default()).await?;
         for key in [&first, &last] {
@@ -50,7 +50,7 @@ impl<E: Env> LargeTree<E> {
         let table = Rc::new(Table::open(env, &path, UID).await?);
         let (added, last_run) = place_tables(tables);
         for meta in &added[1..] {
-            let link = table_path(dir, meta.id);
+            let link = build_table_path(dir, meta.id);
             env.link(&path, &link).await.map_err(|e| Error::io("link", &link, &e))?;
         }
         let level1_tables = added.iter().filter(|meta| meta.level == 1).count() as u64;
@@ -77,7 +77,7 @@ impl<E: Env> LargeTree<E> {
         let env = &self.tree.env;
         let dir = self.tree.dir();
         let id = self.tree.versions.new_table_id();
-        let path = table_path(dir, id);
+        let path = build_table_path(dir, id);
         env.link(self.table.path(), &path).await.map_err(|e| Error::io("link", &path, &e))?;
         let table = VirtualTable::whole(Rc::new(Table::open(env, &path, UID).await?));
         let trash = self.tree.engine.trash.clone();

@@ -4,7 +4,7 @@ use crate::blob::{Blob, BlobFile, BlobRef, BlobWriter, TableBlobs};
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::table::{Table, TableWriter, VirtualTable};
-use crate::version::{ExpiryBuilder, LiveTable, WriteTimes, table_path};
+use crate::version::{ExpiryBuilder, LiveTable, WriteTimes, build_table_path};
 use crate::{EntryKind, EntryRef, Error, Millis, Result, TableId, TableUid};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -37,7 +37,7 @@ pub(crate) struct WrittenTable<E: Env> {
 impl<'a, E: Env> Output<'a, E> {
     pub async fn create(tree: &'a KeyspaceTree<E>, id: TableId, level: usize) -> Result<Self> {
         let uid = TableUid(tree.env.random());
-        let path = table_path(tree.dir(), id);
+        let path = build_table_path(tree.dir(), id);
         let options = tree.options();
         let table = TableWriter::create(tree.env.clone(), path, uid, &options)
             .await?
@@ -139,7 +139,7 @@ impl<'a, E: Env> Output<'a, E> {
         let dir = tree.dir();
         tree.env.sync_dir(dir).await.map_err(|e| Error::io("sync", dir, &e))?;
         let (refs, files): (Vec<_>, Vec<_>) = self.blob_files.into_values().unzip();
-        let path = table_path(dir, self.id);
+        let path = build_table_path(dir, self.id);
         let table = Table::open_lazily(&tree.env, &path, info.uid, Some(&tree.cache)).await?;
         table.verify_metadata(&tree.env).await?;
         let table = table

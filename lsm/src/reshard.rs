@@ -3,7 +3,9 @@
 //! No data is copied. An SSTable whose keys belong to several new engines is hard-linked into each
 //! of them, and each sees only its own key range ([`VirtualTable`]). The sources stay unchanged.
 
-use crate::blob::{BlobHandle, BlobRef, BlobShares, blob_path, link_blob_file, parse_blob_uid};
+use crate::blob::{
+    BlobHandle, BlobRef, BlobShares, build_blob_path, link_blob_file, parse_blob_uid,
+};
 use crate::engine::{SEQ_GAP, create_dir};
 use crate::env::Env;
 use crate::read::{CursorOptions, Seek, TableCursor};
@@ -14,7 +16,7 @@ use crate::version::edit::{ManifestCounters, TableMeta, VersionEdit};
 use crate::version::manifest::{self, Manifest};
 use crate::version::manifest_state::ManifestState;
 use crate::version::quarantine::{AcceptedLoss, DamagedRange, NO_TABLE, file_name};
-use crate::version::{parse_table_id, table_path};
+use crate::version::{build_table_path, parse_table_id};
 use crate::wal::{WalContext, replay_wal};
 use crate::{
     Error, KeyspaceId, KeyspaceOptions, Options, Result, ScanRange, Seq, TableId, TableUid,
@@ -96,7 +98,7 @@ impl<E: Env> Target<'_, E> {
         for damaged in source.damaged.iter().filter(|damaged| damaged.overlaps(self.range)) {
             self.edit.damaged.push(match new_ids.get(&damaged.table) {
                 Some(&table) => {
-                    let file = file_name(&table_path(self.dir, table));
+                    let file = file_name(&build_table_path(self.dir, table));
                     DamagedRange { table, file, ..damaged.clone() }
                 }
                 None => DamagedRange { table: NO_TABLE, ..damaged.clone() },
@@ -119,17 +121,17 @@ impl<E: Env> Target<'_, E> {
         let mut new_ids = BTreeMap::new();
         let mut linked = Vec::new();
         for meta in source.tables.iter() {
-            let path = table_path(source_dir, meta.id);
+            let path = build_table_path(source_dir, meta.id);
             let Some(part) = clip_table(self.env, &path, meta, self.range, source).await? else {
                 continue;
             };
             let id = TableId(self.next_table);
             self.next_table += 1;
-            let link = table_path(self.dir, id);
+            let link = build_table_path(self.dir, id);
             self.env.link(&path, &link).await.map_err(|e| Error::io("link", &link, &e))?;
             for blobs in meta.blobs.iter().filter(|blobs| self.linked_blobs.insert(blobs.uid)) {
-                let from = blob_path(source_dir, blobs.uid);
-                link_blob_file(self.env, &from, &blob_path(self.dir, blobs.uid)).await?;
+                let from = build_blob_path(source_dir, blobs.uid);
+                link_blob_file(self.env, &from, &build_blob_path(self.dir, blobs.uid)).await?;
             }
             new_ids.insert(meta.id, id);
             let run = run_numbers.get(&(meta.level, meta.run)).copied().unwrap_or(0);

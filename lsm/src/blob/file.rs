@@ -1,6 +1,6 @@
 //! Reads blob files, and deletes them when they are obsolete.
 
-use super::{BlobHandle, BlobRef, HEADER_BYTES, PIECE_BYTES, blob_path};
+use super::{BlobHandle, BlobRef, HEADER_BYTES, PIECE_BYTES, build_blob_path};
 use crate::block::{Block, BlockKey};
 use crate::env::{Env, PAGE_BYTES};
 use crate::table::{OpenFiles, TableFile, read_range};
@@ -37,7 +37,7 @@ impl<E: Env> BlobFile<E> {
         files: &Rc<OpenFiles<E>>,
         trash: &Rc<Trash>,
     ) -> Rc<Self> {
-        let path = Rc::<Path>::from(blob_path(dir, uid));
+        let path = Rc::<Path>::from(build_blob_path(dir, uid));
         Rc::new(BlobFile {
             uid,
             env: env.clone(),

@@ -57,7 +57,7 @@ pub struct BlobRef {
 }
 
 /// Path of a blob file in an engine directory.
-pub fn blob_path(dir: &Path, uid: TableUid) -> PathBuf {
+pub fn build_blob_path(dir: &Path, uid: TableUid) -> PathBuf {
     dir.join(format!("{:016x}.blob", uid.0))
 }
 

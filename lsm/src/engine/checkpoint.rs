@@ -5,12 +5,12 @@
 //! all of it is durable.
 
 use super::{Engine, EngineInner, create_dir};
-use crate::blob::{blob_path, link_blob_file, parse_blob_uid};
+use crate::blob::{build_blob_path, link_blob_file, parse_blob_uid};
 use crate::env::{Env, File, OpenMode};
 use crate::version::manifest::{self, Manifest};
 use crate::version::manifest_state::ManifestState;
-use crate::version::{Version, parse_table_id, table_path};
-use crate::wal::{PinnedSegment, parse_segment_id, segment_path};
+use crate::version::{Version, build_table_path, parse_table_id};
+use crate::wal::{PinnedSegment, build_segment_path, parse_segment_id};
 use crate::{Error, Result, Seq};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -104,13 +104,13 @@ impl<E: Env> Snapshot<E> {
                 if self.state.tables.get(live.id).is_none() {
                     continue;
                 }
-                let from = table_path(&self.engine.dir, live.id);
-                let to = table_path(into, live.id);
+                let from = build_table_path(&self.engine.dir, live.id);
+                let to = build_table_path(into, live.id);
                 env.link(&from, &to).await.map_err(|e| Error::io("link", &to, &e))?;
                 bytes += live.bytes();
                 for (blobs, file) in live.blobs().iter() {
                     if linked_blobs.insert(blobs.uid) {
-                        let to = blob_path(into, blobs.uid);
+                        let to = build_blob_path(into, blobs.uid);
                         link_blob_file(env, file.path(), &to).await?;
                         bytes += blobs.total_bytes;
                     }
@@ -125,7 +125,7 @@ impl<E: Env> Snapshot<E> {
     async fn copy_wal(&self, into: &Path) -> Result<u64> {
         let mut bytes = 0;
         for (n, segment) in self.segments.iter().enumerate() {
-            self.copy_segment(segment, &segment_path(into, n as u64 + 1)).await?;
+            self.copy_segment(segment, &build_segment_path(into, n as u64 + 1)).await?;
             bytes += segment.bytes;
         }
         Ok(bytes)

@@ -9,7 +9,7 @@ use crate::scrub::ScrubSchedule;
 use crate::stats::{Counters, EngineStats};
 use crate::table::OpenFiles;
 use crate::trash::Trash;
-use crate::version::{ManifestStore, table_path};
+use crate::version::{ManifestStore, build_table_path};
 use crate::wal::Wal;
 use crate::{Error, KeyspaceId, Millis, Options, Result, Seq, TableId, WriteBatch};
 use futures_util::lock::Mutex;
@@ -78,7 +78,7 @@ impl<E: Env> EngineInner<E> {
 
     /// Queues the file of an SSTable that no version lists for deletion.
     pub fn discard_table(&self, id: TableId) {
-        self.trash.discard(table_path(&self.dir, id));
+        self.trash.discard(build_table_path(&self.dir, id));
     }
 
     /// Every keyspace that is not being dropped, by id.

@@ -171,7 +171,7 @@ fn load_keyspaces(
         let options = state.options.resolve(options);
         let policy = match &state.policy {
             Some(text) => text.parse().map_err(|what: String| {
-                let path = manifest::manifest_path(dir, loaded.number);
+                let path = manifest::build_manifest_path(dir, loaded.number);
                 Error::corruption(&path, 0, format!("compaction policy: {what}"))
             })?,
             None => options.compaction.clone(),

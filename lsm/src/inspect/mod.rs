@@ -9,7 +9,7 @@ mod manifest;
 mod table;
 mod wal;
 
-pub use crate::blob::{BlobHandle, blob_path};
+pub use crate::blob::{BlobHandle, build_blob_path};
 pub use blob::{BlobReport, check_blob_file};
 pub use engine_dir::{EngineFile, check_segment_order};
 pub use manifest::{ManifestItem, ManifestReport, check_manifest};

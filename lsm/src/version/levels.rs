@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-pub fn table_path(dir: &Path, id: TableId) -> PathBuf {
+pub fn build_table_path(dir: &Path, id: TableId) -> PathBuf {
     dir.join(format!("{:06}.sst", id.0))
 }
 

@@ -33,7 +33,7 @@ const MAX_EDIT_BYTES: u32 = 1 << 30;
 /// Groups of sums encoded between two yields: at most 128 KiB.
 const GROUPS_PER_YIELD: usize = 64;
 
-pub fn manifest_path(dir: &Path, number: u64) -> PathBuf {
+pub fn build_manifest_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("MANIFEST-{number:06}"))
 }
 
@@ -60,14 +60,16 @@ pub async fn load_manifest<E: Env>(env: &E, dir: &Path) -> Result<LoadedManifest
     numbers.sort_unstable();
     let highest = numbers.last().copied().unwrap_or(0);
     for number in numbers.iter().rev().copied() {
-        if let Some(state) = load_manifest_file(env, &manifest_path(dir, number), number).await? {
+        if let Some(state) =
+            load_manifest_file(env, &build_manifest_path(dir, number), number).await?
+        {
             return Ok(LoadedManifest { state, number, highest });
         }
     }
     // A crash, or a full disk at every attempt so far, may have left only incomplete manifests.
     // That is an empty engine, unless there are other files.
     if names.iter().any(|path| is_data_file(path)) {
-        let path = manifest_path(dir, highest);
+        let path = build_manifest_path(dir, highest);
         return Err(Error::corruption(&path, 0, "no manifest in this directory is readable"));
     }
     Ok(LoadedManifest { highest, ..LoadedManifest::default() })
@@ -241,7 +243,7 @@ impl<E: Env> Manifest<E> {
     /// Writes manifest `number` with the whole state and syncs it, and only then removes all
     /// others.
     pub async fn create(env: E, dir: &Path, number: u64, state: &ManifestState) -> Result<Self> {
-        let path = manifest_path(dir, number);
+        let path = build_manifest_path(dir, number);
         let file = env
             .open(&path, OpenMode::CreateNew)
             .await
@@ -288,7 +290,7 @@ impl<E: Env> Manifest<E> {
     }
 
     async fn append_record(&mut self, edit: &VersionEdit) -> Result<()> {
-        let path = manifest_path(&self.dir, self.number);
+        let path = build_manifest_path(&self.dir, self.number);
         if self.is_broken {
             return Err(Error::corruption(&path, self.offset, "an earlier append failed"));
         }
@@ -354,7 +356,7 @@ mod tests {
 
     #[test]
     fn manifest_name_contains_its_number() {
-        let path = manifest_path(Path::new("/d"), 7);
+        let path = build_manifest_path(Path::new("/d"), 7);
         assert_eq!(path, Path::new("/d/MANIFEST-000007"));
         assert_eq!(parse_manifest_number(&path), Some(7));
         assert_eq!(parse_manifest_number(Path::new("/d/000007.sst")), None);

@@ -31,7 +31,7 @@ pub(crate) const TABLES_PER_YIELD: usize = 64;
 
 pub(crate) use expiry::{Expiry, ExpiryBuilder};
 pub(crate) use levels::{
-    LiveTable, OlderRuns, PlacedTable, RunId, Version, WriteTimes, parse_table_id, table_path,
+    LiveTable, OlderRuns, PlacedTable, RunId, Version, WriteTimes, build_table_path, parse_table_id,
 };
 pub(crate) use manifest_store::{ManifestStore, WalBounds};
 pub(crate) use run::Run;

@@ -4,7 +4,8 @@ use super::edit::{TableMeta, VersionEdit};
 use super::manifest_state::ManifestState;
 use super::quarantine::{DamagedRange, Quarantine};
 use super::{
-    LiveTable, ManifestStore, PlacedTable, RunId, TABLES_PER_YIELD, Version, WalBounds, table_path,
+    LiveTable, ManifestStore, PlacedTable, RunId, TABLES_PER_YIELD, Version, WalBounds,
+    build_table_path,
 };
 use crate::blob::{BlobFile, BlobSet, TableBlobs};
 use crate::env::{Env, File, OpenMode, PAGE_BYTES};
@@ -329,7 +330,7 @@ pub(crate) async fn open_tables<E: Env>(
     let mut opened = OpenedTables { tables: BTreeMap::new(), damaged: Vec::new() };
     for chunk in metas.chunks(MAX_CONCURRENT_OPENS) {
         let tables = chunk.iter().map(async |meta| {
-            let path = table_path(dir, meta.id);
+            let path = build_table_path(dir, meta.id);
             let table = open_table(env, &path, meta.uid, cache).await?;
             table.preload_metadata(env).await;
             let table = table.limit_open_files(files);
@@ -341,7 +342,7 @@ pub(crate) async fn open_tables<E: Env>(
         for (meta, table) in chunk.iter().zip(join_all(tables).await) {
             let table = match table {
                 Err(error @ Error::Corruption { .. }) => {
-                    let path = table_path(dir, meta.id);
+                    let path = build_table_path(dir, meta.id);
                     let flushed = state.keyspaces[&meta.keyspace].flushed;
                     state.tables.remove(meta.id);
                     state.damaged.push(DamagedRange::whole_table(meta, &path, flushed));

@@ -39,5 +39,5 @@ mod writer;
 pub(crate) use handle::Wal;
 pub(crate) use pin::PinnedSegment;
 pub(crate) use replay::{find_early_end, find_gap, replay_wal};
-pub(crate) use segments::{parse_segment_id, segment_path};
+pub(crate) use segments::{build_segment_path, parse_segment_id};
 pub(crate) use state::WalContext;

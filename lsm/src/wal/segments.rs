@@ -13,7 +13,7 @@ pub const MAX_SPARE_SEGMENTS: usize = 4;
 /// Bytes zeroed per write while a segment is prepared.
 const PREPARE_CHUNK_BYTES: usize = 1 << 20;
 
-pub fn segment_path(dir: &Path, id: u64) -> PathBuf {
+pub fn build_segment_path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:06}.wal"))
 }
 
@@ -107,7 +107,7 @@ pub async fn prepare_segment<E: Env>(
     id: u64,
     len: u64,
 ) -> Result<Segment<E::File>> {
-    let path = segment_path(dir, id);
+    let path = build_segment_path(dir, id);
     let file =
         env.open(&path, OpenMode::CreateNew).await.map_err(|e| Error::io("create", &path, &e))?;
     let prepared = match fill_with_zeros(env, &file, len).await {
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn segment_path_round_trips() {
-        let path = segment_path(Path::new("/d"), 42);
+        let path = build_segment_path(Path::new("/d"), 42);
         assert_eq!(path, Path::new("/d/000042.wal"));
         assert_eq!(parse_segment_id(&path), Some(42));
         assert_eq!(parse_segment_id(Path::new("/d/000042.sst")), None);
