@@ -36,27 +36,21 @@ TOLERANCES = {"instructions": 1.02, "allocations": 1.02, "system calls": 2}
 ROUNDING = 0.01
 # Entering one of these functions starts or stops the count. The last is the simulator's, called by the node.
 TOGGLES = ["*::run_node_turn", "*::poll_task", "<*SimNodeEnv as *NodeEnv>::send"]
-ALLOCATORS = re.compile(r"mi_(malloc|zalloc|realloc)(_aligned)?$")
+ALLOCATORS = re.compile(r"^fn=.*__rust_(?:alloc|alloc_zeroed|realloc)\n(?:.*\n)*?0x\w+ \d+ (\d+)", re.MULTILINE)
 
 
 def count_allocations(profile):
-    """Sums the calls of the allocator from outside in a profile of callgrind."""
-    calls = 0
-    caller = callee = ""
-    for line in profile.splitlines():
-        key, _, value = line.partition("=")
-        if key == "fn":
-            caller = value
-        elif key == "cfn":
-            callee = value
-        elif key == "calls" and ALLOCATORS.match(callee) and not re.match("_?mi_", caller):
-            calls += int(value.split()[0])
-    return calls
+    """Sums the runs of each allocator's first instruction. Callgrind's counts of calls ignore TOGGLES."""
+    counts = ALLOCATORS.findall(profile)
+    if not counts:
+        sys.exit("callgrind has not found the functions of ALLOCATORS: update their names")
+    return sum(map(int, counts))
 
 
 def count_simulated(coronet, nodes, read_percent, has_keys):
     profile = coronet.with_name("profile")
-    callgrind = ["valgrind", "--tool=callgrind", "--compress-strings=no", f"--callgrind-out-file={profile}"]
+    callgrind = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={profile}"]
+    callgrind += ["--dump-instr=yes", "--compress-strings=no", "--compress-pos=no"]
     callgrind += ["--zero-before=*::measure_window", *(f"--toggle-collect={name}" for name in TOGGLES)]
     load = f"sim load --json --nodes {nodes} --control-cores 0 --keys 1000 --millis 100 --read-percent {read_percent}"
     command = [*callgrind, coronet, *load.split(), *([] if has_keys else ["--empty"])]

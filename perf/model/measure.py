@@ -57,7 +57,7 @@ def take_snapshot(nodes):
         totals["put"] += stats["node.puts"]
         totals["sync"] += stats["engine.wal_syncs"]
         totals["device_kib"] += stats["engine.device_bytes"] / 1024
-    totals["socket_call"], wire_bytes = count_sockets(nodes.pids)
+    totals["segment"], wire_bytes = count_sockets(nodes.pids)
     totals["wire_kib"] = wire_bytes / 1024
     totals["seconds"] = time.monotonic()
     return totals

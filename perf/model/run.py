@@ -22,7 +22,7 @@ from measure import KEYS, Cluster, Load, measure_load, store_keys
 
 # The terms of each target; those of the CPU are the fields of `tools/src/sim/service_times.rs`.
 TERMS = {
-    "cpu": ["read", "write", "written_kib", "rpc", "socket_call", "wire_kib", "wakeup", "sync"],
+    "cpu": ["read", "write", "written_kib", "rpc", "segment", "wire_kib", "wakeup", "sync"],
     "wire_kib": ["request", "rpc", "value_kib"],
     "device_kib": ["write", "written_kib", "sync"],
 }
@@ -73,13 +73,14 @@ def measure_runs(build):
 
 
 def simulate_cpu(build, costs, run):
-    """Returns the CPU time per request of the same open loop in the simulator, which also predicts the counts."""
+    """Returns the CPU time per request of the same load in the simulator, which also predicts the counts."""
     cluster, load, _ = run
     arguments = (
         f"sim load --json --costs {costs} --nodes {cluster.nodes} --control-cores {int(cluster.control != 'shared')}"
-        f" --connections {load.connections // cluster.nodes} --rate {load.rate} --read-percent {load.read_percent}"
-        f" --value-size {load.size} --keys {KEYS} --millis 2000"
+        f" --connections {load.connections // cluster.nodes} --read-percent {load.read_percent}"
+        f" --value-size {load.size} --keys {KEYS}"
     )
+    arguments += f" --rate {load.rate} --millis 2000" if load.rate else f" --depth {load.depth} --millis 200"
     window = subprocess.run([build / "coronet", *arguments.split()], capture_output=True, check=True).stdout
     return json.loads(window)["micros_per_request"]
 
@@ -114,10 +115,10 @@ def print_runs(title, runs, prices):
     rows = [
         describe_run(run)
         + [format_cell(target, run.counts) for target in TERMS]
-        + [f"{run.counts[term]:.2f}" for term in ("socket_call", "wakeup", "sync")]
+        + [f"{run.counts[term]:.2f}" for term in ("segment", "wakeup", "sync")]
         for run in runs
     ]
-    print_table(RUN_HEADS + list(UNITS.values()) + ["socket calls", "wakeups", "syncs"], rows)
+    print_table(RUN_HEADS + list(UNITS.values()) + ["segments", "wakeups", "syncs"], rows)
     errors = [abs(compute_error(prices, "cpu", run.counts)) for run in runs]
     print(f"Error of the CPU time: median {statistics.median(errors):.0%}, at most {max(errors):.0%}.\n")
 
@@ -136,9 +137,11 @@ def main(costs, build):
     print_runs("Fitted on", fitted, prices)
     print_runs("Checked on", checked, prices)
     print("## The simulator with these prices\n")
-    open_loops = [run for run in checked if run.load.rate]
+    print("Its cores have a CPU each, and its clients send each request alone, so its batches are smaller.\n")
     rows = [
-        describe_run(run) + [f"{run.counts['cpu']:.0f}", f"{simulate_cpu(build, costs, run):.0f}"] for run in open_loops
+        describe_run(run) + [f"{run.counts['cpu']:.1f}", f"{simulate_cpu(build, costs, run):.1f}"]
+        for run in checked
+        if run.cluster.data_cores == 1
     ]
     print_table(RUN_HEADS + ["µs of CPU, measured", "simulated"], rows)
 

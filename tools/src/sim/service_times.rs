@@ -2,7 +2,7 @@
 
 use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
 use coronet_net::{Op, ParseOutcome, RequestFrame};
-use coronet_ring::coordinate::message::ReplicaRequest;
+use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_server::node::CoreMessage;
 use serde::Deserialize;
 
@@ -18,8 +18,8 @@ pub struct ServiceTimes {
     pub written_kib: f64,
     /// The control cores of two nodes exchange a request and its response.
     pub rpc: f64,
-    /// A node sends or receives on a socket.
-    pub socket_call: f64,
+    /// A node sends or receives a TCP segment with data.
+    pub segment: f64,
     /// A node sends or receives 1 KiB.
     pub wire_kib: f64,
     /// An idle core wakes up.
@@ -36,7 +36,7 @@ impl Default for ServiceTimes {
             write: 8.0,
             written_kib: 6.0,
             rpc: 6.0,
-            socket_call: 8.0,
+            segment: 8.0,
             wire_kib: 0.5,
             wakeup: 8.0,
             sync: 50.0,
@@ -52,20 +52,21 @@ pub struct PeerTraffic {
     pub gossip: u64,
     /// Hints and read repairs, the only requests without a timeout.
     pub hints: u64,
+    /// Sums and lists of keys by which replicas are compared; not the objects that they then merge.
+    pub comparisons: u64,
 }
 
 impl ServiceTimes {
     /// One second per unit of work is beyond any machine, and keeps virtual time from overflowing.
     pub fn is_valid(&self) -> bool {
-        let ServiceTimes { read, write, written_kib, rpc, socket_call, wire_kib, wakeup, sync } =
-            *self;
-        [read, write, written_kib, rpc, socket_call, wire_kib, wakeup, sync]
+        let ServiceTimes { read, write, written_kib, rpc, segment, wire_kib, wakeup, sync } = *self;
+        [read, write, written_kib, rpc, segment, wire_kib, wakeup, sync]
             .iter()
             .all(|micros| (0.0..=1e6).contains(micros))
     }
 
-    pub(super) fn price_socket_call(&self, bytes: usize) -> f64 {
-        self.socket_call + self.wire_kib * to_kib(bytes)
+    pub(super) fn price_wire_bytes(&self, bytes: usize) -> f64 {
+        self.wire_kib * to_kib(bytes)
     }
 
     fn price_write(&self, bytes: usize) -> f64 {
@@ -123,6 +124,16 @@ impl PeerTraffic {
         let bytes = encoded.len() as u64;
         match PeerMessage::decode(encoded) {
             Ok(PeerMessage::Request { timeout_us: 0, .. }) => self.hints += bytes,
+            Ok(
+                PeerMessage::Request {
+                    request: ReplicaRequest::SumLeaves { .. } | ReplicaRequest::ListLeaves { .. },
+                    ..
+                }
+                | PeerMessage::Response {
+                    response: ReplicaResponse::LeafSums(_) | ReplicaResponse::LeafKeys(_),
+                    ..
+                },
+            ) => self.comparisons += bytes,
             Ok(PeerMessage::Request { .. } | PeerMessage::Response { .. }) | Err(_) => {}
             Ok(_) => self.gossip += bytes,
         }

@@ -19,6 +19,10 @@ use crate::sim::{Client, Reply};
 
 /// Writes in flight per node while the keys are filled.
 const FILL_DEPTH: u64 = 64;
+/// Bounds the memory of an overloaded run: requests beyond 256 MiB in flight fail at once.
+const MAX_IN_FLIGHT_BYTES: usize = 256 << 20;
+/// Added to the value of each request in flight.
+const REQUEST_OVERHEAD_BYTES: usize = 256;
 const FILL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The requests that have ended in a window.
@@ -112,9 +116,10 @@ impl Clients {
 
     /// Writes each key once.
     pub fn fill(&self, sim: &Sim) -> Result<(), String> {
+        let depth = (FILL_DEPTH * self.options.nodes as u64).min(self.max_in_flight());
         for key in 0..self.options.keys {
             self.start_call(key, Op::Put);
-            while self.in_flight.get() >= FILL_DEPTH * self.options.nodes as u64 {
+            while self.in_flight.get() >= depth {
                 sim.run_for(FILL_POLL_INTERVAL);
             }
         }
@@ -134,6 +139,14 @@ impl Clients {
             Pace::Rate(rate) => self.schedule_arrival(self.env.now(), rate),
             Pace::Depth(_) => self.refill_closed_loop(),
         }
+    }
+
+    /// Forgets the results since the previous window, except for the failures.
+    pub fn start_window(&self) {
+        let failed = self.take_results().failed;
+        self.results.borrow_mut().failed = failed;
+        // After failures without a connection, no reply may be left to refill the loop.
+        self.refill_closed_loop();
     }
 
     /// Returns the results since the last call.
@@ -159,10 +172,19 @@ impl Clients {
         let Some(Pace::Depth(depth)) = self.pace.get() else { return };
         let Options { nodes, data_cores, connections, .. } = self.options;
         let target = (depth * connections * nodes) as u64 * u64::from(data_cores);
+        let target = target.min(self.max_in_flight());
         (self.in_flight.get()..target).for_each(|_| self.start_random_call());
     }
 
+    fn max_in_flight(&self) -> u64 {
+        (MAX_IN_FLIGHT_BYTES / (self.value.len() + REQUEST_OVERHEAD_BYTES)) as u64
+    }
+
     fn start_random_call(&self) {
+        if self.in_flight.get() >= self.max_in_flight() {
+            self.results.borrow_mut().failed += 1;
+            return;
+        }
         let key = self.rng.borrow_mut().below(self.options.keys);
         let is_read = self.rng.borrow_mut().below(100) < self.options.read_percent;
         self.start_call(key, if is_read { Op::Get } else { Op::Put });

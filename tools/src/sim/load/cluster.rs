@@ -1,6 +1,5 @@
 //! The hosts of a simulation of load, and what it assumes about their disks and their network.
 
-use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::rc::Rc;
@@ -52,15 +51,6 @@ struct Host {
     membership: Membership,
     /// `None` while the host has no power.
     node: Option<SimNode>,
-    /// The counter `cluster.repair_bytes` at the last [`Cluster::take_usage`].
-    repair_bytes: Cell<u64>,
-}
-
-/// What a running node has done in a window.
-pub(super) struct NodeUsage {
-    pub cores: Usage,
-    pub data_cores: u16,
-    pub repair_bytes: u64,
 }
 
 pub(super) struct Cluster {
@@ -83,7 +73,6 @@ impl Cluster {
             env: sim.node_env(&format!("node-{}", host + 1)),
             membership: build_membership(options, &peer_network, &addresses, host),
             node: None,
-            repair_bytes: Cell::new(0),
         });
         let hosts = hosts.collect();
         let data_dir_options = DataDirOptions {
@@ -131,7 +120,6 @@ impl Cluster {
         host.node.iter().for_each(|node| node.network().disconnect_clients());
         host.env = self.sim.crash(&host.env);
         host.node = None;
-        host.repair_bytes.set(0);
     }
 
     /// `None` while the host has no power.
@@ -149,8 +137,9 @@ impl Cluster {
     }
 
     /// Returns what each running node has done since the last call.
-    pub fn take_usage(&self) -> Vec<NodeUsage> {
-        self.hosts.iter().filter_map(Host::take_usage).collect()
+    pub fn take_usage(&self) -> Vec<Usage> {
+        let nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
+        nodes.map(|node| node.network().take_usage()).collect()
     }
 }
 
@@ -160,20 +149,6 @@ impl Drop for Cluster {
         for host in &self.hosts {
             self.sim.kill(&host.env);
         }
-    }
-}
-
-impl Host {
-    fn take_usage(&self) -> Option<NodeUsage> {
-        let transport = self.node.as_ref()?.network();
-        let primary = transport.node_core(transport.control_executors()[0])?;
-        let counters = primary.control()?.cluster().counters();
-        let (_, total) = counters.into_iter().find(|(name, _)| name == "cluster.repair_bytes")?;
-        Some(NodeUsage {
-            cores: transport.take_usage(),
-            data_cores: transport.data_cores(),
-            repair_bytes: total - self.repair_bytes.replace(total),
-        })
     }
 }
 

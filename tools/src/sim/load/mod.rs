@@ -11,6 +11,8 @@
 //!
 //! Limits: all keys are in memory; flushes and compactions cost CPU time per write but never delay
 //! a request; links and disks have no limit on bandwidth; clients notice a lost node at once.
+//! Percentiles omit the requests that are still in flight at the end of a window, so read them
+//! together with that number.
 
 mod clients;
 mod cluster;
@@ -131,7 +133,7 @@ impl Failures<'_> {
 #[inline(never)]
 fn measure_window(cluster: &Cluster, clients: &Clients, name: &str, time: Duration) -> Window {
     cluster.take_usage();
-    clients.take_results();
+    clients.start_window();
     cluster.sim.run_for(time);
     Window::new(name, time, &clients.take_results(), &cluster.take_usage())
 }

@@ -8,7 +8,7 @@ const ONLY_READS: ServiceTimes = ServiceTimes {
     write: 0.0,
     written_kib: 0.0,
     rpc: 0.0,
-    socket_call: 0.0,
+    segment: 0.0,
     wire_kib: 0.0,
     wakeup: 0.0,
     sync: 0.0,
@@ -98,4 +98,24 @@ fn loss_of_a_rack_fails_no_request_and_causes_hints() {
     let repair = windows.iter().find(|window| window.name == "rack being repaired").unwrap();
     assert!(repair.gossip_bytes > 0.0 && repair.anti_entropy_bytes > 0.0, "{repair:?}");
     assert!(windows[7..].iter().any(|window| window.hint_bytes > 0.0), "{windows:?}");
+}
+
+#[test]
+fn loss_of_the_only_node_fails_requests() {
+    let windows = run_windows(&Options { has_failures: true, ..build_options(1, Pace::Depth(1)) });
+    assert_eq!(windows[1].name, "node just lost");
+    assert!(windows[1].failed > 0 && windows[1].requests == 0, "{:?}", windows[1]);
+}
+
+/// Before the failure detector suspects the node, only its rank keeps reads away from it.
+#[test]
+fn reads_avoid_a_silent_replica_after_their_first_hedges() {
+    let windows = run_windows(&Options {
+        window: Duration::from_secs(2),
+        has_failures: true,
+        ..build_options(3, Pace::Rate(3_000.0))
+    });
+    assert_eq!(windows[1].name, "node just lost");
+    let latencies = windows[1].get.as_ref().unwrap();
+    assert!(latencies.max > 20_000.0 && latencies.p90 < 2_000.0, "{latencies:?}");
 }

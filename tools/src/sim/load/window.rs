@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::clients::Results;
-use super::cluster::NodeUsage;
 use crate::bench::histogram::Percentiles;
+use crate::sim::node_transport::Usage;
 
 /// A request counts for the window in which it ends.
 #[derive(Debug, Serialize)]
@@ -19,6 +19,7 @@ pub struct Window {
     pub rate: f64,
     /// Reads that found no value.
     pub misses: u64,
+    /// Includes the failures since the previous window.
     pub failed: u64,
     /// Requests in flight at the end.
     pub in_flight: u64,
@@ -37,6 +38,7 @@ pub struct Window {
     pub gossip_bytes: f64,
     /// Includes read repair.
     pub hint_bytes: f64,
+    /// Sums and lists of keys.
     pub anti_entropy_bytes: f64,
 }
 
@@ -47,23 +49,15 @@ impl Window {
         | PUT p50 / p99 / p99.9, ms | busiest data / control core, % | peer links, kB/s per node \
         | gossip | hints | anti-entropy |\n|---|---|---|---|---|---|---|---|---|---|---|---|";
 
-    pub(super) fn new(name: &str, time: Duration, results: &Results, nodes: &[NodeUsage]) -> Self {
+    pub(super) fn new(name: &str, time: Duration, results: &Results, nodes: &[Usage]) -> Self {
         let seconds = time.as_secs_f64();
         let requests = results.gets.count() + results.puts.count();
-        let per_node_and_second = |bytes: fn(&NodeUsage) -> u64| {
+        let per_node_and_second = |bytes: fn(&Usage) -> u64| {
             nodes.iter().map(bytes).sum::<u64>() as f64 / nodes.len().max(1) as f64 / seconds
         };
-        let mut data_micros: f64 = 0.0;
-        let mut control_micros: f64 = 0.0;
-        let mut all_micros = 0.0;
-        for node in nodes {
-            for (core, micros) in &node.cores.busy {
-                let busiest =
-                    if core.0 < node.data_cores { &mut data_micros } else { &mut control_micros };
-                *busiest = busiest.max(*micros);
-                all_micros += micros;
-            }
-        }
+        let data_micros = nodes.iter().flat_map(|node| node.data_cores.values()).copied();
+        let control_micros = nodes.iter().flat_map(|node| node.control_cores.values()).copied();
+        let all_micros: f64 = data_micros.clone().chain(control_micros.clone()).sum();
         Window {
             name: name.to_owned(),
             seconds,
@@ -75,12 +69,12 @@ impl Window {
             get: results.gets.percentiles(),
             put: results.puts.percentiles(),
             micros_per_request: all_micros / requests.max(1) as f64,
-            data_core: data_micros / 1e6 / seconds,
-            control_core: control_micros / 1e6 / seconds,
-            peer_bytes: per_node_and_second(|node| node.cores.traffic.all),
-            gossip_bytes: per_node_and_second(|node| node.cores.traffic.gossip),
-            hint_bytes: per_node_and_second(|node| node.cores.traffic.hints),
-            anti_entropy_bytes: per_node_and_second(|node| node.repair_bytes),
+            data_core: data_micros.fold(0.0, f64::max) / 1e6 / seconds,
+            control_core: control_micros.fold(0.0, f64::max) / 1e6 / seconds,
+            peer_bytes: per_node_and_second(|node| node.traffic.all),
+            gossip_bytes: per_node_and_second(|node| node.traffic.gossip),
+            hint_bytes: per_node_and_second(|node| node.traffic.hints),
+            anti_entropy_bytes: per_node_and_second(|node| node.traffic.comparisons),
         }
     }
 

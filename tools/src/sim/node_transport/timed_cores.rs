@@ -14,6 +14,9 @@ use coronet_server::node::{ConnId, CoreId, CoreMessage, OutputState};
 use super::NodeTransport;
 use crate::sim::service_times::{PeerTraffic, ServiceTimes};
 
+/// Connections with output in most turns; `perf/counts` would count the growth of their list.
+const EXPECTED_OUTPUTS: usize = 8;
+
 /// The cores of a node in a simulation of load.
 #[derive(Debug, Clone, Copy)]
 pub struct CpuModel {
@@ -25,14 +28,18 @@ pub struct CpuModel {
 /// What a node has done since the last [`NodeTransport::take_usage`].
 #[derive(Debug, Default)]
 pub struct Usage {
-    /// Microseconds of work, by executor.
-    pub busy: BTreeMap<CoreId, f64>,
+    /// Microseconds of work of each data core.
+    pub data_cores: BTreeMap<CoreId, f64>,
+    /// The same for the control cores with executors of their own.
+    pub control_cores: BTreeMap<CoreId, f64>,
     pub traffic: PeerTraffic,
 }
 
 #[derive(Default)]
 struct Inbox {
     bytes: BTreeMap<ConnId, Vec<u8>>,
+    /// Sends of other hosts that make up `bytes`.
+    segments: u32,
     messages: Vec<CoreMessage>,
 }
 
@@ -49,6 +56,8 @@ pub(super) struct TimedCores {
     /// Syncs of the node's disk that a data core has paid for.
     paid_syncs: Cell<u64>,
     usage: RefCell<Usage>,
+    /// As in `server/src/rt`, the node's connections get buffers that have their size already.
+    spare_buffers: RefCell<Vec<Vec<u8>>>,
 }
 
 impl TimedCores {
@@ -58,6 +67,7 @@ impl TimedCores {
             inboxes: RefCell::default(),
             paid_syncs: Cell::new(earlier_syncs),
             usage: RefCell::default(),
+            spare_buffers: RefCell::default(),
         }
     }
 
@@ -79,7 +89,9 @@ impl TimedCores {
     ) {
         self.wake(node, core);
         let mut inboxes = self.inboxes.borrow_mut();
-        inboxes.entry(core).or_default().bytes.entry(conn).or_default().extend_from_slice(bytes);
+        let inbox = inboxes.entry(core).or_default();
+        inbox.bytes.entry(conn).or_default().extend_from_slice(bytes);
+        inbox.segments += 1;
     }
 
     pub(super) fn post_message(
@@ -100,7 +112,10 @@ impl TimedCores {
         micros: f64,
         next: impl FnOnce(&TimedCores, &Rc<NodeTransport>) + 'static,
     ) {
-        *self.usage.borrow_mut().busy.entry(core).or_default() += micros;
+        let usage = &mut *self.usage.borrow_mut();
+        let cores =
+            if core.0 < node.data_cores { &mut usage.data_cores } else { &mut usage.control_cores };
+        *cores.entry(core).or_default() += micros;
         let this = Rc::clone(node);
         node.env.after(Duration::from_nanos((micros * 1e3) as u64), move || {
             if let Some(cores) = &this.timed_cores {
@@ -113,16 +128,43 @@ impl TimedCores {
         let inbox = self.inboxes.borrow_mut().insert(core, Inbox::default()).unwrap_or_default();
         let micros = self.price_inbox(node, &inbox) + self.price_new_syncs(node, core);
         self.spend(node, core, micros, move |cores, node| {
-            let outputs = run_node_turn(node, core, inbox);
+            let mut outputs = Vec::with_capacity(EXPECTED_OUTPUTS);
+            cores.run_node_turn(node, core, inbox, &mut outputs);
+            for output in &mut outputs {
+                let sent = output.bytes.clone();
+                output.bytes.clear();
+                cores.spare_buffers.borrow_mut().push(std::mem::replace(&mut output.bytes, sent));
+            }
             cores.send_outputs(node, core, outputs);
         });
+    }
+
+    /// `perf/counts` finds the node's own instructions by the name of this function.
+    #[inline(never)]
+    fn run_node_turn(
+        &self,
+        node: &NodeTransport,
+        core: CoreId,
+        inbox: Inbox,
+        outputs: &mut Vec<Output>,
+    ) {
+        let Some(node_core) = node.node_core(core) else { return };
+        inbox.bytes.iter().for_each(|(conn, bytes)| node_core.receive(*conn, bytes));
+        inbox.messages.into_iter().for_each(|message| node_core.on_core_message(message));
+        node.take_pump_request(core);
+        while let Some(conn) = node_core.next_dirty() {
+            let mut bytes = self.spare_buffers.borrow_mut().pop().unwrap_or_default();
+            let state = node_core.take_output(conn, &mut bytes);
+            outputs.push(Output { conn, bytes, state });
+        }
     }
 
     fn price_inbox(&self, node: &NodeTransport, inbox: &Inbox) -> f64 {
         let times = &self.times;
         let mut micros = inbox.messages.iter().map(|m| times.price_core_message(m)).sum();
+        micros += f64::from(inbox.segments) * times.segment;
         for (conn, bytes) in &inbox.bytes {
-            micros += times.price_socket_call(bytes.len());
+            micros += times.price_wire_bytes(bytes.len());
             micros += match node.is_peer_link(*conn) {
                 true => times.price_peer_input(bytes, &mut self.usage.borrow_mut().traffic),
                 false => times.price_client_input(bytes),
@@ -142,7 +184,9 @@ impl TimedCores {
 
     fn send_outputs(&self, node: &Rc<NodeTransport>, core: CoreId, outputs: Vec<Output>) {
         let sends = outputs.iter().filter(|output| !output.bytes.is_empty());
-        let micros = sends.map(|output| self.times.price_socket_call(output.bytes.len())).sum();
+        let micros = sends
+            .map(|output| self.times.segment + self.times.price_wire_bytes(output.bytes.len()))
+            .sum();
         self.spend(node, core, micros, move |cores, node| {
             for Output { conn, bytes, state } in outputs {
                 node.apply_output(core, conn, bytes, state);
@@ -165,22 +209,6 @@ impl Inbox {
     fn has_input(&self) -> bool {
         !self.bytes.is_empty() || !self.messages.is_empty()
     }
-}
-
-/// `perf/counts` finds the node's own instructions by the name of this function.
-#[inline(never)]
-fn run_node_turn(node: &NodeTransport, core: CoreId, inbox: Inbox) -> Vec<Output> {
-    let Some(node_core) = node.node_core(core) else { return Vec::new() };
-    inbox.bytes.iter().for_each(|(conn, bytes)| node_core.receive(*conn, bytes));
-    inbox.messages.into_iter().for_each(|message| node_core.on_core_message(message));
-    node.take_pump_request(core);
-    let mut outputs = Vec::new();
-    while let Some(conn) = node_core.next_dirty() {
-        let mut bytes = Vec::new();
-        let state = node_core.take_output(conn, &mut bytes);
-        outputs.push(Output { conn, bytes, state });
-    }
-    outputs
 }
 
 impl NodeTransport {
