@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use coronet_lsm::inspect::{BlobHandle, TableReport, blob_path, check_table};
+use coronet_lsm::inspect::{BlobHandle, TableReport, build_blob_path, check_table};
 use coronet_lsm::{Codec, EntryKind};
 use serde::Serialize;
 
@@ -86,7 +86,7 @@ struct BlobJson {
 
 impl BlobJson {
     fn of(handle: BlobHandle<'_>) -> Self {
-        let file = blob_path(Path::new(""), handle.uid).display().to_string();
+        let file = build_blob_path(Path::new(""), handle.uid).display().to_string();
         BlobJson { file, offset: handle.offset, bytes: handle.value_bytes }
     }
 }

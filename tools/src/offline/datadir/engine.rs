@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use coronet_lsm::inspect::{
-    EngineFile, Finding, ManifestReport, WalReport, blob_path, check_blob_file, check_manifest,
-    check_segment, check_segment_order, check_table,
+    EngineFile, Finding, ManifestReport, WalReport, build_blob_path, check_blob_file,
+    check_manifest, check_segment, check_segment_order, check_table,
 };
 use coronet_lsm::{TableId, TableUid};
 
@@ -203,7 +203,7 @@ fn verify_blob_files(
     let live = manifest.map(|manifest| &manifest.blob_files);
     for (uid, _) in live.into_iter().flatten().filter(|(uid, _)| !files.contains_key(*uid)) {
         out.add_missing(
-            &blob_path(dir, *uid),
+            &build_blob_path(dir, *uid),
             "is missing, but listed in the manifest: see docs/DAMAGE.md",
         );
     }
