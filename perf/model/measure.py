@@ -8,6 +8,8 @@ import re
 import subprocess
 import time
 
+from local_nodes import PORT
+
 KEYS = 10_000
 WARMUP_SECONDS = 1.5
 READ_SECONDS = 2
@@ -21,12 +23,15 @@ Load = collections.namedtuple("Load", "read_percent size connections depth r rat
 
 
 def count_sockets(pids):
-    """Returns the segments with data, and the bytes, that the processes have sent and received."""
-    lines = subprocess.run(["ss", "-tinpHO"], capture_output=True, check=True, text=True).stdout.splitlines()
-    own = "".join(line for line in lines if any(f"pid={pid}," in line for pid in pids))
-    segments = re.findall(r"data_segs_(?:in|out):(\d+)", own)
-    sizes = re.findall(r"bytes_(?:sent|received):(\d+)", own)
-    return sum(map(int, segments)), sum(map(int, sizes))
+    """Returns the segments with data, and the KiB, that the nodes have sent and received."""
+    peer_ports = {f":{int(PORT) + 10 * node + 1} " for node in range(len(pids))}
+    counts = collections.Counter(client_segment=0, peer_segment=0)
+    for line in subprocess.run(["ss", "-tinpHO"], capture_output=True, check=True, text=True).stdout.splitlines():
+        if any(f"pid={pid}," in line for pid in pids):
+            kind = "peer_segment" if any(port in line for port in peer_ports) else "client_segment"
+            counts[kind] += sum(map(int, re.findall(r"data_segs_(?:in|out):(\d+)", line)))
+            counts["wire_kib"] += sum(map(int, re.findall(r"bytes_(?:sent|received):(\d+)", line))) / 1024
+    return counts
 
 
 def count_wakeups(pid):
@@ -56,9 +61,9 @@ def take_snapshot(nodes):
         totals["get"] += stats["node.gets"]
         totals["put"] += stats["node.puts"]
         totals["sync"] += stats["engine.wal_syncs"]
-        totals["device_kib"] += stats["engine.device_bytes"] / 1024
-    totals["segment"], wire_bytes = count_sockets(nodes.pids)
-    totals["wire_kib"] = wire_bytes / 1024
+        # A node fills its WAL segments with zeros once, and then reuses them.
+        totals["device_kib"] += (stats["engine.device_bytes"] - stats["engine.wal_preallocated_bytes"]) / 1024
+    totals.update(count_sockets(nodes.pids))
     totals["seconds"] = time.monotonic()
     return totals
 

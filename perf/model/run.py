@@ -22,8 +22,8 @@ from measure import KEYS, Cluster, Load, measure_load, store_keys
 
 # The terms of each target; those of the CPU are the fields of `tools/src/sim/service_times.rs`.
 TERMS = {
-    "cpu": ["read", "write", "written_kib", "rpc", "segment", "wire_kib", "wakeup", "sync"],
-    "wire_kib": ["request", "rpc", "value_kib"],
+    "cpu": ["read", "write", "written_kib", "rpc", "client_segment", "peer_segment", "wire_kib", "wakeup", "sync"],
+    "wire_kib": ["request", "rpc", "write", "value_kib"],
     "device_kib": ["write", "written_kib", "sync"],
 }
 UNITS = {"cpu": "µs of CPU", "wire_kib": "KiB sent or received", "device_kib": "KiB written to the device"}
@@ -115,10 +115,10 @@ def print_runs(title, runs, prices):
     rows = [
         describe_run(run)
         + [format_cell(target, run.counts) for target in TERMS]
-        + [f"{run.counts[term]:.2f}" for term in ("segment", "wakeup", "sync")]
+        + [f"{run.counts[term]:.2f}" for term in ("client_segment", "peer_segment", "wakeup", "sync")]
         for run in runs
     ]
-    print_table(RUN_HEADS + list(UNITS.values()) + ["segments", "wakeups", "syncs"], rows)
+    print_table(RUN_HEADS + list(UNITS.values()) + ["client segments", "peer segments", "wakeups", "syncs"], rows)
     errors = [abs(compute_error(prices, "cpu", run.counts)) for run in runs]
     print(f"Error of the CPU time: median {statistics.median(errors):.0%}, at most {max(errors):.0%}.\n")
 

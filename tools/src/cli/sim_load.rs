@@ -144,8 +144,8 @@ mod tests {
 
     #[test]
     fn costs_with_a_missing_or_negative_time_are_refused() {
-        let rest = r#""write": 1, "written_kib": 1, "rpc": 1, "segment": 1, "wire_kib": 1,
-            "wakeup": 1, "sync": 1"#;
+        let rest = r#""write": 1, "written_kib": 1, "rpc": 1, "client_segment": 1,
+            "peer_segment": 1, "wire_kib": 1, "wakeup": 1, "sync": 1"#;
         assert_eq!(read_text(&format!(r#"{{"read": 2, {rest}}}"#)).unwrap().read, 2.0);
         assert!(read_text(&format!(r#"{{"read": -2, {rest}}}"#)).is_err());
         assert!(read_text(&format!("{{{rest}}}")).is_err());

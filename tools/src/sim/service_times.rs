@@ -18,8 +18,10 @@ pub struct ServiceTimes {
     pub written_kib: f64,
     /// The control cores of two nodes exchange a request and its response.
     pub rpc: f64,
-    /// A node sends or receives a TCP segment with data.
-    pub segment: f64,
+    /// A node sends or receives a TCP segment with data on a client's connection.
+    pub client_segment: f64,
+    /// The same on a peer link.
+    pub peer_segment: f64,
     /// A node sends or receives 1 KiB.
     pub wire_kib: f64,
     /// An idle core wakes up.
@@ -36,7 +38,8 @@ impl Default for ServiceTimes {
             write: 8.0,
             written_kib: 6.0,
             rpc: 6.0,
-            segment: 8.0,
+            client_segment: 4.0,
+            peer_segment: 12.0,
             wire_kib: 0.5,
             wakeup: 8.0,
             sync: 50.0,
@@ -59,14 +62,24 @@ pub struct PeerTraffic {
 impl ServiceTimes {
     /// One second per unit of work is beyond any machine, and keeps virtual time from overflowing.
     pub fn is_valid(&self) -> bool {
-        let ServiceTimes { read, write, written_kib, rpc, segment, wire_kib, wakeup, sync } = *self;
-        [read, write, written_kib, rpc, segment, wire_kib, wakeup, sync]
-            .iter()
-            .all(|micros| (0.0..=1e6).contains(micros))
+        [
+            self.read,
+            self.write,
+            self.written_kib,
+            self.rpc,
+            self.client_segment,
+            self.peer_segment,
+            self.wire_kib,
+            self.wakeup,
+            self.sync,
+        ]
+        .iter()
+        .all(|micros| (0.0..=1e6).contains(micros))
     }
 
-    pub(super) fn price_wire_bytes(&self, bytes: usize) -> f64 {
-        self.wire_kib * to_kib(bytes)
+    pub(super) fn price_segments(&self, is_peer_link: bool, count: u32, bytes: usize) -> f64 {
+        let segment = if is_peer_link { self.peer_segment } else { self.client_segment };
+        segment * f64::from(count) + self.wire_kib * to_kib(bytes)
     }
 
     fn price_write(&self, bytes: usize) -> f64 {

@@ -37,10 +37,15 @@ pub struct Usage {
 
 #[derive(Default)]
 struct Inbox {
-    bytes: BTreeMap<ConnId, Vec<u8>>,
-    /// Sends of other hosts that make up `bytes`.
-    segments: u32,
+    inputs: BTreeMap<ConnId, Input>,
     messages: Vec<CoreMessage>,
+}
+
+#[derive(Default)]
+struct Input {
+    bytes: Vec<u8>,
+    /// Sends of the other host that make up `bytes`.
+    segments: u32,
 }
 
 struct Output {
@@ -89,9 +94,9 @@ impl TimedCores {
     ) {
         self.wake(node, core);
         let mut inboxes = self.inboxes.borrow_mut();
-        let inbox = inboxes.entry(core).or_default();
-        inbox.bytes.entry(conn).or_default().extend_from_slice(bytes);
-        inbox.segments += 1;
+        let input = inboxes.entry(core).or_default().inputs.entry(conn).or_default();
+        input.bytes.extend_from_slice(bytes);
+        input.segments += 1;
     }
 
     pub(super) fn post_message(
@@ -149,7 +154,7 @@ impl TimedCores {
         outputs: &mut Vec<Output>,
     ) {
         let Some(node_core) = node.node_core(core) else { return };
-        inbox.bytes.iter().for_each(|(conn, bytes)| node_core.receive(*conn, bytes));
+        inbox.inputs.iter().for_each(|(conn, input)| node_core.receive(*conn, &input.bytes));
         inbox.messages.into_iter().for_each(|message| node_core.on_core_message(message));
         node.take_pump_request(core);
         while let Some(conn) = node_core.next_dirty() {
@@ -162,10 +167,10 @@ impl TimedCores {
     fn price_inbox(&self, node: &NodeTransport, inbox: &Inbox) -> f64 {
         let times = &self.times;
         let mut micros = inbox.messages.iter().map(|m| times.price_core_message(m)).sum();
-        micros += f64::from(inbox.segments) * times.segment;
-        for (conn, bytes) in &inbox.bytes {
-            micros += times.price_wire_bytes(bytes.len());
-            micros += match node.is_peer_link(*conn) {
+        for (conn, Input { bytes, segments }) in &inbox.inputs {
+            let is_peer_link = node.is_peer_link(*conn);
+            micros += times.price_segments(is_peer_link, *segments, bytes.len());
+            micros += match is_peer_link {
                 true => times.price_peer_input(bytes, &mut self.usage.borrow_mut().traffic),
                 false => times.price_client_input(bytes),
             };
@@ -185,7 +190,9 @@ impl TimedCores {
     fn send_outputs(&self, node: &Rc<NodeTransport>, core: CoreId, outputs: Vec<Output>) {
         let sends = outputs.iter().filter(|output| !output.bytes.is_empty());
         let micros = sends
-            .map(|output| self.times.segment + self.times.price_wire_bytes(output.bytes.len()))
+            .map(|output| {
+                self.times.price_segments(node.is_peer_link(output.conn), 1, output.bytes.len())
+            })
             .sum();
         self.spend(node, core, micros, move |cores, node| {
             for Output { conn, bytes, state } in outputs {
@@ -207,7 +214,7 @@ impl TimedCores {
 
 impl Inbox {
     fn has_input(&self) -> bool {
-        !self.bytes.is_empty() || !self.messages.is_empty()
+        !self.inputs.is_empty() || !self.messages.is_empty()
     }
 }
 
