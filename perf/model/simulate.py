@@ -4,7 +4,7 @@
     perf/model/simulate.py COSTS.json [DIR]
 
 COSTS.json is the output of `run.py`; DIR (target/release) has coronet. All times are virtual, so the
-report does not depend on this machine. Takes about 20 CPU minutes and 8 GiB of memory.
+report does not depend on this machine. Takes about 10 CPU minutes and 10 GiB of memory.
 """
 
 import json
