@@ -152,6 +152,11 @@ fn nodes_of_a_killed_dev_cluster_end_and_free_their_ports() {
         assert!(started.elapsed() < PROCESS_TIMEOUT, "the nodes outlive their parent");
         std::thread::sleep(Duration::from_millis(20));
     }
+    // The main thread of a node is a zombie before its other threads have released the lock.
+    for node in 1..=3 {
+        let lock = std::fs::File::open(dir.path().join(format!("node-{node}/LOCK"))).unwrap();
+        lock.lock().unwrap();
+    }
     let cluster = Node::start_on(port, &args);
     Client::connect(cluster.addr.to_string()).unwrap();
     cluster.stop();

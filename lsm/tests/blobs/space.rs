@@ -28,7 +28,8 @@ fn overwrites_leave_bounded_garbage() {
         let stats = engine.stats();
         assert!(stats.blob_relocated_bytes > 0);
         assert!(stats.blob_garbage_bytes <= stats.table_bytes / 4);
-        assert!(stats.table_bytes < 2 * LIVE_BYTES, "{}", stats.table_bytes);
+        // Overwritten values count as garbage only once a compaction has met their successors.
+        assert!(stats.table_bytes < LIVE_BYTES * 9 / 4, "{}", stats.table_bytes);
         assert_eq!(stats.blob_files, list_files(env, "blob").len() as u64);
         check_keys(&engine, 0..KEYS).await;
     });

@@ -150,6 +150,13 @@ fn choose_options(bug: Bug) -> Options {
             millis: Some(8_000),
             ..with_faults(&[Fault::FullDisk])
         },
+        // Large siblings arise when many clients write on both sides of a partition.
+        Bug::LargeMergeRefused => Options {
+            nodes: Some(3),
+            clients: Some(12),
+            millis: Some(10_000),
+            ..with_faults(&[Fault::Partition])
+        },
         Bug::LastWriteIgnoresDelete => Options {
             nodes: Some(3),
             clients: Some(12),
