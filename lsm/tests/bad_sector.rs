@@ -155,11 +155,15 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
         let unreadable = find_unreadable_keys(&engine, &model).await;
         assert!((5..50).contains(&unreadable.len()), "{unreadable:?}");
 
-        // The first compaction of all levels needs the block.
-        overwrite_keys(&env, &engine, &mut model, 0..KEYS / 2 - 50, UNREADABLE_TIMEOUT / 8).await;
-        overwrite_keys(&env, &engine, &mut model, KEYS / 2 + 50..KEYS, UNREADABLE_TIMEOUT / 8)
-            .await;
-        let compacted = engine.compact().await;
+        // Overwrites keys around the block until the policy cannot be satisfied without it.
+        let mut compacted = Ok(());
+        for keys in [0..KEYS / 2 - 50, KEYS / 2 + 50..KEYS].into_iter().cycle().take(200) {
+            overwrite_keys(&env, &engine, &mut model, keys, UNREADABLE_TIMEOUT / 40).await;
+            compacted = engine.compact().await;
+            if compacted.is_err() {
+                break;
+            }
+        }
         assert!(matches!(compacted, Err(Error::Io { op: "read", .. })), "{compacted:?}");
         let stats = engine.stats();
         assert_eq!(stats.unreadable_tables, 1);
