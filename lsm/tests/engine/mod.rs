@@ -195,6 +195,28 @@ fn concurrent_writes_share_one_batch_and_one_sync() {
 }
 
 #[test]
+fn durable_write_is_one_operation_unless_earlier_bytes_are_unsynced() {
+    let sim = Sim::new(3);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let engine = open_engine(&env, Options::tiny()).await;
+        let mut batch = WriteBatch::new();
+        batch.put(b"k", b"v");
+        for (what, sync_mode, synced_writes) in [
+            ("behind the header of a new segment", SyncMode::Durable, 0),
+            ("behind a durable write", SyncMode::Durable, 1),
+            ("buffered", SyncMode::Buffered, 0),
+            ("behind a buffered write", SyncMode::Durable, 0),
+            ("behind that sync", SyncMode::Durable, 1),
+        ] {
+            let before = env.disk().stats().synced_writes;
+            engine.write(&batch, sync_mode).unwrap().await.unwrap();
+            assert_eq!(env.disk().stats().synced_writes - before, synced_writes, "{what}");
+        }
+    });
+}
+
+#[test]
 fn buffered_write_is_synced_within_the_sync_interval() {
     let sim = Sim::new(4);
     let env = sim.node_env("a");

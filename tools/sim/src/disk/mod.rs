@@ -40,6 +40,8 @@ pub struct DiskStats {
     pub written_bytes: u64,
     /// Completed file syncs.
     pub syncs: u64,
+    /// The part of `syncs` that belongs to a write and covers only that write.
+    pub synced_writes: u64,
     /// Injected faults, and writes refused because the disk was full.
     pub faults: u64,
 }
@@ -319,6 +321,7 @@ impl Disk {
         }
         state.inode(ino).sync(&changes);
         state.stats.syncs += 1;
+        state.stats.synced_writes += u64::from(*changes.start() > 0);
         state.trace_events.push((Tag::Sync, ino, *changes.end()));
         Ok(())
     }
