@@ -69,11 +69,16 @@ pub fn apply(
     write.check_type()?;
     write.state.seen = write.context.vector().clone();
     let old_size = write.state.measure_entries();
+    let had_value = write.state.has_value(&[]);
     let result = write.change_entries()?;
+    // With a new timestamp, last write wins would hide a plain value that this replica has missed.
+    let is_noop =
+        mutation.is_some() && !had_value && !write.is_waiting() && !write.state.has_value(&[]);
+    let written = if is_noop { stored.latest_hlc() } else { hlc };
     let expiry = write.update_expiry();
     write.record_receipt(result, expiry);
     write.check_limits(old_size)?;
-    write.encode_object(result, expiry, into)
+    write.encode_object(result, written, expiry, into)
 }
 
 /// The outcome of an earlier attempt with the same token.
@@ -122,6 +127,11 @@ impl<'a> TypedWrite<'a> {
 
     fn is_retry(&self) -> bool {
         self.change.kind == WriteKind::RetriedMutation
+    }
+
+    /// Whether the client has read writes that this replica lacks.
+    fn is_waiting(&self) -> bool {
+        self.change.context.is_some_and(|seen| !self.stored.vector().covers(seen.vector()))
     }
 
     /// Refuses a write that may have been applied before, or would undo later ones.
@@ -225,7 +235,7 @@ impl<'a> TypedWrite<'a> {
             Some(context) => context.vector().clone(),
             None => self.stored.vector(),
         };
-        let is_waiting = !self.stored.vector().covers(&seen);
+        let is_waiting = self.is_waiting();
         let mut prefixes: Vec<&[u8]> = self.targets.keys().map(Vec::as_slice).collect();
         prefixes.retain(|prefix| is_waiting || self.state.has_value(prefix));
         if !prefixes.is_empty() {
@@ -266,13 +276,14 @@ impl<'a> TypedWrite<'a> {
     fn encode_object(
         self,
         result: i64,
+        written: Hlc,
         expiry: Expiry,
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
         let tombstone = !self.state.has_value(&[]);
         let siblings = [SiblingRef {
             dot: self.dot,
-            hlc: self.hlc,
+            hlc: written,
             tombstone,
             repeated: false,
             typed: true,

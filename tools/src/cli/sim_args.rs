@@ -70,7 +70,7 @@ pub struct SimArgs {
     /// Follow the change feed; check that it misses no acknowledged write.
     #[arg(long)]
     pub feed: bool,
-    /// Also mutate counters and sets, with retries; check that each mutation counts once.
+    /// Also mutate data types, with retries; check that each mutation counts once.
     #[arg(long, conflicts_with_all = ["queue", "without_anti_entropy"])]
     pub data_types: bool,
     /// Also take backups and restore them; check the restored values.

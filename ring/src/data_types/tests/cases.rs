@@ -133,6 +133,24 @@ fn concurrent_types_hide_each_other_without_loss() {
 }
 
 #[test]
+fn mutation_without_effect_neither_hides_a_plain_value_nor_reveals_one() {
+    let count_winners = |replica: &Replica, other: &Replica| {
+        let mut merged = replica.clone();
+        merged.merge_copy(other);
+        select_visible(&merged.object(), Conflicts::LastWriteWins, 0).count()
+    };
+    for mutation in [MutationOp::Touch.into(), Mutation::remove_members(["x"])] {
+        let [mut a, mut lagging] = create_replicas();
+        a.apply_change(Change { value: Some(b"plain"), ..Change::default() }).unwrap();
+        assert_eq!(lagging.mutate(mutation.clone()), Ok(0));
+        assert_eq!(count_winners(&a, &lagging), 1);
+        lagging.apply_change(Change::default()).unwrap();
+        assert_eq!(lagging.mutate(mutation), Ok(0));
+        assert_eq!(count_winners(&a, &lagging), 0, "the deletion is newer");
+    }
+}
+
+#[test]
 fn chosen_expiry_outlasts_concurrent_mutations_but_not_the_value() {
     let [mut a, mut b] = create_replicas();
     let expiring = Change { expiry: Some(Expiry(5)), ..Change::default() };

@@ -39,6 +39,8 @@ impl Model {
                     TypedValue::Set(old.into_iter().chain(new).collect())
                 }
                 (MutationOp::Add(new), _) => TypedValue::Set(new.into_iter().collect()),
+                // Writes come in the order of their first attempts, so the latest wins.
+                (MutationOp::Assign(value), _) => TypedValue::Register(value),
                 (other, _) => panic!("the model lacks {other:?}"),
             };
             fields.insert(write.path[0].clone(), value);
@@ -119,10 +121,11 @@ fn generate_short_history() -> impl Strategy<Value = Vec<(usize, Step)>> {
     vec(step, 0..=MAX_RECEIPTS)
 }
 
-/// What is exact without receipts: increments, and sets with removals from any replica.
+/// What is exact without receipts: increments, registers, and sets with removals from any replica.
 fn generate_long_history() -> impl Strategy<Value = Vec<(usize, Step)>> {
     let step = prop_oneof![
         6 => generate_write(4),
+        2 => any::<u8>().prop_map(|byte| Step::Write(Mutation::assign([byte]).at(["register"]))),
         2 => (0..3_usize).prop_map(Step::MergeFrom),
         1 => (0..3_usize).prop_map(|from| Step::Remove("set", from)),
     ];
@@ -154,7 +157,7 @@ proptest! {
     }
 
     #[test]
-    fn increments_and_sets_match_the_model_without_receipts(steps in generate_long_history()) {
+    fn counters_sets_and_registers_match_the_model_without_receipts(steps in generate_long_history()) {
         check_algebra(&run_history(steps));
     }
 

@@ -1,9 +1,10 @@
-//! Clients of counters and sets, and the check that each of their mutations has counted once.
+//! Clients of data types, and the check that each of their mutations has counted once.
 //!
 //! A *round* has a key of its own and fewer mutations than a state has receipts, so its retries
 //! must be exact. Step `n` adds 4^n to a counter, which leaves a digit that shows how often it has
-//! counted, then adds a member to a set and may remove it. One *hot* counter gets more increments
-//! than receipts, without tokens. Each mutation goes to a random region, with its retries.
+//! counted, then adds a member to a set. Even steps remove it again; odd ones assign it to a
+//! register. One *hot* counter gets more increments than receipts, without tokens. Each mutation
+//! goes to a random region, with its retries.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -44,6 +45,7 @@ struct StepOutcomes {
     increment: Cell<MutationOutcome>,
     addition: Cell<MutationOutcome>,
     removal: Cell<MutationOutcome>,
+    assignment: Cell<MutationOutcome>,
     hot_increment: Cell<MutationOutcome>,
 }
 
@@ -122,6 +124,10 @@ impl TypedClients {
             let removal = Mutation::remove_members([format_member(digit)]).at(["members"]);
             step.removal.set(self.send_mutation(&key, removal, &context, self.draw_token()).await);
         }
+        if !digit.is_multiple_of(2) {
+            let assignment = Mutation::assign(format_member(digit)).at(["latest"]);
+            step.assignment.set(self.send_mutation(&key, assignment, &[], self.draw_token()).await);
+        }
         let increment = Mutation::increment(1).at(["count"]);
         step.hot_increment.set(self.send_mutation(HOT_KEY, increment, &[], None).await);
     }
@@ -199,8 +205,10 @@ impl TypedClients {
                 check_key(cluster, HOT_KEY, |value| self.check_hot_counter(&steps, value)).await;
             for (number, round) in steps.chunks(STEPS_PER_ROUND).enumerate() {
                 let key = format_key(number);
-                failed
-                    .extend(check_key(cluster, &key, |value| self.check_round(round, value)).await);
+                let check = |value: Option<&TypedValue>| {
+                    self.check_round(round, value).or_else(|| self.check_register(round, value))
+                };
+                failed.extend(check_key(cluster, &key, check).await);
             }
             if failed.is_empty() || self.env.now() >= end {
                 return failed;
@@ -222,6 +230,21 @@ impl TypedClients {
         let most = steps.iter().filter(|step| is_possible(&step.hot_increment)).count() as i64;
         let count = read_count(value);
         (count < least || count > most).then(|| format!("count {count} is not {least} to {most}"))
+    }
+
+    /// Any assignment may win, because they overlap and clocks jump.
+    fn check_register(
+        &self,
+        steps: &[Rc<StepOutcomes>],
+        value: Option<&TypedValue>,
+    ) -> Option<String> {
+        let is_valid = match value.and_then(|map| map.get_field("latest")) {
+            Some(TypedValue::Register(found)) => (steps.iter().enumerate()).any(|(digit, step)| {
+                is_possible(&step.assignment) && *found == format_member(digit)
+            }),
+            _ => !steps.iter().any(|step| self.is_certain(&step.assignment)),
+        };
+        (!is_valid).then(|| format!("the register is missing or wrong after {steps:?}"))
     }
 
     fn check_round(
