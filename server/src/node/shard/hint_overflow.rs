@@ -11,6 +11,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_lsm::{Seq, SyncMode, WriteBatch};
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
+use coronet_ring::region::message::RelayRequest;
 use coronet_ring::{NodeId, PartitionId};
 
 use super::ShardInner;
@@ -65,7 +66,8 @@ fn find_hint_target(request: &ShardRequest) -> Option<NodeId> {
     match request.request {
         ReplicaRequest::Apply { hint_for, .. }
         | ReplicaRequest::Merge { hint_for, .. }
-        | ReplicaRequest::MergeDelta { hint_for, .. } => hint_for,
+        | ReplicaRequest::MergeDelta { hint_for, .. }
+        | ReplicaRequest::Relay(RelayRequest::Import { hint_for, .. }) => hint_for,
         _ => None,
     }
 }
@@ -104,6 +106,9 @@ impl<E: NodeEnv> ShardInner<E> {
     /// Executes a request whose sender relies on the response, unless the sender is fenced or this
     /// node is a fallback replica without room for the hint.
     pub(super) fn admit_replica_request(self: &Rc<Self>, mut request: ShardRequest) {
+        // A relay requests a hint only from a replica that has stored the object.
+        let is_hint_only = matches!(request.request, ReplicaRequest::Relay(_))
+            && find_hint_target(&request).is_some();
         let sets = self.replica_sets.borrow();
         if let Some(keyspace) = self.keyspaces.get(request.keyspace)
             && let Err(error) = fence_request(&sets, &mut request, keyspace.replication())
@@ -111,6 +116,9 @@ impl<E: NodeEnv> ShardInner<E> {
             return self.refuse_rpc(request.rpc_id, error);
         }
         drop(sets);
+        if is_hint_only {
+            return self.store_own_hint(request);
+        }
         if let Some(target) = find_hint_target(&request)
             && self.is_at_hint_limit(target)
             && let Some(keyspace) = self.keyspaces.get(request.keyspace)
@@ -123,7 +131,7 @@ impl<E: NodeEnv> ShardInner<E> {
         self.execute_replica_request(request);
     }
 
-    /// Stores the hint of a coordinator of this node, or a partition hint in its place.
+    /// Stores the hint of a relay or of a coordinator of this node, or a partition hint in its place.
     pub(super) fn store_own_hint(self: &Rc<Self>, request: ShardRequest) {
         let Some(hint) = self.choose_partition_hint(&request) else {
             return self.execute_replica_request(request);
