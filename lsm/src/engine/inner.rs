@@ -172,7 +172,7 @@ impl<E: Env> EngineInner<E> {
     pub async fn limit_wal_size(self: Rc<Self>) {
         while !self.closing.get() {
             let epoch = self.wal.segments_epoch();
-            let bytes = self.wal.segments_in_use() as u64 * self.options.wal_segment_bytes;
+            let bytes = self.wal.measure_sealed_bytes() + self.options.wal_segment_bytes;
             if bytes > self.options.max_wal_bytes {
                 self.flush_oldest_keyspace();
             }

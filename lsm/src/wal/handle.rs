@@ -206,6 +206,11 @@ impl<E: Env> Wal<E> {
         state.sealed_segments.len() + usize::from(state.active_segment.is_some())
     }
 
+    /// Size of the full segments in use. One that holds a large batch exceeds the configured size.
+    pub fn measure_sealed_bytes(&self) -> u64 {
+        self.state().sealed_segments.iter().map(|sealed| sealed.segment.len).sum()
+    }
+
     /// Refuses further writes, commits and syncs the pending ones, and stops the tasks. No file of
     /// the WAL changes after this.
     pub async fn close(&self) -> Result<()> {
