@@ -47,6 +47,8 @@ pub(super) enum Target<'a> {
     Partition(PartitionId),
     /// A core of the node this client connected to first.
     Core(CoreId),
+    /// The node this client connected to first, or another one if that fails.
+    AnyNode,
 }
 
 /// A client for one keyspace.

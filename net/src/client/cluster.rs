@@ -37,7 +37,7 @@ struct Member {
 pub(super) struct ClusterView {
     /// `None` for a standalone node and for a pinned client.
     pub topology: Option<Topology>,
-    /// The node this client connected to first. Serves the requests that concern no key.
+    /// The node this client connected to first. Preferred for requests that concern no key.
     pub contact: Arc<Node>,
     members: HashMap<NodeId, Member>,
 }
@@ -104,10 +104,14 @@ impl ClusterView {
         let Some(topology) = &self.topology else { return Arc::clone(&self.contact) };
         let partition = match target {
             Target::Core(_) => return Arc::clone(&self.contact),
+            Target::AnyNode => None,
             Target::Key(key) => topology.partition_of(key),
             Target::Partition(partition) => Some(partition),
         };
-        let replicas = partition.map_or_else(Vec::new, |p| topology.replicas_of(p));
+        let replicas = match partition {
+            Some(partition) => topology.replicas_of(partition),
+            None => vec![self.contact.id],
+        };
         let mut untried = replicas.iter().filter(|id| !tried.contains(id));
         if let Some(node) = untried.find_map(|id| self.find_usable_node(*id)) {
             return Arc::clone(node);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coronet_ring::{CoreId, KeyspaceId};
+use coronet_ring::KeyspaceId;
 
 use super::call::Target;
 use super::{Client, ClientError, RequestOptions};
@@ -110,7 +110,7 @@ impl Client {
         self.change_keyspace(KeyspaceAction::Drop, name, &[]).await.map(drop)
     }
 
-    /// Lists all keyspaces known to the node this client connected to first.
+    /// Lists all keyspaces known to the node this client connected to first, or to another one if that fails.
     ///
     /// ```no_run
     /// # async fn example(client: coronet_net::client::Client)
@@ -147,7 +147,7 @@ impl Client {
         let settings = Settings::encode(settings.iter().copied(), &mut buffer);
         let request = Request::Keyspace(KeyspaceRequest { action, name, settings });
         let options = RequestOptions::default();
-        let replies = self.inner.call(Target::Core(CoreId(0)), &request, &options).await?;
+        let replies = self.inner.call(Target::AnyNode, &request, &options).await?;
         Ok(KeyspaceReply::decode(&replies.last.body)?.keyspaces)
     }
 }

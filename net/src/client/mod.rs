@@ -174,6 +174,12 @@ impl Client {
         self.inner.layout()
     }
 
+    /// The latest clock of any node that this client has used, in microseconds since the Unix
+    /// epoch. Sends no request; meaningful after the first one.
+    pub fn estimate_server_micros(&self) -> u64 {
+        self.inner.cluster().clock.estimate_time(tokio::time::Instant::now())
+    }
+
     /// The topology used for routing, without a request. `None` for a standalone node and for a
     /// [pinned](ClientBuilder::pinned) client.
     ///

@@ -119,6 +119,7 @@ impl Node {
         let map = self.layout().map(|layout| layout.map()).or_else(announced);
         match (target, map) {
             (Target::Core(core), _) => (PartitionId::NONE, core),
+            (Target::AnyNode, _) => (PartitionId::NONE, CoreId(0)),
             (Target::Key(key), Some(map)) => {
                 let partition = map.partition_of_hash(key_hash(key));
                 (partition, map.core_of(partition))

@@ -96,3 +96,12 @@ async fn unresponsive_node_leaves_time_for_another_one() {
     let response = client.get_with(&find_key_on(&[0], 2), &options).await.unwrap();
     assert_eq!(response.value(), Some(&b"v"[..]));
 }
+
+#[tokio::test]
+async fn keyspace_request_goes_to_the_contact_and_then_to_another_node() {
+    let no_keyspaces = || Action::Reply(0_u16.to_le_bytes().to_vec());
+    let act = move |at, _: &_| if at == 1 { Action::Disconnect } else { no_keyspaces() };
+    let cluster = Cluster::start(2, act).await;
+    assert_eq!(cluster.connect(1).await.keyspaces().await.unwrap(), []);
+    assert_eq!(cluster.list_receivers(), [1, 0]);
+}

@@ -133,7 +133,10 @@ impl Follower<'_> {
     ) -> std::result::Result<Option<String>, ClientError> {
         let started_at = Instant::now();
         loop {
-            let requested_at = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
+            // A restore compares this with the timestamps of the nodes. A clock that is ahead would
+            // make the log claim writes that it lacks.
+            let own_time = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
+            let requested_at = own_time.min(self.client.estimate_server_micros());
             let obstacle = match watch.next().await {
                 Ok(batch) => {
                     batch
