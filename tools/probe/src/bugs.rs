@@ -17,6 +17,8 @@ crate::named_enum! {
         ReadsFirstCopy = "reads-first-copy",
         /// A read treats a different digest as equal to its copy.
         DigestAlwaysMatches = "digest-always-matches",
+        /// A read waits for a stuck replica until its deadline, although others are healthy.
+        StuckReplicaAwaited = "stuck-replica-awaited",
         /// A read does not repair stale replicas.
         RepairSkipped = "repair-skipped",
         /// A monotonic read does not write the merged object back.

@@ -97,6 +97,12 @@ impl GetCoordinator {
         has_first: bool,
         effects: &mut Vec<Effect>,
     ) -> GetCoordinator {
+        let request = match seeded(Bug::StuckReplicaAwaited) {
+            true => {
+                GetRequest { hedge_at: request.deadline, failover_at: request.deadline, ..request }
+            }
+            false => request,
+        };
         let slots = ReadSlots::new(replicas, request.mode);
         let replica_count = slots.replica_count();
         let required = request.quorum.count_required(replica_count);

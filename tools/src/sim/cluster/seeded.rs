@@ -67,6 +67,7 @@ fn choose_options(bug: Bug) -> Options {
             with_faults(&[Fault::Power, Fault::SlowDisk])
         }
         Bug::WriteBackSkipped => Options { nodes: Some(3), ..with_faults(&[Fault::Partition]) },
+        Bug::StuckReplicaAwaited => Options { nodes: Some(3), ..with_faults(&[Fault::StuckCore]) },
         Bug::OldIncarnation | Bug::WalChecksumIgnored => with_faults(&[Fault::Power]),
         Bug::EmptyReplicaAnswers | Bug::RebuildCopiesNothing => Options {
             nodes: Some(3),
